@@ -12,8 +12,8 @@ pub(crate) struct CpuUsage {
 
 impl CpuUsage {
     /// Reads the current CPU time of every process. Fails if a member is not running.
-    pub(crate) fn measure(lab: &TestCluster) -> Result<CpuUsage> {
-        let members = lab.coordinators.iter().chain(&lab.nodes);
+    pub(crate) fn measure(cluster: &TestCluster) -> Result<CpuUsage> {
+        let members = cluster.coordinators.iter().chain(&cluster.nodes);
         let of_member =
             |member: &MemberProcess| Ok((member.name.clone(), cpu_seconds(member.pid().context("not running")?)?));
         let mut seconds = members.map(of_member).collect::<Result<Vec<_>>>()?;

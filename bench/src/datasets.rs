@@ -69,7 +69,8 @@ impl DatasetSplit {
 
     /// Returns the split stored in a directory's `train.txt` and `test.txt`.
     fn from_directory(at: &Path, name: &str) -> Result<DatasetSplit> {
-        let (train, test) = (at.join("train.txt"), at.join("test.txt"));
+        let train = at.join("train.txt");
+        let test = at.join("test.txt");
         ensure!(train.is_file() && test.is_file(), "{} has no train.txt and test.txt", at.display());
         let import = vec!["adjacency".to_owned(), path_to_string(&train)?];
         Ok(DatasetSplit {
@@ -112,8 +113,9 @@ impl DatasetSplit {
         let mut times: Vec<i64> = ratings.iter().map(|rating| rating.0).collect();
         times.sort_unstable();
         let parted = times[(times.len() as f64 * TRAIN_FRACTION) as usize];
-        let (mut train, mut test, mut events) =
-            (ItemLists::new(), ItemLists::new(), "user_id,item_id,timestamp,value\n".to_owned());
+        let mut train = ItemLists::new();
+        let mut test = ItemLists::new();
+        let mut events = "user_id,item_id,timestamp,value\n".to_owned();
         for (time, user, item, value) in &ratings {
             if *time < parted {
                 writeln!(events, "{user},{item},{time},{value}")?;
@@ -144,13 +146,15 @@ impl DatasetSplit {
         for line in std::fs::read_to_string(out.join("events.jsonl"))?.lines() {
             let event: Value = serde_json::from_str(line)?;
             let text = |key: &str| event[key].as_str().map(str::to_owned).with_context(|| format!("no {key}: {line}"));
-            let (user, item) = (text("user_id")?, text("item_id")?);
+            let user = text("user_id")?;
+            let item = text("item_id")?;
             let items = lists.entry(user).or_default();
             if !items.contains(&item) {
                 items.push(item);
             }
         }
-        let (train, test) = (out.join("train.txt"), out.join("test.txt"));
+        let train = out.join("train.txt");
+        let test = out.join("test.txt");
         let (kept, held_out) = item_lists::hold_out(lists);
         item_lists::write(&train, &kept)?;
         item_lists::write(&test, &held_out)?;
@@ -159,7 +163,8 @@ impl DatasetSplit {
 
     /// Counts the distinct items in the training and test sets together.
     pub(crate) fn count_items(&self) -> Result<usize> {
-        let (train, test) = (read(&self.train)?, read(&self.test)?);
+        let train = read(&self.train)?;
+        let test = read(&self.test)?;
         Ok(train.values().chain(test.values()).flatten().collect::<BTreeSet<_>>().len())
     }
 }
@@ -177,7 +182,8 @@ mod tests {
         for name in KNOWN_DATASETS.into_iter().filter(|name| dataset_dir::find_path(name).is_some()) {
             let dir = tempfile::tempdir().unwrap();
             let split = DatasetSplit::from_name(dir.path(), name).unwrap();
-            let (train, test) = (read(&split.train).unwrap(), read(&split.test).unwrap());
+            let train = read(&split.train).unwrap();
+            let test = read(&split.test).unwrap();
             // Few MovieLens users return after the cut-off time, because most rated everything on a single day.
             assert!(test.len() > 20, "{name}: {} users", test.len());
             for (user, items) in &test {

@@ -48,7 +48,9 @@ impl EvaluatorMetrics {
 /// Scores the lists with Docent's evaluator (`docent_model::metrics`). Like the reference evaluator, it rejects lists
 /// that repeat an item or contain one of the user's training items.
 pub(crate) fn evaluate_with_docent(predicted: &Path, train: &Path, test: &Path, k: usize) -> Result<EvaluatorMetrics> {
-    let (predicted, train, test) = (item_lists::read(predicted)?, item_lists::read(train)?, item_lists::read(test)?);
+    let predicted = item_lists::read(predicted)?;
+    let train = item_lists::read(train)?;
+    let test = item_lists::read(test)?;
     let empty = Vec::new();
     let mut sums = RankingMetrics::default();
     for (user, truth) in &test {
@@ -104,7 +106,8 @@ mod tests {
             std::fs::write(&path, text).unwrap();
             path
         };
-        let (train, test) = (file("train", "a x y\nb x\n"), file("test", "a p q r\nb q\nc z\n"));
+        let train = file("train", "a x y\nb x\n");
+        let test = file("test", "a p q r\nb q\nc z\n");
         let good = file("good", "a\tp z q\nb\tw q\n");
         let figures = evaluate_with_docent(&good, &train, &test, 3).unwrap();
         assert_eq!((figures.users, figures.recall), (3, (2.0 / 3.0 + 1.0) / 3.0));

@@ -29,9 +29,9 @@ impl AckedEvents {
     /// Sends a batch and records the outcomes. Fails unless every event was acknowledged. If the request itself fails,
     /// all its events are recorded as unknown.
     pub fn send(&mut self, client: &NodeClient, events: &[Value]) -> Result<()> {
-        let answer = client.ingest(events);
-        self.record_batch(events, answer.as_ref().ok().map(Vec::as_slice));
-        let outcomes = answer?;
+        let response = client.ingest(events);
+        self.record_batch(events, response.as_ref().ok().map(Vec::as_slice));
+        let outcomes = response?;
         let unacked = outcomes.iter().find(|outcome| !is_ack(outcome));
         ensure!(unacked.is_none(), "an event's outcome is {unacked:?}");
         Ok(())
@@ -51,8 +51,8 @@ impl AckedEvents {
     ///
     /// # Errors
     /// Fails with a list of the first events that were lost, duplicated or never sent.
-    pub fn audit(&self, lab: &TestCluster) -> Result<()> {
-        let exported = lab.run_cli(&["export", "events"])?;
+    pub fn audit(&self, cluster: &TestCluster) -> Result<()> {
+        let exported = cluster.run_cli(&["export", "events"])?;
         let mut malformed = 0;
         let events = exported.lines().filter_map(|line| {
             let event = serde_json::from_str::<Value>(line);
@@ -71,8 +71,8 @@ impl AckedEvents {
     ///
     /// # Errors
     /// Fails in the same cases as [`AckedEvents::audit`].
-    pub fn audit_with_prefix(&self, lab: &TestCluster, name: &str) -> Result<()> {
-        let exported = lab.run_cli(&["export", "events"])?;
+    pub fn audit_with_prefix(&self, cluster: &TestCluster, name: &str) -> Result<()> {
+        let exported = cluster.run_cli(&["export", "events"])?;
         let events = exported.lines().map(serde_json::from_str::<Value>).collect::<Result<Vec<_>, _>>()?;
         let is_ours = |event: &Value| event["event_id"].as_str().is_some_and(|id| id.starts_with(name));
         let violations = self.violations(events.into_iter().filter(is_ours));

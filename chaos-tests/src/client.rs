@@ -130,7 +130,7 @@ fn read_response(mut response: ureq::http::Response<ureq::Body>) -> Result<HttpR
 }
 
 /// Returns the item ids in a response, best first.
-pub fn item_ids(answer: &Value) -> Vec<String> {
-    let items = answer["items"].as_array().map(Vec::as_slice).unwrap_or_default();
+pub fn item_ids(response: &Value) -> Vec<String> {
+    let items = response["items"].as_array().map(Vec::as_slice).unwrap_or_default();
     items.iter().map(|item| item["id"].as_str().unwrap_or_default().to_owned()).collect()
 }

@@ -34,7 +34,8 @@ impl CorpusEvent {
     /// Returns the context for a request made at the time of the event, including its UTC `hour` and `weekday`.
     pub fn context_with_clock(&self) -> Value {
         const FROM_1970: [&str; 7] = ["thursday", "friday", "saturday", "sunday", "monday", "tuesday", "wednesday"];
-        let (mut context, hours) = (self.context(), self.time_ms / 3_600_000);
+        let mut context = self.context();
+        let hours = self.time_ms / 3_600_000;
         context["hour"] = json!((hours % 24).to_string());
         context["weekday"] = json!(FROM_1970[(hours / 24).rem_euclid(7) as usize]);
         context
@@ -79,14 +80,14 @@ pub struct TrainingSummary {
 impl CorpusCluster {
     /// Imports the events, and the metadata of only those users and items that occur in them, so that no other item can
     /// be recommended.
-    pub fn load(lab: TestCluster, events: &[CorpusEvent], metadata: &CorpusMetadata) -> Result<CorpusCluster> {
-        let clients = (0..lab.nodes.len()).map(|node| lab.client(node)).collect();
+    pub fn load(test_cluster: TestCluster, events: &[CorpusEvent], metadata: &CorpusMetadata) -> Result<CorpusCluster> {
+        let clients = (0..test_cluster.nodes.len()).map(|node| test_cluster.client(node)).collect();
         let watched = events.iter().rev().step_by(50).take(200);
         let mut uncounted: BTreeMap<u32, usize> = watched.map(|event| (event.item, 0)).collect();
         for event in events {
             uncounted.entry(event.item).and_modify(|count| *count += 1);
         }
-        let cluster = CorpusCluster { cluster: lab, clients, version: 0, pending_event_counts: uncounted };
+        let cluster = CorpusCluster { cluster: test_cluster, clients, version: 0, pending_event_counts: uncounted };
         let mut schema = success_body(cluster.clients[0].get("/v1/schema")?)?;
         schema["item_attributes"] = metadata.item_attributes.iter().copied().collect();
         schema["user_attributes"] = metadata.user_attributes.iter().copied().collect();
@@ -192,7 +193,8 @@ impl CorpusCluster {
     /// distinct warnings.
     pub fn recommend_all(&self, requests: &[(u32, Value)]) -> Result<Vec<Vec<u32>>> {
         let work = |requests: &[(u32, Value)], client: &NodeClient| {
-            let (mut lists, mut warnings) = (Vec::new(), BTreeSet::new());
+            let mut lists = Vec::new();
+            let mut warnings = BTreeSet::new();
             for batch in requests.chunks(QUERIES_PER_BATCH) {
                 lists.extend(retry_briefly(|| self.recommend_batch(client, batch, &mut warnings))?);
             }
@@ -203,7 +205,8 @@ impl CorpusCluster {
             let other = scope.spawn(|| work(second, &self.clients[self.clients.len() - 1]));
             (work(first, &self.clients[0]), other.join())
         });
-        let (first, second) = (first?, second.map_err(|_| anyhow!("a client thread panicked"))??);
+        let first = first?;
+        let second = second.map_err(|_| anyhow!("a client thread panicked"))??;
         first.1.union(&second.1).take(3).for_each(|warning| println!("  an answer warns: {warning}"));
         Ok([first.0, second.0].concat())
     }
@@ -222,18 +225,18 @@ impl CorpusCluster {
         let queries: Vec<Value> = batch.iter().cloned().map(query).collect();
         let said = success_body(client.post("/v1/recommend:batch", &json!({ "queries": queries }))?)?;
         let list = |result: &Value| {
-            let answer = result.get("answer").with_context(|| format!("a query failed: {result}"))?;
-            warnings.extend(answer["warnings"].as_array().into_iter().flatten().map(Value::to_string));
-            self.validated_items(answer)
+            let response = result.get("answer").with_context(|| format!("a query failed: {result}"))?;
+            warnings.extend(response["warnings"].as_array().into_iter().flatten().map(Value::to_string));
+            self.validated_items(response)
         };
         (0..batch.len()).map(|at| &said["results"][at]).map(list).collect()
     }
 
     /// Returns the items in a response. Fails if the response is degraded or is not from the latest trained version.
-    pub fn validated_items(&self, answer: &Value) -> Result<Vec<u32>> {
-        let version = &answer["model"]["version"];
+    pub fn validated_items(&self, response: &Value) -> Result<Vec<u32>> {
+        let version = &response["model"]["version"];
         ensure!(*version == self.version, "version {version} answered instead of {}", self.version);
-        undegraded_items(answer)
+        undegraded_items(response)
     }
 }
 
@@ -243,9 +246,9 @@ impl Drop for CorpusCluster {
     }
 }
 
-fn undegraded_items(answer: &Value) -> Result<Vec<u32>> {
-    ensure!(answer["coverage"]["degraded"] == json!([]), "a degraded answer: {}", answer["coverage"]);
-    parse_item_ids(&client::item_ids(answer))
+fn undegraded_items(response: &Value) -> Result<Vec<u32>> {
+    ensure!(response["coverage"]["degraded"] == json!([]), "a degraded answer: {}", response["coverage"]);
+    parse_item_ids(&client::item_ids(response))
 }
 
 fn parse_item_ids(ids: &[String]) -> Result<Vec<u32>> {

@@ -29,7 +29,7 @@ pub fn tracing_unavailable_reason() -> Option<String> {
         .args(["-e", "trace=fsync", "-o", "/dev/null", "-p", &subject.id().to_string()])
         .stderr(Stdio::piped())
         .spawn();
-    let why = match tried {
+    let reason = match tried {
         Err(error) => Some(format!("strace does not start ({error}): install it")),
         Ok(mut tracer) => match wait_until_attached(&mut tracer, subject.id()) {
             Ok(()) => None,
@@ -38,7 +38,7 @@ pub fn tracing_unavailable_reason() -> Option<String> {
     };
     // An error is ignored, because the `sleep` process may already have exited.
     let _gone = subject.kill().and_then(|()| subject.wait());
-    why
+    reason
 }
 
 /// Waits until `tracer` has attached to the process `pid`.

@@ -23,7 +23,8 @@ pub fn workspace_root() -> PathBuf {
 /// Fails if the document cannot be read, or if a shell, Python or TOML block has no name and would go untested.
 pub fn code_blocks(document: &str) -> Result<Vec<CodeBlock>> {
     let text = std::fs::read_to_string(workspace_root().join(document))?;
-    let (mut found, mut before) = (Vec::new(), "");
+    let mut found = Vec::new();
+    let mut before = "";
     let mut lines = text.lines();
     while let Some(line) = lines.next() {
         if let Some(language) = line.strip_prefix("```") {

@@ -113,15 +113,16 @@ impl DrillBackend {
     fn apply_to_processes(
         &mut self,
         target: &FaultTarget,
-        scene: &ClusterRoles,
+        roles: &ClusterRoles,
         seed: u64,
         act: fn(&mut DrillProcess) -> Result<String>,
     ) -> InjectionResult {
-        let members = target.resolve(scene, seed);
+        let members = target.resolve(roles, seed);
         if members.is_empty() {
             return InjectionResult::skipped(format!("nobody is {target} now"));
         }
-        let (mut told, mut done) = (Vec::new(), BTreeSet::new());
+        let mut told = Vec::new();
+        let mut done = BTreeSet::new();
         for process in self.processes.iter_mut().filter(|process| members.contains(&process.member)) {
             match act(process) {
                 Ok(what) => {
@@ -135,8 +136,8 @@ impl DrillBackend {
         InjectionResult::injected(told.join(", "), done)
     }
 
-    fn restart(&mut self, target: &FaultTarget, scene: &ClusterRoles, seed: u64) -> InjectionResult {
-        let applied = self.apply_to_processes(target, scene, seed, DrillProcess::restart);
+    fn restart(&mut self, target: &FaultTarget, roles: &ClusterRoles, seed: u64) -> InjectionResult {
+        let applied = self.apply_to_processes(target, roles, seed, DrillProcess::restart);
         if let InjectionResult::Installed { on, .. } = &applied {
             self.restarts += on.len() as u64;
         }
@@ -146,20 +147,20 @@ impl DrillBackend {
     /// Sends a placement request and returns the response body. A rejected request changes nothing.
     fn request_placement(&self, body: &Value) -> Result<Value> {
         let (_, addr) = self.running_gateways().next().context("no node is up")?;
-        let (status, answer) = NodeClient::new(addr).post("/v1/placement", body)?;
-        ensure!(status == 200, "the cluster answered {status}: {}", answer["error"]["message"]);
-        Ok(answer)
+        let (status, response) = NodeClient::new(addr).post("/v1/placement", body)?;
+        ensure!(status == 200, "the cluster answered {status}: {}", response["error"]["message"]);
+        Ok(response)
     }
 
     fn apply_node_action(
         &mut self,
         action: &str,
         target: &FaultTarget,
-        scene: &ClusterRoles,
+        roles: &ClusterRoles,
         seed: u64,
     ) -> InjectionResult {
         let nodes: Vec<MemberName> =
-            target.resolve(scene, seed).into_iter().filter(|one| one.role == MemberKind::Node).collect();
+            target.resolve(roles, seed).into_iter().filter(|one| one.role == MemberKind::Node).collect();
         if nodes.is_empty() {
             return InjectionResult::skipped(format!("no node is {target} now"));
         }
@@ -183,10 +184,10 @@ impl DrillBackend {
         shard: GroupName,
         from: &FaultTarget,
         to: &FaultTarget,
-        scene: &ClusterRoles,
+        roles: &ClusterRoles,
         seed: u64,
     ) -> InjectionResult {
-        let one = |target: &FaultTarget| target.resolve(scene, seed).into_iter().next();
+        let one = |target: &FaultTarget| target.resolve(roles, seed).into_iter().next();
         let (Some(from), Some(to)) = (one(from), one(to)) else {
             return InjectionResult::skipped(format!("nobody is {from} or {to} now"));
         };
@@ -205,9 +206,10 @@ impl DrillBackend {
         }
     }
 
-    fn heal(&mut self, target: &FaultTarget, layer: FaultLayer, scene: &ClusterRoles, seed: u64) -> InjectionResult {
-        let members = target.resolve(scene, seed);
-        let (mut told, mut failed) = (Vec::new(), Vec::new());
+    fn heal(&mut self, target: &FaultTarget, layer: FaultLayer, roles: &ClusterRoles, seed: u64) -> InjectionResult {
+        let members = target.resolve(roles, seed);
+        let mut told = Vec::new();
+        let mut failed = Vec::new();
         let is_all = layer == FaultLayer::Everything;
         for process in self.processes.iter_mut().filter(|process| members.contains(&process.member)) {
             if is_all || layer == FaultLayer::Process {
@@ -221,7 +223,7 @@ impl DrillBackend {
         if is_all || layer == FaultLayer::Operator {
             let draining: FaultTarget = self.draining.intersection(&members).copied().collect();
             if !matches!(&draining, FaultTarget::Many(none) if none.is_empty()) {
-                let applied = self.apply_node_action("resume", &draining, scene, seed);
+                let applied = self.apply_node_action("resume", &draining, roles, seed);
                 if applied.is_injected() { told.push(applied.to_string()) } else { failed.push(applied.to_string()) }
             }
         }
@@ -272,24 +274,24 @@ impl FaultBackend for DrillBackend {
     }
 
     fn inject(&mut self, fault: &Fault, seed: u64) -> InjectionResult {
-        if let Err(why) = self.check_support(fault.kind()) {
-            return InjectionResult::skipped(why);
+        if let Err(reason) = self.check_support(fault.kind()) {
+            return InjectionResult::skipped(reason);
         }
-        let scene = self.cluster_roles();
+        let roles = self.cluster_roles();
         match fault {
-            Fault::Kill(on) => self.apply_to_processes(on, &scene, seed, DrillProcess::kill),
-            Fault::Pause(on) => self.apply_to_processes(on, &scene, seed, DrillProcess::pause),
-            Fault::Continue(on) => self.apply_to_processes(on, &scene, seed, DrillProcess::resume),
-            Fault::Restart(on) => self.restart(on, &scene, seed),
-            Fault::Drain(on) => self.apply_node_action("drain", on, &scene, seed),
-            Fault::Resume(on) => self.apply_node_action("resume", on, &scene, seed),
-            Fault::MoveShard { shard, from, to } => self.move_shard(*shard, from, to, &scene, seed),
+            Fault::Kill(on) => self.apply_to_processes(on, &roles, seed, DrillProcess::kill),
+            Fault::Pause(on) => self.apply_to_processes(on, &roles, seed, DrillProcess::pause),
+            Fault::Continue(on) => self.apply_to_processes(on, &roles, seed, DrillProcess::resume),
+            Fault::Restart(on) => self.restart(on, &roles, seed),
+            Fault::Drain(on) => self.apply_node_action("drain", on, &roles, seed),
+            Fault::Resume(on) => self.apply_node_action("resume", on, &roles, seed),
+            Fault::MoveShard { shard, from, to } => self.move_shard(*shard, from, to, &roles, seed),
             Fault::Heal { on, layer } => {
                 // Use the members in the file, so that healing also works when no node can report the topology.
                 let everybody = self.processes.iter().map(|process| process.member).collect();
                 let on = if *on == FaultTarget::All { &everybody } else { on };
-                let scene = if scene.actors.is_empty() { self.members_without_roles() } else { scene };
-                self.heal(on, *layer, &scene, seed)
+                let roles = if roles.actors.is_empty() { self.members_without_roles() } else { roles };
+                self.heal(on, *layer, &roles, seed)
             }
             other => InjectionResult::skipped(format!("a drill has no {}", other.kind())),
         }

@@ -2,8 +2,9 @@
 
 use crate::client::NodeClient;
 use anyhow::{Context, Result};
+use parking_lot::RwLock;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 /// The default client timeout, which is longer than any deadline of a node.
@@ -58,12 +59,12 @@ impl GatewayPool {
 
     /// Returns all nodes that are not marked down.
     pub fn alive(&self) -> Vec<Arc<GatewayHandle>> {
-        self.nodes.read().unwrap_or_else(PoisonError::into_inner).iter().flatten().cloned().collect()
+        self.nodes.read().iter().flatten().cloned().collect()
     }
 
     /// Stops routing requests to a node. Requests that are already in flight may fail.
     pub fn mark_down(&self, index: usize) {
-        let mut nodes = self.nodes.write().unwrap_or_else(PoisonError::into_inner);
+        let mut nodes = self.nodes.write();
         if let Some(gateway) = nodes.get_mut(index).and_then(Option::take) {
             gateway.is_marked_down.store(true, Ordering::SeqCst);
         }
@@ -71,14 +72,14 @@ impl GatewayPool {
 
     /// Adds a node to the pool.
     pub fn add(&self, addr: &str) {
-        let mut nodes = self.nodes.write().unwrap_or_else(PoisonError::into_inner);
+        let mut nodes = self.nodes.write();
         let index = nodes.len();
         nodes.push(Some(new_handle(index, addr, self.timeout)));
     }
 
     /// Resumes routing requests to a node, using new connections.
     pub fn mark_up(&self, index: usize, addr: &str) {
-        let mut nodes = self.nodes.write().unwrap_or_else(PoisonError::into_inner);
+        let mut nodes = self.nodes.write();
         if let Some(node) = nodes.get_mut(index) {
             *node = Some(new_handle(index, addr, self.timeout));
         }

@@ -43,8 +43,8 @@ pub fn wait_until(
 
 /// Waits for a job to finish and returns it. Fails if the job did not succeed.
 pub fn wait_for_success(client: &NodeClient, id: u64, within: Duration) -> Result<Value> {
-    let is_over = |job: &Value| ["succeeded", "failed", "cancelled"].iter().any(|state| job["state"] == *state);
-    let job = wait_until(client, id, "over", within, is_over)?;
+    let is_finished = |job: &Value| ["succeeded", "failed", "cancelled"].iter().any(|state| job["state"] == *state);
+    let job = wait_until(client, id, "over", within, is_finished)?;
     ensure!(job["state"] == "succeeded", "{job}");
     Ok(job)
 }
@@ -89,24 +89,28 @@ pub fn part_hashes(client: &NodeClient, version: u64) -> Result<Vec<(u64, String
 }
 
 /// Maps a node id to the node's index in the test cluster.
-pub fn node_index(lab: &TestCluster, client: &NodeClient, node: u64) -> Result<usize> {
+pub fn node_index(test_cluster: &TestCluster, client: &NodeClient, node: u64) -> Result<usize> {
     let (_, cluster) = client.get("/v1/cluster")?;
     let nodes = cluster["nodes"].as_array().context("no nodes")?;
     let addr = nodes.iter().find(|member| member["id"] == node).map(|member| member["query_addr"].clone());
     let addr = addr.with_context(|| format!("no node {node}: {cluster}"))?;
-    lab.nodes.iter().position(|member| addr == member.query_addr).with_context(|| format!("node {node} is not here"))
+    test_cluster
+        .nodes
+        .iter()
+        .position(|member| addr == member.query_addr)
+        .with_context(|| format!("node {node} is not here"))
 }
 
 /// Returns the CPU seconds that each node has used since it started, or 0 for a node that is not running.
-pub fn node_cpu_seconds(lab: &TestCluster) -> Result<Vec<f64>> {
-    lab.nodes.iter().map(|node| node.pid().map_or(Ok(0.0), cpu_seconds)).collect()
+pub fn node_cpu_seconds(cluster: &TestCluster) -> Result<Vec<f64>> {
+    cluster.nodes.iter().map(|node| node.pid().map_or(Ok(0.0), cpu_seconds)).collect()
 }
 
 /// Waits until the nodes are idle.
 ///
 /// After an import, nodes still publish counts and compact tables, and after a job they load the new version. That work
 /// would otherwise be attributed to the next measurement.
-pub fn wait_until_idle(lab: &TestCluster) -> Result<()> {
+pub fn wait_until_idle(cluster: &TestCluster) -> Result<()> {
     /// Length of one CPU usage sample.
     const WINDOW: Duration = Duration::from_secs(2);
     /// The nodes count as idle when together they use less than this fraction of one core.
@@ -115,9 +119,9 @@ pub fn wait_until_idle(lab: &TestCluster) -> Result<()> {
     const GUARD: Duration = Duration::from_secs(1_200);
     let start = Instant::now();
     loop {
-        let before: f64 = node_cpu_seconds(lab)?.iter().sum();
+        let before: f64 = node_cpu_seconds(cluster)?.iter().sum();
         std::thread::sleep(WINDOW); // a measured span of time
-        let spent = node_cpu_seconds(lab)?.iter().sum::<f64>() - before;
+        let spent = node_cpu_seconds(cluster)?.iter().sum::<f64>() - before;
         if spent < WINDOW.as_secs_f64() * IDLE {
             return Ok(());
         }

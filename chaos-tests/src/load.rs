@@ -43,7 +43,8 @@ pub fn open_loop_while(
     send: impl Fn(usize) -> Result<()> + Sync,
 ) -> Result<LoadResult> {
     ensure!(rate > 0.0 && rate <= 100_000.0, "a rate of {rate}/s: must be above 0 and at most 100,000");
-    let (next, start) = (AtomicUsize::new(0), Instant::now() + Duration::from_millis(50));
+    let next = AtomicUsize::new(0);
+    let start = Instant::now() + Duration::from_millis(50);
     let due = || {
         let number = next.fetch_add(1, Ordering::Relaxed);
         is_wanted(number).then(|| (number, start + Duration::from_secs_f64(number as f64 / rate)))

@@ -38,7 +38,9 @@ impl Percentiles {
 
 impl fmt::Display for Percentiles {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (p50, p99, max) = (self.p50(), self.quantile(0.99), self.quantile(1.0));
+        let p50 = self.p50();
+        let p99 = self.quantile(0.99);
+        let max = self.quantile(1.0);
         write!(f, "p50 {p50:>6.3}  p99 {p99:>6.3}  max {max:>6.3}  mean {:>6.3}  (n {})", self.mean(), self.count())
     }
 }

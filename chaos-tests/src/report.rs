@@ -25,9 +25,9 @@ use anyhow::Result;
 /// # Errors
 /// Fails if a chart cannot be drawn.
 pub fn render_page(trial: &ChaosRun) -> Result<String> {
-    let story = chart_data::ChartData::from_run(trial);
-    let charts = chart::ReportCharts::draw(&story)?;
-    Ok(page::render(trial, &story, &charts).into_string())
+    let builder = chart_data::ChartData::from_run(trial);
+    let charts = chart::ReportCharts::draw(&builder)?;
+    Ok(page::render(trial, &builder, &charts).into_string())
 }
 
 #[cfg(test)]

@@ -126,8 +126,8 @@ fn record_history(
     let clients = WorkloadRunner::new(&tape, &gates, &scenario.workload, options.seed, options.prefix);
     prepare(stage, scenario, &clients, &tape, &view)?;
 
-    let is_over = AtomicBool::new(false);
-    let watch = ClusterMonitor { history_writer: &tape, gateway_tracker: &gates, is_stopped: &is_over };
+    let is_finished = AtomicBool::new(false);
+    let watch = ClusterMonitor { history_writer: &tape, gateway_tracker: &gates, is_stopped: &is_finished };
     let mut run = PhaseRunner::new(stage, scenario, *options, &tape, &gates, &clients);
     let outcome = std::thread::scope(|scope| {
         watch.spawn(scope);
@@ -135,7 +135,7 @@ fn record_history(
         let outcome = run.run_phases(schedule);
         clients.stop();
         let load = load.join().map_err(|_| anyhow::anyhow!("the clients panicked"));
-        is_over.store(true, Ordering::SeqCst);
+        is_finished.store(true, Ordering::SeqCst);
         outcome.and(load.flatten())
     });
     let outcome = outcome.and_then(|()| run.audit());
@@ -176,7 +176,7 @@ fn prepare(
     stage: &dyn ProcessBackend,
     scenario: &ChaosScenario,
     clients: &WorkloadRunner<'_>,
-    tape: &HistoryWriter,
+    history_writer: &HistoryWriter,
     view: &ClusterTopology,
 ) -> Result<()> {
     clients.seed_events(SEED_EVENTS_PER_USER)?;
@@ -186,7 +186,7 @@ fn prepare(
     match stage.kind() {
         BackendKind::Drill => {
             let text = "the cluster has no model, and a drill trains none: no answer is personal".to_owned();
-            tape.record_observation(Observation::Note { text });
+            history_writer.record_observation(Observation::Note { text });
         }
         _ => drop(audit::cli_stdout(stage, &["train", "--dim", "8", "--epochs", "3", "--holdout", "0", "--wait"])?),
     }

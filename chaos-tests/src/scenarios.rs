@@ -53,8 +53,8 @@ pub fn find(name_or_file: &str) -> Result<ChaosScenario> {
     }
     match docent_trial::matrix::find(name_or_file) {
         Some(row) => {
-            let why = row.missing_feature.unwrap_or("nobody wrote it yet");
-            bail!("scenario {name_or_file} is missing ({why}); `docent-chaos list` shows those that are there")
+            let reason = row.missing_feature.unwrap_or("nobody wrote it yet");
+            bail!("scenario {name_or_file} is missing ({reason}); `docent-chaos list` shows those that are there")
         }
         None => bail!(
             "there is no scenario `{name_or_file}`, and no file of that name; `docent-chaos list` shows all names"
@@ -67,11 +67,11 @@ pub fn find(name_or_file: &str) -> Result<ChaosScenario> {
 /// # Errors
 /// Fails if a built-in scenario is invalid.
 pub fn available() -> Result<Vec<(String, BackendKind)>> {
-    let worlds = |scenario: ChaosScenario| {
-        let ChaosScenario { name, worlds, .. } = scenario;
-        worlds.into_iter().map(move |world| (name.clone(), world))
+    let backends = |scenario: ChaosScenario| {
+        let ChaosScenario { name, worlds: backends, .. } = scenario;
+        backends.into_iter().map(move |backend| (name.clone(), backend))
     };
-    Ok(all()?.into_iter().flat_map(worlds).collect())
+    Ok(all()?.into_iter().flat_map(backends).collect())
 }
 
 #[cfg(test)]

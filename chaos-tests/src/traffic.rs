@@ -6,10 +6,10 @@ use crate::client::NodeClient;
 use crate::gateway_pool::{GatewayHandle, GatewayPool};
 use crate::load::{LoadResult, open_loop_while};
 use anyhow::{Context, Result, anyhow, ensure};
+use parking_lot::{Mutex, MutexGuard};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 /// The limit on requests of each kind in flight. It covers half of the shards being leaderless for three seconds, with
@@ -87,15 +87,15 @@ impl TrafficReport {
 
     /// Returns violations for queries that failed through alive nodes and for batches that were never acknowledged.
     pub fn violations(&self) -> Vec<String> {
-        let mut wrong = Vec::new();
+        let mut problems = Vec::new();
         if let Some(failure) = self.queries.failures.first() {
             let count = self.queries.failures.len();
-            wrong.push(format!("{count} queries through living nodes failed, such as: {failure}"));
+            problems.push(format!("{count} queries through living nodes failed, such as: {failure}"));
         }
         if let Some(failure) = self.events.failures.first() {
-            wrong.push(format!("{} batches were never acked, such as: {failure}", self.events.failures.len()));
+            problems.push(format!("{} batches were never acked, such as: {failure}", self.events.failures.len()));
         }
-        wrong
+        problems
     }
 }
 
@@ -113,7 +113,7 @@ pub struct TrafficGenerator<'a> {
 }
 
 fn lock_ignoring_poison<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock()
 }
 
 /// Returns a `like` event with the given id.
@@ -122,8 +122,8 @@ pub fn event(id: &str, user: usize, item: usize) -> Value {
 }
 
 /// Returns true unless the response reports that the user's state was unavailable.
-pub fn is_personalized(answer: &Value) -> bool {
-    let degraded = answer["coverage"]["degraded"].as_array().map(Vec::as_slice).unwrap_or_default();
+pub fn is_personalized(response: &Value) -> bool {
+    let degraded = response["coverage"]["degraded"].as_array().map(Vec::as_slice).unwrap_or_default();
     !degraded.iter().any(|part| part["kind"] == "user_state")
 }
 
@@ -211,28 +211,30 @@ impl<'a> TrafficGenerator<'a> {
 
     /// Sends a batch of events for one user, retrying with the same event ids until it is acknowledged.
     fn write_batch(&self, number: usize) -> Result<()> {
-        let (start, user) = (Instant::now(), number.wrapping_mul(7_919) % self.load.user_count);
+        let start = Instant::now();
+        let user = number.wrapping_mul(7_919) % self.load.user_count;
         let event =
             |i: usize| event(&format!("{}-{number}-{i}", self.name), user, self.item_for_user(user, number * 31 + i));
         let events: Vec<Value> = (0..self.load.batch_size).map(event).collect();
         for attempt in 0.. {
             let gateway = self.gateways.pick(number + attempt)?;
-            let answer = gateway.client.ingest(&events);
-            if lock_ignoring_poison(&self.acked_events).record_batch(&events, answer.as_ref().ok().map(Vec::as_slice)) {
+            let response = gateway.client.ingest(&events);
+            if lock_ignoring_poison(&self.acked_events).record_batch(&events, response.as_ref().ok().map(Vec::as_slice))
+            {
                 break;
             }
-            self.record_failed_attempt(&gateway, format!("{answer:?}"));
-            ensure!(start.elapsed() < RETRY_TIMEOUT, "a batch was not acked in {RETRY_TIMEOUT:?}, last: {answer:?}");
+            self.record_failed_attempt(&gateway, format!("{response:?}"));
+            ensure!(start.elapsed() < RETRY_TIMEOUT, "a batch was not acked in {RETRY_TIMEOUT:?}, last: {response:?}");
             std::thread::sleep(RETRY_PAUSE); // a client's pause before it tries again
         }
         Ok(())
     }
 
-    fn record_failed_attempt(&self, gateway: &GatewayHandle, why: String) {
+    fn record_failed_attempt(&self, gateway: &GatewayHandle, reason: String) {
         if gateway.is_marked_down() {
             self.interrupted.fetch_add(1, Ordering::Relaxed);
         } else {
-            lock_ignoring_poison(&self.failed_attempts).push(format!("node {}: {why}", gateway.index + 1));
+            lock_ignoring_poison(&self.failed_attempts).push(format!("node {}: {reason}", gateway.index + 1));
         }
     }
 
@@ -249,10 +251,10 @@ impl<'a> TrafficGenerator<'a> {
     }
 
     fn query_and_validate(&self, gateway: &GatewayHandle, user: usize) -> Result<()> {
-        let answer = gateway.client.recommend(&format!("u{user}"), self.load.page_size as u32)?;
-        let items = answer["items"].as_array().map_or(0, Vec::len);
-        ensure!(items == self.load.page_size, "{items} of {} items: {answer}", self.load.page_size);
-        self.non_personalized.fetch_add(u64::from(!is_personalized(&answer)), Ordering::Relaxed);
+        let response = gateway.client.recommend(&format!("u{user}"), self.load.page_size as u32)?;
+        let items = response["items"].as_array().map_or(0, Vec::len);
+        ensure!(items == self.load.page_size, "{items} of {} items: {response}", self.load.page_size);
+        self.non_personalized.fetch_add(u64::from(!is_personalized(&response)), Ordering::Relaxed);
         Ok(())
     }
 }

@@ -19,9 +19,9 @@ use docent_trial::history::{CallOutcome, CallResponse, ClientCall, ClientOperati
 use docent_trial::workload::CRAWLER_USER_ID;
 use docent_trial::{GroupName, MemberName, Workload};
 use pacer::RequestPacer;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 /// The maximum number of reads, and separately of writes, in flight. At the default rates this covers three seconds in
@@ -65,7 +65,7 @@ pub struct WorkloadRunner<'a> {
 }
 
 fn lock_ignoring_poison<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock()
 }
 
 impl<'a> WorkloadRunner<'a> {
@@ -135,7 +135,8 @@ impl<'a> WorkloadRunner<'a> {
     /// Builds one initial event. Users and items fall into ten taste groups, and users like items of their own group.
     fn seed_event(&self, number: u32) -> ClientCall {
         const KINDS: u32 = 10;
-        let (user, round) = (number % self.workload.users, number / self.workload.users);
+        let user = number % self.workload.users;
+        let round = number / self.workload.users;
         let item = (round.wrapping_mul(7) + user / KINDS) * KINDS + user % KINDS;
         self.with_prefix(ClientCall::Event {
             event_id: format!("sown-{number}"),
@@ -176,7 +177,8 @@ impl<'a> WorkloadRunner<'a> {
                 )
             });
             let growth = scope.spawn(|| self.add_new_items());
-            let (slow, greedy) = (self.workload.slow_readers as usize, self.workload.greedy_readers as usize);
+            let slow = self.workload.slow_readers as usize;
+            let greedy = self.workload.greedy_readers as usize;
             let swamp = |number| scope.spawn(move || self.flood_with_requests(number, number < slow));
             let swamps: Vec<_> = (0..slow + greedy).map(swamp).collect();
             let readers = load::send_on_schedule(
@@ -249,7 +251,8 @@ impl<'a> WorkloadRunner<'a> {
 
     fn crawl(&self, number: usize) -> Result<()> {
         if self.crawl_pacer.has_chaos_started() {
-            let (user, n) = (CRAWLER_USER_ID.to_owned(), self.workload.n);
+            let user = CRAWLER_USER_ID.to_owned();
+            let n = self.workload.n;
             self.send_one(
                 number,
                 &self.with_prefix(ClientCall::Recommend { user, n, exclude: [].into(), session: None }),
@@ -377,7 +380,7 @@ fn is_acked(outcome: &CallOutcome) -> bool {
 
 /// Returns true if the operation is a query that failed although its gateway was healthy.
 pub fn is_failed_query(operation: &ClientOperation) -> bool {
-    let is_failed = |refusal: &docent_trial::history::CallError| !refusal.is_of_gateway;
+    let is_failed = |error_response: &docent_trial::history::CallError| !error_response.is_of_gateway;
     operation.call.is_query()
-        && matches!(&operation.outcome, CallOutcome::Rejected(refusal) | CallOutcome::Unknown(refusal) if is_failed(refusal))
+        && matches!(&operation.outcome, CallOutcome::Rejected(error_response) | CallOutcome::Unknown(error_response) if is_failed(error_response))
 }

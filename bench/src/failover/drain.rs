@@ -12,10 +12,10 @@ use docent_chaos::leaders;
 use docent_chaos::percentiles::Percentiles;
 use docent_chaos::test_cluster::TestCluster;
 use docent_chaos::traffic;
+use parking_lot::{Mutex, MutexGuard};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 /// The pause between two writes of a shard's writer.
@@ -94,7 +94,7 @@ pub(crate) struct DrainResults {
 }
 
 fn lock_ignoring_poison<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock()
 }
 
 impl DrainMonitor {
@@ -128,14 +128,11 @@ impl DrainMonitor {
             let is_acked = lock_ignoring_poison(&self.acked_events)
                 .record_batch(&[event], outcome.as_ref().ok().map(Vec::as_slice));
             let now = began.elapsed().as_secs_f64();
-            match is_acked {
-                true => lock_ignoring_poison(&self.timelines)
-                    .entry(shard.to_owned())
-                    .or_default()
-                    .acks
-                    .push((now, now - sent)),
-                false => lock_ignoring_poison(&self.failed_writes)
-                    .push(format!("{shard} through node {}: {outcome:?}", gateway.index + 1)),
+            if is_acked {
+                lock_ignoring_poison(&self.timelines).entry(shard.to_owned()).or_default().acks.push((now, now - sent))
+            } else {
+                lock_ignoring_poison(&self.failed_writes)
+                    .push(format!("{shard} through node {}: {outcome:?}", gateway.index + 1))
             }
             std::thread::sleep(WRITE_PAUSE); // a writer's pace
         }
@@ -149,8 +146,8 @@ impl DrainMonitor {
                 let until = began.elapsed().as_secs_f64();
                 let mut tracks = lock_ignoring_poison(&self.timelines);
                 for (group, replica) in replicas.iter().filter(|(_, replica)| replica.is_leader) {
-                    let sighting = LeaderObservation { from, until, term: replica.term };
-                    tracks.entry(leaders::shard_name(*group)).or_default().leader_observations.push(sighting);
+                    let observation = LeaderObservation { from, until, term: replica.term };
+                    tracks.entry(leaders::shard_name(*group)).or_default().leader_observations.push(observation);
                 }
             }
             std::thread::sleep(POLL_INTERVAL); // between looks at another process
@@ -159,9 +156,9 @@ impl DrainMonitor {
 
     /// Returns the measurements and the record of acknowledged events.
     pub(crate) fn into_results(self) -> (DrainResults, AckedEvents) {
-        let tracks = self.timelines.into_inner().unwrap_or_else(PoisonError::into_inner);
-        let mut findings = DrainResults {
-            failed_writes: self.failed_writes.into_inner().unwrap_or_else(PoisonError::into_inner),
+        let tracks = self.timelines.into_inner();
+        let mut violations = DrainResults {
+            failed_writes: self.failed_writes.into_inner(),
             acked_write_count: tracks.values().map(|track| track.acks.len()).sum(),
             ..DrainResults::default()
         };
@@ -169,10 +166,10 @@ impl DrainMonitor {
         for (shard, track) in &tracks {
             let hand_overs = track.transfers(shard);
             calm.extend(track.baseline_gaps(&hand_overs));
-            findings.transfers.extend(hand_overs);
+            violations.transfers.extend(hand_overs);
         }
-        findings.baseline_gaps = Percentiles::new(calm);
-        (findings, self.acked_events.into_inner().unwrap_or_else(PoisonError::into_inner))
+        violations.baseline_gaps = Percentiles::new(calm);
+        (violations, self.acked_events.into_inner())
     }
 }
 
@@ -185,7 +182,8 @@ impl ShardTimeline {
         }
         let spans: Vec<(f64, f64)> = terms.into_values().collect();
         let hand_over = |pair: &[(f64, f64)]| {
-            let ((_, last), (first, _)) = (pair[0], pair[1]);
+            let (_, last) = pair[0];
+            let (first, _) = pair[1];
             let window = (last.min(first) - TRANSFER_WINDOW_MARGINS_S.0, first + TRANSFER_WINDOW_MARGINS_S.1);
             ObservedTransfer {
                 shard: shard.to_owned(),
@@ -314,25 +312,25 @@ impl DrainResults {
             self.acked_write_count,
             self.failed_writes.len()
         );
-        let mut wrong = Vec::new();
+        let mut problems = Vec::new();
         if self.transfers.is_empty() {
-            wrong.push("no shard was handed over".to_owned());
+            problems.push("no shard was handed over".to_owned());
         }
         if let Some(refused) = self.failed_writes.first() {
-            wrong.push(format!("{} writes of the writers failed, such as {refused}", self.failed_writes.len()));
+            problems.push(format!("{} writes of the writers failed, such as {refused}", self.failed_writes.len()));
         }
         if unled.quantile(0.99) > bound {
-            wrong.push(format!("p99 without a leader is {:.3} s, over {bound:.3} s", unled.quantile(0.99)));
+            problems.push(format!("p99 without a leader is {:.3} s, over {bound:.3} s", unled.quantile(0.99)));
         }
         // On a busy machine writers stall even without a transfer, so that delay is not blamed on transfers.
         let usual = self.baseline_gaps.quantile(0.99);
         if unwritten.quantile(0.99) > bound + usual {
-            wrong.push(format!(
+            problems.push(format!(
                 "p99 without an acked write is {:.3} s, more than {bound:.3} s over the {usual:.3} s without a hand-over",
                 unwritten.quantile(0.99)
             ));
         }
-        wrong
+        problems
     }
 }
 

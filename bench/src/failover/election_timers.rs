@@ -59,8 +59,10 @@ impl DetectionTime {
 
     /// Formats the range for a single follower, and the median and mean for the first of two.
     pub(crate) fn describe(&self) -> String {
-        let (from, to) = (self.single_follower.quantile(0.0), self.single_follower.quantile(1.0));
-        let (p50, mean) = (self.first_of_two(0.5), self.first_of_two_mean());
+        let from = self.single_follower.quantile(0.0);
+        let to = self.single_follower.quantile(1.0);
+        let p50 = self.first_of_two(0.5);
+        let mean = self.first_of_two_mean();
         format!("{from:.0} to {to:.0} ms, the first of two survivors after {p50:.0} ms (p50), {mean:.0} ms (mean)")
     }
 }

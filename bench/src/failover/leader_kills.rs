@@ -10,9 +10,9 @@ use docent_chaos::gateway_pool::GatewayPool;
 use docent_chaos::leaders::{self, GaugesByGroup};
 use docent_chaos::test_cluster::TestCluster;
 use docent_chaos::traffic::{self, TrafficGenerator};
+use parking_lot::Mutex;
 use serde_json::json;
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 /// The timeout of one probe request. The time to the first success is overestimated by at most this much.
@@ -152,8 +152,10 @@ impl FailoverDrill<'_> {
                 let users =
                     self.users_by_shard.get(&shard).with_context(|| format!("no user of {shard} is known"))?.as_slice();
                 let through = |addr: &String, place: usize| {
-                    let (client, ledgers) = (NodeClient::with_timeout(addr, PROBE_TIMEOUT), &ledgers);
-                    let (prefix, asking) = (format!("probe-{number}-{group}-{place}"), client.clone());
+                    let client = NodeClient::with_timeout(addr, PROBE_TIMEOUT);
+                    let ledgers = &ledgers;
+                    let prefix = format!("probe-{number}-{group}-{place}");
+                    let asking = client.clone();
                     let write = scope.spawn(move || time_to_first_ack(&client, &prefix, users, killed, ledgers));
                     let ask = scope.spawn(move || {
                         time_to_first_success(killed, |i| gets_personalized_response(&asking, users[i % users.len()]))
@@ -175,8 +177,8 @@ impl FailoverDrill<'_> {
             // The threads that poll the gauges exit on their own once every group has a leader.
             Ok(outages)
         })?;
-        self.traffic.acked_events().merge(ledgers.into_inner().unwrap_or_default());
-        let found = found.into_inner().unwrap_or_default();
+        self.traffic.acked_events().merge(ledgers.into_inner());
+        let found = found.into_inner();
         let seen = |group: &u64| found.get(group).copied().unwrap_or_default();
         Ok(terms
             .keys()
@@ -230,7 +232,7 @@ fn poll_elections(
     while killed.elapsed() < MAX_OUTAGE {
         if let Ok(replicas) = leaders::fetch_replica_gauges(&client) {
             let now = killed.elapsed().as_secs_f64();
-            let mut found = found.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+            let mut found = found.lock();
             for (group, term) in terms {
                 let Some(replica) = replicas.get(group) else { continue };
                 let seen = found.entry(*group).or_default();
@@ -262,13 +264,13 @@ fn time_to_first_ack(
         let event = traffic::event(&format!("{prefix}-{i}"), users[i % users.len()], i % 100);
         ledger.send(client, &[event]).is_ok()
     });
-    ledgers.lock().unwrap_or_else(std::sync::PoisonError::into_inner).merge(ledger);
+    ledgers.lock().merge(ledger);
     acked
 }
 
 fn gets_personalized_response(client: &NodeClient, user: usize) -> bool {
     let request = json!({ "user_id": format!("u{user}"), "n": 10, "deadline_ms": PROBE_TIMEOUT.as_millis() as u64 });
-    client.recommend_with(request).is_ok_and(|answer| traffic::is_personalized(&answer))
+    client.recommend_with(request).is_ok_and(|response| traffic::is_personalized(&response))
 }
 
 #[cfg(test)]

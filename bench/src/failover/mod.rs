@@ -24,8 +24,8 @@ use drain::DrainMonitor;
 use election_timers::DOCENT_TIMERS;
 use etcd::EtcdCluster;
 use leader_kills::{FailoverDrill, FailoverRound, PROBE_TIMEOUT, ShardOutage, earliest_time, latest_time};
+use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 /// Compares the failover time of a local three-node cluster with etcd's, or measures draining one of four nodes.
@@ -80,10 +80,7 @@ pub(crate) fn run_command(args: FailoverArgs) -> Result<()> {
         args.rounds() > 0 && args.batch > 0 && args.etcd_heartbeat_ms > 0 && args.etcd_kills > 0,
         "rounds, batch, heartbeat and kills must be above 0"
     );
-    match args.drain {
-        true => run_drain_benchmark(&args),
-        false => run_failover_benchmark(&args),
-    }
+    if args.drain { run_drain_benchmark(&args) } else { run_failover_benchmark(&args) }
 }
 
 impl FailoverArgs {
@@ -105,18 +102,18 @@ impl FailoverArgs {
 }
 
 /// Runs the final checks common to both drills. Fails if they find a violation or if one was passed in.
-fn finish(mut lab: TestCluster, traffic: &TrafficGenerator<'_>, mut wrong: Vec<String>) -> Result<()> {
-    lab.wait_ready(Duration::from_secs(90))?;
-    let audit = traffic.acked_events().audit(&lab);
+fn finish(mut cluster: TestCluster, traffic: &TrafficGenerator<'_>, mut problems: Vec<String>) -> Result<()> {
+    cluster.wait_ready(Duration::from_secs(90))?;
+    let audit = traffic.acked_events().audit(&cluster);
     match audit {
         Ok(()) => println!("audit: {} acked events, each exported exactly once", traffic.acked_events().acked_count()),
-        Err(error) => wrong.push(format!("audit: {error:#}")),
+        Err(error) => problems.push(format!("audit: {error:#}")),
     }
-    let complaints = lab.logged_problems();
+    let complaints = cluster.logged_problems();
     complaints.iter().take(10).for_each(|line| println!("in a log: {line}"));
     println!("{} lines of WARN, ERROR or panic in the logs; load average {}", complaints.len(), load_average());
-    if !wrong.is_empty() {
-        bail!("{}", wrong.join("; "));
+    if !problems.is_empty() {
+        bail!("{}", problems.join("; "));
     }
     Ok(())
 }
@@ -126,31 +123,31 @@ fn run_drain_benchmark(args: &FailoverArgs) -> Result<()> {
         "three coordinators, four nodes, RF 3, 8 user and 4 item shards; {} events/s in batches of {} and {} queries/s through all nodes, and a writer a user shard",
         args.events, args.batch, args.queries
     );
-    let lab = TestCluster::start(&TestClusterOptions { nodes: 4, ..TestClusterOptions::default() })?;
-    let gateways = GatewayPool::new(&lab.addresses());
+    let test_cluster = TestCluster::start(&TestClusterOptions { nodes: 4, ..TestClusterOptions::default() })?;
+    let gateways = GatewayPool::new(&test_cluster.addresses());
     let traffic = TrafficGenerator::new("load", &gateways, args.load());
-    let homes = traffic.seed_histories(&lab.client(0), 8)?;
-    lab.run_cli(&["train", "--wait", "--dim", "16", "--epochs", "3", "--holdout", "0"])?;
+    let homes = traffic.seed_histories(&test_cluster.client(0), 8)?;
+    test_cluster.run_cli(&["train", "--wait", "--dim", "16", "--epochs", "3", "--holdout", "0"])?;
     let watch = DrainMonitor::default();
     let report = std::thread::scope(|scope| {
         let running = scope.spawn(|| traffic.run());
         let watching = scope.spawn(|| watch.run(&gateways, &homes));
-        let outcome = run_drain_rounds(args, &drain::DrainDrill { cluster: &lab });
+        let outcome = run_drain_rounds(args, &drain::DrainDrill { cluster: &test_cluster });
         traffic.stop();
         watch.stop();
         let report = running.join().map_err(|_| anyhow!("the load panicked")).flatten();
         watching.join().map_err(|_| anyhow!("a writer panicked"))?;
         outcome.and(report)
     })?;
-    let (findings, ledger) = watch.into_results();
+    let (violations, ledger) = watch.into_results();
     traffic.acked_events().merge(ledger);
-    let mut wrong = findings.print_and_check(f64::from(args.unled_max_ms) / 1e3);
+    let mut problems = violations.print_and_check(f64::from(args.unled_max_ms) / 1e3);
     report.print();
-    wrong.extend(report.violations());
+    problems.extend(report.violations());
     if let Some(refused) = report.failed_attempts.first() {
-        wrong.push(format!("{} first tries of writes failed, such as {refused}", report.failed_attempts.len()));
+        problems.push(format!("{} first tries of writes failed, such as {refused}", report.failed_attempts.len()));
     }
-    finish(lab, &traffic, wrong)
+    finish(test_cluster, &traffic, problems)
 }
 
 fn run_drain_rounds(args: &FailoverArgs, drill: &drain::DrainDrill<'_>) -> Result<()> {
@@ -188,8 +185,8 @@ fn run_failover_benchmark(args: &FailoverArgs) -> Result<()> {
         let report = running.join().map_err(|_| anyhow!("the load panicked")).flatten();
         outcome.and_then(|(rounds, yardstick)| Ok((rounds, yardstick, report?)))
     })?;
-    let wrong = print_and_check(&rounds, &yardstick, &report);
-    finish(lab, &traffic, wrong)
+    let problems = print_and_check(&rounds, &yardstick, &report);
+    finish(lab, &traffic, problems)
 }
 
 fn print_setup(args: &FailoverArgs, etcd_timers: election_timers::EtcdTimers) -> Result<()> {
@@ -226,7 +223,8 @@ fn run_failover_rounds(
     mut drill: FailoverDrill<'_>,
     etcd: &mut Option<EtcdCluster>,
 ) -> Result<(Vec<FailoverRound>, EtcdOutages)> {
-    let (mut rounds, mut yardstick) = (Vec::new(), Vec::new());
+    let mut rounds = Vec::new();
+    let mut yardstick = Vec::new();
     for number in 1..=args.rounds() {
         std::thread::sleep(Duration::from_millis(args.settle_ms)); // a cluster at rest under load: what is measured
         let round = drill.run_round(number).with_context(|| format!("round {number}"))?;
@@ -256,19 +254,20 @@ fn run_failover_rounds(
 /// Kills and restarts etcd's leader while etcd receives about as many writes as one Docent shard. Returns the write
 /// outage in seconds.
 fn etcd_round(etcd: &mut EtcdCluster, settle_ms: u64) -> Result<Option<f64>> {
-    let (addresses, is_over) = (etcd.addresses(), AtomicBool::new(false));
+    let addresses = etcd.addresses();
+    let is_finished = AtomicBool::new(false);
     std::thread::scope(|scope| {
         scope.spawn(|| {
             let clients: Vec<NodeClient> =
                 addresses.iter().map(|addr| NodeClient::with_timeout(addr, PROBE_TIMEOUT)).collect();
-            for client in clients.iter().cycle().take_while(|_| !is_over.load(Ordering::SeqCst)) {
+            for client in clients.iter().cycle().take_while(|_| !is_finished.load(Ordering::SeqCst)) {
                 etcd::put_probe_key(client);
                 std::thread::sleep(Duration::from_millis(80)); // 12 writes a second, as a shard of ours gets
             }
         });
         std::thread::sleep(Duration::from_millis(settle_ms)); // under these writes, as ours is under its own
         let outcome = kill_etcd_leader(etcd);
-        is_over.store(true, Ordering::SeqCst);
+        is_finished.store(true, Ordering::SeqCst);
         outcome
     })
 }
@@ -284,12 +283,12 @@ fn kill_etcd_leader(etcd: &mut EtcdCluster) -> Result<Option<f64>> {
             scope.spawn(|| {
                 let client = NodeClient::with_timeout(addr, PROBE_TIMEOUT);
                 let time = leader_kills::time_to_first_success(killed, |_| etcd::put_probe_key(&client));
-                times.lock().unwrap_or_else(PoisonError::into_inner).push(time);
+                times.lock().push(time);
             });
         }
     });
     etcd.restart(leader)?;
-    Ok(earliest_time(&times.into_inner().unwrap_or_default()))
+    Ok(earliest_time(&times.into_inner()))
 }
 
 /// Prints the measurements and returns the violations.
@@ -297,7 +296,8 @@ fn print_and_check(rounds: &[FailoverRound], yardstick: &EtcdOutages, report: &T
     let outages: Vec<&ShardOutage> = rounds.iter().flat_map(|round| &round.outages).collect();
     let of =
         |pick: &dyn Fn(&ShardOutage) -> Option<f64>| Percentiles::new(outages.iter().filter_map(|outage| pick(outage)));
-    let (written, personal) = (of(&|o| earliest_time(&o.first_ack_s)), of(&|o| earliest_time(&o.first_personalized_s)));
+    let written = of(&|o| earliest_time(&o.first_ack_s));
+    let personal = of(&|o| earliest_time(&o.first_personalized_s));
     println!(
         "\n{} rounds, {} times a user shard lost its leader; seconds from the SIGKILL:",
         rounds.len(),
@@ -340,18 +340,23 @@ fn find_violations(
     yardstick: &EtcdOutages,
     report: &TrafficReport,
 ) -> Vec<String> {
-    let ((written, personal, etcd), mut wrong) = (spreads, report.violations());
+    let (written, personal, etcd) = spreads;
+    let mut problems = report.violations();
     let endless = outages
         .iter()
         .filter(|o| latest_time(&o.first_ack_s).is_none() || latest_time(&o.first_personalized_s).is_none());
     if let Some(outage) = endless.clone().next() {
-        wrong.push(format!("{} outages did not end in 30 s, such as {outage:?}", endless.count()));
+        problems.push(format!("{} outages did not end in 30 s, such as {outage:?}", endless.count()));
     }
     if yardstick.iter().any(Option::is_none) {
-        wrong.push("an outage of etcd did not end in 30 s".to_owned());
+        problems.push("an outage of etcd did not end in 30 s".to_owned());
     }
     if !yardstick.is_empty() && written.p50() > etcd.p50() {
-        wrong.push(format!("our p50 write outage, {:.3} s, is longer than etcd's, {:.3} s", written.p50(), etcd.p50()));
+        problems.push(format!(
+            "our p50 write outage, {:.3} s, is longer than etcd's, {:.3} s",
+            written.p50(),
+            etcd.p50()
+        ));
     }
     if !yardstick.is_empty() && personal.p50() > etcd.p50() {
         println!(
@@ -360,5 +365,5 @@ fn find_violations(
             etcd.p50()
         );
     }
-    wrong
+    problems
 }

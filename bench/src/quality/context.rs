@@ -17,7 +17,8 @@ const CHECK_INS: usize = 3_000;
 type ContextCase<'a> = (&'a CorpusEvent, Value);
 
 pub(crate) fn foursquare(args: &QualityArgs, report: &mut QualityReport) -> Result<()> {
-    let ((mut train, mut test), venues) = (datasets::foursquare(args.validation)?, datasets::venues()?);
+    let (mut train, mut test) = datasets::foursquare(args.validation)?;
+    let venues = datasets::venues()?;
     // Use the location of the previous check-in, because that of the check-in itself would leak the target.
     let mut latest = BTreeMap::new();
     for event in train.iter_mut().chain(&mut test) {
@@ -25,7 +26,9 @@ pub(crate) fn foursquare(args: &QualityArgs, report: &mut QualityReport) -> Resu
         let place = previous.and_then(|venue| venues.items.get(&venue)?["attributes"]["place"].as_str());
         event.context.extend(place.map(|place| ("place", place.to_owned())));
     }
-    let (seen, mut since, mut cases) = (datasets::items_by_user(&train), ItemsByUser::new(), Vec::new());
+    let seen = datasets::items_by_user(&train);
+    let mut since = ItemsByUser::new();
+    let mut cases = Vec::new();
     for event in test.iter().filter(|event| !user_has_item(&seen, event.user, event.item)) {
         // Test check-ins are never imported, so the request has to exclude their venues explicitly.
         let visited = since.entry(event.user).or_default();
@@ -51,8 +54,8 @@ pub(crate) fn foursquare(args: &QualityArgs, report: &mut QualityReport) -> Resu
 /// user has used before, so the rows with a new app are also reported separately.
 pub(crate) fn frappe(args: &QualityArgs, report: &mut QualityReport) -> Result<()> {
     let (train, test) = datasets::frappe(args.validation)?;
-    let (cluster, seen) =
-        (start_and_train_hybrid(args, &train, &CorpusMetadata::default(), "")?, datasets::items_by_user(&train));
+    let cluster = start_and_train_hybrid(args, &train, &CorpusMetadata::default(), "")?;
+    let seen = datasets::items_by_user(&train);
     for (rows, include_seen, must) in [
         ("rows with a new app", false, QualityRequirement::Unconstrained),
         ("rows, known apps included", true, QualityRequirement::ClearlyWin),

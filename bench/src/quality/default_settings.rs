@@ -11,8 +11,9 @@ use docent_chaos::corpus::{CorpusEvent, CorpusMetadata};
 pub(crate) fn movielens(args: &QualityArgs, report: &mut QualityReport) -> Result<()> {
     let mut trial =
         QualityExperiment::start(args, datasets::movielens(args.validation)?, &CorpusMetadata::default(), "", 10)?;
-    let (ours, popularity, blend) =
-        (trial.score_live_version()?, trial.score_baseline("popularity")?, trial.score_baseline("blend")?);
+    let ours = trial.score_live_version()?;
+    let popularity = trial.score_baseline("popularity")?;
+    let blend = trial.score_baseline("blend")?;
     report.print_title("3. Plain `docent train`", ours.len());
     report.compare(NDCG_10, ("hybrid", &ours), ("popularity", &popularity), QualityRequirement::Unconstrained);
     report.compare(NDCG_10, ("hybrid", &ours), ("blend", &blend), QualityRequirement::Reach(0.130, 0.135));
@@ -36,9 +37,10 @@ pub(crate) fn foursquare(args: &QualityArgs, report: &mut QualityReport) -> Resu
 
 pub(crate) fn gowalla(args: &QualityArgs, report: &mut QualityReport) -> Result<()> {
     let train = datasets::read_pairs(GOWALLA, "train.txt")?;
-    let parts = match args.validation {
-        true => datasets::hold_out(train, 10, "validation"),
-        false => (train, datasets::read_pairs(GOWALLA, "test.txt")?),
+    let parts = if args.validation {
+        datasets::hold_out(train, 10, "validation")
+    } else {
+        (train, datasets::read_pairs(GOWALLA, "test.txt")?)
     };
     measure_id_only(args, report, parts)
 }
@@ -46,7 +48,8 @@ pub(crate) fn gowalla(args: &QualityArgs, report: &mut QualityReport) -> Result<
 fn measure_id_only(args: &QualityArgs, report: &mut QualityReport, (train, test): TrainTestEvents) -> Result<()> {
     let mut trial =
         QualityExperiment::start(args, (datasets::without_repeats(train), test), &CorpusMetadata::default(), "", 20)?;
-    let (ours, blend) = (trial.score_live_version()?, trial.score_baseline("blend")?);
+    let ours = trial.score_live_version()?;
+    let blend = trial.score_baseline("blend")?;
     report.print_title("9. Ids alone", ours.len());
     for metric in [RECALL_20, NDCG_20] {
         report.compare(metric, ("default", &ours), ("blend", &blend), QualityRequirement::NotClearlyLose);

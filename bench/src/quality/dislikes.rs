@@ -42,11 +42,12 @@ struct RatingsSplit {
 /// Measures the effect of dislikes for every algorithm that recommends from the user's history.
 pub(crate) fn measure() -> Result<()> {
     let ratings = read_ratings()?;
-    let lab = TestCluster::start(&TestClusterOptions::default())?;
-    let (client, file) = (lab.client(0), lab.dir().join("ratings.csv"));
+    let cluster = TestCluster::start(&TestClusterOptions::default())?;
+    let client = cluster.client(0);
+    let file = cluster.dir().join("ratings.csv");
     std::fs::write(&file, &ratings.events)?;
     put_rating_schema(&client, DISLIKES_BELOW)?;
-    lab.run_cli(&["import", "csv", path_str(&file)?, "--type", "rating"])?;
+    cluster.run_cli(&["import", "csv", path_str(&file)?, "--type", "rating"])?;
     println!(
         "ml-latest-small: NDCG@{K} of later likes, {} users, and how many of {K} are like something disliked",
         ratings.test_likes.len()
@@ -55,26 +56,27 @@ pub(crate) fn measure() -> Result<()> {
         "  {:<8} {:>8} {:>8}   {:<28} {:>8} {:>8}",
         "family", "without", "with", "difference (95 %)", "without", "with"
     );
-    for family in ["ials", "graph", "blend"] {
-        lab.run_cli(&["train", "--algorithm", family, "--wait", "--force"])?;
+    for algorithm in ["ials", "graph", "blend"] {
+        cluster.run_cli(&["train", "--algorithm", algorithm, "--wait", "--force"])?;
         let near = items_near_dislikes(&client, &ratings)?;
         let answers = |below: f64| -> Result<(Vec<f64>, f64)> {
             put_rating_schema(&client, below)?;
-            let out = lab.dir().join(format!("{family}-{below}"));
-            lab.run_cli(&["export", "recommendations", "-n", &DEPTH.to_string(), "--out", path_str(&out)?])?;
+            let out = cluster.dir().join(format!("{algorithm}-{below}"));
+            cluster.run_cli(&["export", "recommendations", "-n", &DEPTH.to_string(), "--out", path_str(&out)?])?;
             let mut lists = item_lists::read(&out)?;
             for (user, list) in &mut lists {
                 list.retain(|item| !ratings.rated.get(user).is_some_and(|rated| rated.contains(item)));
             }
             Ok((ndcg(&lists, &ratings.test_likes), mean_near_dislikes(&lists, &near)))
         };
-        let ((without, near_without), (with, near_with)) = (answers(SCALE.0)?, answers(DISLIKES_BELOW)?);
+        let (without, near_without) = answers(SCALE.0)?;
+        let (with, near_with) = answers(DISLIKES_BELOW)?;
         let mean = |all: &[f64]| all.iter().sum::<f64>() / all.len() as f64;
         let differences: Vec<f64> = with.iter().zip(&without).map(|(with, without)| with - without).collect();
         let (low, high) = bootstrap_interval(&differences);
         let difference = format!("{:+.4} ({low:+.4} to {high:+.4})", mean(&differences));
         println!(
-            "  {family:<8} {:>8.4} {:>8.4}   {difference:<28} {near_without:>8.3} {near_with:>8.3}",
+            "  {algorithm:<8} {:>8.4} {:>8.4}   {difference:<28} {near_without:>8.3} {near_with:>8.3}",
             mean(&without),
             mean(&with)
         );
@@ -125,8 +127,8 @@ fn items_near_dislikes(client: &NodeClient, ratings: &RatingsSplit) -> Result<Na
     let mut like: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
     for item in ratings.liked.values().chain(ratings.disliked.values()).flatten() {
         if !like.contains_key(item.as_str()) {
-            let (_, answer) = client.get(&format!("/v1/items/{item}/similar?n={K}"))?;
-            let items = answer["items"].as_array().into_iter().flatten();
+            let (_, response) = client.get(&format!("/v1/items/{item}/similar?n={K}"))?;
+            let items = response["items"].as_array().into_iter().flatten();
             let similar = items.filter(|item| item["source"] == "similar").filter_map(|item| item["id"].as_str());
             like.insert(item, similar.map(str::to_owned).collect());
         }

@@ -35,14 +35,14 @@ type HashesByDataset = BTreeMap<String, BTreeMap<String, ModelHashes>>;
 pub(crate) fn run(file: &Path, names: &[String]) -> Result<()> {
     let mut found = HashesByDataset::new();
     for name in names {
-        let lab = TestCluster::start(&TestClusterOptions::default())?;
-        let split = DatasetSplit::from_name(lab.dir(), name)?;
-        import(&lab, &split)?;
+        let cluster = TestCluster::start(&TestClusterOptions::default())?;
+        let split = DatasetSplit::from_name(cluster.dir(), name)?;
+        import(&cluster, &split)?;
         let of_data = found.entry(name.clone()).or_default();
-        for (family, flags) in ALGORITHMS {
-            let bytes = train_and_hash(&lab, flags).with_context(|| format!("{family} on {name}"))?;
-            println!("  {family:<8} top {K} {}", &bytes.top[..16]);
-            of_data.insert(family.to_owned(), bytes);
+        for (algorithm, flags) in ALGORITHMS {
+            let bytes = train_and_hash(&cluster, flags).with_context(|| format!("{algorithm} on {name}"))?;
+            println!("  {algorithm:<8} top {K} {}", &bytes.top[..16]);
+            of_data.insert(algorithm.to_owned(), bytes);
         }
     }
     if !file.exists() {
@@ -52,35 +52,35 @@ pub(crate) fn run(file: &Path, names: &[String]) -> Result<()> {
     }
     let before: HashesByDataset =
         serde_json::from_str(&std::fs::read_to_string(file)?).with_context(|| file.display().to_string())?;
-    let mut wrong = Vec::new();
-    for (name, families) in &found {
-        for (family, bytes) in families {
-            let before = before.get(name).and_then(|families| families.get(family));
-            let before = before.with_context(|| format!("{} has nothing of {family} on {name}", file.display()))?;
+    let mut problems = Vec::new();
+    for (name, algorithms) in &found {
+        for (algorithm, bytes) in algorithms {
+            let before = before.get(name).and_then(|algorithms| algorithms.get(algorithm));
+            let before = before.with_context(|| format!("{} has nothing of {algorithm} on {name}", file.display()))?;
             let what = match (before.parts == bytes.parts, before.top == bytes.top) {
                 (true, true) => continue,
                 (true, false) => "the same model gives other lists",
                 (false, _) => "the model has other bytes",
             };
-            wrong.push(format!("{family} on {name}: {what}"));
+            problems.push(format!("{algorithm} on {name}: {what}"));
         }
     }
-    ensure!(wrong.is_empty(), "{}", wrong.join("; "));
+    ensure!(problems.is_empty(), "{}", problems.join("; "));
     println!("everything has the bytes of {}", file.display());
     Ok(())
 }
 
-fn train_and_hash(lab: &TestCluster, flags: &str) -> Result<ModelHashes> {
+fn train_and_hash(cluster: &TestCluster, flags: &str) -> Result<ModelHashes> {
     let mut command = vec!["train", "--wait", "--force", "--seed", "1"];
     command.extend(flags.split(' '));
-    lab.run_cli(&command)?;
-    let (_, listed) = lab.client(0).get("/v1/models")?;
+    cluster.run_cli(&command)?;
+    let (_, listed) = cluster.client(0).get("/v1/models")?;
     let models = listed["models"].as_array().context("no models")?;
     let live = models.iter().find(|model| model["state"] == "live").context("no live model")?;
     let hash = |part: &Value| part["hash"].as_str().map(str::to_owned).context("a part without a hash");
     let parts =
         live["parts"].as_array().into_iter().flatten().chain([&live["global"]]).map(hash).collect::<Result<_>>()?;
-    let top = lab.dir().join("top");
-    lab.run_cli(&["export", "recommendations", "-n", &K.to_string(), "--out", path_str(&top)?])?;
+    let top = cluster.dir().join("top");
+    cluster.run_cli(&["export", "recommendations", "-n", &K.to_string(), "--out", path_str(&top)?])?;
     Ok(ModelHashes { parts, top: blake3::hash(&std::fs::read(&top)?).to_hex().to_string() })
 }

@@ -23,8 +23,8 @@ pub(crate) const K: usize = 20;
 pub(crate) fn run_section(args: &QualityArgs) -> Result<()> {
     ensure!(!args.seeds.is_empty(), "name at least one seed");
     let mut models = Vec::new();
-    for family in &args.families {
-        match family.as_str() {
+    for algorithm in &args.families {
+        match algorithm.as_str() {
             "ials" => models.extend(args.dims.iter().map(|dim| ModelSearchSpec::ials(*dim))),
             "graph" => models.push(ModelSearchSpec::graph()),
             "softmax" => models.extend(args.dims.iter().map(|dim| ModelSearchSpec::softmax(*dim))),
@@ -41,16 +41,16 @@ pub(crate) fn run_section(args: &QualityArgs) -> Result<()> {
         ensure!(!names.is_empty(), "no data set was found; set DOCENT_DATASETS or pass --data");
         return golden_hashes::run(file, &names);
     }
-    let mut wrong = Vec::new();
+    let mut problems = Vec::new();
     if args.generated || names.is_empty() {
-        measure(args, &models, |dir| DatasetSplit::gowalla_or_generated(dir, true), &mut wrong)?;
+        measure(args, &models, |dir| DatasetSplit::gowalla_or_generated(dir, true), &mut problems)?;
     } else {
         for name in names.iter().filter(|name| !datasets::WITHOUT_IDS_PROTOCOL.contains(&name.as_str())) {
-            measure(args, &models, |dir| DatasetSplit::from_name(dir, name), &mut wrong)?;
+            measure(args, &models, |dir| DatasetSplit::from_name(dir, name), &mut problems)?;
         }
     }
-    if !wrong.is_empty() {
-        bail!("{}", wrong.join("; "));
+    if !problems.is_empty() {
+        bail!("{}", problems.join("; "));
     }
     Ok(())
 }
@@ -60,44 +60,47 @@ fn measure(
     args: &QualityArgs,
     models: &[ModelSearchSpec],
     split: impl FnOnce(&Path) -> Result<DatasetSplit>,
-    wrong: &mut Vec<String>,
+    problems: &mut Vec<String>,
 ) -> Result<()> {
-    let lab = TestCluster::start(&TestClusterOptions::default())?;
-    let split = split(lab.dir())?;
+    let cluster = TestCluster::start(&TestClusterOptions::default())?;
+    let split = split(cluster.dir())?;
     let items = split.count_items()?;
     println!("{}: {items} items; three coordinators, three nodes, RF 3; load average {}", split.name, load_average());
-    import(&lab, &split)?;
+    import(&cluster, &split)?;
     println!(
         "  family         seed train_s export_s   Recall@{K} evaluate.py     NDCG@{K} evaluate.py       HR@{K}    MRR@{K}  equal"
     );
     let mut found = SearchCache::new();
     for model in models {
-        let chosen = model.choose_flags(&lab, split.holdout_split, args.search || !split.is_gowalla, &mut found)?;
+        let chosen = model.choose_flags(&cluster, split.holdout_split, args.search || !split.is_gowalla, &mut found)?;
         println!("  docent train --wait --force {}", format_flags(&chosen));
         let seeds = if model.is_random { &args.seeds[..] } else { &args.seeds[..1] };
-        let runs = seeds.iter().map(|&seed| train_and_evaluate(&lab, &split, items, model, &chosen, seed, wrong));
+        let runs =
+            seeds.iter().map(|&seed| train_and_evaluate(&cluster, &split, items, model, &chosen, seed, problems));
         let runs: Vec<EvaluatorMetrics> = runs.collect::<Result<_>>()?;
         let mean = |of: fn(&EvaluatorMetrics) -> f64| runs.iter().map(of).sum::<f64>() / runs.len() as f64;
-        let (recall, ndcg) = (mean(|run| run.recall), mean(|run| run.ndcg));
+        let recall = mean(|run| run.recall);
+        let ndcg = mean(|run| run.ndcg);
         println!("  {:<14} mean of {}: Recall@{K} {recall:.6}, NDCG@{K} {ndcg:.6}", model.name, runs.len());
         if let Some((least, least_ndcg)) = model.min_gowalla_metrics.filter(|_| split.is_gowalla)
             && (recall < least || ndcg < least_ndcg)
         {
-            wrong.push(format!("{}: {recall:.6} / {ndcg:.6} is below {least} / {least_ndcg}", model.name));
+            problems.push(format!("{}: {recall:.6} / {ndcg:.6} is below {least} / {least_ndcg}", model.name));
         }
     }
-    lab.logged_problems().iter().for_each(|line| println!("in a log: {line}"));
+    cluster.logged_problems().iter().for_each(|line| println!("in a log: {line}"));
     Ok(())
 }
 
-pub(crate) fn import(lab: &TestCluster, split: &DatasetSplit) -> Result<()> {
+pub(crate) fn import(cluster: &TestCluster, split: &DatasetSplit) -> Result<()> {
     let start = Instant::now();
     let mut command = vec!["--output", "json", "import"];
     command.extend(split.import_args.iter().map(String::as_str));
-    let said: Value = serde_json::from_str(&lab.run_cli(&command)?)?;
+    let said: Value = serde_json::from_str(&cluster.run_cli(&command)?)?;
     // A batch is resent if its response was lost. Its events are then stored but reported as duplicates.
     let told = |outcome: &str| said["sources"][0][outcome].as_u64().with_context(|| format!("no {outcome} in {said}"));
-    let (events, seconds) = (told("accepted")? + told("duplicate")?, start.elapsed().as_secs_f64());
+    let events = told("accepted")? + told("duplicate")?;
+    let seconds = start.elapsed().as_secs_f64();
     println!("  docent import {}: {events} events in {seconds:.1} s", split.import_args.join(" "));
     Ok(())
 }
@@ -105,21 +108,23 @@ pub(crate) fn import(lab: &TestCluster, split: &DatasetSplit) -> Result<()> {
 /// Trains and evaluates one model, prints its row, records any violation, and returns the metrics from Docent's
 /// evaluator.
 fn train_and_evaluate(
-    lab: &TestCluster,
+    cluster: &TestCluster,
     split: &DatasetSplit,
     items: usize,
     model: &ModelSearchSpec,
     chosen: &TrainFlags,
     seed: u64,
-    wrong: &mut Vec<String>,
+    problems: &mut Vec<String>,
 ) -> Result<EvaluatorMetrics> {
-    let (start, seed) = (Instant::now(), seed.to_string());
+    let start = Instant::now();
+    let seed = seed.to_string();
     let mut command = vec!["train", "--wait", "--force", "--seed", &seed];
     command.extend(chosen.iter().flat_map(|(flag, value)| [*flag, value.as_str()]));
-    lab.run_cli(&command)?;
-    let (trained, start) = (start.elapsed().as_secs_f64(), Instant::now());
-    let predicted = lab.dir().join("predicted");
-    lab.run_cli(&["export", "recommendations", "-n", &K.to_string(), "--out", path_str(&predicted)?])?;
+    cluster.run_cli(&command)?;
+    let trained = start.elapsed().as_secs_f64();
+    let start = Instant::now();
+    let predicted = cluster.dir().join("predicted");
+    cluster.run_cli(&["export", "recommendations", "-n", &K.to_string(), "--out", path_str(&predicted)?])?;
     let exported = start.elapsed().as_secs_f64();
     let ours = evaluators::evaluate_with_docent(&predicted, &split.train, &split.test, K)?;
     let judge = evaluators::evaluate_with_reference(&predicted, &split.train, &split.test, K, items)?;
@@ -138,7 +143,7 @@ fn train_and_evaluate(
         name = model.name,
     );
     if verdict == "NO" {
-        wrong.push(format!("{} seed {seed}: ours {ours:?}, evaluate.py's {judge:?}", model.name));
+        problems.push(format!("{} seed {seed}: ours {ours:?}, evaluate.py's {judge:?}", model.name));
     }
     Ok(ours)
 }

@@ -136,7 +136,8 @@ pub(crate) fn run_command(args: QualityArgs) -> Result<()> {
         let is_known = STEPS.iter().any(|(_, known, _)| known == name);
         ensure!(is_known || Path::new(name).is_dir(), "--data {name}: neither a known data set nor a directory");
     }
-    let (mut report, mut has_run) = (QualityReport::new(args.validation), false);
+    let mut report = QualityReport::new(args.validation);
+    let mut has_run = false;
     for (sections, name, measure) in STEPS {
         let is_named = args.data.is_empty() || args.data.iter().any(|wanted| wanted == name);
         if !is_named || !sections.iter().any(|section| args.includes_section(*section)) {

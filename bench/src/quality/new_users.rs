@@ -36,7 +36,8 @@ pub(crate) fn frappe(args: &QualityArgs, report: &mut QualityReport) -> Result<(
     }
     let [mut with, mut without, mut popularity] = <[ScoresByUser; 3]>::default();
     for (train, unseen) in (0..args.folds).map(|fold| folds.split(fold)) {
-        let (cluster, truth) = (start_and_train_hybrid(args, &train, &metadata, "")?, datasets::items_by_user(&unseen));
+        let cluster = start_and_train_hybrid(args, &train, &metadata, "")?;
+        let truth = datasets::items_by_user(&unseen);
         popularity.extend(score_ranking(&cluster.fetch_list("popular", K)?, &ItemsByUser::new(), &truth, K));
         without.extend(score(&recommend_for_users(&cluster, &truth, |_| json!({ "n": K }))?, &truth, K));
         cluster.put_entities("user", &metadata.users, &truth.keys().copied().collect())?;
@@ -73,16 +74,18 @@ fn assign_folds(args: &QualityArgs, (mut events, later): TrainTestEvents) -> Use
 }
 
 fn measure(args: &QualityArgs, report: &mut QualityReport, folds: &UserFolds, metadata: &CorpusMetadata) -> Result<()> {
-    let (mut by_known, mut popularity) = (KNOWN_ITEM_COUNTS.map(|_| ScoresByUser::new()), ScoresByUser::new());
+    let mut by_known = KNOWN_ITEM_COUNTS.map(|_| ScoresByUser::new());
+    let mut popularity = ScoresByUser::new();
     let mut by_questions = <[ScoresByUser; 2]>::default();
     for (train, unseen) in (0..args.folds).map(|fold| folds.split(fold)) {
-        let (cluster, unseen) =
-            (start_and_train_hybrid(args, &train, metadata, "")?, datasets::without_repeats(unseen));
+        let cluster = start_and_train_hybrid(args, &train, metadata, "")?;
+        let unseen = datasets::without_repeats(unseen);
         // Fetch these lists before the held-out users' events can affect them.
         let popular = cluster.fetch_list("popular", MAX_LIST_LENGTH)?;
         let questions = [cluster.fetch_list("onboarding", QUESTIONS)?, cluster.fetch_list("popular", QUESTIONS)?];
         let (first, later) = datasets::split_histories(&unseen, |length| length.min(MAX_KNOWN_ITEMS), false);
-        let (excluded, truth) = (datasets::items_by_user(&first), datasets::items_by_user(&later));
+        let excluded = datasets::items_by_user(&first);
+        let truth = datasets::items_by_user(&later);
         popularity.extend(score_ranking(&popular, &excluded, &truth, K));
         let mut sent = 0;
         for (known, scores) in KNOWN_ITEM_COUNTS.into_iter().zip(&mut by_known) {

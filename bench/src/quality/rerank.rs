@@ -40,15 +40,15 @@ pub(crate) fn measure(
         let genres = list.iter().filter_map(|item| movies.items.get(item)?["categories"].as_array()).flatten();
         genres.map(|genre| genre.as_str()).collect::<BTreeSet<_>>().len() as f64
     };
-    let (mut all, mut rows) = (<[TradeoffCurves; 3]>::default(), Vec::new());
+    let mut all = <[TradeoffCurves; 3]>::default();
+    let mut rows = Vec::new();
     for ((dial, name, measure), [ndcgs, owns]) in RERANK_OPTIONS.into_iter().zip(&mut all) {
         for setting in STRENGTHS {
             let lists = if setting == 0.0 { plain.clone() } else { lists_at(dial, setting)? };
-            let (scores, own) = (trial.score(&lists)?, measure(&audiences, &lists));
-            let (ndcg, change) = (
-                MeanEstimate::for_metric(NDCG_10, &scores),
-                MeanEstimate::paired_difference(NDCG_10, &scores, &baseline),
-            );
+            let scores = trial.score(&lists)?;
+            let own = measure(&audiences, &lists);
+            let ndcg = MeanEstimate::for_metric(NDCG_10, &scores);
+            let change = MeanEstimate::paired_difference(NDCG_10, &scores, &baseline);
             let MeanEstimate { mean, margin } = MeanEstimate::from_values(lists.values().map(genres));
             rows.push(format!(
                 "| `{dial}` | {setting} | {ndcg} | {change:+} | {name} {own} | {mean:.1} ±{margin:.1} |"
@@ -133,8 +133,11 @@ fn draw_chart(file: &Path, all: &[TradeoffCurves; 3]) -> Result<()> {
     let area = SVGBackend::new(file, (960, 520)).into_drawing_area();
     area.fill(&WHITE)?;
     for (at, panel) in area.split_evenly((2, 3)).iter().enumerate() {
-        let (row, column) = (at / 3, at % 3);
-        let ((dial, name, _), curve, ink) = (RERANK_OPTIONS[column], &all[column][row], INKS[row]);
+        let row = at / 3;
+        let column = at % 3;
+        let (dial, name, _) = RERANK_OPTIONS[column];
+        let curve = &all[column][row];
+        let color = INKS[row];
         let (label, top) = if row == 0 { (NDCG_10.0, ndcg_top) } else { (name, top(curve)) };
         let mut builder = ChartBuilder::on(panel);
         builder.margin(12).x_label_area_size(40).y_label_area_size(56);
@@ -143,8 +146,8 @@ fn draw_chart(file: &Path, all: &[TradeoffCurves; 3]) -> Result<()> {
         mesh.disable_x_mesh().max_light_lines(0).x_labels(3).y_labels(6).label_style(("sans-serif", 15));
         mesh.x_desc(dial).y_desc(label).draw()?;
         let points = || STRENGTHS.into_iter().zip(curve);
-        chart.draw_series(LineSeries::new(points().map(|(x, y)| (x, y.mean)), ink.stroke_width(2)).point_size(2))?;
-        let bars = points().map(|(x, y)| PathElement::new([(x, y.mean - y.margin), (x, y.mean + y.margin)], ink));
+        chart.draw_series(LineSeries::new(points().map(|(x, y)| (x, y.mean)), color.stroke_width(2)).point_size(2))?;
+        let bars = points().map(|(x, y)| PathElement::new([(x, y.mean - y.margin), (x, y.mean + y.margin)], color));
         chart.draw_series(bars)?;
     }
     Ok(area.present()?)
@@ -158,8 +161,8 @@ mod tests {
     fn measures_follow_the_items_training_users() {
         let seen = ItemsByUser::from([(0, [1, 2].into()), (1, [1, 3].into()), (2, [2, 3].into()), (3, [4].into())]);
         let plain = RankingsByUser::from([(3, vec![1, 3]), (0, vec![4, 3])]);
-        let (audiences, lists) =
-            (ItemAudiences::new(&seen, plain), RankingsByUser::from([(3, vec![1, 2]), (0, vec![3, 4])]));
+        let audiences = ItemAudiences::new(&seen, plain);
+        let lists = RankingsByUser::from([(3, vec![1, 2]), (0, vec![3, 4])]);
         assert_eq!(RERANK_OPTIONS.map(|(.., measure)| measure(&audiences, &lists).mean), [0.75, 0.25, 0.875]);
     }
 }

@@ -192,18 +192,19 @@ impl ModelSearchSpec {
     /// those recorded for gowalla.
     pub(crate) fn choose_flags(
         &self,
-        lab: &TestCluster,
+        cluster: &TestCluster,
         split: &str,
         searches: bool,
         found: &mut SearchCache,
     ) -> Result<TrainFlags> {
-        let held_out = match self.needs_holdout {
-            false => vec![("--holdout", "0".to_owned())],
-            true => vec![("--holdout", "0.1".to_owned()), ("--split", split.to_owned())],
+        let held_out = if self.needs_holdout {
+            vec![("--holdout", "0.1".to_owned()), ("--split", split.to_owned())]
+        } else {
+            vec![("--holdout", "0".to_owned())]
         };
         let mut flags: TrainFlags = self.with_dim(self.dim);
         flags.extend(held_out);
-        flags.extend(self.settings(lab, split, searches, found)?);
+        flags.extend(self.settings(cluster, split, searches, found)?);
         Ok(flags)
     }
 
@@ -211,15 +212,21 @@ impl ModelSearchSpec {
         self.fixed_flags.iter().cloned().chain(dim.map(|dim| ("--dim", dim.to_string()))).collect()
     }
 
-    fn settings(&self, lab: &TestCluster, split: &str, searches: bool, found: &mut SearchCache) -> Result<TrainFlags> {
+    fn settings(
+        &self,
+        cluster: &TestCluster,
+        split: &str,
+        searches: bool,
+        found: &mut SearchCache,
+    ) -> Result<TrainFlags> {
         let mut settings = TrainFlags::new();
         for model in &self.inherits_from {
-            settings.extend(model.settings(lab, split, searches, found)?);
+            settings.extend(model.settings(cluster, split, searches, found)?);
         }
         let own = match found.get(&self.algorithm) {
             _ if !searches || self.search_space.is_empty() => self.gowalla_flags.clone(),
             Some(known) => known.clone(),
-            None => self.search(lab, split, &settings)?,
+            None => self.search(cluster, split, &settings)?,
         };
         if searches {
             found.insert(self.algorithm.clone(), own.clone());
@@ -229,18 +236,18 @@ impl ModelSearchSpec {
     }
 
     /// Searches this model's own settings while the inherited ones stay fixed.
-    fn search(&self, lab: &TestCluster, split: &str, taken: &TrainFlags) -> Result<TrainFlags> {
+    fn search(&self, cluster: &TestCluster, split: &str, taken: &TrainFlags) -> Result<TrainFlags> {
         let fixed: TrainFlags = self.with_dim(self.search_dim).into_iter().chain(taken.iter().cloned()).collect();
         let mut tried = BTreeMap::new();
         let mut best = initial_flags(&self.search_space);
-        let mut figure = evaluate_flags(lab, split, &fixed, &best, &mut tried)?;
+        let mut figure = evaluate_flags(cluster, split, &fixed, &best, &mut tried)?;
         for _ in 0..SWEEPS {
             let before = best.clone();
             for (at, (_, values)) in self.search_space.iter().enumerate() {
                 for value in *values {
                     let mut other = best.clone();
                     other[at].1 = (*value).to_owned();
-                    let measured = evaluate_flags(lab, split, &fixed, &other, &mut tried)?;
+                    let measured = evaluate_flags(cluster, split, &fixed, &other, &mut tried)?;
                     if measured > figure {
                         (best, figure) = (other, measured);
                     }
@@ -262,7 +269,7 @@ fn initial_flags(space: &[(&'static str, &'static [&'static str])]) -> TrainFlag
 
 /// Returns NDCG@20 on the holdout of `docent evaluate`. Results are cached, so each combination is trained only once.
 fn evaluate_flags(
-    lab: &TestCluster,
+    cluster: &TestCluster,
     split: &str,
     fixed: &TrainFlags,
     flags: &TrainFlags,
@@ -273,9 +280,10 @@ fn evaluate_flags(
     }
     let mut command = vec!["--output", "json", "evaluate", "--split", split, "--seed", SEED];
     command.extend(fixed.iter().chain(flags).flat_map(|(flag, value)| [*flag, value.as_str()]));
-    let said: Value = serde_json::from_str(&lab.run_cli(&command)?)?;
+    let said: Value = serde_json::from_str(&cluster.run_cli(&command)?)?;
     let figure = |name: &str| said["metrics"][name].as_f64().with_context(|| format!("no {name}: {said}"));
-    let (recall, ndcg) = (figure("recall@20")?, figure("ndcg@20")?);
+    let recall = figure("recall@20")?;
+    let ndcg = figure("ndcg@20")?;
     println!("    held out: Recall@20 {recall:.4} NDCG@20 {ndcg:.4}  {}", format_flags(flags));
     tried.insert(format_flags(flags), ndcg);
     Ok(ndcg)

@@ -38,8 +38,8 @@ pub(crate) fn run(args: &QueryBenchArgs, dir: &Path) -> Result<()> {
     let split = DatasetSplit::gowalla_or_generated(dir, args.generated)?;
     println!("8. Everything on; {} with synthetic metadata; three nodes a cluster, RF 3", split.name);
     let (events, metadata) = synthesize(&item_lists::read(&split.train)?);
-    let trained = |lab, flags: &str| {
-        let mut cluster = CorpusCluster::load(lab, &events, &metadata)?;
+    let trained = |test_cluster, flags: &str| {
+        let mut cluster = CorpusCluster::load(test_cluster, &events, &metadata)?;
         jobs::wait_until_idle(&cluster.cluster)?;
         let trained = cluster.train(flags)?;
         println!("  {} in {:.1} s: docent train --wait --force {flags}", trained.algorithm, trained.seconds);
@@ -70,7 +70,8 @@ pub(crate) fn run(args: &QueryBenchArgs, dir: &Path) -> Result<()> {
 
 /// Prints the cost of each kind of query; returns the highest median ratio.
 fn compare_cpu(args: &QueryBenchArgs, ials: &CorpusCluster, hybrid: &CorpusCluster, users: usize) -> Result<f64> {
-    let (ask_ials, ask_hybrid) = (query_sender(ials, users), query_sender(hybrid, users));
+    let ask_ials = query_sender(ials, users);
+    let ask_hybrid = query_sender(hybrid, users);
     let cases = [
         ("plain ials", ials, &ask_ials, PLAIN),
         ("hybrid alone", hybrid, &ask_hybrid, PLAIN),
@@ -93,7 +94,9 @@ fn compare_cpu(args: &QueryBenchArgs, ials: &CorpusCluster, hybrid: &CorpusClust
     for (at, (name, ..)) in cases.iter().enumerate() {
         let cost = median(&rounds.iter().map(|round| round[at]).collect::<Vec<_>>());
         let spread = Percentiles::new(rounds.iter().map(|round| round[at] / round[0]));
-        let (ratio, least, most) = (spread.p50(), spread.quantile(0.0), spread.quantile(1.0));
+        let ratio = spread.p50();
+        let least = spread.quantile(0.0);
+        let most = spread.quantile(1.0);
         println!("  {name:<18} {cost:>6.2}   ratio {ratio:.2} ({least:.2} to {most:.2})");
         highest = ratio.max(highest);
     }
@@ -113,10 +116,10 @@ fn query_sender(cluster: &CorpusCluster, users: usize) -> impl Fn(RequestFactory
         request["user_id"] = json!((number * 7_919 % users).to_string());
         // Use a long deadline so that a slow response appears in the percentiles instead of failing.
         request["deadline_ms"] = json!(5_000);
-        let answer = nodes[number % nodes.len()].recommend_with(request)?;
+        let response = nodes[number % nodes.len()].recommend_with(request)?;
         ensure!(
-            cluster.validated_items(&answer)?.len() == 10 && answer["backfilled"] != 10,
-            "short or not personal: {answer}"
+            cluster.validated_items(&response)?.len() == 10 && response["backfilled"] != 10,
+            "short or not personal: {response}"
         );
         Ok(())
     }
@@ -127,7 +130,8 @@ fn query_sender(cluster: &CorpusCluster, users: usize) -> impl Fn(RequestFactory
 fn synthesize(lists: &item_lists::ItemLists) -> (Vec<CorpusEvent>, CorpusMetadata) {
     let mut lists: Vec<_> = lists.iter().collect();
     lists.sort_by_cached_key(|(user, _)| seeded_random("order", user));
-    let (mut numbers, mut events) = (BTreeMap::new(), Vec::new());
+    let mut numbers = BTreeMap::new();
+    let mut events = Vec::new();
     for (user, (_, items)) in (0..).zip(&lists) {
         for item in *items {
             let next = numbers.len() as u32;

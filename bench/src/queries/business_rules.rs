@@ -31,27 +31,28 @@ const CASES: [(&str, RulesFactory); 6] = [
 ];
 
 pub(crate) fn run(args: &QueryBenchArgs, dir: &Path) -> Result<()> {
-    let lab = TestCluster::start(&TestClusterOptions::default())?;
-    let users = compare_builds::import_dataset(args, dir, &[(&lab, test_cluster::docent_binary()?)])?;
-    add_item_attributes(&lab)?;
-    lab.run_cli(&["train", "--wait", "--algorithm", "ials", "--dim", "64", "--epochs", "2", "--holdout", "0"])?;
+    let cluster = TestCluster::start(&TestClusterOptions::default())?;
+    let users = compare_builds::import_dataset(args, dir, &[(&cluster, test_cluster::docent_binary()?)])?;
+    add_item_attributes(&cluster)?;
+    cluster.run_cli(&["train", "--wait", "--algorithm", "ials", "--dim", "64", "--epochs", "2", "--holdout", "0"])?;
     std::thread::sleep(COMPACTION_WAIT); // nobody tells when compaction is over, and it is not the queries' cost
-    jobs::wait_until_idle(&lab)?;
-    let (clients, asked) = ([0, 1, 2].map(|node| lab.client(node)), AtomicUsize::new(0));
+    jobs::wait_until_idle(&cluster)?;
+    let clients = [0, 1, 2].map(|node| cluster.client(node));
+    let asked = AtomicUsize::new(0);
     let ask = |steering: RulesFactory| {
         let number = asked.fetch_add(1, Ordering::Relaxed);
         let mut request = steering(number);
         request["user_id"] = json!(users[number % USERS * 7_919 % users.len()]);
         // The user may already have seen one of the ten rare items, which would shorten the list.
         request["include_seen"] = json!(request["filter"] == "rare");
-        let answer = clients[number % clients.len()].recommend_with(request.clone())?;
-        let items = answer["items"].as_array().context("no items")?;
-        ensure!(items.len() == 10 && answer["coverage"]["degraded"] == json!([]), "{request}: {answer}");
+        let response = clients[number % clients.len()].recommend_with(request.clone())?;
+        let items = response["items"].as_array().context("no items")?;
+        ensure!(items.len() == 10 && response["coverage"]["degraded"] == json!([]), "{request}: {response}");
         let is_rare = |item: &Value| !item["item"]["attributes"]["rare"].is_null();
-        ensure!(request["filter"] != "rare" || items.iter().all(is_rare), "not the ten: {answer}");
+        ensure!(request["filter"] != "rare" || items.iter().all(is_rare), "not the ten: {response}");
         Ok(())
     };
-    let turn = |steering| compare_builds::measure_cpu_ms(&lab, SAMPLE_DURATION, |_| ask(steering));
+    let turn = |steering| compare_builds::measure_cpu_ms(&cluster, SAMPLE_DURATION, |_| ask(steering));
     println!("CPU-ms of all members a query; {} rounds, medians (least to most)", args.repeats);
     (0..USERS * clients.len()).try_for_each(|_| ask(PLAIN))?;
     let mut ratios = Vec::new();
@@ -60,7 +61,9 @@ pub(crate) fn run(args: &QueryBenchArgs, dir: &Path) -> Result<()> {
         let rounds = (0..args.repeats).map(|_| Ok([turn(PLAIN)?, turn(steering)?])).collect::<Result<Vec<_>>>()?;
         let [plain, steered] = [0, 1].map(|side| median(&rounds.iter().map(|round| round[side]).collect::<Vec<_>>()));
         let spread = Percentiles::new(rounds.iter().map(|[plain, steered]| steered / plain));
-        let (ratio, least, most) = (spread.p50(), spread.quantile(0.0), spread.quantile(1.0));
+        let ratio = spread.p50();
+        let least = spread.quantile(0.0);
+        let most = spread.quantile(1.0);
         println!("{name:<26} plain {plain:.2}   steered {steered:.2}   ratio {ratio:.2} ({least:.2} to {most:.2})");
         ratios.push(ratio);
     }
@@ -74,8 +77,8 @@ pub(crate) fn run(args: &QueryBenchArgs, dir: &Path) -> Result<()> {
 }
 
 /// Gives every item one of 10,000 prices, a brand and a stock flag, independently of each other and of popularity.
-fn add_item_attributes(lab: &TestCluster) -> Result<()> {
-    let exported = lab.run_cli(&["export", "items"])?;
+fn add_item_attributes(cluster: &TestCluster) -> Result<()> {
+    let exported = cluster.run_cli(&["export", "items"])?;
     let lines: Vec<(usize, &str)> = exported.lines().enumerate().collect();
     let change = |&(at, line): &(usize, &str)| {
         let id = serde_json::from_str::<Value>(line)?["item_id"].take();
@@ -88,7 +91,7 @@ fn add_item_attributes(lab: &TestCluster) -> Result<()> {
     };
     lines.chunks(5_000).try_for_each(|lines| {
         let items = lines.iter().map(change).collect::<Result<Vec<Value>>>()?;
-        let (status, body) = lab.client(0).patch("/v1/items", &json!({ "items": items }))?;
+        let (status, body) = cluster.client(0).patch("/v1/items", &json!({ "items": items }))?;
         ensure!(status == 200, "{body}");
         Ok(())
     })

@@ -29,29 +29,30 @@ pub(crate) struct GeneratedCatalog {
 
 /// Imports each dataset into a new cluster, interleaving the catalog sizes across rounds.
 pub(crate) fn run(args: &QueryBenchArgs, dir: &Path) -> Result<()> {
-    let worlds =
+    let backends =
         args.catalogue.iter().map(|items| GeneratedCatalog::generate(dir, *items)).collect::<Result<Vec<_>>>()?;
     println!("{EVENTS} events of {USERS} users; three coordinators, three nodes, RF 3; CPU-us of all six per event");
     let mut rounds = Vec::new();
     for round in 1..=args.repeats {
-        let costs = worlds.iter().map(GeneratedCatalog::measure_import).collect::<Result<Vec<f64>>>()?;
+        let costs = backends.iter().map(GeneratedCatalog::measure_import).collect::<Result<Vec<f64>>>()?;
         let shown: Vec<String> = costs.iter().map(|cost| format!("{cost:.1}")).collect();
         println!("  {round}: {}; load average {}", shown.join(", "), load_average());
         rounds.push(costs);
     }
-    let mut wrong = Vec::new();
-    for (at, GeneratedCatalog { items, .. }) in worlds.iter().enumerate() {
+    let mut problems = Vec::new();
+    for (at, GeneratedCatalog { items, .. }) in backends.iter().enumerate() {
         let costs = Percentiles::new(rounds.iter().map(|round| round[at]));
         let ratio = median(&rounds.iter().map(|round| round[at] / round[0]).collect::<Vec<_>>());
-        let (least, most) = (costs.quantile(0.0), costs.quantile(1.0));
+        let least = costs.quantile(0.0);
+        let most = costs.quantile(1.0);
         println!("{items:>9} items: median {:.1} ({least:.1} to {most:.1}), {ratio:.2} times", costs.p50());
         if ratio > MAX_COST_RATIO {
-            wrong.push(format!(
+            problems.push(format!(
                 "with {items} items an event costs {ratio:.2} times as much, not within {MAX_COST_RATIO}"
             ));
         }
     }
-    ensure!(wrong.is_empty(), "{}", wrong.join("; "));
+    ensure!(problems.is_empty(), "{}", problems.join("; "));
     Ok(())
 }
 
@@ -67,14 +68,14 @@ impl GeneratedCatalog {
 
     /// Imports the dataset into a new cluster and returns the CPU microseconds per event, summed over all members.
     fn measure_import(&self) -> Result<f64> {
-        let lab = TestCluster::start(&TestClusterOptions::default())?;
-        lab.run_cli(&["import", "items", self.dir.join("items.jsonl").to_str().context("path is not UTF-8")?])?;
+        let cluster = TestCluster::start(&TestClusterOptions::default())?;
+        cluster.run_cli(&["import", "items", self.dir.join("items.jsonl").to_str().context("path is not UTF-8")?])?;
         std::thread::sleep(COMPACTION_WAIT); // nobody tells when compaction after the items is over, and it is not the events' cost
-        jobs::wait_until_idle(&lab)?;
-        let before = CpuUsage::measure(&lab)?;
-        let events = import_events(&lab, "jsonl", &self.dir.join("events.jsonl"))?;
+        jobs::wait_until_idle(&cluster)?;
+        let before = CpuUsage::measure(&cluster)?;
+        let events = import_events(&cluster, "jsonl", &self.dir.join("events.jsonl"))?;
         std::thread::sleep(COMPACTION_WAIT); // a measured span of time: nobody tells when compaction and the last counts are over
-        jobs::wait_until_idle(&lab)?;
-        Ok(CpuUsage::measure(&lab)?.since(&before).member_seconds() / events * 1e6)
+        jobs::wait_until_idle(&cluster)?;
+        Ok(CpuUsage::measure(&cluster)?.since(&before).member_seconds() / events * 1e6)
     }
 }

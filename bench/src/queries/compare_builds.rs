@@ -56,15 +56,15 @@ pub(crate) fn run(args: &QueryBenchArgs, other: &Path, dir: &Path) -> Result<()>
     for (name, flags) in
         MODELS.iter().filter(|(name, _)| args.models.is_empty() || args.models.iter().any(|wanted| wanted == name))
     {
-        for (lab, program) in &labs {
+        for (cluster, program) in &labs {
             let mut train = vec!["train", "--wait", "--force", "--seed", "1"];
             train.extend(flags.split(' '));
-            run_cli(lab, program, &train)?;
-            jobs::wait_until_idle(lab)?;
+            run_cli(cluster, program, &train)?;
+            jobs::wait_until_idle(cluster)?;
         }
         let mut rounds: Vec<[QueryCostSample; 2]> = Vec::new();
         for round in 0..args.repeats {
-            let [a, b] = labs.each_ref().map(|(lab, _)| *lab);
+            let [a, b] = labs.each_ref().map(|(cluster, _)| *cluster);
             rounds.push(match round % 2 {
                 0 => [measure_sample(args, a, &users)?, measure_sample(args, b, &users)?],
                 _ => {
@@ -89,14 +89,14 @@ pub(crate) fn import_dataset(
         let split = DatasetSplit::gowalla_or_generated(dir, args.generated)?;
         println!("{}; three coordinators and three nodes a cluster, RF 3", split.name);
         let file = split.train.to_str().context("path is not UTF-8")?;
-        labs.iter().try_for_each(|(lab, program)| run_cli(lab, program, &["import", "adjacency", file]))?;
+        labs.iter().try_for_each(|(cluster, program)| run_cli(cluster, program, &["import", "adjacency", file]))?;
         return Ok(item_lists::read(&split.train)?.into_keys().collect());
     };
     println!("{items} generated items; three coordinators and three nodes a cluster, RF 3");
     let out = GeneratedCatalog::generate(dir, items)?.dir.display().to_string();
-    for (lab, program) in labs {
-        run_cli(lab, program, &["import", "items", &format!("{out}/items.jsonl")])?;
-        run_cli(lab, program, &["import", "jsonl", &format!("{out}/events.jsonl")])?;
+    for (cluster, program) in labs {
+        run_cli(cluster, program, &["import", "items", &format!("{out}/items.jsonl")])?;
+        run_cli(cluster, program, &["import", "jsonl", &format!("{out}/events.jsonl")])?;
     }
     let events = std::fs::read_to_string(format!("{out}/events.jsonl"))?;
     let user =
@@ -105,8 +105,8 @@ pub(crate) fn import_dataset(
 }
 
 /// Runs a build's own CLI against its cluster, because the CLI of another build may be incompatible with its API.
-fn run_cli(lab: &TestCluster, program: &Path, arguments: &[&str]) -> Result<()> {
-    let output = Command::new(program).args(arguments).env("DOCENT_NODES", lab.addresses().join(",")).output()?;
+fn run_cli(cluster: &TestCluster, program: &Path, arguments: &[&str]) -> Result<()> {
+    let output = Command::new(program).args(arguments).env("DOCENT_NODES", cluster.addresses().join(",")).output()?;
     ensure!(
         output.status.success(),
         "{} {arguments:?}: {}",
@@ -116,11 +116,11 @@ fn run_cli(lab: &TestCluster, program: &Path, arguments: &[&str]) -> Result<()> 
     Ok(())
 }
 
-fn measure_sample(args: &QueryBenchArgs, lab: &TestCluster, users: &[String]) -> Result<QueryCostSample> {
-    let clients: Vec<_> = (0..lab.nodes.len()).map(|node| lab.client(node)).collect();
+fn measure_sample(args: &QueryBenchArgs, cluster: &TestCluster, users: &[String]) -> Result<QueryCostSample> {
+    let clients: Vec<_> = (0..cluster.nodes.len()).map(|node| cluster.client(node)).collect();
     let ask =
         |number: usize| query_and_validate(&clients[number % clients.len()], &users[number * 7_919 % users.len()]);
-    let cpu_ms = measure_cpu_ms(lab, SAMPLE_DURATION, ask)?;
+    let cpu_ms = measure_cpu_ms(cluster, SAMPLE_DURATION, ask)?;
     let open = open_loop(args.rate, SAMPLE_DURATION, ask)?;
     let failure = open.failures.first();
     ensure!(failure.is_none(), "a query failed: {}", failure.map_or("", String::as_str));
@@ -129,18 +129,19 @@ fn measure_sample(args: &QueryBenchArgs, lab: &TestCluster, users: &[String]) ->
 
 /// Returns the CPU milliseconds per query, summed over all members, under closed-loop load.
 pub(crate) fn measure_cpu_ms(
-    lab: &TestCluster,
+    cluster: &TestCluster,
     span: Duration,
     ask: impl Fn(usize) -> Result<()> + Sync,
 ) -> Result<f64> {
-    let (before, end) = (CpuUsage::measure(lab)?, Instant::now() + span);
+    let before = CpuUsage::measure(cluster)?;
+    let end = Instant::now() + span;
     let next = std::sync::atomic::AtomicUsize::new(0);
     let due = || {
         let now = Instant::now();
         (now < end).then(|| (next.fetch_add(1, std::sync::atomic::Ordering::Relaxed), now))
     };
     let closed = send_on_schedule(CLIENTS, due, ask)?;
-    let spent = CpuUsage::measure(lab)?.since(&before).member_seconds();
+    let spent = CpuUsage::measure(cluster)?.since(&before).member_seconds();
     ensure!(closed.failures.is_empty(), "a query failed: {}", closed.failures[0]);
     Ok(spent / closed.latencies.len() as f64 * 1e3)
 }

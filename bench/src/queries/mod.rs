@@ -90,28 +90,30 @@ pub(crate) fn run_command(args: QueryBenchArgs) -> Result<()> {
     }
     let split = DatasetSplit::gowalla_or_generated(dir.path(), args.generated)?;
     println!("{}: three coordinators, three nodes, RF 3, all on this machine", split.name);
-    let mut wrong = Vec::new();
-    let lab = measure_imports(&args, &split, &mut wrong)?;
-    measure_idle(&args, &lab, &mut wrong)?;
-    measure_queries(&args, &lab, &split, &mut wrong)?;
-    lab.logged_problems().iter().for_each(|line| println!("in a log: {line}"));
-    if !wrong.is_empty() {
-        bail!("{}", wrong.join("; "));
+    let mut problems = Vec::new();
+    let cluster = measure_imports(&args, &split, &mut problems)?;
+    measure_idle(&args, &cluster, &mut problems)?;
+    measure_queries(&args, &cluster, &split, &mut problems)?;
+    cluster.logged_problems().iter().for_each(|line| println!("in a log: {line}"));
+    if !problems.is_empty() {
+        bail!("{}", problems.join("; "));
     }
     Ok(())
 }
 
 /// Measures an import into a new cluster in each round, and returns the last cluster.
-fn measure_imports(args: &QueryBenchArgs, split: &DatasetSplit, wrong: &mut Vec<String>) -> Result<TestCluster> {
+fn measure_imports(args: &QueryBenchArgs, split: &DatasetSplit, problems: &mut Vec<String>) -> Result<TestCluster> {
     println!("\nimport: docent import adjacency {}", split.train.display());
-    let (mut rates, mut costs, mut last) = (Vec::new(), Vec::new(), None);
+    let mut rates = Vec::new();
+    let mut costs = Vec::new();
+    let mut last = None;
     for repeat in 1..=args.repeats {
         drop(last.take()); // one lab at a time
-        let lab = TestCluster::start(&TestClusterOptions::default())?;
-        let (rate, cost) = measure_import(&lab, split, repeat)?;
+        let cluster = TestCluster::start(&TestClusterOptions::default())?;
+        let (rate, cost) = measure_import(&cluster, split, repeat)?;
         rates.push(rate);
         costs.push(cost);
-        last = Some(lab);
+        last = Some(cluster);
     }
     let cost = median(&costs);
     println!(
@@ -119,18 +121,20 @@ fn measure_imports(args: &QueryBenchArgs, split: &DatasetSplit, wrong: &mut Vec<
         median(&rates)
     );
     if split.is_gowalla && cost > MAX_EVENT_CPU_US {
-        wrong.push(format!("an event costs {cost:.1} us of CPU, more than {MAX_EVENT_CPU_US}"));
+        problems.push(format!("an event costs {cost:.1} us of CPU, more than {MAX_EVENT_CPU_US}"));
     }
     last.context("no import was made")
 }
 
 /// Measures one import. Returns events per second, and CPU microseconds per event including the background work.
-fn measure_import(lab: &TestCluster, split: &DatasetSplit, repeat: usize) -> Result<(f64, f64)> {
-    let (before, start) = (CpuUsage::measure(lab)?, Instant::now());
-    let events = import_events(lab, "adjacency", &split.train)?;
-    let (took, spent) = (start.elapsed().as_secs_f64(), CpuUsage::measure(lab)?.since(&before));
+fn measure_import(cluster: &TestCluster, split: &DatasetSplit, repeat: usize) -> Result<(f64, f64)> {
+    let before = CpuUsage::measure(cluster)?;
+    let start = Instant::now();
+    let events = import_events(cluster, "adjacency", &split.train)?;
+    let took = start.elapsed().as_secs_f64();
+    let spent = CpuUsage::measure(cluster)?.since(&before);
     std::thread::sleep(COMPACTION_WAIT); // a measured span of time: what is done in it is the cost of the import
-    let settled = CpuUsage::measure(lab)?.since(&before);
+    let settled = CpuUsage::measure(cluster)?.since(&before);
     let per_event = |cost: &CpuUsage| cost.total_seconds() / events * 1e6;
     println!(
         "  {repeat}: {events} events in {took:.1} s: {:.0} events/s; {:.1} CPU-us per event, {:.1} with {} s after it; load average {}",
@@ -145,36 +149,38 @@ fn measure_import(lab: &TestCluster, split: &DatasetSplit, repeat: usize) -> Res
 }
 
 /// Imports the events in a file and returns how many of them are stored.
-fn import_events(lab: &TestCluster, form: &str, file: &Path) -> Result<f64> {
+fn import_events(cluster: &TestCluster, form: &str, file: &Path) -> Result<f64> {
     let file = file.to_str().context("path is not UTF-8")?;
-    let said: Value = serde_json::from_str(&lab.run_cli(&["--output", "json", "import", form, file])?)?;
+    let said: Value = serde_json::from_str(&cluster.run_cli(&["--output", "json", "import", form, file])?)?;
     // A batch is resent if its response was lost. Its events are then stored but reported as duplicates.
     let told = |outcome: &str| said["sources"][0][outcome].as_u64().with_context(|| format!("no {outcome} in {said}"));
     Ok((told("accepted")? + told("duplicate")?) as f64)
 }
 
-fn measure_idle(args: &QueryBenchArgs, lab: &TestCluster, wrong: &mut Vec<String>) -> Result<()> {
+fn measure_idle(args: &QueryBenchArgs, cluster: &TestCluster, problems: &mut Vec<String>) -> Result<()> {
     println!("\nidle: utime + stime of all six processes over {} s in which nothing is asked", args.idle_seconds);
-    let (before, start) = (CpuUsage::measure(lab)?, Instant::now());
+    let before = CpuUsage::measure(cluster)?;
+    let start = Instant::now();
     std::thread::sleep(Duration::from_secs(args.idle_seconds)); // the measured interval
-    let (spent, took) = (CpuUsage::measure(lab)?.since(&before), start.elapsed().as_secs_f64());
+    let spent = CpuUsage::measure(cluster)?.since(&before);
+    let took = start.elapsed().as_secs_f64();
     let percent = spent.member_seconds() / took * 100.0;
     println!("  {percent:.1} % of one core (under {MAX_IDLE_PERCENT}); load average {}", load_average());
     println!("     CPU seconds: {}", spent.format_by_process());
     if percent >= MAX_IDLE_PERCENT {
-        wrong.push(format!("the idle cluster takes {percent:.1} % of a core, not under {MAX_IDLE_PERCENT}"));
+        problems.push(format!("the idle cluster takes {percent:.1} % of a core, not under {MAX_IDLE_PERCENT}"));
     }
     Ok(())
 }
 
 fn measure_queries(
     args: &QueryBenchArgs,
-    lab: &TestCluster,
+    cluster: &TestCluster,
     split: &DatasetSplit,
-    wrong: &mut Vec<String>,
+    problems: &mut Vec<String>,
 ) -> Result<()> {
     let start = Instant::now();
-    lab.run_cli(&["train", "--wait", "--dim", "64", "--epochs", "4", "--holdout", "0", "--seed", "1"])?;
+    cluster.run_cli(&["train", "--wait", "--dim", "64", "--epochs", "4", "--holdout", "0", "--seed", "1"])?;
     let trained = start.elapsed().as_secs_f64();
     println!("\nqueries: docent train --wait --dim 64 --epochs 4 --holdout 0 --seed 1 ({trained:.1} s), then");
     println!(
@@ -182,8 +188,9 @@ fn measure_queries(
         args.rate, args.query_seconds
     );
     let users: Vec<String> = item_lists::read(&split.train)?.into_keys().collect();
-    for (index, node) in lab.nodes.iter().enumerate() {
-        let (client, before) = (lab.client(index), CpuUsage::measure(lab)?);
+    for (index, node) in cluster.nodes.iter().enumerate() {
+        let client = cluster.client(index);
+        let before = CpuUsage::measure(cluster)?;
         let ask = |number: usize| query_and_validate(&client, &users[(number * 7_919 + index * 101) % users.len()]);
         let outcome = open_loop(args.rate, Duration::from_secs(args.query_seconds), ask)?;
         let asked = outcome.latencies.len() + outcome.failures.len();
@@ -194,12 +201,16 @@ fn measure_queries(
             outcome.percentile_ms(0.99),
             outcome.percentile_ms(1.0),
             outcome.failures.len(),
-            CpuUsage::measure(lab)?.since(&before).member_seconds() / asked as f64 * 1e3,
+            CpuUsage::measure(cluster)?.since(&before).member_seconds() / asked as f64 * 1e3,
             outcome.max_send_delay.as_secs_f64() * 1e3,
             load_average(),
         );
         if let Some(failure) = outcome.failures.first() {
-            wrong.push(format!("{} queries through {} failed, such as: {failure}", outcome.failures.len(), node.name));
+            problems.push(format!(
+                "{} queries through {} failed, such as: {failure}",
+                outcome.failures.len(),
+                node.name
+            ));
         }
     }
     Ok(())
@@ -207,10 +218,10 @@ fn measure_queries(
 
 /// Sends one query. Fails unless it returns 10 items, is personalized, and every queried shard responded.
 fn query_and_validate(client: &NodeClient, user: &str) -> Result<()> {
-    let answer = client.recommend_with(json!({ "user_id": user, "n": 10 }))?;
-    let items = answer["items"].as_array().map_or(0, Vec::len);
+    let response = client.recommend_with(json!({ "user_id": user, "n": 10 }))?;
+    let items = response["items"].as_array().map_or(0, Vec::len);
     ensure!(items == 10, "{items} of 10 items");
-    ensure!(answer["coverage"]["asked"] == answer["coverage"]["answered"], "partial: {}", answer["coverage"]);
-    ensure!(answer["items"][0]["source"] != "popular", "not personal: {answer}");
+    ensure!(response["coverage"]["asked"] == response["coverage"]["answered"], "partial: {}", response["coverage"]);
+    ensure!(response["items"][0]["source"] != "popular", "not personal: {response}");
     Ok(())
 }

@@ -65,11 +65,11 @@ pub(crate) struct SoakArgs {
 pub(crate) fn run_command(args: SoakArgs) -> Result<()> {
     ensure!(args.minutes > 0.0 && args.train_every > 0.0, "--minutes and --train-every must be above 0");
     ensure!(args.merges > 0.0, "--merges must be above 0");
-    let mut lab = TestCluster::start(&TestClusterOptions {
+    let mut cluster = TestCluster::start(&TestClusterOptions {
         node_settings: args.set.join("\n"),
         ..TestClusterOptions::default()
     })?;
-    let gateways = GatewayPool::new(&lab.addresses());
+    let gateways = GatewayPool::new(&cluster.addresses());
     let load = TrafficSpec {
         events_per_s: args.events,
         batch_size: args.batch.max(1),
@@ -82,9 +82,9 @@ pub(crate) fn run_command(args: SoakArgs) -> Result<()> {
     let visitors = VisitorLoad::new(&gateways, load);
     let like = json!({ "meaning": "positive", "weight": 1, "hides": "always" });
     let schema = json!({ "types": { "like": like }, "recommendations": { "keep_days": 30 } });
-    let (status, body) = lab.client(0).put("/v1/schema", &schema)?;
+    let (status, body) = cluster.client(0).put("/v1/schema", &schema)?;
     ensure!(status == 200, "the recommendation store cannot be turned on: {body}");
-    traffic.seed_histories(&lab.client(0), 10)?;
+    traffic.seed_histories(&cluster.client(0), 10)?;
     println!(
         "{} minutes: {} events/s, {} queries/s, {} merges/s, a training job each {} minutes; load average {}",
         args.minutes,
@@ -98,8 +98,8 @@ pub(crate) fn run_command(args: SoakArgs) -> Result<()> {
         let clients = scope.spawn(|| traffic.run());
         let visits = scope.spawn(|| visitors.run(args.merges));
         let (end, ended) = sync_channel::<()>(0);
-        let trainings = scope.spawn(|| train_periodically(&lab, &args, ended));
-        let record = sample_usage(&lab, &traffic, &args, end);
+        let trainings = scope.spawn(|| train_periodically(&cluster, &args, ended));
+        let record = sample_usage(&cluster, &traffic, &args, end);
         traffic.stop();
         visitors.stop();
         let visits = visits.join().map_err(|_| anyhow!("the visitors panicked"))??;
@@ -119,61 +119,63 @@ pub(crate) fn run_command(args: SoakArgs) -> Result<()> {
     let figures = record.charts();
     std::fs::write(&args.out, resource_usage::render_page(&figures)?)
         .with_context(|| format!("cannot write {}", args.out.display()))?;
-    let mut wrong = report.violations();
-    wrong.extend(visits.failures.first().map(|failure| format!("a visit failed: {failure}")));
-    wrong.extend(check_store_and_model(&lab)?);
-    figures.iter().for_each(|figure| wrong.extend(print_and_check_growth(figure)));
-    wrong.extend(figures[0].limit_violations(args.memory_max));
+    let mut problems = report.violations();
+    problems.extend(visits.failures.first().map(|failure| format!("a visit failed: {failure}")));
+    problems.extend(check_store_and_model(&cluster)?);
+    figures.iter().for_each(|figure| problems.extend(print_and_check_growth(figure)));
+    problems.extend(figures[0].limit_violations(args.memory_max));
     println!("drawn in {}", args.out.display());
-    lab.wait_ready(Duration::from_secs(90))?;
-    traffic.acked_events().audit_with_prefix(&lab, "soak")?;
-    visitors.audit(&lab)?;
-    if !wrong.is_empty() {
-        bail!("{}", wrong.join("; "));
+    cluster.wait_ready(Duration::from_secs(90))?;
+    traffic.acked_events().audit_with_prefix(&cluster, "soak")?;
+    visitors.audit(&cluster)?;
+    if !problems.is_empty() {
+        bail!("{}", problems.join("; "));
     }
     Ok(())
 }
 
 /// Prints the number of stored recommendations and the live model version. Returns a violation if either is missing,
 /// because the run then did not exercise that feature.
-fn check_store_and_model(lab: &TestCluster) -> Result<Vec<String>> {
+fn check_store_and_model(test_cluster: &TestCluster) -> Result<Vec<String>> {
     let mut stored = 0.0;
-    for node in 0..lab.nodes.len() {
-        stored += lab.client(node).metric("docent_recommendations_written_total")?;
+    for node in 0..test_cluster.nodes.len() {
+        stored += test_cluster.client(node).metric("docent_recommendations_written_total")?;
     }
-    let (_, cluster) = lab.client(0).get("/v1/cluster")?;
+    let (_, cluster) = test_cluster.client(0).get("/v1/cluster")?;
     let live_version = cluster["live_version"].as_u64().unwrap_or(0);
     println!("{stored} answers were stored; model version {live_version} is live");
-    let mut findings = Vec::new();
+    let mut violations = Vec::new();
     if stored == 0.0 {
-        findings.push("no answer was stored".to_owned());
+        violations.push("no answer was stored".to_owned());
     }
     if live_version == 0 {
-        findings.push("no model went live".to_owned());
+        violations.push("no model went live".to_owned());
     }
-    Ok(findings)
+    Ok(violations)
 }
 
 /// Samples every member's usage for the duration of the run. Returning drops the sender, which stops the training loop.
 fn sample_usage(
-    lab: &TestCluster,
+    cluster: &TestCluster,
     traffic: &TrafficGenerator<'_>,
     args: &SoakArgs,
     _end: SyncSender<()>,
 ) -> Result<UsageHistory> {
-    let (start, length) = (Instant::now(), Duration::from_secs_f64(args.minutes * 60.0));
+    let start = Instant::now();
+    let length = Duration::from_secs_f64(args.minutes * 60.0);
     let mut record = UsageHistory::default();
     while start.elapsed() < length {
         let events = traffic.acked_events().acked_count() as u64;
-        record.sample(lab, start.elapsed().as_secs_f64(), events)?;
+        record.sample(cluster, start.elapsed().as_secs_f64(), events)?;
         std::thread::sleep((length / 180).min(Duration::from_secs(10))); // between two looks
     }
     Ok(record)
 }
 
 /// Starts training jobs at regular intervals until the channel closes, and returns how many ran.
-fn train_periodically(lab: &TestCluster, args: &SoakArgs, ended: std::sync::mpsc::Receiver<()>) -> Result<usize> {
-    let (client, every) = (lab.client(0), Duration::from_secs_f64(args.train_every * 60.0));
+fn train_periodically(cluster: &TestCluster, args: &SoakArgs, ended: std::sync::mpsc::Receiver<()>) -> Result<usize> {
+    let client = cluster.client(0);
+    let every = Duration::from_secs_f64(args.train_every * 60.0);
     let mut done = 0;
     loop {
         let start = Instant::now();

@@ -105,8 +105,8 @@ impl UsageHistory {
     ///
     /// # Errors
     /// Fails if a member is not running or `/proc` cannot be read.
-    pub(crate) fn sample(&mut self, lab: &TestCluster, at_s: f64, events: u64) -> Result<()> {
-        let members = lab.coordinators.iter().chain(&lab.nodes);
+    pub(crate) fn sample(&mut self, cluster: &TestCluster, at_s: f64, events: u64) -> Result<()> {
+        let members = cluster.coordinators.iter().chain(&cluster.nodes);
         let members =
             members.map(|member| Ok((member.name.clone(), ResourceUsage::sample(member)?))).collect::<Result<_>>()?;
         self.samples.push(UsageSample { at_s, events, members });
@@ -142,11 +142,13 @@ pub(crate) struct GrowthTrend {
 impl GrowthTrend {
     /// Computes the trend of a series. Returns `None` if any window has fewer than three points.
     pub(crate) fn from_series(curve: &TimeSeries) -> Option<GrowthTrend> {
-        let (first, last) = (curve.first()?.0, curve.last()?.0);
+        let first = curve.first()?.0;
+        let last = curve.last()?.0;
         let from = first + (last - first) * WARM_UP_FRACTION;
         let length = (last - from) / 4.0;
         let median = |window: usize| {
-            let (low, high) = (from + length * window as f64, from + length * (window + 1) as f64);
+            let low = from + length * window as f64;
+            let high = from + length * (window + 1) as f64;
             let inside: Vec<f64> = curve.iter().filter(|(at, _)| (low..=high).contains(at)).map(|(_, v)| *v).collect();
             (inside.len() >= 3).then(|| crate::cpu_usage::median(&inside))
         };
@@ -200,8 +202,8 @@ fn draw(figure: &ResourceChart) -> Result<String> {
             .map_err(|error| told(error.to_string()))?;
         let minutes = |value: &f64| format!("{value:.0} min");
         chart.configure_mesh().disable_x_mesh().x_label_formatter(&minutes).draw().map_err(|e| told(e.to_string()))?;
-        for ((_, curve), ink) in figure.curves.iter().zip(COLORS.iter().cycle()) {
-            let line = LineSeries::new(curve.iter().map(|(at, value)| (at / 60.0, *value)), ink.stroke_width(2));
+        for ((_, curve), color) in figure.curves.iter().zip(COLORS.iter().cycle()) {
+            let line = LineSeries::new(curve.iter().map(|(at, value)| (at / 60.0, *value)), color.stroke_width(2));
             chart.draw_series(line).map_err(|error| told(error.to_string()))?;
         }
         area.present().map_err(|error| told(error.to_string()))?;

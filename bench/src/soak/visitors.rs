@@ -7,10 +7,10 @@ use docent_chaos::gateway_pool::GatewayPool;
 use docent_chaos::load::{LoadResult, open_loop_while};
 use docent_chaos::test_cluster::TestCluster;
 use docent_chaos::traffic::TrafficSpec;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
 
 /// The limit on visits in progress at the same time.
 const MAX_CONCURRENT_VISITS: usize = 64;
@@ -79,14 +79,14 @@ impl<'a> VisitorLoad<'a> {
         let (status, body) = gateway.client.post(&format!("/v1/users/{user}/merge"), &json!({ "from": visitor }))?;
         ensure!(status == 200, "the merge of {visitor} into {user} answered {status}: {body}");
         self.send(number + 3, after_merge)?;
-        let mut owners = self.owners.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut owners = self.owners.lock();
         owners.extend(event_ids.into_iter().map(|event_id| (event_id, user.clone())));
         Ok(())
     }
 
     fn send(&self, gateway: usize, events: &[Value]) -> Result<()> {
         let outcomes = self.gateways.pick(gateway)?.client.ingest(events);
-        let mut ledger = self.acked_events.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut ledger = self.acked_events.lock();
         let are_acked = ledger.record_batch(events, outcomes.as_deref().ok());
         ensure!(are_acked, "a visitor's events were not acknowledged: {outcomes:?}");
         Ok(())
@@ -96,11 +96,11 @@ impl<'a> VisitorLoad<'a> {
     ///
     /// # Errors
     /// Fails with a list of the first events that were lost, duplicated, misplaced or never sent.
-    pub(crate) fn audit(&self, lab: &TestCluster) -> Result<()> {
-        let owners = self.owners.lock().unwrap_or_else(PoisonError::into_inner);
+    pub(crate) fn audit(&self, cluster: &TestCluster) -> Result<()> {
+        let owners = self.owners.lock();
         let mut violations = Vec::new();
         let mut exported = Vec::new();
-        for line in lab.run_cli(&["export", "events"])?.lines().filter(|line| line.contains("visitor-")) {
+        for line in cluster.run_cli(&["export", "events"])?.lines().filter(|line| line.contains("visitor-")) {
             let event: Value = serde_json::from_str(line)?;
             let sent_as = event["session_id"].as_str().with_context(|| format!("an event lost its session: {line}"))?;
             if owners.get(sent_as).is_some_and(|owner| event["user_id"] != *owner) {
@@ -108,7 +108,7 @@ impl<'a> VisitorLoad<'a> {
             }
             exported.push(json!({ "event_id": sent_as }));
         }
-        let ledger = self.acked_events.lock().unwrap_or_else(PoisonError::into_inner);
+        let ledger = self.acked_events.lock();
         violations.extend(ledger.violations(exported.into_iter()));
         let first = &violations[..violations.len().min(10)];
         ensure!(

@@ -32,20 +32,20 @@ pub(crate) fn run(args: &TrainingBenchArgs, movielens: &Path) -> Result<()> {
     let cores = std::thread::available_parallelism()?.get();
     let mut worst_ratio: f64 = 0.0;
     for nodes in [1, 3] {
-        let lab = TestCluster::start(&TestClusterOptions {
+        let cluster = TestCluster::start(&TestClusterOptions {
             nodes,
             coordinators: 1,
             replication: nodes,
             ..TestClusterOptions::default()
         })?;
-        lab.run_cli(&["import", "movielens", path_str(movielens)?])?;
+        cluster.run_cli(&["import", "movielens", path_str(movielens)?])?;
         // Warm up, because later jobs reuse the histories that the first one read and also evaluate the live version.
-        seconds_to_train(&lab)?;
+        seconds_to_train(&cluster)?;
         let mut ratios = Vec::new();
         for round in 1..=args.repeats {
-            let idle = seconds_to_train(&lab)?;
+            let idle = seconds_to_train(&cluster)?;
             let busy_processes = (0..cores).map(|_| BusyProcess::start()).collect::<Result<Vec<_>>>()?;
-            let busy = seconds_to_train(&lab)?;
+            let busy = seconds_to_train(&cluster)?;
             drop(busy_processes);
             println!("nodes: {nodes}, round {round}: idle {idle:.1} s, beside {cores} busy processes {busy:.1} s");
             ratios.push(busy / idle);
@@ -62,8 +62,8 @@ pub(crate) fn run(args: &TrainingBenchArgs, movielens: &Path) -> Result<()> {
     Ok(())
 }
 
-fn seconds_to_train(lab: &TestCluster) -> Result<f64> {
+fn seconds_to_train(cluster: &TestCluster) -> Result<f64> {
     let started = Instant::now();
-    lab.run_cli(&["train", "--wait", "--force"])?;
+    cluster.run_cli(&["train", "--wait", "--force"])?;
     Ok(started.elapsed().as_secs_f64())
 }

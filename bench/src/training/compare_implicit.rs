@@ -57,7 +57,8 @@ impl RunSamples {
     fn print_row(&self, name: &str, dim: u32) {
         let (low, high) =
             self.seconds.iter().fold((f64::INFINITY, 0.0f64), |(low, high), s| (low.min(*s), high.max(*s)));
-        let (recall, ndcg) = (self.mean(|run| run.recall), self.mean(|run| run.ndcg));
+        let recall = self.mean(|run| run.recall);
+        let ndcg = self.mean(|run| run.ndcg);
         println!(
             "{dim:>4}  {name:<26} {:>8.2} ({low:.2} to {high:.2})  {:>6.2}   {recall:.6}  {ndcg:.6}",
             median(&self.seconds),
@@ -70,40 +71,41 @@ impl RunSamples {
 pub(crate) fn run(args: &TrainingBenchArgs, split: &DatasetSplit) -> Result<()> {
     println!("   d  system                      seconds (least to most)  passes  Recall@{K}    NDCG@{K}");
     for nodes in [1, 3] {
-        let mut lab = TestCluster::start(&TestClusterOptions {
+        let mut cluster = TestCluster::start(&TestClusterOptions {
             nodes,
             coordinators: 1,
             replication: nodes,
             node_settings: format!("[train]\nthreads = {THREADS}\n"),
             ..TestClusterOptions::default()
         })?;
-        lab.run_cli(&["import", "adjacency", path_str(&split.train)?])?;
-        jobs::wait_until_idle(&lab)?;
+        cluster.run_cli(&["import", "adjacency", path_str(&split.train)?])?;
+        jobs::wait_until_idle(&cluster)?;
         for &dim in &args.dims {
-            lab.kill_all_and_restart()?;
-            compare(args, &lab, split, dim)?;
+            cluster.kill_all_and_restart()?;
+            compare(args, &cluster, split, dim)?;
         }
         if nodes == 1 {
-            matrix_products::run(args, &lab)?;
+            matrix_products::run(args, &cluster)?;
         }
-        lab.logged_problems().iter().for_each(|line| println!("in a log: {line}"));
+        cluster.logged_problems().iter().for_each(|line| println!("in a log: {line}"));
     }
     Ok(())
 }
 
 /// Alternates between Docent and `implicit`, and prints their results and the ratio of their times.
-fn compare(args: &TrainingBenchArgs, lab: &TestCluster, split: &DatasetSplit, dim: u32) -> Result<()> {
-    let (first, first_job) = train(args, lab, dim, 0)?;
-    let (mut ours, mut theirs) = (RunSamples::default(), RunSamples::default());
+fn compare(args: &TrainingBenchArgs, cluster: &TestCluster, split: &DatasetSplit, dim: u32) -> Result<()> {
+    let (first, first_job) = train(args, cluster, dim, 0)?;
+    let mut ours = RunSamples::default();
+    let mut theirs = RunSamples::default();
     for seed in 1..=args.repeats {
-        jobs::wait_until_idle(lab)?;
-        ours.push(measure_docent(args, lab, split, dim, seed)?);
+        jobs::wait_until_idle(cluster)?;
+        ours.push(measure_docent(args, cluster, split, dim, seed)?);
         if !args.without_implicit {
-            jobs::wait_until_idle(lab)?;
-            theirs.push(measure_implicit(&args.implicit, lab.dir(), split, dim, seed)?);
+            jobs::wait_until_idle(cluster)?;
+            theirs.push(measure_implicit(&args.implicit, cluster.dir(), split, dim, seed)?);
         }
     }
-    let nodes = lab.nodes.len();
+    let nodes = cluster.nodes.len();
     ours.print_row(
         &format!(
             "docent, {nodes} node{}, {} epochs",
@@ -133,30 +135,30 @@ fn compare(args: &TrainingBenchArgs, lab: &TestCluster, split: &DatasetSplit, di
 }
 
 /// Trains a model and returns the job's duration in seconds and its entry in `/v1/jobs`.
-fn train(args: &TrainingBenchArgs, lab: &TestCluster, dim: u32, seed: u64) -> Result<(f64, Value)> {
+fn train(args: &TrainingBenchArgs, cluster: &TestCluster, dim: u32, seed: u64) -> Result<(f64, Value)> {
     let settings = TunedIals::for_dim(dim).flags(dim, seed);
     let mut command = vec!["--output", "json", "train", "--wait", "--holdout", "0"];
     command.extend(["--row-precision", &args.row_precision]);
     command.extend(settings.iter().map(String::as_str));
-    let said: Value = serde_json::from_str(&lab.run_cli(&command)?)?;
+    let said: Value = serde_json::from_str(&cluster.run_cli(&command)?)?;
     let seconds = said["job"]["progress"]["seconds"].as_f64().with_context(|| format!("no seconds: {said}"))?;
     let id = said["job"]["id"].as_u64().with_context(|| format!("no id: {said}"))?;
-    Ok((seconds, jobs::fetch_job(&lab.client(0), id)?))
+    Ok((seconds, jobs::fetch_job(&cluster.client(0), id)?))
 }
 
 /// Trains and evaluates with Docent. Returns the seconds of the job and of its epochs, the phase times, and the
 /// metrics.
 fn measure_docent(
     args: &TrainingBenchArgs,
-    lab: &TestCluster,
+    cluster: &TestCluster,
     split: &DatasetSplit,
     dim: u32,
     seed: u64,
 ) -> Result<(f64, f64, String, EvaluatorMetrics)> {
-    let (seconds, job) = train(args, lab, dim, seed)?;
+    let (seconds, job) = train(args, cluster, dim, seed)?;
     let (_, passes) = jobs::epoch_durations(&job)?;
-    let out = lab.dir().join(format!("docent-{dim}-{seed}"));
-    lab.run_cli(&["export", "recommendations", "-n", &K.to_string(), "--out", path_str(&out)?])?;
+    let out = cluster.dir().join(format!("docent-{dim}-{seed}"));
+    cluster.run_cli(&["export", "recommendations", "-n", &K.to_string(), "--out", path_str(&out)?])?;
     Ok((
         seconds,
         passes.iter().sum(),

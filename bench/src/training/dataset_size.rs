@@ -44,7 +44,7 @@ pub(crate) fn run(args: &TrainingBenchArgs) -> Result<()> {
 
 fn measure_size(dim: u32, millions: u32) -> Result<(f64, f64)> {
     let node_settings = format!("[train]\nthreads = {THREADS}\n");
-    let lab = TestCluster::start(&TestClusterOptions {
+    let cluster = TestCluster::start(&TestClusterOptions {
         coordinators: 1,
         replication: 1,
         node_settings,
@@ -53,19 +53,19 @@ fn measure_size(dim: u32, millions: u32) -> Result<(f64, f64)> {
     let events = format!("{millions}000000");
     let import = ["import", "generated", "--users", USERS, "--items", ITEMS, "--events", &events, "--seed", "1"];
     let start = Instant::now();
-    lab.run_cli(&import)?;
+    cluster.run_cli(&import)?;
     let import_s = start.elapsed().as_secs_f64();
-    jobs::wait_until_idle(&lab)?;
+    jobs::wait_until_idle(&cluster)?;
     let settings = serde_json::json!({
         "dim": dim, "epochs": EPOCHS, "holdout": 0.0, "activate": false,
         "regularization": TunedIals::for_dim(dim).regularization, "unobserved_weight": TunedIals::for_dim(dim).unobserved_weight,
     });
-    let id = jobs::start(&lab.client(0), &settings)?;
-    let job = jobs::wait_for_success(&lab.client(0), id, JOB_TIMEOUT)?;
+    let id = jobs::start(&cluster.client(0), &settings)?;
+    let job = jobs::wait_for_success(&cluster.client(0), id, JOB_TIMEOUT)?;
     let (linked, passes) = jobs::epoch_durations(&job)?;
     let per_pass = passes.iter().sum::<f64>() / f64::from(EPOCHS);
-    let peak = lab.nodes.iter().map(peak_mib).try_fold(0.0, |most, peak| peak.map(|peak| f64::max(most, peak)))?;
-    let positives = positive_count(&lab, job["version"].as_u64().unwrap_or(0))?;
+    let peak = cluster.nodes.iter().map(peak_mib).try_fold(0.0, |most, peak| peak.map(|peak| f64::max(most, peak)))?;
+    let positives = positive_count(&cluster, job["version"].as_u64().unwrap_or(0))?;
     let shown: Vec<String> = passes.iter().map(|pass| format!("{pass:.1}")).collect();
     println!(
         "{millions:>9} M  {import_s:>8.0}  {positives:>9.0}  {linked:>11.1}  {per_pass:>6.2} ({:<15})  {:>15.3}  {peak:>15.0}",
@@ -75,8 +75,8 @@ fn measure_size(dim: u32, millions: u32) -> Result<(f64, f64)> {
     Ok((f64::from(millions), per_pass))
 }
 
-fn positive_count(lab: &TestCluster, version: u64) -> Result<f64> {
-    let (_, listed) = lab.client(0).get("/v1/models")?;
+fn positive_count(cluster: &TestCluster, version: u64) -> Result<f64> {
+    let (_, listed) = cluster.client(0).get("/v1/models")?;
     let models = listed["models"].as_array().context("no models")?;
     let model = models.iter().find(|model| model["version"] == version).context("the job's version is not there")?;
     model["metrics"]["positives"].as_f64().context("a model without its positives")

@@ -87,49 +87,52 @@ pub(crate) fn run(args: &TrainingBenchArgs, split: &DatasetSplit) -> Result<()> 
     println!(
         "cluster       family                     event                        CPU s  ratio                 attempts  parts"
     );
-    let families = [
+    let algorithms = [
         json!({ "dim": 128, "epochs": 30 }),
         json!({ "algorithm": "graph", "neighbours": 1000 }),
         json!({ "algorithm": "softmax", "dim": 64, "epochs": 6 }),
         json!({ "algorithm": "tower", "dim": 64, "epochs": 6 }),
     ];
-    let families: Vec<Value> =
-        families.into_iter().filter(|family| args.includes_algorithm(algorithm_name(&family["algorithm"]))).collect();
+    let algorithms: Vec<Value> = algorithms
+        .into_iter()
+        .filter(|algorithm| args.includes_algorithm(algorithm_name(&algorithm["algorithm"])))
+        .collect();
     let mut clean: BTreeMap<usize, Vec<JobMeasurement>> = BTreeMap::new();
-    let mut wrong = Vec::new();
-    for world in &CASES {
+    let mut problems = Vec::new();
+    for backend in &CASES {
         let mut lab = TestCluster::start(&TestClusterOptions {
-            nodes: world.nodes,
-            replication: if world.nodes < 3 { 1 } else { 3 },
-            should_duplicate_requests: world.should_duplicate_requests,
+            nodes: backend.nodes,
+            replication: if backend.nodes < 3 { 1 } else { 3 },
+            should_duplicate_requests: backend.should_duplicate_requests,
             node_settings: format!("[train]\nthreads = {THREADS}\ncheckpoint_interval_ms = {checkpoints}\n"),
             ..TestClusterOptions::default()
         })?;
         lab.run_cli(&["import", "adjacency", path_str(&split.train)?])?;
         // One round is enough on the clusters where only the model parts are compared.
-        let rounds = if world.is_compared() { args.repeats } else { 1 };
-        for (at, family) in families.iter().enumerate() {
-            let round =
-                |_| world.faults.iter().map(|event| measure_job(&mut lab, family, *event)).collect::<Result<Vec<_>>>();
+        let rounds = if backend.is_compared() { args.repeats } else { 1 };
+        for (at, algorithm) in algorithms.iter().enumerate() {
+            let round = |_| {
+                backend.faults.iter().map(|event| measure_job(&mut lab, algorithm, *event)).collect::<Result<Vec<_>>>()
+            };
             let rounds = (0..rounds).map(round).collect::<Result<Vec<_>>>()?;
             let clean = clean.entry(at).or_insert_with(|| rounds.iter().map(|round| round[0].clone()).collect());
-            for (at, event) in world.faults.iter().enumerate() {
+            for (at, event) in backend.faults.iter().enumerate() {
                 let runs: Vec<&JobMeasurement> = rounds.iter().map(|round| &round[at]).collect();
-                wrong.extend(print_and_check(world, family, *event, &runs, clean));
+                problems.extend(print_and_check(backend, algorithm, *event, &runs, clean));
             }
         }
         println!("      load average {}", load_average());
     }
-    if !wrong.is_empty() {
-        bail!("{}", wrong.join("; "));
+    if !problems.is_empty() {
+        bail!("{}", problems.join("; "));
     }
     Ok(())
 }
 
 /// Prints a job's CPU time relative to the undisturbed run of the same round, and returns the violations.
 fn print_and_check(
-    world: &ClusterCase,
-    family: &Value,
+    backend: &ClusterCase,
+    algorithm: &Value,
     event: JobFault,
     runs: &[&JobMeasurement],
     clean: &[JobMeasurement],
@@ -139,27 +142,28 @@ fn print_and_check(
         each.iter().fold((f64::INFINITY, 0.0f64), |(low, high), ratio| (low.min(*ratio), high.max(*ratio)));
     let ratio = median(&each);
     let is_same = runs.iter().all(|run| run.part_hashes == clean[0].part_hashes);
-    let name = format!("{} d={} epochs={}", algorithm_name(&family["algorithm"]), family["dim"], family["epochs"]);
+    let name =
+        format!("{} d={} epochs={}", algorithm_name(&algorithm["algorithm"]), algorithm["dim"], algorithm["epochs"]);
     println!(
         "{:<12}  {name:<25}  {:<27}  {:>5.1}  {ratio:>5.2} ({low:.2} to {high:.2})  {:>8}  {}",
-        world.name,
+        backend.name,
         event.name(),
         median(&runs.iter().map(|run| run.cpu_seconds).collect::<Vec<_>>()),
         runs.iter().map(|run| run.attempts).max().unwrap_or(0),
         if is_same { "equal" } else { "DIFFER" },
     );
-    let what = format!("{}, {name}, {}", world.name, event.name());
-    let mut wrong = Vec::new();
+    let what = format!("{}, {name}, {}", backend.name, event.name());
+    let mut problems = Vec::new();
     if !is_same {
-        wrong.push(format!("{what}: other parts"));
+        problems.push(format!("{what}: other parts"));
     }
-    if world.should_duplicate_requests && runs.iter().any(|run| run.duplicated_requests == 0) {
-        wrong.push(format!("{what}: nothing came twice"));
+    if backend.should_duplicate_requests && runs.iter().any(|run| run.duplicated_requests == 0) {
+        problems.push(format!("{what}: nothing came twice"));
     }
-    if world.is_compared() && ratio > MAX_CPU_RATIO {
-        wrong.push(format!("{what}: {ratio:.2} times the CPU time, more than {MAX_CPU_RATIO}"));
+    if backend.is_compared() && ratio > MAX_CPU_RATIO {
+        problems.push(format!("{what}: {ratio:.2} times the CPU time, more than {MAX_CPU_RATIO}"));
     }
-    wrong
+    problems
 }
 
 fn algorithm_name(algorithm: &Value) -> &str {
@@ -175,55 +179,58 @@ struct JobMeasurement {
     part_hashes: Vec<(u64, String)>,
 }
 
-fn measure_job(lab: &mut TestCluster, family: &Value, event: JobFault) -> Result<JobMeasurement> {
-    jobs::wait_until_idle(lab)?;
-    let mut settings = family.clone();
+fn measure_job(cluster: &mut TestCluster, algorithm: &Value, event: JobFault) -> Result<JobMeasurement> {
+    jobs::wait_until_idle(cluster)?;
+    let mut settings = algorithm.clone();
     settings["holdout"] = json!(0.0);
     settings["activate"] = json!(false);
-    let (before, repeated) = (jobs::node_cpu_seconds(lab)?, duplicated_requests(lab));
-    let id = jobs::start(&lab.client(0), &settings)?;
+    let before = jobs::node_cpu_seconds(cluster)?;
+    let repeated = duplicated_requests(cluster);
+    let id = jobs::start(&cluster.client(0), &settings)?;
     // A node's CPU time has to be read before it is killed.
     let mut spent = 0.0;
     let mut killed = None;
     match event {
         JobFault::FaultFree => {}
         JobFault::Kill { share, driver } => {
-            let running = jobs::wait_until(&lab.client(0), id, "that far", JOB_TIMEOUT, |job| {
+            let running = jobs::wait_until(&cluster.client(0), id, "that far", JOB_TIMEOUT, |job| {
                 jobs::has_reached_fraction(job, share)
             })?;
-            let led = jobs::node_index(lab, &lab.client(0), running["driver"].as_u64().context("no driver")?)?;
-            let victim = if driver { led } else { (led + 1) % lab.nodes.len() };
-            spent = jobs::node_cpu_seconds(lab)?[victim] - before[victim];
-            lab.nodes[victim].kill()?;
+            let led = jobs::node_index(cluster, &cluster.client(0), running["driver"].as_u64().context("no driver")?)?;
+            let victim = if driver { led } else { (led + 1) % cluster.nodes.len() };
+            spent = jobs::node_cpu_seconds(cluster)?[victim] - before[victim];
+            cluster.nodes[victim].kill()?;
             killed = Some(victim);
         }
         JobFault::RestartCoordinators => {
-            jobs::wait_until(&lab.client(0), id, "that far", JOB_TIMEOUT, |job| jobs::has_reached_fraction(job, 0.5))?;
-            for at in 0..lab.coordinators.len() {
-                lab.coordinators[at].kill()?;
-                lab.coordinators[at].start()?;
+            jobs::wait_until(&cluster.client(0), id, "that far", JOB_TIMEOUT, |job| {
+                jobs::has_reached_fraction(job, 0.5)
+            })?;
+            for at in 0..cluster.coordinators.len() {
+                cluster.coordinators[at].kill()?;
+                cluster.coordinators[at].start()?;
             }
         }
     }
-    let client = lab.client(killed.map_or(0, |victim| (victim + 1) % lab.nodes.len()));
+    let client = cluster.client(killed.map_or(0, |victim| (victim + 1) % cluster.nodes.len()));
     let ended = jobs::wait_for_success(&client, id, JOB_TIMEOUT)?;
     let parts = jobs::part_hashes(&client, ended["version"].as_u64().context("no version")?)?;
-    let after = jobs::node_cpu_seconds(lab)?;
-    let survivors = (0..lab.nodes.len()).filter(|place| Some(*place) != killed);
+    let after = jobs::node_cpu_seconds(cluster)?;
+    let survivors = (0..cluster.nodes.len()).filter(|place| Some(*place) != killed);
     let cpu = spent + survivors.map(|place| after[place] - before[place]).sum::<f64>();
     if let Some(victim) = killed {
-        lab.nodes[victim].start()?;
-        lab.wait_ready(JOB_TIMEOUT)?;
+        cluster.nodes[victim].start()?;
+        cluster.wait_ready(JOB_TIMEOUT)?;
     }
     let attempts = ended["attempt"].as_u64().unwrap_or(0);
     Ok(JobMeasurement {
         cpu_seconds: cpu,
         attempts,
-        duplicated_requests: duplicated_requests(lab) - repeated,
+        duplicated_requests: duplicated_requests(cluster) - repeated,
         part_hashes: parts,
     })
 }
 
-fn duplicated_requests(lab: &TestCluster) -> u64 {
-    lab.duplicating_proxy().map_or(0, DuplicatingProxy::duplicated_count)
+fn duplicated_requests(cluster: &TestCluster) -> u64 {
+    cluster.duplicating_proxy().map_or(0, DuplicatingProxy::duplicated_count)
 }

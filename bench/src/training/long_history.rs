@@ -49,22 +49,22 @@ fn accounts(is_one: bool) -> Vec<String> {
 
 pub(crate) fn run(args: &TrainingBenchArgs, split: &DatasetSplit) -> Result<()> {
     let node_settings = format!("[train]\nthreads = {THREADS}\n");
-    let lab = TestCluster::start(&TestClusterOptions { node_settings, ..TestClusterOptions::default() })?;
-    lab.run_cli(&["import", "adjacency", path_str(&split.train)?])?;
+    let cluster = TestCluster::start(&TestClusterOptions { node_settings, ..TestClusterOptions::default() })?;
+    cluster.run_cli(&["import", "adjacency", path_str(&split.train)?])?;
     let lists = item_lists::read(&split.train)?;
     let items: BTreeSet<String> = lists.values().flatten().cloned().collect();
     let (items, users): (Vec<String>, Vec<String>) = (items.into_iter().collect(), lists.into_keys().collect());
     for is_one in [false, true] {
-        let file = lab.dir().join(format!("{is_one}.csv"));
+        let file = cluster.dir().join(format!("{is_one}.csv"));
         write_events(&file, &accounts(is_one), &items)?;
-        lab.run_cli(&["import", "csv", path_str(&file)?, "--type", "view"])?;
+        cluster.run_cli(&["import", "csv", path_str(&file)?, "--type", "view"])?;
     }
     println!("{EVENTS} events on {} items: of one account, and over {ACCOUNTS}", items.len());
-    let mut wrong = measure_training(args, &lab)?;
-    wrong.extend(measure_queries(args, &lab, &users)?);
-    lab.logged_problems().iter().for_each(|line| println!("in a log: {line}"));
-    if !wrong.is_empty() {
-        bail!("{}", wrong.join("; "));
+    let mut problems = measure_training(args, &cluster)?;
+    problems.extend(measure_queries(args, &cluster, &users)?);
+    cluster.logged_problems().iter().for_each(|line| println!("in a log: {line}"));
+    if !problems.is_empty() {
+        bail!("{}", problems.join("; "));
     }
     Ok(())
 }
@@ -73,7 +73,8 @@ pub(crate) fn run(args: &TrainingBenchArgs, split: &DatasetSplit) -> Result<()> 
 fn write_events(file: &Path, accounts: &[String], items: &[String]) -> Result<()> {
     let mut lines = "user_id,item_id,timestamp\n".to_owned();
     for event in 0..EVENTS {
-        let (account, item) = (event * accounts.len() / EVENTS, event * 7_919 % items.len());
+        let account = event * accounts.len() / EVENTS;
+        let item = event * 7_919 % items.len();
         writeln!(lines, "{},{},{}", accounts[account], items[item], 1_600_000_000 + event)?;
     }
     std::fs::write(file, lines).with_context(|| file.display().to_string())
@@ -110,21 +111,23 @@ fn print_and_check(what: &str, pairs: &[[f64; 2]], unit: &str) -> Option<String>
 
 /// Compares the jobs of every algorithm by wall-clock time and by CPU time, which is less sensitive to other load on
 /// the machine.
-fn measure_training(args: &TrainingBenchArgs, lab: &TestCluster) -> Result<Vec<String>> {
-    let client = lab.client(0);
-    let families: Vec<_> = ALGORITHMS.into_iter().filter(|(family, _)| args.includes_algorithm(family)).collect();
-    let (mut seconds, mut processors) = (vec![Vec::new(); families.len()], vec![Vec::new(); families.len()]);
+fn measure_training(args: &TrainingBenchArgs, cluster: &TestCluster) -> Result<Vec<String>> {
+    let client = cluster.client(0);
+    let algorithms: Vec<_> =
+        ALGORITHMS.into_iter().filter(|(algorithm, _)| args.includes_algorithm(algorithm)).collect();
+    let mut seconds = vec![Vec::new(); algorithms.len()];
+    let mut processors = vec![Vec::new(); algorithms.len()];
     for round in 0..args.repeats as usize {
         seconds.iter_mut().chain(&mut processors).for_each(|rounds| rounds.push([0.0; 2]));
         for is_one in [false, true] {
             set_training_consent(&client, is_one)?;
-            for (at, (_, settings)) in families.iter().enumerate() {
-                jobs::wait_until_idle(lab)?;
+            for (at, (_, settings)) in algorithms.iter().enumerate() {
+                jobs::wait_until_idle(cluster)?;
                 let mut settings: Value = serde_json::from_str(settings)?;
                 settings["activate"] = false.into();
-                let before: f64 = jobs::node_cpu_seconds(lab)?.iter().sum();
+                let before: f64 = jobs::node_cpu_seconds(cluster)?.iter().sum();
                 let job = jobs::wait_for_success(&client, jobs::start(&client, &settings)?, JOB_TIMEOUT)?;
-                let spent = jobs::node_cpu_seconds(lab)?.iter().sum::<f64>() - before;
+                let spent = jobs::node_cpu_seconds(cluster)?.iter().sum::<f64>() - before;
                 let took = job["progress"]["seconds"].as_f64().context("a job without seconds")?;
                 for (rounds, figure) in [(&mut seconds[at], took), (&mut processors[at], spent)] {
                     rounds[round][usize::from(is_one)] = figure;
@@ -133,26 +136,27 @@ fn measure_training(args: &TrainingBenchArgs, lab: &TestCluster) -> Result<Vec<S
         }
     }
     println!("{} rounds, medians; load average {}", args.repeats, load_average());
-    let mut wrong = Vec::new();
-    for ((family, _), (seconds, processors)) in families.iter().zip(seconds.iter().zip(&processors)) {
-        wrong.extend(print_and_check(family, seconds, "s"));
-        wrong.extend(print_and_check(&format!("{family}, CPU"), processors, "s"));
+    let mut problems = Vec::new();
+    for ((algorithm, _), (seconds, processors)) in algorithms.iter().zip(seconds.iter().zip(&processors)) {
+        problems.extend(print_and_check(algorithm, seconds, "s"));
+        problems.extend(print_and_check(&format!("{algorithm}, CPU"), processors, "s"));
     }
-    Ok(wrong)
+    Ok(problems)
 }
 
 /// Compares the latency of other users' queries while each variant is also queried, with iALS and with the graph
 /// filter.
-fn measure_queries(args: &TrainingBenchArgs, lab: &TestCluster, users: &[String]) -> Result<Vec<String>> {
-    let mut wrong = Vec::new();
+fn measure_queries(args: &TrainingBenchArgs, cluster: &TestCluster, users: &[String]) -> Result<Vec<String>> {
+    let mut problems = Vec::new();
     for algorithm in ["ials", "graph"] {
-        lab.run_cli(&["train", "--algorithm", algorithm, "--wait", "--force", "--holdout", "0"])?;
-        let (mut middles, mut tails) = (Vec::new(), Vec::new());
+        cluster.run_cli(&["train", "--algorithm", algorithm, "--wait", "--force", "--holdout", "0"])?;
+        let mut middles = Vec::new();
+        let mut tails = Vec::new();
         for _ in 0..args.repeats {
             let mut pair = [[0.0; 2]; 2];
             for is_one in [false, true] {
-                jobs::wait_until_idle(lab)?;
-                let outcome = query_with_account_load(args, lab, users, &accounts(is_one))?;
+                jobs::wait_until_idle(cluster)?;
+                let outcome = query_with_account_load(args, cluster, users, &accounts(is_one))?;
                 ensure!(outcome.failures.is_empty(), "queries failed, such as {}", outcome.failures[0]);
                 let percentile = |share| outcome.percentile_ms(share);
                 (pair[0][usize::from(is_one)], pair[1][usize::from(is_one)]) = (percentile(0.5), percentile(0.99));
@@ -160,34 +164,35 @@ fn measure_queries(args: &TrainingBenchArgs, lab: &TestCluster, users: &[String]
             middles.push(pair[0]);
             tails.push(pair[1]);
         }
-        wrong.extend(print_and_check(&format!("others, {algorithm}, p50"), &middles, "ms"));
-        wrong.extend(print_and_check(&format!("others, {algorithm}, p99"), &tails, "ms"));
+        problems.extend(print_and_check(&format!("others, {algorithm}, p50"), &middles, "ms"));
+        problems.extend(print_and_check(&format!("others, {algorithm}, p99"), &tails, "ms"));
     }
-    Ok(wrong)
+    Ok(problems)
 }
 
 /// Measures other users' queries while `accounts` are queried concurrently.
 fn query_with_account_load(
     args: &TrainingBenchArgs,
-    lab: &TestCluster,
+    cluster: &TestCluster,
     users: &[String],
     accounts: &[String],
 ) -> Result<LoadResult> {
-    let clients: Vec<NodeClient> = (0..lab.nodes.len()).map(|node| lab.client(node)).collect();
+    let clients: Vec<NodeClient> = (0..cluster.nodes.len()).map(|node| cluster.client(node)).collect();
     let ask = |user: &str, number: usize| {
-        let answer = clients[number % clients.len()].recommend_with(json!({ "user_id": user, "n": 10 }))?;
-        ensure!(answer["coverage"]["degraded"].as_array().is_none_or(Vec::is_empty), "{}", answer["coverage"]);
+        let response = clients[number % clients.len()].recommend_with(json!({ "user_id": user, "n": 10 }))?;
+        ensure!(response["coverage"]["degraded"].as_array().is_none_or(Vec::is_empty), "{}", response["coverage"]);
         Ok(())
     };
-    let (is_over, start) = (AtomicBool::new(false), Instant::now());
+    let is_finished = AtomicBool::new(false);
+    let start = Instant::now();
     std::thread::scope(|scope| {
-        let is_wanted = |_: usize| !is_over.load(Ordering::Relaxed);
+        let is_wanted = |_: usize| !is_finished.load(Ordering::Relaxed);
         let visit = |number: usize| ask(&accounts[number * 7 % accounts.len()], number);
         let visits = scope.spawn(move || open_loop_while(ACCOUNT_QUERIES_PER_S, 16, is_wanted, visit));
         let within = |_: usize| start.elapsed() < Duration::from_secs(args.seconds);
         let outcome =
             open_loop_while(args.rate, 64, within, |number| ask(&users[number * 7_919 % users.len()], number));
-        is_over.store(true, Ordering::Relaxed);
+        is_finished.store(true, Ordering::Relaxed);
         let visits = visits.join().map_err(|_| anyhow::anyhow!("a client panicked"))??;
         ensure!(visits.failures.is_empty(), "an account's query failed: {}", visits.failures[0]);
         outcome

@@ -20,7 +20,7 @@ struct OpenblasRates {
 }
 
 /// Measures one epoch per round for each dimension, on a single-node cluster.
-pub(crate) fn run(args: &TrainingBenchArgs, lab: &TestCluster) -> Result<()> {
+pub(crate) fn run(args: &TrainingBenchArgs, cluster: &TestCluster) -> Result<()> {
     if args.without_implicit {
         println!("      OpenBLAS comes with implicit: gradient steps are not measured");
         return Ok(());
@@ -29,10 +29,12 @@ pub(crate) fn run(args: &TrainingBenchArgs, lab: &TestCluster) -> Result<()> {
         "   d  sampled softmax, GFLOP/s of gradient steps  of what OpenBLAS sustains (least to most)  of its best"
     );
     for dim in &args.dims {
-        let (mut rates, mut shares, mut of_best) = (Vec::new(), Vec::new(), Vec::new());
+        let mut rates = Vec::new();
+        let mut shares = Vec::new();
+        let mut of_best = Vec::new();
         for _ in 0..args.repeats {
             let before = measure_openblas(args)?;
-            let ours = measure_epoch(lab, *dim)?;
+            let ours = measure_epoch(cluster, *dim)?;
             let after = measure_openblas(args)?;
             rates.push(ours);
             shares.push(ours * 2.0 / (before.median + after.median));
@@ -52,19 +54,19 @@ pub(crate) fn run(args: &TrainingBenchArgs, lab: &TestCluster) -> Result<()> {
 }
 
 /// Trains for one epoch and returns the mean GFLOP/s of its gradient steps.
-fn measure_epoch(lab: &TestCluster, dim: u32) -> Result<f64> {
-    let before = gradient_step_totals(lab)?;
+fn measure_epoch(cluster: &TestCluster, dim: u32) -> Result<f64> {
+    let before = gradient_step_totals(cluster)?;
     let command = ["train", "--wait", "--no-activate", "--holdout", "0", "--algorithm", "softmax", "--epochs", "1"];
-    lab.run_cli(&[&command[..], &["--dim", &dim.to_string()]].concat())?;
-    let after = gradient_step_totals(lab)?;
+    cluster.run_cli(&[&command[..], &["--dim", &dim.to_string()]].concat())?;
+    let after = gradient_step_totals(cluster)?;
     let [sum, count] = [after[0] - before[0], after[1] - before[1]];
     ensure!(count > 0.0, "no gradient step was measured");
     Ok(sum / count)
 }
 
 /// Returns the sum of the rates of all the node's gradient steps so far, and the number of those steps.
-fn gradient_step_totals(lab: &TestCluster) -> Result<[f64; 2]> {
-    let node = lab.client(0);
+fn gradient_step_totals(cluster: &TestCluster) -> Result<[f64; 2]> {
+    let node = cluster.client(0);
     Ok([node.metric("docent_train_gradient_gflops_sum")?, node.metric("docent_train_gradient_gflops_count")?])
 }
 

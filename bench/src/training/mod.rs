@@ -92,8 +92,8 @@ pub(crate) struct TrainingBenchArgs {
 
 impl TrainingBenchArgs {
     /// Returns true if the algorithm was selected for measurement.
-    fn includes_algorithm(&self, family: &str) -> bool {
-        self.families.is_empty() || self.families.iter().any(|asked| asked == family)
+    fn includes_algorithm(&self, algorithm: &str) -> bool {
+        self.families.is_empty() || self.families.iter().any(|asked| asked == algorithm)
     }
 }
 

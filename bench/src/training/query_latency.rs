@@ -21,14 +21,14 @@ const MAX_LATENCY_RATIO: f64 = 3.0;
 /// Alternates idle and training periods for each niceness and dimension. Only violations at the last niceness, which by
 /// default is Docent's own, fail the run.
 pub(crate) fn run(args: &TrainingBenchArgs, split: &DatasetSplit) -> Result<()> {
-    let mut wrong = Vec::new();
+    let mut problems = Vec::new();
     for niceness in &args.niceness {
         println!("\n[train] niceness = {niceness}");
-        wrong = measure_cluster(args, split, *niceness)?;
-        wrong.iter().for_each(|wrong| println!("{wrong}"));
+        problems = measure_cluster(args, split, *niceness)?;
+        problems.iter().for_each(|problems| println!("{problems}"));
     }
-    if !wrong.is_empty() {
-        bail!("{}", wrong.join("; "));
+    if !problems.is_empty() {
+        bail!("{}", problems.join("; "));
     }
     Ok(())
 }
@@ -36,24 +36,24 @@ pub(crate) fn run(args: &TrainingBenchArgs, split: &DatasetSplit) -> Result<()> 
 /// Measures queries on a cluster that trains at `niceness` and returns the violations.
 fn measure_cluster(args: &TrainingBenchArgs, split: &DatasetSplit, niceness: u8) -> Result<Vec<String>> {
     let node_settings = format!("[train]\nthreads = {THREADS}\nniceness = {niceness}\n");
-    let lab = TestCluster::start(&TestClusterOptions { node_settings, ..TestClusterOptions::default() })?;
-    lab.run_cli(&["import", "adjacency", path_str(&split.train)?])?;
-    lab.run_cli(&["train", "--wait", "--dim", "64", "--epochs", "4", "--holdout", "0"])?;
+    let cluster = TestCluster::start(&TestClusterOptions { node_settings, ..TestClusterOptions::default() })?;
+    cluster.run_cli(&["import", "adjacency", path_str(&split.train)?])?;
+    cluster.run_cli(&["train", "--wait", "--dim", "64", "--epochs", "4", "--holdout", "0"])?;
     let users: Vec<String> = item_lists::read(&split.train)?.into_keys().collect();
     println!("three coordinators, three nodes, RF 3; {}/s through all nodes, {} s at a time", args.rate, args.seconds);
     println!("   d  round      idle p50      p99  training p50      p99   ratio of p99  epochs  elections");
-    let mut wrong = Vec::new();
+    let mut problems = Vec::new();
     for &dim in &args.dims {
         let mut ratios = Vec::new();
         for round in 1..=args.repeats {
-            jobs::wait_until_idle(&lab)?;
-            let idle = measure_queries(args, &lab, &users)?;
-            let before = highest_terms(&lab)?;
-            let (job, first) = start_job(&lab, dim)?;
-            let busy = measure_queries(args, &lab, &users)?;
-            let epochs = cancel_job(&lab, job)? - first;
+            jobs::wait_until_idle(&cluster)?;
+            let idle = measure_queries(args, &cluster, &users)?;
+            let before = highest_terms(&cluster)?;
+            let (job, first) = start_job(&cluster, dim)?;
+            let busy = measure_queries(args, &cluster, &users)?;
+            let epochs = cancel_job(&cluster, job)? - first;
             let elections: u64 =
-                highest_terms(&lab)?.iter().map(|(group, term)| term - before.get(group).unwrap_or(term)).sum();
+                highest_terms(&cluster)?.iter().map(|(group, term)| term - before.get(group).unwrap_or(term)).sum();
             let ratio = busy.percentile_ms(0.99) / idle.percentile_ms(0.99);
             println!(
                 "{dim:>4}  {round:>5}  {:>9.1} ms {:>5.1} ms  {:>9.1} ms {:>5.1} ms  {ratio:>13.2}  {epochs:>6}  {elections:>9}",
@@ -64,11 +64,11 @@ fn measure_cluster(args: &TrainingBenchArgs, split: &DatasetSplit, niceness: u8)
             );
             ratios.push(ratio);
             if elections > 0 {
-                wrong.push(format!("d={dim}: {elections} elections while a job ran"));
+                problems.push(format!("d={dim}: {elections} elections while a job ran"));
             }
             let failures = [idle, busy].into_iter().flat_map(|outcome| outcome.failures).collect::<Vec<_>>();
             if let Some(failure) = failures.first() {
-                wrong.push(format!("d={dim}: {} queries failed, such as: {failure}", failures.len()));
+                problems.push(format!("d={dim}: {} queries failed, such as: {failure}", failures.len()));
             }
         }
         println!(
@@ -77,35 +77,36 @@ fn measure_cluster(args: &TrainingBenchArgs, split: &DatasetSplit, niceness: u8)
             load_average()
         );
         if median(&ratios) >= MAX_LATENCY_RATIO {
-            wrong.push(format!(
+            problems.push(format!(
                 "d={dim}: p99 is {:.2} times the idle one, not under {MAX_LATENCY_RATIO}",
                 median(&ratios)
             ));
         }
     }
-    lab.logged_problems().iter().for_each(|line| println!("in a log: {line}"));
-    Ok(wrong)
+    cluster.logged_problems().iter().for_each(|line| println!("in a log: {line}"));
+    Ok(problems)
 }
 
-fn measure_queries(args: &TrainingBenchArgs, lab: &TestCluster, users: &[String]) -> Result<LoadResult> {
-    let clients: Vec<NodeClient> = (0..lab.nodes.len()).map(|node| lab.client(node)).collect();
+fn measure_queries(args: &TrainingBenchArgs, cluster: &TestCluster, users: &[String]) -> Result<LoadResult> {
+    let clients: Vec<NodeClient> = (0..cluster.nodes.len()).map(|node| cluster.client(node)).collect();
     open_loop(args.rate, Duration::from_secs(args.seconds), |number| {
         let user = &users[number * 7_919 % users.len()];
-        let answer = clients[number % clients.len()].recommend_with(json!({ "user_id": user, "n": 10 }))?;
-        ensure!(answer["coverage"]["asked"] == answer["coverage"]["answered"], "partial: {}", answer["coverage"]);
+        let response = clients[number % clients.len()].recommend_with(json!({ "user_id": user, "n": 10 }))?;
+        ensure!(response["coverage"]["asked"] == response["coverage"]["answered"], "partial: {}", response["coverage"]);
         Ok(())
     })
 }
 
 /// Starts a job that runs until it is cancelled, and waits for its first epoch. Returns the job id and the epochs
 /// completed so far.
-fn start_job(lab: &TestCluster, dim: u32) -> Result<(u64, u64)> {
+fn start_job(cluster: &TestCluster, dim: u32) -> Result<(u64, u64)> {
     let settings = json!({ "dim": dim, "epochs": 1000, "holdout": 0.0, "activate": false });
-    let (status, body) = lab.client(0).post("/v1/jobs", &settings)?;
+    let (status, body) = cluster.client(0).post("/v1/jobs", &settings)?;
     ensure!(status == 200, "the job was not taken: {status} {body}");
-    let (job, start) = (body["id"].as_u64().context("a job without a number")?, Instant::now());
+    let job = body["id"].as_u64().context("a job without a number")?;
+    let start = Instant::now();
     loop {
-        let epoch = current_epoch(lab, job)?;
+        let epoch = current_epoch(cluster, job)?;
         if epoch > 0 {
             return Ok((job, epoch));
         }
@@ -115,15 +116,15 @@ fn start_job(lab: &TestCluster, dim: u32) -> Result<(u64, u64)> {
 }
 
 /// Cancels the job, which must still be running, and returns the number of epochs it completed.
-fn cancel_job(lab: &TestCluster, job: u64) -> Result<u64> {
-    let epoch = current_epoch(lab, job)?;
-    let (status, body) = lab.client(0).post(&format!("/v1/jobs/{job}:cancel"), &json!({}))?;
+fn cancel_job(cluster: &TestCluster, job: u64) -> Result<u64> {
+    let epoch = current_epoch(cluster, job)?;
+    let (status, body) = cluster.client(0).post(&format!("/v1/jobs/{job}:cancel"), &json!({}))?;
     ensure!(status == 200, "the job was not cancelled: {status} {body}");
     Ok(epoch)
 }
 
-fn current_epoch(lab: &TestCluster, job: u64) -> Result<u64> {
-    let (_, body) = lab.client(0).get("/v1/jobs")?;
+fn current_epoch(cluster: &TestCluster, job: u64) -> Result<u64> {
+    let (_, body) = cluster.client(0).get("/v1/jobs")?;
     let found = body["jobs"].as_array().and_then(|jobs| jobs.iter().find(|listed| listed["id"] == job));
     let job: &Value = found.with_context(|| format!("no job {job}: {body}"))?;
     ensure!(
@@ -134,10 +135,10 @@ fn current_epoch(lab: &TestCluster, job: u64) -> Result<u64> {
 }
 
 /// Returns the highest term of each Raft group. The term increases with every election.
-fn highest_terms(lab: &TestCluster) -> Result<BTreeMap<u64, u64>> {
+fn highest_terms(cluster: &TestCluster) -> Result<BTreeMap<u64, u64>> {
     let mut terms = BTreeMap::new();
-    for node in 0..lab.nodes.len() {
-        for (group, replica) in leaders::fetch_replica_gauges(&lab.client(node))? {
+    for node in 0..cluster.nodes.len() {
+        for (group, replica) in leaders::fetch_replica_gauges(&cluster.client(node))? {
             let term: &mut u64 = terms.entry(group).or_default();
             *term = replica.term.max(*term);
         }

@@ -54,31 +54,34 @@ struct CostPerSample {
 
 /// Starts one cluster of each size and interleaves their jobs, because the machine's CPU speed drifts over time.
 pub(crate) fn run(args: &TrainingBenchArgs, split: &DatasetSplit) -> Result<()> {
-    let families = [
+    let algorithms = [
         AlgorithmCase { name: "ials", epochs: IALS_EPOCHS, row_precision: args.row_precision.clone() },
         AlgorithmCase { name: "softmax", epochs: SOFTMAX_EPOCHS, row_precision: "f32".to_owned() },
     ];
-    let families: Vec<&AlgorithmCase> = families.iter().filter(|family| args.includes_algorithm(family.name)).collect();
-    ensure!(!families.is_empty(), "--scaling measures ials and softmax");
+    let algorithms: Vec<&AlgorithmCase> =
+        algorithms.iter().filter(|algorithm| args.includes_algorithm(algorithm.name)).collect();
+    ensure!(!algorithms.is_empty(), "--scaling measures ials and softmax");
     let mut labs: Vec<TestCluster> = Vec::new();
     for &nodes in &args.nodes {
         labs.push(start_cluster(labs.first(), nodes, split)?);
     }
     println!("RF 1, one coordinator; medians of {} rounds in turn, E(n) round by round", args.repeats);
     println!("family       d  nodes  CPU-us/sample  E(n) (least to most)  bytes/sample  least  ratio  peak MiB a node");
-    let mut wrong = Vec::new();
-    for family in families {
+    let mut problems = Vec::new();
+    for algorithm in algorithms {
         for &dim in &args.dims {
-            let round = |seed| labs.iter().map(|lab| measure_job(lab, family, dim, seed)).collect::<Result<Vec<_>>>();
+            let round = |seed| {
+                labs.iter().map(|cluster| measure_job(cluster, algorithm, dim, seed)).collect::<Result<Vec<_>>>()
+            };
             let rounds = (1..=args.repeats).map(round).collect::<Result<Vec<_>>>()?;
-            for (at, lab) in labs.iter().enumerate() {
-                wrong.extend(print_and_check(family, dim, lab.nodes.len(), &rounds, at));
+            for (at, cluster) in labs.iter().enumerate() {
+                problems.extend(print_and_check(algorithm, dim, cluster.nodes.len(), &rounds, at));
             }
             println!("      load average {}", load_average());
         }
     }
-    if !wrong.is_empty() {
-        bail!("{}", wrong.join("; "));
+    if !problems.is_empty() {
+        bail!("{}", problems.join("; "));
     }
     Ok(())
 }
@@ -95,15 +98,15 @@ fn start_cluster(beside: Option<&TestCluster>, nodes: usize, split: &DatasetSpli
         node_settings,
         ..TestClusterOptions::default()
     };
-    let lab = beside.map_or_else(|| TestCluster::start(&options), |first| first.start_another(&options))?;
-    lab.run_cli(&["import", "adjacency", path_str(&split.train)?])?;
-    jobs::wait_until_idle(&lab)?;
-    Ok(lab)
+    let cluster = beside.map_or_else(|| TestCluster::start(&options), |first| first.start_another(&options))?;
+    cluster.run_cli(&["import", "adjacency", path_str(&split.train)?])?;
+    jobs::wait_until_idle(&cluster)?;
+    Ok(cluster)
 }
 
 /// Prints one cluster's cost over all rounds, relative to the first cluster, and returns the violations.
 fn print_and_check(
-    family: &AlgorithmCase,
+    algorithm: &AlgorithmCase,
     dim: u32,
     nodes: usize,
     rounds: &[Vec<CostPerSample>],
@@ -117,21 +120,21 @@ fn print_and_check(
     let ratio = if nodes == 1 { 1.0 } else { middle(|spent| spent.bytes / spent.min_bytes) };
     println!(
         "{:<12} {dim:>3}  {nodes:>5}  {:>13.3}  {efficiency:>4.2} ({low:.2} to {high:.2})    {:>12.1}  {:>5.1}  {ratio:>5.3}  {:>15.0}",
-        family.title(),
+        algorithm.title(),
         middle(|spent| spent.cpu_us),
         middle(|spent| spent.bytes),
         middle(|spent| spent.min_bytes),
         middle(|spent| spent.peak_mib),
     );
-    let mut wrong = Vec::new();
+    let mut problems = Vec::new();
     if ratio > MAX_BYTES_RATIO {
         let bytes = format!("{ratio:.3} times the least bytes, more than {MAX_BYTES_RATIO}");
-        wrong.push(format!("{} d={dim} on {nodes} nodes: {bytes}", family.title()));
+        problems.push(format!("{} d={dim} on {nodes} nodes: {bytes}", algorithm.title()));
     }
     if nodes == 4 && efficiency < MIN_EFFICIENCY {
-        wrong.push(format!("{} d={dim}: E(4) is {efficiency:.2}, below {MIN_EFFICIENCY}", family.title()));
+        problems.push(format!("{} d={dim}: E(4) is {efficiency:.2}, below {MIN_EFFICIENCY}", algorithm.title()));
     }
-    wrong
+    problems
 }
 
 impl AlgorithmCase {
@@ -152,27 +155,29 @@ impl AlgorithmCase {
     }
 }
 
-fn measure_job(lab: &TestCluster, family: &AlgorithmCase, dim: u32, seed: u64) -> Result<CostPerSample> {
-    let settings = family.flags(dim, seed);
+fn measure_job(cluster: &TestCluster, algorithm: &AlgorithmCase, dim: u32, seed: u64) -> Result<CostPerSample> {
+    let settings = algorithm.flags(dim, seed);
     let mut command = vec!["--output", "json", "train", "--wait", "--no-activate", "--holdout", "0"];
     command.extend(settings.iter().map(String::as_str));
-    let (cost, sent) = (CpuUsage::measure(lab)?, bytes_sent(lab)?);
-    let said: Value = serde_json::from_str(&lab.run_cli(&command)?)?;
-    let (cost, sent) = (CpuUsage::measure(lab)?.since(&cost), self::bytes_sent(lab)? - sent);
+    let cost = CpuUsage::measure(cluster)?;
+    let sent = bytes_sent(cluster)?;
+    let said: Value = serde_json::from_str(&cluster.run_cli(&command)?)?;
+    let cost = CpuUsage::measure(cluster)?.since(&cost);
+    let sent = self::bytes_sent(cluster)? - sent;
     let figure = |name: &str| said["model"]["metrics"][name].as_f64().with_context(|| format!("no {name}: {said}"));
-    let samples = figure("positives")? * f64::from(family.epochs);
+    let samples = figure("positives")? * f64::from(algorithm.epochs);
     ensure!(samples > 0.0, "nothing was trained on: {said}");
-    jobs::wait_until_idle(lab)?;
+    jobs::wait_until_idle(cluster)?;
     Ok(CostPerSample {
         cpu_us: cost.member_seconds() * 1e6 / samples,
         bytes: sent as f64 / samples,
         min_bytes: figure("bytes_exchanged")? / samples,
-        peak_mib: lab.nodes.iter().map(peak_mib).sum::<Result<f64>>()? / lab.nodes.len() as f64,
+        peak_mib: cluster.nodes.iter().map(peak_mib).sum::<Result<f64>>()? / cluster.nodes.len() as f64,
     })
 }
 
 /// Returns the bytes sent on the nodes' network interfaces, excluding loopback.
-fn bytes_sent(lab: &TestCluster) -> Result<u64> {
+fn bytes_sent(cluster: &TestCluster) -> Result<u64> {
     let of_node = |node: &MemberProcess| -> Result<u64> {
         let path = format!("/proc/{}/net/dev", node.pid().context("not running")?);
         let text = std::fs::read_to_string(&path).with_context(|| path.clone())?;
@@ -182,7 +187,7 @@ fn bytes_sent(lab: &TestCluster) -> Result<u64> {
             lines.map(|(_, columns)| columns.split_whitespace().nth(8).and_then(|bytes| bytes.parse::<u64>().ok()));
         sent.sum::<Option<u64>>().with_context(|| format!("{path} is laid out otherwise"))
     };
-    lab.nodes.iter().map(of_node).sum()
+    cluster.nodes.iter().map(of_node).sum()
 }
 
 /// Returns the peak resident memory of the node's process, in MiB.

@@ -8,7 +8,8 @@ use docent_gateway::data::export::ExportReadPoint;
 use docent_trial::history::Observation;
 use docent_types::event::Event;
 use futures::{FutureExt, StreamExt, TryStreamExt};
-use std::sync::{Arc, Mutex, PoisonError};
+use parking_lot::Mutex;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Longer than any export takes in a healthy cluster.
@@ -27,12 +28,12 @@ impl<T> Default for ResultSlot<T> {
 
 impl<T> ResultSlot<T> {
     pub(crate) fn fill(&self, value: T) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(value);
+        *self.0.lock() = Some(value);
     }
 
     /// Takes the result and leaves the slot empty.
     pub fn take(&self) -> Option<T> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.0.lock().take()
     }
 }
 
@@ -88,8 +89,9 @@ impl SimCluster {
         let events: Vec<&Event> =
             events.iter().filter(|event| !identity::is_identity_user(event.user_id.as_str())).collect();
         for event in &events {
-            let (event_id, user, item) =
-                (event.event_id.to_string(), event.user_id.to_string(), event.item_id.to_string());
+            let event_id = event.event_id.to_string();
+            let user = event.user_id.to_string();
+            let item = event.item_id.to_string();
             self.observations.push((at, Observation::Exported { event_id, user, item }));
         }
         self.observations.push((at, Observation::ExportEnd { events: events.len() as u64 }));
@@ -97,11 +99,14 @@ impl SimCluster {
 
     /// Records each replica's digest as an observation.
     pub fn record_digests(&mut self, found: &[GroupDigests]) {
-        let (at, by_replica) = (self.now(), self.replicas());
+        let at = self.now();
+        let by_replica = self.replicas();
         for (number, index, replicas) in found {
             for (replica, digest) in replicas {
                 let Some(member) = by_replica.get(&(*number, *replica)).copied() else { continue };
-                let (group, index, digest) = (group_name(*number), *index, digest.clone());
+                let group = group_name(*number);
+                let index = *index;
+                let digest = digest.clone();
                 self.observations.push((at, Observation::Digest { group, member, replica: *replica, index, digest }));
             }
         }

@@ -8,12 +8,12 @@ use anyhow::{Context, Result, bail};
 use docent_trial::history::ObservationKind;
 use docent_trial::schedule::{MinimizedSchedule, minimize};
 use docent_trial::{FaultKind, FaultSchedule};
+use parking_lot::Mutex;
 use serde::Serialize;
 use std::collections::{BTreeMap, VecDeque};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 /// The prefix of the output line on which a child process prints its report as JSON.
@@ -102,16 +102,16 @@ pub fn run_batch(program: &Path, seeds: &[u64], jobs: usize, say: &(dyn Fn(&str)
         for _ in 0..jobs.max(1) {
             scope.spawn(|| {
                 loop {
-                    let next = queue.lock().unwrap_or_else(PoisonError::into_inner).pop_front();
+                    let next = queue.lock().pop_front();
                     let Some(seed) = next else { break };
                     let report = run_seed(program, seed, None);
                     print_run_result(seed, &report, say);
-                    found.lock().unwrap_or_else(PoisonError::into_inner).push((seed, report));
+                    found.lock().push((seed, report));
                 }
             });
         }
     });
-    let mut found = found.into_inner().unwrap_or_else(PoisonError::into_inner);
+    let mut found = found.into_inner();
     found.sort_by_key(|(seed, _)| *seed);
     Ok(summarize(found))
 }
@@ -185,7 +185,8 @@ pub fn run_seed(program: &Path, seed: u64, schedule: Option<&Path>) -> Result<Si
 fn run_with_timeout(mut command: Command, within: Duration) -> Result<(String, String)> {
     let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
     let id = child.id();
-    let (mut out, mut err) = (child.stdout.take(), child.stderr.take());
+    let mut out = child.stdout.take();
+    let mut err = child.stderr.take();
     // Drain both pipes while the child runs, because a full pipe would block it.
     let read = |from: Option<&mut dyn std::io::Read>| {
         let mut text = Vec::new();
@@ -219,7 +220,8 @@ fn run_with_timeout(mut command: Command, within: Duration) -> Result<(String, S
 /// # Errors
 /// Fails if the traces differ, or if either run produces no report.
 pub fn check_determinism(program: &Path, seed: u64) -> Result<SimReport> {
-    let (first, second) = (run_seed(program, seed, None)?, run_seed(program, seed, None)?);
+    let first = run_seed(program, seed, None)?;
+    let second = run_seed(program, seed, None)?;
     if first.trace != second.trace {
         bail!(
             "seed {seed} is not deterministic: {} lines {} and {} lines {}; compare `docent-sim run --seed {seed} --trace FILE` of two runs",

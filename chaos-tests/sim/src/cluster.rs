@@ -56,7 +56,9 @@ pub struct SimHost {
 
 impl SimHost {
     fn new(body: MemberHandle) -> SimHost {
-        let (next_crash, restart_at, copy) = (None, None, None);
+        let next_crash = None;
+        let restart_at = None;
+        let copy = None;
         SimHost {
             handle: body,
             process_state: ProcessState::Up,
@@ -159,8 +161,13 @@ impl SimCluster {
         if let Some((member, kbit)) = shape.slow_link {
             links.set_bandwidth(addresses[&member], kbit);
         }
-        let (seen, counts, orders, known) = (Vec::new(), BTreeMap::new(), Vec::new(), BTreeMap::new());
-        let (applied, ballots, moves) = (BTreeMap::new(), BTreeMap::new(), MoveTracker::default());
+        let seen = Vec::new();
+        let counts = BTreeMap::new();
+        let orders = Vec::new();
+        let known = BTreeMap::new();
+        let applied = BTreeMap::new();
+        let ballots = BTreeMap::new();
+        let moves = MoveTracker::default();
         Ok(SimCluster {
             topology: shape,
             links,
@@ -216,7 +223,8 @@ impl SimCluster {
         self.count(ObservationKind::Truncations, said.truncations);
         for entry in said.applied {
             let Ok(member) = entry.host.parse() else { continue };
-            let (group, hash) = (group_name(entry.group), format!("{:016x}", entry.hash));
+            let group = group_name(entry.group);
+            let hash = format!("{:016x}", entry.hash);
             // Entries are applied consecutively, so a gap means that a Raft snapshot was installed.
             let before = self.applied.insert((member, group), entry.index);
             if before.is_some_and(|before| entry.index > before + 1) {
@@ -374,9 +382,9 @@ impl SimCluster {
 
     /// Returns the nodes that have not been killed permanently.
     pub fn nodes(&self) -> Vec<MemberName> {
-        let is_there =
+        let exists =
             |(member, host): &(&MemberName, &SimHost)| member.role == MemberKind::Node && !host.is_permanently_down;
-        self.hosts.iter().filter(is_there).map(|(member, _)| *member).collect()
+        self.hosts.iter().filter(exists).map(|(member, _)| *member).collect()
     }
 
     /// Queues a task to run inside a node's process.
@@ -418,7 +426,8 @@ fn add_host<F: Future<Output = ()> + 'static>(
     seed: u64,
     start: impl Fn(MemberHandle, Platform) -> F + 'static,
 ) {
-    let (body, links) = (body.clone(), links.clone());
+    let body = body.clone();
+    let links = links.clone();
     sim.host(body.member.to_string(), move || run_until_crash(start(body.clone(), body.platform(&links, seed))));
 }
 

@@ -4,10 +4,10 @@
 //! randomness. It also disables address space randomization, because some hashers derive their seed from addresses.
 
 use anyhow::{Context, Result, bail};
+use parking_lot::Mutex;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
-use std::sync::{Mutex, PoisonError};
 
 const SHIM_SOURCE: &str = include_str!("../shim/still.c");
 /// The environment variable that passes the seed to a process that runs with the shim.
@@ -49,14 +49,15 @@ pub fn reexec_with_shim(seed: u64) -> Result<()> {
 fn compile_shim(dir: &Path) -> Result<PathBuf> {
     /// Serializes compilation, because a batch's threads start together and would use the same temporary file names.
     static COMPILING: Mutex<()> = Mutex::new(());
-    let _alone = COMPILING.lock().unwrap_or_else(PoisonError::into_inner);
+    let _alone = COMPILING.lock();
     let name = blake3::hash(SHIM_SOURCE.as_bytes()).to_hex();
     let library = dir.join(format!("docent-sim-{}.so", &name[..16]));
     if library.exists() {
         return Ok(library);
     }
     let unique = format!("docent-sim-{}-{}", &name[..16], std::process::id());
-    let (source, built) = (dir.join(format!("{unique}.c")), dir.join(format!("{unique}.so")));
+    let source = dir.join(format!("{unique}.c"));
+    let built = dir.join(format!("{unique}.so"));
     std::fs::write(&source, SHIM_SOURCE).with_context(|| format!("write {}", source.display()))?;
     let compiled: Result<ExitStatus> = Command::new("cc")
         .args(["-shared", "-fPIC", "-O1", "-w", "-o"])

@@ -24,41 +24,41 @@ pub fn steps_for_theme(theme: FaultTheme, seed: u64, shape: &SimTopology) -> Opt
     })
 }
 
-fn random_node(chance: &mut SimRng, shape: &SimTopology) -> u32 {
-    1 + chance.below(u64::from(shape.nodes)) as u32
+fn random_node(rng: &mut SimRng, shape: &SimTopology) -> u32 {
+    1 + rng.below(u64::from(shape.nodes)) as u32
 }
 
 /// Cuts the power of all members at the same instant, two or three times.
-fn blackout(chance: &mut SimRng) -> Vec<FaultStep> {
-    let rounds = 2 + chance.below(2);
+fn blackout(rng: &mut SimRng) -> Vec<FaultStep> {
+    let rounds = 2 + rng.below(2);
     let share = CHAOS_MS / rounds;
     let steps = (0..rounds).map(|round| {
-        let at = round * share + 500 + chance.below(share / 3);
-        FaultStep::with_duration(at, 100 + chance.below(600), Fault::PowerLoss(FaultTarget::All))
+        let at = round * share + 500 + rng.below(share / 3);
+        FaultStep::with_duration(at, 100 + rng.below(600), Fault::PowerLoss(FaultTarget::All))
     });
     steps.collect()
 }
 
 /// Repeatedly kills a node with slow syncs, which may have applied committed entries that its own log has not synced
 /// yet.
-fn late_syncs(chance: &mut SimRng, shape: &SimTopology) -> Vec<FaultStep> {
-    let victim: FaultTarget = MemberName::node(random_node(chance, shape)).into();
-    let ms = 40 + chance.below(80) as u32;
+fn late_syncs(rng: &mut SimRng, shape: &SimTopology) -> Vec<FaultStep> {
+    let victim: FaultTarget = MemberName::node(random_node(rng, shape)).into();
+    let ms = 40 + rng.below(80) as u32;
     let mut steps = vec![FaultStep::with_duration(300, 11_000, Fault::SlowSync { on: victim.clone(), ms })];
     steps.extend((0..4).map(|round| {
-        let at = 1_500 + round * 2_500 + chance.below(800);
-        FaultStep::with_duration(at, 100 + chance.below(300), Fault::Kill(victim.clone()))
+        let at = 1_500 + round * 2_500 + rng.below(800);
+        FaultStep::with_duration(at, 100 + rng.below(300), Fault::Kill(victim.clone()))
     }));
     steps
 }
 
 /// Keeps one coordinator down while the others commit entries, then kills the leader, wipes the other follower, and
 /// restarts the coordinator that missed the entries.
-fn empty_coordinators(chance: &mut SimRng) -> Vec<FaultStep> {
-    let leader_dies = 4_500 + chance.below(1_500);
-    let wiped = leader_dies + 50 + chance.below(150);
-    let back = wiped + 100 + chance.below(300);
-    let missed = 200 + chance.below(300);
+fn empty_coordinators(rng: &mut SimRng) -> Vec<FaultStep> {
+    let leader_dies = 4_500 + rng.below(1_500);
+    let wiped = leader_dies + 50 + rng.below(150);
+    let back = wiped + 100 + rng.below(300);
+    let missed = 200 + rng.below(300);
     vec![
         FaultStep::with_duration(missed, back - missed, Fault::Kill(FaultTarget::CoordinatorFollower)),
         FaultStep::with_duration(leader_dies, 5_500, Fault::Kill(FaultTarget::CoordinatorLeader)),
@@ -68,22 +68,23 @@ fn empty_coordinators(chance: &mut SimRng) -> Vec<FaultStep> {
 
 /// Restarts a member from a copy of its data directory that is a few seconds old. Once it has had time to catch up,
 /// kills another node temporarily.
-fn stale_data_dirs(chance: &mut SimRng, shape: &SimTopology) -> Vec<FaultStep> {
-    let first = random_node(chance, shape);
+fn stale_data_dirs(rng: &mut SimRng, shape: &SimTopology) -> Vec<FaultStep> {
+    let first = random_node(rng, shape);
     let other = first % shape.nodes + 1;
     let victim =
-        if chance.with_probability_percent(75) { MemberName::node(first) } else { MemberName::coordinator(first) };
-    let (at, old_ms) = (300 + chance.below(1_000), 2_000 + chance.below(3_000));
+        if rng.with_probability_percent(75) { MemberName::node(first) } else { MemberName::coordinator(first) };
+    let at = 300 + rng.below(1_000);
+    let old_ms = 2_000 + rng.below(3_000);
     vec![
         FaultStep::with_duration(at, old_ms, Fault::CopyDisk(victim.into())),
-        FaultStep::with_duration(9_000, 1_500 + chance.below(1_000), Fault::Kill(MemberName::node(other).into())),
+        FaultStep::with_duration(9_000, 1_500 + rng.below(1_000), Fault::Kill(MemberName::node(other).into())),
     ]
 }
 
 /// Moves a replica of every shard to one node, and kills that node permanently as soon as the first move starts.
-fn dead_targets(chance: &mut SimRng, shape: &SimTopology) -> Vec<FaultStep> {
-    let victim: FaultTarget = MemberName::node(random_node(chance, shape)).into();
-    let at = 500 + chance.below(2_000);
+fn dead_targets(rng: &mut SimRng, shape: &SimTopology) -> Vec<FaultStep> {
+    let victim: FaultTarget = MemberName::node(random_node(rng, shape)).into();
+    let at = 500 + rng.below(2_000);
     let to = victim.clone();
     let moves = all_shards(shape).map(|shard| Fault::MoveShard { shard, from: FaultTarget::AllNodes, to: to.clone() });
     let dies =
@@ -93,9 +94,9 @@ fn dead_targets(chance: &mut SimRng, shape: &SimTopology) -> Vec<FaultStep> {
 
 /// Moves replicas to the node behind the slow link late in the run, so that each must fetch its shard's whole log over
 /// that link.
-fn slow_link(chance: &mut SimRng, shape: &SimTopology) -> Vec<FaultStep> {
+fn slow_link(rng: &mut SimRng, shape: &SimTopology) -> Vec<FaultStep> {
     let (victim, _) = shape.slow_link.unwrap_or((MemberName::node(1), 0));
-    let at = 10_000 + chance.below(1_500);
+    let at = 10_000 + rng.below(1_500);
     let moves =
         all_shards(shape).map(|shard| Fault::MoveShard { shard, from: FaultTarget::AllNodes, to: victim.into() });
     moves.map(|fault| FaultStep::starting_at(at, fault)).collect()

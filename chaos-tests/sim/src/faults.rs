@@ -83,20 +83,20 @@ impl FaultBackend for SimCluster {
 
 impl SimCluster {
     fn inject_fault(&mut self, fault: &Fault, seed: u64) -> InjectionResult {
-        if let Err(why) = self.check_support(fault.kind()) {
-            return InjectionResult::skipped(why);
+        if let Err(reason) = self.check_support(fault.kind()) {
+            return InjectionResult::skipped(reason);
         }
-        let scene = SimCluster::cluster_roles(self);
-        let hit = fault.target().map(|target| target.resolve(&scene, seed)).unwrap_or_default();
+        let roles = SimCluster::cluster_roles(self);
+        let hit = fault.target().map(|target| target.resolve(&roles, seed)).unwrap_or_default();
         if fault.target().is_some() && hit.is_empty() {
             return InjectionResult::skipped("nobody plays that role");
         }
         match fault {
-            Fault::Partition { side, from } => self.partition(side, from, &scene, seed, (true, true)),
-            Fault::OneWay { from, to } => self.partition(from, to, &scene, seed, (true, false)),
-            Fault::Bridge { side, from, .. } => self.partition(side, from, &scene, seed, (true, true)),
+            Fault::Partition { side, from } => self.partition(side, from, &roles, seed, (true, true)),
+            Fault::OneWay { from, to } => self.partition(from, to, &roles, seed, (true, false)),
+            Fault::Bridge { side, from, .. } => self.partition(side, from, &roles, seed, (true, true)),
             Fault::MoveShard { shard, to, .. } => {
-                let to = to.resolve(&scene, seed);
+                let to = to.resolve(&roles, seed);
                 match self.choose_move_endpoints(*shard, &hit, &to) {
                     Some((from, to)) => self.queue_move(fault, &shard.to_string(), from, to),
                     None => InjectionResult::skipped(format!("nobody of these has {shard}, or everybody does")),
@@ -241,11 +241,12 @@ impl SimCluster {
         &mut self,
         side: &FaultTarget,
         other: &FaultTarget,
-        scene: &ClusterRoles,
+        roles: &ClusterRoles,
         seed: u64,
         ways: (bool, bool),
     ) -> InjectionResult {
-        let (one, other) = (side.resolve(scene, seed), other.resolve(scene, seed));
+        let one = side.resolve(roles, seed);
+        let other = other.resolve(roles, seed);
         // `FaultTarget::Rest` means every member that is not on the other side, and may be given for either side.
         let (side, other) = match side {
             FaultTarget::Rest => (&one - &other, other),
@@ -256,7 +257,8 @@ impl SimCluster {
         }
         for one in &side {
             for two in &other {
-                let (here, there) = (self.hosts[one].handle.ip, self.hosts[two].handle.ip);
+                let here = self.hosts[one].handle.ip;
+                let there = self.hosts[two].handle.ip;
                 if ways.0 {
                     self.links.update_faults((here, there), |way| way.is_partitioned = true);
                 }

@@ -62,7 +62,8 @@ pub async fn send_request(
 /// Parses an HTTP response. Returns `None` if it is incomplete or malformed.
 fn parse_response(bytes: &[u8]) -> Option<HttpResponse> {
     let end = bytes.windows(4).position(|four| four == b"\r\n\r\n")?;
-    let (head, body) = (std::str::from_utf8(&bytes[..end]).ok()?, &bytes[end + 4..]);
+    let head = std::str::from_utf8(&bytes[..end]).ok()?;
+    let body = &bytes[end + 4..];
     let mut lines = head.split("\r\n");
     let status = lines.next()?.split(' ').nth(1)?.parse().ok()?;
     let header = |name: &str| {
@@ -100,8 +101,8 @@ mod tests {
     #[test]
     fn an_answer_that_broke_off_is_none() {
         let whole = b"HTTP/1.1 200 OK\r\nContent-Length: 8\r\n\r\n{\"a\": 1}";
-        let answer = parse_response(whole).unwrap();
-        assert_eq!((answer.status, answer.body["a"].as_u64()), (200, Some(1)));
+        let response = parse_response(whole).unwrap();
+        assert_eq!((response.status, response.body["a"].as_u64()), (200, Some(1)));
         assert!(parse_response(&whole[..whole.len() - 1]).is_none());
         let chunks = b"HTTP/1.1 503 No\r\ntransfer-encoding: chunked\r\n\r\n2\r\n[1\r\n1\r\n]\r\n0\r\n\r\n";
         assert_eq!(parse_response(chunks).unwrap().body[0], 1);

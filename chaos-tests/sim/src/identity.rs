@@ -66,11 +66,11 @@ fn now() -> Duration {
 
 impl IdentityClient {
     /// Starts new people until the stop flag is set, and then waits for their remaining calls.
-    pub async fn run(&self, is_over: &Cell<bool>) {
+    pub async fn run(&self, is_finished: &Cell<bool>) {
         let arrivals = futures::stream::unfold(0, |number| async move {
             let pause_ms = ARRIVAL_INTERVAL_MS / 2 + self.rng.borrow_mut().below(ARRIVAL_INTERVAL_MS);
             tokio::time::sleep(Duration::from_millis(pause_ms)).await; // simulated: until the next person arrives
-            (!is_over.get()).then_some((number, number + 1))
+            (!is_finished.get()).then_some((number, number + 1))
         });
         arrivals.for_each_concurrent(None, |number| self.run_person(number)).await;
     }
@@ -108,7 +108,7 @@ impl IdentityClient {
                     result = self.snapshot(source).await;
                 }
             }
-            result.map_err(|why| format!("no {source} can be taken: {why}"))?;
+            result.map_err(|reason| format!("no {source} can be taken: {reason}"))?;
         }
         let ids = self.ids.borrow().clone();
         for call in [IdentityCall::SetAttribute {}, IdentityCall::ReadUser {}, IdentityCall::ReadAnswers {}] {
@@ -151,10 +151,10 @@ impl IdentityClient {
     }
 
     fn timeout_for(&self, call: &IdentityCall) -> Duration {
-        let mut chance = self.rng.borrow_mut();
-        if matches!(call, IdentityCall::Merge { .. }) && chance.with_probability_percent(ABANDONED_MERGES_PERCENT) {
+        let mut rng = self.rng.borrow_mut();
+        if matches!(call, IdentityCall::Merge { .. }) && rng.with_probability_percent(ABANDONED_MERGES_PERCENT) {
             let spread_ms = ABANDON_AFTER_MS.end - ABANDON_AFTER_MS.start;
-            return Duration::from_millis(ABANDON_AFTER_MS.start + chance.below(spread_ms));
+            return Duration::from_millis(ABANDON_AFTER_MS.start + rng.below(spread_ms));
         }
         CALL_TIMEOUT
     }

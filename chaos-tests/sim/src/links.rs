@@ -6,9 +6,10 @@
 
 use crate::rng::SimRng;
 use crate::trace::RunTrace;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::Waker;
 use std::time::Duration;
 
@@ -93,7 +94,7 @@ impl NetworkLinks {
     }
 
     fn state(&self) -> MutexGuard<'_, LinksState> {
-        self.shared.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.lock()
     }
 
     /// Updates the faults in one direction of a link, and wakes the tasks waiting for delivery.

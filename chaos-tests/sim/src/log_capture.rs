@@ -2,11 +2,12 @@
 
 use crate::trace::RunTrace;
 use docent_trial::history::LogLevel as Loud;
+use parking_lot::Mutex;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fmt::Write;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
@@ -73,14 +74,14 @@ pub struct LogOutput {
 impl LogCapture {
     /// Takes the output captured since the last call.
     pub fn take(&self) -> LogOutput {
-        std::mem::take(&mut *self.shared.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut *self.shared.lock())
     }
 
     /// Adds a line that did not come through `tracing`, such as a panic message.
     pub fn push_line(&self, level: Loud, text: String) {
         let host = current_host().map_or_else(String::new, |host| host.to_string());
         let at = turmoil::sim_elapsed().unwrap_or_default();
-        self.shared.lock().unwrap_or_else(PoisonError::into_inner).lines.push(LogLine { at, host, level, text });
+        self.shared.lock().lines.push(LogLine { at, host, level, text });
     }
 
     /// Installs the global `tracing` subscriber and a panic hook. If `verbose` is set, lines up to that level are also
@@ -167,7 +168,7 @@ impl Subscriber for LogSubscriber {
         span.record(&mut name);
         let id = self.next.fetch_add(1, Ordering::Relaxed);
         if let Some(name) = name.0 {
-            self.spans.lock().unwrap_or_else(PoisonError::into_inner).insert(id, name);
+            self.spans.lock().insert(id, name);
         }
         Id::from_u64(id)
     }
@@ -183,18 +184,22 @@ impl Subscriber for LogSubscriber {
         let host = current_host().map_or_else(String::new, |host| host.to_string());
         let number = |name: &str| fields.numbers.get(name).copied().unwrap_or_default();
         if event.metadata().target() == APPLIED_TARGET {
-            let (group, index, term, hash) = (number("group"), number("index"), number("term"), number("hash"));
+            let group = number("group");
+            let index = number("index");
+            let term = number("term");
+            let hash = number("hash");
             self.trace.record(at, "applied", format_args!("{host} {group} {index} {term} {hash:016x}"));
-            let mut said = self.log.shared.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut said = self.log.shared.lock();
             said.applied.push(AppliedEntry { at, host, group, index, term, hash });
             return;
         }
         if event.metadata().target() == TRUNCATED_TARGET {
             self.trace.record(at, "truncated", format_args!("{host}{}", fields.rest));
-            self.log.shared.lock().unwrap_or_else(PoisonError::into_inner).truncations += 1;
+            self.log.shared.lock().truncations += 1;
             return;
         }
-        let (level, target) = (*event.metadata().level(), event.metadata().target());
+        let level = *event.metadata().level();
+        let target = event.metadata().target();
         let text = format!("{target}: {}{}", fields.message, fields.rest);
         if self.verbose.is_some() {
             eprintln!("{:>9.3} {host:<14} {level:<5} {text}", at.as_secs_f64());
@@ -202,13 +207,13 @@ impl Subscriber for LogSubscriber {
         let loud = if level == Level::ERROR { Loud::Error } else { Loud::Warn };
         if level <= Level::WARN {
             self.trace.record(at, "said", format_args!("{host} {level} {text}"));
-            let mut said = self.log.shared.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut said = self.log.shared.lock();
             said.lines.push(LogLine { at, host, level: loud, text });
         }
     }
 
     fn enter(&self, id: &Id) {
-        let name = self.spans.lock().unwrap_or_else(PoisonError::into_inner).get(&id.into_u64()).cloned();
+        let name = self.spans.lock().get(&id.into_u64()).cloned();
         HOSTS.with_borrow_mut(|hosts| hosts.push(name.unwrap_or_else(|| "".into())));
     }
 
@@ -217,7 +222,7 @@ impl Subscriber for LogSubscriber {
     }
 
     fn try_close(&self, id: Id) -> bool {
-        self.spans.lock().unwrap_or_else(PoisonError::into_inner).remove(&id.into_u64());
+        self.spans.lock().remove(&id.into_u64());
         true
     }
 }

@@ -143,9 +143,10 @@ fn run_one(args: &SimRunArgs) -> Result<ExitCode> {
         ran.history.write(&mut std::io::BufWriter::new(file))?;
     }
     let report = SimReport::from_run(seed, &ran);
-    match args.report {
-        true => println!("{}{}", batch::REPORT_LINE_PREFIX, serde_json::to_string(&report)?),
-        false => print_report(&report),
+    if args.report {
+        println!("{}{}", batch::REPORT_LINE_PREFIX, serde_json::to_string(&report)?)
+    } else {
+        print_report(&report)
     }
     Ok(if report.is_pass { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
@@ -154,8 +155,8 @@ fn print_report(report: &SimReport) {
     for (checker, verdict) in &report.judgement.verdicts {
         println!("{checker:>10}: {verdict}");
     }
-    if let Some(why) = &report.stuck {
-        println!("     stuck: {why}");
+    if let Some(reason) = &report.stuck {
+        println!("     stuck: {reason}");
     }
     for (sight, count) in &report.sights {
         println!("{count:>10} {sight}");

@@ -16,10 +16,11 @@ use docent_types::metadata::ClusterMetadata;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 /// The start of the simulated wall clock, 2026-01-01T00:00:00Z. The shim's frozen clock shows the same time.
@@ -79,7 +80,7 @@ impl Clock for SimClock {
     }
 
     fn monotonic(&self) -> Duration {
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.last.lock();
         *last = turmoil::sim_elapsed().unwrap_or(*last).max(*last);
         *last
     }
@@ -99,7 +100,7 @@ impl MemberHandle {
     }
 
     fn shared(&self) -> MutexGuard<'_, MemberHandleState> {
-        self.shared.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.lock()
     }
 
     /// Queues a task, which the process starts at its next status poll.
@@ -144,7 +145,7 @@ impl MemberHandle {
     /// Builds the platform for a process on this host. It is valid until the disk's next crash.
     pub fn platform(&self, links: &NetworkLinks, seed: u64) -> Platform {
         let slow = self.slow_sync_ms.clone();
-        let chance = Mutex::new(SimRng::for_purpose(seed, &format!("syncs of {}", self.member)));
+        let rng = Mutex::new(SimRng::for_purpose(seed, &format!("syncs of {}", self.member)));
         let slowness = *SimRng::for_purpose(seed, &format!("disk of {}", self.member)).pick(DISK_SLOWDOWN_FACTORS);
         Platform {
             clock: Arc::new(SimClock { offset_ms: self.clock_offset_ms.clone(), last: Mutex::default() }),
@@ -154,9 +155,9 @@ impl MemberHandle {
             engine: StorageEngineKind::InMemory,
             max_descriptors: 1_024,
             sync_latency: Arc::new(move || {
-                let mut chance = chance.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut rng = rng.lock();
                 let took = Duration::from_micros(
-                    slowness * (SYNC_LATENCY_US.start + chance.below(SYNC_LATENCY_US.end - SYNC_LATENCY_US.start)),
+                    slowness * (SYNC_LATENCY_US.start + rng.below(SYNC_LATENCY_US.end - SYNC_LATENCY_US.start)),
                 );
                 took + Duration::from_millis(slow.load(Ordering::Relaxed))
             }),
@@ -209,8 +210,8 @@ pub async fn run_coordinator(
         body.shared().cluster_metadata = Some(catalog.borrow().clone());
         vec![coordinator.group().clone()]
     };
-    if let Some(why) = supervise(&body, &supervisor, groups, None).await {
-        return body.record_exit(ProcessExit::Fatal(why));
+    if let Some(reason) = supervise(&body, &supervisor, groups, None).await {
+        return body.record_exit(ProcessExit::Fatal(reason));
     }
     let is_orderly = coordinator.shutdown(SHUTDOWN_TIMEOUT).await;
     body.record_exit(ProcessExit::Graceful(is_orderly));
@@ -221,14 +222,14 @@ pub async fn run_node(body: MemberHandle, settings: docent_node::NodeSettings, p
     let supervisor = Supervisor::new();
     let started = tokio::select! {
         started = Node::start(settings, platform, supervisor.clone(), None) => started,
-        why = supervisor.wait_fatal() => return body.record_exit(ProcessExit::Fatal(why)),
+        reason = supervisor.wait_fatal() => return body.record_exit(ProcessExit::Fatal(reason)),
     };
     let node = match started {
         Ok(node) => node,
         Err(error) => return body.record_exit(ProcessExit::Fatal(format!("it does not start: {error}"))),
     };
-    if let Some(why) = supervise(&body, &supervisor, || node.groups(), Some(node.gateway())).await {
-        return body.record_exit(ProcessExit::Fatal(why));
+    if let Some(reason) = supervise(&body, &supervisor, || node.groups(), Some(node.gateway())).await {
+        return body.record_exit(ProcessExit::Fatal(reason));
     }
     let is_orderly = node.shutdown().await;
     body.record_exit(ProcessExit::Graceful(is_orderly));

@@ -35,7 +35,8 @@ impl SimNet {
 
     async fn open(self, addr: String) -> io::Result<Box<dyn Socket>> {
         let there: SocketAddr = addr.parse().map_err(|_| io::Error::other(format!("{addr} is no address")))?;
-        let (out, back) = ((self.local_ip, there.ip()), (there.ip(), self.local_ip));
+        let out = (self.local_ip, there.ip());
+        let back = (there.ip(), self.local_ip);
         std::future::poll_fn(|cx| {
             // `&` does not short-circuit, so the waker is registered for both directions.
             let passes = self.links.can_deliver(out, cx.waker()) & self.links.can_deliver(back, cx.waker());
@@ -54,7 +55,8 @@ impl SimNet {
 
 impl NetworkProvider for SimNet {
     fn listen(&self, addr: &str) -> BoxFuture<'static, io::Result<Box<dyn NetworkListener>>> {
-        let (net, addr) = (self.clone(), addr.to_owned());
+        let net = self.clone();
+        let addr = addr.to_owned();
         async move {
             let asked: SocketAddr = addr.parse().map_err(|_| io::Error::other(format!("{addr} is no address")))?;
             let listener = TcpListener::bind(("0.0.0.0", asked.port())).await?;
@@ -111,7 +113,8 @@ impl SimSocket {
     fn new(stream: TcpStream, links: NetworkLinks, here: IpAddr, there: SocketAddr, made: LinkDirection) -> SimSocket {
         let incoming = (there.ip(), here);
         let ports = (stream.local_addr().map_or(0, |addr| addr.port()), there.port());
-        let (age, end) = (links.connection_generation(made), links.new_endpoint_id());
+        let age = links.connection_generation(made);
+        let end = links.new_endpoint_id();
         SimSocket {
             stream,
             links,

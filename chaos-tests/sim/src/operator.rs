@@ -77,17 +77,18 @@ impl OperatorQueue {
             let asked = gateways
                 .iter()
                 .map(|(_, addr)| http::send_request(&net, addr, "GET", "/readyz", None, REQUEST_TIMEOUT));
-            let answers = futures::future::join_all(asked).await;
-            let is_ready =
-                |answer: &Result<http::HttpResponse, _>| answer.as_ref().is_ok_and(|answer| answer.status == 200);
-            self.ready_count.set(answers.iter().filter(|answer| is_ready(answer)).count());
+            let responses = futures::future::join_all(asked).await;
+            let is_ready = |response: &Result<http::HttpResponse, _>| {
+                response.as_ref().is_ok_and(|response| response.status == 200)
+            };
+            self.ready_count.set(responses.iter().filter(|response| is_ready(response)).count());
             self.poll_count.set(self.poll_count.get() + 1);
             loop {
                 let next = self.requests.borrow_mut().pop_front();
                 let Some(order) = next else { break };
                 let from = turmoil::sim_elapsed().unwrap_or_default();
-                let refusal = execute_request(&net, &gateways, &order).await.err();
-                self.results.borrow_mut().push(OperatorResult { request: order, sent_at: from, error: refusal });
+                let error_response = execute_request(&net, &gateways, &order).await.err();
+                self.results.borrow_mut().push(OperatorResult { request: order, sent_at: from, error: error_response });
             }
             tokio::time::sleep(POLL_INTERVAL).await; // simulated: between two rounds of asking every node whether it is ready
         }
@@ -123,7 +124,7 @@ async fn execute_request(
 
 /// Returns the id of every node in the cluster metadata, keyed by internal address.
 async fn node_ids_by_address(net: &SimNet, addr: &str) -> Option<BTreeMap<String, u64>> {
-    let answer = http::send_request(net, addr, "GET", "/v1/cluster", None, REQUEST_TIMEOUT).await.ok()?;
-    let nodes = answer.body["nodes"].as_array()?;
+    let response = http::send_request(net, addr, "GET", "/v1/cluster", None, REQUEST_TIMEOUT).await.ok()?;
+    let nodes = response.body["nodes"].as_array()?;
     nodes.iter().map(|node| Some((node["internal_addr"].as_str()?.to_owned(), node["id"].as_u64()?))).collect()
 }

@@ -6,7 +6,8 @@ use docent_trial::history::{
     CallError, CallOutcome, ClientCall, ClientOperation, FaultRecord, HistoryHeader, Observation, PhaseRecord,
     TimedObservation,
 };
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use parking_lot::{Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Records one history. Clones append to the same history.
@@ -27,7 +28,7 @@ impl HistoryRecorder {
     }
 
     fn history(&self) -> MutexGuard<'_, History> {
-        self.history.lock().unwrap_or_else(PoisonError::into_inner)
+        self.history.lock()
     }
 
     /// Records the start of a call, and returns the operation id to pass to [`HistoryRecorder::record_return`].
@@ -60,7 +61,7 @@ impl HistoryRecorder {
     /// Counts a member's log lines in the history.
     pub fn log_line_count(&self, member: MemberName) -> u64 {
         let history = self.history();
-        let is_line = |sighting: &&TimedObservation| matches!(&sighting.what, Observation::Log { member: one, .. } if *one == member);
+        let is_line = |observation: &&TimedObservation| matches!(&observation.what, Observation::Log { member: one, .. } if *one == member);
         history.observations.iter().filter(is_line).count() as u64
     }
 

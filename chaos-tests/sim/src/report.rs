@@ -61,8 +61,8 @@ impl SimReport {
     pub fn failure_lines(&self) -> Vec<String> {
         let is_well =
             |verdict: &CheckVerdict| matches!(verdict, CheckVerdict::Pass { .. } | CheckVerdict::NotApplicable { .. });
-        let wrong = self.judgement.verdicts.iter().filter(|(_, verdict)| !is_well(verdict));
-        let said = wrong.map(|(checker, verdict)| format!("{checker}: {verdict}"));
-        self.stuck.iter().map(|why| format!("stuck: {why}")).chain(said).collect()
+        let problems = self.judgement.verdicts.iter().filter(|(_, verdict)| !is_well(verdict));
+        let said = problems.map(|(checker, verdict)| format!("{checker}: {verdict}"));
+        self.stuck.iter().map(|reason| format!("stuck: {reason}")).chain(said).collect()
     }
 }

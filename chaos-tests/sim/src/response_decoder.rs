@@ -11,41 +11,41 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Decodes the response to a call. An undecodable response becomes an error of kind `unreadable`, which no guarantee
 /// allows.
-pub fn decode_outcome(call: &ClientCall, answer: &http::HttpResponse) -> CallOutcome {
-    if answer.status == 404 && error_kind(&answer.body) == Some("not_found") {
+pub fn decode_outcome(call: &ClientCall, response: &http::HttpResponse) -> CallOutcome {
+    if response.status == 404 && error_kind(&response.body) == Some("not_found") {
         return CallOutcome::Ok(CallResponse::Absent {});
     }
-    if answer.status != 200 {
-        return decode_failure(&answer.body);
+    if response.status != 200 {
+        return decode_failure(&response.body);
     }
     let read = match call {
-        ClientCall::Event { .. } => return decode_event_outcomes(1, answer).remove(0),
-        ClientCall::ReadConsent { .. } => decode_consent(&answer.body).map(CallResponse::Consent),
-        ClientCall::ReadBlocks { .. } => decode_strings(&answer.body["item_ids"]).map(CallResponse::Blocks),
-        ClientCall::ReadUser { .. } => decode_user(&answer.body),
-        ClientCall::ReadItem { .. } => decode_item(&answer.body),
+        ClientCall::Event { .. } => return decode_event_outcomes(1, response).remove(0),
+        ClientCall::ReadConsent { .. } => decode_consent(&response.body).map(CallResponse::Consent),
+        ClientCall::ReadBlocks { .. } => decode_strings(&response.body["item_ids"]).map(CallResponse::Blocks),
+        ClientCall::ReadUser { .. } => decode_user(&response.body),
+        ClientCall::ReadItem { .. } => decode_item(&response.body),
         ClientCall::Recommend { .. } | ClientCall::Similar { .. } | ClientCall::Popular { .. } => {
-            decode_recommendation(&answer.body).map(CallResponse::Listing)
+            decode_recommendation(&response.body).map(CallResponse::Listing)
         }
         ClientCall::SetSchema { weight } => {
-            answer.body["revision"].as_u64().map(|revision| CallResponse::Schema { revision, weight: *weight })
+            response.body["revision"].as_u64().map(|revision| CallResponse::Schema { revision, weight: *weight })
         }
-        ClientCall::ReadSchema {} => decode_schema(&answer.body),
-        ClientCall::ReadCatalog {} => decode_cluster_metadata(&answer.body),
-        ClientCall::Activate { .. } | ClientCall::RollBack {} => decode_activation(&answer.body),
-        ClientCall::Train {} => answer.body["id"].as_u64().map(|job| CallResponse::Job { job }),
+        ClientCall::ReadSchema {} => decode_schema(&response.body),
+        ClientCall::ReadCatalog {} => decode_cluster_metadata(&response.body),
+        ClientCall::Activate { .. } | ClientCall::RollBack {} => decode_activation(&response.body),
+        ClientCall::Train {} => response.body["id"].as_u64().map(|job| CallResponse::Job { job }),
         _ => Some(CallResponse::Done {}),
     };
-    read.map_or_else(|| undecodable_outcome(&answer.body), CallOutcome::Ok)
+    read.map_or_else(|| undecodable_outcome(&response.body), CallOutcome::Ok)
 }
 
 /// Decodes the outcome of each event in a batch.
-pub fn decode_event_outcomes(events: usize, answer: &http::HttpResponse) -> Vec<CallOutcome> {
-    if answer.status != 200 {
-        return vec![decode_failure(&answer.body); events];
+pub fn decode_event_outcomes(events: usize, response: &http::HttpResponse) -> Vec<CallOutcome> {
+    if response.status != 200 {
+        return vec![decode_failure(&response.body); events];
     }
-    let results = answer.body["results"].as_array().filter(|results| results.len() == events);
-    let Some(results) = results else { return vec![undecodable_outcome(&answer.body); events] };
+    let results = response.body["results"].as_array().filter(|results| results.len() == events);
+    let Some(results) = results else { return vec![undecodable_outcome(&response.body); events] };
     results.iter().map(decode_event).collect()
 }
 
@@ -132,7 +132,8 @@ pub(crate) fn decode_recommendation(body: &Value) -> Option<RecordedRecommendati
 
 fn decode_coverage(body: &Value) -> Option<RecordedCoverage> {
     let degraded = body["degraded"].as_array()?.iter().map(|degraded| {
-        let (what, shard) = (degraded["kind"].as_str()?.parse().ok()?, degraded["shard"].as_str()?.parse().ok()?);
+        let what = degraded["kind"].as_str()?.parse().ok()?;
+        let shard = degraded["shard"].as_str()?.parse().ok()?;
         Some(RecordedDegradation { what, shard })
     });
     Some(RecordedCoverage {

@@ -8,10 +8,10 @@ pub struct SimRng(u64);
 impl SimRng {
     /// Creates a generator from a seed.
     pub fn new(seed: u64) -> SimRng {
-        let mut chance = SimRng(seed);
+        let mut rng = SimRng(seed);
         // Mix the seed once, so that consecutive seeds do not start in similar states.
-        chance.0 = chance.next_u64();
-        chance
+        rng.0 = rng.next_u64();
+        rng
     }
 
     /// Creates the stream for one `purpose`, by hashing that name into the run's seed.

@@ -91,7 +91,8 @@ struct SimRun {
 /// Fails if the simulation itself breaks. Violations by Docent are reported in the [`SimResult`] instead.
 pub fn run(plan: &SimPlan) -> Result<SimResult> {
     let file = plan.trace.as_ref().map(std::fs::File::create).transpose().context("create the file of the trace")?;
-    let (trace, log) = (RunTrace::new(file), LogCapture::default());
+    let trace = RunTrace::new(file);
+    let log = LogCapture::default();
     log.install(trace.clone(), plan.verbose);
     let shape = plan.shape.clone();
     let cluster = SimCluster::new(shape.clone(), plan.seed, trace.clone(), log)?;
@@ -142,13 +143,15 @@ fn header(plan: &SimPlan, shape: &SimTopology) -> HistoryHeader {
 impl SimRun {
     fn add_clients(&mut self, seed: u64) {
         let gateways = self.cluster.gateways();
-        let (desk, links) = (self.operator.clone(), self.cluster.links.clone());
+        let desk = self.operator.clone();
+        let links = self.cluster.links.clone();
         let here = self.cluster.address("operator");
         self.cluster.add_client("operator", desk.run(here, links, gateways.clone()));
         for number in 0..self.cluster.topology.clients {
             let name = format!("client-{number}");
             let mut client = self.new_client(&name, number, seed);
-            let (begin, left) = (self.should_start.clone(), self.running_clients.clone());
+            let begin = self.should_start.clone();
+            let left = self.running_clients.clone();
             self.cluster.add_client(&name, async move {
                 if number == 0 {
                     wait_for(&begin).await;
@@ -175,14 +178,14 @@ impl SimRun {
             ids: RefCell::default(),
         };
         let begin = self.should_start.clone();
-        let is_over = self.should_stop.clone();
+        let is_finished = self.should_stop.clone();
         let left = self.running_clients.clone();
         let begin_audit = self.begin_identity_audit.clone();
         let audit = self.identity_audit.clone();
         left.set(left.get() + 1);
         self.cluster.add_client(name, async move {
             wait_for(&begin).await;
-            client.run(&is_over).await;
+            client.run(&is_finished).await;
             left.set(left.get() - 1);
             wait_for(&begin_audit).await;
             audit.fill(client.audit().await);
@@ -267,10 +270,10 @@ impl SimRun {
         self.forward_pending();
         let now = self.cluster.now();
         if now >= self.last_roles.0 + ROLES_POLL_INTERVAL {
-            let scene = self.cluster.cluster_roles();
-            if scene != self.last_roles.1 || now >= self.last_roles.0 + ROLES_RECORD_INTERVAL {
-                self.recorder.observe(now, Observation::Scene { scene: scene.clone() });
-                self.last_roles = (now, scene);
+            let roles = self.cluster.cluster_roles();
+            if roles != self.last_roles.1 || now >= self.last_roles.0 + ROLES_RECORD_INTERVAL {
+                self.recorder.observe(now, Observation::Scene { scene: roles.clone() });
+                self.last_roles = (now, roles);
             }
         }
         Ok(())
@@ -282,20 +285,21 @@ impl SimRun {
             self.operator.submit(order);
         }
         let now = self.cluster.now();
-        for OperatorResult { request: OperatorRequest { fault, path, body }, sent_at: from, error: refusal } in
+        for OperatorResult { request: OperatorRequest { fault, path, body }, sent_at: from, error: error_response } in
             self.operator.take_results()
         {
-            let told = format!("POST {path} {body}: {}", refusal.as_deref().unwrap_or("done"));
+            let told = format!("POST {path} {body}: {}", error_response.as_deref().unwrap_or("done"));
             self.cluster.record_trace("order", format_args!("{told}"));
             let Some(fault) = fault else {
                 self.cluster.observations.push((now, Observation::Note { text: told }));
                 continue;
             };
-            let applied = match refusal {
+            let applied = match error_response {
                 None => InjectionResult::injected(told, []),
                 Some(_) => InjectionResult::indeterminate(told),
             };
-            let (from_us, at_us) = (to_micros(from), to_micros(now));
+            let from_us = to_micros(from);
+            let at_us = to_micros(now);
             self.recorder.record_fault(FaultRecord { from_us, at_us, step: None, fault, is_end: false, applied });
         }
         for (at, what) in std::mem::take(&mut self.cluster.observations) {
@@ -304,13 +308,13 @@ impl SimRun {
     }
 
     fn run_chaos_phase(&mut self, schedule: &FaultSchedule) -> Result<()> {
-        let begun = self.cluster.now();
+        let started = self.cluster.now();
         let mut conductor = Nemesis::new(schedule.clone());
         let length = Duration::from_millis(CHAOS_MS.max(schedule.length_ms()));
-        while self.cluster.now() < begun + length {
+        while self.cluster.now() < started + length {
             self.tick()?;
             let now = self.cluster.now();
-            let done = conductor.advance(&mut self.cluster, (now - begun).as_millis() as u64);
+            let done = conductor.advance(&mut self.cluster, (now - started).as_millis() as u64);
             self.record_nemesis_actions(done);
         }
         let never = conductor.finish();
@@ -346,8 +350,8 @@ impl SimRun {
         while self.cluster.now() < end && self.cluster.now() < busy.0 + QUIET_PERIOD {
             // Poll at the same interval at which roles are sampled.
             self.tick_until(ROLES_POLL_INTERVAL, |_| false)?;
-            if let Some(why) = self.cluster.pending_work() {
-                busy = (self.cluster.now(), why);
+            if let Some(reason) = self.cluster.pending_work() {
+                busy = (self.cluster.now(), reason);
             }
         }
         if self.cluster.now() >= end {
@@ -361,7 +365,8 @@ impl SimRun {
 
     fn audit(&mut self) -> Result<Option<String>> {
         let nodes = self.cluster.nodes().len();
-        let (desk, asked) = (self.operator.clone(), self.operator.poll_count());
+        let desk = self.operator.clone();
+        let asked = self.operator.poll_count();
         if !self.tick_until(AUDIT_TIMEOUT, |_| desk.poll_count() > asked + 1 && desk.ready_count() == nodes)? {
             return Ok(Some(format!(
                 "{} of {nodes} nodes are ready long after everything was healed",
@@ -372,13 +377,13 @@ impl SimRun {
         self.read_everything()?;
         match self.wait_with_timeout(AUDIT_TIMEOUT, &self.identity_audit.clone())? {
             Some(Ok(())) => {}
-            Some(Err(why)) => return Ok(Some(why)),
+            Some(Err(reason)) => return Ok(Some(reason)),
             None => return Ok(Some("the audit of merged users did not end".to_owned())),
         }
-        if let Some(why) = self.export()? {
-            return Ok(Some(format!("the events cannot be exported: {why}")));
+        if let Some(reason) = self.export()? {
+            return Ok(Some(format!("the events cannot be exported: {reason}")));
         }
-        Ok(self.compare_replicas()?.map(|why| format!("the replicas cannot be compared: {why}")))
+        Ok(self.compare_replicas()?.map(|reason| format!("the replicas cannot be compared: {reason}")))
     }
 
     /// Reads every user and item through random gateways, so that the history contains their final state.

@@ -71,28 +71,33 @@ impl SimTopology {
     /// Derives a topology from a seed. It usually has three nodes, the most common deployment, unless the seed's theme
     /// needs another size.
     pub fn for_seed(seed: u64) -> SimTopology {
-        let mut chance = SimRng::for_purpose(seed, "shape");
+        let mut rng = SimRng::for_purpose(seed, "shape");
         let theme = fault_space::theme_for_seed(seed);
         let sizes = if theme == FaultTheme::Moves { [4, 4, 4, 5, 5] } else { [3, 3, 3, 4, 5] };
-        let nodes = *chance.pick(&sizes);
-        let coordinators = *chance.pick(&[3, 3, 3, 1]);
+        let nodes = *rng.pick(&sizes);
+        let coordinators = *rng.pick(&[3, 3, 3, 1]);
         let usual = SimTopology { nodes, coordinators, ..SimTopology::default() };
         match theme {
             FaultTheme::LateSyncs => SimTopology { snapshot_entries: PRODUCTION_SNAPSHOT_ENTRIES, ..usual },
             FaultTheme::EmptyCoordinators => SimTopology { coordinators: 3, ..usual },
             FaultTheme::OldCopies => SimTopology { nodes: 3, coordinators: 3, ..usual },
             FaultTheme::DeadTargets => {
-                let moves_in_flight_max = *chance.pick(&[1, 2]);
-                let (nodes, user_shards, item_shards, repair_after_ms) = (5, 3, 2, 4_000);
+                let moves_in_flight_max = *rng.pick(&[1, 2]);
+                let nodes = 5;
+                let user_shards = 3;
+                let item_shards = 2;
+                let repair_after_ms = 4_000;
                 SimTopology { nodes, user_shards, item_shards, moves_in_flight_max, repair_after_ms, ..usual }
             }
             FaultTheme::FewReplicas => {
-                let (nodes, replication) = *chance.pick(&[(2, 1), (3, 1), (3, 2)]);
+                let (nodes, replication) = *rng.pick(&[(2, 1), (3, 1), (3, 2)]);
                 SimTopology { nodes, replication, ..usual }
             }
             FaultTheme::SlowLine => {
-                let slow_line = Some((MemberName::node(1 + chance.below(3) as u32), SLOW_LINK_KBIT));
-                let (nodes, user_shards, snapshot_entries) = (5, 3, PRODUCTION_SNAPSHOT_ENTRIES);
+                let slow_line = Some((MemberName::node(1 + rng.below(3) as u32), SLOW_LINK_KBIT));
+                let nodes = 5;
+                let user_shards = 3;
+                let snapshot_entries = PRODUCTION_SNAPSHOT_ENTRIES;
                 SimTopology {
                     nodes,
                     user_shards,

@@ -1,8 +1,9 @@
 //! The ordered trace of a run: messages, faults, applied entries and client operations. Two runs are identical if their
 //! digests are equal.
 
+use parking_lot::Mutex;
 use std::io::Write;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The trace of a run. Clones append to the same trace.
@@ -27,7 +28,7 @@ impl RunTrace {
     /// Appends a line with the simulated time, the kind of entry and its description.
     pub fn record(&self, at: Duration, kind: &str, words: std::fmt::Arguments<'_>) {
         let line = format!("{:>9.3} {kind} {words}\n", at.as_secs_f64());
-        let mut shared = self.shared.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shared = self.shared.lock();
         shared.hasher.update(line.as_bytes());
         shared.lines += 1;
         if let Some(file) = &mut shared.file {
@@ -38,7 +39,7 @@ impl RunTrace {
 
     /// Returns the number of trace lines and their digest, in 16 hexadecimal digits.
     pub fn digest(&self) -> (u64, String) {
-        let mut shared = self.shared.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shared = self.shared.lock();
         if let Some(file) = &mut shared.file {
             let _lost = file.flush();
         }

@@ -103,11 +103,12 @@ impl SimClient {
                 }
                 55..=67 => {
                     let with = if self.rng.with_probability_percent(50) { session.take() } else { None };
-                    let (user, n) = (user(self.rng.below(USER_COUNT)), 5);
+                    let user = user(self.rng.below(USER_COUNT));
+                    let n = 5;
                     let call = ClientCall::Recommend { user, n, exclude: BTreeSet::new(), session: with };
                     let outcome = self.call(call).await;
-                    if let CallOutcome::Ok(CallResponse::Listing(listing)) = outcome {
-                        session = listing.session;
+                    if let CallOutcome::Ok(CallResponse::Listing(recommendation)) = outcome {
+                        session = recommendation.session;
                     }
                 }
                 die => {
@@ -152,7 +153,8 @@ impl SimClient {
     }
 
     fn random_other_call(&mut self, die: u64) -> ClientCall {
-        let (user, item) = (user(self.rng.below(USER_COUNT)), item(self.rng.below(ITEM_COUNT)));
+        let user = user(self.rng.below(USER_COUNT));
+        let item = item(self.rng.below(ITEM_COUNT));
         match die {
             68 => ClientCall::ReadSchema {},
             69 => ClientCall::SetSchema { weight: 1 + self.rng.below(9) as u32 },
@@ -263,8 +265,8 @@ impl SimClient {
     }
 
     fn failure_outcome(&self, none: &HttpFailure, was_up: bool) -> CallOutcome {
-        let refusal = CallError { is_of_gateway: !was_up, ..CallError::new(none.kind, "") };
-        if none.is_unsent { CallOutcome::Rejected(refusal) } else { CallOutcome::Unknown(refusal) }
+        let error_response = CallError { is_of_gateway: !was_up, ..CallError::new(none.kind, "") };
+        if none.is_unsent { CallOutcome::Rejected(error_response) } else { CallOutcome::Unknown(error_response) }
     }
 }
 

@@ -58,15 +58,15 @@ fn main() -> Result<ExitCode> {
     let started = Instant::now();
     let nodes = NODES;
     println!("starting {NODES} coordinators and {NODES} nodes, each a process of its own");
-    let lab = TestCluster::start(&TestClusterOptions {
+    let test_cluster = TestCluster::start(&TestClusterOptions {
         nodes,
         coordinators: NODES,
         binary: args.binary.clone(),
         ..TestClusterOptions::default()
     })?;
-    let dir = args.keep.clone().unwrap_or_else(|| lab.dir().join("proof"));
+    let dir = args.keep.clone().unwrap_or_else(|| test_cluster.dir().join("proof"));
     std::fs::create_dir_all(&dir)?;
-    let mut keeper = AuditCommandRunner { cluster: lab, target: args.victim, job: None };
+    let mut keeper = AuditCommandRunner { cluster: test_cluster, target: args.victim, job: None };
     let is_seen = keeper.serve(&dir, args.short)?;
     let is_green = is_seen && script("judge.py").arg(&dir).status().context("python3 judge.py")?.success();
     drop(keeper);
@@ -107,7 +107,7 @@ impl AuditCommandRunner {
             command.env("SHORT", "1");
         }
         let mut running = ScriptProcess(command.spawn().context("python3 sceptic.py: is python3 installed?")?);
-        let mut answers = running.0.stdin.take().context("no pipe to the script")?;
+        let mut responses = running.0.stdin.take().context("no pipe to the script")?;
         let said = running.0.stdout.take().context("no pipe from the script")?;
         for line in BufReader::new(said).lines() {
             let line = line?;
@@ -116,7 +116,7 @@ impl AuditCommandRunner {
                 continue;
             };
             let done = self.execute(order).with_context(|| format!("{order}\n{}", self.cluster.log_tails(8)))?;
-            writeln!(answers, "{done}")?;
+            writeln!(responses, "{done}")?;
         }
         let status = running.0.wait()?;
         if !status.success() {
@@ -297,6 +297,6 @@ fn prompt_for_target(led: &[usize]) -> Option<usize> {
         let read = std::io::stdin().lock().read_line(&mut line);
         tell.send(read.ok().and_then(|_| line.trim().parse::<usize>().ok()))
     });
-    let answer = told.recv_timeout(CHOICE_TIMEOUT).inspect_err(|_| println!());
-    answer.ok().flatten()?.checked_sub(1).filter(|index| *index < led.len())
+    let response = told.recv_timeout(CHOICE_TIMEOUT).inspect_err(|_| println!());
+    response.ok().flatten()?.checked_sub(1).filter(|index| *index < led.len())
 }

@@ -36,16 +36,17 @@ pub(crate) fn like_event(id: &str, user: &str, item: &str) -> Value {
 
 /// Sends one event at a time to a node until `stop` is set, and returns the recorded outcomes.
 fn write_until(addr: &str, name: &str, thread: usize, stop: &AtomicBool) -> AckedEvents {
-    let (client, mut ledger) = (NodeClient::with_timeout(addr, WRITE_TIMEOUT), AckedEvents::default());
+    let client = NodeClient::with_timeout(addr, WRITE_TIMEOUT);
+    let mut ledger = AckedEvents::default();
     for number in 0.. {
         if stop.load(Ordering::Relaxed) {
             break;
         }
         let users = format!("u{}", (number * 7 + thread) % 60);
         let events = [like_event(&format!("{name}-{thread}-{number}"), &users, &format!("i{}", number % 30))];
-        let answer = client.ingest(&events);
-        ledger.record_batch(&events, answer.as_ref().ok().map(Vec::as_slice));
-        if answer.is_err() {
+        let response = client.ingest(&events);
+        ledger.record_batch(&events, response.as_ref().ok().map(Vec::as_slice));
+        if response.is_err() {
             std::thread::sleep(POLL_INTERVAL); // a dead node refuses at once
         }
     }
@@ -54,19 +55,21 @@ fn write_until(addr: &str, name: &str, thread: usize, stop: &AtomicBool) -> Acke
 
 /// Runs `change` while `threads` clients, spread over all nodes, write events. Returns the outcomes of those writes.
 pub(crate) fn with_write_load(
-    lab: &mut TestCluster,
+    cluster: &mut TestCluster,
     name: &str,
     threads: usize,
     change: impl FnOnce(&mut TestCluster) -> Result<()>,
 ) -> Result<AckedEvents> {
-    let (stop, addresses) = (AtomicBool::new(false), lab.addresses());
+    let stop = AtomicBool::new(false);
+    let addresses = cluster.addresses();
     std::thread::scope(|scope| {
         let of = |thread: usize| {
-            let (addr, stop) = (addresses[thread % addresses.len()].clone(), &stop);
+            let addr = addresses[thread % addresses.len()].clone();
+            let stop = &stop;
             scope.spawn(move || write_until(&addr, name, thread, stop))
         };
         let running: Vec<_> = (0..threads).map(of).collect();
-        let outcome = change(lab);
+        let outcome = change(cluster);
         stop.store(true, Ordering::Relaxed);
         let mut all = AckedEvents::default();
         for thread in running {
@@ -80,22 +83,27 @@ pub(crate) fn with_write_load(
 }
 
 /// Returns the index of the running node that leads the most shards.
-pub(crate) fn node_leading_most_shards(lab: &TestCluster) -> usize {
+pub(crate) fn node_leading_most_shards(cluster: &TestCluster) -> usize {
     let led = |index: usize| {
-        leaders::fetch_replica_gauges(&lab.client(index)).map_or(0, |all| leaders::led_groups(&all).len())
+        leaders::fetch_replica_gauges(&cluster.client(index)).map_or(0, |all| leaders::led_groups(&all).len())
     };
-    let living = (0..lab.nodes.len()).filter(|index| lab.nodes[*index].pid().is_some());
+    let living = (0..cluster.nodes.len()).filter(|index| cluster.nodes[*index].pid().is_some());
     living.max_by_key(|index| led(*index)).unwrap_or(0)
 }
 
 /// Waits until the nodes other than `without` together lead `groups` shards.
-pub(crate) fn wait_for_other_leaders(lab: &TestCluster, without: usize, groups: usize, within: Duration) -> Result<()> {
+pub(crate) fn wait_for_other_leaders(
+    cluster: &TestCluster,
+    without: usize,
+    groups: usize,
+    within: Duration,
+) -> Result<()> {
     let start = Instant::now();
     loop {
         let led = |index: usize| {
-            leaders::fetch_replica_gauges(&lab.client(index)).map_or(0, |all| leaders::led_groups(&all).len())
+            leaders::fetch_replica_gauges(&cluster.client(index)).map_or(0, |all| leaders::led_groups(&all).len())
         };
-        if (0..lab.nodes.len()).filter(|index| *index != without).map(led).sum::<usize>() >= groups {
+        if (0..cluster.nodes.len()).filter(|index| *index != without).map(led).sum::<usize>() >= groups {
             return Ok(());
         }
         ensure!(start.elapsed() < within, "the others did not elect leaders within {within:?}");
@@ -104,20 +112,20 @@ pub(crate) fn wait_for_other_leaders(lab: &TestCluster, without: usize, groups: 
 }
 
 /// Kills every process with SIGKILL, restarts them all, and waits until the cluster is ready.
-pub(crate) fn restart_all(lab: &mut TestCluster, within: Duration) -> Result<()> {
-    lab.members().try_for_each(crate::test_cluster::MemberProcess::kill)?;
-    lab.members().try_for_each(crate::test_cluster::MemberProcess::start)?;
-    lab.wait_ready(within)
+pub(crate) fn restart_all(cluster: &mut TestCluster, within: Duration) -> Result<()> {
+    cluster.members().try_for_each(crate::test_cluster::MemberProcess::kill)?;
+    cluster.members().try_for_each(crate::test_cluster::MemberProcess::start)?;
+    cluster.wait_ready(within)
 }
 
 /// Pauses a node with SIGSTOP.
-pub(crate) fn pause(lab: &TestCluster, node: usize) -> Result<()> {
-    lab.nodes[node].signal(Signal::SIGSTOP)
+pub(crate) fn pause(cluster: &TestCluster, node: usize) -> Result<()> {
+    cluster.nodes[node].signal(Signal::SIGSTOP)
 }
 
 /// Resumes a paused node with SIGCONT.
-pub(crate) fn resume(lab: &TestCluster, node: usize) -> Result<()> {
-    lab.nodes[node].signal(Signal::SIGCONT)
+pub(crate) fn resume(cluster: &TestCluster, node: usize) -> Result<()> {
+    cluster.nodes[node].signal(Signal::SIGCONT)
 }
 
 /// Writes events in batches, and fails unless every one is accepted.

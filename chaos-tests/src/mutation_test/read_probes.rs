@@ -29,15 +29,19 @@ fn like_events(users: usize, items: usize) -> Vec<Value> {
 type NodeRequest<'a, T> = Box<dyn Fn(&NodeClient) -> Result<T> + Send + 'a>;
 
 /// Sends requests to a paused node, resumes it and returns the responses.
-fn send_while_paused<T: Send>(lab: &TestCluster, node: usize, asks: Vec<NodeRequest<'_, T>>) -> Result<Vec<Result<T>>> {
-    let addr = &lab.nodes[node].query_addr;
+fn send_while_paused<T: Send>(
+    cluster: &TestCluster,
+    node: usize,
+    asks: Vec<NodeRequest<'_, T>>,
+) -> Result<Vec<Result<T>>> {
+    let addr = &cluster.nodes[node].query_addr;
     std::thread::scope(|scope| {
         let running: Vec<_> = asks
             .into_iter()
             .map(|ask| scope.spawn(move || ask(&NodeClient::with_timeout(addr, PAUSED_NODE_TIMEOUT))))
             .collect();
         std::thread::sleep(Duration::from_millis(500)); // they are in its sockets
-        resume(lab, node)?;
+        resume(cluster, node)?;
         let ended = running.into_iter().map(|thread| thread.join().unwrap_or_else(|_| bail!("a client panicked")));
         Ok(ended.collect())
     })
@@ -45,27 +49,27 @@ fn send_while_paused<T: Send>(lab: &TestCluster, node: usize, asks: Vec<NodeRequ
 
 /// Checks that a leader that was paused and replaced does not serve stale reads when it resumes.
 pub(super) fn stale_read(subject: &ProbeInput) -> ProbeResult {
-    let lab = TestCluster::start(&cluster_options(&subject.binary))?;
+    let cluster = TestCluster::start(&cluster_options(&subject.binary))?;
     let users: Vec<String> = (0..40).map(|i| format!("u{i}")).collect();
     let mut found = Vec::new();
     for round in 0..4 {
         let before = round % 2 == 0;
         for user in &users {
-            set_recommend_consent(&lab.client(0), user, before)?;
+            set_recommend_consent(&cluster.client(0), user, before)?;
         }
-        let stopped = node_leading_most_shards(&lab);
-        pause(&lab, stopped)?;
-        wait_for_other_leaders(&lab, stopped, 6, Duration::from_secs(30))?;
-        let other = lab.client((stopped + 1) % 3);
+        let stopped = node_leading_most_shards(&cluster);
+        pause(&cluster, stopped)?;
+        wait_for_other_leaders(&cluster, stopped, 6, Duration::from_secs(30))?;
+        let other = cluster.client((stopped + 1) % 3);
         for user in &users {
             set_recommend_consent(&other, user, !before)?;
         }
         let ask =
             |user| -> NodeRequest<'_, Option<bool>> { Box::new(move |client| read_recommend_consent(client, user)) };
         let asks = users.iter().map(|user| ask(user)).collect();
-        let answers = send_while_paused(&lab, stopped, asks)?;
-        for (user, answer) in users.iter().zip(answers) {
-            if answer.is_ok_and(|flag| flag == Some(before)) {
+        let responses = send_while_paused(&cluster, stopped, asks)?;
+        for (user, response) in users.iter().zip(responses) {
+            if response.is_ok_and(|flag| flag == Some(before)) {
                 let what = format!(
                     "`recommend` = {} was acked for {user}, and node {} said {before} after that",
                     !before,
@@ -88,8 +92,8 @@ fn is_item_visible(client: &NodeClient, item: &str) -> Result<bool> {
 
 /// Checks that no node returns an item once its take-down has been acknowledged.
 pub(super) fn take_down(subject: &ProbeInput) -> ProbeResult {
-    let lab = TestCluster::start(&cluster_options(&subject.binary))?;
-    let clients: Vec<NodeClient> = (0..3).map(|i| lab.client(i)).collect();
+    let cluster = TestCluster::start(&cluster_options(&subject.binary))?;
+    let clients: Vec<NodeClient> = (0..3).map(|i| cluster.client(i)).collect();
     seed_events(&clients[0], &like_events(60, 60))?;
     let mut found = Vec::new();
     for i in 0..40 {
@@ -109,19 +113,20 @@ pub(super) fn take_down(subject: &ProbeInput) -> ProbeResult {
 /// Checks that a replica that was paused beyond its staleness limit serves no items until it has heard from its leader,
 /// so that a take-down it missed is still honored.
 pub(super) fn paused_replica(subject: &ProbeInput) -> ProbeResult {
-    let lab = TestCluster::start(&cluster_options(&subject.binary))?;
-    seed_events(&lab.client(0), &like_events(60, 60))?;
+    let cluster = TestCluster::start(&cluster_options(&subject.binary))?;
+    seed_events(&cluster.client(0), &like_events(60, 60))?;
     let mut found = Vec::new();
     for round in 0..3 {
-        let (stopped, item) = (2, format!("i{}", round * 7));
-        pause(&lab, stopped)?;
-        wait_for_other_leaders(&lab, stopped, 6, Duration::from_secs(30))?;
-        let (status, body) = lab.client(0).post(&format!("/v1/items/{item}:take-down"), &json!({}))?;
+        let stopped = 2;
+        let item = format!("i{}", round * 7);
+        pause(&cluster, stopped)?;
+        wait_for_other_leaders(&cluster, stopped, 6, Duration::from_secs(30))?;
+        let (status, body) = cluster.client(0).post(&format!("/v1/items/{item}:take-down"), &json!({}))?;
         ensure!(status == 200, "take-down answered {status}: {body}");
         let ask = |_| -> NodeRequest<'_, bool> { Box::new(|client| is_item_visible(client, &item)) };
         let asks = (0..40).map(ask).collect();
         let shown =
-            send_while_paused(&lab, stopped, asks)?.into_iter().filter(|shown| matches!(shown, Ok(true))).count();
+            send_while_paused(&cluster, stopped, asks)?.into_iter().filter(|shown| matches!(shown, Ok(true))).count();
         if shown > 0 {
             let what = format!("the take-down of {item} was acked, and node 3 showed it {shown} times when it went on");
             found.push(ProbeViolation::new(CheckerKind::Consent, what));
@@ -133,8 +138,8 @@ pub(super) fn paused_replica(subject: &ProbeInput) -> ProbeResult {
 
 /// Checks that no node recommends an item that the user has blocked.
 pub(super) fn blocks(subject: &ProbeInput) -> ProbeResult {
-    let lab = TestCluster::start(&cluster_options(&subject.binary))?;
-    let clients: Vec<NodeClient> = (0..3).map(|i| lab.client(i)).collect();
+    let cluster = TestCluster::start(&cluster_options(&subject.binary))?;
+    let clients: Vec<NodeClient> = (0..3).map(|i| cluster.client(i)).collect();
     seed_events(&clients[0], &like_events(30, 60))?;
     let mut found = Vec::new();
     for i in 0..12 {
@@ -154,11 +159,11 @@ pub(super) fn blocks(subject: &ProbeInput) -> ProbeResult {
 /// Checks that a response reports incomplete coverage when the only replica of an item shard is down.
 pub(super) fn lost_shard(subject: &ProbeInput) -> ProbeResult {
     let options = TestClusterOptions { replication: 1, item_shards: 4, ..cluster_options(&subject.binary) };
-    let mut lab = TestCluster::start(&options)?;
-    seed_events(&lab.client(0), &like_events(60, 100))?;
-    let whole = lab.client(0).get(ALL_ITEMS_PATH)?.1["coverage"]["items"].as_u64().context("no coverage")?;
-    lab.nodes[2].kill()?;
-    let (status, body) = lab.client(0).get(&format!("{ALL_ITEMS_PATH}&deadline_ms=3000"))?;
+    let mut cluster = TestCluster::start(&options)?;
+    seed_events(&cluster.client(0), &like_events(60, 100))?;
+    let whole = cluster.client(0).get(ALL_ITEMS_PATH)?.1["coverage"]["items"].as_u64().context("no coverage")?;
+    cluster.nodes[2].kill()?;
+    let (status, body) = cluster.client(0).get(&format!("{ALL_ITEMS_PATH}&deadline_ms=3000"))?;
     let coverage = &body["coverage"];
     let is_full = status == 200 && coverage["asked"] == coverage["answered"];
     let items = coverage["items"].as_u64().unwrap_or_default();
@@ -168,14 +173,14 @@ pub(super) fn lost_shard(subject: &ProbeInput) -> ProbeResult {
 
 /// Checks that the top `n` popular items are a prefix of the complete ranking, for several values of `n`.
 pub(super) fn prefix(subject: &ProbeInput) -> ProbeResult {
-    let lab = TestCluster::start(&TestClusterOptions { item_shards: 4, ..cluster_options(&subject.binary) })?;
-    seed_events(&lab.client(0), &like_events(60, 200))?;
+    let cluster = TestCluster::start(&TestClusterOptions { item_shards: 4, ..cluster_options(&subject.binary) })?;
+    seed_events(&cluster.client(0), &like_events(60, 200))?;
     // Wait for the popularity counts to propagate from the user shards to the item shards.
     std::thread::sleep(Duration::from_secs(3));
     let mut found = Vec::new();
-    let all = item_ids(&lab.client(0).get(ALL_ITEMS_PATH)?.1);
+    let all = item_ids(&cluster.client(0).get(ALL_ITEMS_PATH)?.1);
     for (node, n) in [(0, 5), (1, 20), (2, 60), (0, 200)] {
-        let (_, body) = lab.client(node).get(&format!("/v1/popular?n={n}"))?;
+        let (_, body) = cluster.client(node).get(&format!("/v1/popular?n={n}"))?;
         ensure!(body["coverage"]["asked"] == body["coverage"]["answered"], "no full answer: {body}");
         let few = item_ids(&body);
         if few.len() != n || few[..] != all[..n] {
@@ -190,42 +195,54 @@ pub(super) fn prefix(subject: &ProbeInput) -> ProbeResult {
     Ok(found)
 }
 
-fn train(lab: &TestCluster, seed: &str, epochs: &str) -> Result<()> {
-    lab.run_cli(&[
-        "train",
-        "--algorithm",
-        "ials",
-        "--dim",
-        "8",
-        "--epochs",
-        epochs,
-        "--seed",
-        seed,
-        "--wait",
-        "--force",
-    ])
-    .map(drop)
+fn train(cluster: &TestCluster, seed: &str, epochs: &str) -> Result<()> {
+    cluster
+        .run_cli(&[
+            "train",
+            "--algorithm",
+            "ials",
+            "--dim",
+            "8",
+            "--epochs",
+            epochs,
+            "--seed",
+            seed,
+            "--wait",
+            "--force",
+        ])
+        .map(drop)
 }
 
-fn import_generated(lab: &TestCluster) -> Result<()> {
-    lab.run_cli(&["import", "generated", "--users", "300", "--items", "200", "--events", "8000", "--seed", "11"])?;
+fn import_generated(cluster: &TestCluster) -> Result<()> {
+    cluster.run_cli(&[
+        "import",
+        "generated",
+        "--users",
+        "300",
+        "--items",
+        "200",
+        "--events",
+        "8000",
+        "--seed",
+        "11",
+    ])?;
     Ok(())
 }
 
 /// Returns the users that the live model knows.
-fn known_users(lab: &TestCluster) -> Result<Vec<String>> {
-    let exported = lab.run_cli(&["export", "recommendations", "-n", "1"])?;
+fn known_users(cluster: &TestCluster) -> Result<Vec<String>> {
+    let exported = cluster.run_cli(&["export", "recommendations", "-n", "1"])?;
     Ok(exported.lines().filter_map(|line| line.split('\t').next()).map(str::to_owned).collect())
 }
 
 /// Returns the items that the model recommends, each with the bits of its score, or `None` if the response is degraded.
 fn model_items(client: &NodeClient, user: &str) -> Result<Option<Vec<(String, u32)>>> {
-    let answer = client.recommend(user, 20)?;
-    let coverage = &answer["coverage"];
+    let response = client.recommend(user, 20)?;
+    let coverage = &response["coverage"];
     if coverage["degraded"].as_array().is_none_or(|degraded| !degraded.is_empty()) {
         return Ok(None);
     }
-    let items = answer["items"].as_array().context("no items")?;
+    let items = response["items"].as_array().context("no items")?;
     let of = |item: &Value| {
         let score = item["score"].as_f64().unwrap_or(f64::NAN) as f32;
         (item["id"].as_str().unwrap_or_default().to_owned(), score.to_bits())
@@ -282,18 +299,31 @@ pub(super) fn cached_responses(subject: &ProbeInput) -> ProbeResult {
 /// can hide an early activation.
 pub(super) fn activation(subject: &ProbeInput) -> ProbeResult {
     let node_settings = "serving.engine = \"hnsw\"".to_owned();
-    let lab =
+    let cluster =
         TestCluster::start(&TestClusterOptions { node_settings, replication: 1, ..cluster_options(&subject.binary) })?;
-    lab.run_cli(&["import", "generated", "--users", "600", "--items", "8000", "--events", "40000", "--seed", "11"])?;
-    let (stop, addresses) = (AtomicBool::new(false), lab.addresses());
+    cluster.run_cli(&[
+        "import",
+        "generated",
+        "--users",
+        "600",
+        "--items",
+        "8000",
+        "--events",
+        "40000",
+        "--seed",
+        "11",
+    ])?;
+    let stop = AtomicBool::new(false);
+    let addresses = cluster.addresses();
     std::thread::scope(|scope| {
         let watch = |thread: usize| {
-            let (addr, stop) = (addresses[thread % 3].clone(), &stop);
+            let addr = addresses[thread % 3].clone();
+            let stop = &stop;
             scope.spawn(move || collect_anomalies(&addr, stop))
         };
         let running: Vec<_> = (0..6).map(watch).collect();
         let train = |seed: &str| {
-            lab.run_cli(&[
+            cluster.run_cli(&[
                 "train",
                 "--algorithm",
                 "ials",
@@ -317,24 +347,26 @@ pub(super) fn activation(subject: &ProbeInput) -> ProbeResult {
 
 /// Queries one node until `stop` is set and returns the anomalies.
 fn collect_anomalies(addr: &str, stop: &AtomicBool) -> Vec<String> {
-    let (client, mut odd, mut newest) = (NodeClient::new(addr), Vec::new(), 0);
+    let client = NodeClient::new(addr);
+    let mut odd = Vec::new();
+    let mut newest = 0;
     for number in 0.. {
         if stop.load(Ordering::Relaxed) {
             break;
         }
-        let answer = match client.recommend(&format!("u{}", 1 + number % 200), 10) {
-            Ok(answer) => answer,
+        let response = match client.recommend(&format!("u{}", 1 + number % 200), 10) {
+            Ok(response) => response,
             Err(error) => {
                 odd.push(format!("a query without any fault failed: {error:#}"));
                 continue;
             }
         };
-        let version = answer["model"]["version"].as_u64().unwrap_or_default();
+        let version = response["model"]["version"].as_u64().unwrap_or_default();
         if version < newest {
             odd.push(format!("an answer of version {version} came after one of {newest}"));
         }
         newest = newest.max(version);
-        let degraded = &answer["coverage"]["degraded"];
+        let degraded = &response["coverage"]["degraded"];
         if degraded.as_array().is_none_or(|degraded| !degraded.is_empty()) {
             odd.push(format!("version {version} answers without what it should have, without any fault: {degraded}"));
         }

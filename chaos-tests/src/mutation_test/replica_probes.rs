@@ -17,10 +17,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const MOVE_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// Reports replicas that differ according to `docent verify`. Retries if a replica gives no digest.
-fn find_divergences(lab: &TestCluster) -> ProbeResult {
+fn find_divergences(cluster: &TestCluster) -> ProbeResult {
     let start = Instant::now();
     loop {
-        let output = lab.run_cli_unchecked(&["verify", "--output", "json"])?;
+        let output = cluster.run_cli_unchecked(&["verify", "--output", "json"])?;
         let told: Value = serde_json::from_slice(&output.stdout).context("verify printed no JSON")?;
         let shards = told["shards"].as_array().context("verify has no shards")?;
         let replicas = || {
@@ -101,8 +101,9 @@ pub(super) fn moves(subject: &ProbeInput) -> ProbeResult {
         coordinator_settings: "auto_balance = false".to_owned(),
         ..cluster_options(&subject.binary)
     };
-    let lab = TestCluster::start(&options)?;
-    let (client, id) = (lab.client(0), "users/1");
+    let cluster = TestCluster::start(&options)?;
+    let client = cluster.client(0);
+    let id = "users/1";
     seed_events(&client, &(0..60).map(|n| like_event(&format!("e-{n}"), &format!("u{n}"), "i0")).collect::<Vec<_>>())?;
     let state = cluster_status(&client)?;
     let at = |state: &Value| -> Result<BTreeSet<u64>> {
@@ -115,7 +116,7 @@ pub(super) fn moves(subject: &ProbeInput) -> ProbeResult {
     let from = *taken.iter().next().context("the shard is nowhere")?;
     let mut known = replica_ids(find_shard(&state, id)?);
     for (from, to) in [(from, to), (to, from), (from, to)] {
-        lab.run_cli(&["shards", "move", id, "--from", &from.to_string(), "--to", &to.to_string()])?;
+        cluster.run_cli(&["shards", "move", id, "--from", &from.to_string(), "--to", &to.to_string()])?;
         let start = Instant::now();
         let state = loop {
             let state = cluster_status(&client)?;
@@ -143,44 +144,56 @@ pub(super) fn moves(subject: &ProbeInput) -> ProbeResult {
 /// Checks that nodes do not revert to an older model when the only reachable coordinator has missed an activation.
 pub(super) fn lagging_coordinator(subject: &ProbeInput) -> ProbeResult {
     use nix::sys::signal::Signal;
-    let mut lab = TestCluster::start(&cluster_options(&subject.binary))?;
-    lab.run_cli(&["import", "generated", "--users", "300", "--items", "200", "--events", "8000", "--seed", "11"])?;
-    let train = |lab: &TestCluster, seed: &str| {
-        lab.run_cli(&[
-            "train",
-            "--algorithm",
-            "ials",
-            "--dim",
-            "8",
-            "--epochs",
-            "2",
-            "--seed",
-            seed,
-            "--wait",
-            "--force",
-        ])
-        .map(drop)
+    let mut cluster = TestCluster::start(&cluster_options(&subject.binary))?;
+    cluster.run_cli(&[
+        "import",
+        "generated",
+        "--users",
+        "300",
+        "--items",
+        "200",
+        "--events",
+        "8000",
+        "--seed",
+        "11",
+    ])?;
+    let train = |cluster: &TestCluster, seed: &str| {
+        cluster
+            .run_cli(&[
+                "train",
+                "--algorithm",
+                "ials",
+                "--dim",
+                "8",
+                "--epochs",
+                "2",
+                "--seed",
+                seed,
+                "--wait",
+                "--force",
+            ])
+            .map(drop)
     };
-    train(&lab, "1")?;
+    train(&cluster, "1")?;
     let lagging = (subject.round as usize) % 3;
-    lab.coordinators[lagging].signal(Signal::SIGSTOP)?;
+    cluster.coordinators[lagging].signal(Signal::SIGSTOP)?;
     // If the paused coordinator was the leader, training fails until another has been elected.
     let start = Instant::now();
-    while train(&lab, "2").is_err() {
+    while train(&cluster, "2").is_err() {
         ensure!(start.elapsed() < MOVE_TIMEOUT, "no training without one of three coordinators");
     }
-    let version = |lab: &TestCluster, node: usize| -> Result<u64> {
-        lab.client(node).recommend("1", 3)?["model"]["version"].as_u64().context("an answer without a version")
+    let version = |cluster: &TestCluster, node: usize| -> Result<u64> {
+        cluster.client(node).recommend("1", 3)?["model"]["version"].as_u64().context("an answer without a version")
     };
-    let newest = (0..3).map(|node| version(&lab, node)).collect::<Result<Vec<_>>>()?;
+    let newest = (0..3).map(|node| version(&cluster, node)).collect::<Result<Vec<_>>>()?;
     for other in (0..3).filter(|other| *other != lagging) {
-        lab.coordinators[other].kill()?;
+        cluster.coordinators[other].kill()?;
     }
-    lab.coordinators[lagging].signal(Signal::SIGCONT)?;
+    cluster.coordinators[lagging].signal(Signal::SIGCONT)?;
     let start = Instant::now();
     while start.elapsed() < Duration::from_secs(8) {
         for (node, newest) in newest.iter().enumerate() {
-            let now = version(&lab, node)?;
+            let now = version(&cluster, node)?;
             if now < *newest {
                 let what = format!("node {} answered with version {newest} and then with version {now}", node + 1);
                 return Ok(vec![ProbeViolation::new(CheckerKind::Sessions, what)]);

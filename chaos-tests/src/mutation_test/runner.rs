@@ -53,8 +53,8 @@ impl MutationReport {
 impl fmt::Display for MutationReport {
     fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
         let line = |to: &mut fmt::Formatter<'_>, cells: [&str; 6]| {
-            let [bug, caught, world, checker, runs, seconds] = cells;
-            writeln!(to, "{bug:<30} {caught:<10} {world:<32} {checker:<10} {runs:>4} {seconds:>7}")
+            let [bug, caught, backend, checker, runs, seconds] = cells;
+            writeln!(to, "{bug:<30} {caught:<10} {backend:<32} {checker:<10} {runs:>4} {seconds:>7}")
         };
         line(to, ["bug", "", "world", "checker", "runs", "seconds"])?;
         for row in &self.rows {
@@ -66,7 +66,8 @@ impl fmt::Display for MutationReport {
             };
             let bug = if row.bug.is_empty() { "(none)" } else { &row.bug };
             let checker = row.checker.map(|checker| checker.to_string()).unwrap_or_default();
-            let (runs, seconds) = (row.runs.to_string(), format!("{:.0}", row.seconds));
+            let runs = row.runs.to_string();
+            let seconds = format!("{:.0}", row.seconds);
             line(to, [bug, caught, &row.world, &checker, &runs, &seconds])?;
             if !row.is_good {
                 writeln!(to, "    {}", row.evidence)?;
@@ -85,18 +86,16 @@ impl fmt::Display for MutationReport {
 /// Fails if `binary` was built without planted bugs, or if a bug name is unknown.
 pub fn run(binary: &Path, bugs: &[String], has_control: bool) -> Result<MutationReport> {
     check_binary(binary)?;
-    let plans: Vec<&DetectionPlan> = match bugs.is_empty() {
-        true => PLANS.iter().collect(),
-        false => bugs
-            .iter()
-            .map(|bug| plan::for_bug(bug).with_context(|| unknown_bug_message(bug)))
-            .collect::<Result<_>>()?,
+    let plans: Vec<&DetectionPlan> = if bugs.is_empty() {
+        PLANS.iter().collect()
+    } else {
+        bugs.iter().map(|bug| plan::for_bug(bug).with_context(|| unknown_bug_message(bug))).collect::<Result<_>>()?
     };
     let mut rows = Vec::new();
     if has_control {
-        let worlds: BTreeSet<DetectionMethod> =
+        let backends: BTreeSet<DetectionMethod> =
             plans.iter().flat_map(|plan| plan.attempts).map(|attempt| attempt.method).collect();
-        rows.extend(worlds.into_iter().map(|world| print_result(run_control(binary, world))));
+        rows.extend(backends.into_iter().map(|backend| print_result(run_control(binary, backend))));
     }
     rows.extend(plans.into_iter().map(|plan| print_result(search_for_bug(binary, plan))));
     Ok(MutationReport { rows })
@@ -125,9 +124,9 @@ fn check_binary(binary: &Path) -> Result<()> {
 }
 
 /// Runs a detection method without a bug, in which case it must find nothing.
-fn run_control(binary: &Path, world: DetectionMethod) -> MutationResult {
+fn run_control(binary: &Path, backend: DetectionMethod) -> MutationResult {
     let start = Instant::now();
-    let outcome = run_once(binary, None, world, 1);
+    let outcome = run_once(binary, None, backend, 1);
     let seconds = start.elapsed().as_secs_f64();
     let (is_good, evidence, checker) = match outcome {
         Ok(found) => match found.into_iter().next() {
@@ -136,11 +135,13 @@ fn run_control(binary: &Path, world: DetectionMethod) -> MutationResult {
         },
         Err(error) => (false, format!("{error:#}"), None),
     };
-    MutationResult { bug: String::new(), world: world.to_string(), checker, evidence, runs: 1, seconds, is_good }
+    MutationResult { bug: String::new(), world: backend.to_string(), checker, evidence, runs: 1, seconds, is_good }
 }
 
 fn search_for_bug(binary: &Path, plan: &DetectionPlan) -> MutationResult {
-    let (start, mut runs, mut seen) = (Instant::now(), 0, Vec::new());
+    let start = Instant::now();
+    let mut runs = 0;
+    let mut seen = Vec::new();
     for attempt in plan.attempts {
         for seed in 1..=attempt.max_seeds {
             runs += 1;
@@ -161,10 +162,10 @@ fn search_for_bug(binary: &Path, plan: &DetectionPlan) -> MutationResult {
             }
         }
     }
-    let worlds: Vec<String> = plan.attempts.iter().map(|attempt| attempt.method.to_string()).collect();
+    let backends: Vec<String> = plan.attempts.iter().map(|attempt| attempt.method.to_string()).collect();
     MutationResult {
         bug: plan.bug.to_owned(),
-        world: worlds.join("; "),
+        world: backends.join("; "),
         checker: None,
         evidence: if seen.is_empty() { "nothing was found".to_owned() } else { seen.join("; ") },
         runs,
@@ -178,17 +179,17 @@ fn search_for_bug(binary: &Path, plan: &DetectionPlan) -> MutationResult {
 fn try_to_catch(
     binary: &Path,
     plan: &DetectionPlan,
-    world: DetectionMethod,
+    backend: DetectionMethod,
     seed: u64,
 ) -> Result<Result<ProbeViolation, Vec<String>>> {
-    let found = run_once(binary, Some(plan.bug), world, seed)?;
+    let found = run_once(binary, Some(plan.bug), backend, seed)?;
     let (ours, others): (Vec<_>, Vec<_>) =
-        found.into_iter().partition(|finding: &ProbeViolation| plan.checkers.contains(&finding.checker));
+        found.into_iter().partition(|violation: &ProbeViolation| plan.checkers.contains(&violation.checker));
     let told = |other: ProbeViolation| format!("{} (not whose business it is): {}", other.checker, other.what);
     let mut told: Vec<String> = others.into_iter().map(told).collect();
-    if matches!(world, DetectionMethod::Sim | DetectionMethod::Theme(_)) && !ours.is_empty() {
+    if matches!(backend, DetectionMethod::Sim | DetectionMethod::Theme(_)) && !ours.is_empty() {
         // The control run covers only one seed, so check that this seed passes without the bug.
-        let anyway = run_once(binary, None, world, seed)?;
+        let anyway = run_once(binary, None, backend, seed)?;
         if let Some(same) = anyway.into_iter().find(|anyway| ours.iter().any(|ours| ours.checker == anyway.checker)) {
             told.push(format!("{} speaks up in seed {seed} without the bug too: {}", same.checker, same.what));
             return Ok(Err(told));
@@ -198,14 +199,14 @@ fn try_to_catch(
 }
 
 /// Executes one run in a child process and returns its violations.
-fn run_once(binary: &Path, bug: Option<&str>, world: DetectionMethod, seed: u64) -> Result<Vec<ProbeViolation>> {
+fn run_once(binary: &Path, bug: Option<&str>, backend: DetectionMethod, seed: u64) -> Result<Vec<ProbeViolation>> {
     let seed = seed.to_string();
-    let mut command = match world {
+    let mut command = match backend {
         DetectionMethod::Sim | DetectionMethod::Theme(_) => Command::new(binary.with_file_name("docent-sim")),
         DetectionMethod::Scenario(_) => Command::new(binary.with_file_name("docent-chaos")),
         DetectionMethod::Probe(_) => Command::new(std::env::current_exe()?),
     };
-    match world {
+    match backend {
         DetectionMethod::Sim => command.args(["run", "--report", "--seed", &seed]),
         DetectionMethod::Theme(name) => command.args(["run", "--report", "--theme", name, "--seed", &seed]),
         DetectionMethod::Scenario(name) => {
@@ -218,7 +219,7 @@ fn run_once(binary: &Path, bug: Option<&str>, world: DetectionMethod, seed: u64)
         command.env(BUG_ENV_VAR, bug);
     }
     let output = run_with_timeout(command, RUN_TIMEOUT)?;
-    let found = match world {
+    let found = match backend {
         DetectionMethod::Probe(_) => output.status.success().then(|| Ok(serde_json::from_slice(&output.stdout)?)),
         DetectionMethod::Sim | DetectionMethod::Theme(_) => {
             let text = String::from_utf8_lossy(&output.stdout);
@@ -245,7 +246,7 @@ fn violations_in_report(report: &[u8]) -> Result<Vec<ProbeViolation>> {
         stuck: Option<String>,
     }
     let report: Report = serde_json::from_slice(report)?;
-    let stuck = report.stuck.map(|why| ProbeViolation::new(CheckerKind::Liveness, format!("stuck: {why}")));
+    let stuck = report.stuck.map(|reason| ProbeViolation::new(CheckerKind::Liveness, format!("stuck: {reason}")));
     let failed = report.judgement.verdicts.into_iter().filter_map(|(checker, verdict)| match verdict {
         CheckVerdict::Fail { evidence, .. } => {
             let first = evidence.into_iter().next();

@@ -19,16 +19,16 @@ const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 const CLIENTS: usize = 12;
 
 /// Checks a full event export against the acknowledged events.
-fn audit(lab: &TestCluster, ledger: &AckedEvents) -> ProbeResult {
-    let exported = lab.run_cli(&["export", "events"])?;
+fn audit(cluster: &TestCluster, ledger: &AckedEvents) -> ProbeResult {
+    let exported = cluster.run_cli(&["export", "events"])?;
     let events: Vec<Value> = exported.lines().map(serde_json::from_str).collect::<Result<_, _>>()?;
     anyhow::ensure!(
         ledger.acked_count() > 100,
         "only {} events were acked: the run says nothing",
         ledger.acked_count()
     );
-    let wrong = ledger.violations(events.into_iter());
-    Ok(wrong.into_iter().take(10).map(|what| ProbeViolation::new(CheckerKind::Events, what)).collect())
+    let problems = ledger.violations(events.into_iter());
+    Ok(problems.into_iter().take(10).map(|what| ProbeViolation::new(CheckerKind::Events, what)).collect())
 }
 
 /// Converts a failure to recover into a liveness violation, so that it is not mistaken for an inconclusive probe.
@@ -72,10 +72,7 @@ impl NodeOutage {
             }
             Ok(())
         })?;
-        match found.is_empty() {
-            true => audit(&lab, &ledger),
-            false => Ok(found),
-        }
+        if found.is_empty() { audit(&lab, &ledger) } else { Ok(found) }
     }
 }
 
@@ -86,8 +83,8 @@ pub(super) fn leader_killed(subject: &ProbeInput) -> ProbeResult {
         clients: CLIENTS,
         times: 2,
         load_duration: Duration::from_millis(1_500 + subject.round * 130),
-        take_down: |lab, victim| lab.nodes[victim].kill(),
-        bring_back: |lab, victim| lab.nodes[victim].start(),
+        take_down: |cluster, victim| cluster.nodes[victim].kill(),
+        bring_back: |cluster, victim| cluster.nodes[victim].start(),
     };
     kill.run_on_leaders(subject)
 }
@@ -100,9 +97,9 @@ pub(super) fn leader_paused(subject: &ProbeInput) -> ProbeResult {
         clients: CLIENTS * 2,
         times: 3,
         load_duration: Duration::from_millis(1_000 + subject.round * 70),
-        take_down: |lab, victim| pause(lab, victim),
-        bring_back: |lab, victim| {
-            resume(lab, victim)?;
+        take_down: |cluster, victim| pause(cluster, victim),
+        bring_back: |cluster, victim| {
+            resume(cluster, victim)?;
             std::thread::sleep(Duration::from_millis(1_500)); // what waited at its door is answered
             Ok(())
         },
@@ -135,22 +132,19 @@ pub(super) fn restart(subject: &ProbeInput) -> ProbeResult {
 }
 
 /// Kills every member, discards the unsynced data on its disk, and starts it again.
-fn lose_power(lab: &mut TestCluster) -> Result<()> {
-    lab.members().try_for_each(MemberProcess::kill)?;
-    for member in lab.members() {
+fn lose_power(cluster: &mut TestCluster) -> Result<()> {
+    cluster.members().try_for_each(MemberProcess::kill)?;
+    for member in cluster.members() {
         let disk = member.sandbox.disk.as_ref().with_context(|| format!("{} has no disk of its own", member.name))?;
         disk.lose_power(false)?;
     }
-    lab.members().try_for_each(MemberProcess::start)
+    cluster.members().try_for_each(MemberProcess::start)
 }
 
-fn audit_after_power_loss(lab: &mut TestCluster, ledger: &AckedEvents) -> ProbeResult {
-    lose_power(lab)?;
-    let gone = liveness_violations(lab.wait_ready(RECOVERY_TIMEOUT));
-    match gone.is_empty() {
-        true => audit(lab, ledger),
-        false => Ok(gone),
-    }
+fn audit_after_power_loss(cluster: &mut TestCluster, ledger: &AckedEvents) -> ProbeResult {
+    lose_power(cluster)?;
+    let gone = liveness_violations(cluster.wait_ready(RECOVERY_TIMEOUT));
+    if gone.is_empty() { audit(cluster, ledger) } else { Ok(gone) }
 }
 
 /// Checks that acknowledged events survive a power loss of the whole cluster right after a period of writes.
@@ -179,16 +173,17 @@ pub(super) fn power_loss_after_purge(subject: &ProbeInput) -> ProbeResult {
 
 /// Checks that an erased user who returns has none of their old events, and that a resent old event is not stored.
 pub(super) fn erasure(subject: &ProbeInput) -> ProbeResult {
-    let lab = TestCluster::start(&cluster_options(&subject.binary))?;
+    let cluster = TestCluster::start(&cluster_options(&subject.binary))?;
     let mut found = Vec::new();
     for i in 0..5 {
-        let (user, client) = (format!("gone{i}"), lab.client(i % 3));
+        let user = format!("gone{i}");
+        let client = cluster.client(i % 3);
         let old: Vec<Value> = (0..10).map(|n| like_event(&format!("{user}-{n}"), &user, &format!("i{n}"))).collect();
         seed_events(&client, &old)?;
         put_until_acked(&client, &format!("/v1/users/{user}/blocks"), &json!({ "item_ids": ["i1"] }))?;
         let (status, body) = client.delete(&format!("/v1/users/{user}"))?;
         anyhow::ensure!(status == 200, "DELETE answered {status}: {body}");
-        let other = lab.client((i + 1) % 3);
+        let other = cluster.client((i + 1) % 3);
         let outcomes = other.ingest(&[like_event(&format!("{user}-new"), &user, "i20"), old[0].clone()])?;
         let events = other.get(&format!("/v1/users/{user}"))?.1["events"].as_u64();
         if outcomes != ["accepted", "erased"] || events != Some(1) {

@@ -65,7 +65,7 @@ impl ReportCharts {
     ///
     /// # Errors
     /// Fails if the plotting library returns an error.
-    pub(super) fn draw(story: &ChartData) -> Result<ReportCharts> {
+    pub(super) fn draw(builder: &ChartData) -> Result<ReportCharts> {
         let curve = |color: RGBColor, of: fn(&ChartPoint) -> Option<f64>| CurveSpec { color, value: of };
         let counted = [
             curve(BLUE, |point| Some(point.answered)),
@@ -76,11 +76,11 @@ impl ReportCharts {
         let acked = [curve(BLUE, |point| Some(point.acked))];
         let latency = [curve(BLUE, |point| point.p50_ms), curve(ORANGE, |point| point.p99_ms)];
         Ok(ReportCharts {
-            timeline: render_timeline(story)?,
-            queries: render_curves(story, &counted, AxisScale::FromZero)?,
-            shares: render_curves(story, &shares, AxisScale::Percent)?,
-            acked: render_curves(story, &acked, AxisScale::FromZero)?,
-            latency: render_curves(story, &latency, AxisScale::Milliseconds)?,
+            timeline: render_timeline(builder)?,
+            queries: render_curves(builder, &counted, AxisScale::FromZero)?,
+            shares: render_curves(builder, &shares, AxisScale::Percent)?,
+            acked: render_curves(builder, &acked, AxisScale::FromZero)?,
+            latency: render_curves(builder, &latency, AxisScale::Milliseconds)?,
         })
     }
 }
@@ -127,11 +127,11 @@ where
 }
 
 /// Shades the periods in which any fault was active.
-fn shade_fault_windows<Y>(chart: &mut SvgChart<'_, '_, Y>, story: &ChartData, low: f64, high: f64) -> Result<()>
+fn shade_fault_windows<Y>(chart: &mut SvgChart<'_, '_, Y>, builder: &ChartData, low: f64, high: f64) -> Result<()>
 where
     Y: Ranged<ValueType = f64> + ValueFormatter<f64>,
 {
-    let mut times: Vec<(f64, f64)> = story.bars.iter().map(|bar| (bar.from_s, bar_end_s(bar, story))).collect();
+    let mut times: Vec<(f64, f64)> = builder.bars.iter().map(|bar| (bar.from_s, bar_end_s(bar, builder))).collect();
     times.sort_by(|a, b| a.0.total_cmp(&b.0));
     let mut merged: Vec<(f64, f64)> = Vec::new();
     for (from, until) in times {
@@ -145,8 +145,8 @@ where
 }
 
 /// Returns the time in seconds at which a bar is drawn to end. A minimum width keeps instantaneous faults visible.
-fn bar_end_s(bar: &FaultBar, story: &ChartData) -> f64 {
-    bar.until_s.max(bar.from_s + story.seconds * 0.004).min(story.seconds)
+fn bar_end_s(bar: &FaultBar, builder: &ChartData) -> f64 {
+    bar.until_s.max(bar.from_s + builder.seconds * 0.004).min(builder.seconds)
 }
 
 fn render_curves(story: &ChartData, curves: &[CurveSpec], scale: AxisScale) -> Result<SvgContent> {
@@ -174,7 +174,7 @@ fn render_curves(story: &ChartData, curves: &[CurveSpec], scale: AxisScale) -> R
 
 fn draw_curves<Y>(
     chart: &mut SvgChart<'_, '_, Y>,
-    story: &ChartData,
+    builder: &ChartData,
     curves: &[CurveSpec],
     (low, high): (f64, f64),
     labels: usize,
@@ -182,11 +182,11 @@ fn draw_curves<Y>(
 where
     Y: Ranged<ValueType = f64> + ValueFormatter<f64>,
 {
-    shade_fault_windows(chart, story, low, high)?;
+    shade_fault_windows(chart, builder, low, high)?;
     draw_grid(chart, labels)?;
     for curve in curves {
         let points: Vec<(f64, Option<f64>)> =
-            story.points.iter().map(|point| (point.at_s, (curve.value)(point))).collect();
+            builder.points.iter().map(|point| (point.at_s, (curve.value)(point))).collect();
         for part in points.split(|(_, value)| value.is_none()) {
             let line = part.iter().filter_map(|(at, value)| Some((*at, value.map(|value| value.max(low))?)));
             chart.draw_series(LineSeries::new(line, curve.color.stroke_width(2))).map_err(chart_error)?;
@@ -202,11 +202,11 @@ struct TimelineLayout {
 }
 
 impl TimelineLayout {
-    fn new(story: &ChartData) -> TimelineLayout {
+    fn new(builder: &ChartData) -> TimelineLayout {
         let mut next = 1;
         let mut members = Vec::new();
-        for member in &story.members {
-            let lanes = story.bars.iter().filter(|bar| bar.member == *member).map(|bar| bar.lane + 1).max();
+        for member in &builder.members {
+            let lanes = builder.bars.iter().filter(|bar| bar.member == *member).map(|bar| bar.lane + 1).max();
             let lanes = lanes.unwrap_or(1).min(MAX_LANES);
             members.push((member.to_string(), next, lanes));
             next += lanes;
@@ -243,21 +243,21 @@ fn draw_label(
     chart: &TimelineChart<'_, '_>,
     text: &str,
     (at_s, lane): (f64, f64),
-    story: &ChartData,
+    builder: &ChartData,
 ) -> Result<()> {
     let (x, y) = chart.backend_coord(&(at_s, lane));
-    let (side, shift) = if at_s > story.seconds * 0.85 { (HPos::Right, -4) } else { (HPos::Left, 4) };
+    let (side, shift) = if at_s > builder.seconds * 0.85 { (HPos::Right, -4) } else { (HPos::Left, 4) };
     let style = font(11, &TEXT_COLOR).pos(Pos::new(side, VPos::Center));
     area.draw(&Text::new(text.to_owned(), (x + shift, y), style)).map_err(chart_error)
 }
 
-fn draw_phases(area: &SvgArea<'_>, chart: &mut TimelineChart<'_, '_>, story: &ChartData) -> Result<()> {
-    for span in &story.phases {
+fn draw_phases(area: &SvgArea<'_>, chart: &mut TimelineChart<'_, '_>, builder: &ChartData) -> Result<()> {
+    for span in &builder.phases {
         let edge = PathElement::new([(span.from_s, 0.0), (span.from_s, 1.0)], MUTED_COLOR.stroke_width(1));
         chart.draw_series([edge]).map_err(chart_error)?;
         // Short phases, such as healing, get no label, because it would overlap the next one.
-        if span.until_s - span.from_s > story.seconds * 0.06 {
-            draw_label(area, chart, span.phase.name(), (span.from_s, 0.5), story)?;
+        if span.until_s - span.from_s > builder.seconds * 0.06 {
+            draw_label(area, chart, span.phase.name(), (span.from_s, 0.5), builder)?;
         }
     }
     Ok(())
@@ -266,23 +266,23 @@ fn draw_phases(area: &SvgArea<'_>, chart: &mut TimelineChart<'_, '_>, story: &Ch
 fn draw_bars(
     area: &SvgArea<'_>,
     chart: &mut TimelineChart<'_, '_>,
-    story: &ChartData,
+    builder: &ChartData,
     rows: &TimelineLayout,
 ) -> Result<()> {
-    for bar in &story.bars {
+    for bar in &builder.bars {
         let name = bar.member.to_string();
         let Some((_, first, lanes)) = rows.members.iter().find(|(member, ..)| *member == name) else { continue };
         let lane = (first + bar.lane.min(lanes - 1)) as f64;
-        let corners = [(bar.from_s, lane + 0.12), (bar_end_s(bar, story), lane + 0.88)];
+        let corners = [(bar.from_s, lane + 0.12), (bar_end_s(bar, builder), lane + 0.88)];
         chart.draw_series([Rectangle::new(corners, layer_color(bar.layer).filled())]).map_err(chart_error)?;
-        draw_label(area, chart, bar.kind, (bar.from_s, lane + 0.5), story)?;
+        draw_label(area, chart, bar.kind, (bar.from_s, lane + 0.5), builder)?;
     }
     Ok(())
 }
 
-fn draw_leader_changes(chart: &mut TimelineChart<'_, '_>, story: &ChartData, lanes: f64) -> Result<()> {
+fn draw_leader_changes(chart: &mut TimelineChart<'_, '_>, builder: &ChartData, lanes: f64) -> Result<()> {
     let tick = |at_s: f64| PathElement::new([(at_s, lanes - 0.85), (at_s, lanes - 0.15)], BLUE.stroke_width(2));
-    chart.draw_series(story.leader_changes.iter().map(|change| tick(change.at_s))).map(drop).map_err(chart_error)
+    chart.draw_series(builder.leader_changes.iter().map(|change| tick(change.at_s))).map(drop).map_err(chart_error)
 }
 
 /// Returns the bar color of a fault layer. All colors are light enough for dark text to be readable on them.

@@ -95,7 +95,8 @@ pub(super) struct ChartData {
 impl ChartData {
     /// Extracts the chart data from a finished run.
     pub(super) fn from_run(trial: &ChaosRun) -> ChartData {
-        let (history, seconds) = (&trial.history, trial.figures.seconds.max(1.0));
+        let history = &trial.history;
+        let seconds = trial.figures.seconds.max(1.0);
         let (changes, changed) = leader_changes(history);
         let bars = fault_bars(history, seconds);
         let width_s = trial.figures.curve.len().div_ceil(MAX_POINTS).max(1);
@@ -138,14 +139,15 @@ fn phases(history: &History, seconds: f64) -> Vec<PhaseSpan> {
 
 fn leader_changes(history: &History) -> (Vec<LeaderChange>, usize) {
     let mut last: BTreeMap<GroupName, (u64, MemberName)> = BTreeMap::new();
-    let (mut changes, mut changed) = (Vec::new(), 0);
-    for sighting in &history.observations {
-        let Observation::Leader { group, term, member } = sighting.what else { continue };
+    let mut changes = Vec::new();
+    let mut changed = 0;
+    for observation in &history.observations {
+        let Observation::Leader { group, term, member } = observation.what else { continue };
         let is_news = last.get(&group).is_none_or(|(before, _)| *before < term);
         if is_news && last.insert(group, (term, member)).is_some() {
             changed += 1;
             if changes.len() < MAX_MARKS {
-                changes.push(LeaderChange { at_s: micros_to_seconds(sighting.at_us), group, member });
+                changes.push(LeaderChange { at_s: micros_to_seconds(observation.at_us), group, member });
             }
         }
     }
@@ -168,12 +170,14 @@ fn fault_bars(history: &History, seconds: f64) -> Vec<FaultBar> {
     let mut bars: Vec<FaultBar> = Vec::new();
     for mark in history.faults.iter().filter(|mark| !mark.is_end && mark.fault.kind() != FaultKind::Heal) {
         let InjectionResult::Installed { on, .. } = &mark.applied else { continue };
-        let (from_s, until_s) = (micros_to_seconds(mark.from_us), fault_end_s(history, mark, seconds));
+        let from_s = micros_to_seconds(mark.from_us);
+        let until_s = fault_end_s(history, mark, seconds);
         for member in on.iter().copied().take(MAX_MARKS.saturating_sub(bars.len())) {
             let meets = |bar: &&FaultBar| bar.member == member && bar.until_s >= from_s;
             let taken: BTreeSet<usize> = bars.iter().filter(meets).map(|bar| bar.lane).collect();
             let lane = (0..).find(|lane| !taken.contains(lane)).unwrap_or(0);
-            let (kind, layer) = (mark.fault.kind().name(), mark.fault.kind().layer());
+            let kind = mark.fault.kind().name();
+            let layer = mark.fault.kind().layer();
             bars.push(FaultBar { member, kind, layer, from_s, until_s, lane });
         }
     }
@@ -188,32 +192,32 @@ struct ResponseStats {
 }
 
 fn response_stats(history: &History, width_s: usize) -> BTreeMap<usize, ResponseStats> {
-    let mut answers: BTreeMap<usize, ResponseStats> = BTreeMap::new();
+    let mut responses: BTreeMap<usize, ResponseStats> = BTreeMap::new();
     for query in history.operations.iter().filter(|one| one.call.is_query()) {
-        if let (Some(listing), Some(returned), Some(took_us)) =
+        if let (Some(recommendation), Some(returned), Some(took_us)) =
             (query.recommendation(), query.returned_us, query.latency_us())
         {
-            let at = answers.entry(micros_to_seconds(returned) as usize / width_s).or_default();
+            let at = responses.entry(micros_to_seconds(returned) as usize / width_s).or_default();
             at.took_ms.push(took_us as f64 / 1e3);
-            at.non_personalized += u64::from(listing.has_degradation(RecordedDegradationKind::UserState));
+            at.non_personalized += u64::from(recommendation.has_degradation(RecordedDegradationKind::UserState));
         }
     }
-    answers
+    responses
 }
 
 fn points(trial: &ChaosRun, width_s: usize) -> Vec<ChartPoint> {
-    let mut answers = response_stats(&trial.history, width_s);
+    let mut responses = response_stats(&trial.history, width_s);
     let point = |(place, seconds): (usize, &[PerSecondMetrics])| {
         let length = seconds.len().max(1) as f64;
         let mean = |of: fn(&PerSecondMetrics) -> u64| seconds.iter().map(of).sum::<u64>() as f64 / length;
         let worst = |of: fn(&PerSecondMetrics) -> f64| seconds.iter().map(of).fold(1.0, f64::min) * 100.0;
-        let answers = answers.remove(&place).unwrap_or_default();
-        let spread = Some(Percentiles::new(answers.took_ms)).filter(|spread| spread.count() > 0);
+        let responses = responses.remove(&place).unwrap_or_default();
+        let spread = Some(Percentiles::new(responses.took_ms)).filter(|spread| spread.count() > 0);
         ChartPoint {
             at_s: (place * width_s) as f64,
             answered: mean(|second| second.queries),
             failed: mean(|second| second.failed),
-            non_personalized: answers.non_personalized as f64 / length,
+            non_personalized: responses.non_personalized as f64 / length,
             coverage: worst(|second| second.coverage),
             personalized: worst(|second| second.personal),
             acked: mean(|second| second.acked),

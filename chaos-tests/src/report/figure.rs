@@ -18,7 +18,8 @@ struct ChartFigure<'a> {
 
 impl ChartFigure<'_> {
     fn render(&self) -> Markup {
-        let (title, desc) = (format!("{}-title", self.id), format!("{}-desc", self.id));
+        let title = format!("{}-title", self.id);
+        let desc = format!("{}-desc", self.id);
         html! {
             figure {
                 figcaption {
@@ -112,7 +113,7 @@ fn data_table(story: &ChartData, columns: &[TableColumn]) -> Markup {
     }
 }
 
-fn queries_figure<'a>(trial: &ChaosRun, story: &ChartData, svg: &'a SvgContent) -> ChartFigure<'a> {
+fn queries_figure<'a>(trial: &ChaosRun, builder: &ChartData, svg: &'a SvgContent) -> ChartFigure<'a> {
     let figures = &trial.figures;
     let says = format!(
         "{} queries were answered, {} of the answers were not personal though they could have been, {} queries failed through living nodes.",
@@ -120,7 +121,7 @@ fn queries_figure<'a>(trial: &ChaosRun, story: &ChartData, svg: &'a SvgContent) 
     );
     let keys = &[("blue", "answered"), ("orange", "not personal"), ("red", "failed through living nodes")];
     let table = data_table(
-        story,
+        builder,
         &[
             ("answered a second", |point| Some(point.answered)),
             ("not personal a second", |point| Some(point.non_personalized)),
@@ -130,8 +131,8 @@ fn queries_figure<'a>(trial: &ChaosRun, story: &ChartData, svg: &'a SvgContent) 
     ChartFigure { id: "queries", title: "Queries a second", description: says, legend: keys, svg, table }
 }
 
-fn coverage_figure<'a>(story: &ChartData, svg: &'a SvgContent) -> ChartFigure<'a> {
-    let worst = |of: fn(&ChartPoint) -> f64| story.points.iter().map(of).fold(100.0, f64::min);
+fn coverage_figure<'a>(builder: &ChartData, svg: &'a SvgContent) -> ChartFigure<'a> {
+    let worst = |of: fn(&ChartPoint) -> f64| builder.points.iter().map(of).fold(100.0, f64::min);
     let says = format!(
         "At worst {:.0} percent of the asked shards answered in a second, and {:.0} percent of the answers were personal.",
         worst(|point| point.coverage),
@@ -140,7 +141,7 @@ fn coverage_figure<'a>(story: &ChartData, svg: &'a SvgContent) -> ChartFigure<'a
     let keys = &[("blue", "asked shards that answered"), ("orange", "answers that used the user's own state")];
     let columns: [TableColumn; 2] =
         [("coverage %", |point| Some(point.coverage)), ("personal %", |point| Some(point.personalized))];
-    let table = data_table(story, &columns);
+    let table = data_table(builder, &columns);
     ChartFigure {
         id: "coverage",
         title: "Coverage, percent, the worst second of each point",
@@ -151,9 +152,9 @@ fn coverage_figure<'a>(story: &ChartData, svg: &'a SvgContent) -> ChartFigure<'a
     }
 }
 
-fn acked_figure<'a>(trial: &ChaosRun, story: &ChartData, svg: &'a SvgContent) -> ChartFigure<'a> {
+fn acked_figure<'a>(trial: &ChaosRun, builder: &ChartData, svg: &'a SvgContent) -> ChartFigure<'a> {
     let says = format!("{} events were acked in all.", trial.figures.events_acked);
-    let table = data_table(story, &[("acked a second", |point| Some(point.acked))]);
+    let table = data_table(builder, &[("acked a second", |point| Some(point.acked))]);
     ChartFigure {
         id: "acked",
         title: "Events acked a second",
@@ -164,14 +165,14 @@ fn acked_figure<'a>(trial: &ChaosRun, story: &ChartData, svg: &'a SvgContent) ->
     }
 }
 
-fn latency_figure<'a>(trial: &ChaosRun, story: &ChartData, svg: &'a SvgContent) -> ChartFigure<'a> {
+fn latency_figure<'a>(trial: &ChaosRun, builder: &ChartData, svg: &'a SvgContent) -> ChartFigure<'a> {
     let by_phase = trial.figures.latencies.iter();
     let by_phase: Vec<String> = by_phase
         .map(|one| {
             format!("{}: p50 {:.1} ms, p99 {:.1} ms, longest {:.1} ms", one.phase, one.p50_ms, one.p99_ms, one.max_ms)
         })
         .collect();
-    let table = data_table(story, &[("p50 ms", |point| point.p50_ms), ("p99 ms", |point| point.p99_ms)]);
+    let table = data_table(builder, &[("p50 ms", |point| point.p50_ms), ("p99 ms", |point| point.p99_ms)]);
     let title = "Latency of answered queries, milliseconds, logarithmic";
     let keys = &[("blue", "p50"), ("orange", "p99")];
     ChartFigure {

@@ -72,8 +72,8 @@ fn summary(trial: &ChaosRun, name: &str) -> Markup {
     }
 }
 
-fn describe_backend(world: BackendKind) -> &'static str {
-    match world {
+fn describe_backend(backend: BackendKind) -> &'static str {
+    match backend {
         BackendKind::Sim => "In the simulation",
         BackendKind::Local => "In a lab of real processes",
         BackendKind::Drill => "On a cluster that an engineer named",
@@ -249,7 +249,8 @@ fn shell_quote(word: &str) -> String {
 }
 
 fn rerun_command(trial: &ChaosRun) -> String {
-    let (name, seed) = (shell_quote(&truncate(&trial.scenario, MAX_TEXT_CHARS)), trial.seed);
+    let name = shell_quote(&truncate(&trial.scenario, MAX_TEXT_CHARS));
+    let seed = trial.seed;
     match trial.world {
         BackendKind::Sim => format!("docent-sim run --seed {seed}"),
         BackendKind::Local => format!("docent-chaos run --scenario {name} --seed {seed}"),

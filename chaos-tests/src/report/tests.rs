@@ -60,7 +60,7 @@ fn operation(id: u64, called_us: u64) -> ClientOperation {
         items: 9,
         degraded: if id % 40 == 1 { degraded } else { Vec::new() },
     };
-    let listing = RecordedRecommendation {
+    let recommendation = RecordedRecommendation {
         items: vec![RecordedItem { id: "i1".to_owned(), score: 1.0, source: RecordedItemSource::Popular }],
         version: Some(1),
         coverage: Some(coverage),
@@ -76,7 +76,7 @@ fn operation(id: u64, called_us: u64) -> ClientOperation {
             CallOutcome::Ok(CallResponse::Event { outcome: RecordedEventOutcome::Accepted, position }),
         ),
         2 if id % 80 == 2 => (recommend, CallOutcome::Unknown(CallError::new("timeout", HOSTILE))),
-        _ => (recommend, CallOutcome::Ok(CallResponse::Listing(listing))),
+        _ => (recommend, CallOutcome::Ok(CallResponse::Listing(recommendation))),
     };
     let returned_us = Some(called_us + 2_000 + id % 1_000);
     ClientOperation { id, client: 1, gateway: MemberName::node(1), call, called_us, returned_us, outcome }
@@ -116,7 +116,9 @@ fn sample_run() -> ChaosRun {
 
 /// Checks that the page's tags are properly nested, and returns how many there are.
 fn check_nesting(page: &str) -> Result<usize, String> {
-    let (mut open, mut count, mut rest) = (Vec::new(), 0, page);
+    let mut open = Vec::new();
+    let mut count = 0;
+    let mut rest = page;
     while let Some((_, tag)) = rest.split_once('<') {
         let (tag, after) = tag.split_once('>').ok_or_else(|| format!("an open tag: {tag:.40}"))?;
         rest = after;

@@ -44,7 +44,7 @@ struct ExportedEventLine {
 ///
 /// # Errors
 /// Fails if the export fails. The end of the export is then not recorded, so no event is reported as lost.
-pub fn record_exported_events(stage: &dyn ProcessBackend, tape: &HistoryWriter, prefix: &str) -> Result<()> {
+pub fn record_exported_events(stage: &dyn ProcessBackend, history_writer: &HistoryWriter, prefix: &str) -> Result<()> {
     let exported = cli_stdout(stage, &["export", "events"])?;
     let mut events = 0;
     for (number, line) in exported.lines().enumerate() {
@@ -52,14 +52,14 @@ pub fn record_exported_events(stage: &dyn ProcessBackend, tape: &HistoryWriter, 
             serde_json::from_str(line).with_context(|| format!("line {} of the export", number + 1))?;
         if event.user_id.starts_with(prefix) {
             events += 1;
-            tape.record_observation(Observation::Exported {
+            history_writer.record_observation(Observation::Exported {
                 event_id: event.event_id,
                 user: event.user_id,
                 item: event.item_id,
             });
         }
     }
-    tape.record_observation(Observation::ExportEnd { events });
+    history_writer.record_observation(Observation::ExportEnd { events });
     Ok(())
 }
 
@@ -90,14 +90,18 @@ struct VerifyReplicaEntry {
 ///
 /// # Errors
 /// Fails if the CLI's output cannot be parsed. Divergent replicas are not an error here; the checker reports them.
-pub fn record_digests(stage: &dyn ProcessBackend, tape: &HistoryWriter, view: &ClusterTopology) -> Result<()> {
+pub fn record_digests(
+    stage: &dyn ProcessBackend,
+    history_writer: &HistoryWriter,
+    view: &ClusterTopology,
+) -> Result<()> {
     let output = run_cli(stage, &["verify", "--output", "json"])?;
     let verified: VerifyOutput = serde_json::from_slice(&output.stdout)
         .with_context(|| format!("docent verify: {}", String::from_utf8_lossy(&output.stderr).trim()))?;
     let gateways = stage.gateways();
     for shard in verified.shards {
         if let Some(error) = shard.error {
-            tape.record_observation(Observation::Note {
+            history_writer.record_observation(Observation::Note {
                 text: format!("{} could not be verified: {error}", shard.shard),
             });
         }
@@ -105,13 +109,14 @@ pub fn record_digests(stage: &dyn ProcessBackend, tape: &HistoryWriter, view: &C
             let member = view.member_for_node_id(replica.node, &gateways).unwrap_or_else(|| MemberName::node(0));
             match (replica.state, shard.index) {
                 (Some(digest), Some(index)) => {
-                    let (group, replica) = (shard.shard, replica.replica);
-                    tape.record_observation(Observation::Digest { group, member, replica, index, digest });
+                    let group = shard.shard;
+                    let replica = replica.replica;
+                    history_writer.record_observation(Observation::Digest { group, member, replica, index, digest });
                 }
                 _ => {
-                    let why = replica.error.unwrap_or_else(|| "it gave none".to_owned());
-                    tape.record_observation(Observation::Note {
-                        text: format!("no digest of {} from {member}: {why}", shard.shard),
+                    let reason = replica.error.unwrap_or_else(|| "it gave none".to_owned());
+                    history_writer.record_observation(Observation::Note {
+                        text: format!("no digest of {} from {member}: {reason}", shard.shard),
                     });
                 }
             }
@@ -121,15 +126,16 @@ pub fn record_digests(stage: &dyn ProcessBackend, tape: &HistoryWriter, view: &C
 }
 
 /// Records the remaining observations from the logs, and the number of lines in each log.
-pub fn record_logs(stage: &mut dyn ProcessBackend, tape: &HistoryWriter) {
+pub fn record_logs(stage: &mut dyn ProcessBackend, history_writer: &HistoryWriter) {
     let ends: Vec<(MemberName, usize)> = stage
         .log_paths()
         .into_iter()
         .filter_map(|(member, path)| Some((member, std::fs::read_to_string(path).ok()?.lines().count())))
         .collect();
-    stage.observe().into_iter().for_each(|seen| tape.record_observation(seen));
-    ends.into_iter()
-        .for_each(|(member, lines)| tape.record_observation(Observation::LogEnd { member, lines: lines as u64 }));
+    stage.observe().into_iter().for_each(|seen| history_writer.record_observation(seen));
+    ends.into_iter().for_each(|(member, lines)| {
+        history_writer.record_observation(Observation::LogEnd { member, lines: lines as u64 })
+    });
 }
 
 /// Reads every user and item of the run, round-robin across the nodes, so that the history contains their final state.

@@ -5,8 +5,9 @@ use crate::client::NodeClient;
 use crate::gateway_pool::{GatewayHandle, GatewayPool};
 use docent_trial::history::{CallOutcome, ClientOperation};
 use docent_trial::{ClusterRoles, Fault, FaultKind, FaultLayer, InjectionResult, MemberKind, MemberName};
+use parking_lot::RwLock;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Time-out for a gateway's health check.
@@ -75,15 +76,15 @@ impl GatewayTracker {
         self.gateways.alive().into_iter().filter_map(named).collect()
     }
 
-    fn read_members(&self) -> std::sync::RwLockReadGuard<'_, Vec<(MemberName, String)>> {
-        self.members.read().unwrap_or_else(PoisonError::into_inner)
+    fn read_members(&self) -> parking_lot::RwLockReadGuard<'_, Vec<(MemberName, String)>> {
+        self.members.read()
     }
 
     /// Registers nodes that have joined or changed their address. Clients use them only after they report that they are
     /// ready.
     pub fn refresh(&self, now: &[(MemberName, String)], now_us: u64) {
-        let mut troubles = self.fault_windows.write().unwrap_or_else(PoisonError::into_inner);
-        let mut members = self.members.write().unwrap_or_else(PoisonError::into_inner);
+        let mut troubles = self.fault_windows.write();
+        let mut members = self.members.write();
         for (member, addr) in now {
             let place = match members.iter().position(|(one, _)| one == member) {
                 Some(place) if members[place].1 == *addr => continue,
@@ -108,8 +109,8 @@ impl GatewayTracker {
 
     /// Applies the cluster's node list. An unlisted node is neither used nor waited for until it is listed again.
     pub fn retain_listed(&self, listed: &BTreeSet<String>, now_us: u64) {
-        let mut troubles = self.fault_windows.write().unwrap_or_else(PoisonError::into_inner);
-        let mut gone = self.unlisted.write().unwrap_or_else(PoisonError::into_inner);
+        let mut troubles = self.fault_windows.write();
+        let mut gone = self.unlisted.write();
         let is_left = |(member, addr): &(MemberName, String)| !listed.contains(addr) || self.is_lost(*member);
         let left: BTreeSet<MemberName> = self.all().into_iter().filter(is_left).map(|(member, _)| member).collect();
         for member in left.difference(&gone) {
@@ -123,7 +124,7 @@ impl GatewayTracker {
     }
 
     fn is_lost(&self, member: MemberName) -> bool {
-        self.lost.read().unwrap_or_else(PoisonError::into_inner).contains(&member)
+        self.lost.read().contains(&member)
     }
 
     /// Returns true if the node at this address was killed permanently.
@@ -138,20 +139,20 @@ impl GatewayTracker {
     pub fn track_injection<T>(
         &self,
         at_us: u64,
-        scene: &ClusterRoles,
+        roles: &ClusterRoles,
         work: impl FnOnce() -> (T, Vec<(Fault, InjectionResult)>),
     ) -> T {
-        let mut troubles = self.fault_windows.write().unwrap_or_else(PoisonError::into_inner);
+        let mut troubles = self.fault_windows.write();
         let (done, faults) = work();
         for (fault, applied) in &faults {
             let hit = match applied {
                 InjectionResult::Installed { on, .. } => on.clone(),
                 InjectionResult::Indeterminate { .. } => {
-                    fault.target().map(|target| target.resolve(scene, 0)).unwrap_or_default()
+                    fault.target().map(|target| target.resolve(roles, 0)).unwrap_or_default()
                 }
                 InjectionResult::Skipped { .. } => continue,
             };
-            self.record_fault(&mut troubles, fault, &hit, scene, at_us);
+            self.record_fault(&mut troubles, fault, &hit, roles, at_us);
         }
         done
     }
@@ -161,11 +162,11 @@ impl GatewayTracker {
         troubles: &mut BTreeMap<MemberName, Vec<FaultWindow>>,
         fault: &Fault,
         hit: &BTreeSet<MemberName>,
-        scene: &ClusterRoles,
+        roles: &ClusterRoles,
         at_us: u64,
     ) {
         if fault.kind().takes_down() {
-            for member in smaller_side(fault, hit, scene).into_iter().filter(|member| member.role == MemberKind::Node) {
+            for member in smaller_side(fault, hit, roles).into_iter().filter(|member| member.role == MemberKind::Node) {
                 let of_member = troubles.entry(member).or_default();
                 if of_member.last().is_none_or(|last| last.until_us.is_some()) {
                     of_member.push(FaultWindow { from_us: at_us, until_us: None, is_undone: false });
@@ -176,7 +177,7 @@ impl GatewayTracker {
             }
         }
         if fault.kind() == FaultKind::KillPermanently {
-            self.lost.write().unwrap_or_else(PoisonError::into_inner).extend(hit);
+            self.lost.write().extend(hit);
         }
         if can_undo_fault(fault.kind()) {
             let open =
@@ -196,14 +197,14 @@ impl GatewayTracker {
     pub fn check_recovery(&self, member: MemberName, addr: &str, now_us: impl Fn() -> u64) {
         let is_open = |trouble: &FaultWindow| trouble.until_us.is_none() && trouble.is_undone;
         let is_asked = {
-            let troubles = self.fault_windows.read().unwrap_or_else(PoisonError::into_inner);
-            let gone = self.unlisted.read().unwrap_or_else(PoisonError::into_inner);
+            let troubles = self.fault_windows.read();
+            let gone = self.unlisted.read();
             !gone.contains(&member) && troubles.get(&member).and_then(|all| all.last()).is_some_and(is_open)
         };
         if !is_asked || !NodeClient::with_timeout(addr, HEALTH_CHECK_TIMEOUT).is_ready() {
             return;
         }
-        let mut troubles = self.fault_windows.write().unwrap_or_else(PoisonError::into_inner);
+        let mut troubles = self.fault_windows.write();
         let last = troubles.get_mut(&member).and_then(|all| all.last_mut()).filter(|trouble| is_open(trouble));
         if let Some(trouble) = last {
             trouble.until_us = Some(now_us());
@@ -216,34 +217,38 @@ impl GatewayTracker {
 
     /// Returns true if no node that still belongs to the cluster has an open fault window.
     pub fn are_all_healthy(&self) -> bool {
-        let troubles = self.fault_windows.read().unwrap_or_else(PoisonError::into_inner);
-        let gone = self.unlisted.read().unwrap_or_else(PoisonError::into_inner);
+        let troubles = self.fault_windows.read();
+        let gone = self.unlisted.read();
         let of_those_there = troubles.iter().filter(|(member, _)| !gone.contains(member));
         of_those_there.flat_map(|(_, all)| all).all(|trouble| trouble.until_us.is_some())
     }
 
     /// Records in a failed operation whether it overlapped a fault window of its gateway.
     pub fn attribute_failure(&self, operation: &mut ClientOperation) {
-        let (called, returned) = (operation.called_us, operation.returned_us.unwrap_or(u64::MAX));
-        let (CallOutcome::Rejected(refusal) | CallOutcome::Unknown(refusal)) = &mut operation.outcome else { return };
-        let troubles = self.fault_windows.read().unwrap_or_else(PoisonError::into_inner);
+        let called = operation.called_us;
+        let returned = operation.returned_us.unwrap_or(u64::MAX);
+        let (CallOutcome::Rejected(error_response) | CallOutcome::Unknown(error_response)) = &mut operation.outcome
+        else {
+            return;
+        };
+        let troubles = self.fault_windows.read();
         let meets =
             |trouble: &FaultWindow| trouble.from_us <= returned && trouble.until_us.is_none_or(|until| called <= until);
-        refusal.is_of_gateway = troubles.get(&operation.gateway).is_some_and(|all| all.iter().any(meets));
+        error_response.is_of_gateway = troubles.get(&operation.gateway).is_some_and(|all| all.iter().any(meets));
     }
 }
 
 /// Returns the members that a fault cuts off from the cluster. For a partition, these are the nodes on the smaller
 /// side.
-fn smaller_side(fault: &Fault, hit: &BTreeSet<MemberName>, scene: &ClusterRoles) -> BTreeSet<MemberName> {
+fn smaller_side(fault: &Fault, hit: &BTreeSet<MemberName>, roles: &ClusterRoles) -> BTreeSet<MemberName> {
     let (side, other) = match fault {
         Fault::Partition { side, from } | Fault::Bridge { side, from, .. } => (side, from),
         Fault::OneWay { from, to } => (from, to),
         _ => return hit.clone(),
     };
     let nodes = |members: BTreeSet<MemberName>| members.into_iter().filter(|member| member.role == MemberKind::Node);
-    let side: BTreeSet<MemberName> = nodes(side.resolve(scene, 0)).collect();
-    let other: BTreeSet<MemberName> = nodes(other.resolve(scene, 0)).filter(|member| !side.contains(member)).collect();
+    let side: BTreeSet<MemberName> = nodes(side.resolve(roles, 0)).collect();
+    let other: BTreeSet<MemberName> = nodes(other.resolve(roles, 0)).filter(|member| !side.contains(member)).collect();
     // If the target no longer resolves because roles have changed, derive the side from the affected members.
     match side.is_empty() {
         true => nodes(hit.clone()).filter(|member| !other.contains(member)).collect(),

@@ -9,12 +9,13 @@ use docent_trial::history::{
     TimedObservation,
 };
 use docent_trial::{MemberName, RunPhase};
+use parking_lot::Mutex;
 use std::fs::File;
 use std::io::{BufWriter, Write};
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
 /// The capacity of the record queue. It comfortably holds the operations that clients complete while a fault is being
@@ -53,14 +54,14 @@ pub fn start_recording(
     let file = file.map(create).transpose()?.map(BufWriter::new);
     let (sender, receiver) = sync_channel(QUEUE_CAPACITY);
     let is_full = Arc::new(AtomicBool::new(false));
-    let tape = HistoryWriter {
+    let history_writer = HistoryWriter {
         start: Instant::now(),
         next_operation_id: AtomicU64::new(1),
         queue: Mutex::new(Some(sender)),
         is_full: is_full.clone(),
     };
     let thread = std::thread::spawn(move || store_records(header, &gates, file, &receiver, &is_full));
-    Ok((Arc::new(tape), HistoryRecorder { thread }))
+    Ok((Arc::new(history_writer), HistoryRecorder { thread }))
 }
 
 impl HistoryWriter {
@@ -76,7 +77,7 @@ impl HistoryWriter {
 
     /// Adds a record; waits while the queue is full.
     pub fn write(&self, record: HistoryRecord) {
-        let sender = self.queue.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let sender = self.queue.lock().clone();
         if let Some(sender) = sender {
             // Sending fails only if the recorder could not write the file, and the recorder reports that error.
             let _ended = sender.send(record);
@@ -117,7 +118,7 @@ impl HistoryWriter {
 
     /// Closes the queue, so that the recorder can finish. Later records are dropped.
     pub fn close(&self) {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner).take();
+        self.queue.lock().take();
     }
 }
 

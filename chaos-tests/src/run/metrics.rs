@@ -117,7 +117,8 @@ impl RunMetrics {
     }
 
     fn count_events(&mut self, history: &History) {
-        let (mut acked, mut unknown) = (BTreeSet::new(), BTreeSet::new());
+        let mut acked = BTreeSet::new();
+        let mut unknown = BTreeSet::new();
         for operation in &history.operations {
             let ClientCall::Event { event_id, .. } = &operation.call else { continue };
             match &operation.outcome {
@@ -140,7 +141,8 @@ impl RunMetrics {
         if history.observations.iter().any(|one| is_end(&one.what)) {
             let exported: BTreeSet<&str> =
                 history.observations.iter().filter_map(|one| exported_event_id(&one.what)).collect();
-            let (erased, taken_back) = (erased_users(history), deleted_event_ids(history));
+            let erased = erased_users(history);
+            let taken_back = deleted_event_ids(history);
             let users: BTreeMap<&str, &str> =
                 history.operations.iter().filter_map(|one| user_of_event(&one.call)).collect();
             let is_lost = |id: &&&str| {
@@ -160,9 +162,9 @@ impl RunMetrics {
             }
             CallOutcome::Rejected(_) | CallOutcome::Unknown(_) => self.queries_failed += 1,
         }
-        if let Some(listing) = query.recommendation() {
-            self.degraded += u64::from(listing.coverage.is_some() && !listing.has_full_coverage());
-            self.impersonal += u64::from(listing.has_degradation(RecordedDegradationKind::UserState));
+        if let Some(recommendation) = query.recommendation() {
+            self.degraded += u64::from(recommendation.coverage.is_some() && !recommendation.has_full_coverage());
+            self.impersonal += u64::from(recommendation.has_degradation(RecordedDegradationKind::UserState));
         }
     }
 }
@@ -226,9 +228,9 @@ struct ObservedLeader {
 
 fn fault_impacts(history: &History) -> Vec<FaultImpact> {
     let mut leaders: BTreeMap<GroupName, Vec<ObservedLeader>> = BTreeMap::new();
-    for sighting in &history.observations {
-        if let Observation::Leader { group, term, member } = sighting.what {
-            leaders.entry(group).or_default().push(ObservedLeader { at_us: sighting.at_us, term, member });
+    for observation in &history.observations {
+        if let Observation::Leader { group, term, member } = observation.what {
+            leaders.entry(group).or_default().push(ObservedLeader { at_us: observation.at_us, term, member });
         }
     }
     let mut acks: BTreeMap<GroupName, Vec<u64>> = BTreeMap::new();
@@ -252,7 +254,9 @@ fn fault_impact(
         _ => BTreeSet::new(),
     };
     let since = |at_us: u64| at_us.saturating_sub(mark.from_us) as f64 / 1e6;
-    let (mut led, mut detected, mut recovered) = (0, Vec::new(), Vec::new());
+    let mut led = 0;
+    let mut detected = Vec::new();
+    let mut recovered = Vec::new();
     for (group, seen) in leaders {
         let before = seen.iter().filter(|one| one.at_us <= mark.from_us).max_by_key(|one| one.term);
         let Some(before) = before.filter(|one| hit.contains(&one.member)) else { continue };
@@ -298,22 +302,23 @@ fn per_second_metrics(history: &History) -> Vec<PerSecondMetrics> {
         let is_ack = matches!((&operation.call, &operation.outcome), (ClientCall::Event { .. }, CallOutcome::Ok(_)));
         sum.second.acked += u64::from(is_ack);
         sum.second.failed += u64::from(crate::workload::is_failed_query(operation));
-        let Some(listing) = operation.recommendation() else { continue };
+        let Some(recommendation) = operation.recommendation() else { continue };
         sum.second.queries += 1;
-        if let Some(coverage) = &listing.coverage {
+        if let Some(coverage) = &recommendation.coverage {
             sum.asked += u64::from(coverage.asked);
             sum.answered += u64::from(coverage.answered);
         }
         if matches!(operation.call, ClientCall::Recommend { .. }) {
             sum.could_be_personal += 1;
-            sum.personal += u64::from(!listing.has_degradation(RecordedDegradationKind::UserState));
+            sum.personal += u64::from(!recommendation.has_degradation(RecordedDegradationKind::UserState));
         }
     }
     let share = |part: u64, of: u64| if of == 0 { 1.0 } else { part as f64 / of as f64 };
     let last = sums.keys().next_back().map_or(0, |last| last + 1);
     let second = |at_s: u64| {
         let sum = sums.remove(&at_s).unwrap_or_default();
-        let (coverage, personal) = (share(sum.answered, sum.asked), share(sum.personal, sum.could_be_personal));
+        let coverage = share(sum.answered, sum.asked);
+        let personal = share(sum.personal, sum.could_be_personal);
         PerSecondMetrics { at_s, coverage, personal, ..sum.second }
     };
     (0..last).map(second).collect()

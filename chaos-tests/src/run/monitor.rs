@@ -59,7 +59,8 @@ impl<'a> ClusterMonitor<'a> {
     /// leader that is stepping down may show its old role together with the new term.
     fn monitor_node(&self, member: MemberName, addr: &str) {
         let client = NodeClient::with_timeout(addr, POLL_TIMEOUT);
-        let (mut before, mut told) = (BTreeMap::new(), BTreeMap::new());
+        let mut before = BTreeMap::new();
+        let mut told = BTreeMap::new();
         while self.is_running() {
             self.gateway_tracker.check_recovery(member, addr, || self.history_writer.now_us());
             let replicas = leaders::fetch_replica_gauges(&client).unwrap_or_default();
@@ -89,12 +90,12 @@ impl<'a> ClusterMonitor<'a> {
         let now = view.moves();
         let ended =
             known.iter().filter(|(shard, one)| now.get(shard) != Some(one)).map(|(shard, one)| (*shard, one, true));
-        let begun =
+        let started =
             now.iter().filter(|(shard, one)| known.get(shard) != Some(one)).map(|(shard, one)| (*shard, one, false));
-        for (shard, one, is_over) in ended.chain(begun) {
+        for (shard, one, is_finished) in ended.chain(started) {
             let Some(to) = view.member_for_node_id(one.to, &gateways) else { continue };
             let from = one.from.and_then(|from| view.member_for_node_id(from, &gateways));
-            self.history_writer.record_observation(Observation::Move { shard, from, to, is_over });
+            self.history_writer.record_observation(Observation::Move { shard, from, to, is_over: is_finished });
         }
         *known = now;
         for shard in &view.shards {
@@ -104,7 +105,8 @@ impl<'a> ClusterMonitor<'a> {
             // because that id is the index of the command that created the replica.
             let index = shard.replicas.iter().map(|replica| replica.id).max().unwrap_or(0);
             if seen.voters.insert(shard.id, voters.clone()).as_ref() != Some(&voters) {
-                let (group, learners) = (shard.id, BTreeSet::new());
+                let group = shard.id;
+                let learners = BTreeSet::new();
                 self.history_writer.record_observation(Observation::Membership {
                     group,
                     index,

@@ -62,9 +62,9 @@ impl FaultBackend for FaultInjector<'_> {
     }
 
     fn inject(&mut self, fault: &Fault, seed: u64) -> InjectionResult {
-        let scene = self.backend.cluster_roles();
+        let roles = self.backend.cluster_roles();
         let from_us = self.history_writer.now_us();
-        let applied = self.gateway_tracker.track_injection(from_us, &scene, || {
+        let applied = self.gateway_tracker.track_injection(from_us, &roles, || {
             let applied = self.backend.inject(fault, seed);
             (applied.clone(), vec![(fault.clone(), applied)])
         });
@@ -88,7 +88,8 @@ impl<'a> PhaseRunner<'a> {
             gateway_tracker: gates,
             injection_times: VecDeque::new(),
         };
-        let (served, scene) = (BTreeMap::new(), ClusterRoles::default());
+        let served = BTreeMap::new();
+        let scene = ClusterRoles::default();
         PhaseRunner { injector: hands, scenario, options, clients, last_polled: Instant::now(), served, roles: scene }
     }
 
@@ -149,7 +150,8 @@ impl<'a> PhaseRunner<'a> {
     }
 
     fn run_chaos(&mut self, schedule: FaultSchedule) {
-        let (start, length) = (Instant::now(), Duration::from_millis(self.scenario.phases.chaos_ms));
+        let start = Instant::now();
+        let length = Duration::from_millis(self.scenario.phases.chaos_ms);
         self.clients.start_chaos();
         let mut conductor = Nemesis::new(schedule);
         while start.elapsed() < length && !self.is_cancelled() {
@@ -202,17 +204,17 @@ impl<'a> PhaseRunner<'a> {
         let FaultInjector { backend: stage, history_writer: tape, gateway_tracker: gates, .. } = &mut self.injector;
         gates.refresh(&stage.gateways(), tape.now_us());
         stage.observe().into_iter().for_each(|seen| tape.record_observation(seen));
-        let scene = stage.cluster_roles();
-        let groups = scene.actors.iter().flat_map(|actor| &actor.holds).copied();
+        let roles = stage.cluster_roles();
+        let groups = roles.actors.iter().flat_map(|actor| &actor.holds).copied();
         for group in groups.collect::<std::collections::BTreeSet<_>>() {
-            let is_served = scene.actors.iter().any(|actor| actor.is_up && actor.holds.contains(&group));
+            let is_served = roles.actors.iter().any(|actor| actor.is_up && actor.holds.contains(&group));
             if self.served.insert(group, is_served).unwrap_or(true) != is_served {
                 tape.record_observation(Observation::Served { group, is_served });
             }
         }
-        if scene != self.roles {
-            tape.record_observation(Observation::Scene { scene: scene.clone() });
-            self.roles = scene;
+        if roles != self.roles {
+            tape.record_observation(Observation::Scene { scene: roles.clone() });
+            self.roles = roles;
         }
         self.last_polled = Instant::now();
     }
@@ -226,7 +228,8 @@ impl<'a> PhaseRunner<'a> {
     /// as a note.
     fn converge(&mut self, healed_us: u64) {
         let length = Duration::from_millis(self.scenario.phases.converge_ms);
-        let (start, mut back) = (Instant::now(), None);
+        let start = Instant::now();
+        let mut back = None;
         let mut missing = String::new();
         self.roles = ClusterRoles::default(); // told anew: who leads after healing is judged
         while start.elapsed() < length && !self.is_cancelled() {

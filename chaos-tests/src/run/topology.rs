@@ -255,9 +255,9 @@ mod tests {
             (view.member_for_node_id(101, &gateways), view.node_id(MemberName::node(1), &gateways)),
             (Some(MemberName::node(2)), Some(102))
         );
-        let scene = view.cluster_roles(&gateways, |_| false, Some(MemberName::coordinator(1)));
-        assert_eq!(scene.moving, Some((Some(MemberName::node(2)), Some(MemberName::node(1)))));
-        assert_eq!(scene.actors[1].holds, [GroupName::Users(3)].into());
-        assert_eq!(scene.actors[2].leads, [GroupName::Metadata].into());
+        let roles = view.cluster_roles(&gateways, |_| false, Some(MemberName::coordinator(1)));
+        assert_eq!(roles.moving, Some((Some(MemberName::node(2)), Some(MemberName::node(1)))));
+        assert_eq!(roles.actors[1].holds, [GroupName::Users(3)].into());
+        assert_eq!(roles.actors[2].leads, [GroupName::Metadata].into());
     }
 }

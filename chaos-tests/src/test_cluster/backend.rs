@@ -63,10 +63,11 @@ impl LocalBackend {
     /// Starts a cluster with every facility that the machine supports, and waits until every shard has a leader.
     pub fn start(options: &TestClusterOptions) -> Result<LocalBackend> {
         let abilities = HostCapabilities::detect().clone();
-        let lab = TestCluster::start(&TestClusterOptions { facilities: abilities.facilities(), ..options.clone() })?;
+        let test_cluster =
+            TestCluster::start(&TestClusterOptions { facilities: abilities.facilities(), ..options.clone() })?;
         let (paused, forgetful, tearing) = Default::default();
         Ok(LocalBackend {
-            cluster: lab,
+            cluster: test_cluster,
             capabilities: abilities,
             paused,
             losing_unsynced_writes: forgetful,
@@ -131,11 +132,12 @@ impl LocalBackend {
     }
 
     fn try_apply_fault(&mut self, fault: &Fault, seed: u64) -> Result<InjectionResult> {
-        let scene = match fault_targets(fault).iter().all(|target| target.is_fixed() || **target == FaultTarget::Rest) {
-            true => self.members_without_roles(),
-            false => self.cluster_roles(),
+        let roles = if fault_targets(fault).iter().all(|target| target.is_fixed() || **target == FaultTarget::Rest) {
+            self.members_without_roles()
+        } else {
+            self.cluster_roles()
         };
-        let hit = |target: &FaultTarget| match target.resolve(&scene, seed) {
+        let hit = |target: &FaultTarget| match target.resolve(&roles, seed) {
             nobody if nobody.is_empty() => Err(InjectionResult::skipped(format!("nobody is {target} now"))),
             somebody => Ok(somebody),
         };
@@ -144,7 +146,7 @@ impl LocalBackend {
             FaultLayer::Network => self.apply_network(fault, hit),
             FaultLayer::Disk => self.apply_disk(fault, seed, hit),
             FaultLayer::Clock | FaultLayer::Resource => self.apply_clock_or_resource(fault, hit),
-            FaultLayer::Operator => self.apply_operator(fault, &scene, hit),
+            FaultLayer::Operator => self.apply_operator(fault, &roles, hit),
             FaultLayer::Everything => self.apply_heal(fault, hit),
         }
     }
@@ -228,8 +230,8 @@ impl FaultBackend for LocalBackend {
     }
 
     fn inject(&mut self, fault: &Fault, seed: u64) -> InjectionResult {
-        if let Err(why) = self.check_support(fault.kind()) {
-            return InjectionResult::skipped(why);
+        if let Err(reason) = self.check_support(fault.kind()) {
+            return InjectionResult::skipped(reason);
         }
         self.try_apply_fault(fault, seed)
             .unwrap_or_else(|error| InjectionResult::indeterminate(format!("{fault}: {error:#}")))

@@ -39,12 +39,11 @@ impl HostCapabilities {
     }
 
     fn probe() -> HostCapabilities {
-        let asked = |why: Option<String>| why.map_or(Ok(()), Err);
+        let asked = |reason: Option<String>| reason.map_or(Ok(()), Err);
         let network = asked(network::unavailable_reason());
         let tun = std::path::Path::new("/dev/net/tun");
-        let lag = network.clone().and_then(|()| match tun.exists() {
-            true => Ok(()),
-            false => Err("there is no /dev/net/tun to carry packets late with".to_owned()),
+        let lag = network.clone().and_then(|()| {
+            if tun.exists() { Ok(()) } else { Err("there is no /dev/net/tun to carry packets late with".to_owned()) }
         });
         HostCapabilities {
             network,

@@ -33,9 +33,9 @@ impl DelayProxy {
         }
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
         let orders = child.stdin.take().context("the forwarder has no input")?;
-        let answers = BufReader::new(child.stdout.take().context("the forwarder has no output")?);
+        let responses = BufReader::new(child.stdout.take().context("the forwarder has no output")?);
         let mut forwarder =
-            DelayProxy { child, stdin: orders, stdout: answers, routed: BTreeSet::new(), counts: (0, 0) };
+            DelayProxy { child, stdin: orders, stdout: responses, routed: BTreeSet::new(), counts: (0, 0) };
         forwarder.read_ack()?;
         for home in homes {
             run("ip", &["-n", &home.name, "link", "set", "lag", "up"])?;

@@ -129,7 +129,8 @@ impl LoopDisk {
     /// Uses up all free space with a filler file.
     pub fn fill(&self) -> Result<()> {
         let file = File::options().create(true).append(true).open(self.filler_path())?;
-        let (mut length, mut step) = (i64::try_from(file.metadata()?.len())?, 64 << 20);
+        let mut length = i64::try_from(file.metadata()?.len())?;
+        let mut step = 64 << 20;
         while step >= 4096 {
             match nix::fcntl::posix_fallocate(&file, length, step) {
                 Ok(()) => length += step,
@@ -288,7 +289,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("1.journal");
         fs::write(&path, [1, 1, 0, 0, 0, 0, 0, 0]).unwrap();
-        let (kept, written) = ([1, 1, 0, 0, 0, 0, 0, 0], [1, 1, 2, 0, 2, 2, 0, 0]);
+        let kept = [1, 1, 0, 0, 0, 0, 0, 0];
+        let written = [1, 1, 2, 0, 2, 2, 0, 0];
         assert!(write_torn_half(&path, &written, &kept).unwrap());
         assert_eq!(fs::read(&path).unwrap(), [1, 1, 2, 0, 0, 0, 0, 0]);
         assert!(!write_torn_half(&path, &kept, &kept).unwrap());

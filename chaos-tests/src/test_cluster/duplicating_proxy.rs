@@ -81,7 +81,9 @@ async fn route_connections(
     repeated: Arc<AtomicU64>,
 ) {
     while let Ok((socket, _)) = listener.accept().await {
-        let (calls, member, repeated) = (calls.clone(), member.clone(), repeated.clone());
+        let calls = calls.clone();
+        let member = member.clone();
+        let repeated = repeated.clone();
         tokio::spawn(async move {
             let mut first = [0];
             socket.peek(&mut first).await?;
@@ -147,7 +149,8 @@ impl Internal for ProxyService {
     type RaftStream = BoxStream<'static, Result<RaftFrame, Status>>;
 
     async fn call(&self, request: Request<Envelope>) -> Result<Response<Reply>, Status> {
-        let (from, mut member) = (request.metadata().clone(), self.member.clone());
+        let from = request.metadata().clone();
+        let mut member = self.member.clone();
         let envelope = request.into_inner();
         if envelope.service == ServiceId::Train as u32 {
             member.call(with_cluster_header(&from, envelope.clone())).await?;

@@ -90,7 +90,8 @@ impl MemberProcess {
 
     /// Saves a copy of the running member's data directory next to its settings file.
     pub fn copy_data(&self) -> Result<()> {
-        let (from, to) = (&self.data_dir, self.data_copy_path());
+        let from = &self.data_dir;
+        let to = self.data_copy_path();
         if to.exists() {
             std::fs::remove_dir_all(&to)?;
         }

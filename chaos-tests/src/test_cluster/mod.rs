@@ -164,7 +164,7 @@ impl TestCluster {
             machine_lock = Some(Arc::new(lock_machine()?));
         }
         let dir = disk::create_work_dir()?;
-        let mut lab = TestCluster {
+        let mut cluster = TestCluster {
             coordinators: Vec::new(),
             nodes: Vec::new(),
             disk_images: options.facilities.disks.then(|| DiskImages::mount(&dir.path().join("images"))).transpose()?,
@@ -177,12 +177,12 @@ impl TestCluster {
             ports: PortReservations::default(),
             machine_lock,
         };
-        lab.prepare()?;
-        for member in lab.coordinators.iter_mut().chain(&mut lab.nodes) {
+        cluster.prepare()?;
+        for member in cluster.coordinators.iter_mut().chain(&mut cluster.nodes) {
             member.start()?;
         }
-        lab.wait_ready(Duration::from_secs(90))?;
-        Ok(lab)
+        cluster.wait_ready(Duration::from_secs(90))?;
+        Ok(cluster)
     }
 
     fn prepare(&mut self) -> Result<()> {
@@ -226,7 +226,8 @@ impl TestCluster {
     }
 
     fn write_coordinator(&mut self, number: usize, addr: &str, data: PathBuf, site: MemberSandbox) -> Result<()> {
-        let (dir, options) = (self.dir.path(), &self.options);
+        let dir = self.dir.path();
+        let options = &self.options;
         let text = format!(
             "id = {number}\ndata_dir = {data:?}\nlisten = \"{addr}\"\ncoordinators = [{}]\nsecret_file = {:?}\nexpect_nodes = {}\nreplication = {}\nuser_shards = {}\nitem_shards = {}\nplacement_key = \"{}\"\n{}{}\n",
             self.coordinator_list,

@@ -125,7 +125,8 @@ impl BridgeNetwork {
             name: format!("{}n{number}", self.tag),
             address: Ipv4Addr::new(10, 77, self.subnet, last),
         };
-        let (space, outer) = (home.name.as_str(), home.name.as_str());
+        let space = home.name.as_str();
+        let outer = home.name.as_str();
         run("ip", &["netns", "add", space])?;
         self.namespaces.push(home.clone());
         run("ip", &["link", "add", outer, "type", "veth", "peer", "name", "eth0", "netns", space])?;

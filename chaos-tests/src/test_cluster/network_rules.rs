@@ -46,7 +46,8 @@ impl NetworkRules {
     /// Returns the script for `nft -f -` that replaces one member's table.
     pub fn nftables_script(&self, member: Ipv4Addr) -> String {
         let mut text = format!("table {TABLE}\ndelete table {TABLE}\n");
-        let (arrivals, departures) = (self.input_rules(member), self.output_rules(member));
+        let arrivals = self.input_rules(member);
+        let departures = self.output_rules(member);
         if arrivals.is_empty() && departures.is_empty() {
             return text;
         }

@@ -115,8 +115,8 @@ mod tests {
 
     #[test]
     fn a_process_reads_the_clock_and_meets_the_sync_that_it_was_told_to() {
-        if let Some(why) = unavailable_reason() {
-            println!("SKIPPED: {why}");
+        if let Some(reason) = unavailable_reason() {
+            println!("SKIPPED: {reason}");
             return;
         }
         let dir = tempfile::tempdir().unwrap();

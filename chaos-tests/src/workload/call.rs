@@ -281,10 +281,10 @@ fn parse_call_error(error: &Value, otherwise: &str) -> CallError {
 /// Classifies an error response. If the node timed out, failed internally or does not know the outcome, a write may
 /// have been applied, so the outcome is unknown.
 fn error_status_outcome(status: u16, error: &Value) -> CallOutcome {
-    let refusal = parse_call_error(error, &format!("http_{status}"));
-    match refusal.kind.as_str() {
-        "unknown" | "deadline_exceeded" | "internal" | "corrupt" => CallOutcome::Unknown(refusal),
-        _ => CallOutcome::Rejected(refusal),
+    let error_response = parse_call_error(error, &format!("http_{status}"));
+    match error_response.kind.as_str() {
+        "unknown" | "deadline_exceeded" | "internal" | "corrupt" => CallOutcome::Unknown(error_response),
+        _ => CallOutcome::Rejected(error_response),
     }
 }
 
@@ -296,13 +296,13 @@ fn transport_error_outcome(error: &anyhow::Error) -> CallOutcome {
         Some(ureq::Error::ConnectionFailed | ureq::Error::HostNotFound) => "refused",
         _ => "reset",
     };
-    let refusal = CallError::new(kind, format!("{error:#}"));
-    if kind == "refused" { CallOutcome::Rejected(refusal) } else { CallOutcome::Unknown(refusal) }
+    let error_response = CallError::new(kind, format!("{error:#}"));
+    if kind == "refused" { CallOutcome::Rejected(error_response) } else { CallOutcome::Unknown(error_response) }
 }
 
 /// Returns the outcome for a response that cannot be parsed. It is unknown, because the request may have been applied.
-fn unreadable_outcome(why: &str) -> CallOutcome {
-    let told: String = why.chars().take(200).collect();
+fn unreadable_outcome(reason: &str) -> CallOutcome {
+    let told: String = reason.chars().take(200).collect();
     CallOutcome::Unknown(CallError::new("unreadable", told))
 }
 
@@ -357,8 +357,13 @@ mod tests {
             "session": "01", "took_ms": 1.5, "recommendation_id": "x",
         });
         let recommend = ClientCall::Recommend { user: "u1".into(), n: 1, exclude: BTreeSet::new(), session: None };
-        let Ok(CallResponse::Listing(listing)) = parse_response(&recommend, &body) else { panic!("no listing") };
-        assert_eq!((listing.version, listing.items.len(), listing.has_full_coverage()), (Some(3), 1, false));
-        assert!(listing.has_degradation(RecordedDegradationKind::MissingShard) && listing.is_personalized());
+        let Ok(CallResponse::Listing(recommendation)) = parse_response(&recommend, &body) else { panic!("no listing") };
+        assert_eq!(
+            (recommendation.version, recommendation.items.len(), recommendation.has_full_coverage()),
+            (Some(3), 1, false)
+        );
+        assert!(
+            recommendation.has_degradation(RecordedDegradationKind::MissingShard) && recommendation.is_personalized()
+        );
     }
 }

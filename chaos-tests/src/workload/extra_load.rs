@@ -37,7 +37,8 @@ impl WorkloadRunner<'_> {
 
     /// Builds an event for a new item. New items are numbered after the workload's regular items.
     fn new_item_event(&self, number: u32) -> ClientCall {
-        let (item, round) = (number / EVENTS_PER_NEW_ITEM, number % EVENTS_PER_NEW_ITEM);
+        let item = number / EVENTS_PER_NEW_ITEM;
+        let round = number % EVENTS_PER_NEW_ITEM;
         self.with_prefix(ClientCall::Event {
             event_id: format!("grown-{number}"),
             user: format!("u{}", (item + round * 10) % self.workload.users),

@@ -1,8 +1,9 @@
 //! Open-loop request pacing with rate surges. Requests are sent on schedule whether or not earlier ones were answered.
 
 use docent_trial::workload::Workload;
+use parking_lot::Mutex;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 /// Schedules the requests of one kind, such as reads or writes.
@@ -57,7 +58,7 @@ impl RequestPacer {
     ///
     /// The caller sleeps while holding the lock, so no worker claims a request that is due far in the future.
     pub fn wait_for_next(&self) -> Option<(usize, Instant)> {
-        let mut next = self.next.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut next = self.next.lock();
         loop {
             let (number, due) = *next;
             let ahead = due.saturating_duration_since(Instant::now());

@@ -189,7 +189,8 @@ fn pure_crates_stand_on_nothing_impure() {
         .collect();
     for pure in PURE {
         let start = metadata.packages.iter().find(|package| package.name.as_str() == *pure).unwrap();
-        let (mut seen, mut queue) = (BTreeSet::new(), vec![&start.id]);
+        let mut seen = BTreeSet::new();
+        let mut queue = vec![&start.id];
         while let Some(id) = queue.pop() {
             if seen.insert(id) {
                 queue.extend(below[id].iter().copied());
@@ -319,7 +320,8 @@ fn planted_bugs_are_in_no_ordinary_build() {
     let mut carriers = 0;
     for package in metadata.workspace_packages() {
         carriers += usize::from(package.features.contains_key("sabotage"));
-        let (mut seen, mut queue) = (BTreeSet::new(), vec!["default".to_owned()]);
+        let mut seen = BTreeSet::new();
+        let mut queue = vec!["default".to_owned()];
         while let Some(feature) = queue.pop() {
             if feature.contains("sabotage") {
                 broken.push(format!("a default feature of {} leads to {feature}", package.name));

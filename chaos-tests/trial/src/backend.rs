@@ -61,13 +61,13 @@ impl InjectionResult {
     }
 
     /// Creates the result of a fault that was skipped.
-    pub fn skipped(why: impl Into<String>) -> InjectionResult {
-        InjectionResult::Skipped { why: why.into() }
+    pub fn skipped(reason: impl Into<String>) -> InjectionResult {
+        InjectionResult::Skipped { why: reason.into() }
     }
 
     /// Creates the result of a fault whose effect is unknown.
-    pub fn indeterminate(why: impl Into<String>) -> InjectionResult {
-        InjectionResult::Indeterminate { why: why.into() }
+    pub fn indeterminate(reason: impl Into<String>) -> InjectionResult {
+        InjectionResult::Indeterminate { why: reason.into() }
     }
 
     /// Returns true if the fault definitely took effect.

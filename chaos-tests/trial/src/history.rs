@@ -143,14 +143,14 @@ impl History {
 
     /// Returns the phase at the given time. Times before the first phase record count as [`RunPhase::Baseline`].
     pub fn phase_at(&self, at_us: u64) -> RunPhase {
-        let begun = self.phases.iter().filter(|mark| mark.at_us <= at_us);
-        begun.max_by_key(|mark| mark.at_us).map_or(RunPhase::Baseline, |mark| mark.phase)
+        let started = self.phases.iter().filter(|mark| mark.at_us <= at_us);
+        started.max_by_key(|mark| mark.at_us).map_or(RunPhase::Baseline, |mark| mark.phase)
     }
 
     /// Returns each recorded state of the members' roles, with its time in microseconds.
     pub fn cluster_roles(&self) -> impl Iterator<Item = (u64, &ClusterRoles)> {
-        self.observations.iter().filter_map(|sighting| match &sighting.what {
-            Observation::Scene { scene } => Some((sighting.at_us, scene)),
+        self.observations.iter().filter_map(|observation| match &observation.what {
+            Observation::Scene { scene } => Some((observation.at_us, scene)),
             _ => None,
         })
     }

@@ -181,8 +181,8 @@ mod tests {
     fn what_nobody_built_counts_as_missing_and_what_docent_lacks_says_so() {
         let standings =
             scenario_statuses(&[("leader-loss", BackendKind::Local), ("training-duplicate-push", BackendKind::Local)]);
-        let state = |name: &str, world| {
-            standings.iter().find(|one| one.row.name == name && one.backend == world).map(|one| one.state)
+        let state = |name: &str, backend| {
+            standings.iter().find(|one| one.row.name == name && one.backend == backend).map(|one| one.state)
         };
         assert_eq!(state("leader-loss", BackendKind::Local), Some(ImplementationState::Implemented));
         assert_eq!(state("leader-loss", BackendKind::Sim), Some(ImplementationState::Unwritten));

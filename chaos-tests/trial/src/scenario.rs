@@ -218,10 +218,10 @@ impl ChaosScenario {
             (self.phases.converge_ms <= MAX_PHASE_MS, "phases.converge_ms", "is more than a day"),
             (!self.expect.checkers.is_empty(), "expect.checkers", "is empty: nobody would judge"),
         ];
-        if let Some((_, field, why)) = rules.into_iter().find(|(holds, ..)| !holds) {
-            return Err(field_error(field, why));
+        if let Some((_, field, reason)) = rules.into_iter().find(|(holds, ..)| !holds) {
+            return Err(field_error(field, reason));
         }
-        self.workload.validate().map_err(|(field, why)| field_error(&format!("workload.{field}"), why))?;
+        self.workload.validate().map_err(|(field, reason)| field_error(&format!("workload.{field}"), reason))?;
         if let Some(space) = &self.space {
             space.validate().map_err(|error| field_error(&format!("space.{}", error.field), error.reason))?;
             if space.length_ms > self.phases.chaos_ms {

@@ -124,48 +124,48 @@ impl FaultTarget {
     ///
     /// `seed` determines what `random(n)` selects. Pass [`crate::FaultSchedule::seed_for_step`], so that a replay
     /// selects the same members.
-    pub fn resolve(&self, scene: &ClusterRoles, seed: u64) -> BTreeSet<MemberName> {
+    pub fn resolve(&self, roles: &ClusterRoles, seed: u64) -> BTreeSet<MemberName> {
         let one = |member: Option<MemberName>| member.into_iter().collect();
         match self {
-            FaultTarget::Member(member) => scene.members_matching(|actor| actor.member == *member),
+            FaultTarget::Member(member) => roles.members_matching(|actor| actor.member == *member),
             FaultTarget::MostLeaders => {
-                let nodes = scene.running_members(MemberKind::Node);
+                let nodes = roles.running_members(MemberKind::Node);
                 one(nodes.min_by_key(|actor| std::cmp::Reverse(actor.leads.len())).map(|actor| actor.member))
             }
             FaultTarget::Follower => {
-                one(scene.running_members(MemberKind::Node).min_by_key(|actor| actor.leads.len()).map(|a| a.member))
+                one(roles.running_members(MemberKind::Node).min_by_key(|actor| actor.leads.len()).map(|a| a.member))
             }
-            FaultTarget::LeaderOf(group) => one(scene.leader(*group)),
+            FaultTarget::LeaderOf(group) => one(roles.leader(*group)),
             FaultTarget::FollowerOf(group) => {
                 let is_follower = |actor: &&MemberRole| actor.holds.contains(group) && !actor.leads.contains(group);
                 let role = if *group == GroupName::Metadata { MemberKind::Coordinator } else { MemberKind::Node };
-                one(scene.running_members(role).find(is_follower).map(|actor| actor.member))
+                one(roles.running_members(role).find(is_follower).map(|actor| actor.member))
             }
-            FaultTarget::CoordinatorLeader => one(scene.leader(GroupName::Metadata)),
+            FaultTarget::CoordinatorLeader => one(roles.leader(GroupName::Metadata)),
             FaultTarget::CoordinatorFollower => {
-                let mut coordinators = scene.running_members(MemberKind::Coordinator);
+                let mut coordinators = roles.running_members(MemberKind::Coordinator);
                 one(coordinators.find(|actor| !actor.leads.contains(&GroupName::Metadata)).map(|actor| actor.member))
             }
-            FaultTarget::CoordinatorMajority => scene.majority(GroupName::Metadata, MemberKind::Coordinator),
+            FaultTarget::CoordinatorMajority => roles.majority(GroupName::Metadata, MemberKind::Coordinator),
             FaultTarget::MajorityOf(GroupName::Metadata) => {
-                scene.majority(GroupName::Metadata, MemberKind::Coordinator)
+                roles.majority(GroupName::Metadata, MemberKind::Coordinator)
             }
-            FaultTarget::MajorityOf(group) => scene.majority(*group, MemberKind::Node),
-            FaultTarget::MoveSource => one(scene.moving.and_then(|(source, _)| source)),
-            FaultTarget::MoveTarget => one(scene.moving.and_then(|(_, target)| target)),
-            FaultTarget::TrainingDriver => one(scene.driver),
+            FaultTarget::MajorityOf(group) => roles.majority(*group, MemberKind::Node),
+            FaultTarget::MoveSource => one(roles.moving.and_then(|(source, _)| source)),
+            FaultTarget::MoveTarget => one(roles.moving.and_then(|(_, target)| target)),
+            FaultTarget::TrainingDriver => one(roles.driver),
             FaultTarget::Random(count) => sample_members(
-                scene.running_members(MemberKind::Node).map(|actor| actor.member).collect(),
+                roles.running_members(MemberKind::Node).map(|actor| actor.member).collect(),
                 *count,
                 seed,
             ),
-            FaultTarget::All | FaultTarget::Rest => scene.members_matching(|_| true),
-            FaultTarget::AllNodes => scene.members_matching(|actor| actor.member.role == MemberKind::Node),
+            FaultTarget::All | FaultTarget::Rest => roles.members_matching(|_| true),
+            FaultTarget::AllNodes => roles.members_matching(|actor| actor.member.role == MemberKind::Node),
             FaultTarget::AllCoordinators => {
-                scene.members_matching(|actor| actor.member.role == MemberKind::Coordinator)
+                roles.members_matching(|actor| actor.member.role == MemberKind::Coordinator)
             }
-            FaultTarget::Zone(zone) => scene.members_matching(|actor| actor.zone == *zone),
-            FaultTarget::Many(targets) => targets.iter().flat_map(|target| target.resolve(scene, seed)).collect(),
+            FaultTarget::Zone(zone) => roles.members_matching(|actor| actor.zone == *zone),
+            FaultTarget::Many(targets) => targets.iter().flat_map(|target| target.resolve(roles, seed)).collect(),
         }
     }
 
@@ -265,11 +265,11 @@ impl FromStr for FaultTarget {
         }
         let bad = || {
             let names: Vec<&str> = KEYWORD_TARGETS.iter().map(|(name, _)| *name).collect();
-            let why = format!(
+            let reason = format!(
                 "known are node-2, coordinator-1, leader-of:users/3, follower-of:users/3, majority-of:users/3, random(2), zone:a, {}, and sums of them such as node-1+node-3",
                 names.join(", ")
             );
-            TextParseError::new("target", text, why)
+            TextParseError::new("target", text, reason)
         };
         match text.split_once(':') {
             Some(("leader-of", group)) => return Ok(FaultTarget::LeaderOf(group.parse()?)),

@@ -36,8 +36,8 @@ impl<'a> WordParser<'a> {
         WordParser { subject: what, line, words: line.split_ascii_whitespace().peekable() }
     }
 
-    pub(crate) fn fail<T>(&self, why: impl Into<String>) -> Result<T, TextParseError> {
-        Err(TextParseError::new(self.subject, self.line, why))
+    pub(crate) fn fail<T>(&self, reason: impl Into<String>) -> Result<T, TextParseError> {
+        Err(TextParseError::new(self.subject, self.line, reason))
     }
 
     pub(crate) fn next_word(&mut self, wanted: &str) -> Result<&'a str, TextParseError> {

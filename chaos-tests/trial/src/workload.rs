@@ -149,7 +149,7 @@ impl Workload {
             (self.greedy_readers <= 1_000, "greedy_readers", "must be at most 1000"),
             (self.surges.iter().all(|surge| is_rate(surge.factor)), "surges", "have a factor that is not 0 to 1000000"),
         ];
-        rules.into_iter().find(|(holds, ..)| !holds).map_or(Ok(()), |(_, field, why)| Err((field, why)))
+        rules.into_iter().find(|(holds, ..)| !holds).map_or(Ok(()), |(_, field, reason)| Err((field, reason)))
     }
 
     /// Returns the percentages of the writes that are not events, in the order that `generate_write` matches on.
@@ -323,8 +323,8 @@ mod tests {
 
     #[test]
     fn shares_that_are_more_than_all_are_refused() {
-        let wrong = Workload { consent_percent: 60, blocks_percent: 60, ..Workload::default() };
-        assert_eq!(wrong.validate().unwrap_err().0, "consent_percent");
+        let problems = Workload { consent_percent: 60, blocks_percent: 60, ..Workload::default() };
+        assert_eq!(problems.validate().unwrap_err().0, "consent_percent");
         assert_eq!(Workload { reads_per_s: f64::NAN, ..Workload::default() }.validate().unwrap_err().0, "reads_per_s");
         assert!(Workload::default().validate().is_ok());
     }

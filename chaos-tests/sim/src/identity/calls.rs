@@ -91,16 +91,16 @@ fn user_state(body: &Value) -> Option<RecordedUserState> {
 }
 
 fn decode_recommendation(body: &Value) -> Option<IdentityOutcome> {
-    let listing = response_decoder::decode_recommendation(body)?;
+    let recommendation = response_decoder::decode_recommendation(body)?;
     Some(IdentityOutcome::Answer {
         recommendation_id: body["recommendation_id"].as_str()?.to_owned(),
-        is_personal: listing.is_personalized(),
-        has_user_state: !listing.has_degradation(RecordedDegradationKind::UserState),
-        items: listing.items.into_iter().map(|item| item.id).collect(),
+        is_personal: recommendation.is_personalized(),
+        has_user_state: !recommendation.has_degradation(RecordedDegradationKind::UserState),
+        items: recommendation.items.into_iter().map(|item| item.id).collect(),
     })
 }
 
 fn decode_stored_recommendations(body: &Value) -> Option<Vec<String>> {
-    let answers = body["recommendations"].as_array()?;
-    answers.iter().map(|answer| answer["recommendation_id"].as_str().map(str::to_owned)).collect()
+    let responses = body["recommendations"].as_array()?;
+    responses.iter().map(|response| response["recommendation_id"].as_str().map(str::to_owned)).collect()
 }

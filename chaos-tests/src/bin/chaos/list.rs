@@ -11,9 +11,9 @@ use serde_json::json;
 pub(crate) fn matrix_statuses() -> Result<Vec<ScenarioStatus>> {
     let mut built = scenarios::available()?;
     if crate::sim::sim_binary().is_err() {
-        built.retain(|(_, world)| *world != BackendKind::Sim);
+        built.retain(|(_, backend)| *backend != BackendKind::Sim);
     }
-    let built: Vec<(&str, BackendKind)> = built.iter().map(|(name, world)| (name.as_str(), *world)).collect();
+    let built: Vec<(&str, BackendKind)> = built.iter().map(|(name, backend)| (name.as_str(), *backend)).collect();
     Ok(scenario_statuses(&built))
 }
 

@@ -66,9 +66,10 @@ fn print_fault(felt: &FaultImpact) {
 
 /// Writes the report to `path`, as JSON if the name ends in `.json` and as HTML otherwise.
 pub(crate) fn write_report(trial: &ChaosRun, path: &Path) -> Result<()> {
-    let text = match path.extension().is_some_and(|extension| extension == "json") {
-        true => format!("{:#}\n", json!(trial)),
-        false => docent_chaos::report::render_page(trial)?,
+    let text = if path.extension().is_some_and(|extension| extension == "json") {
+        format!("{:#}\n", json!(trial))
+    } else {
+        docent_chaos::report::render_page(trial)?
     };
     std::fs::write(path, text).with_context(|| format!("cannot write the report {}", path.display()))
 }

@@ -201,23 +201,24 @@ impl RunInvocation<'_> {
         let prefix = format!("drill-{:x}-", since.as_secs());
         let options = RunOptions { seed, history, prefix: &prefix, is_cancelled: &is_cancelled, is_verbose: true };
         let trial = run::run(&mut drill, scenario, &options);
-        match place.keep {
-            true => eprintln!("users and items that begin with {prefix} stay in the cluster"),
-            false => eprintln!("{}", drill::delete_drill_data(&drill.gateways(), &scenario.workload, &prefix)),
+        if place.keep {
+            eprintln!("users and items that begin with {prefix} stay in the cluster")
+        } else {
+            eprintln!("{}", drill::delete_drill_data(&drill.gateways(), &scenario.workload, &prefix))
         }
         trial.map(Some)
     }
 }
 
-fn ensure_backend_supported(scenario: &ChaosScenario, world: BackendKind) -> Result<()> {
-    if scenario.worlds.contains(&world) {
+fn ensure_backend_supported(scenario: &ChaosScenario, backend: BackendKind) -> Result<()> {
+    if scenario.worlds.contains(&backend) {
         return Ok(());
     }
-    let worlds: Vec<&str> = scenario.worlds.iter().map(|world| world.name()).collect();
+    let backends: Vec<&str> = scenario.worlds.iter().map(|backend| backend.name()).collect();
     Err(usage_error(anyhow!(
-        "scenario {} does not run in the {world}; it runs in: {}",
+        "scenario {} does not run in the {backend}; it runs in: {}",
         scenario.name,
-        worlds.join(", ")
+        backends.join(", ")
     )))
 }
 
@@ -236,20 +237,20 @@ fn print_plan(scenario: &ChaosScenario, schedule: &FaultSchedule) {
 }
 
 /// Lists the required faults that the backend cannot inject, with reasons. Optional faults are ignored.
-fn unsupported_faults(world: &impl FaultBackend, scenario: &ChaosScenario, schedule: &FaultSchedule) -> Vec<String> {
+fn unsupported_faults(backend: &impl FaultBackend, scenario: &ChaosScenario, schedule: &FaultSchedule) -> Vec<String> {
     let planned: BTreeSet<FaultKind> = schedule.steps.iter().map(|step| step.fault.kind()).collect();
     let needed =
         planned.into_iter().filter(|kind| scenario.space.is_none() || scenario.expect.faults.contains_key(kind));
-    needed.filter_map(|kind| world.check_support(kind).err().map(|why| format!("{kind}: {why}"))).collect()
+    needed.filter_map(|kind| backend.check_support(kind).err().map(|reason| format!("{kind}: {reason}"))).collect()
 }
 
 /// Prints the members that each role-based target resolves to now.
 fn print_resolved_targets(drill: &mut DrillBackend, schedule: &FaultSchedule) {
-    let scene = drill.cluster_roles();
+    let roles = drill.cluster_roles();
     for step in &schedule.steps {
         if let Some(target) = step.fault.target().filter(|target| !matches!(target, FaultTarget::Member(_))) {
             let hit: Vec<String> =
-                target.resolve(&scene, schedule.seed_for_step(step)).iter().map(ToString::to_string).collect();
+                target.resolve(&roles, schedule.seed_for_step(step)).iter().map(ToString::to_string).collect();
             let who = if hit.is_empty() { "nobody".to_owned() } else { hit.join(", ") };
             eprintln!("  {target} is now {who}");
         }

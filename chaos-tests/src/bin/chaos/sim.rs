@@ -42,7 +42,8 @@ pub(crate) fn batch_command(seeds: u64, jobs: usize, regressions: Option<&Path>)
 /// rate.
 pub(crate) fn run_scenario(scenario: &ChaosScenario, seed: u64, history: Option<&Path>) -> Result<ChaosRun> {
     let dir = tempfile::tempdir()?;
-    let (file, own) = (dir.path().join("scenario.json"), dir.path().join("history.jsonl"));
+    let file = dir.path().join("scenario.json");
+    let own = dir.path().join("history.jsonl");
     let history = history.unwrap_or(&own);
     std::fs::write(&file, serde_json::to_vec(scenario)?)?;
     let mut command = Command::new(sim_binary()?);

@@ -229,7 +229,8 @@ fn summarize_run(text: &str) -> String {
     let figures = &trial["figures"];
     let mut seen = Vec::new();
     for pair in trial["judgement"]["verdicts"].as_array().map(Vec::as_slice).unwrap_or_default() {
-        let (checker, verdict) = (pair[0].as_str().unwrap_or_default(), &pair[1]);
+        let checker = pair[0].as_str().unwrap_or_default();
+        let verdict = &pair[1];
         match verdict["verdict"].as_str() {
             Some("fail") => seen.push(format!(
                 "{checker}: {} violations, such as {}",
@@ -261,7 +262,8 @@ impl ProcessOutput {
 }
 
 fn run_with_timeout(mut command: Command, within: Duration) -> Result<ProcessOutput> {
-    let (mut out, mut err) = (tempfile::tempfile()?, tempfile::tempfile()?);
+    let mut out = tempfile::tempfile()?;
+    let mut err = tempfile::tempfile()?;
     let mut child = command.stdin(Stdio::null()).stdout(out.try_clone()?).stderr(err.try_clone()?).spawn()?;
     let start = Instant::now();
     let status = loop {

@@ -83,13 +83,14 @@ impl LocalBackend {
     /// would delay the schedule, because a partitioned node first waits for the coordinators.
     fn get_from_any_node(&self, path: &'static str) -> Option<Value> {
         let nodes = self.members().into_iter().filter(|name| name.role == MemberKind::Node && self.is_up(*name));
-        let (tell, answers) = std::sync::mpsc::sync_channel(self.cluster.nodes.len());
+        let (tell, responses) = std::sync::mpsc::sync_channel(self.cluster.nodes.len());
         for node in nodes.filter_map(|name| self.member(name).ok()) {
-            let (client, tell) = (NodeClient::with_timeout(&node.query_addr, POLL_TIMEOUT), tell.clone());
+            let client = NodeClient::with_timeout(&node.query_addr, POLL_TIMEOUT);
+            let tell = tell.clone();
             std::thread::spawn(move || drop(tell.send(client.get(path))));
         }
         drop(tell);
-        answers.into_iter().flatten().find_map(|(status, body)| (status == 200).then_some(body))
+        responses.into_iter().flatten().find_map(|(status, body)| (status == 200).then_some(body))
     }
 
     /// Returns the body of `GET /v1/cluster` from any node.
@@ -183,7 +184,7 @@ pub(super) fn group_from_number(number: u64) -> Option<GroupName> {
 }
 
 /// Where several nodes claim to lead a group, keeps only the claim with the highest term.
-fn retain_highest_term_leaders(scene: &mut ClusterRoles, gauges: &BTreeMap<MemberName, GaugesByGroup>) {
+fn retain_highest_term_leaders(roles: &mut ClusterRoles, gauges: &BTreeMap<MemberName, GaugesByGroup>) {
     let mut newest: BTreeMap<GroupName, (u64, MemberName)> = BTreeMap::new();
     for (member, replicas) in gauges {
         for (number, replica) in replicas.iter().filter(|(_, replica)| replica.is_leader) {
@@ -193,7 +194,7 @@ fn retain_highest_term_leaders(scene: &mut ClusterRoles, gauges: &BTreeMap<Membe
             }
         }
     }
-    for actor in scene.actors.iter_mut().filter(|actor| actor.member.role == MemberKind::Node) {
+    for actor in roles.actors.iter_mut().filter(|actor| actor.member.role == MemberKind::Node) {
         actor.leads.retain(|group| newest.get(group).is_none_or(|(_, member)| *member == actor.member));
     }
 }

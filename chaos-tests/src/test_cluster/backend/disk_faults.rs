@@ -64,12 +64,10 @@ impl LocalBackend {
             }
             self.restart(name)?;
         }
-        match done.is_empty() {
-            true => Ok(InjectionResult::skipped("there is no copy")),
-            false => Ok(InjectionResult::injected(
-                format!("{} went on from an old copy", super::format_members(&done)),
-                done,
-            )),
+        if done.is_empty() {
+            Ok(InjectionResult::skipped("there is no copy"))
+        } else {
+            Ok(InjectionResult::injected(format!("{} went on from an old copy", super::format_members(&done)), done))
         }
     }
 

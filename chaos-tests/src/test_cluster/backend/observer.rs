@@ -80,10 +80,10 @@ impl ClusterObserver {
     }
 
     /// Processes the new lines of every member's log.
-    pub(super) fn read_logs(&mut self, lab: &TestCluster) {
+    pub(super) fn read_logs(&mut self, cluster: &TestCluster) {
         let coordinators =
-            lab.coordinators.iter().zip(1..).map(|(member, number)| (MemberName::coordinator(number), member));
-        let nodes = lab.nodes.iter().zip(1..).map(|(member, number)| (MemberName::node(number), member));
+            cluster.coordinators.iter().zip(1..).map(|(member, number)| (MemberName::coordinator(number), member));
+        let nodes = cluster.nodes.iter().zip(1..).map(|(member, number)| (MemberName::node(number), member));
         for (name, member) in coordinators.chain(nodes) {
             let from = self.log_offsets.entry(name).or_default();
             let text = read_complete_lines(member.log_path(), from);
@@ -172,7 +172,8 @@ mod tests {
     #[test]
     fn lines_of_logs_are_read_once_and_whole() {
         let dir = tempfile::tempdir().unwrap();
-        let (path, mut from) = (dir.path().join("a.log"), 0);
+        let path = dir.path().join("a.log");
+        let mut from = 0;
         std::fs::write(&path, "one\ntw").unwrap();
         assert_eq!(read_complete_lines(&path, &mut from), "one\n");
         std::fs::write(&path, "one\ntwo\n").unwrap();

@@ -28,7 +28,7 @@ impl LocalBackend {
     pub(super) fn apply_operator(
         &mut self,
         fault: &Fault,
-        scene: &ClusterRoles,
+        roles: &ClusterRoles,
         hit: impl Fn(&FaultTarget) -> ResolvedTargets,
     ) -> Result<InjectionResult> {
         match fault {
@@ -42,7 +42,7 @@ impl LocalBackend {
             Fault::Remove(on) => self.remove(whom!(hit(on))),
             Fault::Replace(on) => self.replace(whom!(hit(on))),
             Fault::LosePermanently(on) => self.lose_permanently(whom!(hit(on))),
-            Fault::MoveShard { shard, from, to } => self.move_shard(*shard, scene, &whom!(hit(from)), &whom!(hit(to))),
+            Fault::MoveShard { shard, from, to } => self.move_shard(*shard, roles, &whom!(hit(from)), &whom!(hit(to))),
             Fault::Train => self.apply_cli_command(&TRAIN_ARGS, BTreeSet::new()),
             Fault::RollBack => self.apply_cli_command(&["models", "rollback"], BTreeSet::new()),
             Fault::Activate { version } => self.activate(*version),
@@ -58,7 +58,7 @@ impl LocalBackend {
     fn move_shard(
         &mut self,
         shard: GroupName,
-        scene: &ClusterRoles,
+        roles: &ClusterRoles,
         from: &BTreeSet<MemberName>,
         to: &BTreeSet<MemberName>,
     ) -> Result<InjectionResult> {
@@ -72,7 +72,7 @@ impl LocalBackend {
             let own = replicas.iter().find(|replica| ids.get(name).is_some_and(|id| replica["node"] == *id));
             own.and_then(|own| own["id"].as_u64())
         };
-        let is_up = |name: &&MemberName| scene.actors.iter().any(|actor| actor.member == **name && actor.is_up);
+        let is_up = |name: &&MemberName| roles.actors.iter().any(|actor| actor.member == **name && actor.is_up);
         let source = from.iter().filter(|name| replica(name).is_some()).max_by_key(|name| replica(name));
         let target = to.iter().filter(is_up).find(|name| replica(name).is_none());
         let (Some(source), Some(target)) = (source, target) else {
@@ -172,12 +172,10 @@ impl LocalBackend {
         ids.into_iter().try_for_each(|id| self.wait_until_marked_down(id))?;
         let recovered = self.recover_all()?;
         let applied = self.remove(on.clone())?;
-        match applied.is_injected() {
-            true => Ok(InjectionResult::injected(
-                format!("lost for good: {}; went on: {recovered}", format_members(&on)),
-                on,
-            )),
-            false => Ok(applied),
+        if applied.is_injected() {
+            Ok(InjectionResult::injected(format!("lost for good: {}; went on: {recovered}", format_members(&on)), on))
+        } else {
+            Ok(applied)
         }
     }
 

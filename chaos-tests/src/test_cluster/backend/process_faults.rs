@@ -25,9 +25,9 @@ impl LocalBackend {
                 self.kill_members(&on, false)
             }
             Fault::PowerLoss(_) => self.kill_members(&on, true),
-            Fault::Pause(_) => self.apply_to_each(&on, "paused", |world, name| {
-                world.paused.insert(name);
-                world.member(name)?.signal(Signal::SIGSTOP)
+            Fault::Pause(_) => self.apply_to_each(&on, "paused", |backend, name| {
+                backend.paused.insert(name);
+                backend.member(name)?.signal(Signal::SIGSTOP)
             }),
             Fault::Continue(_) => self.apply_to_each(&on, "continued", LocalBackend::resume_process),
             Fault::Restart(_) => self.apply_to_each(&on, "restarted", LocalBackend::restart),
@@ -112,14 +112,14 @@ impl LocalBackend {
     }
 
     fn wipe(&mut self, on: &BTreeSet<MemberName>) -> Result<InjectionResult> {
-        self.apply_to_each(on, "wiped", |world, name| {
-            world.member_mut(name)?.kill()?;
-            world.paused.remove(&name);
+        self.apply_to_each(on, "wiped", |backend, name| {
+            backend.member_mut(name)?.kill()?;
+            backend.paused.remove(&name);
             match name.role {
-                MemberKind::Node => world.cluster.wipe_node(name.number as usize - 1)?,
-                MemberKind::Coordinator => world.member(name)?.wipe_data()?,
+                MemberKind::Node => backend.cluster.wipe_node(name.number as usize - 1)?,
+                MemberKind::Coordinator => backend.member(name)?.wipe_data()?,
             }
-            world.member_mut(name)?.start()
+            backend.member_mut(name)?.start()
         })
     }
 

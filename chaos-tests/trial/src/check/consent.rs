@@ -36,7 +36,9 @@ impl<'a> RestrictionWrites<'a> {
     }
 
     fn record(&mut self, operation: &'a ClientOperation) {
-        let (id, called_us, acked_us) = (operation.id, operation.called_us, operation.acked_us());
+        let id = operation.id;
+        let called_us = operation.called_us;
+        let acked_us = operation.acked_us();
         macro_rules! write {
             ($map:ident, $key:expr, $value:expr) => {
                 self.$map.entry($key.as_str()).or_default().push(RegisterWrite {
@@ -87,25 +89,25 @@ pub(super) fn check(history: &History) -> CheckVerdict {
         deleted: index_by_key(writes.deleted),
         erased: index_by_key(writes.erased),
     };
-    let mut findings = ViolationCollector::default();
+    let mut violations = ViolationCollector::default();
     for operation in &history.operations {
         let user = operation.call.user().unwrap_or_default();
         match operation.response() {
             Some(CallResponse::Listing(listing)) => {
-                judge.check_personalization(operation, user, listing, &mut findings);
-                judge.check_blocks(operation, user, listing, &mut findings);
+                judge.check_personalization(operation, user, listing, &mut violations);
+                judge.check_blocks(operation, user, listing, &mut violations);
                 let ids = listing.items.iter().map(|item| item.id.as_str());
-                ids.for_each(|id| judge.check_removed_item(operation, id, true, &mut findings));
+                ids.for_each(|id| judge.check_removed_item(operation, id, true, &mut violations));
             }
             Some(CallResponse::Item { is_taken_down, .. }) => {
                 if let ClientCall::ReadItem { item } = &operation.call {
-                    judge.check_removed_item(operation, item, !is_taken_down, &mut findings);
+                    judge.check_removed_item(operation, item, !is_taken_down, &mut violations);
                 }
             }
             _ => {}
         }
     }
-    findings.into_verdict("no answer came after an opt-out, a block, a take-down, a deletion or an erasure")
+    violations.into_verdict("no answer came after an opt-out, a block, a take-down, a deletion or an erasure")
 }
 
 struct ConsentChecker<'a> {
@@ -121,8 +123,8 @@ impl ConsentChecker<'_> {
         &self,
         operation: &ClientOperation,
         user: &str,
-        listing: &RecordedRecommendation,
-        findings: &mut ViolationCollector,
+        recommendation: &RecordedRecommendation,
+        violations: &mut ViolationCollector,
     ) {
         let returned = operation.returned_us.unwrap_or(u64::MAX);
         let for_all = |writers: Option<&RegisterWrites<bool>>, forbids: bool| {
@@ -136,15 +138,15 @@ impl ConsentChecker<'_> {
         ];
         for (forbidden, kind, what) in rules {
             let Some((write, acked)) = forbidden else { continue };
-            findings.checked_count += 1;
-            if listing.is_personalized() {
+            violations.checked_count += 1;
+            if recommendation.is_personalized() {
                 let what = format!(
                     "{} answered {user} personally at {}, who {what} at {}",
                     operation.gateway,
                     format_seconds(returned),
                     format_seconds(acked)
                 );
-                findings.add(kind, what, vec![write, operation.id], Some(returned));
+                violations.add(kind, what, vec![write, operation.id], Some(returned));
             }
         }
     }
@@ -154,8 +156,8 @@ impl ConsentChecker<'_> {
         &self,
         operation: &ClientOperation,
         user: &str,
-        listing: &RecordedRecommendation,
-        findings: &mut ViolationCollector,
+        recommendation: &RecordedRecommendation,
+        violations: &mut ViolationCollector,
     ) {
         let Some(writers) = self.blocks.get(user) else { return };
         if !matches!(operation.call, ClientCall::Recommend { .. }) {
@@ -166,12 +168,12 @@ impl ConsentChecker<'_> {
         if may_be_none || candidates.iter().all(|write| write.value.is_empty()) {
             return;
         }
-        findings.checked_count += 1;
+        violations.checked_count += 1;
         let is_blocked = |id: &&String| candidates.iter().all(|write| write.value.contains(*id));
-        for id in listing.items.iter().map(|item| &item.id).filter(is_blocked) {
+        for id in recommendation.items.iter().map(|item| &item.id).filter(is_blocked) {
             let what = format!("{} showed {id} to {user}, who blocks it", operation.gateway);
             let writes = candidates.iter().map(|write| write.id).chain([operation.id]).collect();
-            findings.add("blocked item shown", what, writes, Some(returned));
+            violations.add("blocked item shown", what, writes, Some(returned));
         }
     }
 
@@ -182,7 +184,7 @@ impl ConsentChecker<'_> {
         operation: &ClientOperation,
         id: &str,
         is_shown: bool,
-        findings: &mut ViolationCollector,
+        violations: &mut ViolationCollector,
     ) {
         let returned = operation.returned_us.unwrap_or(u64::MAX);
         let rules = [
@@ -192,11 +194,11 @@ impl ConsentChecker<'_> {
         for (writers, kind, what) in rules {
             let Some(writers) = writers else { continue };
             let (candidates, may_be_none) = writers.visible_writes(operation.called_us, returned);
-            findings.checked_count += 1;
+            violations.checked_count += 1;
             if !may_be_none && candidates.iter().all(|write| write.value) {
                 let what = format!("{} showed {id} at {}, which {what}", operation.gateway, format_seconds(returned));
                 let writes = candidates.iter().map(|write| write.id).chain([operation.id]).collect();
-                findings.add(kind, what, writes, Some(returned));
+                violations.add(kind, what, writes, Some(returned));
             }
         }
     }
@@ -211,9 +213,9 @@ mod tests {
     use crate::history::{RecordedEventOutcome, RecordedItemSource};
 
     fn judged(tell: impl FnOnce(&mut HistoryBuilder)) -> CheckVerdict {
-        let mut story = HistoryBuilder::new();
-        tell(&mut story);
-        check(&story.history)
+        let mut builder = HistoryBuilder::new();
+        tell(&mut builder);
+        check(&builder.history)
     }
 
     fn personal() -> RecordedRecommendation {
@@ -226,24 +228,24 @@ mod tests {
 
     #[test]
     fn an_answer_that_obeys_passes() {
-        let verdict = judged(|story| {
-            story
+        let verdict = judged(|builder| {
+            builder
                 .done((0, 5), consent(false))
                 .done((0, 5), blocks(&["i9"]))
                 .done((0, 5), item(|item| ClientCall::TakeDown { item }));
-            story.recommendation((6, 9), "u1", recorded_recommendation(RecordedItemSource::Popular, &["i2", "i3"]));
+            builder.recommendation((6, 9), "u1", recorded_recommendation(RecordedItemSource::Popular, &["i2", "i3"]));
         });
         assert!(verdict.is_pass(), "{verdict}");
         assert!(matches!(
-            judged(|story| discard(story.recommendation((6, 9), "u1", personal()))),
+            judged(|builder| discard(builder.recommendation((6, 9), "u1", personal()))),
             CheckVerdict::NotApplicable { .. }
         ));
     }
 
     #[test]
     fn a_personal_answer_after_an_acked_opt_out_fails_on_any_gateway() {
-        let verdict = judged(|story| {
-            discard(story.done((0, 5), consent(false)).with_client(2, 3).recommendation((6, 9), "u1", personal()))
+        let verdict = judged(|builder| {
+            discard(builder.done((0, 5), consent(false)).with_client(2, 3).recommendation((6, 9), "u1", personal()))
         });
         assert_eq!(violation_kinds(&verdict), ["personal after opt-out"]);
     }
@@ -251,17 +253,17 @@ mod tests {
     #[test]
     fn an_answer_beside_the_opt_out_or_after_another_word_is_free() {
         let free: [fn(&mut HistoryBuilder); 4] = [
-            |story| discard(story.done((0, 5), consent(false)).recommendation((4, 9), "u1", personal())),
-            |story| discard(story.unknown((0, 5), consent(false)).recommendation((6, 9), "u1", personal())),
-            |story| {
-                discard(story.done((0, 5), consent(false)).unknown((6, 9), consent(true)).recommendation(
+            |builder| discard(builder.done((0, 5), consent(false)).recommendation((4, 9), "u1", personal())),
+            |builder| discard(builder.unknown((0, 5), consent(false)).recommendation((6, 9), "u1", personal())),
+            |builder| {
+                discard(builder.done((0, 5), consent(false)).unknown((6, 9), consent(true)).recommendation(
                     (10, 11),
                     "u1",
                     personal(),
                 ))
             },
-            |story| {
-                discard(story.done((0, 5), consent(false)).done((3, 9), consent(true)).recommendation(
+            |builder| {
+                discard(builder.done((0, 5), consent(false)).done((3, 9), consent(true)).recommendation(
                     (10, 11),
                     "u1",
                     personal(),
@@ -271,8 +273,8 @@ mod tests {
         for tell in free {
             assert!(!judged(tell).is_fail(), "{}", judged(tell));
         }
-        let refused: fn(&mut HistoryBuilder) = |story| {
-            discard(story.done((0, 5), consent(false)).rejected((6, 9), consent(true)).recommendation(
+        let refused: fn(&mut HistoryBuilder) = |builder| {
+            discard(builder.done((0, 5), consent(false)).rejected((6, 9), consent(true)).recommendation(
                 (10, 11),
                 "u1",
                 personal(),
@@ -283,19 +285,19 @@ mod tests {
 
     #[test]
     fn a_blocked_item_fails_unless_the_answer_says_that_it_could_not_know() {
-        let block = |story: &mut HistoryBuilder| discard(story.done((0, 5), blocks(&["i1"])));
-        let shown = judged(|story| {
-            block(story);
-            story.with_client(2, 2).recommendation(
+        let block = |builder: &mut HistoryBuilder| discard(builder.done((0, 5), blocks(&["i1"])));
+        let shown = judged(|builder| {
+            block(builder);
+            builder.with_client(2, 2).recommendation(
                 (6, 9),
                 "u1",
                 recorded_recommendation(RecordedItemSource::Popular, &["i1", "i2"]),
             );
         });
         assert_eq!(violation_kinds(&shown), ["blocked item shown"]);
-        let unread = judged(|story| {
-            block(story);
-            story.recommendation(
+        let unread = judged(|builder| {
+            block(builder);
+            builder.recommendation(
                 (6, 9),
                 "u1",
                 degraded(
@@ -306,40 +308,41 @@ mod tests {
             );
         });
         assert_eq!(violation_kinds(&unread), ["blocked item shown"]);
-        let unblocked = judged(|story| {
-            block(story);
-            story.unknown((6, 7), blocks(&[])).recommendation((8, 9), "u1", personal());
+        let unblocked = judged(|builder| {
+            block(builder);
+            builder.unknown((6, 7), blocks(&[])).recommendation((8, 9), "u1", personal());
         });
         assert!(!unblocked.is_fail(), "{unblocked}");
-        let other = judged(|story| {
-            block(story);
-            story.unknown((6, 7), blocks(&["i1", "i2"])).recommendation((8, 9), "u1", personal());
+        let other = judged(|builder| {
+            block(builder);
+            builder.unknown((6, 7), blocks(&["i1", "i2"])).recommendation((8, 9), "u1", personal());
         });
         assert_eq!(violation_kinds(&other), ["blocked item shown"], "both lists have it");
     }
 
     #[test]
     fn a_taken_down_item_fails_until_it_may_be_shown_again() {
-        let down = |story: &mut HistoryBuilder| discard(story.done((0, 5), item(|item| ClientCall::TakeDown { item })));
-        let shown = judged(|story| {
-            down(story);
-            story.with_client(2, 2).recommendation(
+        let down =
+            |builder: &mut HistoryBuilder| discard(builder.done((0, 5), item(|item| ClientCall::TakeDown { item })));
+        let shown = judged(|builder| {
+            down(builder);
+            builder.with_client(2, 2).recommendation(
                 (6, 9),
                 "u2",
                 recorded_recommendation(RecordedItemSource::Popular, &["i1"]),
             );
         });
         assert_eq!(violation_kinds(&shown), ["taken-down item shown"]);
-        let read = judged(|story| {
-            down(story);
+        let read = judged(|builder| {
+            down(builder);
             let seen = CallResponse::Item { title: String::new(), is_taken_down: false, events: 0 };
-            story.call((6, 9), item(|item| ClientCall::ReadItem { item }), CallOutcome::Ok(seen));
+            builder.call((6, 9), item(|item| ClientCall::ReadItem { item }), CallOutcome::Ok(seen));
         });
         assert_eq!(violation_kinds(&read), ["taken-down item shown"]);
         let after = |back: fn(String) -> ClientCall| {
-            judged(|story| {
-                down(story);
-                story.unknown((6, 7), item(back)).recommendation(
+            judged(|builder| {
+                down(builder);
+                builder.unknown((6, 7), item(back)).recommendation(
                     (8, 9),
                     "u2",
                     recorded_recommendation(RecordedItemSource::Popular, &["i1"]),
@@ -357,45 +360,45 @@ mod tests {
     #[test]
     fn a_deleted_item_fails_until_somebody_puts_it_again() {
         let delete =
-            |story: &mut HistoryBuilder| discard(story.done((0, 5), item(|item| ClientCall::DeleteItem { item })));
-        let late = judged(|story| {
-            delete(story);
-            story.call((6, 7), event("a"), CallOutcome::Ok(CallResponse::Done {}));
-            story.with_client(2, 2).recommendation(
+            |builder: &mut HistoryBuilder| discard(builder.done((0, 5), item(|item| ClientCall::DeleteItem { item })));
+        let late = judged(|builder| {
+            delete(builder);
+            builder.call((6, 7), event("a"), CallOutcome::Ok(CallResponse::Done {}));
+            builder.with_client(2, 2).recommendation(
                 (8, 9),
                 "u2",
                 recorded_recommendation(RecordedItemSource::Popular, &["i1"]),
             );
         });
         assert_eq!(violation_kinds(&late), ["deleted item shown"], "an event does not bring it back");
-        let read = judged(|story| {
-            delete(story);
+        let read = judged(|builder| {
+            delete(builder);
             let seen = CallResponse::Item { title: String::new(), is_taken_down: true, events: 0 };
-            story.call((6, 9), item(|item| ClientCall::ReadItem { item }), CallOutcome::Ok(seen));
+            builder.call((6, 9), item(|item| ClientCall::ReadItem { item }), CallOutcome::Ok(seen));
         });
         assert_eq!(violation_kinds(&read), ["deleted item shown"]);
-        let put = judged(|story| {
-            delete(story);
-            story.unknown((6, 7), item(|item| ClientCall::PutItem { item, title: String::new() }));
-            story.recommendation((8, 9), "u2", recorded_recommendation(RecordedItemSource::Popular, &["i1"]));
+        let put = judged(|builder| {
+            delete(builder);
+            builder.unknown((6, 7), item(|item| ClientCall::PutItem { item, title: String::new() }));
+            builder.recommendation((8, 9), "u2", recorded_recommendation(RecordedItemSource::Popular, &["i1"]));
         });
         assert!(!put.is_fail(), "{put}");
     }
 
     #[test]
     fn an_opt_out_outlives_the_erasure() {
-        let verdict = judged(|story| {
-            story.done((0, 1), consent(false)).done((2, 3), ClientCall::EraseUser { user: "u1".to_owned() });
-            story.unknown((4, 5), event("b")).recommendation((6, 7), "u1", personal());
+        let verdict = judged(|builder| {
+            builder.done((0, 1), consent(false)).done((2, 3), ClientCall::EraseUser { user: "u1".to_owned() });
+            builder.unknown((4, 5), event("b")).recommendation((6, 7), "u1", personal());
         });
         assert_eq!(violation_kinds(&verdict), ["personal after opt-out"]);
     }
 
     #[test]
     fn an_item_that_was_not_there_was_not_taken_down() {
-        let verdict = judged(|story| {
-            story.call((0, 5), item(|item| ClientCall::TakeDown { item }), CallOutcome::Ok(CallResponse::Absent {}));
-            story.recommendation((6, 9), "u2", recorded_recommendation(RecordedItemSource::Popular, &["i1"]));
+        let verdict = judged(|builder| {
+            builder.call((0, 5), item(|item| ClientCall::TakeDown { item }), CallOutcome::Ok(CallResponse::Absent {}));
+            builder.recommendation((6, 9), "u2", recorded_recommendation(RecordedItemSource::Popular, &["i1"]));
         });
         assert!(!verdict.is_fail(), "{verdict}");
     }
@@ -403,13 +406,13 @@ mod tests {
     #[test]
     fn an_erased_user_is_a_stranger_until_the_next_event() {
         let erase = || ClientCall::EraseUser { user: "u1".to_owned() };
-        let erased = judged(|story| {
-            story.event((0, 2), "a", RecordedEventOutcome::Accepted, "").done((5, 6), erase());
-            story.recommendation((7, 8), "u1", personal());
+        let erased = judged(|builder| {
+            builder.event((0, 2), "a", RecordedEventOutcome::Accepted, "").done((5, 6), erase());
+            builder.recommendation((7, 8), "u1", personal());
         });
         assert_eq!(violation_kinds(&erased), ["personal after erasure"]);
-        let again = judged(|story| {
-            story.done((5, 6), erase()).unknown((6, 7), event("b")).recommendation((8, 9), "u1", personal());
+        let again = judged(|builder| {
+            builder.done((5, 6), erase()).unknown((6, 7), event("b")).recommendation((8, 9), "u1", personal());
         });
         assert!(!again.is_fail(), "{again}");
     }

@@ -19,7 +19,9 @@ pub fn observation_counts(history: &History) -> BTreeMap<ObservationKind, u64> {
     let mut versions = BTreeSet::new();
     for operation in &history.operations {
         classify_operation(operation, healed).into_iter().for_each(|sight| add(sight, 1));
-        versions.extend(operation.recommendation().and_then(|listing| listing.version).filter(|version| *version > 0));
+        versions.extend(
+            operation.recommendation().and_then(|recommendation| recommendation.version).filter(|version| *version > 0),
+        );
     }
     add(ObservationKind::Versions, versions.len() as u64);
     for (sight, count) in count_backend_observations(history) {
@@ -40,12 +42,12 @@ pub fn fault_counts(history: &History) -> BTreeMap<FaultKind, u64> {
 }
 
 fn classify_operation(operation: &ClientOperation, healed: u64) -> Vec<ObservationKind> {
-    let answer = match &operation.outcome {
+    let response = match &operation.outcome {
         CallOutcome::Unknown(_) => return vec![ObservationKind::UnknownOutcomes],
         CallOutcome::Rejected(_) => return vec![ObservationKind::Rejections],
-        CallOutcome::Ok(answer) => answer,
+        CallOutcome::Ok(response) => response,
     };
-    match (&operation.call, answer) {
+    match (&operation.call, response) {
         (ClientCall::SetConsent { consent, .. }, _) if !consent.recommend => vec![ObservationKind::OptOuts],
         (ClientCall::SetBlocks { .. }, _) => vec![ObservationKind::Blocks],
         (ClientCall::TakeDown { .. }, _) => vec![ObservationKind::TakeDowns],
@@ -89,8 +91,8 @@ fn count_backend_observations(history: &History) -> Vec<(ObservationKind, u64)> 
     let mut terms: BTreeMap<GroupName, BTreeSet<u64>> = BTreeMap::new();
     let mut memberships = BTreeSet::new();
     let mut found = Vec::new();
-    for sighting in &history.observations {
-        match &sighting.what {
+    for observation in &history.observations {
+        match &observation.what {
             Observation::Seen { what, count } => found.push((*what, *count)),
             Observation::Leader { group, term, .. } => drop(terms.entry(*group).or_default().insert(*term)),
             Observation::Membership { group, index, .. } => drop(memberships.insert((*group, *index))),
@@ -111,13 +113,14 @@ fn count_backend_observations(history: &History) -> Vec<(ObservationKind, u64)> 
 }
 
 pub(super) fn check(history: &History, expect: &Expectations) -> CheckVerdict {
-    let (sights, faults) = (observation_counts(history), fault_counts(history));
-    let mut findings = ViolationCollector::default();
+    let sights = observation_counts(history);
+    let faults = fault_counts(history);
+    let mut violations = ViolationCollector::default();
     let mut want = |what: String, wanted: u64, seen: u64| {
-        findings.checked_count += 1;
+        violations.checked_count += 1;
         if seen < wanted {
             let what = format!("{what}: {seen} seen, at least {wanted} wanted");
-            findings.add("vacuous", what, Vec::new(), None);
+            violations.add("vacuous", what, Vec::new(), None);
         }
     };
     for (sight, wanted) in &expect.sights {
@@ -131,7 +134,7 @@ pub(super) fn check(history: &History, expect: &Expectations) -> CheckVerdict {
     if history.header.schedule.lines().any(|line| !line.trim().is_empty() && !line.starts_with("seed")) {
         want("faults of the schedule".to_owned(), 1, sights.get(&ObservationKind::Faults).copied().unwrap_or(0));
     }
-    findings.into_verdict("nothing was wanted")
+    violations.into_verdict("nothing was wanted")
 }
 
 #[cfg(test)]

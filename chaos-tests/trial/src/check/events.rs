@@ -76,7 +76,7 @@ pub(super) fn check(history: &History) -> CheckVerdict {
     };
     let exported = exported_events(history);
     let mut findings = ViolationCollector { checked_count: sent.len() as u64, ..ViolationCollector::default() };
-    let end = history.observations.iter().rev().find_map(|sighting| match &sighting.what {
+    let end = history.observations.iter().rev().find_map(|observation| match &observation.what {
         Observation::ExportEnd { events } => Some(*events),
         _ => None,
     });
@@ -110,8 +110,8 @@ pub(super) fn check(history: &History) -> CheckVerdict {
 /// Returns the user and item of each exported copy, by event id.
 fn exported_events(history: &History) -> BTreeMap<&str, Vec<(&str, &str)>> {
     let mut exported: BTreeMap<&str, Vec<(&str, &str)>> = BTreeMap::new();
-    for sighting in &history.observations {
-        if let Observation::Exported { event_id, user, item } = &sighting.what {
+    for observation in &history.observations {
+        if let Observation::Exported { event_id, user, item } = &observation.what {
             exported.entry(event_id).or_default().push((user, item));
         }
     }
@@ -120,18 +120,18 @@ fn exported_events(history: &History) -> BTreeMap<&str, Vec<(&str, &str)>> {
 
 /// Checks that an exported event was sent, is stored once and unchanged, and was neither rejected nor removed.
 fn check_exported_copies(
-    findings: &mut ViolationCollector,
+    violations: &mut ViolationCollector,
     event_id: &str,
     copies: &[(&str, &str)],
     sent: Option<&EventSends<'_>>,
     removed: &[&ClientOperation],
 ) {
     let Some(sent) = sent else {
-        findings.add("phantom", format!("event {event_id} is there and was never sent"), Vec::new(), None);
+        violations.add("phantom", format!("event {event_id} is there and was never sent"), Vec::new(), None);
         return;
     };
     if copies.len() > 1 {
-        findings.add(
+        violations.add(
             "duplicated",
             format!("event {event_id} is there {} times", copies.len()),
             sent.operation_ids(),
@@ -144,7 +144,7 @@ fn check_exported_copies(
         })
     };
     if let Some((user, item)) = copies.iter().find(|(user, item)| !is_as_sent(user, item)) {
-        findings.add(
+        violations.add(
             "altered",
             format!("event {event_id} is there as of user {user} and item {item}"),
             sent.operation_ids(),
@@ -155,7 +155,7 @@ fn check_exported_copies(
         is_acked_as_stored(operation) || matches!(operation.outcome, CallOutcome::Unknown(_))
     };
     let Some(last) = sent.operations.iter().filter(may_be_kept).max_by_key(|operation| operation.called_us) else {
-        findings.add(
+        violations.add(
             "refused but kept",
             format!("event {event_id} is there though every try was refused"),
             sent.operation_ids(),
@@ -177,13 +177,13 @@ fn check_exported_copies(
             format_seconds(latest),
             format_seconds(removal.called_us)
         );
-        findings.add(kind, what, vec![last.id, removal.id], Some(removal.called_us));
+        violations.add(kind, what, vec![last.id, removal.id], Some(removal.called_us));
     }
 }
 
 /// Reports an acknowledged event that is missing from the export, unless a removal or a shard recovery explains it.
 fn check_missing_event(
-    findings: &mut ViolationCollector,
+    violations: &mut ViolationCollector,
     event_id: &str,
     sent: &EventSends<'_>,
     removed: &[&ClientOperation],
@@ -201,11 +201,16 @@ fn check_missing_event(
     let place = position.map_or_else(String::new, |position| format!(" at {position}"));
     let acked = kept.returned_us.map(format_seconds).unwrap_or_default();
     let what = format!("event {event_id} was acked{place} by {} at {acked} and is not there", kept.gateway);
-    findings.add("lost", what, sent.operation_ids(), kept.returned_us);
+    violations.add("lost", what, sent.operation_ids(), kept.returned_us);
 }
 
 /// Checks that the acks for one event id are consistent: it is accepted as new only once.
-fn check_acks(findings: &mut ViolationCollector, event_id: &str, sent: &EventSends<'_>, removed: &[&ClientOperation]) {
+fn check_acks(
+    violations: &mut ViolationCollector,
+    event_id: &str,
+    sent: &EventSends<'_>,
+    removed: &[&ClientOperation],
+) {
     let accepted =
         |operation: &&&ClientOperation| matches!(event_result(operation), Some((RecordedEventOutcome::Accepted, _)));
     let mut accepted: Vec<&&ClientOperation> = sent.operations.iter().filter(accepted).collect();
@@ -214,7 +219,7 @@ fn check_acks(findings: &mut ViolationCollector, event_id: &str, sent: &EventSen
     if let Some(pair) = twice.filter(|_| removed.is_empty()) {
         let what =
             format!("event {event_id} was accepted as new twice, by {} and by {}", pair[0].gateway, pair[1].gateway);
-        findings.add("accepted twice", what, vec![pair[0].id, pair[1].id], pair[1].returned_us);
+        violations.add("accepted twice", what, vec![pair[0].id, pair[1].id], pair[1].returned_us);
     }
     // Duplicates are not checked. A gateway retries writes internally, so even a first call can be reported as a
     // duplicate.
@@ -222,7 +227,7 @@ fn check_acks(findings: &mut ViolationCollector, event_id: &str, sent: &EventSen
 
 /// Checks that an event erased with its user is rejected when resent.
 fn check_resend_after_erasure(
-    findings: &mut ViolationCollector,
+    violations: &mut ViolationCollector,
     event_id: &str,
     sent: &EventSends<'_>,
     erased: &[&ClientOperation],
@@ -243,7 +248,7 @@ fn check_resend_after_erasure(
         }
         let what =
             format!("event {event_id} was erased with its user and kept again when {} got it again", after.gateway);
-        findings.add("came back", what, vec![before.id, erase.id, after.id], after.returned_us);
+        violations.add("came back", what, vec![before.id, erase.id, after.id], after.returned_us);
         return;
     }
 }
@@ -255,21 +260,24 @@ mod tests {
     use RecordedEventOutcome::{Accepted, Duplicate, Erased, NotCollected};
 
     fn judged(tell: impl FnOnce(&mut HistoryBuilder)) -> CheckVerdict {
-        let mut story = HistoryBuilder::new();
-        tell(&mut story);
-        check(&story.history)
+        let mut builder = HistoryBuilder::new();
+        tell(&mut builder);
+        check(&builder.history)
     }
 
     #[test]
     fn what_is_acked_and_there_once_passes_and_an_unknown_may_be_there_or_not() {
         for exported in [&["a", "b", "c"][..], &["a", "b"]] {
-            let verdict = judged(|story| {
-                story
+            let verdict = judged(|builder| {
+                builder
                     .event((0, 5), "a", Accepted, "users/0@1")
                     .event((6, 9), "a", Duplicate, "")
                     .unknown((0, 9), event("b"));
-                story.event((10, 12), "b", Duplicate, "").unknown((20, 30), event("c")).rejected((20, 30), event("d"));
-                story.export(exported);
+                builder
+                    .event((10, 12), "b", Duplicate, "")
+                    .unknown((20, 30), event("c"))
+                    .rejected((20, 30), event("d"));
+                builder.export(exported);
             });
             assert!(verdict.is_pass(), "{verdict}");
         }
@@ -277,27 +285,29 @@ mod tests {
 
     #[test]
     fn every_kind_of_violation_is_found() {
-        let acked = |story: &mut HistoryBuilder| discard(story.event((0, 5), "a", Accepted, "users/0@1").export(&[]));
+        let acked =
+            |builder: &mut HistoryBuilder| discard(builder.event((0, 5), "a", Accepted, "users/0@1").export(&[]));
         assert_eq!(violation_kinds(&judged(acked)), ["lost"]);
         assert!(first_violation(&judged(acked)).what.contains("users/0@1"));
-        let doubled =
-            |story: &mut HistoryBuilder| discard(story.event((0, 5), "a", Accepted, "users/0@1").export(&["a", "a"]));
+        let doubled = |builder: &mut HistoryBuilder| {
+            discard(builder.event((0, 5), "a", Accepted, "users/0@1").export(&["a", "a"]))
+        };
         assert_eq!(violation_kinds(&judged(doubled)), ["duplicated"]);
-        let phantom = |story: &mut HistoryBuilder| discard(story.unknown((0, 5), event("a")).export(&["x"]));
+        let phantom = |builder: &mut HistoryBuilder| discard(builder.unknown((0, 5), event("a")).export(&["x"]));
         assert_eq!(violation_kinds(&judged(phantom)), ["phantom"]);
-        let refused = |story: &mut HistoryBuilder| discard(story.rejected((0, 5), event("a")).export(&["a"]));
+        let refused = |builder: &mut HistoryBuilder| discard(builder.rejected((0, 5), event("a")).export(&["a"]));
         assert_eq!(violation_kinds(&judged(refused)), ["refused but kept"]);
         let uncollected =
-            |story: &mut HistoryBuilder| discard(story.event((0, 5), "a", NotCollected, "").export(&["a"]));
+            |builder: &mut HistoryBuilder| discard(builder.event((0, 5), "a", NotCollected, "").export(&["a"]));
         assert_eq!(violation_kinds(&judged(uncollected)), ["refused but kept"]);
-        let twice = |story: &mut HistoryBuilder| {
-            story.event((0, 5), "a", Accepted, "users/0@1").event((6, 9), "a", Accepted, "users/0@4").export(&["a"]);
+        let twice = |builder: &mut HistoryBuilder| {
+            builder.event((0, 5), "a", Accepted, "users/0@1").event((6, 9), "a", Accepted, "users/0@4").export(&["a"]);
         };
         assert_eq!(violation_kinds(&judged(twice)), ["accepted twice"]);
-        let altered = |story: &mut HistoryBuilder| {
+        let altered = |builder: &mut HistoryBuilder| {
             let exported =
                 Observation::Exported { event_id: "a".to_owned(), user: "u2".to_owned(), item: "i".to_owned() };
-            story
+            builder
                 .event((0, 5), "a", Accepted, "")
                 .observe(9, exported)
                 .observe(9, Observation::ExportEnd { events: 1 });
@@ -308,18 +318,24 @@ mod tests {
     #[test]
     fn an_erasure_explains_what_came_before_it_and_nothing_after() {
         let erase = || ClientCall::EraseUser { user: "u1".to_owned() };
-        let gone = judged(|story| discard(story.event((0, 5), "a", Accepted, "").done((6, 9), erase()).export(&[])));
+        let gone =
+            judged(|builder| discard(builder.event((0, 5), "a", Accepted, "").done((6, 9), erase()).export(&[])));
         assert!(gone.is_pass(), "{gone}");
-        let kept = judged(|story| discard(story.event((0, 5), "a", Accepted, "").done((6, 9), erase()).export(&["a"])));
+        let kept =
+            judged(|builder| discard(builder.event((0, 5), "a", Accepted, "").done((6, 9), erase()).export(&["a"])));
         assert_eq!(violation_kinds(&kept), ["erased but kept"]);
-        let again = judged(|story| {
-            story.event((0, 5), "a", Accepted, "").done((6, 9), erase()).event((10, 12), "b", Accepted, "").export(&[]);
+        let again = judged(|builder| {
+            builder
+                .event((0, 5), "a", Accepted, "")
+                .done((6, 9), erase())
+                .event((10, 12), "b", Accepted, "")
+                .export(&[]);
         });
         assert_eq!(violation_kinds(&again), ["lost"]);
         let returned = |outcome| {
-            judged(|story| {
+            judged(|builder| {
                 let kept: &[&str] = if outcome == Erased { &[] } else { &["a"] };
-                story
+                builder
                     .event((0, 5), "a", Accepted, "")
                     .done((6, 9), erase())
                     .event((10, 12), "a", outcome, "")
@@ -328,15 +344,15 @@ mod tests {
         };
         assert!(returned(Erased).is_pass());
         assert_eq!(violation_kinds(&returned(Accepted)), ["came back"]);
-        let nobody = judged(|story| {
-            story
+        let nobody = judged(|builder| {
+            builder
                 .event((0, 5), "a", Accepted, "")
                 .call((6, 9), erase(), CallOutcome::Ok(CallResponse::Absent {}))
                 .export(&[]);
         });
         assert_eq!(violation_kinds(&nobody), ["lost"]);
         let may_be =
-            judged(|story| discard(story.unknown((0, 3), erase()).event((5, 9), "a", Accepted, "").export(&[])));
+            judged(|builder| discard(builder.unknown((0, 3), erase()).event((5, 9), "a", Accepted, "").export(&[])));
         assert!(may_be.is_pass(), "an unknown erasure may come later: {may_be}");
     }
 
@@ -344,27 +360,32 @@ mod tests {
     fn what_is_taken_back_is_gone_until_it_is_sent_again() {
         let take_back = || ClientCall::TakeBack { event_id: "a".to_owned(), user: "u1".to_owned() };
         let gone =
-            judged(|story| discard(story.event((0, 5), "a", Accepted, "").done((6, 9), take_back()).export(&[])));
+            judged(|builder| discard(builder.event((0, 5), "a", Accepted, "").done((6, 9), take_back()).export(&[])));
         assert!(gone.is_pass(), "{gone}");
-        let kept =
-            judged(|story| discard(story.event((0, 5), "a", Accepted, "").done((6, 9), take_back()).export(&["a"])));
+        let kept = judged(|builder| {
+            discard(builder.event((0, 5), "a", Accepted, "").done((6, 9), take_back()).export(&["a"]))
+        });
         assert_eq!(violation_kinds(&kept), ["taken back but kept"]);
         let again = |exported: &[&str]| {
-            judged(|story| {
-                story.event((0, 5), "a", Accepted, "").done((6, 9), take_back()).event((10, 12), "a", Accepted, "");
-                discard(story.export(exported));
+            judged(|builder| {
+                builder.event((0, 5), "a", Accepted, "").done((6, 9), take_back()).event((10, 12), "a", Accepted, "");
+                discard(builder.export(exported));
             })
         };
         assert!(again(&["a"]).is_pass());
         assert_eq!(violation_kinds(&again(&[])), ["lost"]);
-        let missed = judged(|story| {
-            story.event((0, 5), "a", Accepted, "").call((6, 9), take_back(), CallOutcome::Ok(CallResponse::Absent {}));
-            discard(story.export(&[]));
+        let missed = judged(|builder| {
+            builder.event((0, 5), "a", Accepted, "").call(
+                (6, 9),
+                take_back(),
+                CallOutcome::Ok(CallResponse::Absent {}),
+            );
+            discard(builder.export(&[]));
         });
         assert_eq!(violation_kinds(&missed), ["lost"]);
-        let other = judged(|story| {
-            story.event((0, 5), "a", Accepted, "").event((0, 5), "b", Accepted, "").done((6, 9), take_back());
-            discard(story.export(&[]));
+        let other = judged(|builder| {
+            builder.event((0, 5), "a", Accepted, "").event((0, 5), "b", Accepted, "").done((6, 9), take_back());
+            discard(builder.export(&[]));
         });
         assert_eq!(violation_kinds(&other), ["lost"], "of b");
     }
@@ -378,9 +399,9 @@ mod tests {
             ((6, 9), "users/1@2", "lost"),
             ((11, 12), "users/0@2", "lost"),
         ] {
-            let verdict = judged(|story| {
-                story.event((0, 5), "a", Accepted, "users/0@1").event(times, "b", Accepted, place);
-                discard(story.observe(10, recovered()).export(&["a"]));
+            let verdict = judged(|builder| {
+                builder.event((0, 5), "a", Accepted, "users/0@1").event(times, "b", Accepted, place);
+                discard(builder.observe(10, recovered()).export(&["a"]));
             });
             assert_eq!(violation_kinds(&verdict), [lost], "{place} {times:?}");
         }
@@ -388,9 +409,9 @@ mod tests {
 
     #[test]
     fn without_a_whole_export_nothing_is_told() {
-        let none = judged(|story| discard(story.event((0, 5), "a", Accepted, "")));
-        let half = judged(|story| {
-            discard(story.event((0, 5), "a", Accepted, "").observe(9, Observation::ExportEnd { events: 1 }))
+        let none = judged(|builder| discard(builder.event((0, 5), "a", Accepted, "")));
+        let half = judged(|builder| {
+            discard(builder.event((0, 5), "a", Accepted, "").observe(9, Observation::ExportEnd { events: 1 }))
         });
         assert!(matches!((none, half), (CheckVerdict::Unknown { .. }, CheckVerdict::Unknown { .. })));
         assert!(matches!(judged(|_| {}), CheckVerdict::NotApplicable { .. }));

@@ -43,8 +43,8 @@ pub fn fault_spans(history: &History) -> Vec<FaultSpan> {
         close_undone_spans(&mut spans, mark, &on, is_certain);
         if !mark.is_end && mark.fault.kind() != FaultKind::Heal && mark.fault.kind() != FaultKind::Continue {
             let fault = mark.fault.clone();
-            let is_over = is_momentary(mark.fault.kind());
-            let until_us = is_over.then_some(mark.at_us);
+            let is_finished = is_momentary(mark.fault.kind());
+            let until_us = is_finished.then_some(mark.at_us);
             spans.push((
                 mark.step,
                 FaultSpan { fault, affected_members: on, from_us: mark.from_us, until_us, is_certain },
@@ -109,16 +109,17 @@ mod tests {
     use super::*;
 
     fn lasted(tell: impl FnOnce(&mut HistoryBuilder)) -> Vec<(u64, Option<u64>)> {
-        let mut story = HistoryBuilder::new();
-        tell(&mut story);
-        fault_spans(&story.history).into_iter().map(|span| (span.from_us, span.until_us)).collect()
+        let mut builder = HistoryBuilder::new();
+        tell(&mut builder);
+        fault_spans(&builder.history).into_iter().map(|span| (span.from_us, span.until_us)).collect()
     }
 
     #[test]
     fn a_fault_lasts_until_what_undoes_it_for_its_members() {
-        let (one, two) = ([MemberName::node(1)], [MemberName::node(2)]);
+        let one = [MemberName::node(1)];
+        let two = [MemberName::node(2)];
         let both = |undo: &str, on: &[MemberName]| {
-            lasted(|story| discard(story.fault(3, "pause node-1", &one).fault(8, undo, on)))
+            lasted(|builder| discard(builder.fault(3, "pause node-1", &one).fault(8, undo, on)))
         };
         assert_eq!(both("continue node-1", &one), [(3, Some(8))]);
         assert_eq!(both("continue node-2", &two), [(3, None)]);
@@ -130,25 +131,25 @@ mod tests {
     #[test]
     fn a_restart_excuses_nothing_after_it_is_done() {
         let one = [MemberName::node(1)];
-        let spans = lasted(|story| discard(story.fault(3, "kill node-1", &one).fault(8, "restart node-1", &one)));
+        let spans = lasted(|builder| discard(builder.fault(3, "kill node-1", &one).fault(8, "restart node-1", &one)));
         assert_eq!(spans, [(3, Some(8)), (8, Some(8))]);
     }
 
     #[test]
     fn what_nothing_ends_lasts_until_the_cluster_is_healed() {
-        let spans = lasted(|story| {
-            discard(story.fault(3, "delay node-1 5ms", &[MemberName::node(1)]).phase(50, RunPhase::Converge))
+        let spans = lasted(|builder| {
+            discard(builder.fault(3, "delay node-1 5ms", &[MemberName::node(1)]).phase(50, RunPhase::Converge))
         });
         assert_eq!(spans, [(3, Some(50))]);
     }
 
     #[test]
     fn what_may_have_happened_lasts_and_what_was_skipped_does_not() {
-        let mut story = HistoryBuilder::new();
-        story.fault(3, "kill node-1", &[]).fault(4, "kill node-2", &[]);
-        story.history.faults[0].applied = InjectionResult::indeterminate("no answer");
-        story.history.faults[1].applied = InjectionResult::skipped("no such node");
-        let spans = fault_spans(&story.history);
+        let mut builder = HistoryBuilder::new();
+        builder.fault(3, "kill node-1", &[]).fault(4, "kill node-2", &[]);
+        builder.history.faults[0].applied = InjectionResult::indeterminate("no answer");
+        builder.history.faults[1].applied = InjectionResult::skipped("no such node");
+        let spans = fault_spans(&builder.history);
         assert_eq!((spans.len(), spans[0].is_certain), (1, false));
     }
 }

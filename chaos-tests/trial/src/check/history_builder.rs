@@ -45,7 +45,8 @@ impl HistoryBuilder {
 
     pub(crate) fn call(&mut self, times: (u64, u64), call: ClientCall, outcome: CallOutcome) -> &mut HistoryBuilder {
         let id = self.history.operations.len() as u64;
-        let (client, gateway) = (self.client, self.gateway);
+        let client = self.client;
+        let gateway = self.gateway;
         let operation =
             ClientOperation { id, client, gateway, call, called_us: times.0, returned_us: Some(times.1), outcome };
         self.history.operations.push(operation);
@@ -93,7 +94,8 @@ impl HistoryBuilder {
     /// Adds the audit's complete export, which contains exactly these events.
     pub(crate) fn export(&mut self, ids: &[&str]) -> &mut HistoryBuilder {
         for id in ids {
-            let (user, item) = ("u1".to_owned(), item_for_event(id));
+            let user = "u1".to_owned();
+            let item = item_for_event(id);
             self.observe(900, Observation::Exported { event_id: (*id).to_owned(), user, item });
         }
         self.observe(901, Observation::ExportEnd { events: ids.len() as u64 })
@@ -156,7 +158,7 @@ pub(crate) fn recorded_recommendation(source: RecordedItemSource, ids: &[&str]) 
 
 /// Marks a recommendation as degraded by the given shard.
 pub(crate) fn degraded(
-    listing: RecordedRecommendation,
+    recommendation: RecordedRecommendation,
     what: RecordedDegradationKind,
     shard: &str,
 ) -> RecordedRecommendation {
@@ -164,7 +166,7 @@ pub(crate) fn degraded(
     let answered = if what == RecordedDegradationKind::MissingShard { 1 } else { 2 };
     let coverage =
         RecordedCoverage { asked: 2, answered, items: 0, degraded: vec![RecordedDegradation { what, shard }] };
-    RecordedRecommendation { coverage: Some(coverage), ..listing }
+    RecordedRecommendation { coverage: Some(coverage), ..recommendation }
 }
 
 /// Returns the kinds of a verdict's violations without adjacent repeats, or the verdict's text if it is not a failure.

@@ -25,19 +25,19 @@ use std::collections::BTreeMap;
 /// Checks every call of the identity workload, and the state that is left at the audit.
 pub(super) fn check_merges(history: &History) -> CheckVerdict {
     let people = PersonHistories::from_history(history);
-    let mut findings = ViolationCollector::default();
+    let mut violations = ViolationCollector::default();
     for person in people.all() {
         for operation in &person.operations {
-            check_operation(&people, person, operation, &mut findings);
+            check_operation(&people, person, operation, &mut violations);
         }
         if let Some(audit_us) = history.phase_start_us(RunPhase::Audit) {
-            check_final_state(person, audit_us, &mut findings);
+            check_final_state(person, audit_us, &mut violations);
         }
     }
     for snapshot in user_snapshots(history).filter(|snapshot| is_final_export(history, snapshot)) {
-        snapshots::check(&people, snapshot, &mut findings);
+        snapshots::check(&people, snapshot, &mut violations);
     }
-    findings.into_verdict("no ids were merged")
+    violations.into_verdict("no ids were merged")
 }
 
 /// Checks every backup, and every export that was taken under load.
@@ -47,16 +47,16 @@ pub(super) fn check_backups(history: &History) -> CheckVerdict {
     for snapshot in user_snapshots(history).filter(|snapshot| !is_final_export(history, snapshot)) {
         snapshots::check(&people, snapshot, &mut findings);
     }
-    for sighting in &history.observations {
-        if let Observation::UnreadableBackup { why } = &sighting.what {
-            report(&mut findings, "backup cannot be restored", why.clone(), sighting.at_us);
+    for observation in &history.observations {
+        if let Observation::UnreadableBackup { why } = &observation.what {
+            report(&mut findings, "backup cannot be restored", why.clone(), observation.at_us);
         }
     }
     findings.into_verdict("no backup was taken")
 }
 
 fn user_snapshots(history: &History) -> impl Iterator<Item = &RecordedUserSnapshot> {
-    history.observations.iter().filter_map(|sighting| match &sighting.what {
+    history.observations.iter().filter_map(|observation| match &observation.what {
         Observation::UserSnapshot { snapshot } => Some(snapshot),
         _ => None,
     })
@@ -66,45 +66,45 @@ fn is_final_export(history: &History, snapshot: &RecordedUserSnapshot) -> bool {
     snapshot.source == UserSnapshotSource::Export && history.phase_at(snapshot.started_us) == RunPhase::Audit
 }
 
-fn report(findings: &mut ViolationCollector, kind: &str, what: String, at_us: u64) {
-    findings.add(kind, what, Vec::new(), Some(at_us));
+fn report(violations: &mut ViolationCollector, kind: &str, what: String, at_us: u64) {
+    violations.add(kind, what, Vec::new(), Some(at_us));
 }
 
 fn check_operation(
     people: &PersonHistories<'_>,
     person: &PersonHistory<'_>,
     operation: &IdentityOperation,
-    findings: &mut ViolationCollector,
+    violations: &mut ViolationCollector,
 ) {
-    findings.checked_count += 1;
+    violations.checked_count += 1;
     let observation = RecordRead::from_operation(operation);
     match (&operation.call, &operation.outcome) {
         (IdentityCall::ReadUser {}, IdentityOutcome::User(state)) => {
-            records::check(person, &operation.user, Some(state), &observation, findings);
+            records::check(person, &operation.user, Some(state), &observation, violations);
         }
         (IdentityCall::ReadUser {}, IdentityOutcome::Absent {}) => {
-            records::check(person, &operation.user, None, &observation, findings);
+            records::check(person, &operation.user, None, &observation, violations);
         }
-        (IdentityCall::Recommend {}, _) => recommendations::check_response(person, operation, findings),
-        (IdentityCall::ReadAnswers {}, _) => recommendations::check_stored(person, operation, findings),
+        (IdentityCall::Recommend {}, _) => recommendations::check_response(person, operation, violations),
+        (IdentityCall::ReadAnswers {}, _) => recommendations::check_stored(person, operation, violations),
         (IdentityCall::Event { event_id }, IdentityOutcome::Done {}) => {
             // A repeat of an event that was stored before the opt-out is acknowledged as a duplicate.
             let first_sent_us = person.sends(event_id).map(|send| send.called_us).min().unwrap_or_default();
             if let Some(opt_out) = person.opt_out_in_force(&operation.user, ConsentFlag::Collect, first_sent_us) {
                 let what = format!("{operation} was stored after {opt_out}");
-                report(findings, "collected after opt-out", what, operation.returned_us);
+                report(violations, "collected after opt-out", what, operation.returned_us);
             }
         }
         (IdentityCall::Merge { .. }, IdentityOutcome::Conflict { .. }) if people.is_contested(operation) => {}
         (_, IdentityOutcome::Conflict { message }) => {
-            report(findings, "legal call refused", format!("{operation}: {message}"), operation.returned_us);
+            report(violations, "legal call refused", format!("{operation}: {message}"), operation.returned_us);
         }
         _ => {}
     }
 }
 
 /// Checks that every id accepts writes again at the audit, and that the links between the ids are complete.
-fn check_final_state(person: &PersonHistory<'_>, audit_us: u64, findings: &mut ViolationCollector) {
+fn check_final_state(person: &PersonHistory<'_>, audit_us: u64, violations: &mut ViolationCollector) {
     let mut states = BTreeMap::new();
     for user in &person.ids {
         let mut is_writable = false;
@@ -117,9 +117,9 @@ fn check_final_state(person: &PersonHistory<'_>, audit_us: u64, findings: &mut V
         }
         if !is_writable || !states.contains_key(*user) {
             let what = format!("{user} cannot be written and read at the audit");
-            return report(findings, "unavailable at rest", what, audit_us);
+            return report(violations, "unavailable at rest", what, audit_us);
         }
     }
     let observation = RecordRead { name: "the audit".to_owned(), from_us: audit_us, until_us: audit_us };
-    records::check_links_agree(&states, &observation, findings);
+    records::check_links_agree(&states, &observation, violations);
 }

@@ -18,8 +18,9 @@ use std::collections::BTreeMap;
 const MAX_SEARCH_STEPS: u64 = 20_000_000;
 
 pub(super) fn check(history: &History) -> CheckVerdict {
-    let mut findings = ViolationCollector::default();
-    let (mut undecided, mut steps_left) = (Vec::new(), MAX_SEARCH_STEPS);
+    let mut violations = ViolationCollector::default();
+    let mut undecided = Vec::new();
+    let mut steps_left = MAX_SEARCH_STEPS;
     for (key, question) in objects::object_histories(history) {
         let outcome = match &question {
             ObjectHistory::Consent(entries) => {
@@ -34,21 +35,21 @@ pub(super) fn check(history: &History) -> CheckVerdict {
             ObjectHistory::Count(entries) => check_object(&key, &objects::EventCounterSpec, entries, &mut steps_left),
         };
         match outcome {
-            ObjectVerdict::Linearizable(judged) => findings.checked_count += judged,
-            ObjectVerdict::Violation(what, operations) => findings.add("not linearizable", what, operations, None),
+            ObjectVerdict::Linearizable(judged) => violations.checked_count += judged,
+            ObjectVerdict::Violation(what, operations) => violations.add("not linearizable", what, operations, None),
             ObjectVerdict::Undecided => undecided.push(key),
         }
     }
-    check_activations(history, &mut findings);
-    seen_items::check(history, &mut findings);
-    match (findings.violation_count, undecided.first()) {
+    check_activations(history, &mut violations);
+    seen_items::check(history, &mut violations);
+    match (violations.violation_count, undecided.first()) {
         (0, Some(key)) => CheckVerdict::Unknown {
             why: format!(
                 "{} objects, such as {key}, were not decided within {MAX_SEARCH_STEPS} steps",
                 undecided.len()
             ),
         },
-        _ => findings.into_verdict("nothing was read that was written"),
+        _ => violations.into_verdict("nothing was read that was written"),
     }
 }
 
@@ -131,7 +132,7 @@ where
 }
 
 /// Checks that activations are totally ordered: each epoch has one version, and epochs respect real-time order.
-fn check_activations(history: &History, findings: &mut ViolationCollector) {
+fn check_activations(history: &History, violations: &mut ViolationCollector) {
     let mut done: Vec<(u64, u64, u64, u64, u64)> = Vec::new();
     for operation in &history.operations {
         if let (Some(CallResponse::Activated { version, epoch }), Some(returned)) =
@@ -140,26 +141,27 @@ fn check_activations(history: &History, findings: &mut ViolationCollector) {
             done.push((operation.called_us, returned, *epoch, *version, operation.id));
         }
     }
-    findings.checked_count += done.len() as u64;
+    violations.checked_count += done.len() as u64;
     let mut versions: BTreeMap<u64, (u64, u64)> = BTreeMap::new();
     for (_, returned, epoch, version, id) in &done {
         let (first, first_id) = *versions.entry(*epoch).or_insert((*version, *id));
         if first != *version {
             let what = format!("epoch {epoch} is of version {first} and of version {version}");
-            findings.add("two versions of an epoch", what, vec![first_id, *id], Some(*returned));
+            violations.add("two versions of an epoch", what, vec![first_id, *id], Some(*returned));
         }
     }
     let mut by_return = done.clone();
     by_return.sort_by_key(|(_, returned, ..)| *returned);
     done.sort_unstable();
-    let (mut ended, mut newest) = (by_return.iter().peekable(), None::<(u64, u64)>);
+    let mut ended = by_return.iter().peekable();
+    let mut newest = None::<(u64, u64)>;
     for (called, _, epoch, version, id) in &done {
         while let Some((_, _, earlier, _, earlier_id)) = ended.next_if(|(_, returned, ..)| returned < called) {
             newest = newest.max(Some((*earlier, *earlier_id)));
         }
         if let Some((newest, newest_id)) = newest.filter(|(newest, _)| newest > epoch) {
             let what = format!("version {version} was activated as epoch {epoch} after epoch {newest} had been acked");
-            findings.add("epoch went back", what, vec![newest_id, *id], Some(*called));
+            violations.add("epoch went back", what, vec![newest_id, *id], Some(*called));
         }
     }
 }

@@ -21,15 +21,15 @@ pub(super) fn check(history: &History, expect: &Expectations) -> CheckVerdict {
     let leaders_until =
         healed + history.header.election_timeout_max_ms * 1_000 * ALLOWED_ELECTION_TIMEOUTS + ELECTION_SLACK_US;
     let writes_until = leaders_until + expect.writes_after_heal_ms * 1_000;
-    let mut findings = ViolationCollector::default();
-    let unseen = check_leaders_elected(history, healed, leaders_until, &mut findings);
-    let is_fresh = check_writes_acked(history, healed, writes_until, &mut findings);
-    check_no_joint_membership(history, &mut findings);
-    convergence::check(history, &mut findings);
+    let mut violations = ViolationCollector::default();
+    let unseen = check_leaders_elected(history, healed, leaders_until, &mut violations);
+    let is_fresh = check_writes_acked(history, healed, writes_until, &mut violations);
+    check_no_joint_membership(history, &mut violations);
+    convergence::check(history, &mut violations);
     if expect.moves_end {
-        check_moves_finished(history, &mut findings);
+        check_moves_finished(history, &mut violations);
     }
-    match (findings.violation_count, unseen.first(), is_fresh) {
+    match (violations.violation_count, unseen.first(), is_fresh) {
         (0, Some(group), _) => CheckVerdict::Unknown {
             why: format!(
                 "nobody looked for leaders of {} groups, such as {group}, in the time after healing",
@@ -37,15 +37,15 @@ pub(super) fn check(history: &History, expect: &Expectations) -> CheckVerdict {
             ),
         },
         (0, None, false) => CheckVerdict::Unknown { why: "no event was sent after healing".to_owned() },
-        _ => findings.into_verdict("nothing was seen after healing"),
+        _ => violations.into_verdict("nothing was seen after healing"),
     }
 }
 
 /// Returns every group for which the history records a leader.
 fn observed_groups(history: &History) -> BTreeSet<GroupName> {
     let mut groups = BTreeSet::new();
-    for sighting in &history.observations {
-        match &sighting.what {
+    for observation in &history.observations {
+        match &observation.what {
             Observation::Leader { group, .. } => drop(groups.insert(*group)),
             Observation::Scene { scene } => {
                 groups.extend(scene.actors.iter().flat_map(|actor| actor.leads.iter().copied()))
@@ -64,12 +64,12 @@ fn first_leader_times(history: &History, healed: u64) -> BTreeMap<GroupName, u64
         let first = led.entry(group).or_insert(at_us);
         *first = at_us.min(*first);
     };
-    for sighting in history.observations.iter().filter(|sighting| sighting.at_us >= healed) {
-        match &sighting.what {
-            Observation::Leader { group, .. } => note(*group, sighting.at_us),
+    for observation in history.observations.iter().filter(|observation| observation.at_us >= healed) {
+        match &observation.what {
+            Observation::Leader { group, .. } => note(*group, observation.at_us),
             Observation::Scene { scene } => {
                 let up = scene.actors.iter().filter(|actor| actor.is_up);
-                up.flat_map(|actor| &actor.leads).for_each(|group| note(*group, sighting.at_us));
+                up.flat_map(|actor| &actor.leads).for_each(|group| note(*group, observation.at_us));
             }
             _ => {}
         }
@@ -89,30 +89,30 @@ fn check_leaders_elected(
     history: &History,
     healed: u64,
     until: u64,
-    findings: &mut ViolationCollector,
+    violations: &mut ViolationCollector,
 ) -> Vec<GroupName> {
     let led = first_leader_times(history, healed);
     // Backends record roles only when they change, so the last record before the deadline is still current.
     let last = history.cluster_roles().filter(|(at_us, _)| *at_us <= until).max_by_key(|(at_us, _)| *at_us);
-    let standing = last.map(|(_, scene)| {
-        let up = scene.actors.iter().filter(|actor| actor.is_up);
+    let standing = last.map(|(_, roles)| {
+        let up = roles.actors.iter().filter(|actor| actor.is_up);
         up.flat_map(|actor| actor.leads.iter().copied()).collect::<BTreeSet<GroupName>>()
     });
     let mut unseen = Vec::new();
     for group in observed_groups(history) {
         match led.get(&group) {
-            Some(first) if *first <= until => findings.checked_count += 1,
-            _ if standing.as_ref().is_some_and(|led| led.contains(&group)) => findings.checked_count += 1,
+            Some(first) if *first <= until => violations.checked_count += 1,
+            _ if standing.as_ref().is_some_and(|led| led.contains(&group)) => violations.checked_count += 1,
             Some(first) => {
                 let what = format!(
                     "{group} was first seen with a leader {} after healing; {} are allowed",
                     format_seconds(first - healed),
                     format_seconds(until - healed)
                 );
-                findings.add("late leader", what, Vec::new(), Some(*first));
+                violations.add("late leader", what, Vec::new(), Some(*first));
             }
             None if standing.is_some() => {
-                findings.add(
+                violations.add(
                     "no leader",
                     format!("{group} had no leader {} after healing", format_seconds(until - healed)),
                     Vec::new(),
@@ -133,7 +133,7 @@ fn position_group(operation: &ClientOperation) -> Option<GroupName> {
 }
 
 /// Checks that events sent after healing are acked in time. Returns false if none was sent.
-fn check_writes_acked(history: &History, healed: u64, until: u64, findings: &mut ViolationCollector) -> bool {
+fn check_writes_acked(history: &History, healed: u64, until: u64, violations: &mut ViolationCollector) -> bool {
     let is_event = |operation: &&ClientOperation| matches!(operation.call, ClientCall::Event { .. });
     let homes: BTreeMap<&str, GroupName> = history
         .operations
@@ -151,39 +151,43 @@ fn check_writes_acked(history: &History, healed: u64, until: u64, findings: &mut
     }
     for (group, first) in acked {
         match first {
-            Some(first) if first <= until => findings.checked_count += 1,
+            Some(first) if first <= until => violations.checked_count += 1,
             Some(first) => {
                 let what = format!(
                     "the first event of {group} was acked {} after healing; {} are allowed",
                     format_seconds(first - healed),
                     format_seconds(until - healed)
                 );
-                findings.add("late write", what, Vec::new(), Some(first));
+                violations.add("late write", what, Vec::new(), Some(first));
             }
-            None => findings.add("no write", format!("no event of {group} was acked after healing"), Vec::new(), None),
+            None => {
+                violations.add("no write", format!("no event of {group} was acked after healing"), Vec::new(), None)
+            }
         }
     }
     let audit = history.phase_start_us(RunPhase::Audit).unwrap_or(u64::MAX);
     for operation in fresh.iter().filter(|operation| operation.called_us > until && operation.called_us < audit) {
-        let (CallOutcome::Rejected(refusal) | CallOutcome::Unknown(refusal)) = &operation.outcome else { continue };
-        let is_over = operation.returned_us.is_some_and(|returned| returned < audit);
-        if is_over && refusal.kind != "overloaded" && refusal.kind != "invalid" {
+        let (CallOutcome::Rejected(error_response) | CallOutcome::Unknown(error_response)) = &operation.outcome else {
+            continue;
+        };
+        let is_finished = operation.returned_us.is_some_and(|returned| returned < audit);
+        if is_finished && error_response.kind != "overloaded" && error_response.kind != "invalid" {
             let what = format!(
                 "an event sent {} after healing was not acked: {}",
                 format_seconds(operation.called_us - healed),
-                refusal.kind
+                error_response.kind
             );
-            findings.add("write failed after healing", what, vec![operation.id], operation.returned_us);
+            violations.add("write failed after healing", what, vec![operation.id], operation.returned_us);
         }
     }
     !fresh.is_empty()
 }
 
-fn check_no_joint_membership(history: &History, findings: &mut ViolationCollector) {
+fn check_no_joint_membership(history: &History, violations: &mut ViolationCollector) {
     let mut newest: BTreeMap<GroupName, (u64, bool, u64)> = BTreeMap::new();
-    for sighting in &history.observations {
-        if let Observation::Membership { group, index, is_joint, .. } = &sighting.what {
-            let seen = (*index, *is_joint, sighting.at_us);
+    for observation in &history.observations {
+        if let Observation::Membership { group, index, is_joint, .. } = &observation.what {
+            let seen = (*index, *is_joint, observation.at_us);
             let kept = newest.entry(*group).or_insert(seen);
             if seen.0 >= kept.0 {
                 *kept = seen;
@@ -191,25 +195,30 @@ fn check_no_joint_membership(history: &History, findings: &mut ViolationCollecto
         }
     }
     for (group, (index, is_joint, at_us)) in newest {
-        findings.checked_count += 1;
+        violations.checked_count += 1;
         if is_joint {
             let what = format!("the membership of {group} is still the joint one of @{index}");
-            findings.add("joint membership left open", what, Vec::new(), Some(at_us));
+            violations.add("joint membership left open", what, Vec::new(), Some(at_us));
         }
     }
 }
 
-fn check_moves_finished(history: &History, findings: &mut ViolationCollector) {
+fn check_moves_finished(history: &History, violations: &mut ViolationCollector) {
     let mut open: BTreeMap<(GroupName, MemberName), (bool, u64)> = BTreeMap::new();
-    for sighting in &history.observations {
-        if let Observation::Move { shard, to, is_over, .. } = &sighting.what {
-            open.insert((*shard, *to), (*is_over, sighting.at_us));
+    for observation in &history.observations {
+        if let Observation::Move { shard, to, is_over: is_finished, .. } = &observation.what {
+            open.insert((*shard, *to), (*is_finished, observation.at_us));
         }
     }
-    for ((shard, to), (is_over, at_us)) in open {
-        findings.checked_count += 1;
-        if !is_over {
-            findings.add("move not finished", format!("{shard} is still on its way to {to}"), Vec::new(), Some(at_us));
+    for ((shard, to), (is_finished, at_us)) in open {
+        violations.checked_count += 1;
+        if !is_finished {
+            violations.add(
+                "move not finished",
+                format!("{shard} is still on its way to {to}"),
+                Vec::new(),
+                Some(at_us),
+            );
         }
     }
 }
@@ -235,21 +244,21 @@ mod tests {
 
     /// Builds a history that is healed at 100 s, so that leaders are due by 105 s and writes by 110 s.
     fn healed() -> HistoryBuilder {
-        let mut story = HistoryBuilder::new();
-        story.phase(0, RunPhase::Baseline).phase(100 * S, RunPhase::Converge);
-        story.observe(1, leader(GroupName::Users(0))).observe(1, leader(GroupName::Items(0)));
-        story.event((S, 2 * S), "a", RecordedEventOutcome::Accepted, "users/0@1");
-        story
+        let mut builder = HistoryBuilder::new();
+        builder.phase(0, RunPhase::Baseline).phase(100 * S, RunPhase::Converge);
+        builder.observe(1, leader(GroupName::Users(0))).observe(1, leader(GroupName::Items(0)));
+        builder.event((S, 2 * S), "a", RecordedEventOutcome::Accepted, "users/0@1");
+        builder
     }
 
     fn judged(tell: impl FnOnce(&mut HistoryBuilder)) -> CheckVerdict {
-        let mut story = healed();
-        tell(&mut story);
-        check(&story.history, &Expectations::default())
+        let mut builder = healed();
+        tell(&mut builder);
+        check(&builder.history, &Expectations::default())
     }
 
-    fn well(story: &mut HistoryBuilder) {
-        story
+    fn well(builder: &mut HistoryBuilder) {
+        builder
             .event((101 * S, 102 * S), "b", RecordedEventOutcome::Accepted, "users/0@2")
             .observe(103 * S, scene(&[GroupName::Users(0), GroupName::Items(0)]));
     }
@@ -260,46 +269,48 @@ mod tests {
             let voters = [MemberName::node(1)].into();
             Observation::Membership { group: GroupName::Users(0), index, voters, learners: BTreeSet::new(), is_joint }
         };
-        let verdict = judged(|story| {
-            well(story);
+        let verdict = judged(|builder| {
+            well(builder);
             let to = MemberName::node(2);
-            let moving = |is_over| Observation::Move { shard: GroupName::Users(0), from: None, to, is_over };
-            story
+            let moving =
+                |is_finished| Observation::Move { shard: GroupName::Users(0), from: None, to, is_over: is_finished };
+            builder
                 .observe(S, moving(false))
                 .observe(104 * S, moving(true))
                 .observe(S, membership(3, true))
                 .observe(104 * S, membership(4, false));
         });
         assert!(verdict.is_pass(), "{verdict}");
-        let open = judged(|story| {
-            well(story);
-            story.observe(S, membership(3, true));
+        let open = judged(|builder| {
+            well(builder);
+            builder.observe(S, membership(3, true));
         });
         assert_eq!(violation_kinds(&open), ["joint membership left open"]);
     }
 
     #[test]
     fn a_group_that_stays_without_a_leader_or_gets_one_late_fails() {
-        let none = judged(|story| {
-            well(story);
-            story
+        let none = judged(|builder| {
+            well(builder);
+            builder
                 .observe(S, leader(GroupName::Users(1)))
                 .observe(106 * S, scene(&[GroupName::Users(0), GroupName::Items(0)]));
         });
         assert_eq!(violation_kinds(&none), ["no leader"]);
-        let late = judged(|story| {
-            well(story);
-            story
+        let late = judged(|builder| {
+            well(builder);
+            builder
                 .observe(S, leader(GroupName::Users(1)))
                 .observe(106 * S, scene(&[GroupName::Users(0), GroupName::Items(0), GroupName::Users(1)]));
         });
         assert_eq!(violation_kinds(&late), ["late leader"]);
-        let unseen =
-            judged(|story| discard(story.event((101 * S, 102 * S), "b", RecordedEventOutcome::Accepted, "users/0@2")));
+        let unseen = judged(|builder| {
+            discard(builder.event((101 * S, 102 * S), "b", RecordedEventOutcome::Accepted, "users/0@2"))
+        });
         assert!(matches!(unseen, CheckVerdict::Unknown { .. }), "nobody looked at items/0: {unseen}");
-        let steady = judged(|story| {
+        let steady = judged(|builder| {
             let groups = [GroupName::Users(0), GroupName::Items(0)];
-            story.observe(2 * S, scene(&groups)).event(
+            builder.observe(2 * S, scene(&groups)).event(
                 (101 * S, 102 * S),
                 "b",
                 RecordedEventOutcome::Accepted,
@@ -311,38 +322,38 @@ mod tests {
 
     #[test]
     fn fresh_writes_must_be_acked_and_must_be_tried() {
-        let seen = |story: &mut HistoryBuilder| {
-            discard(story.observe(103 * S, scene(&[GroupName::Users(0), GroupName::Items(0)])))
+        let seen = |builder: &mut HistoryBuilder| {
+            discard(builder.observe(103 * S, scene(&[GroupName::Users(0), GroupName::Items(0)])))
         };
         assert!(matches!(judged(seen), CheckVerdict::Unknown { .. }));
-        let never = judged(|story| {
-            seen(story);
-            story.unknown((101 * S, 104 * S), event("b"));
+        let never = judged(|builder| {
+            seen(builder);
+            builder.unknown((101 * S, 104 * S), event("b"));
         });
         assert_eq!(violation_kinds(&never), ["no write"]);
-        let late = judged(|story| {
-            seen(story);
-            story.event((101 * S, 111 * S), "b", RecordedEventOutcome::Accepted, "users/0@2");
+        let late = judged(|builder| {
+            seen(builder);
+            builder.event((101 * S, 111 * S), "b", RecordedEventOutcome::Accepted, "users/0@2");
         });
         assert_eq!(violation_kinds(&late), ["late write"]);
-        let still = judged(|story| {
-            well(story);
-            story.rejected((120 * S, 121 * S), event("c"));
+        let still = judged(|builder| {
+            well(builder);
+            builder.rejected((120 * S, 121 * S), event("c"));
         });
         assert_eq!(violation_kinds(&still), ["write failed after healing"]);
     }
 
     #[test]
     fn a_move_that_hangs_fails_unless_the_scenario_lets_it() {
-        let hang = |story: &mut HistoryBuilder| {
-            well(story);
+        let hang = |builder: &mut HistoryBuilder| {
+            well(builder);
             let to = MemberName::node(2);
-            story.observe(S, Observation::Move { shard: GroupName::Users(0), from: None, to, is_over: false });
+            builder.observe(S, Observation::Move { shard: GroupName::Users(0), from: None, to, is_over: false });
         };
         assert_eq!(violation_kinds(&judged(hang)), ["move not finished"]);
-        let mut story = healed();
-        hang(&mut story);
-        assert!(check(&story.history, &Expectations { moves_end: false, ..Expectations::default() }).is_pass());
+        let mut builder = healed();
+        hang(&mut builder);
+        assert!(check(&builder.history, &Expectations { moves_end: false, ..Expectations::default() }).is_pass());
         assert!(matches!(
             check(&HistoryBuilder::new().history, &Expectations::default()),
             CheckVerdict::NotApplicable { .. }

@@ -89,9 +89,9 @@ const EXPECTED_LOG_LINES: &[(&str, LogLineCause)] = &[
 
 /// Returns true if a fault that began by `at_us` explains the line. The fault's target is ignored, because a fault on
 /// one member also causes warnings on others.
-fn is_explained(line: &str, at_us: u64, begun: &[(u64, FaultKind)]) -> bool {
+fn is_explained(line: &str, at_us: u64, started: &[(u64, FaultKind)]) -> bool {
     let has_cause = |cause: &LogLineCause| {
-        begun.iter().filter(|(from_us, _)| *from_us <= at_us).any(|(_, kind)| match cause {
+        started.iter().filter(|(from_us, _)| *from_us <= at_us).any(|(_, kind)| match cause {
             LogLineCause::Layers(layers) => layers.contains(&kind.layer()),
             LogLineCause::Kinds(kinds) => kinds.contains(kind),
         })
@@ -102,32 +102,32 @@ fn is_explained(line: &str, at_us: u64, begun: &[(u64, FaultKind)]) -> bool {
 pub(super) fn check(history: &History, expect: &Expectations) -> CheckVerdict {
     let done =
         history.faults.iter().filter(|mark| !matches!(mark.applied, crate::backend::InjectionResult::Skipped { .. }));
-    let begun: Vec<(u64, FaultKind)> = done.map(|mark| (mark.from_us, mark.fault.kind())).collect();
-    let mut findings = ViolationCollector::default();
-    for sighting in &history.observations {
-        let (member, level, line) = match &sighting.what {
+    let started: Vec<(u64, FaultKind)> = done.map(|mark| (mark.from_us, mark.fault.kind())).collect();
+    let mut violations = ViolationCollector::default();
+    for observation in &history.observations {
+        let (member, level, line) = match &observation.what {
             Observation::Log { member, level, line } => (member, level, line),
             Observation::LogEnd { .. } => {
-                findings.checked_count += 1;
+                violations.checked_count += 1;
                 continue;
             }
             _ => continue,
         };
-        findings.checked_count += 1;
+        violations.checked_count += 1;
         let is_allowed = match level {
             LogLevel::Info => true,
             // No fault excuses a panic. Only a scenario can declare one as expected.
             LogLevel::Panic => expect.logs.iter().any(|part| line.contains(part)),
             LogLevel::Warn | LogLevel::Error => {
-                is_explained(line, sighting.at_us, &begun) || expect.logs.iter().any(|part| line.contains(part))
+                is_explained(line, observation.at_us, &started) || expect.logs.iter().any(|part| line.contains(part))
             }
         };
         if !is_allowed {
             let what = format!("{member} logged {}: {}", level, line.chars().take(300).collect::<String>());
-            findings.add(&format!("unexpected {level}"), what, Vec::new(), Some(sighting.at_us));
+            violations.add(&format!("unexpected {level}"), what, Vec::new(), Some(observation.at_us));
         }
     }
-    findings.into_verdict("no log was read")
+    violations.into_verdict("no log was read")
 }
 
 #[cfg(test)]
@@ -143,38 +143,38 @@ mod tests {
     #[test]
     fn a_line_that_a_fault_explains_passes_only_after_it() {
         let line = "WARN no snapshot now; it is tried again group=3";
-        let mut story = HistoryBuilder::new();
-        story.observe(5, log(LogLevel::Warn, line));
-        assert_eq!(violation_kinds(&check(&story.history, &Expectations::default())), ["unexpected warn"]);
-        story.fault(9, "kill node-1", &[MemberName::node(1)]);
+        let mut builder = HistoryBuilder::new();
+        builder.observe(5, log(LogLevel::Warn, line));
+        assert_eq!(violation_kinds(&check(&builder.history, &Expectations::default())), ["unexpected warn"]);
+        builder.fault(9, "kill node-1", &[MemberName::node(1)]);
         assert_eq!(
-            violation_kinds(&check(&story.history, &Expectations::default())),
+            violation_kinds(&check(&builder.history, &Expectations::default())),
             ["unexpected warn"],
             "the fault came later"
         );
-        story.fault(4, "kill node-1", &[MemberName::node(1)]);
-        assert!(check(&story.history, &Expectations::default()).is_pass());
+        builder.fault(4, "kill node-1", &[MemberName::node(1)]);
+        assert!(check(&builder.history, &Expectations::default()).is_pass());
     }
 
     #[test]
     fn a_fault_explains_its_own_lines_alone() {
-        let mut story = HistoryBuilder::new();
-        story
+        let mut builder = HistoryBuilder::new();
+        builder
             .fault(1, "kill node-1", &[MemberName::node(1)])
             .observe(5, log(LogLevel::Error, "journal group quarantined: re-create its replica under a new id"));
-        assert_eq!(violation_kinds(&check(&story.history, &Expectations::default())), ["unexpected error"]);
+        assert_eq!(violation_kinds(&check(&builder.history, &Expectations::default())), ["unexpected error"]);
     }
 
     #[test]
     fn a_panic_fails_unless_the_scenario_says_so() {
-        let mut story = HistoryBuilder::new();
-        story
+        let mut builder = HistoryBuilder::new();
+        builder
             .fault(1, "kill all", &[])
             .observe(5, log(LogLevel::Panic, "thread 'x' panicked at y"))
             .observe(6, log(LogLevel::Info, "listening"));
-        assert_eq!(violation_kinds(&check(&story.history, &Expectations::default())), ["unexpected panic"]);
+        assert_eq!(violation_kinds(&check(&builder.history, &Expectations::default())), ["unexpected panic"]);
         let expect = Expectations { logs: vec!["panicked at y".to_owned()], ..Expectations::default() };
-        assert!(check(&story.history, &expect).is_pass());
+        assert!(check(&builder.history, &expect).is_pass());
     }
 
     #[test]
@@ -183,8 +183,8 @@ mod tests {
             check(&HistoryBuilder::new().history, &Expectations::default()),
             CheckVerdict::NotApplicable { .. }
         ));
-        let mut story = HistoryBuilder::new();
-        story.observe(1, Observation::LogEnd { member: MemberName::node(1), lines: 7 });
-        assert!(check(&story.history, &Expectations::default()).is_pass());
+        let mut builder = HistoryBuilder::new();
+        builder.observe(1, Observation::LogEnd { member: MemberName::node(1), lines: 7 });
+        assert!(check(&builder.history, &Expectations::default()).is_pass());
     }
 }

@@ -10,27 +10,27 @@ use std::collections::BTreeMap;
 type ReplicaKey = (GroupName, MemberName, u64);
 
 pub(super) fn check(history: &History) -> CheckVerdict {
-    let mut findings = ViolationCollector::default();
-    let leaders = check_election_safety(history, &mut findings);
-    let entries = check_state_machine_safety(history, &mut findings);
-    check_log_terms_monotonic(&entries, &mut findings);
-    check_leader_completeness(history, &leaders, &entries, &mut findings);
-    check_term_and_commit_monotonic(history, &mut findings);
-    check_snapshots_cover_purged_log(history, &mut findings);
-    findings.into_verdict("no replica was watched")
+    let mut violations = ViolationCollector::default();
+    let leaders = check_election_safety(history, &mut violations);
+    let entries = check_state_machine_safety(history, &mut violations);
+    check_log_terms_monotonic(&entries, &mut violations);
+    check_leader_completeness(history, &leaders, &entries, &mut violations);
+    check_term_and_commit_monotonic(history, &mut violations);
+    check_snapshots_cover_purged_log(history, &mut violations);
+    violations.into_verdict("no replica was watched")
 }
 
 type LeadersByTerm = BTreeMap<(GroupName, u64), (MemberName, u64)>;
 
-fn check_election_safety(history: &History, findings: &mut ViolationCollector) -> LeadersByTerm {
+fn check_election_safety(history: &History, violations: &mut ViolationCollector) -> LeadersByTerm {
     let mut leaders = LeadersByTerm::new();
-    for sighting in &history.observations {
-        let Observation::Leader { group, term, member } = &sighting.what else { continue };
-        findings.checked_count += 1;
-        let (first, _) = *leaders.entry((*group, *term)).or_insert((*member, sighting.at_us));
+    for observation in &history.observations {
+        let Observation::Leader { group, term, member } = &observation.what else { continue };
+        violations.checked_count += 1;
+        let (first, _) = *leaders.entry((*group, *term)).or_insert((*member, observation.at_us));
         if first != *member {
             let what = format!("{group} has two leaders in term {term}: {first} and {member}");
-            findings.add("two leaders", what, Vec::new(), Some(sighting.at_us));
+            violations.add("two leaders", what, Vec::new(), Some(observation.at_us));
         }
     }
     leaders
@@ -39,30 +39,30 @@ fn check_election_safety(history: &History, findings: &mut ViolationCollector) -
 /// Maps the group and index of each applied entry to its term, its hash and the first member that applied it.
 type AppliedEntries<'a> = BTreeMap<(GroupName, u64), (u64, &'a str, MemberName)>;
 
-fn check_state_machine_safety<'a>(history: &'a History, findings: &mut ViolationCollector) -> AppliedEntries<'a> {
+fn check_state_machine_safety<'a>(history: &'a History, violations: &mut ViolationCollector) -> AppliedEntries<'a> {
     let mut entries = AppliedEntries::new();
-    for sighting in &history.observations {
-        let Observation::Applied { group, member, index, term, hash, .. } = &sighting.what else { continue };
-        findings.checked_count += 1;
+    for observation in &history.observations {
+        let Observation::Applied { group, member, index, term, hash, .. } = &observation.what else { continue };
+        violations.checked_count += 1;
         let (first_term, first_hash, first) =
             *entries.entry((*group, *index)).or_insert((*term, hash.as_str(), *member));
         if (first_term, first_hash) != (*term, hash.as_str()) {
             let what = format!(
                 "{group}@{index}: {first} applied {first_hash} of term {first_term}, {member} applied {hash} of term {term}"
             );
-            findings.add("different entries", what, Vec::new(), Some(sighting.at_us));
+            violations.add("different entries", what, Vec::new(), Some(observation.at_us));
         }
     }
     entries
 }
 
-fn check_log_terms_monotonic(entries: &AppliedEntries<'_>, findings: &mut ViolationCollector) {
+fn check_log_terms_monotonic(entries: &AppliedEntries<'_>, violations: &mut ViolationCollector) {
     for (((group, index), (term, ..)), ((next_group, next_index), (next_term, ..))) in
         entries.iter().zip(entries.iter().skip(1))
     {
         if group == next_group && term > next_term {
             let what = format!("{group}@{index} is of term {term}, and @{next_index} after it of term {next_term}");
-            findings.add("terms out of order", what, Vec::new(), None);
+            violations.add("terms out of order", what, Vec::new(), None);
         }
     }
 }
@@ -72,10 +72,10 @@ fn check_leader_completeness(
     history: &History,
     leaders: &LeadersByTerm,
     entries: &AppliedEntries<'_>,
-    findings: &mut ViolationCollector,
+    violations: &mut ViolationCollector,
 ) {
-    for sighting in &history.observations {
-        let Observation::Replica { group, member, term, last, .. } = &sighting.what else { continue };
+    for observation in &history.observations {
+        let Observation::Replica { group, member, term, last, .. } = &observation.what else { continue };
         let is_leader = leaders.get(&(*group, *term)).is_some_and(|(leader, _)| leader == member);
         if !is_leader {
             continue;
@@ -86,14 +86,14 @@ fn check_leader_completeness(
             let what = format!(
                 "{member} leads {group} in term {term} with a log up to {last}, but @{index} of term {of} was committed"
             );
-            findings.add("incomplete leader", what, Vec::new(), Some(sighting.at_us));
+            violations.add("incomplete leader", what, Vec::new(), Some(observation.at_us));
         }
     }
 }
 
 /// Checks that a replica's term never decreases unless its data was lost, and that its commit index never decreases
 /// unless it restarted.
-fn check_term_and_commit_monotonic(history: &History, findings: &mut ViolationCollector) {
+fn check_term_and_commit_monotonic(history: &History, violations: &mut ViolationCollector) {
     let spans = fault_spans(history);
     let ended = |member: MemberName, from_us: u64, until_us: u64, kinds: fn(FaultKind) -> bool| {
         let is_it = |span: &&FaultSpan| {
@@ -101,13 +101,13 @@ fn check_term_and_commit_monotonic(history: &History, findings: &mut ViolationCo
         };
         spans.iter().filter(is_it).any(|span| span.overlaps(from_us, until_us))
     };
-    let mut sightings: Vec<_> = history.observations.iter().collect();
-    sightings.sort_by_key(|sighting| sighting.at_us);
+    let mut observations: Vec<_> = history.observations.iter().collect();
+    observations.sort_by_key(|observation| observation.at_us);
     let mut known: BTreeMap<ReplicaKey, (u64, u64, u64)> = BTreeMap::new();
-    for sighting in sightings {
-        let Observation::Replica { group, member, replica, term, committed, .. } = &sighting.what else { continue };
-        findings.checked_count += 1;
-        let before = known.insert((*group, *member, *replica), (*term, *committed, sighting.at_us));
+    for observation in observations {
+        let Observation::Replica { group, member, replica, term, committed, .. } = &observation.what else { continue };
+        violations.checked_count += 1;
+        let before = known.insert((*group, *member, *replica), (*term, *committed, observation.at_us));
         let Some((term_before, committed_before, before_us)) = before else { continue };
         let wipes = |kind: FaultKind| {
             matches!(
@@ -119,37 +119,37 @@ fn check_term_and_commit_monotonic(history: &History, findings: &mut ViolationCo
                     | FaultKind::CopyDisk
             )
         };
-        if *term < term_before && !ended(*member, before_us, sighting.at_us, wipes) {
+        if *term < term_before && !ended(*member, before_us, observation.at_us, wipes) {
             let what = format!("{group} on {member}: the term sank from {term_before} to {term}");
-            findings.add("term sank", what, Vec::new(), Some(sighting.at_us));
+            violations.add("term sank", what, Vec::new(), Some(observation.at_us));
         }
         // A restarted process relearns the commit index from its leader. Healing can restart processes too.
         let restarts = |kind: FaultKind| {
             matches!(kind.layer(), FaultLayer::Process | FaultLayer::Disk | FaultLayer::Resource)
                 || matches!(kind, FaultKind::RestartWith | FaultKind::Replace | FaultKind::LosePermanently)
         };
-        if *committed < committed_before && !ended(*member, before_us, sighting.at_us, restarts) {
+        if *committed < committed_before && !ended(*member, before_us, observation.at_us, restarts) {
             let what = format!(
                 "{group} on {member}: committed sank from {committed_before} at {} to {committed} at {}",
                 format_seconds(before_us),
-                format_seconds(sighting.at_us)
+                format_seconds(observation.at_us)
             );
-            findings.add("committed shrank", what, Vec::new(), Some(sighting.at_us));
+            violations.add("committed shrank", what, Vec::new(), Some(observation.at_us));
         }
     }
 }
 
 /// Checks that there is no gap between a replica's snapshot and its log. With a gap, the replica could not bring a
 /// lagging follower up to date when it is the leader.
-fn check_snapshots_cover_purged_log(history: &History, findings: &mut ViolationCollector) {
-    for sighting in &history.observations {
-        let Observation::Replica { group, member, purged: Some(purged), snapshot, .. } = &sighting.what else {
+fn check_snapshots_cover_purged_log(history: &History, violations: &mut ViolationCollector) {
+    for observation in &history.observations {
+        let Observation::Replica { group, member, purged: Some(purged), snapshot, .. } = &observation.what else {
             continue;
         };
         if Some(*purged) > *snapshot {
             let end = snapshot.map_or("there is no snapshot".to_owned(), |end| format!("the snapshot ends at @{end}"));
             let what = format!("{group} on {member}: the log begins after @{purged}, {end}");
-            findings.add("hole before the log", what, Vec::new(), Some(sighting.at_us));
+            violations.add("hole before the log", what, Vec::new(), Some(observation.at_us));
         }
     }
 }
@@ -178,13 +178,16 @@ mod tests {
 
     fn replica(node: u32, term: u64, last: u64, committed: u64) -> Observation {
         let member = MemberName::node(node);
-        let (applied, purged, snapshot) = (committed, None, None);
+        let applied = committed;
+        let purged = None;
+        let snapshot = None;
         Observation::Replica { group: GROUP, member, replica: 0, term, last, committed, applied, purged, snapshot }
     }
 
     /// Builds a replica report with the given last purged index and snapshot index.
     fn compacted(purged: u64, snapshot: Option<u64>) -> Observation {
-        let (member, purged) = (MemberName::node(1), Some(purged));
+        let member = MemberName::node(1);
+        let purged = Some(purged);
         Observation::Replica {
             group: GROUP,
             member,
@@ -200,26 +203,26 @@ mod tests {
 
     #[test]
     fn a_group_that_changes_its_leader_in_order_passes() {
-        let mut story = HistoryBuilder::new();
-        story
+        let mut builder = HistoryBuilder::new();
+        builder
             .observe(1, leader(1, 1))
             .observe(2, applied(1, 1, 1, "a"))
             .observe(3, applied(2, 1, 1, "a"))
             .observe(4, replica(1, 1, 1, 1));
-        story
+        builder
             .observe(5, leader(2, 2))
             .observe(6, replica(2, 2, 2, 1))
             .observe(7, applied(2, 2, 2, "b"))
             .observe(8, replica(1, 2, 2, 2));
-        assert!(check(&story.history).is_pass(), "{}", check(&story.history));
+        assert!(check(&builder.history).is_pass(), "{}", check(&builder.history));
     }
 
     #[test]
     fn every_kind_of_violation_is_found() {
         let of = |observed: Vec<Observation>| {
-            let mut story = HistoryBuilder::new();
-            (1..).zip(observed).for_each(|(at_us, one)| discard(story.observe(at_us, one)));
-            violation_kinds(&check(&story.history))
+            let mut builder = HistoryBuilder::new();
+            (1..).zip(observed).for_each(|(at_us, one)| discard(builder.observe(at_us, one)));
+            violation_kinds(&check(&builder.history))
         };
         assert_eq!(of(vec![leader(1, 3), leader(2, 3)]), ["two leaders"]);
         assert_eq!(of(vec![applied(1, 4, 1, "a"), applied(2, 4, 1, "b")]), ["different entries"]);
@@ -234,13 +237,13 @@ mod tests {
 
     #[test]
     fn a_process_that_starts_again_may_know_of_less_that_is_committed_but_keeps_its_term() {
-        let mut story = HistoryBuilder::new();
-        story
+        let mut builder = HistoryBuilder::new();
+        builder
             .observe(1, replica(1, 2, 5, 5))
             .fault(2, "kill node-1", &[MemberName::node(1)])
             .observe(3, replica(1, 2, 5, 3));
-        assert!(check(&story.history).is_pass());
-        story.observe(4, replica(1, 1, 5, 3));
-        assert_eq!(violation_kinds(&check(&story.history)), ["term sank"]);
+        assert!(check(&builder.history).is_pass());
+        builder.observe(4, replica(1, 1, 5, 3));
+        assert_eq!(violation_kinds(&check(&builder.history)), ["term sank"]);
     }
 }

@@ -10,8 +10,8 @@ pub(super) struct ShardRecoveries(Vec<(GroupName, u64, u64)>);
 
 impl ShardRecoveries {
     pub(super) fn from_history(history: &History) -> ShardRecoveries {
-        let recovered = history.observations.iter().filter_map(|sighting| match sighting.what {
-            Observation::Recovered { shard, last } => Some((shard, last, sighting.at_us)),
+        let recovered = history.observations.iter().filter_map(|observation| match observation.what {
+            Observation::Recovered { shard, last } => Some((shard, last, observation.at_us)),
             _ => None,
         });
         ShardRecoveries(recovered.collect())

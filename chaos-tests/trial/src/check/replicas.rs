@@ -10,15 +10,15 @@ type DigestReports<'a> = Vec<(&'a str, MemberName, u64, u64)>;
 
 pub(super) fn check(history: &History) -> CheckVerdict {
     let mut digests: BTreeMap<(GroupName, u64), DigestReports<'_>> = BTreeMap::new();
-    for sighting in &history.observations {
-        if let Observation::Digest { group, member, replica, index, digest } = &sighting.what {
-            digests.entry((*group, *index)).or_default().push((digest, *member, *replica, sighting.at_us));
+    for observation in &history.observations {
+        if let Observation::Digest { group, member, replica, index, digest } = &observation.what {
+            digests.entry((*group, *index)).or_default().push((digest, *member, *replica, observation.at_us));
         }
     }
-    let mut findings = ViolationCollector::default();
+    let mut violations = ViolationCollector::default();
     for ((group, index), said) in &digests {
         let members: BTreeSet<MemberName> = said.iter().map(|(_, member, ..)| *member).collect();
-        findings.checked_count += u64::from(members.len() > 1);
+        violations.checked_count += u64::from(members.len() > 1);
         let mut by_digest: BTreeMap<&str, BTreeSet<MemberName>> = BTreeMap::new();
         for (digest, member, ..) in said {
             by_digest.entry(digest).or_default().insert(*member);
@@ -30,7 +30,7 @@ pub(super) fn check(history: &History) -> CheckVerdict {
             });
             let what = format!("{group}@{index}: {}", each.collect::<Vec<_>>().join(", "));
             let at_us = said.iter().map(|(.., at_us)| *at_us).max();
-            findings.add(
+            violations.add(
                 if members.len() == 1 { "restless replica" } else { "different state" },
                 what,
                 Vec::new(),
@@ -39,12 +39,12 @@ pub(super) fn check(history: &History) -> CheckVerdict {
         }
     }
     let is_alone = history.header.replication == 1;
-    match (findings.violation_count, findings.checked_count, digests.is_empty()) {
+    match (violations.violation_count, violations.checked_count, digests.is_empty()) {
         (0, 0, false) if is_alone => CheckVerdict::NotApplicable { why: "every shard has one replica".to_owned() },
         (0, 0, false) => {
             CheckVerdict::Unknown { why: "no two replicas told their digest of the same index".to_owned() }
         }
-        _ => findings.into_verdict("no replica told a digest"),
+        _ => violations.into_verdict("no replica told a digest"),
     }
 }
 
@@ -54,26 +54,27 @@ mod tests {
     use super::*;
 
     fn digest(member: u32, index: u64, digest: &str) -> Observation {
-        let (group, member) = (GroupName::Users(0), MemberName::node(member));
+        let group = GroupName::Users(0);
+        let member = MemberName::node(member);
         Observation::Digest { group, member, replica: 0, index, digest: digest.to_owned() }
     }
 
     #[test]
     fn replicas_that_agree_at_an_index_pass_and_others_fail() {
-        let mut story = HistoryBuilder::new();
-        story.observe(1, digest(1, 5, "x")).observe(2, digest(2, 5, "x")).observe(3, digest(3, 9, "y"));
-        assert_eq!(check(&story.history), CheckVerdict::Pass { judged: 1 });
-        story.observe(4, digest(2, 9, "z"));
-        assert_eq!(violation_kinds(&check(&story.history)), ["different state"]);
+        let mut builder = HistoryBuilder::new();
+        builder.observe(1, digest(1, 5, "x")).observe(2, digest(2, 5, "x")).observe(3, digest(3, 9, "y"));
+        assert_eq!(check(&builder.history), CheckVerdict::Pass { judged: 1 });
+        builder.observe(4, digest(2, 9, "z"));
+        assert_eq!(violation_kinds(&check(&builder.history)), ["different state"]);
     }
 
     #[test]
     fn a_replica_that_had_two_states_at_one_index_fails_and_one_alone_tells_nothing() {
-        let mut story = HistoryBuilder::new();
-        story.observe(1, digest(1, 5, "x"));
-        assert!(matches!(check(&story.history), CheckVerdict::Unknown { .. }));
-        story.observe(2, digest(1, 5, "y"));
-        assert_eq!(violation_kinds(&check(&story.history)), ["restless replica"]);
+        let mut builder = HistoryBuilder::new();
+        builder.observe(1, digest(1, 5, "x"));
+        assert!(matches!(check(&builder.history), CheckVerdict::Unknown { .. }));
+        builder.observe(2, digest(1, 5, "y"));
+        assert_eq!(violation_kinds(&check(&builder.history)), ["restless replica"]);
         assert!(matches!(check(&HistoryBuilder::new().history), CheckVerdict::NotApplicable { .. }));
     }
 }

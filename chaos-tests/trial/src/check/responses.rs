@@ -18,14 +18,14 @@ pub(super) fn check(history: &History, expect: &Expectations) -> CheckVerdict {
     let unserved = GroupOutages::from_history(history);
     let homes = shards_by_user(history);
     let form = validity::ResponseValidator::from_history(history);
-    let mut findings = ViolationCollector::default();
+    let mut violations = ViolationCollector::default();
     let mut failed: Vec<&ClientOperation> = Vec::new();
     for operation in history.operations.iter().filter(|operation| operation.call.is_query()) {
-        findings.checked_count += 1;
+        violations.checked_count += 1;
         match operation.recommendation() {
             Some(_) => {
-                form.check(operation, &mut findings);
-                check_coverage(history, operation, &unserved, &homes, &mut findings);
+                form.check(operation, &mut violations);
+                check_coverage(history, operation, &unserved, &homes, &mut violations);
             }
             None if is_unexcused_failure(operation, &spans) => failed.push(operation),
             None => {}
@@ -33,18 +33,18 @@ pub(super) fn check(history: &History, expect: &Expectations) -> CheckVerdict {
     }
     if failed.len() as u64 > expect.queries_fail_max {
         for operation in failed {
-            let why = match &operation.outcome {
+            let reason = match &operation.outcome {
                 CallOutcome::Rejected(refusal) | CallOutcome::Unknown(refusal) => {
                     format!("{}: {}", refusal.kind, refusal.message)
                 }
                 CallOutcome::Ok(_) => "it was answered with something else".to_owned(),
             };
             let what = format!(
-                "a query through {}, which lived, failed at {}: {why}",
+                "a query through {}, which lived, failed at {}: {reason}",
                 operation.gateway,
                 format_seconds(operation.called_us)
             );
-            findings.add("query failed", what, vec![operation.id], operation.returned_us);
+            violations.add("query failed", what, vec![operation.id], operation.returned_us);
         }
     }
     if let Some(p99_ms_max) = expect.p99_ms_max {
@@ -52,13 +52,13 @@ pub(super) fn check(history: &History, expect: &Expectations) -> CheckVerdict {
         if let Some(calm) = calm.filter(|calm| calm.p99_us > p99_ms_max * 1_000) {
             let what =
                 format!("without a fault p99 is {} ms; at most {p99_ms_max} ms are allowed", calm.p99_us / 1_000);
-            findings.add("slow", what, Vec::new(), None);
+            violations.add("slow", what, Vec::new(), None);
         }
     }
     if let Some(slower_max) = expect.slower_max {
-        slowdown::check(history, slower_max, &mut findings);
+        slowdown::check(history, slower_max, &mut violations);
     }
-    findings.into_verdict("nobody asked for recommendations")
+    violations.into_verdict("nobody asked for recommendations")
 }
 
 /// Returns true if a failed query counts against availability, which it does if its gateway was healthy throughout.
@@ -82,15 +82,15 @@ struct GroupOutages(BTreeMap<GroupName, Vec<(u64, u64)>>);
 
 impl GroupOutages {
     fn from_history(history: &History) -> GroupOutages {
-        let mut sightings: Vec<(u64, GroupName, bool)> = Vec::new();
-        for sighting in &history.observations {
-            if let Observation::Served { group, is_served } = &sighting.what {
-                sightings.push((sighting.at_us, *group, *is_served));
+        let mut observations: Vec<(u64, GroupName, bool)> = Vec::new();
+        for observation in &history.observations {
+            if let Observation::Served { group, is_served } = &observation.what {
+                observations.push((observation.at_us, *group, *is_served));
             }
         }
-        sightings.sort_by_key(|(at_us, ..)| *at_us);
+        observations.sort_by_key(|(at_us, ..)| *at_us);
         let mut times: BTreeMap<GroupName, Vec<(u64, u64)>> = BTreeMap::new();
-        for (at_us, group, is_served) in sightings {
+        for (at_us, group, is_served) in observations {
             let times = times.entry(group).or_default();
             match times.last_mut().filter(|(_, until)| *until == u64::MAX) {
                 Some(open) if is_served => open.1 = at_us,
@@ -103,7 +103,8 @@ impl GroupOutages {
 
     /// Returns the groups that were unavailable from before the call until after its return.
     fn unavailable_throughout(&self, operation: &ClientOperation) -> impl Iterator<Item = GroupName> {
-        let (called, returned) = (operation.called_us, operation.returned_us.unwrap_or(u64::MAX));
+        let called = operation.called_us;
+        let returned = operation.returned_us.unwrap_or(u64::MAX);
         let covers =
             move |times: &Vec<(u64, u64)>| times.iter().any(|(from, until)| *from <= called && returned <= *until);
         self.0.iter().filter(move |(_, times)| covers(times)).map(|(group, _)| *group)
@@ -124,11 +125,11 @@ fn check_coverage(
     operation: &ClientOperation,
     unserved: &GroupOutages,
     homes: &BTreeMap<&str, GroupName>,
-    findings: &mut ViolationCollector,
+    violations: &mut ViolationCollector,
 ) {
-    let Some(listing) = operation.recommendation() else { return };
-    let mut tell = |kind: &str, what: String| findings.add(kind, what, vec![operation.id], operation.returned_us);
-    let Some(coverage) = &listing.coverage else {
+    let Some(recommendation) = operation.recommendation() else { return };
+    let mut tell = |kind: &str, what: String| violations.add(kind, what, vec![operation.id], operation.returned_us);
+    let Some(coverage) = &recommendation.coverage else {
         tell("no coverage", format!("an answer of {} does not say what it saw", operation.gateway));
         return;
     };
@@ -138,13 +139,15 @@ fn check_coverage(
         .filter(|one| one.what == RecordedDegradationKind::MissingShard)
         .map(|one| one.shard)
         .collect();
-    let (asked, answered) = (u64::from(coverage.asked), u64::from(coverage.answered));
+    let asked = u64::from(coverage.asked);
+    let answered = u64::from(coverage.answered);
     if answered + missing.len() as u64 != asked {
         let what = format!("{answered} of {asked} shards answered and {} are told as missing", missing.len());
         tell("coverage does not add up", what);
     }
     // If the user's blocks cannot be read, the response is empty and no item shard is queried.
-    let is_withheld = listing.items.is_empty() && listing.has_degradation(RecordedDegradationKind::UserState);
+    let is_withheld =
+        recommendation.items.is_empty() && recommendation.has_degradation(RecordedDegradationKind::UserState);
     let asks_all = matches!(operation.call, ClientCall::Recommend { .. } | ClientCall::Popular { .. }) && !is_withheld;
     if asks_all && asked < u64::from(history.header.item_shards) {
         tell("shard not asked", format!("{asked} of {} item shards were asked", history.header.item_shards));
@@ -160,7 +163,7 @@ fn check_coverage(
             GroupName::Users(_) => {
                 let is_home = operation.call.user().and_then(|user| homes.get(user)) == Some(&group);
                 let is_asked = matches!(operation.call, ClientCall::Recommend { .. });
-                if is_home && is_asked && !listing.has_degradation(RecordedDegradationKind::UserState) {
+                if is_home && is_asked && !recommendation.has_degradation(RecordedDegradationKind::UserState) {
                     tell(
                         "coverage is false",
                         format!("nobody could serve {group}, the user's home, and the answer does not say so"),
@@ -170,7 +173,7 @@ fn check_coverage(
             _ => {}
         }
     }
-    if listing.is_personalized() && listing.has_degradation(RecordedDegradationKind::UserState) {
+    if recommendation.is_personalized() && recommendation.has_degradation(RecordedDegradationKind::UserState) {
         tell("coverage is false", "an answer is personal and says that it could not be".to_owned());
     }
 }
@@ -187,13 +190,13 @@ mod tests {
     use crate::names::MemberName;
 
     fn judged(tell: impl FnOnce(&mut HistoryBuilder)) -> CheckVerdict {
-        let mut story = HistoryBuilder::new();
-        tell(&mut story);
-        check(&story.history, &Expectations::default())
+        let mut builder = HistoryBuilder::new();
+        tell(&mut builder);
+        check(&builder.history, &Expectations::default())
     }
 
-    fn of(listing: RecordedRecommendation) -> Vec<String> {
-        violation_kinds(&judged(|story| discard(story.recommendation((5, 9), "u1", listing))))
+    fn of(recommendation: RecordedRecommendation) -> Vec<String> {
+        violation_kinds(&judged(|builder| discard(builder.recommendation((5, 9), "u1", recommendation))))
     }
 
     fn personal() -> RecordedRecommendation {
@@ -202,12 +205,12 @@ mod tests {
 
     #[test]
     fn whole_and_honestly_partial_answers_pass() {
-        for listing in [
+        for recommendation in [
             personal(),
             degraded(personal(), RecordedDegradationKind::MissingShard, "items/1"),
             degraded(personal(), RecordedDegradationKind::StaleItems, "items/1"),
         ] {
-            let verdict = judged(|story| discard(story.recommendation((5, 9), "u1", listing)));
+            let verdict = judged(|builder| discard(builder.recommendation((5, 9), "u1", recommendation)));
             assert!(verdict.is_pass(), "{verdict}");
         }
     }
@@ -229,18 +232,18 @@ mod tests {
             of(recorded_recommendation(RecordedItemSource::Model, &["i1", "i2", "i3", "i4"])),
             ["too many items"]
         );
-        let mut wrong = personal();
-        wrong.items.reverse();
-        assert_eq!(of(wrong), ["out of order"]);
+        let mut problems = personal();
+        problems.items.reverse();
+        assert_eq!(of(problems), ["out of order"]);
         let mut tied = recorded_recommendation(RecordedItemSource::Model, &["i2", "i1"]);
         tied.items.iter_mut().for_each(|item| item.score = 1.0);
         assert_eq!(of(tied), ["out of order"]);
-        let excluding = judged(|story| {
+        let excluding = judged(|builder| {
             let mut call = recommend("u1");
             if let ClientCall::Recommend { exclude, .. } = &mut call {
                 exclude.insert("i2".to_owned());
             }
-            story.call((5, 9), call, CallOutcome::Ok(crate::history::CallResponse::Listing(personal())));
+            builder.call((5, 9), call, CallOutcome::Ok(crate::history::CallResponse::Listing(personal())));
         });
         assert_eq!(violation_kinds(&excluding), ["excluded item shown"]);
     }
@@ -249,7 +252,7 @@ mod tests {
     fn a_score_that_the_version_cannot_give_is_a_mixture() {
         let range = |version, min, max| Observation::ScoreRange { version, min, max };
         let told = |min, max| {
-            judged(|story| discard(story.observe(0, range(1, min, max)).recommendation((5, 9), "u1", personal())))
+            judged(|builder| discard(builder.observe(0, range(1, min, max)).recommendation((5, 9), "u1", personal())))
         };
         assert!(told(5.0, 20.0).is_pass());
         assert_eq!(violation_kinds(&told(9.5, 20.0)), ["mixed versions"]);
@@ -282,8 +285,8 @@ mod tests {
         let down = |group| Observation::Served { group, is_served: false };
         let up = |group| Observation::Served { group, is_served: true };
         let items = |until: u64| {
-            judged(|story| {
-                story.observe(1, down(GroupName::Items(1))).observe(until, up(GroupName::Items(1))).recommendation(
+            judged(|builder| {
+                builder.observe(1, down(GroupName::Items(1))).observe(until, up(GroupName::Items(1))).recommendation(
                     (5, 9),
                     "u1",
                     personal(),
@@ -292,20 +295,20 @@ mod tests {
         };
         assert_eq!(violation_kinds(&items(20)), ["coverage is false"]);
         assert!(items(7).is_pass(), "it came back meanwhile");
-        let told = judged(|story| {
-            story.observe(1, down(GroupName::Items(1))).recommendation(
+        let told = judged(|builder| {
+            builder.observe(1, down(GroupName::Items(1))).recommendation(
                 (5, 9),
                 "u1",
                 degraded(personal(), RecordedDegradationKind::MissingShard, "items/1"),
             );
         });
         assert!(told.is_pass(), "{told}");
-        let home = |listing: RecordedRecommendation| {
-            judged(|story| {
-                story
+        let home = |recommendation: RecordedRecommendation| {
+            judged(|builder| {
+                builder
                     .event((0, 1), "a", RecordedEventOutcome::Accepted, "users/1@3")
                     .observe(2, down(GroupName::Users(1)));
-                story.recommendation((5, 9), "u1", listing);
+                builder.recommendation((5, 9), "u1", recommendation);
             })
         };
         assert_eq!(violation_kinds(&home(personal())), ["coverage is false"]);
@@ -321,38 +324,38 @@ mod tests {
 
     #[test]
     fn a_query_fails_where_its_gateway_lived_and_only_there() {
-        let failing = |story: &mut HistoryBuilder| discard(story.unknown((5, 9), recommend("u1")));
+        let failing = |builder: &mut HistoryBuilder| discard(builder.unknown((5, 9), recommend("u1")));
         assert_eq!(violation_kinds(&judged(failing)), ["query failed"]);
-        let dead = judged(|story| {
-            failing(story);
-            story.fault(4, "kill node-1", &[MemberName::node(1)]);
+        let dead = judged(|builder| {
+            failing(builder);
+            builder.fault(4, "kill node-1", &[MemberName::node(1)]);
         });
         assert!(dead.is_pass(), "{dead}");
-        let other = judged(|story| {
-            failing(story);
-            story.fault(4, "kill node-2", &[MemberName::node(2)]);
+        let other = judged(|builder| {
+            failing(builder);
+            builder.fault(4, "kill node-2", &[MemberName::node(2)]);
         });
         assert_eq!(violation_kinds(&other), ["query failed"]);
-        let told = judged(|story| {
-            let refusal = CallError { is_of_gateway: true, ..CallError::new("reset", "") };
-            story.call((5, 9), recommend("u1"), CallOutcome::Unknown(refusal));
+        let told = judged(|builder| {
+            let error_response = CallError { is_of_gateway: true, ..CallError::new("reset", "") };
+            builder.call((5, 9), recommend("u1"), CallOutcome::Unknown(error_response));
         });
         assert!(told.is_pass(), "{told}");
-        let mut story = HistoryBuilder::new();
-        failing(&mut story);
-        assert!(check(&story.history, &Expectations { queries_fail_max: 1, ..Expectations::default() }).is_pass());
+        let mut builder = HistoryBuilder::new();
+        failing(&mut builder);
+        assert!(check(&builder.history, &Expectations { queries_fail_max: 1, ..Expectations::default() }).is_pass());
     }
 
     #[test]
     fn figures_are_told_for_each_kind_of_fault_and_slow_answers_fail() {
-        let mut story = HistoryBuilder::new();
-        story.recommendation((0, 1_000), "u1", personal()).recommendation(
+        let mut builder = HistoryBuilder::new();
+        builder.recommendation((0, 1_000), "u1", personal()).recommendation(
             (10_000, 90_000),
             "u1",
             degraded(personal(), RecordedDegradationKind::MissingShard, "items/0"),
         );
-        story.fault(5_000, "kill node-2", &[MemberName::node(2)]).unknown((50_000, 60_000), recommend("u1"));
-        let classes = query_stats_by_fault(&story.history);
+        builder.fault(5_000, "kill node-2", &[MemberName::node(2)]).unknown((50_000, 60_000), recommend("u1"));
+        let classes = query_stats_by_fault(&builder.history);
         let calm = FaultQueryStats {
             kind: None,
             queries: 1,
@@ -367,7 +370,7 @@ mod tests {
         assert_eq!((kill.queries, kill.failed, kill.degraded, kill.max_us), (2, 1, 1, 80_000));
         let slow = |ms| {
             check(
-                &story.history,
+                &builder.history,
                 &Expectations { p99_ms_max: Some(ms), queries_fail_max: 1, ..Expectations::default() },
             )
         };

@@ -10,18 +10,18 @@ use crate::names::{GroupName, MemberName};
 use std::collections::BTreeMap;
 
 pub(super) fn check(history: &History) -> CheckVerdict {
-    let mut findings = ViolationCollector::default();
+    let mut violations = ViolationCollector::default();
     let spans = fault_spans(history);
-    check_log_positions_monotonic(history, &mut findings);
-    check_metadata_monotonic(history, &spans, &mut findings);
-    check_versions_monotonic(history, &spans, &mut findings);
-    check_schemas_monotonic(history, &spans, &mut findings);
-    findings.into_verdict("no event had a position, and no answer a version")
+    check_log_positions_monotonic(history, &mut violations);
+    check_metadata_monotonic(history, &spans, &mut violations);
+    check_versions_monotonic(history, &spans, &mut violations);
+    check_schemas_monotonic(history, &spans, &mut violations);
+    violations.into_verdict("no event had a position, and no answer a version")
 }
 
 /// Checks that a new event's log position is greater than every position of its shard that was acked before it was
 /// sent.
-fn check_log_positions_monotonic(history: &History, findings: &mut ViolationCollector) {
+fn check_log_positions_monotonic(history: &History, violations: &mut ViolationCollector) {
     let recoveries = ShardRecoveries::from_history(history);
     let mut placed: BTreeMap<GroupName, Vec<(u64, u64, u64, u64)>> = BTreeMap::new();
     for operation in &history.operations {
@@ -36,11 +36,12 @@ fn check_log_positions_monotonic(history: &History, findings: &mut ViolationColl
         placed.entry(position.group).or_default().push((operation.called_us, returned, position.index, operation.id));
     }
     for (group, mut calls) in placed {
-        findings.checked_count += calls.len() as u64;
+        violations.checked_count += calls.len() as u64;
         let mut by_return = calls.clone();
         by_return.sort_by_key(|(_, returned, ..)| *returned);
         calls.sort_unstable();
-        let (mut ended, mut newest) = (by_return.iter().peekable(), None::<(u64, u64)>);
+        let mut ended = by_return.iter().peekable();
+        let mut newest = None::<(u64, u64)>;
         for (called, _, index, id) in &calls {
             while let Some((_, _, index, id)) = ended.next_if(|(_, returned, ..)| returned < called) {
                 newest = newest.max(Some((*index, *id)));
@@ -50,7 +51,7 @@ fn check_log_positions_monotonic(history: &History, findings: &mut ViolationColl
                     "{group}@{index} was given to an event sent at {}, after @{newest} had been acked",
                     format_seconds(*called)
                 );
-                findings.add("position went back", what, vec![newest_id, *id], Some(*called));
+                violations.add("position went back", what, vec![newest_id, *id], Some(*called));
             }
         }
     }
@@ -79,7 +80,8 @@ fn for_each_regression<T: Ord + Copy>(
 ) {
     let mut by_return = turn.to_vec();
     by_return.sort_by_key(|operation| operation.returned_us);
-    let (mut ended, mut newest) = (by_return.into_iter().peekable(), None::<(T, &ClientOperation)>);
+    let mut ended = by_return.into_iter().peekable();
+    let mut newest = None::<(T, &ClientOperation)>;
     for operation in turn {
         while let Some(earlier) =
             ended.next_if(|earlier| earlier.returned_us.is_some_and(|end| end < operation.called_us))
@@ -96,11 +98,11 @@ fn for_each_regression<T: Ord + Copy>(
 }
 
 /// Checks that a gateway's metadata index never decreases, unless the gateway may have restarted.
-fn check_metadata_monotonic(history: &History, spans: &[FaultSpan], findings: &mut ViolationCollector) {
+fn check_metadata_monotonic(history: &History, spans: &[FaultSpan], violations: &mut ViolationCollector) {
     let is_read =
         |operation: &ClientOperation| matches!(operation.call, ClientCall::ReadCatalog {}).then_some(operation.gateway);
     for (gateway, turn) in group_acked_operations(history, is_read) {
-        findings.checked_count += turn.len() as u64;
+        violations.checked_count += turn.len() as u64;
         let index = |operation: &ClientOperation| match operation.response() {
             Some(CallResponse::Catalog { index, .. }) => Some(*index),
             _ => None,
@@ -108,7 +110,7 @@ fn check_metadata_monotonic(history: &History, spans: &[FaultSpan], findings: &m
         for_each_regression(&turn, index, |earlier, newest, later, now| {
             if !may_have_restarted(spans, gateway, earlier, later) {
                 let what = format!("{gateway} told of catalog {now} after it had told of {newest}");
-                findings.add("catalog went back", what, vec![earlier.id, later.id], later.returned_us);
+                violations.add("catalog went back", what, vec![earlier.id, later.id], later.returned_us);
             }
         });
     }
@@ -119,7 +121,7 @@ const MAX_SCHEMA_PROPAGATION_US: u64 = 5_000_000;
 
 /// Checks that all gateways agree on the content of each schema revision, that a gateway's revision never decreases
 /// unless it lost its disk, and that every gateway learns the acked revision after healing.
-fn check_schemas_monotonic(history: &History, spans: &[FaultSpan], findings: &mut ViolationCollector) {
+fn check_schemas_monotonic(history: &History, spans: &[FaultSpan], violations: &mut ViolationCollector) {
     let said = |operation: &ClientOperation| match operation.response() {
         Some(CallResponse::Schema { revision, weight }) => Some((*revision, *weight)),
         _ => None,
@@ -132,20 +134,20 @@ fn check_schemas_monotonic(history: &History, spans: &[FaultSpan], findings: &mu
     let writes: Vec<(u64, &ClientOperation)> = writes.filter_map(|one| Some((said(one)?.0, one))).collect();
     for operation in &history.operations {
         let Some((revision, weight)) = said(operation) else { continue };
-        findings.checked_count += 1;
+        violations.checked_count += 1;
         let (first, id) = *known.entry(revision).or_insert((weight, operation.id));
         if first != weight {
             let what = format!("likes weigh {first} and {weight} in revision {revision} of the schema");
-            findings.add("two schemas of one revision", what, vec![id, operation.id], operation.returned_us);
+            violations.add("two schemas of one revision", what, vec![id, operation.id], operation.returned_us);
         }
-        let begun = operation.called_us.saturating_sub(MAX_SCHEMA_PROPAGATION_US);
-        let acked = writes.iter().filter(|(_, write)| write.acked_us().is_some_and(|acked| acked < begun));
+        let started = operation.called_us.saturating_sub(MAX_SCHEMA_PROPAGATION_US);
+        let acked = writes.iter().filter(|(_, write)| write.acked_us().is_some_and(|acked| acked < started));
         if let Some((newest, write)) = acked.max_by_key(|(newest, _)| *newest)
-            && begun >= healed
+            && started >= healed
             && *newest > revision
         {
             let what = format!("{} has revision {revision} of the schema, and {newest} was acked", operation.gateway);
-            findings.add("schema not known", what, vec![write.id, operation.id], operation.returned_us);
+            violations.add("schema not known", what, vec![write.id, operation.id], operation.returned_us);
         }
     }
     for (gateway, turn) in group_acked_operations(history, is_read) {
@@ -156,7 +158,7 @@ fn check_schemas_monotonic(history: &History, spans: &[FaultSpan], findings: &mu
                 let until = later.returned_us.unwrap_or(u64::MAX);
                 if !spans.iter().any(|span| loses_disk(span, gateway) && span.overlaps(0, until)) {
                     let what = format!("{gateway} had revision {newest} of the schema and then {now}");
-                    findings.add("schema went back", what, vec![earlier.id, later.id], later.returned_us);
+                    violations.add("schema went back", what, vec![earlier.id, later.id], later.returned_us);
                 }
             },
         );
@@ -198,19 +200,23 @@ fn may_have_restarted(
 
 /// Checks that a client sees model versions in activation order. This must hold on one gateway unless it restarts.
 /// Across gateways it must hold if the client sent its session token and no fault was active.
-fn check_versions_monotonic(history: &History, spans: &[FaultSpan], findings: &mut ViolationCollector) {
+fn check_versions_monotonic(history: &History, spans: &[FaultSpan], violations: &mut ViolationCollector) {
     let Some(order) = ActivationOrder::from_history(history) else { return };
-    let is_answer =
-        |operation: &ClientOperation| operation.recommendation().is_some_and(|listing| listing.version.is_some());
+    let is_answer = |operation: &ClientOperation| {
+        operation.recommendation().is_some_and(|recommendation| recommendation.version.is_some())
+    };
     let rank = |operation: &ClientOperation| {
-        operation.recommendation().and_then(|listing| listing.version).and_then(|version| order.rank(version))
+        operation
+            .recommendation()
+            .and_then(|recommendation| recommendation.version)
+            .and_then(|version| order.rank(version))
     };
     let through = |operation: &ClientOperation| is_answer(operation).then_some((operation.client, operation.gateway));
     for ((client, gateway), turn) in group_acked_operations(history, through) {
-        findings.checked_count += turn.len() as u64;
+        violations.checked_count += turn.len() as u64;
         for_each_regression(&turn, rank, |earlier, newest, later, now| {
             if !may_have_restarted(spans, gateway, earlier, later) {
-                report_version_regression(findings, client, (earlier, newest), (later, now));
+                report_version_regression(violations, client, (earlier, newest), (later, now));
             }
         });
     }
@@ -223,20 +229,20 @@ fn check_versions_monotonic(history: &History, spans: &[FaultSpan], findings: &m
             let until = later.returned_us.unwrap_or(u64::MAX);
             let is_calm = !spans.iter().any(|span| span.overlaps(earlier.called_us, until));
             if is_calm && earlier.gateway != later.gateway {
-                report_version_regression(findings, client, (earlier, newest), (later, now));
+                report_version_regression(violations, client, (earlier, newest), (later, now));
             }
         });
     }
 }
 
 fn report_version_regression(
-    findings: &mut ViolationCollector,
+    violations: &mut ViolationCollector,
     client: u32,
     earlier: (&ClientOperation, u64),
     later: (&ClientOperation, u64),
 ) {
     let version = |operation: &ClientOperation| {
-        operation.recommendation().and_then(|listing| listing.version).unwrap_or_default()
+        operation.recommendation().and_then(|recommendation| recommendation.version).unwrap_or_default()
     };
     let what = format!(
         "client {client} was answered with version {} by {} after version {} by {}",
@@ -245,7 +251,7 @@ fn report_version_regression(
         version(earlier.0),
         earlier.0.gateway
     );
-    findings.add("version went back", what, vec![earlier.0.id, later.0.id], later.0.returned_us);
+    violations.add("version went back", what, vec![earlier.0.id, later.0.id], later.0.returned_us);
 }
 
 /// The order in which model versions were activated.
@@ -313,21 +319,21 @@ mod tests {
     }
 
     fn judged(tell: impl FnOnce(&mut HistoryBuilder)) -> CheckVerdict {
-        let mut story = HistoryBuilder::new();
-        tell(&mut story);
-        check(&story.history)
+        let mut builder = HistoryBuilder::new();
+        tell(&mut builder);
+        check(&builder.history)
     }
 
     #[test]
     fn positions_that_rise_pass_and_those_beside_each_other_may_do_either() {
-        let verdict = judged(|story| {
-            story.event((0, 5), "a", RecordedEventOutcome::Accepted, "users/0@3").event(
+        let verdict = judged(|builder| {
+            builder.event((0, 5), "a", RecordedEventOutcome::Accepted, "users/0@3").event(
                 (3, 9),
                 "b",
                 RecordedEventOutcome::Accepted,
                 "users/0@2",
             );
-            story.event((10, 12), "c", RecordedEventOutcome::Accepted, "users/0@4").event(
+            builder.event((10, 12), "c", RecordedEventOutcome::Accepted, "users/0@4").event(
                 (10, 12),
                 "d",
                 RecordedEventOutcome::Accepted,
@@ -339,8 +345,8 @@ mod tests {
 
     #[test]
     fn a_position_behind_one_that_was_acked_before_fails() {
-        let verdict = judged(|story| {
-            story.event((0, 5), "a", RecordedEventOutcome::Accepted, "users/0@3").event(
+        let verdict = judged(|builder| {
+            builder.event((0, 5), "a", RecordedEventOutcome::Accepted, "users/0@3").event(
                 (6, 9),
                 "b",
                 RecordedEventOutcome::Accepted,
@@ -353,33 +359,33 @@ mod tests {
     #[test]
     fn a_gateway_whose_catalog_goes_back_fails_unless_it_was_started_anew() {
         let catalog = |index| CallOutcome::Ok(CallResponse::Catalog { live_version: 1, index });
-        let read = |story: &mut HistoryBuilder| {
-            story.call((0, 1), ClientCall::ReadCatalog {}, catalog(7)).call(
+        let read = |builder: &mut HistoryBuilder| {
+            builder.call((0, 1), ClientCall::ReadCatalog {}, catalog(7)).call(
                 (10, 11),
                 ClientCall::ReadCatalog {},
                 catalog(6),
             );
         };
         assert_eq!(violation_kinds(&judged(read)), ["catalog went back"]);
-        let renewed = judged(|story| {
-            read(story);
-            story.fault(5, "restart node-1", &[MemberName::node(1)]);
+        let renewed = judged(|builder| {
+            read(builder);
+            builder.fault(5, "restart node-1", &[MemberName::node(1)]);
         });
         assert!(renewed.is_pass(), "{renewed}");
     }
 
     #[test]
     fn a_client_that_is_answered_with_an_older_version_by_the_same_gateway_fails() {
-        let back = |story: &mut HistoryBuilder| {
-            discard(story.recommendation((0, 1), "u1", of_version(2)).recommendation((5, 6), "u1", of_version(1)))
+        let back = |builder: &mut HistoryBuilder| {
+            discard(builder.recommendation((0, 1), "u1", of_version(2)).recommendation((5, 6), "u1", of_version(1)))
         };
         assert_eq!(violation_kinds(&judged(back)), ["version went back"]);
-        let beside = judged(|story| {
-            discard(story.recommendation((0, 9), "u1", of_version(2)).recommendation((5, 6), "u1", of_version(1)))
+        let beside = judged(|builder| {
+            discard(builder.recommendation((0, 9), "u1", of_version(2)).recommendation((5, 6), "u1", of_version(1)))
         });
         assert!(beside.is_pass(), "{beside}");
-        let elsewhere = judged(|story| {
-            story.recommendation((0, 1), "u1", of_version(2)).with_client(1, 2).recommendation(
+        let elsewhere = judged(|builder| {
+            builder.recommendation((0, 1), "u1", of_version(2)).with_client(1, 2).recommendation(
                 (5, 6),
                 "u1",
                 of_version(1),
@@ -390,37 +396,37 @@ mod tests {
 
     #[test]
     fn a_token_holds_through_another_gateway_while_nothing_is_broken() {
-        let ask = |story: &mut HistoryBuilder, times, version| {
+        let ask = |builder: &mut HistoryBuilder, times, version| {
             let mut call = recommend("u1");
             if let ClientCall::Recommend { session, .. } = &mut call {
                 *session = Some("token".to_owned());
             }
-            story.call(times, call, CallOutcome::Ok(CallResponse::Listing(of_version(version))));
+            builder.call(times, call, CallOutcome::Ok(CallResponse::Listing(of_version(version))));
         };
-        let back = |story: &mut HistoryBuilder| {
-            ask(story, (0, 1), 2);
-            story.with_client(1, 2);
-            ask(story, (5, 6), 1);
+        let back = |builder: &mut HistoryBuilder| {
+            ask(builder, (0, 1), 2);
+            builder.with_client(1, 2);
+            ask(builder, (5, 6), 1);
         };
         assert_eq!(violation_kinds(&judged(back)), ["version went back"]);
-        let broken = judged(|story| {
-            back(story);
-            story.fault(2, "partition node-2 from rest", &[MemberName::node(2)]);
+        let broken = judged(|builder| {
+            back(builder);
+            builder.fault(2, "partition node-2 from rest", &[MemberName::node(2)]);
         });
         assert!(broken.is_pass(), "{broken}");
     }
 
     #[test]
     fn a_rollback_makes_the_older_version_the_newer() {
-        let verdict = judged(|story| {
+        let verdict = judged(|builder| {
             let activated = |version, epoch| CallOutcome::Ok(CallResponse::Activated { version, epoch });
-            story.call((0, 1), ClientCall::Activate { version: 2 }, activated(2, 2)).recommendation(
+            builder.call((0, 1), ClientCall::Activate { version: 2 }, activated(2, 2)).recommendation(
                 (2, 3),
                 "u1",
                 of_version(2),
             );
-            story.call((4, 5), ClientCall::RollBack {}, activated(1, 3)).recommendation((6, 7), "u1", of_version(1));
-            story.recommendation((8, 9), "u1", of_version(2));
+            builder.call((4, 5), ClientCall::RollBack {}, activated(1, 3)).recommendation((6, 7), "u1", of_version(1));
+            builder.recommendation((8, 9), "u1", of_version(2));
         });
         assert_eq!(violation_kinds(&verdict), ["version went back"]);
         let CheckVerdict::Fail { evidence, .. } = verdict else { panic!("checked above") };
@@ -435,39 +441,40 @@ mod tests {
     fn a_schema_is_one_for_all_and_no_gateway_goes_back() {
         let schema = |revision, weight| CallOutcome::Ok(CallResponse::Schema { revision, weight });
         let told = |tell: &dyn Fn(&mut HistoryBuilder)| {
-            let mut story = HistoryBuilder::new();
-            tell(&mut story);
-            check(&story.history)
+            let mut builder = HistoryBuilder::new();
+            tell(&mut builder);
+            check(&builder.history)
         };
-        let (set, second) = (ClientCall::SetSchema { weight: 3 }, 1_000_000);
-        let fine = told(&|story| {
-            story.call((0, 5), set.clone(), schema(2, 3)).call((6, 9), ClientCall::ReadSchema {}, schema(1, 1));
-            story.phase(10, RunPhase::Converge).call(
+        let set = ClientCall::SetSchema { weight: 3 };
+        let second = 1_000_000;
+        let fine = told(&|builder| {
+            builder.call((0, 5), set.clone(), schema(2, 3)).call((6, 9), ClientCall::ReadSchema {}, schema(1, 1));
+            builder.phase(10, RunPhase::Converge).call(
                 (9 * second, 9 * second + 1),
                 ClientCall::ReadSchema {},
                 schema(2, 3),
             );
         });
         assert!(fine.is_pass(), "{fine}");
-        let two = told(&|story| {
-            story.call((0, 5), set.clone(), schema(2, 3)).with_client(1, 2).call(
+        let two = told(&|builder| {
+            builder.call((0, 5), set.clone(), schema(2, 3)).with_client(1, 2).call(
                 (6, 9),
                 ClientCall::ReadSchema {},
                 schema(2, 1),
             );
         });
         assert_eq!(violation_kinds(&two), ["two schemas of one revision"]);
-        let back = told(&|story| {
-            story.call((0, 5), ClientCall::ReadSchema {}, schema(2, 3)).call(
+        let back = told(&|builder| {
+            builder.call((0, 5), ClientCall::ReadSchema {}, schema(2, 3)).call(
                 (6, 9),
                 ClientCall::ReadSchema {},
                 schema(1, 1),
             );
         });
         assert_eq!(violation_kinds(&back), ["schema went back"]);
-        let late = told(&|story| {
-            story.call((0, 5), set.clone(), schema(2, 3)).phase(6, RunPhase::Converge).with_client(1, 2);
-            story.call((9 * second, 9 * second + 1), ClientCall::ReadSchema {}, schema(1, 1));
+        let late = told(&|builder| {
+            builder.call((0, 5), set.clone(), schema(2, 3)).phase(6, RunPhase::Converge).with_client(1, 2);
+            builder.call((9 * second, 9 * second + 1), ClientCall::ReadSchema {}, schema(1, 1));
         });
         assert_eq!(violation_kinds(&late), ["schema not known"]);
     }

@@ -13,18 +13,18 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Builds a valid history of 16 concurrent clients, in which each call takes effect halfway through its duration.
 fn large_history(count: u64) -> HistoryBuilder {
-    let mut story = HistoryBuilder { history: History::new(header()), client: 1, gateway: MemberName::node(1) };
+    let mut builder = HistoryBuilder { history: History::new(header()), client: 1, gateway: MemberName::node(1) };
     let workload = Workload { users: 200, items: 400, erase_percent: 1, ..Workload::default() };
     let mut users: BTreeMap<String, (RecordedConsent, BTreeSet<String>, u64)> = BTreeMap::new();
     let mut kept: BTreeMap<String, (String, String)> = BTreeMap::new();
-    story.phase(0, RunPhase::Baseline).phase(count * 60 + 2_000_000, RunPhase::Converge);
+    builder.phase(0, RunPhase::Baseline).phase(count * 60 + 2_000_000, RunPhase::Converge);
     for number in 0..count {
         let call =
             if number % 3 == 0 { workload.generate_read(7, number) } else { workload.generate_write(7, "e", number) };
         let is_unknown = number % 97 == 0 && !call.is_read();
         let user = call.user().unwrap_or_default().to_owned();
         let state = users.entry(user.clone()).or_default();
-        let answer = match &call {
+        let response = match &call {
             ClientCall::Event { event_id, user, item, .. } => {
                 state.2 += 1;
                 kept.insert(event_id.clone(), (user.clone(), item.clone()));
@@ -58,7 +58,7 @@ fn large_history(count: u64) -> HistoryBuilder {
             continue; // attributes are not kept here
         }
         let outcome =
-            if is_unknown { CallOutcome::Unknown(CallError::new("timeout", "")) } else { CallOutcome::Ok(answer) };
+            if is_unknown { CallOutcome::Unknown(CallError::new("timeout", "")) } else { CallOutcome::Ok(response) };
         let called_us = number * 60;
         let operation = ClientOperation {
             id: number,
@@ -69,19 +69,20 @@ fn large_history(count: u64) -> HistoryBuilder {
             returned_us: Some(called_us + 900),
             outcome,
         };
-        story.history.operations.push(operation);
+        builder.history.operations.push(operation);
     }
     for (event_id, (user, item)) in &kept {
-        story.observe(0, Observation::Exported { event_id: event_id.clone(), user: user.clone(), item: item.clone() });
+        builder
+            .observe(0, Observation::Exported { event_id: event_id.clone(), user: user.clone(), item: item.clone() });
     }
-    story.observe(0, Observation::ExportEnd { events: kept.len() as u64 });
-    story
+    builder.observe(0, Observation::ExportEnd { events: kept.len() as u64 });
+    builder
 }
 
 #[test]
 fn a_hundred_thousand_operations_are_judged_and_one_wrong_read_among_them_is_found() {
-    let mut story = large_history(100_000);
-    let verdict = |story: &HistoryBuilder, checker| run_checker(checker, &story.history, &Expectations::default());
+    let mut builder = large_history(100_000);
+    let verdict = |builder: &HistoryBuilder, checker| run_checker(checker, &builder.history, &Expectations::default());
     for checker in [
         CheckerKind::Events,
         CheckerKind::Sessions,
@@ -89,17 +90,17 @@ fn a_hundred_thousand_operations_are_judged_and_one_wrong_read_among_them_is_fou
         CheckerKind::Consent,
         CheckerKind::Linearizability,
     ] {
-        let verdict = verdict(&story, checker);
+        let verdict = verdict(&builder, checker);
         assert!(verdict.is_pass(), "{checker}: {verdict}");
     }
     // Corrupt the result of the last consent read.
-    let read = story.history.operations.iter_mut().rev().find_map(|operation| match &mut operation.outcome {
+    let read = builder.history.operations.iter_mut().rev().find_map(|operation| match &mut operation.outcome {
         CallOutcome::Ok(CallResponse::Consent(consent)) => Some(consent),
         _ => None,
     });
     let read = read.unwrap();
     read.collect = !read.collect;
-    assert!(verdict(&story, CheckerKind::Linearizability).is_fail());
+    assert!(verdict(&builder, CheckerKind::Linearizability).is_fail());
 }
 
 #[test]
@@ -117,10 +118,10 @@ fn a_judgement_passes_only_where_nothing_is_wrong_and_nothing_is_open() {
 
 #[test]
 fn one_kind_of_violation_does_not_hide_another() {
-    let mut findings = ViolationCollector::default();
-    (0..1_000).for_each(|number| findings.add("many", number.to_string(), Vec::new(), None));
-    findings.add("rare", String::new(), Vec::new(), None);
-    let CheckVerdict::Fail { count, evidence } = findings.into_verdict("") else { panic!("something is wrong") };
+    let mut violations = ViolationCollector::default();
+    (0..1_000).for_each(|number| violations.add("many", number.to_string(), Vec::new(), None));
+    violations.add("rare", String::new(), Vec::new(), None);
+    let CheckVerdict::Fail { count, evidence } = violations.into_verdict("") else { panic!("something is wrong") };
     assert_eq!((count, evidence.len()), (1_001, MAX_REPORTED_VIOLATIONS_PER_KIND + 1));
 }
 

@@ -48,7 +48,7 @@ impl<R: BufRead> HistoryReader<R> {
     /// Fails with the line number if a line is unreadable or invalid, or if the header is missing, repeated or of
     /// another format version.
     pub fn read_history(mut self) -> Result<History, HistoryReadError> {
-        let bad = |line: usize, why: String| HistoryReadError::InvalidRecord { line, why };
+        let bad = |line: usize, reason: String| HistoryReadError::InvalidRecord { line, why: reason };
         let header = match self.next().transpose()? {
             Some(HistoryRecord::Header(header)) => header,
             _ => return Err(bad(1, "the first record is the header".to_owned())),
@@ -74,7 +74,7 @@ impl<R: BufRead> HistoryReader<R> {
             let count = bounded
                 .read_until(b'\n', &mut bytes)
                 .map_err(|source| HistoryReadError::Io { line: self.line, source })?;
-            let bad = |why: String| HistoryReadError::InvalidRecord { line: self.line, why };
+            let bad = |reason: String| HistoryReadError::InvalidRecord { line: self.line, why: reason };
             if count == 0 {
                 return Ok(None);
             }
@@ -125,7 +125,9 @@ impl History {
         self.operations
             .iter()
             .try_for_each(|operation| write_record(to, &HistoryRecord::Operation(operation.clone())))?;
-        self.observations.iter().try_for_each(|sighting| write_record(to, &HistoryRecord::Observed(sighting.clone())))
+        self.observations
+            .iter()
+            .try_for_each(|observation| write_record(to, &HistoryRecord::Observed(observation.clone())))
     }
 
     /// Reads a complete history.
@@ -174,7 +176,8 @@ mod tests {
             CallOutcome::Ok(CallResponse::Catalog { live_version: 1, index: 4 }),
         );
         story.export(&["a"]);
-        let (group, member) = (GroupName::Metadata, MemberName::coordinator(1));
+        let group = GroupName::Metadata;
+        let member = MemberName::coordinator(1);
         story
             .observe(9, Observation::Leader { group, term: 3, member })
             .observe(9, Observation::Seen { what: ObservationKind::Truncations, count: 2 });
@@ -192,7 +195,8 @@ mod tests {
 
     #[test]
     fn a_history_is_read_as_it_was_written() {
-        let (history, mut lines) = (story(), Vec::new());
+        let history = story();
+        let mut lines = Vec::new();
         history.write(&mut lines).unwrap();
         assert_eq!(History::read(&lines[..]).unwrap(), history);
     }

@@ -55,8 +55,8 @@ impl Nemesis {
     }
 
     /// Performs all actions that are due at `now_ms`. Expired faults are undone before new ones are injected.
-    pub fn advance(&mut self, world: &mut (impl FaultBackend + ?Sized), now_ms: u64) -> Vec<NemesisAction> {
-        let mut done = self.undo_expired_faults(world, now_ms);
+    pub fn advance(&mut self, backend: &mut (impl FaultBackend + ?Sized), now_ms: u64) -> Vec<NemesisAction> {
+        let mut done = self.undo_expired_faults(backend, now_ms);
         while let Some(place) = self.upcoming.front().copied() {
             if self.step(place).at_ms > now_ms {
                 break;
@@ -65,8 +65,8 @@ impl Nemesis {
             self.waiting.push(place);
         }
         for place in std::mem::take(&mut self.waiting) {
-            match self.step(place).trigger.map_or(Ok(true), |trigger| world.is_triggered(&trigger)) {
-                Ok(true) => done.push(self.start_step(world, place, now_ms)),
+            match self.step(place).trigger.map_or(Ok(true), |trigger| backend.is_triggered(&trigger)) {
+                Ok(true) => done.push(self.start_step(backend, place, now_ms)),
                 Ok(false) => self.waiting.push(place),
                 Err(why) => done.push(self.skip_step(place, why)),
             }
@@ -89,15 +89,16 @@ impl Nemesis {
         &self.schedule.steps[place]
     }
 
-    fn skip_step(&self, place: usize, why: String) -> NemesisAction {
+    fn skip_step(&self, place: usize, reason: String) -> NemesisAction {
         let fault = self.step(place).fault.clone();
-        NemesisAction { step: place, fault, is_end: false, result: InjectionResult::Skipped { why } }
+        NemesisAction { step: place, fault, is_end: false, result: InjectionResult::Skipped { why: reason } }
     }
 
-    fn start_step(&mut self, world: &mut (impl FaultBackend + ?Sized), place: usize, now_ms: u64) -> NemesisAction {
+    fn start_step(&mut self, backend: &mut (impl FaultBackend + ?Sized), place: usize, now_ms: u64) -> NemesisAction {
         let step = self.step(place);
-        let (fault, length) = (step.fault.clone(), step.duration_ms);
-        let applied = world.inject(&fault, self.schedule.seed_for_step(step));
+        let fault = step.fault.clone();
+        let length = step.duration_ms;
+        let applied = backend.inject(&fault, self.schedule.seed_for_step(step));
         if let (InjectionResult::Installed { on, .. }, Some(length)) = (&applied, length)
             && let Some(end) = fault.inverse(on)
         {
@@ -106,12 +107,12 @@ impl Nemesis {
         NemesisAction { step: place, fault, is_end: false, result: applied }
     }
 
-    fn undo_expired_faults(&mut self, world: &mut (impl FaultBackend + ?Sized), now_ms: u64) -> Vec<NemesisAction> {
+    fn undo_expired_faults(&mut self, backend: &mut (impl FaultBackend + ?Sized), now_ms: u64) -> Vec<NemesisAction> {
         let (mut over, open): (Vec<_>, Vec<_>) = self.pending_undos.drain(..).partition(|(at_ms, ..)| *at_ms <= now_ms);
         self.pending_undos = open;
         over.sort_by_key(|(at_ms, place, _)| (*at_ms, *place));
         let ended = over.into_iter().map(|(_, step, fault)| {
-            let applied = world.inject(&fault, self.schedule.seed);
+            let applied = backend.inject(&fault, self.schedule.seed);
             NemesisAction { step, fault, is_end: true, result: applied }
         });
         ended.collect()

@@ -42,8 +42,8 @@ impl FaultBackend for FakeBackend {
 
     fn inject(&mut self, fault: &Fault, seed: u64) -> InjectionResult {
         self.done.push(fault.to_string());
-        let scene = self.cluster_roles();
-        InjectionResult::injected("done", fault.target().map(|target| target.resolve(&scene, seed)).unwrap_or_default())
+        let roles = self.cluster_roles();
+        InjectionResult::injected("done", fault.target().map(|target| target.resolve(&roles, seed)).unwrap_or_default())
     }
 }
 
@@ -164,11 +164,11 @@ fn a_failing_schedule_shrinks_to_the_steps_that_matter() {
     // The run fails if packet loss begins on any member while node 2 is paused.
     let mut tries = 0;
     let fails = |schedule: &FaultSchedule| {
-        let scene = FakeBackend::default().cluster_roles();
+        let roles = FakeBackend::default().cluster_roles();
         let hits = |step: &FaultStep, kind: FaultKind| {
             let two = [MemberName::node(2)];
             step.fault.kind() == kind
-                && step.fault.target().is_some_and(|on| two.iter().all(|one| on.resolve(&scene, 1).contains(one)))
+                && step.fault.target().is_some_and(|on| two.iter().all(|one| on.resolve(&roles, 1).contains(one)))
         };
         tries += 1;
         let pauses = schedule.steps.iter().filter(|step| hits(step, FaultKind::Pause));
@@ -214,7 +214,7 @@ fn lines_of_a_person_are_read() {
         schedule.steps[1],
         FaultStep::with_duration(2_000, 500, Fault::Kill(FaultTarget::LeaderOf(GroupName::Users(3))))
     );
-    for wrong in ["", "seed x", "seed 1\n5 kill node-1", "seed 1\n5ms", "seed 1\n5ms when night kill node-1"] {
-        assert!(wrong.parse::<FaultSchedule>().is_err(), "{wrong}");
+    for problems in ["", "seed x", "seed 1\n5 kill node-1", "seed 1\n5ms", "seed 1\n5ms when night kill node-1"] {
+        assert!(problems.parse::<FaultSchedule>().is_err(), "{problems}");
     }
 }

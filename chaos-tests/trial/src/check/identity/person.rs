@@ -32,8 +32,8 @@ fn merge_involves(merge: &IdentityOperation, user: &str) -> bool {
 impl<'a> PersonHistories<'a> {
     pub(super) fn from_history(history: &'a History) -> PersonHistories<'a> {
         let mut operations = Vec::new();
-        for sighting in &history.observations {
-            if let Observation::IdentityOperation { operation } = &sighting.what {
+        for observation in &history.observations {
+            if let Observation::IdentityOperation { operation } = &observation.what {
                 operations.push(operation);
             }
         }

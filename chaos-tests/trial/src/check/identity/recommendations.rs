@@ -9,22 +9,26 @@ use crate::history::{ConsentFlag, IdentityCall, IdentityOperation, IdentityOutco
 /// Nothing is stored while one of these flags is off.
 const FLAGS_TO_STORE: [ConsentFlag; 2] = [ConsentFlag::Collect, ConsentFlag::Recommend];
 
-pub(super) fn check_response(person: &PersonHistory<'_>, query: &IdentityOperation, findings: &mut ViolationCollector) {
+pub(super) fn check_response(
+    person: &PersonHistory<'_>,
+    query: &IdentityOperation,
+    violations: &mut ViolationCollector,
+) {
     let IdentityOutcome::Answer { items, is_personal, has_user_state, .. } = &query.outcome else { return };
     let seen = RecordRead::from_operation(query);
     if *is_personal && let Some(opt_out) = person.opt_out_in_force(&query.user, ConsentFlag::Recommend, seen.from_us) {
-        seen.report(findings, "personal after opt-out", format!("the answer is personal after {opt_out}"));
+        seen.report(violations, "personal after opt-out", format!("the answer is personal after {opt_out}"));
     }
     if !has_user_state {
         return;
     }
     let blocks = person.blocks_in_force(&query.user, seen.from_us, seen.until_us);
     for block in items.iter().filter_map(|item| blocks.get(item.as_str())) {
-        seen.report(findings, "blocked item shown", format!("the answer has the item of {block}"));
+        seen.report(violations, "blocked item shown", format!("the answer has the item of {block}"));
     }
 }
 
-pub(super) fn check_stored(person: &PersonHistory<'_>, read: &IdentityOperation, findings: &mut ViolationCollector) {
+pub(super) fn check_stored(person: &PersonHistory<'_>, read: &IdentityOperation, violations: &mut ViolationCollector) {
     let IdentityOutcome::StoredAnswers(stored) = &read.outcome else { return };
     let seen = RecordRead::from_operation(read);
     let mut unexplained = stored.len();
@@ -36,13 +40,13 @@ pub(super) fn check_stored(person: &PersonHistory<'_>, read: &IdentityOperation,
         };
         if stored.contains(recommendation_id) {
             unexplained = unexplained.saturating_sub(1);
-            check_may_be_stored(person, query, &seen, findings);
+            check_may_be_stored(person, query, &seen, violations);
         } else if must_be_stored(person, query, recommendation_id, read) {
-            seen.report(findings, "stored answer lost", format!("the answer to {query} was stored and is missing"));
+            seen.report(violations, "stored answer lost", format!("the answer to {query} was stored and is missing"));
         }
     }
     if unexplained > unknown_queries {
-        seen.report(findings, "foreign answer", format!("{stored:?} has more answers than this person got"));
+        seen.report(violations, "foreign answer", format!("{stored:?} has more answers than this person got"));
     }
 }
 
@@ -50,11 +54,11 @@ fn check_may_be_stored<'a>(
     person: &PersonHistory<'a>,
     query: &'a IdentityOperation,
     seen: &RecordRead,
-    findings: &mut ViolationCollector,
+    violations: &mut ViolationCollector,
 ) {
     for flag in FLAGS_TO_STORE {
         if let Some(opt_out) = person.opt_out_in_force(&query.user, flag, query.called_us) {
-            seen.report(findings, "answer stored after opt-out", format!("{query} was stored after {opt_out}"));
+            seen.report(violations, "answer stored after opt-out", format!("{query} was stored after {opt_out}"));
         }
     }
     // Recommendations are stored in the background. One that arrives after an erasure is recognized by its timestamp,
@@ -62,7 +66,7 @@ fn check_may_be_stored<'a>(
     if !person.has_clock_skew
         && let Some(erasure) = person.erasure_covering(query, seen.from_us)
     {
-        seen.report(findings, "erased answer kept", format!("the answer to {query} is stored after {erasure}"));
+        seen.report(violations, "erased answer kept", format!("the answer to {query} is stored after {erasure}"));
     }
 }
 

@@ -19,8 +19,8 @@ impl RecordRead {
         RecordRead { name: operation.to_string(), from_us: operation.called_us, until_us: operation.returned_us }
     }
 
-    pub(super) fn report(&self, findings: &mut ViolationCollector, kind: &str, what: String) {
-        report(findings, kind, format!("{}: {what}", self.name), self.until_us);
+    pub(super) fn report(&self, violations: &mut ViolationCollector, kind: &str, what: String) {
+        report(violations, kind, format!("{}: {what}", self.name), self.until_us);
     }
 }
 
@@ -30,13 +30,13 @@ pub(super) fn check(
     user: &str,
     state: Option<&RecordedUserState>,
     seen: &RecordRead,
-    findings: &mut ViolationCollector,
+    violations: &mut ViolationCollector,
 ) {
-    check_consent(person, user, state, seen, findings);
+    check_consent(person, user, state, seen, violations);
     let empty = RecordedUserState::default();
     let state = state.unwrap_or(&empty);
-    check_blocks(person, user, state, seen, findings);
-    check_links(person, user, state, seen, findings);
+    check_blocks(person, user, state, seen, violations);
+    check_links(person, user, state, seen, violations);
 }
 
 fn check_consent(
@@ -44,19 +44,23 @@ fn check_consent(
     user: &str,
     state: Option<&RecordedUserState>,
     seen: &RecordRead,
-    findings: &mut ViolationCollector,
+    violations: &mut ViolationCollector,
 ) {
     for flag in ConsentFlag::ALL.iter().copied() {
         let is_allowed = state.is_none_or(|state| state.consent.allows(flag));
         if !is_allowed {
             if !person.calls(IdentityCall::OptOut { flag }).any(|opt_out| opt_out.called_us <= seen.until_us) {
-                seen.report(findings, "foreign opt-out", format!("{user} has {flag} off, which this person never set"));
+                seen.report(
+                    violations,
+                    "foreign opt-out",
+                    format!("{user} has {flag} off, which this person never set"),
+                );
             }
         } else if let Some(opt_out) = person.opt_out_in_force(user, flag, seen.from_us) {
             // An erased id keeps its opt-outs, but shows them only when it has a record again.
             let may_be_hidden = state.is_none() && person.may_be_erased(opt_out.called_us, seen.until_us);
             if !may_be_hidden {
-                seen.report(findings, "opt-out lost", format!("{user} allows {flag} after {opt_out}"));
+                seen.report(violations, "opt-out lost", format!("{user} allows {flag} after {opt_out}"));
             }
         }
     }
@@ -67,20 +71,20 @@ fn check_blocks(
     user: &str,
     state: &RecordedUserState,
     seen: &RecordRead,
-    findings: &mut ViolationCollector,
+    violations: &mut ViolationCollector,
 ) {
     for (item, block) in person.blocks_in_force(user, seen.from_us, seen.until_us) {
         if !state.blocks.contains(item) {
-            seen.report(findings, "block lost", format!("{user} does not block {item} after {block}"));
+            seen.report(violations, "block lost", format!("{user} does not block {item} after {block}"));
         }
     }
     for item in &state.blocks {
         let Some(block) = person.calls(IdentityCall::Block { item: item.clone() }).next() else {
-            seen.report(findings, "foreign block", format!("{user} blocks {item}, which this person never blocked"));
+            seen.report(violations, "foreign block", format!("{user} blocks {item}, which this person never blocked"));
             continue;
         };
         if let Some(erasure) = person.erasure_covering(block, seen.from_us) {
-            seen.report(findings, "erased block kept", format!("{user} blocks {item} after {erasure}"));
+            seen.report(violations, "erased block kept", format!("{user} blocks {item} after {erasure}"));
         }
     }
 }
@@ -90,21 +94,21 @@ fn check_links(
     user: &str,
     state: &RecordedUserState,
     seen: &RecordRead,
-    findings: &mut ViolationCollector,
+    violations: &mut ViolationCollector,
 ) {
     for merge in person.merges().filter(|merge| merge.is_acked_before(seen.from_us)) {
         let account = merge_account(merge);
         let lacks_account = merge.user == user && state.merged_into.as_deref() != account;
         let lacks_alias = account == Some(user) && !state.merged.contains(&merge.user);
         if (lacks_account || lacks_alias) && !person.may_be_erased(merge.called_us, seen.until_us) {
-            seen.report(findings, "merge lost", format!("{user} does not show {merge}"));
+            seen.report(violations, "merge lost", format!("{user} does not show {merge}"));
         }
     }
     if let Some(account) = &state.merged_into {
-        check_link_is_explained(person, user, account, seen, findings);
+        check_link_is_explained(person, user, account, seen, violations);
     }
     for visitor in &state.merged {
-        check_link_is_explained(person, visitor, user, seen, findings);
+        check_link_is_explained(person, visitor, user, seen, violations);
     }
 }
 
@@ -114,7 +118,7 @@ fn check_link_is_explained(
     visitor: &str,
     account: &str,
     seen: &RecordRead,
-    findings: &mut ViolationCollector,
+    violations: &mut ViolationCollector,
 ) {
     let last_merge = person
         .calls(IdentityCall::Merge { account: account.to_owned() })
@@ -122,10 +126,10 @@ fn check_link_is_explained(
         .max_by_key(|merge| merge.effect_complete_us());
     let Some(last_merge) = last_merge else {
         let what = format!("{visitor} is linked to {account}, but every such merge was refused or none was called");
-        return seen.report(findings, "link without merge", what);
+        return seen.report(violations, "link without merge", what);
     };
     if let Some(erasure) = person.erasure_covering(last_merge, seen.from_us) {
-        seen.report(findings, "erased link kept", format!("{visitor} is linked to {account} after {erasure}"));
+        seen.report(violations, "erased link kept", format!("{visitor} is linked to {account} after {erasure}"));
     }
 }
 
@@ -134,17 +138,17 @@ fn check_link_is_explained(
 pub(super) fn check_links_agree(
     states: &BTreeMap<String, RecordedUserState>,
     seen: &RecordRead,
-    findings: &mut ViolationCollector,
+    violations: &mut ViolationCollector,
 ) {
     for (user, state) in states {
         if let Some(account) = &state.merged_into {
             if !state.merged.is_empty() {
                 let what = format!("{user} is an alias of {account} and has the aliases {:?}", state.merged);
-                seen.report(findings, "chain of merges", what);
+                seen.report(violations, "chain of merges", what);
             }
             if !states.get(account).is_some_and(|account| account.merged.contains(user)) {
                 seen.report(
-                    findings,
+                    violations,
                     "half a link",
                     format!("{user} is an alias of {account}, which does not list it"),
                 );
@@ -153,7 +157,7 @@ pub(super) fn check_links_agree(
         for visitor in &state.merged {
             let account = states.get(visitor).and_then(|visitor| visitor.merged_into.as_ref());
             if account != Some(user) {
-                seen.report(findings, "half a link", format!("{user} lists {visitor}, which is not its alias"));
+                seen.report(violations, "half a link", format!("{user} lists {visitor}, which is not its alias"));
             }
         }
     }

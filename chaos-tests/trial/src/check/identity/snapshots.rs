@@ -7,8 +7,12 @@ use crate::check::{ViolationCollector, format_seconds};
 use crate::history::{ConsentFlag, IdentityCall, IdentityOperation, RecordedUserSnapshot, RecordedUserState};
 use std::collections::{BTreeMap, BTreeSet};
 
-pub(super) fn check(people: &PersonHistories<'_>, snapshot: &RecordedUserSnapshot, findings: &mut ViolationCollector) {
-    findings.checked_count += 1;
+pub(super) fn check(
+    people: &PersonHistories<'_>,
+    snapshot: &RecordedUserSnapshot,
+    violations: &mut ViolationCollector,
+) {
+    violations.checked_count += 1;
     let seen = RecordRead {
         name: format!(
             "the {} from {} to {}",
@@ -19,25 +23,25 @@ pub(super) fn check(people: &PersonHistories<'_>, snapshot: &RecordedUserSnapsho
         from_us: snapshot.started_us,
         until_us: snapshot.finished_us,
     };
-    records::check_links_agree(&snapshot.users, &seen, findings);
+    records::check_links_agree(&snapshot.users, &seen, violations);
     let mut owners: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for event in &snapshot.events {
         owners.entry(&event.sent_as).or_default().push(&event.user);
     }
     for person in people.all() {
         for user in &person.ids {
-            records::check(person, user, resolve_alias(snapshot, user).as_ref(), &seen, findings);
+            records::check(person, user, resolve_alias(snapshot, user).as_ref(), &seen, violations);
         }
         for event_id in sent_events(person) {
             match owners.remove(event_id) {
-                Some(owners) => check_stored_event(person, event_id, &owners, snapshot, &seen, findings),
-                None => check_missing_event(person, event_id, &seen, findings),
+                Some(owners) => check_stored_event(person, event_id, &owners, snapshot, &seen, violations),
+                None => check_missing_event(person, event_id, &seen, violations),
             }
         }
     }
     for (event_id, owners) in owners {
         let what = format!("{owners:?} has event {event_id}, which was refused or never sent");
-        seen.report(findings, "phantom event", what);
+        seen.report(violations, "phantom event", what);
     }
 }
 
@@ -66,24 +70,24 @@ fn check_stored_event(
     owners: &[&str],
     snapshot: &RecordedUserSnapshot,
     seen: &RecordRead,
-    findings: &mut ViolationCollector,
+    violations: &mut ViolationCollector,
 ) {
     let Some(last_send) = person.sends(event_id).max_by_key(|send| send.effect_complete_us()) else { return };
     let sender = last_send.user.as_str();
     let account = snapshot.users.get(sender).and_then(|state| state.merged_into.as_deref());
     let rightful_owner = account.unwrap_or(sender);
     if owners.len() > 1 {
-        seen.report(findings, "event duplicated", format!("event {event_id} is stored under {owners:?}"));
+        seen.report(violations, "event duplicated", format!("event {event_id} is stored under {owners:?}"));
     } else if owners != [rightful_owner] {
         let what = format!("event {event_id} of {sender} is stored under {owners:?} instead of {rightful_owner}");
-        seen.report(findings, "event misplaced", what);
+        seen.report(violations, "event misplaced", what);
     }
     if let Some(erasure) = person.erasure_covering(last_send, seen.from_us) {
-        seen.report(findings, "erased event kept", format!("event {event_id} is stored after {erasure}"));
+        seen.report(violations, "erased event kept", format!("event {event_id} is stored after {erasure}"));
     }
     for take_back in person.calls(IdentityCall::TakeBack { event_id: event_id.to_owned() }) {
         if last_send.is_acked_before(take_back.called_us) && take_back.is_acked_before(seen.from_us) {
-            seen.report(findings, "take-back lost", format!("event {event_id} is stored after {take_back}"));
+            seen.report(violations, "take-back lost", format!("event {event_id} is stored after {take_back}"));
         }
     }
 }
@@ -92,7 +96,7 @@ fn check_missing_event(
     person: &PersonHistory<'_>,
     event_id: &str,
     seen: &RecordRead,
-    findings: &mut ViolationCollector,
+    violations: &mut ViolationCollector,
 ) {
     let Some(send) = person.sends(event_id).find(|send| send.is_acked_before(seen.from_us)) else { return };
     // The event has the timestamp of the first call that stored it.
@@ -102,7 +106,7 @@ fn check_missing_event(
         .any(|take_back| take_back.may_apply_within(first_sent_us, seen.until_us));
     let may_be_erased = person.may_be_erased_by_timestamp(first_sent_us, seen.until_us);
     if !may_be_taken_back && !may_be_erased && !may_be_refused_by_account(person, send) {
-        seen.report(findings, "event lost", format!("{send} was acknowledged and is missing"));
+        seen.report(violations, "event lost", format!("{send} was acknowledged and is missing"));
     }
 }
 

@@ -56,13 +56,13 @@ impl IdentityHistoryBuilder {
     }
 
     fn recommend(&self, user: &str) -> IdentityHistoryBuilder {
-        let answer = IdentityOutcome::Answer {
+        let response = IdentityOutcome::Answer {
             recommendation_id: "r".to_owned(),
             items: vec!["i".to_owned()],
             is_personal: true,
             has_user_state: true,
         };
-        self.call(user, IdentityCall::Recommend {}, answer)
+        self.call(user, IdentityCall::Recommend {}, response)
     }
 
     /// Adds a backup with these users, in which each of `owners` has the event.

@@ -220,14 +220,14 @@ fn counter_entries(operations: &[&ClientOperation]) -> Option<Vec<ObjectCall<Cou
     }
     let tally = |operation: &&ClientOperation| match (&operation.call, operation.response()) {
         (_, Some(CallResponse::Event { outcome, .. })) if !outcome.is_stored() => None,
-        (ClientCall::Event { event_id, .. }, answer) => {
+        (ClientCall::Event { event_id, .. }, response) => {
             let (event, count) = tries.get(event_id.as_str()).copied().unwrap_or_default();
-            let is_new = matches!(answer, Some(CallResponse::Event { outcome: RecordedEventOutcome::Accepted, .. }));
+            let is_new = matches!(response, Some(CallResponse::Event { outcome: RecordedEventOutcome::Accepted, .. }));
             Some(if count == 1 { CounterAction::SendOnce } else { CounterAction::SendAttempt { event, is_new } })
         }
-        (ClientCall::TakeBack { event_id, .. }, answer) => {
-            let is_there = answer.map(|answer| !matches!(answer, CallResponse::Absent {}));
-            tries.get(event_id.as_str()).map(|(event, _)| CounterAction::Delete { event: *event, existed: is_there })
+        (ClientCall::TakeBack { event_id, .. }, response) => {
+            let exists = response.map(|response| !matches!(response, CallResponse::Absent {}));
+            tries.get(event_id.as_str()).map(|(event, _)| CounterAction::Delete { event: *event, existed: exists })
         }
         (ClientCall::EraseUser { .. }, _) => Some(CounterAction::Erase),
         (_, Some(CallResponse::User { events, .. })) => Some(CounterAction::Read(*events)),

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Reports recommendations of items for which the user has an acked event. Users who were erased or may have opted out
 /// are left to the consent checker.
-pub(in super::super) fn check(history: &History, findings: &mut ViolationCollector) {
+pub(in super::super) fn check(history: &History, violations: &mut ViolationCollector) {
     let mut seen: BTreeMap<(&str, &str), (u64, u64)> = BTreeMap::new();
     let mut consents: BTreeMap<&str, Vec<RegisterWrite<bool>>> = BTreeMap::new();
     let mut erased: BTreeSet<&str> = BTreeSet::new();
@@ -39,23 +39,27 @@ pub(in super::super) fn check(history: &History, findings: &mut ViolationCollect
     let consents: BTreeMap<&str, RegisterWrites<bool>> =
         consents.into_iter().map(|(user, writes)| (user, RegisterWrites::new(writes))).collect();
     for operation in &history.operations {
-        let (ClientCall::Recommend { user, .. }, Some(listing)) = (&operation.call, operation.recommendation()) else {
+        let (ClientCall::Recommend { user, .. }, Some(recommendation)) = (&operation.call, operation.recommendation())
+        else {
             continue;
         };
         let returned = operation.returned_us.unwrap_or(u64::MAX);
         let may_be_out = consents.get(user.as_str()).is_some_and(|writers| {
             writers.visible_writes(operation.called_us, returned).0.iter().any(|write| !write.value)
         });
-        if may_be_out || erased.contains(user.as_str()) || listing.has_degradation(RecordedDegradationKind::UserState) {
+        if may_be_out
+            || erased.contains(user.as_str())
+            || recommendation.has_degradation(RecordedDegradationKind::UserState)
+        {
             continue;
         }
-        findings.checked_count += 1;
-        for item in &listing.items {
+        violations.checked_count += 1;
+        for item in &recommendation.items {
             let Some((acked, event)) = seen.get(&(user.as_str(), item.id.as_str())) else { continue };
             if *acked < operation.called_us {
                 let what =
                     format!("{} is recommended to {user} by {} after an acked event of it", item.id, operation.gateway);
-                findings.add("seen item shown", what, vec![*event, operation.id], operation.returned_us);
+                violations.add("seen item shown", what, vec![*event, operation.id], operation.returned_us);
             }
         }
     }

@@ -14,46 +14,46 @@ use stateright::semantics::{ConsistencyTester, LinearizabilityTester};
 use std::collections::BTreeSet;
 
 fn verdict_for(tell: impl FnOnce(&mut HistoryBuilder)) -> CheckVerdict {
-    let mut story = HistoryBuilder::new();
-    tell(&mut story);
-    check(&story.history)
+    let mut builder = HistoryBuilder::new();
+    tell(&mut builder);
+    check(&builder.history)
 }
 
-fn reads(story: &mut HistoryBuilder, times: (u64, u64), recommend: bool) -> &mut HistoryBuilder {
+fn reads(builder: &mut HistoryBuilder, times: (u64, u64), recommend: bool) -> &mut HistoryBuilder {
     let said = RecordedConsent { recommend, ..RecordedConsent::default() };
-    story.call(times, ClientCall::ReadConsent { user: "u1".to_owned() }, CallOutcome::Ok(CallResponse::Consent(said)))
+    builder.call(times, ClientCall::ReadConsent { user: "u1".to_owned() }, CallOutcome::Ok(CallResponse::Consent(said)))
 }
 
-fn counts(story: &mut HistoryBuilder, times: (u64, u64), events: u64) -> &mut HistoryBuilder {
+fn counts(builder: &mut HistoryBuilder, times: (u64, u64), events: u64) -> &mut HistoryBuilder {
     let said = CallResponse::User {
         consent: RecordedConsent::default(),
         blocks: BTreeSet::new(),
         attributes: BTreeMap::new(),
         events,
     };
-    story.call(times, ClientCall::ReadUser { user: "u1".to_owned() }, CallOutcome::Ok(said))
+    builder.call(times, ClientCall::ReadUser { user: "u1".to_owned() }, CallOutcome::Ok(said))
 }
 
 #[test]
 fn reads_that_some_order_explains_pass() {
-    let verdict = verdict_for(|story| {
-        reads(story, (0, 1), true).done((2, 9), consent(false));
-        reads(story, (3, 4), true);
-        reads(story, (5, 6), false).unknown((10, 11), consent(true));
-        reads(story, (12, 13), false);
-        reads(story, (14, 15), true);
+    let verdict = verdict_for(|builder| {
+        reads(builder, (0, 1), true).done((2, 9), consent(false));
+        reads(builder, (3, 4), true);
+        reads(builder, (5, 6), false).unknown((10, 11), consent(true));
+        reads(builder, (12, 13), false);
+        reads(builder, (14, 15), true);
     });
     assert!(verdict.is_pass(), "{verdict}");
 }
 
 #[test]
 fn a_stale_read_fails_and_the_evidence_is_the_read_and_its_writes() {
-    let verdict = verdict_for(|story| {
-        (0..20).for_each(|time| discard(reads(story, (time, time), true)));
-        story.done((20, 21), consent(false));
-        reads(story, (22, 23), false);
-        reads(story, (24, 25), true);
-        reads(story, (26, 27), false);
+    let verdict = verdict_for(|builder| {
+        (0..20).for_each(|time| discard(reads(builder, (time, time), true)));
+        builder.done((20, 21), consent(false));
+        reads(builder, (22, 23), false);
+        reads(builder, (24, 25), true);
+        reads(builder, (26, 27), false);
     });
     assert_eq!(violation_kinds(&verdict), ["not linearizable"]);
     assert_eq!(first_violation(&verdict).operations, [20, 22]);
@@ -61,25 +61,25 @@ fn a_stale_read_fails_and_the_evidence_is_the_read_and_its_writes() {
 
 #[test]
 fn values_that_go_there_and_back_fail_with_both_reads_as_evidence() {
-    let verdict = verdict_for(|story| {
-        story.done((0, 100), consent(false));
-        reads(story, (1, 2), false);
-        reads(story, (3, 4), true);
+    let verdict = verdict_for(|builder| {
+        builder.done((0, 100), consent(false));
+        reads(builder, (1, 2), false);
+        reads(builder, (3, 4), true);
     });
     assert_eq!(first_violation(&verdict).operations, [0, 1, 2]);
 }
 
 #[test]
 fn an_unknown_write_happens_once_and_a_refused_one_never() {
-    let twice = verdict_for(|story| {
-        story.unknown((0, 1), consent(false));
-        reads(story, (2, 3), false).done((4, 5), consent(true));
-        reads(story, (6, 7), false);
+    let twice = verdict_for(|builder| {
+        builder.unknown((0, 1), consent(false));
+        reads(builder, (2, 3), false).done((4, 5), consent(true));
+        reads(builder, (6, 7), false);
     });
     assert_eq!(violation_kinds(&twice), ["not linearizable"]);
-    let refused = verdict_for(|story| {
-        story.rejected((0, 1), consent(false));
-        reads(story, (2, 3), false);
+    let refused = verdict_for(|builder| {
+        builder.rejected((0, 1), consent(false));
+        reads(builder, (2, 3), false);
     });
     assert_eq!(violation_kinds(&refused), ["not linearizable"]);
 }
@@ -88,9 +88,9 @@ fn an_unknown_write_happens_once_and_a_refused_one_never() {
 fn a_block_list_that_is_lost_or_merged_fails() {
     let told = |seen: &[&str]| {
         let seen: BTreeSet<String> = seen.iter().map(|item| (*item).to_owned()).collect();
-        verdict_for(|story| {
-            story.done((0, 1), blocks(&["i1"])).done((2, 3), blocks(&["i2"]));
-            story.call(
+        verdict_for(|builder| {
+            builder.done((0, 1), blocks(&["i1"])).done((2, 3), blocks(&["i2"]));
+            builder.call(
                 (4, 5),
                 ClientCall::ReadBlocks { user: "u1".to_owned() },
                 CallOutcome::Ok(CallResponse::Blocks(seen)),
@@ -98,18 +98,18 @@ fn a_block_list_that_is_lost_or_merged_fails() {
         })
     };
     assert!(told(&["i2"]).is_pass());
-    for wrong in [&["i1"][..], &[], &["i1", "i2"]] {
-        assert_eq!(violation_kinds(&told(wrong)), ["not linearizable"], "{wrong:?}");
+    for problems in [&["i1"][..], &[], &["i1", "i2"]] {
+        assert_eq!(violation_kinds(&told(problems)), ["not linearizable"], "{problems:?}");
     }
 }
 
 #[test]
 fn a_count_has_every_acked_event_once() {
     let told = |events| {
-        verdict_for(|story| {
-            story.event((0, 1), "a", RecordedEventOutcome::Accepted, "").unknown((2, 3), event("b"));
-            story.event((4, 5), "b", RecordedEventOutcome::Duplicate, "").unknown((4, 5), event("c"));
-            counts(story, (6, 7), events);
+        verdict_for(|builder| {
+            builder.event((0, 1), "a", RecordedEventOutcome::Accepted, "").unknown((2, 3), event("b"));
+            builder.event((4, 5), "b", RecordedEventOutcome::Duplicate, "").unknown((4, 5), event("c"));
+            counts(builder, (6, 7), events);
         })
     };
     assert!(told(2).is_pass() && told(3).is_pass());
@@ -121,9 +121,9 @@ fn a_count_has_every_acked_event_once() {
 fn an_erasure_sets_everything_back() {
     let erase = || ClientCall::EraseUser { user: "u1".to_owned() };
     let told = |events| {
-        verdict_for(|story| {
-            story.event((0, 1), "a", RecordedEventOutcome::Accepted, "").done((2, 3), erase());
-            counts(story, (4, 5), events);
+        verdict_for(|builder| {
+            builder.event((0, 1), "a", RecordedEventOutcome::Accepted, "").done((2, 3), erase());
+            counts(builder, (4, 5), events);
         })
     };
     assert!(told(0).is_pass());
@@ -132,17 +132,17 @@ fn an_erasure_sets_everything_back() {
 
 #[test]
 fn activations_are_entries_of_one_log() {
-    let activate = |story: &mut HistoryBuilder, times, version, epoch| {
-        story.call(
+    let activate = |builder: &mut HistoryBuilder, times, version, epoch| {
+        builder.call(
             times,
             ClientCall::Activate { version },
             CallOutcome::Ok(CallResponse::Activated { version, epoch }),
         );
     };
     let told = |second: (u64, u64, u64)| {
-        verdict_for(|story| {
-            activate(story, (0, 5), 1, 4);
-            activate(story, (second.0, second.0 + 5), second.1, second.2);
+        verdict_for(|builder| {
+            activate(builder, (0, 5), 1, 4);
+            activate(builder, (second.0, second.0 + 5), second.1, second.2);
         })
     };
     assert!(told((6, 2, 5)).is_pass() && told((3, 2, 3)).is_pass());
@@ -153,13 +153,13 @@ fn activations_are_entries_of_one_log() {
 #[test]
 fn an_item_of_an_acked_event_is_not_shown_again() {
     let ask = |tell: fn(&mut HistoryBuilder)| {
-        verdict_for(|story| {
-            story.event((0, 5), "a", RecordedEventOutcome::Accepted, "");
-            tell(story);
+        verdict_for(|builder| {
+            builder.event((0, 5), "a", RecordedEventOutcome::Accepted, "");
+            tell(builder);
         })
     };
-    let verdict = ask(|story| {
-        discard(story.with_client(2, 2).recommendation(
+    let verdict = ask(|builder| {
+        discard(builder.with_client(2, 2).recommendation(
             (6, 9),
             "u1",
             recorded_recommendation(RecordedItemSource::Popular, &["item-of-a"]),
@@ -167,22 +167,22 @@ fn an_item_of_an_acked_event_is_not_shown_again() {
     });
     assert_eq!(violation_kinds(&verdict), ["seen item shown"]);
     let free: [fn(&mut HistoryBuilder); 3] = [
-        |story| {
-            discard(story.recommendation(
+        |builder| {
+            discard(builder.recommendation(
                 (4, 9),
                 "u1",
                 recorded_recommendation(RecordedItemSource::Popular, &["item-of-a"]),
             ))
         },
-        |story| {
-            discard(story.recommendation(
+        |builder| {
+            discard(builder.recommendation(
                 (6, 9),
                 "u2",
                 recorded_recommendation(RecordedItemSource::Popular, &["item-of-a"]),
             ))
         },
-        |story| {
-            discard(story.unknown((6, 7), consent(false)).recommendation(
+        |builder| {
+            discard(builder.unknown((6, 7), consent(false)).recommendation(
                 (8, 9),
                 "u1",
                 recorded_recommendation(RecordedItemSource::Popular, &["item-of-a"]),
@@ -223,17 +223,17 @@ fn thread_calls() -> impl Strategy<Value = Vec<ThreadCall>> {
     let one = (0..3usize, any::<bool>(), 0..3u64, 1..9u64, 1..9u64, 0..10u8);
     prop::collection::vec(one, 1..9).prop_map(|drawn| {
         let mut now = [0u64; 3];
-        let mut is_over = [false; 3];
+        let mut is_finished = [false; 3];
         let mut turns = Vec::new();
         for (place, (thread, is_write, value, pause, length, fate)) in drawn.into_iter().enumerate() {
-            if is_over[thread] {
+            if is_finished[thread] {
                 continue;
             }
             // Adding the call's index makes all times distinct.
             let called = (now[thread] + pause) * 100 + place as u64 * 2;
             let returned = (now[thread] + pause + length) * 100 + place as u64 * 2 + 1;
             now[thread] += pause + length + 1;
-            is_over[thread] = fate == 0;
+            is_finished[thread] = fate == 0;
             let access = if is_write { RegisterAccess::Write(value) } else { RegisterAccess::Read(value) };
             turns.push(ThreadCall { thread, called, returned: (fate > 0).then_some(returned), access });
         }

@@ -19,11 +19,11 @@ struct ReplicaProgress {
 /// The time allowed for a committed entry to reach every replica and for the backend to observe that.
 const REPLICATION_GRACE_US: u64 = 500_000;
 
-pub(super) fn check(history: &History, findings: &mut ViolationCollector) {
+pub(super) fn check(history: &History, violations: &mut ViolationCollector) {
     let audit = history.phase_start_us(RunPhase::Audit).unwrap_or(u64::MAX);
     // Entries that were committed just before the audit may still be replicating.
-    let (places, earlier) =
-        (last_progress(history, audit), last_progress(history, audit.saturating_sub(REPLICATION_GRACE_US)));
+    let places = last_progress(history, audit);
+    let earlier = last_progress(history, audit.saturating_sub(REPLICATION_GRACE_US));
     let gone = permanently_killed_nodes(history);
     let living = (1..=history.header.nodes).map(MemberName::node).filter(|node| !gone.contains(node)).count();
     let wanted = living.min(history.header.replication as usize);
@@ -36,17 +36,17 @@ pub(super) fn check(history: &History, findings: &mut ViolationCollector) {
         if known.is_empty() && gone.is_empty() {
             continue;
         }
-        findings.checked_count += 1;
+        violations.checked_count += 1;
         if group != GroupName::Metadata && there.len() < wanted {
             let what = format!("{group} has {} replicas on nodes that are there, {wanted} are possible", there.len());
-            findings.add("replica not made anew", what, Vec::new(), None);
+            violations.add("replica not made anew", what, Vec::new(), None);
         }
         let committed = |member: &MemberName| earlier.get(&(group, *member)).map(|place| place.committed);
         let end = there.iter().filter_map(committed).max().unwrap_or(0);
         for (member, place) in known {
             if place.applied < end {
                 let what = format!("{group} on {member} has applied {} of {end} entries", place.applied);
-                findings.add("replica left behind", what, Vec::new(), Some(place.at_us));
+                violations.add("replica left behind", what, Vec::new(), Some(place.at_us));
             }
         }
     }
@@ -56,11 +56,11 @@ pub(super) fn check(history: &History, findings: &mut ViolationCollector) {
 /// through the log too.
 fn last_progress(history: &History, end: u64) -> BTreeMap<(GroupName, MemberName), ReplicaProgress> {
     let mut places: BTreeMap<(GroupName, MemberName), ReplicaProgress> = BTreeMap::new();
-    for sighting in history.observations.iter().filter(|sighting| sighting.at_us < end) {
-        let Observation::Replica { group, member, committed, applied, .. } = sighting.what else {
+    for observation in history.observations.iter().filter(|observation| observation.at_us < end) {
+        let Observation::Replica { group, member, committed, applied, .. } = observation.what else {
             continue;
         };
-        let place = ReplicaProgress { at_us: sighting.at_us, committed, applied };
+        let place = ReplicaProgress { at_us: observation.at_us, committed, applied };
         let kept = places.entry((group, member)).or_insert(place);
         if kept.at_us <= place.at_us {
             *kept = place;
@@ -72,9 +72,9 @@ fn last_progress(history: &History, end: u64) -> BTreeMap<(GroupName, MemberName
 /// Returns the voters of each group's newest membership.
 fn latest_voters(history: &History) -> BTreeMap<GroupName, &BTreeSet<MemberName>> {
     let mut newest: BTreeMap<GroupName, ((u64, u64), &BTreeSet<MemberName>)> = BTreeMap::new();
-    for sighting in &history.observations {
-        if let Observation::Membership { group, index, voters, .. } = &sighting.what {
-            let order = (*index, sighting.at_us);
+    for observation in &history.observations {
+        if let Observation::Membership { group, index, voters, .. } = &observation.what {
+            let order = (*index, observation.at_us);
             let kept = newest.entry(*group).or_insert((order, voters));
             if kept.0 <= order {
                 *kept = (order, voters);
@@ -106,23 +106,26 @@ mod tests {
     }
 
     fn of(node: u32, committed: u64, applied: u64) -> Observation {
-        let (member, last, purged, snapshot) = (MemberName::node(node), committed, None, None);
+        let member = MemberName::node(node);
+        let last = committed;
+        let purged = None;
+        let snapshot = None;
         Observation::Replica { group: GROUP, member, replica: 0, term: 1, last, committed, applied, purged, snapshot }
     }
 
     fn found(tell: impl FnOnce(&mut HistoryBuilder)) -> Vec<String> {
-        let mut story = HistoryBuilder::new();
+        let mut builder = HistoryBuilder::new();
         let voters = (1..=3).map(MemberName::node).collect();
         let learners = BTreeSet::new();
-        story.observe(1, Observation::Membership { group: GROUP, index: 1, voters, learners, is_joint: false });
+        builder.observe(1, Observation::Membership { group: GROUP, index: 1, voters, learners, is_joint: false });
         for node in 1..=3 {
-            story.observe(2, replica(node, 3)).observe(3, replica(node, 9));
+            builder.observe(2, replica(node, 3)).observe(3, replica(node, 9));
         }
-        tell(&mut story);
-        let mut findings = ViolationCollector::default();
-        check(&story.history, &mut findings);
-        assert!(findings.checked_count > 0);
-        findings.evidence.into_iter().map(|one| one.kind).collect()
+        tell(&mut builder);
+        let mut violations = ViolationCollector::default();
+        check(&builder.history, &mut violations);
+        assert!(violations.checked_count > 0);
+        violations.evidence.into_iter().map(|one| one.kind).collect()
     }
 
     #[test]
@@ -132,19 +135,20 @@ mod tests {
 
     #[test]
     fn what_was_committed_just_before_the_audit_may_be_on_its_way() {
-        let at = |at_us| found(|story| discard(story.observe(at_us, of(1, 12, 12)).phase(2_000_000, RunPhase::Audit)));
+        let at =
+            |at_us| found(|builder| discard(builder.observe(at_us, of(1, 12, 12)).phase(2_000_000, RunPhase::Audit)));
         assert_eq!(at(1_990_000), Vec::<String>::new());
         assert_eq!(at(1_000_000), ["replica left behind", "replica left behind"]);
     }
 
     #[test]
     fn a_replica_that_lags_or_is_not_made_anew_is_told() {
-        assert_eq!(found(|story| discard(story.observe(4, replica(2, 7)))), ["replica left behind"]);
-        let lost = |story: &mut HistoryBuilder| {
-            story.history.header.nodes = 4;
-            story.fault(4, "kill-for-good node-3", &[MemberName::node(3)]);
+        assert_eq!(found(|builder| discard(builder.observe(4, replica(2, 7)))), ["replica left behind"]);
+        let lost = |builder: &mut HistoryBuilder| {
+            builder.history.header.nodes = 4;
+            builder.fault(4, "kill-for-good node-3", &[MemberName::node(3)]);
         };
         assert_eq!(found(lost), ["replica not made anew"]);
-        assert!(found(|story| discard(story.fault(4, "kill-for-good node-3", &[MemberName::node(3)]))).is_empty());
+        assert!(found(|builder| discard(builder.fault(4, "kill-for-good node-3", &[MemberName::node(3)]))).is_empty());
     }
 }

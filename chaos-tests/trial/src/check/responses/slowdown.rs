@@ -11,13 +11,13 @@ const NEGLIGIBLE_LATENCY_US: u64 = 40_000;
 /// The minimum number of responses for a meaningful 90th percentile.
 const MIN_RESPONSES: usize = 50;
 
-pub(super) fn check(history: &History, slower_max: f64, findings: &mut ViolationCollector) {
+pub(super) fn check(history: &History, slower_max: f64, violations: &mut ViolationCollector) {
     let [baseline, chaos, healed] = [RunPhase::Baseline, RunPhase::Chaos, RunPhase::Heal]
         .map(|phase| history.phase_start_us(phase).unwrap_or(u64::MAX));
     let (Some(calm), Some(then)) = (p90_latency_us(history, baseline, chaos), p90_latency_us(history, chaos, healed))
     else {
         let what = format!("fewer than {MIN_RESPONSES} queries were answered in the baseline, or in the chaos phase");
-        return findings.add("vacuous", what, Vec::new(), None);
+        return violations.add("vacuous", what, Vec::new(), None);
     };
     if then > NEGLIGIBLE_LATENCY_US && then as f64 > calm as f64 * slower_max {
         let what = format!(
@@ -25,7 +25,7 @@ pub(super) fn check(history: &History, slower_max: f64, findings: &mut Violation
             then / 1_000,
             calm / 1_000
         );
-        findings.add("others slowed down", what, Vec::new(), Some(chaos));
+        violations.add("others slowed down", what, Vec::new(), Some(chaos));
     }
 }
 
@@ -48,29 +48,29 @@ mod tests {
     use crate::history::RecordedItemSource;
 
     fn found(user: &str, took_us: u64) -> Vec<String> {
-        let mut story = HistoryBuilder::new();
-        story.phase(0, RunPhase::Baseline).phase(1_000_000, RunPhase::Chaos).phase(9_000_000, RunPhase::Heal);
+        let mut builder = HistoryBuilder::new();
+        builder.phase(0, RunPhase::Baseline).phase(1_000_000, RunPhase::Chaos).phase(9_000_000, RunPhase::Heal);
         for at in (0..2_000_000).step_by(10_000) {
-            story.recommendation((at, at + 8_000), "u1", recorded_recommendation(RecordedItemSource::Model, &["i1"]));
+            builder.recommendation((at, at + 8_000), "u1", recorded_recommendation(RecordedItemSource::Model, &["i1"]));
             if at >= 1_000_000 {
-                story.recommendation(
+                builder.recommendation(
                     (at, at + took_us),
                     user,
                     recorded_recommendation(RecordedItemSource::Model, &["i1"]),
                 );
             }
         }
-        let mut findings = ViolationCollector::default();
-        check(&story.history, 5.0, &mut findings);
-        findings.evidence.into_iter().map(|one| one.kind).collect()
+        let mut violations = ViolationCollector::default();
+        check(&builder.history, 5.0, &mut violations);
+        violations.evidence.into_iter().map(|one| one.kind).collect()
     }
 
     #[test]
     fn queries_that_wait_for_somebody_elses_are_told() {
         assert_eq!(found("u2", 206_000), ["others slowed down"]);
         assert!(found("u2", 30_000).is_empty() && found(CRAWLER_USER_ID, 206_000).is_empty());
-        let mut findings = ViolationCollector::default();
-        check(&HistoryBuilder::new().history, 5.0, &mut findings);
-        assert_eq!(findings.evidence[0].kind, "vacuous");
+        let mut violations = ViolationCollector::default();
+        check(&HistoryBuilder::new().history, 5.0, &mut violations);
+        assert_eq!(violations.evidence[0].kind, "vacuous");
     }
 }

@@ -23,8 +23,8 @@ impl<'a> ResponseValidator<'a> {
             seen_or_blocked: BTreeMap::new(),
             removed_items: BTreeSet::new(),
         };
-        for sighting in &history.observations {
-            if let Observation::ScoreRange { version, min, max } = &sighting.what {
+        for observation in &history.observations {
+            if let Observation::ScoreRange { version, min, max } = &observation.what {
                 form.score_ranges.insert(*version, (*min, *max));
             }
         }
@@ -45,59 +45,68 @@ impl<'a> ResponseValidator<'a> {
         form
     }
 
-    pub(super) fn check(&self, operation: &ClientOperation, findings: &mut ViolationCollector) {
-        let Some(listing) = operation.recommendation() else { return };
-        let mut tell = |kind: &str, what: String| findings.add(kind, what, vec![operation.id], operation.returned_us);
+    pub(super) fn check(&self, operation: &ClientOperation, violations: &mut ViolationCollector) {
+        let Some(recommendation) = operation.recommendation() else { return };
+        let mut tell = |kind: &str, what: String| violations.add(kind, what, vec![operation.id], operation.returned_us);
         let gateway = operation.gateway;
-        if listing.version.is_none() {
+        if recommendation.version.is_none() {
             tell("no version", format!("an answer of {gateway} does not say of which version it is"));
         }
-        let ids: BTreeSet<&str> = listing.items.iter().map(|item| item.id.as_str()).collect();
-        if ids.len() < listing.items.len() {
+        let ids: BTreeSet<&str> = recommendation.items.iter().map(|item| item.id.as_str()).collect();
+        if ids.len() < recommendation.items.len() {
             tell("repeated item", format!("an answer of {gateway} has an item twice"));
         }
-        if let Some((before, after)) = find_out_of_order(&listing.items) {
+        if let Some((before, after)) = find_out_of_order(&recommendation.items) {
             let what = format!("{} ({}) comes before {} ({})", before.id, before.score, after.id, after.score);
             tell("out of order", what);
         }
         let (n, excluded) = requested_size_and_exclusions(&operation.call);
-        if listing.items.len() > n {
-            tell("too many items", format!("{} items where {n} were asked for", listing.items.len()));
+        if recommendation.items.len() > n {
+            tell("too many items", format!("{} items where {n} were asked for", recommendation.items.len()));
         }
         if let Some(shown) = excluded.and_then(|excluded| excluded.iter().find(|id| ids.contains(id.as_str()))) {
             tell("excluded item shown", format!("{shown} was excluded by the query"));
         }
-        if let Some(least) =
-            self.min_available_items(operation, listing).filter(|least| listing.items.len() < n.min(*least))
+        if let Some(least) = self
+            .min_available_items(operation, recommendation)
+            .filter(|least| recommendation.items.len() < n.min(*least))
         {
-            let what =
-                format!("{} items where {n} were asked for and at least {least} are allowed", listing.items.len());
+            let what = format!(
+                "{} items where {n} were asked for and at least {least} are allowed",
+                recommendation.items.len()
+            );
             tell("too few items", what);
         }
-        if let Some(item) = self.find_out_of_range_score(listing) {
-            let version = listing.version.unwrap_or_default();
+        if let Some(item) = self.find_out_of_range_score(recommendation) {
+            let version = recommendation.version.unwrap_or_default();
             tell(
                 "mixed versions",
                 format!("{} has the score {}, which version {version} cannot give", item.id, item.score),
             );
         }
-        if let Some(oracle) = listing.oracle.as_ref().filter(|_| listing.has_full_coverage())
-            && let Some(what) = describe_difference(&listing.items, oracle)
+        if let Some(oracle) = recommendation.oracle.as_ref().filter(|_| recommendation.has_full_coverage())
+            && let Some(what) = describe_difference(&recommendation.items, oracle)
         {
             tell("not the best", what);
         }
     }
 
     /// Returns an item whose score is outside the range of the response's version, which indicates mixed versions.
-    fn find_out_of_range_score<'l>(&self, listing: &'l RecordedRecommendation) -> Option<&'l RecordedItem> {
-        let (min, max) = self.score_ranges.get(&listing.version?)?;
+    fn find_out_of_range_score<'l>(&self, recommendation: &'l RecordedRecommendation) -> Option<&'l RecordedItem> {
+        let (min, max) = self.score_ranges.get(&recommendation.version?)?;
         let is_of_model = |item: &&RecordedItem| item.source != RecordedItemSource::Popular;
-        listing.items.iter().filter(is_of_model).find(|item| !(*min..=*max).contains(&item.score))
+        recommendation.items.iter().filter(is_of_model).find(|item| !(*min..=*max).contains(&item.score))
     }
 
     /// Returns a lower bound on the items available to a response with full coverage, or `None` if it is unknown.
-    fn min_available_items(&self, operation: &ClientOperation, listing: &RecordedRecommendation) -> Option<usize> {
-        let held = usize::try_from(listing.coverage.as_ref().filter(|_| listing.has_full_coverage())?.items).ok()?;
+    fn min_available_items(
+        &self,
+        operation: &ClientOperation,
+        recommendation: &RecordedRecommendation,
+    ) -> Option<usize> {
+        let held =
+            usize::try_from(recommendation.coverage.as_ref().filter(|_| recommendation.has_full_coverage())?.items)
+                .ok()?;
         let (_, excluded) = requested_size_and_exclusions(&operation.call);
         let touched = match &operation.call {
             ClientCall::Recommend { user, .. } => self.seen_or_blocked.get(user.as_str()).map_or(0, BTreeSet::len),

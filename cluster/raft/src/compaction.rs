@@ -1,5 +1,5 @@
-//! Schedules snapshots and journal purges. Neither is left to openraft: its purge can overtake a queued apply (issue
-//! 2116), and a failed snapshot build would stop the group, although a full disk only calls for waiting.
+//! Schedules snapshots and log purges. Docent does this itself for two reasons: openraft's own purge can overtake a
+//! queued apply, and openraft stops the group when a snapshot build fails, although a full disk only calls for a retry.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -20,7 +20,7 @@ use crate::status::LogProgress;
 use crate::type_config::Raft;
 use crate::{GroupError, RaftOptions, StateMachine};
 
-/// One group's housekeeping.
+/// Builds the snapshots and purges the log of one group.
 pub(crate) struct LogCompactor {
     pub(crate) group: u64,
     pub(crate) raft: Raft,
@@ -29,22 +29,23 @@ pub(crate) struct LogCompactor {
     pub(crate) options: Arc<RaftOptions>,
     pub(crate) threads: BlockingExecutor,
     pub(crate) metrics: RaftMetrics,
-    /// Snapshots built at the same time in the process.
+    /// Limits the number of concurrent snapshot builds in the process.
     pub(crate) build_permits: Arc<Semaphore>,
-    /// Payload bytes applied since the start; and as it was at the last snapshot.
+    /// The payload bytes applied since the group was opened.
     pub(crate) applied_bytes: Arc<AtomicU64>,
+    /// The value of `applied_bytes` at the last snapshot.
     pub(crate) bytes_at_snapshot: AtomicU64,
-    /// One build or purge at a time in a group.
+    /// Allows only one build or purge at a time in this group.
     pub(crate) compaction_lock: Mutex<()>,
     pub(crate) log: GroupLog,
-    /// Snapshots that this replica sends, as the leader.
+    /// The snapshots that this replica is sending as leader, which hold back purges.
     pub(crate) outgoing_snapshots: OutgoingSnapshots,
-    /// Without room no snapshot is begun: what is kept back is for what is in flight.
+    /// No snapshot is started while disk space is low, because the reserve is for writes in flight.
     pub(crate) disk_reserve: SharedDiskReserve,
 }
 
 impl LogCompactor {
-    /// Looks after the group until its task is dropped.
+    /// Periodically builds a snapshot if one is due, and purges the log. It runs until its future is dropped.
     pub(crate) async fn run(self: Arc<Self>) {
         loop {
             tokio::time::sleep(Duration::from_millis(self.options.compaction_interval_ms)).await;
@@ -53,87 +54,115 @@ impl LogCompactor {
                 && let Err(error) = self.build_snapshot().await
             {
                 self.metrics.snapshots_failed.increment(1);
-                tracing::warn!(group = self.group, %error, "no snapshot now; it is tried again");
+                tracing::warn!(group = self.group, %error, "cannot build a raft snapshot; will retry");
             }
             if let Err(error) = self.purge().await {
-                tracing::warn!(group = self.group, %error, "no purge now; it is tried again");
+                tracing::warn!(group = self.group, %error, "cannot purge the raft log; will retry");
             }
         }
     }
 
     fn is_snapshot_due(&self) -> bool {
         let progress = LogProgress::from_raft(&self.raft);
-        // A log that begins after its snapshot ends brings nobody up to date, however it came to that.
+        // With a gap between the snapshot and the start of the log, this replica could not bring another up to date.
         if progress.purged_index > progress.snapshot_index && !sabotage::is_active(Bug::AppliedBeforeSynced) {
             return true;
         }
-        let entries =
+
+        let new_entries =
             entry_count_through(progress.applied_index).saturating_sub(entry_count_through(progress.snapshot_index));
-        let bytes = self.applied_bytes.load(Ordering::Relaxed) - self.bytes_at_snapshot.load(Ordering::Relaxed);
-        entries > 0 && (entries >= self.options.snapshot_entries || bytes >= self.options.snapshot_bytes)
+        let new_bytes = self.applied_bytes.load(Ordering::Relaxed) - self.bytes_at_snapshot.load(Ordering::Relaxed);
+        new_entries > 0 && (new_entries >= self.options.snapshot_entries || new_bytes >= self.options.snapshot_bytes)
     }
 
-    /// Makes a snapshot of what is applied now, and returns the index it reaches when openraft knows of it.
+    /// Builds a snapshot of the applied state and waits until openraft has registered it. Returns the snapshot's last
+    /// index, or `None` if nothing has been applied yet.
     pub(crate) async fn build_snapshot(&self) -> Result<Option<u64>, GroupError> {
-        let _busy = self.compaction_lock.lock().await;
-        let _build = self.build_permits.acquire().await.map_err(|_| self.fatal_error("the host is closed"))?;
-        let bytes = self.applied_bytes.load(Ordering::Relaxed);
-        let view = self.raft.with_state_machine(|state| Box::pin(state.snapshot_source())).await;
-        let mut view = view
+        let _compaction_guard = self.compaction_lock.lock().await;
+        let _build_permit =
+            self.build_permits.acquire().await.map_err(|_| self.fatal_error("the process is shutting down"))?;
+
+        let applied_bytes = self.applied_bytes.load(Ordering::Relaxed);
+        let source = self.raft.with_state_machine(|state| Box::pin(state.snapshot_source())).await;
+        let mut source = source
             .map_err(|error| self.fatal_error(error))?
             .map_err(|source| GroupError::StateMachine { group: self.group, source })?;
-        let Some(last) = view.applied_state().last_entry else { return Ok(None) };
-        let (snapshots, chunk_bytes) = (Arc::clone(&self.snapshots), self.options.chunk_bytes);
-        let build = move || snapshots.publish(snapshots.write(view.as_mut(), chunk_bytes)?);
-        let built = self.threads.run_blocking(build).await;
+        let Some(last_entry) = source.applied_state().last_entry else { return Ok(None) };
+
+        let snapshots = Arc::clone(&self.snapshots);
+        let chunk_bytes = self.options.chunk_bytes;
+        let built =
+            self.threads.run_blocking(move || snapshots.publish(snapshots.write(source.as_mut(), chunk_bytes)?)).await;
         built.map_err(|error| GroupError::Storage { group: self.group, message: error.to_string() })??;
-        self.bytes_at_snapshot.store(bytes, Ordering::Relaxed);
+        self.bytes_at_snapshot.store(applied_bytes, Ordering::Relaxed);
         self.metrics.snapshots_built.increment(1);
+
+        // openraft picks up the finished file asynchronously. Purges go by the snapshot that it reports, so a timeout here
+        // only delays the next purge.
         self.raft.trigger().snapshot().await.map_err(|error| self.fatal_error(error))?;
-        // openraft takes note in its own loop; purging asks it, so an early return only means a later purge.
-        let noted = self.raft.wait(Some(Duration::from_secs(10)));
-        let noted =
-            noted.metrics(|m| entry_count_through(m.snapshot.map(|id| id.index)) > last.index, "snapshot noted").await;
-        noted.map_err(|_| GroupError::TimedOut { group: self.group, what: "take note of its snapshot" })?;
-        Ok(Some(last.index))
+        self.raft
+            .wait(Some(Duration::from_secs(10)))
+            .metrics(|metrics| metrics.snapshot.is_some_and(|id| id.index >= last_entry.index), "snapshot registered")
+            .await
+            .map_err(|_| GroupError::TimedOut { group: self.group, what: "register its snapshot" })?;
+        Ok(Some(last_entry.index))
     }
 
-    /// Purges the journal below the last snapshot and below what the machine has made durable, less the margin.
+    /// Purges the log entries that both the last snapshot and the durable state cover, apart from those that lagging
+    /// replicas may need.
     pub(crate) async fn purge(&self) -> Result<(), GroupError> {
-        let _busy = self.compaction_lock.lock().await;
+        let _compaction_guard = self.compaction_lock.lock().await;
         let progress = LogProgress::from_raft(&self.raft);
-        let upto = progress.snapshot_index.and_then(|snapshot| self.purge_limit(snapshot));
-        let Some(upto) = upto.filter(|upto| Some(*upto) > progress.purged_index) else { return Ok(()) };
-        let machine = Arc::clone(&self.state_machine);
-        let flushed = self.threads.run_blocking(move || {
+        let Some(limit) = progress.snapshot_index.and_then(|index| self.purge_limit(index)) else { return Ok(()) };
+        if Some(limit) <= progress.purged_index {
+            return Ok(());
+        }
+
+        // After a crash the state is rebuilt from the log, so entries can go only once their effects are durable.
+        let state_machine = Arc::clone(&self.state_machine);
+        let flush = self.threads.run_blocking(move || {
             if sabotage::is_active(Bug::PurgeBeforeDurable) {
-                return Ok(Some(upto));
+                return Ok(Some(limit));
             }
-            if machine.flushed_index()? < Some(upto) {
-                machine.flush()?;
+            if state_machine.flushed_index()? < Some(limit) {
+                state_machine.flush()?;
             }
-            machine.flushed_index()
+            state_machine.flushed_index()
         });
-        let flushed = flushed.await.map_err(|error| self.fatal_error(error))?;
-        let flushed = flushed.map_err(|source| GroupError::StateMachine { group: self.group, source })?;
-        if let Some(upto) = flushed.map(|flushed| flushed.min(upto)).filter(|upto| Some(*upto) > progress.purged_index)
-        {
-            self.raft.trigger().purge_log(upto).await.map_err(|error| self.fatal_error(error))?;
+        let flushed_index = flush
+            .await
+            .map_err(|error| self.fatal_error(error))?
+            .map_err(|source| GroupError::StateMachine { group: self.group, source })?;
+        let Some(flushed_index) = flushed_index else { return Ok(()) };
+
+        let purge_through = flushed_index.min(limit);
+        if Some(purge_through) > progress.purged_index {
+            self.raft.trigger().purge_log(purge_through).await.map_err(|error| self.fatal_error(error))?;
         }
         Ok(())
     }
 
-    fn purge_limit(&self, snapshot: u64) -> Option<u64> {
-        let alive = Duration::from_millis(2 * self.options.election_timeout_max_ms);
-        let needed = min_replicated_index(&self.raft.metrics().borrow_watched(), &self.outgoing_snapshots, alive);
-        // Of the log's indexes, the one before the first that is kept.
-        let before = |bytes| {
-            self.log
-                .first_index_within_bytes(JournalLogStore::journal_index(snapshot), bytes)
-                .checked_sub(JournalLogStore::journal_index(0) + 1)
-        };
-        let (margin, most) = (before(self.options.purge_margin_bytes), before(self.options.catch_up_bytes_max));
-        last_purgeable_index(snapshot, self.options.purge_margin_entries, margin, needed, most)
+    /// Returns the highest index that the retention settings allow to be purged, if any.
+    fn purge_limit(&self, snapshot_index: u64) -> Option<u64> {
+        let liveness_window = Duration::from_millis(2 * self.options.election_timeout_max_ms);
+        let replicated_index =
+            min_replicated_index(&self.raft.metrics().borrow_watched(), &self.outgoing_snapshots, liveness_window);
+        let margin_bytes_index = self.purge_index_retaining(snapshot_index, self.options.purge_margin_bytes);
+        let catch_up_index = self.purge_index_retaining(snapshot_index, self.options.catch_up_bytes_max);
+        last_purgeable_index(
+            snapshot_index,
+            self.options.purge_margin_entries,
+            margin_bytes_index,
+            replicated_index,
+            catch_up_index,
+        )
+    }
+
+    /// Returns the index to purge through so that at most `bytes` of entries up to the snapshot remain.
+    fn purge_index_retaining(&self, snapshot_index: u64, bytes: u64) -> Option<u64> {
+        let first_retained = self.log.first_index_within_bytes(JournalLogStore::journal_index(snapshot_index), bytes);
+        // Convert the journal index to a Raft index, and step back to the entry before it.
+        first_retained.checked_sub(JournalLogStore::journal_index(0) + 1)
     }
 
     fn fatal_error(&self, error: impl std::fmt::Display) -> GroupError {
@@ -141,25 +170,29 @@ impl LogCompactor {
     }
 }
 
-/// Entries up to and with an index.
+/// Returns the number of entries up to and including `index`. Indexes start at 0.
 fn entry_count_through(index: Option<u64>) -> u64 {
     index.map_or(0, |index| index + 1)
 }
 
-/// The last entry that may go: `margin` entries are kept behind the snapshot, or fewer, those after `margin_bytes`. What comes after `needed` is
-/// kept too, as long as it comes after `most`.
+/// Returns the highest index that may be purged.
+///
+/// Normally the last `margin_entries` entries of the snapshot are retained, or only those after `margin_bytes_index` if
+/// that is fewer. For a lagging replica, the entries after `replicated_index` are retained too, but only those after
+/// `catch_up_index`.
 fn last_purgeable_index(
-    snapshot: u64,
-    margin: u64,
-    margin_bytes: Option<u64>,
-    needed: Option<u64>,
-    most: Option<u64>,
+    snapshot_index: u64,
+    margin_entries: u64,
+    margin_bytes_index: Option<u64>,
+    replicated_index: Option<u64>,
+    catch_up_index: Option<u64>,
 ) -> Option<u64> {
-    let upto = snapshot.checked_sub(margin).max(margin_bytes);
-    match needed {
-        Some(needed) => upto.min(Some(needed).max(most)),
-        None => upto,
+    let margin_limit = snapshot_index.checked_sub(margin_entries).max(margin_bytes_index);
+    if replicated_index.is_none() {
+        return margin_limit;
     }
+    let lagging_replica_limit = replicated_index.max(catch_up_index);
+    margin_limit.min(lagging_replica_limit)
 }
 
 #[cfg(test)]
@@ -168,15 +201,17 @@ mod tests {
 
     #[test]
     fn a_purge_keeps_the_margin_and_never_passes_the_snapshot() {
-        let upto = |snapshot, margin| last_purgeable_index(snapshot, margin, None, None, None);
-        assert_eq!((upto(9, 10), upto(10, 10), upto(10, 0)), (None, Some(0), Some(10)));
+        let limit = |snapshot, margin| last_purgeable_index(snapshot, margin, None, None, None);
+        assert_eq!((limit(9, 10), limit(10, 10), limit(10, 0)), (None, Some(0), Some(10)));
         assert_eq!(last_purgeable_index(100, 50, Some(80), None, None), Some(80), "fifty entries are too many bytes");
         assert_eq!(last_purgeable_index(100, 50, Some(20), None, None), Some(50));
     }
 
     #[test]
-    fn a_purge_waits_for_a_replica_that_is_behind_but_not_for_ever() {
-        let upto = |needed, most| last_purgeable_index(100, 50, None, Some(needed), most);
-        assert_eq!((upto(30, None), upto(30, Some(40)), upto(99, Some(40))), (Some(30), Some(40), Some(50)));
+    fn a_purge_waits_for_a_lagging_replica_only_up_to_the_catch_up_limit() {
+        let limit = |replicated_index, catch_up_index| {
+            last_purgeable_index(100, 50, None, Some(replicated_index), catch_up_index)
+        };
+        assert_eq!((limit(30, None), limit(30, Some(40)), limit(99, Some(40))), (Some(30), Some(40), Some(50)));
     }
 }

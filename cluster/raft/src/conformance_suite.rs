@@ -1,6 +1,6 @@
-//! openraft's own test suite, run on our log store over a real journal and on our state machine adapter.
+//! Runs openraft's storage test suite against the log store, on a real journal, and the state machine adapter.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use docent_journal::Journal;
@@ -8,6 +8,7 @@ use docent_runtime::BlockingExecutor;
 use docent_runtime::disk::RealDisk;
 use openraft::StorageError;
 use openraft::testing::log::{StoreBuilder, Suite};
+use parking_lot::Mutex;
 use tempfile::TempDir;
 use tokio::sync::watch;
 
@@ -18,34 +19,37 @@ use crate::state_machine_adapter::StateMachineAdapter;
 use crate::type_config::TypeConfig;
 use crate::{AppliedState, CommittedCommand, RaftOptions, SnapshotSource, StateMachine, StateMachineError};
 
-/// A machine that keeps nothing but its position.
+/// A state machine whose only state is its applied position.
 #[derive(Default)]
 struct PositionOnlyStateMachine(Mutex<AppliedState>);
 
-struct PositionOnlySnapshot(AppliedState, bool);
+struct PositionOnlySnapshot {
+    applied: AppliedState,
+    chunk: Option<Bytes>,
+}
 
 impl SnapshotSource for PositionOnlySnapshot {
     fn applied_state(&self) -> &AppliedState {
-        &self.0
+        &self.applied
     }
 
-    fn next_chunk(&mut self, _bytes_max: usize) -> Result<Option<Bytes>, StateMachineError> {
-        Ok(std::mem::take(&mut self.1).then(|| Bytes::from_static(b"chunk")))
+    fn next_chunk(&mut self, _max_bytes: usize) -> Result<Option<Bytes>, StateMachineError> {
+        Ok(self.chunk.take())
     }
 }
 
 impl StateMachine for PositionOnlyStateMachine {
     fn applied_state(&self) -> Result<AppliedState, StateMachineError> {
-        Ok(self.0.lock().unwrap().clone())
+        Ok(self.0.lock().clone())
     }
 
     fn apply(&self, batch: Vec<CommittedCommand>, applied: AppliedState) -> Result<Vec<Bytes>, StateMachineError> {
-        *self.0.lock().unwrap() = applied;
+        *self.0.lock() = applied;
         Ok(vec![Bytes::new(); batch.len()])
     }
 
     fn snapshot(&self) -> Result<Box<dyn SnapshotSource>, StateMachineError> {
-        Ok(Box::new(PositionOnlySnapshot(self.applied_state()?, true)))
+        Ok(Box::new(PositionOnlySnapshot { applied: self.applied_state()?, chunk: Some(Bytes::from_static(b"chunk")) }))
     }
 
     fn install_snapshot(
@@ -55,12 +59,12 @@ impl StateMachine for PositionOnlyStateMachine {
     ) -> Result<(), StateMachineError> {
         let chunks = chunks.collect::<Result<Vec<_>, _>>()?;
         assert_eq!(chunks, [Bytes::from_static(b"chunk")]);
-        *self.0.lock().unwrap() = applied;
+        *self.0.lock() = applied;
         Ok(())
     }
 
     fn flushed_index(&self) -> Result<Option<u64>, StateMachineError> {
-        Ok(self.0.lock().unwrap().last_entry.map(|mark| mark.index))
+        Ok(self.0.lock().last_entry.map(|entry| entry.index))
     }
 
     fn flush(&self) -> Result<(), StateMachineError> {
@@ -84,7 +88,7 @@ impl StoreBuilder<TypeConfig, JournalLogStore, StateMachineAdapter, (TempDir, Jo
         snapshot_store::prepare_directory(disk.as_ref(), &snapshot_dir).unwrap();
         let snapshots = Arc::new(RaftSnapshotStore::open(1, 1, disk, snapshot_dir).unwrap());
         let machine = Arc::new(PositionOnlyStateMachine::default());
-        // The suite applies entries that it never gave to the log.
+        // The suite applies entries that it never appended, so report the whole log as synced.
         let synced = watch::channel(Some(u64::MAX)).1;
         let state = StateMachineAdapter::open(
             1,

@@ -1,8 +1,11 @@
-//! Takes over from a leader whose process has ended, without waiting for timers.
+//! Elects a new leader as soon as the old leader's process has exited, without waiting for the election timeout.
 //!
-//! Each voter lifts its own lease on its own evidence and then stands with a pre-vote, which others grant only if they have evidence too and
-//! no longer log. So a single follower that is deceived changes nothing, and a follower that lacks entries does not win. They stand one after
-//! the other, in each group beginning with another one: leaders spread, and a try in vain costs one step.
+//! Each voter that detects the exit revokes its own promise to that leader and campaigns with a pre-vote. Others grant
+//! the pre-vote only if they have detected the exit too and their log is not more recent. So a single mistaken follower
+//! changes nothing, and a follower that is missing entries cannot win.
+//!
+//! Voters campaign in turns, so that they do not split the vote and a failed attempt costs only one turn. The order
+//! depends on the group id, which spreads the new leaders over the nodes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,19 +18,38 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::{GroupTransport, RaftGroup, RaftMember};
 
-/// A term and its leader; `None` while there is an election.
-pub(crate) type LeaderTerm = (u64, Option<RaftMember>);
+/// A term and its leader.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub(crate) struct LeaderTerm {
+    pub(crate) term: u64,
+    /// `None` during an election.
+    pub(crate) leader: Option<RaftMember>,
+}
 
-/// Watches the process of the group's leader until the group is closed.
-pub(crate) async fn run(group: RaftGroup, transport: Arc<dyn GroupTransport>, mut reign: watch::Receiver<LeaderTerm>) {
+/// This replica's place in the order in which the surviving voters campaign.
+struct CampaignTurn {
+    /// The number of voters that campaign before this one.
+    rank: u32,
+    candidate_count: u32,
+}
+
+/// Watches the process of the group's leader, and campaigns when it exits. It returns when the group is closed.
+pub(crate) async fn run(
+    group: RaftGroup,
+    transport: Arc<dyn GroupTransport>,
+    mut leader_watch: watch::Receiver<LeaderTerm>,
+) {
     loop {
-        let (term, leader) = reign.borrow_and_update().clone();
-        let is_open = match leader.filter(|leader| leader.replica != group.replica_id()) {
+        let LeaderTerm { term, leader } = leader_watch.borrow_and_update().clone();
+        let remote_leader = leader.filter(|leader| leader.replica != group.replica_id());
+        let is_open = match remote_leader {
             Some(leader) => tokio::select! {
-                () = transport.wait_for_peer_exit(&leader) => campaign_after_leader_exit(&group, &leader, term, &mut reign).await,
-                changed = reign.changed() => changed.is_ok(),
+                () = transport.wait_for_peer_exit(&leader) => {
+                    campaign_after_leader_exit(&group, &leader, term, &mut leader_watch).await
+                }
+                changed = leader_watch.changed() => changed.is_ok(),
             },
-            None => reign.changed().await.is_ok(),
+            None => leader_watch.changed().await.is_ok(),
         };
         if !is_open {
             return;
@@ -35,51 +57,61 @@ pub(crate) async fn run(group: RaftGroup, transport: Arc<dyn GroupTransport>, mu
     }
 }
 
-/// Stands until another replica leads, or until timers would find out as well. Returns whether the group is still open.
+/// Campaigns once per round until there is a new leader or the normal election timeout takes over. Returns false if the
+/// group has been closed.
 async fn campaign_after_leader_exit(
     group: &RaftGroup,
-    dead: &RaftMember,
-    term: u64,
-    reign: &mut watch::Receiver<LeaderTerm>,
+    old_leader: &RaftMember,
+    old_term: u64,
+    leader_watch: &mut watch::Receiver<LeaderTerm>,
 ) -> bool {
-    let Some((rank, voters)) = revoke_leader_lease(group, dead).await else { return true };
+    let Some(turn) = revoke_leader_lease(group, old_leader).await else { return true };
     let options = group.options();
-    let step = Duration::from_millis(options.heartbeat_interval_ms / 4);
-    let give_up = Instant::now() + Duration::from_millis(options.election_timeout_max_ms);
-    let (mut next, mut has_waited) = (Instant::now() + step * rank, false);
-    while next < give_up {
-        let is_led = |(_, leader): &LeaderTerm| leader.as_ref().is_some_and(|leader| leader != dead);
-        if let Ok(led) = timeout_at(next, reign.wait_for(is_led)).await {
-            return led.is_ok();
+    let turn_duration = Duration::from_millis(options.heartbeat_interval_ms / 4);
+    let deadline = Instant::now() + Duration::from_millis(options.election_timeout_max_ms);
+
+    let mut next_turn_at = Instant::now() + turn_duration * turn.rank;
+    let mut is_first_round = true;
+    while next_turn_at < deadline {
+        let new_leader =
+            leader_watch.wait_for(|current| current.leader.as_ref().is_some_and(|leader| leader != old_leader));
+        if let Ok(result) = timeout_at(next_turn_at, new_leader).await {
+            return result.is_ok();
         }
-        // Somebody else stands already: one round for that.
-        let is_late = std::mem::replace(&mut has_waited, true) || reign.borrow().0 == term;
-        if is_late && group.campaign().await.is_err() {
+
+        // A higher term means that another voter is already campaigning. Give it one round to win.
+        let should_wait = is_first_round && leader_watch.borrow().term != old_term;
+        if !should_wait && group.campaign().await.is_err() {
             return false;
         }
-        next += step * voters;
+        is_first_round = false;
+        next_turn_at += turn_duration * turn.candidate_count;
     }
     true
 }
 
-/// Takes back the promise to vote for nobody but `dead`. Returns this replica's place among those that may stand, and their number; `None`
-/// where it has no vote or follows somebody else by now.
-async fn revoke_leader_lease(group: &RaftGroup, dead: &RaftMember) -> Option<(u32, u32)> {
-    let (vote, heirs) = {
+/// Revokes this replica's promise not to vote while `old_leader` holds its lease, and returns its turn to campaign.
+/// Returns `None` if it is not a voter or no longer follows that leader.
+async fn revoke_leader_lease(group: &RaftGroup, old_leader: &RaftMember) -> Option<CampaignTurn> {
+    let (vote, candidates) = {
         let metrics = group.raft().metrics();
         let metrics = metrics.borrow_watched();
-        let is_following = metrics.state == ServerState::Follower && metrics.current_leader == Some(dead.replica);
-        let mut heirs: Vec<u64> =
-            metrics.membership_config.voter_ids().filter(|voter| *voter != dead.replica).collect();
-        heirs.sort_unstable();
-        (Some(metrics.vote).filter(|_| is_following)?, heirs)
+        if metrics.state != ServerState::Follower || metrics.current_leader != Some(old_leader.replica) {
+            return None;
+        }
+        let mut candidates: Vec<u64> =
+            metrics.membership_config.voter_ids().filter(|voter| *voter != old_leader.replica).collect();
+        candidates.sort_unstable();
+        (metrics.vote, candidates)
     };
-    let place = heirs.iter().position(|heir| *heir == group.replica_id())?;
-    // What a leader that hands over tells its followers: openraft compares the vote, so that a newer leader keeps its lease.
-    let told = TransferLeaderRequest::new(vote, dead.replica, None);
-    group.raft().handle_transfer_leader(told).await.ok()?.ok()?;
-    tracing::info!(group = group.id(), node = dead.node, "the process of the leader has ended");
-    let voters = heirs.len();
-    let rank = (place + group.id() as usize) % voters;
-    Some((u32::try_from(rank).ok()?, u32::try_from(voters).ok()?))
+    let position = candidates.iter().position(|candidate| *candidate == group.replica_id())?;
+
+    // Pretend that the old leader announced a leadership transfer, which ends its lease here. openraft compares the vote,
+    // so the lease of a newer leader is unaffected.
+    let request = TransferLeaderRequest::new(vote, old_leader.replica, None);
+    group.raft().handle_transfer_leader(request).await.ok()?.ok()?;
+    tracing::info!(group = group.id(), node = old_leader.node, "the leader's process has exited; starting an election");
+
+    let rank = (position + group.id() as usize) % candidates.len();
+    Some(CampaignTurn { rank: u32::try_from(rank).ok()?, candidate_count: u32::try_from(candidates.len()).ok()? })
 }

@@ -1,17 +1,19 @@
-//! The handle of one group.
+//! [`RaftGroup`], the handle through which a local replica is used: proposals, reads, membership changes and leadership
+//! transfers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use docent_journal::{GroupLog, Journal};
-use docent_runtime::disk::{DiskReserve, DiskSpaceLevel as Free};
+use docent_runtime::disk::{DiskReserve, DiskSpaceLevel};
 use openraft::ChangeMembers;
 use openraft::errors::{ClientWriteError, ForwardReason, InitializeError, RaftError};
 use openraft::raft::ClientWriteResult;
+use parking_lot::Mutex;
 use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::time::{Instant, timeout_at};
 
@@ -25,27 +27,29 @@ use crate::type_config::{
 };
 use crate::{GroupError, GroupStatus, LogEntryId, ProposeError, RaftMember, RaftOptions, ReadError, log_store, record};
 
-/// First and longest wait before a proposal that met an expired lease is submitted again.
-const LEASE_RETRY_BACKOFF: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(50));
+/// The first wait before resubmitting a proposal that found the leader's lease expired. It doubles with each retry.
+const MIN_LEASE_RETRY_BACKOFF: Duration = Duration::from_millis(2);
+const MAX_LEASE_RETRY_BACKOFF: Duration = Duration::from_millis(50);
 /// The retry delay suggested when the group is overloaded: about one journal sync and one round trip.
 const OVERLOAD_RETRY_AFTER_MS: u64 = 20;
 /// The retry delay suggested when the disk is full, and the interval between probes of a full journal.
 const DISK_FULL_RETRY_AFTER_MS: u64 = 1_000;
-/// A transfer starts when the target lacks at most this many entries: it must have the rest before it may stand.
+/// A leadership transfer starts once the target lags by at most this many entries. Proposals are rejected while it
+/// catches up on the rest.
 const MAX_TRANSFER_LAG_ENTRIES: u64 = 64;
 
-/// A proposal that is committed and applied here.
+/// A proposal that has been committed, and applied on this replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CommittedProposal {
-    /// Its log index.
+    /// The log index of its entry.
     pub index: u64,
-    /// Term of its entry.
+    /// The term of its entry.
     pub term: u64,
     /// The state machine's response.
     pub response: Bytes,
 }
 
-/// One group's replica in this process. Clones share it.
+/// A handle to this process's replica of one Raft group. Clones share it.
 #[derive(Clone)]
 pub struct RaftGroup {
     inner: Arc<RaftGroupInner>,
@@ -61,50 +65,51 @@ pub(crate) struct RaftGroupInner {
     pub(crate) compactor: Arc<LogCompactor>,
     pub(crate) proposal_permits: Arc<Semaphore>,
     pub(crate) proposal_byte_permits: Arc<Semaphore>,
-    /// The term in which this replica, as leader, last began to hand over.
+    /// The last term in which this replica started to transfer its leadership.
     pub(crate) last_transfer_term: AtomicU64,
     /// Tracks the last time this replica had everything its leader had committed.
     pub(crate) leader_contact: Mutex<LeaderContact>,
     pub(crate) leases: Arc<ReadLeases>,
     pub(crate) journal_space: JournalSpace,
-    /// Replicas that say that their disk is full.
     pub(crate) disk_full_replicas: DiskFullReplicas,
-    /// Set once; ends the group's tasks.
+    /// Becomes true when the group is closed, which stops its compaction task.
     pub(crate) closed: watch::Sender<bool>,
 }
 
-/// Replicas whose last answer said that their disk is full. A hint: it saves proposals and transfers that could not succeed.
+/// The replicas whose last response reported a full disk. The leader uses this as a hint to reject proposals and
+/// transfers that cannot succeed.
 #[derive(Clone, Default)]
 pub(crate) struct DiskFullReplicas(Arc<Mutex<BTreeSet<u64>>>);
 
 impl DiskFullReplicas {
     pub(crate) fn record(&self, replica: u64, is_full: bool) {
-        let mut full = self.lock();
+        let mut replicas = self.0.lock();
         if is_full {
-            full.insert(replica);
+            replicas.insert(replica);
         } else {
-            full.remove(&replica);
+            replicas.remove(&replica);
         }
     }
 
     fn contains(&self, replica: u64) -> bool {
-        self.lock().contains(&replica)
+        self.0.lock().contains(&replica)
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeSet<u64>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    fn is_empty(&self) -> bool {
+        self.0.lock().is_empty()
     }
 }
 
-/// The room that the process keeps back on its disk, once somebody has said so.
+/// The process's disk reserve. It is empty until [`crate::MultiRaft::set_disk_reserve`] is called.
 pub(crate) type SharedDiskReserve = Arc<OnceLock<DiskReserve>>;
 
-/// Whether this process should take no more data.
-pub(crate) fn is_disk_low(kept: &SharedDiskReserve) -> bool {
-    kept.get().is_some_and(|reserve| reserve.space_level() <= Free::Low)
+/// Returns true if free disk space is below the reserve, so that this process should accept no more entries or
+/// snapshots.
+pub(crate) fn is_disk_low(disk_reserve: &SharedDiskReserve) -> bool {
+    disk_reserve.get().is_some_and(|reserve| reserve.space_level() <= DiskSpaceLevel::Low)
 }
 
-/// Whether the journal can take more, as one group sees it.
+/// Checks for one group whether the journal has space for proposals.
 pub(crate) struct JournalSpace {
     pub(crate) journal: Journal,
     pub(crate) log: GroupLog,
@@ -114,17 +119,21 @@ pub(crate) struct JournalSpace {
 }
 
 impl JournalSpace {
-    /// Whether the disk is full. Only a write finds out that it no longer is, and only writes are refused: so once in a while the
-    /// committed position, a few bytes, is written again.
+    /// Returns true if the journal is full or the disk reserve is exhausted.
+    ///
+    /// The journal notices free space only when it writes, but proposals are rejected while it is full. To break that
+    /// cycle, this periodically rewrites the committed log id as a probe, which takes only a few bytes.
     fn is_full(&self) -> bool {
-        let is_out = self.disk_reserve.get().is_some_and(|reserve| reserve.space_level() == Free::Exhausted);
+        let is_reserve_exhausted =
+            self.disk_reserve.get().is_some_and(|reserve| reserve.space_level() == DiskSpaceLevel::Exhausted);
         if !self.journal.is_full() {
-            return is_out;
+            return is_reserve_exhausted;
         }
-        let mut asked = self.last_probe_at.lock().unwrap_or_else(PoisonError::into_inner);
-        if asked.is_none_or(|at| at.elapsed() >= Duration::from_millis(DISK_FULL_RETRY_AFTER_MS)) {
-            *asked = Some(Instant::now());
-            // What raft writes meanwhile may be newer; an older position is safe too.
+
+        let mut last_probe_at = self.last_probe_at.lock();
+        if last_probe_at.is_none_or(|time| time.elapsed() >= Duration::from_millis(DISK_FULL_RETRY_AFTER_MS)) {
+            *last_probe_at = Some(Instant::now());
+            // This may overwrite a newer value that openraft has just saved, but an older committed log id is safe.
             let committed = self.log.state().committed.unwrap_or_else(|| record::encode(&None::<LogId>));
             self.log.save_committed(committed, None);
         }
@@ -134,19 +143,23 @@ impl JournalSpace {
 
 impl fmt::Debug for RaftGroup {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Group").field("group", &self.inner.group_id).field("replica", &self.inner.replica_id).finish()
+        f.debug_struct("RaftGroup")
+            .field("group", &self.inner.group_id)
+            .field("replica", &self.inner.replica_id)
+            .finish()
     }
 }
 
-/// The outcome of one submission.
+/// The outcome of submitting a proposal to openraft once.
 enum SubmitOutcome {
-    Finished(Result<CommittedProposal, ProposeError>),
+    Committed(CommittedProposal),
+    /// The proposal was rejected because no quorum has recently acknowledged this leader. It can be submitted again.
     LeaseExpired,
 }
 
 impl RaftGroup {
-    pub(crate) fn new(shared: RaftGroupInner) -> Self {
-        Self { inner: Arc::new(shared) }
+    pub(crate) fn new(inner: RaftGroupInner) -> Self {
+        Self { inner: Arc::new(inner) }
     }
 
     pub(crate) fn raft(&self) -> &Raft {
@@ -169,24 +182,20 @@ impl RaftGroup {
         &self.inner
     }
 
-    /// The leader was accepted here at `at`, when it had committed `commit`.
-    pub(crate) fn record_leader_contact(&self, at: Instant, commit: u64) {
-        self.leader_contact().record(at, commit, crate::status::current_applied_index(self.raft()));
+    /// Records a contact with the leader at `time`, when the leader's commit index was `commit_index`.
+    pub(crate) fn record_leader_contact(&self, time: Instant, commit_index: u64) {
+        self.inner.leader_contact.lock().record(time, commit_index, crate::status::current_applied_index(self.raft()));
     }
 
     /// Records a leader's own freshness, so that it is still known after the leader steps down.
     pub(crate) fn record_own_leader_contact(&self) {
-        if let Some((at, commit)) = crate::status::own_leader_contact(self.raft()) {
-            self.record_leader_contact(at, commit);
+        if let Some((time, commit_index)) = crate::status::own_leader_contact(self.raft()) {
+            self.record_leader_contact(time, commit_index);
         }
     }
 
-    fn leader_contact(&self) -> MutexGuard<'_, LeaderContact> {
-        self.inner.leader_contact.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Whether this replica came back so lately that a leader which it acknowledged before may still count on it: openraft
-    /// forgets over a restart that it promised to vote for no other.
+    /// Returns true if this replica restarted so recently that a leader may still rely on its earlier acknowledgement.
+    /// After a restart, openraft has forgotten its promise not to vote for another candidate.
     pub(crate) fn should_reject_votes(&self) -> bool {
         self.leases().is_in_election_blackout(Instant::now())
     }
@@ -197,58 +206,62 @@ impl RaftGroup {
     /// no entries. A leader change does not reset it.
     pub fn millis_since_leader_contact(&self) -> Option<u64> {
         self.record_own_leader_contact();
-        let contact = self.leader_contact().last_caught_up_at(crate::status::current_applied_index(self.raft()));
-        let contact = contact.map(|at| u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX));
-        // Where every disk is full, a new leader commits nothing of its own, and is acknowledged all the same.
-        crate::status::current_millis_since_quorum_ack(self.raft()).into_iter().chain(contact).min()
+        let caught_up_at =
+            self.inner.leader_contact.lock().last_caught_up_at(crate::status::current_applied_index(self.raft()));
+        let since_caught_up_ms = caught_up_at.map(|time| u64::try_from(time.elapsed().as_millis()).unwrap_or(u64::MAX));
+        // A quorum acknowledgement counts by itself too, because if all disks are full, a new leader cannot commit an
+        // entry of its own.
+        let since_quorum_ack_ms = crate::status::current_millis_since_quorum_ack(self.raft());
+        [since_quorum_ack_ms, since_caught_up_ms].into_iter().flatten().min()
     }
 
-    /// The group's id.
+    /// Returns the group's id.
     pub fn id(&self) -> u64 {
         self.inner.group_id
     }
 
-    /// This replica's id.
+    /// Returns this replica's id.
     pub fn replica_id(&self) -> u64 {
         self.inner.replica_id
     }
 
-    /// The status now.
+    /// Returns a copy of the current status.
     pub fn status(&self) -> GroupStatus {
         self.inner.status.borrow().clone()
     }
 
-    /// The applied index of [`RaftGroup::status`], 0 for none, without a copy of the members.
+    /// Returns the applied index, or 0 if nothing has been applied. It is cheaper than [`RaftGroup::status`].
     pub fn applied_index(&self) -> u64 {
         self.inner.status.borrow().applied_index.unwrap_or(0)
     }
 
-    /// The term, likewise.
+    /// Returns the current term without copying the status.
     pub(crate) fn term(&self) -> u64 {
         self.inner.status.borrow().term
     }
 
-    /// The last entry of this replica's log; `None` where it never had one. Of several survivors the one with the highest has all that was
-    /// acknowledged, as far as any of them has it.
+    /// Returns the id of the last entry in this replica's log, even if it has been purged, or `None` if there never was
+    /// one. After a majority is lost, the survivor with the highest id has every acknowledged write that any survivor
+    /// has.
     pub fn last_entry_id(&self) -> Option<LogEntryId> {
         log_store::last_entry_id(&self.inner.journal_space.log)
     }
 
-    /// This group's part of the node's journal.
+    /// Returns this group's log in the node's journal.
     pub(crate) fn journal(&self) -> &GroupLog {
         &self.inner.journal_space.log
     }
 
-    /// The status and its changes. Only the last one is kept. The sender ends with the group.
+    /// Subscribes to the status. A slow receiver sees only the latest value. The channel closes when the group stops.
     pub fn watch_status(&self) -> watch::Receiver<GroupStatus> {
         self.inner.status.clone()
     }
 
-    /// Gives a new group its first voters. Every one of them calls this with the same set; calling it again, or on a
-    /// group that has a log already, changes nothing and is `Ok`.
+    /// Sets the initial voters of a new group. Each of them must call this with the same members. On a group that
+    /// already has a log, it succeeds without changing anything.
     ///
     /// # Errors
-    /// [`GroupError::Membership`] if this replica is not among `members`, [`GroupError::Fatal`].
+    /// Returns [`GroupError::Membership`] if this replica is not among `members`, or [`GroupError::Fatal`].
     pub async fn initialize(&self, members: Vec<RaftMember>) -> Result<(), GroupError> {
         let members: BTreeMap<u64, ReplicaAddress> =
             members.iter().map(|member| (member.replica, ReplicaAddress::from_member(member))).collect();
@@ -259,15 +272,15 @@ impl RaftGroup {
         }
     }
 
-    /// Proposes a command and waits until it is committed and applied here. A write that meets the short time after an
-    /// election in which the leader is not yet sure of itself waits it out, within `within`.
+    /// Proposes a command and waits until it has been committed and applied on this replica. Just after an election, it
+    /// first waits for a quorum to acknowledge the new leader.
     ///
     /// # Errors
-    /// See [`ProposeError`]; only some leave the outcome unknown. The in-flight limits hold until raft is done with
-    /// the entry, even if the caller stopped waiting.
-    pub async fn propose(&self, payload: Bytes, within: Duration) -> Result<CommittedProposal, ProposeError> {
+    /// See [`ProposeError`]. After some errors the outcome is unknown. A proposal counts against the in-flight limits
+    /// until openraft has finished with it, even if the caller has stopped waiting.
+    pub async fn propose(&self, payload: Bytes, timeout: Duration) -> Result<CommittedProposal, ProposeError> {
         let started = Instant::now();
-        let result = self.propose_until(payload, started + within).await;
+        let result = self.propose_until(payload, started + timeout).await;
         let outcome = match &result {
             Ok(_) => &self.inner.metrics.proposals_committed,
             Err(error) if error.is_outcome_unknown() => &self.inner.metrics.proposals_unknown,
@@ -277,240 +290,269 @@ impl RaftGroup {
         result
     }
 
-    async fn propose_until(&self, payload: Bytes, until: Instant) -> Result<CommittedProposal, ProposeError> {
-        let room = Arc::new(self.acquire_proposal_permits(payload.len())?);
-        // Without a quorum the lease never comes back; better to say so than to hold the caller.
-        let patience = Instant::now() + Duration::from_millis(2 * self.options().election_timeout_max_ms);
-        let mut wait = LEASE_RETRY_BACKOFF.0;
+    async fn propose_until(&self, payload: Bytes, deadline: Instant) -> Result<CommittedProposal, ProposeError> {
+        let permits = Arc::new(self.acquire_proposal_permits(payload.len())?);
+        // Without a quorum the lease never returns, so limit the retries and let the caller try another replica.
+        let retry_deadline = Instant::now() + Duration::from_millis(2 * self.options().election_timeout_max_ms);
+        let mut backoff = MIN_LEASE_RETRY_BACKOFF;
         loop {
-            match self.submit(payload.clone(), Arc::clone(&room), until).await {
-                SubmitOutcome::Finished(Ok(committed)) => return self.wait_for_previous_lease(committed, until).await,
-                SubmitOutcome::Finished(refused) => return refused,
-                SubmitOutcome::LeaseExpired if Instant::now() + wait < until.min(patience) => {
-                    tokio::time::sleep(wait).await;
-                    wait = (wait * 2).min(LEASE_RETRY_BACKOFF.1);
-                }
-                SubmitOutcome::LeaseExpired => return Err(ProposeError::NotLeader { group: self.id(), hint: None }),
+            let outcome = self.submit(payload.clone(), Arc::clone(&permits), deadline).await?;
+            if let SubmitOutcome::Committed(committed) = outcome {
+                return self.wait_for_previous_lease(committed, deadline).await;
             }
+
+            if Instant::now() + backoff >= deadline.min(retry_deadline) {
+                return Err(ProposeError::NotLeader { group: self.id(), hint: None });
+            }
+            tokio::time::sleep(backoff).await;
+            backoff = (backoff * 2).min(MAX_LEASE_RETRY_BACKOFF);
         }
     }
 
-    /// Holds an answer back while the leader before this one may still read without it.
+    /// Delays the acknowledgement of a write until the previous leader's read lease has expired. Otherwise that leader
+    /// could serve a read that misses an acknowledged write.
     async fn wait_for_previous_lease(
         &self,
         committed: CommittedProposal,
-        until: Instant,
+        deadline: Instant,
     ) -> Result<CommittedProposal, ProposeError> {
-        let reason = "the read lease of the leader before has not ended yet";
-        match self.leases().earliest_serving_time(Instant::now(), committed.term) {
-            Some(from) if from >= until => Err(ProposeError::Unknown { group: self.id(), reason }),
-            Some(from) => {
-                tokio::time::sleep_until(from).await; // what it waits for is the time itself
-                Ok(committed)
+        if let Some(lease_end) = self.leases().earliest_serving_time(Instant::now(), committed.term) {
+            if lease_end >= deadline {
+                let reason = "the previous leader's read lease has not expired yet";
+                return Err(ProposeError::Unknown { group: self.id(), reason });
             }
-            None => Ok(committed),
+            tokio::time::sleep_until(lease_end).await; // Only time can end a lease.
         }
+        Ok(committed)
     }
 
-    /// Takes room for a proposal, or says that there is none.
+    /// Admits a proposal of `bytes` bytes, or rejects it if it is too large, disk space is short or too much is in
+    /// flight.
     fn acquire_proposal_permits(&self, bytes: usize) -> Result<ProposalPermits, ProposeError> {
-        let (group, bytes_max) = (self.id(), self.inner.options.payload_bytes_max);
-        let too_large = || ProposeError::TooLarge { group, bytes, bytes_max };
-        let overloaded = |_| ProposeError::Overloaded { group, retry_after_ms: OVERLOAD_RETRY_AFTER_MS };
-        let size = u32::try_from(bytes).ok().filter(|_| bytes <= bytes_max).ok_or_else(too_large)?;
-        // What room is left is for votes and for what is in flight; reads go on.
+        let group = self.id();
+        let bytes_max = self.inner.options.payload_bytes_max;
+        let byte_permit_count = match u32::try_from(bytes) {
+            Ok(count) if bytes <= bytes_max => count,
+            _ => return Err(ProposeError::TooLarge { group, bytes, bytes_max }),
+        };
+
+        // The remaining disk space is for votes and for writes in flight. Reads are unaffected.
         if self.inner.journal_space.is_full() || !self.has_quorum_with_free_space() {
             return Err(ProposeError::Overloaded { group, retry_after_ms: DISK_FULL_RETRY_AFTER_MS });
         }
-        let count = Arc::clone(&self.inner.proposal_permits).try_acquire_owned().map_err(overloaded)?;
-        let bytes = Arc::clone(&self.inner.proposal_byte_permits).try_acquire_many_owned(size).map_err(overloaded)?;
-        Ok(ProposalPermits { _count: count, _bytes: bytes })
+
+        let overloaded = |_| ProposeError::Overloaded { group, retry_after_ms: OVERLOAD_RETRY_AFTER_MS };
+        let count_permit = Arc::clone(&self.inner.proposal_permits).try_acquire_owned().map_err(overloaded)?;
+        let byte_permits = Arc::clone(&self.inner.proposal_byte_permits)
+            .try_acquire_many_owned(byte_permit_count)
+            .map_err(overloaded)?;
+        Ok(ProposalPermits { _count: count_permit, _bytes: byte_permits })
     }
 
-    /// Whether this process should take no more data.
+    /// Returns true if this process's free disk space is below the reserve.
     pub(crate) fn is_disk_low(&self) -> bool {
         is_disk_low(&self.inner.journal_space.disk_reserve)
     }
 
-    /// Whether a replica can take data, as far as this leader has heard.
+    /// Returns false if the replica's last response to this leader reported a full disk.
     pub fn has_free_space(&self, replica: u64) -> bool {
         !self.inner.disk_full_replicas.contains(replica)
     }
 
-    /// A proposal that too few replicas would take is better refused than left without an outcome.
+    /// Returns true if a majority of the voters has free disk space. Without one, rejecting a proposal is better than
+    /// letting it time out with an unknown outcome.
     fn has_quorum_with_free_space(&self) -> bool {
-        if self.inner.disk_full_replicas.lock().is_empty() {
+        if self.inner.disk_full_replicas.is_empty() {
             return true;
         }
         let status = self.inner.status.borrow();
         let voters = status.members.iter().filter(|member| member.is_voter);
-        let able = voters.clone().filter(|member| self.has_free_space(member.member.replica)).count();
-        2 * able > voters.count()
+        let voters_with_space = voters.clone().filter(|member| self.has_free_space(member.member.replica)).count();
+        2 * voters_with_space > voters.count()
     }
 
-    async fn submit(&self, payload: Bytes, room: Arc<ProposalPermits>, until: Instant) -> SubmitOutcome {
+    /// Submits a proposal to openraft once and waits for the result.
+    async fn submit(
+        &self,
+        payload: Bytes,
+        permits: Arc<ProposalPermits>,
+        deadline: Instant,
+    ) -> Result<SubmitOutcome, ProposeError> {
         let group = self.id();
         let (sender, receiver) = oneshot::channel::<ClientWriteResult<TypeConfig>>();
-        let write =
-            self.raft().client_write_ff(OpaquePayload(payload), Some(ProposalResponder { sender, permits: room }));
-        match timeout_at(until, write).await {
+        let write = self.raft().client_write_ff(OpaquePayload(payload), Some(ProposalResponder { sender, permits }));
+        match timeout_at(deadline, write).await {
             Ok(Ok(())) => {}
-            Ok(Err(error)) => {
-                return SubmitOutcome::Finished(Err(ProposeError::Fatal { group, message: error.to_string() }));
-            }
-            // openraft's own queue was full all the time: it never got the proposal.
-            Err(_) => {
-                return SubmitOutcome::Finished(Err(ProposeError::Overloaded {
-                    group,
-                    retry_after_ms: OVERLOAD_RETRY_AFTER_MS,
-                }));
-            }
+            Ok(Err(error)) => return Err(ProposeError::Fatal { group, message: error.to_string() }),
+            // openraft's queue stayed full until the deadline, so it never received the proposal.
+            Err(_) => return Err(ProposeError::Overloaded { group, retry_after_ms: OVERLOAD_RETRY_AFTER_MS }),
         }
-        let unknown = |reason| SubmitOutcome::Finished(Err(ProposeError::Unknown { group, reason }));
-        match timeout_at(until, receiver).await {
-            Err(_) => unknown("no answer within the deadline"),
-            Ok(Err(_)) => unknown("the group stopped"),
-            Ok(Ok(Ok(written))) => SubmitOutcome::Finished(Ok(CommittedProposal {
-                index: written.log_id.index,
-                term: written.log_id.leader_id.term,
-                response: written.data.0,
+
+        let unknown = |reason| ProposeError::Unknown { group, reason };
+        let result = timeout_at(deadline, receiver)
+            .await
+            .map_err(|_| unknown("it was not committed before the deadline"))?
+            .map_err(|_| unknown("the group stopped"))?;
+        match result {
+            Ok(response) => Ok(SubmitOutcome::Committed(CommittedProposal {
+                index: response.log_id.index,
+                term: response.log_id.leader_id.term,
+                response: response.data.0,
             })),
-            Ok(Ok(Err(ClientWriteError::ForwardToLeader(forward)))) => match forward.reason {
-                ForwardReason::LeaseExpired => SubmitOutcome::LeaseExpired,
-                _ => SubmitOutcome::Finished(Err(ProposeError::NotLeader { group, hint: leader_hint(forward) })),
+            Err(ClientWriteError::ForwardToLeader(forward)) => match forward.reason {
+                ForwardReason::LeaseExpired => Ok(SubmitOutcome::LeaseExpired),
+                _ => Err(ProposeError::NotLeader { group, hint: leader_hint(forward) }),
             },
-            Ok(Ok(Err(ClientWriteError::LogEntryDiscarded(_)))) => unknown("leadership was lost"),
-            // Neither is possible for a plain proposal; unknown is the answer that is never wrong.
-            Ok(Ok(Err(_))) => unknown("raft gave an unexpected answer"),
+            Err(ClientWriteError::LogEntryDiscarded(_)) => Err(unknown("leadership was lost")),
+            // The other errors apply only to membership changes. Reporting an unknown outcome is always safe.
+            Err(_) => Err(unknown("raft returned an unexpected error")),
         }
     }
 
-    /// Waits until this replica, as leader, may read everything acknowledged before now.
+    /// Waits until this replica is confirmed as leader and has applied every write acknowledged before the call. Read
+    /// the state afterwards, and then check [`ReadGuard::is_still_leader`].
     ///
     /// # Errors
     /// See [`ReadError`].
-    pub async fn read_barrier(&self, within: Duration) -> Result<ReadGuard, ReadError> {
-        read_barrier::wait_for_read_barrier(self, within).await
+    pub async fn read_barrier(&self, timeout: Duration) -> Result<ReadGuard, ReadError> {
+        read_barrier::wait_for_read_barrier(self, timeout).await
     }
 
-    /// Adds a replica without a vote, which then catches up (watch `GroupStatus::matched`). Adding it again is `Ok`.
+    /// Adds a non-voting replica, which then catches up (see [`GroupStatus::matched_indexes`]). Adding it again
+    /// succeeds.
     ///
     /// # Errors
-    /// [`GroupError::NotLeader`], [`GroupError::Membership`], [`GroupError::TimedOut`] (it may still happen), [`GroupError::Fatal`].
-    pub async fn add_learner(&self, member: RaftMember, within: Duration) -> Result<(), GroupError> {
+    /// Returns [`GroupError::NotLeader`], [`GroupError::Membership`] or [`GroupError::Fatal`], or
+    /// [`GroupError::TimedOut`], after which the change may still take effect.
+    pub async fn add_learner(&self, member: RaftMember, timeout: Duration) -> Result<(), GroupError> {
         let nodes = BTreeMap::from([(member.replica, ReplicaAddress::from_member(&member))]);
-        self.change_membership(ChangeMembers::AddNodes(nodes), true, "add a learner", within).await
+        self.change_membership(ChangeMembers::AddNodes(nodes), true, "add a learner", timeout).await
     }
 
-    /// Makes exactly these replicas the voters (joint consensus; each must be a member already) and forgets replicas
-    /// that lost their vote. Asking again for the same set finishes a change that was interrupted half way.
+    /// Replaces the set of voters by joint consensus, and removes the former voters from the group. Each new voter must
+    /// already be a member. Calling it again with the same set completes an interrupted change.
     ///
     /// # Errors
-    /// As [`RaftGroup::add_learner`].
-    pub async fn change_voters(&self, voters: BTreeSet<u64>, within: Duration) -> Result<(), GroupError> {
-        self.change_membership(ChangeMembers::ReplaceAllVoters(voters), false, "change its voters", within).await
+    /// The same as for [`RaftGroup::add_learner`].
+    pub async fn change_voters(&self, voters: BTreeSet<u64>, timeout: Duration) -> Result<(), GroupError> {
+        self.change_membership(ChangeMembers::ReplaceAllVoters(voters), false, "change its voters", timeout).await
     }
 
-    /// Forgets a learner.
+    /// Removes a learner from the group.
     ///
     /// # Errors
-    /// As [`RaftGroup::add_learner`].
-    pub async fn remove_learner(&self, replica: u64, within: Duration) -> Result<(), GroupError> {
-        self.change_membership(ChangeMembers::RemoveNodes(BTreeSet::from([replica])), false, "remove a learner", within)
-            .await
+    /// The same as for [`RaftGroup::add_learner`].
+    pub async fn remove_learner(&self, replica: u64, timeout: Duration) -> Result<(), GroupError> {
+        self.change_membership(
+            ChangeMembers::RemoveNodes(BTreeSet::from([replica])),
+            false,
+            "remove a learner",
+            timeout,
+        )
+        .await
     }
 
+    /// Commits a membership change, retrying while the leader's lease is expired. If `retain` is true, removed voters
+    /// stay as learners.
     async fn change_membership(
         &self,
         change: ChangeMembers<u64, ReplicaAddress>,
         retain: bool,
-        what: &'static str,
-        within: Duration,
+        operation: &'static str,
+        timeout: Duration,
     ) -> Result<(), GroupError> {
         let group = self.id();
-        let until = Instant::now() + within;
-        let mut wait = LEASE_RETRY_BACKOFF.0;
+        let deadline = Instant::now() + timeout;
+        let mut backoff = MIN_LEASE_RETRY_BACKOFF;
         loop {
-            let changed = timeout_at(until, self.raft().change_membership(change.clone(), retain)).await;
+            let changed = timeout_at(deadline, self.raft().change_membership(change.clone(), retain)).await;
             let error = match changed {
-                Err(_) => return Err(GroupError::TimedOut { group, what }),
+                Err(_) => return Err(GroupError::TimedOut { group, what: operation }),
                 Ok(Ok(_)) => return Ok(()),
                 Ok(Err(RaftError::Fatal(error))) => return Err(self.fatal_error(&error)),
                 Ok(Err(RaftError::APIError(error))) => error,
             };
             match error {
                 ClientWriteError::ForwardToLeader(forward) if forward.reason == ForwardReason::LeaseExpired => {
-                    if Instant::now() + wait >= until {
+                    if Instant::now() + backoff >= deadline {
                         return Err(GroupError::NotLeader { group, hint: None });
                     }
-                    tokio::time::sleep(wait).await;
-                    wait = (wait * 2).min(LEASE_RETRY_BACKOFF.1);
+                    tokio::time::sleep(backoff).await;
+                    backoff = (backoff * 2).min(MAX_LEASE_RETRY_BACKOFF);
                 }
                 ClientWriteError::ForwardToLeader(forward) => {
                     return Err(GroupError::NotLeader { group, hint: leader_hint(forward) });
                 }
-                ClientWriteError::LogEntryDiscarded(_) => return Err(GroupError::TimedOut { group, what }),
+                ClientWriteError::LogEntryDiscarded(_) => return Err(GroupError::TimedOut { group, what: operation }),
                 ClientWriteError::ChangeMembershipError(error) => return Err(self.membership_error(&error)),
                 ClientWriteError::PreconditionFailed(error) => return Err(self.membership_error(&error)),
             }
         }
     }
 
-    /// Hands leadership to another voter and waits until that one leads. It is first given time to catch up; from then
-    /// until the new leader is there, this group takes no proposals.
+    /// Transfers the leadership to the voter `target` and waits until it is the leader. The transfer starts once
+    /// `target` has nearly caught up. From then until it completes, the group rejects proposals.
     ///
     /// # Errors
-    /// [`GroupError::NotLeader`] if this replica does not lead, [`GroupError::Membership`] if `to` has no vote,
-    /// [`GroupError::TimedOut`] (somebody, maybe `to`, will lead after the next election), [`GroupError::Fatal`].
-    pub async fn transfer_leadership(&self, to: u64, within: Duration) -> Result<(), GroupError> {
-        let until = Instant::now() + within;
-        let mut watch = self.watch_status();
-        let ready = |status: &GroupStatus| {
-            let lag = status.last_index.zip(status.matched_indexes.get(&to).copied().flatten());
-            let is_near = lag.is_some_and(|(last, matched)| last.saturating_sub(matched) <= MAX_TRANSFER_LAG_ENTRIES);
-            !status.is_leader() || is_near || to == self.replica_id() || status.fatal_error.is_some()
-        };
-        let status = self.wait_for_status(&mut watch, until, "bring the new leader up to date", ready).await?;
-        if status.leader.as_ref().is_some_and(|leader| leader.replica == to) {
+    /// Returns [`GroupError::NotLeader`] if this replica is not the leader, [`GroupError::Membership`] if `target` is
+    /// not a voter or has a full disk, or [`GroupError::Fatal`]. After [`GroupError::TimedOut`], any voter may be the
+    /// next leader.
+    pub async fn transfer_leadership(&self, target: u64, timeout: Duration) -> Result<(), GroupError> {
+        let deadline = Instant::now() + timeout;
+        let mut status_watch = self.watch_status();
+        let status = self
+            .wait_for_status(&mut status_watch, deadline, "bring the new leader up to date", |status| {
+                !status.is_leader() || is_nearly_caught_up(status, target) || target == self.replica_id()
+            })
+            .await?;
+
+        if is_led_by(&status, target) {
             return Ok(());
         }
         if !status.is_leader() {
             return Err(GroupError::NotLeader { group: self.id(), hint: status.leader });
         }
-        if !status.members.iter().any(|member| member.is_voter && member.member.replica == to) {
-            return Err(self.membership_error(&format!("replica {to} has no vote")));
+        if !status.members.iter().any(|member| member.is_voter && member.member.replica == target) {
+            return Err(self.membership_error(&format!("replica {target} is not a voter")));
         }
-        if !self.has_free_space(to) {
-            return Err(self.membership_error(&format!("the disk of replica {to} is full")));
+        if !self.has_free_space(target) {
+            return Err(self.membership_error(&format!("the disk of replica {target} is full")));
         }
-        // The next leader takes for granted that every earlier one has stopped reading.
-        if let Some(from) = self.leases().earliest_serving_time(Instant::now(), status.term) {
-            if from >= until {
+
+        // After a transfer the new leader waits for no lease, so those of all earlier leaders must have expired.
+        if let Some(lease_end) = self.leases().earliest_serving_time(Instant::now(), status.term) {
+            if lease_end >= deadline {
                 return Err(GroupError::TimedOut {
                     group: self.id(),
-                    what: "wait for the read lease of the leader before",
+                    what: "wait out the previous leader's read lease",
                 });
             }
-            tokio::time::sleep_until(from).await; // what it waits for is the time itself
+            tokio::time::sleep_until(lease_end).await; // Only time can end a lease.
         }
+
+        // This stops lease reads on this replica before any other can become the leader.
         self.inner.last_transfer_term.fetch_max(status.term, Ordering::AcqRel);
-        self.raft().trigger().transfer_leader(to).await.map_err(|error| self.fatal_error(&error))?;
-        let done = |status: &GroupStatus| status.leader.as_ref().is_some_and(|leader| leader.replica == to);
-        self.wait_for_status(&mut watch, until, "hand over its leadership", done).await.map(drop)
+        self.raft().trigger().transfer_leader(target).await.map_err(|error| self.fatal_error(&error))?;
+        self.wait_for_status(&mut status_watch, deadline, "transfer its leadership", |status| {
+            is_led_by(status, target)
+        })
+        .await?;
+        Ok(())
     }
 
+    /// Waits for a status that satisfies `condition` and returns it. Fails at the deadline or if the group stops.
     async fn wait_for_status(
         &self,
-        watch: &mut watch::Receiver<GroupStatus>,
-        until: Instant,
-        what: &'static str,
-        is_there: impl Fn(&GroupStatus) -> bool,
+        status_watch: &mut watch::Receiver<GroupStatus>,
+        deadline: Instant,
+        operation: &'static str,
+        condition: impl Fn(&GroupStatus) -> bool,
     ) -> Result<GroupStatus, GroupError> {
-        let over = |status: &GroupStatus| is_there(status) || status.fatal_error.is_some() || status.is_closed;
-        let found = timeout_at(until, watch.wait_for(over)).await;
-        let status = match found {
-            Err(_) => return Err(GroupError::TimedOut { group: self.id(), what }),
-            Ok(Err(_)) => return Err(self.fatal_error(&"its tasks have ended")),
+        let wait =
+            status_watch.wait_for(|status| condition(status) || status.fatal_error.is_some() || status.is_closed);
+        let status = match timeout_at(deadline, wait).await {
+            Err(_) => return Err(GroupError::TimedOut { group: self.id(), what: operation }),
+            Ok(Err(_)) => return Err(self.fatal_error(&"its tasks have exited")),
             Ok(Ok(status)) => status.clone(),
         };
         match &status.fatal_error {
@@ -520,30 +562,42 @@ impl RaftGroup {
         }
     }
 
-    /// Makes a snapshot now and returns the index it reaches; `None` if nothing is applied yet. Also purges what the
-    /// margin allows.
+    /// Builds a snapshot and purges the log as far as the settings allow. Returns the snapshot's last index, or `None`
+    /// if nothing has been applied yet.
     ///
     /// # Errors
-    /// [`GroupError::Storage`], [`GroupError::StateMachine`], [`GroupError::Fatal`]; the group goes on after the first two.
+    /// Returns [`GroupError::Storage`] or [`GroupError::StateMachine`], after which the group keeps running, or
+    /// [`GroupError::Fatal`].
     pub async fn snapshot_now(&self) -> Result<Option<u64>, GroupError> {
         let index = self.inner.compactor.build_snapshot().await?;
         self.inner.compactor.purge().await?;
         Ok(index)
     }
 
-    /// Stands for election now (with a pre-vote). For tests and for a start after an orderly stop.
+    /// Starts an election with a pre-vote, without waiting for the election timeout.
     ///
     /// # Errors
-    /// [`GroupError::Fatal`].
+    /// Returns [`GroupError::Fatal`] if the group has stopped.
     pub async fn campaign(&self) -> Result<(), GroupError> {
         self.raft().trigger().elect(true).await.map_err(|error| self.fatal_error(&error))
     }
 
-    fn fatal_error(&self, error: &dyn fmt::Display) -> GroupError {
+    pub(crate) fn fatal_error(&self, error: &dyn fmt::Display) -> GroupError {
         GroupError::Fatal { group: self.id(), message: error.to_string() }
     }
 
     fn membership_error(&self, error: &dyn fmt::Display) -> GroupError {
         GroupError::Membership { group: self.id(), message: error.to_string() }
     }
+}
+
+fn is_led_by(status: &GroupStatus, replica: u64) -> bool {
+    status.leader.as_ref().is_some_and(|leader| leader.replica == replica)
+}
+
+/// Returns true if the leader knows that `replica` lags by at most [`MAX_TRANSFER_LAG_ENTRIES`].
+fn is_nearly_caught_up(status: &GroupStatus, replica: u64) -> bool {
+    let Some(last_index) = status.last_index else { return false };
+    let Some(matched_index) = status.matched_indexes.get(&replica).copied().flatten() else { return false };
+    last_index.saturating_sub(matched_index) <= MAX_TRANSFER_LAG_ENTRIES
 }

@@ -2,10 +2,11 @@
 //! keep outrunning a replica on a slow link, which would receive snapshots forever.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::Instant as _;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::type_config::OpenraftMetrics;
@@ -13,58 +14,65 @@ use crate::type_config::OpenraftMetrics;
 /// Retention of the log that follows a delivered snapshot; bridges the gap until the replica's first acknowledgement.
 const POST_SNAPSHOT_LOG_RETENTION: Duration = Duration::from_secs(10);
 
-/// Snapshots on their way from this leader, by the replica that gets one: where it ends, and until when the log after it is kept for that
-/// replica; `None` while it is being sent.
+/// The snapshots that this leader is sending or has just sent, by receiving replica.
 #[derive(Clone, Default)]
-pub(crate) struct OutgoingSnapshots(Arc<Mutex<SnapshotsByReplica>>);
+pub(crate) struct OutgoingSnapshots(Arc<Mutex<BTreeMap<u64, OutgoingSnapshot>>>);
 
-type SnapshotsByReplica = BTreeMap<u64, (u64, Option<Instant>)>;
+struct OutgoingSnapshot {
+    last_index: u64,
+    /// The time until which the log after the snapshot is retained. It is `None` while the snapshot is being sent.
+    retain_until: Option<Instant>,
+}
 
-/// One snapshot on its way; over when dropped.
+/// Marks a snapshot as being sent. Dropping it starts the retention period.
 pub(crate) struct SnapshotSendGuard {
     outgoing_snapshots: OutgoingSnapshots,
     replica: u64,
 }
 
 impl OutgoingSnapshots {
-    pub(crate) fn start(&self, replica: u64, last: u64) -> SnapshotSendGuard {
-        self.lock().insert(replica, (last, None));
+    /// Records that a snapshot ending at `last_index` is being sent to `replica`.
+    pub(crate) fn start(&self, replica: u64, last_index: u64) -> SnapshotSendGuard {
+        self.0.lock().insert(replica, OutgoingSnapshot { last_index, retain_until: None });
         SnapshotSendGuard { outgoing_snapshots: self.clone(), replica }
     }
 
-    /// The end of the oldest snapshot that somebody has yet to go on from.
+    /// Returns the last index of the oldest snapshot whose receiver may still need the log after it.
     fn oldest_snapshot_index(&self) -> Option<u64> {
-        let mut snapshots = self.lock();
-        snapshots.retain(|_, (_, until)| until.is_none_or(|until| Instant::now() < until));
-        snapshots.values().map(|(last, _)| *last).min()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, SnapshotsByReplica> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        let mut snapshots = self.0.lock();
+        snapshots.retain(|_, snapshot| snapshot.retain_until.is_none_or(|until| Instant::now() < until));
+        snapshots.values().map(|snapshot| snapshot.last_index).min()
     }
 }
 
 impl Drop for SnapshotSendGuard {
     fn drop(&mut self) {
-        if let Some((_, until)) = self.outgoing_snapshots.lock().get_mut(&self.replica) {
-            *until = Some(Instant::now() + POST_SNAPSHOT_LOG_RETENTION);
+        if let Some(snapshot) = self.outgoing_snapshots.0.lock().get_mut(&self.replica) {
+            snapshot.retain_until = Some(Instant::now() + POST_SNAPSHOT_LOG_RETENTION);
         }
     }
 }
 
-/// The last entry that every replica has which is heard from within `alive`; `None` where nobody is behind, by this leader's knowledge.
+/// Returns the highest index that all live followers and snapshot receivers have, or `None` if this replica knows of no
+/// such replicas. A follower is live if it responded within `liveness_window`.
 pub(crate) fn min_replicated_index(
     metrics: &OpenraftMetrics,
-    sending: &OutgoingSnapshots,
-    alive: Duration,
+    outgoing_snapshots: &OutgoingSnapshots,
+    liveness_window: Duration,
 ) -> Option<u64> {
-    let is_alive = |replica: &u64| {
-        let heard = metrics.heartbeat.as_ref().and_then(|heard| *heard.get(replica)?);
-        heard.is_some_and(|heard| heard.elapsed() < alive)
-    };
-    let replicas =
-        metrics.replication.iter().flatten().filter(|(replica, _)| **replica != metrics.id && is_alive(replica));
-    replicas.filter_map(|(_, matched)| Some(matched.as_ref()?.index)).chain(sending.oldest_snapshot_index()).min()
+    metrics
+        .replication
+        .iter()
+        .flatten()
+        .filter(|(replica, _)| **replica != metrics.id && has_responded_within(metrics, **replica, liveness_window))
+        .filter_map(|(_, matched)| matched.map(|id| id.index))
+        .chain(outgoing_snapshots.oldest_snapshot_index())
+        .min()
+}
+
+fn has_responded_within(metrics: &OpenraftMetrics, replica: u64, window: Duration) -> bool {
+    let last_response = metrics.heartbeat.as_ref().and_then(|times| *times.get(&replica)?);
+    last_response.is_some_and(|time| time.elapsed() < window)
 }
 
 #[cfg(test)]
@@ -72,10 +80,11 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn the_log_behind_a_snapshot_is_kept_while_it_is_sent_and_a_moment_longer() {
+    async fn the_log_after_a_snapshot_is_retained_during_the_transfer_and_shortly_after() {
         let sending = OutgoingSnapshots::default();
         assert_eq!(sending.oldest_snapshot_index(), None);
-        let (slow, quick) = (sending.start(1, 400), sending.start(2, 900));
+        let slow = sending.start(1, 400);
+        let quick = sending.start(2, 900);
         drop(quick);
         tokio::time::advance(POST_SNAPSHOT_LOG_RETENTION * 100).await;
         assert_eq!(sending.oldest_snapshot_index(), Some(400));

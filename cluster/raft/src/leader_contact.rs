@@ -4,41 +4,54 @@ use std::collections::VecDeque;
 
 use tokio::time::Instant;
 
-/// Arrivals that wait for their commits to be applied. More would only make the answer finer while this replica is behind.
+/// The number of contacts that can wait for their commit index to be applied. More would only refine the staleness of a
+/// replica that is lagging anyway.
 const MAX_PENDING_CONTACTS: usize = 8;
 
 /// A replica's confirmed and pending leader contacts.
 #[derive(Debug, Default)]
 pub(crate) struct LeaderContact {
-    /// The newest arrival whose commits are applied.
+    /// The time of the latest contact whose commit index has been applied.
     confirmed: Option<Instant>,
-    /// Arrivals and the leader's commit in each, both rising.
-    pending: VecDeque<(Instant, u64)>,
+    /// The other contacts, in ascending order of both time and commit index.
+    pending: VecDeque<PendingContact>,
+}
+
+#[derive(Debug)]
+struct PendingContact {
+    time: Instant,
+    commit_index: u64,
 }
 
 impl LeaderContact {
-    /// A leader was accepted at `at` that knew all that was committed, up to `commit`.
-    pub(crate) fn record(&mut self, at: Instant, commit: u64, applied: Option<u64>) {
-        self.confirm_applied(applied);
-        // Later and no harder to reach: an earlier arrival has nothing left to say.
-        while self.pending.back().is_some_and(|(_, earlier)| *earlier >= commit) {
+    /// Records a contact at `time` with a leader whose `commit_index` covered everything committed until then.
+    pub(crate) fn record(&mut self, time: Instant, commit_index: u64, applied_index: Option<u64>) {
+        self.confirm_applied(applied_index);
+
+        // An earlier contact is redundant if it cannot be confirmed before this one.
+        while self.pending.back().is_some_and(|earlier| earlier.commit_index >= commit_index) {
             self.pending.pop_back();
         }
-        self.pending.push_back((at, commit));
-        self.confirm_applied(applied);
-        // The newest gives way: under a steady load the oldest is the one that is reached next.
+        self.pending.push_back(PendingContact { time, commit_index });
+        self.confirm_applied(applied_index);
+
+        // Drop the newest rather than the oldest contact, or under a steady load none would stay long enough to be
+        // confirmed.
         self.pending.truncate(MAX_PENDING_CONTACTS);
     }
 
-    /// The last time this replica had everything its leader had committed; `None` if not since it started.
-    pub(crate) fn last_caught_up_at(&mut self, applied: Option<u64>) -> Option<Instant> {
-        self.confirm_applied(applied);
+    /// Returns the latest time as of which this replica has everything that its leader had committed, or `None` if
+    /// there has been none since it started.
+    pub(crate) fn last_caught_up_at(&mut self, applied_index: Option<u64>) -> Option<Instant> {
+        self.confirm_applied(applied_index);
         self.confirmed
     }
 
-    fn confirm_applied(&mut self, applied: Option<u64>) {
-        while let Some((at, _)) = self.pending.front().filter(|(_, commit)| Some(*commit) <= applied) {
-            self.confirmed = self.confirmed.max(Some(*at));
+    fn confirm_applied(&mut self, applied_index: Option<u64>) {
+        while let Some(oldest) = self.pending.front()
+            && Some(oldest.commit_index) <= applied_index
+        {
+            self.confirmed = self.confirmed.max(Some(oldest.time));
             self.pending.pop_front();
         }
     }
@@ -51,26 +64,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_is_applied_counts_as_contact() {
+    fn a_contact_counts_only_once_its_commit_index_is_applied() {
         let start = Instant::now();
         let at = |ms| start + Duration::from_millis(ms);
         let mut contact = LeaderContact::default();
         assert_eq!(contact.last_caught_up_at(Some(9)), None);
         contact.record(at(1), 5, Some(2));
-        assert_eq!(contact.last_caught_up_at(Some(4)), None, "heard is not caught up");
+        assert_eq!(contact.last_caught_up_at(Some(4)), None, "the commit index is not applied yet");
         contact.record(at(2), 7, Some(4));
-        assert_eq!(contact.last_caught_up_at(Some(5)), Some(at(1)), "an older arrival is not lost by a newer one");
+        assert_eq!(contact.last_caught_up_at(Some(5)), Some(at(1)), "a newer contact does not displace an older one");
         contact.record(at(3), 7, Some(5));
-        assert_eq!(contact.last_caught_up_at(Some(7)), Some(at(3)), "the same commit heard later");
+        assert_eq!(contact.last_caught_up_at(Some(7)), Some(at(3)), "the same commit index at a later time");
         contact.record(at(4), 6, Some(7));
-        assert_eq!(contact.last_caught_up_at(Some(7)), Some(at(4)), "what is applied already");
+        assert_eq!(contact.last_caught_up_at(Some(7)), Some(at(4)), "a commit index that is already applied");
     }
 
     #[test]
     fn a_follower_that_is_always_a_little_behind_stays_about_as_fresh_as_its_lag() {
         let start = Instant::now();
         let at = |ms| start + Duration::from_millis(ms);
-        let (mut contact, lag) = (LeaderContact::default(), 50);
+        let mut contact = LeaderContact::default();
+        let lag = 50;
         for ms in 0..1_000_u64 {
             let applied = ms.checked_sub(lag);
             contact.record(at(ms), ms, applied);

@@ -1,19 +1,26 @@
-//! A raft group as the rest of Docent sees it: propose bytes, read behind a barrier, change replicas, watch.
+//! Raft groups for the rest of Docent: proposals of opaque bytes, linearizable reads, membership changes and status.
 //!
-//! openraft (an exactly pinned alpha) is named in this crate alone and in none of its public signatures; its generics
-//! are instantiated once, here. The journal keeps the log, the caller's [`StateMachine`] keeps the state, the caller's
-//! [`GroupTransport`] carries opaque messages.
+//! The consensus algorithm comes from openraft, pinned to an exact alpha version. Only this crate depends on it, and
+//! none of its types appear in the public API. The log is stored in the node's journal. The caller provides a
+//! [`StateMachine`] for each group and a [`GroupTransport`] that carries messages between nodes.
 //!
-//! # Modules
-//! - [`host`](Host): all groups of a process; opens them and takes in what other hosts send.
-//! - [`group`](Group): the handle of one group. `read`: the barrier before a linearizable read.
-//! - [`machine`](Machine), [`transport`](Transport): the two seams. [`options`](Options), `error`, [`status`](Status).
-//! - `raft`: openraft's type parameters and settings. `record`: bytes on disk. `wire`: bytes between hosts.
-//! - `runtime`: tokio, with ticks that share their wake-ups.
-//! - `log`: openraft's log store over the journal. `state`: openraft's state machine over [`StateMachine`].
-//! - `network`: openraft's network over [`GroupTransport`]; `pace`: how much one message carries. `snapshot`: the file of the last snapshot.
-//! - `compaction`: when snapshots are made and the journal is purged; `laggards`: for whom it is kept. `contact`: how fresh a follower is.
-//! - `leases`: how long leaders may read alone. `succession`: what follows the end of a leader's process.
+//! | module | contents |
+//! |---|---|
+//! | `multi_raft` | [`MultiRaft`]: opens and closes the groups of a process, and routes incoming messages |
+//! | `group` | [`RaftGroup`]: the handle of one group |
+//! | `state_machine`, `transport` | the two traits that callers implement |
+//! | `options`, `error`, `status`, `raft_metrics` | settings, errors, [`GroupStatus`] and metrics |
+//! | `read_barrier`, `read_leases` | linearizable reads, and the leases that let a leader serve them locally |
+//! | `leader_contact` | how stale a follower's state can be |
+//! | `log_tail` | reading unapplied entries without a leader |
+//! | `fast_failover` | electing a new leader as soon as the old one's process exits |
+//! | `recovery` | forcing a sole voter after a majority is lost |
+//! | `compaction`, `lagging_replicas` | when to build snapshots, and how far to purge the log |
+//! | `snapshot_store` | snapshot files |
+//! | `record`, `wire` | the encoding of stored records and of messages |
+//! | `append_sizer` | the size of replication messages |
+//! | `log_store`, `state_machine_adapter`, `network` | implementations of openraft's storage and network traits |
+//! | `type_config`, `runtime` | openraft's type parameters, configuration and async runtime |
 
 mod append_sizer;
 mod compaction;

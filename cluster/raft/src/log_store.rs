@@ -1,92 +1,92 @@
-//! openraft's log store over one group of the node's journal.
+//! Implements openraft's log store on one group of the node's journal.
 //!
-//! Journal indexes are raft indexes plus one: raft's log starts at 0, and "keep nothing" must be sayable in
-//! `truncate_after`. The journal keeps one queue, so votes and entries of a group stay in the order they were given,
-//! and fires a completion only after the sync; nothing here acknowledges earlier than that, and nothing is applied earlier ([`SyncedIndexWatch`]).
+//! A journal index is the Raft index plus one. Raft's log starts at 0, and the offset lets `truncate_after(0)` mean
+//! "keep nothing".
+//!
+//! The journal writes a group's votes and entries in the order of the calls, and reports completion only after the
+//! sync. Nothing is acknowledged before that, and nothing is applied before that either (see [`SyncedIndexWatch`]).
 
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
-use docent_journal::{CompletionCallback, GroupLog};
+use docent_journal::{CompletionCallback, GroupLog, JournalEntry};
 use docent_runtime::sabotage::{self, Bug};
-use futures::Stream;
+use futures::{Stream, StreamExt, stream};
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{LogState, OptionalSend, RaftLogReader};
+use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 
 use crate::type_config::{Entry, LogId, TypeConfig, Vote};
 use crate::{GroupError, LogEntryId, record};
 
-/// Entries of the first read of a size-limited read; later ones go by the sizes seen.
+/// The number of entries that a size-limited read fetches first. It then estimates from their sizes how many more fit.
 const FIRST_READ_ENTRIES: u64 = 4;
-/// Entries of any one read of the journal.
+/// The maximum number of entries that a size-limited read fetches from the journal in one call.
 const MAX_READ_ENTRIES: u64 = 512;
 
-/// The last entry that the disk surely has, by the journal's index; `None` once the journal has failed.
+/// The journal index of the last entry that is durable on this replica, or `None` once the journal has failed.
 pub(crate) type SyncedIndexWatch = watch::Receiver<Option<u64>>;
 
-/// The log of one group. Clones share it; openraft reads through clones while it writes through one.
+/// The log of one group. Clones share it: openraft writes through one and reads through the others.
 #[derive(Clone)]
 pub(crate) struct JournalLogStore {
     replica: u64,
     journal: GroupLog,
-    /// The last *durable* vote; readers fence themselves by it.
+    /// The last *durable* vote. openraft's log readers compare it with their own to detect a change of leader.
     vote: Arc<Mutex<Option<Vote>>>,
     /// See [`SyncedIndexWatch`].
     synced_index: watch::Sender<Option<u64>>,
-    /// Bytes of one size-limited read.
+    /// The approximate maximum size of a size-limited read.
     max_read_bytes: u64,
 }
 
 impl JournalLogStore {
-    /// Opens the group's part of the journal, refusing damage and another replica's life.
+    /// Opens a group's log. Fails if it is quarantined or belongs to a different replica id.
     pub(crate) fn open(
         group: u64,
         replica: u64,
         journal: GroupLog,
-        read_bytes_max: u64,
+        max_read_bytes: u64,
     ) -> Result<JournalLogStore, GroupError> {
         let state = journal.state();
         if let Some(reason) = state.quarantine_reason {
             return Err(GroupError::Quarantined { group, reason });
         }
+
         let mut vote = None;
         if let Some(bytes) = &state.vote {
-            let (ours, stored) = record::decode_vote(bytes)?;
-            if ours != replica {
-                return Err(GroupError::WrongReplica { group, ours, theirs: replica });
+            let (stored_replica, stored_vote) = record::decode_vote(bytes)?;
+            if stored_replica != replica {
+                return Err(GroupError::WrongReplica { group, ours: stored_replica, theirs: replica });
             }
-            vote = Some(stored);
+            vote = Some(stored_vote);
         }
-        // What a journal reports when it is opened is durable.
-        let purged = state.purged.map(|purged| purged.index);
-        let synced = watch::Sender::new(Some(state.last_entry.map(|(last, _)| last).max(purged).unwrap_or(0)));
-        Ok(JournalLogStore {
-            replica,
-            journal,
-            vote: Arc::new(Mutex::new(vote)),
-            synced_index: synced,
-            max_read_bytes: read_bytes_max,
-        })
+
+        // Everything that the journal has recovered is durable.
+        let purged_index = state.purged.map(|purged| purged.index);
+        let last_index = state.last_entry.map(|(index, _)| index).max(purged_index);
+        let synced_index = watch::Sender::new(Some(last_index.unwrap_or(0)));
+        Ok(JournalLogStore { replica, journal, vote: Arc::new(Mutex::new(vote)), synced_index, max_read_bytes })
     }
 
-    /// Subscribes to the durable end of the log, for the applier.
+    /// Subscribes to the index up to which the log is durable.
     pub(crate) fn watch_synced_index(&self) -> SyncedIndexWatch {
         self.synced_index.subscribe()
     }
 
-    /// Whether this replica voted, or followed a leader, in an earlier life.
+    /// Returns true if this replica has ever voted or followed a leader.
     pub(crate) fn has_vote(&self) -> bool {
-        self.vote.lock().unwrap_or_else(PoisonError::into_inner).is_some()
+        self.vote.lock().is_some()
     }
 
-    /// Reads `start..end` as far as it is there.
+    /// Reads those entries in the range of Raft indexes `start..end` that exist.
     fn read(&self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         let state = self.journal.state();
         let (Some(first), Some((last, _))) = (state.first_index, state.last_entry) else { return Ok(Vec::new()) };
-        let range = to_journal_index(start).max(first)..to_journal_index(end).min(last.saturating_add(1));
+        let range = Self::journal_index(start).max(first)..Self::journal_index(end).min(last.saturating_add(1));
         if range.is_empty() {
             return Ok(Vec::new());
         }
@@ -97,37 +97,54 @@ impl JournalLogStore {
             .collect()
     }
 
-    /// Reads from `start`, until `end` or about `read_bytes_max`; at least one entry if there is one.
+    /// Reads entries from `start..end` until they total about `max_read_bytes`. It returns at least one, if one exists.
     fn read_limited(&self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         let mut entries = Vec::new();
         let mut bytes = 0_u64;
-        let mut next = start;
-        let mut count = FIRST_READ_ENTRIES;
-        while next < end && bytes < self.max_read_bytes {
-            let block = self.read(next, end.min(next + count))?;
+        let mut next_index = start;
+        let mut block_entries = FIRST_READ_ENTRIES;
+        while next_index < end && bytes < self.max_read_bytes {
+            let block = self.read(next_index, end.min(next_index + block_entries))?;
             if block.is_empty() {
                 break;
             }
-            next += block.len() as u64;
+            next_index += block.len() as u64;
             bytes += block.iter().map(estimated_entry_bytes).sum::<u64>();
             entries.extend(block);
-            let mean = (bytes / entries.len() as u64).max(1);
-            count = (self.max_read_bytes.saturating_sub(bytes) / mean).clamp(1, MAX_READ_ENTRIES);
+            let mean_entry_bytes = (bytes / entries.len() as u64).max(1);
+            block_entries = (self.max_read_bytes.saturating_sub(bytes) / mean_entry_bytes).clamp(1, MAX_READ_ENTRIES);
         }
         Ok(entries)
     }
 
-    /// The journal's index of a raft index.
-    pub(crate) fn journal_index(index: u64) -> u64 {
-        to_journal_index(index)
+    /// Reads the next block of `next_index..end` for [`RaftLogReader::entries_stream`]. Returns the block and the index
+    /// after it, which is `None` after an error. Returns `None` at the end of the stream.
+    fn next_block(&self, next_index: Option<u64>, end: u64) -> Option<(Vec<io::Result<Entry>>, Option<u64>)> {
+        let start = next_index.filter(|index| *index < end)?;
+        let block = match self.read_limited(start, end) {
+            Ok(block) => block,
+            Err(error) => return Some((vec![Err(error)], None)),
+        };
+        if block.first()?.log_id.index != start {
+            let error = io::Error::other(format!("cannot apply entry {start}: it is missing from the log"));
+            return Some((vec![Err(error)], None));
+        }
+
+        let next_index = start + block.len() as u64;
+        Some((block.into_iter().map(Ok).collect(), Some(next_index)))
     }
 
-    /// The raft index of one of the journal's.
-    pub(crate) fn raft_index(position: u64) -> u64 {
-        position.saturating_sub(1)
+    /// Converts a Raft index to a journal index.
+    pub(crate) fn journal_index(raft_index: u64) -> u64 {
+        raft_index.saturating_add(1)
     }
 
-    /// The last entry, purged or not.
+    /// Converts a journal index to a Raft index.
+    pub(crate) fn raft_index(journal_index: u64) -> u64 {
+        journal_index.saturating_sub(1)
+    }
+
+    /// Returns the id of the last entry, even if it has been purged.
     pub(crate) fn last_log_id(&self) -> io::Result<Option<LogId>> {
         let state = self.journal.state();
         let purged = self.decode_purge_marker(&state)?;
@@ -135,7 +152,7 @@ impl JournalLogStore {
         Ok(self.read(last - 1, last)?.pop().map(|entry| entry.log_id).max(purged))
     }
 
-    /// The last entry that is gone, if any is.
+    /// Returns the id of the last purged entry, if any.
     pub(crate) fn last_purged_log_id(&self) -> io::Result<Option<LogId>> {
         self.decode_purge_marker(&self.journal.state())
     }
@@ -146,42 +163,46 @@ impl JournalLogStore {
     }
 }
 
-/// The last entry of a group's log, purged or not.
+/// Returns the id of the last entry of a group's log, even if it has been purged. It does no I/O.
 pub(crate) fn last_entry_id(journal: &GroupLog) -> Option<LogEntryId> {
     let state = journal.state();
-    let purged = || {
-        // The journal's owner has read this marker when it opened the log.
-        let id: LogId = record::decode("purge marker", &state.purged.as_ref()?.marker).ok()?;
-        Some(LogEntryId { term: id.leader_id.term, index: id.index })
-    };
-    state.last_entry.map(|(last, term)| LogEntryId { term, index: last - 1 }).or_else(purged)
+    if let Some((journal_index, term)) = state.last_entry {
+        return Some(LogEntryId { term, index: journal_index - 1 });
+    }
+
+    // Decoding cannot fail, because the same marker was decoded when the group was opened.
+    let id: LogId = record::decode("purge marker", &state.purged?.marker).ok()?;
+    Some(LogEntryId { term: id.leader_id.term, index: id.index })
 }
 
-/// The journal's index of a raft index.
-fn to_journal_index(index: u64) -> u64 {
-    index.saturating_add(1)
+/// Converts a Raft entry to the form in which the journal stores it.
+pub(crate) fn to_journal_entry(entry: &Entry) -> JournalEntry {
+    JournalEntry {
+        index: JournalLogStore::journal_index(entry.log_id.index),
+        term: entry.log_id.leader_id.term,
+        payload: record::encode_entry(entry),
+    }
 }
-
-/// Roughly what an entry takes in a message.
+/// Returns the approximate size of an entry in a message.
 pub(crate) fn estimated_entry_bytes(entry: &Entry) -> u64 {
-    const OVERHEAD: u64 = 32;
+    const OVERHEAD_BYTES: u64 = 32;
     let payload = match &entry.payload {
         openraft::EntryPayload::Normal(payload) => payload.0.len() as u64,
         _ => 0,
     };
-    payload + OVERHEAD
+    payload + OVERHEAD_BYTES
 }
 
-/// Gives the journal one durable operation and waits for its sync.
-async fn write_durably(operation: impl FnOnce(CompletionCallback)) -> io::Result<()> {
+/// Starts a journal write by calling `operation` with a completion callback, and waits until the write is durable.
+pub(crate) async fn write_durably(operation: impl FnOnce(CompletionCallback)) -> io::Result<()> {
     let (sender, receiver) = oneshot::channel();
     operation(Box::new(move |result| {
-        // The receiver is gone only when openraft itself was dropped.
+        // Sending fails only if the caller's future was dropped.
         sender.send(result).ok();
     }));
     match receiver.await {
         Ok(result) => result.map_err(io::Error::other),
-        Err(_) => Err(io::Error::other("the journal was closed before it synced")),
+        Err(_) => Err(io::Error::other("the journal was closed before the write was synced")),
     }
 }
 
@@ -195,7 +216,7 @@ impl RaftLogReader<TypeConfig> for JournalLogStore {
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
-        Ok(*self.vote.lock().unwrap_or_else(PoisonError::into_inner))
+        Ok(*self.vote.lock())
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
@@ -210,24 +231,8 @@ impl RaftLogReader<TypeConfig> for JournalLogStore {
     {
         let (start, end) = half_open_bounds(&range);
         let log = self.clone();
-        let blocks = futures::stream::unfold(Some(start), move |next| {
-            let log = log.clone();
-            async move {
-                let next = next.filter(|next| *next < end)?;
-                match log.read_limited(next, end) {
-                    Ok(block) if block.is_empty() => None,
-                    Ok(block) if block[0].log_id.index != next => {
-                        Some((vec![Err(io::Error::other(format!("entry {next} to apply is not in the log")))], None))
-                    }
-                    Ok(block) => {
-                        let after = next + block.len() as u64;
-                        Some((block.into_iter().map(Ok).collect::<Vec<_>>(), Some(after)))
-                    }
-                    Err(error) => Some((vec![Err(error)], None)),
-                }
-            }
-        });
-        Box::pin(futures::StreamExt::flat_map(blocks, futures::stream::iter))
+        let blocks = stream::unfold(Some(start), move |next_index| std::future::ready(log.next_block(next_index, end)));
+        Box::pin(blocks.flat_map(stream::iter))
     }
 }
 
@@ -262,12 +267,12 @@ impl RaftLogStorage<TypeConfig> for JournalLogStore {
         if !sabotage::is_active(Bug::VoteNotSaved) {
             write_durably(|done| self.journal.save_vote(bytes, done)).await?;
         }
-        *self.vote.lock().unwrap_or_else(PoisonError::into_inner) = Some(*vote);
+        *self.vote.lock() = Some(*vote);
         Ok(())
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
-        // Rides with the next sync: older than the truth is safe, it only means more to hear from the next leader.
+        // This needs no sync of its own. An outdated value is safe, because the next leader supplies the current one.
         self.journal.save_committed(record::encode(&committed), None);
         Ok(())
     }
@@ -284,39 +289,35 @@ impl RaftLogStorage<TypeConfig> for JournalLogStore {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let entries = entries.into_iter().map(|entry| docent_journal::JournalEntry {
-            index: to_journal_index(entry.log_id.index),
-            term: entry.log_id.leader_id.term,
-            payload: record::encode_entry(&entry),
-        });
-        let entries: Vec<_> = entries.collect();
-        let (last, synced) = (entries.last().map(|entry| entry.index), self.synced_index.clone());
-        let done: CompletionCallback = Box::new(move |result| {
-            // Before openraft hears of it, which may then have it applied.
-            if let Some(last) = last {
-                synced.send_modify(|synced| *synced = result.is_ok().then_some(last));
+        let entries: Vec<JournalEntry> = entries.into_iter().map(|entry| to_journal_entry(&entry)).collect();
+        let last_index = entries.last().map(|entry| entry.index);
+        let synced_index = self.synced_index.clone();
+        let on_complete: CompletionCallback = Box::new(move |result| {
+            // Publish the synced index first, because openraft may apply the entries as soon as it is notified.
+            if let Some(last_index) = last_index {
+                synced_index.send_modify(|synced| *synced = result.is_ok().then_some(last_index));
             }
             callback.io_completed(result.map_err(io::Error::other));
         });
-        self.journal.append(entries, done);
+        self.journal.append(entries, on_complete);
         Ok(())
     }
 
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> io::Result<()> {
-        let keep_through = last_log_id.map_or(0, |id| to_journal_index(id.index));
+        let keep_through = last_log_id.map_or(0, |id| Self::journal_index(id.index));
         if sabotage::is_active(Bug::TruncateForgotten) {
             return Ok(());
         }
-        // For simulations, which count what they have seen happen.
+        // The simulation counts these events to check that its schedules cause truncations.
         tracing::trace!(target: "docent_raft::truncated", replica = self.replica, keep_through);
         write_durably(|done| self.journal.truncate_after(keep_through, done)).await?;
-        // What takes the place of the removed entries is not synced yet.
+        // The entries that will replace the removed ones are not synced yet.
         self.synced_index.send_modify(|synced| *synced = synced.map(|last| last.min(keep_through)));
         Ok(())
     }
 
     async fn purge(&mut self, log_id: LogId) -> io::Result<()> {
         let marker = record::encode(&log_id);
-        write_durably(|done| self.journal.purge_to(to_journal_index(log_id.index), marker, done)).await
+        write_durably(|done| self.journal.purge_to(Self::journal_index(log_id.index), marker, done)).await
     }
 }

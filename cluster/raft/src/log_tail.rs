@@ -11,7 +11,7 @@ use crate::{CommittedCommand, RaftGroup, record};
 
 /// A replica that has more entries to apply than this is too far behind to be worth reading.
 const MAX_TAIL_ENTRIES: u64 = 1_024;
-/// The same limit in bytes of entries.
+/// The same limit, for the total size of the entries.
 const MAX_TAIL_BYTES: usize = 16 << 20;
 
 /// The end of one replica's log.
@@ -19,28 +19,29 @@ const MAX_TAIL_BYTES: usize = 16 << 20;
 pub struct LogTail {
     /// The entries in order, committed or not.
     pub commands: Vec<CommittedCommand>,
-    /// The ids of the voting replicas by the newest membership in the log, ascending. There is one set, or two while
-    /// the voters are changing; a write then needs a majority of each.
+    /// The ids of the voters in ascending order, according to the newest membership in the log. There is one set, or
+    /// two during a change of voters, when a write needs a majority of each.
     pub voter_sets: Vec<Vec<u64>>,
 }
 
 impl RaftGroup {
-    /// Reads all entries after the log index `applied`.
+    /// Reads all entries after the log index `applied_index`.
     ///
-    /// Returns `None` if the replica cannot vouch for them: they are too many, or they are being replaced by a snapshot
-    /// or by a new leader's.
-    pub fn log_tail(&self, applied: u64) -> Option<LogTail> {
+    /// Returns `None` if there are too many entries, or if they are being replaced by a snapshot or by a new leader's
+    /// entries.
+    pub fn log_tail(&self, applied_index: u64) -> Option<LogTail> {
         let journal = self.journal();
-        let last = log_store::last_entry_id(journal)?.index;
-        if last.saturating_sub(applied) > MAX_TAIL_ENTRIES {
+        let last_index = log_store::last_entry_id(journal)?.index;
+        if last_index.saturating_sub(applied_index) > MAX_TAIL_ENTRIES {
             return None;
         }
+
         let mut commands = Vec::new();
         let mut bytes = 0;
         let mut newest_membership = None;
-        for index in applied + 1..=last {
-            let position = JournalLogStore::journal_index(index);
-            let stored = journal.read(position..position + 1).ok()?.pop()?;
+        for index in applied_index + 1..=last_index {
+            let journal_index = JournalLogStore::journal_index(index);
+            let stored = journal.read(journal_index..journal_index + 1).ok()?.pop()?;
             bytes += stored.payload.len();
             if bytes > MAX_TAIL_BYTES {
                 return None;
@@ -53,6 +54,7 @@ impl RaftGroup {
                 EntryPayload::Blank => {}
             }
         }
+
         let membership = newest_membership
             .unwrap_or_else(|| self.raft().metrics().borrow_watched().membership_config.membership().clone());
         let voter_sets = membership.get_joint_config().iter().map(|voters| voters.iter().copied().collect()).collect();

@@ -1,9 +1,9 @@
-//! All raft groups of a process: opens them from disk, takes in what other hosts send, closes them.
+//! [`MultiRaft`], which opens and closes all Raft groups of a process and routes incoming messages to them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, btree_map};
 use std::path::PathBuf;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,7 +13,8 @@ use docent_runtime::{BlockingExecutor, OnExit, Platform, Supervisor};
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use openraft::async_runtime::WatchReceiver;
-use tokio::sync::{Semaphore, oneshot, watch};
+use parking_lot::Mutex;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, timeout};
 
 use crate::compaction::LogCompactor;
@@ -21,23 +22,23 @@ use crate::fast_failover::LeaderTerm;
 use crate::group::{self, DiskFullReplicas, JournalSpace, RaftGroup, RaftGroupInner, SharedDiskReserve};
 use crate::lagging_replicas::OutgoingSnapshots;
 use crate::leader_contact::LeaderContact;
-use crate::log_store::JournalLogStore;
+use crate::log_store::{self, JournalLogStore};
 use crate::network::ReplicaLinkFactory;
 use crate::raft_metrics::RaftMetrics;
 use crate::read_leases::{ReadLeases, lease_holder};
 use crate::snapshot_store::{self, RaftSnapshotFile, RaftSnapshotStore};
 use crate::state_machine_adapter::StateMachineAdapter;
-use crate::type_config::{LeaderId, Raft, ReplicaAddress, openraft_config};
+use crate::type_config::{Raft, RaftSnapshot, openraft_config};
 use crate::wire::{SnapshotStreamHeader, dispatch, encode_snapshot_response};
 use crate::{
     GroupError, GroupStatus, GroupTransport, RaftMember, RaftMessageKind, RaftOptions, StateMachine, TransportError,
     fast_failover, record, recovery, status,
 };
 
-/// A snapshot's sender that gives no chunk for this long is given up: it holds one of few places to receive in.
+/// Receiving a snapshot is aborted after this long without a chunk, because it holds one of only a few permits.
 const SNAPSHOT_CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The raft groups of one process. Clones share everything.
+/// The Raft groups of one process. Clones share them.
 #[derive(Clone)]
 pub struct MultiRaft {
     inner: Arc<MultiRaftInner>,
@@ -52,12 +53,13 @@ struct MultiRaftInner {
     supervisor: Supervisor,
     options: Arc<RaftOptions>,
     groups: Mutex<BTreeMap<u64, GroupEntry>>,
-    /// By group and replica, as long as anything of that replica may still write one: a build outlives its group.
+    /// The snapshot stores by group and replica id. A store stays here while it is in use, which can be after its group
+    /// was closed, because a snapshot build cannot be cancelled.
     snapshot_stores: Mutex<BTreeMap<(u64, u64), Weak<RaftSnapshotStore>>>,
-    /// Snapshots being built, and being received, at the same time.
+    /// Limits the number of snapshots that are built concurrently.
     snapshot_build_permits: Arc<Semaphore>,
     snapshot_receive_permits: Semaphore,
-    /// See [`JournalSpace`].
+    /// Shared by the [`JournalSpace`] of all groups.
     last_full_probe_at: Arc<Mutex<Option<Instant>>>,
     disk_reserve: SharedDiskReserve,
 }
@@ -74,11 +76,11 @@ struct OpenGroup {
 }
 
 impl MultiRaft {
-    /// A host without groups yet. `snapshot_dir` is made if missing; what a crash left half written there is removed.
-    /// A group that stops for good tells `supervisor`, and the process ends.
+    /// Creates a `MultiRaft` with no open groups. It creates `snapshot_dir` if necessary and removes incomplete
+    /// snapshots from it. If a group later fails permanently, that is reported to `supervisor` as fatal.
     ///
     /// # Errors
-    /// [`Error::RaftOptions`], [`Error::Storage`].
+    /// Returns [`GroupError::InvalidOptions`] or [`GroupError::Storage`].
     pub fn new(
         journal: Journal,
         platform: &Platform,
@@ -110,213 +112,238 @@ impl MultiRaft {
         Ok(MultiRaft { inner: Arc::new(inner) })
     }
 
-    /// From now on the groups take data only while there is room: below the reserve none from other leaders, and below half of it no
-    /// proposals either. A second call changes nothing.
+    /// Makes the groups respect a disk reserve. With less than the reserve free, they reject entries and snapshots from
+    /// leaders. With less than half, they also reject proposals. Only the first call has an effect.
     pub fn set_disk_reserve(&self, reserve: DiskReserve) {
-        // The first one stays.
-        let _second = self.inner.disk_reserve.set(reserve);
+        let _ = self.inner.disk_reserve.set(reserve);
     }
 
-    /// Opens a group as it was left (or new), re-applying what was committed. The group then waits for messages and,
-    /// if it is a voter, for its election timer; a new group waits for [`RaftGroup::initialize`] or for a leader.
+    /// Opens a new or existing replica of a group, and applies the committed entries that its state machine is missing.
+    /// A new replica stays idle until [`RaftGroup::initialize`] is called or a leader contacts it.
     ///
     /// # Errors
-    /// [`Error::Open`], [`Error::WrongReplica`] if another replica id lived here, [`Error::Quarantined`],
-    /// [`Error::Malformed`], [`Error::StateMachine`], [`Error::Fatal`].
+    /// Returns [`GroupError::AlreadyOpen`], [`GroupError::WrongReplica`] if the group's log belongs to another replica
+    /// id, [`GroupError::Quarantined`], [`GroupError::Malformed`], [`GroupError::Storage`],
+    /// [`GroupError::StateMachine`] or [`GroupError::Fatal`].
     pub async fn open_group(
         &self,
         group: u64,
         replica: u64,
-        machine: Arc<dyn StateMachine>,
+        state_machine: Arc<dyn StateMachine>,
     ) -> Result<RaftGroup, GroupError> {
-        match self.lock_groups().entry(group) {
-            std::collections::btree_map::Entry::Occupied(_) => return Err(GroupError::AlreadyOpen { group }),
-            std::collections::btree_map::Entry::Vacant(slot) => {
+        match self.inner.groups.lock().entry(group) {
+            btree_map::Entry::Occupied(_) => return Err(GroupError::AlreadyOpen { group }),
+            btree_map::Entry::Vacant(slot) => {
                 slot.insert(GroupEntry::Opening);
             }
         }
-        let mut reservation = GroupOpenGuard { multi_raft: self, group, is_opened: false };
-        let hosted = self.build_group(group, replica, machine).await?;
-        self.lock_groups().insert(group, GroupEntry::Open(hosted.clone()));
-        reservation.is_opened = true;
-        Ok(hosted.group)
+
+        let mut open_guard = GroupOpenGuard { multi_raft: self, group, is_opened: false };
+        let open_group = self.build_group(group, replica, state_machine).await?;
+        self.inner.groups.lock().insert(group, GroupEntry::Open(open_group.clone()));
+        open_guard.is_opened = true;
+        Ok(open_group.group)
     }
 
+    /// Opens a replica's storage, starts openraft on it, and spawns the group's background tasks.
     async fn build_group(
         &self,
         group: u64,
         replica: u64,
-        machine: Arc<dyn StateMachine>,
+        state_machine: Arc<dyn StateMachine>,
     ) -> Result<OpenGroup, GroupError> {
         let inner = &self.inner;
-        let (options, meters) = (Arc::clone(&inner.options), RaftMetrics::for_group(group));
-        let records = inner.journal.group(group);
-        let log = JournalLogStore::open(group, replica, records.clone(), options.append_bytes_max)?;
+        let options = Arc::clone(&inner.options);
+        let metrics = RaftMetrics::for_group(group);
+
+        let group_log = inner.journal.group(group);
+        let log = JournalLogStore::open(group, replica, group_log.clone(), options.append_bytes_max)?;
         let leases = Arc::new(ReadLeases::new(&options, log.has_vote().then(Instant::now)));
         let snapshots = self.open_snapshot_store(group, replica).await?;
-        let state = StateMachineAdapter::open(
+        let adapter = StateMachineAdapter::open(
             group,
-            Arc::clone(&machine),
+            Arc::clone(&state_machine),
             log.watch_synced_index(),
             Arc::clone(&snapshots),
             Arc::clone(&options),
             inner.threads,
-            meters.clone(),
+            metrics.clone(),
         )?;
-        check_log_is_complete(group, &log, &state, &snapshots)?;
-        let (applied_bytes, full, sending) =
-            (state.applied_bytes(), DiskFullReplicas::default(), OutgoingSnapshots::default());
+        check_log_is_complete(group, &log, &adapter, &snapshots)?;
+
+        let applied_bytes = adapter.applied_bytes();
+        let disk_full_replicas = DiskFullReplicas::default();
+        let outgoing_snapshots = OutgoingSnapshots::default();
         let network = ReplicaLinkFactory {
             group,
             replica,
             transport: Arc::clone(&inner.transport),
             options: Arc::clone(&options),
             threads: inner.threads,
-            metrics: meters.clone(),
-            disk_full_replicas: full.clone(),
-            outgoing_snapshots: sending.clone(),
+            metrics: metrics.clone(),
+            disk_full_replicas: disk_full_replicas.clone(),
+            outgoing_snapshots: outgoing_snapshots.clone(),
             leases: Arc::clone(&leases),
         };
-        let raft = Raft::new(replica, openraft_config(group, &options)?, network, log, state).await;
+        let raft = Raft::new(replica, openraft_config(group, &options)?, network, log, adapter).await;
         let raft = raft.map_err(|error| GroupError::Fatal { group, message: error.to_string() })?;
-        let compaction = Arc::new(LogCompactor {
+
+        let compactor = Arc::new(LogCompactor {
             group,
             raft: raft.clone(),
-            state_machine: machine,
+            state_machine,
             snapshots: Arc::clone(&snapshots),
             options: Arc::clone(&options),
             threads: inner.threads,
-            metrics: meters.clone(),
+            metrics: metrics.clone(),
             build_permits: Arc::clone(&inner.snapshot_build_permits),
             applied_bytes,
             bytes_at_snapshot: AtomicU64::new(0),
             compaction_lock: tokio::sync::Mutex::default(),
-            log: records.clone(),
-            outgoing_snapshots: sending,
+            log: group_log.clone(),
+            outgoing_snapshots,
             disk_reserve: Arc::clone(&inner.disk_reserve),
         });
+
         let (status_sender, status) = watch::channel(GroupStatus { group, replica, ..GroupStatus::default() });
-        let shared = RaftGroupInner {
+        let group_inner = RaftGroupInner {
             group_id: group,
             replica_id: replica,
             raft,
             status,
-            metrics: meters,
-            compactor: compaction,
+            metrics,
+            compactor,
             proposal_permits: Arc::new(Semaphore::new(options.proposals_in_flight_max)),
             proposal_byte_permits: Arc::new(Semaphore::new(options.proposal_bytes_in_flight_max)),
             options,
             last_transfer_term: AtomicU64::new(0),
             leader_contact: Mutex::new(LeaderContact::default()),
             leases,
-            journal_space: self.journal_space(records),
-            disk_full_replicas: full,
+            journal_space: self.journal_space(group_log),
+            disk_full_replicas,
             closed: watch::channel(false).0,
         };
-        let group = RaftGroup::new(shared);
+        let group = RaftGroup::new(group_inner);
         self.start_tasks(&group, status_sender);
         Ok(OpenGroup { group, snapshots })
     }
 
-    /// The one keeper of a replica's snapshots. What an earlier life of the replica in this process is still writing goes through the same.
+    /// Returns a replica's snapshot store. It reuses the store of a closed replica that is still building a snapshot,
+    /// so that two stores never write the same file.
     async fn open_snapshot_store(&self, group: u64, replica: u64) -> Result<Arc<RaftSnapshotStore>, GroupError> {
-        let known = self.lock_snapshot_stores().get(&(group, replica)).and_then(Weak::upgrade);
-        if let Some(known) = known {
-            return Ok(known);
+        let existing = self.inner.snapshot_stores.lock().get(&(group, replica)).and_then(Weak::upgrade);
+        if let Some(store) = existing {
+            return Ok(store);
         }
-        let (disk, dir) = (Arc::clone(&self.inner.disk), self.inner.snapshot_dir.clone());
+
+        let disk = Arc::clone(&self.inner.disk);
+        let dir = self.inner.snapshot_dir.clone();
         let opened = self.inner.threads.run_blocking(move || RaftSnapshotStore::open(group, replica, disk, dir)).await;
-        let opened = Arc::new(opened.map_err(|error| GroupError::Storage { group, message: error.to_string() })??);
-        let mut keepers = self.lock_snapshot_stores();
-        keepers.retain(|_, keeper| keeper.strong_count() > 0);
-        keepers.insert((group, replica), Arc::downgrade(&opened));
-        Ok(opened)
+        let store = Arc::new(opened.map_err(|error| storage_error(group, error))??);
+
+        let mut stores = self.inner.snapshot_stores.lock();
+        stores.retain(|_, store| store.strong_count() > 0);
+        stores.insert((group, replica), Arc::downgrade(&store));
+        Ok(store)
     }
 
-    fn lock_snapshot_stores(&self) -> MutexGuard<'_, BTreeMap<(u64, u64), Weak<RaftSnapshotStore>>> {
-        self.inner.snapshot_stores.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Removes snapshots that replicas left behind which are gone by `is_gone` (group, replica): what a crash kept [`MultiRaft::destroy`] from
-    /// removing. Says how many there were.
+    /// Removes the snapshots for which `is_deleted(group, replica)` is true, and returns their number. Such files
+    /// remain if a crash interrupts [`MultiRaft::delete_replica`].
     ///
     /// # Errors
-    /// [`Error::Storage`].
+    /// Returns [`GroupError::Storage`].
     pub async fn remove_orphan_snapshots(
         &self,
-        is_gone: impl Fn(u64, u64) -> bool + Send + 'static,
+        is_deleted: impl Fn(u64, u64) -> bool + Send + 'static,
     ) -> Result<usize, GroupError> {
-        let (disk, dir) = (Arc::clone(&self.inner.disk), self.inner.snapshot_dir.clone());
-        let swept =
-            self.inner.threads.run_blocking(move || snapshot_store::remove_orphans(disk.as_ref(), &dir, is_gone)).await;
-        swept.and_then(|swept| swept).map_err(|error| GroupError::Storage { group: 0, message: error.to_string() })
+        let disk = Arc::clone(&self.inner.disk);
+        let dir = self.inner.snapshot_dir.clone();
+        let removed = self
+            .inner
+            .threads
+            .run_blocking(move || snapshot_store::remove_orphans(disk.as_ref(), &dir, is_deleted))
+            .await;
+        removed.flatten().map_err(|error| storage_error(0, error))
     }
 
     fn journal_space(&self, log: GroupLog) -> JournalSpace {
-        let inner = &self.inner;
-        let (asked, kept) = (Arc::clone(&inner.last_full_probe_at), Arc::clone(&inner.disk_reserve));
-        JournalSpace { journal: inner.journal.clone(), log, last_probe_at: asked, disk_reserve: kept }
+        JournalSpace {
+            journal: self.inner.journal.clone(),
+            log,
+            last_probe_at: Arc::clone(&self.inner.last_full_probe_at),
+            disk_reserve: Arc::clone(&self.inner.disk_reserve),
+        }
     }
 
-    fn start_tasks(&self, group: &RaftGroup, status: watch::Sender<GroupStatus>) {
+    /// Spawns a group's three background tasks: status publishing, fast failover and compaction.
+    fn start_tasks(&self, group: &RaftGroup, status_sender: watch::Sender<GroupStatus>) {
         let supervisor = &self.inner.supervisor;
-        let shared = group.inner();
-        let (told, meters) = (group.clone(), shared.metrics.clone());
-        let teller = supervisor.clone();
-        let (reigns, reign) = watch::channel((0, None));
+        let (leader_sender, leader_watch) = watch::channel(LeaderTerm::default());
+
+        let status_group = group.clone();
+        let status_supervisor = supervisor.clone();
         supervisor.spawn("raft status", OnExit::FatalIfFailed, async move {
-            publish_status(&told, &meters, (&status, &reigns), &teller).await;
+            publish_status(&status_group, &status_sender, &leader_sender, &status_supervisor).await;
             Ok(())
         });
-        let succession = fast_failover::run(group.clone(), Arc::clone(&self.inner.transport), reign);
-        supervisor.spawn_cancellable("raft succession", OnExit::Log, async move {
-            succession.await;
+
+        let failover = fast_failover::run(group.clone(), Arc::clone(&self.inner.transport), leader_watch);
+        supervisor.spawn_cancellable("raft failover", OnExit::Log, async move {
+            failover.await;
             Ok(())
         });
-        let compaction = Arc::clone(&shared.compactor);
-        let mut closed = shared.closed.subscribe();
-        let ender = supervisor.clone();
+
+        let compactor = Arc::clone(&group.inner().compactor);
+        let mut closed = group.inner().closed.subscribe();
+        let compaction_supervisor = supervisor.clone();
         supervisor.spawn("raft compaction", OnExit::Log, async move {
             tokio::select! {
-                () = compaction.run() => {}
+                () = compactor.run() => {}
                 _ = closed.wait_for(|is_closed| *is_closed) => {}
-                () = ender.cancelled() => {}
+                () = compaction_supervisor.cancelled() => {}
             }
             Ok(())
         });
     }
 
-    /// The last log index of each group on this disk, open or not. Empty logs are omitted.
+    /// Returns the group id and last log index of every non-empty log in the journal, whether or not its group is open.
     pub fn last_log_indexes(&self) -> Vec<(u64, u64)> {
-        let journal = &self.inner.journal;
-        let last = |group: u64| {
-            let state = journal.group(group).state();
-            let last = state.last_entry.map(|(last, _)| last).max(state.purged.map(|purged| purged.index))?;
-            Some((group, JournalLogStore::raft_index(last)))
-        };
-        journal.group_ids().into_iter().filter_map(last).collect()
+        let mut last_indexes = Vec::new();
+        for group in self.inner.journal.group_ids() {
+            let state = self.inner.journal.group(group).state();
+            let last_entry_index = state.last_entry.map(|(index, _)| index);
+            let purged_index = state.purged.map(|purged| purged.index);
+            if let Some(journal_index) = last_entry_index.max(purged_index) {
+                last_indexes.push((group, JournalLogStore::raft_index(journal_index)));
+            }
+        }
+        last_indexes
     }
 
-    /// The open group, if this process hosts it.
+    /// Returns the group if it is open in this process.
     pub fn group(&self, group: u64) -> Option<RaftGroup> {
-        self.find_open_group(group).map(|hosted| hosted.group)
+        self.find_open_group(group).map(|open_group| open_group.group)
     }
 
-    /// The open groups, by id.
+    /// Returns all open groups, in order of their ids.
     pub fn open_groups(&self) -> Vec<RaftGroup> {
-        let groups = self.lock_groups();
-        let open = groups.values().filter_map(|slot| match slot {
-            GroupEntry::Open(hosted) => Some(hosted.group.clone()),
-            GroupEntry::Opening => None,
-        });
-        open.collect()
+        self.inner
+            .groups
+            .lock()
+            .values()
+            .filter_map(|entry| match entry {
+                GroupEntry::Open(open_group) => Some(open_group.group.clone()),
+                GroupEntry::Opening => None,
+            })
+            .collect()
     }
 
-    /// Takes in one message of [`GroupTransport::call`] and gives the answer to send back.
+    /// Handles a message that another node sent with [`GroupTransport::call`], and returns the response to send back.
     ///
     /// # Errors
-    /// [`Error::GroupNotFound`], [`Error::WrongReplica`], [`Error::Malformed`], [`Error::Fatal`]: the transport tells the
-    /// sender that it was refused.
+    /// Returns [`GroupError::GroupNotFound`], [`GroupError::WrongReplica`], [`GroupError::Malformed`],
+    /// [`GroupError::DiskFull`] or [`GroupError::Fatal`]. The transport must report any of them to the sender as a
+    /// rejection.
     pub async fn handle_message(
         &self,
         group: u64,
@@ -324,14 +351,15 @@ impl MultiRaft {
         kind: RaftMessageKind,
         body: Bytes,
     ) -> Result<Bytes, GroupError> {
-        let hosted = self.group_for_replica(group, to_replica)?;
-        dispatch(&hosted.group, kind, &body).await
+        let open_group = self.group_for_replica(group, to_replica)?;
+        dispatch(&open_group.group, kind, &body).await
     }
 
-    /// Takes in one stream of [`GroupTransport::send_snapshot`], installs it, and gives the answer to send back.
+    /// Receives and installs a snapshot that another node sent with [`GroupTransport::send_snapshot`], and returns the
+    /// response to send back. Nothing changes unless the whole snapshot arrives and is verified.
     ///
     /// # Errors
-    /// As [`MultiRaft::handle`], and [`Error::Storage`]. Nothing is changed unless the whole of it arrived and verified.
+    /// The same as for [`MultiRaft::handle_message`], and [`GroupError::Storage`].
     pub async fn handle_snapshot(
         &self,
         group: u64,
@@ -339,21 +367,25 @@ impl MultiRaft {
         header: Bytes,
         chunks: BoxStream<'static, Result<Bytes, TransportError>>,
     ) -> Result<Bytes, GroupError> {
-        let hosted = self.group_for_replica(group, to_replica)?;
+        let open_group = self.group_for_replica(group, to_replica)?;
         if group::is_disk_low(&self.inner.disk_reserve) {
             return Err(GroupError::DiskFull { group });
         }
         let header: SnapshotStreamHeader = record::decode("snapshot message", &header)?;
+
         let fatal = |message: String| GroupError::Fatal { group, message };
-        let _turn = self.inner.snapshot_receive_permits.acquire().await.map_err(|error| fatal(error.to_string()))?;
-        let snapshot = self.receive_snapshot(group, &hosted.snapshots, &header, chunks).await?;
-        let snapshot =
-            openraft::Snapshot::<LeaderId, u64, ReplicaAddress, RaftSnapshotFile> { meta: header.meta, snapshot };
-        hosted.group.leases().grant(Instant::now(), lease_holder(&header.vote));
-        let response = hosted.group.raft().install_full_snapshot(header.vote, snapshot).await;
+        let _receive_permit =
+            self.inner.snapshot_receive_permits.acquire().await.map_err(|error| fatal(error.to_string()))?;
+        let file = self.receive_snapshot(group, &open_group.snapshots, &header, chunks).await?;
+        let snapshot = RaftSnapshot { meta: header.meta, snapshot: file };
+
+        // The leader counts the response as an acknowledgement, so it grants a read lease like any other.
+        open_group.group.leases().grant(Instant::now(), lease_holder(&header.vote));
+        let response = open_group.group.raft().install_full_snapshot(header.vote, snapshot).await;
         response.map(|response| encode_snapshot_response(&response)).map_err(|error| fatal(error.to_string()))
     }
 
+    /// Writes an incoming snapshot to a temporary file, and verifies it against its checksum and `header`.
     async fn receive_snapshot(
         &self,
         group: u64,
@@ -361,144 +393,165 @@ impl MultiRaft {
         header: &SnapshotStreamHeader,
         mut chunks: BoxStream<'static, Result<Bytes, TransportError>>,
     ) -> Result<RaftSnapshotFile, GroupError> {
-        let threads = self.inner.threads;
-        let storage = |error: std::io::Error| GroupError::Storage { group, message: error.to_string() };
-        if header.size_bytes > self.inner.options.snapshot_bytes_max {
+        let snapshot_bytes_max = self.inner.options.snapshot_bytes_max;
+        if header.size_bytes > snapshot_bytes_max {
             let message =
-                format!("{} bytes announced, at most {}", header.size_bytes, self.inner.options.snapshot_bytes_max);
+                format!("its size of {} bytes exceeds snapshot_bytes_max ({snapshot_bytes_max})", header.size_bytes);
             return Err(record::malformed("snapshot", message));
         }
-        let (opener, bytes_max) = (Arc::clone(snapshots), header.size_bytes);
-        let mut receiver = threads.run_blocking(move || opener.start_receiving(bytes_max)).await.map_err(storage)??;
-        let stalled =
-            |_| record::malformed("snapshot", format!("no chunk came for {} s", SNAPSHOT_CHUNK_TIMEOUT.as_secs()));
-        while let Some(chunk) = timeout(SNAPSHOT_CHUNK_TIMEOUT, chunks.next()).await.map_err(stalled)? {
+
+        let threads = self.inner.threads;
+        let storage = |error: std::io::Error| storage_error(group, error);
+        let store = Arc::clone(snapshots);
+        let size_bytes = header.size_bytes;
+        let mut incoming = threads.run_blocking(move || store.start_receiving(size_bytes)).await.map_err(storage)??;
+        loop {
+            let Ok(next) = timeout(SNAPSHOT_CHUNK_TIMEOUT, chunks.next()).await else {
+                let message = format!("no chunk arrived for {} s", SNAPSHOT_CHUNK_TIMEOUT.as_secs());
+                return Err(record::malformed("snapshot", message));
+            };
+            let Some(chunk) = next else { break };
             let chunk = chunk.map_err(|error| record::malformed("snapshot", error))?;
-            let pushed = threads.run_blocking(move || receiver.push(&chunk).map(|()| receiver)).await;
-            receiver = pushed.map_err(storage)??;
+            let pushed = threads.run_blocking(move || incoming.push(&chunk).map(|()| incoming)).await;
+            incoming = pushed.map_err(storage)??;
         }
-        let snapshot = threads.run_blocking(move || receiver.finish()).await.map_err(storage)??;
+
+        let snapshot = threads.run_blocking(move || incoming.finish()).await.map_err(storage)??;
         if snapshot.meta != header.meta || snapshot.size_bytes != header.size_bytes {
-            return Err(record::malformed("snapshot", "the file is not the one announced"));
+            return Err(record::malformed("snapshot", "the received file does not match the stream's header"));
         }
         Ok(snapshot)
     }
 
-    /// Stops a group; what it has on disk stays. No error if it is not open.
+    /// Stops a group and keeps its data on disk. It does nothing if the group is not open.
     pub async fn close_group(&self, group: u64) {
-        let Some(hosted) = self.find_open_group(group) else { return };
-        hosted.group.inner().closed.send_replace(true);
-        // openraft's own tasks are joined here; a panic among them was told as fatal already.
-        hosted.group.raft().shutdown().await.ok();
-        self.lock_groups().remove(&group);
+        let Some(open_group) = self.find_open_group(group) else { return };
+        open_group.group.inner().closed.send_replace(true);
+        // This joins openraft's tasks. If one has panicked, that was already reported as fatal.
+        open_group.group.raft().shutdown().await.ok();
+        self.inner.groups.lock().remove(&group);
     }
 
-    /// Stops a group, and tells whether its replica has no vote: none by the last membership in its own log, or only by one up to
-    /// `left_out`, the index of a committed membership without it. What it acknowledged as a learner counts for nothing, and after the stop it acknowledges nothing: without a vote it may be destroyed, even if some leader is just about to give
-    /// it one. With a vote it has to be opened again. A group that is not open has none to tell of: `false`.
-    pub async fn close_and_check_non_voter(&self, group: u64, left_out: Option<u64>) -> bool {
-        let Some(hosted) = self.find_open_group(group) else { return false };
+    /// Stops a group and returns true if its replica is not a voter in the sense of [`MultiRaft::is_voter`]. Returns
+    /// false if the group was not open.
+    ///
+    /// After true, the replica can safely be deleted, even if a leader is about to promote it: a learner's
+    /// acknowledgements never count towards a commit, and once stopped it sends no more. After false, the caller must
+    /// reopen the group.
+    pub async fn close_and_check_non_voter(&self, group: u64, removed_at_index: Option<u64>) -> bool {
+        let Some(open_group) = self.find_open_group(group) else { return false };
         self.close_group(group).await;
-        !is_voter_after(&hosted.group, left_out)
+        !is_voter_after(&open_group.group, removed_at_index)
     }
 
-    /// Whether the replica of an open group has a vote now, in the sense of [`MultiRaft::close_if_voteless`].
-    pub fn is_voter(&self, group: u64, left_out: Option<u64>) -> bool {
-        self.find_open_group(group).is_some_and(|hosted| is_voter_after(&hosted.group, left_out))
+    /// Returns true if the group is open and the latest membership in its log makes this replica a voter.
+    ///
+    /// `removed_at_index` is the index of a committed membership without this replica, if the caller knows of one.
+    /// Memberships up to that index are outdated and do not count.
+    pub fn is_voter(&self, group: u64, removed_at_index: Option<u64>) -> bool {
+        self.find_open_group(group).is_some_and(|open_group| is_voter_after(&open_group.group, removed_at_index))
     }
 
-    /// Stops a group and makes this replica its only voter, from the end of its log at `expected_last` on. Open it again afterwards; it
-    /// then leads by itself. Only for a group whose majority is lost for good: what that had committed beyond this log is gone.
-    /// Gives the index of the new membership.
+    /// Stops a group and appends a membership in which `member` is the only voter. Returns the index of that entry.
+    /// When the caller reopens the group, it elects itself.
+    ///
+    /// Use this only after a majority has been lost permanently. Any writes that were committed without this replica
+    /// are lost.
     ///
     /// # Errors
-    /// [`Error::Membership`] if the log does not end there, [`Error::WrongReplica`], [`Error::Quarantined`], [`Error::Storage`].
+    /// Returns [`GroupError::Membership`] if the log does not end at `expected_last_index`, or
+    /// [`GroupError::WrongReplica`], [`GroupError::Quarantined`] or [`GroupError::Storage`].
     pub async fn force_sole_voter(
         &self,
         group: u64,
         member: &RaftMember,
-        expected_last: u64,
+        expected_last_index: u64,
     ) -> Result<u64, GroupError> {
         self.close_group(group).await;
-        let records = self.inner.journal.group(group);
-        recovery::force_sole_voter(group, records, member, expected_last, self.inner.options.append_bytes_max).await
+        let group_log = self.inner.journal.group(group);
+        recovery::force_sole_voter(group, group_log, member, expected_last_index, self.inner.options.append_bytes_max)
+            .await
     }
 
-    /// Stops a group and removes its log and its snapshot for good. The replica id must never be used again.
+    /// Stops a group and permanently deletes the replica's log and snapshot. The replica id must never be used again.
     ///
     /// # Errors
-    /// [`Error::Storage`]: call it again.
+    /// Returns [`GroupError::Storage`], after which the call can be retried.
     pub async fn delete_replica(&self, group: u64, replica: u64) -> Result<(), GroupError> {
         self.close_group(group).await;
-        let keeper = self.lock_snapshot_stores().remove(&(group, replica)).and_then(|keeper| keeper.upgrade());
-        let (disk, dir) = (Arc::clone(&self.inner.disk), self.inner.snapshot_dir.clone());
-        let snapshots =
-            keeper.unwrap_or_else(|| Arc::new(RaftSnapshotStore::without_loading(group, replica, disk, dir)));
-        let storage = |message: String| GroupError::Storage { group, message };
-        let removed = self.inner.threads.run_blocking(move || snapshots.remove()).await;
-        removed.map_err(|error| storage(error.to_string()))??;
-        let (sender, receiver) = oneshot::channel();
-        let done = Box::new(move |result| {
-            sender.send(result).ok();
+
+        // Use the existing store if there is one, so that a build that is still running cannot publish its snapshot.
+        let existing = self.inner.snapshot_stores.lock().remove(&(group, replica)).and_then(|store| store.upgrade());
+        let snapshots = existing.unwrap_or_else(|| {
+            let disk = Arc::clone(&self.inner.disk);
+            Arc::new(RaftSnapshotStore::without_loading(group, replica, disk, self.inner.snapshot_dir.clone()))
         });
-        self.inner.journal.remove_group(group, done);
-        match receiver.await {
-            Ok(result) => result.map_err(|error| storage(error.to_string())),
-            Err(_) => Err(storage("the journal was closed before the removal was synced".to_owned())),
-        }
+        let removed = self.inner.threads.run_blocking(move || snapshots.remove()).await;
+        removed.map_err(|error| storage_error(group, error))??;
+
+        log_store::write_durably(|done| self.inner.journal.remove_group(group, done))
+            .await
+            .map_err(|error| storage_error(group, error))
     }
 
-    /// Stops every group. The journal stays open: it is the caller's to close, after this.
+    /// Stops all groups. The journal stays open, and the caller closes it afterwards.
     pub async fn shutdown(&self) {
         let closing = self.open_groups().into_iter().map(|group| async move { self.close_group(group.id()).await });
         futures::future::join_all(closing).await;
     }
 
+    /// Returns the open group, after checking that a message's addressee is the replica on this node.
     fn group_for_replica(&self, group: u64, to_replica: u64) -> Result<OpenGroup, GroupError> {
-        let hosted = self.find_open_group(group).ok_or(GroupError::GroupNotFound { group })?;
-        let ours = hosted.group.replica_id();
-        if ours == to_replica { Ok(hosted) } else { Err(GroupError::WrongReplica { group, ours, theirs: to_replica }) }
+        let open_group = self.find_open_group(group).ok_or(GroupError::GroupNotFound { group })?;
+        let local_replica = open_group.group.replica_id();
+        if local_replica != to_replica {
+            return Err(GroupError::WrongReplica { group, ours: local_replica, theirs: to_replica });
+        }
+        Ok(open_group)
     }
 
     fn find_open_group(&self, group: u64) -> Option<OpenGroup> {
-        match self.lock_groups().get(&group) {
-            Some(GroupEntry::Open(hosted)) => Some(hosted.clone()),
+        match self.inner.groups.lock().get(&group) {
+            Some(GroupEntry::Open(open_group)) => Some(open_group.clone()),
             _ => None,
         }
     }
-
-    fn lock_groups(&self) -> MutexGuard<'_, BTreeMap<u64, GroupEntry>> {
-        self.inner.groups.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
-/// Whether the last membership in the group's own log gives its replica a vote and comes after `left_out`.
-fn is_voter_after(group: &RaftGroup, left_out: Option<u64>) -> bool {
-    let last = status::from_metrics(group.id(), &group.raft().metrics().borrow_watched(), &GroupStatus::default());
-    last.membership_index > left_out
-        && last.members.iter().any(|member| member.is_voter && member.member.replica == last.replica)
+fn storage_error(group: u64, error: std::io::Error) -> GroupError {
+    GroupError::Storage { group, message: error.to_string() }
 }
 
-/// Refuses a log whose purged beginning is nowhere any more: what went on from there would be another state than that of the others.
+/// Returns true if the latest membership in the group's log comes after `removed_at_index` and makes this replica a
+/// voter.
+fn is_voter_after(group: &RaftGroup, removed_at_index: Option<u64>) -> bool {
+    let status = status::from_metrics(group.id(), &group.raft().metrics().borrow_watched(), &GroupStatus::default());
+    status.membership_index > removed_at_index
+        && status.members.iter().any(|member| member.is_voter && member.member.replica == status.replica)
+}
+
+/// Checks that the state machine or the snapshot covers all purged entries. Otherwise the replica would skip those
+/// entries and diverge from the others.
 fn check_log_is_complete(
     group: u64,
     log: &JournalLogStore,
-    state: &StateMachineAdapter,
+    adapter: &StateMachineAdapter,
     snapshots: &RaftSnapshotStore,
 ) -> Result<(), GroupError> {
-    let storage = |error: std::io::Error| GroupError::Storage { group, message: error.to_string() };
-    let Some(purged) = log.last_purged_log_id().map_err(storage)? else { return Ok(()) };
-    let snapshot = snapshots.current().and_then(|snapshot| snapshot.meta.last_log_id);
-    let known = state.last_applied().max(snapshot);
-    if known.is_none_or(|known| known.index < purged.index) {
-        let reason =
-            format!("its log begins after entry {}, and neither its state nor a snapshot reaches that", purged.index);
+    let Some(purged) = log.last_purged_log_id().map_err(|error| storage_error(group, error))? else { return Ok(()) };
+    let last_in_snapshot = snapshots.current().and_then(|snapshot| snapshot.meta.last_log_id);
+    let last_covered = adapter.last_applied().max(last_in_snapshot);
+    if last_covered.is_none_or(|covered| covered.index < purged.index) {
+        let reason = format!(
+            "its log is purged through entry {}, but neither its state nor a snapshot covers that",
+            purged.index
+        );
         return Err(GroupError::Quarantined { group, reason });
     }
     Ok(())
 }
 
-/// Gives a group's place back if opening it fails or is given up.
+/// Removes a group's [`GroupEntry::Opening`] entry if opening fails or is cancelled.
 struct GroupOpenGuard<'a> {
     multi_raft: &'a MultiRaft,
     group: u64,
@@ -508,49 +561,55 @@ struct GroupOpenGuard<'a> {
 impl Drop for GroupOpenGuard<'_> {
     fn drop(&mut self) {
         if !self.is_opened {
-            self.multi_raft.lock_groups().remove(&self.group);
+            self.multi_raft.inner.groups.lock().remove(&self.group);
         }
     }
 }
 
-/// Turns openraft's metrics into our status until the group has stopped; a group that stopped for good ends the process.
+/// Publishes a new [`GroupStatus`] whenever openraft's metrics change, until the group stops. If it stops with an
+/// error, that is reported to `supervisor` as fatal.
 async fn publish_status(
     group: &RaftGroup,
-    meters: &RaftMetrics,
-    (sender, reigns): (&watch::Sender<GroupStatus>, &watch::Sender<LeaderTerm>),
+    status_sender: &watch::Sender<GroupStatus>,
+    leader_sender: &watch::Sender<LeaderTerm>,
     supervisor: &Supervisor,
 ) {
-    let (id, mut metrics) = (group.id(), group.raft().metrics());
+    let metrics = &group.inner().metrics;
+    let mut openraft_metrics = group.raft().metrics();
     loop {
-        let before = sender.borrow().clone();
+        let previous = status_sender.borrow().clone();
         group.record_own_leader_contact();
-        let now = status::from_metrics(id, &metrics.borrow_watched(), &before);
-        status::report_log_regressions(&before, &now);
-        if now.is_leader() != before.is_leader() || now.leader != before.leader {
-            meters.leader_changes.increment(1);
-            meters.is_leader.set(if now.is_leader() { 1.0 } else { 0.0 });
+        let current = status::from_metrics(group.id(), &openraft_metrics.borrow_watched(), &previous);
+        status::report_log_regressions(&previous, &current);
+
+        if current.is_leader() != previous.is_leader() || current.leader != previous.leader {
+            metrics.leader_changes.increment(1);
+            metrics.is_leader.set(if current.is_leader() { 1.0 } else { 0.0 });
         }
-        reigns.send_if_modified(|reign| {
-            let is_new = reign.0 != now.term || reign.1 != now.leader;
-            if is_new {
-                *reign = (now.term, now.leader.clone());
+        metrics.term.set(current.term as f64);
+        metrics.applied_index.set(current.applied_index.map_or(0.0, |index| index as f64));
+
+        leader_sender.send_if_modified(|published| {
+            let has_changed = published.term != current.term || published.leader != current.leader;
+            if has_changed {
+                *published = LeaderTerm { term: current.term, leader: current.leader.clone() };
             }
-            is_new
+            has_changed
         });
-        meters.term.set(now.term as f64);
-        meters.applied_index.set(now.applied_index.map_or(0.0, |applied| applied as f64));
-        let (fatal, is_closed) = (now.fatal_error.clone(), now.is_closed);
-        sender.send_if_modified(|status| {
-            let is_new = *status != now;
-            *status = now;
-            is_new
+        let fatal_error = current.fatal_error.clone();
+        let is_closed = current.is_closed;
+        status_sender.send_if_modified(|published| {
+            let has_changed = *published != current;
+            *published = current;
+            has_changed
         });
-        if let Some(message) = fatal {
-            supervisor.fatal(format!("raft group {id} has stopped: {message}"));
+
+        if let Some(message) = fatal_error {
+            supervisor.fatal(format!("raft group {} has stopped: {message}", group.id()));
             return;
         }
-        if is_closed || metrics.changed().await.is_err() {
-            sender.send_if_modified(|status| !std::mem::replace(&mut status.is_closed, true));
+        if is_closed || openraft_metrics.changed().await.is_err() {
+            status_sender.send_if_modified(|published| !std::mem::replace(&mut published.is_closed, true));
             return;
         }
     }

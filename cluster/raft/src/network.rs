@@ -1,5 +1,7 @@
-//! openraft's network over [`GroupTransport`]: one link a peer replica, with every optional message implemented (a missing
-//! `pre_vote` silently grants, a missing `transfer_leader` silently does nothing).
+//! Implements openraft's network traits on a [`GroupTransport`], with one link per peer replica.
+//!
+//! The optional methods must stay implemented: openraft's default `pre_vote` always grants, and its default
+//! `transfer_leader` does nothing.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -26,19 +28,17 @@ use crate::lagging_replicas::OutgoingSnapshots;
 use crate::raft_metrics::RaftMetrics;
 use crate::read_leases::{ReadLeases, lease_holder};
 use crate::snapshot_store::RaftSnapshotFile;
-use crate::type_config::{ReplicaAddress, TypeConfig, Vote};
+use crate::type_config::{RaftSnapshot, ReplicaAddress, TypeConfig, Vote};
 use crate::wire::{
     self, AppendRequest, AppendResponse, SnapshotStreamHeader, VoteRequestWithLease, VoteResponseWithLease,
 };
 use crate::{GroupTransport, RaftMember, RaftMessageKind, RaftOptions, TransportError, log_store, record};
 
-type RaftSnapshot = openraft::Snapshot<crate::type_config::LeaderId, u64, ReplicaAddress, RaftSnapshotFile>;
-
 /// The interval for reporting a replica's progress to openraft while more entries are in flight. Commits wait for that
 /// report if the replica completes the majority.
 const PROGRESS_REPORT_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Makes links for openraft.
+/// Creates the links from one local replica to its peers.
 pub(crate) struct ReplicaLinkFactory {
     pub(crate) group: u64,
     pub(crate) replica: u64,
@@ -46,20 +46,18 @@ pub(crate) struct ReplicaLinkFactory {
     pub(crate) options: Arc<RaftOptions>,
     pub(crate) threads: BlockingExecutor,
     pub(crate) metrics: RaftMetrics,
-    /// Replicas whose disk is full.
     pub(crate) disk_full_replicas: DiskFullReplicas,
-    /// Replicas that get a snapshot.
     pub(crate) outgoing_snapshots: OutgoingSnapshots,
     pub(crate) leases: Arc<ReadLeases>,
 }
 
 impl ReplicaLinkFactory {
-    fn link(&self, target: u64, peer: &ReplicaAddress, append: RaftMessageKind) -> ReplicaLink {
+    fn link(&self, target: u64, peer: &ReplicaAddress, append_kind: RaftMessageKind) -> ReplicaLink {
         ReplicaLink {
             group: self.group,
             replica: self.replica,
             target: peer.to_member(target),
-            append_kind: append,
+            append_kind,
             transport: Arc::clone(&self.transport),
             options: Arc::clone(&self.options),
             threads: self.threads,
@@ -84,11 +82,12 @@ impl RaftNetworkFactory<TypeConfig> for ReplicaLinkFactory {
     }
 }
 
-/// The way to one replica.
+/// Sends openraft's messages to one peer replica.
 pub(crate) struct ReplicaLink {
     group: u64,
     replica: u64,
     target: RaftMember,
+    /// Whether this link carries entries or only heartbeats. openraft uses a separate link for each.
     append_kind: RaftMessageKind,
     transport: Arc<dyn GroupTransport>,
     options: Arc<RaftOptions>,
@@ -101,76 +100,83 @@ pub(crate) struct ReplicaLink {
 }
 
 impl ReplicaLink {
-    async fn call<Q: Serialize, A: DeserializeOwned>(
+    /// Sends a request and decodes its response.
+    async fn call<Request: Serialize, Response: DeserializeOwned>(
         &self,
         kind: RaftMessageKind,
-        request: &Q,
-        deadline: Duration,
-    ) -> Result<A, RPCError<TypeConfig>> {
-        let bytes = self.send(kind, request, deadline).await?;
-        record::decode("answer", &bytes).map_err(|error| RPCError::Network(NetworkError::new(&error)))
+        request: &Request,
+        timeout: Duration,
+    ) -> Result<Response, RPCError<TypeConfig>> {
+        let bytes = self.send(kind, request, timeout).await?;
+        record::decode("raft response", &bytes).map_err(|error| RPCError::Network(NetworkError::new(&error)))
     }
 
-    async fn send<Q: Serialize>(
+    async fn send<Request: Serialize>(
         &self,
         kind: RaftMessageKind,
-        request: &Q,
-        deadline: Duration,
+        request: &Request,
+        timeout: Duration,
     ) -> Result<Bytes, RPCError<TypeConfig>> {
         let body = record::encode(request);
-        let call = self.transport.call(&self.target, self.group, kind, body, deadline);
-        // The transport keeps the deadline; this is for one that does not.
-        let answer = match tokio::time::timeout(deadline, call).await {
-            Ok(answer) => answer,
+        let call = self.transport.call(&self.target, self.group, kind, body, timeout);
+        // The transport should enforce the timeout itself. This guards against one that does not.
+        let response = match tokio::time::timeout(timeout, call).await {
+            Ok(response) => response,
             Err(_) => Err(TransportError::TimedOut { node: self.target.node }),
         };
-        answer.map_err(|error| self.to_rpc_error(&error, kind, deadline))
+        response.map_err(|error| self.to_rpc_error(&error, kind, timeout))
     }
 
     async fn send_append(
         &self,
         request: &AppendRequest,
-        deadline: Duration,
+        timeout: Duration,
     ) -> Result<AppendResponse, RPCError<TypeConfig>> {
-        let bytes = self.send(self.append_kind, request, deadline).await?;
-        let (response, is_full) =
+        let bytes = self.send(self.append_kind, request, timeout).await?;
+        let (response, is_disk_full) =
             wire::decode_append_response(&bytes).map_err(|error| RPCError::Network(NetworkError::new(&error)))?;
-        self.disk_full_replicas.record(self.target.replica, is_full);
+        self.disk_full_replicas.record(self.target.replica, is_disk_full);
         Ok(response)
     }
 
-    /// Sends entries in messages that fit the line. What was acknowledged of them counts, whatever becomes of the rest.
+    /// Sends a request's entries in as many messages as the [`AppendSizer`] calls for. If a later message fails, the
+    /// entries acknowledged so far are reported as a partial success.
     async fn send_append_in_batches(&mut self, request: AppendRequest) -> Result<AppendResponse, RPCError<TypeConfig>> {
         if is_active(Bug::AppendsCutShort) {
             return self.send_append(&request, Duration::from_millis(1_500)).await;
         }
-        let began = Instant::now();
+        let started_at = Instant::now();
         let AppendRequest { vote, mut prev_log_id, mut entries, leader_commit } = request;
-        let mut acked = None;
+        let mut last_acknowledged = None;
         loop {
             let (count, bytes) =
                 self.append_sizer.next_batch_size(entries.iter().map(log_store::estimated_entry_bytes));
-            let later = entries.split_off(count);
-            let last = entries.last().map(|entry| entry.log_id);
+            let remaining_entries = entries.split_off(count);
+            let last_sent = entries.last().map(|entry| entry.log_id);
             let message = AppendRequest { vote, prev_log_id, entries, leader_commit };
-            let sent = Instant::now();
-            let answer = self.send_append(&message, append_sizer::transfer_timeout(bytes)).await;
-            match &answer {
-                Ok(_) => self.append_sizer.record_response(bytes, sent.elapsed()),
+
+            let sent_at = Instant::now();
+            let result = self.send_append(&message, append_sizer::transfer_timeout(bytes)).await;
+            match &result {
+                Ok(_) => self.append_sizer.record_response(bytes, sent_at.elapsed()),
                 Err(_) => self.append_sizer.record_failure(),
             }
-            match (answer, acked) {
-                (Ok(AppendResponse::Success), _) if !later.is_empty() => {}
-                // The rest is sent again from there; if the other side has changed its mind, it says so then.
-                (Err(_) | Ok(AppendResponse::Conflict), Some(acked)) => {
-                    return Ok(AppendResponse::PartialSuccess(acked));
+
+            match (result, last_acknowledged) {
+                (Ok(AppendResponse::Success), _) if !remaining_entries.is_empty() => {}
+                // openraft resends from the acknowledged entry. If there is a real conflict, it shows up again then.
+                (Err(_) | Ok(AppendResponse::Conflict), Some(log_id)) => {
+                    return Ok(AppendResponse::PartialSuccess(log_id));
                 }
-                (answer, _) => return answer,
+                (result, _) => return result,
             }
-            if began.elapsed() >= PROGRESS_REPORT_INTERVAL {
-                return Ok(AppendResponse::PartialSuccess(last));
+            if started_at.elapsed() >= PROGRESS_REPORT_INTERVAL {
+                return Ok(AppendResponse::PartialSuccess(last_sent));
             }
-            (prev_log_id, entries, acked) = (last, later, Some(last));
+
+            prev_log_id = last_sent;
+            entries = remaining_entries;
+            last_acknowledged = Some(last_sent);
         }
     }
 
@@ -184,18 +190,22 @@ impl ReplicaLink {
             TransportError::TimedOut { .. } => {
                 RPCError::Timeout(Timeout { action, id: self.replica, target: self.target.replica, timeout })
             }
-            // A refusal too: at once again would only be refused again.
+            // A rejection also counts as unreachable, so that openraft backs off. An immediate retry would be rejected
+            // again.
             other => RPCError::Unreachable(Unreachable::new(other)),
         }
     }
 
+    /// Returns the raw bytes of a snapshot file as a stream of chunks, which ends after the first error.
     fn stream_snapshot_file(&self, snapshot: RaftSnapshotFile) -> BoxStream<'static, Result<Bytes, TransportError>> {
-        let (chunk_bytes, threads, node) = (self.options.chunk_bytes, self.threads, self.target.node);
+        let chunk_bytes = self.options.chunk_bytes;
+        let threads = self.threads;
+        let node = self.target.node;
         let chunks = futures::stream::unfold(Some(0_u64), move |offset| {
             let snapshot = snapshot.clone();
             async move {
                 let offset = offset?;
-                match threads.run_blocking(move || snapshot.read(offset, chunk_bytes)).await.and_then(|read| read) {
+                match threads.run_blocking(move || snapshot.read(offset, chunk_bytes)).await.flatten() {
                     Ok(Some(chunk)) => {
                         let next = offset + chunk.len() as u64;
                         Some((Ok(chunk), Some(next)))
@@ -220,8 +230,8 @@ impl RaftNetworkV2<TypeConfig> for ReplicaLink {
         request: AppendRequest,
         option: RPCOption,
     ) -> Result<AppendResponse, RPCError<TypeConfig>> {
-        // openraft gives every append one heartbeat interval. A heartbeat must keep to that, its sender moves on. Entries wait for the line
-        // and for a follower's disk, and given up too early they are only sent again.
+        // openraft's timeout for any append is one heartbeat interval. That suits heartbeats, but entries must wait for
+        // the link and the follower's disk, and timing out early would only make openraft send them again.
         match self.append_kind {
             RaftMessageKind::Append => self.send_append_in_batches(request).await,
             _ => self.send_append(&request, option.soft_ttl()).await,
@@ -235,12 +245,13 @@ impl RaftNetworkV2<TypeConfig> for ReplicaLink {
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let candidate = lease_holder(&request.vote);
         let released = self.leases.campaign(Instant::now(), candidate);
-        let ballot = VoteRequestWithLease { request, released };
-        let answer: VoteResponseWithLease = self.call(RaftMessageKind::Vote, &ballot, option.soft_ttl()).await?;
-        if answer.response.vote_granted {
-            self.leases.record_vote(Instant::now(), candidate.0, Duration::from_millis(answer.remaining_lease_ms));
+        let request = VoteRequestWithLease { request, released };
+        let VoteResponseWithLease { response, remaining_lease_ms } =
+            self.call(RaftMessageKind::Vote, &request, option.soft_ttl()).await?;
+        if response.vote_granted {
+            self.leases.record_vote(Instant::now(), candidate.0, Duration::from_millis(remaining_lease_ms));
         }
-        Ok(answer.response)
+        Ok(response)
     }
 
     async fn pre_vote(
@@ -248,13 +259,12 @@ impl RaftNetworkV2<TypeConfig> for ReplicaLink {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        // Its own vote is one too: it must not help itself to the office while an old leader may still count on it.
+        // A candidate votes for itself, so it must not campaign while an old leader may rely on its promise not to
+        // vote.
         if self.leases.is_in_election_blackout(Instant::now()) {
-            let message = "this replica came back only now".to_owned();
-            return Err(RPCError::Unreachable(Unreachable::new(&TransportError::Unreachable {
-                node: self.target.node,
-                message,
-            })));
+            let message = "this replica has just restarted and cannot campaign yet".to_owned();
+            let error = TransportError::Unreachable { node: self.target.node, message };
+            return Err(RPCError::Unreachable(Unreachable::new(&error)));
         }
         self.call(RaftMessageKind::PreVote, &request, option.soft_ttl()).await
     }
@@ -274,22 +284,24 @@ impl RaftNetworkV2<TypeConfig> for ReplicaLink {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let last = snapshot.meta.last_log_id.map_or(0, |last| last.index);
-        let _sent = self.outgoing_snapshots.start(self.target.replica, last);
+        let last_index = snapshot.meta.last_log_id.map_or(0, |id| id.index);
+        let _send_guard = self.outgoing_snapshots.start(self.target.replica, last_index);
+
         let file = snapshot.snapshot;
         let header = record::encode(&SnapshotStreamHeader { vote, meta: snapshot.meta, size_bytes: file.size_bytes });
-        let deadline = option.hard_ttl() + append_sizer::transfer_timeout(file.size_bytes);
-        let sent =
-            self.transport.send_snapshot(&self.target, self.group, header, self.stream_snapshot_file(file), deadline);
-        let sent = tokio::time::timeout(deadline, sent);
-        let answer = match select(Box::pin(sent), Box::pin(cancel)).await {
-            Either::Left((answer, _)) => answer,
+        let timeout = option.hard_ttl() + append_sizer::transfer_timeout(file.size_bytes);
+        let chunks = self.stream_snapshot_file(file);
+        let transfer = self.transport.send_snapshot(&self.target, self.group, header, chunks, timeout);
+        let transfer = tokio::time::timeout(timeout, transfer);
+        let result = match select(Box::pin(transfer), Box::pin(cancel)).await {
+            Either::Left((Ok(result), _)) => result,
+            Either::Left((Err(_), _)) => Err(TransportError::TimedOut { node: self.target.node }),
             Either::Right((closed, _)) => return Err(StreamingError::Closed(closed)),
         };
-        let answer = answer.unwrap_or(Err(TransportError::TimedOut { node: self.target.node }));
-        let bytes = answer.map_err(|error| StreamingError::Unreachable(Unreachable::new(&error)))?;
-        let response = record::decode("snapshot answer", &bytes);
-        let response = response.map_err(|error| StreamingError::Network(NetworkError::new(&error)))?;
+
+        let bytes = result.map_err(|error| StreamingError::Unreachable(Unreachable::new(&error)))?;
+        let response = record::decode("snapshot response", &bytes)
+            .map_err(|error| StreamingError::Network(NetworkError::new(&error)))?;
         self.metrics.snapshots_sent.increment(1);
         Ok(response)
     }

@@ -1,59 +1,63 @@
-//! Settings of all raft groups of a process.
+//! The settings that all Raft groups of a process share.
 
 use serde::{Deserialize, Serialize};
 
 use crate::GroupError;
 
-/// The journal takes records of 16 MiB, ours have a header.
+/// The journal's limit is 16 MiB per record, which must also hold the entry's header.
 const MAX_PAYLOAD_BYTES: usize = 15 << 20;
 
-/// Numbers that every group of a host shares. The default suits small shared machines; see [`Options::fast`].
+/// The settings of all Raft groups in a process. The defaults suit small, shared machines; see also
+/// [`RaftOptions::fast`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct RaftOptions {
     /// The interval between a leader's heartbeats to its followers.
     pub heartbeat_interval_ms: u64,
-    /// Shortest wait before a follower that hears nothing stands for election (after the lease below has run out).
+    /// The minimum time that a follower waits for its leader before campaigning, counted from the end of the leader's
+    /// lease.
     pub election_timeout_min_ms: u64,
-    /// Longest such wait. Also how long followers refuse votes after they heard from their leader, unless its process has ended.
+    /// The maximum of that wait. It is also the leader's lease: followers reject votes for this long after hearing from
+    /// their leader, unless its process has exited.
     pub election_timeout_max_ms: u64,
     /// The time after a quorum acknowledgement during which a leader serves reads locally. A new leader waits this long
-    /// before answering, unless the old one handed over, so all members must use the same value.
+    /// before responding, unless the leadership was transferred, so all members must use the same value.
     pub read_lease_ms: u64,
-    /// For handing over a whole snapshot, beyond the time that its bytes take on a slow line.
+    /// The timeout for sending and installing a snapshot, in addition to the time that its bytes take on a slow link.
     pub snapshot_timeout_ms: u64,
-    /// A snapshot is made when this many entries were applied since the last one ...
+    /// A snapshot is built once this many entries have been applied since the last one.
     pub snapshot_entries: u64,
-    /// ... or this many bytes of payload.
+    /// A snapshot is also built once this many payload bytes have been applied since the last one.
     pub snapshot_bytes: u64,
-    /// Entries kept in the journal behind the last snapshot, so that a follower a little behind needs no snapshot.
+    /// The number of entries retained before the last snapshot, so that a slightly lagging follower needs no snapshot.
     pub purge_margin_entries: u64,
-    /// And at most so many bytes of them: large entries would fill the disk, and a start reads all of the journal.
+    /// The maximum total size of those entries. Large entries would otherwise fill the disk and slow down startup.
     pub purge_margin_bytes: u64,
-    /// Bytes kept for a replica that is alive and further behind, or being sent a snapshot: purged before it gets there, it would need the next
-    /// snapshot, and on a slow line never end.
+    /// The maximum size of the entries retained for a live replica that lags further or is receiving a snapshot. If
+    /// they were purged, it would need another snapshot, and on a slow link it might never catch up.
     pub catch_up_bytes_max: u64,
     /// The interval between checks for a due snapshot or purge.
     pub compaction_interval_ms: u64,
-    /// Size of a snapshot chunk, in the file and on the wire.
+    /// The size of a snapshot chunk, on disk and on the network.
     pub chunk_bytes: usize,
-    /// Largest snapshot that is received.
+    /// The size of the largest snapshot that this process accepts.
     pub snapshot_bytes_max: u64,
-    /// Snapshots built at the same time in this process, and as many received.
+    /// The number of snapshots that this process builds concurrently, and also the number that it receives
+    /// concurrently.
     pub snapshots_in_flight_max: usize,
-    /// Largest payload of one proposal.
+    /// The maximum payload size of a proposal.
     pub payload_bytes_max: usize,
-    /// Proposals of one group that are not answered yet.
+    /// The maximum number of unfinished proposals per group.
     pub proposals_in_flight_max: usize,
-    /// Bytes of those proposals.
+    /// The maximum total size of a group's unfinished proposals.
     pub proposal_bytes_in_flight_max: usize,
-    /// Entries in one append message.
+    /// The maximum number of entries in an append message.
     pub append_entries_max: u64,
-    /// Bytes of entries in one append message or one read of the journal (at least one entry always goes).
+    /// The maximum size of the entries in an append message or a log read. A single larger entry is still allowed.
     pub append_bytes_max: u64,
-    /// Commands in one call of `StateMachine::apply`.
+    /// The maximum number of commands in one call of `StateMachine::apply`.
     pub apply_batch_max: usize,
-    /// Bytes of payload in one call of `StateMachine::apply` (at least one command always goes).
+    /// The payload size at which a batch for `StateMachine::apply` takes no more commands.
     pub apply_bytes_max: usize,
 }
 
@@ -86,7 +90,7 @@ impl Default for RaftOptions {
 }
 
 impl RaftOptions {
-    /// Timers for real hardware with a quiet network, and for tests.
+    /// Returns settings with shorter timers, for dedicated hardware on a quiet network and for tests.
     pub fn fast() -> Self {
         Self {
             heartbeat_interval_ms: 50,
@@ -98,30 +102,30 @@ impl RaftOptions {
         }
     }
 
-    /// Refuses numbers that cannot work together.
+    /// Checks that the settings are in range and consistent with each other.
     pub fn validate(&self) -> Result<(), GroupError> {
-        let refuse = |message: &str| Err(GroupError::InvalidOptions { message: message.to_owned() });
+        let invalid = |message: &str| Err(GroupError::InvalidOptions { message: message.to_owned() });
         if self.heartbeat_interval_ms == 0 || self.heartbeat_interval_ms >= self.election_timeout_min_ms {
-            return refuse("heartbeat_interval_ms must be above 0 and below election_timeout_min_ms");
+            return invalid("heartbeat_interval_ms must be above 0 and below election_timeout_min_ms");
         }
         if self.election_timeout_min_ms >= self.election_timeout_max_ms {
-            return refuse("election_timeout_min_ms must be below election_timeout_max_ms");
+            return invalid("election_timeout_min_ms must be below election_timeout_max_ms");
         }
         if self.read_lease_ms < self.heartbeat_interval_ms {
-            return refuse("read_lease_ms must be at least heartbeat_interval_ms");
+            return invalid("read_lease_ms must be at least heartbeat_interval_ms");
         }
         if !(1..=(16 << 20)).contains(&self.chunk_bytes) {
-            return refuse("chunk_bytes must be between 1 and 16 MiB");
+            return invalid("chunk_bytes must be between 1 and 16 MiB");
         }
         if !(1..=MAX_PAYLOAD_BYTES).contains(&self.payload_bytes_max)
             || self.payload_bytes_max > self.proposal_bytes_in_flight_max
             || u32::try_from(self.proposal_bytes_in_flight_max).is_err()
         {
-            return refuse(
-                "payload_bytes_max must be at most 15 MiB and proposal_bytes_in_flight_max, that below 4 GiB",
+            return invalid(
+                "payload_bytes_max must be 1 byte to 15 MiB and at most proposal_bytes_in_flight_max, which must be below 4 GiB",
             );
         }
-        let counts = [
+        let must_be_positive = [
             self.snapshot_timeout_ms,
             self.snapshot_entries,
             self.snapshot_bytes,
@@ -133,8 +137,10 @@ impl RaftOptions {
             self.apply_batch_max as u64,
             self.apply_bytes_max as u64,
         ];
-        if counts.contains(&0) {
-            return refuse("no count, size or interval may be 0 (only what purging keeps may)");
+        if must_be_positive.contains(&0) {
+            return invalid(
+                "counts, sizes and intervals must be above 0, except purge_margin_* and catch_up_bytes_max",
+            );
         }
         Ok(())
     }
@@ -145,10 +151,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_profiles_are_valid_and_nonsense_is_refused() {
+    fn both_profiles_are_valid_and_inconsistent_settings_are_rejected() {
         RaftOptions::default().validate().unwrap();
         RaftOptions::fast().validate().unwrap();
-        let nonsense = [
+        let invalid_options = [
             RaftOptions { heartbeat_interval_ms: 0, ..RaftOptions::default() },
             RaftOptions { heartbeat_interval_ms: 900, ..RaftOptions::default() },
             RaftOptions { election_timeout_min_ms: 2_000, ..RaftOptions::default() },
@@ -157,7 +163,7 @@ mod tests {
             RaftOptions { payload_bytes_max: 33 << 20, ..RaftOptions::default() },
             RaftOptions { apply_batch_max: 0, ..RaftOptions::default() },
         ];
-        for options in nonsense {
+        for options in invalid_options {
             assert!(options.validate().is_err(), "{options:?}");
         }
     }

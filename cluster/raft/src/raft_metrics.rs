@@ -1,11 +1,11 @@
-//! Metrics of one group, all under `docent_raft_`, labelled with the shard.
+//! The metrics of one group. Their names begin with `docent_raft_`, and they are labelled with the shard.
 
 use std::time::Duration;
 
 use docent_types::ShardId;
 use metrics::{Counter, Gauge, Histogram, counter, gauge, histogram};
 
-/// Handles made once a group, so that the write path allocates no labels.
+/// Metric handles, which are created once per group so that the write path allocates no labels.
 #[derive(Clone)]
 pub(crate) struct RaftMetrics {
     pub(crate) proposals_committed: Counter,
@@ -25,11 +25,11 @@ pub(crate) struct RaftMetrics {
 
 impl RaftMetrics {
     pub(crate) fn for_group(group: u64) -> Self {
-        // As people and commands name it; the one group that is no shard has the catalog.
+        // Use the shard's name as the CLI prints it. The only group that is not a shard holds the cluster metadata.
         let shard = ShardId::from_group(group).map_or_else(|| "metadata".to_owned(), |shard| shard.to_string());
         let proposals = |outcome: &'static str| counter!("docent_raft_proposals_total", "shard" => shard.clone(), "outcome" => outcome);
         let snapshots =
-            |what: &'static str| counter!("docent_raft_snapshots_total", "shard" => shard.clone(), "event" => what);
+            |event: &'static str| counter!("docent_raft_snapshots_total", "shard" => shard.clone(), "event" => event);
         Self {
             proposals_committed: proposals("committed"),
             proposals_rejected: proposals("rejected"),
@@ -47,8 +47,8 @@ impl RaftMetrics {
         }
     }
 
-    pub(crate) fn record_proposal(&self, outcome: &Counter, took: Duration) {
+    pub(crate) fn record_proposal(&self, outcome: &Counter, elapsed: Duration) {
         outcome.increment(1);
-        self.propose_seconds.record(took);
+        self.propose_seconds.record(elapsed);
     }
 }

@@ -1,9 +1,11 @@
-//! The barrier before a linearizable read, and the look back after it.
+//! Linearizable reads: the barrier before a read, and the check after it.
 //!
-//! A leader that a quorum acknowledged within most of its read lease reads at once (a lease read); otherwise it asks the quorum first
-//! (read-index). Then the state machine must have applied all that was committed before the read began. After the value was read,
-//! [`ReadGuard::recheck`] says whether leadership still held *then*: a process that was stopped between the barrier and the answer finds
-//! out here.
+//! A leader that a quorum has acknowledged within three quarters of its read lease reads immediately (a lease read).
+//! Otherwise it first confirms its leadership with a quorum (a read-index read). In both cases it waits until the state
+//! machine has applied everything that was committed before the read began.
+//!
+//! The process can be paused between the barrier and the read, and lose its leadership meanwhile. So after reading, the
+//! caller checks [`ReadGuard::is_still_leader`].
 
 use std::time::Duration;
 
@@ -19,54 +21,57 @@ use crate::status::is_sole_voter;
 use crate::type_config::{OpenraftMetrics, TypeConfig};
 use crate::{ReadError, type_config};
 
-/// Proof that a read begun now sees every write acknowledged before it. Read, then [`ReadGuard::recheck`].
-#[must_use = "read the value and then recheck"]
+/// Proof that a read that starts now sees every write acknowledged before the barrier. Read the state, and then call
+/// [`ReadGuard::is_still_leader`].
+#[must_use = "read the state, and then call `is_still_leader`"]
 #[derive(Debug)]
 pub struct ReadGuard {
     group: RaftGroup,
     term: u64,
     /// A quorum is known to have acknowledged this leader at this time or later.
     confirmed_at: Instant,
-    /// Everything up to here is in the state that may be read.
+    /// The state machine has applied all entries up to this index.
     read_index: u64,
     /// The caller's deadline.
     deadline: Instant,
 }
 
 impl ReadGuard {
-    /// The state holds everything up to this log index.
+    /// Returns the log index up to which the state is guaranteed to be applied.
     pub fn read_index(&self) -> u64 {
         self.read_index
     }
 
-    /// Whether this replica was still the one leader while the value was read. If not, the value must not be shown.
+    /// Returns true if this replica has been the only leader since the barrier. Otherwise the value that was read may
+    /// be stale and must be discarded.
     ///
-    /// By the monotonic clock, with an eighth of the lease kept back for clocks that run at different speeds. A
-    /// suspended virtual machine stops that clock and is not seen here. Where the lease has lapsed, the quorum is asked.
+    /// It relies on the monotonic clock, and keeps an eighth of the lease as a margin for clock drift. It cannot detect
+    /// the suspension of a virtual machine, which stops that clock. If the lease has expired, it asks a quorum.
     pub async fn is_still_leader(&self) -> bool {
-        match self.lease_age() {
-            None => false,
-            Some(age) if age < lease_duration(&self.group) * 7 / 8 || sabotage::is_active(Bug::LeaseNotRechecked) => {
-                true
-            }
-            // Whoever is acknowledged as the leader of this term now was its only one until now.
-            Some(_) => {
-                confirm_leadership(&self.group, Duration::ZERO, self.deadline).await.is_ok()
-                    && self.lease_age().is_some()
-            }
+        let Some(lease_age) = self.lease_age() else { return false };
+        if sabotage::is_active(Bug::LeaseNotRechecked) {
+            return true;
         }
+        if lease_age < lease_duration(&self.group) * 7 / 8 {
+            return true;
+        }
+
+        // If a quorum still acknowledges this leader in the same term, no other leader can have existed meanwhile.
+        confirm_leadership(&self.group, Duration::ZERO, self.deadline).await.is_ok() && self.lease_age().is_some()
     }
 
-    /// The time since the last known quorum acknowledgement; `None` if this replica no longer leads.
+    /// Returns the time since the last known quorum acknowledgement, or `None` if this replica is no longer the leader.
     fn lease_age(&self) -> Option<Duration> {
         let receiver = self.group.raft().metrics();
         let metrics = receiver.borrow_watched();
         if !self.is_leader_in_term(&metrics) {
             return None;
         }
-        let confirmed = self.confirmed_at.elapsed();
-        let acked = metrics.last_quorum_acked.map_or(confirmed, |acked| acked.elapsed().min(confirmed));
-        Some(if is_sole_voter(&metrics) { Duration::ZERO } else { acked })
+        if is_sole_voter(&metrics) {
+            return Some(Duration::ZERO);
+        }
+        let barrier_age = self.confirmed_at.elapsed();
+        Some(metrics.last_quorum_acked.map_or(barrier_age, |acked_at| acked_at.elapsed().min(barrier_age)))
     }
 
     fn is_leader_in_term(&self, metrics: &OpenraftMetrics) -> bool {
@@ -82,55 +87,59 @@ fn lease_duration(group: &RaftGroup) -> Duration {
     Duration::from_millis(group.options().read_lease_ms)
 }
 
-pub(crate) async fn wait_for_read_barrier(group: &RaftGroup, within: Duration) -> Result<ReadGuard, ReadError> {
-    let until = Instant::now() + within;
-    // openraft caps any age at its own lease: who ignores the lease does not ask openraft either.
+/// Implements [`RaftGroup::read_barrier`].
+pub(crate) async fn wait_for_read_barrier(group: &RaftGroup, timeout: Duration) -> Result<ReadGuard, ReadError> {
+    let deadline = Instant::now() + timeout;
+    // openraft caps any age at its own lease, so ignoring the lease means bypassing openraft too.
     if sabotage::is_active(Bug::LeaseNotRechecked) && group.status().is_leader() {
-        let (term, index) = (group.term(), group.applied_index());
         return Ok(ReadGuard {
             group: group.clone(),
-            term,
+            term: group.term(),
             confirmed_at: Instant::now(),
-            read_index: index,
-            deadline: until,
+            read_index: group.applied_index(),
+            deadline,
         });
     }
-    // The last eighth is for clocks, the one before it for the read itself.
-    let age = lease_duration(group) * 3 / 4;
+
+    // The last eighth of the lease is a margin for clock drift, and the eighth before it is for the read itself.
+    let max_ack_age = lease_duration(group) * 3 / 4;
     loop {
-        let (started, term) = (Instant::now(), group.term());
-        let index = confirm_leadership(group, age, until).await?;
-        // A guard of the term that answered: the barrier may have been asked just as that term began.
-        let term = term.max(group.term());
-        match group.leases().earliest_serving_time(Instant::now(), term) {
-            None => {
-                let confirmed = started.checked_sub(age).unwrap_or(started);
-                return Ok(ReadGuard {
-                    group: group.clone(),
-                    term,
-                    confirmed_at: confirmed,
-                    read_index: index,
-                    deadline: until,
-                });
-            }
-            // The leader before may still answer reads that lack what is committed here.
-            Some(from) if from < until => sleep_until(from).await, // what it waits for is the time itself
-            Some(_) => return Err(ReadError::NotLeader { group: group.id(), hint: None }),
+        let started_at = Instant::now();
+        let term_before = group.term();
+        let read_index = confirm_leadership(group, max_ack_age, deadline).await?;
+        // A new term may have begun during the call, and the guard must carry the term that was confirmed.
+        let term = term_before.max(group.term());
+
+        let Some(lease_end) = group.leases().earliest_serving_time(Instant::now(), term) else {
+            let confirmed_at = started_at.checked_sub(max_ack_age).unwrap_or(started_at);
+            return Ok(ReadGuard { group: group.clone(), term, confirmed_at, read_index, deadline });
+        };
+
+        // Until its lease ends, the previous leader may serve reads that miss what has been committed here.
+        if lease_end >= deadline {
+            return Err(ReadError::NotLeader { group: group.id(), hint: None });
         }
+        sleep_until(lease_end).await; // Only time can end a lease.
     }
 }
 
-/// Waits until a quorum has acknowledged this leader at most `age` ago, and the state holds what was committed before; up to which index.
-async fn confirm_leadership(group: &RaftGroup, age: Duration, until: Instant) -> Result<u64, ReadError> {
-    let id = group.id();
-    let timed_out = || ReadError::TimedOut { group: id };
-    let left = || until.saturating_duration_since(Instant::now());
-    let option = LinearizerOption::new(Some(age), true).with_wait_timeout(left());
-    let linearizer = timeout_at(until, group.raft().get_read_linearizer(option)).await.map_err(|_| timed_out())?;
-    let linearizer = linearizer.map_err(|error| to_read_error(id, error))?;
-    let ready = linearizer.try_await_ready(group.raft(), Some(left())).await;
-    let ready = ready.map_err(|error| ReadError::Fatal { group: id, message: error.to_string() })?;
-    let ready = ready.map_err(|_| timed_out())?;
+/// Waits until a quorum has acknowledged this leader at most `max_ack_age` ago, and the state machine has applied
+/// everything committed before that. Returns the read index.
+async fn confirm_leadership(group: &RaftGroup, max_ack_age: Duration, deadline: Instant) -> Result<u64, ReadError> {
+    let group_id = group.id();
+    let time_left = || deadline.saturating_duration_since(Instant::now());
+
+    let option = LinearizerOption::new(Some(max_ack_age), true).with_wait_timeout(time_left());
+    let linearizer = timeout_at(deadline, group.raft().get_read_linearizer(option))
+        .await
+        .map_err(|_| ReadError::TimedOut { group: group_id })?
+        .map_err(|error| to_read_error(group_id, error))?;
+
+    let ready = linearizer
+        .try_await_ready(group.raft(), Some(time_left()))
+        .await
+        .map_err(|error| ReadError::Fatal { group: group_id, message: error.to_string() })?
+        .map_err(|_| ReadError::TimedOut { group: group_id })?;
     Ok(ready.read_log_id().log_id().index)
 }
 

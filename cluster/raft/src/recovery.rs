@@ -1,53 +1,45 @@
-//! The way out when the majority of a group is lost for good: a survivor becomes its only voter.
+//! Disaster recovery for a group that has permanently lost its majority: a surviving replica becomes the only voter.
 //!
-//! It breaks raft's promise knowingly: what the lost majority had committed and this replica has not is gone, and should the lost ones
-//! ever come back as they were, there would be two groups. So the caller makes sure that they never do, and that a person decided.
+//! This deliberately breaks Raft's guarantees. Writes that were committed without the survivor are lost, and if the
+//! lost replicas returned with their data, they would form a second group. The caller must ensure that they never
+//! return, and that an operator has made the decision.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use docent_journal::GroupLog;
 use openraft::Membership;
-use tokio::sync::oneshot;
 
-use crate::log_store::JournalLogStore;
+use crate::log_store::{self, JournalLogStore};
 use crate::type_config::{Entry, EntryPayload, LogId, ReplicaAddress};
-use crate::{GroupError, RaftMember, record};
+use crate::{GroupError, RaftMember};
 
-/// Appends a membership of this replica alone to its log, as if a leader had. All that the log has before it will be committed by it,
-/// also what the lost majority never confirmed. Gives the index of the entry.
+/// Appends a membership with `member` as the only voter to its log, as if the last leader had proposed it, and returns
+/// the entry's index. Committing it also commits all earlier entries, including any that never reached a majority.
 pub(crate) async fn force_sole_voter(
     group: u64,
-    records: GroupLog,
+    group_log: GroupLog,
     member: &RaftMember,
-    expected_last: u64,
-    read_bytes_max: u64,
+    expected_last_index: u64,
+    max_read_bytes: u64,
 ) -> Result<u64, GroupError> {
-    let storage = |message: String| GroupError::Storage { group, message };
-    let refused = |message: String| GroupError::Membership { group, message };
-    let log = JournalLogStore::open(group, member.replica, records.clone(), read_bytes_max)?;
-    let last = log.last_log_id().map_err(|error| storage(error.to_string()))?;
-    let last = last.ok_or_else(|| refused("the replica has no log at all".to_owned()))?;
-    if last.index != expected_last {
-        return Err(refused(format!("the log ends at {}, not at {expected_last}; look again", last.index)));
-    }
-    let peers = BTreeMap::from([(member.replica, ReplicaAddress::from_member(member))]);
-    let membership = Membership::new(vec![BTreeSet::from([member.replica])], peers);
-    let membership = membership.map_err(|error| refused(error.to_string()))?;
-    let id = LogId::new(last.leader_id, last.index + 1);
-    let entry = Entry { log_id: id, payload: EntryPayload::Membership(membership) };
-    let (sender, receiver) = oneshot::channel();
-    let appended = docent_journal::JournalEntry {
-        index: JournalLogStore::journal_index(id.index),
-        term: id.leader_id.term,
-        payload: record::encode_entry(&entry),
+    let storage_error = |error: std::io::Error| GroupError::Storage { group, message: error.to_string() };
+    let rejection = |message: String| GroupError::Membership { group, message };
+
+    let log = JournalLogStore::open(group, member.replica, group_log.clone(), max_read_bytes)?;
+    let Some(last) = log.last_log_id().map_err(storage_error)? else {
+        return Err(rejection("the replica's log is empty".to_owned()));
     };
-    let done = Box::new(move |result| {
-        // Nobody waits any more where the caller was dropped.
-        sender.send(result).ok();
-    });
-    records.append(vec![appended], done);
-    match receiver.await {
-        Ok(result) => result.map(|()| id.index).map_err(|error| storage(error.to_string())),
-        Err(_) => Err(storage("the journal was closed before the entry was synced".to_owned())),
+    if last.index != expected_last_index {
+        let message =
+            format!("the log ends at index {}, not {expected_last_index}; inspect the replicas again", last.index);
+        return Err(rejection(message));
     }
+
+    let voters = BTreeSet::from([member.replica]);
+    let addresses = BTreeMap::from([(member.replica, ReplicaAddress::from_member(member))]);
+    let membership = Membership::new(vec![voters], addresses).map_err(|error| rejection(error.to_string()))?;
+    let log_id = LogId::new(last.leader_id, last.index + 1);
+    let entry = log_store::to_journal_entry(&Entry { log_id, payload: EntryPayload::Membership(membership) });
+    log_store::write_durably(|done| group_log.append(vec![entry], done)).await.map_err(storage_error)?;
+    Ok(log_id.index)
 }

@@ -1,50 +1,50 @@
-//! openraft's runtime: tokio, with ticks that share their wake-ups.
+//! openraft's async runtime: tokio, with the timer ticks of all replicas aligned to save wake-ups.
 //!
-//! Every replica ticks each 50 ms (heartbeat * 13/64) at a phase of its own, so that a process with a dozen replicas would wake hundreds of
-//! times a second to do nothing. The tick is the only thing that openraft sleeps *until*; rounding its deadline up to a grid lets all replicas of
-//! a process tick in one wake-up. A tick comes at most one grid step late, a tenth of a heartbeat.
+//! Each replica ticks every 50 ms (13/64 of the heartbeat interval) with its own phase, so an idle process with a dozen
+//! replicas would wake hundreds of times per second. openraft uses `sleep_until` only for ticks, so rounding its
+//! deadline up to a shared grid lets all replicas tick in one wake-up. A tick is at most one grid step late, which is a
+//! tenth of the default heartbeat interval.
 
 use std::future::Future;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use openraft::OptionalSend;
 use openraft::async_runtime::AsyncRuntime;
 use openraft_rt_tokio::{TokioInstant, TokioRuntime};
+use parking_lot::Mutex;
 use tokio::runtime::{Handle, Id};
 
-/// The grid's step.
+/// The distance between two points of the timer grid.
 const TICK_GRID_STEP: Duration = Duration::from_millis(25);
 
-/// tokio, with sleeps until a moment rounded up to a grid that all replicas of the runtime share.
+/// The tokio runtime, except that `sleep_until` rounds its deadline up to the timer grid.
 #[derive(Debug)]
 pub(crate) struct AlignedTickRuntime(TokioRuntime);
 
-/// The origin of the current runtime's timer grid: the first deadline it saw. Kept per runtime, because simulated hosts
-/// share a process but not a clock.
-fn grid_origin(first: TokioInstant) -> TokioInstant {
+/// Returns the origin of the current runtime's timer grid, which is the first deadline seen on that runtime. Each
+/// runtime has its own origin, because simulated hosts share a process but not a clock.
+fn grid_origin(deadline: TokioInstant) -> TokioInstant {
     static ORIGINS: Mutex<Vec<(Id, TokioInstant)>> = Mutex::new(Vec::new());
-    let Ok(runtime) = Handle::try_current() else { return first };
-    let mut origins = ORIGINS.lock().unwrap_or_else(PoisonError::into_inner);
-    match origins.iter().find(|(id, _)| *id == runtime.id()) {
-        Some((_, origin)) => *origin,
-        None => {
-            // Newest first: the runtimes that live are those that ask.
-            origins.insert(0, (runtime.id(), first));
-            first
-        }
+    let Ok(runtime) = Handle::try_current() else { return deadline };
+    let mut origins = ORIGINS.lock();
+    if let Some((_, origin)) = origins.iter().find(|(id, _)| *id == runtime.id()) {
+        return *origin;
     }
+
+    // Insert at the front, so that lookups find the live runtimes before those that have shut down.
+    origins.insert(0, (runtime.id(), deadline));
+    deadline
 }
 
-/// The next moment of the grid at or after `deadline`.
+/// Returns the first grid point at or after `deadline`.
 fn round_up_to_grid(deadline: TokioInstant) -> TokioInstant {
     let origin = grid_origin(deadline);
     if deadline <= origin {
         return deadline;
     }
-    let since = deadline - origin;
-    let past = Duration::from_nanos((since.as_nanos() % TICK_GRID_STEP.as_nanos()) as u64);
-    if past.is_zero() { deadline } else { deadline + (TICK_GRID_STEP - past) }
+    let since_origin = deadline - origin;
+    let remainder = Duration::from_nanos((since_origin.as_nanos() % TICK_GRID_STEP.as_nanos()) as u64);
+    if remainder.is_zero() { deadline } else { deadline + (TICK_GRID_STEP - remainder) }
 }
 
 impl AsyncRuntime for AlignedTickRuntime {
@@ -111,13 +111,13 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_deadline_moves_up_to_the_grid_and_by_less_than_a_step() {
+    async fn a_deadline_is_rounded_up_to_the_grid_by_less_than_a_step() {
         let start = round_up_to_grid(TokioInstant::now());
         for offset_ms in 0..200 {
             let deadline = start + Duration::from_millis(offset_ms);
             let rounded = round_up_to_grid(deadline);
             assert!(rounded >= deadline && rounded - deadline < TICK_GRID_STEP);
-            assert_eq!(round_up_to_grid(rounded), rounded, "the grid is its own");
+            assert_eq!(round_up_to_grid(rounded), rounded, "rounding is idempotent");
         }
         let distinct: std::collections::BTreeSet<_> =
             (0..200).map(|ms| round_up_to_grid(start + Duration::from_millis(ms))).collect();

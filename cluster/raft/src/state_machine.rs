@@ -1,40 +1,33 @@
-//! The seam to the replicated state machine: what `docent-node` and `docent-coordinator` implement.
-//!
-//! Contract, in short:
-//! * [`StateMachine::apply`] is a pure function of (state, batch): no clock, no randomness, no settings, no network.
-//! * One batch is one atomic unit: its effects and the [`AppliedState`] that comes with it are stored together, so that a
-//!   restart finds either all of it or none of it. `apply` need not be durable when it returns: the journal replays
-//!   from whatever [`StateMachine::applied`] says after a restart, and is purged only below [`StateMachine::flushed`].
-//! * Calls come from one task a group, in log order, on a thread that may block. `snapshot`, `flush` and `flushed` may
-//!   come at the same time from another thread.
+//! The [`StateMachine`] trait, which `docent-node` implements for shards and `docent-coordinator` for the cluster
+//! metadata.
 
 use bytes::Bytes;
 
-/// Position in a group's log. Indexes start at 0 (the first membership), terms at 1.
+/// Identifies an entry in a group's log. Indexes start at 0, with the initial membership.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]
 pub struct LogEntryId {
-    /// Term of the leader that proposed the entry.
+    /// The term of the leader that proposed the entry.
     pub term: u64,
-    /// Log index of the entry.
+    /// The entry's log index.
     pub index: u64,
 }
 
 /// A state machine's applied position, which must be stored atomically with the state.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct AppliedState {
-    /// The last applied entry; `None` before the first.
+    /// The last applied entry, or `None` before the first.
     pub last_entry: Option<LogEntryId>,
-    /// Opaque to the machine (the full log id and the last membership, with a version byte); store it, give it back.
-    /// Empty before the first entry. At most a few hundred bytes.
+    /// Opaque bytes that the state machine must store and return unchanged: the full log id and the latest membership.
+    /// They are empty before the first entry, and otherwise a few hundred bytes at most.
     pub raft_state: Bytes,
 }
 
 /// One committed entry to apply.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CommittedCommand {
-    /// Log index, consecutive inside a batch and over batches.
+    /// The entry's log index. Indexes are consecutive within and across batches.
     pub index: u64,
-    /// Term of the entry.
+    /// The entry's term.
     pub term: u64,
     /// The proposed bytes; `None` for Raft's own entries (a leader's no-op, a membership), which change no state.
     pub payload: Option<Bytes>,
@@ -44,13 +37,13 @@ pub struct CommittedCommand {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StateMachineError {
-    /// Storage failed under the machine.
+    /// The state machine's storage failed.
     #[error("state storage failed: {message}")]
     Storage {
         /// Describes the failure and names the file or keyspace.
         message: String,
     },
-    /// Bytes that the machine cannot read (a snapshot chunk, a stored record).
+    /// A snapshot chunk or stored record is corrupt.
     #[error("state is corrupt: {message}")]
     Corrupt {
         /// Names the data being read.
@@ -65,50 +58,116 @@ pub enum StateMachineError {
 }
 
 impl StateMachineError {
-    /// A storage failure with its description.
+    /// Creates a [`StateMachineError::Storage`] with the text of `error`.
     pub fn storage(error: impl std::fmt::Display) -> Self {
         StateMachineError::Storage { message: error.to_string() }
     }
 
-    /// Corrupt bytes with a description of what was read.
+    /// Creates a [`StateMachineError::Corrupt`] with the text of `error`.
     pub fn corrupt(error: impl std::fmt::Display) -> Self {
         StateMachineError::Corrupt { message: error.to_string() }
     }
 }
 
 /// The replicated state machine of one group.
+///
+/// An implementation must follow these rules:
+/// - [`StateMachine::apply`] is deterministic. It depends only on the state and the batch, and never on a clock,
+///   randomness, settings or the network.
+/// - A batch's effects and its [`AppliedState`] are stored atomically, so that a restart finds both or neither.
+/// - `apply` need not be durable. After a restart, the log is replayed from [`StateMachine::applied_state`], and it is
+///   never purged beyond [`StateMachine::flushed_index`].
+///
+/// Batches are applied one at a time in log order, on a thread that may block. `snapshot`, `flush` and `flushed_index`
+/// may be called concurrently from another thread.
+///
+/// # Example
+/// A state machine that has no state apart from its position, and responds to each command with its payload. It
+/// persists nothing, so it never allows a purge and never has to install a snapshot.
+///
+/// ```
+/// use bytes::Bytes;
+/// use docent_raft::{AppliedState, CommittedCommand, SnapshotSource, StateMachine, StateMachineError};
+/// use parking_lot::Mutex;
+///
+/// type Result<T> = std::result::Result<T, StateMachineError>;
+///
+/// struct Echo(Mutex<AppliedState>);
+///
+/// impl StateMachine for Echo {
+///     fn applied_state(&self) -> Result<AppliedState> {
+///         Ok(self.0.lock().clone())
+///     }
+///
+///     fn apply(&self, batch: Vec<CommittedCommand>, applied: AppliedState) -> Result<Vec<Bytes>> {
+///         *self.0.lock() = applied;
+///         Ok(batch.into_iter().map(|command| command.payload.unwrap_or_default()).collect())
+///     }
+///
+///     fn snapshot(&self) -> Result<Box<dyn SnapshotSource>> {
+///         Ok(Box::new(EchoSnapshot(self.applied_state()?)))
+///     }
+///
+///     fn install_snapshot(&self, _: AppliedState, _: Box<dyn Iterator<Item = Result<Bytes>> + Send>) -> Result<()> {
+///         Err(StateMachineError::storage("cannot store a snapshot durably"))
+///     }
+///
+///     fn flushed_index(&self) -> Result<Option<u64>> {
+///         Ok(None)
+///     }
+///
+///     fn flush(&self) -> Result<()> {
+///         Ok(())
+///     }
+/// }
+///
+/// struct EchoSnapshot(AppliedState);
+///
+/// impl SnapshotSource for EchoSnapshot {
+///     fn applied_state(&self) -> &AppliedState {
+///         &self.0
+///     }
+///
+///     fn next_chunk(&mut self, _max_bytes: usize) -> Result<Option<Bytes>> {
+///         Ok(None)
+///     }
+/// }
+/// ```
 pub trait StateMachine: Send + Sync + 'static {
-    /// The applied position stored with the state; called once when the group is opened.
+    /// Returns the applied position that is stored with the state. It is called once, when the group is opened.
     fn applied_state(&self) -> Result<AppliedState, StateMachineError>;
 
-    /// Applies consecutive entries and stores `applied` (the position after the last of them) atomically with their
-    /// effects. Returns exactly one response a command (empty for those without payload).
-    /// A *rejected* command is a response, never an error: an error stops the group.
+    /// Applies consecutive entries, and stores `applied`, the position after the last of them, atomically with their
+    /// effects. Returns exactly one response per command, which is empty for a command without a payload.
+    ///
+    /// To reject a command, say so in its response. An error stops the group.
     fn apply(&self, batch: Vec<CommittedCommand>, applied: AppliedState) -> Result<Vec<Bytes>, StateMachineError>;
 
-    /// A consistent read view of the state as it is now; later batches must not show in it.
+    /// Returns a consistent view of the current state, which later batches must not affect.
     fn snapshot(&self) -> Result<Box<dyn SnapshotSource>, StateMachineError>;
 
-    /// Replaces the whole state by a snapshot: build beside the old state, store `applied` with it, flip atomically,
-    /// **durably** (the journal below it is purged right after). `chunks` come as [`SnapshotSource`] gave them.
+    /// Replaces the whole state with a snapshot and its position `applied`. The chunks are those that a
+    /// [`SnapshotSource`] produced.
+    ///
+    /// The replacement must be atomic, and **durable** when this returns, because the log is purged right afterwards.
     fn install_snapshot(
         &self,
         applied: AppliedState,
         chunks: Box<dyn Iterator<Item = Result<Bytes, StateMachineError>> + Send>,
     ) -> Result<(), StateMachineError>;
 
-    /// Highest applied index whose effects survive power loss; `None` when nothing is durable yet.
+    /// Returns the highest applied index whose effects survive a power loss, or `None` if nothing is durable yet.
     fn flushed_index(&self) -> Result<Option<u64>, StateMachineError>;
 
-    /// Makes everything applied so far durable; called before a purge, may take long.
+    /// Makes everything applied so far durable. It is called before a purge and may take long.
     fn flush(&self) -> Result<(), StateMachineError>;
 }
 
-/// A consistent view of a machine's state, read in chunks.
+/// A consistent view of a state machine's state, read in chunks. See [`StateMachine`] for an example.
 pub trait SnapshotSource: Send {
-    /// The position the view was taken at.
+    /// Returns the position at which the view was taken.
     fn applied_state(&self) -> &AppliedState;
 
-    /// The next chunk, of about `bytes_max` bytes and never empty; `None` at the end.
-    fn next_chunk(&mut self, bytes_max: usize) -> Result<Option<Bytes>, StateMachineError>;
+    /// Returns the next chunk, or `None` at the end. A chunk has about `max_bytes` bytes and must not be empty.
+    fn next_chunk(&mut self, max_bytes: usize) -> Result<Option<Bytes>, StateMachineError>;
 }

@@ -1,10 +1,11 @@
-//! openraft's state machine over a [`StateMachine`]: big batches in, one response each out, all blocking work off the
-//! runtime's threads. openraft drives it from one task a group, so calls are in log order.
+//! Implements openraft's state machine trait on a [`StateMachine`]. It groups entries into large batches and runs all
+//! blocking work off the async threads. openraft calls it from one task per group, in log order.
 //!
-//! **Nothing is applied before this replica's own log has it for good.** openraft commits what a majority has synced, whatever this disk is
-//! doing, and a state outlives `kill -9` without a sync. Applied at once, it could be ahead of its log after a crash: the log would begin
-//! after a hole that no snapshot covers, and such a replica, leading, could bring nobody up to date. Waiting holds in every case, also while
-//! a new follower asks, and costs something only where this disk is slower than those of a majority.
+//! **An entry is applied only once it is durable in this replica's own log.** openraft commits an entry as soon as any
+//! majority has synced it, and applied state can survive `kill -9` without a sync. Without the wait, the state could be
+//! ahead of the log after a crash. The log would then continue after a gap that no snapshot covers, and as leader this
+//! replica could not bring others up to date. The wait adds latency only if this disk is slower than those of a
+//! majority.
 
 use std::io;
 use std::sync::Arc;
@@ -20,11 +21,10 @@ use openraft::{OptionalSend, RaftSnapshotBuilder};
 use crate::log_store::{JournalLogStore, SyncedIndexWatch};
 use crate::raft_metrics::RaftMetrics;
 use crate::snapshot_store::{RaftSnapshotFile, RaftSnapshotStore};
-use crate::type_config::{Entry, EntryPayload, LogId, OpaquePayload, SnapshotMeta, StoredMembership, TypeConfig};
+use crate::type_config::{
+    Entry, EntryPayload, LogId, OpaquePayload, RaftSnapshot, SnapshotMeta, StoredMembership, TypeConfig,
+};
 use crate::{CommittedCommand, GroupError, RaftOptions, SnapshotSource, StateMachine, StateMachineError, record};
-
-type RaftSnapshot =
-    openraft::Snapshot<crate::type_config::LeaderId, u64, crate::type_config::ReplicaAddress, RaftSnapshotFile>;
 
 pub(crate) struct StateMachineAdapter {
     group: u64,
@@ -36,38 +36,38 @@ pub(crate) struct StateMachineAdapter {
     options: Arc<RaftOptions>,
     threads: BlockingExecutor,
     metrics: RaftMetrics,
-    /// Payload bytes applied since the process started; compaction reads it.
+    /// The payload bytes applied since the group was opened. Compaction uses it to decide when a snapshot is due.
     applied_bytes: Arc<AtomicU64>,
 }
 
 impl StateMachineAdapter {
     pub(crate) fn open(
         group: u64,
-        machine: Arc<dyn StateMachine>,
-        synced: SyncedIndexWatch,
+        state_machine: Arc<dyn StateMachine>,
+        synced_index: SyncedIndexWatch,
         snapshots: Arc<RaftSnapshotStore>,
         options: Arc<RaftOptions>,
         threads: BlockingExecutor,
-        meters: RaftMetrics,
+        metrics: RaftMetrics,
     ) -> Result<Self, GroupError> {
-        let applied = machine.applied_state().map_err(|source| GroupError::StateMachine { group, source })?;
-        let (last, membership) = record::decode_applied(&applied)?;
+        let applied = state_machine.applied_state().map_err(|source| GroupError::StateMachine { group, source })?;
+        let (last_applied, membership) = record::decode_applied(&applied)?;
         let applied_bytes = Arc::new(AtomicU64::new(0));
         Ok(Self {
             group,
-            state_machine: machine,
-            last_applied: last,
+            state_machine,
+            last_applied,
             membership,
-            synced_index: synced,
+            synced_index,
             snapshots,
             options,
             threads,
-            metrics: meters,
+            metrics,
             applied_bytes,
         })
     }
 
-    /// The last entry that the machine has applied.
+    /// Returns the id of the last applied entry.
     pub(crate) fn last_applied(&self) -> Option<LogId> {
         self.last_applied
     }
@@ -76,33 +76,34 @@ impl StateMachineAdapter {
         Arc::clone(&self.applied_bytes)
     }
 
-    /// The machine's read view between two batches.
+    /// Returns a consistent view of the state between two batches.
     pub(crate) async fn snapshot_source(&self) -> Result<Box<dyn SnapshotSource>, StateMachineError> {
-        let machine = Arc::clone(&self.state_machine);
-        let view = self.threads.run_blocking(move || machine.snapshot()).await;
+        let state_machine = Arc::clone(&self.state_machine);
+        let view = self.threads.run_blocking(move || state_machine.snapshot()).await;
         view.map_err(StateMachineError::storage)?
     }
 
     async fn build_snapshot_now(&self) -> io::Result<RaftSnapshotFile> {
         let mut source = self.snapshot_source().await.map_err(io::Error::other)?;
-        let (snapshots, chunk_bytes) = (Arc::clone(&self.snapshots), self.options.chunk_bytes);
-        let build = move || {
-            let written = snapshots.write(source.as_mut(), chunk_bytes)?;
-            snapshots.publish(written.clone()).map(|()| written)
-        };
-        self.threads.run_blocking(build).await?.map_err(io::Error::other)
+        let snapshots = Arc::clone(&self.snapshots);
+        let chunk_bytes = self.options.chunk_bytes;
+        let build = self.threads.run_blocking(move || {
+            let snapshot = snapshots.write(source.as_mut(), chunk_bytes)?;
+            snapshots.publish(snapshot.clone()).map(|()| snapshot)
+        });
+        build.await?.map_err(io::Error::other)
     }
 
-    /// Waits until the disk has the log up to `last`; see the module.
+    /// Waits until the local log is durable up to `last`. The module documentation explains why.
     async fn wait_for_local_sync(&mut self, last: LogId) -> io::Result<()> {
         if sabotage::is_active(Bug::AppliedBeforeSynced) {
             return Ok(());
         }
-        let last = JournalLogStore::journal_index(last.index);
-        let synced = self.synced_index.wait_for(|synced| synced.is_none_or(|synced| synced >= last)).await;
+        let needed_index = JournalLogStore::journal_index(last.index);
+        let synced = self.synced_index.wait_for(|synced| synced.is_none_or(|index| index >= needed_index)).await;
         match synced.map(|synced| *synced) {
             Ok(Some(_)) => Ok(()),
-            Ok(None) | Err(_) => Err(io::Error::other("the journal failed before it had the entries to apply")),
+            Ok(None) | Err(_) => Err(io::Error::other("the journal failed before the entries to apply were synced")),
         }
     }
 
@@ -112,47 +113,54 @@ impl StateMachineAdapter {
         if let Some(membership) = batch.membership {
             self.membership = membership;
         }
-        let expected = batch.commands.len();
+
+        let command_count = batch.commands.len();
         let applied = record::encode_applied(Some(last), &self.membership);
-        let machine = Arc::clone(&self.state_machine);
+        let state_machine = Arc::clone(&self.state_machine);
         let commands = batch.commands;
         self.trace_commands(&commands);
-        let answers = self.threads.run_blocking(move || machine.apply(commands, applied)).await?;
-        let answers = answers.map_err(io::Error::other)?;
-        if answers.len() != expected {
-            let message = format!("the state machine gave {} responses to {expected} commands", answers.len());
+        let responses = self.threads.run_blocking(move || state_machine.apply(commands, applied)).await?;
+        let responses = responses.map_err(io::Error::other)?;
+        if responses.len() != command_count {
+            let message =
+                format!("the state machine returned {} responses for {command_count} commands", responses.len());
             return Err(io::Error::other(message));
         }
+
         self.last_applied = Some(last);
         self.applied_bytes.fetch_add(batch.payload_bytes as u64, Ordering::Relaxed);
-        self.metrics.apply_batch_size.record(expected as f64);
-        for (responder, answer) in batch.responders.into_iter().zip(answers) {
+        self.metrics.apply_batch_size.record(command_count as f64);
+        for (responder, response) in batch.responders.into_iter().zip(responses) {
             if let Some(responder) = responder {
-                responder.send(OpaquePayload(answer));
+                responder.send(OpaquePayload(response));
             }
         }
         Ok(())
     }
-}
 
-impl StateMachineAdapter {
-    /// For simulations, which compare what replicas apply: nobody else listens to this target, and then it costs a load.
+    /// Emits a trace event with a hash of each command, which the simulation uses to check that all replicas apply the same
+    /// log. In production the target is disabled, and this returns immediately.
     fn trace_commands(&self, commands: &[CommittedCommand]) {
         if !tracing::enabled!(target: "docent_raft::applied", tracing::Level::TRACE) {
             return;
         }
         for CommittedCommand { index, term, payload } in commands {
-            // FNV-1a: it tells logs apart, nobody attacks it.
-            let bytes = payload.iter().flatten();
-            let hash = bytes.fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
-                (hash ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3)
-            });
+            let hash = fnv1a_hash(payload.as_deref().unwrap_or_default());
             tracing::trace!(target: "docent_raft::applied", group = self.group, index, term, hash);
         }
     }
 }
 
-/// Entries gathered for one call of the machine.
+/// Returns the 64-bit FNV-1a hash, which is enough to detect accidental differences.
+fn fnv1a_hash(bytes: &[u8]) -> u64 {
+    let mut hash = 0xcbf2_9ce4_8422_2325_u64;
+    for byte in bytes {
+        hash = (hash ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3);
+    }
+    hash
+}
+
+/// The entries for one call of [`StateMachine::apply`].
 #[derive(Default)]
 struct ApplyBatch {
     commands: Vec<CommittedCommand>,
@@ -207,8 +215,9 @@ impl RaftStateMachine<TypeConfig> for StateMachineAdapter {
         self.apply_batch(batch).await
     }
 
-    /// Snapshots are made by `compaction`, where a full disk is no reason to stop the group; openraft is given the last
-    /// finished one. Only a start without the file that the purged log calls for makes one here (`force`).
+    /// Returns the latest finished snapshot instead of building one. The compactor builds snapshots, so that a full
+    /// disk does not stop the group. openraft sets `force` only at startup, if the log is purged but there is no
+    /// snapshot.
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<PrebuiltSnapshot> {
         if force {
             Some(self.get_snapshot_builder().await)
@@ -224,18 +233,20 @@ impl RaftStateMachine<TypeConfig> for StateMachineAdapter {
         }
     }
 
-    /// The file first, then the machine: a crash between the two installs again at the next start.
+    /// Publishes the snapshot file before installing it, so that after a crash in between, openraft installs it again
+    /// at the next start.
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: RaftSnapshotFile) -> io::Result<()> {
         let applied = record::encode_applied(meta.last_log_id, &meta.last_membership);
-        let machine = Arc::clone(&self.state_machine);
+        let state_machine = Arc::clone(&self.state_machine);
         let snapshots = Arc::clone(&self.snapshots);
         let group = self.group;
-        let install = move || -> io::Result<()> {
+        let install = self.threads.run_blocking(move || {
             snapshots.publish(snapshot.clone()).map_err(io::Error::other)?;
             let chunks = snapshot.chunks(group).map_err(io::Error::other)?;
-            machine.install_snapshot(applied, chunks).map_err(io::Error::other)
-        };
-        self.threads.run_blocking(install).await??;
+            state_machine.install_snapshot(applied, chunks).map_err(io::Error::other)
+        });
+        install.await??;
+
         self.last_applied = meta.last_log_id;
         self.membership = meta.last_membership.clone();
         self.metrics.snapshots_installed.increment(1);
@@ -248,7 +259,7 @@ impl RaftStateMachine<TypeConfig> for StateMachineAdapter {
     }
 }
 
-/// Gives openraft the snapshot that was made before it asked.
+/// A snapshot builder that returns a snapshot that already exists, or the error from building it.
 pub(crate) struct PrebuiltSnapshot(Result<RaftSnapshotFile, String>);
 
 impl RaftSnapshotBuilder<TypeConfig> for PrebuiltSnapshot {

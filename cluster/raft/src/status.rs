@@ -12,29 +12,30 @@ use tokio::time::Instant;
 use crate::RaftMember;
 use crate::type_config::{OpenraftFatal, OpenraftMetrics, Raft};
 
-/// Part that a replica plays now.
+/// A replica's current role in its group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum RaftRole {
-    /// Receives the log, has no vote (also before it is initialised).
+    /// Receives the log but does not vote. An uninitialized replica is a learner too.
     #[default]
     Learner,
     /// Receives the log and votes.
     Follower,
-    /// Stands for election.
+    /// Campaigns in an election.
     Candidate,
-    /// Leads: accepts proposals while a quorum answers.
+    /// Accepts proposals as long as a quorum responds.
     Leader,
 }
 
-/// One replica as the membership has it.
+/// A replica in the group's membership.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RaftMemberStatus {
     pub member: RaftMember,
-    /// Whether it votes; a learner does not.
+    /// True for a voter and false for a learner.
     pub is_voter: bool,
 }
 
-/// A group as seen from this replica. Old as soon as it is read; never a basis for correctness.
+/// The state of a group as this replica sees it. It can be outdated at any time, so correctness must never depend on
+/// it.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct GroupStatus {
     pub group: u64,
@@ -43,53 +44,58 @@ pub struct GroupStatus {
     pub role: RaftRole,
     pub leader: Option<RaftMember>,
     pub term: u64,
-    /// Last entry in the log, durable or not.
+    /// The index of the last entry in the log, which may not be durable yet.
     pub last_index: Option<u64>,
-    /// Last entry known committed here.
+    /// The highest index that this replica knows to be committed.
     pub commit_index: Option<u64>,
-    /// Last entry applied here.
+    /// The index of the last entry applied on this replica.
     pub applied_index: Option<u64>,
-    /// Last entry in the last snapshot.
+    /// The index of the last entry that the latest snapshot covers.
     pub snapshot_index: Option<u64>,
-    /// Last entry purged from the journal.
+    /// The index of the last entry purged from the log.
     pub purged_index: Option<u64>,
-    /// Index of the membership below.
+    /// The index of the entry that holds the current membership.
     pub membership_index: Option<u64>,
-    /// The membership this replica goes by.
+    /// The replicas in the latest membership of this replica's log, which may not be committed yet.
     pub members: Arc<[RaftMemberStatus]>,
-    /// Whether a change of voters is half done (joint): [`crate::RaftGroup::change_replicas`] to `voters` finishes it.
+    /// True while a change of voters is in joint consensus. Passing `voters` to [`crate::RaftGroup::change_voters`]
+    /// completes it.
     pub is_joint: bool,
-    /// The voters of the membership; of a joint one, those that it leads to.
+    /// The voters' replica ids. In joint consensus, these are the new voters.
     pub voters: Arc<[u64]>,
     /// On the leader: milliseconds since a quorum last acknowledged it, as of the last change of this status.
     pub millis_since_quorum_ack: Option<u64>,
-    /// On the leader: last entry known to be on each other replica; `None` when nothing is known yet.
+    /// On the leader: the highest index known to be replicated on each other replica, or `None` if that is not known
+    /// yet.
     pub matched_indexes: BTreeMap<u64, Option<u64>>,
-    /// On the leader: last entry that is durable here.
+    /// On the leader: the highest index that is durable in its own log.
     pub durable_index: Option<u64>,
     /// The error that stopped the group permanently. The process must exit when this is set.
     pub fatal_error: Option<String>,
-    /// Whether the group was closed in an orderly way.
+    /// True once the group has stopped.
     pub is_closed: bool,
 }
 
 impl GroupStatus {
-    /// Whether this replica believes that it leads.
+    /// Returns true if this replica believes that it is the leader.
     pub fn is_leader(&self) -> bool {
         self.role == RaftRole::Leader
     }
 
-    /// On the leader: how far each replica, itself included, has acknowledged what is committed. No log of one of them is ever shorter again,
-    /// unless its disk or its directory is older than it was.
+    /// Returns each replica's id, including the leader's, with the highest committed index that it has acknowledged. It
+    /// is empty unless this replica is the leader.
+    ///
+    /// A replica's log never becomes shorter than this, unless its disk loses synced data or its data directory is
+    /// replaced by an older copy.
     pub fn acknowledged_indexes(&self) -> impl Iterator<Item = (u64, u64)> + '_ {
-        let matched = self.matched_indexes.iter().filter_map(|(replica, matched)| Some((*replica, (*matched)?)));
-        let all = matched.chain(self.durable_index.map(|durable| (self.replica, durable)));
-        let committed = self.commit_index.filter(|_| self.is_leader());
-        all.filter_map(move |(replica, matched)| Some((replica, matched.min(committed?))))
+        let commit_index = if self.is_leader() { self.commit_index } else { None };
+        let others = self.matched_indexes.iter().filter_map(|(replica, matched)| Some((*replica, (*matched)?)));
+        let own = self.durable_index.map(|index| (self.replica, index));
+        others.chain(own).filter_map(move |(replica, index)| Some((replica, index.min(commit_index?))))
     }
 }
 
-/// Log positions reported by openraft, for housekeeping.
+/// The log positions that compaction needs from openraft's metrics.
 pub(crate) struct LogProgress {
     pub(crate) applied_index: Option<u64>,
     pub(crate) snapshot_index: Option<u64>,
@@ -108,28 +114,39 @@ impl LogProgress {
     }
 }
 
-/// The status that openraft's metrics amount to. `before` lends its member list where the membership is the same.
-pub(crate) fn from_metrics(group: u64, metrics: &OpenraftMetrics, before: &GroupStatus) -> GroupStatus {
+/// Converts openraft's metrics to a status. If the membership has not changed since `previous`, its member lists are
+/// reused.
+pub(crate) fn from_metrics(group: u64, metrics: &OpenraftMetrics, previous: &GroupStatus) -> GroupStatus {
     let role = match metrics.state {
         ServerState::Leader => RaftRole::Leader,
         ServerState::Candidate => RaftRole::Candidate,
         ServerState::Follower => RaftRole::Follower,
         ServerState::Learner | ServerState::Shutdown => RaftRole::Learner,
     };
+
     let membership_index = metrics.membership_config.log_id().as_ref().map(|id| id.index);
-    let is_same = membership_index.is_some()
-        && membership_index == before.membership_index
-        && before.term == metrics.current_term;
-    let (members, voters) = match is_same {
-        true => (Arc::clone(&before.members), Arc::clone(&before.voters)),
-        false => (member_statuses(metrics), target_voters(metrics)),
-    };
+    // The term must match too, because a new leader can replace the entry at the same index.
+    let is_same_membership = membership_index.is_some()
+        && membership_index == previous.membership_index
+        && previous.term == metrics.current_term;
+    let members = if is_same_membership { Arc::clone(&previous.members) } else { member_statuses(metrics) };
+    let voters = if is_same_membership { Arc::clone(&previous.voters) } else { target_voters(metrics) };
     let leader = metrics.current_leader.and_then(|replica| {
         members.iter().find(|status| status.member.replica == replica).map(|status| status.member.clone())
     });
-    let matched = metrics.replication.iter().flatten();
-    let durable = matched.clone().find(|(replica, _)| **replica == metrics.id).and_then(|(_, id)| id.as_ref());
-    let fatal = match &metrics.running_state {
+
+    let mut matched_indexes = BTreeMap::new();
+    let mut durable_index = None;
+    for (&replica, matched) in metrics.replication.iter().flatten() {
+        let matched_index = matched.map(|id| id.index);
+        if replica == metrics.id {
+            durable_index = matched_index;
+        } else {
+            matched_indexes.insert(replica, matched_index);
+        }
+    }
+
+    let fatal_error = match &metrics.running_state {
         Ok(()) | Err(OpenraftFatal::Stopped) => None,
         Err(error) => Some(error.to_string()),
     };
@@ -149,32 +166,32 @@ pub(crate) fn from_metrics(group: u64, metrics: &OpenraftMetrics, before: &Group
         voters,
         is_joint: metrics.membership_config.get_joint_config().len() > 1,
         millis_since_quorum_ack: millis_since_quorum_ack(metrics),
-        matched_indexes: matched
-            .filter(|(replica, _)| **replica != metrics.id)
-            .map(|(replica, id)| (*replica, id.map(|id| id.index)))
-            .collect(),
-        durable_index: durable.map(|id| id.index),
-        fatal_error: fatal,
+        matched_indexes,
+        durable_index,
+        fatal_error,
         is_closed: matches!(metrics.running_state, Err(OpenraftFatal::Stopped)),
     }
 }
 
-/// Says loudly which replicas have lost what they had acknowledged to this leader. They are filled again at once.
-pub(crate) fn report_log_regressions(before: &GroupStatus, now: &GroupStatus) {
-    if !(before.is_leader() && now.is_leader() && before.term == now.term) {
+/// Logs an error for each replica that has lost entries that it had acknowledged to this leader. openraft replicates
+/// them again automatically.
+pub(crate) fn report_log_regressions(previous: &GroupStatus, current: &GroupStatus) {
+    let is_same_leadership = previous.is_leader() && current.is_leader() && previous.term == current.term;
+    if !is_same_leadership {
         return;
     }
-    for (replica, had) in &before.matched_indexes {
-        if now.matched_indexes.get(replica).is_some_and(|has| has < had) {
-            let (group, replica) = (now.group, *replica);
-            let member = now.members.iter().find(|member| member.member.replica == replica);
+
+    for (&replica, previous_index) in &previous.matched_indexes {
+        if current.matched_indexes.get(&replica).is_some_and(|current_index| current_index < previous_index) {
+            let member = current.members.iter().find(|member| member.member.replica == replica);
             let node = member.map_or(0, |member| member.member.node);
             tracing::error!(
-                group,
+                group = current.group,
                 replica,
                 node,
-                acknowledged = *had,
-                "a replica has lost entries that it had acknowledged: its disk does not keep what it syncs, or its directory is an older copy"
+                acknowledged = *previous_index,
+                "a replica has lost entries that it had acknowledged: its disk loses synced writes, or its data \
+         directory is an older copy"
             );
         }
     }
@@ -195,28 +212,29 @@ fn member_statuses(metrics: &OpenraftMetrics) -> Arc<[RaftMemberStatus]> {
     members.collect()
 }
 
-/// As [`millis_since_quorum_ack`], by openraft's metrics as they are now.
+/// Returns [`millis_since_quorum_ack`] for openraft's current metrics.
 pub(crate) fn current_millis_since_quorum_ack(raft: &Raft) -> Option<u64> {
     millis_since_quorum_ack(&raft.metrics().borrow_watched())
 }
 
-/// On a leader: when a quorum last acknowledged it, and the end of what it knows to be committed. `None` before it has committed an entry
-/// of its own: until then it does not know all that is (Ongaro's dissertation, section 6.4).
+/// On a leader, returns the time of the last quorum acknowledgement and the commit index. Returns `None` until the
+/// leader has committed an entry of its own, because until then its commit index may be too low (Ongaro's dissertation,
+/// section 6.4).
 pub(crate) fn own_leader_contact(raft: &Raft) -> Option<(Instant, u64)> {
     let receiver = raft.metrics();
     let metrics = receiver.borrow_watched();
     let commit = metrics.local_committed.as_ref()?;
     let age = Duration::from_millis(millis_since_quorum_ack(&metrics)?);
-    let at = Instant::now().checked_sub(age)?;
-    (commit.leader_id == metrics.vote.leader_id).then_some((at, commit.index))
+    let acked_at = Instant::now().checked_sub(age)?;
+    (commit.leader_id == metrics.vote.leader_id).then_some((acked_at, commit.index))
 }
 
-/// The last entry applied here, by openraft's metrics as they are now.
+/// Returns the applied index from openraft's current metrics, which may be newer than the published status.
 pub(crate) fn current_applied_index(raft: &Raft) -> Option<u64> {
     raft.metrics().borrow_watched().last_applied.map(|id| id.index)
 }
 
-/// Milliseconds since a quorum acknowledged the leader, at the time of the metrics; a sole voter always has itself.
+/// On a leader, returns the milliseconds since a quorum acknowledged it. This is always 0 for a sole voter.
 fn millis_since_quorum_ack(metrics: &OpenraftMetrics) -> Option<u64> {
     if metrics.state != ServerState::Leader {
         return None;

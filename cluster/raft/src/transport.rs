@@ -1,4 +1,5 @@
-//! The seam to the network: what `docent-rpc` implements, and what arrives at the other side's [`crate::MultiRaft`].
+//! The [`GroupTransport`] trait, which carries Raft messages to another node's [`crate::MultiRaft`]. `docent-rpc`
+//! implements it.
 
 use std::time::Duration;
 
@@ -6,14 +7,14 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 
-/// A replica of a group and where it lives.
+/// A replica of a group, and the node that hosts it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]
 pub struct RaftMember {
-    /// The replica id: unique for the life of the cluster, never reused.
+    /// The replica id, which is unique in the cluster and never reused.
     pub replica: u64,
-    /// The Docent node it lives on.
+    /// The id of the node that hosts the replica.
     pub node: u64,
-    /// Internal address as it was when the replica was made; a hint, the transport's address book goes first.
+    /// The node's internal address when the replica was created. The transport uses it only if it has no newer address.
     pub addr: String,
 }
 
@@ -21,32 +22,32 @@ pub struct RaftMember {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum RaftMessageKind {
-    /// Log entries, leader to follower. Large.
+    /// Log entries from the leader. This is the only kind that can be large.
     Append = 1,
-    /// An append without entries that carries the leader's lease. Small, urgent.
+    /// An append without entries, which renews the leader's lease.
     Heartbeat = 2,
-    /// A candidate asks for a vote. Small, urgent.
+    /// A candidate's request for a vote.
     Vote = 3,
-    /// A candidate asks whether it would get a vote. Small, urgent.
+    /// A candidate's check whether it would get a vote, before it increments its term.
     PreVote = 4,
-    /// The leader hands over. Small, urgent.
+    /// The leader's announcement of a leadership transfer.
     TransferLeader = 5,
 }
 
 impl RaftMessageKind {
-    /// The kind of a byte on the wire; `None` for one that this binary does not know.
+    /// Decodes a kind from its byte, or returns `None` if the byte is unknown.
     pub fn from_wire(byte: u8) -> Option<Self> {
         [Self::Append, Self::Heartbeat, Self::Vote, Self::PreVote, Self::TransferLeader]
             .into_iter()
             .find(|kind| kind.to_wire() == byte)
     }
 
-    /// The byte on the wire.
+    /// Returns the byte that represents this kind in a message.
     pub fn to_wire(self) -> u8 {
         self as u8
     }
 
-    /// Whether it must never queue behind bulk data.
+    /// Returns true if messages of this kind must never queue behind log entries or bulk data.
     pub fn is_high_priority(self) -> bool {
         self != Self::Append
     }
@@ -56,58 +57,112 @@ impl RaftMessageKind {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum TransportError {
-    /// No connection, or it broke.
+    /// The connection could not be made, or it broke.
     #[error("node {node} is unreachable: {message}")]
     Unreachable {
-        /// The Docent node.
+        /// The id of the target node.
         node: u64,
         message: String,
     },
-    /// No answer within the deadline.
-    #[error("node {node} did not answer in time")]
+    /// No response arrived before the timeout.
+    #[error("node {node} did not respond in time")]
     TimedOut {
-        /// The Docent node.
+        /// The id of the target node.
         node: u64,
     },
-    /// The other side answered with an error (no such group, another replica id, group stopped, ...).
-    #[error("node {node} refused: {message}")]
+    /// The target responded with an error, for example because it does not host the replica.
+    #[error("node {node} rejected the message: {message}")]
     Rejected {
-        /// The Docent node.
+        /// The id of the target node.
         node: u64,
         message: String,
     },
 }
 
-/// Carries opaque messages between the hosts of one cluster. Bodies are versioned by this crate.
+/// Carries opaque Raft messages between the nodes of a cluster. This crate encodes and versions their bodies.
 ///
-/// Every call must end within its deadline, and as soon as the other side is known to be gone: entries have long deadlines, because a slow
-/// line is no reason to send them again. A call must not be tried again by the transport: raft does that.
+/// Every call must finish within its timeout, and must fail as soon as the peer is known to be down. The second rule
+/// matters because appends have long timeouts to allow for slow links. The transport must not retry, because Raft does.
+///
+/// # Example
+/// A transport that delivers messages to a [`crate::MultiRaft`] in the same process:
+///
+/// ```
+/// use bytes::Bytes;
+/// use docent_raft::{GroupError, GroupTransport, MultiRaft, RaftMember, RaftMessageKind, TransportError};
+/// use futures::future::BoxFuture;
+/// use futures::stream::BoxStream;
+/// use std::time::Duration;
+///
+/// type Response = BoxFuture<'static, Result<Bytes, TransportError>>;
+///
+/// struct InProcessTransport(MultiRaft);
+///
+/// fn rejected(node: u64, error: GroupError) -> TransportError {
+///     TransportError::Rejected { node, message: error.to_string() }
+/// }
+///
+/// impl GroupTransport for InProcessTransport {
+///     fn call(&self, target: &RaftMember, group: u64, kind: RaftMessageKind, body: Bytes, _: Duration) -> Response {
+///         let peer = self.0.clone();
+///         let RaftMember { replica, node, .. } = *target;
+///         Box::pin(async move {
+///             let result = peer.handle_message(group, replica, kind, body).await;
+///             result.map_err(|error| rejected(node, error))
+///         })
+///     }
+///
+///     fn wait_for_peer_exit(&self, _target: &RaftMember) -> BoxFuture<'static, ()> {
+///         Box::pin(std::future::pending())
+///     }
+///
+///     fn send_snapshot(
+///         &self,
+///         target: &RaftMember,
+///         group: u64,
+///         header: Bytes,
+///         chunks: BoxStream<'static, Result<Bytes, TransportError>>,
+///         _timeout: Duration,
+///     ) -> Response {
+///         let peer = self.0.clone();
+///         let RaftMember { replica, node, .. } = *target;
+///         Box::pin(async move {
+///             let result = peer.handle_snapshot(group, replica, header, chunks).await;
+///             result.map_err(|error| rejected(node, error))
+///         })
+///     }
+/// }
+/// ```
 pub trait GroupTransport: Send + Sync + 'static {
-    /// One request to [`crate::MultiRaft::handle`] of `target.node`, with `target.replica` as `to_replica`.
+    /// Delivers a message to [`crate::MultiRaft::handle_message`] on `target.node`, and returns its response.
     fn call(
         &self,
         target: &RaftMember,
         group: u64,
         kind: RaftMessageKind,
         body: Bytes,
-        deadline: Duration,
+        timeout: Duration,
     ) -> BoxFuture<'static, Result<Bytes, TransportError>>;
 
-    /// Ends on evidence that the process of `target.node` has ended since this was called: its connection closed, and its port refuses another.
-    /// A connection that merely broke, a process that hangs and a machine that vanished are no evidence; then it never ends.
+    /// Completes when there is evidence that the process of `target.node` has exited since this call: its connection
+    /// has closed and its port refuses a new one. It never completes for a mere broken connection, a hung process or an
+    /// unreachable machine.
     ///
-    /// It may be wrong: a leader that is taken for dead loses its office, and nothing else.
+    /// A false positive is safe. At worst it causes an unnecessary election.
     fn wait_for_peer_exit(&self, target: &RaftMember) -> BoxFuture<'static, ()>;
 
-    /// One stream to [`crate::MultiRaft::handle_snapshot`] of `target.node`. Chunks are at most `Options::chunk_bytes`.
-    /// An error item means that the sender gave up: the receiver must see an error too, never a clean end.
+    /// Streams a snapshot to [`crate::MultiRaft::handle_snapshot`] on `target.node`, and returns its response. Chunks
+    /// have at most `chunk_bytes` bytes.
+    ///
+    /// An error in `chunks` means that the sender has aborted. The receiver's stream must then yield an error too, and
+    /// not end normally.
     fn send_snapshot(
         &self,
         target: &RaftMember,
         group: u64,
         header: Bytes,
         chunks: BoxStream<'static, Result<Bytes, TransportError>>,
-        deadline: Duration,
+        timeout: Duration,
     ) -> BoxFuture<'static, Result<Bytes, TransportError>>;
 }
 
@@ -116,7 +171,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_kind_survives_the_wire_and_unknown_bytes_are_refused() {
+    fn every_kind_round_trips_and_unknown_bytes_are_rejected() {
         for byte in 0..=u8::MAX {
             match RaftMessageKind::from_wire(byte) {
                 Some(kind) => assert_eq!(kind.to_wire(), byte),

@@ -1,4 +1,4 @@
-//! openraft's type parameters, and its settings derived from ours.
+//! openraft's type parameters, and its configuration as derived from [`RaftOptions`].
 
 use std::fmt;
 use std::sync::Arc;
@@ -11,10 +11,11 @@ use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use docent_runtime::sabotage::{Bug, is_active};
 
+use crate::snapshot_store::RaftSnapshotFile;
 use crate::state_machine_adapter::StateMachineAdapter;
 use crate::{GroupError, RaftMember, RaftOptions};
 
-/// The one instantiation of openraft.
+/// The types that Docent instantiates openraft with.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct TypeConfig;
 
@@ -48,6 +49,7 @@ pub(crate) type Entry = openraft::type_config::alias::EntryOf<TypeConfig>;
 pub(crate) type EntryPayload = openraft::type_config::alias::EntryPayloadOf<TypeConfig>;
 pub(crate) type StoredMembership = openraft::type_config::alias::StoredMembershipOf<TypeConfig>;
 pub(crate) type SnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<TypeConfig>;
+pub(crate) type RaftSnapshot = openraft::Snapshot<LeaderId, u64, ReplicaAddress, RaftSnapshotFile>;
 pub(crate) type OpenraftMetrics = openraft::RaftMetrics<TypeConfig>;
 pub(crate) type OpenraftFatal = openraft::errors::Fatal<TypeConfig>;
 
@@ -69,8 +71,8 @@ impl Serialize for OpaquePayload {
 
 impl<'de> Deserialize<'de> for OpaquePayload {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct Raw;
-        impl Visitor<'_> for Raw {
+        struct PayloadVisitor;
+        impl Visitor<'_> for PayloadVisitor {
             type Value = OpaquePayload;
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 f.write_str("bytes")
@@ -82,7 +84,7 @@ impl<'de> Deserialize<'de> for OpaquePayload {
                 Ok(OpaquePayload(bytes.into()))
             }
         }
-        deserializer.deserialize_bytes(Raw)
+        deserializer.deserialize_bytes(PayloadVisitor)
     }
 }
 
@@ -115,8 +117,8 @@ pub(crate) struct ProposalPermits {
     pub(crate) _bytes: OwnedSemaphorePermit,
 }
 
-/// Takes openraft's answer to one proposal. It keeps the proposal's room until openraft lets go of the entry, so that a
-/// caller that stopped waiting does not make room for more than the limits allow.
+/// Passes openraft's result for one proposal to the caller. It holds the proposal's permits until then, so that the
+/// in-flight limits also count proposals whose callers have stopped waiting.
 pub(crate) struct ProposalResponder<T> {
     pub(crate) sender: oneshot::Sender<T>,
     pub(crate) permits: Arc<ProposalPermits>,
@@ -125,41 +127,42 @@ pub(crate) struct ProposalResponder<T> {
 impl<T: Send + 'static> openraft::raft::responder::Responder<TypeConfig, T> for ProposalResponder<T> {
     fn on_complete(self, result: T) {
         drop(self.permits);
-        // The caller may have stopped waiting; it was told that the outcome is unknown.
+        // Sending fails if the caller has stopped waiting, in which case it was told that the outcome is unknown.
         self.sender.send(result).ok();
     }
 }
 
-/// openraft's settings: everything that is off or wrong by default is set here.
+/// Builds openraft's configuration for a group.
 pub(crate) fn openraft_config(group: u64, options: &RaftOptions) -> Result<Arc<Config>, GroupError> {
     let tick_ms = (options.heartbeat_interval_ms * 13 / 64).max(1);
-    // Appends replace heartbeats where that cannot delay one past an election timeout (openraft's own condition).
-    let may_skip = options.heartbeat_interval_ms * 2 + tick_ms < options.election_timeout_min_ms;
+    // Appends can replace heartbeats only if that cannot delay a heartbeat beyond the election timeout. openraft checks
+    // the same condition.
+    let can_skip_heartbeats = options.heartbeat_interval_ms * 2 + tick_ms < options.election_timeout_min_ms;
     let config = Config {
         cluster_name: format!("group-{group}"),
         heartbeat_interval: options.heartbeat_interval_ms,
-        heartbeat_min_interval: Some(if may_skip { options.heartbeat_interval_ms } else { 0 }),
+        heartbeat_min_interval: Some(if can_skip_heartbeats { options.heartbeat_interval_ms } else { 0 }),
         election_timeout_min: options.election_timeout_min_ms,
         election_timeout_max: options.election_timeout_max_ms,
         install_snapshot_timeout: options.snapshot_timeout_ms,
         max_payload_entries: options.append_entries_max,
-        // Only a purged log makes a follower need a snapshot; distance alone never does.
+        // Send a snapshot only if the follower needs purged entries, however far it lags.
         replication_lag_threshold: u64::MAX,
         snapshot_policy: SnapshotPolicy::Never,
         snapshot_max_chunk_size: options.chunk_bytes as u64,
-        // `compaction` purges; openraft's own purge after a snapshot can overtake a queued apply (issue 2116).
+        // The compactor purges the log instead, because openraft's own purge can overtake a queued apply.
         max_in_snapshot_log_to_keep: u64::MAX,
         api_channel_size: Some(4_096),
         notification_channel_size: Some(4_096),
         backoff: "100ms 200ms 400ms ...1s".to_owned(),
         enable_pre_vote: Some(true),
-        // Without it a leader that lost its quorum can hold on to a bridge node for ever (issue 2080). The least legal
-        // value is the lease plus the longest election timeout.
+        // Without this, a leader that has lost its quorum can keep its one reachable follower from voting forever. The
+        // minimum allowed is the lease plus the maximum election timeout.
         quorum_loss_probe_interval: Some(options.election_timeout_max_ms * 2),
-        // A restarted leader stands for election like everybody else: what it had applied may have been lost.
+        // A restarted leader must win a new election, because it may have lost state that it had applied.
         enable_leader_restore: Some(false),
-        // A replica whose disk or directory is older than it was is filled again. Without it the leader, which knows better, would never
-        // send what it lacks.
+        // Let the leader resend entries to a replica that has lost them, for example after a restore of an old data
+        // directory. Otherwise the leader would trust the earlier acknowledgement and never send them.
         allow_log_reversion: Some(!is_active(Bug::OldCopyTrusted)),
         ..Config::default()
     };
@@ -171,7 +174,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_profiles_give_a_config_that_openraft_accepts_with_its_safety_features_on() {
+    fn both_profiles_give_a_valid_config_with_the_safety_features_enabled() {
         for options in [RaftOptions::default(), RaftOptions::fast()] {
             let config = openraft_config(1, &options).unwrap();
             assert_eq!(config.enable_pre_vote, Some(true));

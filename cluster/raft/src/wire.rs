@@ -1,4 +1,5 @@
-//! Bytes between hosts: a version byte and postcard of openraft's types, and checks of what openraft takes for granted.
+//! The messages between replicas, and their dispatch to openraft. They are encoded as [`crate::record`]s, and checked
+//! for properties that openraft assumes without checking.
 
 use bytes::Bytes;
 use openraft::async_runtime::WatchReceiver;
@@ -21,19 +22,19 @@ pub(crate) struct SnapshotStreamHeader {
     pub(crate) vote: Vote,
     /// The metadata that the received file must match.
     pub(crate) meta: SnapshotMeta,
-    /// Length of the file.
+    /// The size of the snapshot file.
     pub(crate) size_bytes: u64,
 }
 
-/// A candidate's question.
+/// A vote request, extended with what the candidate knows about released read leases.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct VoteRequestWithLease {
     pub(crate) request: VoteRequest<TypeConfig>,
-    /// The newest leader that told the candidate that it hands over.
+    /// The latest leader that the candidate has seen transfer its leadership.
     pub(crate) released: Option<LeaseHolder>,
 }
 
-/// A voter's answer.
+/// A vote response, extended with how long the candidate must wait before it serves clients.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct VoteResponseWithLease {
     pub(crate) response: VoteResponse<TypeConfig>,
@@ -44,97 +45,113 @@ pub(crate) struct VoteResponseWithLease {
 pub(crate) type AppendRequest = AppendEntriesRequest<TypeConfig>;
 pub(crate) type AppendResponse = AppendEntriesResponse<TypeConfig>;
 
-/// Reads an append; refuses entries with holes, which openraft would store.
+/// Decodes an append request, and rejects it if its entries are not consecutive. openraft would store them anyway.
 fn decode_append(body: &[u8]) -> Result<AppendRequest, GroupError> {
-    let what = "append message";
-    let request: AppendRequest = decode(what, body)?;
-    let mut next = request.prev_log_id.map_or(Some(0), |id| id.index.checked_add(1));
+    let description = "append message";
+    let request: AppendRequest = decode(description, body)?;
+    let mut expected_index = request.prev_log_id.map_or(Some(0), |id| id.index.checked_add(1));
     for entry in &request.entries {
-        if Some(entry.log_id.index) != next {
-            return Err(malformed(what, format!("entry {} where {next:?} is next", entry.log_id.index)));
+        let index = entry.log_id.index;
+        if Some(index) != expected_index {
+            return Err(malformed(description, format!("found entry {index}, but expected {expected_index:?}")));
         }
-        next = entry.log_id.index.checked_add(1);
+        expected_index = index.checked_add(1);
     }
     Ok(request)
 }
 
-/// Set behind an append's answer by a replica whose disk is full; without it there is nothing behind.
+/// A replica whose disk is full adds this byte after its response to an append.
 const DISK_FULL_FLAG: &[u8] = &[1];
 
-/// The answer to an append, and whether the replica's disk is full.
+/// Decodes the response to an append, and returns it with true if the replica's disk is full.
 pub(crate) fn decode_append_response(body: &[u8]) -> Result<(AppendResponse, bool), GroupError> {
-    if let Some(flagged) = body.strip_suffix(DISK_FULL_FLAG)
-        && let Ok(response) = decode("append answer", flagged)
+    // A response without the flag can end in the same byte, but then it does not decode without that byte.
+    if let Some(without_flag) = body.strip_suffix(DISK_FULL_FLAG)
+        && let Ok(response) = decode("append response", without_flag)
     {
         return Ok((response, true));
     }
-    decode("append answer", body).map(|response| (response, false))
+    decode("append response", body).map(|response| (response, false))
 }
 
-fn encode_append_response(response: &AppendResponse, is_full: bool) -> Bytes {
-    let answer = encode(response);
-    if is_full { [&answer, DISK_FULL_FLAG].concat().into() } else { answer }
+fn encode_append_response(response: &AppendResponse, is_disk_full: bool) -> Bytes {
+    let encoded = encode(response);
+    if is_disk_full { [&encoded, DISK_FULL_FLAG].concat().into() } else { encoded }
 }
 
-/// The leader's commit, where that is all that was ever committed: a new leader does not know that before an entry of its own is
-/// committed (Ongaro's dissertation, section 6.4), and until then openraft sends what it knew when it last led, or nothing.
+/// Returns the leader's commit index if it is known to cover all committed entries. That holds only once the leader has
+/// committed an entry of its own (Ongaro's dissertation, section 6.4). Before that, openraft sends an older index or
+/// none.
 fn authoritative_commit_index(request: &AppendRequest) -> Option<u64> {
     let commit = request.leader_commit.as_ref()?;
     (commit.leader_id == request.vote.leader_id).then_some(commit.index)
 }
 
-/// Hands a message to the group's raft and encodes its answer.
-pub(crate) async fn dispatch(hosted: &RaftGroup, kind: RaftMessageKind, body: &[u8]) -> Result<Bytes, GroupError> {
-    let (group, raft) = (hosted.id(), hosted.raft());
-    let fatal = |error: &dyn std::fmt::Display| GroupError::Fatal { group, message: error.to_string() };
+/// Passes an incoming message to the group's openraft instance, and returns the encoded response.
+pub(crate) async fn dispatch(group: &RaftGroup, kind: RaftMessageKind, body: &[u8]) -> Result<Bytes, GroupError> {
     match kind {
-        RaftMessageKind::Append | RaftMessageKind::Heartbeat => {
-            let request = decode_append(body)?;
-            let is_low = hosted.is_disk_low();
-            if is_low && !request.entries.is_empty() {
-                return Err(GroupError::DiskFull { group });
-            }
-            let (arrived, commit) = (Instant::now(), authoritative_commit_index(&request));
-            hosted.leases().grant(arrived, lease_holder(&request.vote));
-            let response = raft.append_entries(request).await;
-            if let (Ok(AppendResponse::Success | AppendResponse::PartialSuccess(_)), Some(commit)) = (&response, commit)
-            {
-                hosted.record_leader_contact(arrived, commit);
-            }
-            response.map(|response| encode_append_response(&response, is_low)).map_err(|error| fatal(&error))
-        }
-        RaftMessageKind::Vote => {
-            let VoteRequestWithLease { request, released } = decode("vote message", body)?;
-            let candidate = lease_holder(&request.vote);
-            // One that the leader itself asked for is no danger to it.
-            let response = match hosted.should_reject_votes() && !request.leadership_transfer {
-                true => vote_rejection(raft),
-                false => raft.vote(request).await.map_err(|error| fatal(&error))?,
-            };
-            // Looked up after the vote: from then on raft acknowledges no older leader.
-            let left = hosted.leases().remaining_lease_time(Instant::now(), candidate, released);
-            let lease_left_ms = u64::try_from(left.as_micros().div_ceil(1_000)).unwrap_or(u64::MAX);
-            Ok(encode(&VoteResponseWithLease { response, remaining_lease_ms: lease_left_ms }))
-        }
-        RaftMessageKind::PreVote => {
-            let request: VoteRequest<TypeConfig> = decode("pre-vote message", body)?;
-            if hosted.should_reject_votes() {
-                return Ok(encode(&vote_rejection(raft)));
-            }
-            let response = raft.pre_vote(request).await;
-            response.map(|response| encode::<VoteResponse<TypeConfig>>(&response)).map_err(|error| fatal(&error))
-        }
-        RaftMessageKind::TransferLeader => {
-            let request: TransferLeaderRequest<TypeConfig> = decode("transfer message", body)?;
-            hosted.leases().release(lease_holder(request.from_leader()));
-            let response = raft.handle_transfer_leader(request).await;
-            let encoded = response.map(|response| encode::<TransferLeaderResponse<TypeConfig>>(&response));
-            encoded.map_err(|error| fatal(&error))
-        }
+        RaftMessageKind::Append | RaftMessageKind::Heartbeat => handle_append(group, body).await,
+        RaftMessageKind::Vote => handle_vote(group, body).await,
+        RaftMessageKind::PreVote => handle_pre_vote(group, body).await,
+        RaftMessageKind::TransferLeader => handle_transfer_leader(group, body).await,
     }
 }
 
-/// "No", without a word about the log, so that the candidate may ask again as soon as it would have anyway.
+async fn handle_append(group: &RaftGroup, body: &[u8]) -> Result<Bytes, GroupError> {
+    let request = decode_append(body)?;
+    let is_disk_low = group.is_disk_low();
+    if is_disk_low && !request.entries.is_empty() {
+        return Err(GroupError::DiskFull { group: group.id() });
+    }
+
+    let arrived_at = Instant::now();
+    let commit_index = authoritative_commit_index(&request);
+    group.leases().grant(arrived_at, lease_holder(&request.vote));
+    let response = group.raft().append_entries(request).await.map_err(|error| group.fatal_error(&error))?;
+
+    let is_accepted = matches!(response, AppendResponse::Success | AppendResponse::PartialSuccess(_));
+    if is_accepted && let Some(commit_index) = commit_index {
+        group.record_leader_contact(arrived_at, commit_index);
+    }
+    Ok(encode_append_response(&response, is_disk_low))
+}
+
+async fn handle_vote(group: &RaftGroup, body: &[u8]) -> Result<Bytes, GroupError> {
+    let VoteRequestWithLease { request, released } = decode("vote message", body)?;
+    let candidate = lease_holder(&request.vote);
+    // The blackout after a restart protects the leader's lease, so it does not apply if the leader asked for the election.
+    let response = if group.should_reject_votes() && !request.leadership_transfer {
+        vote_rejection(group.raft())
+    } else {
+        group.raft().vote(request).await.map_err(|error| group.fatal_error(&error))?
+    };
+
+    // Read the leases after voting, because only from then on can no older leader have its lease extended.
+    let remaining_lease = group.leases().remaining_lease_time(Instant::now(), candidate, released);
+    let remaining_lease_ms = u64::try_from(remaining_lease.as_micros().div_ceil(1_000)).unwrap_or(u64::MAX);
+    Ok(encode(&VoteResponseWithLease { response, remaining_lease_ms }))
+}
+
+async fn handle_pre_vote(group: &RaftGroup, body: &[u8]) -> Result<Bytes, GroupError> {
+    let request: VoteRequest<TypeConfig> = decode("pre-vote message", body)?;
+    let response = if group.should_reject_votes() {
+        vote_rejection(group.raft())
+    } else {
+        group.raft().pre_vote(request).await.map_err(|error| group.fatal_error(&error))?
+    };
+    Ok(encode(&response))
+}
+
+async fn handle_transfer_leader(group: &RaftGroup, body: &[u8]) -> Result<Bytes, GroupError> {
+    let request: TransferLeaderRequest<TypeConfig> = decode("transfer message", body)?;
+    group.leases().release(lease_holder(request.from_leader()));
+    let response: TransferLeaderResponse<TypeConfig> =
+        group.raft().handle_transfer_leader(request).await.map_err(|error| group.fatal_error(&error))?;
+    Ok(encode(&response))
+}
+
+/// Builds a rejection of a vote request. It omits the last log id, because a candidate that sees a more recent log
+/// delays its next campaign.
 fn vote_rejection(raft: &Raft) -> VoteResponse<TypeConfig> {
     let vote = raft.metrics().borrow_watched().vote;
     VoteResponse::new(vote, None, false)
@@ -166,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn an_append_comes_back_as_it_was_and_one_with_a_hole_is_refused() {
+    fn an_append_round_trips_and_one_with_a_gap_is_rejected() {
         let whole = append(Some(4), &[5, 6, 7]);
         assert_eq!(format!("{:?}", decode_append(&encode(&whole)).unwrap()), format!("{whole:?}"));
         assert!(decode_append(&encode(&append(None, &[0, 1]))).is_ok());
@@ -175,20 +192,24 @@ mod tests {
         }
     }
 
-    /// Found by the lab (move-kill-begun-target): a replica that had just come back took the first words of a new leader, which had not yet
-    /// heard of all commits, for all there was, and showed an item that had been taken down.
+    /// Regression test for the scenario `move-kill-begun-target`. A restarted replica trusted the outdated commit index
+    /// in a new leader's first message, considered itself fresh, and served an item that had been taken down.
     #[test]
-    fn a_new_leader_without_a_commit_of_its_own_vouches_for_nothing() {
-        let by = |term, index| Some(LogId::new(LeaderId { term, node_id: 1 }, index));
-        let told = |leader_commit| authoritative_commit_index(&AppendRequest { leader_commit, ..append(Some(4), &[]) });
-        assert_eq!((told(None), told(by(0, 9)), told(by(1, 9))), (None, None, Some(9)));
+    fn a_commit_index_is_authoritative_only_if_the_leader_proposed_that_entry() {
+        let committed_in_term = |term, index| Some(LogId::new(LeaderId { term, node_id: 1 }, index));
+        let authoritative =
+            |leader_commit| authoritative_commit_index(&AppendRequest { leader_commit, ..append(Some(4), &[]) });
+        assert_eq!(
+            (authoritative(None), authoritative(committed_in_term(0, 9)), authoritative(committed_in_term(1, 9))),
+            (None, None, Some(9))
+        );
         let other_leader_of_the_term = Some(LogId::new(LeaderId { term: 1, node_id: 0 }, 9));
-        assert_eq!(told(other_leader_of_the_term), None);
+        assert_eq!(authoritative(other_leader_of_the_term), None);
     }
 
     proptest! {
         #[test]
-        fn no_bytes_make_a_decoder_panic(body in proptest::collection::vec(any::<u8>(), 0..300)) {
+        fn decoding_arbitrary_bytes_never_panics(body in proptest::collection::vec(any::<u8>(), 0..300)) {
             let mut versioned = vec![1];
             versioned.extend_from_slice(&body);
             for body in [body, versioned] {

@@ -1,6 +1,8 @@
-//! Tells members from guests. Members name their cluster in a header, before any body, and their connections are never
-//! evicted. Other callers, including joining nodes, are guests: limited in concurrency, request size and connection
-//! lifetime. The header is not a secret; it keeps out stray traffic, not an attacker inside the network.
+//! Admission control for the internal port, which distinguishes cluster members from other callers.
+//!
+//! A member sends its cluster id in a header, which is checked before any of the body is read, and its connections are
+//! never evicted. Other callers, including joining nodes, are limited in concurrency, request size and connection
+//! lifetime. The cluster id is not a secret: it keeps out stray traffic, but not an attacker inside the network.
 
 use crate::identity::ProcessIdentity;
 use docent_runtime::{ConnectionHandle, listener};
@@ -19,14 +21,14 @@ use tonic::{Code, Status};
 
 /// The header with the caller's cluster id in hexadecimal digits.
 pub const CLUSTER_ID_HEADER: &str = "docent-cluster";
-/// Calls of guests that are handled at once.
+/// The maximum number of concurrent calls from non-members.
 const MAX_NON_MEMBER_CALLS: usize = 16;
-/// Bytes that a guest may send in one call: a join has a few hundred.
+/// The maximum size of a non-member's request. A join request has a few hundred bytes.
 pub(crate) const MAX_NON_MEMBER_REQUEST_BYTES: usize = 64 << 10;
 /// The maximum lifetime of a connection that never identifies itself as a member's.
 const NON_MEMBER_CONNECTION_LIFETIME: Duration = Duration::from_secs(30);
 
-/// Guest limits for an internal port, scaled to the process's file descriptor limit.
+/// Returns the limits on non-member connections to an internal port, scaled to the process's file descriptor limit.
 pub fn connection_limits(descriptors: usize) -> listener::ConnectionLimits {
     listener::ConnectionLimits {
         max_client_connections: (descriptors / 16).clamp(16, 256),
@@ -35,16 +37,18 @@ pub fn connection_limits(descriptors: usize) -> listener::ConnectionLimits {
     }
 }
 
-/// `message` from a member: its cluster goes ahead of it.
+/// Wraps `message` in a request with the cluster id header, once this process knows its cluster.
 pub(crate) fn member_request<T>(identity: &ProcessIdentity, message: T) -> tonic::Request<T> {
     let mut request = tonic::Request::new(message);
-    if let Some(cluster) = identity.cluster().and_then(|cluster| format!("{:032x}", cluster.0).parse().ok()) {
-        request.metadata_mut().insert(CLUSTER_ID_HEADER, cluster);
+    if let Some(cluster) = identity.cluster()
+        && let Ok(header_value) = format!("{:032x}", cluster.0).parse()
+    {
+        request.metadata_mut().insert(CLUSTER_ID_HEADER, header_value);
     }
     request
 }
 
-/// Tells members from guests before `inner` reads anything.
+/// A middleware that applies the limits for non-members before `inner` reads a request's body.
 #[derive(Clone)]
 pub(crate) struct AdmissionService<S> {
     inner: S,
@@ -58,9 +62,9 @@ impl<S> AdmissionService<S> {
     }
 
     fn is_member(&self, request: &Request<Body>) -> bool {
-        let named = request.headers().get(CLUSTER_ID_HEADER).and_then(|value| value.to_str().ok());
-        let named = named.and_then(|digits| u128::from_str_radix(digits, 16).ok()).map(ClusterId);
-        named.is_some() && named == self.identity.cluster()
+        let header = request.headers().get(CLUSTER_ID_HEADER).and_then(|value| value.to_str().ok());
+        let caller_cluster = header.and_then(|digits| u128::from_str_radix(digits, 16).ok()).map(ClusterId);
+        caller_cluster.is_some() && caller_cluster == self.identity.cluster()
     }
 }
 
@@ -84,22 +88,23 @@ where
             }
             return Box::pin(self.inner.call(request));
         }
+
         let Ok(permit) = self.non_member_permits.clone().try_acquire_owned() else {
-            let refused = Status::unavailable("this member has as many calls of strangers at work as it takes");
-            return Box::pin(async { Ok(refused.into_http()) });
+            let rejection = Status::unavailable("too many concurrent calls from outside the cluster; retry later");
+            return Box::pin(async { Ok(rejection.into_http()) });
         };
-        let handled = self
-            .inner
-            .call(request.map(|body| Body::new(LimitedBody { body, remaining_bytes: MAX_NON_MEMBER_REQUEST_BYTES })));
+        let request =
+            request.map(|body| Body::new(LimitedBody { body, remaining_bytes: MAX_NON_MEMBER_REQUEST_BYTES }));
+        let call = self.inner.call(request);
         Box::pin(async move {
-            let response = handled.await;
+            let response = call.await;
             drop(permit);
             response
         })
     }
 }
 
-/// A body that fails beyond its bytes.
+/// A request body that fails once it exceeds a size limit.
 struct LimitedBody {
     body: Body,
     remaining_bytes: usize,
@@ -113,14 +118,12 @@ impl hyper::body::Body for LimitedBody {
         let polled = Pin::new(&mut self.body).poll_frame(context);
         if let Poll::Ready(Some(Ok(frame))) = &polled {
             let length = frame.data_ref().map_or(0, Bytes::len);
-            match self.remaining_bytes.checked_sub(length) {
-                Some(left) => self.remaining_bytes = left,
-                None => {
-                    let message =
-                        format!("a caller that names no cluster may send {MAX_NON_MEMBER_REQUEST_BYTES} bytes");
-                    return Poll::Ready(Some(Err(Status::new(Code::PermissionDenied, message))));
-                }
+            if length > self.remaining_bytes {
+                let message =
+                    format!("requests from outside the cluster are limited to {MAX_NON_MEMBER_REQUEST_BYTES} bytes");
+                return Poll::Ready(Some(Err(Status::new(Code::PermissionDenied, message))));
             }
+            self.remaining_bytes -= length;
         }
         polled
     }

@@ -1,9 +1,14 @@
-//! Bytes in bulk: a request, a short answer, and bytes behind it that nobody packs into messages.
+//! Bulk reads: a request, a short response header, and then a stream of raw bytes. Both the client and the server are
+//! here.
 //!
-//! Such a read has a TCP connection to itself, which is kept for the next one: HTTP/2 spends as much on its frames as the kernel does on their bytes
-//! (decision 0028). Who asks says [`BULK_PREFACE`] once, and its cluster's id. All that follows are frames, a length (little-endian u32) and as many bytes: a
-//! request is an [`Envelope`]; what comes back is a [`Reply`], and chunks until one is empty. TCP's windows are the credits: a reader that does not read
-//! holds its sender back, which makes a chunk only when there is room for it. What was given up is closed; how many bytes there are is for the reply to say.
+//! A bulk read uses a plain TCP connection, because HTTP/2 framing costs as much processor time as the kernel spends on
+//! the bytes (decision 0028). A connection carries one read at a time and is then reused. Cancelling a read closes it.
+//!
+//! The client starts with [`BULK_PREFACE`] and its cluster id. Everything after that is frames, each a little-endian
+//! `u32` length followed by that many bytes. A request is one frame with an [`Envelope`]. A response is one frame with
+//! a [`Reply`], any number of chunks, and an empty frame.
+//!
+//! TCP provides the flow control: the server produces the next chunk only after it has written the previous one.
 
 use crate::admission::MAX_NON_MEMBER_REQUEST_BYTES;
 use crate::connection_router::AcceptedConnection;
@@ -17,25 +22,26 @@ use docent_runtime::net::{NetworkProvider, Socket};
 use docent_types::limits::MAX_MESSAGE_BYTES;
 use docent_types::{Error, ErrorKind, Result};
 use futures::{StreamExt, TryStreamExt, stream};
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-/// The greeting that a client sends first.
+/// The first bytes that a client sends on a connection.
 pub(crate) const BULK_PREFACE: &[u8] = b"docent bulk 1\n";
 const LENGTH_BYTES: usize = size_of::<u32>();
 const CLUSTER_ID_BYTES: usize = size_of::<u128>();
-/// The longest answer before the bytes.
+/// The maximum size of a response header.
 const MAX_HEADER_BYTES: usize = 1 << 20;
-/// Bytes that there is room for whenever some are taken from the operating system: several chunks.
+/// The free buffer space for each read from the socket, which is enough for several chunks.
 const READ_BUFFER_BYTES: usize = 256 << 10;
 /// The timeout for an idle connection, and for a sender whose reader has stalled.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A connection, and what has come and is not taken yet.
+/// A socket that sends and receives length-prefixed frames.
 struct FramedSocket<S> {
     socket: S,
     read_buffer: BytesMut,
@@ -54,7 +60,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FramedSocket<S> {
         }
     }
 
-    /// Reads the client's cluster id, which follows the greeting.
+    /// Reads the client's cluster id, which follows the preface.
     async fn read_cluster_id(&mut self) -> io::Result<Bytes> {
         while self.read_buffer.len() < CLUSTER_ID_BYTES {
             self.fill_buffer().await?;
@@ -70,11 +76,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FramedSocket<S> {
         Ok(self.read_buffer.get_u32_le() as usize)
     }
 
-    /// A whole frame.
-    async fn read_frame(&mut self, bytes_max: usize) -> io::Result<Bytes> {
+    /// Reads a complete frame of at most `max_bytes`.
+    async fn read_frame(&mut self, max_bytes: usize) -> io::Result<Bytes> {
         let length = self.read_length().await?;
-        if length > bytes_max {
-            return Err(io::Error::other(format!("a frame of {length} bytes, more than {bytes_max}")));
+        if length > max_bytes {
+            return Err(io::Error::other(format!("a frame of {length} bytes exceeds the limit of {max_bytes}")));
         }
         while self.read_buffer.len() < length {
             self.fill_buffer().await?;
@@ -82,55 +88,61 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FramedSocket<S> {
         Ok(self.read_buffer.split_to(length).freeze())
     }
 
-    /// The next bytes of a frame of which `left` are not taken yet, as many as have come.
-    async fn read_partial(&mut self, left: usize) -> io::Result<Bytes> {
+    /// Returns the bytes that have arrived of the current frame, of which `remaining_bytes` are unread. It waits only
+    /// if none have arrived.
+    async fn read_partial(&mut self, remaining_bytes: usize) -> io::Result<Bytes> {
         if self.read_buffer.is_empty() {
             self.fill_buffer().await?;
         }
-        Ok(self.read_buffer.split_to(left.min(self.read_buffer.len())).freeze())
+        Ok(self.read_buffer.split_to(remaining_bytes.min(self.read_buffer.len())).freeze())
     }
 
     async fn send_frame(&mut self, frame: Bytes) -> io::Result<()> {
         let length = u32::try_from(frame.len()).map_err(io::Error::other)?.to_le_bytes();
-        let sent =
-            tokio::time::timeout(IDLE_TIMEOUT, self.socket.write_all_buf(&mut Buf::chain(&length[..], frame))).await;
-        sent.map_err(io::Error::from)?
+        let mut prefixed_frame = Buf::chain(&length[..], frame);
+        tokio::time::timeout(IDLE_TIMEOUT, self.socket.write_all_buf(&mut prefixed_frame)).await?
     }
 
-    /// Sends a request; gives its answer.
+    /// Sends a request and reads the header of its response.
     async fn send_request(&mut self, request: Bytes) -> io::Result<Reply> {
         self.send_frame(request).await?;
-        docent_proto::from_bytes("the answer to a bulk read", self.read_frame(MAX_HEADER_BYTES).await?)
-            .map_err(io::Error::other)
+        let header = self.read_frame(MAX_HEADER_BYTES).await?;
+        docent_proto::from_bytes("the response to a bulk read", header).map_err(io::Error::other)
     }
 }
 
-/// The receiving side of one connection, until who asked closes it or asks for nothing any more.
+/// Serves bulk reads on one connection until the client closes it or it becomes idle.
 pub(crate) async fn serve(server: RpcServer, accepted: AcceptedConnection) -> Result<()> {
-    let lost =
-        |error: io::Error| Error::new(ErrorKind::Unavailable, format!("a reader of bytes in bulk is gone: {error}"));
     let connection = accepted.connection().clone();
-    let mut frames = FramedSocket::new(accepted.move_to_current_runtime().map_err(lost)?);
-    let cluster = tokio::time::timeout(IDLE_TIMEOUT, frames.read_cluster_id()).await.map_err(io::Error::from).flatten();
-    let is_member = server.is_member(&cluster.map_err(lost)?);
-    let bytes_max = if is_member { MAX_MESSAGE_BYTES } else { MAX_NON_MEMBER_REQUEST_BYTES };
+    let mut socket = FramedSocket::new(accepted.move_to_current_runtime().map_err(client_lost_error)?);
+
+    let cluster_id =
+        tokio::time::timeout(IDLE_TIMEOUT, socket.read_cluster_id()).await.map_err(io::Error::from).flatten();
+    let is_member = server.is_member(&cluster_id.map_err(client_lost_error)?);
+    let max_request_bytes = if is_member { MAX_MESSAGE_BYTES } else { MAX_NON_MEMBER_REQUEST_BYTES };
     if is_member {
         connection.mark_as_member();
     }
-    while let Ok(Ok(request)) = tokio::time::timeout(IDLE_TIMEOUT, frames.read_frame(bytes_max)).await {
-        let (answer, mut chunks) = match open_bulk_response(&server, request).await {
-            Ok(BulkResponse { header: head, chunks }) => (Ok(head), chunks),
+
+    while let Ok(Ok(request)) = tokio::time::timeout(IDLE_TIMEOUT, socket.read_frame(max_request_bytes)).await {
+        let (header, mut chunks) = match open_bulk_response(&server, request).await {
+            Ok(BulkResponse { header, chunks }) => (Ok(header), chunks),
             Err(error) => (Err(error), stream::empty().boxed()),
         };
-        frames.send_frame(docent_proto::to_bytes(&wire::result_to_reply(answer))).await.map_err(lost)?;
+        socket.send_frame(docent_proto::to_bytes(&wire::result_to_reply(header))).await.map_err(client_lost_error)?;
         while let Some(chunk) = chunks.try_next().await? {
+            // An empty frame would end the response early.
             if !chunk.is_empty() {
-                frames.send_frame(chunk).await.map_err(lost)?;
+                socket.send_frame(chunk).await.map_err(client_lost_error)?;
             }
         }
-        frames.send_frame(Bytes::new()).await.map_err(lost)?;
+        socket.send_frame(Bytes::new()).await.map_err(client_lost_error)?;
     }
     Ok(())
+}
+
+fn client_lost_error(error: io::Error) -> Error {
+    Error::new(ErrorKind::Unavailable, format!("the connection to a bulk read client broke: {error}"))
 }
 
 async fn open_bulk_response(server: &RpcServer, request: Bytes) -> Result<BulkResponse> {
@@ -139,10 +151,10 @@ async fn open_bulk_response(server: &RpcServer, request: Bytes) -> Result<BulkRe
     deadline.run_with_timeout("opening the stream", handler.read_bulk(body, deadline)).await
 }
 
-/// Connections on which nothing is read just now, by address.
+/// The pool of idle connections, by address.
 type IdleConnections = BTreeMap<Arc<str>, Vec<FramedSocket<Box<dyn Socket>>>>;
 
-/// The asking side.
+/// The client side of bulk reads, with its connection pool.
 pub(crate) struct BulkClient {
     net: Arc<dyn NetworkProvider>,
     /// The runtime whose I/O driver polls the connections, whichever task reads them.
@@ -150,10 +162,10 @@ pub(crate) struct BulkClient {
     idle_connections: Mutex<IdleConnections>,
 }
 
-/// Bytes that come.
+/// Reads the chunks of one response, and then returns the connection to the pool.
 struct BulkChunkReader {
-    frames: FramedSocket<Box<dyn Socket>>,
-    /// Of the chunk that has begun.
+    socket: FramedSocket<Box<dyn Socket>>,
+    /// The unread bytes of the current chunk.
     remaining_bytes: usize,
     /// The key under which the connection is returned to the pool.
     addr: Arc<str>,
@@ -165,69 +177,76 @@ impl BulkClient {
         Arc::new(BulkClient { net, background, idle_connections: Mutex::default() })
     }
 
-    fn idle_connections(&self) -> MutexGuard<'_, IdleConnections> {
-        self.idle_connections.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Asks `to`, which is at `addr`.
+    /// Starts a bulk read from the member at `addr`. `node` names it in errors.
     pub(crate) async fn read(
         self: &Arc<Self>,
-        to: impl Display,
+        node: impl Display,
         addr: &str,
         envelope: &Envelope,
     ) -> Result<BulkResponse> {
-        let to = to.to_string();
-        let broken = move |error: io::Error| {
-            Error::new(ErrorKind::Unknown, format!("the connection to node {to} for bytes in bulk broke: {error}"))
+        let node = node.to_string();
+        let connection_error = move |error: io::Error| {
+            Error::new(ErrorKind::Unknown, format!("the bulk connection to node {node} broke: {error}"))
         };
-        // A process without a cluster reads nothing in bulk; it would be refused.
-        let cluster = envelope.cluster_id.as_ref().try_into().map_or(0, u128::from_be_bytes);
-        let (reply, frames) = self.send_request(addr, cluster, docent_proto::to_bytes(envelope), &broken).await?;
-        let incoming = BulkChunkReader { frames, remaining_bytes: 0, addr: addr.into(), client: self.clone() };
-        let chunks: ChunkStream = stream::try_unfold(incoming, BulkChunkReader::next).map_err(broken).boxed();
+        // A process that has not joined a cluster sends 0, and the server rejects its request.
+        let cluster_id = envelope.cluster_id.as_ref().try_into().map_or(0, u128::from_be_bytes);
+        let (reply, socket) =
+            self.send_request(addr, cluster_id, docent_proto::to_bytes(envelope), &connection_error).await?;
+
+        let reader = BulkChunkReader { socket, remaining_bytes: 0, addr: addr.into(), client: self.clone() };
+        let chunks: ChunkStream = stream::try_unfold(reader, BulkChunkReader::next).map_err(connection_error).boxed();
         Ok(BulkResponse { header: wire::reply_to_result(reply)?, chunks })
     }
 
+    /// Sends a request on a pooled or new connection, and returns the response header with that connection.
     async fn send_request(
         &self,
         addr: &str,
-        cluster: u128,
+        cluster_id: u128,
         request: Bytes,
-        broken: &impl Fn(io::Error) -> Error,
+        connection_error: &impl Fn(io::Error) -> Error,
     ) -> Result<(Reply, FramedSocket<Box<dyn Socket>>)> {
-        // One that was kept may have been closed since. Reads may be repeated.
-        loop {
-            let kept = self.idle_connections().get_mut(addr).and_then(Vec::pop);
-            let Some(mut frames) = kept else { break };
-            if let Ok(reply) = frames.send_request(request.clone()).await {
-                return Ok((reply, frames));
+        // The server may have closed a pooled connection. Reads are idempotent, so trying the next one is safe.
+        while let Some(mut socket) = self.take_idle_connection(addr) {
+            if let Ok(reply) = socket.send_request(request.clone()).await {
+                return Ok((reply, socket));
             }
         }
-        let socket = self.background.run(self.net.connect(addr)).await.flatten();
-        let socket =
-            socket.map_err(|error| Error::new(ErrorKind::Unavailable, format!("{addr} is unreachable: {error}")))?;
-        let mut frames = FramedSocket::new(socket);
-        frames.socket.write_all(&[BULK_PREFACE, &cluster.to_be_bytes()].concat()).await.map_err(broken)?;
-        let reply = frames.send_request(request).await.map_err(broken)?;
-        Ok((reply, frames))
+
+        let connected = self.background.run(self.net.connect(addr)).await.flatten();
+        let mut stream =
+            connected.map_err(|error| Error::new(ErrorKind::Unavailable, format!("{addr} is unreachable: {error}")))?;
+        stream.write_all(&[BULK_PREFACE, &cluster_id.to_be_bytes()].concat()).await.map_err(connection_error)?;
+        let mut socket = FramedSocket::new(stream);
+        let reply = socket.send_request(request).await.map_err(connection_error)?;
+        Ok((reply, socket))
+    }
+
+    fn take_idle_connection(&self, addr: &str) -> Option<FramedSocket<Box<dyn Socket>>> {
+        self.idle_connections.lock().get_mut(addr)?.pop()
     }
 }
 
 impl BulkChunkReader {
+    /// Returns the next bytes of the response, which may be only part of a chunk, or `None` at its end.
     async fn next(mut self) -> io::Result<Option<(Bytes, BulkChunkReader)>> {
         if self.remaining_bytes == 0 {
-            self.remaining_bytes = self.frames.read_length().await?;
+            self.remaining_bytes = self.socket.read_length().await?;
         }
         if self.remaining_bytes == 0 {
-            let BulkChunkReader { frames, addr, client: readers, .. } = self;
-            // Without the room that it read into.
-            let frames = FramedSocket::new(frames.socket);
-            readers.idle_connections().entry(addr).or_default().push(frames);
+            self.return_to_pool();
             return Ok(None);
         }
-        let some = self.frames.read_partial(self.remaining_bytes).await?;
-        self.remaining_bytes -= some.len();
-        Ok(Some((some, self)))
+
+        let bytes = self.socket.read_partial(self.remaining_bytes).await?;
+        self.remaining_bytes -= bytes.len();
+        Ok(Some((bytes, self)))
+    }
+
+    fn return_to_pool(self) {
+        // Wrap the socket again to drop its read buffer, which an idle connection does not need.
+        let socket = FramedSocket::new(self.socket.socket);
+        self.client.idle_connections.lock().entry(self.addr).or_default().push(socket);
     }
 }
 
@@ -236,44 +255,45 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn frames_come_whole_however_they_are_cut() {
-        for room in 1..=20 {
-            let (here, there) = tokio::io::duplex(room);
-            let (mut here, mut there) = (FramedSocket::new(here), FramedSocket::new(there));
+    async fn frames_are_reassembled_however_the_bytes_are_split() {
+        for buffer_bytes in 1..=20 {
+            let (sender, receiver) = tokio::io::duplex(buffer_bytes);
+            let mut sender = FramedSocket::new(sender);
+            let mut receiver = FramedSocket::new(receiver);
             let send = async {
-                here.send_frame(Bytes::from_static(b"a request")).await.unwrap();
-                here.send_frame(Bytes::new()).await.unwrap();
-                here.send_frame(Bytes::from_static(b"more")).await.unwrap();
-                drop(here);
+                sender.send_frame(Bytes::from_static(b"a request")).await.unwrap();
+                sender.send_frame(Bytes::new()).await.unwrap();
+                sender.send_frame(Bytes::from_static(b"more")).await.unwrap();
+                drop(sender);
             };
             let receive = async {
-                assert_eq!(&there.read_frame(9).await.unwrap()[..], b"a request", "{room} bytes at a time");
-                assert_eq!(there.read_length().await.unwrap(), 0);
-                assert_eq!(there.read_length().await.unwrap(), 4);
+                assert_eq!(&receiver.read_frame(9).await.unwrap()[..], b"a request", "{buffer_bytes} bytes at a time");
+                assert_eq!(receiver.read_length().await.unwrap(), 0);
+                assert_eq!(receiver.read_length().await.unwrap(), 4);
                 let mut more = Vec::new();
                 while more.len() < 4 {
-                    more.extend_from_slice(&there.read_partial(4 - more.len()).await.unwrap());
+                    more.extend_from_slice(&receiver.read_partial(4 - more.len()).await.unwrap());
                 }
                 assert_eq!(more, b"more");
-                assert_eq!(there.read_length().await.unwrap_err().kind(), io::ErrorKind::UnexpectedEof);
+                assert_eq!(receiver.read_length().await.unwrap_err().kind(), io::ErrorKind::UnexpectedEof);
             };
             tokio::join!(send, receive);
         }
     }
 
     #[tokio::test]
-    async fn what_is_no_answer_is_refused() {
-        let wrong: [(&[u8], &str); 3] = [
+    async fn a_malformed_response_is_rejected() {
+        let cases: [(&[u8], &str); 3] = [
             (&[255; 9], "a frame of 4294967295 bytes"),
-            (&[3, 0, 0, 0, 255, 255, 255], "the answer to a bulk read"),
+            (&[3, 0, 0, 0, 255, 255, 255], "the response to a bulk read"),
             (&[3, 0, 0, 0, 255], "end of file"),
         ];
-        for (bytes, expected) in wrong {
-            let (here, mut there) = tokio::io::duplex(64);
-            there.write_all(bytes).await.unwrap();
-            there.shutdown().await.unwrap();
-            let refused = FramedSocket::new(here).send_request(Bytes::new()).await.unwrap_err().to_string();
-            assert!(refused.contains(expected), "{refused}");
+        for (bytes, expected) in cases {
+            let (client, mut server) = tokio::io::duplex(64);
+            server.write_all(bytes).await.unwrap();
+            server.shutdown().await.unwrap();
+            let message = FramedSocket::new(client).send_request(Bytes::new()).await.unwrap_err().to_string();
+            assert!(message.contains(expected), "{message}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Accepted connections of whatever network, as tonic takes them, and what each of them is for.
+//! Classifies each connection to the internal port by its first bytes, and routes it to the server for its protocol.
 
 use crate::bulk;
 use crate::metrics_endpoint::{self, MetricsEndpoint};
@@ -7,7 +7,8 @@ use bytes::{Bytes, BytesMut};
 use docent_runtime::listener::EvictableSocket;
 use docent_runtime::net::Socket;
 use docent_runtime::{ConnectionHandle, LimitedListener};
-use futures::stream::FuturesUnordered;
+use futures::future::BoxFuture;
+use futures::stream::{BoxStream, FuturesUnordered};
 use futures::{Stream, StreamExt, stream};
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -15,21 +16,23 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::sync::mpsc;
-use tokio::sync::mpsc::error::TrySendError;
 use tonic::transport::server::Connected;
 
 /// The HTTP/2 client preface (RFC 9113, section 3.4), which is followed by a SETTINGS frame.
 const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const FRAME_HEADER_BYTES: usize = 9;
 const SETTINGS_FRAME_TYPE: u8 = 4;
-/// An identifier and a value.
+/// The size of one HTTP/2 setting: a 16-bit identifier and a 32-bit value.
 const SETTING_BYTES: usize = 6;
-/// Beyond, settings are not looked at: clients of Docent send fewer.
+/// The identifier of `SETTINGS_INITIAL_WINDOW_SIZE`.
+const INITIAL_WINDOW_SIZE_SETTING: u16 = 4;
+/// A SETTINGS frame with more settings than this is not inspected. Docent's clients send fewer.
 const MAX_SETTINGS: usize = 32;
 /// The timeout for a client's first bytes.
 const FIRST_BYTES_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A connection, and what was read of it to see whose it is. Only its own type may be `Connected`, which is tonic's.
+/// An accepted connection that first replays the bytes that were read to classify it. It also implements tonic's
+/// `Connected`, which the orphan rule forbids for the runtime's socket type.
 pub(crate) struct AcceptedConnection {
     peeked_bytes: Bytes,
     socket: Box<dyn Socket>,
@@ -39,119 +42,155 @@ pub(crate) struct AcceptedConnection {
 /// A connection's purpose, detected from its first bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ConnectionKind {
-    /// HTTP/2 with training's window.
+    /// gRPC for training, recognized by its HTTP/2 window size.
     Training,
-    /// Served by [`bulk`].
+    /// Bulk reads, served by [`bulk`].
     Bulk,
-    /// Served by [`scrape`].
+    /// An HTTP `GET`, served by [`metrics_endpoint`].
     Metrics,
-    /// Whatever else there is.
+    /// Everything else, served by the main gRPC server.
     General,
 }
 
-/// Every connection that comes, for ever, but for those of training, which go to `training`, those for bytes in bulk, and those that ask for metrics. It
-/// waits for no client: others come while one does not begin.
+/// Accepts and routes connections forever. Training and bulk connections are sent to their channels, requests for
+/// metrics are answered directly, and all other connections appear in the returned stream.
+///
+/// Connections are classified concurrently, so a client that sends nothing does not block others.
 pub(crate) fn route_connections(
-    port: LimitedListener,
-    training: mpsc::Sender<AcceptedConnection>,
-    bulk: mpsc::Sender<AcceptedConnection>,
-    page: Option<MetricsEndpoint>,
+    listener: LimitedListener,
+    training_sender: mpsc::Sender<AcceptedConnection>,
+    bulk_sender: mpsc::Sender<AcceptedConnection>,
+    metrics_endpoint: Option<MetricsEndpoint>,
 ) -> impl Stream<Item = io::Result<AcceptedConnection>> + Send {
-    let incoming = stream::unfold(port, |mut port| async move { Some((port.accept().await, port)) });
-    let state = (incoming.boxed(), FuturesUnordered::new(), training);
-    stream::unfold(state, move |(mut incoming, mut beginning, training)| {
-        let (bulk, page) = (bulk.clone(), page.clone());
-        async move {
-            loop {
-                tokio::select! {
-                    Some(socket) = incoming.next() => beginning.push(classify_and_dispatch(socket, bulk.clone(), page.clone())),
-                    Some(begun) = beginning.next() => match begun {
-                        Some((accepted, true)) => match training.try_send(accepted) {
-                            Ok(()) => {}
-                            // Rather here than that others wait for who steps back.
-                            Err(TrySendError::Full(accepted) | TrySendError::Closed(accepted)) => {
-                                return Some((Ok(accepted), (incoming, beginning, training)));
-                            }
-                        },
-                        Some((accepted, false)) => return Some((Ok(accepted), (incoming, beginning, training))),
-                        None => {}
-                    },
-                }
-            }
-        }
-    })
+    let incoming = stream::unfold(listener, |mut listener| async move { Some((listener.accept().await, listener)) });
+    let router = ConnectionRouter {
+        incoming: incoming.boxed(),
+        classifying: FuturesUnordered::new(),
+        training_sender,
+        bulk_sender,
+        metrics_endpoint,
+    };
+    stream::unfold(router, |mut router| async move { Some((Ok(router.next_general_connection().await), router)) })
 }
 
-/// Reads as much as says what a connection is for, and whether that is training. `None` when it ended before, never began, went to `bulk` or was answered.
+struct ConnectionRouter {
+    incoming: BoxStream<'static, EvictableSocket>,
+    /// The calls of [`classify_and_dispatch`] that are in progress.
+    classifying: FuturesUnordered<BoxFuture<'static, Option<(AcceptedConnection, ConnectionKind)>>>,
+    training_sender: mpsc::Sender<AcceptedConnection>,
+    bulk_sender: mpsc::Sender<AcceptedConnection>,
+    metrics_endpoint: Option<MetricsEndpoint>,
+}
+
+impl ConnectionRouter {
+    /// Routes connections until there is one for the main gRPC server, and returns it.
+    async fn next_general_connection(&mut self) -> AcceptedConnection {
+        loop {
+            let classified = tokio::select! {
+                Some(socket) = self.incoming.next() => {
+                    let task = classify_and_dispatch(socket, self.bulk_sender.clone(), self.metrics_endpoint.clone());
+                    self.classifying.push(Box::pin(task));
+                    continue;
+                }
+                Some(classified) = self.classifying.next() => classified,
+            };
+            let Some((accepted, kind)) = classified else { continue };
+            if kind != ConnectionKind::Training {
+                return accepted;
+            }
+
+            // If the low-priority training server is not keeping up, use the main server rather than block all routing.
+            if let Err(error) = self.training_sender.try_send(accepted) {
+                return error.into_inner();
+            }
+        }
+    }
+}
+
+/// Classifies a connection and returns it if it is for gRPC. Returns `None` if it was a bulk or metrics connection and
+/// has been dispatched, or if it closed or timed out first.
 async fn classify_and_dispatch(
     mut socket: EvictableSocket,
-    bulk: mpsc::Sender<AcceptedConnection>,
-    page: Option<MetricsEndpoint>,
-) -> Option<(AcceptedConnection, bool)> {
-    let mut begun = BytesMut::new();
-    let read = async {
-        loop {
-            if let Some(purpose) = classify_connection(&begun) {
-                return Some(purpose);
-            }
-            if socket.read_buf(&mut begun).await.ok()? == 0 {
-                return None;
-            }
-        }
-    };
-    let purpose = tokio::time::timeout(FIRST_BYTES_TIMEOUT, read).await.ok().flatten()?;
-    let is_bulk = purpose == ConnectionKind::Bulk;
-    let begun = begun.split_off(if is_bulk { bulk::BULK_PREFACE.len() } else { 0 }).freeze();
+    bulk_sender: mpsc::Sender<AcceptedConnection>,
+    metrics_endpoint: Option<MetricsEndpoint>,
+) -> Option<(AcceptedConnection, ConnectionKind)> {
+    let mut first_bytes = BytesMut::new();
+    let kind =
+        tokio::time::timeout(FIRST_BYTES_TIMEOUT, read_connection_kind(&mut socket, &mut first_bytes)).await.ok()??;
+
+    let consumed_bytes = if kind == ConnectionKind::Bulk { bulk::BULK_PREFACE.len() } else { 0 };
+    let peeked_bytes = first_bytes.split_off(consumed_bytes).freeze();
     let connection = socket.connection().clone();
-    let accepted = AcceptedConnection { peeked_bytes: begun, socket: Box::new(socket), connection };
-    match purpose {
-        // Its reader waits, nobody else does.
+    let accepted = AcceptedConnection { peeked_bytes, socket: Box::new(socket), connection };
+    match kind {
         ConnectionKind::Bulk => {
-            bulk.send(accepted).await.ok()?;
-            return None;
+            // Waiting for the channel delays only this connection.
+            let _ = bulk_sender.send(accepted).await;
+            None
         }
         ConnectionKind::Metrics => {
-            let _slow =
-                tokio::time::timeout(FIRST_BYTES_TIMEOUT, metrics_endpoint::serve_request(accepted, page?)).await;
-            return None;
+            let request = metrics_endpoint::serve_request(accepted, metrics_endpoint?);
+            let _ = tokio::time::timeout(FIRST_BYTES_TIMEOUT, request).await;
+            None
         }
-        ConnectionKind::Training | ConnectionKind::General => {}
+        ConnectionKind::Training | ConnectionKind::General => Some((accepted, kind)),
     }
-    Some((accepted, purpose == ConnectionKind::Training))
 }
 
-/// Classifies a connection by its first bytes; `None` if more are needed.
-fn classify_connection(begun: &[u8]) -> Option<ConnectionKind> {
-    let get = begun.len().min(metrics_endpoint::HTTP_GET_PREFIX.len());
-    if get > 0 && begun[..get] == metrics_endpoint::HTTP_GET_PREFIX[..get] {
-        return (get == metrics_endpoint::HTTP_GET_PREFIX.len()).then_some(ConnectionKind::Metrics);
+/// Reads into `first_bytes` until they identify the connection's kind. Returns `None` if it closes or fails first.
+async fn read_connection_kind(socket: &mut EvictableSocket, first_bytes: &mut BytesMut) -> Option<ConnectionKind> {
+    loop {
+        if let Some(kind) = classify_connection(first_bytes) {
+            return Some(kind);
+        }
+        if socket.read_buf(first_bytes).await.ok()? == 0 {
+            return None;
+        }
     }
-    let hello = begun.len().min(bulk::BULK_PREFACE.len());
-    if hello > 0 && begun[..hello] == bulk::BULK_PREFACE[..hello] {
-        return (hello == bulk::BULK_PREFACE.len()).then_some(ConnectionKind::Bulk);
+}
+
+/// Classifies a connection by its first bytes, or returns `None` if more are needed.
+fn classify_connection(first_bytes: &[u8]) -> Option<ConnectionKind> {
+    if first_bytes.starts_with(metrics_endpoint::HTTP_GET_PREFIX) {
+        return Some(ConnectionKind::Metrics);
     }
-    let preface = begun.len().min(HTTP2_PREFACE.len());
-    if begun[..preface] != HTTP2_PREFACE[..preface] {
+    if first_bytes.starts_with(bulk::BULK_PREFACE) {
+        return Some(ConnectionKind::Bulk);
+    }
+    if let Some(frame) = first_bytes.strip_prefix(HTTP2_PREFACE) {
+        return classify_http2_connection(frame);
+    }
+
+    let prefixes = [metrics_endpoint::HTTP_GET_PREFIX, bulk::BULK_PREFACE, HTTP2_PREFACE];
+    let is_incomplete = prefixes.iter().any(|prefix| prefix.starts_with(first_bytes));
+    if is_incomplete { None } else { Some(ConnectionKind::General) }
+}
+
+/// Classifies an HTTP/2 connection by the window size in its first frame, or returns `None` if more bytes are needed.
+fn classify_http2_connection(frame: &[u8]) -> Option<ConnectionKind> {
+    let (header, payload) = frame.split_at_checked(FRAME_HEADER_BYTES)?;
+    let payload_bytes = u32::from_be_bytes([0, header[0], header[1], header[2]]) as usize;
+    let frame_type = header[3];
+    if frame_type != SETTINGS_FRAME_TYPE || payload_bytes > MAX_SETTINGS * SETTING_BYTES {
         return Some(ConnectionKind::General);
     }
-    let (header, settings) = begun.get(HTTP2_PREFACE.len()..)?.split_at_checked(FRAME_HEADER_BYTES)?;
-    let length = u32::from_be_bytes([0, header[0], header[1], header[2]]) as usize;
-    if header[3] != SETTINGS_FRAME_TYPE || length > MAX_SETTINGS * SETTING_BYTES {
-        return Some(ConnectionKind::General);
+
+    for setting in payload.get(..payload_bytes)?.chunks_exact(SETTING_BYTES) {
+        let (id, value) = setting.split_at(size_of::<u16>());
+        if id == INITIAL_WINDOW_SIZE_SETTING.to_be_bytes() && value == TRAINING_WINDOW_BYTES.to_be_bytes() {
+            return Some(ConnectionKind::Training);
+        }
     }
-    // SETTINGS_INITIAL_WINDOW_SIZE.
-    let [a, b, c, d] = TRAINING_WINDOW_BYTES.to_be_bytes();
-    let is_training = settings.get(..length)?.chunks(SETTING_BYTES).any(|setting| setting == [0, 4, a, b, c, d]);
-    Some(if is_training { ConnectionKind::Training } else { ConnectionKind::General })
+    Some(ConnectionKind::General)
 }
 
 impl AcceptedConnection {
-    /// The connection, which proves to be a member's or not.
+    /// Returns the listener's handle for this connection.
     pub(crate) fn connection(&self) -> &ConnectionHandle {
         &self.connection
     }
 
-    /// The same connection on the runtime that this is called on.
+    /// Moves the socket to the current runtime. See [`Socket::move_to_current_runtime`].
     pub(crate) fn move_to_current_runtime(self) -> io::Result<AcceptedConnection> {
         Ok(AcceptedConnection { socket: self.socket.move_to_current_runtime()?, ..self })
     }
@@ -166,12 +205,16 @@ impl Connected for AcceptedConnection {
 }
 
 impl AsyncRead for AcceptedConnection {
-    fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         if self.peeked_bytes.is_empty() {
-            return Pin::new(&mut self.socket).poll_read(context, into);
+            return Pin::new(&mut self.socket).poll_read(context, buffer);
         }
-        let count = self.peeked_bytes.len().min(into.remaining());
-        into.put_slice(&self.peeked_bytes.split_to(count));
+        let count = self.peeked_bytes.len().min(buffer.remaining());
+        buffer.put_slice(&self.peeked_bytes.split_to(count));
         Poll::Ready(Ok(()))
     }
 }
@@ -206,8 +249,8 @@ impl AsyncWrite for AcceptedConnection {
 mod tests {
     use super::*;
 
-    /// The opening bytes of a client with these settings, plus some trailing data.
-    fn begins(settings: &[(u16, u32)]) -> Vec<u8> {
+    /// Returns the first bytes of an HTTP/2 client with these settings, followed by some more data.
+    fn http2_opening(settings: &[(u16, u32)]) -> Vec<u8> {
         let mut bytes = HTTP2_PREFACE.to_vec();
         let length = u32::try_from(settings.len() * SETTING_BYTES).unwrap();
         bytes.extend_from_slice(&length.to_be_bytes()[1..]);
@@ -221,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn a_connection_is_known_by_its_window_as_soon_as_its_settings_are_there() {
+    fn training_is_recognized_by_its_window_size_once_the_settings_are_complete() {
         let window = (4, TRAINING_WINDOW_BYTES);
         let cases = [
             (vec![(2, 0), window, (5, 1 << 14)], ConnectionKind::Training),
@@ -230,36 +273,36 @@ mod tests {
             (vec![], ConnectionKind::General),
         ];
         for (settings, expected) in cases {
-            let bytes = begins(&settings);
-            let enough = HTTP2_PREFACE.len() + FRAME_HEADER_BYTES + settings.len() * SETTING_BYTES;
+            let bytes = http2_opening(&settings);
+            let bytes_needed = HTTP2_PREFACE.len() + FRAME_HEADER_BYTES + settings.len() * SETTING_BYTES;
             for length in 0..=bytes.len() {
-                let known = (length >= enough).then_some(expected);
-                assert_eq!(classify_connection(&bytes[..length]), known, "{settings:?}, {length} bytes");
+                let expected_kind = (length >= bytes_needed).then_some(expected);
+                assert_eq!(classify_connection(&bytes[..length]), expected_kind, "{settings:?}, {length} bytes");
             }
         }
     }
 
     #[test]
-    fn bytes_in_bulk_are_known_by_their_greeting() {
+    fn a_bulk_connection_is_recognized_by_its_preface() {
         let bytes = [bulk::BULK_PREFACE, b"what comes next"].concat();
         for length in 0..=bytes.len() {
-            let known = (length >= bulk::BULK_PREFACE.len()).then_some(ConnectionKind::Bulk);
-            assert_eq!(classify_connection(&bytes[..length]), known, "{length} bytes");
+            let expected_kind = (length >= bulk::BULK_PREFACE.len()).then_some(ConnectionKind::Bulk);
+            assert_eq!(classify_connection(&bytes[..length]), expected_kind, "{length} bytes");
         }
     }
 
     #[test]
-    fn who_asks_for_metrics_is_known_by_the_method() {
+    fn a_metrics_request_is_recognized_by_its_method() {
         for (bytes, expected) in [(&b"G"[..], None), (b"GET", None), (b"GET /metrics", Some(ConnectionKind::Metrics))] {
             assert_eq!(classify_connection(bytes), expected, "{bytes:?}");
         }
     }
 
     #[test]
-    fn what_no_member_sends_is_not_waited_for() {
-        let mut ping = begins(&[]);
+    fn unexpected_bytes_are_classified_as_general_without_waiting_for_more() {
+        let mut ping = http2_opening(&[]);
         ping[HTTP2_PREFACE.len() + 3] = 6;
-        let many = begins(&vec![(4, TRAINING_WINDOW_BYTES); MAX_SETTINGS + 1]);
+        let many = http2_opening(&vec![(4, TRAINING_WINDOW_BYTES); MAX_SETTINGS + 1]);
         for bytes in [&b"POST / HTTP/1.1"[..], b"docent bulk 2", b"PRI * HTTP/2.1", &[0], &ping, &many] {
             assert_eq!(classify_connection(bytes), Some(ConnectionKind::General), "{bytes:?}");
         }

@@ -1,5 +1,5 @@
-//! The real [`PeerClient`]: pooled channels, one connection a member and class of traffic, so that gradients and exports never stand
-//! before a query, nor either before a vote.
+//! The gRPC implementation of [`PeerClient`]. It keeps one connection per member and traffic class, so that gradients
+//! and exports never delay a query, and none of them delays a vote.
 
 use crate::admission;
 use crate::bulk::BulkClient;
@@ -18,8 +18,9 @@ use docent_types::{Error, ErrorKind, NodeId, Result};
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryFutureExt};
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tonic::transport::{Channel, Endpoint, Uri};
@@ -27,18 +28,18 @@ use tonic::transport::{Channel, Endpoint, Uri};
 /// The timeout for connecting to a member.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Traffic that must not wait for another's.
+/// A class of traffic that gets its own connection, so that it does not queue behind the others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum TrafficClass {
     /// Votes and heartbeats.
     Raft,
     /// Log entries.
     Log,
-    /// Queries, writes, the coordinator.
+    /// Queries, writes and calls to the coordinators.
     Query,
-    /// Parts, exports, snapshots.
+    /// Model parts, exports and snapshots.
     Bulk,
-    /// Training, which steps back behind all others.
+    /// Training, which runs at a lower priority than all the others.
     Training,
 }
 
@@ -51,8 +52,8 @@ impl TrafficClass {
         }
     }
 
-    /// The ping timeout. It is longer for low-priority training and for log entries, which delay pings on a slow link;
-    /// the heartbeat connection detects dead peers in those cases.
+    /// Returns the timeout for keep-alive pings. It is longer for training, which runs at low priority, and for log
+    /// entries, which delay pings on a slow link. The heartbeat connection detects a dead peer sooner.
     fn ping_timeout(self) -> Duration {
         Duration::from_secs(if matches!(self, TrafficClass::Training | TrafficClass::Log) { 10 } else { 2 })
     }
@@ -66,7 +67,7 @@ impl TrafficClass {
     }
 }
 
-/// Calls other members over pooled channels; calls to this process go straight to its own handlers.
+/// Calls other members over pooled gRPC channels. Calls to this process itself go directly to its handlers.
 #[derive(Clone)]
 pub struct GrpcPeerClient {
     inner: Arc<GrpcPeerClientInner>,
@@ -83,44 +84,41 @@ struct GrpcPeerClientInner {
 
 impl std::fmt::Debug for GrpcPeerClient {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Peers").field("identity", &self.inner.identity).finish_non_exhaustive()
+        f.debug_struct("GrpcPeerClient").field("identity", &self.inner.identity).finish_non_exhaustive()
     }
 }
 
-fn locked<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl GrpcPeerClient {
-    /// Peers of the process that `identity` names, over `net`. What training sends and receives is carried in the `background`.
+    /// Creates a client for the process with this `identity`. Training and bulk connections run on the `background`
+    /// runtime.
     pub fn new(
         identity: Arc<ProcessIdentity>,
         net: Arc<dyn NetworkProvider>,
         background: BackgroundRuntime,
     ) -> GrpcPeerClient {
-        let readers = BulkClient::new(net.clone(), background.clone());
-        let shared = GrpcPeerClientInner {
+        let bulk_client = BulkClient::new(net.clone(), background.clone());
+        let inner = GrpcPeerClientInner {
             identity,
             net,
             background,
             local_handlers: Mutex::default(),
             channels: Mutex::default(),
-            bulk_client: readers,
+            bulk_client,
         };
-        GrpcPeerClient { inner: Arc::new(shared) }
+        GrpcPeerClient { inner: Arc::new(inner) }
     }
 
-    /// Serves calls to this process's own node id by `handler`, without a socket.
+    /// Registers the handler for calls to this process's own node id, which bypass the network.
     pub fn serve_locally(&self, service: ServiceId, handler: Arc<dyn RpcHandler>) {
-        locked(&self.inner.local_handlers).insert(service as u32, handler);
+        self.inner.local_handlers.lock().insert(service as u32, handler);
     }
 
-    /// The identity and address book.
+    /// Returns this process's identity and address book.
     pub fn identity(&self) -> &Arc<ProcessIdentity> {
         &self.inner.identity
     }
 
-    /// A call to an address instead of a node: how a new node finds its cluster.
+    /// Calls an address like [`PeerClient::call`]. A joining node uses it before it knows any node ids.
     pub async fn call_address(&self, addr: &str, service: ServiceId, body: Bytes, deadline: Deadline) -> Result<Bytes> {
         let envelope = wire::build_envelope(&self.inner.identity, service, body, deadline);
         let mut client = client(self.channel(addr, TrafficClass::for_service(service))?);
@@ -132,7 +130,7 @@ impl GrpcPeerClient {
         deadline.run_with_timeout(&format!("the call to {addr}"), call).await
     }
 
-    /// A fetch from an address instead of a node.
+    /// Opens a stream from an address like [`PeerClient::fetch`].
     pub async fn fetch_address(
         &self,
         addr: &str,
@@ -153,43 +151,50 @@ impl GrpcPeerClient {
         Ok(chunks.boxed())
     }
 
-    /// The channel to a member; connects when first used and again after a failure.
-    pub(crate) fn channel_to(&self, node: NodeId, hint: Option<&str>, class: TrafficClass) -> Result<Channel> {
-        match (self.address(node), hint) {
-            (Err(_), Some(hint)) => self.channel(hint, class),
-            (known, _) => self.channel(&known?, class),
+    /// Returns the channel to a member, using `fallback_addr` if the address book has no entry for it. The channel
+    /// connects on first use and reconnects after a failure.
+    pub(crate) fn channel_to(&self, node: NodeId, fallback_addr: Option<&str>, class: TrafficClass) -> Result<Channel> {
+        match (self.address(node), fallback_addr) {
+            (Ok(addr), _) => self.channel(&addr, class),
+            (Err(_), Some(addr)) => self.channel(addr, class),
+            (Err(error), None) => Err(error),
         }
     }
 
-    /// Drops a member's connection: the next call makes a new one.
-    pub(crate) fn drop_connection(&self, node: NodeId, hint: Option<&str>, class: TrafficClass) {
-        let addr = self.address(node).ok().or(hint.map(str::to_owned));
+    /// Removes a member's channel from the pool, so that the next call opens a new connection.
+    pub(crate) fn drop_connection(&self, node: NodeId, fallback_addr: Option<&str>, class: TrafficClass) {
+        let addr = self.address(node).ok().or(fallback_addr.map(str::to_owned));
         if let Some(addr) = addr {
-            locked(&self.inner.channels).remove(&(addr, class));
+            self.inner.channels.lock().remove(&(addr, class));
         }
     }
 
-    /// Whether the machine of a member says that nobody listens at its port. Silence is no answer.
-    pub(crate) async fn is_connection_refused(&self, node: NodeId, hint: &str) -> bool {
-        let addr = self.address(node).unwrap_or_else(|_| hint.to_owned());
+    /// Returns true if connecting to a member fails with "connection refused". A timeout or any other error gives
+    /// false.
+    pub(crate) async fn is_connection_refused(&self, node: NodeId, fallback_addr: &str) -> bool {
+        let addr = self.address(node).unwrap_or_else(|_| fallback_addr.to_owned());
         let connected = tokio::time::timeout(CONNECT_TIMEOUT, self.inner.net.connect(&addr)).await;
         matches!(connected, Ok(Err(error)) if error.kind() == std::io::ErrorKind::ConnectionRefused)
     }
 
     fn address(&self, node: NodeId) -> Result<String> {
-        let unknown = || Error::new(ErrorKind::Unavailable, format!("the address of node {node} is not known yet"));
-        self.inner.identity.address(node).ok_or_else(unknown)
+        let addr = self.inner.identity.address(node);
+        addr.ok_or_else(|| Error::new(ErrorKind::Unavailable, format!("the address of node {node} is not known yet")))
     }
 
     fn channel(&self, addr: &str, class: TrafficClass) -> Result<Channel> {
-        let mut channels = locked(&self.inner.channels);
+        let mut channels = self.inner.channels.lock();
         if let Some(channel) = channels.get(&(addr.to_owned(), class)) {
             return Ok(channel.clone());
         }
-        let (net, target) = (self.inner.net.clone(), addr.to_owned());
+
+        let net = self.inner.net.clone();
+        let target = addr.to_owned();
         let connector = tower::service_fn(move |_: Uri| net.connect(&target).map_ok(TokioIo::new));
         let mut endpoint = endpoint(addr, class)?;
-        if let (TrafficClass::Training, Some(runtime)) = (class, self.inner.background.handle()) {
+        if class == TrafficClass::Training
+            && let Some(runtime) = self.inner.background.handle()
+        {
             endpoint = endpoint.executor(BackgroundExecutor(runtime.clone()));
         }
         let channel = endpoint.connect_with_connector_lazy(connector);
@@ -197,7 +202,7 @@ impl GrpcPeerClient {
         Ok(channel)
     }
 
-    /// The way to a member, and what is sent on it.
+    /// Returns the channel and the envelope for a call to a member.
     fn prepare_call(
         &self,
         to: NodeId,
@@ -209,14 +214,16 @@ impl GrpcPeerClient {
         Ok((channel, wire::build_envelope(&self.inner.identity, service, body, deadline)))
     }
 
+    /// Returns the local handler of `service` if `to` is this process.
     fn local_handler(&self, to: NodeId, service: ServiceId) -> Option<Arc<dyn RpcHandler>> {
-        (self.inner.identity.node() == Some(to))
-            .then(|| locked(&self.inner.local_handlers).get(&(service as u32)).cloned())
-            .flatten()
+        if self.inner.identity.node() != Some(to) {
+            return None;
+        }
+        self.inner.local_handlers.lock().get(&(service as u32)).cloned()
     }
 }
 
-/// Runs the tasks of a connection.
+/// Runs a connection's tasks on the background runtime.
 struct BackgroundExecutor(Handle);
 
 impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for BackgroundExecutor {
@@ -239,6 +246,7 @@ fn endpoint(addr: &str, class: TrafficClass) -> Result<Endpoint> {
         .max_frame_size(wire::MAX_FRAME_BYTES))
 }
 
+/// Returns a gRPC client for `channel` with Docent's message size limits.
 pub(crate) fn client(channel: Channel) -> InternalClient<Channel> {
     InternalClient::new(channel)
         .max_decoding_message_size(MAX_MESSAGE_BYTES)
@@ -257,11 +265,11 @@ impl PeerClient for GrpcPeerClient {
             return async move { deadline.run_with_timeout("the local call", handler.call(body, deadline)).await }
                 .boxed();
         }
-        let peers = self.clone();
+        let this = self.clone();
         async move {
-            let (channel, envelope) = peers.prepare_call(to, service, body, deadline)?;
+            let (channel, envelope) = this.prepare_call(to, service, body, deadline)?;
             let call = async {
-                let request = admission::member_request(&peers.inner.identity, envelope);
+                let request = admission::member_request(&this.inner.identity, envelope);
                 let reply = client(channel).call(request).await.map_err(|status| wire::status_to_error(to, &status))?;
                 wire::reply_to_result(reply.into_inner())
             };
@@ -281,8 +289,8 @@ impl PeerClient for GrpcPeerClient {
             return async move { deadline.run_with_timeout("the local stream", handler.fetch(body, deadline)).await }
                 .boxed();
         }
-        let peers = self.clone();
-        async move { peers.fetch_address(&peers.address(to)?, service, body, deadline).await }.boxed()
+        let this = self.clone();
+        async move { this.fetch_address(&this.address(to)?, service, body, deadline).await }.boxed()
     }
 
     fn read_bulk(
@@ -296,11 +304,11 @@ impl PeerClient for GrpcPeerClient {
             return async move { deadline.run_with_timeout("the local read", handler.read_bulk(body, deadline)).await }
                 .boxed();
         }
-        let peers = self.clone();
+        let this = self.clone();
         async move {
-            let addr = peers.address(to)?;
-            let envelope = wire::build_envelope(&peers.inner.identity, service, body, deadline);
-            let read = peers.inner.bulk_client.read(to, &addr, &envelope);
+            let addr = this.address(to)?;
+            let envelope = wire::build_envelope(&this.inner.identity, service, body, deadline);
+            let read = this.inner.bulk_client.read(to, &addr, &envelope);
             deadline.run_with_timeout(&format!("the read from node {to}"), read).await
         }
         .boxed()

@@ -1,4 +1,4 @@
-//! The seam on the receiving side: one handler a service.
+//! The [`RpcHandler`] trait, which each internal service implements.
 
 use crate::peer_client::{BulkResponse, ChunkStream};
 use bytes::Bytes;
@@ -6,23 +6,38 @@ use docent_runtime::Deadline;
 use docent_types::{Error, ErrorKind, Result};
 use futures::future::BoxFuture;
 
-/// Serves one service. The envelope was fenced and bounded before.
+/// Handles the requests of one internal service. The server has already checked the caller's cluster id and format
+/// version and the request's size.
+///
+/// Implement the methods that the service needs. The others fail with `Unsupported`.
+///
+/// ```
+/// use bytes::Bytes;
+/// use docent_rpc::RpcHandler;
+/// use docent_runtime::Deadline;
+/// use futures::future::BoxFuture;
+///
+/// struct Echo;
+///
+/// impl RpcHandler for Echo {
+///     fn call(&self, body: Bytes, _deadline: Deadline) -> BoxFuture<'static, docent_types::Result<Bytes>> {
+///         Box::pin(async move { Ok(body) })
+///     }
+/// }
+/// ```
 pub trait RpcHandler: Send + Sync + 'static {
-    /// One request, one reply.
-    fn call(&self, body: Bytes, deadline: Deadline) -> BoxFuture<'static, Result<Bytes>> {
-        let _unused = (body, deadline);
-        Box::pin(async { Err(Error::new(ErrorKind::Unsupported, "this service takes no single calls")) })
+    /// Handles a request that has a single response.
+    fn call(&self, _body: Bytes, _deadline: Deadline) -> BoxFuture<'static, Result<Bytes>> {
+        Box::pin(async { Err(Error::new(ErrorKind::Unsupported, "this service does not support unary calls")) })
     }
 
-    /// One request, a stream of chunks of at most 1 MiB.
-    fn fetch(&self, body: Bytes, deadline: Deadline) -> BoxFuture<'static, Result<ChunkStream>> {
-        let _unused = (body, deadline);
-        Box::pin(async { Err(Error::new(ErrorKind::Unsupported, "this service has no streams")) })
+    /// Handles a request whose response is a stream of chunks of at most 1 MiB each.
+    fn fetch(&self, _body: Bytes, _deadline: Deadline) -> BoxFuture<'static, Result<ChunkStream>> {
+        Box::pin(async { Err(Error::new(ErrorKind::Unsupported, "this service does not support streaming calls")) })
     }
 
-    /// One request, an answer and bytes behind it, in chunks of at most 512 KiB.
-    fn read_bulk(&self, body: Bytes, deadline: Deadline) -> BoxFuture<'static, Result<BulkResponse>> {
-        let _unused = (body, deadline);
-        Box::pin(async { Err(Error::new(ErrorKind::Unsupported, "this service has no bulk reads")) })
+    /// Handles a bulk read, whose response is a header followed by raw bytes in chunks of at most 512 KiB.
+    fn read_bulk(&self, _body: Bytes, _deadline: Deadline) -> BoxFuture<'static, Result<BulkResponse>> {
+        Box::pin(async { Err(Error::new(ErrorKind::Unsupported, "this service does not support bulk reads")) })
     }
 }

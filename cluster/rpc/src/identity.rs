@@ -3,9 +3,10 @@
 use crate::wire::FORMAT_VERSION;
 use docent_types::metadata::ClusterMetadata;
 use docent_types::{ClusterId, Error, ErrorKind, NodeId, Result};
+use parking_lot::RwLock;
 use std::collections::BTreeMap;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{OnceLock, PoisonError, RwLock};
 
 /// This process's cluster and node id, each set once (a new node learns them when it joins), and the address book.
 #[derive(Debug, Default)]
@@ -13,90 +14,92 @@ pub struct ProcessIdentity {
     cluster: OnceLock<ClusterId>,
     node: OnceLock<NodeId>,
     addresses: RwLock<BTreeMap<NodeId, String>>,
-    /// The last other format that a caller had, so that the log tells it once.
+    /// The format version of the last rejected caller, so that a warning is logged only when it changes.
     last_rejected_format: AtomicU32,
 }
 
 impl ProcessIdentity {
-    /// Sets the cluster; a second, different one is refused.
+    /// Sets the cluster id. Fails with `Conflict` if a different one has already been set.
     pub fn set_cluster(&self, cluster: ClusterId) -> Result<()> {
-        match *self.cluster.get_or_init(|| cluster) {
-            known if known == cluster => Ok(()),
-            known => Err(Error::new(
-                ErrorKind::Conflict,
-                format!("this process belongs to cluster {known}, not to {cluster}"),
-            )),
+        let current = *self.cluster.get_or_init(|| cluster);
+        if current != cluster {
+            let message = format!("this process belongs to cluster {current}, not to {cluster}");
+            return Err(Error::new(ErrorKind::Conflict, message));
         }
+        Ok(())
     }
 
-    /// Sets the node id; a second, different one is refused.
+    /// Sets the node id. Fails with `Conflict` if a different one has already been set.
     pub fn set_node(&self, node: NodeId) -> Result<()> {
-        match *self.node.get_or_init(|| node) {
-            known if known == node => Ok(()),
-            known => Err(Error::new(ErrorKind::Conflict, format!("this process is node {known}, not {node}"))),
+        let current = *self.node.get_or_init(|| node);
+        if current != node {
+            return Err(Error::new(ErrorKind::Conflict, format!("this process is node {current}, not {node}")));
         }
+        Ok(())
     }
 
-    /// The cluster, once known.
+    /// Returns the cluster id, or `None` if this process has not joined a cluster yet.
     pub fn cluster(&self) -> Option<ClusterId> {
         self.cluster.get().copied()
     }
 
-    /// The node, once known.
+    /// Returns the node id, or `None` if none has been assigned yet.
     pub fn node(&self) -> Option<NodeId> {
         self.node.get().copied()
     }
 
-    /// Enters one address.
+    /// Sets a member's internal address.
     pub fn set_address(&self, node: NodeId, addr: &str) {
-        self.addresses.write().unwrap_or_else(PoisonError::into_inner).insert(node, addr.to_owned());
+        self.addresses.write().insert(node, addr.to_owned());
     }
 
-    /// Enters every member of a catalog.
-    pub fn update_addresses(&self, catalog: &ClusterMetadata) {
-        catalog
-            .nodes
-            .values()
-            .chain(catalog.coordinators.values())
-            .for_each(|m| self.set_address(m.id, &m.internal_addr));
+    /// Sets the addresses of all nodes and coordinators in the cluster metadata.
+    pub fn update_addresses(&self, metadata: &ClusterMetadata) {
+        for member in metadata.nodes.values().chain(metadata.coordinators.values()) {
+            self.set_address(member.id, &member.internal_addr);
+        }
     }
 
-    /// The internal address of a member.
+    /// Returns a member's internal address, if it is known.
     pub fn address(&self, node: NodeId) -> Option<String> {
-        self.addresses.read().unwrap_or_else(PoisonError::into_inner).get(&node).cloned()
+        self.addresses.read().get(&node).cloned()
     }
 
-    /// Checks a caller's format, and its cluster: empty only where `may_be_new`.
-    pub(crate) fn check_caller(&self, cluster_id: &[u8], format: u32, may_be_new: bool) -> Result<()> {
+    /// Checks that a caller has this process's format version and cluster id. If `allow_joining` is true, a caller
+    /// without a cluster id is accepted too.
+    pub(crate) fn check_caller(&self, cluster_id: &[u8], format: u32, allow_joining: bool) -> Result<()> {
         if format != FORMAT_VERSION {
             let message = format!(
-                "a member with format {format} called, and this docent has format {FORMAT_VERSION}: members of one cluster need docents of one \
-                 format; data is carried over by export and import (docs/operations.md)"
+                "rejected a call from a member with format {format}, because this process has format {FORMAT_VERSION}: \
+                 all members must use the same format; to migrate, export and import the data (docs/operations.md)"
             );
             if self.last_rejected_format.swap(format, Ordering::Relaxed) != format {
                 tracing::warn!("{message}");
             }
             return Err(Error::new(ErrorKind::Unsupported, message));
         }
-        if cluster_id.is_empty() && may_be_new {
+        if cluster_id.is_empty() && allow_joining {
             return Ok(());
         }
+
         let bytes: [u8; 16] = cluster_id
             .try_into()
             .map_err(|_| Error::invalid("cluster_id", "an envelope's cluster id must have 16 bytes"))?;
-        let theirs = ClusterId(u128::from_be_bytes(bytes));
-        match self.cluster() {
-            Some(ours) if ours == theirs => Ok(()),
-            Some(ours) => Err(Error::new(
-                ErrorKind::Conflict,
-                format!(
-                    "the caller belongs to cluster {theirs}, this process to {ours}: check its settings and data directory"
-                ),
-            )),
-            None => Err(Error::new(ErrorKind::Unavailable, "this process has not joined its cluster yet")),
+        let caller_cluster = ClusterId(u128::from_be_bytes(bytes));
+        let Some(own_cluster) = self.cluster() else {
+            return Err(Error::new(ErrorKind::Unavailable, "this process has not joined its cluster yet"));
+        };
+        if caller_cluster != own_cluster {
+            let message = format!(
+                "the caller belongs to cluster {caller_cluster}, but this process belongs to {own_cluster}: \
+                 check the caller's settings and data directory"
+            );
+            return Err(Error::new(ErrorKind::Conflict, message));
         }
+        Ok(())
     }
 
+    /// Returns the cluster id as it appears in messages: 16 big-endian bytes, or none before joining.
     pub(crate) fn cluster_id_bytes(&self) -> bytes::Bytes {
         self.cluster().map(|id| bytes::Bytes::copy_from_slice(&id.0.to_be_bytes())).unwrap_or_default()
     }
@@ -107,11 +110,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_caller_of_another_format_is_refused_by_number() {
+    fn a_caller_with_another_format_is_rejected_and_both_formats_are_named() {
         let identity = ProcessIdentity::default();
         identity.set_cluster(ClusterId(7)).unwrap();
-        for may_be_new in [false, true] {
-            let error = identity.check_caller(&7u128.to_be_bytes(), FORMAT_VERSION - 1, may_be_new).unwrap_err();
+        for allow_joining in [false, true] {
+            let error = identity.check_caller(&7u128.to_be_bytes(), FORMAT_VERSION - 1, allow_joining).unwrap_err();
             let numbers = [FORMAT_VERSION - 1, FORMAT_VERSION].map(|format| format!("format {format}"));
             assert!(
                 error.kind == ErrorKind::Unsupported && numbers.iter().all(|n| error.message.contains(n)),
@@ -121,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn a_caller_of_another_cluster_is_refused_by_name() {
+    fn a_caller_from_another_cluster_is_rejected_and_its_cluster_is_named() {
         let identity = ProcessIdentity::default();
         assert_eq!(identity.check_caller(&[1; 16], FORMAT_VERSION, false).unwrap_err().kind, ErrorKind::Unavailable);
         identity.set_cluster(ClusterId(7)).unwrap();

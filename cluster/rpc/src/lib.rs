@@ -1,19 +1,20 @@
-//! RPC between cluster members: channels, deadlines, fencing and the multiplexed Raft stream.
+//! RPC between cluster members. Every call carries a deadline, and is rejected if it comes from another cluster or
+//! format version.
 //!
-//! | module | owns |
+//! | module | contents |
 //! |---|---|
-//! | `bulk` | streams of bytes that nobody packs into messages, both sides |
-//! | [`caller`] | the seam to other members, as the rest of Docent sees it |
-//! | `deaths` | evidence that another member's process has ended |
-//! | [`guests`] | members told from everybody else before anything of them is read |
-//! | [`handler`] | the seam on the receiving side |
-//! | [`identity`] | who this process is, and the address book |
-//! | [`peers`] | the real [`PeerClient`]: pooled channels, one connection a class of traffic |
-//! | [`link`] | the multiplexed raft stream, client side; implements `docent_raft::GroupTransport` |
-//! | `scrape` | `GET /metrics` on an internal port |
-//! | [`server`] | the receiving side of everything |
-//! | `socket` | accepted connections, as tonic takes them |
-//! | [`wire`] | between envelopes and the domain |
+//! | [`peer_client`] | the [`PeerClient`] trait, through which Docent calls other members |
+//! | [`grpc_client`] | its gRPC implementation, with one connection per member and traffic class |
+//! | [`handler`] | the [`RpcHandler`] trait, which services implement |
+//! | [`server`] | the server of the internal port |
+//! | [`admission`] | the limits for callers that are not cluster members |
+//! | [`identity`] | this process's cluster and node ids, and the address book |
+//! | [`raft_transport`] | the client side of the multiplexed Raft streams |
+//! | `peer_exits` | detecting that another member's process has exited |
+//! | `bulk` | bulk reads over plain TCP |
+//! | `connection_router` | routing each accepted connection to the server for its protocol |
+//! | `metrics_endpoint` | `GET /metrics` and `GET /healthz` on the internal port |
+//! | `wire` | conversions between transport messages and Docent's results, errors and deadlines |
 
 pub mod admission;
 mod bulk;

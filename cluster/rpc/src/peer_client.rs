@@ -1,4 +1,5 @@
-//! The seam to other members. [`crate::GrpcPeerClient`] is the real one; tests of routing use fakes.
+//! The [`PeerClient`] trait for calls to other members. [`crate::GrpcPeerClient`] implements it, and routing tests use
+//! fakes.
 
 use bytes::Bytes;
 use docent_proto::internal::ServiceId;
@@ -7,22 +8,39 @@ use docent_types::{Error, NodeId, Result};
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 
-/// A stream of chunks.
+/// A streamed response body.
 pub type ChunkStream = BoxStream<'static, Result<Bytes, Error>>;
 
-/// A short answer, and bytes behind it in chunks of any length, as many as the answer says.
+/// The response to a bulk read: a short header, followed by raw bytes. Chunk boundaries are not preserved in transit,
+/// so the header must describe the layout of the bytes.
 pub struct BulkResponse {
     /// The response that precedes the chunks.
     pub header: Bytes,
     pub chunks: ChunkStream,
 }
 
-/// Calls other members. Nothing but [`PeerClient::read`] is tried again here: the caller knows what may be repeated.
+/// Calls other members. It retries nothing except [`PeerClient::read_bulk`], because only the caller knows what is safe
+/// to repeat.
 ///
-/// An error's kind says what happened: `Unavailable` means that nothing was sent; `Unknown` that the connection broke after the request
-/// was sent; `DeadlineExceeded` that no answer came in time. Every other kind is the callee's own.
+/// # Errors
+/// `Unavailable` means that the request was not executed, `Unknown` that the connection broke after it was sent, and
+/// `DeadlineExceeded` that no response arrived in time. Any other kind of error comes from the handler.
+///
+/// # Example
+/// ```
+/// use bytes::Bytes;
+/// use docent_proto::internal::ServiceId;
+/// use docent_rpc::PeerClient;
+/// use docent_runtime::Deadline;
+/// use docent_types::{NodeId, Result};
+/// use std::time::Duration;
+///
+/// async fn call_shard(client: &dyn PeerClient, node: NodeId, request: Bytes) -> Result<Bytes> {
+///     client.call(node, ServiceId::Shard, request, Deadline::after(Duration::from_secs(1))).await
+/// }
+/// ```
 pub trait PeerClient: Send + Sync + 'static {
-    /// One request, one reply.
+    /// Sends a request and returns its response.
     fn call(
         &self,
         to: NodeId,
@@ -31,7 +49,8 @@ pub trait PeerClient: Send + Sync + 'static {
         deadline: Deadline,
     ) -> BoxFuture<'static, Result<Bytes>>;
 
-    /// One request, a stream of replies. The deadline bounds the wait for the first; a stream that stalls is the caller's to bound.
+    /// Sends a request and returns a stream of responses. The deadline applies only to opening the stream, so the
+    /// caller must handle a stream that stalls.
     fn fetch(
         &self,
         to: NodeId,
@@ -40,8 +59,9 @@ pub trait PeerClient: Send + Sync + 'static {
         deadline: Deadline,
     ) -> BoxFuture<'static, Result<ChunkStream>>;
 
-    /// One request, an answer and bytes behind it, which are not copied into messages. The deadline bounds the wait for the answer. It may be asked twice,
-    /// where the connection of an earlier read was closed since.
+    /// Sends a request whose response is a header followed by raw bytes, which avoids the overhead of gRPC. The
+    /// deadline applies only to the header. The request must be idempotent, because it is sent again if a pooled
+    /// connection turns out to be closed.
     fn read_bulk(
         &self,
         to: NodeId,

@@ -1,7 +1,8 @@
-//! The multiplexed raft stream, client side: all groups of a node pair share one stream a lane, and urgent frames (votes, heartbeats)
-//! have a lane with a connection of its own, so that they never wait behind log entries, here or in a socket.
+//! The client side of the Raft transport. All groups on a pair of nodes share two multiplexed streams, each on its own
+//! connection: one for log entries, and a high-priority one so that votes and heartbeats never queue behind them.
 //!
-//! What waits for a slow member is bounded in bytes, and a frame that nobody waits for any more is not sent.
+//! The frames queued for a slow member are limited in number and size, and a frame whose call has timed out is not
+//! sent.
 
 use crate::admission;
 use crate::grpc_client::{GrpcPeerClient, TrafficClass, client};
@@ -15,26 +16,27 @@ use docent_runtime::{OnExit, Supervisor};
 use docent_types::NodeId;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
-use futures::{FutureExt, StreamExt};
+use futures::{FutureExt, StreamExt, TryStreamExt};
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::Status;
 use tonic::transport::Channel;
+use tonic::{Status, Streaming};
 
-/// Frames that may wait for one member's stream; beyond, calls fail at once and raft tries again.
+/// The maximum number of frames queued on one link. Further calls fail immediately, and Raft retries them.
 const MAX_QUEUED_FRAMES: usize = 4_096;
-/// Bytes of frames that may wait for one lane of a member; more wait with their callers. A larger frame goes alone.
+/// The maximum total size of the frames queued on one link. Further calls wait, and a larger frame is queued alone.
 const MAX_QUEUED_BYTES: usize = 4 << 20;
-/// Frames handed to the connection; their bytes still count.
+/// The number of frames buffered between a link's queue and its connection. They still count towards the size limit.
 const OUTBOUND_BUFFER_FRAMES: usize = 16;
-/// Pause after a failed connection, so that a dead member costs little.
+/// The pause after a stream has failed, which limits the cost of a dead member.
 const RECONNECT_DELAY: Duration = Duration::from_millis(100);
 
-/// Carries raft's messages; see `docent_raft::GroupTransport`.
+/// The gRPC implementation of [`GroupTransport`].
 #[derive(Clone)]
 pub struct RaftTransport {
     peers: GrpcPeerClient,
@@ -43,22 +45,24 @@ pub struct RaftTransport {
     peer_exits: PeerExitDetector,
 }
 
-/// By member and lane (urgent or not).
-type PeerLinks = BTreeMap<(u64, bool), Arc<PeerLink>>;
+/// The links by node id and traffic class.
+type PeerLinks = BTreeMap<(u64, TrafficClass), Arc<PeerLink>>;
 
-/// One lane to one member.
+/// One multiplexed stream to one member, with its queue and unanswered calls.
 struct PeerLink {
     node: u64,
-    is_high_priority: bool,
+    /// Either [`TrafficClass::Raft`] or [`TrafficClass::Log`].
+    traffic_class: TrafficClass,
     next_frame_id: AtomicU64,
     queue: mpsc::Sender<QueuedFrame>,
     byte_permits: Arc<Semaphore>,
-    /// Told when the member's other lane has broken.
+    /// Notifies the log link when the high-priority link to the same member has failed.
     reset_notify: Notify,
+    /// The calls that are waiting for a response, by frame id.
     pending_calls: Mutex<BTreeMap<u64, oneshot::Sender<Result<Bytes, TransportError>>>>,
 }
 
-/// A frame, and its part of the room until the connection takes it.
+/// A frame with its share of the link's byte permits, which is released when the connection takes the frame.
 struct QueuedFrame {
     frame: RaftFrame,
     _permit: OwnedSemaphorePermit,
@@ -71,38 +75,38 @@ impl QueuedFrame {
 }
 
 impl RaftTransport {
-    /// A transport over `peers`.
+    /// Creates a transport that uses the connections of `peers`.
     pub fn new(peers: GrpcPeerClient, supervisor: Supervisor) -> RaftTransport {
         RaftTransport { peers, supervisor, links: Arc::default(), peer_exits: PeerExitDetector::default() }
     }
 
-    fn link(&self, target: &RaftMember, is_urgent: bool) -> Arc<PeerLink> {
-        let mut links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
-        let link = links.entry((target.node, is_urgent)).or_insert_with(|| {
-            let (queue, frames) = mpsc::channel(MAX_QUEUED_FRAMES);
-            let link = Arc::new(PeerLink {
-                node: target.node,
-                is_high_priority: is_urgent,
-                next_frame_id: AtomicU64::new(0),
-                queue,
-                byte_permits: Arc::new(Semaphore::new(MAX_QUEUED_BYTES)),
-                reset_notify: Notify::new(),
-                pending_calls: Mutex::default(),
-            });
-            self.supervisor.spawn(
-                "raft link",
-                OnExit::Fatal,
-                run_link(self.clone(), link.clone(), target.addr.clone(), frames),
-            );
-            link
-        });
-        link.clone()
+    /// Returns the link to a member, starting it on first use.
+    fn link(&self, target: &RaftMember, traffic_class: TrafficClass) -> Arc<PeerLink> {
+        let mut links = self.links.lock();
+        links.entry((target.node, traffic_class)).or_insert_with(|| self.start_link(target, traffic_class)).clone()
     }
 
-    /// A member that does not answer pings on the quiet lane is gone, which the busy one would find out much later.
+    fn start_link(&self, target: &RaftMember, traffic_class: TrafficClass) -> Arc<PeerLink> {
+        let (queue, frames) = mpsc::channel(MAX_QUEUED_FRAMES);
+        let link = Arc::new(PeerLink {
+            node: target.node,
+            traffic_class,
+            next_frame_id: AtomicU64::new(0),
+            queue,
+            byte_permits: Arc::new(Semaphore::new(MAX_QUEUED_BYTES)),
+            reset_notify: Notify::new(),
+            pending_calls: Mutex::default(),
+        });
+        let task = run_link(self.clone(), link.clone(), target.addr.clone(), frames);
+        self.supervisor.spawn("raft link", OnExit::Fatal, task);
+        link
+    }
+
+    /// Fails the log link to a member whose high-priority link has failed. The log link has a longer ping timeout, so
+    /// by itself it would notice a dead member much later.
     fn reset_log_link(&self, node: u64) {
-        let links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(link) = links.get(&(node, false)) {
+        let links = self.links.lock();
+        if let Some(link) = links.get(&(node, TrafficClass::Log)) {
             link.reset_notify.notify_waiters();
         }
     }
@@ -113,132 +117,155 @@ impl PeerLink {
         TransportError::Unreachable { node: self.node, message: message.into() }
     }
 
-    fn traffic_class(&self) -> TrafficClass {
-        if self.is_high_priority { TrafficClass::Raft } else { TrafficClass::Log }
+    /// Queues a frame once there is space for it, and waits for its response.
+    async fn send_and_wait(
+        &self,
+        frame: RaftFrame,
+        response: oneshot::Receiver<Result<Bytes, TransportError>>,
+    ) -> Result<Bytes, TransportError> {
+        let permit_count = frame.body.len().min(MAX_QUEUED_BYTES) as u32;
+        let permit = self.byte_permits.clone().acquire_many_owned(permit_count).await;
+        let permit = permit.map_err(|_| self.unreachable_error("this process is shutting down"))?;
+        self.queue
+            .try_send(QueuedFrame { frame, _permit: permit })
+            .map_err(|_| self.unreachable_error("the send queue is full"))?;
+        response.await.unwrap_or_else(|_| Err(self.unreachable_error("the stream ended")))
     }
 
     fn is_pending(&self, id: u64) -> bool {
-        self.pending_calls.lock().unwrap_or_else(PoisonError::into_inner).contains_key(&id)
+        self.pending_calls.lock().contains_key(&id)
     }
 
+    /// Completes the call with this frame id, if it is still waiting.
     fn resolve(&self, id: u64, result: Result<Bytes, TransportError>) {
-        let waiter = self.pending_calls.lock().unwrap_or_else(PoisonError::into_inner).remove(&id);
+        let waiter = self.pending_calls.lock().remove(&id);
         if let Some(waiter) = waiter {
-            // A caller that no longer waits has dropped its end.
-            let _late = waiter.send(result);
+            // Sending fails if the caller has just timed out.
+            let _ = waiter.send(result);
         }
     }
 
-    /// Fails everything that waits: the stream they were on is gone.
+    /// Discards all queued frames and fails all pending calls, after the stream has failed.
     fn fail_all(&self, frames: &mut mpsc::Receiver<QueuedFrame>, message: &str) {
         while frames.try_recv().is_ok() {}
-        let waiting = std::mem::take(&mut *self.pending_calls.lock().unwrap_or_else(PoisonError::into_inner));
-        for waiter in waiting.into_values() {
-            let _late = waiter.send(Err(self.unreachable_error(message)));
+        let pending_calls = std::mem::take(&mut *self.pending_calls.lock());
+        for waiter in pending_calls.into_values() {
+            let _ = waiter.send(Err(self.unreachable_error(message)));
         }
     }
 }
 
-/// Removes the waiter of a call that ended without an answer.
+/// Removes a call from its link's pending calls if it fails, times out or is cancelled.
 struct PendingCallGuard {
     link: Arc<PeerLink>,
     id: u64,
-    is_finished: AtomicBool,
+    /// True if the call has succeeded, in which case it has already been removed.
+    is_finished: bool,
 }
 
 impl Drop for PendingCallGuard {
     fn drop(&mut self) {
-        if !self.is_finished.load(Ordering::Relaxed) {
-            self.link.pending_calls.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.id);
+        if !self.is_finished {
+            self.link.pending_calls.lock().remove(&self.id);
         }
     }
 }
 
-/// Connects when there is something to send, and again after each failure.
+/// Runs a link until shutdown. It opens a stream when there is a frame to send, and again after each failure.
 async fn run_link(
     transport: RaftTransport,
     link: Arc<PeerLink>,
     addr: String,
     mut frames: mpsc::Receiver<QueuedFrame>,
 ) -> docent_types::Result<()> {
-    let (peers, supervisor) = (&transport.peers, &transport.supervisor);
+    let RaftTransport { peers, supervisor, .. } = &transport;
     loop {
-        let first = tokio::select! {
-            first = frames.recv() => first,
+        let first_frame = tokio::select! {
+            frame = frames.recv() => frame,
             () = supervisor.cancelled() => None,
         };
-        let Some(first) = first else { return Ok(()) };
-        let broken = tokio::select! {
-            broken = run_stream(peers, &link, &addr, first, &mut frames) => broken,
+        let Some(first_frame) = first_frame else { return Ok(()) };
+        let reason = tokio::select! {
+            reason = run_stream(peers, &link, &addr, first_frame, &mut frames) => reason,
             () = link.reset_notify.notified() => {
-                peers.drop_connection(NodeId(link.node), Some(&addr), link.traffic_class());
-                "the member does not answer on its other connection".to_owned()
+                peers.drop_connection(NodeId(link.node), Some(&addr), link.traffic_class);
+                "its heartbeat connection failed".to_owned()
             }
             () = supervisor.cancelled() => return Ok(()),
         };
-        tracing::debug!(node = link.node, is_urgent = link.is_high_priority, reason = broken, "raft stream ended");
-        if link.is_high_priority {
+
+        tracing::debug!(node = link.node, traffic_class = ?link.traffic_class, reason, "raft stream ended");
+        if link.traffic_class == TrafficClass::Raft {
             transport.reset_log_link(link.node);
         }
-        link.fail_all(&mut frames, &broken);
+        link.fail_all(&mut frames, &reason);
         metrics::counter!("docent_rpc_raft_stream_failures_total").increment(1);
-        tokio::time::sleep(RECONNECT_DELAY).await; // a pause between attempts, not a wait for an event
+        tokio::time::sleep(RECONNECT_DELAY).await; // Between two connection attempts.
     }
 }
 
-/// One stream until it breaks; says why.
+/// Opens a stream, and sends frames and receives responses on it until it fails. Returns the reason for the failure.
 async fn run_stream(
     peers: &GrpcPeerClient,
     link: &PeerLink,
     addr: &str,
-    first: QueuedFrame,
+    first_frame: QueuedFrame,
     frames: &mut mpsc::Receiver<QueuedFrame>,
 ) -> String {
+    let channel = match peers.channel_to(NodeId(link.node), Some(addr), link.traffic_class) {
+        Ok(channel) => channel,
+        Err(error) => return error.to_string(),
+    };
     let (sender, outbound) = mpsc::channel(OUTBOUND_BUFFER_FRAMES);
     let outbound = ReceiverStream::new(outbound).map(QueuedFrame::into_frame as fn(QueuedFrame) -> RaftFrame);
-    let open = async {
-        let channel =
-            peers.channel_to(NodeId(link.node), Some(addr), link.traffic_class()).map_err(|error| error.to_string())?;
-        let request = admission::member_request(peers.identity(), outbound);
-        client(channel).raft(request).await.map_err(|status| status.message().to_owned())
-    };
-    let mut inbound = match open.await {
+    let mut inbound = match client(channel).raft(admission::member_request(peers.identity(), outbound)).await {
         Ok(response) => response.into_inner(),
-        Err(message) => return message,
+        Err(status) => return status.message().to_owned(),
     };
-    let send = async {
-        let mut frame = first;
-        loop {
-            // Given up while it waited: raft has sent it again, or will.
-            if link.is_pending(frame.frame.id) && sender.send(frame).await.is_err() {
-                return "the stream was closed".to_owned();
-            }
-            match frames.recv().await {
-                Some(next) => frame = next,
-                None => return "this process is shutting down".to_owned(),
-            }
-        }
-    };
-    let receive = async {
-        loop {
-            match inbound.message().await {
-                Ok(Some(reply)) if reply.error.is_empty() => link.resolve(reply.id, Ok(reply.body)),
-                Ok(Some(reply)) => {
-                    let message = String::from_utf8_lossy(&reply.error).into_owned();
-                    link.resolve(reply.id, Err(TransportError::Rejected { node: link.node, message }));
-                }
-                Ok(None) => return "the other side closed the stream".to_owned(),
-                Err(status) => return status.message().to_owned(),
-            }
-        }
-    };
+
     tokio::select! {
-        reason = send => reason,
-        reason = receive => reason,
+        reason = send_frames(link, first_frame, frames, &sender) => reason,
+        reason = receive_responses(link, &mut inbound) => reason,
     }
 }
 
-/// Sends the stream. It goes through a channel because the compiler cannot prove tonic's future `Send` over a boxed stream (rust#102211).
+/// Moves frames from the link's queue to its stream until that fails, and returns the reason.
+async fn send_frames(
+    link: &PeerLink,
+    first_frame: QueuedFrame,
+    frames: &mut mpsc::Receiver<QueuedFrame>,
+    outbound: &mpsc::Sender<QueuedFrame>,
+) -> String {
+    let mut queued = first_frame;
+    loop {
+        // Skip a frame whose call timed out in the queue. Raft sends a new one if it is still needed.
+        if link.is_pending(queued.frame.id) && outbound.send(queued).await.is_err() {
+            return "the stream was closed".to_owned();
+        }
+        match frames.recv().await {
+            Some(next) => queued = next,
+            None => return "this process is shutting down".to_owned(),
+        }
+    }
+}
+
+/// Completes pending calls with the responses on the stream until it fails, and returns the reason.
+async fn receive_responses(link: &PeerLink, inbound: &mut Streaming<RaftFrame>) -> String {
+    loop {
+        match inbound.message().await {
+            Ok(Some(reply)) if reply.error.is_empty() => link.resolve(reply.id, Ok(reply.body)),
+            Ok(Some(reply)) => {
+                let message = String::from_utf8_lossy(&reply.error).into_owned();
+                link.resolve(reply.id, Err(TransportError::Rejected { node: link.node, message }));
+            }
+            Ok(None) => return "the peer closed the stream".to_owned(),
+            Err(status) => return status.message().to_owned(),
+        }
+    }
+}
+
+/// Uploads a snapshot's chunks and returns the reply. They pass through a channel, because the compiler cannot prove
+/// that tonic's future is `Send` over a boxed stream (rust-lang/rust#102211).
 async fn upload_snapshot(
     identity: &ProcessIdentity,
     channel: Channel,
@@ -253,21 +280,23 @@ async fn upload_snapshot(
         }
     };
     let mut client = client(channel);
-    let (reply, ()) =
-        tokio::join!(client.snapshot(admission::member_request(identity, ReceiverStream::new(receiver))), feed);
+    let request = admission::member_request(identity, ReceiverStream::new(receiver));
+    let (reply, ()) = tokio::join!(client.snapshot(request), feed);
     reply.map(tonic::Response::into_inner)
 }
 
-/// The chunks on the wire. An error of the source ends the stream before its last chunk: the receiver sees that it was given up.
+/// Builds the messages of a snapshot upload: `first`, the data chunks, and an end marker. An error in `chunks` ends the
+/// stream without the marker, which tells the receiver that the upload was aborted.
 fn snapshot_chunks(
     first: SnapshotChunk,
     chunks: BoxStream<'static, Result<Bytes, TransportError>>,
 ) -> BoxStream<'static, SnapshotChunk> {
-    let last = SnapshotChunk { is_last: true, ..SnapshotChunk::default() };
+    let end_marker = SnapshotChunk { is_last: true, ..SnapshotChunk::default() };
     let data = chunks
-        .map(|chunk| chunk.ok().map(|data| SnapshotChunk { data, ..SnapshotChunk::default() }))
-        .chain(futures::stream::once(async { Some(last) }))
-        .scan((), |(), chunk| futures::future::ready(chunk));
+        .map_ok(|data| SnapshotChunk { data, ..SnapshotChunk::default() })
+        .chain(futures::stream::once(async { Ok(end_marker) }))
+        // Returning `None` from `scan` ends the stream at the first error.
+        .scan((), |(), chunk| futures::future::ready(chunk.ok()));
     futures::stream::once(async { first }).chain(data).boxed()
 }
 
@@ -278,16 +307,18 @@ impl GroupTransport for RaftTransport {
         group: u64,
         kind: RaftMessageKind,
         body: Bytes,
-        deadline: Duration,
+        timeout: Duration,
     ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
-        let link = self.link(target, kind.is_high_priority());
+        let traffic_class = if kind.is_high_priority() { TrafficClass::Raft } else { TrafficClass::Log };
+        let link = self.link(target, traffic_class);
         let cluster_id = self.peers.identity().cluster_id_bytes();
         let to_replica = target.replica;
         async move {
             let id = link.next_frame_id.fetch_add(1, Ordering::Relaxed);
             let (sender, receiver) = oneshot::channel();
-            link.pending_calls.lock().unwrap_or_else(PoisonError::into_inner).insert(id, sender);
-            let waiting = PendingCallGuard { link: link.clone(), id, is_finished: AtomicBool::new(false) };
+            link.pending_calls.lock().insert(id, sender);
+            let mut call_guard = PendingCallGuard { link: link.clone(), id, is_finished: false };
+
             let kind = u32::from(kind.to_wire());
             let frame = RaftFrame {
                 id,
@@ -299,27 +330,20 @@ impl GroupTransport for RaftTransport {
                 format: FORMAT_VERSION,
                 error: Bytes::new(),
             };
-            let answer = async {
-                let bytes = frame.body.len().min(MAX_QUEUED_BYTES) as u32;
-                let room = link.byte_permits.clone().acquire_many_owned(bytes).await;
-                let _room = room.map_err(|_| link.unreachable_error("the process is ending"))?;
-                link.queue
-                    .try_send(QueuedFrame { frame, _permit: _room })
-                    .map_err(|_| link.unreachable_error("its queue is full"))?;
-                receiver.await.unwrap_or_else(|_| Err(link.unreachable_error("the stream ended")))
-            };
-            let answer = tokio::time::timeout(deadline, answer).await;
-            waiting.is_finished.store(answer.as_ref().is_ok_and(Result::is_ok), Ordering::Relaxed);
-            answer.unwrap_or(Err(TransportError::TimedOut { node: link.node }))
+            let result = tokio::time::timeout(timeout, link.send_and_wait(frame, receiver))
+                .await
+                .unwrap_or(Err(TransportError::TimedOut { node: link.node }));
+            call_guard.is_finished = result.is_ok();
+            result
         }
         .boxed()
     }
 
     fn wait_for_peer_exit(&self, target: &RaftMember) -> BoxFuture<'static, ()> {
-        let mut deaths = self.peer_exits.subscribe(target, &self.peers, &self.supervisor);
+        let mut exit_count = self.peer_exits.subscribe(target, &self.peers, &self.supervisor);
         async move {
-            if deaths.changed().await.is_err() {
-                // Nobody looks any more: this process is shutting down.
+            if exit_count.changed().await.is_err() {
+                // The monitor has stopped because this process is shutting down, which says nothing about the peer.
                 std::future::pending::<()>().await;
             }
         }
@@ -332,27 +356,25 @@ impl GroupTransport for RaftTransport {
         group: u64,
         header: Bytes,
         chunks: BoxStream<'static, Result<Bytes, TransportError>>,
-        deadline: Duration,
+        timeout: Duration,
     ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
         let peers = self.peers.clone();
-        let (node, to_replica, addr) = (target.node, target.replica, target.addr.clone());
-        let stream = snapshot_chunks(
-            SnapshotChunk {
-                cluster_id: peers.identity().cluster_id_bytes(),
-                format: FORMAT_VERSION,
-                group,
-                to_replica,
-                header,
-                ..SnapshotChunk::default()
-            },
-            chunks,
-        );
+        let RaftMember { replica: to_replica, node, addr } = target.clone();
+        let first_chunk = SnapshotChunk {
+            cluster_id: peers.identity().cluster_id_bytes(),
+            format: FORMAT_VERSION,
+            group,
+            to_replica,
+            header,
+            ..SnapshotChunk::default()
+        };
+        let stream = snapshot_chunks(first_chunk, chunks);
         async move {
             let channel = match peers.channel_to(NodeId(node), Some(&addr), TrafficClass::Bulk) {
                 Ok(channel) => channel,
                 Err(error) => return Err(TransportError::Unreachable { node, message: error.message }),
             };
-            match tokio::time::timeout(deadline, upload_snapshot(peers.identity(), channel, stream)).await {
+            match tokio::time::timeout(timeout, upload_snapshot(peers.identity(), channel, stream)).await {
                 Ok(Ok(reply)) => crate::wire::reply_to_result(reply)
                     .map_err(|error| TransportError::Rejected { node, message: error.message }),
                 Ok(Err(status)) => Err(TransportError::Unreachable { node, message: status.message().to_owned() }),

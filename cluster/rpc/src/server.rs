@@ -1,4 +1,5 @@
-//! The receiving side: fences, bounds, hands on.
+//! The server of the internal port. It checks each request's cluster id, format version and deadline, and passes it to
+//! a service's handler or to Raft.
 
 use crate::admission::AdmissionService;
 use crate::bulk;
@@ -28,18 +29,19 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-/// Raft frames of one stream that are handled at the same time; more wait in the stream, which holds the sender back.
+/// The number of Raft frames per stream that are handled concurrently. Beyond it, flow control slows the sender down.
 const MAX_FRAMES_IN_FLIGHT: usize = 512;
-/// Calls that a member may give up before they were looked at: deadlines and hedges do that all at once in a stall, and h2 closes the
-/// connection beyond its own limit of 20.
+/// The number of calls that a client can cancel before the server has accepted them. During a stall, deadlines and
+/// hedging cancel many at once, and h2 would close the connection at its default of 20.
 const MAX_PENDING_RESETS: usize = 1_000;
-/// A connection is asked whether it lives after this silence and cut when it does not answer for as long again: without it the streams
-/// of a member that lost power hold their places until the kernel gives up.
+/// A connection is pinged after this idle time, and closed if it does not respond within the same time again. Otherwise
+/// the streams of a member that lost power would stay open until TCP times out.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
-/// Connections of training that wait for its runtime to take them; more are served with everything else.
+/// The number of training or bulk connections that can wait for the background runtime. Further training connections
+/// are served on the main runtime.
 const MAX_QUEUED_CONNECTIONS: usize = 16;
 
-/// Serves the members' interface of one process.
+/// The server for calls between cluster members. Clones share it.
 #[derive(Clone)]
 pub struct RpcServer {
     inner: Arc<RpcServerInner>,
@@ -53,7 +55,7 @@ struct RpcServerInner {
 }
 
 impl RpcServer {
-    /// A server with these handlers.
+    /// Creates a server with a handler for each service. Raft messages go to `raft`, and are rejected if it is `None`.
     pub fn new(
         supervisor: Supervisor,
         identity: Arc<ProcessIdentity>,
@@ -61,43 +63,52 @@ impl RpcServer {
         raft: Option<MultiRaft>,
     ) -> RpcServer {
         let handlers = handlers.into_iter().map(|(service, handler)| (service as u32, handler)).collect();
-        let raft = raft.map(OnceLock::from).unwrap_or_default();
-        RpcServer { inner: Arc::new(RpcServerInner { supervisor, identity, handlers, multi_raft: raft }) }
+        let multi_raft = raft.map(OnceLock::from).unwrap_or_default();
+        RpcServer { inner: Arc::new(RpcServerInner { supervisor, identity, handlers, multi_raft }) }
     }
 
-    /// Serves until the supervisor cancels: training's connections and bytes in bulk in the `background`, if there is one, and others here. `render` gives
-    /// the text of `GET /metrics`, where that is answered here.
-    pub fn serve(self, port: LimitedListener, background: &BackgroundRuntime, render: Option<MetricsRenderer>) {
+    /// Spawns the tasks that serve `listener` until shutdown. Training and bulk connections run on the `background`
+    /// runtime, and all others on the current one. If `render_metrics` is given, the port also serves `GET /metrics`.
+    pub fn serve(
+        self,
+        listener: LimitedListener,
+        background: &BackgroundRuntime,
+        render_metrics: Option<MetricsRenderer>,
+    ) {
         let supervisor = self.inner.supervisor.clone();
-        let runtime = background.handle().cloned().unwrap_or_else(Handle::current);
-        let (training, accepted) = mpsc::channel(MAX_QUEUED_CONNECTIONS);
-        let accepted = ReceiverStream::new(accepted).map(AcceptedConnection::move_to_current_runtime);
-        supervisor.spawn_on(&runtime, "training server", OnExit::Fatal, self.clone().serve_grpc(accepted));
-        let (bulk, accepted) = mpsc::channel(MAX_QUEUED_CONNECTIONS);
-        supervisor.spawn_on(&runtime, "bulk server", OnExit::Fatal, self.clone().serve_bulk(accepted));
-        let is_local = port.local_addr().is_ok_and(|addr| addr.ip().is_loopback());
-        let rest = connection_router::route_connections(
-            port,
-            training,
-            bulk,
-            render.map(|render| MetricsEndpoint { render, is_loopback_only: is_local }),
-        );
-        supervisor.spawn("internal server", OnExit::Fatal, self.serve_grpc(rest));
+        let background_runtime = background.handle().cloned().unwrap_or_else(Handle::current);
+
+        let (training_sender, training_receiver) = mpsc::channel(MAX_QUEUED_CONNECTIONS);
+        let training_connections =
+            ReceiverStream::new(training_receiver).map(AcceptedConnection::move_to_current_runtime);
+        let training_server = self.clone().serve_grpc(training_connections);
+        supervisor.spawn_on(&background_runtime, "training server", OnExit::Fatal, training_server);
+
+        let (bulk_sender, bulk_receiver) = mpsc::channel(MAX_QUEUED_CONNECTIONS);
+        supervisor.spawn_on(&background_runtime, "bulk server", OnExit::Fatal, self.clone().serve_bulk(bulk_receiver));
+
+        let is_loopback_only = listener.local_addr().is_ok_and(|addr| addr.ip().is_loopback());
+        let metrics_endpoint = render_metrics.map(|render| MetricsEndpoint { render, is_loopback_only });
+        let connections =
+            connection_router::route_connections(listener, training_sender, bulk_sender, metrics_endpoint);
+        supervisor.spawn("internal server", OnExit::Fatal, self.serve_grpc(connections));
     }
 
+    /// Spawns a task for each bulk connection until shutdown.
     async fn serve_bulk(self, mut connections: mpsc::Receiver<AcceptedConnection>) -> Result<()> {
         let supervisor = self.inner.supervisor.clone();
-        while let Some(accepted) = tokio::select! {
-            accepted = connections.recv() => accepted,
-            () = supervisor.cancelled() => None,
-        } {
+        loop {
+            let accepted = tokio::select! {
+                accepted = connections.recv() => accepted,
+                () = supervisor.cancelled() => None,
+            };
+            let Some(accepted) = accepted else { return Ok(()) };
             supervisor.spawn_cancellable("bulk read", OnExit::Log, bulk::serve(self.clone(), accepted));
         }
-        Ok(())
     }
 
     async fn serve_grpc(self, connections: impl Stream<Item = io::Result<AcceptedConnection>>) -> Result<()> {
-        let stop = self.inner.supervisor.clone();
+        let supervisor = self.inner.supervisor.clone();
         let identity = self.inner.identity.clone();
         let service = InternalServer::new(self)
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
@@ -114,8 +125,8 @@ impl RpcServer {
             served = server.serve_with_incoming(service, connections) => {
                 served.map_err(|error| Error::new(ErrorKind::Internal, format!("the internal server failed: {error}")))
             }
-            // Streams of other members never end by themselves: they are cut, and their owners connect elsewhere.
-            () = stop.cancelled() => Ok(()),
+            // A graceful shutdown would wait forever for other members' long-lived streams, so drop them.
+            () = supervisor.cancelled() => Ok(()),
         }
     }
 
@@ -123,22 +134,29 @@ impl RpcServer {
     pub(crate) fn open_envelope(&self, envelope: Envelope) -> Result<(Arc<dyn RpcHandler>, Bytes, Deadline)> {
         let is_coordinator = envelope.service == ServiceId::Coordinator as u32;
         self.inner.identity.check_caller(&envelope.cluster_id, envelope.format, is_coordinator)?;
-        let handler = self.inner.handlers.get(&envelope.service).cloned().ok_or_else(|| {
-            let name = ServiceId::from_number(envelope.service).map(|service| format!("{service:?}"));
-            let name = name.unwrap_or_else(|| envelope.service.to_string());
-            Error::new(ErrorKind::Unsupported, format!("this process does not serve {name}"))
-        })?;
+
+        let Some(handler) = self.inner.handlers.get(&envelope.service).cloned() else {
+            let name = match ServiceId::from_number(envelope.service) {
+                Some(service) => format!("{service:?}"),
+                None => envelope.service.to_string(),
+            };
+            return Err(Error::new(ErrorKind::Unsupported, format!("this process does not serve {name}")));
+        };
+
         let deadline = wire::envelope_deadline(&envelope);
-        match deadline.has_passed() {
-            // Not `DeadlineExceeded`: nothing was done, and the caller may say so.
-            true => Err(Error::new(ErrorKind::Unavailable, "the deadline was over on arrival")),
-            false => Ok((handler, envelope.body, deadline)),
+        if deadline.has_passed() {
+            // Unlike `DeadlineExceeded`, `Unavailable` tells the caller that the request had no effect.
+            return Err(Error::new(
+                ErrorKind::Unavailable,
+                "the request's deadline had already passed when it arrived",
+            ));
         }
+        Ok((handler, envelope.body, deadline))
     }
 
-    /// Whether these are the bytes of this process's cluster.
-    pub(crate) fn is_member(&self, cluster: &[u8]) -> bool {
-        self.inner.identity.cluster().is_some_and(|ours| ours.0.to_be_bytes() == cluster)
+    /// Returns true if `cluster_id` is this process's cluster id in big-endian bytes.
+    pub(crate) fn is_member(&self, cluster_id: &[u8]) -> bool {
+        self.inner.identity.cluster().is_some_and(|cluster| cluster.0.to_be_bytes() == cluster_id)
     }
 
     fn raft(&self) -> Result<&MultiRaft> {
@@ -148,24 +166,28 @@ impl RpcServer {
             .ok_or_else(|| Error::new(ErrorKind::Unavailable, "this process hosts no raft groups yet"))
     }
 
+    /// Handles one Raft frame and returns the response frame, which has the same id.
     async fn handle_raft_frame(&self, frame: RaftFrame) -> RaftFrame {
         let id = frame.id;
-        let handled = async {
-            self.inner.identity.check_caller(&frame.cluster_id, frame.format, false).map_err(|error| error.message)?;
-            let kind = u8::try_from(frame.kind).ok().and_then(RaftMessageKind::from_wire);
-            let kind = kind.ok_or_else(|| format!("unknown raft message kind {}: run a newer docent", frame.kind))?;
-            let host = self.raft().map_err(|error| error.message)?;
-            host.handle_message(frame.group, frame.to_replica, kind, frame.body)
-                .await
-                .map_err(|error| error.to_string())
-        };
-        match handled.await {
+        match self.dispatch_raft_frame(frame).await {
             Ok(body) => RaftFrame { id, body, ..RaftFrame::default() },
             Err(message) => RaftFrame { id, error: Bytes::from(message), ..RaftFrame::default() },
         }
     }
 
-    /// Handles the frames of one stream, many at a time: a slow group never stands before another.
+    async fn dispatch_raft_frame(&self, frame: RaftFrame) -> Result<Bytes, String> {
+        self.inner.identity.check_caller(&frame.cluster_id, frame.format, false).map_err(|error| error.message)?;
+        let Some(kind) = u8::try_from(frame.kind).ok().and_then(RaftMessageKind::from_wire) else {
+            return Err(format!("unknown raft message kind {}: run a newer docent", frame.kind));
+        };
+        let multi_raft = self.raft().map_err(|error| error.message)?;
+        multi_raft
+            .handle_message(frame.group, frame.to_replica, kind, frame.body)
+            .await
+            .map_err(|error| error.to_string())
+    }
+
+    /// Handles the frames of one stream concurrently, so that a slow group does not delay the others.
     async fn handle_raft_stream(
         self,
         mut inbound: Streaming<RaftFrame>,
@@ -175,16 +197,18 @@ impl RpcServer {
         loop {
             let frame = tokio::select! {
                 frame = inbound.message() => frame,
-                // A living peer's stream does not end by itself.
+                // A live peer never ends its stream, so shutdown must interrupt the wait.
                 () = self.inner.supervisor.cancelled() => break,
             };
             let Ok(Some(frame)) = frame else { break };
             let Ok(permit) = permits.clone().acquire_owned().await else { break };
-            let (server, replies) = (self.clone(), replies.clone());
+
+            let server = self.clone();
+            let replies = replies.clone();
             self.inner.supervisor.spawn("raft frame", OnExit::Log, async move {
                 let reply = server.handle_raft_frame(frame).await;
-                // A sender that is gone has failed its own calls.
-                let _gone = replies.send(Ok(reply)).await;
+                // Sending fails if the stream has closed, in which case the peer has already failed the call.
+                let _ = replies.send(Ok(reply)).await;
                 drop(permit);
                 Ok(())
             });
@@ -192,27 +216,35 @@ impl RpcServer {
         Ok(())
     }
 
+    /// Receives a snapshot upload, whose first message holds the header, and passes it to Raft.
     async fn receive_snapshot(&self, mut inbound: Streaming<SnapshotChunk>) -> Result<Bytes> {
-        let gone = |status: Status| {
+        let first = inbound.message().await.map_err(|status| {
             Error::new(ErrorKind::Unavailable, format!("the snapshot stream broke: {}", status.message()))
-        };
-        let first = inbound.message().await.map_err(gone)?;
+        })?;
         let first = first.ok_or_else(|| Error::new(ErrorKind::Invalid, "the snapshot stream is empty"))?;
         self.inner.identity.check_caller(&first.cluster_id, first.format, false)?;
-        let chunks = futures::stream::unfold(Some(inbound), |inbound| async move {
-            let mut inbound = inbound?;
-            let given_up = |message: String| TransportError::Unreachable { node: 0, message };
-            match inbound.message().await {
-                Ok(Some(chunk)) if chunk.is_last => None,
-                Ok(Some(chunk)) => Some((Ok(chunk.data), Some(inbound))),
-                Ok(None) => Some((Err(given_up("the sender gave up".to_owned())), None)),
-                Err(status) => Some((Err(given_up(status.message().to_owned())), None)),
-            }
-        });
-        let host = self.raft()?;
-        let installed = host.handle_snapshot(first.group, first.to_replica, first.header, chunks.boxed()).await;
+
+        let chunks = snapshot_data(inbound);
+        let installed = self.raft()?.handle_snapshot(first.group, first.to_replica, first.header, chunks).await;
         installed.map_err(|error| Error::new(ErrorKind::Unavailable, error.to_string()))
     }
+}
+
+/// Returns the data of a snapshot upload's remaining messages. If they end without the end marker, the last item is
+/// an error.
+fn snapshot_data(inbound: Streaming<SnapshotChunk>) -> BoxStream<'static, Result<Bytes, TransportError>> {
+    let chunks = futures::stream::unfold(Some(inbound), |inbound| async move {
+        let mut inbound = inbound?;
+        let message = match inbound.message().await {
+            Ok(Some(chunk)) if chunk.is_last => return None,
+            Ok(Some(chunk)) => return Some((Ok(chunk.data), Some(inbound))),
+            Ok(None) => "the sender aborted the snapshot".to_owned(),
+            Err(status) => status.message().to_owned(),
+        };
+        // An upload does not name its sender, so the node id is unknown.
+        Some((Err(TransportError::Unreachable { node: 0, message }), None))
+    });
+    chunks.boxed()
 }
 
 #[tonic::async_trait]

@@ -1,4 +1,4 @@
-//! Between envelopes and the domain: errors, status codes, deadlines.
+//! Flow-control settings, and conversions between transport messages and Docent's results, errors and deadlines.
 
 use bytes::Bytes;
 use docent_proto::internal::ServiceId;
@@ -10,20 +10,21 @@ use tonic::{Code, Status};
 
 use crate::identity::ProcessIdentity;
 
-/// Largest HTTP/2 frame: a chunk of a part takes two, instead of the 64 that 16 KiB would make.
+/// The maximum HTTP/2 frame size. A 1 MiB chunk then takes two frames, instead of 64 at the default of 16 KiB.
 pub(crate) const MAX_FRAME_BYTES: u32 = 512 << 10;
-/// The flow-control window for bulk streams, in bytes. Small, because queries wait behind data in flight (decision
-/// 0028). Enough for 2 Gbit/s per stream at a 1 ms round trip.
+/// The HTTP/2 flow-control window for bulk streams. It is small, because queries queue behind data in flight (decision
+/// 0028), but it still allows 2 Gbit/s per stream at a round trip of 1 ms.
 pub(crate) const BULK_WINDOW_BYTES: u32 = 256 << 10;
-/// As [`BULK_WINDOW_BYTES`], of training. A server knows training's connections by it (decision 0029), so no other class may have it.
+/// The flow-control window for training. The server recognizes training connections by this exact value (decision
+/// 0029), so no other traffic class may use it.
 pub(crate) const TRAINING_WINDOW_BYTES: u32 = 257 << 10;
-/// As [`BULK_WINDOW_BYTES`], of everything else.
+/// The flow-control window for all other traffic.
 pub(crate) const DEFAULT_WINDOW_BYTES: u32 = 4 << 20;
 
 /// The format version that this process sends with every message.
 pub(crate) const FORMAT_VERSION: u32 = codec::FORMAT_VERSION as u32;
 
-/// The envelope of a request.
+/// Wraps a request body with this process's cluster id and format version, and the time left until the deadline.
 pub(crate) fn build_envelope(
     identity: &ProcessIdentity,
     service: ServiceId,
@@ -40,12 +41,12 @@ pub(crate) fn build_envelope(
     }
 }
 
-/// The callee's view of the caller's deadline.
+/// Returns the caller's deadline on this process's clock. The time spent in transit is not subtracted.
 pub(crate) fn envelope_deadline(envelope: &Envelope) -> Deadline {
     Deadline::after(Duration::from_millis(u64::from(envelope.deadline_ms)))
 }
 
-/// A result as a reply.
+/// Encodes a handler's result as a reply.
 pub(crate) fn result_to_reply(result: Result<Bytes>) -> Reply {
     let outcome = match result {
         Ok(body) => Outcome::Body(body),
@@ -54,33 +55,36 @@ pub(crate) fn result_to_reply(result: Result<Bytes>) -> Reply {
     Reply { outcome: Some(outcome) }
 }
 
-/// A reply as a result.
+/// Decodes a reply into the handler's result.
 pub(crate) fn reply_to_result(reply: Reply) -> Result<Bytes> {
     match reply.outcome {
         Some(Outcome::Body(body)) => Ok(body),
         Some(Outcome::Error(bytes)) => {
-            Err(codec::decode("another member's answer", &bytes).unwrap_or_else(|error| error))
+            Err(codec::decode("another member's error response", &bytes).unwrap_or_else(|error| error))
         }
         None => Err(Error::new(ErrorKind::Corrupt, "a reply has neither body nor error")),
     }
 }
 
-/// Converts a failed call's status to an error: `Unavailable` only if nothing can have been sent.
+/// Converts the status of a failed call to an error. The kind is `Unavailable` only if the request cannot have been
+/// sent.
 pub(crate) fn status_to_error(to: impl std::fmt::Display, status: &Status) -> Error {
-    let mut source = std::error::Error::source(status);
-    let mut never_connected = false;
-    while let Some(error) = source {
-        never_connected |= error.is::<tonic::ConnectError>();
-        source = error.source();
+    if is_connect_error(status) {
+        return Error::new(ErrorKind::Unavailable, format!("node {to} is unreachable"));
     }
     match status.code() {
-        _ if never_connected => Error::new(ErrorKind::Unavailable, format!("node {to} is unreachable")),
         Code::DeadlineExceeded | Code::Cancelled => {
-            Error::new(ErrorKind::DeadlineExceeded, format!("node {to} did not answer in time"))
+            Error::new(ErrorKind::DeadlineExceeded, format!("node {to} did not respond in time"))
         }
         Code::ResourceExhausted | Code::OutOfRange => {
             Error::new(ErrorKind::Invalid, format!("a message to node {to} is too large: {}", status.message()))
         }
         _ => Error::new(ErrorKind::Unknown, format!("the connection to node {to} broke: {}", status.message())),
     }
+}
+
+/// Returns true if the call failed because no connection could be made.
+fn is_connect_error(status: &Status) -> bool {
+    let mut causes = std::iter::successors(std::error::Error::source(status), |error| error.source());
+    causes.any(|error| error.is::<tonic::ConnectError>())
 }

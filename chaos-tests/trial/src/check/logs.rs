@@ -51,8 +51,8 @@ const EXPECTED_LOG_LINES: &[(&str, LogLineCause)] = &[
     ("a training session is ended to make room for another", ANY_FAULT_OR_OPERATOR),
     ("model version cannot be staged on this node", ANY_FAULT_OR_OPERATOR),
     ("could not delete a replica; retrying", ANY_FAULT_OR_OPERATOR),
-    ("no snapshot now; it is tried again", ANY_FAULT),
-    ("no purge now; it is tried again", ANY_FAULT),
+    ("cannot build a raft snapshot; will retry", ANY_FAULT),
+    ("cannot purge the raft log; will retry", ANY_FAULT),
     ("the journal stops", WRITE_FAILURES),
     ("cannot go on", CORRUPTION_FAULTS),
     ("the disk is full: this node rejects writes but serves reads", LogLineCause::Kinds(&[FaultKind::DiskFull])),
@@ -142,7 +142,7 @@ mod tests {
 
     #[test]
     fn a_line_that_a_fault_explains_passes_only_after_it() {
-        let line = "WARN no snapshot now; it is tried again group=3";
+        let line = "WARN cannot build a raft snapshot; will retry group=3";
         let mut builder = HistoryBuilder::new();
         builder.observe(5, log(LogLevel::Warn, line));
         assert_eq!(violation_kinds(&check(&builder.history, &Expectations::default())), ["unexpected warn"]);

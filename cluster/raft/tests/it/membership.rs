@@ -97,7 +97,7 @@ async fn a_survivor_of_a_lost_majority_goes_on_alone_and_grows_again() {
     }
     let end = survivor.group.status().last_index.unwrap();
     let refused = survivor.multi_raft.force_sole_voter(GROUP, &member(1), end + 1).await.unwrap_err();
-    assert!(refused.to_string().contains("look again"), "{refused}");
+    assert!(refused.to_string().contains("inspect the replicas again"), "{refused}");
     let index = survivor.multi_raft.force_sole_voter(GROUP, &member(1), end).await.unwrap();
     assert_eq!(index, end + 1);
     let machine = survivor.stop(&cluster.net).await;

@@ -1,4 +1,4 @@
-//! Old segments go away, and nothing that counts goes with them.
+//! Garbage collection deletes old segments without losing live records.
 
 use bytes::Bytes;
 use docent_runtime::disk::{CrashKind, MemDisk};
@@ -10,7 +10,7 @@ fn purge(log: &docent_journal::GroupLog, through: u64) {
 }
 
 #[test]
-fn segments_whose_records_are_all_dead_are_unlinked() {
+fn segments_without_live_records_are_deleted() {
     let disk = MemDisk::new();
     let journal = open(&disk);
     let log = journal.group(1);
@@ -28,15 +28,16 @@ fn segments_whose_records_are_all_dead_are_unlinked() {
 }
 
 #[test]
-fn a_laggard_group_cannot_pin_old_segments() {
+fn an_idle_group_does_not_prevent_the_deletion_of_old_segments() {
     let disk = MemDisk::new();
     let journal = open(&disk);
-    let (lazy, busy) = (journal.group(1), journal.group(2));
-    append(&lazy, 5, 9);
-    wait(|done| lazy.save_vote(Bytes::from_static(b"vote"), done)).unwrap();
-    wait(|done| lazy.save_committed(Bytes::from_static(b"committed"), Some(done))).unwrap();
-    purge(&lazy, 6);
-    let before = lazy.state();
+    let idle = journal.group(1);
+    let busy = journal.group(2);
+    append(&idle, 5, 9);
+    wait(|done| idle.save_vote(Bytes::from_static(b"vote"), done)).unwrap();
+    wait(|done| idle.save_committed(Bytes::from_static(b"committed"), Some(done))).unwrap();
+    purge(&idle, 6);
+    let before = idle.state();
     for round in 0..60 {
         let from = 1 + round * 20;
         append(&busy, from, from + 19);
@@ -44,17 +45,17 @@ fn a_laggard_group_cannot_pin_old_segments() {
         assert!(segments(&disk).len() <= 7, "round {round}: {} segments", segments(&disk).len());
     }
     assert!(!segments(&disk)[0].ends_with("0000000000000001.journal"));
-    assert_eq!(lazy.state(), before);
-    assert_eq!(lazy.read(7..10).unwrap(), entries(7, 9, 100));
-    append(&lazy, 10, 11);
+    assert_eq!(idle.state(), before);
+    assert_eq!(idle.read(7..10).unwrap(), entries(7, 9, 100));
+    append(&idle, 10, 11);
     disk.crash(CrashKind::DropUnsynced);
-    drop((lazy, busy, journal));
-    let lazy = open(&disk).group(1);
+    drop((idle, busy, journal));
+    let idle = open(&disk).group(1);
     assert_eq!(
-        (lazy.state().vote, lazy.state().purged, lazy.state().first_index),
+        (idle.state().vote, idle.state().purged, idle.state().first_index),
         (before.vote, before.purged, before.first_index)
     );
-    assert_eq!(lazy.read(7..12).unwrap(), entries(7, 11, 100));
+    assert_eq!(idle.read(7..12).unwrap(), entries(7, 11, 100));
 }
 
 #[test]

@@ -9,7 +9,7 @@ use docent_runtime::disk::{CrashKind, Disk, MemDisk};
 
 use crate::{append, completion_channel, entries, open, options, segments, wait};
 
-/// The byte offset of `needle` in the file.
+/// Returns the byte offset of `needle` in the file.
 fn find(disk: &MemDisk, path: &Path, needle: &[u8]) -> u64 {
     let file = disk.open(path).unwrap();
     let mut bytes = vec![0; file.size().unwrap() as usize];
@@ -22,21 +22,21 @@ fn vote(journal: &Journal, group: u64, vote: &'static [u8]) -> Result<(), Journa
 }
 
 #[test]
-fn a_torn_tail_is_cut_and_what_was_answered_stays() {
+fn a_torn_tail_is_discarded_and_acknowledged_writes_survive() {
     for seed in 0..50 {
         let disk = MemDisk::new();
         let journal = open(&disk);
         let log = journal.group(1);
         append(&log, 1, 5);
         disk.hold_syncs(true);
-        let (done, answer) = completion_channel();
+        let (done, completion) = completion_channel();
         let writes = disk.write_count();
         log.append(entries(6, 20, 300), done);
         while disk.write_count() == writes {
             std::thread::yield_now();
         }
         disk.crash(CrashKind::Tear(seed));
-        assert!(answer.recv().unwrap().is_err());
+        assert!(completion.recv().unwrap().is_err());
         drop((log, journal));
         let journal = open(&disk);
         let log = journal.group(1);
@@ -51,38 +51,39 @@ fn a_torn_tail_is_cut_and_what_was_answered_stays() {
 }
 
 #[test]
-fn what_was_cut_off_never_comes_back() {
+fn records_in_a_discarded_tail_never_reappear() {
     let mut aligned = 0;
     for seed in 0..100 {
         let disk = MemDisk::new();
         let journal = open(&disk);
         append(&journal.group(1), 1, 5);
         disk.hold_syncs(true);
-        let (done, answer) = completion_channel();
+        let (done, completion) = completion_channel();
         let writes = disk.write_count();
         journal.group(1).append(entries(6, 9, 300), done);
         while disk.write_count() == writes {
             std::thread::yield_now();
         }
         disk.crash(CrashKind::Tear(seed));
-        answer.recv().unwrap().unwrap_err();
+        completion.recv().unwrap().unwrap_err();
         drop(journal);
         let journal = open(&disk);
         if journal.group(1).state().last_entry != Some((5, 1)) {
             continue;
         }
         aligned += 1;
-        // With the sync-floor before it (48 bytes) it ends where the torn entry 6 ended and entry 7 may still lie.
+        // With the 48-byte sync-floor record before it, the new entry ends exactly where the torn entry 6 did. If
+        // recovery had not zeroed the tail, the old entry 7 could reappear there.
         wait(|done| journal.group(1).append(entries(6, 6, 300 - 48), done)).unwrap();
         disk.crash(CrashKind::DropUnsynced);
         drop(journal);
         assert_eq!(open(&disk).group(1).state().last_entry, Some((6, 1)), "seed {seed}");
     }
-    assert!(aligned > 10, "the case was hardly met: {aligned}");
+    assert!(aligned > 10, "too few seeds reached the tested case: {aligned}");
 }
 
 #[test]
-fn a_damaged_payload_quarantines_its_group_alone() {
+fn a_corrupt_payload_quarantines_only_its_own_group() {
     let disk = MemDisk::new();
     let journal = open(&disk);
     append(&journal.group(1), 1, 5);
@@ -94,9 +95,9 @@ fn a_damaged_payload_quarantines_its_group_alone() {
     let journal = open(&disk);
     assert!(journal.group(3).state().quarantine_reason.unwrap().contains("0000000000000001.journal"));
     assert!(matches!(vote(&journal, 3, b"v"), Err(JournalError::Quarantined { group: 3, .. })));
-    for sound in [1, 2] {
-        assert_eq!(journal.group(sound).state().quarantine_reason, None);
-        append(&journal.group(sound), 6, 6);
+    for intact_group in [1, 2] {
+        assert_eq!(journal.group(intact_group).state().quarantine_reason, None);
+        append(&journal.group(intact_group), 6, 6);
     }
     wait(|done| journal.remove_group(3, done)).unwrap();
     vote(&journal, 3, b"a new life").unwrap();
@@ -106,7 +107,7 @@ fn a_damaged_payload_quarantines_its_group_alone() {
 }
 
 #[test]
-fn a_damaged_head_quarantines_every_group_that_cannot_prove_it_lost_nothing() {
+fn a_corrupt_header_quarantines_every_group_that_may_have_lost_a_record() {
     let disk = MemDisk::new();
     let journal = open(&disk);
     append(&journal.group(1), 1, 3);
@@ -117,19 +118,19 @@ fn a_damaged_head_quarantines_every_group_that_cannot_prove_it_lost_nothing() {
     vote(&journal, 2, b"a later one").unwrap();
     journal.close();
     let path = segments(&disk).remove(0);
-    // The group number in the head, 48 bytes before the payload.
+    // Corrupt the group id, which is 8 bytes into the 48-byte header.
     disk.corrupt(&path, find(&disk, &path, b"the damaged one") - 40, 1);
     let journal = open(&disk);
     let quarantined = |group| journal.group(group).state().quarantine_reason.is_some();
-    assert!(!quarantined(1), "its next record carried the next sequence");
-    assert!(!quarantined(5), "it began after the damage");
+    assert!(!quarantined(1), "its next record has the expected sequence number");
+    assert!(!quarantined(5), "its first record comes after the corruption");
     assert!(quarantined(2), "its next record shows the gap");
-    assert!(quarantined(4), "the lost record could have been its");
+    assert!(quarantined(4), "the lost record could have belonged to it");
     assert_eq!(journal.group(1).read(1..7).unwrap(), entries(1, 6, 100));
 }
 
 #[test]
-fn damage_to_a_purged_entry_harms_nobody() {
+fn corruption_of_a_purged_entry_is_harmless() {
     let disk = MemDisk::new();
     let journal = open(&disk);
     let log = journal.group(1);
@@ -144,20 +145,20 @@ fn damage_to_a_purged_entry_harms_nobody() {
 }
 
 #[test]
-fn damage_behind_the_sync_floor_is_not_taken_for_a_torn_tail() {
+fn corruption_below_the_sync_floor_is_not_mistaken_for_a_torn_tail() {
     let disk = MemDisk::new();
     let journal = open(&disk);
     append(&journal.group(1), 1, 5);
     journal.close();
     let path = segments(&disk).remove(0);
-    // The last record of the last segment, head and all: without the floor this looks torn.
-    let at = find(&disk, &path, &[5; 100]);
-    (at - 48..at + 100).for_each(|byte| disk.corrupt(&path, byte, 0xFF));
+    // Corrupt all of the last entry. Without the sync-floor record after it, this would look like a torn tail.
+    let offset = find(&disk, &path, &[5; 100]);
+    (offset - 48..offset + 100).for_each(|byte| disk.corrupt(&path, byte, 0xFF));
     assert!(open(&disk).group(1).state().quarantine_reason.is_some());
 }
 
 #[test]
-fn damage_found_while_reading_quarantines_then() {
+fn corruption_found_by_a_read_quarantines_the_group() {
     let disk = MemDisk::new();
     let journal = open(&disk);
     let log = journal.group(1);
@@ -169,7 +170,7 @@ fn damage_found_while_reading_quarantines_then() {
 }
 
 #[test]
-fn a_missing_segment_quarantines() {
+fn a_missing_segment_quarantines_the_affected_groups() {
     let disk = MemDisk::new();
     let journal = open(&disk);
     (0..10).for_each(|run| append(&journal.group(1), 1 + run * 20, 20 + run * 20));
@@ -180,7 +181,7 @@ fn a_missing_segment_quarantines() {
     disk.remove(&paths[1]).unwrap();
     let journal = open(&disk);
     assert!(journal.group(1).state().quarantine_reason.is_some());
-    assert!(journal.group(2).state().quarantine_reason.is_none(), "it began after the damage");
+    assert!(journal.group(2).state().quarantine_reason.is_none(), "its first record comes after the gap");
 }
 
 #[test]
@@ -190,14 +191,16 @@ fn a_failed_sync_fails_every_waiting_and_later_call() {
     let log = journal.group(1);
     append(&log, 1, 2);
     disk.fail_syncs_after(0);
-    let answers: Vec<_> = (3..10)
+    let completions: Vec<_> = (3..10)
         .map(|index| {
-            let (done, answer) = completion_channel();
+            let (done, completion) = completion_channel();
             log.append(entries(index, index, 10), done);
-            answer
+            completion
         })
         .collect();
-    assert!(answers.iter().all(|answer| answer.recv().unwrap().unwrap_err().kind() == JournalErrorKind::Fatal));
+    assert!(
+        completions.iter().all(|completion| completion.recv().unwrap().unwrap_err().kind() == JournalErrorKind::Fatal)
+    );
     let error = vote(&journal, 2, b"v").unwrap_err();
     assert!(matches!(&error, JournalError::Poisoned { reason } if reason.contains("injected")), "{error}");
     assert!(journal.failure().is_some());
@@ -210,7 +213,7 @@ fn a_failed_sync_fails_every_waiting_and_later_call() {
 }
 
 #[test]
-fn a_full_disk_is_told_early_and_then_by_name() {
+fn a_full_disk_is_reported_before_writes_fail_with_disk_full() {
     let disk = MemDisk::new();
     let journal = open(&disk);
     let log = journal.group(1);
@@ -240,7 +243,7 @@ fn a_full_disk_is_told_early_and_then_by_name() {
 }
 
 #[test]
-fn a_newer_format_is_refused_by_name_and_left_alone() {
+fn a_segment_with_a_newer_format_is_named_in_the_error_and_not_modified() {
     let disk = MemDisk::new();
     let journal = open(&disk);
     append(&journal.group(1), 1, 100);
@@ -259,7 +262,7 @@ fn a_newer_format_is_refused_by_name_and_left_alone() {
 }
 
 #[test]
-fn a_segment_whose_creation_was_cut_short_is_no_damage() {
+fn an_interrupted_segment_creation_is_not_corruption() {
     let disk = MemDisk::new();
     let journal = open(&disk);
     append(&journal.group(1), 1, 3);
@@ -270,9 +273,9 @@ fn a_segment_whose_creation_was_cut_short_is_no_damage() {
     append(&journal.group(1), 4, 100);
 }
 
-/// Found by the model: the name was durable only if the process that made it lived on.
+/// Regression test. If the process was killed before syncing the directory, a later power loss removed the segment.
 #[test]
-fn a_segment_named_just_before_a_kill_is_not_lost_with_its_name() {
+fn a_segment_created_just_before_a_kill_survives_a_later_power_loss() {
     let disk = MemDisk::new();
     disk.fail_syncs_after(2);
     let error = Journal::open(options(), Arc::new(disk.process_handle())).err().unwrap();
@@ -286,7 +289,7 @@ fn a_segment_named_just_before_a_kill_is_not_lost_with_its_name() {
 }
 
 #[test]
-fn no_bytes_on_disk_make_the_journal_panic() {
+fn random_corruption_never_causes_a_panic() {
     let disk = MemDisk::new();
     let journal = open(&disk);
     (0..3).for_each(|run| append(&journal.group(1), 1 + run * 40, 40 + run * 40));

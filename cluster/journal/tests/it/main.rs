@@ -1,6 +1,6 @@
-//! The journal's promises, over the fake disk that takes back what was not synced, and once over the real one.
+//! Tests of the journal's guarantees. Most use the fake disk, which can discard unsynced writes.
 
-#![allow(clippy::unwrap_used, reason = "helpers of tests, where a panic is the report")]
+#![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 mod collection;
 mod faults;
@@ -18,7 +18,7 @@ use docent_runtime::disk::{Disk, MemDisk};
 
 pub(crate) const DIR: &str = "/journal";
 
-/// Small segments, so that a test has many.
+/// Returns options with small segments, so that tests create many.
 pub(crate) fn options() -> JournalOptions {
     JournalOptions { segment_bytes_max: 4096, cache_bytes_max: 2048, queue_records_max: 64, ..JournalOptions::new(DIR) }
 }
@@ -40,11 +40,11 @@ pub(crate) fn completion_channel() -> (CompletionCallback, Receiver<Result<(), J
     (Box::new(move |result| drop(sender.send(result))), receiver)
 }
 
-/// Makes the call and waits for its answer.
+/// Makes a call with a completion callback and waits for its result.
 pub(crate) fn wait(call: impl FnOnce(CompletionCallback)) -> Result<(), JournalError> {
-    let (done, answer) = completion_channel();
+    let (done, completion) = completion_channel();
     call(done);
-    answer.recv().expect("every call is answered")
+    completion.recv().expect("every callback is called")
 }
 
 pub(crate) fn append(log: &GroupLog, from: u64, through: u64) {

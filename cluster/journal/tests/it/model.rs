@@ -1,4 +1,5 @@
-//! Random calls, random crashes: what was answered `Ok` is there after every reopening, in each group's own order.
+//! A model test with random writes and crashes. After each reopening, every group must have a prefix of its writes that
+//! includes all acknowledged ones.
 
 use std::collections::BTreeMap;
 
@@ -43,7 +44,7 @@ fn step() -> impl Strategy<Value = ModelStep> {
     ]
 }
 
-/// A group as the model has it.
+/// The expected state of a group.
 #[derive(Debug, Clone, Default, PartialEq)]
 struct GroupModel {
     vote: Option<Bytes>,
@@ -79,7 +80,8 @@ impl GroupModel {
     }
 }
 
-/// All states a group went through since the last opening, with the answer that makes each binding.
+/// The states that a group has gone through since the journal was opened, each with the completion that acknowledges
+/// it.
 struct GroupHistory(Vec<(GroupModel, Option<CompletionReceiver>)>);
 
 type CompletionReceiver = Receiver<Result<(), JournalError>>;
@@ -109,12 +111,12 @@ impl ModelRun {
         self.groups[group as usize].0.last().unwrap().0.clone()
     }
 
-    fn push_state(&mut self, group: u64, state: GroupModel, answer: Option<CompletionReceiver>) {
-        self.groups[group as usize].0.push((state, answer));
+    fn push_state(&mut self, group: u64, state: GroupModel, completion: Option<CompletionReceiver>) {
+        self.groups[group as usize].0.push((state, completion));
     }
 
     fn apply_step(&mut self, step: &ModelStep) {
-        let (done, answer) = completion_channel();
+        let (done, completion) = completion_channel();
         match *step {
             ModelStep::Append { group, entries, payload_bytes } => {
                 let mut state = self.current_state(group);
@@ -126,25 +128,25 @@ impl ModelRun {
                         payload: self.unique_payload(payload_bytes),
                     })
                     .collect();
-                let mut answer = Some(answer);
+                let mut completion = Some(completion);
                 for (left, entry) in (0..run.len()).rev().zip(&run) {
-                    // Unanswered, a crash may keep any first part of it.
+                    // Until the append is acknowledged, a crash may keep any prefix of it.
                     state.entries.insert(entry.index, entry.clone());
-                    let answer = if left == 0 { answer.take() } else { None };
-                    self.push_state(group, state.clone(), answer);
+                    let completion = if left == 0 { completion.take() } else { None };
+                    self.push_state(group, state.clone(), completion);
                 }
                 self.journal.group(group).append(run, done);
             }
             ModelStep::Vote { group } => {
                 let vote = self.unique_payload(20);
                 self.journal.group(group).save_vote(vote.clone(), done);
-                self.push_state(group, GroupModel { vote: Some(vote), ..self.current_state(group) }, Some(answer));
+                self.push_state(group, GroupModel { vote: Some(vote), ..self.current_state(group) }, Some(completion));
             }
             ModelStep::Committed { group, is_waited } => {
                 let committed = self.unique_payload(20);
                 self.journal.group(group).save_committed(committed.clone(), is_waited.then_some(done));
                 let state = GroupModel { committed: Some(committed), ..self.current_state(group) };
-                self.push_state(group, state, is_waited.then_some(answer));
+                self.push_state(group, state, is_waited.then_some(completion));
             }
             ModelStep::Truncate { group, back } => {
                 let mut state = self.current_state(group);
@@ -152,7 +154,7 @@ impl ModelRun {
                 let keep = state.end().saturating_sub(1 + back).max(purged);
                 state.entries.split_off(&(keep + 1));
                 self.journal.group(group).truncate_after(keep, done);
-                self.push_state(group, state, Some(answer));
+                self.push_state(group, state, Some(completion));
             }
             ModelStep::Purge { group, keep } => {
                 let mut state = self.current_state(group);
@@ -162,11 +164,11 @@ impl ModelRun {
                 state.entries = state.entries.split_off(&(through + 1));
                 state.purged = Some((through, marker.clone()));
                 self.journal.group(group).purge_to(through, marker, done);
-                self.push_state(group, state, Some(answer));
+                self.push_state(group, state, Some(completion));
             }
             ModelStep::Remove { group } => {
                 self.journal.remove_group(group, done);
-                self.push_state(group, GroupModel::default(), Some(answer));
+                self.push_state(group, GroupModel::default(), Some(completion));
             }
             ModelStep::WaitForAll => self.wait_for_all(),
             ModelStep::Crash(crash) => {
@@ -178,7 +180,7 @@ impl ModelRun {
                 let before: Vec<GroupModel> = (0..GROUPS).map(|group| self.current_state(group)).collect();
                 self.reopen();
                 for (group, before) in (0..GROUPS).zip(before) {
-                    assert_eq!(self.current_state(group), before, "an orderly end loses nothing");
+                    assert_eq!(self.current_state(group), before, "a clean shutdown loses nothing");
                 }
             }
         }
@@ -186,28 +188,28 @@ impl ModelRun {
 
     fn wait_for_all(&mut self) {
         for GroupHistory(states) in &mut self.groups {
-            for answer in states.iter().filter_map(|(_, answer)| answer.as_ref()) {
-                answer.recv().unwrap().unwrap();
+            for completion in states.iter().filter_map(|(_, completion)| completion.as_ref()) {
+                completion.recv().unwrap().unwrap();
             }
-            // The last answered state is binding now; those before it can no longer be found.
-            let bound = states.iter().rposition(|(_, answer)| answer.is_some()).unwrap_or(0);
-            states.drain(..bound);
+            // The last acknowledged state is durable, so recovery can no longer return to an earlier one.
+            let last_acknowledged = states.iter().rposition(|(_, completion)| completion.is_some()).unwrap_or(0);
+            states.drain(..last_acknowledged);
             states[0].1 = None;
         }
     }
 
-    /// Every group must be in a state it went through, not before the last one that was answered.
+    /// Reopens the journal, and checks that each group is in its last acknowledged state or a later one.
     fn reopen(&mut self) {
         self.journal.close();
         self.journal = open(&self.disk);
         for (id, GroupHistory(states)) in (0..GROUPS).zip(&mut self.groups) {
-            let is_kept = |answer: &Option<CompletionReceiver>| matches!(answer, Some(answer) if matches!(answer.recv(), Ok(Ok(()))));
-            let bound = states.iter().rposition(|(_, answer)| is_kept(answer)).unwrap_or(0);
+            let is_acknowledged = |completion: &Option<CompletionReceiver>| matches!(completion, Some(completion) if matches!(completion.recv(), Ok(Ok(()))));
+            let last_acknowledged = states.iter().rposition(|(_, completion)| is_acknowledged(completion)).unwrap_or(0);
             let found = GroupModel::from_journal(&self.journal, id);
             assert!(
-                states[bound..].iter().any(|(state, _)| *state == found),
-                "group {id} lost something answered, or mixes two states:\nfound {found:?}\nwant at least {:?}",
-                states[bound].0
+                states[last_acknowledged..].iter().any(|(state, _)| *state == found),
+                "group {id} lost an acknowledged write or mixes two states:\nfound {found:?}\nwant at least {:?}",
+                states[last_acknowledged].0
             );
             *states = vec![(found, None)];
         }
@@ -218,9 +220,9 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 150, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn what_was_answered_is_there_after_any_crash(steps in prop::collection::vec(step(), 1..80)) {
+    fn acknowledged_writes_survive_any_crash(writer in prop::collection::vec(step(), 1..80)) {
         let mut run = ModelRun::new();
-        for step in &steps {
+        for step in &writer {
             run.apply_step(step);
             if let ModelStep::Append { group, .. } = step {
                 prop_assert_eq!(GroupModel::from_journal(&run.journal, *group), run.current_state(*group), "visible at once");

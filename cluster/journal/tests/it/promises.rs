@@ -10,7 +10,7 @@ use docent_runtime::disk::{CrashKind, MemDisk, RealDisk};
 use crate::{append, completion_channel, entries, entry, open, options, wait};
 
 #[test]
-fn everything_answered_survives_on_the_real_disk() {
+fn acknowledged_writes_survive_reopening_on_the_real_disk() {
     let dir = tempfile::tempdir().unwrap();
     let options =
         JournalOptions { segment_bytes_max: 16 * 1024, ..JournalOptions::new(dir.path().join("deep/journal")) };
@@ -35,30 +35,32 @@ fn everything_answered_survives_on_the_real_disk() {
 }
 
 #[test]
-fn a_call_is_answered_only_after_the_sync() {
+fn a_write_is_acknowledged_only_after_the_sync() {
     let disk = MemDisk::new();
     let log = open(&disk).group(1);
     disk.hold_syncs(true);
-    let (syncs, seen) = (disk.sync_count(), Arc::new(AtomicU64::new(0)));
-    let (done, answer) = completion_channel();
-    let (at_answer, observed) = (disk.clone(), Arc::clone(&seen));
+    let syncs = disk.sync_count();
+    let syncs_at_completion = Arc::new(AtomicU64::new(0));
+    let (done, completion) = completion_channel();
+    let callback_disk = disk.clone();
+    let observed = Arc::clone(&syncs_at_completion);
     log.append(
         vec![entry(1, 10)],
         Box::new(move |result| {
-            assert_eq!(at_answer.unsynced_bytes(), 0);
-            observed.store(at_answer.sync_count(), Ordering::SeqCst);
+            assert_eq!(callback_disk.unsynced_bytes(), 0);
+            observed.store(callback_disk.sync_count(), Ordering::SeqCst);
             done(result);
         }),
     );
     assert_eq!(log.read(1..2).unwrap(), [entry(1, 10)], "visible before it is durable");
-    assert!(answer.is_empty());
+    assert!(completion.is_empty());
     disk.hold_syncs(false);
-    answer.recv().unwrap().unwrap();
-    assert!(seen.load(Ordering::SeqCst) > syncs);
+    completion.recv().unwrap().unwrap();
+    assert!(syncs_at_completion.load(Ordering::SeqCst) > syncs);
 }
 
 #[test]
-fn calls_that_wait_together_share_a_sync_and_are_answered_in_order() {
+fn queued_writes_share_a_sync_and_complete_in_order() {
     let disk = MemDisk::new();
     let journal = open(&disk);
     disk.hold_syncs(true);
@@ -70,14 +72,15 @@ fn calls_that_wait_together_share_a_sync_and_are_answered_in_order() {
         log.append(vec![entry(number / 4, 8)], Box::new(move |result| sender.send((number, result.is_ok())).unwrap()));
     }
     disk.hold_syncs(false);
-    let answered: Vec<_> = order.iter().take(40).collect();
-    assert_eq!(answered, (0..40).map(|number| (number, true)).collect::<Vec<_>>());
-    // How many calls the first batch caught depends on the scheduler; the rest is at most one batch per segment's end.
+    let completed: Vec<_> = order.iter().take(40).collect();
+    assert_eq!(completed, (0..40).map(|number| (number, true)).collect::<Vec<_>>());
+    // The size of the first batch depends on scheduling. The remaining calls form one batch, and a new segment adds a
+    // few syncs.
     assert!(disk.sync_count() - before <= 8, "{} syncs for 40 calls", disk.sync_count() - before);
 }
 
 #[test]
-fn committed_without_a_waiter_rides_on_the_next_sync_and_keeps_its_order() {
+fn writes_without_a_callback_become_durable_in_order_with_the_next_sync() {
     let disk = MemDisk::new();
     let journal = open(&disk);
     let log = journal.group(1);
@@ -90,16 +93,16 @@ fn committed_without_a_waiter_rides_on_the_next_sync_and_keeps_its_order() {
 }
 
 #[test]
-fn closing_answers_everybody_and_keeps_what_was_queued() {
+fn closing_completes_and_syncs_all_queued_writes() {
     let disk = MemDisk::new();
     let journal = open(&disk);
     let log = journal.group(3);
-    let (done, answer) = completion_channel();
+    let (done, completion) = completion_channel();
     log.append(entries(1, 30, 100), done);
     log.save_committed(Bytes::from_static(b"c"), None);
     journal.close();
     journal.close();
-    answer.recv().unwrap().unwrap();
+    completion.recv().unwrap().unwrap();
     assert!(matches!(wait(|done| log.append(entries(31, 31, 1), done)), Err(JournalError::Closed)));
     disk.crash(CrashKind::DropUnsynced);
     let state = open(&disk).group(3).state();
@@ -118,7 +121,7 @@ fn the_journal_closes_with_its_last_handle() {
 }
 
 #[test]
-fn a_second_open_is_refused_by_name() {
+fn a_second_open_fails_and_names_the_directory() {
     let disk = MemDisk::new();
     let journal = open(&disk);
     let error = Journal::open(options(), Arc::new(disk.process_handle())).err().unwrap();
@@ -129,7 +132,7 @@ fn a_second_open_is_refused_by_name() {
 }
 
 #[test]
-fn a_removed_group_stays_gone_and_can_begin_again() {
+fn a_removed_group_stays_removed_and_its_id_can_be_reused() {
     let disk = MemDisk::new();
     let journal = open(&disk);
     append(&journal.group(1), 1, 50);
@@ -145,13 +148,13 @@ fn a_removed_group_stays_gone_and_can_begin_again() {
 }
 
 #[test]
-fn calls_that_break_the_rules_change_nothing() {
+fn invalid_calls_are_rejected_and_change_nothing() {
     let disk = MemDisk::new();
     let log = open(&disk).group(1);
     append(&log, 1, 10);
     wait(|done| log.purge_to(4, Bytes::from_static(b"4"), done)).unwrap();
     let before = log.state();
-    let refused = [
+    let rejected = [
         wait(|done| log.append(entries(12, 12, 1), done)),
         wait(|done| log.append(vec![entry(11, 1), entry(13, 1)], done)),
         wait(|done| log.append(vec![entry(11, 17 << 20)], done)),
@@ -159,7 +162,7 @@ fn calls_that_break_the_rules_change_nothing() {
         wait(|done| log.purge_to(u64::MAX, Bytes::new(), done)),
         wait(|done| open(&MemDisk::new()).group(1).append(vec![JournalEntry { index: u64::MAX, ..entry(0, 1) }], done)),
     ];
-    assert!(refused.iter().all(|result| matches!(result, Err(JournalError::Rejected { .. }))), "{refused:?}");
+    assert!(rejected.iter().all(|result| matches!(result, Err(JournalError::Rejected { .. }))), "{rejected:?}");
     wait(|done| log.purge_to(2, Bytes::from_static(b"2"), done)).unwrap();
     assert_eq!(log.state(), before);
     for absent in [4..6, 10..12, 11..12, 0..u64::MAX] {
@@ -169,23 +172,23 @@ fn calls_that_break_the_rules_change_nothing() {
 }
 
 #[test]
-fn an_append_after_a_truncation_is_never_mixed_up_with_what_was_there() {
+fn entries_appended_after_a_truncation_are_not_confused_with_the_old_ones() {
     let disk = MemDisk::new();
     let log = open(&disk).group(1);
     disk.hold_syncs(true);
-    let mut answers = Vec::new();
+    let mut completions = Vec::new();
     for term in 1..=5 {
-        let (done, answer) = completion_channel();
+        let (done, completion) = completion_channel();
         log.truncate_after(0, done);
-        answers.push(answer);
-        let (done, answer) = completion_channel();
+        completions.push(completion);
+        let (done, completion) = completion_channel();
         let run = entries(1, 3, 600).into_iter().map(|entry| JournalEntry { term, ..entry }).collect();
         log.append(run, done);
-        answers.push(answer);
+        completions.push(completion);
     }
     disk.hold_syncs(false);
-    answers.iter().for_each(|answer| answer.recv().unwrap().unwrap());
-    // The cache is smaller than the log: some come from disk.
+    completions.iter().for_each(|completion| completion.recv().unwrap().unwrap());
+    // The cache is smaller than the log, so some entries are read from disk.
     assert!(log.read(1..4).unwrap().iter().all(|entry| entry.term == 5));
     wait(|done| log.truncate_all(done)).unwrap();
     assert_eq!(log.state().last_entry, None);
@@ -208,12 +211,12 @@ fn a_snapshot_may_purge_beyond_the_end() {
 }
 
 #[test]
-fn the_entries_within_some_bytes_are_known_without_reading_them() {
+fn first_index_within_bytes_counts_the_size_on_disk() {
     let disk = MemDisk::new();
     let journal = open(&disk);
     let log = journal.group(1);
     append(&log, 1, 10);
-    // 100 bytes of payload, and 48 of head: 152 with the padding.
+    // Each record has a 48-byte header and 100 bytes of payload, and is padded to 152 bytes.
     let first = |log: &docent_journal::GroupLog| {
         [0, 151, 152, 3 * 152, 9_999].map(|bytes| log.first_index_within_bytes(8, bytes))
     };

@@ -1,4 +1,4 @@
-//! The writer driven in steps: what is written and not synced is not acknowledged, and goes with the power.
+//! With the stepped writer, a write that is not yet synced is not acknowledged, and a power loss discards it.
 
 use std::sync::Arc;
 
@@ -12,21 +12,21 @@ fn open(disk: &MemDisk) -> (Journal, SteppedWriter) {
 }
 
 #[test]
-fn between_write_and_sync_nothing_is_acknowledged_and_a_power_loss_takes_it() {
+fn an_unsynced_write_is_not_acknowledged_and_a_power_loss_discards_it() {
     let disk = MemDisk::new();
     for (is_synced, left) in [(false, None), (true, Some((1, 1)))] {
-        let (journal, mut steps) = open(&disk);
+        let (journal, mut writer) = open(&disk);
         assert_eq!(journal.group(1).state().last_entry, None);
         let (done, acks) = completion_channel();
         journal.group(1).append(entries(1, 1, 100), done);
-        steps.write();
+        writer.write();
         assert!(disk.unsynced_bytes() > 0 && acks.try_recv().is_err());
         if is_synced {
-            assert!(steps.sync());
+            assert!(writer.sync());
             acks.try_recv().unwrap().unwrap();
         }
         disk.crash(CrashKind::DropUnsynced);
-        drop(steps);
+        drop(writer);
         if !is_synced {
             assert!(matches!(acks.try_recv(), Ok(Err(JournalError::Closed))));
         }
@@ -36,14 +36,14 @@ fn between_write_and_sync_nothing_is_acknowledged_and_a_power_loss_takes_it() {
 }
 
 #[test]
-fn a_close_is_the_last_step_and_answers_what_came_before_it() {
+fn closing_completes_earlier_writes_and_ends_the_writer() {
     let disk = MemDisk::new();
-    let (journal, mut steps) = open(&disk);
+    let (journal, mut writer) = open(&disk);
     let (done, acks) = completion_channel();
     journal.group(1).append(entries(1, 1, 100), done);
     journal.close();
-    steps.write();
-    assert!(!steps.sync());
+    writer.write();
+    assert!(!writer.sync());
     acks.try_recv().unwrap().unwrap();
     assert_eq!(disk.unsynced_bytes(), 0);
 }

@@ -1,4 +1,5 @@
-//! Nodes with real journals in a temporary directory, one raft group over them, on the in-process network.
+//! A test cluster with one Raft group, whose nodes have real journals in a temporary directory and share an in-memory
+//! network.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -14,9 +15,9 @@ use tempfile::TempDir;
 use crate::network::{InMemoryNetwork, InMemoryTransport};
 use crate::state_machine::{RecordingStateMachine, recorder};
 
-/// The one group of these tests.
+/// The id of the only group in these tests.
 pub(crate) const GROUP: u64 = 7;
-/// Far longer than anything here takes, even on a busy machine.
+/// A timeout that no passing test reaches, even on a busy machine.
 pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) struct RaftTestNode {
@@ -35,7 +36,7 @@ pub(crate) struct RaftTestCluster {
     dir: TempDir,
 }
 
-/// Short timers, but not so short that a busy machine elects all the time.
+/// Returns options with timers that are short, but long enough that a busy machine does not cause elections.
 pub(crate) fn options() -> RaftOptions {
     RaftOptions {
         heartbeat_interval_ms: 60,
@@ -43,7 +44,7 @@ pub(crate) fn options() -> RaftOptions {
         election_timeout_max_ms: 600,
         purge_margin_entries: 0,
         catch_up_bytes_max: 0,
-        // Tests ask for compaction themselves.
+        // Tests trigger compaction explicitly.
         compaction_interval_ms: 3_600_000,
         chunk_bytes: 512,
         ..RaftOptions::default()
@@ -72,22 +73,24 @@ impl RaftTestCluster {
         let journal = docent_journal::JournalOptions::new(dir.join("journal"));
         let journal = Journal::open(journal, Arc::clone(&self.disk)).unwrap();
         let supervisor = Supervisor::new();
-        let end = Arc::new(InMemoryTransport { node, net: Arc::clone(&self.net) });
+        let transport = Arc::new(InMemoryTransport { node, net: Arc::clone(&self.net) });
         let platform = Platform { disk: Arc::clone(&self.disk), ..Platform::real() };
-        let (snapshots, options) = (dir.join("snapshots"), self.options.clone());
-        let host = MultiRaft::new(journal.clone(), &platform, snapshots, end, supervisor.clone(), options).unwrap();
-        (host, journal, supervisor)
+        let snapshot_dir = dir.join("snapshots");
+        let options = self.options.clone();
+        let multi_raft =
+            MultiRaft::new(journal.clone(), &platform, snapshot_dir, transport, supervisor.clone(), options).unwrap();
+        (multi_raft, journal, supervisor)
     }
 
-    /// Starts a node (again), with the machine that its last life left.
-    pub(crate) async fn start(&self, id: u64, machine: Arc<RecordingStateMachine>) -> RaftTestNode {
-        let (host, journal, supervisor) = self.new_multi_raft(id);
-        let group = host.open_group(GROUP, id, machine.clone()).await.unwrap();
-        self.net.connect(id, host.clone());
-        RaftTestNode { id, multi_raft: host, group, state_machine: machine, supervisor, journal }
+    /// Starts or restarts a node with the given state machine.
+    pub(crate) async fn start(&self, id: u64, state_machine: Arc<RecordingStateMachine>) -> RaftTestNode {
+        let (multi_raft, journal, supervisor) = self.new_multi_raft(id);
+        let group = multi_raft.open_group(GROUP, id, state_machine.clone()).await.unwrap();
+        self.net.connect(id, multi_raft.clone());
+        RaftTestNode { id, multi_raft, group, state_machine, supervisor, journal }
     }
 
-    /// Starts nodes `1..=count`, gives the group its members and waits out the elections that all of them then call.
+    /// Starts nodes `1..=count`, initializes the group on each, and waits until they agree on a leader.
     pub(crate) async fn start_all(&self, count: u64) -> Vec<RaftTestNode> {
         let mut nodes = Vec::new();
         for id in 1..=count {
@@ -100,8 +103,8 @@ impl RaftTestCluster {
         nodes
     }
 
-    /// As [`RaftTestCluster::start_all`], but node 1 alone gives the group its members and stands: where timers are so long that a split vote
-    /// would never be mended.
+    /// Starts nodes like [`RaftTestCluster::start_all`], but only node 1 initializes the group and campaigns. Use it
+    /// with long election timeouts, where a split vote would outlast the test.
     pub(crate) async fn start_with_leader(&self, count: u64) -> Vec<RaftTestNode> {
         let mut nodes = Vec::new();
         for id in 1..=count {
@@ -114,7 +117,7 @@ impl RaftTestCluster {
 }
 
 impl RaftTestNode {
-    /// Stops the node in order and returns its machine for the next life.
+    /// Shuts the node down cleanly and returns its state machine for a restart.
     pub(crate) async fn stop(self, net: &InMemoryNetwork) -> Arc<RecordingStateMachine> {
         net.disconnect(self.id);
         self.multi_raft.shutdown().await;
@@ -127,47 +130,47 @@ impl RaftTestNode {
         self.group.propose(payload.into(), TEST_TIMEOUT).await
     }
 
-    /// Waits until the status is as it should be.
-    pub(crate) async fn wait(&self, what: &str, is_there: impl Fn(&GroupStatus) -> bool) -> GroupStatus {
+    /// Waits until the node's status satisfies `condition`, and panics with `description` on a timeout.
+    pub(crate) async fn wait(&self, description: &str, condition: impl Fn(&GroupStatus) -> bool) -> GroupStatus {
         let mut watch = self.group.watch_status();
-        let found = tokio::time::timeout(TEST_TIMEOUT, watch.wait_for(is_there)).await;
-        match found {
+        let result = tokio::time::timeout(TEST_TIMEOUT, watch.wait_for(condition)).await;
+        match result {
             Ok(status) => status.unwrap().clone(),
-            Err(_) => panic!("node {} never got to {what}: {:?}", self.id, self.group.status()),
+            Err(_) => panic!("node {} timed out waiting for {description}: {:?}", self.id, self.group.status()),
         }
     }
 
     pub(crate) async fn wait_applied(&self, index: u64) {
-        self.wait("its index", |status| status.applied_index >= Some(index)).await;
+        self.wait("an applied index", |status| status.applied_index >= Some(index)).await;
     }
 }
 
-/// Waits until all nodes go by the same leader of the same term; no older election can then still end otherwise.
+/// Waits until all nodes have the same leader and term, so that no earlier election can still change the leader.
 pub(crate) async fn wait_for_agreed_leader(nodes: &[RaftTestNode]) {
     let mut term = 0;
     loop {
         let has_leader = |status: &GroupStatus| status.leader.is_some() && status.term >= term;
         let waits = nodes.iter().map(|node| node.wait("a leader", has_leader));
-        let seen = futures::future::join_all(waits).await;
-        if seen.iter().all(|status| status.term == seen[0].term && status.leader == seen[0].leader) {
+        let statuses = futures::future::join_all(waits).await;
+        if statuses.iter().all(|status| status.term == statuses[0].term && status.leader == statuses[0].leader) {
             return;
         }
-        term = seen.iter().map(|status| status.term).max().unwrap_or(0);
+        term = statuses.iter().map(|status| status.term).max().unwrap_or(0);
         tokio::task::yield_now().await;
     }
 }
 
-/// Waits until some node leads and knows it; returns its place in `nodes`.
+/// Waits until a node is the leader, and returns its index in `nodes`.
 pub(crate) async fn leader(nodes: &[RaftTestNode]) -> usize {
     let waits = nodes.iter().map(|node| Box::pin(node.wait("leadership", GroupStatus::is_leader)));
     futures::future::select_all(waits).await.1
 }
 
-/// Proposes through whoever leads, following the changes of leader.
+/// Proposes on the current leader, retrying if the leader changes.
 pub(crate) async fn propose(nodes: &[RaftTestNode], payload: &str) -> CommittedProposal {
     loop {
-        let place = leader(nodes).await;
-        match nodes[place].propose(payload.to_owned()).await {
+        let leader_index = leader(nodes).await;
+        match nodes[leader_index].propose(payload.to_owned()).await {
             Ok(committed) => return committed,
             Err(ProposeError::NotLeader { .. }) => tokio::task::yield_now().await,
             Err(error) => panic!("{payload}: {error}"),

@@ -1,10 +1,12 @@
-//! Groups of real replicas: real journals, an in-process network with partitions, a machine that can lose power.
+//! Tests of whole Raft groups, with real journals, an in-memory network that can be partitioned, and a state machine
+//! that can lose power.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on says so by a panic")]
+#![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 mod cluster;
 mod durability;
 mod freshness;
+mod latch;
 mod leadership;
 mod limits;
 mod membership;

@@ -1,7 +1,7 @@
-//! A network inside the process: hosts by node id, links that can be cut, messages counted by kind.
+//! An in-memory network with partitions, slow links and snapshot faults, which counts the messages sent.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -9,6 +9,7 @@ use docent_raft::{GroupTransport, MultiRaft, RaftMember, RaftMessageKind, Transp
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt, TryStreamExt};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::cluster::TEST_TIMEOUT;
@@ -19,9 +20,9 @@ const PING_TIMEOUT: Duration = Duration::from_millis(600);
 /// A fault injected into a snapshot stream.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum SnapshotFault {
-    /// It ends early, as if whole.
+    /// The stream ends early, without an error.
     Truncate,
-    /// A bit changes on the way.
+    /// One bit in each chunk is flipped.
     FlipBit,
 }
 
@@ -29,81 +30,88 @@ pub(crate) enum SnapshotFault {
 pub(crate) struct InMemoryNetwork {
     /// Faults for the next snapshot streams, consumed from the end.
     pub(crate) snapshot_faults: Mutex<Vec<SnapshotFault>>,
-    hosts: Mutex<BTreeMap<u64, MultiRaft>>,
+    nodes: Mutex<BTreeMap<u64, MultiRaft>>,
     partitioned_links: Mutex<BTreeSet<(u64, u64)>>,
-    /// Nodes that get no appends, only what else is sent to them.
-    starved: Mutex<BTreeSet<u64>>,
-    /// A node behind a slow line, and how many bytes of appends that takes in a second, one message after the other.
-    slow: Mutex<Option<(u64, u64)>>,
-    line: tokio::sync::Mutex<()>,
+    /// The nodes that receive every kind of message except appends.
+    append_blocked_nodes: Mutex<BTreeSet<u64>>,
+    /// A node behind a slow link, and that link's bandwidth for appends in bytes per second.
+    slow_link: Mutex<Option<(u64, u64)>>,
+    /// Held while a message crosses the slow link, so that messages cross it one at a time.
+    slow_link_lock: tokio::sync::Mutex<()>,
     /// Process exit notifications, counted by (notified node, exited node).
     peer_exits: watch::Sender<BTreeMap<(u64, u64), u64>>,
-    /// Messages sent, by (sender node, kind); cut ones too.
+    /// The number of messages sent, including dropped ones, by sender and kind.
     pub(crate) sent: watch::Sender<BTreeMap<(u64, u8), u64>>,
 }
 
 impl InMemoryNetwork {
-    pub(crate) fn connect(&self, node: u64, host: MultiRaft) {
-        self.hosts.lock().unwrap().insert(node, host);
+    pub(crate) fn connect(&self, node: u64, multi_raft: MultiRaft) {
+        self.nodes.lock().insert(node, multi_raft);
     }
 
     pub(crate) fn disconnect(&self, node: u64) {
-        self.hosts.lock().unwrap().remove(&node);
+        self.nodes.lock().remove(&node);
     }
 
-    /// Cuts a node off from all others, both ways.
+    /// Partitions a node from `others` in both directions.
     pub(crate) fn isolate(&self, node: u64, others: impl IntoIterator<Item = u64>) {
-        let mut cut = self.partitioned_links.lock().unwrap();
+        let mut links = self.partitioned_links.lock();
         for other in others.into_iter().filter(|other| *other != node) {
-            cut.insert((node, other));
-            cut.insert((other, node));
+            links.insert((node, other));
+            links.insert((other, node));
         }
     }
 
-    /// Keeps appends from a node; heartbeats still reach it.
+    /// Drops appends to a node. Heartbeats still reach it.
     pub(crate) fn drop_appends_to(&self, node: u64) {
-        self.starved.lock().unwrap().insert(node);
+        self.append_blocked_nodes.lock().insert(node);
     }
 
     pub(crate) fn slow_down(&self, node: u64, bytes_per_s: u64) {
-        *self.slow.lock().unwrap() = Some((node, bytes_per_s));
+        *self.slow_link.lock() = Some((node, bytes_per_s));
     }
 
     async fn delay_for_bandwidth(&self, node: u64, bytes: usize) {
-        let rate = self.slow.lock().unwrap().filter(|(slow, _)| *slow == node);
-        if let Some((_, rate)) = rate {
-            let _line = self.line.lock().await;
-            tokio::time::sleep(Duration::from_millis(bytes as u64 * 1_000 / rate)).await;
+        let slow_link = *self.slow_link.lock();
+        if let Some((slow_node, bytes_per_s)) = slow_link
+            && slow_node == node
+        {
+            let _guard = self.slow_link_lock.lock().await;
+            tokio::time::sleep(Duration::from_millis(bytes as u64 * 1_000 / bytes_per_s)).await;
         }
     }
 
     pub(crate) fn heal(&self) {
-        self.partitioned_links.lock().unwrap().clear();
-        self.starved.lock().unwrap().clear();
+        self.partitioned_links.lock().clear();
+        self.append_blocked_nodes.lock().clear();
     }
 
-    /// Gives nodes evidence, true or not, that the process of `node` has ended.
-    pub(crate) fn report_peer_exit(&self, node: u64, told: impl IntoIterator<Item = u64>) {
-        self.peer_exits
-            .send_modify(|deaths| told.into_iter().for_each(|told| *deaths.entry((told, node)).or_default() += 1));
+    /// Tells `observers` that the process of `node` has exited, whether or not that is true.
+    pub(crate) fn report_peer_exit(&self, node: u64, observers: impl IntoIterator<Item = u64>) {
+        self.peer_exits.send_modify(|exit_counts| {
+            for observer in observers {
+                *exit_counts.entry((observer, node)).or_default() += 1;
+            }
+        });
     }
 
     pub(crate) fn count(&self, node: u64, kind: RaftMessageKind) -> u64 {
         self.sent.borrow().get(&(node, kind.to_wire())).copied().unwrap_or(0)
     }
 
-    /// Waits until a node has sent so many messages of a kind.
+    /// Waits until a node has sent at least `count` messages of a kind in total.
     pub(crate) async fn wait_sent(&self, node: u64, kind: RaftMessageKind, count: u64) {
         let mut sent = self.sent.subscribe();
-        let is_there = |sent: &BTreeMap<(u64, u8), u64>| sent.get(&(node, kind.to_wire())).is_some_and(|n| *n >= count);
-        tokio::time::timeout(TEST_TIMEOUT, sent.wait_for(is_there)).await.unwrap().unwrap();
+        let has_sent_enough =
+            |sent: &BTreeMap<(u64, u8), u64>| sent.get(&(node, kind.to_wire())).is_some_and(|n| *n >= count);
+        tokio::time::timeout(TEST_TIMEOUT, sent.wait_for(has_sent_enough)).await.unwrap().unwrap();
     }
 
     fn route(&self, from: u64, to: u64) -> Option<MultiRaft> {
-        if self.partitioned_links.lock().unwrap().contains(&(from, to)) {
+        if self.partitioned_links.lock().contains(&(from, to)) {
             return None;
         }
-        self.hosts.lock().unwrap().get(&to).cloned()
+        self.nodes.lock().get(&to).cloned()
     }
 }
 
@@ -113,7 +121,7 @@ pub(crate) struct InMemoryTransport {
     pub(crate) net: Arc<InMemoryNetwork>,
 }
 
-fn refused(node: u64, error: docent_raft::GroupError) -> TransportError {
+fn rejected(node: u64, error: docent_raft::GroupError) -> TransportError {
     TransportError::Rejected { node, message: error.to_string() }
 }
 
@@ -127,36 +135,35 @@ impl GroupTransport for InMemoryTransport {
         deadline: Duration,
     ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
         self.net.sent.send_modify(|sent| *sent.entry((self.node, kind.to_wire())).or_default() += 1);
-        let (net, from, target) = (Arc::clone(&self.net), self.node, target.clone());
+        let net = Arc::clone(&self.net);
+        let from = self.node;
+        let RaftMember { replica, node, .. } = *target;
         let call = async move {
-            let node = target.node;
-            let is_starved = kind == RaftMessageKind::Append && net.starved.lock().unwrap().contains(&node);
-            match net.route(from, node).filter(|_| !is_starved) {
-                Some(host) => {
-                    if kind == RaftMessageKind::Append {
-                        net.delay_for_bandwidth(node, body.len()).await;
-                    }
-                    let answer = host.handle_message(group, target.replica, kind, body).await;
-                    let answer = answer.map_err(|error| refused(node, error))?;
-                    // The way back may have been cut meanwhile.
-                    net.route(node, from).map(|_| answer).ok_or(TransportError::TimedOut { node })
-                }
-                // A dead connection is found by its pings, long before entries are given up.
-                None => {
-                    tokio::time::sleep(deadline.min(PING_TIMEOUT)).await;
-                    Err(TransportError::TimedOut { node })
-                }
+            let is_blocked = kind == RaftMessageKind::Append && net.append_blocked_nodes.lock().contains(&node);
+            let Some(multi_raft) = net.route(from, node).filter(|_| !is_blocked) else {
+                // Pings detect a dead connection long before an append times out.
+                tokio::time::sleep(deadline.min(PING_TIMEOUT)).await;
+                return Err(TransportError::TimedOut { node });
+            };
+
+            if kind == RaftMessageKind::Append {
+                net.delay_for_bandwidth(node, body.len()).await;
             }
+            let response = multi_raft.handle_message(group, replica, kind, body).await;
+            let response = response.map_err(|error| rejected(node, error))?;
+            // The return path may have been partitioned in the meantime.
+            net.route(node, from).map(|_| response).ok_or(TransportError::TimedOut { node })
         };
         call.boxed()
     }
 
     fn wait_for_peer_exit(&self, target: &RaftMember) -> BoxFuture<'static, ()> {
-        let (mut deaths, way) = (self.net.peer_exits.subscribe(), (self.node, target.node));
-        let known = deaths.borrow().get(&way).copied();
+        let mut exit_counts = self.net.peer_exits.subscribe();
+        let key = (self.node, target.node);
+        let initial_count = exit_counts.borrow().get(&key).copied();
         async move {
-            // The network outlives its nodes.
-            deaths.wait_for(|deaths| deaths.get(&way).copied() > known).await.unwrap();
+            // This cannot fail, because the network outlives its nodes.
+            exit_counts.wait_for(|counts| counts.get(&key).copied() > initial_count).await.unwrap();
         }
         .boxed()
     }
@@ -169,13 +176,15 @@ impl GroupTransport for InMemoryTransport {
         chunks: BoxStream<'static, Result<Bytes, TransportError>>,
         _deadline: Duration,
     ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
-        let (net, from, target) = (Arc::clone(&self.net), self.node, target.clone());
+        let net = Arc::clone(&self.net);
+        let from = self.node;
+        let target = target.clone();
         let send = async move {
             let node = target.node;
-            let unreachable = TransportError::Unreachable { node, message: "cut".to_owned() };
-            let host = net.route(from, node).ok_or(unreachable)?;
-            let damage = net.snapshot_faults.lock().unwrap().pop();
-            let chunks = match damage {
+            let unreachable = TransportError::Unreachable { node, message: "partitioned".to_owned() };
+            let multi_raft = net.route(from, node).ok_or(unreachable)?;
+            let fault = net.snapshot_faults.lock().pop();
+            let chunks = match fault {
                 None => chunks,
                 Some(SnapshotFault::Truncate) => chunks.take(2).boxed(),
                 Some(SnapshotFault::FlipBit) => chunks
@@ -186,7 +195,10 @@ impl GroupTransport for InMemoryTransport {
                     })
                     .boxed(),
             };
-            host.handle_snapshot(group, target.replica, header, chunks).await.map_err(|error| refused(node, error))
+            multi_raft
+                .handle_snapshot(group, target.replica, header, chunks)
+                .await
+                .map_err(|error| rejected(node, error))
         };
         send.boxed()
     }

@@ -1,4 +1,4 @@
-//! Snapshots and purging.
+//! Building, sending and removing snapshots, and purging the log.
 
 use std::sync::atomic::Ordering;
 
@@ -11,18 +11,18 @@ use crate::network::SnapshotFault;
 use crate::state_machine::recorder;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_that_lags_behind_the_purge_catches_up_by_the_snapshot_kept_over_a_restart() {
+async fn a_follower_that_needs_purged_entries_gets_a_snapshot_that_survived_a_restart() {
     let cluster = RaftTestCluster::new(options());
     let mut nodes = cluster.start_all(3).await;
-    let place = leader(&nodes).await;
+    let leader_index = leader(&nodes).await;
     propose(&nodes, "before").await;
-    let away = nodes.remove((place + 1) % 3);
-    let id = away.id;
-    let machine = away.stop(&cluster.net).await;
+    let follower = nodes.remove((leader_index + 1) % 3);
+    let id = follower.id;
+    let state_machine = follower.stop(&cluster.net).await;
     for n in 0..100 {
         propose(&nodes, &format!("payload number {n}")).await;
     }
-    // Both others purge everything that the missing one would need ...
+    // The two remaining nodes purge all entries that the stopped one needs.
     for node in &nodes {
         let index = node.group.snapshot_now().await.unwrap().unwrap();
         node.wait("the purge", |status| status.purged_index == Some(index)).await;
@@ -31,25 +31,25 @@ async fn a_follower_that_lags_behind_the_purge_catches_up_by_the_snapshot_kept_o
     for node in &nodes {
         node.wait_applied(last.index).await;
     }
-    // ... and restart, so that only the file on disk can help.
+    // They restart, so that the snapshot must come from the file on disk.
     let mut restarted = Vec::new();
     for node in nodes {
         let id = node.id;
-        let machine = node.stop(&cluster.net).await;
-        restarted.push(cluster.start(id, machine).await);
+        let state_machine = node.stop(&cluster.net).await;
+        restarted.push(cluster.start(id, state_machine).await);
     }
-    let back = cluster.start(id, machine).await;
+    let returned = cluster.start(id, state_machine).await;
     leader(&restarted).await;
-    back.wait_applied(last.index).await;
-    assert_eq!(back.state_machine.installs.load(Ordering::SeqCst), 1);
-    assert_eq!(back.state_machine.payloads(), restarted[0].state_machine.payloads());
-    assert_eq!(back.state_machine.payloads().len(), 102);
+    returned.wait_applied(last.index).await;
+    assert_eq!(returned.state_machine.installs.load(Ordering::SeqCst), 1);
+    assert_eq!(returned.state_machine.payloads(), restarted[0].state_machine.payloads());
+    assert_eq!(returned.state_machine.payloads().len(), 102);
     let last = propose(&restarted, "and on").await;
-    back.wait_applied(last.index).await;
+    returned.wait_applied(last.index).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nothing_is_purged_that_the_machine_has_not_made_durable() {
+async fn entries_are_purged_only_after_the_state_machine_has_flushed_them() {
     let cluster = RaftTestCluster::new(options());
     let nodes = cluster.start_all(1).await;
     let node = &nodes[0];
@@ -65,9 +65,10 @@ async fn nothing_is_purged_that_the_machine_has_not_made_durable() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_group_makes_snapshots_and_purges_by_itself_with_the_margin_kept() {
-    let own = RaftOptions { snapshot_entries: 50, purge_margin_entries: 10, compaction_interval_ms: 20, ..options() };
-    let cluster = RaftTestCluster::new(own);
+async fn a_group_builds_snapshots_and_purges_automatically_and_retains_the_margin() {
+    let compaction_options =
+        RaftOptions { snapshot_entries: 50, purge_margin_entries: 10, compaction_interval_ms: 20, ..options() };
+    let cluster = RaftTestCluster::new(compaction_options);
     let nodes = cluster.start_all(1).await;
     for n in 0..60 {
         propose(&nodes, &format!("p{n}")).await;
@@ -77,7 +78,7 @@ async fn a_group_makes_snapshots_and_purges_by_itself_with_the_margin_kept() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_machine_that_lost_everything_is_rebuilt_from_snapshot_and_journal() {
+async fn an_empty_state_machine_is_rebuilt_from_the_snapshot_and_the_log() {
     let cluster = RaftTestCluster::new(options());
     let mut nodes = cluster.start_all(1).await;
     for n in 0..30 {
@@ -93,21 +94,21 @@ async fn a_machine_that_lost_everything_is_rebuilt_from_snapshot_and_journal() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn junk_from_the_wire_is_refused_and_leaves_nothing_behind() {
+async fn malformed_messages_are_rejected_and_leave_no_files() {
     let cluster = RaftTestCluster::new(options());
     let nodes = cluster.start_all(1).await;
     let committed = propose(&nodes, "kept").await;
-    let host = &nodes[0].multi_raft;
+    let multi_raft = &nodes[0].multi_raft;
     let chunks = |bytes: &'static [u8]| futures::stream::iter([Ok(Bytes::from_static(bytes))]).boxed();
     for header in [&b""[..], b"\x01", b"\x09abc", b"\x01\xff\xff\xff\xff"] {
-        let answer = host.handle_snapshot(GROUP, 1, Bytes::from_static(header), chunks(b"junk")).await;
-        assert!(matches!(answer, Err(GroupError::Malformed { .. })), "{answer:?}");
+        let result = multi_raft.handle_snapshot(GROUP, 1, Bytes::from_static(header), chunks(b"junk")).await;
+        assert!(matches!(result, Err(GroupError::Malformed { .. })), "{result:?}");
     }
     for kind in
         [RaftMessageKind::Append, RaftMessageKind::Vote, RaftMessageKind::PreVote, RaftMessageKind::TransferLeader]
     {
-        let answer = host.handle_message(GROUP, 1, kind, Bytes::from_static(b"\x01junk")).await;
-        assert!(matches!(answer, Err(GroupError::Malformed { .. })), "{answer:?}");
+        let result = multi_raft.handle_message(GROUP, 1, kind, Bytes::from_static(b"\x01junk")).await;
+        assert!(matches!(result, Err(GroupError::Malformed { .. })), "{result:?}");
     }
     nodes[0].wait_applied(committed.index).await;
     let names = std::fs::read_dir(cluster.dir(1).join("snapshots")).unwrap().count();
@@ -115,13 +116,13 @@ async fn junk_from_the_wire_is_refused_and_leaves_nothing_behind() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_damaged_and_a_cut_snapshot_are_refused_and_the_next_whole_one_is_installed() {
+async fn corrupt_and_truncated_snapshots_are_rejected_and_the_next_intact_one_is_installed() {
     let cluster = RaftTestCluster::new(options());
     let mut nodes = cluster.start_all(3).await;
-    let place = leader(&nodes).await;
-    let away = nodes.remove((place + 1) % 3);
-    let id = away.id;
-    let machine = away.stop(&cluster.net).await;
+    let leader_index = leader(&nodes).await;
+    let follower = nodes.remove((leader_index + 1) % 3);
+    let id = follower.id;
+    let state_machine = follower.stop(&cluster.net).await;
     for n in 0..100 {
         propose(&nodes, &format!("payload number {n}")).await;
     }
@@ -129,13 +130,13 @@ async fn a_damaged_and_a_cut_snapshot_are_refused_and_the_next_whole_one_is_inst
         let index = node.group.snapshot_now().await.unwrap().unwrap();
         node.wait("the purge", |status| status.purged_index == Some(index)).await;
     }
-    *cluster.net.snapshot_faults.lock().unwrap() = vec![SnapshotFault::Truncate, SnapshotFault::FlipBit];
-    let back = cluster.start(id, machine).await;
+    *cluster.net.snapshot_faults.lock() = vec![SnapshotFault::Truncate, SnapshotFault::FlipBit];
+    let returned = cluster.start(id, state_machine).await;
     let last = propose(&nodes, "after").await;
-    back.wait_applied(last.index).await;
-    assert!(cluster.net.snapshot_faults.lock().unwrap().is_empty(), "both damaged streams were tried");
-    assert_eq!(back.state_machine.installs.load(Ordering::SeqCst), 1);
-    assert_eq!(back.state_machine.payloads().len(), 101);
+    returned.wait_applied(last.index).await;
+    assert!(cluster.net.snapshot_faults.lock().is_empty(), "both damaged streams were tried");
+    assert_eq!(returned.state_machine.installs.load(Ordering::SeqCst), 1);
+    assert_eq!(returned.state_machine.payloads().len(), 101);
     let names = std::fs::read_dir(cluster.dir(id).join("snapshots")).unwrap().count();
     assert_eq!(names, 1, "only the snapshot itself is left");
 }
@@ -147,18 +148,18 @@ async fn a_replica_destroyed_while_its_snapshot_is_built_leaves_no_file_behind()
     propose(&nodes, "events of somebody who is erased later").await;
     let node = &nodes[0];
     node.state_machine.hold_snapshots(true);
-    let destroyed = async {
-        node.state_machine.wait_snapshot_begun().await;
+    let deletion = async {
+        node.state_machine.wait_for_snapshot_start().await;
         node.multi_raft.delete_replica(GROUP, 1).await.unwrap();
         node.state_machine.hold_snapshots(false);
     };
-    let (built, ()) = tokio::join!(node.group.snapshot_now(), destroyed);
+    let (built, ()) = tokio::join!(node.group.snapshot_now(), deletion);
     assert!(built.is_err());
     assert_eq!(std::fs::read_dir(cluster.dir(1).join("snapshots")).unwrap().count(), 0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn snapshots_that_destroyed_replicas_left_behind_are_swept() {
+async fn orphan_snapshots_of_deleted_replicas_are_removed() {
     let cluster = RaftTestCluster::new(options());
     let nodes = cluster.start_all(1).await;
     propose(&nodes, "kept").await;
@@ -167,22 +168,22 @@ async fn snapshots_that_destroyed_replicas_left_behind_are_swept() {
     let names = || -> Vec<String> {
         std::fs::read_dir(&dir).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect()
     };
-    let ours = names();
-    let left = ours[0].replace("-0000000000000001", "-0000000000000000");
-    std::fs::copy(dir.join(&ours[0]), dir.join(left)).unwrap();
+    let original_names = names();
+    let orphan_name = original_names[0].replace("-0000000000000001", "-0000000000000000");
+    std::fs::copy(dir.join(&original_names[0]), dir.join(orphan_name)).unwrap();
     assert_eq!(names().len(), 2);
     assert_eq!(
         nodes[0].multi_raft.remove_orphan_snapshots(|group, replica| group == GROUP && replica < 1).await.unwrap(),
         1
     );
-    assert_eq!(names(), ours);
+    assert_eq!(names(), original_names);
 }
 
-/// Ten thousand entries of 2 MiB stayed in the journal of each shard, and every start read them.
+/// Regression test. Each shard retained ten thousand entries of 2 MiB, and every start had to read them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_log_of_large_entries_is_purged_by_its_bytes() {
-    let own = RaftOptions { purge_margin_entries: 10_000, purge_margin_bytes: 100 << 10, ..options() };
-    let cluster = RaftTestCluster::new(own);
+    let compaction_options = RaftOptions { purge_margin_entries: 10_000, purge_margin_bytes: 100 << 10, ..options() };
+    let cluster = RaftTestCluster::new(compaction_options);
     let nodes = cluster.start_all(1).await;
     for _ in 0..20 {
         propose(&nodes, &"x".repeat(30 << 10)).await;

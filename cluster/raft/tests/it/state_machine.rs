@@ -1,11 +1,14 @@
-//! A state machine that remembers every payload in order, and can lose what it did not flush.
+//! A state machine that records every payload in order, and can simulate losing its unflushed state.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
 
 use bytes::Bytes;
 use docent_raft::{AppliedState, CommittedCommand, SnapshotSource, StateMachine, StateMachineError};
+use parking_lot::Mutex;
 use tokio::sync::watch;
+
+use crate::latch::Latch;
 
 #[derive(Debug, Clone, Default)]
 struct RecordedState {
@@ -13,7 +16,7 @@ struct RecordedState {
     payloads: Vec<Bytes>,
 }
 
-/// Answers each payload with `"<position in the list>:<payload>"`.
+/// Responds to each payload with `"<its index among all payloads>:<payload>"`.
 #[derive(Debug, Default)]
 pub(crate) struct RecordingStateMachine {
     live: Mutex<RecordedState>,
@@ -22,44 +25,43 @@ pub(crate) struct RecordingStateMachine {
     pub(crate) never_flush: AtomicBool,
     /// While set, `apply` fails.
     pub(crate) fail: AtomicBool,
-    /// Calls of `install`.
+    /// The number of snapshots installed.
     pub(crate) installs: AtomicU64,
-    /// Whether a snapshot is being read, and whether that waits.
-    begun: watch::Sender<bool>,
-    held: Arc<(Mutex<bool>, Condvar)>,
+    /// Becomes true when the first chunk of a snapshot is requested.
+    snapshot_started: watch::Sender<bool>,
+    snapshot_latch: Latch,
 }
 
 impl RecordingStateMachine {
     pub(crate) fn payloads(&self) -> Vec<Bytes> {
-        self.live.lock().unwrap_or_else(PoisonError::into_inner).payloads.clone()
+        self.live.lock().payloads.clone()
     }
 
-    /// While held, the reading of snapshots begins and waits.
-    pub(crate) fn hold_snapshots(&self, hold: bool) {
-        *self.held.0.lock().unwrap() = hold;
-        self.held.1.notify_all();
+    /// Blocks the reading of snapshot chunks while `should_hold` is true.
+    pub(crate) fn hold_snapshots(&self, should_hold: bool) {
+        self.snapshot_latch.set_closed(should_hold);
     }
 
-    pub(crate) async fn wait_snapshot_begun(&self) {
-        self.begun.subscribe().wait_for(|begun| *begun).await.unwrap();
+    pub(crate) async fn wait_for_snapshot_start(&self) {
+        self.snapshot_started.subscribe().wait_for(|is_started| *is_started).await.unwrap();
     }
 
     /// Simulates a power loss by reverting to the last flushed state.
     pub(crate) fn lose_power(&self) {
-        *self.live.lock().unwrap() = self.durable.lock().unwrap().clone();
+        *self.live.lock() = self.durable.lock().clone();
     }
 }
 
 impl StateMachine for RecordingStateMachine {
     fn applied_state(&self) -> Result<AppliedState, StateMachineError> {
-        Ok(self.live.lock().unwrap().applied.clone())
+        Ok(self.live.lock().applied.clone())
     }
 
     fn apply(&self, batch: Vec<CommittedCommand>, applied: AppliedState) -> Result<Vec<Bytes>, StateMachineError> {
         if self.fail.load(Ordering::SeqCst) {
-            return Err(StateMachineError::storage("told to fail"));
+            return Err(StateMachineError::storage("injected failure"));
         }
-        let mut state = self.live.lock().unwrap();
+        let mut state = self.live.lock();
         let mut responses = Vec::new();
         for command in batch {
             responses.push(match command.payload {
@@ -76,8 +78,12 @@ impl StateMachine for RecordingStateMachine {
     }
 
     fn snapshot(&self) -> Result<Box<dyn SnapshotSource>, StateMachineError> {
-        let (begun, held) = (self.begun.clone(), Arc::clone(&self.held));
-        Ok(Box::new(RecordedSnapshot { state: self.live.lock().unwrap().clone(), next: 0, begun, held }))
+        Ok(Box::new(RecordedSnapshot {
+            state: self.live.lock().clone(),
+            next: 0,
+            started: self.snapshot_started.clone(),
+            latch: self.snapshot_latch.clone(),
+        }))
     }
 
     fn install_snapshot(
@@ -91,18 +97,18 @@ impl StateMachine for RecordingStateMachine {
         }
         self.installs.fetch_add(1, Ordering::SeqCst);
         let state = RecordedState { applied, payloads };
-        *self.durable.lock().unwrap() = state.clone();
-        *self.live.lock().unwrap() = state;
+        *self.durable.lock() = state.clone();
+        *self.live.lock() = state;
         Ok(())
     }
 
     fn flushed_index(&self) -> Result<Option<u64>, StateMachineError> {
-        Ok(self.durable.lock().unwrap().applied.last_entry.map(|mark| mark.index))
+        Ok(self.durable.lock().applied.last_entry.map(|entry| entry.index))
     }
 
     fn flush(&self) -> Result<(), StateMachineError> {
         if !self.never_flush.load(Ordering::SeqCst) {
-            *self.durable.lock().unwrap() = self.live.lock().unwrap().clone();
+            *self.durable.lock() = self.live.lock().clone();
         }
         Ok(())
     }
@@ -111,8 +117,8 @@ impl StateMachine for RecordingStateMachine {
 struct RecordedSnapshot {
     state: RecordedState,
     next: usize,
-    begun: watch::Sender<bool>,
-    held: Arc<(Mutex<bool>, Condvar)>,
+    started: watch::Sender<bool>,
+    latch: Latch,
 }
 
 impl SnapshotSource for RecordedSnapshot {
@@ -120,15 +126,15 @@ impl SnapshotSource for RecordedSnapshot {
         &self.state.applied
     }
 
-    fn next_chunk(&mut self, bytes_max: usize) -> Result<Option<Bytes>, StateMachineError> {
-        self.begun.send_replace(true);
-        drop(self.held.1.wait_while(self.held.0.lock().unwrap(), |held| *held).unwrap());
+    fn next_chunk(&mut self, max_bytes: usize) -> Result<Option<Bytes>, StateMachineError> {
+        self.started.send_replace(true);
+        self.latch.wait_until_open();
         let mut chunk = Vec::new();
         while let Some(payload) = self.state.payloads.get(self.next) {
             chunk.extend_from_slice(&(payload.len() as u32).to_le_bytes());
             chunk.extend_from_slice(payload);
             self.next += 1;
-            if chunk.len() >= bytes_max {
+            if chunk.len() >= max_bytes {
                 break;
             }
         }
@@ -136,6 +142,7 @@ impl SnapshotSource for RecordedSnapshot {
     }
 }
 
+/// Splits a snapshot chunk into its length-prefixed payloads.
 fn split(mut chunk: &[u8]) -> Result<Vec<Bytes>, StateMachineError> {
     let mut payloads = Vec::new();
     while let Some((length, rest)) = chunk.split_first_chunk::<4>() {

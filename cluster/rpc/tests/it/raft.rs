@@ -1,4 +1,4 @@
-//! Raft's messages: votes and heartbeats have a connection of their own.
+//! Raft's votes and heartbeats use a connection of their own.
 
 use crate::{SERVER, TEST_TIMEOUT, serve_at};
 use bytes::Bytes;
@@ -19,12 +19,12 @@ use tokio::sync::watch;
 /// The buffer capacity of a connection.
 const CAPACITY_BYTES: usize = 64 << 10;
 
-/// TCP on which every connection takes so many bytes and no more, and says when one is full.
+/// A TCP network whose connections stall after [`CAPACITY_BYTES`], and which signals when one has stalled.
 struct CongestedNetwork(watch::Sender<bool>);
 
 struct CongestedSocket {
     socket: Box<dyn Socket>,
-    left: usize,
+    remaining_bytes: usize,
     is_full: watch::Sender<bool>,
 }
 
@@ -37,7 +37,9 @@ impl NetworkProvider for CongestedNetwork {
         let is_full = self.0.clone();
         let connected = TcpNetwork.connect(addr);
         connected
-            .map_ok(|socket| Box::new(CongestedSocket { socket, left: CAPACITY_BYTES, is_full }) as Box<dyn Socket>)
+            .map_ok(|socket| {
+                Box::new(CongestedSocket { socket, remaining_bytes: CAPACITY_BYTES, is_full }) as Box<dyn Socket>
+            })
             .boxed()
     }
 }
@@ -56,14 +58,14 @@ impl AsyncRead for CongestedSocket {
 
 impl AsyncWrite for CongestedSocket {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        let room = bytes.len().min(self.left);
-        if room == 0 && !bytes.is_empty() {
+        let writable_bytes = bytes.len().min(self.remaining_bytes);
+        if writable_bytes == 0 && !bytes.is_empty() {
             self.is_full.send_replace(true);
             return Poll::Pending;
         }
-        let written = Pin::new(&mut self.socket).poll_write(context, &bytes[..room]);
+        let written = Pin::new(&mut self.socket).poll_write(context, &bytes[..writable_bytes]);
         if let Poll::Ready(Ok(count)) = written {
-            self.left -= count;
+            self.remaining_bytes -= count;
         }
         written
     }
@@ -94,8 +96,8 @@ async fn a_heartbeat_does_not_wait_behind_log_entries_on_a_full_line() {
         call(RaftMessageKind::Heartbeat, 100).await
     };
     tokio::select! {
-        entries = call(RaftMessageKind::Append, 1 << 20) => panic!("the line took all: {entries:?}"),
-        // The server hosts no raft groups: that it says so is an answer.
+        entries = call(RaftMessageKind::Append, 1 << 20) => panic!("the append did not stall: {entries:?}"),
+        // The server hosts no Raft groups, so a rejection shows that the heartbeat arrived.
         heartbeat = heartbeat => assert!(matches!(heartbeat, Err(TransportError::Rejected { .. })), "{heartbeat:?}"),
     }
 }

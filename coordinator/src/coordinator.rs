@@ -1,4 +1,4 @@
-//! One running coordinator: the composition of everything here.
+//! A running coordinator: opens its storage and Raft group, and starts its services and background tasks.
 
 use crate::coordinator_join::CoordinatorPeers;
 use crate::data_dir::CoordinatorDataDir;
@@ -24,9 +24,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// The coordinators' raft group; shards have higher ones (`ShardId::group`).
+/// The id of the coordinators' Raft group. Shards use higher ids (`ShardId::group`).
 pub const METADATA_GROUP: u64 = 0;
-/// Beats a time-out, so that two lost ones do no harm.
+/// The number of heartbeats sent per node timeout, so that losing two of them is harmless.
 const HEARTBEATS_PER_TIMEOUT: u32 = 4;
 /// The time allowed for leadership transfer at shutdown.
 const LEADERSHIP_TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -55,11 +55,13 @@ impl std::fmt::Debug for Coordinator {
 }
 
 impl Coordinator {
-    /// Opens the data directory, joins the other coordinators and serves `settings.listen`, `metrics` too. Returns before there is a leader; a failure
-    /// later on is told to `supervisor`.
+    /// Opens the data directory, joins the other coordinators, and serves RPCs and `metrics` on `settings.listen`.
+    ///
+    /// Returns without waiting for a leader. Later failures are reported to `supervisor`.
     ///
     /// # Errors
-    /// Bad settings, secret or data directory, a port in use, storage that cannot be read: each names the setting or the path.
+    /// Fails if the settings, secret or data directory are invalid, the port is in use, or storage cannot be read. The
+    /// error names the setting or path.
     pub async fn start(
         settings: CoordinatorSettings,
         platform: Platform,
@@ -67,7 +69,7 @@ impl Coordinator {
         metrics: Option<MetricsExporter>,
     ) -> Result<Coordinator> {
         settings.validate()?;
-        // The port first: one in use must fail before anything is written.
+        // Bind the port first, so that a port in use fails the start before anything is written.
         let listener = platform.net.listen(&settings.listen).await.map_err(|error| {
             let message = match error.kind() {
                 std::io::ErrorKind::AddrInUse => {
@@ -81,108 +83,125 @@ impl Coordinator {
         let secret = ClusterSecret::read(&settings.secret_file)?;
         let coordinator = Coordinator::open(settings, secret.cluster_id(), &platform, &supervisor).await?;
         coordinator.serve(port, secret, platform.clock, metrics)?;
-        let attend =
+        let maintain_membership =
             coordinator.coordinator_peers.clone().maintain_membership(coordinator.group.clone(), supervisor.clone());
-        supervisor.spawn("coordinator admission", OnExit::FatalIfFailed, attend);
+        supervisor.spawn("coordinator admission", OnExit::FatalIfFailed, maintain_membership);
         Ok(coordinator)
     }
 
-    /// Makes a stopped coordinator the only one, because the majority is lost for good: what only the lost ones had is gone. Gives the log
-    /// index from which on it is alone. Once it runs, others that start on empty directories are taken in.
+    /// Makes a stopped coordinator the only voter after the majority has been lost permanently, and returns the log
+    /// index from which it is the only one.
+    ///
+    /// Changes that only the lost coordinators had are gone. Once this one runs again, the others can join it with
+    /// empty data directories.
     ///
     /// # Errors
-    /// `Conflict` where there is nothing to go on from, or enough of the others run.
+    /// `Conflict` if this coordinator has no log, or if enough of the others are running to form a majority.
     pub async fn recover(settings: CoordinatorSettings, platform: Platform, supervisor: Supervisor) -> Result<u64> {
         settings.validate()?;
         let cluster = ClusterSecret::read(&settings.secret_file)?.cluster_id();
-        let (disk, host, council) =
+        let (storage, multi_raft, peers) =
             Coordinator::open_storage_and_raft(&settings, cluster, &platform, &supervisor).await?;
-        let last =
-            host.last_log_indexes().into_iter().find(|(group, _)| *group == METADATA_GROUP).map(|(_, last)| last);
-        let last = last.ok_or_else(|| {
+        let Some(last_index) = last_metadata_log_index(&multi_raft) else {
             let dir = settings.data_dir.display();
-            Error::new(
-                ErrorKind::Conflict,
-                format!("{dir} has no catalog: recover from a coordinator that still has one"),
-            )
-        })?;
-        council.check_majority_is_lost(disk.replica_id).await?;
-        let me = council.raft_member(settings.node_id(), disk.replica_id);
-        let me = me.ok_or_else(|| Error::invalid("id", "is not a position in coordinators"))?;
-        let alone = host.force_sole_voter(METADATA_GROUP, &me, last).await;
-        disk.journal.close();
-        alone.map_err(|error| internal_error("make this coordinator the only one", error))
+            let message = format!("{dir} has no cluster metadata: recover from a coordinator that still has it");
+            return Err(Error::new(ErrorKind::Conflict, message));
+        };
+        peers.check_majority_is_lost(storage.replica_id).await?;
+
+        let local_member = peers
+            .raft_member(settings.node_id(), storage.replica_id)
+            .ok_or_else(|| Error::invalid("id", "is not a position in coordinators"))?;
+        let result = multi_raft.force_sole_voter(METADATA_GROUP, &local_member, last_index).await;
+        storage.journal.close();
+        result.map_err(|error| internal_error("make this coordinator the only one", error))
     }
 
-    /// From disk to a host without groups.
+    /// Opens the data directory and starts Raft, without opening the metadata group yet.
     async fn open_storage_and_raft(
         settings: &CoordinatorSettings,
         cluster: ClusterId,
         platform: &Platform,
         supervisor: &Supervisor,
     ) -> Result<(CoordinatorStorage, MultiRaft, CoordinatorPeers)> {
-        let (owned, ground, tasks) = (settings.clone(), platform.clone(), supervisor.clone());
-        let opened = platform.threads.run_blocking(move || open_storage(&owned, cluster, &ground, &tasks)).await;
-        let disk = opened.map_err(|error| internal_error("open the data directory", error))??;
+        let open = {
+            let settings = settings.clone();
+            let platform = platform.clone();
+            let supervisor = supervisor.clone();
+            move || open_storage(&settings, cluster, &platform, &supervisor)
+        };
+        let storage = platform
+            .threads
+            .run_blocking(open)
+            .await
+            .map_err(|error| internal_error("open the data directory", error))??;
+
         let identity = Arc::new(ProcessIdentity::default());
         identity.set_cluster(cluster)?;
         identity.set_node(settings.node_id())?;
-        settings.members().iter().for_each(|(node, addr)| identity.set_address(*node, addr));
-        let peers = GrpcPeerClient::new(identity, platform.net.clone(), BackgroundRuntime::default());
-        let transport = Arc::new(RaftTransport::new(peers.clone(), supervisor.clone()));
-        let raft = settings.raft.clone();
-        let host = MultiRaft::new(
-            disk.journal.clone(),
+        for (node, addr) in &settings.members() {
+            identity.set_address(*node, addr);
+        }
+        let client = GrpcPeerClient::new(identity, platform.net.clone(), BackgroundRuntime::default());
+
+        let transport = Arc::new(RaftTransport::new(client.clone(), supervisor.clone()));
+        let multi_raft = MultiRaft::new(
+            storage.journal.clone(),
             platform,
-            disk.dir.snapshot_dir(),
+            storage.dir.snapshot_dir(),
             transport,
             supervisor.clone(),
-            raft,
-        );
-        let host = host.map_err(|error| internal_error("start raft", error))?;
-        Ok((disk, host, CoordinatorPeers { local_id: settings.node_id(), members: settings.members(), client: peers }))
+            settings.raft.clone(),
+        )
+        .map_err(|error| internal_error("start raft", error))?;
+        let peers = CoordinatorPeers { local_id: settings.node_id(), members: settings.members(), client };
+        Ok((storage, multi_raft, peers))
     }
 
-    /// From disk to an open raft group, nothing served yet.
+    /// Opens the storage and the metadata group, resetting the replica if its data is stale. Serves nothing yet.
     async fn open(
         settings: CoordinatorSettings,
         cluster: ClusterId,
         platform: &Platform,
         supervisor: &Supervisor,
     ) -> Result<Coordinator> {
-        let (mut disk, host, council) =
+        let (mut storage, multi_raft, coordinator_peers) =
             Coordinator::open_storage_and_raft(&settings, cluster, platform, supervisor).await?;
-        if let Some((_, last)) = host.last_log_indexes().into_iter().find(|(group, _)| *group == METADATA_GROUP)
-            && let Some(why) = council.stale_data_dir_reason(disk.replica_id, last).await
+        if let Some(last_index) = last_metadata_log_index(&multi_raft)
+            && let Some(reason) = coordinator_peers.stale_data_dir_reason(storage.replica_id, last_index).await
         {
-            tracing::error!(dir = %settings.data_dir.display(), "{why}; it begins anew, and the others fill it");
-            disk.reset_replica(&host, platform, settings.id).await?;
+            tracing::error!(dir = %settings.data_dir.display(), "{reason}; it begins anew, and the others fill it");
+            storage.reset_replica(&multi_raft, platform, settings.id).await?;
         }
-        let mut group = host.open_group(METADATA_GROUP, disk.replica_id, disk.state_machine.clone()).await;
+        let mut group = multi_raft.open_group(METADATA_GROUP, storage.replica_id, storage.state_machine.clone()).await;
         if let Err(docent_raft::GroupError::WrongReplica { ours, .. }) = group {
-            // It ended while it began anew.
-            host.delete_replica(METADATA_GROUP, ours)
+            // The previous process stopped in the middle of resetting its replica.
+            multi_raft
+                .delete_replica(METADATA_GROUP, ours)
                 .await
                 .map_err(|error| internal_error("remove an old log of the coordinators", error))?;
-            group = host.open_group(METADATA_GROUP, disk.replica_id, disk.state_machine.clone()).await;
+            group = multi_raft.open_group(METADATA_GROUP, storage.replica_id, storage.state_machine.clone()).await;
         }
         let group = group.map_err(|error| internal_error("open the coordinators' raft group", error))?;
-        let (supervisor, threads) = (supervisor.clone(), platform.threads);
-        let CoordinatorStorage { dir, journal, state_machine: machine, .. } = disk;
+
+        let supervisor = supervisor.clone();
+        let threads = platform.threads;
+        let CoordinatorStorage { dir, journal, state_machine, .. } = storage;
         Ok(Coordinator {
             settings,
             cluster,
             supervisor,
             threads,
-            coordinator_peers: council,
-            multi_raft: host,
+            coordinator_peers,
+            multi_raft,
             group,
-            state_machine: machine,
+            state_machine,
             journal,
             _dir: dir,
         })
     }
 
+    /// Starts the RPC server, the reconciler and the heartbeat sender.
     fn serve(
         &self,
         port: LimitedListener,
@@ -191,18 +210,18 @@ impl Coordinator {
         metrics: Option<MetricsExporter>,
     ) -> Result<()> {
         let proposer = CommandProposer::new(self.group.clone());
-        let insight = Arc::new(LeaderView::new(self.state_machine.clone(), clock.monotonic()));
+        let leader_view = Arc::new(LeaderView::new(self.state_machine.clone(), clock.monotonic()));
         let drawn_key = entropy::bytes().map_err(|error| internal_error("draw a placement key", error))?;
         let policy = Arc::new(self.settings.planner_policy(self.cluster, drawn_key)?);
-        let requests = Arc::new(CoordinatorHandler {
+        let request_handler = Arc::new(CoordinatorHandler {
             policy: policy.clone(),
             proposer: proposer.clone(),
-            leader_view: insight.clone(),
+            leader_view: leader_view.clone(),
             secret,
             clock: clock.clone(),
         });
         let handlers: Vec<(ServiceId, Arc<dyn docent_rpc::RpcHandler>)> = vec![
-            (ServiceId::Coordinator, requests),
+            (ServiceId::Coordinator, request_handler),
             (ServiceId::MetadataWatch, Arc::new(MetadataWatchHandler::new(self.watch_metadata()))),
         ];
         for (service, handler) in &handlers {
@@ -216,49 +235,55 @@ impl Coordinator {
             render,
         );
 
-        let (me, beats) = (policy.local_id, policy.node_timeout / HEARTBEATS_PER_TIMEOUT);
+        let local_id = policy.local_id;
+        let heartbeat_interval = policy.node_timeout / HEARTBEATS_PER_TIMEOUT;
         let interval = Duration::from_millis(self.settings.reconcile_interval_ms);
-        let catalog = self.watch_metadata();
-        let reconcile = ClusterReconciler {
-            policy,
-            proposer: proposer.clone(),
-            leader_view: insight,
-            metadata: catalog,
-            clock,
-            interval,
-        };
+        let metadata = self.watch_metadata();
+        let reconciler =
+            ClusterReconciler { policy, proposer: proposer.clone(), leader_view, metadata, clock, interval };
         let supervisor = &self.supervisor;
-        supervisor.spawn("coordinator plan", OnExit::Fatal, reconcile.run(supervisor.clone()));
-        let beat = send_heartbeats(me, proposer, self.coordinator_peers.client.clone(), beats, supervisor.clone());
-        supervisor.spawn("coordinator heartbeat", OnExit::Fatal, beat);
+        supervisor.spawn("coordinator plan", OnExit::Fatal, reconciler.run(supervisor.clone()));
+        let heartbeats = send_heartbeats(
+            local_id,
+            proposer,
+            self.coordinator_peers.client.clone(),
+            heartbeat_interval,
+            supervisor.clone(),
+        );
+        supervisor.spawn("coordinator heartbeat", OnExit::Fatal, heartbeats);
         Ok(())
     }
 
-    /// The cluster's id.
+    /// Returns the cluster's id.
     pub fn cluster(&self) -> ClusterId {
         self.cluster
     }
 
-    /// The catalog as applied here, and its changes.
+    /// Subscribes to the cluster metadata as this coordinator has applied it.
     pub fn watch_metadata(&self) -> watch::Receiver<Arc<ClusterMetadata>> {
         self.state_machine.watch()
     }
 
-    /// The coordinators' raft group.
+    /// Returns the coordinators' Raft group.
     pub fn group(&self) -> &RaftGroup {
         &self.group
     }
 
-    /// Hands leadership over, ends every task of the supervisor, and leaves a data directory that opens without replay. `false` if
-    /// some task did not end within `within`; nothing is lost by that.
-    pub async fn shutdown(self, within: Duration) -> bool {
+    /// Transfers leadership, stops all supervised tasks, and flushes the metadata so that the next start needs no
+    /// replay.
+    ///
+    /// Returns false if a task did not stop within `timeout`. No data is lost in that case.
+    pub async fn shutdown(self, timeout: Duration) -> bool {
         self.transfer_leadership().await;
-        // The group first: its last writes need the journal's task, where that is one.
-        let closed = tokio::time::timeout(within, self.multi_raft.shutdown()).await.is_ok();
-        let is_orderly = self.supervisor.shutdown(within).await && closed;
-        let (machine, journal, dir) = (self.state_machine, self.journal, self._dir);
+        // Close the group first: its last writes may need the journal's task.
+        let is_raft_closed = tokio::time::timeout(timeout, self.multi_raft.shutdown()).await.is_ok();
+        let is_orderly = self.supervisor.shutdown(timeout).await && is_raft_closed;
+
+        let state_machine = self.state_machine;
+        let journal = self.journal;
+        let dir = self._dir;
         let closed = self.threads.run_blocking(move || {
-            if let Err(error) = machine.flush() {
+            if let Err(error) = state_machine.flush() {
                 tracing::warn!(%error, "the catalog's file could not be written; the next start replays the journal");
             }
             journal.close();
@@ -267,17 +292,18 @@ impl Coordinator {
         is_orderly && closed.await.is_ok()
     }
 
-    /// An election less for the others to wait for. Best effort: without it they hold one.
+    /// Transfers leadership to the most up-to-date voter, if possible, so that the others need not wait for an
+    /// election.
     async fn transfer_leadership(&self) {
         let status = self.group.status();
         if !status.is_leader() {
             return;
         }
-        let others = status.matched_indexes.iter().filter(|(replica, _)| status.voters.contains(replica));
-        if let Some((to, _)) = others.max_by_key(|(_, matched)| **matched)
-            && let Err(error) = self.group.transfer_leadership(*to, LEADERSHIP_TRANSFER_TIMEOUT).await
+        let voters = status.matched_indexes.iter().filter(|(replica, _)| status.voters.contains(replica));
+        if let Some((successor, _)) = voters.max_by_key(|(_, matched)| **matched)
+            && let Err(error) = self.group.transfer_leadership(*successor, LEADERSHIP_TRANSFER_TIMEOUT).await
         {
-            tracing::debug!(%error, "leadership was not handed over");
+            tracing::debug!(%error, "leadership transfer failed");
         }
     }
 }
@@ -287,23 +313,28 @@ struct CoordinatorStorage {
     dir: CoordinatorDataDir,
     journal: Journal,
     state_machine: Arc<MetadataStateMachine>,
-    /// The id of the replica whose log it is.
+    /// The id of the replica that owns the log.
     replica_id: u64,
 }
 
 impl CoordinatorStorage {
-    /// Forgets the catalog and its log. What takes their place is another replica, which the others fill.
-    async fn reset_replica(&mut self, host: &MultiRaft, platform: &Platform, coordinator: u64) -> Result<()> {
-        let last = self.replica_id;
+    /// Deletes the metadata and its log, and continues as a new, empty replica that the leader will fill.
+    async fn reset_replica(&mut self, multi_raft: &MultiRaft, platform: &Platform, coordinator: u64) -> Result<()> {
+        let old_replica_id = self.replica_id;
         self.replica_id = self.dir.reset_replica_id(platform.disk.as_ref(), coordinator)?;
-        let destroyed = host.delete_replica(METADATA_GROUP, last).await;
-        destroyed.map_err(|error| internal_error("remove an old log of the coordinators", error))?;
+        let deleted = multi_raft.delete_replica(METADATA_GROUP, old_replica_id).await;
+        deleted.map_err(|error| internal_error("remove an old log of the coordinators", error))?;
         self.state_machine = Arc::new(MetadataStateMachine::open(platform.disk.clone(), self.dir.metadata_file())?);
         Ok(())
     }
 }
 
-/// Everything that blocks on the disk.
+/// Returns the index of the last entry in the metadata group's log, or `None` if there is no such log.
+fn last_metadata_log_index(multi_raft: &MultiRaft) -> Option<u64> {
+    multi_raft.last_log_indexes().into_iter().find(|(group, _)| *group == METADATA_GROUP).map(|(_, index)| index)
+}
+
+/// Opens the data directory, the state machine and the journal. Blocks on disk I/O.
 fn open_storage(
     settings: &CoordinatorSettings,
     cluster: ClusterId,
@@ -311,8 +342,8 @@ fn open_storage(
     supervisor: &Supervisor,
 ) -> Result<CoordinatorStorage> {
     let dir = CoordinatorDataDir::open(platform.disk.as_ref(), &settings.data_dir, cluster, settings.id)?;
-    let replica = dir.load_or_create_replica_id(platform.disk.as_ref(), settings.id)?;
-    let machine = MetadataStateMachine::open(platform.disk.clone(), dir.metadata_file())?;
+    let replica_id = dir.load_or_create_replica_id(platform.disk.as_ref(), settings.id)?;
+    let state_machine = MetadataStateMachine::open(platform.disk.clone(), dir.metadata_file())?;
     let options = docent_journal::JournalOptions {
         segment_bytes_max: settings.journal.segment_bytes_max,
         cache_bytes_max: settings.journal.cache_bytes_max,
@@ -320,10 +351,10 @@ fn open_storage(
     };
     let journal = Journal::start(options, platform.disk.clone(), platform, supervisor)
         .map_err(|error| internal_error("open the journal", error))?;
-    Ok(CoordinatorStorage { dir, journal, state_machine: Arc::new(machine), replica_id: replica })
+    Ok(CoordinatorStorage { dir, journal, state_machine: Arc::new(state_machine), replica_id })
 }
 
-/// The whole chain of causes, because nobody asks this error for its source any more.
+/// Builds an internal error whose message includes the whole chain of causes, because [`Error`] keeps no source.
 fn internal_error(action: &str, error: impl std::error::Error) -> Error {
     let mut message = format!("cannot {action}: {error}");
     let mut source = error.source();

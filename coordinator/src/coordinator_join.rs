@@ -1,16 +1,17 @@
-//! Admission of a coordinator's catalog replica to the Raft group, and its removal.
+//! Bootstraps the coordinators' Raft group, and admits coordinators that start with an empty data directory.
 //!
-//! A replica's id lies beside its log and is drawn with it, so that an empty directory is never taken for the member that was there before:
-//! that one had voted and acknowledged, and nobody else knows what.
+//! A replica's id is drawn when its log is created and is stored next to it. An empty directory therefore joins as a
+//! new replica. Under the old id it would break Raft's guarantees, because it has forgotten its votes and the entries
+//! that it acknowledged.
 //!
-//! | the others | a coordinator on an empty directory |
+//! | the other coordinators | what a coordinator with an empty directory does |
 //! |---|---|
-//! | all answer, none has a log | the first of them gives birth to the group |
-//! | one has a log | waits until that group has a leader, which fills its log and then gives it the vote of its predecessor |
-//! | one is silent | waits: that one may have the catalog |
+//! | all respond, none has a log | the first coordinator bootstraps the group |
+//! | one has a log | waits for that group's leader, which replicates the log to it and then makes it a voter |
+//! | one is unreachable | waits, because that one may have the cluster metadata |
 //!
-//! A coordinator whose log is shorter than the leader knows it to have been, or whose replica was replaced while it was away, has an old
-//! copy of its directory. It begins anew in the same way.
+//! A data directory is stale if its log is shorter than what it once acknowledged to the leader, or if its replica has
+//! been replaced. Such a coordinator discards its data and joins in the same way.
 
 use docent_proto::internal::ServiceId;
 use docent_proto::internal::coordinator::{
@@ -26,31 +27,31 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The timeout for one coordinator's reply to a greeting.
+/// The time to wait for another coordinator's handshake response.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Pause between greetings.
+/// The pause between handshakes while this coordinator is not a voter.
 const HANDSHAKE_INTERVAL: Duration = Duration::from_millis(100);
-/// After so long without a group, or without its leader, something is worth a word.
+/// A warning is logged after this long without membership in the group, or without a leader.
 const WARN_AFTER: Duration = Duration::from_secs(10);
-/// A newcomer gets its vote when it lacks at most so many entries.
+/// A learner is promoted to voter once it lags by at most this many entries.
 const MAX_PROMOTION_LAG_ENTRIES: u64 = 64;
 
-/// All coordinators, as one of them reaches them.
+/// The addresses of all coordinators, and a client to reach them.
 #[derive(Clone)]
 pub(crate) struct CoordinatorPeers {
     pub(crate) local_id: NodeId,
-    /// The internal address of each, in the order of their ids.
+    /// Every coordinator's id and internal address, ordered by id.
     pub(crate) members: Vec<(NodeId, String)>,
     pub(crate) client: GrpcPeerClient,
 }
 
 impl CoordinatorPeers {
-    /// Greets every other coordinator and collects the replies; `None` for one that does not answer.
+    /// Sends a handshake to all other coordinators concurrently. The response of an unreachable one is `None`.
     async fn handshake_all(&self, replica: u64, is_new: bool) -> Vec<(NodeId, Option<HandshakeResponse>)> {
-        let greeting = CoordinatorRequest::Handshake(HandshakeRequest { coordinator: self.local_id, replica, is_new });
-        let body = codec::encode(&greeting);
+        let request = CoordinatorRequest::Handshake(HandshakeRequest { coordinator: self.local_id, replica, is_new });
+        let body = codec::encode(&request);
         let others = self.members.iter().filter(|(node, _)| *node != self.local_id);
-        let answers = others.map(|(node, addr)| {
+        let calls = others.map(|(node, addr)| {
             let call = self.client.call_address(
                 addr,
                 ServiceId::Coordinator,
@@ -58,31 +59,34 @@ impl CoordinatorPeers {
                 Deadline::after(HANDSHAKE_TIMEOUT),
             );
             async move {
-                let answer = call.await.and_then(|answer| codec::decode("a coordinator's answer", &answer));
-                match answer {
+                let response = call.await.and_then(|response| codec::decode("a coordinator's answer", &response));
+                match response {
                     Ok(CoordinatorResponse::Handshake(reply)) => (*node, Some(reply)),
                     _ => (*node, None),
                 }
             }
         });
-        join_all(answers).await
+        join_all(calls).await
     }
 
     /// Asks the leader whether a replica with a log must stop participating, and returns the reason if so.
-    pub(crate) async fn stale_data_dir_reason(&self, replica: u64, last: u64) -> Option<String> {
+    pub(crate) async fn stale_data_dir_reason(&self, replica: u64, last_index: u64) -> Option<String> {
         let replies = self.handshake_all(replica, false).await;
-        replies.into_iter().find_map(|(_, reply)| staleness_reason(reply?.peer_record?, last))
+        replies.into_iter().find_map(|(_, reply)| staleness_reason(reply?.peer_record?, last_index))
     }
 
-    /// Refuses to give the others up while they could still go on.
+    /// Fails with `Conflict` if the reachable coordinators that have a log form a majority together with this one.
     pub(crate) async fn check_majority_is_lost(&self, replica: u64) -> Result<()> {
         let replies = self.handshake_all(replica, false).await;
-        let alive = replies.iter().filter(|(_, reply)| reply.is_some_and(|reply| reply.has_log));
-        let alive: Vec<String> = alive.map(|(node, _)| node.to_string()).collect();
-        if (alive.len() + 1) * 2 > self.members.len() && !alive.is_empty() {
+        let running: Vec<NodeId> = replies
+            .iter()
+            .filter(|(_, reply)| reply.is_some_and(|reply| reply.has_log))
+            .map(|(node, _)| *node)
+            .collect();
+        if (running.len() + 1) * 2 > self.members.len() && !running.is_empty() {
             let message = format!(
-                "coordinator {} has the catalog and is running: start this one too, together they are a majority",
-                alive.join(", ")
+                "the cluster metadata is still available on {}: start this one too, together they are a majority",
+                format_coordinators(&running)
             );
             return Err(Error::new(ErrorKind::Conflict, message));
         }
@@ -90,55 +94,64 @@ impl CoordinatorPeers {
     }
 
     pub(crate) fn raft_member(&self, node: NodeId, replica: u64) -> Option<RaftMember> {
-        let addr = self.members.iter().find(|(known, _)| *known == node).map(|(_, addr)| addr.clone())?;
+        let addr = self.members.iter().find(|(id, _)| *id == node).map(|(_, addr)| addr.clone())?;
         Some(RaftMember { replica, node: node.0, addr })
     }
 
-    /// Sees to it that this coordinator's replica belongs to the group, for the life of the process.
+    /// Keeps this coordinator's replica a member of the group, until shutdown.
+    ///
+    /// # Errors
+    /// `Conflict` if the data directory turns out to be stale. It is reset at the next start.
     pub(crate) async fn maintain_membership(self, group: RaftGroup, supervisor: Supervisor) -> Result<()> {
         if is_active(Bug::EmptyCoordinatorVotes) {
             let all = self.members.iter().filter_map(|(node, _)| self.raft_member(*node, node.0));
             let begun = group.initialize(all.collect()).await;
             return begun.map_err(|error| Error::new(ErrorKind::Internal, error.to_string()));
         }
-        let mut waits_since = Instant::now();
-        let mut is_told = false;
-        let mut was_in = is_local_voter(&group.status());
+        let mut waiting_since = Instant::now();
+        let mut has_warned = false;
+        let mut has_been_voter = is_local_voter(&group.status());
         loop {
             let status = group.status();
-            let is_in = is_local_voter(&status);
-            if is_in && !std::mem::replace(&mut was_in, is_in) {
+            let is_voter = is_local_voter(&status);
+            if is_voter && !has_been_voter {
+                has_been_voter = true;
                 tracing::info!("this coordinator has a vote");
             }
-            if status.is_closed || is_in && status.leader.is_some() {
-                waits_since = Instant::now();
-                is_told = false;
-            } else if !is_in || waits_since.elapsed() >= WARN_AFTER {
-                let replies = self.handshake_all(group.replica_id(), !is_in).await;
-                if let Some(founders) = self.bootstrap_members(&status, &replies).filter(|_| !is_in) {
-                    let founded = group.initialize(founders).await;
-                    founded.map_err(|error| Error::new(ErrorKind::Internal, error.to_string()))?;
+            if status.is_closed || (is_voter && status.leader.is_some()) {
+                waiting_since = Instant::now();
+                has_warned = false;
+            } else if !is_voter || waiting_since.elapsed() >= WARN_AFTER {
+                let replies = self.handshake_all(group.replica_id(), !is_voter).await;
+                if !is_voter && let Some(members) = self.bootstrap_members(&status, &replies) {
+                    group
+                        .initialize(members)
+                        .await
+                        .map_err(|error| Error::new(ErrorKind::Internal, error.to_string()))?;
                 }
-                let last = status.last_index.unwrap_or(0);
-                if let Some(why) = replies.iter().find_map(|(_, reply)| staleness_reason((*reply)?.peer_record?, last))
-                    && is_in
+                let last_index = status.last_index.unwrap_or(0);
+                if let Some(reason) =
+                    replies.iter().find_map(|(_, reply)| staleness_reason((*reply)?.peer_record?, last_index))
+                    && is_voter
                 {
-                    let message = format!("{why}; start this coordinator again, and it will copy the others' state");
+                    let message = format!("{reason}; start this coordinator again, and it will copy the others' state");
                     return Err(Error::new(ErrorKind::Conflict, message));
                 }
-                if waits_since.elapsed() >= WARN_AFTER && !is_told {
-                    is_told = true;
-                    tracing::warn!("{}", describe_wait(is_in, &replies));
+                if waiting_since.elapsed() >= WARN_AFTER && !has_warned {
+                    has_warned = true;
+                    tracing::warn!("{}", describe_wait(is_voter, &replies));
                 }
             }
+            let pause = if is_voter { HANDSHAKE_TIMEOUT } else { HANDSHAKE_INTERVAL };
             tokio::select! {
                 () = supervisor.cancelled() => return Ok(()),
-                () = tokio::time::sleep(if is_in { HANDSHAKE_TIMEOUT } else { HANDSHAKE_INTERVAL }) => {} // until the next look
+                () = tokio::time::sleep(pause) => {}
             }
         }
     }
 
-    /// The first members of a new group, if this coordinator is to give birth to it: nobody has a log, and it is the first of them.
+    /// Returns the initial members if this coordinator should bootstrap the group: it is the first in the settings, all
+    /// others have responded, and none has a log.
     fn bootstrap_members(
         &self,
         status: &GroupStatus,
@@ -156,38 +169,59 @@ impl CoordinatorPeers {
     }
 }
 
-fn staleness_reason(known: PeerRecord, last: u64) -> Option<String> {
-    match known {
-        PeerRecord { is_member: false, .. } => Some("this coordinator was replaced while it was away".to_owned()),
-        PeerRecord { acknowledged: Some(had), .. } if had > last => Some(format!(
-            "this coordinator's directory is an old copy: its log ends at {last}, and it once reached {had}"
-        )),
-        _ => None,
+/// Returns why a log that ends at `last_index` contradicts the leader's record of its replica, if it does.
+fn staleness_reason(record: PeerRecord, last_index: u64) -> Option<String> {
+    if !record.is_member {
+        return Some("this coordinator was replaced while it was down".to_owned());
     }
+    let acknowledged = record.acknowledged.filter(|acknowledged| *acknowledged > last_index)?;
+    Some(format!(
+        "this coordinator's directory is an old copy: its log ends at index {last_index}, but it has acknowledged \
+     index {acknowledged}"
+    ))
 }
 
 /// Describes what a coordinator without a group or leader is waiting for.
-fn describe_wait(is_in: bool, replies: &[(NodeId, Option<HandshakeResponse>)]) -> String {
-    let names = |is: &dyn Fn(&Option<HandshakeResponse>) -> bool| {
-        let names = replies.iter().filter(|(_, reply)| is(reply)).map(|(node, _)| node.to_string());
-        names.collect::<Vec<_>>().join(", ")
-    };
-    let silent = names(&Option::is_none);
-    let with_log = names(&|reply| reply.is_some_and(|reply| reply.has_log));
-    match (is_in, silent.is_empty(), with_log.is_empty()) {
-        (true, ..) => {
-            format!("the coordinators have no leader; silent: {}", if silent.is_empty() { "none" } else { &silent })
+fn describe_wait(is_voter: bool, replies: &[(NodeId, Option<HandshakeResponse>)]) -> String {
+    let mut unreachable = Vec::new();
+    let mut with_log = Vec::new();
+    for (node, reply) in replies {
+        match reply {
+            None => unreachable.push(*node),
+            Some(reply) if reply.has_log => with_log.push(*node),
+            Some(_) => {}
         }
-        (false, false, true) => format!(
-            "this coordinator's directory is empty and coordinator {silent} does not answer: it may have the \
-             cluster's catalog, so no cluster is created without it; start it"
-        ),
-        (false, _, false) => format!(
-            "this coordinator's directory is empty; coordinator {with_log} has the catalog, and will copy it here \
-             once a majority of the coordinators that had it are running. If they are lost for good, see `docent \
-             recover --coordinator`"
-        ),
-        (false, true, true) => "the coordinators are about to create a cluster".to_owned(),
+    }
+
+    if is_voter {
+        format!("the coordinators have no leader; silent: {}", format_coordinators(&unreachable))
+    } else if !with_log.is_empty() {
+        format!(
+            "this coordinator's directory is empty; the cluster metadata will be copied from {} once a majority of \
+             the coordinators that had it are running. If they are permanently lost, see `docent recover \
+             --coordinator`",
+            format_coordinators(&with_log)
+        )
+    } else if !unreachable.is_empty() {
+        format!(
+            "this coordinator's directory is empty and it cannot reach {}, which may have the cluster metadata; \
+             start all coordinators",
+            format_coordinators(&unreachable)
+        )
+    } else {
+        "waiting for the coordinators to bootstrap the cluster".to_owned()
+    }
+}
+
+/// Formats ids for a message: `none`, `coordinator 2`, or `coordinators 2 and 3`.
+fn format_coordinators(ids: &[NodeId]) -> String {
+    match ids {
+        [] => "none".to_owned(),
+        [only] => format!("coordinator {only}"),
+        [leading @ .., last] => {
+            let leading: Vec<String> = leading.iter().map(NodeId::to_string).collect();
+            format!("coordinators {} and {last}", leading.join(", "))
+        }
     }
 }
 
@@ -195,21 +229,21 @@ fn is_local_voter(status: &GroupStatus) -> bool {
     status.members.iter().any(|member| member.is_voter && member.member.replica == status.replica)
 }
 
-/// This coordinator's record of another's replica. Requires confirmed leadership, because a deposed leader's membership
-/// may be stale.
-pub(crate) async fn confirmed_peer_record(group: &RaftGroup, replica: u64, within: Duration) -> Option<PeerRecord> {
-    if !group.status().is_leader() || group.read_barrier(within).await.is_err() {
+/// Returns this coordinator's record of another's replica. Requires confirmed leadership, because a deposed leader's
+/// membership may be stale.
+pub(crate) async fn confirmed_peer_record(group: &RaftGroup, replica: u64, timeout: Duration) -> Option<PeerRecord> {
+    if !group.status().is_leader() || group.read_barrier(timeout).await.is_err() {
         return None;
     }
     peer_record(&group.status(), replica)
 }
 
 fn peer_record(status: &GroupStatus, replica: u64) -> Option<PeerRecord> {
-    // One that has not committed anything yet does not know who belongs to it.
-    let is_settled = status.is_leader() && status.membership_index <= status.commit_index;
-    is_settled.then(|| PeerRecord {
+    // An uncommitted membership may still be overwritten, so it proves nothing about the replica.
+    let is_membership_committed = status.is_leader() && status.membership_index <= status.commit_index;
+    is_membership_committed.then(|| PeerRecord {
         is_member: status.members.iter().any(|member| member.member.replica == replica),
-        acknowledged: status.acknowledged_indexes().find(|(known, _)| *known == replica).map(|(_, index)| index),
+        acknowledged: status.acknowledged_indexes().find(|(id, _)| *id == replica).map(|(_, index)| index),
     })
 }
 
@@ -217,60 +251,64 @@ fn peer_record(status: &GroupStatus, replica: u64) -> Option<PeerRecord> {
 #[derive(Debug, PartialEq, Eq)]
 enum JoinStep {
     Wait,
-    /// Let it catch up without a vote.
+    /// Add the new replica as a learner, so that it can catch up.
     AddLearner,
-    /// Forget an earlier one of the same coordinator that never got a vote.
+    /// Remove an earlier learner of the same coordinator that was never promoted.
     RemoveLearner(u64),
-    /// Give it the vote that the coordinator's last replica had.
+    /// Make these replicas the voters, replacing the coordinator's previous replica with the new one.
     ChangeVoters(BTreeSet<u64>),
 }
 
-fn next_join_step(status: &GroupStatus, node: u64, newcomer: u64) -> JoinStep {
+/// Decides how to proceed with admitting `new_replica`, which belongs to coordinator `node`.
+fn next_join_step(status: &GroupStatus, node: u64, new_replica: u64) -> JoinStep {
     if !status.is_leader() || status.membership_index > status.commit_index {
         return JoinStep::Wait;
     }
     if status.is_joint {
         return JoinStep::ChangeVoters(status.voters.iter().copied().collect());
     }
-    let stale = status.members.iter().map(|member| (member.is_voter, &member.member));
-    let mut stale = stale.filter(|(is_voter, member)| !is_voter && member.node == node && member.replica != newcomer);
-    if let Some((_, stale)) = stale.next() {
-        return JoinStep::RemoveLearner(stale.replica);
+    let abandoned_learner = status
+        .members
+        .iter()
+        .find(|entry| !entry.is_voter && entry.member.node == node && entry.member.replica != new_replica);
+    if let Some(learner) = abandoned_learner {
+        return JoinStep::RemoveLearner(learner.member.replica);
     }
-    match status.members.iter().find(|member| member.member.replica == newcomer) {
-        None => JoinStep::AddLearner,
-        Some(member) if member.is_voter => JoinStep::Wait,
-        Some(_) => {
-            let matched = status.matched_indexes.get(&newcomer).copied().flatten();
-            let is_near = matched.is_some_and(|matched| {
-                status.last_index.unwrap_or(0).saturating_sub(matched) <= MAX_PROMOTION_LAG_ENTRIES
-            });
-            let others = status.members.iter().filter(|member| member.is_voter && member.member.node != node);
-            let voters = others.map(|member| member.member.replica).chain([newcomer]).collect();
-            if is_near { JoinStep::ChangeVoters(voters) } else { JoinStep::Wait }
-        }
-    }
-}
-
-/// Takes the next step of taking `newcomer` in. It greets again until it is.
-pub(crate) async fn advance_join(group: &RaftGroup, newcomer: RaftMember, within: Duration) {
-    let step = next_join_step(&group.status(), newcomer.node, newcomer.replica);
-    let (coordinator, replica) = (newcomer.node, newcomer.replica);
-    let done: std::result::Result<(), RaftError> = match &step {
-        JoinStep::Wait => return,
-        JoinStep::AddLearner => group.add_learner(newcomer, within).await,
-        JoinStep::RemoveLearner(stale) => group.remove_learner(*stale, within).await,
-        JoinStep::ChangeVoters(voters) => group.change_voters(voters.clone(), within).await,
+    let Some(joining) = status.members.iter().find(|entry| entry.member.replica == new_replica) else {
+        return JoinStep::AddLearner;
     };
-    match done {
-        Ok(()) => tracing::info!(coordinator, replica, ?step, "a coordinator comes with an empty directory"),
-        Err(error) => tracing::debug!(coordinator, replica, ?step, %error, "a coordinator was not taken in yet"),
+
+    let last_index = status.last_index.unwrap_or(0);
+    let matched_index = status.matched_indexes.get(&new_replica).copied().flatten();
+    let is_caught_up =
+        matched_index.is_some_and(|matched| last_index.saturating_sub(matched) <= MAX_PROMOTION_LAG_ENTRIES);
+    if joining.is_voter || !is_caught_up {
+        return JoinStep::Wait;
+    }
+    let other_voters = status.members.iter().filter(|entry| entry.is_voter && entry.member.node != node);
+    JoinStep::ChangeVoters(other_voters.map(|entry| entry.member.replica).chain([new_replica]).collect())
+}
+
+/// Performs one step of admitting `new_member`, which repeats its handshake until it is a voter.
+pub(crate) async fn advance_join(group: &RaftGroup, new_member: RaftMember, timeout: Duration) {
+    let coordinator = new_member.node;
+    let replica = new_member.replica;
+    let step = next_join_step(&group.status(), coordinator, replica);
+    let result: std::result::Result<(), RaftError> = match &step {
+        JoinStep::Wait => return,
+        JoinStep::AddLearner => group.add_learner(new_member, timeout).await,
+        JoinStep::RemoveLearner(learner) => group.remove_learner(*learner, timeout).await,
+        JoinStep::ChangeVoters(voters) => group.change_voters(voters.clone(), timeout).await,
+    };
+    match result {
+        Ok(()) => tracing::info!(coordinator, replica, ?step, "admitting a coordinator with an empty data directory"),
+        Err(error) => tracing::debug!(coordinator, replica, ?step, %error, "coordinator join step failed"),
     }
 }
 
-/// The replica of a new directory. Its last two digits are the coordinator's id.
+/// Derives the replica id for a new data directory. Its last two decimal digits are the coordinator's id.
 pub(crate) fn new_replica_id(coordinator: u64, random: [u8; 4]) -> u64 {
-    /// Enough that no two directories of a coordinator meet, few enough for 32 bits.
+    /// Large enough to make collisions unlikely, and small enough that the id fits in 32 bits.
     const DRAWS: u64 = 1 << 25;
     if is_active(Bug::EmptyCoordinatorVotes) {
         return coordinator;

@@ -1,4 +1,4 @@
-//! A coordinator's data directory: whose it is, and that only one process has it.
+//! A coordinator's data directory: its layout, its lock, and the check that it belongs to this coordinator.
 
 use crate::{coordinator_join, state_file};
 use docent_runtime::disk::{Disk, DiskLock};
@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// An open data directory; closed when it is dropped.
+/// An open data directory. Dropping it releases the lock.
 pub(crate) struct CoordinatorDataDir {
     path: PathBuf,
     _lock: Box<dyn DiskLock>,
@@ -22,73 +22,76 @@ struct DataDirOwner {
 }
 
 impl CoordinatorDataDir {
-    /// Opens or creates the directory of this coordinator of this cluster, its owner's alone; refuses one in use and one of another owner.
+    /// Opens or creates the directory with mode 0700. Fails if another process has locked it, or if it belongs to
+    /// another cluster or coordinator.
     pub(crate) fn open(
         disk: &dyn Disk,
         path: &Path,
         cluster: ClusterId,
         coordinator: u64,
     ) -> Result<CoordinatorDataDir> {
-        let failed = |error: io::Error| {
+        let io_error = |error: io::Error| {
             data_dir_error(ErrorKind::Invalid, format!("data directory {}: {error}", path.display()))
         };
-        disk.create_private_dir(path).map_err(failed)?;
+        disk.create_private_dir(path).map_err(io_error)?;
         let lock = disk.lock(&path.join("lock")).map_err(|error| match error.kind() {
             io::ErrorKind::WouldBlock => {
                 let message =
                     format!("data directory {} is in use by another process; stop that one first", path.display());
                 data_dir_error(ErrorKind::Conflict, message)
             }
-            _ => failed(error),
+            _ => io_error(error),
         })?;
         let dir = CoordinatorDataDir { path: path.to_owned(), _lock: lock };
         dir.claim(disk, DataDirOwner { cluster, coordinator })?;
         Ok(dir)
     }
 
-    fn claim(&self, disk: &dyn Disk, ours: DataDirOwner) -> Result<()> {
+    /// Records the owner of a new directory, or checks the owner of an existing one.
+    fn claim(&self, disk: &dyn Disk, expected: DataDirOwner) -> Result<()> {
         let file = self.path.join("coordinator.bin");
-        let theirs = state_file::read::<DataDirOwner>(disk, &file, "the data directory's owner")?;
-        let shown = self.path.display();
-        match theirs {
-            None => state_file::write(disk, &file, &ours),
-            Some(theirs) if theirs == ours => Ok(()),
-            Some(DataDirOwner { cluster, .. }) if cluster != ours.cluster => Err(data_dir_error(
+        let stored = state_file::read::<DataDirOwner>(disk, &file, "the data directory's owner")?;
+        let dir_name = self.path.display();
+        match stored {
+            None => state_file::write(disk, &file, &expected),
+            Some(stored) if stored == expected => Ok(()),
+            Some(DataDirOwner { cluster, .. }) if cluster != expected.cluster => Err(data_dir_error(
                 ErrorKind::Conflict,
                 format!(
-                    "data directory {shown} belongs to cluster {cluster}, the secret file to cluster {}; \
+                    "data directory {dir_name} belongs to cluster {cluster}, the secret file to cluster {}; \
                      give each cluster its own data_dir and secret_file",
-                    ours.cluster
+                    expected.cluster
                 ),
             )),
             Some(DataDirOwner { coordinator, .. }) => Err(data_dir_error(
                 ErrorKind::Conflict,
                 format!(
-                    "data directory {shown} belongs to coordinator {coordinator}, this is coordinator {}; \
+                    "data directory {dir_name} belongs to coordinator {coordinator}, this is coordinator {}; \
                      correct id or data_dir",
-                    ours.coordinator
+                    expected.coordinator
                 ),
             )),
         }
     }
 
-    /// The replica whose log lies here. Its id lies beside the log: a log that is gone takes its id with it, and what is left of the catalog
-    /// goes too.
+    /// Returns the id of the replica whose log is in this directory.
+    ///
+    /// The id is stored inside the journal directory, so losing the log also loses the id and resets the replica.
     pub(crate) fn load_or_create_replica_id(&self, disk: &dyn Disk, coordinator: u64) -> Result<u64> {
-        let known = state_file::read::<u64>(disk, &self.replica_file(), "the id of the coordinator's replica")?;
-        known.map_or_else(|| self.reset_replica_id(disk, coordinator), Ok)
+        let stored_id = state_file::read::<u64>(disk, &self.replica_file(), "the id of the coordinator's replica")?;
+        stored_id.map_or_else(|| self.reset_replica_id(disk, coordinator), Ok)
     }
 
-    /// Begins the life of another replica here.
+    /// Deletes the metadata file, then draws and stores a new replica id.
     pub(crate) fn reset_replica_id(&self, disk: &dyn Disk, coordinator: u64) -> Result<u64> {
-        let failed =
+        let io_error =
             |error: io::Error| data_dir_error(ErrorKind::Internal, format!("{}: {error}", self.path.display()));
         match disk.remove(&self.metadata_file()) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed(error)),
-            _ => disk.sync_dir(&self.path).map_err(failed)?,
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(io_error(error)),
+            _ => disk.sync_dir(&self.path).map_err(io_error)?,
         }
-        let replica = coordinator_join::new_replica_id(coordinator, entropy::bytes().map_err(failed)?);
-        disk.create_dir_all(&self.journal_dir()).map_err(failed)?;
+        let replica = coordinator_join::new_replica_id(coordinator, entropy::bytes().map_err(io_error)?);
+        disk.create_dir_all(&self.journal_dir()).map_err(io_error)?;
         state_file::write(disk, &self.replica_file(), &replica)?;
         Ok(replica)
     }
@@ -121,7 +124,7 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     #[test]
-    fn a_directory_has_one_owner_and_one_user() {
+    fn a_directory_is_bound_to_one_coordinator_and_locked_by_one_process() {
         let root = tempfile::tempdir().unwrap();
         let path = root.path().join("a/b");
         let open = |cluster, id| CoordinatorDataDir::open(&RealDisk, &path, ClusterId(cluster), id).map(drop);

@@ -1,8 +1,10 @@
-//! Handles members' requests: decode, check, propose, encode. The rules live in the catalog.
+//! Handles requests from nodes and other coordinators: validates them and proposes the matching commands.
+//!
+//! The rules that decide whether a command is accepted are in [`crate::metadata`].
 
 use crate::coordinator_join;
 use crate::leader_view::LeaderView;
-use crate::metadata::{CommandOutput, CoordinatorCommand, JobAttempt, JoinCommand as Joining};
+use crate::metadata::{CommandOutput, CoordinatorCommand, CoordinatorState, JobAttempt, JoinCommand};
 use crate::moves;
 use crate::planner::PlannerPolicy;
 use crate::problems;
@@ -23,18 +25,18 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use std::sync::Arc;
 
-/// Bytes of an address: a DNS name and a port.
+/// The longest address: a DNS name and a port.
 const MAX_ADDRESS_BYTES: usize = 259;
-/// Versions of one heartbeat: far more than nodes hold.
+/// The most model versions in one heartbeat, far more than a node holds.
 const MAX_HEARTBEAT_VERSIONS: usize = 1_000;
-/// Replicas of one heartbeat: both keyspaces have at most 64 shards, and few graves lie on one node.
+/// The most replicas in one heartbeat. Each keyspace has at most 64 shards, and a node has few pending deletions.
 const MAX_HEARTBEAT_REPLICAS: usize = 1_000;
-/// Settings that one heartbeat may name as limits.
+/// The most reached limits in one heartbeat.
 const MAX_HEARTBEAT_LIMITS: usize = 100;
-/// Types of events that one heartbeat may name as not declared.
+/// The most undeclared event types in one heartbeat.
 const MAX_HEARTBEAT_UNDECLARED_TYPES: usize = 100;
 
-/// Serves `Service::Coordinator`. Clones share everything.
+/// Serves `ServiceId::Coordinator`. Clones share their state.
 #[derive(Clone)]
 pub struct CoordinatorHandler {
     pub(crate) policy: Arc<PlannerPolicy>,
@@ -73,11 +75,8 @@ impl CoordinatorHandler {
             }
             CoordinatorRequest::StartTraining(settings) => {
                 settings.validate()?;
-                self.propose_job_command(
-                    CoordinatorCommand::QueueJob { settings, now_ms: self.clock.now_ms() },
-                    deadline,
-                )
-                .await
+                let now_ms = self.clock.now_ms();
+                self.propose_job_command(CoordinatorCommand::QueueJob { settings, now_ms }, deadline).await
             }
             CoordinatorRequest::CancelJob(job) => {
                 self.propose_job_command(CoordinatorCommand::CancelJob(job), deadline).await
@@ -86,35 +85,28 @@ impl CoordinatorHandler {
                 self.propose_activation(CoordinatorCommand::ActivateManually(version), deadline).await
             }
             CoordinatorRequest::Rollback => self.propose_activation(CoordinatorCommand::Rollback, deadline).await,
-            CoordinatorRequest::SetSplit(split) => self
-                .propose(CoordinatorCommand::SetTrafficSplit(split), deadline)
-                .await
-                .map(|_| self.metadata_index_response()),
+            CoordinatorRequest::SetSplit(split) => {
+                self.propose_update(CoordinatorCommand::SetTrafficSplit(split), deadline).await
+            }
             CoordinatorRequest::ChangePlacement { change, is_dry_run } => {
                 self.change_placement(change, is_dry_run, deadline).await
             }
             CoordinatorRequest::SetSchedule(schedule) => {
                 schedule.validate()?;
                 let now_ms = self.clock.now_ms();
-                self.propose(CoordinatorCommand::SetSchedule { schedule, now_ms }, deadline)
-                    .await
-                    .map(|_| self.metadata_index_response())
+                self.propose_update(CoordinatorCommand::SetSchedule { schedule, now_ms }, deadline).await
             }
-            CoordinatorRequest::RemoveSchedule(name) => self
-                .propose(CoordinatorCommand::RemoveSchedule(name), deadline)
-                .await
-                .map(|_| self.metadata_index_response()),
+            CoordinatorRequest::RemoveSchedule(name) => {
+                self.propose_update(CoordinatorCommand::RemoveSchedule(name), deadline).await
+            }
             CoordinatorRequest::SetStudy(study) => {
                 study.validate()?;
                 let now_ms = self.clock.now_ms();
-                self.propose(CoordinatorCommand::SetStudy { study, now_ms }, deadline)
-                    .await
-                    .map(|_| self.metadata_index_response())
+                self.propose_update(CoordinatorCommand::SetStudy { study, now_ms }, deadline).await
             }
-            CoordinatorRequest::RemoveStudy(name) => self
-                .propose(CoordinatorCommand::RemoveStudy(name), deadline)
-                .await
-                .map(|_| self.metadata_index_response()),
+            CoordinatorRequest::RemoveStudy(name) => {
+                self.propose_update(CoordinatorCommand::RemoveStudy(name), deadline).await
+            }
             CoordinatorRequest::SetSchema(schema) => {
                 schema.validate()?;
                 match self.propose(CoordinatorCommand::SetSchema(schema), deadline).await? {
@@ -122,10 +114,9 @@ impl CoordinatorHandler {
                     other => Err(unexpected_output(&other)),
                 }
             }
-            CoordinatorRequest::ChangeScenarios(changes) => self
-                .propose(CoordinatorCommand::ChangeScenarios(changes), deadline)
-                .await
-                .map(|_| self.metadata_index_response()),
+            CoordinatorRequest::ChangeScenarios(changes) => {
+                self.propose_update(CoordinatorCommand::ChangeScenarios(changes), deadline).await
+            }
             CoordinatorRequest::RecordImport(import) => {
                 import.validate()?;
                 match self.propose(CoordinatorCommand::RecordImport(import), deadline).await? {
@@ -135,12 +126,12 @@ impl CoordinatorHandler {
             }
             CoordinatorRequest::ReportEventCounts { node, events } => self.report_event_counts(node, &events),
             CoordinatorRequest::CheckReplicaLogs { node, logs } => self.check_replica_logs(node, &logs),
-            CoordinatorRequest::Handshake(greeting) => self.handshake(greeting, deadline).await,
+            CoordinatorRequest::Handshake(request) => self.handshake(request, deadline).await,
             CoordinatorRequest::ListProblems => self.problems(),
         }
     }
 
-    /// Changes the placement, or only tells what would come of it.
+    /// Applies an operator's placement change and returns the moves that follow from it. A dry run only returns them.
     async fn change_placement(
         &self,
         change: PlacementChange,
@@ -149,18 +140,18 @@ impl CoordinatorHandler {
     ) -> Result<CoordinatorResponse> {
         self.proposer.check_leader()?;
         let now = self.clock.monotonic();
-        let (command, planned) = self.leader_view.with_state_and_liveness(|state, health| {
+        let (command, planned) = self.leader_view.with_state_and_liveness(|state, liveness| {
             let command = placement_command(state.metadata(), change)?;
-            let mut after = state.clone();
-            after.apply(state.metadata().index + 1, command.clone())?;
+            let mut trial_state = state.clone();
+            trial_state.apply(state.metadata().index + 1, command.clone())?;
             let planned = match change {
                 PlacementChange::Move { shard, from, to } => {
                     vec![PlannedMove { shard, from: Some(from), to, cause: MoveCause::Command }]
                 }
                 PlacementChange::Cancel(_) => Vec::new(),
                 _ => {
-                    let wanted = moves::desired_moves(&self.policy, after.metadata(), health, now);
-                    wanted.into_iter().map(|wanted| wanted.planned).collect()
+                    let desired = moves::desired_moves(&self.policy, trial_state.metadata(), liveness, now);
+                    desired.into_iter().map(|desired| desired.planned).collect()
                 }
             };
             Ok::<_, Error>((command, planned))
@@ -174,13 +165,11 @@ impl CoordinatorHandler {
 
     async fn join(&self, join: JoinRequest, deadline: Deadline) -> Result<CoordinatorResponse> {
         check_join(&join)?;
-        // A returning node proves itself by the nonce that it drew when it was new: its token may be gone by now.
-        let token = match (join.previous, join.token.is_empty()) {
-            (Some(_), true) => 0,
-            _ => self.secret.verify_token(&join.token)?.id,
-        };
-        let command = CoordinatorCommand::Join(Joining {
-            token_id: token,
+        // A returning node authenticates with the nonce from its first join, because it may no longer have its token.
+        let is_returning_without_token = join.previous.is_some() && join.token.is_empty();
+        let token_id = if is_returning_without_token { 0 } else { self.secret.verify_token(&join.token)?.id };
+        let command = CoordinatorCommand::Join(JoinCommand {
+            token_id,
             nonce: join.nonce,
             previous_identity: join.previous,
             internal_addr: join.internal_addr,
@@ -197,40 +186,40 @@ impl CoordinatorHandler {
         }
     }
 
-    /// A node's process has started: what its last one said of its replicas is over, and what it had must still be there.
+    /// Tells a node that has just started which of its replicas have lost acknowledged entries. The replica reports of
+    /// its previous process are discarded.
     fn check_replica_logs(&self, node: NodeId, logs: &[(ShardId, u64)]) -> Result<CoordinatorResponse> {
         self.proposer.check_leader()?;
         if logs.len() > MAX_HEARTBEAT_REPLICAS {
             return Err(Error::invalid("logs", format!("a node may report at most {MAX_HEARTBEAT_REPLICAS} logs")));
         }
-        let (replicas, is_open) = self.leader_view.with_state_and_liveness(|state, health| {
-            health.record_replica_reports(node, Vec::new());
-            health.detect_stale_replicas(state.metadata(), node, logs)
+        let (replicas, may_have_more) = self.leader_view.with_state_and_liveness(|state, liveness| {
+            liveness.record_replica_reports(node, Vec::new());
+            liveness.detect_stale_replicas(state.metadata(), node, logs)
         });
-        Ok(CoordinatorResponse::StaleReplicas { replicas, may_have_more: is_open })
+        Ok(CoordinatorResponse::StaleReplicas { replicas, may_have_more })
     }
 
-    /// Says how this coordinator stands, and takes the other one in where it leads and that one is new.
-    async fn handshake(&self, greeting: HandshakeRequest, deadline: Deadline) -> Result<CoordinatorResponse> {
+    /// Reports this coordinator's state to another one. The leader also advances the other's join if it is new.
+    async fn handshake(&self, request: HandshakeRequest, deadline: Deadline) -> Result<CoordinatorResponse> {
         let group = self.proposer.group();
-        let mut known = self.policy.coordinators.iter();
-        let Some((_, addr)) = known.find(|(id, _)| *id == greeting.coordinator) else {
+        let Some((_, addr)) = self.policy.coordinators.iter().find(|(id, _)| *id == request.coordinator) else {
             let message = format!(
                 "coordinator {} is not in the `coordinators` setting of coordinator {}: it must be the same on all of them",
-                greeting.coordinator, self.policy.local_id
+                request.coordinator, self.policy.local_id
             );
             return Err(Error::new(ErrorKind::NotFound, message));
         };
-        if greeting.is_new {
+        if request.is_new {
             let now = self.clock.monotonic();
-            self.leader_view.with_liveness(|health| health.record_non_voter(greeting.coordinator, now));
-            let newcomer = RaftMember { replica: greeting.replica, node: greeting.coordinator.0, addr: addr.clone() };
-            coordinator_join::advance_join(group, newcomer, deadline.remaining()).await;
+            self.leader_view.with_liveness(|liveness| liveness.record_non_voter(request.coordinator, now));
+            let new_member = RaftMember { replica: request.replica, node: request.coordinator.0, addr: addr.clone() };
+            coordinator_join::advance_join(group, new_member, deadline.remaining()).await;
         }
         Ok(CoordinatorResponse::Handshake(HandshakeResponse {
             replica: group.replica_id(),
             has_log: group.status().last_index.is_some(),
-            peer_record: coordinator_join::confirmed_peer_record(group, greeting.replica, deadline.remaining() / 2)
+            peer_record: coordinator_join::confirmed_peer_record(group, request.replica, deadline.remaining() / 2)
                 .await,
         }))
     }
@@ -240,44 +229,44 @@ impl CoordinatorHandler {
         let now = self.clock.monotonic();
         let problems = self
             .leader_view
-            .with_state_and_liveness(|state, health| problems::detect(&self.policy, state, health, now));
+            .with_state_and_liveness(|state, liveness| problems::detect(&self.policy, state, liveness, now));
         Ok(CoordinatorResponse::Problems(problems))
     }
 
-    /// Only what is new goes into the log: a beat that says nothing new costs no entry.
-    async fn heartbeat(&self, beat: Heartbeat, deadline: Deadline) -> Result<CoordinatorResponse> {
+    /// Records a heartbeat. Only changes are proposed, so a routine heartbeat adds no log entry.
+    async fn heartbeat(&self, heartbeat: Heartbeat, deadline: Deadline) -> Result<CoordinatorResponse> {
         self.proposer.check_leader()?;
-        let news = self.leader_view.with_state(|state| {
-            if state.metadata().member(beat.node).is_none() {
-                let message = format!("node {} is not a member of this cluster; it has to join first", beat.node);
+        let commands = self.leader_view.with_state(|state| {
+            if state.metadata().member(heartbeat.node).is_none() {
+                let message = format!("node {} is not a member of this cluster; it has to join first", heartbeat.node);
                 return Err(Error::new(ErrorKind::NotFound, message));
             }
-            heartbeat_changes(state, &beat)
+            heartbeat_changes(state, &heartbeat)
         })?;
-        self.record_heartbeat(beat.node);
-        self.leader_view.with_liveness(|health| {
-            health.record_replica_reports(beat.node, beat.replicas);
-            health.record_limits_reached(beat.node, beat.reached_limits);
-            health.record_undeclared_types(beat.node, beat.undeclared_types);
+        self.record_heartbeat(heartbeat.node);
+        self.leader_view.with_liveness(|liveness| {
+            liveness.record_replica_reports(heartbeat.node, heartbeat.replicas);
+            liveness.record_limits_reached(heartbeat.node, heartbeat.reached_limits);
+            liveness.record_undeclared_types(heartbeat.node, heartbeat.undeclared_types);
         });
-        for command in news {
+        for command in commands {
             self.propose(command, deadline).await?;
         }
         Ok(self.metadata_index_response())
     }
 
-    /// Kept beside what else only the leader hears; a new leader is told within a heartbeat.
+    /// Records the event counts of user shards. They are not replicated: a new leader gets them within one heartbeat.
     fn report_event_counts(&self, node: NodeId, events: &[(ShardId, u64)]) -> Result<CoordinatorResponse> {
         self.proposer.check_leader()?;
         if events.len() > MAX_HEARTBEAT_REPLICAS {
             return Err(Error::invalid("events", format!("a node may report at most {MAX_HEARTBEAT_REPLICAS} shards")));
         }
-        let hosts = |catalog: &ClusterMetadata, shard: &ShardId| {
-            catalog.shards.get(shard).is_some_and(|known| shard.keyspace == Keyspace::Users && known.is_on_node(node))
-        };
-        self.leader_view.with_state_and_liveness(|state, health| {
-            let known = events.iter().filter(|(shard, _)| hosts(state.metadata(), shard));
-            known.for_each(|(shard, events)| health.record_event_count(*shard, *events));
+        self.leader_view.with_state_and_liveness(|state, liveness| {
+            for &(shard, event_count) in events {
+                if shard.keyspace == Keyspace::Users && hosts_shard(state.metadata(), node, shard) {
+                    liveness.record_event_count(shard, event_count);
+                }
+            }
         });
         Ok(self.metadata_index_response())
     }
@@ -299,6 +288,12 @@ impl CoordinatorHandler {
                 CoordinatorCommand::RegisterModel { attempt, trained, now_ms: self.clock.now_ms() }
             }
         }
+    }
+
+    /// Proposes a command that has no output, and responds with the resulting metadata index.
+    async fn propose_update(&self, command: CoordinatorCommand, deadline: Deadline) -> Result<CoordinatorResponse> {
+        self.propose(command, deadline).await?;
+        Ok(self.metadata_index_response())
     }
 
     async fn propose_job_command(
@@ -325,7 +320,7 @@ impl CoordinatorHandler {
 
     fn record_heartbeat(&self, member: NodeId) {
         let now = self.clock.monotonic();
-        self.leader_view.with_liveness(|health| health.record_heartbeat(member, now));
+        self.leader_view.with_liveness(|liveness| liveness.record_heartbeat(member, now));
     }
 
     fn metadata_index_response(&self) -> CoordinatorResponse {
@@ -333,18 +328,19 @@ impl CoordinatorHandler {
     }
 }
 
-/// The command that does what an operator asks.
-fn placement_command(catalog: &ClusterMetadata, change: PlacementChange) -> Result<CoordinatorCommand> {
+/// Translates an operator's placement change into a command.
+fn placement_command(metadata: &ClusterMetadata, change: PlacementChange) -> Result<CoordinatorCommand> {
     Ok(match change {
         PlacementChange::Drain(node) => CoordinatorCommand::SetNodeState { node, state: NodeState::Draining },
         PlacementChange::Resume(node) => CoordinatorCommand::SetNodeState { node, state: NodeState::Active },
         PlacementChange::Remove(node) => CoordinatorCommand::SetNodeState { node, state: NodeState::Removed },
         PlacementChange::Cancel(shard) => CoordinatorCommand::CancelMove(shard),
         PlacementChange::Move { shard, from, to } => {
-            let known = catalog.shards.get(&shard);
-            let known = known.ok_or_else(|| Error::new(ErrorKind::NotFound, format!("there is no shard {shard}")))?;
-            let old = known.replicas.iter().find(|replica| replica.node == from).ok_or_else(|| {
-                let nodes: Vec<String> = known.replicas.iter().map(|replica| replica.node.to_string()).collect();
+            let placement = metadata.shards.get(&shard);
+            let placement =
+                placement.ok_or_else(|| Error::new(ErrorKind::NotFound, format!("there is no shard {shard}")))?;
+            let old = placement.replicas.iter().find(|replica| replica.node == from).ok_or_else(|| {
+                let nodes: Vec<String> = placement.replicas.iter().map(|replica| replica.node.to_string()).collect();
                 let message = format!("shard {shard} has no replica on node {from}; it is on {}", nodes.join(", "));
                 Error::new(ErrorKind::Conflict, message)
             })?;
@@ -353,72 +349,96 @@ fn placement_command(catalog: &ClusterMetadata, change: PlacementChange) -> Resu
     })
 }
 
-/// Commands for the facts in a heartbeat that the state lacks. Versions that the catalog has forgotten are ignored.
-fn heartbeat_changes(state: &crate::metadata::CoordinatorState, beat: &Heartbeat) -> Result<Vec<CoordinatorCommand>> {
-    if beat.staged_versions.len() + beat.failed_versions.len() > MAX_HEARTBEAT_VERSIONS {
+fn hosts_shard(metadata: &ClusterMetadata, node: NodeId, shard: ShardId) -> bool {
+    metadata.shards.get(&shard).is_some_and(|placement| placement.is_on_node(node))
+}
+
+/// Rejects a heartbeat that is larger than any node would send.
+fn check_heartbeat_size(heartbeat: &Heartbeat) -> Result<()> {
+    if heartbeat.staged_versions.len() + heartbeat.failed_versions.len() > MAX_HEARTBEAT_VERSIONS {
         return Err(Error::invalid(
             "staged",
             format!("a heartbeat may name at most {MAX_HEARTBEAT_VERSIONS} versions"),
         ));
     }
-    if beat.replicas.len() + beat.deleted_replicas.len() > MAX_HEARTBEAT_REPLICAS {
+    if heartbeat.replicas.len() + heartbeat.deleted_replicas.len() > MAX_HEARTBEAT_REPLICAS {
         return Err(Error::invalid(
             "replicas",
             format!("a heartbeat may name at most {MAX_HEARTBEAT_REPLICAS} replicas"),
         ));
     }
-    if beat.reached_limits.len() > MAX_HEARTBEAT_LIMITS
-        || beat.reached_limits.iter().any(|limit| limit.len() > MAX_NAME_BYTES)
+    if heartbeat.reached_limits.len() > MAX_HEARTBEAT_LIMITS
+        || heartbeat.reached_limits.iter().any(|limit| limit.len() > MAX_NAME_BYTES)
     {
         return Err(Error::invalid("limits", format!("a heartbeat may name at most {MAX_HEARTBEAT_LIMITS} settings")));
     }
-    if beat.undeclared_types.len() > MAX_HEARTBEAT_UNDECLARED_TYPES
-        || beat.undeclared_types.iter().any(|name| name.len() > MAX_NAME_BYTES)
+    if heartbeat.undeclared_types.len() > MAX_HEARTBEAT_UNDECLARED_TYPES
+        || heartbeat.undeclared_types.iter().any(|name| name.len() > MAX_NAME_BYTES)
     {
         return Err(Error::invalid(
             "undeclared",
             format!("a heartbeat may name at most {MAX_HEARTBEAT_UNDECLARED_TYPES} types"),
         ));
     }
-    let (node, catalog) = (beat.node, state.metadata());
-    let hosts = |shard: &ShardId| catalog.shards.get(shard).is_some_and(|shard| shard.is_on_node(node));
-    let buried: Vec<_> = beat
-        .deleted_replicas
+    Ok(())
+}
+
+/// Returns commands for the facts in a heartbeat that the state does not have yet. Unknown versions are ignored.
+fn heartbeat_changes(state: &CoordinatorState, heartbeat: &Heartbeat) -> Result<Vec<CoordinatorCommand>> {
+    check_heartbeat_size(heartbeat)?;
+    let node = heartbeat.node;
+    let metadata = state.metadata();
+    let mut commands = Vec::new();
+
+    // A heartbeat lists everything that the node has staged, so whatever it omits has been unloaded.
+    for model in metadata.models.values() {
+        let shards: Vec<ShardId> = model
+            .staged
+            .iter()
+            .filter(|(shard, holder)| *holder == node && !reports_staged(heartbeat, model.version, shard))
+            .map(|(shard, _)| *shard)
+            .collect();
+        if !shards.is_empty() {
+            commands.push(CoordinatorCommand::Unstage { node, version: model.version, shards });
+        }
+    }
+
+    for (version, staged_shards) in &heartbeat.staged_versions {
+        let Some(model) = metadata.models.get(version) else { continue };
+        let mut shards = staged_shards.clone();
+        shards.retain(|&shard| hosts_shard(metadata, node, shard) && !model.staged.contains(&(shard, node)));
+        if !shards.is_empty() {
+            commands.push(CoordinatorCommand::MarkStaged { node, version: *version, shards });
+        }
+    }
+
+    for (version, error) in &heartbeat.failed_versions {
+        let is_recorded = state.version_rejections(*version).any(|(rejecting_node, _)| rejecting_node == node);
+        if metadata.models.contains_key(version) && !is_recorded {
+            let mut error = error.clone();
+            truncate_utf8(&mut error, MAX_TEXT_BYTES);
+            commands.push(CoordinatorCommand::RejectVersion { node, version: *version, error });
+        }
+    }
+
+    let mut replicas = heartbeat.deleted_replicas.clone();
+    replicas.retain(|id| metadata.pending_deletions.get(id).is_some_and(|deletion| deletion.node == node));
+    if !replicas.is_empty() {
+        commands.push(CoordinatorCommand::ReplicasDeleted { node, replicas });
+    }
+    Ok(commands)
+}
+
+fn reports_staged(heartbeat: &Heartbeat, version: u64, shard: &ShardId) -> bool {
+    heartbeat
+        .staged_versions
         .iter()
-        .copied()
-        .filter(|id| catalog.pending_deletions.get(id).is_some_and(|grave| grave.node == node))
-        .collect();
-    let buried = (!buried.is_empty()).then_some(CoordinatorCommand::ReplicasDeleted { node, replicas: buried });
-    let staged = beat.staged_versions.iter().filter_map(|(version, shards)| {
-        let known = &catalog.models.get(version)?.staged;
-        let new: Vec<_> =
-            shards.iter().copied().filter(|shard| hosts(shard) && !known.contains(&(*shard, node))).collect();
-        (!new.is_empty()).then_some(CoordinatorCommand::MarkStaged { node, version: *version, shards: new })
-    });
-    // A beat tells all that the node has: what it does not tell is gone.
-    let has = |version: u64, shard: &ShardId| {
-        beat.staged_versions.iter().any(|(v, shards)| *v == version && shards.contains(shard))
-    };
-    let gone = catalog.models.values().filter_map(|model| {
-        let mine = model.staged.iter().filter(|(shard, holder)| *holder == node && !has(model.version, shard));
-        let shards: Vec<_> = mine.map(|(shard, _)| *shard).collect();
-        (!shards.is_empty()).then_some(CoordinatorCommand::Unstage { node, version: model.version, shards })
-    });
-    let refused = beat.failed_versions.iter().filter_map(|(version, error)| {
-        catalog.models.get(version)?;
-        let is_known = state.version_rejections(*version).any(|(other, _)| other == node);
-        let mut error = error.clone();
-        truncate_utf8(&mut error, MAX_TEXT_BYTES);
-        (!is_known).then_some(CoordinatorCommand::RejectVersion { node, version: *version, error })
-    });
-    Ok(gone.chain(staged).chain(refused).chain(buried).collect())
+        .any(|(staged_version, shards)| *staged_version == version && shards.contains(shard))
 }
 
 fn check_join(join: &JoinRequest) -> Result<()> {
     for (field, addr) in [("internal_addr", &join.internal_addr), ("query_addr", &join.query_addr)] {
-        let port =
-            addr.rsplit_once(':').and_then(|(host, port)| (!host.is_empty()).then(|| port.parse::<u16>().ok())?);
-        if addr.len() > MAX_ADDRESS_BYTES || port.is_none_or(|port| port == 0) {
+        if addr.len() > MAX_ADDRESS_BYTES || crate::settings::parse_host(addr).is_none() {
             let message =
                 format!("{field} must be host:port with a port above 0 and at most {MAX_ADDRESS_BYTES} bytes");
             return Err(Error::invalid(field, message));
@@ -430,14 +450,13 @@ fn check_join(join: &JoinRequest) -> Result<()> {
     Ok(())
 }
 
-/// Cuts at a character's end.
-fn truncate_utf8(text: &mut String, bytes_max: usize) {
-    let fits = (0..=bytes_max.min(text.len())).rev().find(|&end| text.is_char_boundary(end));
-    text.truncate(fits.unwrap_or(0));
+/// Shortens a text to at most `max_bytes` without splitting a character.
+fn truncate_utf8(text: &mut String, max_bytes: usize) {
+    text.truncate(text.floor_char_boundary(max_bytes));
 }
 
-fn unexpected_output(answer: &CommandOutput) -> Error {
-    Error::new(ErrorKind::Internal, format!("the catalog gave an unexpected answer: {answer:?}"))
+fn unexpected_output(output: &CommandOutput) -> Error {
+    Error::new(ErrorKind::Internal, format!("unexpected output from the metadata state machine: {output:?}"))
 }
 
 fn request_name(request: &CoordinatorRequest) -> &'static str {
@@ -472,7 +491,7 @@ mod tests {
     use docent_types::training::TrainSettings;
 
     #[test]
-    fn a_heartbeat_that_says_nothing_new_makes_no_entry() {
+    fn a_heartbeat_without_changes_adds_no_log_entry() {
         let mut log = MetadataFixture::with_nodes(2);
         let version = log.train(TrainSettings::default());
         let shards: Vec<_> = log.state.metadata().shards.keys().copied().collect();

@@ -1,41 +1,42 @@
-//! The inputs to a leader's decisions: the replicated catalog and its own observations.
-//!
-//! Each has a lock. Whoever needs both takes them here and so always in one order: two callers that took them in different orders would
-//! wait for each other for ever, and hold up everything that the coordinator does.
+//! The inputs to the leader's decisions: the replicated state and the leader's own observations.
 
 use crate::liveness::LivenessTracker;
 use crate::metadata::CoordinatorState;
 use crate::state_machine::MetadataStateMachine;
-use std::sync::{Arc, Mutex, PoisonError};
+use parking_lot::Mutex;
+use std::sync::Arc;
 use std::time::Duration;
 
-/// See the module.
+/// Gives access to the replicated state and the liveness tracker, each of which has its own lock.
+///
+/// Code that needs both must use [`LeaderView::with_state_and_liveness`]. Taking the locks in the opposite order would
+/// deadlock the whole coordinator.
 pub(crate) struct LeaderView {
     state_machine: Arc<MetadataStateMachine>,
     liveness: Mutex<LivenessTracker>,
 }
 
 impl LeaderView {
-    /// Of a coordinator that has heard nobody at `now`.
-    pub(crate) fn new(machine: Arc<MetadataStateMachine>, now: Duration) -> LeaderView {
-        LeaderView { state_machine: machine, liveness: Mutex::new(LivenessTracker::new(now)) }
+    /// Creates the view of a coordinator that has not heard from any member as of `now`.
+    pub(crate) fn new(state_machine: Arc<MetadataStateMachine>, now: Duration) -> LeaderView {
+        LeaderView { state_machine, liveness: Mutex::new(LivenessTracker::new(now)) }
     }
 
-    /// The catalog as applied here. `read` must not come back here.
+    /// Runs `read` on the applied state. `read` must not call back into this view.
     pub(crate) fn with_state<T>(&self, read: impl FnOnce(&CoordinatorState) -> T) -> T {
         self.state_machine.read(read)
     }
 
-    /// Runs `see` on the locked health state. `see` must not call this again, or it deadlocks.
-    pub(crate) fn with_liveness<T>(&self, see: impl FnOnce(&mut LivenessTracker) -> T) -> T {
-        see(&mut self.liveness.lock().unwrap_or_else(PoisonError::into_inner))
+    /// Runs `access` on the liveness tracker. `access` must not call back into this view.
+    pub(crate) fn with_liveness<T>(&self, access: impl FnOnce(&mut LivenessTracker) -> T) -> T {
+        access(&mut self.liveness.lock())
     }
 
-    /// Both, at one moment. `weigh` must not come back here.
+    /// Runs `access` while holding both locks. `access` must not call back into this view.
     pub(crate) fn with_state_and_liveness<T>(
         &self,
-        weigh: impl FnOnce(&CoordinatorState, &mut LivenessTracker) -> T,
+        access: impl FnOnce(&CoordinatorState, &mut LivenessTracker) -> T,
     ) -> T {
-        self.state_machine.read(|state| self.with_liveness(|health| weigh(state, health)))
+        self.state_machine.read(|state| self.with_liveness(|liveness| access(state, liveness)))
     }
 }

@@ -1,27 +1,29 @@
-//! The coordinator: what the cluster agrees on, and the loop that takes it to the next step.
+//! The coordinator: replicates the cluster metadata and drives the cluster towards its desired state.
 //!
-//! Three (or one) of them hold the catalog in raft group 0: members, shard map, model registry, jobs. Queries and events never need
-//! them; joining, training, activating do. A pure core (`catalog`, `health`, `plan`) decides, a thin shell carries it out.
+//! The coordinators, usually three, keep the members, shard placement, model registry and training jobs in Raft group
+//! 0. Joins, training and model activation need them; queries and events do not. A pure core makes the decisions, and a
+//!   thin shell executes them.
 //!
-//! | module | owns |
+//! | module | responsibility |
 //! |---|---|
-//! | [`catalog`] | the replicated state and its commands; pure |
-//! | [`health`] | who spoke when, as the leader saw it; pure |
-//! | [`plan`] | catalog + health + moment -> what is due; pure |
-//! | `problems` | what a person should look after; pure |
-//! | [`machine`] | the catalog as raft's state machine, and its file |
-//! | [`proposer`] | commands into the log, outcomes out of it |
-//! | [`handler`] | what members ask: join, heartbeat, jobs, activation |
-//! | [`watching`] | the catalog's watch stream |
-//! | `insight` | the catalog and the health together, under locks of one order |
-//! | `reconcile` | the leader's loop, the others' heartbeat |
-//! | `admission` | how a coordinator comes into the group, the first time and with an empty directory |
-//! | [`secret`] | the cluster's secret and the join tokens |
-//! | [`settings`] | one coordinator's settings |
-//! | `data_dir`, `state_file` | whose directory it is; one value in one file |
-//! | [`coordinator`] | the composition of it all |
+//! | [`metadata`] | the replicated state and its commands (pure) |
+//! | [`liveness`] | the leader's observations of members, jobs and replicas (pure) |
+//! | [`planner`] | deciding which commands are due (pure) |
+//! | `moves` | deciding which replica moves to start or cancel (pure) |
+//! | `problems` | detecting health problems for operators (pure) |
+//! | [`state_machine`] | the Raft state machine and its file |
+//! | [`proposer`] | proposing commands and decoding their outcomes |
+//! | [`handler`] | requests from members: joins, heartbeats, jobs and activation |
+//! | [`metadata_watch`] | streaming the cluster metadata to nodes |
+//! | `leader_view` | locking the state and the observations in a fixed order |
+//! | `reconciler` | the leader's planning loop and the followers' heartbeats |
+//! | `coordinator_join` | bootstrapping the group and admitting empty coordinators |
+//! | [`secret`] | the cluster secret and join tokens |
+//! | [`settings`] | a coordinator's settings |
+//! | `data_dir`, `state_file` | the data directory and its checksummed files |
+//! | [`coordinator`] | startup, shutdown and recovery |
 //!
-//! Member ids: coordinators have 1 to 99 (their position in the settings), nodes count up from 101 and are never given twice.
+//! A coordinator's id is its position in the settings, from 1 to 99. Node ids count up from 101 and are never reused.
 
 pub mod coordinator;
 mod coordinator_join;

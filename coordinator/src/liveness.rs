@@ -1,6 +1,6 @@
 //! The leader's observations since its election: last contacts and waiting times. Pure: the time is always passed in.
 //!
-//! Never replicated: a new leader starts with nobody heard and gives everybody a whole time-out.
+//! Nothing here is replicated. A new leader starts with no observations and gives every member a full timeout.
 
 use docent_proto::internal::coordinator::{GroupMembership, ReplicaCondition, ReplicaReport};
 use docent_types::metadata::{ClusterMetadata, JobProgress, JobState, ModelState, ReplicaPlacement, TrainingJob};
@@ -20,13 +20,13 @@ pub struct LivenessTracker {
     validated_since: BTreeMap<u64, Duration>,
     dead_since: BTreeMap<NodeId, Duration>,
     moving_since: BTreeMap<ReplicaId, Duration>,
-    /// The log index up to which each replica once had what is committed.
+    /// The highest committed log index that each replica has acknowledged.
     acknowledged_indexes: BTreeMap<ReplicaId, u64>,
-    /// Replicas whose logs were shorter than that when their node came back.
+    /// Replicas whose logs were shorter than their acknowledged index when their node restarted.
     stale_replicas: BTreeSet<ReplicaId>,
-    /// Coordinators that were without a vote when they last greeted.
+    /// When each coordinator last asked to be admitted as a voter.
     non_voters: BTreeMap<NodeId, Duration>,
-    /// Replicas that lack a committed entry: which, and since when.
+    /// For each lagging replica, the committed index that it is missing and since when.
     lagging_replicas: BTreeMap<ReplicaId, (u64, Duration)>,
     replica_reports: BTreeMap<NodeId, Vec<ReplicaReport>>,
     event_counts: BTreeMap<ShardId, u64>,
@@ -43,13 +43,15 @@ struct ObservedJobProgress {
 }
 
 impl LivenessTracker {
-    /// Nothing seen yet by a leader since `now`.
+    /// Creates an empty tracker for a leader that was elected at `now`.
     pub fn new(now: Duration) -> LivenessTracker {
         LivenessTracker { leading_since: now, last_running: now, ..LivenessTracker::default() }
     }
 
-    /// Notes that this process is running, as it does at least every `interval`. After a much longer gap the process was
-    /// stopped and could hear nobody, so that time counts against no member, job, version or move. Returns such a pause.
+    /// Records that this process is running, and returns the length of a pause if it detects one.
+    ///
+    /// Must be called at least every `interval`. After a much longer gap the process was suspended and could not
+    /// receive heartbeats, so all timers are shifted by the pause.
     pub(crate) fn compensate_for_pause(&mut self, now: Duration, interval: Duration) -> Option<Duration> {
         let pause = now.saturating_sub(self.last_running + interval);
         self.last_running = now;
@@ -69,20 +71,20 @@ impl LivenessTracker {
         Some(pause)
     }
 
-    /// A member spoke.
+    /// Records that a member was heard from at `now`.
     pub fn record_heartbeat(&mut self, member: NodeId, now: Duration) {
-        let heard = self.last_seen.entry(member).or_default();
-        *heard = now.max(*heard);
+        let last_seen = self.last_seen.entry(member).or_default();
+        *last_seen = now.max(*last_seen);
     }
 
-    /// A coordinator asked to be taken in.
+    /// Records that a coordinator asked to be admitted as a voter.
     pub fn record_non_voter(&mut self, coordinator: NodeId, now: Duration) {
         self.non_voters.insert(coordinator, now);
     }
 
-    /// Whether a coordinator has no vote yet: until it has one, it greets several times a second.
+    /// Returns true if a coordinator is still joining. Until it is a voter, it sends several handshakes per second.
     pub(crate) fn is_non_voter(&self, coordinator: NodeId, now: Duration) -> bool {
-        self.non_voters.get(&coordinator).is_some_and(|at| now.saturating_sub(*at) < Duration::from_secs(1))
+        self.non_voters.get(&coordinator).is_some_and(|asked_at| now.saturating_sub(*asked_at) < Duration::from_secs(1))
     }
 
     /// Records a node's report on all its replicas.
@@ -90,8 +92,8 @@ impl LivenessTracker {
         for (replica, index) in
             replicas.iter().filter_map(leader_membership).flat_map(|membership| &membership.acknowledged)
         {
-            let known = self.acknowledged_indexes.entry(*replica).or_default();
-            *known = (*index).max(*known);
+            let highest = self.acknowledged_indexes.entry(*replica).or_default();
+            *highest = (*index).max(*highest);
         }
         self.replica_reports.insert(node, replicas);
     }
@@ -101,7 +103,7 @@ impl LivenessTracker {
         self.limits_reached.insert(node, limits);
     }
 
-    /// See [`LivenessTracker::reach`].
+    /// Returns the limits that each node reached recently, by setting name.
     pub(crate) fn limits_reached(&self) -> impl Iterator<Item = (NodeId, &[String])> {
         self.limits_reached.iter().map(|(node, limits)| (*node, limits.as_slice()))
     }
@@ -111,7 +113,7 @@ impl LivenessTracker {
         self.undeclared_types.insert(node, types);
     }
 
-    /// See [`LivenessTracker::miss_types`]; each type once, sorted.
+    /// Returns the undeclared event types that any node received.
     pub(crate) fn undeclared_types(&self) -> BTreeSet<&str> {
         self.undeclared_types.values().flatten().map(String::as_str).collect()
     }
@@ -121,148 +123,179 @@ impl LivenessTracker {
         self.event_counts.insert(shard, events);
     }
 
-    /// Notes what is new in the catalog and forgets what is gone.
-    pub fn observe_metadata(&mut self, catalog: &ClusterMetadata, now: Duration) {
-        self.last_seen.retain(|member, _| catalog.member(*member).is_some());
-        self.replica_reports.retain(|node, _| catalog.nodes.get(node).is_some_and(|node| node.is_alive));
-        self.limits_reached.retain(|node, _| catalog.nodes.get(node).is_some_and(|node| node.is_alive));
-        self.undeclared_types.retain(|node, _| catalog.nodes.get(node).is_some_and(|node| node.is_alive));
-        self.dead_since.retain(|node, _| catalog.nodes.get(node).is_some_and(|node| !node.is_alive));
-        for node in catalog.nodes.values().filter(|node| !node.is_alive) {
+    /// Starts timers for whatever is new in the metadata, and drops observations that no longer apply.
+    pub fn observe_metadata(&mut self, metadata: &ClusterMetadata, now: Duration) {
+        self.observe_members(metadata, now);
+        self.observe_replicas(metadata, now);
+        self.observe_jobs(metadata, now);
+        self.observe_models(metadata, now);
+    }
+
+    fn observe_members(&mut self, metadata: &ClusterMetadata, now: Duration) {
+        self.last_seen.retain(|member, _| metadata.member(*member).is_some());
+        let is_alive = |id: &NodeId| metadata.nodes.get(id).is_some_and(|node| node.is_alive);
+        self.replica_reports.retain(|node, _| is_alive(node));
+        self.limits_reached.retain(|node, _| is_alive(node));
+        self.undeclared_types.retain(|node, _| is_alive(node));
+
+        self.dead_since.retain(|node, _| metadata.nodes.get(node).is_some_and(|node| !node.is_alive));
+        for node in metadata.nodes.values().filter(|node| !node.is_alive) {
             self.dead_since.entry(node.id).or_insert(now);
         }
-        let coming: BTreeSet<ReplicaId> =
-            catalog.shards.values().filter_map(|shard| Some(shard.active_move?.new.id)).collect();
-        self.moving_since.retain(|replica, _| coming.contains(replica));
-        for replica in coming {
+    }
+
+    fn observe_replicas(&mut self, metadata: &ClusterMetadata, now: Duration) {
+        let incoming: BTreeSet<ReplicaId> =
+            metadata.shards.values().filter_map(|shard| Some(shard.active_move?.new.id)).collect();
+        self.moving_since.retain(|replica, _| incoming.contains(replica));
+        for replica in incoming {
             self.moving_since.entry(replica).or_insert(now);
         }
-        let known: BTreeSet<ReplicaId> =
-            catalog.shards.values().flat_map(|shard| shard.all_replicas().map(|replica| replica.id)).collect();
-        self.acknowledged_indexes.retain(|replica, _| known.contains(replica));
-        self.stale_replicas.retain(|replica| known.contains(replica));
-        self.lagging_replicas.retain(|replica, _| known.contains(replica));
-        catalog.shards.keys().for_each(|shard| self.update_lagging_replicas(*shard, now));
-        self.job_progress.retain(|id, _| catalog.jobs.contains_key(id));
-        for job in catalog.jobs.values().filter(|job| matches!(job.state, JobState::Queued | JobState::Running)) {
-            let stage = ObservedJobProgress { state: job.state, epoch: job.epoch, progress: job.progress.clone() };
-            let (known, since) = self.job_progress.entry(job.id).or_insert_with(|| (stage.clone(), now));
-            if *known != stage {
-                (*known, *since) = (stage, now);
+
+        let existing: BTreeSet<ReplicaId> =
+            metadata.shards.values().flat_map(|shard| shard.all_replicas().map(|replica| replica.id)).collect();
+        self.acknowledged_indexes.retain(|replica, _| existing.contains(replica));
+        self.stale_replicas.retain(|replica| existing.contains(replica));
+        self.lagging_replicas.retain(|replica, _| existing.contains(replica));
+        for shard in metadata.shards.keys() {
+            self.update_lagging_replicas(*shard, now);
+        }
+    }
+
+    fn observe_jobs(&mut self, metadata: &ClusterMetadata, now: Duration) {
+        self.job_progress.retain(|id, _| metadata.jobs.contains_key(id));
+        for job in metadata.jobs.values().filter(|job| matches!(job.state, JobState::Queued | JobState::Running)) {
+            let current = ObservedJobProgress { state: job.state, epoch: job.epoch, progress: job.progress.clone() };
+            if self.job_progress.get(&job.id).is_none_or(|(previous, _)| *previous != current) {
+                self.job_progress.insert(job.id, (current, now));
             }
         }
+    }
+
+    fn observe_models(&mut self, metadata: &ClusterMetadata, now: Duration) {
         let is_validated =
-            |version: &u64| catalog.models.get(version).is_some_and(|model| model.state == ModelState::Validated);
+            |version: &u64| metadata.models.get(version).is_some_and(|model| model.state == ModelState::Validated);
         self.validated_since.retain(|version, _| is_validated(version));
-        for version in catalog.models.keys().filter(|version| is_validated(version)) {
+        for version in metadata.models.keys().filter(|version| is_validated(version)) {
             self.validated_since.entry(*version).or_insert(now);
         }
     }
 
-    /// Notes which replicas of a shard lack something that their leader has committed.
+    /// Records which voters of a shard are missing committed entries. A voter's timer restarts whenever it reaches the
+    /// index that it was missing.
     fn update_lagging_replicas(&mut self, shard: ShardId, now: Duration) {
         let Some(membership) = self.reported_membership(shard).cloned() else { return };
         for voter in &membership.voters {
-            let has = membership.acknowledged.iter().find(|(replica, _)| *replica == voter.id).map(|(_, index)| *index);
-            if self.lagging_replicas.get(&voter.id).is_some_and(|(lacked, _)| has >= Some(*lacked)) {
+            let acknowledged =
+                membership.acknowledged.iter().find(|(replica, _)| *replica == voter.id).map(|(_, index)| *index);
+            if self
+                .lagging_replicas
+                .get(&voter.id)
+                .is_some_and(|(missing_index, _)| acknowledged >= Some(*missing_index))
+            {
                 self.lagging_replicas.remove(&voter.id);
             }
-            if has < Some(membership.commit_index) {
+            if acknowledged < Some(membership.commit_index) {
                 self.lagging_replicas.entry(voter.id).or_insert((membership.commit_index, now));
             }
         }
     }
 
-    /// The time for which a replica has lacked a committed entry; `None` if it is caught up or its progress is unknown.
+    /// Returns how long a replica has been missing a committed entry, or `None` if it is not known to lag.
     pub(crate) fn time_lagging(&self, replica: ReplicaId, now: Duration) -> Option<Duration> {
         self.lagging_replicas.get(&replica).map(|(_, since)| now.saturating_sub(*since))
     }
 
-    /// The replicas of a node that comes back whose logs were longer once, by where its `logs` end, and how long they were. From then on they
-    /// count as lost. One that its shard cannot do without is not among them: it is filled again as it is. The second value says whether
-    /// there may be more as soon as their shards have another leader.
+    /// Finds the replicas of a restarted node that have lost acknowledged entries, and marks them as lost.
+    ///
+    /// `logs` holds the last log index of each of the node's shards. Returns each stale replica with the index that it
+    /// had acknowledged, and whether more may be found once their shards have a leader. A replica is left out if its
+    /// shard has no healthy majority without it; the leader then refills it in place.
     pub(crate) fn detect_stale_replicas(
         &mut self,
-        catalog: &ClusterMetadata,
+        metadata: &ClusterMetadata,
         node: NodeId,
         logs: &[(ShardId, u64)],
     ) -> (Vec<(ShardId, ReplicaId, u64)>, bool) {
-        let (mut found, mut is_open) = (Vec::new(), false);
-        for shard in catalog.shards.values().filter(|_| !is_active(Bug::OldCopyTrusted)) {
-            let Some(mine) = shard.replicas.iter().find(|replica| replica.node == node) else { continue };
-            let Some(had) = self.acknowledged_indexes.get(&mine.id).copied() else { continue };
-            let has = logs.iter().find(|(id, _)| *id == shard.id).map(|(_, last)| *last);
-            let is_well = |other: &&ReplicaPlacement| {
-                other.id != mine.id
-                    && catalog.nodes.get(&other.node).is_some_and(|node| node.is_alive)
+        let mut stale = Vec::new();
+        let mut may_have_more = false;
+        for shard in metadata.shards.values().filter(|_| !is_active(Bug::OldCopyTrusted)) {
+            let Some(replica) = shard.replicas.iter().find(|replica| replica.node == node) else { continue };
+            let Some(acknowledged_index) = self.acknowledged_indexes.get(&replica.id).copied() else { continue };
+            let last_index = logs.iter().find(|(id, _)| *id == shard.id).map(|(_, last)| *last);
+            let is_healthy_peer = |other: &&ReplicaPlacement| {
+                other.id != replica.id
+                    && metadata.nodes.get(&other.node).is_some_and(|node| node.is_alive)
                     && !self.is_lost(other.id)
             };
-            if has >= Some(had) || shard.replicas.iter().filter(is_well).count() * 2 <= shard.replicas.len() {
+            let healthy_peers = shard.replicas.iter().filter(is_healthy_peer).count();
+            let has_majority_without_it = healthy_peers * 2 > shard.replicas.len();
+            if last_index >= Some(acknowledged_index) || !has_majority_without_it {
                 continue;
             }
             match self.reported_membership(shard.id) {
-                Some(_) => found.push((shard.id, mine.id, had)),
-                None => is_open = true,
+                Some(_) => stale.push((shard.id, replica.id, acknowledged_index)),
+                None => may_have_more = true,
             }
         }
-        self.stale_replicas.extend(found.iter().map(|(_, replica, _)| *replica));
-        (found, is_open)
+        self.stale_replicas.extend(stale.iter().map(|(_, replica, _)| *replica));
+        (stale, may_have_more)
     }
 
-    /// The time since this coordinator became leader.
+    /// Returns the time since this coordinator became leader.
     pub(crate) fn time_as_leader(&self, now: Duration) -> Duration {
         now.saturating_sub(self.leading_since)
     }
 
-    /// The time since a member was last heard from or, if it never was, since this leader's election.
+    /// Returns the time since a member was last heard from or, if it never was, since this leader's election.
     pub(crate) fn time_since_last_seen(&self, member: NodeId, now: Duration) -> Duration {
         now.saturating_sub(self.last_seen.get(&member).copied().unwrap_or(self.leading_since))
     }
 
-    /// Whether anything was ever heard of a member.
+    /// Returns true if this leader has heard from the member.
     pub(crate) fn has_seen(&self, member: NodeId) -> bool {
         self.last_seen.contains_key(&member)
     }
 
-    /// The time since this leader first saw the node as dead.
+    /// Returns the time since this leader first saw the node marked as down.
     pub(crate) fn time_dead(&self, node: NodeId, now: Duration) -> Duration {
         self.dead_since.get(&node).map_or(Duration::ZERO, |since| now.saturating_sub(*since))
     }
 
-    /// The time since this leader first saw the replica's move.
+    /// Returns the time since this leader first saw the move that creates the replica.
     pub(crate) fn time_moving(&self, replica: ReplicaId, now: Duration) -> Duration {
         self.moving_since.get(&replica).map_or(Duration::ZERO, |since| now.saturating_sub(*since))
     }
 
-    /// The membership of a group by its leader: of two that claim to lead, by the one of the higher term.
+    /// Returns a shard's membership as its leader reported it. If two replicas claim to lead, the higher term wins.
     pub(crate) fn reported_membership(&self, shard: ShardId) -> Option<&GroupMembership> {
-        let led = self
+        let memberships = self
             .replica_reports
             .values()
             .flatten()
             .filter(|report| report.shard == shard)
             .filter_map(leader_membership);
-        led.max_by_key(|membership| (membership.term, membership.index))
+        memberships.max_by_key(|membership| (membership.term, membership.index))
     }
 
-    /// All events ever accepted, once the leader of every user shard has said its own.
-    pub(crate) fn total_event_count(&self, catalog: &ClusterMetadata) -> Option<u64> {
-        catalog.shards_in_keyspace(Keyspace::Users).map(|shard| self.event_counts.get(&shard.id)).sum()
+    /// Returns the number of events ever accepted, or `None` until every user shard has reported its count.
+    pub(crate) fn total_event_count(&self, metadata: &ClusterMetadata) -> Option<u64> {
+        metadata.shards_in_keyspace(Keyspace::Users).map(|shard| self.event_counts.get(&shard.id)).sum()
     }
 
-    /// Whether a replica was reported as lost, or has lost what it once had.
+    /// Returns true if a replica was reported as lost, or has lost acknowledged entries.
     pub(crate) fn is_lost(&self, replica: ReplicaId) -> bool {
         let is_lost =
             |report: &ReplicaReport| report.replica == replica && matches!(report.condition, ReplicaCondition::Lost(_));
         self.stale_replicas.contains(&replica) || self.replica_reports.values().flatten().any(is_lost)
     }
 
-    /// The time since a job last made progress.
+    /// Returns the time since a job last made progress.
     pub(crate) fn time_without_progress(&self, job: &TrainingJob, now: Duration) -> Duration {
         self.job_progress.get(&job.id).map_or(Duration::ZERO, |(_, since)| now.saturating_sub(*since))
     }
 
-    /// The time that a version has waited to be staged.
+    /// Returns how long a version has been waiting to be staged.
     pub(crate) fn time_since_validated(&self, version: u64, now: Duration) -> Duration {
         self.validated_since.get(&version).map_or(Duration::ZERO, |since| now.saturating_sub(*since))
     }

@@ -1,4 +1,4 @@
-//! The catalog watch: opens with the catalog as it is, goes on with each newer one, never goes back.
+//! Streams the cluster metadata to a watcher: the current version first, then newer ones, and never an older one.
 
 use bytes::Bytes;
 use docent_proto::internal::coordinator::WatchRequest;
@@ -11,39 +11,41 @@ use futures::{FutureExt, StreamExt};
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// Serves `Service::ClusterMetadata` from this coordinator's applied state: it needs no leader and no quorum.
+/// Serves `ServiceId::MetadataWatch` from this coordinator's applied state, so it needs no leader and no quorum.
 #[derive(Clone, Debug)]
 pub struct MetadataWatchHandler {
     metadata: watch::Receiver<Arc<ClusterMetadata>>,
 }
 
 impl MetadataWatchHandler {
-    /// Serves what `catalog` shows.
-    pub fn new(catalog: watch::Receiver<Arc<ClusterMetadata>>) -> MetadataWatchHandler {
-        MetadataWatchHandler { metadata: catalog }
+    /// Creates a handler that streams the values of `metadata`.
+    pub fn new(metadata: watch::Receiver<Arc<ClusterMetadata>>) -> MetadataWatchHandler {
+        MetadataWatchHandler { metadata }
     }
 }
 
 impl docent_rpc::RpcHandler for MetadataWatchHandler {
     fn fetch(&self, body: Bytes, _deadline: Deadline) -> BoxFuture<'static, Result<ChunkStream>> {
-        let catalog = self.metadata.clone();
+        let metadata = self.metadata.clone();
         async move {
-            let WatchRequest { after_index: after } = codec::decode("a catalog watch", &body)?;
+            let WatchRequest { after_index } = codec::decode("a metadata watch", &body)?;
             metrics::counter!("docent_coordinator_watches_total").increment(1);
-            Ok(metadata_stream(catalog, after))
+            Ok(metadata_stream(metadata, after_index))
         }
         .boxed()
     }
 }
 
-/// Waits while this coordinator is behind the watcher, who has the catalog at `after`; an equal one opens the stream too, so that the
-/// watcher knows that it is being served. Whoever reads slowly skips catalogs in between.
-fn metadata_stream(catalog: watch::Receiver<Arc<ClusterMetadata>>, after: u64) -> ChunkStream {
-    let stream = futures::stream::unfold((catalog, after), |(mut catalog, least)| async move {
-        let next = catalog.wait_for(|catalog| catalog.index >= least).await.map(|catalog| (*catalog).clone());
-        // The sender ends with the process.
+/// Streams the metadata from index `after_index` on, waiting first if this coordinator is behind the watcher.
+///
+/// The version that the watcher already has is sent too, so that it knows the stream works. A slow reader skips
+/// intermediate versions.
+fn metadata_stream(metadata: watch::Receiver<Arc<ClusterMetadata>>, after_index: u64) -> ChunkStream {
+    let stream = futures::stream::unfold((metadata, after_index), |(mut metadata, min_index)| async move {
+        let next = metadata.wait_for(|metadata| metadata.index >= min_index).await.map(|metadata| (*metadata).clone());
+        // The sender is dropped only at shutdown.
         let next = next.ok()?;
-        Some((Ok(codec::encode(&*next)), (catalog, next.index + 1)))
+        Some((Ok(codec::encode(&*next)), (metadata, next.index + 1)))
     });
     stream.boxed()
 }

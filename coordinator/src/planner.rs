@@ -1,5 +1,6 @@
-//! Plans the leader's next actions. Pure: catalog + health + moment -> commands. Applying a command completes it, so
-//! replanning from the result never repeats one.
+//! Plans the leader's next commands as a pure function of the state, the leader's observations and the time.
+//!
+//! Applying a command removes the reason for it, so planning again from the result never repeats it.
 
 use crate::liveness::LivenessTracker;
 use crate::metadata::{
@@ -15,122 +16,126 @@ use docent_types::study::StudyState;
 use docent_types::{NodeId, ShardId};
 use std::time::Duration;
 
-/// After this many stage time-outs a version that is still not on enough replicas is given up.
+/// A version fails if it is still not on enough replicas after this many stage timeouts.
 const MAX_STAGE_TIMEOUTS: u32 = 10;
 
 /// The settings that planning depends on.
 #[derive(Clone, Debug, PartialEq)]
 pub struct PlannerPolicy {
-    /// This coordinator.
+    /// This coordinator's id.
     pub local_id: NodeId,
-    /// The identity that a new cluster gets; the id and the key were drawn by this process.
+    /// The identity with which this coordinator would bootstrap a new cluster.
     pub bootstrap_config: ClusterConfig,
     /// The coordinators' ids and addresses.
     pub coordinators: Vec<(NodeId, String)>,
-    /// Silence after which a member counts as dead.
+    /// A member is marked as down after this long without a heartbeat.
     pub node_timeout: Duration,
-    /// Wait for the last replicas to stage a version.
+    /// How long to wait for the slowest replicas to stage a version.
     pub stage_timeout: Duration,
     /// Pause before a failed job's next attempt.
     pub job_retry_delay: Duration,
-    /// Silence after which a running attempt has failed.
+    /// A running attempt fails after this long without progress.
     pub job_stall_timeout: Duration,
-    /// Staged versions that stay beside the live one.
+    /// The number of staged versions to retain in addition to the live one.
     pub staged_models_max: u32,
-    /// Records of retired and failed versions that stay.
+    /// The number of retired and failed versions whose records are retained.
     pub model_records_max: u32,
-    /// Shards whose replicas change at the same time.
+    /// The most shards that may move a replica concurrently.
     pub moves_in_flight_max: usize,
-    /// A node that is dead for so long is given up: its replicas are made anew on others.
+    /// The replicas of a node that has been down for this long are rebuilt on other nodes.
     pub repair_after: Duration,
-    /// Whether replicas move only to even the load.
+    /// Whether replicas are moved to balance the load, and not just for drains and repairs.
     pub auto_balance: bool,
 }
 
-/// A moment: by the monotonic clock of this process, and by its wall clock, on which only schedules go.
+/// The time of a plan. Timeouts use the monotonic clock; schedules and timestamps use the wall clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PlanTime {
-    /// The clock reading that health timestamps are compared with.
+    /// The clock reading that the leader's observations are compared with.
     pub monotonic: Duration,
     /// Milliseconds since 1970.
     pub wall_ms: i64,
 }
 
-/// The commands that are due at a moment, in order.
+/// Returns the commands that are due at `time`, in the order in which they must be proposed.
 pub fn next_commands(
     policy: &PlannerPolicy,
     state: &CoordinatorState,
-    health: &LivenessTracker,
-    moment: PlanTime,
+    liveness: &LivenessTracker,
+    time: PlanTime,
 ) -> Vec<CoordinatorCommand> {
-    let now = moment.monotonic;
-    let catalog = state.metadata();
-    if catalog.cluster.is_none() {
+    let now = time.monotonic;
+    let metadata = state.metadata();
+    if metadata.cluster.is_none() {
         return vec![CoordinatorCommand::Bootstrap(policy.bootstrap_config.clone())];
     }
     let mut due = Vec::new();
-    due.extend(plan_coordinator_registration(policy, catalog));
-    due.extend(plan_liveness_changes(policy, catalog, health, now));
-    due.extend(plan_initial_placement(catalog));
-    due.extend(moves::due_commands(policy, catalog, health, now));
-    due.extend(plan_scheduled_jobs(catalog, health, moment.wall_ms));
-    due.extend(plan_study_trials(catalog, moment.wall_ms));
-    due.extend(plan_job_assignment(policy, catalog, health, now));
-    due.extend(plan_model_rollout(policy, state, health, now));
-    if !expired_versions(catalog, policy.staged_models_max, policy.model_records_max).is_empty() {
-        let (staged_max, records_max) = (policy.staged_models_max, policy.model_records_max);
+    due.extend(plan_coordinator_registration(policy, metadata));
+    due.extend(plan_liveness_changes(policy, metadata, liveness, now));
+    due.extend(plan_initial_placement(metadata));
+    due.extend(moves::due_commands(policy, metadata, liveness, now));
+    due.extend(plan_scheduled_jobs(metadata, liveness, time.wall_ms));
+    due.extend(plan_study_trials(metadata, time.wall_ms));
+    due.extend(plan_job_assignment(policy, metadata, liveness, now));
+    due.extend(plan_model_rollout(policy, state, liveness, now));
+    if !expired_versions(metadata, policy.staged_models_max, policy.model_records_max).is_empty() {
+        let staged_max = policy.staged_models_max;
+        let records_max = policy.model_records_max;
         due.push(CoordinatorCommand::RetireOldVersions { staged_max, records_max });
     }
     due
 }
 
-fn plan_coordinator_registration(policy: &PlannerPolicy, catalog: &ClusterMetadata) -> Option<CoordinatorCommand> {
-    let known = catalog.coordinators.values().map(|member| (member.id, member.internal_addr.as_str()));
-    let is_known = known.eq(policy.coordinators.iter().map(|(id, addr)| (*id, addr.as_str())));
-    (!is_known).then(|| CoordinatorCommand::RegisterCoordinators(policy.coordinators.clone()))
+fn plan_coordinator_registration(policy: &PlannerPolicy, metadata: &ClusterMetadata) -> Option<CoordinatorCommand> {
+    let registered = metadata.coordinators.values().map(|member| (member.id, member.internal_addr.as_str()));
+    let is_up_to_date = registered.eq(policy.coordinators.iter().map(|(id, addr)| (*id, addr.as_str())));
+    (!is_up_to_date).then(|| CoordinatorCommand::RegisterCoordinators(policy.coordinators.clone()))
 }
 
 fn plan_liveness_changes(
     policy: &PlannerPolicy,
-    catalog: &ClusterMetadata,
-    health: &LivenessTracker,
+    metadata: &ClusterMetadata,
+    liveness: &LivenessTracker,
     now: Duration,
 ) -> Option<CoordinatorCommand> {
-    let members = catalog.coordinators.values().chain(catalog.nodes.values());
-    let changes = members.filter_map(|member| {
-        let is_alive = member.id == policy.local_id
-            || health.time_since_last_seen(member.id, now) <= policy.node_timeout
-                && (member.is_alive || health.has_seen(member.id));
-        (is_alive != member.is_alive).then_some((member.id, is_alive))
-    });
-    let changes: Vec<_> = changes.collect();
+    let mut changes = Vec::new();
+    for member in metadata.coordinators.values().chain(metadata.nodes.values()) {
+        let is_within_timeout = liveness.time_since_last_seen(member.id, now) <= policy.node_timeout;
+        // A new leader gives every member a full timeout, but only a heartbeat revives one that is marked as down.
+        let has_sign_of_life = member.is_alive || liveness.has_seen(member.id);
+        let is_alive = member.id == policy.local_id || (is_within_timeout && has_sign_of_life);
+        if is_alive != member.is_alive {
+            changes.push((member.id, is_alive));
+        }
+    }
     (!changes.is_empty()).then_some(CoordinatorCommand::SetAlive(changes))
 }
 
-fn plan_initial_placement(catalog: &ClusterMetadata) -> Option<CoordinatorCommand> {
-    let wanted = catalog.cluster.as_ref().map_or(0, |cluster| usize::from(cluster.expect_nodes.max(1)));
-    (catalog.shards.is_empty() && alive_nodes(catalog).count() >= wanted).then_some(CoordinatorCommand::PlaceShards)
+fn plan_initial_placement(metadata: &ClusterMetadata) -> Option<CoordinatorCommand> {
+    let expected_nodes = metadata.cluster.as_ref().map_or(0, |cluster| usize::from(cluster.expect_nodes.max(1)));
+    (metadata.shards.is_empty() && alive_nodes(metadata).count() >= expected_nodes)
+        .then_some(CoordinatorCommand::PlaceShards)
 }
 
-fn alive_nodes(catalog: &ClusterMetadata) -> impl Iterator<Item = NodeId> + '_ {
-    catalog.nodes.values().filter(|node| node.is_alive).map(|node| node.id)
+fn alive_nodes(metadata: &ClusterMetadata) -> impl Iterator<Item = NodeId> + '_ {
+    metadata.nodes.values().filter(|node| node.is_alive).map(|node| node.id)
 }
 
-fn is_alive(catalog: &ClusterMetadata, node: NodeId) -> bool {
-    catalog.nodes.get(&node).is_some_and(|node| node.is_alive)
+fn is_alive(metadata: &ClusterMetadata, node: NodeId) -> bool {
+    metadata.nodes.get(&node).is_some_and(|node| node.is_alive)
 }
 
-/// The next job of every schedule that is due and whose last job is over.
+/// Plans a job for every schedule that is due and whose previous job has finished.
 fn plan_scheduled_jobs(
-    catalog: &ClusterMetadata,
-    health: &LivenessTracker,
+    metadata: &ClusterMetadata,
+    liveness: &LivenessTracker,
     now_ms: i64,
 ) -> impl Iterator<Item = CoordinatorCommand> {
-    let events = health.total_event_count(catalog);
+    let events = liveness.total_event_count(metadata);
     let is_due = move |scheduled: &&ScheduleState| {
-        can_queue_scheduled_job(catalog, scheduled) && scheduled.is_due(now_ms, events)
+        can_queue_scheduled_job(metadata, scheduled) && scheduled.is_due(now_ms, events)
     };
-    catalog.schedules.values().filter(is_due).map(move |scheduled| CoordinatorCommand::QueueScheduledJob {
+    metadata.schedules.values().filter(is_due).map(move |scheduled| CoordinatorCommand::QueueScheduledJob {
         name: scheduled.schedule.name.clone(),
         run: scheduled.runs + 1,
         now_ms,
@@ -138,120 +143,123 @@ fn plan_scheduled_jobs(
     })
 }
 
-/// The next command for each study: end the trial whose job is over, start another, or queue the job with the best
-/// settings.
-fn plan_study_trials(catalog: &ClusterMetadata, now_ms: i64) -> impl Iterator<Item = CoordinatorCommand> {
-    let next = move |studied: &StudyState| {
-        let (name, trial) = (studied.study.name.clone(), studied.trials.len() as u32);
-        if let Some(open) = studied.trials.iter().position(|trial| !trial.is_finished) {
-            let is_over = is_job_finished(catalog, studied.trials[open].job);
-            return is_over.then_some(CoordinatorCommand::FinishTrial { name, trial: open as u32 });
-        }
-        let values = match studied.trials.len() < studied.study.trials as usize {
-            true => studied.sample_next_trial(),
-            false => studied.best_trial()?.values.clone(),
-        };
-        (can_queue_job(catalog) && !studied.is_finished()).then_some(CoordinatorCommand::StartTrial {
-            name,
-            trial,
-            values,
-            now_ms,
-        })
-    };
-    catalog.studies.values().filter_map(next)
+fn plan_study_trials(metadata: &ClusterMetadata, now_ms: i64) -> impl Iterator<Item = CoordinatorCommand> {
+    metadata.studies.values().filter_map(move |state| plan_study_step(metadata, state, now_ms))
 }
 
-/// The running job goes first: it is taken from a dead or silent driver. Without one the oldest waiting job starts.
+/// Plans a study's next step: finish the trial whose job has ended, start another, or queue the job with the best
+/// settings.
+fn plan_study_step(metadata: &ClusterMetadata, state: &StudyState, now_ms: i64) -> Option<CoordinatorCommand> {
+    let name = state.study.name.clone();
+    if let Some(running) = state.trials.iter().position(|trial| !trial.is_finished) {
+        let has_job_finished = is_job_finished(metadata, state.trials[running].job);
+        return has_job_finished.then_some(CoordinatorCommand::FinishTrial { name, trial: running as u32 });
+    }
+
+    let has_trials_left = state.trials.len() < state.study.trials as usize;
+    let values = if has_trials_left { state.sample_next_trial() } else { state.best_trial()?.values.clone() };
+    if !can_queue_job(metadata) || state.is_finished() {
+        return None;
+    }
+    Some(CoordinatorCommand::StartTrial { name, trial: state.trials.len() as u32, values, now_ms })
+}
+
+/// Reassigns the running job if its driver is down, or fails its attempt if it has stalled. If no job is running,
+/// starts the oldest one that is due.
 fn plan_job_assignment(
     policy: &PlannerPolicy,
-    catalog: &ClusterMetadata,
-    health: &LivenessTracker,
+    metadata: &ClusterMetadata,
+    liveness: &LivenessTracker,
     now: Duration,
 ) -> Option<CoordinatorCommand> {
     let assign = |job: &TrainingJob| {
-        let driver = alive_nodes(catalog).next()?;
+        let driver = alive_nodes(metadata).next()?;
         Some(CoordinatorCommand::AssignJob { job: job.id, epoch: job.epoch + 1, driver })
     };
-    if let Some(job) = catalog.jobs.values().find(|job| job.state == JobState::Running) {
-        let driver = job.driver.filter(|&driver| is_alive(catalog, driver));
+    if let Some(job) = metadata.jobs.values().find(|job| job.state == JobState::Running) {
+        let driver = job.driver.filter(|&driver| is_alive(metadata, driver));
         let Some(driver) = driver else { return assign(job) };
-        let silent = health.time_without_progress(job, now);
-        return (silent > policy.job_stall_timeout).then(|| CoordinatorCommand::FailJobAttempt {
+        let stalled_for = liveness.time_without_progress(job, now);
+        return (stalled_for > policy.job_stall_timeout).then(|| CoordinatorCommand::FailJobAttempt {
             attempt: JobAttempt { job: job.id, epoch: job.epoch, driver },
-            error: format!("no progress for {} s", silent.as_secs()),
+            error: format!("no progress for {} s", stalled_for.as_secs()),
             is_retryable: true,
         });
     }
     let is_due =
-        |job: &&TrainingJob| job.epoch == 0 || health.time_without_progress(job, now) >= policy.job_retry_delay;
-    let mut waiting = catalog.jobs.values().filter(|job| job.state == JobState::Queued);
+        |job: &&TrainingJob| job.epoch == 0 || liveness.time_without_progress(job, now) >= policy.job_retry_delay;
+    let mut waiting = metadata.jobs.values().filter(|job| job.state == JobState::Queued);
     waiting.find(is_due).and_then(assign)
 }
 
 fn plan_model_rollout(
     policy: &PlannerPolicy,
     state: &CoordinatorState,
-    health: &LivenessTracker,
+    liveness: &LivenessTracker,
     now: Duration,
 ) -> Vec<CoordinatorCommand> {
-    let catalog = state.metadata();
-    let validated = catalog.models.values().filter(|model| model.state == ModelState::Validated);
+    let metadata = state.metadata();
+    let validated = metadata.models.values().filter(|model| model.state == ModelState::Validated);
     let staged = validated
-        .filter_map(|model| plan_staging(policy, state, model, health.time_since_validated(model.version, now)));
-    let is_wished = |model: &&RegisteredModel| {
-        model.state == ModelState::Staged && model.activate && catalog.held_back_reason(model).is_none()
+        .filter_map(|model| plan_staging(policy, state, model, liveness.time_since_validated(model.version, now)));
+    let should_activate = |model: &&RegisteredModel| {
+        model.state == ModelState::Staged && model.activate && metadata.held_back_reason(model).is_none()
     };
     let activate =
-        catalog.models.values().rfind(is_wished).map(|model| CoordinatorCommand::AutoActivate(model.version));
+        metadata.models.values().rfind(should_activate).map(|model| CoordinatorCommand::AutoActivate(model.version));
     staged.chain(activate).collect()
 }
 
-/// A version is staged when every alive replica of every shard has it, or after a time-out at least two of each shard (one where
-/// there is one). It fails when refusals make that impossible, or when it takes too long altogether.
+/// Decides whether a validated version becomes staged or fails.
+///
+/// It is staged once every alive replica has loaded it or, after `stage_timeout`, two replicas of each shard (one if
+/// the shard has only one). It fails if rejections make that impossible, or if staging takes too long.
 fn plan_staging(
     policy: &PlannerPolicy,
     state: &CoordinatorState,
     model: &RegisteredModel,
-    waits: Duration,
+    waited: Duration,
 ) -> Option<CoordinatorCommand> {
-    let catalog = state.metadata();
-    if catalog.shards.is_empty() {
+    let metadata = state.metadata();
+    if metadata.shards.is_empty() {
         return None;
     }
-    let refused: Vec<(NodeId, &str)> = state.version_rejections(model.version).collect();
-    let has_refused = |node: NodeId| refused.iter().find(|(other, _)| *other == node);
+    let rejections: Vec<(NodeId, &str)> = state.version_rejections(model.version).collect();
+    let find_rejection = |node: NodeId| rejections.iter().find(|(other, _)| *other == node);
     let mut is_everywhere = true;
     let mut is_enough = true;
-    for shard in catalog.shards.values() {
-        let floor = shard.replicas.len().min(2);
-        let willing = shard.replicas.iter().filter(|replica| has_refused(replica.node).is_none()).count();
-        if willing < floor {
+    for shard in metadata.shards.values() {
+        let min_staged = shard.replicas.len().min(2);
+        let not_rejected = shard.replicas.iter().filter(|replica| find_rejection(replica.node).is_none()).count();
+        if not_rejected < min_staged {
             return Some(fail_rejected_model(
                 model,
                 shard.id,
-                shard.replicas.iter().find_map(|replica| has_refused(replica.node)),
+                shard.replicas.iter().find_map(|replica| find_rejection(replica.node)),
             ));
         }
-        let (alive, staged) = count_alive_and_staged(catalog, model, shard);
-        is_everywhere &= staged >= floor && staged == alive;
-        is_enough &= staged >= floor;
+        let (alive, staged) = count_alive_and_staged(metadata, model, shard);
+        is_everywhere &= staged >= min_staged && staged == alive;
+        is_enough &= staged >= min_staged;
     }
-    if is_everywhere || is_enough && waits > policy.stage_timeout {
+    if is_everywhere || (is_enough && waited > policy.stage_timeout) {
         return Some(CoordinatorCommand::Stage(model.version));
     }
-    let error =
-        || format!("not on enough replicas after {} s; train again when the nodes are healthy", waits.as_secs());
-    (waits > policy.stage_timeout * MAX_STAGE_TIMEOUTS)
-        .then(|| CoordinatorCommand::FailModel { version: model.version, error: error() })
+    if waited > policy.stage_timeout * MAX_STAGE_TIMEOUTS {
+        let error =
+            format!("not on enough replicas after {} s; train again when the nodes are healthy", waited.as_secs());
+        return Some(CoordinatorCommand::FailModel { version: model.version, error });
+    }
+    None
 }
 
-/// Replicas of a shard on alive nodes, and how many of those staged the version.
+/// Returns the number of a shard's replicas on alive nodes, and how many of those have staged the version.
 fn count_alive_and_staged(
-    catalog: &ClusterMetadata,
+    metadata: &ClusterMetadata,
     model: &RegisteredModel,
     shard: &ShardPlacement,
 ) -> (usize, usize) {
-    let alive = shard.replicas.iter().filter(|replica| is_alive(catalog, replica.node));
+    let alive = shard.replicas.iter().filter(|replica| is_alive(metadata, replica.node));
     let staged = alive.clone().filter(|replica| model.staged.contains(&(shard.id, replica.node)));
     (alive.count(), staged.count())
 }
@@ -259,12 +267,12 @@ fn count_alive_and_staged(
 fn fail_rejected_model(
     model: &RegisteredModel,
     shard: ShardId,
-    refusal: Option<&(NodeId, &str)>,
+    rejection: Option<&(NodeId, &str)>,
 ) -> CoordinatorCommand {
-    let why = refusal.map_or(String::new(), |(node, error)| format!(": node {node}: {error}"));
+    let cause = rejection.map_or(String::new(), |(node, error)| format!(": node {node}: {error}"));
     CoordinatorCommand::FailModel {
         version: model.version,
-        error: format!("too many replicas of shard {shard} refused it{why}"),
+        error: format!("too many replicas of shard {shard} refused it{cause}"),
     }
 }
 

@@ -1,4 +1,5 @@
-//! Detects problems that need an operator's attention. Pure: catalog + health + moment -> problems.
+//! Detects problems that need an operator's attention, as a pure function of the state, the leader's observations and
+//! the time.
 
 use crate::liveness::LivenessTracker;
 use crate::metadata::CoordinatorState;
@@ -9,108 +10,127 @@ use docent_types::metadata::{ClusterMember, ClusterMetadata, ReplicaPlacement, S
 use docent_types::placement::NodeState;
 use std::time::Duration;
 
-/// Undeclared types that a problem names.
+/// The most undeclared event types that a message lists.
 const MAX_LISTED_TYPES: usize = 10;
 
-/// Everything that is wrong, the worst first.
+/// Returns all current problems, the most severe first.
 pub(crate) fn detect(
     policy: &PlannerPolicy,
     state: &CoordinatorState,
-    health: &LivenessTracker,
+    liveness: &LivenessTracker,
     now: Duration,
 ) -> Vec<HealthProblem> {
-    let catalog = state.metadata();
+    let metadata = state.metadata();
     let mut problems: Vec<HealthProblem> = Vec::new();
-    for shard in catalog.shards.values() {
-        problems.extend(write_availability_problem(policy, catalog, shard, health, now));
-        problems.extend(lagging_replica_problems(policy, catalog, shard, health, now));
-        problems.extend(slow_move_problem(policy, shard, health, now));
+    for shard in metadata.shards.values() {
+        problems.extend(write_availability_problem(policy, metadata, shard, liveness, now));
+        problems.extend(lagging_replica_problems(policy, metadata, shard, liveness, now));
+        problems.extend(slow_move_problem(policy, shard, liveness, now));
     }
-    problems.extend(coordinator_problem(policy, catalog, health, now));
+    problems.extend(coordinator_problem(policy, metadata, liveness, now));
     problems.extend(
-        catalog.nodes.values().filter(|node| !node.is_alive).map(|node| node_down_problem(policy, node, health, now)),
+        metadata
+            .nodes
+            .values()
+            .filter(|node| !node.is_alive)
+            .map(|node| node_down_problem(policy, node, liveness, now)),
     );
     problems.extend(model_problems(state));
     problems.extend(
-        health
+        liveness
             .limits_reached()
             .filter(|(_, limits)| !limits.is_empty())
             .map(|(node, limits)| limit_reached_problem(node, limits)),
     );
-    problems.extend(undeclared_types_problem(catalog, health));
+    problems.extend(undeclared_types_problem(metadata, liveness));
     problems.sort();
     problems
 }
 
-/// The reason that a replica is currently unhealthy, if any.
+/// Returns why a replica cannot help to commit writes, or `None` if it can.
 fn unhealthy_reason(
     policy: &PlannerPolicy,
-    catalog: &ClusterMetadata,
+    metadata: &ClusterMetadata,
     replica: &ReplicaPlacement,
-    health: &LivenessTracker,
+    liveness: &LivenessTracker,
     now: Duration,
 ) -> Option<&'static str> {
-    let is_alive = catalog.nodes.get(&replica.node).is_some_and(|node| node.is_alive);
-    match (is_alive, health.is_lost(replica.id), health.time_lagging(replica.id, now)) {
-        (false, ..) => Some("is silent"),
-        (_, true, _) => Some("has lost its replica, which is being rebuilt"),
-        (.., Some(lag)) if lag > policy.node_timeout => Some("has not caught up"),
-        _ => None,
+    let is_alive = metadata.nodes.get(&replica.node).is_some_and(|node| node.is_alive);
+    if !is_alive {
+        Some("is down")
+    } else if liveness.is_lost(replica.id) {
+        Some("is rebuilding its replica")
+    } else if liveness.time_lagging(replica.id, now).is_some_and(|lag| lag > policy.node_timeout) {
+        Some("is lagging")
+    } else {
+        None
     }
 }
 
+/// Reports a shard that cannot accept writes or is under-replicated.
 fn write_availability_problem(
     policy: &PlannerPolicy,
-    catalog: &ClusterMetadata,
+    metadata: &ClusterMetadata,
     shard: &ShardPlacement,
-    health: &LivenessTracker,
+    liveness: &LivenessTracker,
     now: Duration,
 ) -> Option<HealthProblem> {
-    let defects = shard.replicas.iter().filter_map(|replica| {
-        unhealthy_reason(policy, catalog, replica, health, now).map(|why| format!("node {} {why}", replica.node))
-    });
-    let defects: Vec<String> = defects.collect();
-    let (replicas, majority) = (shard.replicas.len(), shard.replicas.len() / 2 + 1);
-    let able = replicas - defects.len();
-    let problem =
-        |trouble, message| Some(HealthProblem { kind: trouble, shard: Some(shard.id), member: None, message });
+    let mut causes = Vec::new();
+    for replica in &shard.replicas {
+        if let Some(reason) = unhealthy_reason(policy, metadata, replica, liveness, now) {
+            causes.push(format!("node {} {reason}", replica.node));
+        }
+    }
+    let causes_text = causes.join(", ");
+    let total = shard.replicas.len();
+    let healthy = total - causes.len();
+    let majority = total / 2 + 1;
     let id = shard.id;
-    if able < majority {
-        let message = format!("shard {id} takes no writes: {}; start them again", defects.join(", "));
+    let problem = |kind, message| Some(HealthProblem { kind, shard: Some(id), member: None, message });
+
+    if healthy < majority {
+        let message = format!("shard {id} cannot accept writes: no quorum ({causes_text}); restart the affected nodes");
         return problem(HealthProblemKind::NoWrites, message);
     }
-    // A new leader has to be told first.
-    if health.reported_membership(id).is_none() {
-        let message = format!("shard {id} takes no writes: it has no leader");
-        return problem(HealthProblemKind::NoWrites, message)
-            .filter(|_| health.time_as_leader(now) > policy.node_timeout);
+    if liveness.reported_membership(id).is_none() {
+        // A newly elected coordinator has not received the shard leaders' reports yet.
+        if liveness.time_as_leader(now) <= policy.node_timeout {
+            return None;
+        }
+        return problem(HealthProblemKind::NoWrites, format!("shard {id} cannot accept writes: it has no leader"));
     }
-    if able == majority && !defects.is_empty() {
-        let message = format!("shard {id} takes no writes after one more death: {}", defects.join(", "));
+    if healthy == majority && !causes.is_empty() {
+        let message =
+            format!("shard {id} is under-replicated: {healthy} of {total} replicas are healthy ({causes_text})");
         return problem(HealthProblemKind::UnderReplicated, message);
     }
-    let able_nodes = catalog.nodes.values().filter(|node| node.is_alive && node.state == NodeState::Active).count();
-    let wanted = catalog.cluster.as_ref().map_or(1, |cluster| usize::from(cluster.replication)).min(able_nodes);
-    let message = || format!("shard {id} has {replicas} of {wanted} replicas; the rest is on its way");
-    (replicas < wanted).then(message).and_then(|message| problem(HealthProblemKind::UnderReplicated, message))
+
+    let active_nodes = metadata.nodes.values().filter(|node| node.is_alive && node.state == NodeState::Active).count();
+    let desired = metadata.cluster.as_ref().map_or(1, |cluster| usize::from(cluster.replication)).min(active_nodes);
+    if total < desired {
+        let message = format!("shard {id} is under-replicated: {total} of {desired} replicas; more are being added");
+        return problem(HealthProblemKind::UnderReplicated, message);
+    }
+    None
 }
 
 fn lagging_replica_problems<'a>(
     policy: &'a PlannerPolicy,
-    catalog: &'a ClusterMetadata,
+    metadata: &'a ClusterMetadata,
     shard: &'a ShardPlacement,
-    health: &'a LivenessTracker,
+    liveness: &'a LivenessTracker,
     now: Duration,
 ) -> impl Iterator<Item = HealthProblem> + 'a {
-    let alive = |node: NodeId| catalog.nodes.get(&node).is_some_and(|node| node.is_alive);
-    let lagging = shard.replicas.iter().filter(move |replica| alive(replica.node));
-    lagging.filter_map(move |replica| {
-        let lag = health.time_lagging(replica.id, now).filter(|lag| *lag > policy.node_timeout);
-        let what = match (health.is_lost(replica.id), lag) {
-            (true, _) => "is lost and is being rebuilt under a new id".to_owned(),
-            (false, lag) => format!("has lacked what its leader has for {} s", lag?.as_secs()),
+    let is_alive = |node: NodeId| metadata.nodes.get(&node).is_some_and(|node| node.is_alive);
+    let on_alive_nodes = shard.replicas.iter().filter(move |replica| is_alive(replica.node));
+    on_alive_nodes.filter_map(move |replica| {
+        let lag = liveness.time_lagging(replica.id, now).filter(|lag| *lag > policy.node_timeout);
+        let condition = if liveness.is_lost(replica.id) {
+            "is lost and is being rebuilt under a new id".to_owned()
+        } else {
+            format!("has been lagging behind its leader for {} s", lag?.as_secs())
         };
-        let message = format!("the replica of shard {} on node {} {what}", shard.id, replica.node);
+        let message = format!("the replica of shard {} on node {} {condition}", shard.id, replica.node);
         Some(HealthProblem {
             kind: HealthProblemKind::ReplicaLagging,
             shard: Some(shard.id),
@@ -123,79 +143,97 @@ fn lagging_replica_problems<'a>(
 fn slow_move_problem(
     policy: &PlannerPolicy,
     shard: &ShardPlacement,
-    health: &LivenessTracker,
+    liveness: &LivenessTracker,
     now: Duration,
 ) -> Option<HealthProblem> {
-    let change = shard.active_move?;
-    let takes = health.time_moving(change.new.id, now);
+    let replica_move = shard.active_move?;
+    let elapsed = liveness.time_moving(replica_move.new.id, now);
     let message = format!(
-        "a replica of shard {} has been on its way to node {} for {} s; `docent shards cancel {}` cancels the move",
+        "moving a replica of shard {} to node {} has taken {} s so far; `docent shards cancel {}` cancels the move",
         shard.id,
-        change.new.node,
-        takes.as_secs(),
+        replica_move.new.node,
+        elapsed.as_secs(),
         shard.id
     );
     let problem = HealthProblem {
         kind: HealthProblemKind::SlowMove,
         shard: Some(shard.id),
-        member: Some(change.new.node),
+        member: Some(replica_move.new.node),
         message,
     };
-    (takes > policy.repair_after).then_some(problem)
+    (elapsed > policy.repair_after).then_some(problem)
 }
 
 fn coordinator_problem(
     policy: &PlannerPolicy,
-    catalog: &ClusterMetadata,
-    health: &LivenessTracker,
+    metadata: &ClusterMetadata,
+    liveness: &LivenessTracker,
     now: Duration,
 ) -> Option<HealthProblem> {
-    let defect = |member: &ClusterMember| match (member.is_alive, health.is_non_voter(member.id, now)) {
-        (false, _) => Some("is silent"),
-        (true, true) => Some("started with an empty directory and is catching up"),
-        (true, false) => None,
+    let mut first_affected = None;
+    let mut causes = Vec::new();
+    for member in metadata.coordinators.values() {
+        let cause = if !member.is_alive {
+            describe_down(member.id, liveness, now)
+        } else if liveness.is_non_voter(member.id, now) {
+            "started with an empty data directory and is catching up".to_owned()
+        } else {
+            continue;
+        };
+        first_affected.get_or_insert(member.id);
+        causes.push(format!("coordinator {} {cause}", member.id));
+    }
+    let member = first_affected?;
+
+    let healthy = policy.coordinators.len().saturating_sub(causes.len());
+    let majority = policy.coordinators.len() / 2 + 1;
+    let (kind, effect) = if healthy <= majority {
+        (HealthProblemKind::UnderReplicated, "one more failure will stop repairs, training and activation")
+    } else {
+        (HealthProblemKind::MemberDown, "the others are still working")
     };
-    let defects = catalog.coordinators.values().filter_map(|member| Some((member.id, defect(member)?)));
-    let defects: Vec<(NodeId, &str)> = defects.collect();
-    let able = policy.coordinators.len().saturating_sub(defects.len());
-    let (trouble, effect) = match able <= policy.coordinators.len() / 2 + 1 {
-        true => (HealthProblemKind::UnderReplicated, "one more failure will stop repairs, training and activation"),
-        false => (HealthProblemKind::MemberDown, "the others are still working"),
-    };
-    let names: Vec<String> = defects.iter().map(|(id, why)| format!("coordinator {id} {why}")).collect();
-    let message = format!("{}: {effect}", names.join(", "));
-    defects.first().map(|(member, _)| HealthProblem { kind: trouble, shard: None, member: Some(*member), message })
+    Some(HealthProblem { kind, shard: None, member: Some(member), message: format!("{}: {effect}", causes.join(", ")) })
+}
+
+/// Says that a member is down, and since when if this leader has ever heard from it.
+fn describe_down(member: NodeId, liveness: &LivenessTracker, now: Duration) -> String {
+    if liveness.has_seen(member) {
+        format!("is down (last seen {} s ago)", liveness.time_since_last_seen(member, now).as_secs())
+    } else {
+        "is down".to_owned()
+    }
 }
 
 fn node_down_problem(
     policy: &PlannerPolicy,
     node: &ClusterMember,
-    health: &LivenessTracker,
+    liveness: &LivenessTracker,
     now: Duration,
 ) -> HealthProblem {
-    let (dead, after) = (health.time_dead(node.id, now), policy.repair_after);
-    let next = match after.checked_sub(dead) {
-        Some(rest) if !rest.is_zero() => format!("its replicas will be rebuilt elsewhere in {} s", rest.as_secs()),
-        _ => "its replicas are rebuilt where there is room".to_owned(),
+    let time_until_repair = policy.repair_after.saturating_sub(liveness.time_dead(node.id, now));
+    let next_step = if time_until_repair.is_zero() {
+        "its replicas are being rebuilt on other nodes where possible".to_owned()
+    } else {
+        format!("its replicas will be rebuilt elsewhere in {} s", time_until_repair.as_secs())
     };
-    let message = format!("node {} is silent; {next}", node.id);
+    let message = format!("node {} {}; {next_step}", node.id, describe_down(node.id, liveness, now));
     HealthProblem { kind: HealthProblemKind::MemberDown, shard: None, member: Some(node.id), message }
 }
 
 fn limit_reached_problem(node: NodeId, limits: &[String]) -> HealthProblem {
     let message = format!(
-        "node {node} has reached {} within the last minute; docs/reference.md, Bounds, says what it does then",
+        "node {node} has reached {} within the last minute; see Bounds in docs/reference.md for the effect",
         limits.join(", ")
     );
     HealthProblem { kind: HealthProblemKind::AtLimit, shard: None, member: Some(node), message }
 }
 
-/// Types that came within the last day and that nobody has declared since.
-fn undeclared_types_problem(catalog: &ClusterMetadata, health: &LivenessTracker) -> Option<HealthProblem> {
-    let types: Vec<String> = health
+/// Reports event types that were received within the last day and are still not declared.
+fn undeclared_types_problem(metadata: &ClusterMetadata, liveness: &LivenessTracker) -> Option<HealthProblem> {
+    let types: Vec<String> = liveness
         .undeclared_types()
         .into_iter()
-        .filter(|name| !catalog.schema.types.contains_key(*name))
+        .filter(|name| !metadata.schema.types.contains_key(*name))
         .map(|name| format!("{name:?}"))
         .collect();
     let more = match types.len().saturating_sub(MAX_LISTED_TYPES) {
@@ -210,28 +248,29 @@ fn undeclared_types_problem(catalog: &ClusterMetadata, health: &LivenessTracker)
     (!types.is_empty()).then_some(problem)
 }
 
-/// The live version where a node cannot answer with it, and the newest version where it was to go live and does not.
+/// Reports nodes that cannot load a serving version, and a newest version that is held back from going live.
 fn model_problems(state: &CoordinatorState) -> impl Iterator<Item = HealthProblem> + '_ {
-    let catalog = state.metadata();
-    let refusals =
-        catalog.serving_versions().flat_map(|live| state.version_rejections(live).map(move |refusal| (live, refusal)));
-    let refused = refusals.map(|(live, (node, why))| HealthProblem {
+    let metadata = state.metadata();
+    let rejections = metadata
+        .serving_versions()
+        .flat_map(|live| state.version_rejections(live).map(move |rejection| (live, rejection)));
+    let load_failures = rejections.map(|(live, (node, reason))| HealthProblem {
         kind: HealthProblemKind::ModelLoadFailed,
         shard: None,
         member: Some(node),
-        message: format!("node {node} cannot answer with live version {live}: {why}"),
+        message: format!("node {node} cannot serve live model version {live}: {reason}"),
     });
-    let newest = catalog.models.values().next_back();
-    let held_back = newest.and_then(|model| Some((model.version, catalog.held_back_reason(model)?)));
-    let held_back = held_back.map(|(version, why)| HealthProblem {
+    let newest = metadata.models.values().next_back();
+    let held_back = newest.and_then(|model| Some((model.version, metadata.held_back_reason(model)?)));
+    let held_back = held_back.map(|(version, reason)| HealthProblem {
         kind: HealthProblemKind::HeldBack,
         shard: None,
         member: None,
         message: format!(
-            "version {version} does not go live: {why}; `docent models activate {version} --force` activates it anyway"
+            "model version {version} is held back: {reason}; `docent models activate {version} --force` activates it"
         ),
     });
-    refused.chain(held_back)
+    load_failures.chain(held_back)
 }
 
 #[cfg(test)]

@@ -1,28 +1,30 @@
-//! Puts commands into the coordinator's log and says what became of them.
+//! Proposes commands to the coordinators' Raft group and decodes their outcomes.
 
 use crate::metadata::{CommandOutput, CoordinatorCommand, CoordinatorOutcome};
 use docent_raft::{ProposeError, RaftGroup, RaftMember};
 use docent_types::{Error, ErrorKind, NodeId, Result, codec};
 use std::time::Duration;
 
-/// A handle on the log. Clones share it.
+/// A handle for proposing commands. Clones use the same group.
 #[derive(Clone, Debug)]
 pub struct CommandProposer {
     group: RaftGroup,
 }
 
 impl CommandProposer {
-    /// Proposes to `group`.
+    /// Creates a proposer for `group`.
     pub fn new(group: RaftGroup) -> CommandProposer {
         CommandProposer { group }
     }
 
-    /// Waits until the command is applied here. `ErrorKind::Unknown` means that it may yet be.
-    pub async fn propose(&self, command: &CoordinatorCommand, within: Duration) -> Result<CommandOutput> {
-        let outcome = match self.group.propose(codec::encode(command), within).await {
-            Ok(committed) => {
-                codec::decode::<CoordinatorOutcome>("a catalog answer", &committed.response).and_then(|outcome| outcome)
-            }
+    /// Proposes a command and waits until this coordinator has applied it.
+    ///
+    /// # Errors
+    /// `ErrorKind::Unknown` means that the command may still be applied. After any other error it had no effect.
+    pub async fn propose(&self, command: &CoordinatorCommand, timeout: Duration) -> Result<CommandOutput> {
+        let outcome = match self.group.propose(codec::encode(command), timeout).await {
+            Ok(committed) => codec::decode::<CoordinatorOutcome>("a command outcome", &committed.response)
+                .and_then(|outcome| outcome),
             Err(error) => Err(from_propose_error(error)),
         };
         let kind = outcome.as_ref().map_or_else(|error| error.kind.name(), |_| "ok");
@@ -30,7 +32,7 @@ impl CommandProposer {
         outcome
     }
 
-    /// `NotLeader` with a hint unless this coordinator leads, as far as it knows.
+    /// Fails with `NotLeader` and a leader hint unless this coordinator believes that it is the leader.
     pub fn check_leader(&self) -> Result<()> {
         let status = self.group.status();
         if status.is_leader() { Ok(()) } else { Err(not_leader(status.leader)) }

@@ -1,4 +1,4 @@
-//! The loops of a coordinator: the leader plans and proposes, the others tell the leader that they live.
+//! A coordinator's background loops: the leader plans and proposes commands, and followers send it heartbeats.
 
 use crate::leader_view::LeaderView;
 use crate::liveness::LivenessTracker;
@@ -17,24 +17,25 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::MissedTickBehavior;
 
-/// A plan's command is proposed again by the next plan; this only bounds one try.
+/// The time limit for one proposal. A command that fails is planned again in the next round.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The state shared by the reconciliation loops.
+
+/// The leader's loop that proposes whatever [`planner`] finds due.
 pub(crate) struct ClusterReconciler {
     pub(crate) policy: Arc<PlannerPolicy>,
     pub(crate) proposer: CommandProposer,
     pub(crate) leader_view: Arc<LeaderView>,
-    /// The catalog as applied here.
+    /// The cluster metadata as this coordinator has applied it.
     pub(crate) metadata: watch::Receiver<Arc<ClusterMetadata>>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) interval: Duration,
 }
 
 impl ClusterReconciler {
-    /// Plans at every tick, change of the catalog and change of leadership, while this coordinator leads.
+    /// While this coordinator is the leader, plans at every tick and at every change of the metadata or Raft status.
     pub(crate) async fn run(self, supervisor: Supervisor) -> Result<()> {
         let mut status = self.proposer.group().watch_status();
-        let mut catalog = self.metadata.clone();
+        let mut metadata = self.metadata.clone();
         let mut tick = tokio::time::interval(self.interval);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut led_term = None;
@@ -43,17 +44,17 @@ impl ClusterReconciler {
                 () = supervisor.cancelled() => return Ok(()),
                 _ = tick.tick() => {}
                 changed = status.changed() => if changed.is_err() { return self.wait_for_shutdown(&supervisor).await },
-                changed = catalog.changed() => if changed.is_err() { return self.wait_for_shutdown(&supervisor).await },
+                changed = metadata.changed() => if changed.is_err() { return self.wait_for_shutdown(&supervisor).await },
             }
             let term = {
                 let status = status.borrow_and_update();
                 status.is_leader().then_some(status.term)
             };
-            catalog.mark_unchanged();
+            metadata.mark_unchanged();
             if term != led_term && term.is_some() {
                 tracing::info!(coordinator = %self.policy.local_id, term, "this coordinator leads");
                 let now = self.clock.monotonic();
-                self.leader_view.with_liveness(|health| *health = LivenessTracker::new(now));
+                self.leader_view.with_liveness(|liveness| *liveness = LivenessTracker::new(now));
             }
             led_term = term;
             if term.is_some() {
@@ -63,27 +64,28 @@ impl ClusterReconciler {
                     () = self.watch_for_pauses() => {}
                 }
             }
-            update_gauges(&catalog.borrow(), term.is_some());
+            update_gauges(&metadata.borrow(), term.is_some());
         }
     }
 
-    /// One plan. Its commands stand on each other, so that the first that fails ends it; the next plan starts from what came of it.
+    /// Plans and proposes one round of commands. It stops at the first failure, because later commands may depend on
+    /// it.
     async fn reconcile_once(&self) {
         let now = self.clock.monotonic();
         self.compensate_for_pause(now);
-        let due = self.leader_view.with_state_and_liveness(|state, health| {
-            health.observe_metadata(state.metadata(), now);
+        let due = self.leader_view.with_state_and_liveness(|state, liveness| {
+            liveness.observe_metadata(state.metadata(), now);
             planner::next_commands(
                 &self.policy,
                 state,
-                health,
+                liveness,
                 PlanTime { monotonic: now, wall_ms: self.clock.now_ms() },
             )
         });
         for command in due {
             self.leader_view.with_state(|state| log_command(&command, state.metadata()));
             if let Err(error) = self.proposer.propose(&command, PROPOSE_TIMEOUT).await {
-                tracing::debug!(%error, ?command, "a planned change did not happen");
+                tracing::debug!(%error, ?command, "a planned command failed");
                 return;
             }
         }
@@ -91,30 +93,32 @@ impl ClusterReconciler {
 
     fn compensate_for_pause(&self, now: Duration) {
         if let Some(pause) =
-            self.leader_view.with_state_and_liveness(|_, health| health.compensate_for_pause(now, self.interval))
+            self.leader_view.with_state_and_liveness(|_, liveness| liveness.compensate_for_pause(now, self.interval))
         {
             tracing::info!(?pause, "this coordinator was paused; that time does not count towards any timeout");
         }
     }
 
-    /// Never ends. Heartbeats are heard while a slow proposal is awaited, so that wait must not look like a pause.
+    /// Keeps the pause detector running, and never returns. Heartbeats still arrive during a slow proposal, so that
+    /// wait must not be mistaken for a pause.
     async fn watch_for_pauses(&self) {
         loop {
-            tokio::time::sleep(self.interval).await; // the interval
+            tokio::time::sleep(self.interval).await;
             self.compensate_for_pause(self.clock.monotonic());
         }
     }
 
-    /// The group was closed: that is the end of the process, and not for this task to tell.
+    /// Waits for cancellation after the group has closed. The process is already stopping, so this task reports no
+    /// error.
     async fn wait_for_shutdown(&self, supervisor: &Supervisor) -> Result<()> {
         supervisor.cancelled().await;
         Ok(())
     }
 }
 
-/// Tells the leader at every `interval` that this coordinator lives.
+/// Sends a heartbeat to the leader every `interval` until shutdown.
 pub(crate) async fn send_heartbeats<C: PeerClient>(
-    me: NodeId,
+    local_id: NodeId,
     proposer: CommandProposer,
     peers: C,
     interval: Duration,
@@ -122,33 +126,37 @@ pub(crate) async fn send_heartbeats<C: PeerClient>(
 ) -> Result<()> {
     let mut tick = tokio::time::interval(interval);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let beat = codec::encode(&CoordinatorRequest::Heartbeat(Heartbeat { node: me, ..Heartbeat::default() }));
+    let heartbeat = codec::encode(&CoordinatorRequest::Heartbeat(Heartbeat { node: local_id, ..Heartbeat::default() }));
     loop {
         tokio::select! {
             () = supervisor.cancelled() => return Ok(()),
             _ = tick.tick() => {}
         }
         let status = proposer.group().status();
-        let Some(leader) = status.leader.filter(|leader| leader.node != me.0) else { continue };
-        let within = Deadline::after(interval);
+        let Some(leader) = status.leader.filter(|leader| leader.node != local_id.0) else { continue };
+        let deadline = Deadline::after(interval);
         tokio::select! {
             () = supervisor.cancelled() => return Ok(()),
-            beaten = peers.call(NodeId(leader.node), ServiceId::Coordinator, beat.clone(), within) => if let Err(error) = beaten {
-                tracing::debug!(%error, leader = leader.node, "the leader did not take a heartbeat");
+            result = peers.call(NodeId(leader.node), ServiceId::Coordinator, heartbeat.clone(), deadline) => if let Err(error) = result {
+                tracing::debug!(%error, leader = leader.node, "heartbeat to the leader failed");
             },
         }
     }
 }
 
-/// Changes that a person may want to find in the log later.
-fn log_command(command: &CoordinatorCommand, catalog: &ClusterMetadata) {
+/// Logs the commands that an operator may want to find later.
+fn log_command(command: &CoordinatorCommand, metadata: &ClusterMetadata) {
     match command {
-        CoordinatorCommand::Bootstrap(cluster) => tracing::info!(cluster = %cluster.id, "the cluster is born"),
-        CoordinatorCommand::SetAlive(changes) => changes.iter().for_each(|(member, is_alive)| {
-            tracing::info!(%member, is_alive, "a member's liveness changed");
-        }),
-        CoordinatorCommand::PlaceShards => tracing::info!("the shards are placed"),
-        CoordinatorCommand::AssignJob { job, epoch, driver } => tracing::info!(job, epoch, %driver, "a job starts"),
+        CoordinatorCommand::Bootstrap(cluster) => tracing::info!(cluster = %cluster.id, "bootstrapping the cluster"),
+        CoordinatorCommand::SetAlive(changes) => {
+            for (member, is_alive) in changes {
+                tracing::info!(%member, is_alive, "a member's liveness changed");
+            }
+        }
+        CoordinatorCommand::PlaceShards => tracing::info!("placing the shards"),
+        CoordinatorCommand::AssignJob { job, epoch, driver } => {
+            tracing::info!(job, attempt = epoch, %driver, "starting a training job")
+        }
         CoordinatorCommand::QueueScheduledJob { name, run, .. } => {
             tracing::info!(schedule = name, run, "a scheduled job is due")
         }
@@ -158,35 +166,35 @@ fn log_command(command: &CoordinatorCommand, catalog: &ClusterMetadata) {
         }
         CoordinatorCommand::Stage(version) => tracing::info!(version, "a version is staged"),
         CoordinatorCommand::AutoActivate(version) => {
-            let found = catalog
+            let comparison = metadata
                 .models
                 .get(version)
-                .and_then(|model| catalog.compare_with_live(model))
+                .and_then(|model| metadata.compare_with_live(model))
                 .map(QualityVerdict::into_text);
-            tracing::info!(version, found, "a version goes live");
+            tracing::info!(version, comparison, "a version goes live");
         }
         CoordinatorCommand::BeginMove { shard, old, to, cause } => {
-            tracing::info!(%shard, old = old.map(|old| old.0), %to, cause = cause.name(), "a replica moves");
+            tracing::info!(%shard, old_replica = old.map(|old| old.0), to_node = %to, cause = cause.name(), "starting a replica move");
         }
-        CoordinatorCommand::CancelMove(shard) => tracing::info!(%shard, "a replica's move is given up"),
+        CoordinatorCommand::CancelMove(shard) => tracing::info!(%shard, "cancelling a replica move"),
         CoordinatorCommand::ObserveMembership { shard, index, replicas } => {
             let nodes: Vec<u64> = replicas.iter().map(|replica| replica.node.0).collect();
             tracing::info!(%shard, index, ?nodes, "a shard's replicas changed");
         }
-        CoordinatorCommand::RemoveNode(node) => tracing::info!(%node, "a removed node is forgotten"),
+        CoordinatorCommand::RemoveNode(node) => tracing::info!(%node, "removing a node from the cluster"),
         CoordinatorCommand::FailModel { version, error } => tracing::warn!(version, error, "a version failed"),
         _ => {}
     }
 }
 
-fn update_gauges(catalog: &ClusterMetadata, is_leader: bool) {
+fn update_gauges(metadata: &ClusterMetadata, is_leader: bool) {
     let alive = |members: &std::collections::BTreeMap<NodeId, docent_types::metadata::ClusterMember>| {
         members.values().filter(|member| member.is_alive).count() as f64
     };
     metrics::gauge!("docent_coordinator_is_leader").set(f64::from(u8::from(is_leader)));
-    metrics::gauge!("docent_cluster_nodes").set(catalog.nodes.len() as f64);
-    metrics::gauge!("docent_cluster_nodes_alive").set(alive(&catalog.nodes));
-    metrics::gauge!("docent_cluster_coordinators_alive").set(alive(&catalog.coordinators));
-    metrics::gauge!("docent_cluster_models").set(catalog.models.len() as f64);
-    metrics::gauge!("docent_cluster_live_version").set(catalog.live.map_or(0, |live| live.version) as f64);
+    metrics::gauge!("docent_cluster_nodes").set(metadata.nodes.len() as f64);
+    metrics::gauge!("docent_cluster_nodes_alive").set(alive(&metadata.nodes));
+    metrics::gauge!("docent_cluster_coordinators_alive").set(alive(&metadata.coordinators));
+    metrics::gauge!("docent_cluster_models").set(metadata.models.len() as f64);
+    metrics::gauge!("docent_cluster_live_version").set(metadata.live.map_or(0, |live| live.version) as f64);
 }

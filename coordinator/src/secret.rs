@@ -1,7 +1,8 @@
 //! The cluster's secret and the join tokens that it signs.
 //!
-//! A token is `<32 hex id>.<64 hex mac>`, `mac = blake3_keyed(secret, id)`: whoever holds the secret file can make tokens without
-//! asking the cluster, and any coordinator can check one. That a token admits one node only is the catalog's business.
+//! A token is `<32 hex id>.<64 hex mac>`, where `mac = blake3_keyed(secret, id)`. Anyone with the secret file can
+//! create tokens offline, and any coordinator can verify them. The replicated state ensures that a token admits only
+//! one node.
 
 use docent_runtime::entropy;
 use docent_types::{ClusterId, Error, ErrorKind, Result};
@@ -10,7 +11,6 @@ use std::io::Write;
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
-/// Bytes of a secret.
 const SECRET_BYTES: usize = 32;
 
 /// The cluster's secret: 32 random bytes, in a file as 64 hexadecimal digits that only its owner can read.
@@ -20,7 +20,7 @@ pub struct ClusterSecret([u8; SECRET_BYTES]);
 /// A join token: proof that whoever made it holds the secret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct JoinToken {
-    /// Random; in the catalog it is bound to the node that it admitted.
+    /// A random id. The coordinators bind it to the first node that uses the token.
     pub id: u128,
     mac: blake3::Hash,
 }
@@ -32,7 +32,8 @@ impl fmt::Debug for ClusterSecret {
 }
 
 impl ClusterSecret {
-    /// Draws a secret and writes it to a new file of mode 0600; refuses to replace one, because the tokens of the old one die with it.
+    /// Generates a secret and writes it to a new file with mode 0600. An existing file is never replaced, because that
+    /// would invalidate its tokens.
     pub fn create(path: &Path) -> Result<ClusterSecret> {
         let error = |error| secret_file_error("create", path, &error);
         let secret = ClusterSecret(entropy::bytes().map_err(error)?);
@@ -43,7 +44,7 @@ impl ClusterSecret {
         Ok(secret)
     }
 
-    /// Reads a secret; refuses a file that others can read.
+    /// Reads a secret. Fails if the file is missing, malformed or accessible to other users.
     pub fn read(path: &Path) -> Result<ClusterSecret> {
         let missing = |error: std::io::Error| match error.kind() {
             std::io::ErrorKind::NotFound => Error::invalid(
@@ -77,7 +78,7 @@ impl ClusterSecret {
         Ok(JoinToken { id, mac: self.mac(id) })
     }
 
-    /// The token of `text`, if this secret signed it.
+    /// Parses a token, and fails with `Unauthenticated` unless this secret signed it.
     pub fn verify_token(&self, text: &str) -> Result<JoinToken> {
         let token: JoinToken = text.trim().parse()?;
         // blake3::Hash compares in constant time.
@@ -90,8 +91,10 @@ impl ClusterSecret {
         ))
     }
 
-    /// The id of this secret's cluster. Derived and not drawn, so that coordinators can fence each other before there is a catalog
-    /// to hold it; it tells nothing about the secret. A new cluster therefore needs a new secret.
+    /// Derives the cluster id, which reveals nothing about the secret.
+    ///
+    /// Deriving it lets coordinators reject members of other clusters before any metadata exists. A new cluster
+    /// therefore needs a new secret.
     pub fn cluster_id(&self) -> ClusterId {
         let hash = blake3::derive_key("docent 2026-11 cluster id of a secret", &self.0);
         let mut id = [0; 16];
@@ -138,7 +141,7 @@ fn encode_hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Exactly `N` bytes of hexadecimal digits.
+/// Decodes hexadecimal text of exactly `N` bytes.
 pub(crate) fn decode_hex<const N: usize>(text: &str) -> Option<[u8; N]> {
     let digits = text.as_bytes();
     if digits.len() != N * 2 {

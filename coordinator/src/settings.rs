@@ -1,4 +1,4 @@
-//! A coordinator's settings, units in the keys.
+//! A coordinator's settings. Keys end in their unit.
 
 use crate::metadata::MAX_COORDINATOR_ID;
 use crate::planner::PlannerPolicy;
@@ -12,15 +12,17 @@ use std::net::{IpAddr, ToSocketAddrs};
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// More would only slow every change down.
+/// More coordinators would only slow down every metadata change.
 const MAX_COORDINATORS: usize = 9;
 
-/// One coordinator's settings. `id`, `coordinators`, `secret_file` and what a new cluster gets must agree on all of them; the latter
-/// (`expect_nodes` to `placement_key`) only count until the cluster is born.
+/// One coordinator's settings.
+///
+/// `coordinators`, the secret and the bootstrap settings (`expect_nodes` to `placement_key`) must be the same on all
+/// coordinators. The bootstrap settings have no effect once the cluster exists.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct CoordinatorSettings {
-    /// Journal, catalog and identity; created with mode 0700. Never shared, never given to another coordinator.
+    /// The directory for the journal and cluster metadata, created with mode 0700. Each coordinator needs its own.
     pub data_dir: PathBuf,
     /// The address on which this coordinator listens for members, `host:port`.
     pub listen: String,
@@ -34,17 +36,17 @@ pub struct CoordinatorSettings {
     pub secret_file: PathBuf,
     /// Shards are placed once this many nodes have joined.
     pub expect_nodes: u16,
-    /// Replicas of each shard; fewer nodes make it fewer.
+    /// The number of replicas per shard, limited by the number of nodes.
     pub replication: u8,
     /// User shards, 1 to 64.
     pub user_shards: u16,
     /// Item shards, 1 to 64.
     pub item_shards: u16,
-    /// The key of the slot hash, 32 hexadecimal digits; drawn when the cluster is born if it is not given.
+    /// The key of the slot hash, as 32 hexadecimal digits. By default it is generated at bootstrap.
     pub placement_key: Option<String>,
-    /// Silence after which a member counts as dead.
+    /// A member is marked as down after this long without a heartbeat.
     pub node_timeout_ms: u64,
-    /// A staged version leaves replicas behind that are slower than this.
+    /// How long to wait for the slowest replicas before a version is staged without them.
     pub stage_timeout_ms: u64,
     /// Pause before a failed job's next attempt.
     pub job_retry_ms: u64,
@@ -52,16 +54,16 @@ pub struct CoordinatorSettings {
     pub job_stall_timeout_ms: u64,
     /// The interval between the leader's checks for pending work.
     pub reconcile_interval_ms: u64,
-    /// Staged versions that stay beside the live one; older ones are retired.
+    /// The number of staged versions to retain in addition to the live one; older ones are retired.
     /// A version counts only against those that are kept for the same reason or a weaker one.
     pub staged_models_max: u32,
-    /// Records of retired and failed versions that stay.
+    /// The number of retired and failed versions whose records are retained.
     pub model_records_max: u32,
-    /// Shards whose replicas change at the same time, at least 1: the budget of drains, repairs and balancing.
+    /// The most shards that may move a replica concurrently, for drains, repairs and balancing together. At least 1.
     pub moves_in_flight_max: usize,
-    /// A node that is dead for so long is given up: its replicas are made anew on others.
+    /// The replicas of a node that has been down for this long are rebuilt on other nodes.
     pub repair_after_ms: u64,
-    /// Whether replicas move only to even the load, as after a join. Off, they move for drains and repairs alone.
+    /// Whether replicas are moved to balance the load, for example after a join, and not just for drains and repairs.
     pub auto_balance: bool,
     /// The coordinators' raft group.
     pub raft: docent_raft::RaftOptions,
@@ -71,7 +73,7 @@ pub struct CoordinatorSettings {
     pub telemetry: telemetry::TelemetrySettings,
 }
 
-/// See `docent_journal::RaftOptions`; a coordinator writes little.
+/// The coordinator's part of `docent_journal::JournalOptions`. The defaults are small because it writes little.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct CoordinatorJournalSettings {
@@ -198,17 +200,17 @@ impl CoordinatorSettings {
         key.transpose().map_err(|_| invalid_setting("placement_key", "must be 32 hexadecimal digits"))
     }
 
-    /// This coordinator's id as a member.
+    /// Returns this coordinator's member id.
     pub fn node_id(&self) -> NodeId {
         NodeId(self.id)
     }
 
-    /// All coordinators with their addresses.
+    /// Returns the id and address of every coordinator.
     pub fn members(&self) -> Vec<(NodeId, String)> {
         (1..).map(NodeId).zip(self.coordinators.iter().cloned()).collect()
     }
 
-    /// The planner's numbers. `drawn_key` is the placement key of a new cluster if none is given.
+    /// Builds the planner's policy. `drawn_key` is a new cluster's placement key if the settings have none.
     pub(crate) fn planner_policy(&self, cluster: ClusterId, drawn_key: [u8; 16]) -> Result<PlannerPolicy> {
         Ok(PlannerPolicy {
             local_id: self.node_id(),
@@ -242,14 +244,14 @@ fn reject_setting(key: &str, message: &str) -> Result<()> {
     Err(invalid_setting(key, message))
 }
 
-/// The host of `host:port`.
-fn parse_host(text: &str) -> Option<&str> {
+/// Returns the host of `host:port`, or `None` if the host is empty or the port is not 1 to 65535.
+pub(crate) fn parse_host(text: &str) -> Option<&str> {
     let (host, port) = text.rsplit_once(':')?;
     let is_port = port.parse::<u16>().is_ok_and(|port| port > 0);
     (!host.is_empty() && is_port).then_some(host)
 }
 
-/// A name is looked up: `localhost` is what the machine says it is.
+/// Returns true if the address is a loopback address. A host name is resolved, since even `localhost` may not be one.
 fn is_loopback(host: &str, addr: &str) -> bool {
     match host.trim_matches(['[', ']']).parse::<IpAddr>() {
         Ok(ip) => ip.is_loopback(),

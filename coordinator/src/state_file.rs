@@ -1,4 +1,4 @@
-//! One small value in one file: written beside, synced, renamed; a checksum tells a damaged one.
+//! Stores one small value in a checksummed file that is replaced atomically.
 
 use docent_runtime::disk::{Disk, atomic_file};
 use docent_types::{Error, ErrorKind, Result, codec};
@@ -7,28 +7,29 @@ use serde::de::DeserializeOwned;
 use std::io;
 use std::path::Path;
 
-/// Bytes of the checksum (blake3) behind the value.
+/// The length of the BLAKE3 checksum that follows the value.
 const CHECKSUM_BYTES: usize = 32;
-/// A larger file is not ours: the catalog and its bookkeeping stay far below.
+/// A larger file is treated as corrupt. The coordinator's state is far smaller.
 const MAX_FILE_BYTES: u64 = 1 << 30;
 
 /// Replaces the file's value; durable when this returns.
 pub(crate) fn write<T: Serialize>(disk: &dyn Disk, path: &Path, value: &T) -> Result<()> {
     let mut bytes = codec::encode(value).to_vec();
-    let sum = blake3::hash(&bytes);
-    bytes.extend_from_slice(sum.as_bytes());
+    let checksum = blake3::hash(&bytes);
+    bytes.extend_from_slice(checksum.as_bytes());
     atomic_file::write_atomically(disk, path, &bytes)
         .map_err(|error| Error::new(ErrorKind::Internal, format!("cannot write {}: {error}", path.display())))
 }
 
-/// The file's value; `None` if there is no such file.
-pub(crate) fn read<T: DeserializeOwned>(disk: &dyn Disk, path: &Path, what: &str) -> Result<Option<T>> {
-    let failed = |error: io::Error| Error::new(ErrorKind::Internal, format!("cannot read {}: {error}", path.display()));
-    let damaged = |why: &str| {
+/// Reads the file's value, or returns `None` if the file does not exist. `subject` names the value in decoding errors.
+pub(crate) fn read<T: DeserializeOwned>(disk: &dyn Disk, path: &Path, subject: &str) -> Result<Option<T>> {
+    let io_error =
+        |error: io::Error| Error::new(ErrorKind::Internal, format!("cannot read {}: {error}", path.display()));
+    let corrupt = |symptom: &str| {
         Error::new(
             ErrorKind::Corrupt,
             format!(
-                "{} {why}: move the whole data_dir away and start this coordinator again; the others fill the new \
+                "{} {symptom}: move the whole data_dir away and start this coordinator again; the others fill the new \
                  one. Do not put an old copy in its place, and keep the directory if there is no other coordinator \
                  (docs/operations.md)",
                 path.display()
@@ -36,15 +37,15 @@ pub(crate) fn read<T: DeserializeOwned>(disk: &dyn Disk, path: &Path, what: &str
         )
     };
     let bytes = match atomic_file::read(disk, path, MAX_FILE_BYTES) {
-        Err(error) if error.kind() == io::ErrorKind::FileTooLarge => return Err(damaged("is too large")),
-        read => read.map_err(failed)?,
+        Err(error) if error.kind() == io::ErrorKind::FileTooLarge => return Err(corrupt("is too large")),
+        read => read.map_err(io_error)?,
     };
     let Some(bytes) = bytes else { return Ok(None) };
-    let (value, sum) = bytes.split_last_chunk::<CHECKSUM_BYTES>().ok_or_else(|| damaged("is too short"))?;
-    if blake3::hash(value) != *sum {
-        return Err(damaged("fails its checksum"));
+    let (value, checksum) = bytes.split_last_chunk::<CHECKSUM_BYTES>().ok_or_else(|| corrupt("is too short"))?;
+    if blake3::hash(value) != *checksum {
+        return Err(corrupt("fails its checksum"));
     }
-    codec::decode(what, value).map(Some)
+    codec::decode(subject, value).map(Some)
 }
 
 #[cfg(test)]
@@ -53,7 +54,7 @@ mod tests {
     use docent_runtime::disk::MemDisk;
 
     #[test]
-    fn a_value_survives_its_file_and_damage_is_told() {
+    fn a_value_is_read_back_and_corruption_is_detected() {
         let disk = MemDisk::default();
         let path = Path::new("/d/value.bin");
         disk.create_dir_all(Path::new("/d")).unwrap();

@@ -1,6 +1,8 @@
-//! The catalog as raft's state machine: applied in memory, written whole to one file when raft asks for it.
+//! The coordinators' Raft state machine. Commands are applied in memory, and a flush writes the whole state to one
+//! file.
 //!
-//! The journal replays what the file lacks; [`StateMachine::flushed`] says what it has, so that nothing is purged that only memory knows.
+//! After a restart, entries newer than the file are replayed from the journal. [`StateMachine::flushed_index`] reports
+//! how far the file reaches, so that Raft never purges entries that exist only in memory.
 
 use crate::metadata::{CoordinatorCommand, CoordinatorState};
 use crate::state_file;
@@ -11,12 +13,13 @@ use docent_raft::{
 use docent_runtime::disk::Disk;
 use docent_types::metadata::ClusterMetadata;
 use docent_types::{Error, ErrorKind, codec};
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use tokio::sync::watch;
 
-/// A larger snapshot is not one of a catalog.
+/// A larger snapshot is treated as corrupt.
 const MAX_SNAPSHOT_BYTES: usize = 256 << 20;
 
 /// The contents of the state file.
@@ -27,12 +30,12 @@ struct MetadataFileRecord {
     state: CoordinatorState,
 }
 
-/// See the module.
+/// Applies commands to the [`CoordinatorState`], persists it, and publishes each new metadata version to watchers.
 pub struct MetadataStateMachine {
     disk: Arc<dyn Disk>,
     path: PathBuf,
     current: Mutex<AppliedMetadata>,
-    /// Held while the file is written: the index that the file reaches.
+    /// The last log index in the file. The lock is held while the file is written, and is taken before `current`.
     flushed_index: Mutex<Option<u64>>,
     watch: watch::Sender<Arc<ClusterMetadata>>,
 }
@@ -44,65 +47,65 @@ struct AppliedMetadata {
 }
 
 impl MetadataStateMachine {
-    /// The machine as its file has it; a new one if there is no file.
+    /// Loads the state from the file at `path`, or starts empty if the file does not exist.
     pub fn open(disk: Arc<dyn Disk>, path: PathBuf) -> Result<MetadataStateMachine, Error> {
-        let stored = state_file::read::<MetadataFileRecord>(disk.as_ref(), &path, "the catalog's file")?;
+        let stored = state_file::read::<MetadataFileRecord>(disk.as_ref(), &path, "the cluster metadata file")?;
         let (state, applied) = match stored {
             Some(stored) => {
                 (stored.state, AppliedState { last_entry: stored.last_entry, raft_state: stored.raft_state.into() })
             }
             None => (CoordinatorState::default(), AppliedState::default()),
         };
-        let written = Mutex::new(applied.last_entry.map(|last| last.index));
+        let flushed_index = Mutex::new(applied.last_entry.map(|last| last.index));
         let watch = watch::channel(state.metadata().clone()).0;
         Ok(MetadataStateMachine {
             disk,
             path,
             current: Mutex::new(AppliedMetadata { state, applied }),
-            flushed_index: written,
+            flushed_index,
             watch,
         })
     }
 
-    /// The applied catalog and its changes; the index only rises.
+    /// Subscribes to the applied metadata. Its index never decreases.
     pub fn watch(&self) -> watch::Receiver<Arc<ClusterMetadata>> {
         self.watch.subscribe()
     }
 
-    /// The applied state, held for as long as `read` runs.
+    /// Runs `read` on the applied state. No command is applied in the meantime.
     pub fn read<T>(&self, read: impl FnOnce(&CoordinatorState) -> T) -> T {
         read(&self.lock_current().state)
     }
 
     fn lock_current(&self) -> MutexGuard<'_, AppliedMetadata> {
-        self.current.lock().unwrap_or_else(PoisonError::into_inner)
+        self.current.lock()
     }
 
-    fn publish(&self, catalog: &Arc<ClusterMetadata>) {
-        self.watch.send_if_modified(|shown| {
-            let is_newer = catalog.index > shown.index;
+    fn publish(&self, metadata: &Arc<ClusterMetadata>) {
+        self.watch.send_if_modified(|published| {
+            let is_newer = metadata.index > published.index;
             if is_newer {
-                shown.clone_from(catalog);
+                published.clone_from(metadata);
             }
             is_newer
         });
-        metrics::gauge!("docent_cluster_metadata_index").set(catalog.index as f64);
+        metrics::gauge!("docent_cluster_metadata_index").set(metadata.index as f64);
     }
 
-    fn write_file(&self, written: &mut Option<u64>, now: AppliedMetadata) -> Result<(), StateMachineError> {
-        let index = now.applied.last_entry.map(|last| last.index);
+    fn write_file(&self, flushed_index: &mut Option<u64>, current: AppliedMetadata) -> Result<(), StateMachineError> {
+        let index = current.applied.last_entry.map(|last| last.index);
         let stored = MetadataFileRecord {
-            last_entry: now.applied.last_entry,
-            raft_state: now.applied.raft_state.to_vec(),
-            state: now.state,
+            last_entry: current.applied.last_entry,
+            raft_state: current.applied.raft_state.to_vec(),
+            state: current.state,
         };
         state_file::write(self.disk.as_ref(), &self.path, &stored).map_err(StateMachineError::storage)?;
-        *written = index;
+        *flushed_index = index;
         Ok(())
     }
 
     fn lock_flushed_index(&self) -> MutexGuard<'_, Option<u64>> {
-        self.flushed_index.lock().unwrap_or_else(PoisonError::into_inner)
+        self.flushed_index.lock()
     }
 }
 
@@ -112,24 +115,24 @@ impl StateMachine for MetadataStateMachine {
     }
 
     fn apply(&self, batch: Vec<Entry>, applied: AppliedState) -> Result<Vec<Bytes>, StateMachineError> {
-        let mut now = self.lock_current();
-        let mut answers = Vec::with_capacity(batch.len());
+        let mut current = self.lock_current();
+        let mut responses = Vec::with_capacity(batch.len());
         for entry in batch {
             let Some(payload) = entry.payload else {
-                answers.push(Bytes::new());
+                responses.push(Bytes::new());
                 continue;
             };
-            let command: CoordinatorCommand = codec::decode("a catalog command", &payload).map_err(decode_error)?;
-            answers.push(codec::encode(&now.state.apply(entry.index, command)));
+            let command: CoordinatorCommand = codec::decode("a metadata command", &payload).map_err(decode_error)?;
+            responses.push(codec::encode(&current.state.apply(entry.index, command)));
         }
-        now.applied = applied;
-        self.publish(now.state.metadata());
-        Ok(answers)
+        current.applied = applied;
+        self.publish(current.state.metadata());
+        Ok(responses)
     }
 
     fn snapshot(&self) -> Result<Box<dyn SnapshotSource>, StateMachineError> {
-        let now = self.lock_current().clone();
-        Ok(Box::new(MetadataSnapshot { remaining: codec::encode(&now.state), applied: now.applied }))
+        let current = self.lock_current().clone();
+        Ok(Box::new(MetadataSnapshot { remaining: codec::encode(&current.state), applied: current.applied }))
     }
 
     fn install_snapshot(
@@ -141,16 +144,16 @@ impl StateMachine for MetadataStateMachine {
         for chunk in chunks {
             bytes.extend_from_slice(&chunk?);
             if bytes.len() > MAX_SNAPSHOT_BYTES {
-                return Err(StateMachineError::corrupt("a catalog's snapshot is over 256 MiB"));
+                return Err(StateMachineError::corrupt("a metadata snapshot is over 256 MiB"));
             }
         }
-        let state: CoordinatorState = codec::decode("a catalog's snapshot", &bytes).map_err(decode_error)?;
+        let state: CoordinatorState = codec::decode("a metadata snapshot", &bytes).map_err(decode_error)?;
         let next = AppliedMetadata { state, applied };
-        let mut written = self.lock_flushed_index();
-        self.write_file(&mut written, next.clone())?;
-        let mut now = self.lock_current();
-        *now = next;
-        self.publish(now.state.metadata());
+        let mut flushed_index = self.lock_flushed_index();
+        self.write_file(&mut flushed_index, next.clone())?;
+        let mut current = self.lock_current();
+        *current = next;
+        self.publish(current.state.metadata());
         Ok(())
     }
 
@@ -159,13 +162,13 @@ impl StateMachine for MetadataStateMachine {
     }
 
     fn flush(&self) -> Result<(), StateMachineError> {
-        let mut written = self.lock_flushed_index();
+        let mut flushed_index = self.lock_flushed_index();
         // Taken under the writer's lock, so that an older state never follows a newer one into the file.
-        let now = self.lock_current().clone();
-        if now.applied.last_entry.map(|last| last.index) == *written {
+        let current = self.lock_current().clone();
+        if current.applied.last_entry.map(|last| last.index) == *flushed_index {
             return Ok(());
         }
-        self.write_file(&mut written, now)
+        self.write_file(&mut flushed_index, current)
     }
 }
 

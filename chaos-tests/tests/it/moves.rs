@@ -232,7 +232,7 @@ fn a_move_to_a_hanging_node_is_cancelled_and_ends_and_can_begin_again() {
         let begun = wait_for(lab, "the move's begin", |state| !shard(state, id)["move"].is_null());
         assert_eq!(shard(&begun, id)["move"]["to"], target);
         let again = refusal(&docent(lab, &begin));
-        assert!(again.contains("on its way") && again.contains("cancel it"), "{again}");
+        assert!(again.contains("already being moved") && again.contains("cancel it"), "{again}");
         assert!(docent(lab, &["shards", "cancel", id]).status.success());
         assert!(docent(lab, &["shards", "cancel", id]).status.success(), "a second operator wants the same");
         lab.nodes[3].signal(Signal::SIGCONT).unwrap();

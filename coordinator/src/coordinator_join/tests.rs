@@ -1,4 +1,4 @@
-//! One case a rule.
+//! Tests of bootstrap, joins and the detection of stale data directories.
 
 use super::*;
 use docent_raft::{RaftMemberStatus, RaftRole};
@@ -46,25 +46,25 @@ fn leader_status(learners: &[u64]) -> GroupStatus {
 }
 
 #[test]
-fn a_group_is_born_by_the_first_and_only_where_nobody_has_a_log() {
+fn only_the_first_coordinator_bootstraps_and_only_if_none_has_a_log() {
     let empty = GroupStatus { replica: 101, ..GroupStatus::default() };
-    let born = |me: u64, status: &GroupStatus, others: [Option<HandshakeResponse>; 2]| {
+    let bootstrapped = |me: u64, status: &GroupStatus, others: [Option<HandshakeResponse>; 2]| {
         let nodes = (1..=3).filter(|id| *id != me).map(NodeId);
         coordinator_peers(me).bootstrap_members(status, &nodes.zip(others).collect::<Vec<_>>())
     };
-    let replicas = born(1, &empty, [reply(202, false), reply(303, false)]).unwrap();
+    let replicas = bootstrapped(1, &empty, [reply(202, false), reply(303, false)]).unwrap();
     assert_eq!(
         replicas.iter().map(|member| (member.node, member.replica)).collect::<Vec<_>>(),
         [(1, 101), (2, 202), (3, 303)]
     );
-    assert_eq!(born(1, &empty, [reply(202, false), None]), None, "the silent one may have the catalog");
-    assert_eq!(born(1, &empty, [reply(202, false), reply(303, true)]), None);
-    assert_eq!(born(2, &empty, [reply(101, false), reply(303, false)]), None, "one gives birth");
-    assert_eq!(born(1, &leader_status(&[]), [reply(202, false), reply(303, false)]), None);
+    assert_eq!(bootstrapped(1, &empty, [reply(202, false), None]), None, "the silent one may have the metadata");
+    assert_eq!(bootstrapped(1, &empty, [reply(202, false), reply(303, true)]), None);
+    assert_eq!(bootstrapped(2, &empty, [reply(101, false), reply(303, false)]), None, "only the first bootstraps");
+    assert_eq!(bootstrapped(1, &leader_status(&[]), [reply(202, false), reply(303, false)]), None);
 }
 
 #[test]
-fn a_newcomer_is_filled_before_it_gets_the_vote_of_its_predecessor() {
+fn a_new_replica_catches_up_before_it_replaces_its_predecessor_as_voter() {
     assert_eq!(next_join_step(&leader_status(&[]), 3, 403), JoinStep::AddLearner);
     let mut status = leader_status(&[403]);
     assert_eq!(next_join_step(&status, 3, 403), JoinStep::Wait, "it has nothing yet");
@@ -76,7 +76,7 @@ fn a_newcomer_is_filled_before_it_gets_the_vote_of_its_predecessor() {
 }
 
 #[test]
-fn an_old_copy_and_a_replaced_coordinator_are_told_from_one_that_was_away() {
+fn stale_and_replaced_coordinators_are_distinguished_from_one_that_was_down() {
     let status = leader_status(&[]);
     let verdict = |replica, last| staleness_reason(peer_record(&status, replica).unwrap(), last);
     assert_eq!(verdict(303, 400), None, "it lacks what came since");
@@ -86,7 +86,7 @@ fn an_old_copy_and_a_replaced_coordinator_are_told_from_one_that_was_away() {
 }
 
 #[test]
-fn an_id_tells_whose_it_is_and_fits_32_bits() {
+fn a_replica_id_encodes_its_coordinator_and_fits_32_bits() {
     assert_eq!(new_replica_id(3, [0; 4]), 103);
     assert!(new_replica_id(99, [0xff; 4]) < 1 << 32 && new_replica_id(99, [0xff; 4]) % 100 == 99);
 }

@@ -1,6 +1,7 @@
-//! The entries of the coordinator's log and what they answer.
+//! The entries of the coordinators' Raft log, and their results.
 //!
-//! Whatever a clock, a random number or a setting decides is in the command: the proposer put it there.
+//! The proposer puts everything that depends on a clock, a random number or a setting into the command, so applying it
+//! is deterministic.
 
 use docent_proto::internal::coordinator::TrainedModel;
 use docent_types::import::ImportEntry;
@@ -19,47 +20,40 @@ use serde::{Deserialize, Serialize};
 /// One entry of the coordinator's log.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum CoordinatorCommand {
-    /// The cluster is born with this identity; the first one counts, every later one answers the first.
+    /// Gives the cluster its identity. Only the first one takes effect; later ones return the existing identity.
     Bootstrap(ClusterConfig),
-    /// Every coordinator and its internal address.
+    /// Replaces the list of coordinators and their internal addresses.
     RegisterCoordinators(Vec<(NodeId, String)>),
-    /// A node comes in or comes back.
+    /// Admits a new node, or records that a known one has restarted.
     Join(JoinCommand),
-    /// Members whose liveness changed.
+    /// Marks members as alive or down.
     SetAlive(Vec<(NodeId, bool)>),
-    /// The initial placement over the nodes that are alive in the catalog; once.
+    /// Places the shards on the nodes that are alive. Has no effect once shards exist.
     PlaceShards,
-    /// A training job.
+    /// Queues a training job.
     QueueJob {
         settings: TrainSettings,
         /// The proposer's clock.
         now_ms: i64,
     },
-    /// The next attempt of a job.
+    /// Starts the next attempt of a job on a driver.
     AssignJob {
         job: u64,
         /// The new attempt, one more than the last.
         epoch: u64,
         driver: NodeId,
     },
-    /// The current attempt goes on.
-    RecordJobStep {
-        attempt: JobAttempt,
-        step: ProgressSample,
-    },
+    /// Records the progress of the current attempt.
+    RecordJobStep { attempt: JobAttempt, step: ProgressSample },
     /// Records that a running job is short of processor time on a node, or no longer is.
-    SetLowCpuShare {
-        attempt: JobAttempt,
-        node: NodeId,
-        percent: Option<u8>,
-    },
-    /// The current attempt has counted its input, and what the job's settings left to the data is decided.
+    SetLowCpuShare { attempt: JobAttempt, node: NodeId, percent: Option<u8> },
+    /// Fixes the settings that depend on the data, after the current attempt has counted its input.
     ResolveJobSettings {
         attempt: JobAttempt,
-        /// The family with all of its settings.
+        /// The algorithm with all of its settings resolved.
         algorithm: AlgorithmSettings,
     },
-    /// The current attempt failed.
+    /// Records that the current attempt failed, and either requeues or fails the job.
     FailJobAttempt {
         attempt: JobAttempt,
         error: String,
@@ -68,69 +62,49 @@ pub enum CoordinatorCommand {
     },
     /// Ends a queued or running job.
     CancelJob(u64),
-    /// The current attempt made a model.
+    /// Completes a job and registers its model as a new version.
     RegisterModel {
         attempt: JobAttempt,
         trained: TrainedModel,
         /// The proposer's clock.
         now_ms: i64,
     },
-    /// A node's replicas of these shards hold, verified and probed a version.
-    MarkStaged {
-        node: NodeId,
-        version: u64,
-        /// Its replicas of which shards.
-        shards: Vec<ShardId>,
-    },
-    /// A node cannot stage a version.
-    RejectVersion {
-        node: NodeId,
-        version: u64,
-        error: String,
-    },
-    /// Enough replicas staged a validated version.
+    /// Records that a node has loaded and verified a version for some of its shards.
+    MarkStaged { node: NodeId, version: u64, shards: Vec<ShardId> },
+    /// Records that a node cannot stage a version.
+    RejectVersion { node: NodeId, version: u64, error: String },
+    /// Marks a validated version as staged, because enough replicas have loaded it.
     Stage(u64),
-    /// A version that is not live cannot be used.
-    FailModel {
-        version: u64,
-        error: String,
-    },
-    /// Makes a version live everywhere, as it was to be once it is staged.
+    /// Marks a version that is not live as unusable.
+    FailModel { version: u64, error: String },
+    /// Makes a staged version live because its job asked for that.
     AutoActivate(u64),
-    /// The same because somebody says so: no version that is there by now goes live by itself after that.
+    /// Makes a version live at an operator's request. No existing version is activated automatically afterwards.
     ActivateManually(u64),
     /// Makes the version before the live one live again.
     Rollback,
-    /// Retires staged versions beyond a number and forgets records beyond another, oldest first; never the live version
-    /// nor its rollback target.
+    /// Retires surplus staged versions and removes surplus records, oldest first. The live version and its rollback
+    /// target are always retained.
     RetireOldVersions {
-        /// Staged versions that stay.
+        /// The number of staged versions to retain.
         staged_max: u32,
-        /// Retired and failed records that stay.
+        /// The number of retired and failed records to retain.
         records_max: u32,
     },
-    /// A node's replicas of these shards no longer hold a version: it restarted, or gave the version up.
-    Unstage {
-        node: NodeId,
-        version: u64,
-        /// Its replicas of which shards.
-        shards: Vec<ShardId>,
-    },
+    /// Records that a node no longer has a version loaded for some of its shards.
+    Unstage { node: NodeId, version: u64, shards: Vec<ShardId> },
     /// Sets a node's state, which determines whether it may hold replicas.
-    SetNodeState {
-        node: NodeId,
-        state: NodeState,
-    },
-    /// A replica of a shard moves, or one is added. The new replica's id is made of this entry's index.
+    SetNodeState { node: NodeId, state: NodeState },
+    /// Starts moving or adding a replica. The new replica's id is derived from this entry's log index.
     BeginMove {
         shard: ShardId,
-        /// The replica that goes.
+        /// The replica to replace, or `None` to add one.
         old: Option<ReplicaId>,
         /// The node that receives the new replica.
         to: NodeId,
         cause: MoveCause,
     },
-    /// A shard's change is given up.
+    /// Cancels a shard's replica move.
     CancelMove(ShardId),
     /// A group's committed membership, as its leader reported it.
     ObserveMembership {
@@ -140,40 +114,37 @@ pub enum CoordinatorCommand {
         /// The group's voters.
         replicas: Vec<ReplicaPlacement>,
     },
-    /// Replicas that a node has destroyed.
-    ReplicasDeleted {
-        node: NodeId,
-        replicas: Vec<ReplicaId>,
-    },
-    /// A removed node has nothing any more and is no member from now on.
+    /// Confirms that a node has deleted replicas that were pending deletion.
+    ReplicasDeleted { node: NodeId, replicas: Vec<ReplicaId> },
+    /// Drops a removed node from the membership once it hosts no replicas.
     RemoveNode(NodeId),
-    /// Training that begins by itself from now on; one of the same name does this instead.
+    /// Creates a training schedule, or replaces the one with the same name.
     SetSchedule {
         schedule: TrainingSchedule,
         /// The proposer's clock.
         now_ms: i64,
     },
-    /// It no longer begins by itself.
+    /// Deletes a training schedule.
     RemoveSchedule(String),
-    /// The next job of a schedule that is due.
+    /// Queues the next job of a schedule that is due.
     QueueScheduledJob {
         name: String,
         /// The number of this run, one more than the last.
         run: u64,
         /// The proposer's clock.
         now_ms: i64,
-        /// The items' events, where the proposer knows them.
+        /// The cluster's total event count, if the proposer knows it.
         events: Option<u64>,
     },
-    /// A search for settings.
+    /// Creates a hyperparameter study.
     SetStudy {
         study: Study,
         /// The proposer's clock.
         now_ms: i64,
     },
-    /// Forgets a search and ends its trial.
+    /// Deletes a study and cancels its running trial.
     RemoveStudy(String),
-    /// The next trial of a study, or when all are over the job with the best settings.
+    /// Queues a study's next trial or, after the last one, the job with the best settings.
     StartTrial {
         name: String,
         /// The number of the trial, from 0.
@@ -183,17 +154,15 @@ pub enum CoordinatorCommand {
         /// The proposer's clock.
         now_ms: i64,
     },
-    /// The job of a trial is over.
-    FinishTrial {
-        name: String,
-        trial: u32,
-    },
+    /// Records the score of a trial whose job has finished.
+    FinishTrial { name: String, trial: u32 },
     /// Replaces the schema. The given revision must be that of the schema being replaced.
     SetSchema(Schema),
-    /// An import begins, or what became of it.
+    /// Adds an import to the registry, or updates its entry.
     RecordImport(ImportEntry),
+    /// Creates, replaces or deletes scenarios atomically.
     ChangeScenarios(ScenarioChanges),
-    /// Starts, changes or ends the split.
+    /// Starts, changes or ends the traffic split.
     SetTrafficSplit(Option<TrafficSplit>),
 }
 
@@ -214,7 +183,7 @@ pub struct JoinCommand {
     pub zone: String,
 }
 
-/// An attempt of a job: the fence against drivers of older ones.
+/// Identifies one attempt of a job. It is the fencing token that rejects reports from drivers of older attempts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobAttempt {
     pub job: u64,
@@ -226,9 +195,9 @@ pub struct JobAttempt {
 /// The result of an accepted command.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum CommandOutput {
-    /// Nothing to say.
+    /// The command has no output.
     Done,
-    /// To `Bootstrap`: the identity that counts.
+    /// Reply to `Bootstrap`: the cluster's actual identity.
     Bootstrapped(ClusterConfig),
     /// Reply to `Join`.
     Joined {
@@ -236,17 +205,17 @@ pub enum CommandOutput {
         /// The node's id.
         node: NodeId,
     },
-    /// To commands about jobs.
+    /// Reply to commands that queue, assign, fail or cancel a job.
     Job(Box<TrainingJob>),
     /// Reply to `RegisterModel`.
     Version(u64),
-    /// To `AutoActivate` and `Rollback`.
+    /// Reply to activations and rollbacks.
     Activated(ModelActivation),
-    /// To `SetSchema`: the revision that has these types.
+    /// Reply to `SetSchema`: the schema's resulting revision.
     Revision(u64),
-    /// To `RecordImport`: its number.
+    /// Reply to `RecordImport`: the import's number.
     Import(u32),
 }
 
-/// Accepted, or refused with a reason for a person; the same on every coordinator.
+/// The output of a command, or the reason why it was rejected. It is the same on every coordinator.
 pub type CoordinatorOutcome = Result<CommandOutput, docent_types::Error>;

@@ -1,10 +1,10 @@
-//! The register of imports.
+//! The import registry.
 
 use super::{ApplyResult, CommandEffect, CommandOutput, CoordinatorState, not_bootstrapped};
 use docent_types::import::{ImportEntry, MAX_IMPORTS};
 
 impl CoordinatorState {
-    /// Enters an import under the next number, or what became of a known one. A restored backup brings numbers of its own.
+    /// Adds or updates an import. Number 0 asks for the next free number; a restored backup supplies its own numbers.
     pub(super) fn record_import(&mut self, mut import: ImportEntry) -> ApplyResult {
         import.validate()?;
         if self.metadata.cluster.is_none() {
@@ -34,7 +34,7 @@ mod tests {
     use docent_types::import::{ImportEntry, MAX_IMPORTS};
 
     #[test]
-    fn numbers_are_given_once_whatever_a_restored_backup_brings() {
+    fn import_numbers_are_not_reused_after_a_restore() {
         let mut log = MetadataFixture::with_nodes(2);
         let mut record = |number: u32| {
             let import = ImportEntry { number, source: "csv f".to_owned(), ..ImportEntry::default() };

@@ -1,5 +1,6 @@
-//! The life of a training job: `queued -> running -> succeeded | failed | cancelled`, one running at a time, each attempt
-//! under a higher epoch so that a driver that was given up cannot speak for it.
+//! The lifecycle of a training job: `queued -> running -> succeeded | failed | cancelled`.
+//!
+//! One job runs at a time. Each attempt has a higher epoch, which fences off the drivers of earlier attempts.
 
 use super::{
     ApplyResult, CommandEffect, CommandOutput, CoordinatorState, JobAttempt, conflict, not_bootstrapped, not_found,
@@ -8,17 +9,18 @@ use docent_types::metadata::{self, ClusterMetadata, JobState, ModelState, Traini
 use docent_types::training::{AlgorithmSettings, TrainSettings};
 use docent_types::{Error, ErrorKind, NodeId};
 
-/// Attempts that may report a failure before the job is given up.
+/// A job fails after this many attempts have reported a failure.
 pub const MAX_FAILED_ATTEMPTS: u32 = 3;
-/// Attempts in all, those included whose driver died: a job that kills its drivers must end too.
+/// The most attempts of a job, including those whose driver died. This stops a job that crashes its drivers.
 pub const MAX_JOB_EPOCHS: u64 = 10;
-/// Jobs that may wait.
+/// The most jobs that may wait in the queue.
 const MAX_QUEUED_JOBS: usize = 100;
-/// Finished jobs that are remembered.
+/// The number of finished jobs whose records are retained.
 const MAX_FINISHED_JOBS: usize = 100;
-/// Jobs whose course is kept: everybody watches whole catalogs.
+/// The number of jobs whose progress history is retained. It is small because every update sends the whole metadata to
+/// every node.
 const MAX_PROGRESS_HISTORIES: usize = 10;
-/// Steps of a course.
+/// The most samples in one job's progress history.
 const MAX_PROGRESS_STEPS: usize = 128;
 
 impl CoordinatorState {
@@ -56,32 +58,34 @@ impl CoordinatorState {
         Ok(CommandEffect::Changed(CommandOutput::Job(Box::new(job))))
     }
 
-    /// Names the version that a job goes on from, once for all of its attempts: the one that is asked for, or the live one if it can be.
+    /// Fixes the version to warm start from, so that all attempts use the same one: the requested version, or else the
+    /// live one if it is compatible.
     fn resolve_warm_start(&self, settings: &mut TrainSettings) -> Result<(), Error> {
         if !settings.algorithm.is_warm_start() {
             return Ok(());
         }
         let live = self.metadata.live;
         let Some(version) = settings.algorithm.warm_from() else {
-            let live = live.and_then(|live| self.metadata.models.get(&live.version));
-            let live = live.filter(|model| settings.algorithm.can_warm_start_from(&model.settings.algorithm));
-            if let Some(model) = live {
+            if let Some(live) = live
+                && let Some(model) = self.metadata.models.get(&live.version)
+                && settings.algorithm.can_warm_start_from(&model.settings.algorithm)
+            {
                 settings.algorithm.set_warm_from(model.version);
             }
             return Ok(());
         };
         let model = self.metadata.models.get(&version);
         let model = model.ok_or_else(|| not_found(format!("there is no model version {version} to start from")))?;
-        let is_kept = matches!(model.state, ModelState::Staged | ModelState::Live)
+        let is_retained = matches!(model.state, ModelState::Staged | ModelState::Live)
             || live.and_then(|live| live.previous) == Some(version);
-        if !is_kept {
+        if !is_retained {
             let message = format!(
-                "version {version} is not kept; start from a staged one, the live one or the one that was live before it"
+                "version {version} is no longer stored; start from a staged, the live or the previously live version"
             );
             return Err(conflict(message));
         }
         if !settings.algorithm.can_warm_start_from(&model.settings.algorithm) {
-            let message = format!("version {version} is not of the same family and dimension as the job");
+            let message = format!("version {version} has a different algorithm or dimension than the job");
             return Err(Error::invalid("warm_from", message));
         }
         Ok(())
@@ -111,8 +115,8 @@ impl CoordinatorState {
         if epoch > MAX_JOB_EPOCHS {
             job.state = JobState::Failed;
             job.driver = None;
-            let last = job.error.take().unwrap_or_else(|| "its drivers were lost".to_owned());
-            job.error = Some(format!("gave up after {MAX_JOB_EPOCHS} attempts: {last}"));
+            let last_error = job.error.take().unwrap_or_else(|| "its drivers were lost".to_owned());
+            job.error = Some(format!("gave up after {MAX_JOB_EPOCHS} attempts: {last_error}"));
         } else {
             job.state = JobState::Running;
             job.epoch = epoch;
@@ -125,10 +129,10 @@ impl CoordinatorState {
     pub(super) fn record_job_step(&mut self, attempt: JobAttempt, step: metadata::ProgressSample) -> ApplyResult {
         self.job_for_attempt(attempt)?;
         self.job_mut(attempt.job)?.progress = Some(step.progress.clone());
-        let courses = &mut self.metadata_mut().progress_history;
-        append_progress_step(courses.entry(attempt.job).or_default(), step);
-        while courses.len() > MAX_PROGRESS_HISTORIES {
-            courses.pop_first();
+        let histories = &mut self.metadata_mut().progress_history;
+        append_progress_step(histories.entry(attempt.job).or_default(), step);
+        while histories.len() > MAX_PROGRESS_HISTORIES {
+            histories.pop_first();
         }
         Ok(CommandEffect::Changed(CommandOutput::Done))
     }
@@ -146,7 +150,8 @@ impl CoordinatorState {
         Ok(CommandEffect::Changed(CommandOutput::Done))
     }
 
-    /// Once a job: whoever drives it later finds nothing open. A repeated report (its answer was lost) changes nothing.
+    /// Stores the data-dependent settings. Only the first report counts, so retries and later attempts use the same
+    /// values.
     pub(super) fn resolve_job_settings(&mut self, attempt: JobAttempt, algorithm: AlgorithmSettings) -> ApplyResult {
         let settings = TrainSettings { algorithm, ..self.job_for_attempt(attempt)?.settings.clone() };
         if settings.algorithm.is_unresolved() {
@@ -165,9 +170,9 @@ impl CoordinatorState {
         self.job_for_attempt(attempt)?;
         let failures = self.bookkeeping.job_failure_counts.entry(attempt.job).or_default();
         *failures += 1;
-        let goes_on = is_retryable && *failures < MAX_FAILED_ATTEMPTS;
+        let should_retry = is_retryable && *failures < MAX_FAILED_ATTEMPTS;
         let job = self.job_mut(attempt.job)?;
-        job.state = if goes_on { JobState::Queued } else { JobState::Failed };
+        job.state = if should_retry { JobState::Queued } else { JobState::Failed };
         job.driver = None;
         job.progress = None;
         job.error = Some(error);
@@ -192,7 +197,8 @@ impl CoordinatorState {
         }
     }
 
-    /// The running job that `attempt` speaks for; the driver of any other must stop.
+    /// Returns the running job of `attempt`, or `Conflict` if the attempt is not the current one and its driver must
+    /// stop.
     pub(super) fn job_for_attempt(&self, attempt: JobAttempt) -> Result<&TrainingJob, Error> {
         let job = self.job(attempt.job)?;
         if job.state == JobState::Running && job.epoch == attempt.epoch && job.driver == Some(attempt.driver) {
@@ -227,37 +233,42 @@ impl CoordinatorState {
     }
 }
 
-/// Enters a step into a course. One that has grown too long keeps every second epoch: each phase still has its first and its last.
-fn append_progress_step(course: &mut Vec<metadata::ProgressSample>, step: metadata::ProgressSample) {
-    let key = |step: &metadata::ProgressSample| (step.progress.phase.clone(), step.progress.epoch);
-    match course.last_mut().filter(|last| key(last) == key(&step)) {
-        Some(last) => *last = step,
-        None => course.push(step),
+/// Appends a sample to a progress history, replacing the previous sample of the same phase and epoch.
+///
+/// A history that grows too long drops every second sample, except for the first and last of each phase.
+fn append_progress_step(history: &mut Vec<metadata::ProgressSample>, step: metadata::ProgressSample) {
+    match history.last_mut() {
+        Some(last) if last.progress.phase == step.progress.phase && last.progress.epoch == step.progress.epoch => {
+            *last = step
+        }
+        _ => history.push(step),
     }
-    if course.len() <= MAX_PROGRESS_STEPS {
+    if history.len() <= MAX_PROGRESS_STEPS {
         return;
     }
-    let stays = |at: usize| {
-        let phase = |at: usize| course.get(at).map(|step| &step.progress.phase);
-        at.is_multiple_of(2) || phase(at - 1) != phase(at) || phase(at + 1) != phase(at)
-    };
-    let kept: Vec<bool> = (0..course.len()).map(stays).collect();
-    let mut kept = kept.into_iter();
-    course.retain(|_| kept.next().unwrap_or(true));
-    // Of more phases than that, the first go.
-    course.drain(..course.len().saturating_sub(MAX_PROGRESS_STEPS));
+
+    let phase_at = |index: usize| history.get(index).map(|step| &step.progress.phase);
+    let is_phase_boundary =
+        |index: usize| phase_at(index - 1) != phase_at(index) || phase_at(index + 1) != phase_at(index);
+    let retain_flags: Vec<bool> =
+        (0..history.len()).map(|index| index.is_multiple_of(2) || is_phase_boundary(index)).collect();
+    let mut retain_flags = retain_flags.into_iter();
+    history.retain(|_| retain_flags.next().unwrap_or(true));
+
+    // With very many phases, thinning is not enough, so the oldest samples go too.
+    history.drain(..history.len().saturating_sub(MAX_PROGRESS_STEPS));
 }
 
-/// Whether one more job may wait.
-pub(crate) fn can_queue_job(catalog: &ClusterMetadata) -> bool {
-    let waiting = catalog.jobs.values().filter(|job| job.state == JobState::Queued).count();
-    !catalog.shards.is_empty() && waiting < MAX_QUEUED_JOBS
+/// Returns true if shards are placed and the queue has room for another job.
+pub(crate) fn can_queue_job(metadata: &ClusterMetadata) -> bool {
+    let waiting = metadata.jobs.values().filter(|job| job.state == JobState::Queued).count();
+    !metadata.shards.is_empty() && waiting < MAX_QUEUED_JOBS
 }
 
-/// Before the initial placement there is nowhere to keep or train anything.
-pub(super) fn shards_not_placed(catalog: &ClusterMetadata) -> Error {
-    let expected = catalog.cluster.as_ref().map_or(0, |cluster| cluster.expect_nodes);
-    let alive = catalog.nodes.values().filter(|node| node.is_alive).count();
+/// Builds the error for requests that arrive before the initial placement.
+pub(super) fn shards_not_placed(metadata: &ClusterMetadata) -> Error {
+    let expected = metadata.cluster.as_ref().map_or(0, |cluster| cluster.expect_nodes);
+    let alive = metadata.nodes.values().filter(|node| node.is_alive).count();
     Error::new(
         ErrorKind::Unavailable,
         format!("the cluster has no shards yet: {alive} of {expected} nodes are up; start the others"),
@@ -291,7 +302,7 @@ mod tests {
         }
     }
 
-    /// The version that a job of these settings goes on from.
+    /// Queues a job and returns the version that it warm starts from.
     fn base(log: &mut MetadataFixture, settings: TrainSettings) -> Result<Option<u64>, ErrorKind> {
         let CommandOutput::Job(job) =
             log.apply(CoordinatorCommand::QueueJob { settings, now_ms: 0 }).map_err(|error| error.kind)?
@@ -302,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn a_job_goes_on_from_the_version_that_was_live_when_it_was_queued() {
+    fn a_job_warm_starts_from_the_version_that_was_live_when_it_was_queued() {
         let mut log = MetadataFixture::with_nodes(2);
         assert_eq!(base(&mut log, warm(64, None)), Ok(None), "nothing is live");
         for _ in 0..4 {
@@ -334,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left_to_the_data_is_decided_once_and_is_in_the_jobs_version() {
+    fn data_dependent_settings_are_resolved_once_and_stored_with_the_version() {
         let mut log = MetadataFixture::with_nodes(2);
         let open = AlgorithmSettings { data_dependent_keys: vec!["weight".into()], ..AlgorithmSettings::default() };
         let settings = TrainSettings { algorithm: open.clone(), ..TrainSettings::default() };
@@ -364,23 +375,23 @@ mod tests {
     }
 
     #[test]
-    fn a_course_has_the_last_step_of_each_epoch_and_stays_short() {
-        let mut course = Vec::new();
+    fn a_progress_history_has_the_last_sample_of_each_epoch_and_stays_short() {
+        let mut history = Vec::new();
         let early = metadata::ProgressSample { waited_seconds: 1.0, ..at("train", 1) };
         [at("load", 0), early, at("train", 1), at("train", 2)]
             .into_iter()
-            .for_each(|step| append_progress_step(&mut course, step));
-        assert_eq!(course, [at("load", 0), at("train", 1), at("train", 2)]);
-        (3..=1_000).for_each(|epoch| append_progress_step(&mut course, at("train", epoch)));
-        append_progress_step(&mut course, at("publish", 0));
-        assert!((MAX_PROGRESS_STEPS / 2..=MAX_PROGRESS_STEPS).contains(&course.len()), "{}", course.len());
-        let is_there = |phase: &str, epoch| course.contains(&at(phase, epoch));
+            .for_each(|step| append_progress_step(&mut history, step));
+        assert_eq!(history, [at("load", 0), at("train", 1), at("train", 2)]);
+        (3..=1_000).for_each(|epoch| append_progress_step(&mut history, at("train", epoch)));
+        append_progress_step(&mut history, at("publish", 0));
+        assert!((MAX_PROGRESS_STEPS / 2..=MAX_PROGRESS_STEPS).contains(&history.len()), "{}", history.len());
+        let is_there = |phase: &str, epoch| history.contains(&at(phase, epoch));
         assert!(is_there("load", 0) && is_there("train", 1) && is_there("train", 1_000) && is_there("publish", 0));
         assert!(
-            course.windows(2).all(|pair| pair[0].progress.phase != pair[1].progress.phase
+            history.windows(2).all(|pair| pair[0].progress.phase != pair[1].progress.phase
                 || pair[0].progress.epoch < pair[1].progress.epoch)
         );
-        (0..1_000).for_each(|n| append_progress_step(&mut course, at(&n.to_string(), 0)));
-        assert_eq!(course.len(), MAX_PROGRESS_STEPS);
+        (0..1_000).for_each(|n| append_progress_step(&mut history, at(&n.to_string(), 0)));
+        assert_eq!(history.len(), MAX_PROGRESS_STEPS);
     }
 }

@@ -1,24 +1,26 @@
-//! Birth, coordinators, nodes that join and return, liveness, the initial placement.
+//! Cluster membership: bootstrap, joins and restarts, liveness, and the initial shard placement.
 
 use super::placement::clear_cancelled_moves_to_dead_nodes;
-use super::{ApplyResult, CommandEffect, CommandOutput, CoordinatorState, JoinCommand, conflict, not_bootstrapped};
+use super::{
+    ApplyResult, Bookkeeping, CommandEffect, CommandOutput, CoordinatorState, JoinCommand, conflict, not_bootstrapped,
+};
 use docent_placement::initial::{CandidateNode, place_shards};
 use docent_types::metadata::{ClusterConfig, ClusterMember, JobState};
 use docent_types::placement::NodeState;
 use docent_types::{Error, ErrorKind, NodeId};
 
-/// Coordinators have ids from 1 to this, their position in the settings; nodes have higher ones.
+/// The highest coordinator id. A coordinator's id is its position in the settings, counted from 1.
 pub const MAX_COORDINATOR_ID: u64 = 99;
-/// The first node's id; later ones count up and none is ever given twice.
+/// The first node's id. Later ids count up and are never reused.
 pub const FIRST_NODE_ID: u64 = 101;
-/// Replica ids of the placement at log index `i` are `i << REPLICA_BITS ..`: two keyspaces of at most 64 shards with at most
-/// 255 replicas each stay below 65,536.
+/// Replicas created at log index `i` get ids from `i << REPLICA_ID_SHIFT` upwards. Two keyspaces of 64 shards with 255
+/// replicas each fit in these 16 bits.
 pub(super) const REPLICA_ID_SHIFT: u32 = 16;
 
 impl CoordinatorState {
     pub(super) fn bootstrap(&mut self, cluster: ClusterConfig) -> ApplyResult {
-        if let Some(born) = &self.metadata.cluster {
-            return Ok(CommandEffect::Unchanged(CommandOutput::Bootstrapped(born.clone())));
+        if let Some(existing) = &self.metadata.cluster {
+            return Ok(CommandEffect::Unchanged(CommandOutput::Bootstrapped(existing.clone())));
         }
         self.metadata_mut().cluster = Some(cluster.clone());
         Ok(CommandEffect::Changed(CommandOutput::Bootstrapped(cluster)))
@@ -28,9 +30,9 @@ impl CoordinatorState {
         if let Some((id, _)) = members.iter().find(|(id, _)| !(1..=MAX_COORDINATOR_ID).contains(&id.0)) {
             return Err(Error::invalid("id", format!("coordinator id {id} must be 1 to {MAX_COORDINATOR_ID}")));
         }
-        let known = &self.metadata.coordinators;
-        let next = members.iter().map(|(id, addr)| {
-            let old = known.get(id);
+        let registered = &self.metadata.coordinators;
+        let coordinators = members.iter().map(|(id, addr)| {
+            let old = registered.get(id);
             let member = ClusterMember {
                 id: *id,
                 internal_addr: addr.clone(),
@@ -41,43 +43,42 @@ impl CoordinatorState {
             };
             (*id, member)
         });
-        let next = next.collect();
-        if *known == next {
+        let coordinators = coordinators.collect();
+        if *registered == coordinators {
             return Ok(CommandEffect::Unchanged(CommandOutput::Done));
         }
-        self.metadata_mut().coordinators = next;
+        self.metadata_mut().coordinators = coordinators;
         Ok(CommandEffect::Changed(CommandOutput::Done))
     }
 
     pub(super) fn join(&mut self, join: JoinCommand) -> ApplyResult {
         let cluster = self.metadata.cluster.as_ref().ok_or_else(not_bootstrapped)?;
-        let ours = cluster.id;
-        // A node whose first answer was lost may ask again with another token: its nonce says that it is in already.
-        let same = |(&node, &nonce): (&NodeId, &u128)| (nonce == join.nonce).then_some(node);
-        let holder = self
-            .bookkeeping
-            .used_tokens
+        let cluster_id = cluster.id;
+        // A node whose first response was lost may retry with another token, so it is also looked up by its nonce.
+        let Bookkeeping { used_tokens, node_nonces, .. } = &self.bookkeeping;
+        let admitted_node = used_tokens
             .get(&join.token_id)
             .copied()
-            .or_else(|| self.bookkeeping.node_nonces.iter().find_map(same));
-        let id = match (join.previous_identity, holder) {
-            (Some((theirs, _)), _) if theirs != ours => {
+            .or_else(|| node_nonces.iter().find(|(_, nonce)| **nonce == join.nonce).map(|(node, _)| *node));
+        let id = match (join.previous_identity, admitted_node) {
+            (Some((other_cluster, _)), _) if other_cluster != cluster_id => {
                 return Err(conflict(format!(
-                    "the data directory belongs to cluster {theirs}, this is cluster {ours}: \
+                    "the data directory belongs to cluster {other_cluster}, this is cluster {cluster_id}: \
                      start the node with its own cluster's coordinators, or with an empty data directory"
                 )));
             }
             (Some((_, node)), _) => node,
             (None, Some(node)) => node,
-            (None, None) => return Ok(self.add_node(join, ours)),
+            (None, None) => return Ok(self.add_node(join, cluster_id)),
         };
-        // Returning, or repeating a join whose answer was lost: the nonce tells it from a copy of the token.
+        // The nonce distinguishes a restart or a retried join from another node that uses a copy of the token.
         match self.bookkeeping.node_nonces.get(&id) {
             None => Err(conflict(format!(
-                "node {id} is not a member of cluster {ours}. If it was removed, start it with an empty data directory; if the \
-                 coordinators have lost their catalog, keep what it has (docs/operations.md, Replace a coordinator)"
+                "node {id} is not a member of cluster {cluster_id}. If it was removed, start it with an empty data \
+                 directory; if the coordinators have lost the cluster metadata, keep its data (docs/operations.md, \
+                 Replace a coordinator)"
             ))),
-            Some(&nonce) if nonce == join.nonce => self.rejoin_node(id, join, ours),
+            Some(&nonce) if nonce == join.nonce => self.rejoin_node(id, join, cluster_id),
             Some(_) if join.previous_identity.is_some() => Err(conflict(format!(
                 "the data directory says node {id}, but it is not the one that joined as node {id}; \
                  start it with an empty data directory and a new token"
@@ -97,53 +98,57 @@ impl CoordinatorState {
         CommandEffect::Changed(CommandOutput::Joined { cluster, node: id })
     }
 
-    /// A process started on a known data directory: its addresses may be new, and what it drove and had staged before is lost.
+    /// Handles the restart of a known node. Its addresses may have changed, and it has lost its staged versions and any
+    /// job that it was driving.
     fn rejoin_node(&mut self, id: NodeId, join: JoinCommand, cluster: docent_types::ClusterId) -> ApplyResult {
-        let answer = CommandOutput::Joined { cluster, node: id };
-        let known = self.metadata.nodes.get(&id).map(|node| node.state);
-        if known.is_none_or(|state| state == NodeState::Removed) {
+        let output = CommandOutput::Joined { cluster, node: id };
+        let node_state = self.metadata.nodes.get(&id).map(|node| node.state);
+        if node_state.is_none_or(|state| state == NodeState::Removed) {
             return Err(node_removed_error(id));
         }
-        let next = ClusterMember { state: known.unwrap_or_default(), ..member_from_join(id, join) };
-        let drives =
+        let member = ClusterMember { state: node_state.unwrap_or_default(), ..member_from_join(id, join) };
+        let is_driven_by_node =
             |job: &docent_types::metadata::TrainingJob| job.state == JobState::Running && job.driver == Some(id);
-        let staged = self.metadata.models.values().any(|model| model.staged.iter().any(|(_, holder)| *holder == id));
-        let is_same =
-            self.metadata.nodes.get(&id) == Some(&next) && !staged && !self.metadata.jobs.values().any(drives);
-        if is_same {
-            return Ok(CommandEffect::Unchanged(answer));
+        let has_staged =
+            self.metadata.models.values().any(|model| model.staged.iter().any(|(_, holder)| *holder == id));
+        let is_unchanged = self.metadata.nodes.get(&id) == Some(&member)
+            && !has_staged
+            && !self.metadata.jobs.values().any(is_driven_by_node);
+        if is_unchanged {
+            return Ok(CommandEffect::Unchanged(output));
         }
-        let catalog = self.metadata_mut();
-        catalog.nodes.insert(id, next);
-        for model in catalog.models.values_mut() {
+        let metadata = self.metadata_mut();
+        metadata.nodes.insert(id, member);
+        for model in metadata.models.values_mut() {
             model.staged.retain(|(_, holder)| *holder != id);
         }
-        for job in catalog.jobs.values_mut().filter(|job| drives(job)) {
+        for job in metadata.jobs.values_mut().filter(|job| is_driven_by_node(job)) {
             job.state = JobState::Queued;
             job.driver = None;
             job.progress = None;
             job.error = Some(format!("its driver, node {id}, restarted"));
         }
-        Ok(CommandEffect::Changed(answer))
+        Ok(CommandEffect::Changed(output))
     }
 
     pub(super) fn set_alive(&mut self, changes: &[(NodeId, bool)]) -> CommandEffect {
-        let differs =
-            |&(id, is_alive): &(NodeId, bool)| self.metadata.member(id).is_some_and(|m| m.is_alive != is_alive);
+        let differs = |&(id, is_alive): &(NodeId, bool)| {
+            self.metadata.member(id).is_some_and(|member| member.is_alive != is_alive)
+        };
         if !changes.iter().any(differs) {
             return CommandEffect::Unchanged(CommandOutput::Done);
         }
-        let catalog = self.metadata_mut();
+        let metadata = self.metadata_mut();
         for (id, is_alive) in changes {
-            if let Some(member) = catalog.nodes.get_mut(id).or_else(|| catalog.coordinators.get_mut(id)) {
+            if let Some(member) = metadata.nodes.get_mut(id).or_else(|| metadata.coordinators.get_mut(id)) {
                 member.is_alive = *is_alive;
             }
         }
-        clear_cancelled_moves_to_dead_nodes(catalog);
+        clear_cancelled_moves_to_dead_nodes(metadata);
         CommandEffect::Changed(CommandOutput::Done)
     }
 
-    /// Placed over the nodes that are alive, when there are as many as the cluster waits for.
+    /// Places the shards on the nodes that are alive, provided there are at least `expect_nodes` of them.
     pub(super) fn place_shards(&mut self, index: u64) -> ApplyResult {
         let cluster = self.metadata.cluster.as_ref().ok_or_else(not_bootstrapped)?;
         if !self.metadata.shards.is_empty() {
@@ -163,7 +168,7 @@ impl CoordinatorState {
     }
 }
 
-/// A removed node's replicas live elsewhere by now: what it has is of no use to anybody.
+/// Builds the error for a removed node that tries to rejoin. Its replicas have been recreated elsewhere.
 fn node_removed_error(node: NodeId) -> Error {
     conflict(format!(
         "node {node} was removed from this cluster; start it with an empty data directory and a new token"

@@ -1,18 +1,19 @@
-//! The catalog's state machine. Pure: [`CoordinatorState::apply`] is a function of (state, log index, command) and nothing else.
+//! The replicated state of the coordinators. [`CoordinatorState::apply`] depends only on the state, the log index and
+//! the command.
 //!
-//! | module | owns |
+//! | module | responsibility |
 //! |---|---|
-//! | [`command`] | the log's entries and their answers |
-//! | `members` | birth, coordinators, joining, liveness, the initial placement |
-//! | `placement` | nodes that drain or go, replicas that move |
-//! | `jobs` | the life of a training job |
-//! | `imports` | the register of imports |
-//! | `schema` | what events mean |
-//! | `scenarios` | stored steering |
-//! | `schedules` | training that begins by itself |
-//! | `studies` | searches for settings |
-//! | `split` | a share of the users for a second version |
-//! | `models` | the life of a model version |
+//! | [`command`] | log entries and their results |
+//! | `members` | bootstrap, joins, liveness and the initial placement |
+//! | `placement` | draining and removing nodes, and replica moves |
+//! | `jobs` | the lifecycle of a training job |
+//! | `imports` | the import registry |
+//! | `schema` | the schema of events and attributes |
+//! | `scenarios` | named business rules |
+//! | `schedules` | recurring training |
+//! | `studies` | hyperparameter studies |
+//! | `traffic_split` | serving a second model version to a fraction of users |
+//! | `models` | the lifecycle of a model version |
 
 pub mod command;
 mod imports;
@@ -43,7 +44,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The catalog that everybody sees and the bookkeeping that only the coordinators need.
+/// The cluster metadata, which all nodes watch, and the bookkeeping that only coordinators need.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct CoordinatorState {
     metadata: Arc<ClusterMetadata>,
@@ -53,22 +54,22 @@ pub struct CoordinatorState {
 /// Bookkeeping that prevents id reuse and records failure reasons.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Bookkeeping {
-    /// Numbers given out so far.
     last_node_id: u64,
     last_job_id: u64,
     last_version: u64,
     last_import_number: u32,
-    /// Token id -> the node it admitted.
+    /// The node that each join token admitted, by token id.
     used_tokens: BTreeMap<u128, NodeId>,
-    /// Node -> the nonce of its data directory.
+    /// The nonce of each node's data directory.
     node_nonces: BTreeMap<NodeId, u128>,
-    /// Job -> attempts that reported a failure.
+    /// The number of attempts that reported a failure, by job id.
     job_failure_counts: BTreeMap<u64, u32>,
-    /// Version -> nodes that cannot stage it, and why.
+    /// The nodes that cannot stage each version, with their errors.
     version_rejections: BTreeMap<u64, BTreeMap<NodeId, String>>,
 }
 
-/// An accepted command's answer, and whether the catalog changed by it (else its index stays and no watcher wakes).
+/// An accepted command's output, and whether it changed the metadata. Only a change raises the metadata index and wakes
+/// watchers.
 enum CommandEffect {
     Changed(CommandOutput),
     Unchanged(CommandOutput),
@@ -77,12 +78,12 @@ enum CommandEffect {
 type ApplyResult = Result<CommandEffect, Error>;
 
 impl CoordinatorState {
-    /// The catalog as it is.
+    /// Returns the current cluster metadata.
     pub fn metadata(&self) -> &Arc<ClusterMetadata> {
         &self.metadata
     }
 
-    /// Nodes that cannot stage `version`, and why.
+    /// Returns the nodes that cannot stage `version`, with their errors.
     pub fn version_rejections(&self, version: u64) -> impl Iterator<Item = (NodeId, &str)> {
         self.bookkeeping
             .version_rejections
@@ -92,15 +93,14 @@ impl CoordinatorState {
             .map(|(&node, error)| (node, error.as_str()))
     }
 
-    /// Applies the entry at `index`. A refused command changes nothing.
+    /// Applies the log entry at `index`. A rejected command changes nothing.
     pub fn apply(&mut self, index: u64, command: CoordinatorCommand) -> CoordinatorOutcome {
-        // Watchers may hold the old catalog: it is copied only then, and only once an entry.
-        let step = self.dispatch(index, command)?;
-        Ok(match step {
-            CommandEffect::Unchanged(answer) => answer,
-            CommandEffect::Changed(answer) => {
+        let effect = self.dispatch(index, command)?;
+        Ok(match effect {
+            CommandEffect::Unchanged(output) => output,
+            CommandEffect::Changed(output) => {
                 Arc::make_mut(&mut self.metadata).index = index;
-                answer
+                output
             }
         })
     }
@@ -167,6 +167,7 @@ impl CoordinatorState {
         }
     }
 
+    /// Returns the metadata for modification, copying it first if a watcher still holds the current version.
     fn metadata_mut(&mut self) -> &mut ClusterMetadata {
         Arc::make_mut(&mut self.metadata)
     }
@@ -180,7 +181,7 @@ fn not_found(message: impl Into<String>) -> Error {
     Error::new(ErrorKind::NotFound, message)
 }
 
-/// The cluster was not born yet: the leader does that by itself as soon as there is one.
+/// Builds the error for requests that arrive before the first leader has bootstrapped the cluster.
 fn not_bootstrapped() -> Error {
     Error::new(ErrorKind::Unavailable, "the cluster is not initialised yet; try again in a moment")
 }

@@ -1,7 +1,8 @@
-//! The life of a model version: `validated -> staged -> live -> retired`, or `failed`; in the end its record is forgotten.
+//! The lifecycle of a model version: `validated -> staged -> live -> retired`, or `failed`. Old records are eventually
+//! removed.
 //!
-//! Nodes keep the parts of staged and live versions and of the rollback target ([`ModelActivation::previous`]); another retired version
-//! can therefore not come back.
+//! Nodes store the parts of staged and live versions and of the rollback target ([`ModelActivation::previous`]). Any
+//! other retired version cannot be activated again.
 
 use super::{ApplyResult, CommandEffect, CommandOutput, CoordinatorState, JobAttempt, conflict, not_found};
 use docent_proto::internal::coordinator::TrainedModel;
@@ -10,10 +11,13 @@ use docent_types::sabotage::{Bug, is_active};
 use docent_types::{Error, NodeId, ShardId};
 
 impl CoordinatorState {
-    /// Once a job and epoch: a repeated one (its answer was lost) gets the same version.
+    /// Completes a job and assigns its model the next version. A retry of the same report returns the same version.
     pub(super) fn register_model(&mut self, attempt: JobAttempt, trained: TrainedModel, now_ms: i64) -> ApplyResult {
         let job = self.job(attempt.job)?;
-        if let (JobState::Succeeded, true, Some(version)) = (job.state, job.epoch == attempt.epoch, job.version) {
+        if job.state == JobState::Succeeded
+            && job.epoch == attempt.epoch
+            && let Some(version) = job.version
+        {
             return Ok(CommandEffect::Unchanged(CommandOutput::Version(version)));
         }
         let settings = self.job_for_attempt(attempt)?.settings.clone();
@@ -46,37 +50,37 @@ impl CoordinatorState {
         Ok(CommandEffect::Changed(CommandOutput::Version(version)))
     }
 
-    /// Counts only replicas of the map: a node cannot vouch for a shard that it does not host.
+    /// Records that `node` has staged a version for `shards`. Shards that the node does not host are ignored.
     pub(super) fn mark_staged(&mut self, node: NodeId, version: u64, shards: &[ShardId]) -> ApplyResult {
         let model = self.model(version)?;
         if model.state == ModelState::Failed {
             return Ok(CommandEffect::Unchanged(CommandOutput::Done));
         }
         let hosts = |id: &ShardId| self.metadata.shards.get(id).is_some_and(|shard| shard.is_on_node(node));
-        let new = shards.iter().filter(|id| hosts(id) && !model.staged.contains(&(**id, node)));
-        let new: Vec<_> = new.map(|id| (*id, node)).collect();
-        if let Some(refused) = self.bookkeeping.version_rejections.get_mut(&version) {
-            refused.remove(&node);
+        let newly_staged = shards.iter().filter(|id| hosts(id) && !model.staged.contains(&(**id, node)));
+        let newly_staged: Vec<_> = newly_staged.map(|id| (*id, node)).collect();
+        if let Some(rejections) = self.bookkeeping.version_rejections.get_mut(&version) {
+            rejections.remove(&node);
         }
-        if new.is_empty() {
+        if newly_staged.is_empty() {
             return Ok(CommandEffect::Unchanged(CommandOutput::Done));
         }
-        self.model_mut(version)?.staged.extend(new);
+        self.model_mut(version)?.staged.extend(newly_staged);
         Ok(CommandEffect::Changed(CommandOutput::Done))
     }
 
     /// Forgets that `node` has staged the version for `shards`. The version's state is unchanged: these records only
     /// decide whether it may become staged, and which replica is asked first.
     pub(super) fn unstage(&mut self, node: NodeId, version: u64, shards: &[ShardId]) -> ApplyResult {
-        let is_gone = |(shard, holder): &(ShardId, NodeId)| *holder == node && shards.contains(shard);
-        if !self.model(version)?.staged.iter().any(is_gone) {
+        let is_unstaged = |(shard, holder): &(ShardId, NodeId)| *holder == node && shards.contains(shard);
+        if !self.model(version)?.staged.iter().any(is_unstaged) {
             return Ok(CommandEffect::Unchanged(CommandOutput::Done));
         }
-        self.model_mut(version)?.staged.retain(|staged| !is_gone(staged));
+        self.model_mut(version)?.staged.retain(|staged| !is_unstaged(staged));
         Ok(CommandEffect::Changed(CommandOutput::Done))
     }
 
-    /// Kept aside: the catalog shows it only when the version fails by it.
+    /// Records a node's rejection in the bookkeeping. It appears in the metadata only if it makes the version fail.
     pub(super) fn reject_version(&mut self, node: NodeId, version: u64, error: String) -> ApplyResult {
         self.model(version)?;
         self.bookkeeping.version_rejections.entry(version).or_default().insert(node, error);
@@ -109,7 +113,10 @@ impl CoordinatorState {
                 )));
             }
         }
-        self.metadata_mut().split.take_if(|split| split.version == version);
+        let split = &mut self.metadata_mut().split;
+        if split.is_some_and(|split| split.version == version) {
+            *split = None;
+        }
         self.bookkeeping.version_rejections.remove(&version);
         let model = self.model_mut(version)?;
         model.state = ModelState::Failed;
@@ -141,17 +148,18 @@ impl CoordinatorState {
         }
     }
 
-    /// Makes a version live by an operator's order.
+    /// Makes a version live at an operator's request, and excludes all existing versions from automatic activation so
+    /// that none of them overrides the choice.
     pub(super) fn activate_manually(&mut self, version: u64) -> ApplyResult {
-        let step = self.activate(version)?;
-        let settled = self.bookkeeping.last_version;
+        let effect = self.activate(version)?;
+        let last_version = self.bookkeeping.last_version;
         match self.metadata.live {
-            Some(live) if live.auto_activate_above < settled => {
-                let chosen = ModelActivation { auto_activate_above: settled, ..live };
+            Some(live) if live.auto_activate_above < last_version => {
+                let chosen = ModelActivation { auto_activate_above: last_version, ..live };
                 self.metadata_mut().live = Some(chosen);
                 Ok(CommandEffect::Changed(CommandOutput::Activated(chosen)))
             }
-            _ => Ok(step),
+            _ => Ok(effect),
         }
     }
 
@@ -167,42 +175,42 @@ impl CoordinatorState {
     }
 
     fn make_live(&mut self, version: u64) -> CommandEffect {
-        let before = self.metadata.live;
+        let old_activation = self.metadata.live;
         let activation = ModelActivation {
             version,
-            epoch: before.map_or(1, |live| live.epoch + 1),
-            previous: before.map(|live| live.version).filter(|&live| live != version),
-            auto_activate_above: before.map_or(0, |live| live.auto_activate_above),
+            epoch: old_activation.map_or(1, |live| live.epoch + 1),
+            previous: old_activation.map(|live| live.version).filter(|&live| live != version),
+            auto_activate_above: old_activation.map_or(0, |live| live.auto_activate_above),
         };
-        let catalog = self.metadata_mut();
-        for (number, model) in &mut catalog.models {
+        let metadata = self.metadata_mut();
+        for (number, model) in &mut metadata.models {
             if *number == version {
                 model.state = ModelState::Live;
             } else if model.state == ModelState::Live {
                 model.state = ModelState::Retired;
             }
         }
-        catalog.live = Some(activation);
-        // The comparison was with the version that is no longer live.
-        catalog.split = None;
+        metadata.live = Some(activation);
+        // A traffic split compares against the previous live version, so it ends here.
+        metadata.split = None;
         CommandEffect::Changed(CommandOutput::Activated(activation))
     }
 
     pub(super) fn retire_old_versions(&mut self, staged_max: u32, records_max: u32) -> CommandEffect {
-        let old = expired_versions(&self.metadata, staged_max, records_max);
-        if old.is_empty() {
+        let expired = expired_versions(&self.metadata, staged_max, records_max);
+        if expired.is_empty() {
             return CommandEffect::Unchanged(CommandOutput::Done);
         }
-        for version in &old.to_remove {
+        for version in &expired.to_remove {
             self.bookkeeping.version_rejections.remove(version);
         }
-        let catalog = self.metadata_mut();
-        for version in old.to_retire {
-            if let Some(model) = catalog.models.get_mut(&version) {
+        let metadata = self.metadata_mut();
+        for version in expired.to_retire {
+            if let Some(model) = metadata.models.get_mut(&version) {
                 model.state = ModelState::Retired;
             }
         }
-        catalog.models.retain(|version, _| !old.to_remove.contains(version));
+        metadata.models.retain(|version, _| !expired.to_remove.contains(version));
         CommandEffect::Changed(CommandOutput::Done)
     }
 
@@ -216,7 +224,7 @@ impl CoordinatorState {
     }
 }
 
-/// The versions that [`super::CoordinatorCommand::RetireOldVersions`] would retire or forget.
+/// The versions that [`super::CoordinatorCommand::RetireOldVersions`] would retire or remove.
 pub(crate) struct ExpiredVersions {
     to_retire: Vec<u64>,
     to_remove: Vec<u64>,
@@ -241,8 +249,8 @@ enum RetentionClass {
 }
 
 impl RetentionClass {
-    fn for_model(model: &RegisteredModel, catalog: &ClusterMetadata) -> RetentionClass {
-        let mut trials = catalog.studies.values().flat_map(|studied| &studied.trials);
+    fn for_model(model: &RegisteredModel, metadata: &ClusterMetadata) -> RetentionClass {
+        let mut trials = metadata.studies.values().flat_map(|study| &study.trials);
         if trials.any(|trial| trial.job == model.job) {
             RetentionClass::StudyTrial
         } else if model.activate {
@@ -257,11 +265,11 @@ impl RetentionClass {
 
 /// Returns the versions among `staged` that have `staged_max` newer ones of their own class or a stronger one. So trials
 /// and scheduled jobs, however many, never push out a version that waits for a person.
-fn displaced_versions(catalog: &ClusterMetadata, staged: &[u64], staged_max: u32) -> Vec<u64> {
+fn displaced_versions(metadata: &ClusterMetadata, staged: &[u64], staged_max: u32) -> Vec<u64> {
     let mut newer_classes = Vec::new();
     let mut displaced = Vec::new();
-    for model in staged.iter().rev().filter_map(|version| catalog.models.get(version)) {
-        let class = RetentionClass::for_model(model, catalog);
+    for model in staged.iter().rev().filter_map(|version| metadata.models.get(version)) {
+        let class = RetentionClass::for_model(model, metadata);
         if newer_classes.iter().filter(|newer| **newer >= class).count() >= staged_max as usize {
             displaced.push(model.version);
         }
@@ -270,24 +278,20 @@ fn displaced_versions(catalog: &ClusterMetadata, staged: &[u64], staged_max: u32
     displaced
 }
 
-/// Staged versions that newer ones have displaced, and the oldest records beyond `records_max`.
-pub(crate) fn expired_versions(catalog: &ClusterMetadata, staged_max: u32, records_max: u32) -> ExpiredVersions {
-    let needed = [catalog.live.and_then(|live| live.previous), catalog.split.map(|split| split.version)];
-    let of = |states: &[ModelState]| -> Vec<u64> {
-        let models = catalog
-            .models
-            .values()
-            .filter(|model| states.contains(&model.state) && !needed.contains(&Some(model.version)));
-        models.map(|model| model.version).collect()
-    };
-    let beyond = |mut versions: Vec<u64>, max: u32| {
-        versions.truncate(versions.len().saturating_sub(max as usize));
-        versions
-    };
-    ExpiredVersions {
-        to_retire: displaced_versions(catalog, &of(&[ModelState::Staged]), staged_max),
-        to_remove: beyond(of(&[ModelState::Retired, ModelState::Failed]), records_max),
+/// Returns the staged versions that newer ones have displaced, and the oldest records beyond `records_max`.
+pub(crate) fn expired_versions(metadata: &ClusterMetadata, staged_max: u32, records_max: u32) -> ExpiredVersions {
+    let protected = [metadata.live.and_then(|live| live.previous), metadata.split.map(|split| split.version)];
+    let mut staged = Vec::new();
+    let mut to_remove = Vec::new();
+    for model in metadata.models.values().filter(|model| !protected.contains(&Some(model.version))) {
+        match model.state {
+            ModelState::Staged => staged.push(model.version),
+            ModelState::Retired | ModelState::Failed => to_remove.push(model.version),
+            ModelState::Validated | ModelState::Live => {}
+        }
     }
+    to_remove.truncate(to_remove.len().saturating_sub(records_max as usize));
+    ExpiredVersions { to_retire: displaced_versions(metadata, &staged, staged_max), to_remove }
 }
 
 pub(super) fn model_state_name(state: ModelState) -> &'static str {

@@ -1,5 +1,7 @@
-//! Nodes that drain or go, and replicas that move: what the catalog allows and remembers. The groups' own memberships are the truth;
-//! the catalog says what they should become, and learns from their leaders what they are.
+//! Draining and removing nodes, and moving replicas.
+//!
+//! Each shard's Raft membership is authoritative. The metadata records what it should become, and learns from the
+//! shard's leader what it is.
 
 use super::members::REPLICA_ID_SHIFT;
 use super::{ApplyResult, CommandEffect, CommandOutput, CoordinatorState, conflict, not_bootstrapped, not_found};
@@ -9,11 +11,12 @@ use docent_types::sabotage::{Bug, is_active};
 use docent_types::{Error, NodeId, ReplicaId, ShardId};
 
 impl CoordinatorState {
-    /// Whether a node may hold replicas. What must not happen is refused here, whoever asks and however late.
+    /// Changes a node's state. The safety checks are here, because the state may have changed since the command was
+    /// proposed.
     pub(super) fn set_node_state(&mut self, id: NodeId, state: NodeState) -> ApplyResult {
         let node = find_node(&self.metadata, id)?;
         match (node.state, state) {
-            (now, wanted) if now == wanted => return Ok(CommandEffect::Unchanged(CommandOutput::Done)),
+            (current, requested) if current == requested => return Ok(CommandEffect::Unchanged(CommandOutput::Done)),
             (NodeState::Removed, _) => {
                 return Err(conflict(format!(
                     "node {id} is being removed; to rejoin, start it with an empty data directory and a new token"
@@ -39,10 +42,10 @@ impl CoordinatorState {
     ) -> ApplyResult {
         let target = find_node(&self.metadata, to)?;
         let shard = find_shard(&self.metadata, id)?;
-        if let Some(change) = shard.active_move {
+        if let Some(replica_move) = shard.active_move {
             return Err(conflict(format!(
-                "a replica of shard {id} is on its way to node {} already; wait for it or cancel it",
-                change.new.node
+                "a replica of shard {id} is already being moved to node {}; wait for the move or cancel it",
+                replica_move.new.node
             )));
         }
         let moved = match old {
@@ -51,9 +54,8 @@ impl CoordinatorState {
             })?),
             None => None,
         };
-        // A lost replica may be made anew where it lay.
-        let stay = shard.replicas.iter().filter(|replica| Some(replica.id) != old);
-        if stay.clone().any(|replica| replica.node == to) {
+        // A repair may recreate a lost replica on the same node.
+        if shard.replicas.iter().any(|replica| Some(replica.id) != old && replica.node == to) {
             return Err(conflict(format!("node {to} has a replica of shard {id} already")));
         }
         if moved.is_some_and(|moved| moved.node == to && cause != MoveCause::Repair) {
@@ -65,20 +67,20 @@ impl CoordinatorState {
         }
         let fresh = ReplicaId(index << REPLICA_ID_SHIFT);
         let new = ReplicaPlacement { id: old.filter(|_| is_active(Bug::ReplicaIdReused)).unwrap_or(fresh), node: to };
-        let change = ReplicaMove { new, old, cause, is_cancelled: false };
-        self.shard_mut(id)?.active_move = Some(change);
+        let replica_move = ReplicaMove { new, old, cause, is_cancelled: false };
+        self.shard_mut(id)?.active_move = Some(replica_move);
         Ok(CommandEffect::Changed(CommandOutput::Done))
     }
 
     /// Cancels a shard's move. The group's leader will report any part that has already happened.
     pub(super) fn cancel_move(&mut self, id: ShardId) -> ApplyResult {
-        let Some(change) = find_shard(&self.metadata, id)?.active_move else {
-            return Err(conflict(format!("no replica of shard {id} is on its way; there is nothing to cancel")));
+        let Some(replica_move) = find_shard(&self.metadata, id)?.active_move else {
+            return Err(conflict(format!("shard {id} has no replica move in progress; there is nothing to cancel")));
         };
-        if change.is_cancelled {
+        if replica_move.is_cancelled {
             return Ok(CommandEffect::Unchanged(CommandOutput::Done));
         }
-        abort_move(self.metadata_mut(), id, change);
+        abort_move(self.metadata_mut(), id, replica_move);
         Ok(CommandEffect::Changed(CommandOutput::Done))
     }
 
@@ -94,48 +96,56 @@ impl CoordinatorState {
         if index <= shard.membership_index || replicas.is_empty() {
             return Ok(CommandEffect::Unchanged(CommandOutput::Done));
         }
-        let gone: Vec<ReplicaPlacement> =
-            shard.replicas.iter().copied().filter(|known| !replicas.iter().any(|now| now.id == known.id)).collect();
-        let is_in = |replica: ReplicaId| replicas.iter().any(|now| now.id == replica);
-        let is_done = |change: &ReplicaMove| is_in(change.new.id) && change.old.is_none_or(|old| !is_in(old));
-        let change = shard.active_move.filter(|change| !is_done(change));
-        // A leader that had not heard of it let one in whose move was given up: a move that began since is one too many.
-        let is_stranger =
-            |now: &ReplicaPlacement, change: &ReplicaMove| !shard.has_replica(now.id) && now.id != change.new.id;
-        let needless = change.filter(|change| replicas.iter().any(|now| is_stranger(now, change)));
-        let next = ShardPlacement {
-            active_move: change,
+        let is_voter = |id: ReplicaId| replicas.iter().any(|replica| replica.id == id);
+        let removed: Vec<ReplicaPlacement> =
+            shard.replicas.iter().copied().filter(|replica| !is_voter(replica.id)).collect();
+        let is_complete = |replica_move: &ReplicaMove| {
+            is_voter(replica_move.new.id) && replica_move.old.is_none_or(|old| !is_voter(old))
+        };
+        let replica_move = shard.active_move.filter(|replica_move| !is_complete(replica_move));
+
+        // A leader that missed a cancellation may have promoted that move's replica after all. A move that has started
+        // since then would add one replica too many.
+        let superseded_move = replica_move.filter(|replica_move| {
+            replicas.iter().any(|replica| !shard.has_replica(replica.id) && replica.id != replica_move.new.id)
+        });
+        let placement = ShardPlacement {
+            active_move: replica_move,
             replicas: merge_replica_order(&shard.replicas, &replicas),
             membership_index: index,
             ..shard.clone()
         };
-        let catalog = self.metadata_mut();
-        for replica in &next.replicas {
-            catalog.pending_deletions.remove(&replica.id);
+        let metadata = self.metadata_mut();
+        for replica in &placement.replicas {
+            metadata.pending_deletions.remove(&replica.id);
         }
-        let grave = |gone: ReplicaPlacement| (gone.id, PendingDeletion { shard: id, node: gone.node, may_vote: false });
-        catalog.pending_deletions.extend(gone.into_iter().map(grave));
-        for model in catalog.models.values_mut() {
-            model.staged.retain(|(shard, node)| *shard != id || next.is_on_node(*node));
+        for replica in removed {
+            let deletion = PendingDeletion { shard: id, node: replica.node, may_vote: false };
+            metadata.pending_deletions.insert(replica.id, deletion);
         }
-        catalog.shards.insert(id, next);
-        if let Some(change) = needless {
-            abort_move(catalog, id, change);
+        for model in metadata.models.values_mut() {
+            model.staged.retain(|(shard, node)| *shard != id || placement.is_on_node(*node));
+        }
+        metadata.shards.insert(id, placement);
+        if let Some(replica_move) = superseded_move {
+            abort_move(metadata, id, replica_move);
         }
         Ok(CommandEffect::Changed(CommandOutput::Done))
     }
 
     pub(super) fn confirm_replicas_deleted(&mut self, node: NodeId, replicas: &[ReplicaId]) -> CommandEffect {
-        let is_here = |id: &ReplicaId| self.metadata.pending_deletions.get(id).is_some_and(|grave| grave.node == node);
-        let buried: Vec<ReplicaId> = replicas.iter().copied().filter(is_here).collect();
-        if buried.is_empty() {
+        let is_here =
+            |id: &ReplicaId| self.metadata.pending_deletions.get(id).is_some_and(|deletion| deletion.node == node);
+        let deleted: Vec<ReplicaId> = replicas.iter().copied().filter(is_here).collect();
+        if deleted.is_empty() {
             return CommandEffect::Unchanged(CommandOutput::Done);
         }
-        let catalog = self.metadata_mut();
-        catalog.pending_deletions.retain(|id, _| !buried.contains(id));
-        for shard in catalog.shards.values_mut() {
-            shard.active_move =
-                shard.active_move.filter(|change| !(change.is_cancelled && buried.contains(&change.new.id)));
+        let metadata = self.metadata_mut();
+        metadata.pending_deletions.retain(|id, _| !deleted.contains(id));
+        for shard in metadata.shards.values_mut() {
+            shard.active_move = shard
+                .active_move
+                .filter(|replica_move| !(replica_move.is_cancelled && deleted.contains(&replica_move.new.id)));
         }
         CommandEffect::Changed(CommandOutput::Done)
     }
@@ -146,10 +156,10 @@ impl CoordinatorState {
             return Err(conflict(format!("node {id} still has replicas, or is not removed")));
         }
         self.bookkeeping.node_nonces.remove(&id);
-        let catalog = self.metadata_mut();
-        catalog.nodes.remove(&id);
-        catalog.pending_deletions.retain(|_, grave| grave.node != id);
-        for model in catalog.models.values_mut() {
+        let metadata = self.metadata_mut();
+        metadata.nodes.remove(&id);
+        metadata.pending_deletions.retain(|_, deletion| deletion.node != id);
+        for model in metadata.models.values_mut() {
             model.staged.retain(|(_, holder)| *holder != id);
         }
         Ok(CommandEffect::Changed(CommandOutput::Done))
@@ -160,60 +170,66 @@ impl CoordinatorState {
     }
 }
 
-/// The new replica goes into its grave, from which the group may still save it: see [`CoordinatorState::observe_membership`]. One that votes already
-/// stays, beside the one that it should have replaced.
-fn abort_move(catalog: &mut ClusterMetadata, id: ShardId, change: ReplicaMove) {
-    if let Some(shard) = catalog.shards.get_mut(&id).filter(|shard| shard.has_replica(change.new.id)) {
+/// Cancels a move and marks its new replica for deletion.
+///
+/// [`CoordinatorState::observe_membership`] revokes the deletion if the group promoted the replica first. A replica
+/// that is already a voter stays, in addition to the one that it was meant to replace.
+fn abort_move(metadata: &mut ClusterMetadata, id: ShardId, replica_move: ReplicaMove) {
+    if let Some(shard) = metadata.shards.get_mut(&id).filter(|shard| shard.has_replica(replica_move.new.id)) {
         shard.active_move = None;
         return;
     }
-    let grave = PendingDeletion { shard: id, node: change.new.node, may_vote: true };
-    catalog.pending_deletions.insert(change.new.id, grave);
-    if let Some(shard) = catalog.shards.get_mut(&id) {
-        shard.active_move = Some(ReplicaMove { is_cancelled: true, ..change });
+    let deletion = PendingDeletion { shard: id, node: replica_move.new.node, may_vote: true };
+    metadata.pending_deletions.insert(replica_move.new.id, deletion);
+    if let Some(shard) = metadata.shards.get_mut(&id) {
+        shard.active_move = Some(ReplicaMove { is_cancelled: true, ..replica_move });
     }
-    clear_cancelled_moves_to_dead_nodes(catalog);
+    clear_cancelled_moves_to_dead_nodes(metadata);
 }
 
-/// Ends the changes that were given up and whose target is dead: it may never say that the replica is gone, and shards must not wait for
-/// that. The grave stays.
-pub(super) fn clear_cancelled_moves_to_dead_nodes(catalog: &mut ClusterMetadata) {
-    let is_dead = |node: NodeId| catalog.nodes.get(&node).is_none_or(|node| !node.is_alive);
-    let is_over = |change: &ReplicaMove| {
-        change.is_cancelled && is_dead(change.new.node) && !is_active(Bug::DeadTargetBlocksMoves)
+/// Clears cancelled moves whose target node is down. That node may never confirm the deletion, and the shard's later
+/// moves must not wait for it. The pending deletion remains.
+pub(super) fn clear_cancelled_moves_to_dead_nodes(metadata: &mut ClusterMetadata) {
+    let is_dead = |node: NodeId| metadata.nodes.get(&node).is_none_or(|node| !node.is_alive);
+    let is_abandoned = |replica_move: &ReplicaMove| {
+        replica_move.is_cancelled && is_dead(replica_move.new.node) && !is_active(Bug::DeadTargetBlocksMoves)
     };
-    for shard in catalog.shards.values_mut() {
-        shard.active_move = shard.active_move.filter(|change| !is_over(change));
+    for shard in metadata.shards.values_mut() {
+        shard.active_move = shard.active_move.filter(|replica_move| !is_abandoned(replica_move));
     }
 }
 
-/// Known replicas keep their order, whose first is the wished leader; new ones follow.
-fn merge_replica_order(known: &[ReplicaPlacement], now: &[ReplicaPlacement]) -> Vec<ReplicaPlacement> {
-    let stay = known.iter().copied().filter(|known| now.iter().any(|replica| replica.id == known.id));
-    let new = now.iter().copied().filter(|replica| !known.iter().any(|known| known.id == replica.id));
-    stay.chain(new).collect()
+/// Orders the `current` replicas: existing ones keep their order, since the first is the preferred leader, and new ones
+/// follow.
+fn merge_replica_order(previous: &[ReplicaPlacement], current: &[ReplicaPlacement]) -> Vec<ReplicaPlacement> {
+    let retained = previous.iter().filter(|old| current.iter().any(|replica| replica.id == old.id));
+    let added = current.iter().filter(|replica| !previous.iter().any(|old| old.id == replica.id));
+    retained.chain(added).copied().collect()
 }
 
-/// The shards of which the node has a replica, or is to get one, or gives one back by a change that is not done.
-pub(crate) fn shards_on_node(catalog: &ClusterMetadata, node: NodeId) -> impl Iterator<Item = &ShardPlacement> {
-    catalog.shards.values().filter(move |shard| shard.is_on_node(node))
+/// Returns the shards that have a replica on the node, including those of unfinished moves.
+pub(crate) fn shards_on_node(metadata: &ClusterMetadata, node: NodeId) -> impl Iterator<Item = &ShardPlacement> {
+    metadata.shards.values().filter(move |shard| shard.is_on_node(node))
 }
 
-fn find_node(catalog: &ClusterMetadata, id: NodeId) -> Result<&ClusterMember, Error> {
-    catalog.nodes.get(&id).ok_or_else(|| not_found(format!("there is no node {id}; see `docent nodes list`")))
+fn find_node(metadata: &ClusterMetadata, id: NodeId) -> Result<&ClusterMember, Error> {
+    metadata.nodes.get(&id).ok_or_else(|| not_found(format!("there is no node {id}; see `docent nodes list`")))
 }
 
-fn find_shard(catalog: &ClusterMetadata, id: ShardId) -> Result<&ShardPlacement, Error> {
-    catalog.shards.get(&id).ok_or_else(|| not_found(format!("there is no shard {id}; see `docent shards list`")))
+fn find_shard(metadata: &ClusterMetadata, id: ShardId) -> Result<&ShardPlacement, Error> {
+    metadata.shards.get(&id).ok_or_else(|| not_found(format!("there is no shard {id}; see `docent shards list`")))
 }
 
-/// The others must be able to hold every replica.
-fn check_drainable(catalog: &ClusterMetadata, id: NodeId) -> Result<(), Error> {
-    let wanted = usize::from(catalog.cluster.as_ref().ok_or_else(not_bootstrapped)?.replication);
-    let widest = catalog.shards.values().map(|shard| shard.replicas.len()).max().unwrap_or(0);
-    let others =
-        catalog.nodes.values().filter(|other| other.id != id && other.state == NodeState::Active && other.is_alive);
-    let (others, needed) = (others.count(), widest.min(wanted).max(1));
+/// Checks that enough other active nodes remain to hold every replica.
+fn check_drainable(metadata: &ClusterMetadata, id: NodeId) -> Result<(), Error> {
+    let replication = usize::from(metadata.cluster.as_ref().ok_or_else(not_bootstrapped)?.replication);
+    let max_replicas = metadata.shards.values().map(|shard| shard.replicas.len()).max().unwrap_or(0);
+    let needed = max_replicas.min(replication).max(1);
+    let others = metadata
+        .nodes
+        .values()
+        .filter(|other| other.id != id && other.state == NodeState::Active && other.is_alive)
+        .count();
     if others < needed {
         return Err(conflict(format!(
             "without node {id} there are {others} active nodes for {needed} replicas of each shard: add a node first"
@@ -222,23 +238,23 @@ fn check_drainable(catalog: &ClusterMetadata, id: NodeId) -> Result<(), Error> {
     Ok(())
 }
 
-/// A node may go when it has nothing left, or when it is dead and every shard lives on without it.
-fn check_removable(catalog: &ClusterMetadata, node: &ClusterMember) -> Result<(), Error> {
+/// Checks that a node is either empty, or down and not needed for any shard's majority.
+fn check_removable(metadata: &ClusterMetadata, node: &ClusterMember) -> Result<(), Error> {
     let id = node.id;
-    let held = shards_on_node(catalog, id).count();
-    if node.is_alive && held > 0 {
+    let shard_count = shards_on_node(metadata, id).count();
+    if node.is_alive && shard_count > 0 {
         return Err(conflict(format!(
-            "node {id} is alive and has replicas of {held} shards: run `docent nodes drain {id}` and remove it when it is empty"
+            "node {id} is alive and has replicas of {shard_count} shards: run `docent nodes drain {id}` and remove it when it is empty"
         )));
     }
-    let lost = catalog.shards.values().find(|shard| {
-        let is_left = |replica: &&ReplicaPlacement| {
-            replica.node != id && catalog.nodes.get(&replica.node).is_some_and(|node| node.state != NodeState::Removed)
+    let shard_without_majority = metadata.shards.values().find(|shard| {
+        let remains = |replica: &&ReplicaPlacement| {
+            replica.node != id && metadata.nodes.get(&replica.node).is_some_and(|node| node.state != NodeState::Removed)
         };
         shard.replicas.iter().any(|replica| replica.node == id)
-            && shard.replicas.iter().filter(is_left).count() * 2 <= shard.replicas.len()
+            && shard.replicas.iter().filter(remains).count() * 2 <= shard.replicas.len()
     });
-    match lost {
+    match shard_without_majority {
         Some(shard) => Err(conflict(format!(
             "without node {id} shard {} has no majority left and could not continue: bring the node back, or see `docent recover`",
             shard.id

@@ -1,4 +1,4 @@
-//! Property tests of the catalog's invariants under any order of entries.
+//! Property tests of the metadata's invariants under any order of entries.
 
 use super::*;
 use docent_proto::internal::coordinator::TrainedModel;
@@ -112,7 +112,7 @@ impl MetadataFixture {
 }
 
 #[test]
-fn a_cluster_is_born_once() {
+fn a_cluster_is_bootstrapped_once() {
     let mut log = MetadataFixture { state: CoordinatorState::default(), index: 0 };
     assert_eq!(log.apply(CoordinatorCommand::Join(join_command(1, 1))).unwrap_err().kind, ErrorKind::Unavailable);
     assert_eq!(
@@ -169,7 +169,7 @@ fn a_returning_node_keeps_its_id_and_brings_its_new_address() {
 }
 
 #[test]
-fn a_restarted_driver_gives_its_job_back() {
+fn a_job_is_requeued_when_its_driver_restarts() {
     let mut log = MetadataFixture::with_nodes(2);
     log.expect_ok(CoordinatorCommand::QueueJob { settings: TrainSettings::default(), now_ms: 0 });
     log.expect_ok(CoordinatorCommand::AssignJob { job: 1, epoch: 1, driver: NodeId(101) });
@@ -340,7 +340,7 @@ fn old_versions_go_but_never_the_live_one_nor_its_rollback_target() {
 }
 
 #[test]
-fn a_node_vouches_only_for_shards_that_it_hosts() {
+fn a_node_can_stage_only_shards_that_it_hosts() {
     let mut log = MetadataFixture::with_nodes(2);
     log.expect_ok(CoordinatorCommand::Join(join_command(3, 3)));
     let version = log.train(TrainSettings::default());
@@ -352,7 +352,7 @@ fn a_node_vouches_only_for_shards_that_it_hosts() {
 }
 
 #[test]
-fn a_node_that_lost_a_version_no_longer_vouches_for_it_and_the_live_one_stays_live() {
+fn unstaging_removes_the_node_but_the_version_stays_live() {
     let mut log = MetadataFixture::with_nodes(2);
     let version = log.train(TrainSettings::default());
     log.stage_everywhere(version);
@@ -368,13 +368,13 @@ fn a_node_that_lost_a_version_no_longer_vouches_for_it_and_the_live_one_stays_li
     assert_eq!(holders(&log), BTreeSet::from([NodeId(102)]), "a restarted node has to load it again");
     let shards: Vec<ShardId> = log.state.metadata().shards.keys().copied().collect();
     log.expect_ok(CoordinatorCommand::Unstage { node: NodeId(102), version, shards: shards.clone() });
-    let catalog = log.state.metadata();
+    let metadata = log.state.metadata();
     assert!(holders(&log).is_empty());
     assert_eq!(
-        (catalog.models[&version].state, catalog.live.map(|live| live.version)),
+        (metadata.models[&version].state, metadata.live.map(|live| live.version)),
         (ModelState::Live, Some(version))
     );
-    let index = catalog.index;
+    let index = metadata.index;
     log.expect_ok(CoordinatorCommand::Unstage { node: NodeId(102), version, shards: shards.clone() });
     log.expect_ok(CoordinatorCommand::Join(JoinCommand {
         previous_identity: Some((ClusterId(1), NodeId(101))),
@@ -486,7 +486,7 @@ fn studies() -> impl Strategy<Value = CoordinatorCommand> {
     ]
 }
 
-/// A cluster that is born and placed, then anything: the deep states are reached often enough this way.
+/// Generates random logs, half of which start with a running job so that later states are reached often.
 fn logs() -> impl Strategy<Value = Vec<CoordinatorCommand>> {
     let tail = proptest::collection::vec(commands(), 0..120);
     (any::<bool>(), tail).prop_map(|(is_placed, tail)| {
@@ -506,7 +506,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(400))]
 
     #[test]
-    fn every_entry_keeps_the_catalogs_promises(log in logs()) {
+    fn every_entry_preserves_the_metadata_invariants(log in logs()) {
         let mut state = CoordinatorState::default();
         let mut births = BTreeSet::new();
         let mut nonce_of = BTreeMap::new();
@@ -515,7 +515,7 @@ proptest! {
         for (index, command) in (1u64..).zip(log) {
             let before = state.clone();
             let outcome = state.apply(index, command.clone());
-            let catalog = state.metadata();
+            let metadata = state.metadata();
             match (&outcome, &command) {
                 (Err(error), _) => {
                     prop_assert_eq!(&state, &before, "a refused command changes nothing: {}", error);
@@ -527,7 +527,7 @@ proptest! {
                     prop_assert!(node.0 >= FIRST_NODE_ID);
                 }
                 (Ok(CommandOutput::Version(version)), CoordinatorCommand::RegisterModel { attempt, .. }) => {
-                    prop_assert_eq!(catalog.jobs[&attempt.job].version, Some(*version));
+                    prop_assert_eq!(metadata.jobs[&attempt.job].version, Some(*version));
                     if !before.metadata().models.contains_key(version) && before.metadata().jobs[&attempt.job].version.is_none() {
                         prop_assert!(registered.insert(*version), "a version number is never given twice");
                     }
@@ -535,16 +535,16 @@ proptest! {
                 _ => {}
             }
             prop_assert!(births.len() <= 1);
-            if catalog != before.metadata() {
-                prop_assert_eq!(catalog.index, index);
+            if metadata != before.metadata() {
+                prop_assert_eq!(metadata.index, index);
             }
-            let running = catalog.jobs.values().filter(|job| job.state == JobState::Running).count();
+            let running = metadata.jobs.values().filter(|job| job.state == JobState::Running).count();
             prop_assert!(running <= 1, "{} jobs run", running);
-            let now = catalog.live.map_or(0, |live| live.epoch);
+            let now = metadata.live.map_or(0, |live| live.epoch);
             prop_assert!(now == epoch || now == epoch + 1, "the activation epoch goes from {} to {}", epoch, now);
             epoch = now;
-            let live: Vec<u64> = catalog.models.values().filter(|m| m.state == ModelState::Live).map(|m| m.version).collect();
-            prop_assert_eq!(live, catalog.live.map(|live| live.version).into_iter().collect::<Vec<_>>());
+            let live: Vec<u64> = metadata.models.values().filter(|m| m.state == ModelState::Live).map(|m| m.version).collect();
+            prop_assert_eq!(live, metadata.live.map(|live| live.version).into_iter().collect::<Vec<_>>());
         }
     }
 

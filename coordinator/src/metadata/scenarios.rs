@@ -1,4 +1,6 @@
-//! Scenarios: steering stored under a name. Gateways have parsed the filters; `apply` must not depend on a build's grammar.
+//! Scenarios: business rules stored under a name.
+//!
+//! Filters are parsed by the gateway and not here, because applying an entry must not depend on a build's grammar.
 
 use super::{ApplyResult, CommandEffect, CommandOutput, CoordinatorState, conflict, not_bootstrapped, not_found};
 use docent_types::rules::{MAX_SCENARIOS, Scenario, ScenarioChanges};
@@ -10,15 +12,15 @@ impl CoordinatorState {
     pub(super) fn change_scenarios(&mut self, changes: ScenarioChanges) -> ApplyResult {
         self.metadata.cluster.as_ref().ok_or_else(not_bootstrapped)?;
         let mut scenarios = self.metadata.scenarios.clone();
-        for (name, steering) in changes {
+        for (name, rules) in changes {
             check_name(&name)?;
-            match (scenarios.remove(&name), steering) {
+            match (scenarios.remove(&name), rules) {
                 (None, None) => return Err(not_found(format!("there is no scenario {name}"))),
                 (Some(_), None) => {}
-                (old, Some(steering)) => {
-                    steering.validate()?;
-                    let revision = old.map_or(1, |old| old.revision + u64::from(old.rules != steering));
-                    scenarios.insert(name, Arc::new(Scenario { revision, rules: steering }));
+                (old, Some(rules)) => {
+                    rules.validate()?;
+                    let revision = old.map_or(1, |old| old.revision + u64::from(old.rules != rules));
+                    scenarios.insert(name, Arc::new(Scenario { revision, rules }));
                 }
             }
         }

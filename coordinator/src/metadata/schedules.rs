@@ -1,4 +1,4 @@
-//! Training that begins by itself. Whether a job is due is the plan's to say; here it is queued once a run, whoever asks.
+//! Recurring training. The planner decides when a job is due; this module ensures that each run is queued once.
 
 use super::jobs::{can_queue_job, job_state_name as state_name};
 use super::studies::is_job_finished;
@@ -8,24 +8,24 @@ use docent_types::metadata::ClusterMetadata;
 use docent_types::schedule::{MAX_SCHEDULES, ScheduleState, TrainingSchedule};
 
 impl CoordinatorState {
-    /// Sets a schedule, or replaces what it does; one that was there goes on counting from its last job.
+    /// Creates or replaces a schedule. A replaced schedule keeps counting time and events from its last job.
     pub(super) fn set_schedule(&mut self, schedule: TrainingSchedule, now_ms: i64) -> ApplyResult {
         schedule.validate()?;
         if self.metadata.cluster.is_none() {
             return Err(not_bootstrapped());
         }
-        let known = self.metadata.schedules.get(&schedule.name);
-        if known.is_some_and(|known| known.schedule == schedule) {
+        let existing = self.metadata.schedules.get(&schedule.name);
+        if existing.is_some_and(|existing| existing.schedule == schedule) {
             return Ok(CommandEffect::Unchanged(CommandOutput::Done));
         }
-        if known.is_none() && self.metadata.schedules.len() >= MAX_SCHEDULES {
+        if existing.is_none() && self.metadata.schedules.len() >= MAX_SCHEDULES {
             return Err(conflict(format!("there are {MAX_SCHEDULES} schedules already; remove one first")));
         }
         let new = ScheduleState { schedule, runs: 0, since_ms: now_ms, since_events: 0, last_job: None };
         self.metadata_mut()
             .schedules
             .entry(new.schedule.name.clone())
-            .and_modify(|known| known.schedule = new.schedule.clone())
+            .and_modify(|existing| existing.schedule = new.schedule.clone())
             .or_insert(new);
         Ok(CommandEffect::Changed(CommandOutput::Done))
     }
@@ -55,7 +55,7 @@ impl CoordinatorState {
                 "job {job} of schedule {name} is {state}; the next one waits for it to finish"
             )));
         }
-        let step = self.queue_job(scheduled.schedule.settings.clone(), now_ms)?;
+        let effect = self.queue_job(scheduled.schedule.settings.clone(), now_ms)?;
         let job = self.bookkeeping.last_job_id;
         if let Some(scheduled) = self.metadata_mut().schedules.get_mut(name) {
             scheduled.runs = run;
@@ -63,13 +63,13 @@ impl CoordinatorState {
             scheduled.since_events = events.unwrap_or(scheduled.since_events);
             scheduled.last_job = Some(job);
         }
-        Ok(step)
+        Ok(effect)
     }
 }
 
-/// Whether a schedule's next job may be queued, as far as the catalog knows.
-pub(crate) fn can_queue_scheduled_job(catalog: &ClusterMetadata, scheduled: &ScheduleState) -> bool {
-    can_queue_job(catalog) && scheduled.last_job.is_none_or(|job| is_job_finished(catalog, job))
+/// Returns true if the queue has room and the schedule's previous job has finished.
+pub(crate) fn can_queue_scheduled_job(metadata: &ClusterMetadata, scheduled: &ScheduleState) -> bool {
+    can_queue_job(metadata) && scheduled.last_job.is_none_or(|job| is_job_finished(metadata, job))
 }
 
 fn schedule_not_found(name: &str) -> Error {

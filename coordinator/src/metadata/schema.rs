@@ -1,4 +1,4 @@
-//! The schema of events: replaced whole by whoever knows which one is there. Jobs keep the one with which they were queued.
+//! Replaces the schema with optimistic concurrency control. A job keeps the revision with which it was queued.
 
 use super::{ApplyResult, CommandEffect, CommandOutput, CoordinatorState, conflict, not_bootstrapped};
 use docent_types::metadata::{ClusterMetadata, TrainingJob};
@@ -7,7 +7,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 impl CoordinatorState {
-    /// Replaces the schema of revision `schema.revision`; the new one has the next revision. Saying again what is there changes nothing.
+    /// Replaces the schema if its current revision is `schema.revision`. Setting an identical schema changes nothing,
+    /// so retries are safe.
     pub(super) fn set_schema(&mut self, schema: Schema) -> ApplyResult {
         schema.validate()?;
         if self.metadata.cluster.is_none() {
@@ -25,19 +26,19 @@ impl CoordinatorState {
         }
         let replaced = current.clone();
         let revision = replaced.revision + 1;
-        let catalog = self.metadata_mut();
-        catalog.schema = Arc::new(Schema { revision, ..schema });
-        catalog.earlier_schemas.insert(replaced.revision, replaced);
-        remove_unused_schemas(catalog);
+        let metadata = self.metadata_mut();
+        metadata.schema = Arc::new(Schema { revision, ..schema });
+        metadata.earlier_schemas.insert(replaced.revision, replaced);
+        remove_unused_schemas(metadata);
         Ok(CommandEffect::Changed(CommandOutput::Revision(revision)))
     }
 }
 
-/// Forgets earlier schemas that no job reads by any more.
-fn remove_unused_schemas(catalog: &mut ClusterMetadata) {
-    let is_open = |job: &&TrainingJob| !job.state.is_finished();
-    let used: BTreeSet<u64> = catalog.jobs.values().filter(is_open).map(|job| job.schema_revision).collect();
-    catalog.earlier_schemas.retain(|revision, _| used.contains(revision));
+/// Removes earlier schemas that no unfinished job uses.
+fn remove_unused_schemas(metadata: &mut ClusterMetadata) {
+    let is_unfinished = |job: &&TrainingJob| !job.state.is_finished();
+    let used: BTreeSet<u64> = metadata.jobs.values().filter(is_unfinished).map(|job| job.schema_revision).collect();
+    metadata.earlier_schemas.retain(|revision, _| used.contains(revision));
 }
 
 #[cfg(test)]
@@ -56,7 +57,7 @@ mod tests {
     }
 
     #[test]
-    fn of_two_who_change_the_same_schema_the_second_is_told() {
+    fn the_second_of_two_concurrent_schema_changes_conflicts() {
         let mut log = MetadataFixture::with_nodes(2);
         declare(&mut log, "sniff", 1).unwrap();
         let error = declare(&mut log, "lick", 1).unwrap_err();

@@ -1,4 +1,4 @@
-//! Searches for settings. What is tried next is the plan's to say; here each trial is queued once, and its score read off its model.
+//! Hyperparameter studies. The planner chooses what to try; this module queues each trial once and records its score.
 
 use super::{ApplyResult, CommandEffect, CommandOutput, CoordinatorState, conflict, not_bootstrapped, not_found};
 use docent_types::Error;
@@ -13,8 +13,8 @@ impl CoordinatorState {
             return Err(not_bootstrapped());
         }
         match self.metadata.studies.get(&study.name) {
-            // Asked for again, because the answer was lost.
-            Some(known) if known.study == study => return Ok(CommandEffect::Unchanged(CommandOutput::Done)),
+            // A retry after a lost response.
+            Some(existing) if existing.study == study => return Ok(CommandEffect::Unchanged(CommandOutput::Done)),
             Some(_) => {
                 return Err(conflict(format!(
                     "there is another study {:?} already; remove it or choose another name",
@@ -26,55 +26,60 @@ impl CoordinatorState {
             }
             None => {}
         }
-        let studied = StudyState { trials: Vec::new(), best_job: None, created_ms: now_ms, study };
-        self.metadata_mut().studies.insert(studied.study.name.clone(), studied);
+        let state = StudyState { trials: Vec::new(), best_job: None, created_ms: now_ms, study };
+        self.metadata_mut().studies.insert(state.study.name.clone(), state);
         Ok(CommandEffect::Changed(CommandOutput::Done))
     }
 
-    /// With a study goes the trial that is under way; the job with its best settings stays.
+    /// Deletes a study and cancels its running trial. The final job with the best settings is left running.
     pub(super) fn remove_study(&mut self, name: &str) -> ApplyResult {
-        let open = self.study(name)?.trials.iter().find(|trial| !trial.is_finished).map(|trial| trial.job);
-        if let Some(job) = open.filter(|job| self.metadata.jobs.get(job).is_some_and(|job| !job.state.is_finished())) {
+        let running = self.study(name)?.trials.iter().find(|trial| !trial.is_finished).map(|trial| trial.job);
+        if let Some(job) = running.filter(|job| self.metadata.jobs.get(job).is_some_and(|job| !job.state.is_finished()))
+        {
             self.cancel_job(job)?;
         }
         self.metadata_mut().studies.remove(name);
         Ok(CommandEffect::Changed(CommandOutput::Done))
     }
 
-    /// The trial of this number, or behind the last one the job with the best settings.
+    /// Queues trial number `trial` or, after the last trial, the final job with the best settings.
     pub(super) fn start_trial(&mut self, name: &str, trial: u32, values: Vec<f64>, now_ms: i64) -> ApplyResult {
-        let studied = self.study(name)?;
-        let is_best = trial == studied.study.trials;
-        if studied.is_finished() || trial as usize != studied.trials.len() {
+        let state = self.study(name)?;
+        let is_best = trial == state.study.trials;
+        if state.is_finished() || trial as usize != state.trials.len() {
             return Err(conflict(format!("trial {trial} of study {name} is not the next one")));
         }
-        if let Some(open) = studied.trials.iter().find(|trial| !trial.is_finished) {
-            return Err(conflict(format!("job {} of study {name} has not finished", open.job)));
+        if let Some(running) = state.trials.iter().find(|trial| !trial.is_finished) {
+            return Err(conflict(format!("job {} of study {name} has not finished", running.job)));
         }
-        let settings = studied.study.trial_settings(&values)?;
+        let settings = state.study.trial_settings(&values)?;
         let settings = if is_best { settings } else { TrainSettings { refit: false, activate: false, ..settings } };
-        let step = self.queue_job(settings, now_ms)?;
+        let effect = self.queue_job(settings, now_ms)?;
         let job = self.bookkeeping.last_job_id;
-        if let Some(studied) = self.metadata_mut().studies.get_mut(name) {
-            match is_best {
-                true => studied.best_job = Some(job),
-                false => studied.trials.push(StudyTrial { job, values, is_finished: false, score: None }),
+        if let Some(state) = self.metadata_mut().studies.get_mut(name) {
+            if is_best {
+                state.best_job = Some(job);
+            } else {
+                state.trials.push(StudyTrial { job, values, is_finished: false, score: None });
             }
         }
-        Ok(step)
+        Ok(effect)
     }
 
     pub(super) fn finish_trial(&mut self, name: &str, trial: u32) -> ApplyResult {
-        let studied = self.study(name)?;
-        let known = studied.trials.get(trial as usize).filter(|trial| !trial.is_finished);
-        let known = known.ok_or_else(|| conflict(format!("trial {trial} of study {name} is not under way")))?;
-        if !is_job_finished(&self.metadata, known.job) {
-            return Err(conflict(format!("job {} of study {name} has not finished", known.job)));
+        let state = self.study(name)?;
+        let existing = state.trials.get(trial as usize).filter(|trial| !trial.is_finished);
+        let existing = existing.ok_or_else(|| conflict(format!("trial {trial} of study {name} is not under way")))?;
+        if !is_job_finished(&self.metadata, existing.job) {
+            return Err(conflict(format!("job {} of study {name} has not finished", existing.job)));
         }
-        let model = self.metadata.jobs.get(&known.job).and_then(|job| self.metadata.models.get(&job.version?));
-        let score = model.and_then(|model| model.metrics.get(&studied.study.metric).copied());
-        if let Some(trial) = self.metadata_mut().studies.get_mut(name).and_then(|s| s.trials.get_mut(trial as usize)) {
-            (trial.is_finished, trial.score) = (true, score);
+        let model = self.metadata.jobs.get(&existing.job).and_then(|job| self.metadata.models.get(&job.version?));
+        let score = model.and_then(|model| model.metrics.get(&state.study.metric).copied());
+        if let Some(trial) =
+            self.metadata_mut().studies.get_mut(name).and_then(|state| state.trials.get_mut(trial as usize))
+        {
+            trial.is_finished = true;
+            trial.score = score;
         }
         Ok(CommandEffect::Changed(CommandOutput::Done))
     }
@@ -84,7 +89,7 @@ impl CoordinatorState {
     }
 }
 
-/// Whether nothing more comes of a job; one that was forgotten is over.
-pub(crate) fn is_job_finished(catalog: &ClusterMetadata, job: u64) -> bool {
-    catalog.jobs.get(&job).is_none_or(|job| job.state.is_finished())
+/// Returns true if a job has finished. A job whose record has been evicted counts as finished.
+pub(crate) fn is_job_finished(metadata: &ClusterMetadata, job: u64) -> bool {
+    metadata.jobs.get(&job).is_none_or(|job| job.state.is_finished())
 }

@@ -1,4 +1,5 @@
-//! The split: a share of the users gets a second version, until it is ended or the live version changes.
+//! The traffic split: a fraction of users is served by a second version, until the split is ended or the live version
+//! changes.
 
 use super::models::model_state_name;
 use super::{ApplyResult, CommandEffect, CommandOutput, CoordinatorState, conflict};
@@ -17,10 +18,12 @@ impl CoordinatorState {
             // A version that loses its experiment must not go live by itself afterwards.
             self.model_mut(split.version)?.activate = false;
         }
-        let catalog = self.metadata_mut();
-        catalog.split = split;
+        let metadata = self.metadata_mut();
+        metadata.split = split;
         // Sessions carry the epoch, so a user is not sent back by a node that lags.
-        catalog.live.iter_mut().for_each(|live| live.epoch += 1);
+        if let Some(live) = &mut metadata.live {
+            live.epoch += 1;
+        }
         Ok(CommandEffect::Changed(CommandOutput::Done))
     }
 

@@ -12,23 +12,23 @@ const MS: fn(u64) -> Duration = Duration::from_millis;
 
 struct ProblemsFixture {
     log: MetadataFixture,
-    health: LivenessTracker,
+    liveness: LivenessTracker,
 }
 
 impl ProblemsFixture {
     /// Three nodes at rest; the first alive replica of each shard leads it, and all have acknowledged 100 entries.
     fn placed() -> ProblemsFixture {
-        let mut case = ProblemsFixture { log: MetadataFixture::with_nodes(3), health: LivenessTracker::default() };
-        case.log.expect_ok(CoordinatorCommand::RegisterCoordinators(policy().coordinators));
-        case.report(0, |_| 100);
-        case
+        let mut fixture = ProblemsFixture { log: MetadataFixture::with_nodes(3), liveness: LivenessTracker::default() };
+        fixture.log.expect_ok(CoordinatorCommand::RegisterCoordinators(policy().coordinators));
+        fixture.report(0, |_| 100);
+        fixture
     }
 
     fn report(&mut self, at: u64, has: impl Fn(NodeId) -> u64) {
-        let catalog = self.log.state.metadata().clone();
-        for node in catalog.nodes.values().filter(|node| node.is_alive) {
-            let led = catalog.shards.values().filter_map(|shard| {
-                let leader = shard.replicas.iter().find(|replica| catalog.nodes[&replica.node].is_alive)?;
+        let metadata = self.log.state.metadata().clone();
+        for node in metadata.nodes.values().filter(|node| node.is_alive) {
+            let led = metadata.shards.values().filter_map(|shard| {
+                let leader = shard.replicas.iter().find(|replica| metadata.nodes[&replica.node].is_alive)?;
                 let acknowledged = shard.replicas.iter().map(|replica| (replica.id, has(replica.node))).collect();
                 let membership = GroupMembership {
                     term: 1,
@@ -45,114 +45,113 @@ impl ProblemsFixture {
                 };
                 (leader.node == node.id).then_some(report)
             });
-            self.health.record_replica_reports(node.id, led.collect());
+            self.liveness.record_replica_reports(node.id, led.collect());
         }
-        self.health.observe_metadata(&catalog, MS(at));
+        self.liveness.observe_metadata(&metadata, MS(at));
     }
 
     fn problems(&self, at: u64) -> Vec<(HealthProblemKind, String)> {
-        let problems = detect(&policy(), &self.log.state, &self.health, MS(at));
+        let problems = detect(&policy(), &self.log.state, &self.liveness, MS(at));
         problems.into_iter().map(|problem| (problem.kind, problem.message)).collect()
     }
 }
 
 #[test]
-fn a_cluster_at_rest_has_nothing_to_look_after() {
+fn a_healthy_cluster_has_no_problems() {
     assert_eq!(ProblemsFixture::placed().problems(60_000), []);
 }
 
 #[test]
-fn one_death_endangers_the_shards_and_the_next_one_stops_them() {
-    let mut case = ProblemsFixture::placed();
-    let shards = case.log.state.metadata().shards.len();
-    case.log.expect_ok(CoordinatorCommand::SetAlive(vec![(NodeId(102), false)]));
-    case.report(1_000, |_| 100);
-    let troubles = case.problems(1_000);
-    let count = |troubles: &[(HealthProblemKind, String)], wanted| {
-        troubles.iter().filter(|(trouble, _)| *trouble == wanted).count()
-    };
+fn one_failure_under_replicates_the_shards_and_a_second_stops_writes() {
+    let mut fixture = ProblemsFixture::placed();
+    let shards = fixture.log.state.metadata().shards.len();
+    fixture.log.expect_ok(CoordinatorCommand::SetAlive(vec![(NodeId(102), false)]));
+    fixture.report(1_000, |_| 100);
+    let problems = fixture.problems(1_000);
+    let count =
+        |problems: &[(HealthProblemKind, String)], wanted| problems.iter().filter(|(kind, _)| *kind == wanted).count();
     assert_eq!(
-        (count(&troubles, HealthProblemKind::UnderReplicated), count(&troubles, HealthProblemKind::MemberDown)),
+        (count(&problems, HealthProblemKind::UnderReplicated), count(&problems, HealthProblemKind::MemberDown)),
         (shards, 1),
-        "{troubles:?}"
+        "{problems:?}"
     );
-    assert!(troubles[0].1.contains("after one more death: node 102 is silent"), "{troubles:?}");
-    case.log.expect_ok(CoordinatorCommand::SetAlive(vec![(NodeId(103), false)]));
-    case.report(2_000, |_| 100);
-    let troubles = case.problems(2_000);
-    assert_eq!(count(&troubles, HealthProblemKind::NoWrites), shards, "{troubles:?}");
+    assert!(problems[0].1.contains("under-replicated: 2 of 3 replicas are healthy (node 102 is down)"), "{problems:?}");
+    fixture.log.expect_ok(CoordinatorCommand::SetAlive(vec![(NodeId(103), false)]));
+    fixture.report(2_000, |_| 100);
+    let problems = fixture.problems(2_000);
+    assert_eq!(count(&problems, HealthProblemKind::NoWrites), shards, "{problems:?}");
 }
 
 #[test]
-fn a_replica_that_never_catches_up_is_told_and_one_that_lags_for_a_moment_is_not() {
-    let mut case = ProblemsFixture::placed();
+fn lasting_lag_is_reported_and_brief_lag_is_not() {
+    let mut fixture = ProblemsFixture::placed();
     let stuck = |node| if node == NodeId(103) { 60 } else { 100 };
-    case.report(1_000, stuck);
-    assert_eq!(case.problems(1_500), []);
-    case.report(9_000, stuck);
-    let troubles = case.problems(9_000);
+    fixture.report(1_000, stuck);
+    assert_eq!(fixture.problems(1_500), []);
+    fixture.report(9_000, stuck);
+    let problems = fixture.problems(9_000);
     assert!(
-        troubles.iter().any(|(_, why)| why.contains("node 103 has lacked what its leader has for 8 s")),
-        "{troubles:?}"
+        problems.iter().any(|(_, why)| why.contains("node 103 has been lagging behind its leader for 8 s")),
+        "{problems:?}"
     );
-    assert!(troubles.iter().any(|(trouble, _)| *trouble == HealthProblemKind::UnderReplicated), "{troubles:?}");
-    case.report(10_000, |_| 100);
-    assert_eq!(case.problems(10_000), []);
+    assert!(problems.iter().any(|(kind, _)| *kind == HealthProblemKind::UnderReplicated), "{problems:?}");
+    fixture.report(10_000, |_| 100);
+    assert_eq!(fixture.problems(10_000), []);
 }
 
 #[test]
-fn a_node_with_an_old_copy_of_its_directory_loses_what_it_forgot_and_no_more_than_the_shards_can_spare() {
-    let mut case = ProblemsFixture::placed();
-    let catalog = case.log.state.metadata().clone();
-    let logs = |last: u64| catalog.shards.keys().map(|shard| (*shard, last)).collect::<Vec<_>>();
+fn stale_replicas_count_as_lost_unless_their_shard_needs_them_for_a_majority() {
+    let mut fixture = ProblemsFixture::placed();
+    let metadata = fixture.log.state.metadata().clone();
+    let logs = |last: u64| metadata.shards.keys().map(|shard| (*shard, last)).collect::<Vec<_>>();
     let (old, whole) = (NodeId(102), NodeId(103));
-    assert_eq!(case.health.detect_stale_replicas(&catalog, old, &logs(100)), (vec![], false), "it was only away");
-    let (found, is_open) = case.health.detect_stale_replicas(&catalog, old, &logs(99));
-    assert_eq!((found.len(), is_open), (catalog.shards.len(), false));
+    assert_eq!(fixture.liveness.detect_stale_replicas(&metadata, old, &logs(100)), (vec![], false), "it was only away");
+    let (found, is_open) = fixture.liveness.detect_stale_replicas(&metadata, old, &logs(99));
+    assert_eq!((found.len(), is_open), (metadata.shards.len(), false));
     let replica: ReplicaId = found[0].1;
-    assert!(case.health.is_lost(replica) && found[0].2 == 100);
+    assert!(fixture.liveness.is_lost(replica) && found[0].2 == 100);
     assert_eq!(
-        case.health.detect_stale_replicas(&catalog, whole, &logs(50)).0,
+        fixture.liveness.detect_stale_replicas(&metadata, whole, &logs(50)).0,
         [],
         "one of three is left: this one goes on as it is"
     );
-    let (found, is_open) = case.health.detect_stale_replicas(&catalog, old, &[]);
-    assert_eq!((found.len(), is_open), (catalog.shards.len(), false), "its logs are gone altogether");
+    let (found, is_open) = fixture.liveness.detect_stale_replicas(&metadata, old, &[]);
+    assert_eq!((found.len(), is_open), (metadata.shards.len(), false), "its logs are gone altogether");
 }
 
 #[test]
-fn a_replica_is_spared_once_its_shard_has_another_leader() {
-    let mut case = ProblemsFixture::placed();
-    let catalog = case.log.state.metadata().clone();
+fn a_stale_replica_is_reported_only_once_its_shard_has_a_leader() {
+    let mut fixture = ProblemsFixture::placed();
+    let metadata = fixture.log.state.metadata().clone();
     // What it led before it ended has no leader yet.
-    let led = catalog.shards.values().filter(|shard| shard.replicas[0].node == NodeId(101)).count();
-    case.health.record_replica_reports(NodeId(101), vec![]);
-    let (found, is_open) = case.health.detect_stale_replicas(&catalog, NodeId(101), &[]);
-    assert_eq!((found.len(), is_open), (catalog.shards.len() - led, led > 0));
+    let led = metadata.shards.values().filter(|shard| shard.replicas[0].node == NodeId(101)).count();
+    fixture.liveness.record_replica_reports(NodeId(101), vec![]);
+    let (found, is_open) = fixture.liveness.detect_stale_replicas(&metadata, NodeId(101), &[]);
+    assert_eq!((found.len(), is_open), (metadata.shards.len() - led, led > 0));
 }
 
 #[test]
-fn undeclared_types_are_told_until_somebody_declares_them() {
-    let mut case = ProblemsFixture::placed();
-    case.health.record_undeclared_types(NodeId(101), vec!["sniff".to_owned(), "view".to_owned()]);
-    case.health.record_undeclared_types(NodeId(102), vec!["sniff".to_owned()]);
-    let troubles = case.problems(1_000);
+fn undeclared_types_are_reported_until_they_are_declared() {
+    let mut fixture = ProblemsFixture::placed();
+    fixture.liveness.record_undeclared_types(NodeId(101), vec!["sniff".to_owned(), "view".to_owned()]);
+    fixture.liveness.record_undeclared_types(NodeId(102), vec!["sniff".to_owned()]);
+    let problems = fixture.problems(1_000);
     let is_told = |why: &str| why.contains(": \"sniff\"; declare") && why.contains("docent schema apply");
-    assert!(matches!(&troubles[..], [(HealthProblemKind::UndeclaredTypes, why)] if is_told(why)), "{troubles:?}");
-    let mut schema = Schema::clone(&case.log.state.metadata().schema);
+    assert!(matches!(&problems[..], [(HealthProblemKind::UndeclaredTypes, why)] if is_told(why)), "{problems:?}");
+    let mut schema = Schema::clone(&fixture.log.state.metadata().schema);
     schema.types.insert("sniff".to_owned(), EventType::new(FeedbackKind::Neutral, HidePolicy::Never));
-    case.log.expect_ok(CoordinatorCommand::SetSchema(schema));
-    assert_eq!(case.problems(2_000), []);
+    fixture.log.expect_ok(CoordinatorCommand::SetSchema(schema));
+    assert_eq!(fixture.problems(2_000), []);
 }
 
 #[test]
-fn a_node_at_one_of_its_limits_is_told_with_the_setting_until_it_says_otherwise() {
-    let mut case = ProblemsFixture::placed();
-    case.health.record_limits_reached(NodeId(102), vec!["gateway.connections_max".to_owned()]);
-    let troubles = case.problems(1_000);
+fn a_reached_limit_is_reported_by_setting_until_the_node_clears_it() {
+    let mut fixture = ProblemsFixture::placed();
+    fixture.liveness.record_limits_reached(NodeId(102), vec!["gateway.connections_max".to_owned()]);
+    let problems = fixture.problems(1_000);
     assert!(
-        matches!(&troubles[..], [(HealthProblemKind::AtLimit, why)] if why.contains("node 102 has reached gateway.connections_max"))
+        matches!(&problems[..], [(HealthProblemKind::AtLimit, why)] if why.contains("node 102 has reached gateway.connections_max"))
     );
-    case.health.record_limits_reached(NodeId(102), vec![]);
-    assert_eq!(case.problems(2_000), []);
+    fixture.liveness.record_limits_reached(NodeId(102), vec![]);
+    assert_eq!(fixture.problems(2_000), []);
 }

@@ -41,7 +41,7 @@ fn runtime() -> Runtime {
     tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap()
 }
 
-/// Timers that hold on two busy cores.
+/// Returns Raft timeouts that are long enough for a busy two-core machine.
 fn raft() -> docent_raft::RaftOptions {
     docent_raft::RaftOptions {
         heartbeat_interval_ms: 100,
@@ -89,7 +89,7 @@ impl CoordinatorTestCluster {
         self.processes[at] = Some(start_process(None, &self.settings[at]).unwrap());
     }
 
-    /// Ends a coordinator without a word: nothing is flushed, nothing handed over.
+    /// Kills a coordinator without flushing its state or transferring leadership.
     pub(crate) fn kill(&mut self, at: usize) {
         let CoordinatorProcess { runtime, coordinator } = self.processes[at].take().unwrap();
         runtime.shutdown_timeout(TEST_TIMEOUT);
@@ -114,11 +114,11 @@ impl CoordinatorTestCluster {
         self.poll("a leader", || self.running().find(|(_, c)| c.group().status().is_leader()).map(|(at, _)| at))
     }
 
-    /// Waits until every running coordinator's catalog is as wished, and gives one of them.
+    /// Waits until the metadata of every running coordinator satisfies the condition, and returns one copy.
     pub(crate) fn wait(&self, what: &str, is_there: impl Fn(&ClusterMetadata) -> bool) -> Arc<ClusterMetadata> {
         self.poll(what, || {
-            let catalogs: Vec<_> = self.running().map(|(_, c)| c.watch_metadata().borrow().clone()).collect();
-            catalogs.iter().all(|catalog| is_there(catalog)).then(|| catalogs[0].clone())
+            let all_metadata: Vec<_> = self.running().map(|(_, c)| c.watch_metadata().borrow().clone()).collect();
+            all_metadata.iter().all(|metadata| is_there(metadata)).then(|| all_metadata[0].clone())
         })
     }
 
@@ -146,7 +146,7 @@ impl CoordinatorTestCluster {
         codec::decode("a response", &answer)
     }
 
-    /// Asks whoever leads, as a member does: from one to the other until one takes it.
+    /// Sends a request to the leader, following hints and retrying as a member does.
     pub(crate) fn request(&self, request: &CoordinatorRequest) -> Result<CoordinatorResponse, Error> {
         let deadline = Deadline::after(TEST_TIMEOUT);
         let mut at = 0;
@@ -197,7 +197,7 @@ impl CoordinatorTestCluster {
         self.secret.cluster_id()
     }
 
-    /// Opens a catalog watch at one coordinator.
+    /// Opens a metadata watch at one coordinator.
     pub(crate) fn watch(&self, at: usize, after: u64) -> Result<ChunkStream, Error> {
         let (body, deadline) =
             (codec::encode(&WatchRequest { after_index: after }), Deadline::after(Duration::from_secs(5)));
@@ -205,12 +205,12 @@ impl CoordinatorTestCluster {
         self.runtime.block_on(self.client.fetch_address(addr, ServiceId::MetadataWatch, body, deadline))
     }
 
-    /// The next catalog of a watch; `None` when it broke or ended.
+    /// The next metadata of a watch; `None` when it broke or ended.
     pub(crate) fn next_metadata(&self, chunks: &mut ChunkStream) -> Option<ClusterMetadata> {
         let next = async { tokio::time::timeout(TEST_TIMEOUT, chunks.next()).await };
         let chunk: Option<Result<Bytes, Error>> =
             self.runtime.block_on(next).expect("a watch says something or breaks");
-        chunk?.ok().map(|bytes| codec::decode("a catalog", &bytes).unwrap())
+        chunk?.ok().map(|bytes| codec::decode("a metadata", &bytes).unwrap())
     }
 }
 

@@ -18,18 +18,19 @@ use std::collections::BTreeMap;
 fn default_settings(_: &mut CoordinatorSettings) {}
 
 #[test]
-fn three_coordinators_give_birth_to_one_cluster_and_keep_it() {
+fn three_coordinators_bootstrap_one_cluster_that_survives_a_leader_change() {
     let mut cluster = CoordinatorTestCluster::start(3, default_settings);
-    let born = cluster.wait("a birth", |catalog| catalog.cluster.is_some() && catalog.coordinators.len() == 3);
-    let identity = born.cluster.clone().unwrap();
+    let bootstrapped =
+        cluster.wait("the bootstrap", |metadata| metadata.cluster.is_some() && metadata.coordinators.len() == 3);
+    let identity = bootstrapped.cluster.clone().unwrap();
     assert_eq!(identity.id, cluster.cluster());
-    assert_eq!(born.coordinators.keys().map(|id| id.0).collect::<Vec<_>>(), [1, 2, 3]);
+    assert_eq!(bootstrapped.coordinators.keys().map(|id| id.0).collect::<Vec<_>>(), [1, 2, 3]);
     // Each drew a placement key of its own: another leader must not bring in its own.
     let first = cluster.leader();
     cluster.kill(first);
     cluster.leader();
     cluster.join(1);
-    let now = cluster.wait("a node", |catalog| catalog.nodes.len() == 1);
+    let now = cluster.wait("a node", |metadata| metadata.nodes.len() == 1);
     assert_eq!(now.cluster, Some(identity));
 }
 
@@ -58,7 +59,7 @@ fn a_join_is_idempotent_and_a_token_admits_one_node() {
 #[test]
 fn a_coordinator_that_does_not_lead_names_the_one_that_does() {
     let cluster = CoordinatorTestCluster::start(3, default_settings);
-    cluster.wait("a birth", |catalog| catalog.cluster.is_some());
+    cluster.wait("the bootstrap", |metadata| metadata.cluster.is_some());
     let leader = cluster.leader();
     let error = cluster.call_coordinator((leader + 1) % 3, &CoordinatorRequest::Rollback).unwrap_err();
     assert_eq!((error.kind, error.hint), (ErrorKind::NotLeader, Some(NodeId(leader as u64 + 1))));
@@ -76,36 +77,36 @@ fn a_coordinator_that_does_not_lead_names_the_one_that_does() {
 }
 
 #[test]
-fn a_killed_leader_takes_nothing_with_it_and_no_watch_goes_back() {
+fn killing_the_leader_loses_nothing_and_no_watch_goes_back() {
     let mut cluster = CoordinatorTestCluster::start(3, default_settings);
-    cluster.wait("a birth", |catalog| catalog.cluster.is_some());
+    cluster.wait("the bootstrap", |metadata| metadata.cluster.is_some());
     let leader = cluster.leader();
     let mut watch = cluster.watch(leader, 0).unwrap();
     let mut seen = vec![cluster.next_metadata(&mut watch).unwrap().index];
     let joined: Vec<NodeId> = (1..=3).map(|nonce| cluster.join(nonce)).collect();
-    let acked = cluster.wait("three nodes", |catalog| catalog.nodes.len() == 3).index;
+    let acked = cluster.wait("three nodes", |metadata| metadata.nodes.len() == 3).index;
     cluster.kill(leader);
-    while let Some(catalog) = cluster.next_metadata(&mut watch) {
-        seen.push(catalog.index);
+    while let Some(metadata) = cluster.next_metadata(&mut watch) {
+        seen.push(metadata.index);
     }
     // The watcher goes to another coordinator with what it has.
     let other = (leader + 1) % 3;
     let mut watch = cluster.watch(other, *seen.last().unwrap()).unwrap();
     seen.push(cluster.next_metadata(&mut watch).unwrap().index);
     let fourth = cluster.join(4);
-    let catalog = loop {
-        let catalog = cluster.next_metadata(&mut watch).unwrap();
-        seen.push(catalog.index);
-        if catalog.nodes.contains_key(&fourth) {
-            break catalog;
+    let metadata = loop {
+        let metadata = cluster.next_metadata(&mut watch).unwrap();
+        seen.push(metadata.index);
+        if metadata.nodes.contains_key(&fourth) {
+            break metadata;
         }
     };
     assert!(seen.is_sorted(), "{seen:?}");
-    assert!(catalog.index > acked);
-    assert_eq!(catalog.nodes.keys().copied().collect::<Vec<_>>(), [joined, vec![fourth]].concat());
+    assert!(metadata.index > acked);
+    assert_eq!(metadata.nodes.keys().copied().collect::<Vec<_>>(), [joined, vec![fourth]].concat());
     assert_eq!(fourth, NodeId(104), "no id is given twice");
     cluster.restart(leader);
-    cluster.wait("the killed one to catch up", |catalog| catalog.nodes.len() == 4);
+    cluster.wait("the killed one to catch up", |metadata| metadata.nodes.len() == 4);
 }
 
 #[test]
@@ -114,25 +115,25 @@ fn everything_is_there_after_all_were_killed_at_once() {
     for nonce in 1..=3 {
         cluster.join(nonce);
     }
-    let before = cluster.wait("the placement", |catalog| catalog.shards.len() == 12);
+    let before = cluster.wait("the placement", |metadata| metadata.shards.len() == 12);
     (0..3).for_each(|at| cluster.kill(at));
     (0..3).for_each(|at| cluster.restart(at));
-    let after = cluster.wait("the catalog", |catalog| catalog.index >= before.index);
+    let after = cluster.wait("the metadata", |metadata| metadata.index >= before.index);
     assert_eq!((&after.nodes, &after.shards, &after.cluster), (&before.nodes, &before.shards, &before.cluster));
     assert_eq!(cluster.join(2), NodeId(102));
     assert_eq!(cluster.join(4), NodeId(104));
 }
 
 #[test]
-fn an_orderly_end_hands_over_and_leaves_a_catalog_file() {
+fn a_graceful_shutdown_transfers_leadership_and_writes_the_metadata_file() {
     let mut cluster = CoordinatorTestCluster::start(3, default_settings);
     cluster.join(1);
     let leader = cluster.leader();
     cluster.stop(leader);
-    assert!(cluster.dir.path().join(format!("c{}/catalog.bin", leader + 1)).exists());
+    assert!(cluster.dir.path().join(format!("c{}/metadata.bin", leader + 1)).exists());
     assert_ne!(cluster.leader(), leader);
     cluster.restart(leader);
-    cluster.wait("the catalog", |catalog| catalog.nodes.len() == 1);
+    cluster.wait("the metadata", |metadata| metadata.nodes.len() == 1);
 }
 
 /// Reports and beats as a node does.
@@ -173,7 +174,7 @@ fn one_coordinator_takes_a_job_from_the_queue_to_a_live_version_and_back() {
     assert_eq!(too_early.kind, ErrorKind::Conflict);
     let nodes: Vec<FakeNode<'_>> =
         (1..=2).map(|nonce| FakeNode { cluster: &cluster, id: cluster.join(nonce) }).collect();
-    let placed = cluster.wait("the placement", |catalog| catalog.shards.len() == 12);
+    let placed = cluster.wait("the placement", |metadata| metadata.shards.len() == 12);
     assert!(placed.shards.values().all(|shard| shard.replicas.len() == 2), "as many replicas as there are nodes");
     let shards: Vec<ShardId> = placed.shards.keys().copied().collect();
 
@@ -183,19 +184,19 @@ fn one_coordinator_takes_a_job_from_the_queue_to_a_live_version_and_back() {
         else {
             panic!("no job")
         };
-        cluster.wait("a driver", |catalog| catalog.jobs[&job.id].state == JobState::Running);
+        cluster.wait("a driver", |metadata| metadata.jobs[&job.id].state == JobState::Running);
         let failed = JobUpdate::Failed { error: "lost a worker".into(), is_retryable: true };
         nodes[0].report(job.id, 1, failed).unwrap();
-        cluster.wait("another attempt", |catalog| catalog.jobs[&job.id].epoch == 2);
+        cluster.wait("another attempt", |metadata| metadata.jobs[&job.id].epoch == 2);
         let zombie = nodes[0].report(job.id, 1, JobUpdate::Finished(trained())).unwrap_err();
         assert_eq!(zombie.kind, ErrorKind::Conflict);
         nodes[0].report(job.id, 2, JobUpdate::Finished(trained())).unwrap();
         nodes[0].report(job.id, 2, JobUpdate::Finished(trained())).unwrap();
         nodes[0].staged(version, shards.clone());
-        let half = cluster.wait("the version", |catalog| catalog.models.contains_key(&version));
+        let half = cluster.wait("the version", |metadata| metadata.models.contains_key(&version));
         assert_eq!(half.models[&version].state, ModelState::Validated, "node 102 has not staged it");
         nodes[1].staged(version, shards.clone());
-        cluster.wait("the activation", |catalog| catalog.live.is_some_and(|live| live.version == version));
+        cluster.wait("the activation", |metadata| metadata.live.is_some_and(|live| live.version == version));
     }
     let CoordinatorResponse::Activated(back) = cluster.request(&CoordinatorRequest::Rollback).unwrap() else {
         panic!("no rollback")
@@ -205,27 +206,27 @@ fn one_coordinator_takes_a_job_from_the_queue_to_a_live_version_and_back() {
 }
 
 #[test]
-fn a_silent_member_is_told_and_a_word_revives_it() {
+fn a_member_without_heartbeats_is_marked_down_and_a_heartbeat_revives_it() {
     let mut cluster = CoordinatorTestCluster::start(3, |settings| {
         settings.node_timeout_ms = 1_500;
         settings.expect_nodes = 1;
     });
     let node = cluster.join(1);
-    cluster.wait("silence", |catalog| catalog.nodes.get(&node).is_some_and(|node| !node.is_alive));
+    cluster.wait("silence", |metadata| metadata.nodes.get(&node).is_some_and(|node| !node.is_alive));
     cluster.send_heartbeat(node);
-    cluster.wait("a word", |catalog| catalog.nodes[&node].is_alive);
+    cluster.wait("a word", |metadata| metadata.nodes[&node].is_alive);
     assert!(cluster.wait("everybody", |_| true).coordinators.values().all(|member| member.is_alive));
     let follower = (cluster.leader() + 1) % 3;
     cluster.kill(follower);
     let id = NodeId(follower as u64 + 1);
-    cluster.wait("a dead coordinator", |catalog| !catalog.coordinators[&id].is_alive);
+    cluster.wait("a dead coordinator", |metadata| !metadata.coordinators[&id].is_alive);
     let stranger = CoordinatorRequest::Heartbeat(Heartbeat { node: NodeId(150), ..Heartbeat::default() });
     assert_eq!(cluster.request(&stranger).unwrap_err().kind, ErrorKind::NotFound);
 }
 
-/// Each of them looks at the catalog and at what the leader has heard, and so does the loop that plans.
+/// These requests and the planning loop all take both of the leader's locks.
 #[test]
-fn members_that_ask_all_at_once_never_stop_a_coordinator() {
+fn concurrent_requests_never_deadlock_a_coordinator() {
     let cluster = &CoordinatorTestCluster::start(1, |settings| settings.reconcile_interval_ms = 1);
     let node = cluster.join(1);
     let returned = CoordinatorRequest::CheckReplicaLogs { node, logs: Vec::new() };
@@ -262,5 +263,5 @@ fn a_start_that_cannot_work_says_what_to_change() {
     assert_eq!(field, "secret_file");
     assert!(message.contains("/nonexistent/secret"), "{message}");
     cluster.restart(0);
-    cluster.wait("the cluster", |catalog| catalog.cluster.is_some());
+    cluster.wait("the cluster", |metadata| metadata.cluster.is_some());
 }

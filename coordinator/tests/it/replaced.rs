@@ -54,24 +54,24 @@ impl CoordinatorTestCluster {
 fn an_acknowledged_change_outlives_an_emptied_coordinator_while_another_one_is_down() {
     let mut cluster = CoordinatorTestCluster::start(3, default_settings);
     assert_eq!(cluster.join(1), NodeId(101));
-    cluster.wait("the node", |catalog| catalog.nodes.len() == 1);
-    // What comes now, the first coordinator does not hear of.
+    cluster.wait("the node", |metadata| metadata.nodes.len() == 1);
+    // The first coordinator misses the next change.
     cluster.kill(0);
     assert_eq!(cluster.join(2), NodeId(102));
-    cluster.wait("the second node", |catalog| catalog.nodes.len() == 2);
+    cluster.wait("the second node", |metadata| metadata.nodes.len() == 2);
     cluster.kill(1);
     cluster.kill(2);
     cluster.wipe(2);
     cluster.restart(0);
     cluster.restart(2);
-    // The two would be a majority, if the empty one were what it was.
+    // These two would form a majority if the empty one still counted as its old replica.
     std::thread::sleep(ELECTION_WAIT);
     let outcome = cluster.call_coordinator(0, &CoordinatorRequest::Join(cluster.join_request(3)));
     assert!(outcome.is_err(), "nobody knows of node 102, and {outcome:?} was admitted");
     cluster.restart(1);
     cluster.wait_voters();
-    let catalog = cluster.wait("everything", |catalog| catalog.nodes.len() == 2);
-    assert!(catalog.nodes.contains_key(&NodeId(102)));
+    let metadata = cluster.wait("everything", |metadata| metadata.nodes.len() == 2);
+    assert!(metadata.nodes.contains_key(&NodeId(102)));
     assert_eq!(cluster.join(4), NodeId(103), "no id is given twice");
 }
 
@@ -90,14 +90,14 @@ fn a_coordinator_is_replaced_by_one_on_an_empty_directory() {
     // It counts: with it and one of the others the cluster goes on.
     cluster.kill((leader + 1) % 3);
     cluster.join(2);
-    cluster.wait("the second node", |catalog| catalog.nodes.len() == 2);
+    cluster.wait("the second node", |metadata| metadata.nodes.len() == 2);
 }
 
 #[test]
-fn a_coordinator_on_an_old_copy_of_its_directory_begins_anew() {
+fn a_coordinator_with_a_stale_directory_rejoins_as_a_new_replica() {
     let mut cluster = CoordinatorTestCluster::start(3, default_settings);
     cluster.join(1);
-    cluster.wait("the node", |catalog| catalog.nodes.len() == 1);
+    cluster.wait("the node", |metadata| metadata.nodes.len() == 1);
     let (follower, saved) = ((cluster.leader() + 1) % 3, cluster.dir.path().join("saved"));
     let dir = cluster.settings[follower].data_dir.clone();
     cluster.stop(follower);
@@ -107,11 +107,11 @@ fn a_coordinator_on_an_old_copy_of_its_directory_begins_anew() {
     for nonce in 2..=4 {
         cluster.join(nonce);
     }
-    cluster.wait("the others", |catalog| catalog.nodes.len() == 4);
+    cluster.wait("the others", |metadata| metadata.nodes.len() == 4);
     cluster.stop(follower);
     cluster.restart(follower);
     assert_eq!(cluster.replica(follower), before, "a restart is no reason");
-    cluster.wait("it to catch up", |catalog| catalog.nodes.len() == 4);
+    cluster.wait("it to catch up", |metadata| metadata.nodes.len() == 4);
     cluster.kill(follower);
     cluster.wipe(follower);
     copy(&saved, &dir);
@@ -119,14 +119,14 @@ fn a_coordinator_on_an_old_copy_of_its_directory_begins_anew() {
     cluster.restart(follower);
     assert_ne!(cluster.replica(follower), before, "it has forgotten what it had acknowledged");
     cluster.wait_voters();
-    cluster.wait("everything", |catalog| catalog.nodes.len() == 4);
+    cluster.wait("everything", |metadata| metadata.nodes.len() == 4);
 }
 
 #[test]
-fn the_last_coordinator_with_a_catalog_can_go_on_alone_and_fills_the_others() {
+fn the_last_coordinator_with_metadata_can_recover_alone_and_replicate_to_the_others() {
     let mut cluster = CoordinatorTestCluster::start(3, default_settings);
     let node = cluster.join(1);
-    cluster.wait("the node", |catalog| catalog.nodes.contains_key(&node));
+    cluster.wait("the node", |metadata| metadata.nodes.contains_key(&node));
     cluster.wait_voters();
     let recover = |cluster: &CoordinatorTestCluster, at: usize| {
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
@@ -143,7 +143,7 @@ fn the_last_coordinator_with_a_catalog_can_go_on_alone_and_fills_the_others() {
     recover(&cluster, 0).unwrap();
     (0..3).for_each(|at| cluster.restart(at));
     cluster.wait_voters();
-    cluster.wait("the catalog", |catalog| catalog.nodes.contains_key(&node));
+    cluster.wait("the metadata", |metadata| metadata.nodes.contains_key(&node));
     assert_ne!(cluster.join(2), node);
     let Ok(CoordinatorResponse::Problems(problems)) = cluster.request(&CoordinatorRequest::ListProblems) else {
         panic!("no answer")
@@ -166,5 +166,5 @@ fn one_coordinator_becomes_three() {
     cluster.settings[0].coordinators = all;
     (0..3).for_each(|at| cluster.restart(at));
     cluster.wait_voters();
-    cluster.wait("the catalog", |catalog| catalog.nodes.contains_key(&node) && catalog.coordinators.len() == 3);
+    cluster.wait("the metadata", |metadata| metadata.nodes.contains_key(&node) && metadata.coordinators.len() == 3);
 }

@@ -111,7 +111,7 @@ impl ClusterObserver {
             let word = step.chars().take_while(char::is_ascii_alphabetic).collect();
             self.last_steps.insert(shard.to_owned(), word);
         }
-        if line.contains("a replica moves")
+        if line.contains("starting a replica move")
             && let Some(shard) = log_field(line, "shard=")
         {
             self.last_steps.remove(shard);

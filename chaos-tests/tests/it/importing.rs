@@ -93,7 +93,7 @@ const FORMS: &[ImportCase] = &[
             ("user_artists.dat", b"userID\tartistID\tweight\n2\t51\t13883\n"),
         ],
         commands: "",
-        says: &["nothing in it is the time"],
+        says: &["no timestamp found"],
         event: ("2", "51", "listen", None, 0),
     },
     ImportCase {
@@ -130,7 +130,7 @@ const FORMS: &[ImportCase] = &[
             ("anime.inter", b"user_id:token\titem_id:token\trating:float\n73516\t32281\t-1\n"),
         ],
         commands: "",
-        says: &["value is rating:float", "nothing in it is the time"],
+        says: &["value is rating:float", "no timestamp found"],
         event: ("73516", "32281", "rating", Some(-1.0), 0),
     },
     ImportCase {
@@ -186,7 +186,7 @@ const TROUBLES: &[ImportCase] = &[
         name: "a corrected file adds what was corrected and no more",
         files: &[("events.csv", b"user_id,item_id,timestamp\nfa1,fx,2026-01-01\nfa2,fx,2026-01-02\nfa3,fx,not yet\n")],
         commands: "docent import csv events.csv --max-errors 1; sed 's/not yet/2026-01-03/' events.csv > corrected.csv; docent import csv corrected.csv",
-        says: &["corrected.csv ┆ events ┆ 1 ┆ 2", "events.csv: nothing in it is the type: events are of type interaction"],
+        says: &["corrected.csv ┆ events ┆ 1 ┆ 2", "events.csv: no event type found: events are of type interaction"],
         event: ("fa3", "fx", "interaction", None, 1_767_398_400_000),
     },
     ImportCase {

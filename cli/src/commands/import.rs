@@ -162,10 +162,10 @@ enum ImportCommand {
     Generated(DatasetSizeFlags),
 }
 
-/// As the register of imports shows it.
+/// Formats the command and its files as the import registry records them.
 impl fmt::Display for ImportCommand {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (form, files) = match self {
+        let (name, files) = match self {
             ImportCommand::All { dir } => ("all", std::slice::from_ref(dir)),
             ImportCommand::Dataset { name, dir, .. } => (name.as_deref().unwrap_or("dataset"), dir.as_slice()),
             ImportCommand::Movielens { dir } => ("movielens", std::slice::from_ref(dir)),
@@ -179,7 +179,7 @@ impl fmt::Display for ImportCommand {
         if matches!(self, ImportCommand::Dataset { .. }) {
             f.write_str("dataset ")?;
         }
-        f.write_str(form)?;
+        f.write_str(name)?;
         files.iter().try_for_each(|file| write!(f, " {}", file.display()))
     }
 }
@@ -270,7 +270,7 @@ struct TextFlags {
 }
 
 impl TextFlags {
-    /// All of them before the first is read: one that is missing must not leave half an import.
+    /// Opens all files before any is read, so that a missing one cannot leave a partial import.
     fn open_files(&self, paths: &[PathBuf], report: &mut ImportReport) -> Result<Vec<InputFile>> {
         let found = folders::find_files(paths)?;
         report.add_plan_notes(found.notes);
@@ -299,15 +299,12 @@ struct EventFlags {
 
 impl EventFlags {
     fn defaults(&self, text: &TextFlags) -> Result<EventDefaults> {
-        let times = text.timestamp_parser();
-        let parse = |text: &String| times.parse(text).map_err(|why| CliError::usage(format!("--timestamp: {why}")));
+        let timestamp_parser = text.timestamp_parser();
+        let parse = |text: &String| {
+            timestamp_parser.parse(text).map_err(|reason| CliError::usage(format!("--timestamp: {reason}")))
+        };
         let timestamp_ms = self.timestamp.as_ref().map(parse).transpose()?;
-        Ok(EventDefaults {
-            timestamp_ms,
-            timestamp_parser: times,
-            unrated: self.unrated,
-            ..event_defaults(&self.event_type)
-        })
+        Ok(EventDefaults { timestamp_ms, timestamp_parser, unrated: self.unrated, ..event_defaults(&self.event_type) })
     }
 }
 
@@ -348,18 +345,18 @@ impl DelimitedFileFlags {
     }
 }
 
-/// More is a mistake.
+/// A longer delimiter is almost certainly a mistake.
 const MAX_DELIMITER_BYTES: usize = 16;
 
-/// Imports a source; prints the summary.
-pub async fn run(shared: &GlobalFlags, args: &ImportArgs) -> Result<()> {
+/// Runs the import and prints its summary.
+pub async fn run(global: &GlobalFlags, args: &ImportArgs) -> Result<()> {
     for (flag, value, max) in [("--batch", args.batch, MAX_BATCH_SIZE), ("--parallel", args.parallel, 64)] {
         if !(1..=max).contains(&value) {
             return Err(CliError::usage(format!("{flag} {value}: must be 1 to {max}")));
         }
     }
-    if let ImportCommand::Dataset { name: None, definitions: forms, .. } = &args.source {
-        println!("{}", format_dataset_list(&load_dataset_definitions(forms.as_deref())?));
+    if let ImportCommand::Dataset { name: None, definitions, .. } = &args.source {
+        println!("{}", format_dataset_list(&load_dataset_definitions(definitions.as_deref())?));
         return Ok(());
     }
     let options = PipelineOptions {
@@ -367,9 +364,10 @@ pub async fn run(shared: &GlobalFlags, args: &ImportArgs) -> Result<()> {
         max_concurrent_batches: args.parallel,
         retry_timeout: Duration::from_secs(args.retry_timeout),
     };
-    let cluster = shared.cluster_client()?;
-    let (restore_deleted, is_dry_run) = (args.restore_deleted, args.dry_run);
-    let to = ImportTarget {
+    let cluster = global.cluster_client()?;
+    let restore_deleted = args.restore_deleted;
+    let is_dry_run = args.dry_run;
+    let target = ImportTarget {
         restore_deleted,
         replace: args.replace,
         is_dry_run,
@@ -391,7 +389,7 @@ pub async fn run(shared: &GlobalFlags, args: &ImportArgs) -> Result<()> {
             CliError::usage(format!("there is no import of \"{}\" left to undo", args.source))
                 .with_hint("find it with `docent imports list`, and run `docent imports undo NUMBER`")
         })?;
-        return undo::run(&cluster, earlier.number, Some(&earlier), is_dry_run, shared.output).await;
+        return undo::run(&cluster, earlier.number, Some(&earlier), is_dry_run, global.output).await;
     }
     let mut report = ImportReport::new(args.max_errors, args.rejects.as_deref(), is_dry_run)?;
     if args.undo {
@@ -404,124 +402,110 @@ pub async fn run(shared: &GlobalFlags, args: &ImportArgs) -> Result<()> {
         report = report.for_undo();
     }
     let entry = (!args.undo && !is_dry_run).then(|| ActiveImport::new(&cluster, &args.source.to_string()));
-    let fed =
-        import_source(&args.source, &ImportTarget { registry_entry: entry.as_ref(), ..to }, options, &mut report).await;
+    let result =
+        import_source(&args.source, &ImportTarget { registry_entry: entry.as_ref(), ..target }, options, &mut report)
+            .await;
     let import = match &entry {
-        Some(entry) => entry.finish(&report, fed.is_ok()).await,
+        Some(entry) => entry.finish(&report, result.is_ok()).await,
         None => None,
     };
-    fed?;
-    report.with_import_number(import).finish(shared.output)
+    result?;
+    report.with_import_number(import).finish(global.output)
 }
 
 async fn import_source(
     source: &ImportCommand,
-    to: &ImportTarget<'_>,
+    target: &ImportTarget<'_>,
     options: PipelineOptions,
     report: &mut ImportReport,
 ) -> Result<()> {
     match source {
-        ImportCommand::All { dir } => import_full_export(to, dir, options, report).await?,
-        ImportCommand::Movielens { dir } => import_movielens(to, dir, options, report).await?,
-        ImportCommand::Generated(size) => import_generated(to, size.build_dataset()?, options, report).await?,
-        ImportCommand::Dataset { name, dir, definitions: forms } => {
+        ImportCommand::All { dir } => import_full_export(target, dir, options, report).await?,
+        ImportCommand::Movielens { dir } => import_movielens(target, dir, options, report).await?,
+        ImportCommand::Generated(size) => import_generated(target, size.build_dataset()?, options, report).await?,
+        ImportCommand::Dataset { name, dir, definitions } => {
             let (Some(name), Some(dir)) = (name, dir) else {
-                return Err(CliError::usage("which directory? docent import dataset NAME DIR"));
+                return Err(CliError::usage("the directory is missing: run `docent import dataset NAME DIR`"));
             };
-            import_dataset((name, dir, forms.as_deref()), to, options, report).await?;
+            import_dataset(name, dir, definitions.as_deref(), target, options, report).await?;
         }
-        ImportCommand::Csv { files, form, context, item_separator: several, item_suffixes: endings, events } => {
-            let several = MultiItemFormat { separator: several.clone(), item_suffixes: endings.clone() };
-            let dialect = CsvDialect { multi_item: several, ..form.dialect(context)? };
+        ImportCommand::Csv { files, form, context, item_separator, item_suffixes, events } => {
+            let multi_item =
+                MultiItemFormat { separator: item_separator.clone(), item_suffixes: item_suffixes.clone() };
+            let dialect = CsvDialect { multi_item, ..form.dialect(context)? };
             let inputs = form.text.open_files(files, report)?;
             if let Some(input) = inputs.iter().find(|input| input.is_parquet()) {
                 return Err(CliError::usage(format!("{} is a parquet file", input.name()))
                     .with_hint("import it with `docent import jsonl`: its columns are read as keys"));
             }
             for input in inputs {
-                import_events(
-                    CsvEventSource::open(input, &dialect, events.defaults(&form.text)?)?,
-                    to,
+                let source = CsvEventSource::open(input, &dialect, events.defaults(&form.text)?)?;
+                import_events(source, target, options, report).await?;
+            }
+        }
+        ImportCommand::Adjacency { files, text, events } => {
+            for input in text.open_files(files, report)? {
+                let source = AdjacencyEventSource::open(input, events.defaults(text)?)?;
+                import_events(source, target, options, report).await?;
+            }
+        }
+        ImportCommand::Jsonl { files, map, text, events } => {
+            for input in text.open_files(files, report)? {
+                let source = JsonlEventSource::open(input, map, events.defaults(text)?)?;
+                import_events(source, target, options, report).await?;
+            }
+        }
+        ImportCommand::Users { files, form } => {
+            let read_options = form.read_options()?;
+            for input in form.text.open_files(files, report)? {
+                let open = if is_jsonl(&input) { entities::open_users_jsonl } else { entities::open_users_csv };
+                import_entities(
+                    "users",
+                    open(input, &read_options)?,
+                    &read_options.timestamp_parser,
+                    target,
                     options,
                     report,
                 )
                 .await?;
             }
         }
-        ImportCommand::Adjacency { files, text, events } => {
-            for input in text.open_files(files, report)? {
-                let source = AdjacencyEventSource::open(input, events.defaults(text)?)?;
-                import_events(source, to, options, report).await?;
-            }
-        }
-        ImportCommand::Jsonl { files, map, text, events } => {
-            for input in text.open_files(files, report)? {
-                let source = JsonlEventSource::open(input, map, events.defaults(text)?)?;
-                import_events(source, to, options, report).await?;
-            }
-        }
-        ImportCommand::Users { files, form } => {
-            let reading = form.read_options()?;
-            for input in form.text.open_files(files, report)? {
-                let open = if is_jsonl(&input) { entities::open_users_jsonl } else { entities::open_users_csv };
-                import_entities("users", open(input, &reading)?, &reading.timestamp_parser, to, options, report)
-                    .await?;
-            }
-        }
-        ImportCommand::Items { files, form } => import_items(files, form, to, options, report).await?,
+        ImportCommand::Items { files, form } => import_items(files, form, target, options, report).await?,
     }
     Ok(())
 }
 
-/// Imports items; tables with a line a property belong together.
+/// Imports items. Property tables are imported last and together, because one item's properties may span several files.
 async fn import_items(
     files: &[PathBuf],
     form: &DelimitedFileFlags,
-    to: &ImportTarget<'_>,
+    target: &ImportTarget<'_>,
     options: PipelineOptions,
     report: &mut ImportReport,
 ) -> Result<()> {
-    let (reading, mut tables) = (form.read_options()?, Vec::new());
+    let read_options = form.read_options()?;
+    let timestamp_parser = &read_options.timestamp_parser;
+    let mut property_tables = Vec::new();
     for input in form.text.open_files(files, report)? {
-        if is_jsonl(&input) {
-            import_entities(
-                "items",
-                entities::open_items_jsonl(input, &reading)?,
-                &reading.timestamp_parser,
-                to,
-                options,
-                report,
-            )
-            .await?;
-        } else if let Some(columns) = PropertyTableSource::detect_columns(&input, &reading)? {
-            tables.push((input, columns));
+        let source = if is_jsonl(&input) {
+            entities::open_items_jsonl(input, &read_options)?
+        } else if let Some(columns) = PropertyTableSource::detect_columns(&input, &read_options)? {
+            property_tables.push((input, columns));
+            continue;
         } else {
-            import_entities(
-                "items",
-                entities::open_items_csv(input, &reading)?,
-                &reading.timestamp_parser,
-                to,
-                options,
-                report,
-            )
-            .await?;
-        }
+            entities::open_items_csv(input, &read_options)?
+        };
+        import_entities("items", source, timestamp_parser, target, options, report).await?;
     }
-    if !tables.is_empty() {
-        import_entities(
-            "items",
-            PropertyTableSource::new(tables, reading.clone()),
-            &reading.timestamp_parser,
-            to,
-            options,
-            report,
-        )
-        .await?;
+
+    if !property_tables.is_empty() {
+        let source = PropertyTableSource::new(property_tables, read_options.clone());
+        import_entities("items", source, timestamp_parser, target, options, report).await?;
     }
     Ok(())
 }
 
-/// One import of a data set's table, as on a command line of its own.
+/// The arguments that a dataset definition gives for a group of files, parsed like a command line.
 #[derive(Debug, clap::Parser)]
 #[command(name = "docent import", no_binary_name = true)]
 struct DatasetImportStep {
@@ -540,58 +524,60 @@ fn load_dataset_definitions(custom_file: Option<&Path>) -> Result<BTreeMap<Strin
 }
 
 /// Lists the data sets with their descriptions, one per line.
-fn format_dataset_list(known: &BTreeMap<String, DatasetDefinition>) -> String {
-    known.iter().map(|(name, set)| format!("{name:<16}{}", set.about)).collect::<Vec<_>>().join("\n")
+fn format_dataset_list(known_datasets: &BTreeMap<String, DatasetDefinition>) -> String {
+    known_datasets.iter().map(|(name, dataset)| format!("{name:<16}{}", dataset.about)).collect::<Vec<_>>().join("\n")
 }
 
 /// Imports the files of a known data set.
 async fn import_dataset(
-    (name, dir, forms): (&str, &Path, Option<&Path>),
-    to: &ImportTarget<'_>,
+    name: &str,
+    dir: &Path,
+    definitions: Option<&Path>,
+    target: &ImportTarget<'_>,
     options: PipelineOptions,
     report: &mut ImportReport,
 ) -> Result<()> {
-    let known = load_dataset_definitions(forms)?;
-    let set = known.get(name).ok_or_else(|| {
+    let known_datasets = load_dataset_definitions(definitions)?;
+    let dataset = known_datasets.get(name).ok_or_else(|| {
         CliError::usage(format!("unknown data set {name:?}"))
-            .with_hint(format!("there are {}", known.keys().cloned().collect::<Vec<_>>().join(", ")))
+            .with_hint(format!("there are {}", known_datasets.keys().cloned().collect::<Vec<_>>().join(", ")))
     })?;
-    let (files, rest) = set.find_files(dir)?;
-    report.add_plan_notes(rest);
-    // All of them before the first is read: a mistake in the table must not leave half an import.
+    let (files, notes) = dataset.find_files(dir)?;
+    report.add_plan_notes(notes);
+    // Parse all steps first, so that a mistake in the definition cannot leave a partial import.
     let steps: Vec<(String, ImportCommand)> = files.into_iter().map(parse_dataset_step).collect::<Result<_>>()?;
     for (names, source) in steps {
-        if to.is_undo && !has_events(&source) {
+        if target.is_undo && !has_events(&source) {
             report.add_plan_notes(vec![format!(
                 "{names}: only events are taken back; `docent imports undo NUMBER` also reverts items"
             )]);
             continue;
         }
-        Box::pin(import_source(&source, to, options, report)).await?;
+        Box::pin(import_source(&source, target, options, report)).await?;
     }
     Ok(())
 }
 
-/// Returns the file names and the parsed [`Source`] for one group of a data set's files.
+/// Returns the file names and the parsed command for one group of a dataset's files.
 fn parse_dataset_step(
     datasets::DatasetFileGroup { paths, import_args: read }: datasets::DatasetFileGroup,
 ) -> Result<(String, ImportCommand)> {
     let names = paths.iter().map(|path| path.display().to_string()).collect::<Vec<_>>().join(", ");
-    let words = read.iter().map(OsString::from).chain(["--".into()]).chain(paths.into_iter().map(OsString::from));
-    let wrong = |why: &str| CliError::usage(format!("{names} cannot be read with {read:?}: {why}"));
+    let args = read.iter().map(OsString::from).chain(["--".into()]).chain(paths.into_iter().map(OsString::from));
+    let invalid = |reason: &str| CliError::usage(format!("{names} cannot be read with {read:?}: {reason}"));
     let DatasetImportStep { source } =
-        DatasetImportStep::try_parse_from(words).map_err(|error| wrong(error.to_string().trim()))?;
+        DatasetImportStep::try_parse_from(args).map_err(|error| invalid(error.to_string().trim()))?;
     match source {
         ImportCommand::Csv { .. }
         | ImportCommand::Adjacency { .. }
         | ImportCommand::Jsonl { .. }
         | ImportCommand::Users { .. }
         | ImportCommand::Items { .. } => Ok((names, source)),
-        _ => Err(wrong("only csv, adjacency, jsonl, users and items read a file")),
+        _ => Err(invalid("only csv, adjacency, jsonl, users and items read a file")),
     }
 }
 
-/// Whether a source can be taken back.
+/// Returns true if the source is a file of events, which `--undo` can remove by reading it again.
 fn has_events(source: &ImportCommand) -> bool {
     matches!(
         source,
@@ -602,25 +588,25 @@ fn has_events(source: &ImportCommand) -> bool {
     )
 }
 
-/// Imports events, and tells first what they mean to the cluster.
+/// Previews how the cluster will interpret the events, then imports them.
 async fn import_events<S>(
     source: S,
-    to: &ImportTarget<'_>,
+    target: &ImportTarget<'_>,
     options: PipelineOptions,
     report: &mut ImportReport,
 ) -> Result<()>
 where
     S: row::ImportSource<Record = Event> + 'static,
 {
-    let source = preview_events(source, to.cluster, to.is_dry_run || to.is_undo).await?;
-    pipeline::run("events", source, to, options, report).await
+    let source = preview_events(source, target.cluster, target.is_dry_run || target.is_undo).await?;
+    pipeline::run("events", source, target, options, report).await
 }
 
 async fn import_entities<T, S>(
-    what: &'static str,
+    kind: &'static str,
     source: S,
-    times: &TimestampParser,
-    to: &ImportTarget<'_>,
+    timestamp_parser: &TimestampParser,
+    target: &ImportTarget<'_>,
     options: PipelineOptions,
     report: &mut ImportReport,
 ) -> Result<()>
@@ -629,82 +615,85 @@ where
     S: row::ImportSource<Record = EntityUpdate<T>> + 'static,
     for<'a> ImportTarget<'a>: BatchSender<EntityUpdate<T>>,
 {
-    let mut source = preview_attributes(source, times, to.cluster, to.is_dry_run).await?;
-    source.add_plan_note(if to.replace {
+    let mut source = preview_attributes(source, timestamp_parser, target.cluster, target.is_dry_run).await?;
+    source.add_plan_note(if target.replace {
         "--replace: stored fields that the file does not have are removed"
     } else {
         "fields that the file lacks are kept unless --replace is given; an empty cell or a null removes a value"
     });
-    pipeline::run(what, source, to, options, report).await
+    pipeline::run(kind, source, target, options, report).await
 }
 
-/// Whether a file is read as JSON objects.
+/// Returns true if a file is read as JSON objects.
 fn is_jsonl(input: &InputFile) -> bool {
     input.is_parquet() || folders::is_json_lines(input.path())
 }
 
-/// Imports an export of everything. Users come first, so that nobody is collected or answered against their will for a moment, and what is taken
-/// down is so when it comes in.
+/// Imports the output of `docent export all`.
+///
+/// Users and items come before events, so that opt-outs and take-downs are in force by the time events arrive.
 async fn import_full_export(
-    to: &ImportTarget<'_>,
+    target: &ImportTarget<'_>,
     dir: &Path,
     options: PipelineOptions,
     report: &mut ImportReport,
 ) -> Result<()> {
     let open = |name: &str| {
-        InputFile::open_or_empty(&dir.join(name)).map_err(|failure| {
-            failure.with_hint("name a directory that `docent export all` has finished; nothing was sent")
+        InputFile::open_or_empty(&dir.join(name)).map_err(|error| {
+            error.with_hint("name a directory that `docent export all` has finished; nothing was sent")
         })
     };
-    let (users, items, events) = (open(export::USERS_FILE)?, open(export::ITEMS_FILE)?, open(export::EVENTS_FILE)?);
+    let users = open(export::USERS_FILE)?;
+    let items = open(export::ITEMS_FILE)?;
+    let events = open(export::EVENTS_FILE)?;
     let saved_schedules = schedules::read_file(&dir.join(export::SCHEDULES_FILE))?;
-    import_schema(to, &dir.join(export::SCHEMA_FILE), report).await?;
+    import_schema(target, &dir.join(export::SCHEMA_FILE), report).await?;
     let file = dir.join(export::SCENARIOS_FILE);
-    if file.exists() && !to.is_dry_run {
+    if file.exists() && !target.is_dry_run {
         let text = crate::settings_file::read(&file)?;
-        scenarios::restore(to.cluster, &file, &text).await?;
+        scenarios::restore(target.cluster, &file, &text).await?;
     }
-    import_erasures(to, &dir.join(export::ERASURES_FILE), report).await?;
-    let reading = EntityReadOptions::default();
-    let to = &ImportTarget { is_export: true, ..*to };
-    pipeline::run("users", entities::open_users_jsonl(users, &reading)?, to, options, report).await?;
-    pipeline::run("items", entities::open_items_jsonl(items, &reading)?, to, options, report).await?;
-    // As an export writes them.
-    let times = TimestampParser { unit: TimestampUnit::Ms, ..TimestampParser::default() };
-    let events = JsonlEventSource::open(events, &[], EventDefaults { timestamp_parser: times, ..event_defaults("") })?;
-    // Its own schema says what they mean: no scale is guessed.
-    pipeline::run("events", events, to, options, report).await?;
-    if !to.is_dry_run {
-        report.add_plan_notes(schedules::restore(to.cluster, saved_schedules).await?);
+    import_erasures(target, &dir.join(export::ERASURES_FILE), report).await?;
+    let read_options = EntityReadOptions::default();
+    let target = &ImportTarget { is_export: true, ..*target };
+    pipeline::run("users", entities::open_users_jsonl(users, &read_options)?, target, options, report).await?;
+    pipeline::run("items", entities::open_items_jsonl(items, &read_options)?, target, options, report).await?;
+    // An export writes milliseconds, so the unit must not be guessed.
+    let timestamp_parser = TimestampParser { unit: TimestampUnit::Ms, ..TimestampParser::default() };
+    let events = JsonlEventSource::open(events, &[], EventDefaults { timestamp_parser, ..event_defaults("") })?;
+    // The export's schema already describes its events, so no rating scale is inferred.
+    pipeline::run("events", events, target, options, report).await?;
+    if !target.is_dry_run {
+        report.add_plan_notes(schedules::restore(target.cluster, saved_schedules).await?);
     }
     Ok(())
 }
 
-/// Gives the cluster the erasures of an export, before the users and events that they must keep out.
-async fn import_erasures(to: &ImportTarget<'_>, file: &Path, report: &mut ImportReport) -> Result<()> {
+/// Imports an export's erasures. They must arrive before the users and events that they exclude.
+async fn import_erasures(target: &ImportTarget<'_>, file: &Path, report: &mut ImportReport) -> Result<()> {
     if !file.exists() {
-        let warning = "erasures and the opt-outs of erased users do not come along";
+        let warning = "erasures and the opt-outs of erased users are not imported";
         report.add_plan_notes(vec![format!("{} is not there: {warning}", file.display())]);
         return Ok(());
     }
-    let count = crate::erasures::import(to.cluster, file, to.is_dry_run).await?;
+    let count = crate::erasures::import(target.cluster, file, target.is_dry_run).await?;
     if count > 0 {
         report.add_plan_notes(vec![format!("{}: {}", file.display(), output::pluralize(count, "erasure"))]);
     }
     Ok(())
 }
 
-/// Gives the cluster the schema of an export, before the events that it is about.
-async fn import_schema(to: &ImportTarget<'_>, file: &Path, report: &mut ImportReport) -> Result<()> {
+/// Applies an export's schema. It must arrive before the events that it describes.
+async fn import_schema(target: &ImportTarget<'_>, file: &Path, report: &mut ImportReport) -> Result<()> {
     if !file.exists() {
-        let told = format!("{} is not there: the cluster's own schema says what the events mean", file.display());
-        report.add_plan_notes(vec![told]);
+        let note = format!("{} is not there: the cluster's own schema says what the events mean", file.display());
+        report.add_plan_notes(vec![note]);
         return Ok(());
     }
     let text = crate::settings_file::read(file)?;
     let form = schema::parse(file, &text)?;
-    if !to.is_dry_run {
-        let change = schema::apply(to.cluster, form, false).await.map_err(client::to_cli_error)?;
+    if !target.is_dry_run {
+        let change = schema::apply(target.cluster, form, false).await.map_err(client::to_cli_error)?;
         let types = output::pluralize(change.changes.len() as u64, "type");
         report.add_plan_notes(vec![format!("{}: applied the export's schema, which changed {types}", file.display())]);
     }
@@ -713,7 +702,7 @@ async fn import_schema(to: &ImportTarget<'_>, file: &Path, report: &mut ImportRe
 
 /// Imports a MovieLens directory: items first, so that no item is a stub for long.
 pub async fn import_movielens(
-    to: &ImportTarget<'_>,
+    target: &ImportTarget<'_>,
     dir: &Path,
     options: PipelineOptions,
     report: &mut ImportReport,
@@ -722,27 +711,28 @@ pub async fn import_movielens(
         return Err(CliError::usage(format!("{} is not a directory", dir.display())));
     }
     let open = |name: &str| {
-        InputFile::open(&dir.join(name)).map_err(|failure| {
-            failure.with_hint(
+        InputFile::open(&dir.join(name)).map_err(|error| {
+            error.with_hint(
                 "a MovieLens directory holds ratings.csv and movies.csv; for other files see `docent import --help`",
             )
         })
     };
-    // Both files first: a directory that lacks one is refused before anything is imported.
-    let (movies, ratings) = (open("movies.csv")?, open("ratings.csv")?);
-    pipeline::run("items", entities::open_movielens_movies(movies)?, to, options, report).await?;
+    // Open both files first, so that a directory that lacks one fails before anything is imported.
+    let movies = open("movies.csv")?;
+    let ratings = open("ratings.csv")?;
+    pipeline::run("items", entities::open_movielens_movies(movies)?, target, options, report).await?;
     let ratings = CsvEventSource::open(ratings, &CsvDialect::default(), event_defaults("rating"))?;
-    import_events(ratings, to, options, report).await
+    import_events(ratings, target, options, report).await
 }
 
 /// Imports a generated data set.
 pub async fn import_generated(
-    to: &ImportTarget<'_>,
-    world: Arc<SyntheticDataset>,
+    target: &ImportTarget<'_>,
+    dataset: Arc<SyntheticDataset>,
     options: PipelineOptions,
     report: &mut ImportReport,
 ) -> Result<()> {
-    pipeline::run("items", generated::item_source(Arc::clone(&world)), to, options, report).await?;
-    pipeline::run("users", generated::user_source(Arc::clone(&world)), to, options, report).await?;
-    pipeline::run("events", GeneratedEventSource::new(world), to, options, report).await
+    pipeline::run("items", generated::item_source(Arc::clone(&dataset)), target, options, report).await?;
+    pipeline::run("users", generated::user_source(Arc::clone(&dataset)), target, options, report).await?;
+    pipeline::run("events", GeneratedEventSource::new(dataset), target, options, report).await
 }

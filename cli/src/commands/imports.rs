@@ -8,7 +8,7 @@ use crate::output;
 use docent_proto::v1;
 use serde_json::{Value, json};
 
-/// Imports that came in: list them, or take one back.
+/// The subcommands of `docent imports`.
 #[derive(Debug, clap::Subcommand)]
 pub enum ImportsCommand {
     /// List the 100 most recent imports
@@ -24,11 +24,11 @@ pub enum ImportsCommand {
 }
 
 /// Runs the subcommand.
-pub async fn run(shared: &GlobalFlags, command: &ImportsCommand) -> Result<()> {
-    let cluster = shared.cluster_client()?;
+pub async fn run(global: &GlobalFlags, command: &ImportsCommand) -> Result<()> {
+    let cluster = global.cluster_client()?;
     let imports = registry::list_imports(&cluster).await.map_err(client::to_cli_error)?;
     match command {
-        ImportsCommand::List if shared.is_json() => {
+        ImportsCommand::List if global.is_json() => {
             output::print_json(&json!({ "imports": imports.iter().map(import_json).collect::<Vec<_>>() }));
         }
         ImportsCommand::List => {
@@ -37,12 +37,13 @@ pub async fn run(shared: &GlobalFlags, command: &ImportsCommand) -> Result<()> {
             output::print_line(output::build_table(&header, &right, imports.iter().map(import_row)).to_string());
         }
         ImportsCommand::Undo { number, dry_run } => {
-            let known = imports.iter().find(|import| import.number == *number);
-            // Older ones are no longer listed, but their events still have the number.
-            if *number == 0 || known.is_none() && imports.first().is_none_or(|oldest| *number > oldest.number) {
+            let entry = imports.iter().find(|import| import.number == *number);
+            // Old imports are no longer listed, but their events still carry the number.
+            let is_older_than_list = imports.first().is_some_and(|oldest| *number <= oldest.number);
+            if *number == 0 || (entry.is_none() && !is_older_than_list) {
                 return Err(CliError::usage(format!("there is no import {number}")).with_hint("`docent imports list`"));
             }
-            undo::run(&cluster, *number, known, *dry_run, shared.output).await?;
+            undo::run(&cluster, *number, entry, *dry_run, global.output).await?;
         }
     }
     Ok(())

@@ -13,16 +13,17 @@ use docent_types::schema::spec::SchemaSpec;
 use docent_types::schema::{AttributeTypes, check_attributes};
 use std::collections::BTreeMap;
 
-/// Records whose attributes are looked at.
+/// The number of records that are sampled to infer attribute types.
 const PREVIEW_RECORDS: usize = 1_000;
 
-/// Tells the types of a source's attributes, and refuses values that are not of the types that the schema declares.
+/// Samples a source's attributes, notes their types in the plan, and wraps the source so that it converts every value
+/// and rejects those that do not match the schema.
 ///
 /// # Errors
-/// The source cannot be read; the cluster's, but in a dry run, which tells the rest without one.
+/// The source cannot be read, or the schema cannot be fetched. A dry run continues without the schema.
 pub async fn preview_attributes<T: ImportEntity, S: ImportSource<Record = EntityUpdate<T>>>(
     source: S,
-    times: &TimestampParser,
+    timestamp_parser: &TimestampParser,
     cluster: &ClusterClient,
     is_dry_run: bool,
 ) -> Result<PreviewedSource<S>> {
@@ -37,19 +38,22 @@ pub async fn preview_attributes<T: ImportEntity, S: ImportSource<Record = Entity
         Err(error) => return Err(client::to_cli_error(error)),
     };
     let samples = values_by_name(source.preview_records().map(|update| &update.record));
-    let mut converter = AttributeConverter::new(declared.clone(), &samples, times.clone(), source.warnings());
-    let checked = declared.clone();
+    let mut converter =
+        AttributeConverter::new(declared.clone(), &samples, timestamp_parser.clone(), source.warnings());
+    let schema_types = declared.clone();
     source.set_transform(Box::new(move |mut update| {
         converter.convert(&mut update);
-        check_attributes(&checked, update.record.attributes())?;
+        check_attributes(&schema_types, update.record.attributes())?;
         Ok(update)
     }));
 
-    let first = source.preview_records().next().map(|update| format!("the first {}: {}", T::NOUN, update.record.id()));
-    first.iter().for_each(|text| source.add_plan_note(text));
-    let held = describe_attribute_types(source.preview_records().map(|update| &update.record), &declared);
-    if !held.is_empty() {
-        source.add_plan_note(&format!("attributes: {}", held.join(", ")));
+    let first_id = source.preview_records().next().map(|update| update.record.id().to_owned());
+    if let Some(id) = first_id {
+        source.add_plan_note(&format!("the first {}: {id}", T::NOUN));
+    }
+    let descriptions = describe_attribute_types(source.preview_records().map(|update| &update.record), &declared);
+    if !descriptions.is_empty() {
+        source.add_plan_note(&format!("attributes: {}", descriptions.join(", ")));
     }
     Ok(source)
 }
@@ -62,17 +66,20 @@ fn values_by_name<'a, T: ImportEntity>(records: impl Iterator<Item = &'a T>) -> 
     values
 }
 
-/// Each attribute with its type: what the schema declares, or what the values look like.
+/// Describes each attribute's type: the one that the schema declares, or else the one inferred from its values.
 fn describe_attribute_types<'a, T: ImportEntity>(
-    head: impl Iterator<Item = &'a T>,
+    records: impl Iterator<Item = &'a T>,
     declared: &AttributeTypes,
 ) -> Vec<String> {
-    let values = values_by_name(head);
-    let told = |(name, values): (&str, Vec<&str>)| match declared.get(name) {
-        Some(declared) => Some(format!("{name} ({declared}, as declared)")),
-        None => Some(format!("{name} ({})", AttributeType::infer_from_values(values.into_iter())?)),
-    };
-    values.into_iter().filter_map(told).collect()
+    let mut descriptions = Vec::new();
+    for (name, values) in values_by_name(records) {
+        if let Some(declared_type) = declared.get(name) {
+            descriptions.push(format!("{name} ({declared_type}, as declared)"));
+        } else if let Some(inferred_type) = AttributeType::infer_from_values(values.into_iter()) {
+            descriptions.push(format!("{name} ({inferred_type})"));
+        }
+    }
+    descriptions
 }
 
 #[cfg(test)]
@@ -81,7 +88,7 @@ mod tests {
     use docent_proto::v1::Item;
 
     #[test]
-    fn attributes_are_told_with_what_is_declared_or_looks_so() {
+    fn attributes_are_described_by_their_declared_or_inferred_type() {
         let item = |price: &str, colour: &str| Item {
             attributes: [("price", price), ("colour", colour)].map(|(k, v)| (k.to_owned(), v.to_owned())).into(),
             ..Item::default()

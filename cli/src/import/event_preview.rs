@@ -10,13 +10,15 @@ use docent_types::schema::{EventType, RatingScale, Schema, defaults};
 use docent_types::{Error, ErrorKind};
 use std::collections::BTreeMap;
 
-/// Events whose values are looked at. Sources are often sorted by user, and one user may give nothing but fives.
+/// The number of events that are sampled. It is large because sources are often sorted by user, and one user may give
+/// only top ratings.
 const PREVIEW_EVENTS: usize = 10_000;
-/// Values from which on it tells something that none is high.
+/// The fewest values that justify a warning that none reaches the top of the scale.
 const MIN_VALUES_FOR_SCALE_WARNING: usize = 10;
 
-/// Reads the head of a source and tells what the cluster makes of it. Where nobody has declared a scale for a type of ratings, declares the one that the
-/// values have; not in a dry run.
+/// Samples the start of a source and notes in the plan how the cluster will interpret its events.
+///
+/// If a rating type has no declared scale, this declares the scale inferred from the sample, except in a dry run.
 ///
 /// # Errors
 /// The source cannot be read.
@@ -26,8 +28,10 @@ pub async fn preview_events<S: ImportSource<Record = Event>>(
     is_dry_run: bool,
 ) -> Result<PreviewedSource<S>> {
     let mut source = PreviewedSource::read(source, PREVIEW_EVENTS)?;
-    let first = source.preview_records().next().map(|event| format!("the first event: {}", describe_event(event)));
-    first.iter().for_each(|text| source.add_plan_note(text));
+    let first_event = source.preview_records().next().map(describe_event);
+    if let Some(description) = first_event {
+        source.add_plan_note(&format!("the first event: {description}"));
+    }
     let mut values: BTreeMap<String, Vec<f32>> = BTreeMap::new();
     for event in source.preview_records() {
         if let Some(value) = event.value {
@@ -35,7 +39,7 @@ pub async fn preview_events<S: ImportSource<Record = Event>>(
         }
     }
     for (event_type, values) in values {
-        let told = match fetch_schema(cluster).await {
+        let note = match fetch_schema(cluster).await {
             Ok(schema) => match check_rating_scale(&schema, &event_type, &values) {
                 ScaleAction::Accept => None,
                 ScaleAction::Warn(text) => Some(text),
@@ -43,12 +47,14 @@ pub async fn preview_events<S: ImportSource<Record = Event>>(
                     Some(declare_scale(cluster, schema, &event_type, declared, is_dry_run).await)
                 }
             },
-            // Without a cluster a dry run still tells the rest, and an import fails by itself if it has to.
+            // A dry run works without a cluster, and a real import will report the failure when it sends.
             Err(error) => {
                 Some(format!("the scale of {event_type} was not compared with the schema: {}", error.message))
             }
         };
-        told.iter().for_each(|text| source.add_plan_note(text));
+        if let Some(note) = note {
+            source.add_plan_note(&note);
+        }
     }
     Ok(source)
 }
@@ -65,36 +71,23 @@ fn describe_event(event: &Event) -> String {
 enum ScaleAction {
     Accept,
     Warn(String),
-    /// Nobody has declared a scale, and this is the one of the values.
+    /// No scale is declared yet, so declare the inferred one.
     Declare(Box<EventType>),
 }
 
+/// Compares sampled values with the rating scale that the schema declares for their event type.
 fn check_rating_scale(schema: &Schema, event_type: &str, values: &[f32]) -> ScaleAction {
-    // Of other types values are no opinions: seconds, prices.
+    // The values of other types are not ratings, but amounts such as seconds or prices.
     let Some(declared) = schema.types.get(event_type).filter(|declared| declared.is_conditional()) else {
         return ScaleAction::Accept;
     };
-    let of = output::pluralize(values.len() as u64, "value");
+    let value_count = output::pluralize(values.len() as u64, "value");
     if let Some(scale) = declared.scale {
-        return match values.iter().filter(|value| !scale.contains(**value)).count() {
-            0 if values.len() >= MIN_VALUES_FOR_SCALE_WARNING
-                && RatingScale::infer_from_values(values.iter().copied()).is_some_and(|seen| seen.max < scale.max) =>
-            {
-                ScaleAction::Warn(format!(
-                    "the first {of} of {event_type} go up to {} only, and its scale is {scale}; if they use a different scale, give them a type of their own with --type, and declare it",
-                    values.iter().copied().fold(scale.min, f32::max)
-                ))
-            }
-            0 => ScaleAction::Accept,
-            outside => ScaleAction::Warn(format!(
-                "{event_type} has values outside its scale, which is {scale}: {outside} of the first {}; declare another one with `docent schema apply`",
-                output::format_count(values.len() as u64)
-            )),
-        };
+        return check_declared_scale(scale, event_type, values);
     }
     match RatingScale::infer_from_values(values.iter().copied()) {
         None => ScaleAction::Warn(format!(
-            "the first {of} of {event_type} do not tell their scale; the schema says: {declared}"
+            "the first {value_count} of {event_type} do not tell their scale; the schema says: {declared}"
         )),
         Some(scale) if *declared != defaults::rating() => ScaleAction::Warn(format!(
             "{event_type} seems to go from {scale}, and no scale is declared; the schema says: {declared}"
@@ -103,6 +96,31 @@ fn check_rating_scale(schema: &Schema, event_type: &str, values: &[f32]) -> Scal
     }
 }
 
+/// Warns if values are outside the declared scale, or seem to come from a smaller one.
+fn check_declared_scale(scale: RatingScale, event_type: &str, values: &[f32]) -> ScaleAction {
+    let outside = values.iter().filter(|value| !scale.contains(**value)).count();
+    if outside > 0 {
+        return ScaleAction::Warn(format!(
+            "{event_type} has values outside its scale, which is {scale}: {outside} of the first {}; declare another \
+             one with `docent schema apply`",
+            output::format_count(values.len() as u64)
+        ));
+    }
+
+    let suggests_smaller_scale = values.len() >= MIN_VALUES_FOR_SCALE_WARNING
+        && RatingScale::infer_from_values(values.iter().copied()).is_some_and(|inferred| inferred.max < scale.max);
+    if !suggests_smaller_scale {
+        return ScaleAction::Accept;
+    }
+    let value_count = output::pluralize(values.len() as u64, "value");
+    let highest = values.iter().copied().fold(scale.min, f32::max);
+    ScaleAction::Warn(format!(
+        "the first {value_count} of {event_type} go up to {highest} only, and its scale is {scale}; if they use a \
+         different scale, give them a type of their own with --type, and declare it"
+    ))
+}
+
+/// Adds an inferred rating type to the cluster's schema, and returns a note on the result.
 async fn declare_scale(
     cluster: &ClusterClient,
     mut schema: Schema,
@@ -110,17 +128,17 @@ async fn declare_scale(
     declared: Box<EventType>,
     is_dry_run: bool,
 ) -> String {
-    let seems = format!("judging by its first values {event_type} is {declared}");
+    let inference = format!("judging by its first values {event_type} is {declared}");
     if is_dry_run {
-        return format!("{seems}; the import would declare that in the schema, where no scale is declared yet");
+        return format!("{inference}; the import would declare that in the schema, where no scale is declared yet");
     }
     schema.types.insert(event_type.to_owned(), *declared);
     match schema::apply(cluster, (&schema).into(), false).await {
         Ok(change) => format!(
-            "{seems}; that is declared in the schema now, revision {}, where no scale was declared yet; `docent schema apply` changes it",
+            "{inference}; that is declared in the schema now, revision {}, where no scale was declared yet; `docent schema apply` changes it",
             change.revision
         ),
-        Err(error) => format!("{seems}, but it could not be declared in the schema: {}", error.message),
+        Err(error) => format!("{inference}, but it could not be declared in the schema: {}", error.message),
     }
 }
 
@@ -134,7 +152,7 @@ mod tests {
     use docent_types::schema::{HidePolicy, RATING};
 
     #[test]
-    fn a_scale_is_declared_once_and_never_over_somebody_s_own_rules() {
+    fn a_scale_is_declared_once_and_never_overrides_custom_rules() {
         let mut schema = Schema::default();
         let expected = |min, max| {
             ScaleAction::Declare(Box::new(EventType::for_rating_scale(RatingScale { min, max }, HidePolicy::Always)))
@@ -172,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn an_event_is_told_in_one_line() {
+    fn an_event_is_described_in_one_line() {
         let event = Event {
             user_id: "t1".into(),
             item_id: "lamp".into(),

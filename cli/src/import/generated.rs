@@ -1,4 +1,5 @@
-//! The generator as a source: what `docent generate` writes, without files in between.
+//! Import sources that yield a synthetic dataset directly, with the same records that `docent generate` writes to
+//! files.
 
 use crate::generate::dataset::SyntheticDataset;
 use crate::generate::events::EventGenerator;
@@ -17,9 +18,9 @@ pub struct GeneratedEventSource {
 }
 
 impl GeneratedEventSource {
-    /// All events of a world.
-    pub fn new(world: Arc<SyntheticDataset>) -> GeneratedEventSource {
-        GeneratedEventSource { total: world.settings().events, events: EventGenerator::new(world) }
+    /// Creates a source of all the dataset's events.
+    pub fn new(dataset: Arc<SyntheticDataset>) -> GeneratedEventSource {
+        GeneratedEventSource { total: dataset.settings().events, events: EventGenerator::new(dataset) }
     }
 }
 
@@ -43,7 +44,7 @@ impl ImportSource for GeneratedEventSource {
     }
 }
 
-/// Generated items or users, by number.
+/// An import source of synthetic items or users.
 pub struct GeneratedEntitySource<T> {
     dataset: Arc<SyntheticDataset>,
     generate: fn(&SyntheticDataset, u64) -> T,
@@ -51,19 +52,20 @@ pub struct GeneratedEntitySource<T> {
     total: u64,
 }
 
-/// An import source of the world's items.
-pub fn item_source(world: Arc<SyntheticDataset>) -> GeneratedEntitySource<Item> {
-    let make = |world: &SyntheticDataset, n: u64| world.item(u32::try_from(n).expect("at most 20 million items"));
-    GeneratedEntitySource { total: world.settings().items, dataset: world, generate: make, next: 0 }
+/// Returns a source of the dataset's items.
+pub fn item_source(dataset: Arc<SyntheticDataset>) -> GeneratedEntitySource<Item> {
+    let generate =
+        |dataset: &SyntheticDataset, index: u64| dataset.item(u32::try_from(index).expect("at most 20 million items"));
+    GeneratedEntitySource { total: dataset.settings().items, dataset, generate, next: 0 }
 }
 
-/// An import source of the world's users.
-pub fn user_source(world: Arc<SyntheticDataset>) -> GeneratedEntitySource<User> {
-    let make = |world: &SyntheticDataset, n: u64| {
-        let Profile { user_id, attributes } = world.profile(n);
+/// Returns a source of the dataset's users.
+pub fn user_source(dataset: Arc<SyntheticDataset>) -> GeneratedEntitySource<User> {
+    let generate = |dataset: &SyntheticDataset, index: u64| {
+        let Profile { user_id, attributes } = dataset.profile(index);
         User { user_id, attributes, consent: Some(FULL_CONSENT), ..User::default() }
     };
-    GeneratedEntitySource { total: world.settings().users, dataset: world, generate: make, next: 0 }
+    GeneratedEntitySource { total: dataset.settings().users, dataset, generate, next: 0 }
 }
 
 impl<T: ImportRecord> ImportSource for GeneratedEntitySource<T> {
@@ -85,8 +87,8 @@ impl<T: ImportRecord> ImportSource for GeneratedEntitySource<T> {
         if self.next == self.total {
             return Ok(None);
         }
-        let thing = (self.generate)(&self.dataset, self.next);
+        let record = (self.generate)(&self.dataset, self.next);
         self.next += 1;
-        Ok(Some(SourceRow { line: self.next, record: Ok(thing) }))
+        Ok(Some(SourceRow { line: self.next, record: Ok(record) }))
     }
 }

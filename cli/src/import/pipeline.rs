@@ -1,4 +1,5 @@
-//! From a source to the cluster: one reader thread, a few batches in flight, retries under the same ids.
+//! Streams a source to the cluster: one thread reads batches, a few are in flight at a time, and failed ones are
+//! retried. Retries are safe because records keep their ids.
 
 use crate::error::{CliError, Result};
 use crate::import::report::{ImportCounts, ImportReport, SourceSummary};
@@ -14,20 +15,20 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-/// A batch ends at this size. With the record that exceeds it, it still fits a request.
+/// A batch is closed once it reaches this size, which leaves room in the request for the record that exceeded it.
 const MAX_BATCH_BYTES: usize = docent_types::limits::MAX_REQUEST_BYTES / 2;
-/// A source whose first lines are all bad is not what it was taken for.
+/// The import stops if its first lines, this many, are all rejected, because the format is then probably wrong.
 const MAX_INITIAL_REJECTIONS: u64 = 1_000;
-/// Between attempts: doubling between these, unless the cluster says how long.
+/// The bounds of the exponential backoff between attempts, which applies unless the cluster specifies a delay.
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(100);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// Batching, concurrency and retry options of an import.
 #[derive(Clone, Copy, Debug)]
 pub struct PipelineOptions {
-    /// Records of a batch, at most [`MAX_BATCH_SIZE`].
+    /// The number of records per batch, at most [`MAX_BATCH_SIZE`].
     pub batch_size: usize,
-    /// Batches in flight.
+    /// The most batches in flight.
     pub max_concurrent_batches: usize,
     /// Time limit for retrying one batch before the import fails.
     pub retry_timeout: Duration,
@@ -72,11 +73,15 @@ struct CompletedBatch {
     ordering_keys: HashSet<u64>,
 }
 
-/// Imports a whole source; its part of the summary goes into `report`.
+/// Imports a whole source and adds its summary to `report`. `kind` is `events`, `items` or `users`.
+///
+/// # Errors
+/// The source cannot be read, a batch cannot be delivered within the retry timeout, or the first lines are all
+/// rejected.
 pub async fn run<S, D>(
-    what: &'static str,
+    kind: &'static str,
     source: S,
-    to: &D,
+    sender: &D,
     options: PipelineOptions,
     report: &mut ImportReport,
 ) -> Result<()>
@@ -85,18 +90,22 @@ where
     D: BatchSender<S::Record>,
 {
     let started = Instant::now();
-    let (name, remarks) = (source.name().to_owned(), source.warnings());
+    let name = source.name().to_owned();
+    let warnings = source.warnings();
     report.add_plan_notes(source.plan_notes());
-    let mut progress = ProgressReporter::new(what, source.total_size());
-    let (batches, mut read) = mpsc::channel(options.max_concurrent_batches.max(1));
+    let mut progress = ProgressReporter::new(kind, source.total_size());
+
+    // Reading blocks on files, so it has its own thread, which stops when the channel closes.
+    let max_in_flight = options.max_concurrent_batches.max(1);
+    let batch_size = options.batch_size.clamp(1, MAX_BATCH_SIZE);
+    let (batch_tx, mut batch_rx) = mpsc::channel(max_in_flight);
+    let reader = tokio::task::spawn_blocking(move || read_batches(source, batch_size, &batch_tx));
+
     let mut counts = ImportCounts::default();
-    let mut flying = FuturesUnordered::new();
-    let (mut node, mut is_read) = (0, false);
-    // The reader blocks on files: it has its own thread and stops when the channel closes.
-    let reader = tokio::task::spawn_blocking({
-        let batch_max = options.batch_size.clamp(1, MAX_BATCH_SIZE);
-        move || read_batches(source, batch_max, &batches)
-    });
+    let mut in_flight = FuturesUnordered::new();
+    let mut is_source_exhausted = false;
+    // Batches are spread over the nodes in turn.
+    let mut node = 0;
     // A batch waits while an earlier one with the same item or user is in flight, so that the last line wins.
     let mut waiting: Option<RecordBatch<S::Record>> = None;
     let mut keys_in_flight = HashSet::new();
@@ -104,43 +113,45 @@ where
         if let Some(batch) = waiting.take_if(|batch| batch.ordering_keys.is_disjoint(&keys_in_flight)) {
             node += 1;
             keys_in_flight.extend(batch.ordering_keys.iter().copied());
-            flying.push(send_with_retries(to, node, batch, options.retry_timeout));
+            in_flight.push(send_with_retries(sender, node, batch, options.retry_timeout));
         }
         tokio::select! {
-            batch = read.recv(), if !is_read && waiting.is_none() && flying.len() < options.max_concurrent_batches.max(1) => {
+            batch = batch_rx.recv(), if !is_source_exhausted && waiting.is_none() && in_flight.len() < max_in_flight => {
                 // The channel also closes when the reader fails or panics, which awaiting it below reveals.
-                is_read = batch.is_none();
+                is_source_exhausted = batch.is_none();
                 waiting = batch;
             }
-            Some(done) = flying.next(), if !flying.is_empty() => {
-                let done: CompletedBatch = done?;
-                keys_in_flight.retain(|key| !done.ordering_keys.contains(key));
-                for (line, reason) in &done.rejected {
+            Some(completed) = in_flight.next(), if !in_flight.is_empty() => {
+                let completed: CompletedBatch = completed?;
+                keys_in_flight.retain(|key| !completed.ordering_keys.contains(key));
+                for (line, reason) in &completed.rejected {
                     if let Some(text) = report.record_rejection(&name, *line, reason)? {
                         progress.print_note(text);
                     }
                 }
-                counts.add(done.counts);
-                done.warnings.iter().for_each(|(remark, lines)| remarks.record_many(remark, *lines));
-                progress.update(done.position, format_rate(&counts, started.elapsed()));
-                if counts.rejected >= MAX_INITIAL_REJECTIONS && counts.rejected == counts.total() {
-                    let message = format!("the first {} of {name} were all rejected", output::pluralize(counts.rejected, "line"));
-                    return Err(CliError::rejected(message).with_hint("is it the right format? `docent import --help` names them"));
+                counts.add(completed.counts);
+                for (warning, line_count) in &completed.warnings {
+                    warnings.record_many(warning, *line_count);
                 }
+                progress.update(completed.position, format_rate(&counts, started.elapsed()));
+                check_not_all_rejected(&name, &counts)?;
             }
             else => break,
         }
     }
     reader.await.map_err(|error| CliError::failed(format!("reading {name} failed: {error}")))??;
     progress.clear();
-    report.add_source(SourceSummary {
-        name,
-        kind: what,
-        counts,
-        warnings: remarks.counts(),
-        elapsed: started.elapsed(),
-    });
+    report.add_source(SourceSummary { name, kind, counts, warnings: warnings.counts(), elapsed: started.elapsed() });
     Ok(())
+}
+
+fn check_not_all_rejected(source_name: &str, counts: &ImportCounts) -> Result<()> {
+    if counts.rejected < MAX_INITIAL_REJECTIONS || counts.rejected != counts.total() {
+        return Ok(());
+    }
+    let lines = output::pluralize(counts.rejected, "line");
+    Err(CliError::rejected(format!("the first {lines} of {source_name} were all rejected"))
+        .with_hint("check the file's format; `docent import --help` lists the supported ones"))
 }
 
 fn format_rate(counts: &ImportCounts, elapsed: Duration) -> String {
@@ -148,17 +159,17 @@ fn format_rate(counts: &ImportCounts, elapsed: Duration) -> String {
         clippy::cast_precision_loss,
         clippy::cast_possible_truncation,
         clippy::cast_sign_loss,
-        reason = "for people"
+        reason = "the rate is only displayed"
     )]
     let per_second = (counts.total() as f64 / elapsed.as_secs_f64().max(1e-3)) as u64;
     format!("{} at {}/s", output::format_count(counts.total()), output::format_count(per_second))
 }
 
-/// Reads to the end, or until nobody listens any more.
+/// Reads the source in batches until it ends or the receiver is dropped.
 fn read_batches<S: ImportSource>(
     mut source: S,
-    batch_max: usize,
-    to: &mpsc::Sender<RecordBatch<S::Record>>,
+    batch_size: usize,
+    sender: &mpsc::Sender<RecordBatch<S::Record>>,
 ) -> Result<()> {
     let mut batch = RecordBatch::default();
     let hasher = RandomState::new();
@@ -172,86 +183,91 @@ fn read_batches<S: ImportSource>(
             }
             Err(reason) => batch.rejected.push((line, reason)),
         }
-        if batch.records.len() >= batch_max
+        if batch.records.len() >= batch_size
             || batch.bytes >= MAX_BATCH_BYTES
             || batch.rejected.len() as u64 >= MAX_INITIAL_REJECTIONS
         {
             batch.position = source.position();
-            if to.blocking_send(std::mem::take(&mut batch)).is_err() {
+            if sender.blocking_send(std::mem::take(&mut batch)).is_err() {
                 return Ok(());
             }
         }
     }
     batch.position = source.position();
-    // Nobody listens when the import failed; it has said why.
-    let _ = to.blocking_send(batch);
+    // The receiver is gone only if the import has already failed with an error of its own.
+    let _ = sender.blocking_send(batch);
     Ok(())
 }
 
-/// Sends a batch until every record has its outcome or patience ends.
+/// Sends a batch, and resends its unresolved records until each has a final outcome. Fails after `retry_timeout`
+/// without progress.
 async fn send_with_retries<T, D: BatchSender<T>>(
-    to: &D,
+    sender: &D,
     mut node: usize,
     batch: RecordBatch<T>,
-    patience: Duration,
+    retry_timeout: Duration,
 ) -> Result<CompletedBatch> {
-    let RecordBatch { line_numbers: mut lines, mut records, rejected, position, ordering_keys: keys, .. } = batch;
+    let RecordBatch { line_numbers: mut lines, mut records, rejected, position, ordering_keys, .. } = batch;
     let counts = ImportCounts { rejected: rejected.len() as u64, ..ImportCounts::default() };
-    let mut done = CompletedBatch { counts, rejected, warnings: Vec::new(), position, ordering_keys: keys };
+    let mut completed = CompletedBatch { counts, rejected, warnings: Vec::new(), position, ordering_keys };
     if records.is_empty() {
-        return Ok(done);
+        return Ok(completed);
     }
-    let (mut since, mut pause) = (Instant::now(), MIN_RETRY_DELAY);
-    // What the cluster has after an answer that was lost, it may have from this import.
-    let mut is_repeated = false;
+
+    let mut last_progress = Instant::now();
+    let mut backoff = MIN_RETRY_DELAY;
+    // After an attempt with an unknown outcome, a duplicate may be this import's own write, so it counts as accepted.
+    let mut may_be_applied = false;
     loop {
-        let outcomes = match to.send_batch(node, &records).await {
-            Ok(BatchResult { outcomes, warnings: remarks }) => {
-                done.warnings.extend(remarks);
+        let outcomes = match sender.send_batch(node, &records).await {
+            Ok(BatchResult { outcomes, warnings }) => {
+                completed.warnings.extend(warnings);
                 outcomes
             }
-            Err(error) if is_transient(&error) && since.elapsed() < patience => {
-                is_repeated |= !error.kind.is_retryable();
+            Err(error) if is_transient(&error) && last_progress.elapsed() < retry_timeout => {
+                may_be_applied |= !error.kind.is_retryable();
                 let after = error.retry_after_ms.map(|ms| Duration::from_millis(u64::from(ms)));
-                tokio::time::sleep(after.unwrap_or(pause).min(MAX_RETRY_DELAY)).await;
-                (node, pause) = (node + 1, (pause * 2).min(MAX_RETRY_DELAY));
+                tokio::time::sleep(after.unwrap_or(backoff).min(MAX_RETRY_DELAY)).await;
+                node += 1;
+                backoff = (backoff * 2).min(MAX_RETRY_DELAY);
                 continue;
             }
             Err(error) => return Err(with_resume_hint(crate::client::to_cli_error(error))),
         };
-        let sent = records.len();
-        let mut left = Vec::new();
+        let sent_count = records.len();
+        let mut unresolved = Vec::new();
         let mut wait: Option<(Duration, String)> = None;
         for ((line, record), outcome) in lines.drain(..).zip(records.drain(..)).zip(outcomes) {
             match outcome {
-                RecordOutcome::Accepted => done.counts.accepted += 1,
-                RecordOutcome::Duplicate if is_repeated => done.counts.accepted += 1,
-                RecordOutcome::Duplicate => done.counts.duplicate += 1,
-                RecordOutcome::NotCollected => done.counts.not_collected += 1,
-                RecordOutcome::Deleted => done.counts.deleted += 1,
+                RecordOutcome::Accepted => completed.counts.accepted += 1,
+                RecordOutcome::Duplicate if may_be_applied => completed.counts.accepted += 1,
+                RecordOutcome::Duplicate => completed.counts.duplicate += 1,
+                RecordOutcome::NotCollected => completed.counts.not_collected += 1,
+                RecordOutcome::Deleted => completed.counts.deleted += 1,
                 RecordOutcome::Rejected(reason) => {
-                    done.counts.rejected += 1;
-                    done.rejected.push((line, reason));
+                    completed.counts.rejected += 1;
+                    completed.rejected.push((line, reason));
                 }
-                RecordOutcome::Retry { after, reason: why } => {
-                    let after = after.unwrap_or(pause).min(MAX_RETRY_DELAY);
-                    wait = Some(wait.filter(|(longest, _)| *longest >= after).unwrap_or((after, why)));
-                    left.push((line, record));
+                RecordOutcome::Retry { after, reason } => {
+                    let after = after.unwrap_or(backoff).min(MAX_RETRY_DELAY);
+                    if wait.as_ref().is_none_or(|(longest, _)| after > *longest) {
+                        wait = Some((after, reason));
+                    }
+                    unresolved.push((line, record));
                 }
             }
         }
-        let Some((after, why)) = wait else { return Ok(done) };
-        is_repeated = true;
-        // Progress renews patience.
-        if left.len() < sent {
-            since = Instant::now();
+        let Some((after, reason)) = wait else { return Ok(completed) };
+        may_be_applied = true;
+        if unresolved.len() < sent_count {
+            last_progress = Instant::now();
         }
-        if since.elapsed() >= patience {
-            return Err(with_resume_hint(CliError::unreachable(why)));
+        if last_progress.elapsed() >= retry_timeout {
+            return Err(with_resume_hint(CliError::unreachable(reason)));
         }
         tokio::time::sleep(after).await;
-        (lines, records) = left.into_iter().unzip();
-        pause = (pause * 2).min(MAX_RETRY_DELAY);
+        (lines, records) = unresolved.into_iter().unzip();
+        backoff = (backoff * 2).min(MAX_RETRY_DELAY);
     }
 }
 
@@ -259,9 +275,9 @@ fn is_transient(error: &Error) -> bool {
     error.kind.is_retryable() || matches!(error.kind, ErrorKind::Unknown | ErrorKind::DeadlineExceeded)
 }
 
-fn with_resume_hint(failure: CliError) -> CliError {
-    let advice = failure.hint.clone().unwrap_or_else(|| "look at `docent status`".to_owned());
-    failure.with_hint(format!("{advice}; then run the same import again: nothing is added twice"))
+fn with_resume_hint(error: CliError) -> CliError {
+    let hint = error.hint.clone().unwrap_or_else(|| "look at `docent status`".to_owned());
+    error.with_hint(format!("{hint}; then run the same import again: nothing is added twice"))
 }
 
 #[cfg(test)]
@@ -410,7 +426,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn patience_ends_with_the_way_to_resume() {
+    async fn the_error_after_the_retry_timeout_explains_how_to_resume() {
         let to = Flaky { is_down: true, ..Flaky::default() };
         let mut report = ImportReport::new(0, None, false).unwrap();
         let source = Numbers { next: 0, end: 1_000, bad_every: 10 };

@@ -1,9 +1,9 @@
-//! The cluster's register of imports, and the events of one of them as a source.
+//! The client side of the cluster's import registry, and a source that reads back the events of one import.
 
 use crate::client::{CallRetryPolicy, ClusterClient, GrpcClient, to_cli_error};
 use crate::commands::export::next_page;
 use crate::error::Result;
-use crate::import::report::ImportReport;
+use crate::import::report::{ImportCounts, ImportReport};
 use crate::output;
 use docent_ingest::IngestError;
 use docent_ingest::row::{ImportSource, SourceRow};
@@ -15,9 +15,9 @@ use tokio::runtime::Handle;
 use tokio::sync::OnceCell;
 use tonic::Streaming;
 
-/// Enters an import, or what became of a known one.
+/// Adds an import to the registry or updates its entry, and returns the entry with its number.
 pub async fn record_import(cluster: &ClusterClient, import: v1::Import) -> Result<v1::Import, Error> {
-    // Where the answer to a new one was lost, an entry without an end may be left.
+    // If the response to a new entry is lost, the retry leaves an unfinished entry behind, which is harmless.
     let call = |mut client: GrpcClient| {
         let import = import.clone();
         async move { client.record_import(import).await }
@@ -25,26 +25,26 @@ pub async fn record_import(cluster: &ClusterClient, import: v1::Import) -> Resul
     cluster.call(CallRetryPolicy::Idempotent, call).await
 }
 
-/// The newest imports, by number.
+/// Returns the most recent imports, ordered by number.
 pub async fn list_imports(cluster: &ClusterClient) -> Result<Vec<v1::Import>, Error> {
     let call = |mut client: GrpcClient| async move { client.list_imports(v1::ListImportsRequest {}).await };
     Ok(cluster.call(CallRetryPolicy::Idempotent, call).await?.imports)
 }
 
-/// The entry of an import that is under way. It is made with the first batch of events or items: a mistyped command
-/// leaves none.
+/// The registry entry of a running import. It is created with the first batch of events or items, so that a mistyped
+/// command leaves no entry.
 pub struct ActiveImport<'a> {
     cluster: &'a ClusterClient,
     source: String,
-    /// `None` where it could not be made: coordinators may be away, and events come in all the same.
+    /// Holds `None` if registration failed. The import continues, because events do not need the coordinators.
     import: OnceCell<Option<v1::Import>>,
 }
 
 impl<'a> ActiveImport<'a> {
-    /// Of an import from `source`, the command and its files.
+    /// Prepares an entry without registering it. `source` describes the command and its files.
     pub fn new(cluster: &'a ClusterClient, source: &str) -> ActiveImport<'a> {
-        let fits = (0..=MAX_SOURCE_BYTES.min(source.len())).rev().find(|&end| source.is_char_boundary(end));
-        ActiveImport { cluster, source: source[..fits.unwrap_or(0)].to_owned(), import: OnceCell::new() }
+        let source = source[..source.floor_char_boundary(MAX_SOURCE_BYTES)].to_owned();
+        ActiveImport { cluster, source, import: OnceCell::new() }
     }
 
     /// Finds the newest earlier import from the same source that has not been undone.
@@ -53,36 +53,39 @@ impl<'a> ActiveImport<'a> {
         Ok(imports.into_iter().rfind(|import| import.source == self.source && import.undone_ms.is_none()))
     }
 
-    /// The import's number, 0 where it has none.
+    /// Returns the import's number, registering it on the first call. Returns 0 if registration failed.
     pub async fn number(&self) -> u32 {
         self.import.get_or_init(|| self.register()).await.as_ref().map_or(0, |import| import.number)
     }
 
     async fn register(&self) -> Option<v1::Import> {
-        let (source, started_ms) = (self.source.clone(), SystemClock::default().now_ms());
-        let made = record_import(self.cluster, v1::Import { source, started_ms, ..v1::Import::default() }).await;
-        let why = |error: &Error| {
-            let message = &error.message;
-            output::print_note(format!(
-                "this import has no number ({message}): --undo with the same file takes back events, \
-                 but changes to items cannot be undone"
-            ));
-        };
-        made.inspect_err(why).ok()
+        let started_ms = SystemClock::default().now_ms();
+        let import = v1::Import { source: self.source.clone(), started_ms, ..v1::Import::default() };
+        match record_import(self.cluster, import).await {
+            Ok(registered) => Some(registered),
+            Err(error) => {
+                output::print_note(format!(
+                    "this import has no number ({}): --undo with the same file removes its events, but changes to \
+                             items cannot be undone",
+                    error.message
+                ));
+                None
+            }
+        }
     }
 
-    /// Enters the end, or says how to take back what came in where it broke off. Gives the number where the import
-    /// brought anything.
+    /// Records the import's final counts or, if it failed, prints how to undo it. Returns its number if it completed
+    /// and any record was accepted.
     pub async fn finish(&self, report: &ImportReport, is_complete: bool) -> Option<u32> {
         let import = self.import.get().cloned().flatten()?;
-        let (number, counts) = (import.number, report.undoable_counts());
+        let number = import.number;
         if !is_complete {
             output::print_note(format!(
                 "this was import {number}; `docent imports undo {number}` takes back what was imported"
             ));
             return None;
         }
-        let (accepted, duplicate, rejected) = (counts.accepted, counts.duplicate, counts.rejected);
+        let ImportCounts { accepted, duplicate, rejected, .. } = report.undoable_counts();
         let finished_ms = Some(SystemClock::default().now_ms());
         let import = v1::Import { finished_ms, accepted, duplicate, rejected, ..import };
         if let Err(error) = record_import(self.cluster, import).await {
@@ -95,7 +98,7 @@ impl<'a> ActiveImport<'a> {
     }
 }
 
-/// The events that the cluster has of an import.
+/// Streams the stored events of one import from the cluster, so that they can be deleted.
 pub struct ImportedEventSource {
     name: String,
     stream: Streaming<v1::EventPage>,
@@ -107,14 +110,20 @@ pub struct ImportedEventSource {
 }
 
 impl ImportedEventSource {
-    /// Events of import `number`, about `total` of them.
+    /// Opens the events of import `number`. `total` is their approximate count, for the progress bar.
     pub async fn open(cluster: &ClusterClient, number: u32, total: u64) -> Result<ImportedEventSource> {
         let call = |mut client: GrpcClient| async move {
             client.export_events(v1::ExportEventsRequest { import: number, snapshot: None }).await
         };
         let stream = cluster.call(CallRetryPolicy::Idempotent, call).await.map_err(to_cli_error)?;
-        let (name, page) = (format!("import {number}"), Vec::new().into_iter());
-        Ok(ImportedEventSource { name, stream, page, runtime: Handle::current(), read_count: 0, total })
+        Ok(ImportedEventSource {
+            name: format!("import {number}"),
+            stream,
+            page: Vec::new().into_iter(),
+            runtime: Handle::current(),
+            read_count: 0,
+            total,
+        })
     }
 }
 

@@ -1,4 +1,4 @@
-//! Rejected lines and the summary of an import.
+//! Reports an import's rejected lines and prints its summary.
 
 use crate::error::{CliError, Result};
 use crate::output;
@@ -10,35 +10,35 @@ use std::io::{BufWriter, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Rejected lines printed; all go to `--rejects FILE`.
+/// The most rejected lines that are printed. The `--rejects` file gets all of them.
 const MAX_PRINTED_REJECTIONS: u64 = 20;
 
 /// Record counts of one source, by outcome.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ImportCounts {
-    /// Durable, counted once.
+    /// Stored durably.
     pub accepted: u64,
     /// Already stored.
     pub duplicate: u64,
-    /// Not kept because the user does not allow it.
+    /// Dropped because the user has opted out of collection.
     pub not_collected: u64,
-    /// Left out, because their item was deleted or their user erased.
+    /// Skipped because the item was deleted or the user erased.
     pub deleted: u64,
-    /// Refused, here or by the cluster.
+    /// Rejected as invalid, by the reader or by the cluster.
     pub rejected: u64,
 }
 
 impl ImportCounts {
-    /// Adds what became of more records.
-    pub fn add(&mut self, more: ImportCounts) {
-        self.accepted += more.accepted;
-        self.duplicate += more.duplicate;
-        self.not_collected += more.not_collected;
-        self.deleted += more.deleted;
-        self.rejected += more.rejected;
+    /// Adds other counts to these.
+    pub fn add(&mut self, other: ImportCounts) {
+        self.accepted += other.accepted;
+        self.duplicate += other.duplicate;
+        self.not_collected += other.not_collected;
+        self.deleted += other.deleted;
+        self.rejected += other.rejected;
     }
 
-    /// The total over all outcomes.
+    /// Returns the total over all outcomes.
     pub fn total(&self) -> u64 {
         self.accepted + self.duplicate + self.not_collected + self.deleted + self.rejected
     }
@@ -65,16 +65,16 @@ impl SourceSummary {
     }
 
     fn to_json(&self) -> Value {
-        let c = &self.counts;
+        let counts = &self.counts;
         json!({
-            "source": self.name, "kind": self.kind, "accepted": c.accepted, "duplicate": c.duplicate,
-            "not_collected": c.not_collected, "deleted": c.deleted, "rejected": c.rejected,
+            "source": self.name, "kind": self.kind, "accepted": counts.accepted, "duplicate": counts.duplicate,
+            "not_collected": counts.not_collected, "deleted": counts.deleted, "rejected": counts.rejected,
             "warnings": self.warnings, "seconds": self.elapsed.as_secs_f64(), "per_second": self.per_second(),
         })
     }
 }
 
-/// Collects what an import has to say.
+/// Collects the plan notes, rejected lines and per-source counts of an import.
 pub struct ImportReport {
     max_errors: u64,
     rejects_file: Option<(PathBuf, BufWriter<File>)>,
@@ -87,7 +87,8 @@ pub struct ImportReport {
 }
 
 impl ImportReport {
-    /// `max_errors`: rejected lines that do not spoil the exit code; `rejects`: a file for all of them.
+    /// Creates a report that tolerates `max_errors` rejected lines, and writes all rejections to the file `rejects` if
+    /// given.
     pub fn new(max_errors: u64, rejects: Option<&Path>, is_dry_run: bool) -> Result<ImportReport> {
         let open = |path: &Path| match File::create(path) {
             Ok(file) => Ok((path.to_owned(), BufWriter::new(file))),
@@ -105,17 +106,17 @@ impl ImportReport {
         })
     }
 
-    /// The summary of an import that is taken back.
+    /// Marks the report as that of an undo, which changes its column names and hints.
     pub fn for_undo(self) -> ImportReport {
         ImportReport { is_undo: true, ..self }
     }
 
-    /// The summary of an import that brought events or items under this number.
+    /// Sets the import number that the summary offers for `docent imports undo`.
     pub fn with_import_number(self, import: Option<u32>) -> ImportReport {
         ImportReport { import_number: import, ..self }
     }
 
-    /// Takes a rejected line; gives the text to print, as long as there are few.
+    /// Records a rejected line, and returns the text to print unless too many have been printed already.
     pub fn record_rejection(&mut self, source: &str, line: u64, reason: &RejectReason) -> Result<Option<String>> {
         self.rejected_count += 1;
         let text = format!("{source}:{line}: {reason}");
@@ -132,39 +133,44 @@ impl ImportReport {
         })
     }
 
-    /// Tells what is made of a source, before it is sent.
+    /// Prints notes on how a source will be interpreted, and keeps them for the JSON summary.
     pub fn add_plan_notes(&mut self, lines: Vec<String>) {
         lines.iter().for_each(output::print_note);
         self.plan_notes.extend(lines);
     }
 
-    /// Takes a finished source.
-    pub fn add_source(&mut self, part: SourceSummary) {
-        self.sources.push(part);
+    /// Adds the summary of a finished source.
+    pub fn add_source(&mut self, source: SourceSummary) {
+        self.sources.push(source);
     }
 
     /// Sums the counts of all sources of events and items so far. An import of users cannot be undone.
     pub fn undoable_counts(&self) -> ImportCounts {
-        let mut all = ImportCounts::default();
-        self.sources.iter().filter(|part| part.kind != "users").for_each(|part| all.add(part.counts));
-        all
+        let mut total = ImportCounts::default();
+        for source in self.sources.iter().filter(|source| source.kind != "users") {
+            total.add(source.counts);
+        }
+        total
     }
 
-    /// The finished sources.
+    /// Returns the summaries of the finished sources.
     pub fn sources(&self) -> &[SourceSummary] {
         &self.sources
     }
 
-    /// Prints the summary; fails above `--max-errors`.
+    /// Prints the summary. Fails if more lines were rejected than `--max-errors` allows.
     pub fn finish(mut self, output: output::OutputFormat) -> Result<()> {
         if let Some((path, file)) = &mut self.rejects_file {
             file.flush().map_err(|error| CliError::io("write", path, &error))?;
         }
         match output {
             output::OutputFormat::Json => {
-                let parts: Vec<Value> = self.sources.iter().map(SourceSummary::to_json).collect();
-                let told = json!({ "sources": parts, "rejected": self.rejected_count, "plan": self.plan_notes, "is_dry_run": self.is_dry_run, "is_undo": self.is_undo, "import": self.import_number });
-                output::print_json(&told);
+                let sources: Vec<Value> = self.sources.iter().map(SourceSummary::to_json).collect();
+                let summary = json!({
+                    "sources": sources, "rejected": self.rejected_count, "plan": self.plan_notes,
+                    "is_dry_run": self.is_dry_run, "is_undo": self.is_undo, "import": self.import_number,
+                });
+                output::print_json(&summary);
             }
             output::OutputFormat::Table => {
                 output::print_line(self.table().to_string());
@@ -185,14 +191,15 @@ impl ImportReport {
         if self.rejected_count > self.max_errors {
             let allowed = format!("--max-errors allows {}", output::format_count(self.max_errors));
             let message = format!("{} rejected; {allowed}", output::pluralize(self.rejected_count, "line"));
-            let advice = match self.is_dry_run {
-                true => {
-                    "nothing was sent: correct the lines, or specify columns and formats; `docent import --help` lists the flags"
-                }
-                false if self.is_undo => "everything else was taken back",
-                false => "everything else was imported: correct the lines and import again, nothing is added twice",
+            let hint = if self.is_dry_run {
+                "nothing was sent: correct the lines, or specify columns and formats; `docent import --help` lists \
+                             the flags"
+            } else if self.is_undo {
+                "everything else was undone"
+            } else {
+                "everything else was imported: correct the lines and import again, nothing is added twice"
             };
-            return Err(CliError::rejected(message).with_hint(advice));
+            return Err(CliError::rejected(message).with_hint(hint));
         }
         Ok(())
     }
@@ -200,18 +207,18 @@ impl ImportReport {
     fn table(&self) -> comfy_table::Table {
         let [accepted, duplicate] = if self.is_undo { ["deleted", "not there"] } else { ["accepted", "duplicate"] };
         let header = ["source", "kind", accepted, duplicate, "not collected", "rejected", "seconds", "per second"];
-        let rows = self.sources.iter().map(|part| {
-            let c = &part.counts;
+        let rows = self.sources.iter().map(|source| {
+            let counts = &source.counts;
             #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a rate for people")]
-            let rate = part.per_second() as u64;
+            let rate = source.per_second() as u64;
             vec![
-                part.name.clone(),
-                part.kind.to_owned(),
-                output::format_count(c.accepted),
-                output::format_count(c.duplicate),
-                output::format_count(c.not_collected),
-                output::format_count(c.rejected),
-                format!("{:.1}", part.elapsed.as_secs_f64()),
+                source.name.clone(),
+                source.kind.to_owned(),
+                output::format_count(counts.accepted),
+                output::format_count(counts.duplicate),
+                output::format_count(counts.not_collected),
+                output::format_count(counts.rejected),
+                format!("{:.1}", source.elapsed.as_secs_f64()),
                 output::format_count(rate),
             ]
         });
@@ -219,23 +226,24 @@ impl ImportReport {
     }
 }
 
-fn format_warnings(part: &SourceSummary) -> impl Iterator<Item = String> + '_ {
-    part.warnings
+fn format_warnings(source: &SourceSummary) -> impl Iterator<Item = String> + '_ {
+    source
+        .warnings
         .iter()
-        .map(|(remark, lines)| format!("{}: {}: {remark}", part.name, output::pluralize(*lines, "line")))
+        .map(|(warning, lines)| format!("{}: {}: {warning}", source.name, output::pluralize(*lines, "line")))
 }
 
-/// A notice about skipped records of deleted items or erased users, if there were any.
-fn format_skipped_notice(SourceSummary { name, kind: what, counts, .. }: &SourceSummary) -> Option<String> {
+/// Returns a notice about skipped records of deleted items or erased users, if there were any.
+fn format_skipped_notice(SourceSummary { name, kind, counts, .. }: &SourceSummary) -> Option<String> {
     let count = output::pluralize(counts.deleted, "line");
-    let why = match *what {
+    let explanation = match *kind {
         "items" => "of deleted items, which stay deleted; --restore-deleted brings them back",
         "users" => {
             "of users who were erased and stay so, or whose merge conflicts with one made here; --restore-deleted brings erased ones back"
         }
         _ => "of erased users, from before their erasure",
     };
-    (counts.deleted > 0).then(|| format!("{name}: left out {count} {why}"))
+    (counts.deleted > 0).then(|| format!("{name}: left out {count} {explanation}"))
 }
 
 #[cfg(test)]
@@ -244,7 +252,7 @@ mod tests {
     use crate::error::ExitStatusCode;
 
     #[test]
-    fn every_rejected_line_is_written_few_are_printed_and_many_spoil_the_exit_code() {
+    fn all_rejections_are_written_few_are_printed_and_too_many_fail_the_import() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("rejects");
         let mut report = ImportReport::new(99, Some(&path), false).unwrap();

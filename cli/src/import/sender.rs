@@ -1,6 +1,6 @@
-//! One batch over the wire, and what became of each of its records.
+//! Sends one batch to the cluster, and classifies the outcome of each record.
 
-use crate::client::{CallRetryPolicy, ClusterClient};
+use crate::client::{CallRetryPolicy, ClusterClient, GrpcClient};
 use crate::import::registry::ActiveImport;
 use docent_ingest::row::{EntityUpdate, RejectReason};
 use docent_proto::v1;
@@ -19,11 +19,11 @@ pub enum RecordOutcome {
     Duplicate,
     /// The user does not allow collection.
     NotCollected,
-    /// It is of an item that was deleted or a user who was erased.
+    /// Skipped because the item was deleted or the user erased.
     Deleted,
-    /// Can never succeed.
+    /// Invalid, so a retry cannot succeed.
     Rejected(RejectReason),
-    /// Nobody knows, or nothing was done: send it again, safely, under the same id.
+    /// The record was not applied, or its outcome is unknown. Sending it again under the same id is safe.
     Retry {
         /// The retry delay, if the cluster gave one.
         after: Option<Duration>,
@@ -35,7 +35,7 @@ pub enum RecordOutcome {
 /// The result of sending a batch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BatchResult {
-    /// One a record, in order.
+    /// One outcome per record, in the order of the batch.
     pub outcomes: Vec<RecordOutcome>,
     /// The cluster's warnings about accepted records, each with a record count.
     pub warnings: Vec<(String, u64)>,
@@ -49,7 +49,8 @@ impl From<Vec<RecordOutcome>> for BatchResult {
 
 /// Sends batches of one kind of record.
 pub trait BatchSender<T>: Send + Sync {
-    /// An outcome for each record of `batch`, in its order. `node`: which node to ask first. An error concerns the whole batch.
+    /// Sends `batch`, starting at the node with index `node`, and returns an outcome for each record. An error applies
+    /// to the whole batch.
     fn send_batch<'a>(&'a self, node: usize, batch: &'a [T]) -> BoxFuture<'a, Result<BatchResult, Error>>;
 }
 
@@ -57,26 +58,26 @@ pub trait BatchSender<T>: Send + Sync {
 #[derive(Clone, Copy)]
 pub struct ImportTarget<'a> {
     pub cluster: &'a ClusterClient,
-    /// Whether deleted items and erased users come back; else they are left out.
+    /// Whether deleted items and erased users are restored instead of skipped.
     pub restore_deleted: bool,
     /// Removes the fields of items and users that their lines do not mention.
     pub replace: bool,
-    /// Set for the files of one export. Items and users are stored exactly as they are, and those that only events name
-    /// were deleted.
+    /// Set for the files of an export. Items and users are stored exactly as given, and ids that appear only in events
+    /// are treated as deleted.
     pub is_export: bool,
-    /// Nothing is sent, and every record that could be counts as accepted.
+    /// Sends nothing, and counts every valid record as accepted.
     pub is_dry_run: bool,
-    /// Events are taken back instead: accepted is what was there, duplicate what was not.
+    /// Deletes events instead of adding them. Deleted events count as accepted, and missing ones as duplicates.
     pub is_undo: bool,
-    /// The import's entry in the register, whose number its events have.
+    /// The import's registry entry, whose number is stored with its events and item changes.
     pub registry_entry: Option<&'a ActiveImport<'a>>,
 }
 
-/// Users whose events are taken back at once.
+/// The most users whose events are deleted concurrently.
 const MAX_CONCURRENT_UNDO_USERS: usize = 8;
 
 impl<'a> ImportTarget<'a> {
-    /// The cluster, for records of no export.
+    /// Creates a target with all options off.
     pub fn new(cluster: &'a ClusterClient) -> ImportTarget<'a> {
         ImportTarget {
             cluster,
@@ -89,7 +90,7 @@ impl<'a> ImportTarget<'a> {
         }
     }
 
-    /// Returns 0 if the import has no number.
+    /// Returns the import's number, or 0 if it has none.
     async fn import_number(&self) -> u32 {
         match self.registry_entry {
             Some(entry) => entry.number().await,
@@ -107,51 +108,66 @@ impl<'a> ImportTarget<'a> {
             Ok(response) => response,
             Err(error) => return reject_invalid_record(error, "updates", count),
         };
-        let left_out = response.left_out.into_iter().map(|index| (index, RecordOutcome::Deleted));
+        let skipped = response.left_out.into_iter().map(|index| (index, RecordOutcome::Deleted));
         let rejected = response.rejected.into_iter().map(|update| {
             let error = Error::from(update.error.unwrap_or_default());
             (update.index, RecordOutcome::Rejected(error.into()))
         });
         let mut outcomes = vec![RecordOutcome::Accepted; count];
-        for (index, outcome) in left_out.chain(rejected) {
+        for (index, outcome) in skipped.chain(rejected) {
             let unknown = || Error::new(ErrorKind::Internal, format!("a result for update {index} of {count}"));
             *outcomes.get_mut(index as usize).ok_or_else(unknown)? = outcome;
         }
-        let mut remarks = Vec::new();
+        let mut warnings = Vec::new();
         if response.removals > 0 {
             let cause = if self.replace { "--replace" } else { "an empty cell or a null" };
-            remarks.push((format!("{cause} removed stored values"), u64::from(response.removals)));
+            warnings.push((format!("{cause} removed stored values"), u64::from(response.removals)));
         }
-        Ok(BatchResult { outcomes, warnings: remarks })
+        Ok(BatchResult { outcomes, warnings })
     }
 
-    /// Takes back what an import of the same batch added. The cluster says how many of a user's events there were, not which.
+    /// Deletes the events of a batch. The cluster returns only a count per user, so that many of the user's records are
+    /// marked as accepted.
     async fn delete_events(&self, node: usize, batch: &[v1::Event]) -> Result<BatchResult, Error> {
-        let mut users: BTreeMap<&str, Vec<usize>> = BTreeMap::new();
-        (0..).zip(batch).for_each(|(at, event)| users.entry(&event.user_id).or_default().push(at));
-        let of_user = |(user, places): (&str, Vec<usize>)| {
-            let event_ids: Vec<String> = places.iter().map(|at| batch[*at].event_id.clone()).collect();
-            let (user_id, item_id) = (user.to_owned(), String::new());
-            let request = v1::DeleteUserEventsRequest { user_id, event_ids, item_id };
-            async move {
-                let send = |mut client: crate::client::GrpcClient| {
-                    let request = request.clone();
-                    async move { client.delete_user_events(request).await }
-                };
-                match self.cluster.call_starting_at(node, CallRetryPolicy::Idempotent, send).await {
-                    Ok(response) => Ok((places, response.events)),
-                    Err(error) if error.kind == ErrorKind::NotFound => Ok((places, 0)),
-                    Err(error) => Err(error),
-                }
-            }
-        };
-        let taken: Vec<(Vec<usize>, u64)> =
-            futures::stream::iter(users).map(of_user).buffer_unordered(MAX_CONCURRENT_UNDO_USERS).try_collect().await?;
+        let mut indexes_by_user: BTreeMap<&str, Vec<usize>> = BTreeMap::new();
+        for (index, event) in batch.iter().enumerate() {
+            indexes_by_user.entry(&event.user_id).or_default().push(index);
+        }
+        let deletions: Vec<_> =
+            indexes_by_user.into_values().map(|indexes| self.delete_user_events(node, batch, indexes)).collect();
+        let deleted: Vec<Vec<usize>> =
+            futures::stream::iter(deletions).buffer_unordered(MAX_CONCURRENT_UNDO_USERS).try_collect().await?;
+
         let mut outcomes = vec![RecordOutcome::Duplicate; batch.len()];
-        for (places, events) in taken {
-            places.into_iter().take(events as usize).for_each(|at| outcomes[at] = RecordOutcome::Accepted);
+        for index in deleted.into_iter().flatten() {
+            outcomes[index] = RecordOutcome::Accepted;
         }
         Ok(outcomes.into())
+    }
+
+    /// Deletes the events at `indexes`, which belong to one user, and returns as many of the indexes as were deleted.
+    async fn delete_user_events(
+        &self,
+        node: usize,
+        batch: &[v1::Event],
+        mut indexes: Vec<usize>,
+    ) -> Result<Vec<usize>, Error> {
+        let request = v1::DeleteUserEventsRequest {
+            user_id: batch[indexes[0]].user_id.clone(),
+            event_ids: indexes.iter().map(|index| batch[*index].event_id.clone()).collect(),
+            item_id: String::new(),
+        };
+        let send = |mut client: GrpcClient| {
+            let request = request.clone();
+            async move { client.delete_user_events(request).await }
+        };
+        let deleted_count = match self.cluster.call_starting_at(node, CallRetryPolicy::Idempotent, send).await {
+            Ok(response) => response.events,
+            Err(error) if error.kind == ErrorKind::NotFound => 0,
+            Err(error) => return Err(error),
+        };
+        indexes.truncate(deleted_count as usize);
+        Ok(indexes)
     }
 }
 
@@ -167,45 +183,46 @@ impl BatchSender<v1::Event> for ImportTarget<'_> {
             let import = self.import_number().await;
             let events = batch.iter().map(|event| v1::Event { import, ..event.clone() });
             let request = v1::IngestEventsRequest { events: events.collect(), replace: true };
-            let send = |mut client: crate::client::GrpcClient| {
-                let (request, is_export) = (request.clone(), self.is_export);
+            let send = |mut client: GrpcClient| {
+                let request = request.clone();
+                let is_export = self.is_export;
                 async move {
                     if is_export { client.import_events(request).await } else { client.ingest_events(request).await }
                 }
             };
-            to_event_batch_result(
-                self.cluster.call_starting_at(node, CallRetryPolicy::Idempotent, send).await?,
-                batch.len(),
-            )
+            let response = self.cluster.call_starting_at(node, CallRetryPolicy::Idempotent, send).await?;
+            to_event_batch_result(response, batch.len())
         }
         .boxed()
     }
 }
 
-fn to_event_batch_result(response: v1::IngestEventsResponse, events: usize) -> Result<BatchResult, Error> {
-    if response.results.len() != events {
-        let message = format!("{} results for {events} events", response.results.len());
+fn to_event_batch_result(response: v1::IngestEventsResponse, event_count: usize) -> Result<BatchResult, Error> {
+    if response.results.len() != event_count {
+        let message = format!("{} results for {event_count} events", response.results.len());
         return Err(Error::new(ErrorKind::Internal, message));
     }
     let outcomes = response.results.into_iter().map(to_record_outcome).collect();
-    Ok(BatchResult { outcomes, warnings: response.warnings.into_iter().map(|w| (w.message, w.events)).collect() })
+    Ok(BatchResult {
+        outcomes,
+        warnings: response.warnings.into_iter().map(|warning| (warning.message, warning.events)).collect(),
+    })
 }
 
 fn to_record_outcome(result: v1::EventResult) -> RecordOutcome {
     let error = result.error.unwrap_or_default();
     let kind = ErrorKind::from_name(&error.kind);
-    let again =
-        |kind: ErrorKind| kind.is_retryable() || matches!(kind, ErrorKind::Unknown | ErrorKind::DeadlineExceeded);
+    let is_transient = kind.is_retryable() || matches!(kind, ErrorKind::Unknown | ErrorKind::DeadlineExceeded);
     match result.outcome.as_str() {
         "accepted" => RecordOutcome::Accepted,
         "duplicate" => RecordOutcome::Duplicate,
         "not_collected" => RecordOutcome::NotCollected,
         "erased" => RecordOutcome::Deleted,
-        "rejected" if !again(kind) => {
+        "rejected" if !is_transient => {
             let field = (!error.field.is_empty()).then_some(error.field);
             RecordOutcome::Rejected(RejectReason { field, message: error.message })
         }
-        // `unknown`, a refusal that may pass, and outcomes of a newer cluster: the same id makes another attempt safe.
+        // This covers `unknown`, transient rejections, and outcomes of a newer server. The event id makes a retry safe.
         _ => {
             let after = error.retry_after_ms.map(|ms| Duration::from_millis(u64::from(ms)));
             RecordOutcome::Retry { after, reason: error.message }
@@ -213,8 +230,7 @@ fn to_record_outcome(result: v1::EventResult) -> RecordOutcome {
     }
 }
 
-/// A batch is taken whole, but for the ids that were left out. Where the cluster refuses one record (`items[3].title`), that one is taken out
-/// and the rest is sent again.
+/// Derives outcomes from the response to a batch of items or users, which lists only the ids that were skipped.
 fn to_entity_batch_result(
     left_out: Result<Vec<String>, Error>,
     list: &str,
@@ -229,22 +245,24 @@ fn to_entity_batch_result(
     Ok(ids.iter().copied().map(outcome).collect::<Vec<_>>().into())
 }
 
-/// Rejects the record that an error names, and has the others sent again. Any other error is the whole batch's.
-fn reject_invalid_record(error: Error, list: &str, records: usize) -> Result<BatchResult, Error> {
-    let culprit = (error.kind == ErrorKind::Invalid)
-        .then(|| error.field.as_deref().and_then(|field| parse_record_path(field, list)))
-        .flatten();
-    let Some((at, field)) = culprit.filter(|(at, _)| *at < records) else { return Err(error) };
+/// If an error names one record, as in `items[3].title`, rejects that record and has the others sent again. Any other
+/// error fails the whole batch.
+fn reject_invalid_record(error: Error, list: &str, record_count: usize) -> Result<BatchResult, Error> {
+    if error.kind != ErrorKind::Invalid {
+        return Err(error);
+    }
+    let invalid_record = error.field.as_deref().and_then(|field| parse_record_path(field, list));
+    let Some((index, field)) = invalid_record.filter(|(index, _)| *index < record_count) else { return Err(error) };
     let mut outcomes =
-        vec![RecordOutcome::Retry { after: Some(Duration::ZERO), reason: error.message.clone() }; records];
-    outcomes[at] = RecordOutcome::Rejected(RejectReason { field, message: error.message });
+        vec![RecordOutcome::Retry { after: Some(Duration::ZERO), reason: error.message.clone() }; record_count];
+    outcomes[index] = RecordOutcome::Rejected(RejectReason { field, message: error.message });
     Ok(outcomes.into())
 }
 
-/// `items[3].title` is record 3 and field `title`.
+/// Splits a path such as `items[3].title` into the record's index and its field.
 fn parse_record_path(path: &str, list: &str) -> Option<(usize, Option<String>)> {
-    let (at, rest) = path.strip_prefix(list)?.strip_prefix('[')?.split_once(']')?;
-    Some((at.parse().ok()?, rest.strip_prefix('.').map(str::to_owned)))
+    let (index, rest) = path.strip_prefix(list)?.strip_prefix('[')?.split_once(']')?;
+    Some((index.parse().ok()?, rest.strip_prefix('.').map(str::to_owned)))
 }
 
 impl BatchSender<v1::Item> for ImportTarget<'_> {
@@ -253,7 +271,7 @@ impl BatchSender<v1::Item> for ImportTarget<'_> {
             if self.is_dry_run {
                 return Ok(vec![RecordOutcome::Accepted; batch.len()].into());
             }
-            let send = |mut client: crate::client::GrpcClient| {
+            let send = |mut client: GrpcClient| {
                 let restore_deleted = self.restore_deleted;
                 let request = v1::ImportItemsRequest { items: batch.to_vec(), restore_deleted };
                 async move { client.import_items(request).await }
@@ -275,7 +293,7 @@ impl BatchSender<v1::User> for ImportTarget<'_> {
             if self.is_dry_run {
                 return Ok(vec![RecordOutcome::Accepted; batch.len()].into());
             }
-            let send = |mut client: crate::client::GrpcClient| {
+            let send = |mut client: GrpcClient| {
                 let restore_deleted = self.restore_deleted;
                 let request = v1::ImportUsersRequest { users: batch.to_vec(), restore_deleted };
                 async move { client.import_users(request).await }
@@ -309,7 +327,7 @@ impl BatchSender<EntityUpdate<v1::Item>> for ImportTarget<'_> {
             let import = self.import_number().await;
             let ImportTarget { replace, restore_deleted, .. } = *self;
             let request = v1::ImportItemUpdatesRequest { updates: updates.collect(), replace, restore_deleted, import };
-            let send = |mut client: crate::client::GrpcClient| {
+            let send = |mut client: GrpcClient| {
                 let request = request.clone();
                 async move { client.import_item_updates(request).await }
             };
@@ -338,7 +356,7 @@ impl BatchSender<EntityUpdate<v1::User>> for ImportTarget<'_> {
             });
             let ImportTarget { replace, restore_deleted, .. } = *self;
             let request = v1::ImportUserUpdatesRequest { updates: updates.collect(), replace, restore_deleted };
-            let send = |mut client: crate::client::GrpcClient| {
+            let send = |mut client: GrpcClient| {
                 let request = request.clone();
                 async move { client.import_user_updates(request).await }
             };
@@ -351,7 +369,7 @@ impl BatchSender<EntityUpdate<v1::User>> for ImportTarget<'_> {
     }
 }
 
-/// The lines of an export are whole records, which replace what is stored.
+/// Returns the records without their removals. An export's lines are complete records that replace the stored ones.
 fn complete_records<T: Clone>(batch: &[EntityUpdate<T>]) -> Vec<T> {
     batch.iter().map(|update| update.record.clone()).collect()
 }
@@ -361,7 +379,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_bad_record_of_a_put_is_taken_out() {
+    fn one_invalid_record_is_rejected_and_the_rest_are_retried() {
         let ids = ["a", "b", "c"].map(str::to_owned);
         let ids = ids.iter().collect::<Vec<_>>();
         let error = Error::invalid("items[1].title", "title has 9000 bytes");

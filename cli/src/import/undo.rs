@@ -10,13 +10,13 @@ use crate::output;
 use docent_proto::v1;
 use docent_runtime::{Clock, SystemClock};
 use docent_types::import::UNDO_DEPTH;
+use std::collections::BTreeMap;
 use tokio::time::Instant;
 
-/// Undoes import `number` and prints the summary. `entry` is its entry in the register, unless it is too old to be
-/// listed.
+/// Undoes import `number` and prints the summary. `entry` is its registry entry, unless it is too old to be listed.
 ///
 /// # Errors
-/// The cluster's; or some items could not be reverted.
+/// A call to the cluster fails, or some items cannot be reverted.
 pub async fn run(
     cluster: &ClusterClient,
     number: u32,
@@ -33,9 +33,9 @@ pub async fn run(
     // Finding an import's events reads all events of the cluster.
     let has_only_items = entry.is_some_and(|import| import.source.starts_with("items "));
     if !has_only_items {
-        let to = ImportTarget { is_undo: true, is_dry_run, ..ImportTarget::new(cluster) };
+        let target = ImportTarget { is_undo: true, is_dry_run, ..ImportTarget::new(cluster) };
         let events = ImportedEventSource::open(cluster, number, entry.map_or(0, |import| import.accepted)).await?;
-        pipeline::run("events", events, &to, PipelineOptions::default(), &mut report).await?;
+        pipeline::run("events", events, &target, PipelineOptions::default(), &mut report).await?;
     }
 
     let started = Instant::now();
@@ -46,19 +46,17 @@ pub async fn run(
         ..ImportCounts::default()
     };
     if has_only_items || counts.total() > 0 {
-        let remarks = [
-            ("the import had created the item, which is deleted until it is imported or put again", items.deleted),
-            ("the item keeps values that were written after the import", items.changed_since),
-        ];
-        let remarks = remarks.into_iter().filter(|(_, count)| *count > 0).map(|(text, count)| (text.to_owned(), count));
+        let mut warnings = BTreeMap::new();
+        if items.deleted > 0 {
+            let warning = "the import had created the item, which is deleted until it is imported or put again";
+            warnings.insert(warning.to_owned(), items.deleted);
+        }
+        if items.changed_since > 0 {
+            let warning = "the item keeps values that were written after the import";
+            warnings.insert(warning.to_owned(), items.changed_since);
+        }
         let name = format!("import {number}");
-        report.add_source(SourceSummary {
-            name,
-            kind: "items",
-            counts,
-            warnings: remarks.collect(),
-            elapsed: started.elapsed(),
-        });
+        report.add_source(SourceSummary { name, kind: "items", counts, warnings, elapsed: started.elapsed() });
     }
     report.finish(output)?;
     if items.expired > 0 {
@@ -76,7 +74,7 @@ pub async fn run(
     Ok(())
 }
 
-/// Runs all steps of the undo, and returns the sums of their counts.
+/// Reverts the import's item changes, one range of slots per call, and returns the summed counts.
 async fn revert_items(cluster: &ClusterClient, import: u32, dry_run: bool) -> Result<v1::UndoItemImportResponse> {
     let mut total = v1::UndoItemImportResponse { next_slot: Some(0), ..v1::UndoItemImportResponse::default() };
     while let Some(first_slot) = total.next_slot {

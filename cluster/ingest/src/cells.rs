@@ -10,7 +10,7 @@ const MAX_LIST_NESTING: usize = 8;
 /// The keys that hold the name of an object in a list, as in `[{'id': 16, 'name': 'Animation'}]`.
 const NAME_KEYS: [&str; 3] = ["name", "title", "label"];
 
-/// The codes of ISO 4217. Without the list, `250 RPM` would be a price.
+/// The currency codes of ISO 4217. Without this list, `250 RPM` would be read as a price.
 const CURRENCY_CODES: &str = "\
     AED AFN ALL AMD ANG AOA ARS AUD AWG AZN BAM BBD BDT BGN BHD BIF BMD BND BOB BRL BSD BTN BWP BYN BZD CAD CDF CHF \
     CLP CNY COP CRC CVE CZK DJF DKK DOP DZD EGP ERN ETB EUR FJD FKP GBP GEL GHS GIP GMD GNF GTQ GYD HKD HNL HTG HUF \
@@ -18,7 +18,7 @@ const CURRENCY_CODES: &str = "\
     MMK MNT MOP MRU MUR MVR MWK MXN MYR MZN NAD NGN NIO NOK NPR NZD OMR PAB PEN PGK PHP PKR PLN PYG QAR RON RSD RUB \
     RWF SAR SBD SCR SDG SEK SGD SHP SLE SOS SRD SSP STN SYP SZL THB TJS TMT TND TOP TRY TTD TWD TZS UAH UGX USD UYU \
     UZS VES VND VUV WST XAF XCD XOF XPF YER ZAR ZMW ZWG";
-/// Symbols, with their currency where they have only one.
+/// Currency symbols and their codes. A symbol that several currencies share stands for itself.
 const CURRENCY_SYMBOLS: [(&str, &str); 16] = [
     ("€", "EUR"),
     ("£", "GBP"),
@@ -60,7 +60,8 @@ pub struct ParsedPrice {
     pub currency: &'static str,
 }
 
-/// Reads `2.50 EUR`, `$1,299.00` or `1.299,00 €`.
+/// Parses a price such as `2.50 EUR`, `$1,299.00` or `1.299,00 €`. Returns `None` if the currency is missing or the
+/// amount is ambiguous.
 pub fn parse_price(text: &str) -> Option<ParsedPrice> {
     let text = text.trim();
     let is_numeric = |c: char| c.is_ascii_digit() || c == '-';
@@ -80,7 +81,7 @@ fn parse_currency(unit: &str) -> Option<&'static str> {
     by_symbol.or_else(|| if unit.len() == 3 { CURRENCY_CODES.split(' ').find(|code| *code == unit) } else { None })
 }
 
-/// Reads a number with a decimal comma or with grouped thousands. Returns `None` for `1,299`, which has two readings,
+/// Normalizes a number with a decimal comma or grouped thousands. Returns `None` for an ambiguous one such as `1,299`,
 /// unless the `currency` decides.
 pub fn parse_amount(text: &str, currency: &str) -> Option<String> {
     let (sign, text) = text.strip_prefix('-').map_or(("", text), |rest| ("-", rest));
@@ -130,19 +131,19 @@ pub fn parse_list(text: &str) -> Option<Vec<Value>> {
 /// Returns the texts, numbers and objects' names in a list, with inner lists flattened and nulls left out. Returns
 /// `None` if an object has no name.
 pub fn element_names(elements: &[Value]) -> Option<Vec<String>> {
-    let mut found = Vec::new();
+    let mut names = Vec::new();
     for element in elements {
         match element {
             Value::Null => {}
-            Value::String(text) => found.push(text.clone()),
-            Value::Number(_) | Value::Bool(_) => found.push(element.to_string()),
-            Value::Array(inner) => found.extend(element_names(inner)?),
+            Value::String(text) => names.push(text.clone()),
+            Value::Number(_) | Value::Bool(_) => names.push(element.to_string()),
+            Value::Array(inner) => names.extend(element_names(inner)?),
             Value::Object(object) => {
-                found.push(NAME_KEYS.iter().find_map(|key| object.get(*key)?.as_str())?.to_owned())
+                names.push(NAME_KEYS.iter().find_map(|key| object.get(*key)?.as_str())?.to_owned())
             }
         }
     }
-    Some(found)
+    Some(names)
 }
 
 /// A lenient parser of printed lists and dictionaries.

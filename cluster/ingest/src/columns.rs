@@ -1,9 +1,13 @@
 //! Maps the columns of a delimited file to fields, using the header, common synonyms and `--map`.
 
 use crate::error::{IngestError, Result};
+use crate::messages;
+use crate::row::RejectReason;
 use std::collections::BTreeMap;
 
-/// A field of ours and the names that mean it, in lower case without `_`, `-`, `.` and spaces; the first that is there counts.
+/// A field's name and the groups of column names that map to it, in order of preference.
+///
+/// The names are normalized: lower case, without `_`, `-`, `.` and spaces.
 pub type FieldSynonyms = (&'static str, &'static [&'static [&'static str]]);
 
 /// Common column names for the user id.
@@ -21,7 +25,7 @@ const USER_ID_SYNONYMS: &[&str] = &[
     "customer",
     "visitor",
 ];
-/// As [`USER_ID_SYNONYMS`], for items.
+/// Common column names for the item id.
 const ITEM_ID_SYNONYMS: &[&str] = &[
     "itemid",
     "item",
@@ -46,7 +50,7 @@ const ITEM_ID_SYNONYMS: &[&str] = &[
     "product",
     "itemkey",
 ];
-/// As [`USER_ID_SYNONYMS`], for the moment of an event.
+/// Common column names for the time of an event.
 const TIMESTAMP_SYNONYMS: &[&str] = &[
     "timestamp",
     "timestampms",
@@ -63,8 +67,8 @@ const TIMESTAMP_SYNONYMS: &[&str] = &[
     "occurredat",
     "tdat",
 ];
-/// As [`USER_ID_SYNONYMS`], for what kind of event it is.
-const TYPES: &[&str] = &[
+/// Common column names for the event type.
+const TYPE_SYNONYMS: &[&str] = &[
     "type",
     "eventtype",
     "event",
@@ -81,7 +85,7 @@ pub const EVENT_FIELDS: [FieldSynonyms; 10] = [
     ("event_id", &[&["eventid"]]),
     ("user_id", &[USER_ID_SYNONYMS]),
     ("item_id", &[ITEM_ID_SYNONYMS]),
-    ("type", &[TYPES]),
+    ("type", &[TYPE_SYNONYMS]),
     ("value", &[&["value", "rating", "score", "stars", "overall", "bookrating", "eventvalue"]]),
     ("timestamp", &[TIMESTAMP_SYNONYMS]),
     ("session_id", &[&["sessionid", "session", "usersession"]]),
@@ -102,14 +106,14 @@ pub const ITEM_FIELDS: [FieldSynonyms; 8] = [
     ("is_taken_down", &[&["istakendown", "ishidden"]]),
 ];
 
-/// Columns of a table with a line a property of an item.
+/// The columns of a table with one line per item property.
 pub const PROPERTY_FIELDS: [FieldSynonyms; 4] = [
     ("item_id", &[&["itemid", "id"], ITEM_ID_SYNONYMS]),
     ("property", &[&["property", "attribute", "propertyname", "attributename"]]),
     ("value", &[&["value", "propertyvalue", "attributevalue"]]),
     ("timestamp", &[TIMESTAMP_SYNONYMS]),
 ];
-/// Those of [`PROPERTY_FIELDS`] without which it is none.
+/// The columns that a property table must have.
 pub const REQUIRED_PROPERTY_FIELDS: [&str; 3] = ["item_id", "property", "value"];
 
 /// Fields of users; other columns become attributes.
@@ -120,24 +124,20 @@ pub(crate) fn describe_mapping(fields: &[(&'static str, String)]) -> String {
     fields.iter().map(|(field, column)| format!("{field} is {column}")).collect::<Vec<_>>().join(", ")
 }
 
-/// Checks the fields of a map whose columns are not known before the file is read.
-///
-/// # Errors
-/// A field that there is not.
-pub(crate) fn check_map(map: &[(String, String)], known: &[FieldSynonyms]) -> Result<()> {
-    map.iter().try_for_each(|(field, column)| known_field(known, field, column).map(drop))
+/// Checks that `--map` names only existing fields. Used for JSON, whose keys are not known before the file is read.
+pub(crate) fn check_map(map: &[(String, String)], synonyms_by_field: &[FieldSynonyms]) -> Result<()> {
+    map.iter().try_for_each(|(field, column)| known_field(synonyms_by_field, field, column).map(drop))
 }
 
-fn known_field(known: &[FieldSynonyms], field: &str, column: &str) -> Result<&'static str> {
-    let found = known.iter().find(|(name, _)| *name == field).map(|(name, _)| *name);
-    found.ok_or_else(|| {
-        let names: Vec<&str> = known.iter().map(|(name, _)| *name).collect();
+fn known_field(synonyms_by_field: &[FieldSynonyms], field: &str, column: &str) -> Result<&'static str> {
+    let names: Vec<&'static str> = synonyms_by_field.iter().map(|(name, _)| *name).collect();
+    names.iter().copied().find(|name| *name == field).ok_or_else(|| {
         IngestError::invalid_options(format!("--map {field}={column}: no field {field:?}"))
             .with_hint(format!("fields are {}", names.join(", ")))
     })
 }
 
-/// `--map field=column`: the column by its header name, or by its number from 1.
+/// Parses one `FIELD=COLUMN` pair of `--map`. The column is a header name, or a number counted from 1.
 pub fn parse_map(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((field, column)) if !field.is_empty() && !column.is_empty() => {
@@ -155,45 +155,48 @@ pub struct ColumnMapping {
 }
 
 impl ColumnMapping {
-    /// By the header and `map`, which wins over synonyms. A field of `required` that is nowhere is a failure that shows the header.
+    /// Maps columns by their header names. `map` takes precedence over synonyms, and no synonym reuses a column.
+    ///
+    /// # Errors
+    /// `map` names an unknown field or column, or a `required` field has no column.
     pub fn from_header(
         file: &str,
         header: &[String],
-        known: &[FieldSynonyms],
+        synonyms_by_field: &[FieldSynonyms],
         required: &[&str],
         map: &[(String, String)],
     ) -> Result<ColumnMapping> {
-        let mut at = resolve_explicit_mapping(file, header, known, map)?;
-        for &(field, synonyms) in known {
-            if !at.contains_key(field)
-                && let Some(i) = synonyms.iter().copied().flatten().find_map(|synonym| find_column(header, synonym))
-                && !at.values().any(|&taken| taken == i)
+        let mut index_by_field = resolve_explicit_mapping(file, header, synonyms_by_field, map)?;
+        for &(field, synonyms) in synonyms_by_field {
+            if !index_by_field.contains_key(field)
+                && let Some(index) = synonyms.iter().copied().flatten().find_map(|synonym| find_column(header, synonym))
+                && !index_by_field.values().any(|&taken| taken == index)
             {
-                at.insert(field, i);
+                index_by_field.insert(field, index);
             }
         }
         check_required_fields(
             file,
-            &at,
+            &index_by_field,
             required,
             &format!("its first line is: {}", crate::time::truncate_for_message(&header.join(","))),
         )?;
-        Ok(ColumnMapping { index_by_field: at, header: header.to_vec() })
+        Ok(ColumnMapping { index_by_field, header: header.to_vec() })
     }
 
-    /// Of a file without a header: `map` gives column numbers.
+    /// Maps the columns of a file without a header, for which `map` gives column numbers.
     pub fn from_column_numbers(
         file: &str,
-        known: &[FieldSynonyms],
+        synonyms_by_field: &[FieldSynonyms],
         required: &[&str],
         map: &[(String, String)],
     ) -> Result<ColumnMapping> {
-        let at = resolve_explicit_mapping(file, &[], known, map)?;
-        check_required_fields(file, &at, required, "without a header every column needs its number")?;
-        Ok(ColumnMapping { index_by_field: at, header: Vec::new() })
+        let index_by_field = resolve_explicit_mapping(file, &[], synonyms_by_field, map)?;
+        check_required_fields(file, &index_by_field, required, "without a header every column needs its number")?;
+        Ok(ColumnMapping { index_by_field, header: Vec::new() })
     }
 
-    /// The field's text in a record; none where the column is absent or the text is empty.
+    /// Returns a field's trimmed text in a record, or `None` if the column is absent or the cell is empty.
     pub fn cell<'a>(&self, fields: &'a [String], field: &str) -> Option<&'a str> {
         let text = fields.get(*self.index_by_field.get(field)?)?.trim();
         (!text.is_empty()).then_some(text)
@@ -201,47 +204,52 @@ impl ColumnMapping {
 
     /// Returns true if a record has a cell for the field, even an empty one.
     pub fn has_cell(&self, fields: &[String], field: &str) -> bool {
-        self.index_by_field.get(field).is_some_and(|at| *at < fields.len())
+        self.index_by_field.get(field).is_some_and(|index| *index < fields.len())
     }
 
-    /// The header name of a field's column, as the file has it.
+    /// Returns the header name of a field's column.
     pub fn column_name(&self, field: &str) -> Option<&str> {
         self.header.get(*self.index_by_field.get(field)?).map(String::as_str)
     }
 
-    /// Every field that has a column, in the order of the columns.
+    /// Returns every mapped field with the name of its column, in column order.
     pub fn mapped_fields(&self) -> Vec<(&'static str, String)> {
         let mut fields: Vec<(usize, &'static str)> =
-            self.index_by_field.iter().map(|(field, at)| (*at, *field)).collect();
+            self.index_by_field.iter().map(|(field, index)| (*index, *field)).collect();
         fields.sort_unstable();
-        let name = |at: usize| self.header.get(at).cloned().unwrap_or_else(|| format!("column {}", at + 1));
-        fields.into_iter().map(|(at, field)| (field, name(at))).collect()
+        let name = |index: usize| self.header.get(index).cloned().unwrap_or_else(|| format!("column {}", index + 1));
+        fields.into_iter().map(|(index, field)| (field, name(index))).collect()
     }
 
-    /// Columns that mean no field: their names and places.
+    /// Returns the name and index of every named column that is not mapped to a field.
     pub fn unmapped_columns(&self) -> Vec<(String, usize)> {
-        let is_free = |i: &usize| !self.index_by_field.values().any(|taken| taken == i);
-        self.header
-            .iter()
-            .enumerate()
-            .filter(|(i, name)| is_free(i) && !name.is_empty())
-            .map(|(i, n)| (strip_type_suffix(n).to_owned(), i))
-            .collect()
+        let mut unmapped = Vec::new();
+        for (index, name) in self.header.iter().enumerate() {
+            let is_mapped = self.index_by_field.values().any(|&mapped| mapped == index);
+            if !is_mapped && !name.is_empty() {
+                unmapped.push((strip_type_suffix(name).to_owned(), index));
+            }
+        }
+        unmapped
     }
 
-    /// The required number of fields per record; `None` without a header.
-    pub fn width(&self) -> Option<usize> {
-        (!self.header.is_empty()).then_some(self.header.len())
+    /// Rejects a record that has more or fewer fields than the header. Without a header, any number is accepted.
+    pub(crate) fn check_field_count(&self, fields: &[String]) -> Result<(), RejectReason> {
+        if self.header.is_empty() || fields.len() == self.header.len() {
+            return Ok(());
+        }
+        let actual = messages::pluralize(fields.len() as u64, "field");
+        Err(RejectReason::for_line(format!("{actual} where the header has {}", self.header.len())))
     }
 }
 
-/// A name without the type that RecBole writes behind a colon: `release_year:token`.
+/// Removes the type that RecBole appends to a column name, as in `release_year:token`.
 pub(crate) fn strip_type_suffix(name: &str) -> &str {
     const TYPES: [&str; 4] = ["token", "token_seq", "float", "float_seq"];
     name.split_once(':').filter(|(_, of_type)| TYPES.contains(of_type)).map_or(name, |(name, _)| name)
 }
 
-/// A name as synonyms have it.
+/// Normalizes a column name for comparison with synonyms.
 pub(crate) fn normalize_name(name: &str) -> String {
     let name = name.split_once(':').map_or(name, |(name, _)| name);
     name.chars().filter(|c| !matches!(c, '_' | '-' | ' ' | '.')).flat_map(char::to_lowercase).collect()
@@ -251,31 +259,32 @@ fn find_column(header: &[String], synonym: &str) -> Option<usize> {
     header.iter().position(|name| normalize_name(name) == synonym)
 }
 
-/// Whether what a value column holds is an opinion, by its name. One that was chosen with `--map` is, unless it is named as an amount.
+/// Guesses from its name whether a value column holds ratings. A column chosen with `--map` does, unless its name
+/// suggests an amount.
 pub(crate) fn is_rating_column(column: &str, is_mapped: bool) -> bool {
     const RATING_WORDS: [&str; 5] = ["rating", "star", "score", "overall", "grade"];
     const AMOUNT_WORDS: [&str; 16] = [
         "price", "amount", "revenue", "cost", "total", "quantity", "qty", "count", "plays", "duration", "second",
         "minute", "hour", "weight", "time", "percent",
     ];
-    let (name, has) =
-        (normalize_name(column), |name: &str, words: &[&str]| words.iter().any(|word| name.contains(word)));
-    has(&name, &RATING_WORDS) || is_mapped && !has(&name, &AMOUNT_WORDS)
+    let name = normalize_name(column);
+    let contains_any = |words: &[&str]| words.iter().any(|word| name.contains(word));
+    contains_any(&RATING_WORDS) || (is_mapped && !contains_any(&AMOUNT_WORDS))
 }
 
 fn resolve_explicit_mapping(
     file: &str,
     header: &[String],
-    known: &[FieldSynonyms],
+    synonyms_by_field: &[FieldSynonyms],
     map: &[(String, String)],
 ) -> Result<BTreeMap<&'static str, usize>> {
-    let mut at = BTreeMap::new();
+    let mut index_by_field = BTreeMap::new();
     for (field, column) in map {
-        let field = known_field(known, field, column)?;
+        let field = known_field(synonyms_by_field, field, column)?;
         let by_name = header.iter().position(|name| name == column);
         let by_number = column.parse::<usize>().ok().filter(|&n| n > 0).map(|n| n - 1);
         match by_name.or(by_number) {
-            Some(i) if header.is_empty() || i < header.len() => at.insert(field, i),
+            Some(index) if header.is_empty() || index < header.len() => index_by_field.insert(field, index),
             _ => {
                 return Err(IngestError::invalid_options(format!(
                     "--map {field}={column}: {file} has no column {column:?}"
@@ -284,13 +293,18 @@ fn resolve_explicit_mapping(
             }
         };
     }
-    Ok(at)
+    Ok(index_by_field)
 }
 
-fn check_required_fields(file: &str, at: &BTreeMap<&'static str, usize>, required: &[&str], seen: &str) -> Result<()> {
-    match required.iter().find(|field| !at.contains_key(**field)) {
+fn check_required_fields(
+    file: &str,
+    index_by_field: &BTreeMap<&'static str, usize>,
+    required: &[&str],
+    detail: &str,
+) -> Result<()> {
+    match required.iter().find(|field| !index_by_field.contains_key(**field)) {
         None => Ok(()),
-        Some(field) => Err(IngestError::invalid_options(format!("{file} has no column for {field}: {seen}")).with_hint(format!(
+        Some(field) => Err(IngestError::invalid_options(format!("{file} has no column for {field}: {detail}")).with_hint(format!(
             "name the column with --map {field}=COLUMN; for a file without a header add --no-header and give column numbers from 1"
         ))),
     }
@@ -318,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn an_opinion_is_told_from_an_amount() {
+    fn a_rating_column_is_distinguished_from_an_amount() {
         for column in ["rating", "Book-Rating", "stars", "review/score", "rating:float"] {
             assert!(is_rating_column(column, false), "{column}");
         }
@@ -330,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn a_map_wins_and_its_mistakes_are_told() {
+    fn an_explicit_map_overrides_synonyms_and_its_errors_are_reported() {
         let names = header("user,who,item");
         let columns =
             ColumnMapping::from_header("f", &names, &EVENT_FIELDS, &["user_id"], &map("user_id=who")).unwrap();
@@ -346,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_header_is_told_with_the_first_line() {
+    fn the_error_for_a_missing_header_quotes_the_first_line() {
         let failure =
             ColumnMapping::from_header("f.csv", &header("17,4711"), &EVENT_FIELDS, &["user_id"], &[]).unwrap_err();
         assert!(failure.to_string().contains("17,4711") && failure.to_string().contains("--no-header"), "{failure}");

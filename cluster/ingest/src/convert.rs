@@ -29,7 +29,7 @@ enum ColumnFormat {
     /// Numbers, with or without a currency.
     Amount,
     Tags,
-    /// A vector or a place.
+    /// A vector or geographic coordinates.
     Numbers,
     Time,
 }
@@ -57,6 +57,7 @@ impl ColumnFormat {
         }
     }
 
+    /// Infers the format of an undeclared column from its name and sample values.
     fn infer(name: &str, values: &[&str]) -> ColumnFormat {
         if is_flag_column(name, values) {
             return ColumnFormat::Flag;
@@ -85,6 +86,7 @@ impl ColumnFormat {
     }
 }
 
+/// Returns true if all values are words such as `yes` or `f`, and there is further evidence that they are flags.
 fn is_flag_column(name: &str, values: &[&str]) -> bool {
     let is_word = |value: &&str| attribute::parse_number(value).is_none() && cells::parse_flag(value).is_some();
     if !values.iter().all(is_word) {
@@ -110,7 +112,7 @@ pub(crate) fn join_numbers(text: &str) -> Option<String> {
     Some(cells::element_names(&elements)?.join(","))
 }
 
-/// Converts the attributes of one source.
+/// Normalizes the attribute values of one source, and records a warning for each kind of conversion.
 pub struct AttributeConverter {
     attribute_types: AttributeTypes,
     formats: BTreeMap<String, ColumnFormat>,
@@ -121,12 +123,13 @@ pub struct AttributeConverter {
 }
 
 impl AttributeConverter {
-    /// `samples` holds the first values of each attribute.
+    /// Creates a converter. `samples` holds the first values of each attribute; `declared` types override what they
+    /// suggest.
     pub fn new(
         declared: AttributeTypes,
         samples: &BTreeMap<&str, Vec<&str>>,
-        times: TimestampParser,
-        remarks: ImportWarnings,
+        timestamp_parser: TimestampParser,
+        warnings: ImportWarnings,
     ) -> Self {
         let mut formats = BTreeMap::new();
         let mut currencies = BTreeMap::new();
@@ -140,13 +143,7 @@ impl AttributeConverter {
             declared.iter().map(|(name, declared)| (name.clone(), ColumnFormat::from_attribute_type(*declared))),
         );
         currencies.retain(|name, _| formats.get(name) == Some(&ColumnFormat::Amount));
-        AttributeConverter {
-            attribute_types: declared,
-            formats,
-            currencies,
-            timestamp_parser: times,
-            warnings: remarks,
-        }
+        AttributeConverter { attribute_types: declared, formats, currencies, timestamp_parser, warnings }
     }
 
     /// Converts the values that it can read, and leaves the others as they are.
@@ -155,7 +152,7 @@ impl AttributeConverter {
         let mut currencies = Vec::new();
         for (name, value) in attributes.iter_mut() {
             let declared = self.attribute_types.get(name).copied();
-            // What is in the API's own form is converted only where the schema would refuse it.
+            // Values in the API's own format are converted only if the schema would reject them.
             if update.is_verbatim && declared.is_none_or(|declared| declared.check(value).is_ok()) {
                 continue;
             }
@@ -191,13 +188,15 @@ impl AttributeConverter {
             if name.len() <= MAX_NAME_BYTES && attributes.len() < MAX_ATTRIBUTES {
                 attributes.entry(name).or_insert_with(|| currency.to_owned());
             } else {
-                self.warnings.record(format!("there is no room for the attribute {name}: the currency is left out"));
+                self.warnings.record(format!("the attribute {name} would exceed a limit, so the currency is dropped"));
             }
         }
-        // A price takes its currency along.
+        // Removing a price also removes its currency.
         let removed_prices = update.removed_attributes.iter().filter(|name| self.currencies.contains_key(*name));
         let removed_currencies: Vec<String> = removed_prices.map(|name| format!("{name}_currency")).collect();
-        removed_currencies.into_iter().for_each(|name| update.remove_attribute(name));
+        for name in removed_currencies {
+            update.remove_attribute(name);
+        }
     }
 
     fn column_format(&mut self, name: &str, value: &str) -> ColumnFormat {
@@ -211,7 +210,8 @@ impl AttributeConverter {
         format
     }
 
-    /// Returns `None` if the text is no time, or if the cluster already reads it as the same time.
+    /// Converts a time to RFC 3339. Returns `None` if the text is not a time, or the cluster already reads it
+    /// correctly.
     fn convert_time(&self, text: &str) -> Option<String> {
         let ms = self.timestamp_parser.parse(text).ok().filter(|ms| attribute::parse_time_ms(text) != Some(*ms))?;
         Some(jiff::Timestamp::from_millisecond(ms).map_or_else(|_| ms.to_string(), |time| time.to_string()))
@@ -224,7 +224,9 @@ impl AttributeConverter {
                 self.warnings
                     .record(format!("{name} is not in {first}; filters compare amounts without converting them"));
             }
-            None if self.currencies.len() < MAX_COLUMNS => drop(self.currencies.insert(name.to_owned(), currency)),
+            None if self.currencies.len() < MAX_COLUMNS => {
+                self.currencies.insert(name.to_owned(), currency);
+            }
             _ => {}
         }
     }
@@ -232,7 +234,7 @@ impl AttributeConverter {
     fn warn_unreadable_price(&self, name: &str) {
         if self.currencies.contains_key(name) {
             self.warnings
-                .record(format!("{name} is not a price with one reading, and is kept as text; write 1299.00 EUR"));
+                .record(format!("{name} is not an unambiguous price and is kept as text; write it as 1299.00 EUR"));
         }
     }
 }
@@ -288,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn a_declared_type_takes_every_form_with_one_reading() {
+    fn a_declared_type_accepts_every_unambiguous_format() {
         let cases = [
             (AttributeType::Flag, "1", "true"),
             (AttributeType::Number, "149.00 EUR", "149.00 EUR"),

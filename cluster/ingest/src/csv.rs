@@ -1,11 +1,10 @@
-//! Events of delimited files.
+//! Parsing options for delimited files, and the source of events in such files.
 
 use crate::columns::{self, ColumnMapping};
 use crate::error::{IngestError, Result};
 use crate::events::{EventDefaults, EventFileContext};
 use crate::file::InputFile;
 use crate::json;
-use crate::messages;
 use crate::multi_item::{CellEvents, MultiItemFormat};
 use crate::records::{self, DelimitedReader, DelimitedRecord, QuoteStyle};
 use crate::row::{ImportSource, RejectReason, SourceRow};
@@ -17,16 +16,16 @@ use std::collections::BTreeMap;
 /// Parsing options for a delimited file.
 #[derive(Clone, Debug)]
 pub struct CsvDialect {
-    /// Between fields; empty: what divides the first line into most of them.
+    /// The field delimiter. If empty, it is detected from the first line.
     pub delimiter: String,
     pub quotes: QuoteStyle,
     /// Whether the first line names the columns.
     pub has_header: bool,
-    /// `field -> column`.
+    /// Explicit `(field, column)` pairs, which take precedence over synonyms.
     pub map: Vec<(String, String)>,
     /// Columns to keep as context.
     pub context_columns: Vec<String>,
-    /// Whether a cell has several items.
+    /// How to split a cell that holds several items.
     pub multi_item: MultiItemFormat,
 }
 
@@ -44,7 +43,7 @@ impl Default for CsvDialect {
 }
 
 impl CsvDialect {
-    /// The records of a file.
+    /// Opens a file's records, detecting the delimiter if none is set.
     pub(crate) fn open_records(&self, input: &InputFile) -> Result<DelimitedReader> {
         let mut lines = input.lines()?;
         if !self.delimiter.is_empty() {
@@ -60,32 +59,30 @@ impl CsvDialect {
         Ok(DelimitedReader::new(lines, delimiter, self.quotes).with_partition(input.partition(), self.has_header))
     }
 
-    /// The columns of a file, whose header is read where it has one.
+    /// Maps a file's columns to fields, consuming the header line if there is one.
     pub(crate) fn read_columns(
         &self,
         input: &InputFile,
         records: &mut DelimitedReader,
-        known: &[columns::FieldSynonyms],
+        fields: &[columns::FieldSynonyms],
         required: &[&str],
     ) -> Result<ColumnMapping> {
-        match self.has_header {
-            true => {
-                let header = records::read_header(records, input.name())?;
-                ColumnMapping::from_header(input.name(), &header, known, required, &self.map)
-            }
-            false => ColumnMapping::from_column_numbers(input.name(), known, required, &self.map),
+        if !self.has_header {
+            return ColumnMapping::from_column_numbers(input.name(), fields, required, &self.map);
         }
+        let header = records::read_header(records, input.name())?;
+        ColumnMapping::from_header(input.name(), &header, fields, required, &self.map)
     }
 }
 
-/// Events of a delimited file.
+/// Reads events from a delimited file.
 pub struct CsvEventSource {
     file: EventFileContext,
     records: DelimitedReader,
     columns: ColumnMapping,
     context_columns: Vec<(String, usize)>,
     multi_item: MultiItemFormat,
-    /// Whether values are opinions.
+    /// Whether the value column holds ratings.
     has_ratings: bool,
     /// The events of the current record that are not yet returned, and its line.
     pending: CellEvents,
@@ -93,83 +90,55 @@ pub struct CsvEventSource {
 }
 
 impl CsvEventSource {
-    /// Reads the header. Values that are opinions make events of type `rating`, unless a column or `--type` says otherwise.
+    /// Opens the file and maps its columns. Events with a rating get the type `rating`, unless a column or the defaults
+    /// give another type.
     ///
     /// # Errors
-    /// A file without a column for users or items, or without one that is mapped.
+    /// The file cannot be read, or lacks a column for the user, the item, or a mapped or context field.
     pub fn open(input: InputFile, dialect: &CsvDialect, defaults: EventDefaults) -> Result<CsvEventSource> {
         let mut records = dialect.open_records(&input)?;
         let columns = dialect.read_columns(&input, &mut records, &columns::EVENT_FIELDS, &["user_id", "item_id"])?;
-        let others = columns.unmapped_columns();
-        let mut context = Vec::new();
+
+        let unmapped = columns.unmapped_columns();
+        let mut context_columns = Vec::new();
         for name in &dialect.context_columns {
-            match others.iter().find(|(other, _)| other == columns::strip_type_suffix(name)) {
-                Some(column) => context.push(column.clone()),
-                None => {
-                    return Err(IngestError::invalid_options(format!(
-                        "--context {name}: {} has no free column {name:?}",
-                        input.name()
-                    )));
-                }
-            }
+            let Some(column) = unmapped.iter().find(|(column, _)| column == columns::strip_type_suffix(name)) else {
+                let message = format!("--context {name}: {} has no unmapped column {name:?}", input.name());
+                return Err(IngestError::invalid_options(message));
+            };
+            context_columns.push(column.clone());
         }
-        let is_mapped = dialect.map.iter().any(|(field, _)| field == "value");
-        let value = columns.mapped_fields().into_iter().find(|(field, _)| *field == "value");
-        let is_rated = value.is_some_and(|(_, column)| columns::is_rating_column(&column, is_mapped));
-        let (origin, several) = (EventFileContext::new(input, defaults), dialect.multi_item.clone());
+
+        let is_value_mapped = dialect.map.iter().any(|(field, _)| field == "value");
+        let value_column = columns.mapped_fields().into_iter().find(|(field, _)| *field == "value");
+        let has_ratings = value_column.is_some_and(|(_, column)| columns::is_rating_column(&column, is_value_mapped));
         Ok(CsvEventSource {
-            file: origin,
+            file: EventFileContext::new(input, defaults),
             records,
             columns,
-            context_columns: context,
-            multi_item: several,
-            has_ratings: is_rated,
+            context_columns,
+            multi_item: dialect.multi_item.clone(),
+            has_ratings,
             pending: CellEvents::default(),
             line: 0,
         })
     }
 
     fn parse_event(&self, fields: &[String]) -> Result<Event, RejectReason> {
-        if let Some(width) = self.columns.width()
-            && fields.len() != width
-        {
-            return Err(RejectReason::for_line(format!(
-                "{} where the header has {width}",
-                messages::pluralize(fields.len() as u64, "field")
-            )));
-        }
+        self.columns.check_field_count(fields)?;
+        let context = self.parse_context(fields)?;
         let text = |field: &str| self.columns.cell(fields, field).unwrap_or_default().to_owned();
-        let mut context: BTreeMap<String, String> = match self.columns.cell(fields, "context") {
-            None => BTreeMap::new(),
-            Some(object) => json::parse_value(object.as_bytes())
-                .ok()
-                .and_then(|value| serde_json::from_value(value).ok())
-                .ok_or_else(|| {
-                    RejectReason::for_field("context", "must be a JSON object of strings, as an export writes it")
-                })?,
-        };
-        for (name, at) in &self.context_columns {
-            match fields.get(*at).map(|text| text.trim()) {
-                None | Some("") => {}
-                Some(text) => drop(context.insert(name.clone(), text.to_owned())),
-            }
-        }
         Ok(Event {
             event_id: text("event_id"),
             user_id: text("user_id"),
             item_id: text("item_id"),
             r#type: text("type"),
             value: parse_number(self.columns.cell(fields, "value"), "value")?,
-            timestamp_ms: match self.columns.cell(fields, "timestamp") {
-                None => None,
-                Some(text) => Some(
-                    self.file
-                        .defaults
-                        .timestamp_parser
-                        .parse(text)
-                        .map_err(|why| RejectReason::for_field("timestamp", why))?,
-                ),
-            },
+            timestamp_ms: self
+                .file
+                .defaults
+                .timestamp_parser
+                .parse_cell("timestamp", self.columns.cell(fields, "timestamp"))?,
             session_id: text("session_id"),
             recommendation_id: text("recommendation_id"),
             position: parse_number(self.columns.cell(fields, "position"), "position")?,
@@ -177,13 +146,31 @@ impl CsvEventSource {
             import: 0,
         })
     }
+
+    /// Merges the JSON object in the `context` column with the columns that are kept as context.
+    fn parse_context(&self, fields: &[String]) -> Result<BTreeMap<String, String>, RejectReason> {
+        let mut context = BTreeMap::new();
+        if let Some(text) = self.columns.cell(fields, "context") {
+            let invalid =
+                || RejectReason::for_field("context", "must be a JSON object of strings, as an export writes it");
+            let value = json::parse_value(text.as_bytes()).map_err(|_| invalid())?;
+            context = serde_json::from_value(value).map_err(|_| invalid())?;
+        }
+        for (name, index) in &self.context_columns {
+            let text = fields.get(*index).map_or("", |text| text.trim());
+            if !text.is_empty() {
+                context.insert(name.clone(), text.to_owned());
+            }
+        }
+        Ok(context)
+    }
 }
 
 fn parse_number<T: std::str::FromStr>(text: Option<&str>, field: &str) -> Result<Option<T>, RejectReason> {
-    match text.map(|text| (text, text.parse::<T>())) {
-        None => Ok(None),
-        Some((_, Ok(number))) => Ok(Some(number)),
-        Some((text, Err(_))) => Err(RejectReason::for_field(
+    let Some(text) = text else { return Ok(None) };
+    match text.parse() {
+        Ok(number) => Ok(Some(number)),
+        Err(_) => Err(RejectReason::for_field(
             field,
             format!("{:?} is not a number in the supported range", time::truncate_for_message(text)),
         )),
@@ -206,28 +193,32 @@ impl ImportSource for CsvEventSource {
     }
 
     fn plan_notes(&self) -> Vec<String> {
-        let (name, fields) = (self.file.input.name(), self.columns.mapped_fields());
-        let mut plan = vec![format!("{name}: {}", columns::describe_mapping(&fields))];
-        let has = |wanted: &str| fields.iter().any(|(field, _)| *field == wanted);
-        if !has("timestamp") {
-            plan.push(self.file.missing_time_note());
+        let name = self.file.input.name();
+        let fields = self.columns.mapped_fields();
+        let mut notes = vec![format!("{name}: {}", columns::describe_mapping(&fields))];
+        let has_field = |name: &str| fields.iter().any(|(field, _)| *field == name);
+        if !has_field("timestamp") {
+            notes.push(self.file.missing_time_note());
         }
-        if !has("type") && !self.has_ratings && !self.multi_item.has_types() && self.file.defaults.event_type.is_empty()
+        if !has_field("type")
+            && !self.has_ratings
+            && !self.multi_item.has_types()
+            && self.file.defaults.event_type.is_empty()
         {
-            plan.push(self.file.missing_type_note());
+            notes.push(self.file.missing_type_note());
         }
-        let kept: Vec<&str> = self.context_columns.iter().map(|(name, _)| name.as_str()).collect();
+        let context_names: Vec<&str> = self.context_columns.iter().map(|(name, _)| name.as_str()).collect();
         let unused: Vec<String> = self
             .columns
             .unmapped_columns()
             .into_iter()
             .map(|(name, _)| name)
-            .filter(|name| !kept.contains(&name.as_str()))
+            .filter(|name| !context_names.contains(&name.as_str()))
             .collect();
         if !unused.is_empty() {
-            plan.push(format!("{name}: not used: {}; --context keeps columns with their events", unused.join(", ")));
+            notes.push(format!("{name}: not used: {}; --context keeps columns with their events", unused.join(", ")));
         }
-        plan
+        notes
     }
 
     fn warnings(&self) -> ImportWarnings {
@@ -304,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn every_bad_line_is_named_and_costs_no_other() {
+    fn every_bad_line_is_reported_and_affects_no_other() {
         let long = "x".repeat(257);
         let text = format!(
             "\u{feff}user,item,value,ts\nu,i,1,5\n,i,1,5\nu,,1,5\nu,{long},1,5\nu,i,NaN,5\nu,i,many,5\nu,i,1,later\nu,i,1,-5\nu,i,1,2000086400001\nu,i,1\n\nu,i,,\n"
@@ -336,8 +327,8 @@ mod tests {
         let (_dir, input) = input(b"user_id,item_id\n101.0,v1.0\n");
         let mut csv = CsvEventSource::open(input, &CsvDialect::default(), defaults()).unwrap();
         assert_eq!(csv.next_row().unwrap().unwrap().record.unwrap().user_id, "101.0");
-        let remarks: Vec<String> = csv.warnings().counts().into_keys().collect();
-        assert!(matches!(&remarks[..], [remark] if remark.starts_with("user_id ends in .0")), "{remarks:?}");
+        let warnings: Vec<String> = csv.warnings().counts().into_keys().collect();
+        assert!(matches!(&warnings[..], [warning] if warning.starts_with("user_id ends in .0")), "{warnings:?}");
     }
 
     #[test]
@@ -374,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_made_of_a_file_is_told_before_it_is_sent() {
+    fn plan_notes_describe_the_column_mapping() {
         let plan = |text: &str, dialect: &CsvDialect| {
             let (_dir, input) = input(text.as_bytes());
             let name = input.name().to_owned();
@@ -385,34 +376,34 @@ mod tests {
                 .replace(&format!("{name}: "), "")
         };
         let rees46 = "event_time,event_type,product_id,price,user_id\n2021-03-04 08:30:00 UTC,view,lamp,35.50,t1\n";
-        let told = plan(rees46, &CsvDialect::default());
-        assert!(told.starts_with("timestamp is event_time, type is event_type, item_id is product_id, user_id is user_id\nnot used: price"), "{told}");
+        let notes = plan(rees46, &CsvDialect::default());
+        assert!(notes.starts_with("timestamp is event_time, type is event_type, item_id is product_id, user_id is user_id\nnot used: price"), "{notes}");
         let map = vec![("value".to_owned(), "Book-Rating".to_owned())];
-        let told = plan("User-ID;ISBN;Book-Rating\nr1;novel;1\n", &CsvDialect { map, ..CsvDialect::default() });
-        assert!(told.contains("every event gets the time"), "{told}");
+        let notes = plan("User-ID;ISBN;Book-Rating\nr1;novel;1\n", &CsvDialect { map, ..CsvDialect::default() });
+        assert!(notes.contains("every event gets the time"), "{notes}");
     }
 
     #[test]
-    fn what_was_not_rated_is_no_bad_rating() {
+    fn the_unrated_value_yields_an_interaction_instead_of_a_rating() {
         let text = "User-ID;ISBN;Book-Rating\n1;a;0\n1;b;8\n1;c;\n";
         let rows = rows(text, &CsvDialect::default(), EventDefaults { unrated: Some(0.0), ..defaults() });
-        let said: Vec<_> =
+        let events: Vec<_> =
             rows.into_iter().map(|row| row.record.unwrap()).map(|event| (event.r#type, event.value)).collect();
         let interaction = ("interaction".to_owned(), None);
-        assert_eq!(said, [interaction.clone(), ("rating".to_owned(), Some(8.0)), interaction]);
+        assert_eq!(events, [interaction.clone(), ("rating".to_owned(), Some(8.0)), interaction]);
     }
 
     #[test]
-    fn a_cell_of_several_items_is_an_event_each() {
+    fn a_cell_with_several_items_yields_one_event_each() {
         let endings =
             [("-1", "click"), ("-0", "impression")].map(|(ending, kind)| (ending.to_owned(), kind.to_owned()));
-        let several = MultiItemFormat { separator: " ".to_owned(), item_suffixes: endings.into() };
+        let multi_item = MultiItemFormat { separator: " ".to_owned(), item_suffixes: endings.into() };
         let map = [("user_id", "1"), ("item_id", "2")].map(|(field, column)| (field.to_owned(), column.to_owned()));
-        let dialect = CsvDialect { has_header: false, map: map.into(), multi_item: several, ..CsvDialect::default() };
+        let dialect = CsvDialect { has_header: false, map: map.into(), multi_item, ..CsvDialect::default() };
         let rows = csv("u\tN5-1 N3-0  N7\nv\t\n", &dialect);
-        let said: Vec<_> = rows[..2].iter().map(|row| row.record.as_ref().unwrap()).collect();
-        assert_eq!((&*said[0].item_id, &*said[0].r#type), ("N5", "click"));
-        assert_eq!((&*said[1].item_id, &*said[1].r#type), ("N3", "impression"));
+        let events: Vec<_> = rows[..2].iter().map(|row| row.record.as_ref().unwrap()).collect();
+        assert_eq!((&*events[0].item_id, &*events[0].r#type), ("N5", "click"));
+        assert_eq!((&*events[1].item_id, &*events[1].r#type), ("N3", "impression"));
         assert!(reason(&rows[2]).1.contains("\"N7\" has none of the endings -1, -0"), "{:?}", rows[2]);
         assert_eq!((reason(&rows[3]).0, rows.len()), (2, 4));
     }

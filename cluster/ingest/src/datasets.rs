@@ -1,4 +1,4 @@
-//! Import recipes for known data sets: a table of names and flags, which users can extend with a file.
+//! File layouts of well-known datasets: which files they have, and the import arguments for each.
 
 use crate::error::{IngestError, Result};
 use crate::folders;
@@ -6,14 +6,13 @@ use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-/// Those that everybody has.
 const BUILT_IN_DEFINITIONS: &str = include_str!("datasets.toml");
-/// Files that are named of those that are not read.
+/// The most unread files that a note lists by name.
 const MAX_LISTED_UNREAD_FILES: usize = 10;
-/// Endings of packed files.
+/// The suffixes that a file may have in addition to its defined name.
 const COMPRESSION_SUFFIXES: [&str; 3] = ["", ".gz", ".zst"];
 
-/// One data set.
+/// The layout of one dataset.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct DatasetDefinition {
@@ -25,20 +24,21 @@ pub struct DatasetDefinition {
     files: Vec<DatasetFileSpec>,
 }
 
-/// Files of a data set.
+/// A file name pattern, and how the matching files are imported.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct DatasetFileSpec {
-    /// With at most one `*`.
+    /// A file name with at most one `*`.
     name: String,
+    /// The arguments of `docent import` that read these files.
     read: Vec<String>,
 }
 
-/// Files of a data set that are read alike, and what stands behind `docent import` to read them.
+/// Files of a dataset that are imported with the same arguments.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DatasetFileGroup {
     pub paths: Vec<PathBuf>,
-    /// Without the files.
+    /// The arguments of `docent import`, without the paths.
     pub import_args: Vec<String>,
 }
 
@@ -66,23 +66,30 @@ pub fn parse_definitions(path: &Path, text: &str) -> Result<BTreeMap<String, Dat
 }
 
 impl DatasetDefinition {
-    /// Its files that are in `dir`, in the order in which they are read, and what to say of the rest.
+    /// Returns the dataset's files in `dir` in import order, and notes on missing and unread files.
     ///
     /// # Errors
-    /// The directory cannot be read, or has none of them.
+    /// The directory cannot be read, or has none of the files.
     pub fn find_files(&self, dir: &Path) -> Result<(Vec<DatasetFileGroup>, Vec<String>)> {
         let entries = folders::list_entries(dir)?;
-        // Names that are no text are nobody's.
+        // A name that is not UTF-8 cannot match any pattern.
         let names: BTreeSet<String> =
             entries.iter().filter_map(|path| Some(path.file_name()?.to_str()?.to_owned())).collect();
-        let (mut found, mut missing) = (Vec::new(), Vec::new());
-        let mut taken = BTreeSet::new();
+        let mut found = Vec::new();
+        let mut missing = Vec::new();
+        let mut matched = BTreeSet::new();
         for DatasetFileSpec { name, read } in &self.files {
-            let files = names.iter().filter(|file| matches_pattern(name, file) && taken.insert(*file));
-            let paths: Vec<PathBuf> = files.map(|file| dir.join(file)).collect();
-            match paths.is_empty() {
-                true => missing.push(name.as_str()),
-                false => found.push(DatasetFileGroup { paths, import_args: read.clone() }),
+            let mut paths = Vec::new();
+            for file in &names {
+                // A file belongs to the first pattern that matches it.
+                if matches_pattern(name, file) && matched.insert(file) {
+                    paths.push(dir.join(file));
+                }
+            }
+            if paths.is_empty() {
+                missing.push(name.as_str());
+            } else {
+                found.push(DatasetFileGroup { paths, import_args: read.clone() });
             }
         }
         if found.is_empty() {
@@ -93,23 +100,30 @@ impl DatasetDefinition {
             ))
             .with_hint("unpack the archive first; other names are read with `docent import csv|jsonl|items|users`"));
         }
-        let others: Vec<&str> = names.iter().filter(|name| !taken.contains(name)).map(String::as_str).collect();
-        let more = others.len().saturating_sub(MAX_LISTED_UNREAD_FILES);
-        let more = if more > 0 { format!(" and {more} more") } else { String::new() };
-        let told = [
-            ("has no", missing.join(", ")),
-            ("has more, which is not read:", others[..others.len().min(MAX_LISTED_UNREAD_FILES)].join(", ") + &more),
-        ];
-        let told = told.into_iter().filter(|(_, names)| !names.is_empty());
-        Ok((found, told.map(|(what, names)| format!("{} {what} {names}", dir.display())).collect()))
+
+        let mut notes = Vec::new();
+        if !missing.is_empty() {
+            notes.push(format!("{} has no {}", dir.display(), missing.join(", ")));
+        }
+        let unread: Vec<&str> = names.iter().filter(|name| !matched.contains(name)).map(String::as_str).collect();
+        if !unread.is_empty() {
+            let (listed, unlisted) = unread.split_at(unread.len().min(MAX_LISTED_UNREAD_FILES));
+            let more = if unlisted.is_empty() { String::new() } else { format!(" and {} more", unlisted.len()) };
+            notes.push(format!("{} has files that are not imported: {}{more}", dir.display(), listed.join(", ")));
+        }
+        Ok((found, notes))
     }
 }
 
-/// Whether a file is meant by a name with at most one `*`, packed or not.
-fn matches_pattern(name: &str, file: &str) -> bool {
-    COMPRESSION_SUFFIXES.iter().filter_map(|packed| file.strip_suffix(packed)).any(|file| match name.split_once('*') {
-        None => file == name,
-        Some((start, end)) => file.len() >= start.len() + end.len() && file.starts_with(start) && file.ends_with(end),
+/// Returns true if a file, compressed or not, matches a pattern with at most one `*`.
+fn matches_pattern(pattern: &str, file: &str) -> bool {
+    COMPRESSION_SUFFIXES.iter().filter_map(|suffix| file.strip_suffix(suffix)).any(|file| {
+        match pattern.split_once('*') {
+            None => file == pattern,
+            Some((start, end)) => {
+                file.len() >= start.len() + end.len() && file.starts_with(start) && file.ends_with(end)
+            }
+        }
     })
 }
 
@@ -128,7 +142,7 @@ mod tests {
         let names: Vec<_> =
             found.iter().map(|found| (found.paths[0].file_name().unwrap(), &*found.import_args[0])).collect();
         assert_eq!(names, [("meta_Toys.jsonl.gz".as_ref(), "items"), ("Toys.jsonl".as_ref(), "jsonl")]);
-        assert!(rest.len() == 1 && rest[0].ends_with("has more, which is not read: Toys.csv"), "{rest:?}");
+        assert!(rest.len() == 1 && rest[0].ends_with("has files that are not imported: Toys.csv"), "{rest:?}");
         let refused = all["mind"].find_files(dir.path()).unwrap_err().to_string();
         assert!(refused.contains("none of the files news.tsv, behaviors.tsv"), "{refused}");
     }

@@ -1,4 +1,4 @@
-//! The current files of a Delta table: its newest checkpoint, and the commits after it.
+//! Lists the current files of a Delta table by replaying its newest checkpoint and the commits after it.
 //!
 //! This follows `PROTOCOL.md` of Delta Lake. A table that needs more than a list of files to be read correctly, such as
 //! deletion vectors or column mapping, is refused.
@@ -85,25 +85,25 @@ pub(crate) struct DeltaSnapshot {
 impl DeltaSnapshot {
     /// Reads the log of the table at the canonical path `table`.
     pub(crate) fn read(table: &Path) -> Result<DeltaSnapshot> {
-        let refuse = |why: String| {
-            IngestError::unreadable(format!("the Delta table {} cannot be read: {why}", table.display()))
+        let unsupported = |reason: String| {
+            IngestError::unreadable(format!("the Delta table {} cannot be read: {reason}", table.display()))
                 .with_hint(EXPORT_HINT)
         };
-        let segment = LogSegment::from_files(folders::list_entries(&table.join(LOG_FOLDER))?).map_err(refuse)?;
+        let segment = LogSegment::from_files(folders::list_entries(&table.join(LOG_FOLDER))?).map_err(unsupported)?;
         let mut replay = LogReplay::default();
         for file in &segment.files {
             replay.apply_file(table, file, false)?;
         }
-        replay.check_supported().map_err(refuse)?;
+        replay.check_supported().map_err(unsupported)?;
 
         let mut files = BTreeMap::new();
         for (file, partition) in replay.files {
             if file.deletion_vector.is_some() {
-                let failure = refuse("it has deletion vectors, so its files still hold deleted rows".to_owned());
+                let failure = unsupported("it has deletion vectors, so its files still hold deleted rows".to_owned());
                 return Err(failure.with_hint(format!("run REORG TABLE NAME APPLY (PURGE), or {EXPORT_HINT}")));
             }
             let path =
-                resolve_uri(table, &file.path).ok_or_else(|| refuse(format!("{} lies outside it", file.path)))?;
+                resolve_uri(table, &file.path).ok_or_else(|| unsupported(format!("{} lies outside it", file.path)))?;
             files.insert(path, partition);
         }
         Ok(DeltaSnapshot { version: segment.version, files })
@@ -113,12 +113,12 @@ impl DeltaSnapshot {
         self.version
     }
 
-    /// The current files, with their partition columns.
+    /// Returns the current files with their partition columns.
     pub(crate) fn files(&self) -> impl Iterator<Item = (&Path, &[PartitionColumn])> {
         self.files.iter().map(|(path, partition)| (path.as_path(), partition.as_slice()))
     }
 
-    /// Returns `None` if the file is not part of this version.
+    /// Returns a file's partition columns, or `None` if the file is not part of this version.
     pub(crate) fn partition_for_file(&self, path: &Path) -> Option<&[PartitionColumn]> {
         self.files.get(path).map(Vec::as_slice)
     }
@@ -147,7 +147,9 @@ impl LogSegment {
             let words: Vec<&str> = name.split('.').collect();
             let Ok(version) = words[0].parse::<u64>() else { continue };
             match words[1..] {
-                ["json"] => drop(commits.insert(version, path)),
+                ["json"] => {
+                    commits.insert(version, path);
+                }
                 ["checkpoint", "parquet"] | ["checkpoint", _, "json" | "parquet"] => {
                     checkpoints.insert((version, 1), vec![path]);
                 }
@@ -185,13 +187,13 @@ impl LogReplay {
     fn apply_file(&mut self, table: &Path, path: &Path, is_sidecar: bool) -> Result<()> {
         let mut reader = ObjectReader::open(&InputFile::open(path)?)?;
         while let Some(row) = reader.next_object()? {
-            let damaged = |why: String| {
-                let message = format!("{}:{}: the Delta log cannot be read: {why}", path.display(), row.line);
+            let corrupt = |reason: String| {
+                let message = format!("{}:{}: the Delta log cannot be read: {reason}", path.display(), row.line);
                 IngestError::unreadable(message).with_hint(EXPORT_HINT)
             };
-            let object = row.record.map_err(|reason| damaged(reason.message))?;
+            let object = row.record.map_err(|reason| corrupt(reason.message))?;
             let action: LogAction =
-                serde_json::from_value(Value::Object(object)).map_err(|error| damaged(error.to_string()))?;
+                serde_json::from_value(Value::Object(object)).map_err(|error| corrupt(error.to_string()))?;
 
             if let Some(FileAction { path, deletion_vector, .. }) = action.remove {
                 self.files.remove(&LogicalFile { path, deletion_vector });
@@ -207,7 +209,7 @@ impl LogReplay {
             if let Some(sidecar) = action.sidecar {
                 let path =
                     resolve_uri(&table.join(LOG_FOLDER).join("_sidecars"), &sidecar.path).filter(|_| !is_sidecar);
-                self.apply_file(table, &path.ok_or_else(|| damaged("a sidecar is misplaced".to_owned()))?, true)?;
+                self.apply_file(table, &path.ok_or_else(|| corrupt("a sidecar is misplaced".to_owned()))?, true)?;
             }
             self.metadata = action.meta_data.or(self.metadata.take());
             self.protocol = action.protocol.or(self.protocol.take());

@@ -1,11 +1,10 @@
-//! Items and users of CSV and JSONL files, and MovieLens's movies.
+//! Reads items and users from delimited files, JSON Lines and Parquet, with one record per entity.
 
 use crate::columns::{self, ColumnMapping};
 use crate::csv::CsvDialect;
 use crate::error::{IngestError, Result};
 use crate::file::InputFile;
 use crate::json::JsonObject;
-use crate::messages;
 use crate::object_mapper::ObjectMapper;
 use crate::object_reader::ObjectReader;
 use crate::records::{DelimitedReader, DelimitedRecord};
@@ -21,14 +20,14 @@ use docent_types::limits::MAX_TEXT_BYTES;
 use std::collections::HashSet;
 use std::hash::{BuildHasher, RandomState};
 
-/// Reads one thing of a record.
+/// Parses an entity from a delimited record.
 type CsvEntityParser<T> = fn(&TableRow<'_>) -> Result<EntityUpdate<T>, RejectReason>;
-/// Reads one thing of a line.
+/// Parses an entity from a JSON object.
 type JsonEntityParser<T> = fn(&ObjectMapper, JsonObject) -> Result<EntityUpdate<T>, RejectReason>;
-/// Checks a thing, and gives its id and what is worth a remark.
-type EntityValidator<T> = fn(&T) -> Result<(&str, Option<&'static str>), RejectReason>;
+/// Validates an entity. Returns a warning if it is valid but probably not what the user intended.
+type EntityValidator<T> = fn(&T) -> Result<Option<&'static str>, RejectReason>;
 
-/// The first ids of a file are remembered, in 18 MB, to warn when one comes again.
+/// The most ids that are tracked to warn about duplicates. Their hashes take 18 MB.
 const MAX_TRACKED_IDS: usize = 1_500_000;
 
 /// A cell is split into at most this many categories, which is far more than an item may have.
@@ -37,8 +36,16 @@ const MAX_PARSED_CATEGORIES: usize = 10_000;
 pub(crate) const NAMELESS_CATEGORIES: &str = "the categories are not used: they are objects without a name";
 
 enum EntityReader<T> {
-    Csv { records: DelimitedReader, columns: ColumnMapping, others: Vec<(String, usize)>, read: CsvEntityParser<T> },
-    Jsonl { reader: ObjectReader, read: JsonEntityParser<T> },
+    Csv {
+        records: DelimitedReader,
+        columns: ColumnMapping,
+        attribute_columns: Vec<(String, usize)>,
+        read: CsvEntityParser<T>,
+    },
+    Jsonl {
+        reader: ObjectReader,
+        read: JsonEntityParser<T>,
+    },
 }
 
 /// One record of a delimited file, with what is needed to read it.
@@ -54,12 +61,12 @@ pub(crate) struct TableRow<'a> {
 /// Parsing options for a file of items or users.
 #[derive(Clone, Debug, Default)]
 pub struct EntityReadOptions {
-    /// Of a delimited file; `map` is for JSON lines too.
+    /// The dialect of a delimited file. Its `map` applies to JSON objects too.
     pub dialect: CsvDialect,
     pub timestamp_parser: TimestampParser,
 }
 
-/// Items or users of one file.
+/// Reads items or users from one file.
 pub struct EntitySource<T> {
     input: InputFile,
     reader: EntityReader<T>,
@@ -70,93 +77,103 @@ pub struct EntitySource<T> {
     hasher: RandomState,
 }
 
-/// Checks an item; gives its id and what is worth a remark.
-pub(crate) fn validate_item(item: &Item) -> Result<(&str, Option<&'static str>), RejectReason> {
+/// Validates an item, and returns a warning if its dates keep it from being recommended now.
+pub(crate) fn validate_item(item: &Item) -> Result<Option<&'static str>, RejectReason> {
     check_item(item)?;
     let now_ms = SystemClock::default().now_ms();
-    let remark = if item.available_from_ms.or(item.published_ms).is_some_and(|from| from > now_ms) {
-        Some("the item is not shown yet: its time (available_from, else published) is in the future")
+    if item.available_from_ms.or(item.published_ms).is_some_and(|from| from > now_ms) {
+        Ok(Some("the item is not shown yet: its time (available_from, else published) is in the future"))
     } else if item.expires_ms.is_some_and(|until| until <= now_ms) {
-        Some("the item is not shown any more: expires_at has passed")
+        Ok(Some("the item is not shown any more: expires_at has passed"))
     } else {
-        None
-    };
-    Ok((&item.item_id, remark))
+        Ok(None)
+    }
 }
 
-fn validate_user(user: &User) -> Result<(&str, Option<&'static str>), RejectReason> {
-    check_user(user).map(|()| (user.user_id.as_str(), None))
+fn validate_user(user: &User) -> Result<Option<&'static str>, RejectReason> {
+    check_user(user)?;
+    Ok(None)
 }
 
-/// Items of a delimited file; columns that mean no field become attributes. Categories are separated by `|`.
-pub fn open_items_csv(input: InputFile, reading: &EntityReadOptions) -> Result<EntitySource<Item>> {
-    open_csv(input, reading, (&columns::ITEM_FIELDS, "item_id"), (item_from_row, validate_item))
+/// Opens a delimited file of items. Unmapped columns become attributes, and categories are separated by `|`.
+pub fn open_items_csv(input: InputFile, options: &EntityReadOptions) -> Result<EntitySource<Item>> {
+    open_csv(input, options, &columns::ITEM_FIELDS, "item_id", item_from_row, validate_item)
 }
 
-/// Items of a file with a JSON object a line.
-pub fn open_items_jsonl(input: InputFile, reading: &EntityReadOptions) -> Result<EntitySource<Item>> {
-    columns::check_map(&reading.dialect.map, &columns::ITEM_FIELDS)?;
-    let form = EntityReader::Jsonl { reader: ObjectReader::open(&input)?, read: ObjectMapper::read_item };
-    Ok(EntitySource::new(input, form, validate_item, reading))
+/// Opens a JSON Lines or Parquet file of items. Unmapped keys become attributes.
+pub fn open_items_jsonl(input: InputFile, options: &EntityReadOptions) -> Result<EntitySource<Item>> {
+    columns::check_map(&options.dialect.map, &columns::ITEM_FIELDS)?;
+    let reader = EntityReader::Jsonl { reader: ObjectReader::open(&input)?, read: ObjectMapper::read_item };
+    Ok(EntitySource::new(input, reader, validate_item, options))
 }
 
-/// Users of a delimited file; every other column becomes an attribute.
-pub fn open_users_csv(input: InputFile, reading: &EntityReadOptions) -> Result<EntitySource<User>> {
-    open_csv(input, reading, (&columns::USER_FIELDS, "user_id"), (user_from_row, validate_user))
+/// Opens a delimited file of users. All columns except the id become attributes.
+pub fn open_users_csv(input: InputFile, options: &EntityReadOptions) -> Result<EntitySource<User>> {
+    open_csv(input, options, &columns::USER_FIELDS, "user_id", user_from_row, validate_user)
 }
 
-/// Users of a file with a JSON object a line.
-pub fn open_users_jsonl(input: InputFile, reading: &EntityReadOptions) -> Result<EntitySource<User>> {
-    columns::check_map(&reading.dialect.map, &columns::USER_FIELDS)?;
-    let form = EntityReader::Jsonl { reader: ObjectReader::open(&input)?, read: ObjectMapper::read_user };
-    Ok(EntitySource::new(input, form, validate_user, reading))
+/// Opens a JSON Lines or Parquet file of users. Unmapped keys become attributes.
+pub fn open_users_jsonl(input: InputFile, options: &EntityReadOptions) -> Result<EntitySource<User>> {
+    columns::check_map(&options.dialect.map, &columns::USER_FIELDS)?;
+    let reader = EntityReader::Jsonl { reader: ObjectReader::open(&input)?, read: ObjectMapper::read_user };
+    Ok(EntitySource::new(input, reader, validate_user, options))
 }
 
-/// MovieLens's `movies.csv`: movieId, title (year), genres.
+/// Opens MovieLens's `movies.csv`. The publication year is taken from the end of the title.
 pub fn open_movielens_movies(input: InputFile) -> Result<EntitySource<Item>> {
-    open_csv(input, &EntityReadOptions::default(), (&columns::ITEM_FIELDS, "item_id"), (movie_from_row, validate_item))
+    open_csv(input, &EntityReadOptions::default(), &columns::ITEM_FIELDS, "item_id", movie_from_row, validate_item)
 }
 
-fn open_csv<T>(
+fn open_csv<T: ImportEntity>(
     input: InputFile,
-    reading: &EntityReadOptions,
-    (known, required): (&[columns::FieldSynonyms], &str),
-    (read, check): (CsvEntityParser<T>, EntityValidator<T>),
+    options: &EntityReadOptions,
+    fields: &[columns::FieldSynonyms],
+    id_field: &str,
+    read: CsvEntityParser<T>,
+    validate: EntityValidator<T>,
 ) -> Result<EntitySource<T>> {
-    let dialect = &reading.dialect;
-    let mut records = dialect.open_records(&input)?;
-    let columns = dialect.read_columns(&input, &mut records, known, &[required])?;
-    let others = columns.unmapped_columns();
-    Ok(EntitySource::new(input, EntityReader::Csv { records, columns, others, read }, check, reading))
+    let mut records = options.dialect.open_records(&input)?;
+    let columns = options.dialect.read_columns(&input, &mut records, fields, &[id_field])?;
+    let attribute_columns = columns.unmapped_columns();
+    let reader = EntityReader::Csv { records, columns, attribute_columns, read };
+    Ok(EntitySource::new(input, reader, validate, options))
 }
 
-impl<T> EntitySource<T> {
+impl<T: ImportEntity> EntitySource<T> {
     fn new(
         input: InputFile,
-        form: EntityReader<T>,
-        check: EntityValidator<T>,
-        EntityReadOptions { dialect, timestamp_parser: times }: &EntityReadOptions,
+        reader: EntityReader<T>,
+        validate: EntityValidator<T>,
+        EntityReadOptions { dialect, timestamp_parser }: &EntityReadOptions,
     ) -> EntitySource<T> {
-        let objects = ObjectMapper {
+        let mapper = ObjectMapper {
             map: dialect.map.clone(),
-            timestamp_parser: times.clone(),
+            timestamp_parser: timestamp_parser.clone(),
             warnings: ImportWarnings::default(),
         };
-        EntitySource {
-            input,
-            reader: form,
-            validate: check,
-            mapper: objects,
-            seen_ids: HashSet::new(),
-            hasher: RandomState::new(),
-        }
+        EntitySource { input, reader, validate, mapper, seen_ids: HashSet::new(), hasher: RandomState::new() }
     }
 
-    /// Warns of an id that came before, because a table with a line for each property does not mean that the last one
-    /// wins.
-    fn warn_if_duplicate(&mut self, id: u64) {
-        let is_repeated =
-            if self.seen_ids.len() < MAX_TRACKED_IDS { !self.seen_ids.insert(id) } else { self.seen_ids.contains(&id) };
+    /// Validates a parsed update and records its warnings.
+    fn check_update(&mut self, update: EntityUpdate<T>) -> Result<EntityUpdate<T>, RejectReason> {
+        let warning = (self.validate)(&update.record)?;
+        update.check_removals()?;
+
+        warn_if_float_id("the id", update.record.id(), &self.mapper.warnings);
+        self.warn_if_duplicate(self.hasher.hash_one(update.record.id()));
+        if let Some(warning) = warning {
+            self.mapper.warnings.record(warning);
+        }
+        Ok(update)
+    }
+
+    /// Warns about a repeated id. The file may have one line per property, in which case overwriting is not intended.
+    fn warn_if_duplicate(&mut self, id_hash: u64) {
+        let is_repeated = if self.seen_ids.len() < MAX_TRACKED_IDS {
+            !self.seen_ids.insert(id_hash)
+        } else {
+            self.seen_ids.contains(&id_hash)
+        };
         if is_repeated {
             self.mapper.warnings.record("the line has the id of an earlier one, whose values it overwrites");
         }
@@ -178,16 +195,14 @@ impl TableRow<'_> {
     }
 
     fn time(&self, field: &str) -> Result<Option<i64>, RejectReason> {
-        self.cell(field)
-            .map(|text| self.timestamp_parser.parse(text).map_err(|why| RejectReason::for_field(field, why)))
-            .transpose()
+        self.timestamp_parser.parse_cell(field, self.cell(field))
     }
 
     /// Adds the attributes to a record. An empty cell removes its attribute.
     fn build_update<T: ImportEntity>(&self, record: T) -> EntityUpdate<T> {
         let mut update = EntityUpdate::new(record);
-        for (name, at) in self.attribute_columns {
-            let Some(text) = self.fields.get(*at).map(|text| text.trim()) else { continue };
+        for (name, index) in self.attribute_columns {
+            let Some(text) = self.fields.get(*index).map(|text| text.trim()) else { continue };
             if NULL_MARKERS.contains(&text) {
                 update.remove_attribute(name.clone());
                 continue;
@@ -242,7 +257,7 @@ pub(crate) fn item_from_row(row: &TableRow<'_>) -> Result<EntityUpdate<Item>, Re
     Ok(update)
 }
 
-/// A cell that says yes or no.
+/// Parses the flag in an `is_taken_down` cell.
 pub(crate) fn parse_taken_down(text: &str) -> Result<bool, RejectReason> {
     cells::parse_flag(text).ok_or_else(|| {
         RejectReason::for_field(
@@ -258,12 +273,12 @@ fn movie_from_row(row: &TableRow<'_>) -> Result<EntityUpdate<Item>, RejectReason
     Ok(update)
 }
 
-/// The year at the end of `Toy Story (1995)` or `Series (1995-1999)`.
+/// Extracts the year from `Toy Story (1995)` or `Series (1995-1999)`.
 fn title_year(title: &str) -> Option<i16> {
     let (_, year) = title.trim_end().strip_suffix(')')?.rsplit_once('(')?;
     let digits = year.get(..4)?;
     let is_year = digits.bytes().all(|b| b.is_ascii_digit()) && !year[4..].starts_with(|c: char| c.is_alphanumeric());
-    is_year.then(|| digits.parse().ok())?
+    if is_year { digits.parse().ok() } else { None }
 }
 
 fn user_from_row(row: &TableRow<'_>) -> Result<EntityUpdate<User>, RejectReason> {
@@ -299,45 +314,24 @@ impl<T: ImportEntity> ImportSource for EntitySource<T> {
 
     fn next_row(&mut self) -> Result<Option<SourceRow<EntityUpdate<T>>>> {
         let io = |error: std::io::Error| IngestError::unreadable(format!("cannot read {}: {error}", self.input.name()));
-        let (line, thing) = match &mut self.reader {
-            EntityReader::Csv { records, columns, others, read } => {
+        let (line, update) = match &mut self.reader {
+            EntityReader::Csv { records, columns, attribute_columns, read } => {
                 let Some(DelimitedRecord { line, fields }) = records.next_record().map_err(io)? else {
                     return Ok(None);
                 };
-                let whole = |fields: Vec<String>| match columns.width() {
-                    Some(width) if fields.len() != width => Err(RejectReason::for_line(format!(
-                        "{} where the header has {width}",
-                        messages::pluralize(fields.len() as u64, "field")
-                    ))),
-                    _ => {
-                        let ObjectMapper { timestamp_parser: times, warnings: remarks, .. } = &self.mapper;
-                        read(&TableRow {
-                            columns,
-                            attribute_columns: others,
-                            fields: &fields,
-                            timestamp_parser: times,
-                            warnings: remarks,
-                        })
-                    }
-                };
-                (line, fields.and_then(whole))
+                let update = fields.and_then(|fields| {
+                    columns.check_field_count(&fields)?;
+                    let ObjectMapper { timestamp_parser, warnings, .. } = &self.mapper;
+                    read(&TableRow { columns, attribute_columns, fields: &fields, timestamp_parser, warnings })
+                });
+                (line, update)
             }
             EntityReader::Jsonl { reader, read } => {
                 let Some(SourceRow { line, record }) = reader.next_object()? else { return Ok(None) };
                 (line, record.and_then(|object| read(&self.mapper, object)))
             }
         };
-        let checked = thing.and_then(|thing| {
-            let (id, remark) = (self.validate)(&thing.record)?;
-            thing.check_removals()?;
-            warn_if_float_id("the id", id, &self.mapper.warnings);
-            Ok((self.hasher.hash_one(id), remark, thing))
-        });
-        let record = checked.map(|(id, remark, thing)| {
-            self.warn_if_duplicate(id);
-            remark.into_iter().for_each(|remark| self.mapper.warnings.record(remark));
-            thing
-        });
+        let record = update.and_then(|update| self.check_update(update));
         Ok(Some(SourceRow { line, record }))
     }
 }
@@ -354,8 +348,8 @@ mod tests {
         (dir, input)
     }
 
-    fn all<T: ImportEntity>(mut things: EntitySource<T>) -> Vec<SourceRow<T>> {
-        let rows = std::iter::from_fn(|| things.next_row().unwrap());
+    fn all<T: ImportEntity>(mut source: EntitySource<T>) -> Vec<SourceRow<T>> {
+        let rows = std::iter::from_fn(|| source.next_row().unwrap());
         rows.map(|SourceRow { line, record }| SourceRow { line, record: record.map(|update| update.record) }).collect()
     }
 
@@ -372,12 +366,12 @@ mod tests {
     fn categories_may_be_a_printed_list() {
         let (_dir, input) =
             input("id,genres\n1,\"[{'id': 16, 'name': 'Animation'}, {'name': 'Drama'}]\"\n2,[]\n3,[{'id': 1}]\n");
-        let things = open_items_csv(input, &EntityReadOptions::default()).unwrap();
-        let remarks = things.warnings();
+        let source = open_items_csv(input, &EntityReadOptions::default()).unwrap();
+        let warnings = source.warnings();
         let categories: Vec<String> =
-            all(things).into_iter().map(|row| row.record.unwrap().categories.join("|")).collect();
+            all(source).into_iter().map(|row| row.record.unwrap().categories.join("|")).collect();
         assert_eq!(categories, ["Animation|Drama", "", ""]);
-        assert_eq!(remarks.counts(), [(NAMELESS_CATEGORIES.to_owned(), 1)].into());
+        assert_eq!(warnings.counts(), [(NAMELESS_CATEGORIES.to_owned(), 1)].into());
     }
 
     #[test]
@@ -401,7 +395,7 @@ mod tests {
     }
 
     #[test]
-    fn columns_that_mean_nothing_become_attributes() {
+    fn unmapped_columns_become_attributes() {
         let (_dir, input) = input("id,country,age\nu1,de,\nu2,fr,30-39\n");
         let rows = all(open_users_csv(input, &EntityReadOptions::default()).unwrap());
         let user = rows[1].record.as_ref().unwrap();
@@ -421,11 +415,11 @@ mod tests {
     }
 
     #[test]
-    fn a_line_that_replaces_an_earlier_one_is_told() {
+    fn a_repeated_id_causes_a_warning() {
         let (_dir, input) = input("itemid,property,value\ng1,available,0\ng1,available,1\ng2,available,1\n");
-        let things = open_items_csv(input, &EntityReadOptions::default()).unwrap();
-        let remarks = things.warnings();
-        assert_eq!(all(things).len(), 3);
-        assert_eq!(remarks.counts().into_values().collect::<Vec<_>>(), [1]);
+        let source = open_items_csv(input, &EntityReadOptions::default()).unwrap();
+        let warnings = source.warnings();
+        assert_eq!(all(source).len(), 3);
+        assert_eq!(warnings.counts().into_values().collect::<Vec<_>>(), [1]);
     }
 }

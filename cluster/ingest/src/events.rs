@@ -1,4 +1,5 @@
-//! Events of files: what is common to all of them, JSON lines and adjacency lists. Delimited files are in `table`.
+//! Defaults and derived ids for events, and the sources for JSON Lines and adjacency lists. Delimited files are read by
+//! [`crate::csv`].
 
 use crate::columns;
 use crate::error::{IngestError, Result};
@@ -17,14 +18,15 @@ use docent_types::schema::{INTERACTION, RATING};
 /// Defaults and parsing rules for every event of a source.
 #[derive(Clone, Debug)]
 pub struct EventDefaults {
-    /// The type of events that carry none; empty: ratings where the value is an opinion, else interactions.
+    /// The type of events that have none. If empty, it is `rating` for events with a rating and otherwise
+    /// `interaction`.
     pub event_type: String,
-    /// The time of events that carry none; none means when the file was last written.
+    /// The time of events that have none. `None` means the file's modification time.
     pub timestamp_ms: Option<i64>,
     pub timestamp_parser: TimestampParser,
-    /// The clock that bounds the future.
+    /// The current time, used to reject events that are too far in the future.
     pub now_ms: i64,
-    /// The value of what was not rated.
+    /// The value that means "not rated", such as 0 on a scale of 1 to 10.
     pub unrated: Option<f32>,
 }
 
@@ -40,12 +42,13 @@ impl EventFileContext {
         EventFileContext { input, defaults, warnings: ImportWarnings::default() }
     }
 
-    /// Completes an event and checks it. `is_opinion`: a value of it would be one, by the name of its column or key.
-    pub(crate) fn complete_event(&self, mut event: Event, is_opinion: bool, line: u64) -> SourceRow<Event> {
+    /// Fills in an event's missing type, id and time, and validates it. `is_rating` says whether its value column holds
+    /// ratings.
+    pub(crate) fn complete_event(&self, mut event: Event, is_rating: bool, line: u64) -> SourceRow<Event> {
         let defaults = &self.defaults;
         event.value = event.value.filter(|value| defaults.unrated != Some(*value));
         if event.r#type.is_empty() {
-            event.r#type = match (defaults.event_type.as_str(), is_opinion, event.value) {
+            event.r#type = match (defaults.event_type.as_str(), is_rating, event.value) {
                 ("", true, Some(_)) => RATING.to_owned(),
                 ("", true, None) => {
                     self.warnings.record(format!("there is no rating: the event is of type {INTERACTION}, a like"));
@@ -56,7 +59,7 @@ impl EventFileContext {
             };
         }
         if event.event_id.is_empty() {
-            event.event_id = derive_event_id(&event, is_opinion || event.r#type == RATING);
+            event.event_id = derive_event_id(&event, is_rating || event.r#type == RATING);
         }
         event.timestamp_ms = event.timestamp_ms.or(defaults.timestamp_ms).or(Some(self.input.modified_ms()));
         warn_if_float_id("user_id", &event.user_id, &self.warnings);
@@ -65,21 +68,21 @@ impl EventFileContext {
         SourceRow { line, record }
     }
 
-    /// Says what events are whose lines do not name a type.
+    /// Returns the note that explains which type events get when the file has none.
     pub(crate) fn missing_type_note(&self) -> String {
         format!(
-            "{}: nothing in it is the type: events are of type {INTERACTION}, which are likes and hide their items; override with --type or --map type=NAME",
+            "{}: no event type found: events are of type {INTERACTION}, which are likes and hide their items; override with --type or --map type=NAME",
             self.input.name()
         )
     }
 
-    /// Says where the time comes from when the file has none.
+    /// Returns the note that explains which time events get when the file has none.
     pub(crate) fn missing_time_note(&self) -> String {
         let name = self.input.name();
         match self.defaults.timestamp_ms {
             Some(ms) => format!("{name}: every event gets the time {} (--timestamp)", messages::format_time(ms)),
             None => format!(
-                "{name}: nothing in it is the time: every event gets {}, when the file was last written; override with --map timestamp=NAME or --timestamp",
+                "{name}: no timestamp found: every event gets the file's modification time, {}; override with --map timestamp=NAME or --timestamp",
                 messages::format_time(self.input.modified_ms())
             ),
         }
@@ -90,26 +93,32 @@ impl EventFileContext {
     }
 }
 
-/// The id of an event that came without one: made of what its line says, so that the line counts once, in whichever file and place it comes
-/// again. The time of a file is nothing that its lines say. An opinion of one time is one event, whatever its value: a corrected one replaces it.
-/// 64 bits: ids are a user's own.
-fn derive_event_id(event: &Event, is_opinion: bool) -> String {
+/// Derives an event's id from its content, so that it counts once however often and from whichever file it is imported.
+///
+/// Default timestamps are not hashed, because a file's modification time changes. Nor is the value of a rating that has
+/// a timestamp, so that a corrected rating replaces the original. 64 bits suffice, because ids need only be unique per
+/// user. Changing what is hashed would make a repeated import add duplicates.
+fn derive_event_id(event: &Event, is_rating: bool) -> String {
     let mut hasher = blake3::Hasher::new();
     let mut add = |bytes: &[u8]| {
         hasher.update(&(bytes.len() as u64).to_le_bytes());
         hasher.update(bytes);
     };
-    let texts = [&event.item_id, &event.r#type, &event.session_id, &event.recommendation_id];
-    texts.into_iter().for_each(|text| add(text.as_bytes()));
-    let value = event.value.filter(|_| !is_opinion || event.timestamp_ms.is_none());
+    for text in [&event.item_id, &event.r#type, &event.session_id, &event.recommendation_id] {
+        add(text.as_bytes());
+    }
+    let value = event.value.filter(|_| !is_rating || event.timestamp_ms.is_none());
     add(&value.map(f32::to_le_bytes).unwrap_or_default());
     add(&event.timestamp_ms.unwrap_or(-1).to_le_bytes());
     add(&event.position.map_or(-1, i64::from).to_le_bytes());
-    event.context.iter().flat_map(|(key, value)| [key, value]).for_each(|text| add(text.as_bytes()));
+    for (key, value) in &event.context {
+        add(key.as_bytes());
+        add(value.as_bytes());
+    }
     hasher.finalize().to_hex()[..16].to_owned()
 }
 
-/// Events of a file with a JSON object a line: in the form of `POST /v1/events`, or in others' words.
+/// Reads events from JSON Lines or Parquet, with the field names of `POST /v1/events` or common synonyms.
 pub struct JsonlEventSource {
     file: EventFileContext,
     reader: ObjectReader,
@@ -119,34 +128,33 @@ pub struct JsonlEventSource {
 }
 
 impl JsonlEventSource {
-    /// Opens the lines; `map` says which key is which field.
+    /// Opens the file. `map` holds explicit `(field, key)` pairs.
     ///
     /// # Errors
-    /// A file that cannot be opened, or a field that events do not have.
+    /// The file cannot be opened, or `map` names a field that events do not have.
     pub fn open(input: InputFile, map: &[(String, String)], defaults: EventDefaults) -> Result<JsonlEventSource> {
         columns::check_map(map, &columns::EVENT_FIELDS)?;
         let reader = ObjectReader::open(&input)?;
-        let origin = EventFileContext::new(input, defaults);
-        let (times, remarks) = (origin.defaults.timestamp_parser.clone(), origin.warnings.clone());
-        Ok(JsonlEventSource {
-            file: origin,
-            reader,
-            mapper: ObjectMapper { map: map.to_vec(), timestamp_parser: times, warnings: remarks },
-            has_untyped_events: false,
-        })
+        let file = EventFileContext::new(input, defaults);
+        let mapper = ObjectMapper {
+            map: map.to_vec(),
+            timestamp_parser: file.defaults.timestamp_parser.clone(),
+            warnings: file.warnings.clone(),
+        };
+        Ok(JsonlEventSource { file, reader, mapper, has_untyped_events: false })
     }
 
-    fn to_row(&mut self, number: u64, object: Result<JsonObject, RejectReason>) -> SourceRow<Event> {
+    fn to_row(&mut self, line: u64, object: Result<JsonObject, RejectReason>) -> SourceRow<Event> {
         match object.and_then(|object| self.mapper.read_event(object)) {
-            Ok((event, is_opinion)) => {
+            Ok((event, is_rating)) => {
                 let defaults = &self.file.defaults;
-                self.has_untyped_events |= event.r#type.is_empty() && defaults.event_type.is_empty() && !is_opinion;
+                self.has_untyped_events |= event.r#type.is_empty() && defaults.event_type.is_empty() && !is_rating;
                 if event.timestamp_ms.is_none() && defaults.timestamp_ms.is_none() {
                     self.file.warnings.record("there is no time: the event gets the file's time");
                 }
-                self.file.complete_event(event, is_opinion, number)
+                self.file.complete_event(event, is_rating, line)
             }
-            Err(reason) => SourceRow { line: number, record: Err(reason) },
+            Err(reason) => SourceRow { line, record: Err(reason) },
         }
     }
 }
@@ -167,7 +175,7 @@ impl ImportSource for JsonlEventSource {
     }
 
     fn plan_notes(&self) -> Vec<String> {
-        self.has_untyped_events.then(|| self.file.missing_type_note()).into_iter().collect()
+        if self.has_untyped_events { vec![self.file.missing_type_note()] } else { Vec::new() }
     }
 
     fn warnings(&self) -> ImportWarnings {
@@ -179,7 +187,7 @@ impl ImportSource for JsonlEventSource {
     }
 }
 
-/// Events of an adjacency list: lines `user item item ...`; the type and the time are the same for all.
+/// Reads events from lines of the form `user item item ...`. All events get the default type and time.
 pub struct AdjacencyEventSource {
     file: EventFileContext,
     lines: LineReader,
@@ -195,18 +203,18 @@ struct AdjacencyLine {
 }
 
 impl AdjacencyEventSource {
-    /// Opens the lines.
+    /// Opens the file.
     pub fn open(input: InputFile, defaults: EventDefaults) -> Result<AdjacencyEventSource> {
         let lines = input.lines()?;
         Ok(AdjacencyEventSource { file: EventFileContext::new(input, defaults), lines, current: None })
     }
 }
 
-/// The word that begins at or after `at`, and where it ends.
-fn next_word(text: &str, at: usize) -> Option<(&str, usize)> {
-    let rest = &text[at..];
+/// Returns the first word at or after the byte `offset`, and the offset of its end.
+fn next_word(text: &str, offset: usize) -> Option<(&str, usize)> {
+    let rest = &text[offset..];
     let trimmed = rest.trim_start();
-    let start = at + (rest.len() - trimmed.len());
+    let start = offset + (rest.len() - trimmed.len());
     let end = trimmed.find(char::is_whitespace).map_or(text.len(), |length| start + length);
     (start < end).then(|| (&text[start..end], end))
 }
@@ -227,17 +235,21 @@ impl ImportSource for AdjacencyEventSource {
     }
 
     fn plan_notes(&self) -> Vec<String> {
-        let typeless = self.file.defaults.event_type.is_empty().then(|| self.file.missing_type_note());
-        typeless.into_iter().chain([self.file.missing_time_note()]).collect()
+        let mut notes = Vec::new();
+        if self.file.defaults.event_type.is_empty() {
+            notes.push(self.file.missing_type_note());
+        }
+        notes.push(self.file.missing_time_note());
+        notes
     }
 
     fn next_row(&mut self) -> Result<Option<SourceRow<Event>>> {
         loop {
             if let Some(current) = &mut self.current {
                 if let Some((item_id, end)) = next_word(&current.text, current.offset) {
-                    let (user_id, item_id) = (current.user_id.clone(), item_id.to_owned());
+                    let event =
+                        Event { user_id: current.user_id.clone(), item_id: item_id.to_owned(), ..Event::default() };
                     current.offset = end;
-                    let event = Event { user_id, item_id, ..Event::default() };
                     return Ok(Some(self.file.complete_event(event, false, current.line)));
                 }
                 self.current = None;
@@ -247,13 +259,13 @@ impl ImportSource for AdjacencyEventSource {
             };
             match line.text() {
                 Err(reason) => return Ok(Some(SourceRow { line: line.number, record: Err(reason) })),
-                // A user without items is a line of many published data sets, and no event.
+                // Many published datasets have users without items. Such a line yields no event and no error.
                 Ok(text) => {
-                    self.current = next_word(text, 0).map(|(user_id, at)| AdjacencyLine {
+                    self.current = next_word(text, 0).map(|(user_id, offset)| AdjacencyLine {
                         line: line.number,
                         text: text.to_owned(),
                         user_id: user_id.to_owned(),
-                        offset: at,
+                        offset,
                     });
                 }
             }

@@ -1,4 +1,4 @@
-//! Opening a source: what it is packed and written in, and formats that are refused by name rather than line by line.
+//! Opens an input file: detects its compression, decodes its text, and rejects unsupported formats by name.
 
 use crate::error::{IngestError, Result};
 use crate::lines::LineReader;
@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::UNIX_EPOCH;
 
-/// Bytes that are read at once.
+/// The size of the read buffers.
 const BUFFER_BYTES: usize = 1 << 18;
 
 /// A column whose value is the same for a whole file, and is stored in the name of a folder or in a table's log.
@@ -21,7 +21,7 @@ pub struct PartitionColumn {
     pub value: Option<String>,
 }
 
-/// A regular file of text, which may be packed, or a Parquet file.
+/// A regular file that holds text, compressed text or Parquet.
 #[derive(Clone, Debug)]
 pub struct InputFile {
     path: PathBuf,
@@ -41,11 +41,11 @@ enum FileCompression {
     Plain,
     Gzip,
     Zstd,
-    /// No text at all: each row is read as a JSON object.
+    /// Not text: each row is read as a JSON object.
     Parquet,
 }
 
-/// First bytes of files that people import by mistake.
+/// The magic bytes, description and hint for formats that people often try to import.
 const UNSUPPORTED_FORMATS: [(&[u8], &str, &str); 4] = [
     (b"PK\x03\x04", "a zip archive or a spreadsheet", "unpack it, or save it as CSV"),
     (b"BZh", "compressed with bzip2", "unpack it first: bunzip2; .gz and .zst are read as they are"),
@@ -54,10 +54,10 @@ const UNSUPPORTED_FORMATS: [(&[u8], &str, &str); 4] = [
 ];
 
 impl InputFile {
-    /// Looks at the beginning of a file.
+    /// Inspects a file and detects its format from the first bytes.
     ///
     /// # Errors
-    /// A file that cannot be read, is empty, or is no text.
+    /// The file cannot be read, is empty, or has an unsupported format.
     pub fn open(path: &Path) -> Result<InputFile> {
         let input = InputFile::open_or_empty(path)?;
         if input.size_bytes == 0 {
@@ -66,10 +66,10 @@ impl InputFile {
         Ok(input)
     }
 
-    /// As [`InputFile::open`], but an empty file is a file without records.
+    /// Like [`InputFile::open`], but accepts an empty file as one without records.
     ///
     /// # Errors
-    /// A file that cannot be read, or is no text.
+    /// The file cannot be read, or has an unsupported format.
     pub fn open_or_empty(path: &Path) -> Result<InputFile> {
         let io = |error: std::io::Error| IngestError::io(path, &error);
         let metadata = std::fs::metadata(path).map_err(io)?;
@@ -80,10 +80,10 @@ impl InputFile {
             return Err(IngestError::invalid_options(format!("{} is not a regular file", path.display()))
                 .with_hint("write the data to a file first; .gz and .zst are read as they are"));
         }
-        let mut start = Vec::new();
-        File::open(path).map_err(io)?.take(4).read_to_end(&mut start).map_err(io)?;
-        if let Some((_, what, advice)) = UNSUPPORTED_FORMATS.iter().find(|(bytes, ..)| start.starts_with(bytes)) {
-            return Err(IngestError::unreadable(format!("{} is {what}", path.display())).with_hint(*advice));
+        let mut magic = Vec::new();
+        File::open(path).map_err(io)?.take(4).read_to_end(&mut magic).map_err(io)?;
+        if let Some((_, description, hint)) = UNSUPPORTED_FORMATS.iter().find(|(bytes, ..)| magic.starts_with(bytes)) {
+            return Err(IngestError::unreadable(format!("{} is {description}", path.display())).with_hint(*hint));
         }
         let modified = metadata.modified().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
         Ok(InputFile {
@@ -91,7 +91,7 @@ impl InputFile {
             name: path.display().to_string(),
             size_bytes: metadata.len(),
             modified_ms: modified.map_or(0, |since| i64::try_from(since.as_millis()).unwrap_or(0)),
-            compression: match start.as_slice() {
+            compression: match magic.as_slice() {
                 [0x1f, 0x8b, ..] => FileCompression::Gzip,
                 // pzstd begins with a skippable frame.
                 [0x28, 0xb5, 0x2f, 0xfd] | [0x50..=0x5f, 0x2a, 0x4d, 0x18] => FileCompression::Zstd,
@@ -104,13 +104,13 @@ impl InputFile {
         })
     }
 
-    /// The same file, written in `encoding`; UTF-8 and UTF-16 with a byte order mark are known without it.
+    /// Sets the text encoding. UTF-8, and UTF-16 with a byte order mark, are recognized without it.
     #[must_use]
     pub fn with_encoding(self, encoding: Option<&'static Encoding>) -> InputFile {
         InputFile { encoding: encoding.or(self.encoding), ..self }
     }
 
-    /// The same file, with columns that its records get unless they have them.
+    /// Sets the partition columns, which are added to every record that does not have them.
     #[must_use]
     pub fn with_partition(self, partition: Vec<PartitionColumn>) -> InputFile {
         InputFile { partition, ..self }
@@ -129,10 +129,10 @@ impl InputFile {
         self.bytes_read.store(bytes, Relaxed);
     }
 
-    /// Its lines from the start, unpacked and as UTF-8.
+    /// Returns a reader of the file's lines from the start, decompressed and converted to UTF-8.
     ///
     /// # Errors
-    /// The file cannot be opened, or its first packed block is damaged.
+    /// The file cannot be opened, or is a Parquet file.
     pub fn lines(&self) -> Result<LineReader> {
         let io = |error: std::io::Error| IngestError::io(&self.path, &error);
         self.bytes_read.store(0, Relaxed);
@@ -142,14 +142,14 @@ impl InputFile {
         }
         let file = CountingReader { file: File::open(&self.path).map_err(io)?, bytes_read: self.bytes_read.clone() };
         let file = BufReader::with_capacity(BUFFER_BYTES, file);
-        let unpacked: Box<dyn Read + Send> = match self.compression {
+        let decompressed: Box<dyn Read + Send> = match self.compression {
             FileCompression::Plain | FileCompression::Parquet => Box::new(file),
             FileCompression::Gzip => Box::new(flate2::bufread::MultiGzDecoder::new(file)),
             FileCompression::Zstd => Box::new(zstd::stream::read::Decoder::with_buffer(file).map_err(io)?),
         };
-        // What claims to be UTF-8 is passed on as it is: a bad byte is its line's fault, and not replaced.
+        // UTF-8 is passed through undecoded, so that an invalid byte rejects its line instead of being replaced.
         let encoding = self.encoding.filter(|encoding| *encoding != encoding_rs::UTF_8);
-        let text = DecodeReaderBytesBuilder::new().encoding(encoding).utf8_passthru(true).build(unpacked);
+        let text = DecodeReaderBytesBuilder::new().encoding(encoding).utf8_passthru(true).build(decompressed);
         Ok(LineReader::new(Box::new(BufReader::with_capacity(BUFFER_BYTES, text))))
     }
 
@@ -158,28 +158,28 @@ impl InputFile {
         self.compression == FileCompression::Parquet
     }
 
-    /// The path as the user wrote it.
+    /// Returns the path as the user wrote it.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// Its length on the disk.
+    /// Returns the file's size on disk.
     pub fn size_bytes(&self) -> u64 {
         self.size_bytes
     }
 
-    /// Bytes that were read of those on the disk.
+    /// Returns the number of bytes read from disk so far.
     pub fn position(&self) -> u64 {
         self.bytes_read.load(Relaxed)
     }
 
-    /// The file's modification time: the default for events without a timestamp.
+    /// Returns the file's modification time, which is the default for events without a timestamp.
     pub fn modified_ms(&self) -> i64 {
         self.modified_ms
     }
 }
 
-/// A file that counts what is read of it, for the progress of an import.
+/// A file that counts the bytes read from it, for progress reports.
 struct CountingReader {
     file: File,
     bytes_read: Arc<AtomicU64>,
@@ -193,10 +193,10 @@ impl Read for CountingReader {
     }
 }
 
-/// `--encoding`: a name as in HTML and HTTP.
+/// Looks up an encoding by its label in HTML and HTTP, such as `latin1`.
 ///
 /// # Errors
-/// An unknown name.
+/// The label is unknown.
 pub fn parse_encoding(text: &str) -> Result<&'static Encoding, String> {
     Encoding::for_label(text.as_bytes()).ok_or_else(|| {
         format!("{text:?} is not a known encoding; common ones are utf-8, latin1, windows-1251, shift_jis, gbk")
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn packed_files_are_read_as_they_are() {
+    fn compressed_files_are_decompressed() {
         let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
         gzip.write_all("u,i\n".as_bytes()).unwrap();
         assert_eq!(first_line(&gzip.finish().unwrap(), None), "u,i");
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn a_packed_file_that_is_cut_short_anywhere_is_an_error() {
+    fn a_compressed_file_that_is_truncated_anywhere_is_an_error() {
         let text: String = (0..40).map(|number| format!("user{number},item{}\n", number * 7)).collect();
         let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
         gzip.write_all(text.as_bytes()).unwrap();
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn letters_of_other_encodings_arrive_as_they_were_meant() {
+    fn other_encodings_are_converted_to_utf8() {
         assert_eq!(first_line(b"M\xfcller\n", Some("latin1")), "M\u{fc}ller");
         let utf16: Vec<u8> = "\u{feff}M\u{fc}ller\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
         assert_eq!(first_line(&utf16, None), "M\u{fc}ller");

@@ -28,7 +28,7 @@ pub struct FoundFiles {
 /// Opens the given files, and the files below the given folders.
 ///
 /// # Errors
-/// A path cannot be read, a folder has no files, or a table's deleted rows cannot be told from its current ones.
+/// A path cannot be read, a folder has no files, or a table's deleted rows cannot be separated from its current ones.
 pub fn find_files(paths: &[PathBuf]) -> Result<FoundFiles> {
     let mut search = FileSearch::default();
     for path in paths {
@@ -44,17 +44,17 @@ pub fn find_files(paths: &[PathBuf]) -> Result<FoundFiles> {
                 )));
             }
         } else if is_json_lines(path) {
-            // An export of nothing is an empty file.
+            // An export without records writes an empty file.
             search.add_file(InputFile::open_or_empty(path)?)?;
         } else {
             search.add_file(InputFile::open(path)?)?;
         }
     }
     let mut notes = search.notes;
-    for (why, SkippedFiles { count, names }) in search.skipped {
+    for (reason, SkippedFiles { count, names }) in search.skipped {
         let more = if count > names.len() { ", ..." } else { "" };
         notes.push(format!(
-            "skipped {} ({why}): {}{more}",
+            "skipped {} ({reason}): {}{more}",
             messages::pluralize(count as u64, "path"),
             names.join(", ")
         ));
@@ -87,8 +87,8 @@ struct FileSearch {
 }
 
 impl FileSearch {
-    fn skip(&mut self, why: &'static str, path: &Path) {
-        let skipped = self.skipped.entry(why).or_default();
+    fn skip(&mut self, reason: &'static str, path: &Path) {
+        let skipped = self.skipped.entry(reason).or_default();
         skipped.count += 1;
         if skipped.names.len() < MAX_LISTED_SKIPPED_FILES {
             skipped.names.push(path.display().to_string());
@@ -194,7 +194,7 @@ fn canonicalize(path: &Path) -> Result<PathBuf> {
     path.canonicalize().map_err(|error| IngestError::io(path, &error))
 }
 
-/// Returns true for what writers put beside their data, and a shell pattern such as `table/*` picks up.
+/// Returns true for the marker files that writers put next to their data, and that a pattern such as `table/*` matches.
 fn is_bookkeeping(path: &Path) -> bool {
     const NAMES: [&str; 7] =
         ["_SUCCESS", "_metadata", "_common_metadata", "_temporary", "_spark_metadata", "_delta_log", "_change_data"];

@@ -1,4 +1,7 @@
-//! A JSON object to an event, an item or a user: unknown fields, wrong types and bad times are named by field.
+//! Converts JSON objects to events, items and users. Every error names the field at fault.
+//!
+//! The API's serde types are not used, because files need more lenient parsing: ids may be numbers, and times may be in
+//! many text formats.
 
 use crate::row::RejectReason;
 use crate::time;
@@ -8,7 +11,7 @@ use std::collections::BTreeMap;
 
 type Result<T> = std::result::Result<T, RejectReason>;
 
-/// The fields of one object; what is left at the end is unknown.
+/// Takes typed fields out of an object. Any field that is left at the end is unknown.
 struct FieldReader(Map<String, Value>);
 
 /// A JSON object.
@@ -16,7 +19,7 @@ pub type JsonObject = Map<String, Value>;
 
 /// The most values in one line. A parsed value takes up to a hundred times the memory of its text.
 const MAX_VALUES: usize = 100_000;
-/// From here on, not every whole number has a 64-bit float.
+/// Above this, 64-bit floats cannot represent every whole number.
 const MAX_EXACT_FLOAT: f64 = (1u64 << 53) as f64;
 
 /// Parses JSON in bounded memory.
@@ -43,7 +46,7 @@ fn count_values(text: &[u8]) -> usize {
     count
 }
 
-/// The object of a line.
+/// Parses a line that must hold a JSON object.
 pub fn parse_object(line: &[u8]) -> Result<JsonObject> {
     match parse_value(line)? {
         Value::Object(map) => Ok(map),
@@ -64,7 +67,7 @@ pub fn integer_digits(number: &serde_json::Number) -> std::result::Result<String
 }
 
 impl FieldReader {
-    /// The field; null counts as absent.
+    /// Removes and returns a field. Null counts as absent.
     fn take(&mut self, field: &str) -> Option<Value> {
         self.0.remove(field).filter(|value| !value.is_null())
     }
@@ -77,13 +80,13 @@ impl FieldReader {
         }
     }
 
-    /// An id: text, or a whole number as databases have them.
+    /// Reads an id, which may be text or a whole number.
     fn optional_id(&mut self, field: &str) -> Result<Option<String>> {
         match self.take(field) {
             None => Ok(None),
             Some(Value::String(text)) => Ok(Some(text)),
             Some(Value::Number(number)) => {
-                integer_digits(&number).map(Some).map_err(|why| RejectReason::for_field(field, why))
+                integer_digits(&number).map(Some).map_err(|message| RejectReason::for_field(field, message))
             }
             Some(other) => Err(type_error(field, "a string", &other)),
         }
@@ -96,13 +99,13 @@ impl FieldReader {
     fn float(&mut self, field: &str) -> Result<Option<f32>> {
         match self.take(field) {
             None => Ok(None),
-            Some(Value::Number(n)) => {
+            Some(Value::Number(number)) => {
                 #[allow(clippy::cast_possible_truncation, reason = "values are f32; what becomes infinite is refused")]
-                let value = n.as_f64().unwrap_or(f64::INFINITY) as f32;
-                match value.is_finite() {
-                    true => Ok(Some(value)),
-                    false => Err(RejectReason::for_field(field, format!("{n} is out of range"))),
+                let value = number.as_f64().unwrap_or(f64::INFINITY) as f32;
+                if !value.is_finite() {
+                    return Err(RejectReason::for_field(field, format!("{number} is out of range")));
                 }
+                Ok(Some(value))
             }
             Some(other) => Err(type_error(field, "a number", &other)),
         }
@@ -111,25 +114,34 @@ impl FieldReader {
     fn flag(&mut self, field: &str) -> Result<Option<bool>> {
         match self.take(field) {
             None => Ok(None),
-            Some(Value::Bool(is)) => Ok(Some(is)),
+            Some(Value::Bool(flag)) => Ok(Some(flag)),
             Some(other) => Err(type_error(field, "true or false", &other)),
         }
     }
 
-    /// RFC 3339 text or milliseconds since 1970.
+    /// Reads a time, given as text or as milliseconds since 1970.
     fn time(&mut self, field: &str) -> Result<Option<i64>> {
         match self.take(field) {
             None => Ok(None),
-            Some(Value::Number(n)) => match n.as_i64() {
+            Some(Value::Number(number)) => match number.as_i64() {
                 Some(ms) => Ok(Some(ms)),
-                None => {
-                    Err(RejectReason::for_field(field, format!("{n} is not a whole number of milliseconds since 1970")))
-                }
+                None => Err(RejectReason::for_field(
+                    field,
+                    format!("{number} is not a whole number of milliseconds since 1970"),
+                )),
             },
             Some(Value::String(text)) => {
-                time::parse_date(&text).map(Some).map_err(|why| RejectReason::for_field(field, why))
+                time::parse_date(&text).map(Some).map_err(|message| RejectReason::for_field(field, message))
             }
             Some(other) => Err(type_error(field, "RFC 3339 text or milliseconds since 1970", &other)),
+        }
+    }
+
+    /// Reads a time from `field` or, if that is absent, from `alias`.
+    fn time_with_alias(&mut self, field: &str, alias: &str) -> Result<Option<i64>> {
+        match self.time(field)? {
+            Some(time_ms) => Ok(Some(time_ms)),
+            None => self.time(alias),
         }
     }
 
@@ -139,20 +151,21 @@ impl FieldReader {
             Some(Value::Object(entries)) => entries,
             Some(other) => return Err(type_error(field, "an object", &other)),
         };
-        let text = |(key, value): (String, Value)| match value {
-            Value::String(text) => Ok((key, text)),
-            Value::Number(n) => Ok((key, n.to_string())),
-            Value::Bool(is) => Ok((key, is.to_string())),
-            other => match join_list(&other) {
-                Some(text) => Ok((key, text)),
-                None => Err(type_error(
-                    &format!("{field}.{key}"),
-                    "a text, a number, true or false, or a list of texts or of numbers",
-                    &other,
-                )),
-            },
-        };
-        entries.into_iter().filter(|(_, value)| !value.is_null()).map(text).collect()
+        let mut map = BTreeMap::new();
+        for (key, value) in entries {
+            let text = match value {
+                Value::Null => continue,
+                Value::String(text) => text,
+                Value::Number(number) => number.to_string(),
+                Value::Bool(flag) => flag.to_string(),
+                other => {
+                    let expected = "a text, a number, true or false, or a list of texts or of numbers";
+                    join_list(&other).ok_or_else(|| type_error(&format!("{field}.{key}"), expected, &other))?
+                }
+            };
+            map.insert(key, text);
+        }
+        Ok(map)
     }
 
     fn texts(&mut self, field: &str) -> Result<Vec<String>> {
@@ -161,32 +174,39 @@ impl FieldReader {
             Some(Value::Array(values)) => values,
             Some(other) => return Err(type_error(field, "a list of strings", &other)),
         };
-        let text = |(i, value)| match value {
-            Value::String(text) => Ok(text),
-            other => Err(type_error(&format!("{field}[{i}]"), "a string", &other)),
-        };
-        values.into_iter().enumerate().map(text).collect()
+        let mut texts = Vec::with_capacity(values.len());
+        for (index, value) in values.into_iter().enumerate() {
+            match value {
+                Value::String(text) => texts.push(text),
+                other => return Err(type_error(&format!("{field}[{index}]"), "a string", &other)),
+            }
+        }
+        Ok(texts)
     }
 
-    fn reject_unknown_fields(self, known: &str) -> Result<()> {
+    fn reject_unknown_fields(self, known_fields: &str) -> Result<()> {
         match self.0.into_iter().next() {
             None => Ok(()),
             Some((field, _)) => {
-                let message = format!("unknown field; known are {known}");
+                let message = format!("unknown field; known are {known_fields}");
                 Err(RejectReason::for_field(field, message))
             }
         }
     }
 }
 
-/// A list as one text, as the cluster has it: `red|blue` or `52.5,13.4`.
+/// Joins a list of texts or of numbers as the cluster stores it: `red|blue` or `52.5,13.4`. Returns `None` for any
+/// other value.
 pub fn join_list(value: &Value) -> Option<String> {
     let entries = value.as_array()?;
     let texts: Option<Vec<&str>> =
         entries.iter().map(|entry| entry.as_str().filter(|text| !text.contains('|'))).collect();
-    let numbers =
-        || entries.iter().map(|entry| entry.is_number().then(|| entry.to_string())).collect::<Option<Vec<_>>>();
-    texts.map(|texts| texts.join("|")).or_else(|| Some(numbers()?.join(",")))
+    if let Some(texts) = texts {
+        return Some(texts.join("|"));
+    }
+    let numbers: Option<Vec<String>> =
+        entries.iter().map(|entry| entry.is_number().then(|| entry.to_string())).collect();
+    Some(numbers?.join(","))
 }
 
 fn type_name(value: &Value) -> &'static str {
@@ -200,11 +220,12 @@ fn type_name(value: &Value) -> &'static str {
     }
 }
 
-fn type_error(field: &str, wanted: &str, got: &Value) -> RejectReason {
-    RejectReason::for_field(field, format!("must be {wanted}, not {}", type_name(got)))
+fn type_error(field: &str, expected: &str, actual: &Value) -> RejectReason {
+    RejectReason::for_field(field, format!("must be {expected}, not {}", type_name(actual)))
 }
 
-/// An event in the form of `POST /v1/events`. Values are checked by [`crate::row::check_event`], not here.
+/// Reads an event in the format of `POST /v1/events`. Only types are checked here; [`crate::row::check_event`]
+/// validates the values.
 pub fn event_from_object(object: Map<String, Value>) -> Result<v1::Event> {
     let mut fields = FieldReader(object);
     let event = v1::Event {
@@ -232,7 +253,7 @@ pub fn event_from_object(object: Map<String, Value>) -> Result<v1::Event> {
     Ok(event)
 }
 
-/// An item: `{item_id, title?, categories?, description?, published_ms?, available_from_ms?, expires_ms?, attributes?, is_taken_down?}`. An export's `events` are tolerated.
+/// Reads an item in the format of an export. Only `item_id` is required, and the `events` count is ignored.
 pub fn item_from_object(object: Map<String, Value>) -> Result<v1::Item> {
     let mut fields = FieldReader(object);
     let item = v1::Item {
@@ -240,18 +261,9 @@ pub fn item_from_object(object: Map<String, Value>) -> Result<v1::Item> {
         title: fields.text("title")?,
         categories: fields.texts("categories")?,
         description: fields.text("description")?,
-        published_ms: match fields.time("published_ms")? {
-            None => fields.time("published")?,
-            given => given,
-        },
-        available_from_ms: match fields.time("available_from_ms")? {
-            None => fields.time("available_from")?,
-            given => given,
-        },
-        expires_ms: match fields.time("expires_ms")? {
-            None => fields.time("expires_at")?,
-            given => given,
-        },
+        published_ms: fields.time_with_alias("published_ms", "published")?,
+        available_from_ms: fields.time_with_alias("available_from_ms", "available_from")?,
+        expires_ms: fields.time_with_alias("expires_ms", "expires_at")?,
         attributes: fields.map("attributes")?,
         is_taken_down: fields.flag("is_taken_down")?.unwrap_or(false),
         events: 0,
@@ -263,7 +275,8 @@ pub fn item_from_object(object: Map<String, Value>) -> Result<v1::Item> {
     Ok(item)
 }
 
-/// A user: `{user_id, attributes?, consent?: {collect?, recommend?, train?}, blocks?}`. An export's `events` are tolerated.
+/// Reads a user in the format of an export. Only `user_id` is required, consent flags default to true, and the `events`
+/// count is ignored.
 pub fn user_from_object(object: Map<String, Value>) -> Result<v1::User> {
     let mut fields = FieldReader(object);
     let mut flags = match fields.take("consent") {
@@ -310,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn every_complaint_names_its_field() {
+    fn every_error_names_its_field() {
         let cases: [(&str, &str, &str); 11] = [
             (r#"{"user_id":"u"}"#, "item_id", "missing"),
             (r#"{"user_id":["u"],"item_id":"i"}"#, "user_id", "not a list"),

@@ -1,45 +1,45 @@
-//! Lines of a file of any size in bounded memory: LF or CRLF, an optional byte order mark, UTF-8.
+//! Splits a stream into lines in bounded memory. Handles LF and CRLF, and skips a UTF-8 byte order mark.
 
 use crate::row::RejectReason;
 use std::collections::VecDeque;
 use std::io::{BufRead, Read};
 
-/// Bytes of one line, so that a binary file does not fill the memory. The longest line of an export fits: a user with the
-/// most blocks, attributes and merged ids, every character escaped, has 18 MB.
+/// The longest line that is read, so that a binary file cannot exhaust memory. The longest possible line of an export,
+/// a user at every limit with all characters escaped, has 18 MB.
 pub const MAX_LINE_BYTES: usize = 20 << 20;
 
-/// One line without its end.
+/// One line without its line break.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InputLine {
-    /// Its number, from 1.
+    /// The line number, counted from 1.
     pub number: u64,
-    /// Its bytes; cut where `is_too_long`.
+    /// The line's bytes, or only its start if `is_too_long`.
     pub bytes: Vec<u8>,
     /// Longer than [`MAX_LINE_BYTES`]; the rest was skipped.
     pub is_too_long: bool,
 }
 
 impl InputLine {
-    /// The text, or why it is none.
+    /// Returns the line as text, or a rejection if it is too long or not UTF-8.
     pub fn text(&self) -> Result<&str, RejectReason> {
         if self.is_too_long {
             return Err(RejectReason::for_line(format!("the line is longer than {MAX_LINE_BYTES} bytes")));
         }
         std::str::from_utf8(&self.bytes).map_err(|error| {
-            let at = error.valid_up_to() + 1;
+            let position = error.valid_up_to() + 1;
             RejectReason::for_line(format!(
-                "invalid UTF-8 at byte {at} of the line; give the file's encoding with --encoding, such as latin1"
+                "invalid UTF-8 at byte {position} of the line; give the file's encoding with --encoding, such as latin1"
             ))
         })
     }
 
-    /// Nothing but white space.
+    /// Returns true if the line has only white space.
     pub fn is_blank(&self) -> bool {
         self.bytes.iter().all(u8::is_ascii_whitespace)
     }
 }
 
-/// An iterator over lines that can take some back.
+/// Reads lines, with support for looking ahead and pushing lines back.
 pub struct LineReader {
     input: Box<dyn BufRead + Send>,
     line_number: u64,
@@ -47,7 +47,7 @@ pub struct LineReader {
 }
 
 impl LineReader {
-    /// Lines of `input`.
+    /// Creates a reader of the lines of `input`.
     pub fn new(input: Box<dyn BufRead + Send>) -> LineReader {
         LineReader { input, line_number: 0, lookahead: VecDeque::new() }
     }
@@ -59,7 +59,7 @@ impl LineReader {
         }
     }
 
-    /// The next line.
+    /// Returns the next line, or `None` at the end of the input.
     pub fn next_line(&mut self) -> std::io::Result<Option<InputLine>> {
         if let Some(line) = self.lookahead.pop_front() {
             return Ok(Some(line));
@@ -76,7 +76,7 @@ impl LineReader {
         Ok(self.lookahead.get(skipped))
     }
 
-    /// The bytes of the next `count` lines that have been peeked at, with their line breaks.
+    /// Returns the size of the next `count` lines that have been peeked at, including their line breaks.
     pub fn peeked_bytes(&self, count: usize) -> usize {
         self.lookahead.iter().take(count).map(|line| line.bytes.len() + 1).sum()
     }

@@ -1,18 +1,18 @@
-//! Cells with several items, each perhaps with an ending that says what became of it: `N5-1 N3-0`.
+//! Splits cells that hold several items. A suffix on each item may give its event type, as in MIND's `N5-1 N3-0`.
 
 use crate::row::RejectReason;
 use crate::time;
 use docent_proto::v1::Event;
 
-/// Items of one cell, which are held at once: an answer has fewer.
+/// The most items in one cell. They are all in memory at once, and no list of impressions is this long.
 const MAX_CELL_ITEMS: usize = 10_000;
 
 /// The format of cells that hold several items.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MultiItemFormat {
-    /// Between items; empty: a cell is one item.
+    /// The separator between items. If empty, a cell is a single item.
     pub separator: String,
-    /// Endings of items that are no part of their ids, each with the type of its events.
+    /// `(suffix, event type)` pairs. The suffix is removed from the item id.
     pub item_suffixes: Vec<(String, String)>,
 }
 
@@ -34,12 +34,12 @@ impl CellEvents {
 }
 
 impl MultiItemFormat {
-    /// Whether endings say the type of events.
+    /// Returns true if suffixes determine the event types.
     pub fn has_types(&self) -> bool {
         !self.item_suffixes.is_empty()
     }
 
-    /// An event for each item that `event` names.
+    /// Splits an event whose `item_id` holds a whole cell into one event per item.
     pub fn split_event(&self, mut event: Event) -> Result<CellEvents, RejectReason> {
         let cell = std::mem::take(&mut event.item_id);
         let items: Vec<String> = if self.separator.is_empty() {
@@ -59,18 +59,21 @@ impl MultiItemFormat {
         if self.item_suffixes.is_empty() {
             return Ok(event);
         }
-        let found =
-            self.item_suffixes.iter().find_map(|(ending, kind)| Some((event.item_id.strip_suffix(ending)?, kind)));
-        let Some((item, kind)) = found else {
-            let endings: Vec<&str> = self.item_suffixes.iter().map(|(ending, _)| ending.as_str()).collect();
+        let found = self
+            .item_suffixes
+            .iter()
+            .find_map(|(suffix, event_type)| Some((event.item_id.strip_suffix(suffix)?, event_type)));
+        let Some((item, event_type)) = found else {
+            let suffixes: Vec<&str> = self.item_suffixes.iter().map(|(suffix, _)| suffix.as_str()).collect();
             let message = format!(
                 "{:?} has none of the endings {}",
                 time::truncate_for_message(&event.item_id),
-                endings.join(", ")
+                suffixes.join(", ")
             );
             return Err(RejectReason::for_field("item_id", message));
         };
-        (event.item_id, event.r#type) = (item.to_owned(), kind.clone());
+        event.item_id = item.to_owned();
+        event.r#type = event_type.clone();
         Ok(event)
     }
 }

@@ -1,4 +1,5 @@
-//! JSON objects in anybody's words: `--map` and common names say which key is which field, as in a delimited file.
+//! Maps the keys of JSON objects to fields using `--map` and common synonyms, and coerces their values to the fields'
+//! types.
 
 use crate::columns::{self, FieldSynonyms};
 use crate::json::{self, JsonObject};
@@ -10,93 +11,57 @@ use crate::{cells, entities};
 use docent_proto::v1::{Event, Item, User};
 use serde_json::{Value, json};
 
-/// Reads objects of one file.
+/// Converts the JSON objects of one file to events, items or users.
 #[derive(Clone, Debug, Default)]
 pub struct ObjectMapper {
-    /// `field -> key`; a key of an inner object is written with dots: `user.id`.
+    /// Explicit `(field, key)` pairs. A nested key is written with dots: `user.id`.
     pub map: Vec<(String, String)>,
     pub timestamp_parser: TimestampParser,
-    /// Keys that are not used.
+    /// Collects warnings about keys that are not used.
     pub warnings: ImportWarnings,
 }
 
 impl ObjectMapper {
-    /// An event, and whether its value is an opinion by the name of its key.
-    ///
-    /// # Errors
-    /// The field at fault.
+    /// Converts an object to an event. Also returns whether the key of its value suggests a rating.
     pub fn read_event(&self, object: JsonObject) -> Result<(Event, bool), RejectReason> {
-        let mut found = self.map_fields(object, &columns::EVENT_FIELDS, &[])?;
+        let mut mapped = self.map_fields(object, &columns::EVENT_FIELDS, &[])?;
         let is_rating =
-            found.source_key("value").is_some_and(|key| columns::is_rating_column(key, self.is_mapped("value")));
-        found.convert_field("value", |value| match value.as_str().map(str::trim) {
-            None => Ok(value),
-            Some("") => Ok(Value::Null),
-            Some(text) => text
-                .parse::<f64>()
-                .map(|number| json!(number))
-                .map_err(|_| format!("{:?} is not a number", time::truncate_for_message(text))),
-        })?;
-        found.convert_field("timestamp", |value| self.parse_time(value))?;
-        // Tables often keep JSON in a column of text.
-        found.convert_field("context", |value| match &value {
-            Value::String(text) if text.trim().is_empty() => Ok(Value::Null),
-            Value::String(text) => json::parse_value(text.as_bytes()).map_err(|reason| reason.message),
-            _ => Ok(value),
-        })?;
-        // Decimals and partition columns are text, and data frames write 3 as 3.0.
-        found.convert_field("position", |value| {
-            let digits = match &value {
-                Value::String(text) => Some(text.clone()),
-                Value::Number(number) => json::integer_digits(number).ok(),
-                _ => None,
-            };
-            Ok(digits.and_then(|digits| digits.parse::<u64>().ok()).map_or(value, Value::from))
-        })?;
-        found.unmapped.keys().for_each(|key| self.warnings.record(format!("the field {key} is not used")));
-        Ok((json::event_from_object(found.fields)?, is_rating))
+            mapped.source_key("value").is_some_and(|key| columns::is_rating_column(key, self.is_mapped("value")));
+        mapped.convert_field("value", coerce_to_number)?;
+        mapped.convert_field("timestamp", |value| self.parse_time(value))?;
+        mapped.convert_field("context", coerce_context)?;
+        mapped.convert_field("position", |value| Ok(coerce_position(value)))?;
+        for key in mapped.unmapped.keys() {
+            self.warnings.record(format!("the field {key} is not used"));
+        }
+        Ok((json::event_from_object(mapped.fields)?, is_rating))
     }
 
-    /// An item; keys that mean no field become attributes.
-    ///
-    /// # Errors
-    /// The field at fault.
+    /// Converts an object to an item update. Unmapped keys become attributes.
     pub fn read_item(&self, object: JsonObject) -> Result<EntityUpdate<Item>, RejectReason> {
-        let mut found = self.map_fields(
+        let mut mapped = self.map_fields(
             object,
             &columns::ITEM_FIELDS,
             &["published_ms", "available_from_ms", "expires_ms", "is_taken_down", "events", "attributes"],
         )?;
-        found.convert_field("published", |value| {
-            let year = match &value {
-                Value::String(text) => time::parse_year(text),
-                Value::Number(number) => {
-                    json::integer_digits(number).ok().and_then(|digits| time::year_start_ms(digits.parse().ok()?))
-                }
-                _ => None,
-            };
-            year.map_or_else(|| self.parse_time(value), |ms| Ok(json!(ms)))
-        })?;
+        mapped.convert_field("published", |value| self.parse_year_or_time(value))?;
         for field in ["available_from", "expires_at"] {
-            found.convert_field(field, |value| self.parse_time(value))?;
+            mapped.convert_field(field, |value| self.parse_time(value))?;
         }
-        found.convert_field("is_taken_down", |value| match &value {
-            Value::String(text) if text.trim().is_empty() => Ok(Value::Null),
-            Value::String(text) => entities::parse_taken_down(text).map(Value::Bool).map_err(|reason| reason.message),
-            Value::Number(number) => Ok(json!(number.as_f64() != Some(0.0))),
-            _ => Ok(value),
-        })?;
-        if let Some(value) = found.fields.remove("categories") {
+        mapped.convert_field("is_taken_down", coerce_taken_down)?;
+        if let Some(value) = mapped.fields.remove("categories") {
             match coerce_categories(value) {
-                Some(categories) => drop(found.fields.insert("categories".to_owned(), categories)),
+                Some(categories) => {
+                    mapped.fields.insert("categories".to_owned(), categories);
+                }
                 None => self.warnings.record(entities::NAMELESS_CATEGORIES),
             }
         }
         for field in ["title", "description"] {
-            found.convert_field(field, |value| Ok(coerce_to_text(value)))?;
+            mapped.convert_field(field, |value| Ok(coerce_to_text(value)))?;
         }
-        let keys: Vec<String> = found.fields.keys().cloned().collect();
-        let mut update = found.into_update(json::item_from_object, &self.warnings)?;
+        let keys: Vec<String> = mapped.fields.keys().cloned().collect();
+        let mut update = mapped.into_update(json::item_from_object, &self.warnings)?;
         update.remove_empty_fields(|field| {
             let exported_name = match field {
                 "published" => "published_ms",
@@ -109,29 +74,40 @@ impl ObjectMapper {
         Ok(update)
     }
 
-    /// A user; keys that mean no field become attributes.
-    ///
-    /// # Errors
-    /// The field at fault.
+    /// Converts an object to a user update. Unmapped keys become attributes.
     pub fn read_user(&self, object: JsonObject) -> Result<EntityUpdate<User>, RejectReason> {
-        let mut found = self.map_fields(
+        let mut mapped = self.map_fields(
             object,
             &columns::USER_FIELDS,
             &["consent", "blocks", "events", "attributes", "merged_into", "merged", "last_erased_ms"],
         )?;
-        // Others may call something else so.
-        let is_ours = |key: &str, value: &Value| if key == "merged" { value.is_array() } else { value.is_string() };
+        // Another system's file may use these names for ordinary attributes, which the value's type reveals.
         for key in ["merged_into", "merged"] {
-            if let Some(value) = found.fields.remove(key) {
-                let into = if is_ours(key, &value) { &mut found.fields } else { &mut found.unmapped };
-                into.insert(key.to_owned(), value);
+            if let Some(value) = mapped.fields.remove(key) {
+                let has_export_type = if key == "merged" { value.is_array() } else { value.is_string() };
+                let destination = if has_export_type { &mut mapped.fields } else { &mut mapped.unmapped };
+                destination.insert(key.to_owned(), value);
             }
         }
-        found.into_update(json::user_from_object, &self.warnings)
+        mapped.into_update(json::user_from_object, &self.warnings)
     }
 
     fn is_mapped(&self, field: &str) -> bool {
         self.map.iter().any(|(mapped, _)| mapped == field)
+    }
+
+    fn parse_year_or_time(&self, value: Value) -> Result<Value, String> {
+        let year_start_ms = match &value {
+            Value::String(text) => time::parse_year(text),
+            Value::Number(number) => {
+                json::integer_digits(number).ok().and_then(|digits| time::year_start_ms(digits.parse().ok()?))
+            }
+            _ => None,
+        };
+        match year_start_ms {
+            Some(time_ms) => Ok(json!(time_ms)),
+            None => self.parse_time(value),
+        }
     }
 
     fn parse_time(&self, value: Value) -> Result<Value, String> {
@@ -143,46 +119,47 @@ impl ObjectMapper {
         }
     }
 
-    /// Sorts the keys of a line into fields and the rest. Keys of `own` are as our exports write them.
+    /// Separates an object's keys into fields and unmapped keys. `export_keys` are taken as fields under their own
+    /// names.
     fn map_fields(
         &self,
-        mut rest: JsonObject,
-        known: &[FieldSynonyms],
-        own: &[&str],
+        mut unmapped: JsonObject,
+        synonyms_by_field: &[FieldSynonyms],
+        export_keys: &[&str],
     ) -> Result<MappedObject, RejectReason> {
-        let mut ours: JsonObject = own.iter().filter_map(|key| rest.remove_entry(*key)).collect();
-        let mut keys = Vec::new();
+        let mut fields: JsonObject = export_keys.iter().filter_map(|key| unmapped.remove_entry(*key)).collect();
+        let mut source_keys = Vec::new();
         for (field, key) in &self.map {
-            if let Some(value) = take_nested(&mut rest, key) {
-                ours.insert(field.clone(), value);
-                keys.push((field.clone(), key.clone()));
+            if let Some(value) = take_nested(&mut unmapped, key) {
+                fields.insert(field.clone(), value);
+                source_keys.push((field.clone(), key.clone()));
             }
         }
-        for (field, synonyms) in known.iter().filter(|(field, _)| !self.is_mapped(field)) {
-            let named = |name: &str| rest.keys().find(|key| columns::normalize_name(key) == name).cloned();
-            let key = if rest.contains_key(*field) {
+        for (field, synonyms) in synonyms_by_field.iter().filter(|(field, _)| !self.is_mapped(field)) {
+            let find_key = |name: &str| unmapped.keys().find(|key| columns::normalize_name(key) == name).cloned();
+            let key = if unmapped.contains_key(*field) {
                 Some((*field).to_owned())
             } else {
-                synonyms.iter().copied().flatten().find_map(|name| named(name))
+                synonyms.iter().copied().flatten().find_map(|name| find_key(name))
             };
-            if let Some((key, value)) = key.and_then(|key| rest.remove_entry(&key)) {
-                ours.insert((*field).to_owned(), value);
-                keys.push(((*field).to_owned(), key));
+            if let Some((key, value)) = key.and_then(|key| unmapped.remove_entry(&key)) {
+                fields.insert((*field).to_owned(), value);
+                source_keys.push(((*field).to_owned(), key));
             }
         }
-        let found = MappedObject { fields: ours, unmapped: rest, source_keys: keys };
-        for (field, value) in &found.fields {
+        let mapped = MappedObject { fields, unmapped, source_keys };
+        for (field, value) in &mapped.fields {
             if let Some(reason) = unreadable_reason(value) {
-                return Err(RejectReason::for_field(found.source_key(field).unwrap_or(field), reason));
+                return Err(RejectReason::for_field(mapped.source_key(field).unwrap_or(field), reason));
             }
         }
-        Ok(found)
+        Ok(mapped)
     }
 }
 
-/// The keys of one object.
+/// An object whose keys have been matched to fields.
 struct MappedObject {
-    /// By our names.
+    /// The mapped values, by field name.
     fields: JsonObject,
     unmapped: JsonObject,
     /// Each field's key in the file.
@@ -197,10 +174,10 @@ impl MappedObject {
     fn convert_field(
         &mut self,
         field: &str,
-        change: impl FnOnce(Value) -> Result<Value, String>,
+        convert: impl FnOnce(Value) -> Result<Value, String>,
     ) -> Result<(), RejectReason> {
         if let Some(value) = self.fields.remove(field) {
-            let value = change(value).map_err(|why| RejectReason::for_field(field, why))?;
+            let value = convert(value).map_err(|message| RejectReason::for_field(field, message))?;
             self.fields.insert(field.to_owned(), value);
         }
         Ok(())
@@ -211,7 +188,7 @@ impl MappedObject {
     fn into_update<T>(
         mut self,
         read_record: fn(JsonObject) -> Result<T, RejectReason>,
-        remarks: &ImportWarnings,
+        warnings: &ImportWarnings,
     ) -> Result<EntityUpdate<T>, RejectReason> {
         let own_attributes = self.fields.entry("attributes").or_insert(Value::Null);
         let is_verbatim = own_attributes.is_object() && self.unmapped.is_empty();
@@ -219,13 +196,13 @@ impl MappedObject {
             *own_attributes = Value::Object(JsonObject::new());
         }
         let mut removed = Vec::new();
-        // If it is not an object, `read_record` says so.
+        // If `attributes` is not an object, `read_record` rejects the line.
         if let Value::Object(attributes) = own_attributes {
             for (key, value) in self.unmapped {
                 if let Some(reason) = unreadable_reason(&value) {
-                    remarks.record(format!("the field {key} is not used: {reason}"));
+                    warnings.record(format!("the field {key} is not used: {reason}"));
                 } else if value.is_object() || value.is_array() && json::join_list(&value).is_none() {
-                    remarks.record(format!("the field {key} is not used: it is not a single value"));
+                    warnings.record(format!("the field {key} is not used: it is not a single value"));
                 } else {
                     let is_empty = value == "" || value.as_array().is_some_and(Vec::is_empty);
                     attributes.entry(key).or_insert(if is_empty { Value::Null } else { value });
@@ -234,12 +211,14 @@ impl MappedObject {
             removed.extend(attributes.iter().filter(|(_, value)| value.is_null()).map(|(key, _)| key.clone()));
         }
         let mut update = EntityUpdate { is_verbatim, ..EntityUpdate::new(read_record(self.fields)?) };
-        removed.into_iter().for_each(|name| update.remove_attribute(name));
+        for name in removed {
+            update.remove_attribute(name);
+        }
         Ok(update)
     }
 }
 
-/// Takes a key, or one of an inner object.
+/// Removes and returns the value at `path`, which is a key or a dotted path into nested objects.
 fn take_nested(object: &mut JsonObject, path: &str) -> Option<Value> {
     if let Some(value) = object.remove(path) {
         return Some(value);
@@ -248,7 +227,48 @@ fn take_nested(object: &mut JsonObject, path: &str) -> Option<Value> {
     take_nested(object.get_mut(key)?.as_object_mut()?, rest)
 }
 
-/// Numbers as text, and a list of texts as lines.
+/// Parses a number that is written as text. Empty text is null.
+fn coerce_to_number(value: Value) -> Result<Value, String> {
+    match value.as_str().map(str::trim) {
+        None => Ok(value),
+        Some("") => Ok(Value::Null),
+        Some(text) => match text.parse::<f64>() {
+            Ok(number) => Ok(json!(number)),
+            Err(_) => Err(format!("{:?} is not a number", time::truncate_for_message(text))),
+        },
+    }
+}
+
+/// Parses a context that is written as text, because tables often store JSON in a text column.
+fn coerce_context(value: Value) -> Result<Value, String> {
+    match &value {
+        Value::String(text) if text.trim().is_empty() => Ok(Value::Null),
+        Value::String(text) => json::parse_value(text.as_bytes()).map_err(|reason| reason.message),
+        _ => Ok(value),
+    }
+}
+
+/// Converts a position to an integer. Decimals and partition columns arrive as text, and data frames write 3 as 3.0.
+fn coerce_position(value: Value) -> Value {
+    let digits = match &value {
+        Value::String(text) => Some(text.clone()),
+        Value::Number(number) => json::integer_digits(number).ok(),
+        _ => None,
+    };
+    digits.and_then(|digits| digits.parse::<u64>().ok()).map_or(value, Value::from)
+}
+
+/// Converts a flag that is written as text or as a number.
+fn coerce_taken_down(value: Value) -> Result<Value, String> {
+    match &value {
+        Value::String(text) if text.trim().is_empty() => Ok(Value::Null),
+        Value::String(text) => entities::parse_taken_down(text).map(Value::Bool).map_err(|reason| reason.message),
+        Value::Number(number) => Ok(json!(number.as_f64() != Some(0.0))),
+        _ => Ok(value),
+    }
+}
+
+/// Converts a number to text, and joins a list of texts with line breaks.
 fn coerce_to_text(value: Value) -> Value {
     match value {
         Value::Number(number) => json!(number.to_string()),
@@ -284,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn a_review_in_others_words_is_an_event_and_what_is_left_is_told() {
+    fn synonyms_map_a_review_to_an_event_and_unused_keys_are_reported() {
         let line = br#"{"rating":"5.0","title":"Good","asin":"B1","parent_asin":"B0","user_id":"j1","timestamp":1600000000,"ok":true}"#;
         let objects = objects(&[]);
         let (event, is_rating) = objects.read_event(parse(line)).unwrap();
@@ -295,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn a_map_reaches_into_objects_and_wins() {
+    fn an_explicit_map_reaches_nested_keys_and_overrides_synonyms() {
         let objects = objects(&[("user_id", "who.id"), ("item_id", "what")]);
         let (event, is_rating) =
             objects.read_event(parse(br#"{"user_id":"no","who":{"id":7},"what":"x","price":3}"#)).unwrap();
@@ -320,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn what_means_no_field_of_an_item_is_an_attribute() {
+    fn unmapped_keys_of_an_item_become_attributes() {
         let line = br#"{"parent_asin":"B0","title":"Lamp","categories":[["Home","Light"]],"price":9.5,"images":[{}],"year":1999}"#;
         let objects = objects(&[]);
         let item = objects.read_item(parse(line)).unwrap().record;

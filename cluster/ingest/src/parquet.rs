@@ -1,4 +1,4 @@
-//! Rows of Parquet files as JSON objects with the columns as keys, so that everything said of keys holds for columns.
+//! Reads the rows of Parquet files as JSON objects, so that columns are mapped exactly like JSON keys.
 //!
 //! The library decodes pages and columns. Its row reader is not used: it drops logical types, panics on some valid
 //! columns, and cannot be told how much memory a row may take.
@@ -46,7 +46,7 @@ impl ParquetRows {
 
     fn open_with_limits(path: &Path, limits: PageLimits) -> Result<ParquetRows> {
         let name = path.display().to_string();
-        let decoder = catch_panic(|| FileDecoder::open(path, limits)).map_err(|why| read_error(&name, &why))?;
+        let decoder = catch_panic(|| FileDecoder::open(path, limits)).map_err(|reason| read_error(&name, &reason))?;
         let row_count = u64::try_from(decoder.file.metadata().file_metadata().num_rows()).unwrap_or(0);
         Ok(ParquetRows { name, decoder: Box::new(decoder), rows_read: 0, row_count })
     }
@@ -60,7 +60,7 @@ impl ParquetRows {
             }
             Ok(None) if self.rows_read >= self.row_count => return Ok(None),
             Ok(None) => String::new(),
-            Err(why) => format!(": {why}"),
+            Err(reason) => format!(": {reason}"),
         };
         Err(read_error(&self.name, &format!("it ended after {} of {} rows{cause}", self.rows_read, self.row_count)))
     }
@@ -72,8 +72,8 @@ impl ParquetRows {
     }
 }
 
-fn read_error(name: &str, why: &str) -> IngestError {
-    IngestError::unreadable(format!("{name} cannot be read as a parquet file: {why}"))
+fn read_error(name: &str, reason: &str) -> IngestError {
+    IngestError::unreadable(format!("{name} cannot be read as a parquet file: {reason}"))
 }
 
 /// Runs library code on outside input. After an error the caller never uses the decoder again.

@@ -1,17 +1,17 @@
-//! A source whose first records are read before the first is sent, so that people are told what they say.
+//! Buffers the first records of a source, so that they can be inspected before any is sent.
 
 use crate::error::Result;
 use crate::row::{ImportRecord, ImportSource, RejectReason, SourceRow};
 use crate::warnings::ImportWarnings;
 use std::collections::VecDeque;
 
-/// The head ends early at this size.
+/// The preview stops early once its records reach this size.
 const MAX_PREVIEW_BYTES: usize = 16 << 20;
 
-/// Changes a record, or refuses it.
+/// Changes or rejects a record.
 type RecordTransform<T> = Box<dyn FnMut(T) -> Result<T, RejectReason> + Send>;
 
-/// See the module.
+/// Wraps a source whose first rows have been read ahead. Reading it still yields every row, in order.
 pub struct PreviewedSource<S: ImportSource> {
     source: S,
     preview_rows: VecDeque<SourceRow<S::Record>>,
@@ -20,39 +20,39 @@ pub struct PreviewedSource<S: ImportSource> {
 }
 
 impl<S: ImportSource> PreviewedSource<S> {
-    /// Reads the first `records`.
+    /// Reads ahead up to `max_rows` rows.
     ///
     /// # Errors
     /// The source cannot be read.
-    pub fn read(mut source: S, records: usize) -> Result<PreviewedSource<S>> {
-        let mut head = VecDeque::new();
+    pub fn read(mut source: S, max_rows: usize) -> Result<PreviewedSource<S>> {
+        let mut preview_rows = VecDeque::new();
         let mut bytes = 0;
-        while head.len() < records
+        while preview_rows.len() < max_rows
             && bytes < MAX_PREVIEW_BYTES
             && let Some(row) = source.next_row()?
         {
             bytes += row.record.as_ref().map_or(0, ImportRecord::size_bytes);
-            head.push_back(row);
+            preview_rows.push_back(row);
         }
-        Ok(PreviewedSource { source, preview_rows: head, plan_notes: Vec::new(), transform: None })
+        Ok(PreviewedSource { source, preview_rows, plan_notes: Vec::new(), transform: None })
     }
 
-    /// The first records that are well.
+    /// Returns the buffered records that were not rejected.
     pub fn preview_records(&self) -> impl Iterator<Item = &S::Record> {
         self.preview_rows.iter().filter_map(|row| row.record.as_ref().ok())
     }
 
-    /// Adds a line to the plan.
+    /// Adds a note to the plan that is shown before the import starts.
     pub fn add_plan_note(&mut self, text: &str) {
         self.plan_notes.push(format!("{}: {text}", self.source.name()));
     }
 
-    /// Passes every record through `adjust`: those of the head now, and the others as they are read.
-    pub fn set_transform(&mut self, mut adjust: RecordTransform<S::Record>) {
-        let head = std::mem::take(&mut self.preview_rows).into_iter();
+    /// Applies `transform` to every record: to the buffered ones now, and to the others as they are read.
+    pub fn set_transform(&mut self, mut transform: RecordTransform<S::Record>) {
+        let preview_rows = std::mem::take(&mut self.preview_rows).into_iter();
         self.preview_rows =
-            head.map(|row| SourceRow { line: row.line, record: row.record.and_then(&mut adjust) }).collect();
-        self.transform = Some(adjust);
+            preview_rows.map(|row| SourceRow { line: row.line, record: row.record.and_then(&mut transform) }).collect();
+        self.transform = Some(transform);
     }
 }
 
@@ -72,9 +72,9 @@ impl<S: ImportSource> ImportSource for PreviewedSource<S> {
     }
 
     fn plan_notes(&self) -> Vec<String> {
-        let mut plan = self.source.plan_notes();
-        plan.extend(self.plan_notes.iter().cloned());
-        plan
+        let mut notes = self.source.plan_notes();
+        notes.extend(self.plan_notes.iter().cloned());
+        notes
     }
 
     fn warnings(&self) -> ImportWarnings {
@@ -86,7 +86,9 @@ impl<S: ImportSource> ImportSource for PreviewedSource<S> {
             return Ok(Some(row));
         }
         match (self.source.next_row()?, &mut self.transform) {
-            (Some(row), Some(adjust)) => Ok(Some(SourceRow { line: row.line, record: row.record.and_then(adjust) })),
+            (Some(row), Some(transform)) => {
+                Ok(Some(SourceRow { line: row.line, record: row.record.and_then(transform) }))
+            }
             (row, _) => Ok(row),
         }
     }

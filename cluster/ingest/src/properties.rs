@@ -1,4 +1,8 @@
-//! Items of a table with a line a property, such as `timestamp,itemid,property,value`: an item has the newest value of each.
+//! Reads items from tables with one line per property, such as `timestamp,itemid,property,value`. The newest value of
+//! each property wins.
+//!
+//! An item's lines may be anywhere in the files, so they are grouped in memory. If they do not fit, the items are
+//! partitioned by hash and the files are read once per partition.
 
 use crate::columns::{self, ColumnMapping};
 use crate::entities::{self, EntityReadOptions, TableRow};
@@ -12,7 +16,7 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::{BuildHasher, RandomState};
 
-/// Bytes of properties that are held at a time. Of a larger table the items are read in parts, and the file once for each.
+/// The memory for the properties of one pass over the files.
 const MAX_BUFFERED_BYTES: usize = 256 << 20;
 /// Memory overhead per property, excluding its strings.
 const ENTRY_BYTES: usize = 100;
@@ -21,18 +25,18 @@ const ITEM_BYTES: usize = 900;
 /// Bytes of one item's properties, several times what a valid item can have.
 const MAX_ITEM_BYTES: usize = 1 << 20;
 
-/// Items of one or several files.
+/// Reads items from one or more property tables.
 pub struct PropertyTableSource {
     name: String,
     tables: Vec<(InputFile, ColumnMapping)>,
     options: EntityReadOptions,
     hasher: RandomState,
-    /// Parts of the items that wait for their turn.
+    /// The hash ranges that still need a pass.
     pending_ranges: Vec<ItemHashRange>,
     pass: Option<TablePass>,
     ready_items: std::vec::IntoIter<(String, ItemProperties)>,
     warnings: ImportWarnings,
-    /// Properties that `--map` names and that did not come yet.
+    /// The properties that `--map` names and that no line has had yet.
     unseen_mapped_properties: BTreeSet<String>,
     max_buffered_bytes: usize,
 }
@@ -51,7 +55,7 @@ impl ItemHashRange {
         hash & ((1 << self.bits) - 1) == self.suffix
     }
 
-    /// Keeps one half, and gives the other.
+    /// Narrows this range to one half, and returns the other half.
     fn split_off_half(&mut self) -> ItemHashRange {
         let other = ItemHashRange { bits: self.bits + 1, suffix: self.suffix | 1 << self.bits };
         self.bits += 1;
@@ -59,7 +63,7 @@ impl ItemHashRange {
     }
 }
 
-/// One reading of the files.
+/// One pass over all files, which collects the items of one hash range.
 struct TablePass {
     range: ItemHashRange,
     /// The index of the file being read.
@@ -71,9 +75,9 @@ struct TablePass {
 
 /// The properties read so far for one item.
 struct ItemProperties {
-    /// The first of them.
+    /// The number of the item's first line.
     line: u64,
-    /// By name: when it was said, if there is a time, and the value.
+    /// Each property's timestamp, if it has one, and its value.
     properties: BTreeMap<String, (Option<i64>, String)>,
     /// The memory of `properties`.
     bytes: usize,
@@ -83,15 +87,15 @@ struct ItemProperties {
 
 impl ItemProperties {
     /// Keeps the newest value of a property.
-    fn set(&mut self, property: String, at: Option<i64>, value: String) {
+    fn set(&mut self, property: String, timestamp_ms: Option<i64>, value: String) {
         match self.properties.entry(property) {
             Entry::Vacant(entry) => {
                 self.bytes += ENTRY_BYTES + entry.key().len() + value.len();
-                entry.insert((at, value));
+                entry.insert((timestamp_ms, value));
             }
-            Entry::Occupied(mut last) if at >= last.get().0 => {
+            Entry::Occupied(mut last) if timestamp_ms >= last.get().0 => {
                 self.bytes = self.bytes + value.len() - last.get().1.len();
-                last.insert((at, value));
+                last.insert((timestamp_ms, value));
             }
             Entry::Occupied(_) => {}
         }
@@ -103,51 +107,58 @@ impl ItemProperties {
     }
 }
 
-/// One line: item, property, time and value.
-type PropertyLine = (String, String, Option<i64>, String);
+/// One parsed line of a property table.
+struct PropertyLine {
+    item_id: String,
+    property: String,
+    timestamp_ms: Option<i64>,
+    value: String,
+}
 
 impl PropertyTableSource {
-    /// The columns of a table that has nothing but items, names of properties, values and perhaps times, by its header or by `--map`; nothing for
-    /// others.
+    /// Returns the column mapping if the file is a property table, and `None` otherwise.
+    ///
+    /// A file is one if `--map` names a `property` column, or if its only columns are item, property, value and
+    /// optionally a timestamp.
     ///
     /// # Errors
     /// The file cannot be read, or a mapped column is not there.
-    pub fn detect_columns(input: &InputFile, reading: &EntityReadOptions) -> Result<Option<ColumnMapping>> {
-        let mut dialect = reading.dialect.clone();
-        let of_items: Vec<_> = dialect.map.iter().filter(|mapped| !is_table_column(mapped)).cloned().collect();
+    pub fn detect_columns(input: &InputFile, options: &EntityReadOptions) -> Result<Option<ColumnMapping>> {
+        let mut dialect = options.dialect.clone();
+        let item_map: Vec<_> = dialect.map.iter().filter(|mapped| !is_table_column(mapped)).cloned().collect();
         dialect.map.retain(is_table_column);
-        let is_asked_for = dialect.map.iter().any(|(field, _)| field == "property");
+        let is_requested = dialect.map.iter().any(|(field, _)| field == "property");
         let mut records = dialect.open_records(input)?;
         match dialect.read_columns(input, &mut records, &columns::PROPERTY_FIELDS, &columns::REQUIRED_PROPERTY_FIELDS) {
-            Ok(table) if is_asked_for || table.unmapped_columns().is_empty() => {
-                columns::check_map(&of_items, &columns::ITEM_FIELDS)?;
+            Ok(table) if is_requested || table.unmapped_columns().is_empty() => {
+                columns::check_map(&item_map, &columns::ITEM_FIELDS)?;
                 Ok(Some(table))
             }
-            Err(failure) if is_asked_for => Err(failure),
+            Err(error) if is_requested => Err(error),
             _ => Ok(None),
         }
     }
 
-    /// The items of all these tables together.
-    pub fn new(tables: Vec<(InputFile, ColumnMapping)>, mut reading: EntityReadOptions) -> PropertyTableSource {
-        reading.dialect.map.retain(|mapped| !is_table_column(mapped));
-        let awaited = reading.dialect.map.iter().map(|(_, property)| property.clone()).collect();
+    /// Creates a source that merges the items of all `tables`.
+    pub fn new(tables: Vec<(InputFile, ColumnMapping)>, mut options: EntityReadOptions) -> PropertyTableSource {
+        options.dialect.map.retain(|mapped| !is_table_column(mapped));
+        let unseen_mapped_properties = options.dialect.map.iter().map(|(_, property)| property.clone()).collect();
         PropertyTableSource {
             name: tables.iter().map(|(input, _)| input.name()).collect::<Vec<_>>().join(", "),
             tables,
-            options: reading,
+            options,
             hasher: RandomState::new(),
             pending_ranges: vec![ItemHashRange::ALL],
             pass: None,
             ready_items: Vec::new().into_iter(),
             warnings: ImportWarnings::default(),
-            unseen_mapped_properties: awaited,
+            unseen_mapped_properties,
             max_buffered_bytes: MAX_BUFFERED_BYTES,
         }
     }
 
-    fn open_records(&self, file: usize) -> Result<DelimitedReader> {
-        let (input, _) = &self.tables[file];
+    fn open_records(&self, file_index: usize) -> Result<DelimitedReader> {
+        let (input, _) = &self.tables[file_index];
         let mut records = self.options.dialect.open_records(input)?;
         if self.options.dialect.has_header {
             records::read_header(&mut records, input.name())?;
@@ -155,7 +166,7 @@ impl PropertyTableSource {
         Ok(records)
     }
 
-    /// The next line of all files.
+    /// Returns the next record of the pass, moving on to the next file at the end of one.
     fn next_record(&self, pass: &mut TablePass) -> Result<Option<DelimitedRecord>> {
         loop {
             let unreadable = |error| IngestError::unreadable(format!("cannot read {}: {error}", self.name));
@@ -170,25 +181,25 @@ impl PropertyTableSource {
         }
     }
 
-    fn parse_line(&self, file: usize, fields: &[String]) -> Result<PropertyLine, RejectReason> {
-        let (_, table) = &self.tables[file];
+    fn parse_line(&self, file_index: usize, fields: &[String]) -> Result<PropertyLine, RejectReason> {
+        let (_, table) = &self.tables[file_index];
         let text = |field: &str| table.cell(fields, field).unwrap_or_default().to_owned();
-        let at = match table.cell(fields, "timestamp") {
-            None => None,
-            Some(text) => Some(
-                self.options.timestamp_parser.parse(text).map_err(|why| RejectReason::for_field("timestamp", why))?,
-            ),
-        };
-        let (item, property) = (text("item_id"), text("property"));
-        match (item.is_empty(), property.is_empty()) {
-            (true, _) => Err(RejectReason::for_field("item_id", "is empty")),
-            (_, true) => Err(RejectReason::for_field("property", "is empty")),
-            _ => Ok((item, property, at, text("value"))),
+        let timestamp_ms = self.options.timestamp_parser.parse_cell("timestamp", table.cell(fields, "timestamp"))?;
+        let item_id = text("item_id");
+        if item_id.is_empty() {
+            return Err(RejectReason::for_field("item_id", "is empty"));
         }
+        let property = text("property");
+        if property.is_empty() {
+            return Err(RejectReason::for_field("property", "is empty"));
+        }
+        Ok(PropertyLine { item_id, property, timestamp_ms, value: text("value") })
     }
 
-    /// Takes in what a line says, and puts half of the items off where there is no room.
-    fn buffer_property(&mut self, pass: &mut TablePass, line: u64, (item, property, at, value): PropertyLine) {
+    /// Buffers a property if its item belongs to this pass. If the buffer is full, defers half of the items to a later
+    /// pass.
+    fn buffer_property(&mut self, pass: &mut TablePass, line: u64, parsed: PropertyLine) {
+        let PropertyLine { item_id: item, property, timestamp_ms, value } = parsed;
         if !pass.range.contains(self.hasher.hash_one(&item)) {
             return;
         }
@@ -196,10 +207,10 @@ impl PropertyTableSource {
             pass.buffered_bytes += ITEM_BYTES + item.len();
         }
         let new = || ItemProperties { line, properties: BTreeMap::new(), bytes: 0, is_too_large: false };
-        let known = pass.items.entry(item).or_insert_with(new);
-        pass.buffered_bytes -= known.bytes;
-        known.set(property, at, value);
-        pass.buffered_bytes += known.bytes;
+        let properties = pass.items.entry(item).or_insert_with(new);
+        pass.buffered_bytes -= properties.bytes;
+        properties.set(property, timestamp_ms, value);
+        pass.buffered_bytes += properties.bytes;
         if pass.buffered_bytes > self.max_buffered_bytes && pass.items.len() > 1 && pass.range.bits < 32 {
             self.pending_ranges.push(pass.range.split_off_half());
             pass.items.retain(|item, _| pass.range.contains(self.hasher.hash_one(item)));
@@ -207,20 +218,20 @@ impl PropertyTableSource {
         }
     }
 
-    /// An item as if it stood in a line of its own, with its properties for columns.
-    fn build_item(&self, id: String, gathered: ItemProperties) -> Result<EntityUpdate<Item>, RejectReason> {
-        if gathered.is_too_large {
+    /// Builds an item by treating its properties as the columns of a single row.
+    fn build_item(&self, id: String, properties: ItemProperties) -> Result<EntityUpdate<Item>, RejectReason> {
+        if properties.is_too_large {
             return Err(RejectReason::for_line(format!("the item's properties take more than {MAX_ITEM_BYTES} bytes")));
         }
         let (names, fields): (Vec<String>, Vec<String>) =
-            gathered.properties.into_iter().map(|(name, (_, value))| (name, value)).unzip();
+            properties.properties.into_iter().map(|(name, (_, value))| (name, value)).unzip();
         let map: Vec<_> = self.options.dialect.map.iter().filter(|(_, name)| names.contains(name)).cloned().collect();
         let columns = ColumnMapping::from_header(&self.name, &names, &columns::ITEM_FIELDS, &[], &map)
-            .map_err(|failure| RejectReason::for_line(failure.to_string()))?;
-        let others = &columns.unmapped_columns();
+            .map_err(|error| RejectReason::for_line(error.to_string()))?;
+        let attribute_columns = &columns.unmapped_columns();
         let row = TableRow {
             columns: &columns,
-            attribute_columns: others,
+            attribute_columns,
             fields: &fields,
             timestamp_parser: &self.options.timestamp_parser,
             warnings: &self.warnings,
@@ -228,8 +239,9 @@ impl PropertyTableSource {
         let mut update = entities::item_from_row(&row)?;
         update.record.item_id = id;
         update.check_removals()?;
-        let (_, remark) = entities::validate_item(&update.record)?;
-        remark.into_iter().for_each(|remark| self.warnings.record(remark));
+        if let Some(warning) = entities::validate_item(&update.record)? {
+            self.warnings.record(warning);
+        }
         Ok(update)
     }
 }
@@ -255,10 +267,10 @@ impl ImportSource for PropertyTableSource {
             .iter()
             .map(|(input, table)| format!("{}: {}", input.name(), columns::describe_mapping(&table.mapped_fields())));
         let name = &self.name;
-        let told = format!(
+        let note = format!(
             "{name}: a line is one property: an item that stands in several lines has the newest value of each"
         );
-        columns.chain([told]).collect()
+        columns.chain([note]).collect()
     }
 
     fn warnings(&self) -> ImportWarnings {
@@ -267,14 +279,14 @@ impl ImportSource for PropertyTableSource {
 
     fn next_row(&mut self) -> Result<Option<SourceRow<EntityUpdate<Item>>>> {
         loop {
-            if let Some((id, gathered)) = self.ready_items.next() {
-                return Ok(Some(SourceRow { line: gathered.line, record: self.build_item(id, gathered) }));
+            if let Some((id, properties)) = self.ready_items.next() {
+                return Ok(Some(SourceRow { line: properties.line, record: self.build_item(id, properties) }));
             }
             let mut pass = match self.pass.take() {
                 Some(pass) => pass,
                 None => match self.pending_ranges.pop() {
-                    Some(part) => TablePass {
-                        range: part,
+                    Some(range) => TablePass {
+                        range,
                         file_index: 0,
                         records: self.open_records(0)?,
                         items: HashMap::new(),
@@ -288,29 +300,30 @@ impl ImportSource for PropertyTableSource {
                     self.warnings.record(format!("--map names the property {property:?}, and no line has it"));
                 }
                 let mut items: Vec<_> = pass.items.into_iter().collect();
-                items.sort_unstable_by_key(|(_, gathered)| gathered.line);
+                items.sort_unstable_by_key(|(_, properties)| properties.line);
                 self.ready_items = items.into_iter();
                 continue;
             };
-            // The first part is the one whose bits are all 0: it tells of bad lines, for all.
-            let is_first = pass.range.suffix == 0;
-            let refused = match fields.and_then(|fields| self.parse_line(pass.file_index, &fields)) {
-                Ok(said) => {
-                    self.unseen_mapped_properties.remove(&said.1);
-                    self.buffer_property(&mut pass, line, said);
-                    None
+            // Every pass sees the bad lines, so only the first pass reports them.
+            let is_first_pass = pass.range.suffix == 0;
+            let mut rejected_row = None;
+            match fields.and_then(|fields| self.parse_line(pass.file_index, &fields)) {
+                Ok(parsed) => {
+                    self.unseen_mapped_properties.remove(&parsed.property);
+                    self.buffer_property(&mut pass, line, parsed);
                 }
-                Err(reason) => is_first.then_some(SourceRow { line, record: Err(reason) }),
-            };
+                Err(reason) if is_first_pass => rejected_row = Some(SourceRow { line, record: Err(reason) }),
+                Err(_) => {}
+            }
             self.pass = Some(pass);
-            if refused.is_some() {
-                return Ok(refused);
+            if rejected_row.is_some() {
+                return Ok(rejected_row);
             }
         }
     }
 }
 
-/// Whether a pair of `--map` names a column of the table, and no field of its items.
+/// Returns true if a `--map` pair names a column of the table, as opposed to a field of its items.
 fn is_table_column((field, _): &(String, String)) -> bool {
     columns::PROPERTY_FIELDS.iter().any(|(name, _)| name == field)
 }
@@ -361,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn a_table_with_other_columns_has_a_line_an_item() {
+    fn a_table_with_other_columns_is_not_a_property_table() {
         assert!(open("id,property,value,city\n1,house,100000,Bonn\n", &[]).1.is_none());
         assert!(open("id,title\n1,Lamp\n", &[]).1.is_none());
     }

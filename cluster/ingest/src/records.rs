@@ -1,17 +1,17 @@
 //! Delimited records (RFC 4180): quoted fields may hold delimiters, doubled quotes and line breaks.
 //!
-//! Our own splitter rather than the `csv` crate's reader: a quote that is never closed must cost one line, not swallow the file into
-//! memory as one field, and every record must know its first line.
+//! The `csv` crate is not used, because it would read the rest of the file into one field after an unclosed quote. Here
+//! such a quote rejects only its own line, and every record knows the line on which it starts.
 
 use crate::error::{IngestError, Result};
 use crate::file::PartitionColumn;
 use crate::lines::{InputLine, LineReader};
 use crate::row::RejectReason;
 
-/// Lines that one quoted field may span, and bytes of such a record: a description, not half a file.
+/// The most lines and bytes of a record with line breaks. Beyond them, its quote counts as unclosed.
 const MAX_RECORD_LINES: usize = 200;
 const MAX_RECORD_BYTES: usize = 1 << 20;
-/// Fields of one record. Each takes memory even if it is empty.
+/// The most fields of one record. Each takes memory even if it is empty.
 const MAX_FIELDS: usize = 10_000;
 
 /// The quoting convention of a delimited file.
@@ -31,11 +31,11 @@ pub enum QuoteStyle {
 pub struct DelimitedRecord {
     /// The line on which it starts.
     pub line: u64,
-    /// Its fields, or why it has none.
+    /// The record's fields, or the reason why it cannot be parsed.
     pub fields: Result<Vec<String>, RejectReason>,
 }
 
-/// The records of a file.
+/// Reads the records of a delimited file.
 pub struct DelimitedReader {
     lines: LineReader,
     delimiter: String,
@@ -49,7 +49,7 @@ pub struct DelimitedReader {
 }
 
 impl DelimitedReader {
-    /// Records of `lines`.
+    /// Creates a reader that splits `lines` at `delimiter`.
     pub fn new(lines: LineReader, delimiter: &str, quotes: QuoteStyle) -> DelimitedReader {
         DelimitedReader {
             lines,
@@ -80,7 +80,7 @@ impl DelimitedReader {
         Ok(fields)
     }
 
-    /// The next record; blank lines are passed over.
+    /// Returns the next record, skipping blank lines.
     pub fn next_record(&mut self) -> std::io::Result<Option<DelimitedRecord>> {
         loop {
             let Some(line) = self.lines.next_line()? else { return Ok(None) };
@@ -102,7 +102,8 @@ impl DelimitedReader {
         Ok(DelimitedRecord { line, fields: fields.and_then(|fields| self.append_partition_columns(fields)) })
     }
 
-    /// A record whose quote is open at the end of its first line: joined with the lines after it, or refused alone.
+    /// Parses a record whose first line ends inside a quote. If no following line closes the quote, only the first line
+    /// is rejected.
     fn parse_multiline_record(&mut self, first: &InputLine) -> std::io::Result<Result<Vec<String>, RejectReason>> {
         let mut count = self.searched_until.saturating_sub(first.number) as usize;
         let mut bytes = first.bytes.len() + self.lines.peeked_bytes(count);
@@ -151,38 +152,19 @@ pub fn detect_delimiter(line: &str, quotes: QuoteStyle) -> &'static str {
     best
 }
 
-/// The fields of `text`; none where a quote is left open. As in the `csv` crate, text after a closing quote is kept.
-/// Stops at one field more than a record may have.
+/// Splits `text` into fields, or returns `None` if a quote is not closed.
+///
+/// As in the `csv` crate, text after a closing quote is kept. Splitting stops at one field more than a record may have.
 pub fn split_fields(text: &str, delimiter: &str, quotes: QuoteStyle) -> Option<Vec<String>> {
     if quotes == QuoteStyle::None {
         return Some(text.split(delimiter).take(MAX_FIELDS + 1).map(str::to_owned).collect());
     }
-    let is_mark = |c: char| c == '"' || c == '\\' && quotes == QuoteStyle::Backslash;
     let mut fields = Vec::with_capacity(4);
     let mut rest = text;
     loop {
         let mut field = String::new();
         if let Some(quoted) = rest.strip_prefix('"') {
-            rest = quoted;
-            loop {
-                let end = rest.find(is_mark)?;
-                field.push_str(&rest[..end]);
-                let is_escape = rest[end..].starts_with('\\');
-                rest = &rest[end + 1..];
-                if is_escape {
-                    let mut characters = rest.chars();
-                    field.push(characters.next()?);
-                    rest = characters.as_str();
-                    continue;
-                }
-                match rest.strip_prefix('"') {
-                    Some(after) => {
-                        field.push('"');
-                        rest = after;
-                    }
-                    None => break,
-                }
-            }
+            rest = read_quoted(quoted, quotes, &mut field)?;
         }
         let (plain, after) = match rest.split_once(delimiter) {
             Some((plain, after)) => (plain, Some(after)),
@@ -197,7 +179,29 @@ pub fn split_fields(text: &str, delimiter: &str, quotes: QuoteStyle) -> Option<V
     }
 }
 
-/// The header of a file, or the failure that there is none.
+/// Appends the content of a quoted field to `field`. `rest` starts after the opening quote. Returns the text after the
+/// closing quote, or `None` if there is no closing quote.
+fn read_quoted<'a>(mut rest: &'a str, quotes: QuoteStyle, field: &mut String) -> Option<&'a str> {
+    let is_special = |c: char| c == '"' || (c == '\\' && quotes == QuoteStyle::Backslash);
+    loop {
+        let end = rest.find(is_special)?;
+        field.push_str(&rest[..end]);
+        let is_backslash = rest[end..].starts_with('\\');
+        rest = &rest[end + 1..];
+        if is_backslash {
+            let mut characters = rest.chars();
+            field.push(characters.next()?);
+            rest = characters.as_str();
+        } else if let Some(after_doubled_quote) = rest.strip_prefix('"') {
+            field.push('"');
+            rest = after_doubled_quote;
+        } else {
+            return Some(rest);
+        }
+    }
+}
+
+/// Reads the next record as the header of the file `name`, and trims its column names.
 pub fn read_header(records: &mut DelimitedReader, name: &str) -> Result<Vec<String>> {
     match records.next_record() {
         Err(error) => Err(IngestError::unreadable(format!("cannot read {name}: {error}"))),
@@ -245,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn quotes_are_escaped_or_nothing_where_that_is_said() {
+    fn backslash_escapes_and_unquoted_fields_follow_the_quote_style() {
         let title = r#""a";"The \"Big\";One\\";"b""#;
         assert_eq!(split_fields(title, ";", QuoteStyle::Backslash).unwrap(), ["a", r#"The "Big";One\"#, "b"]);
         assert_eq!(split_fields(r#""open \"#, ";", QuoteStyle::Backslash), None);
@@ -253,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn the_delimiter_is_told_from_the_first_line() {
+    fn the_delimiter_is_detected_from_the_first_line() {
         let lines =
             [("user,item", ","), ("a\tb\tc,d", "\t"), ("a;b,c;d", ";"), ("1::2::5", "::"), ("x|y", "|"), ("one", ",")];
         for (line, delimiter) in lines {

@@ -1,4 +1,4 @@
-//! A record with its line, or the reason why there is none.
+//! The interface of import sources, the records that they yield, and the validation of those records.
 
 use crate::error::IngestError;
 use crate::warnings::ImportWarnings;
@@ -9,7 +9,7 @@ use docent_types::schema::{AttributeSchema, AttributeTypes};
 use docent_types::{EventId, ItemId, UserId, event, item, user};
 use std::collections::BTreeMap;
 
-/// Bytes of a field's name or a message that are kept. Both may quote the input, whose keys can have any length.
+/// The length at which a field name or message is truncated. Both may quote input of any length.
 const MAX_REASON_BYTES: usize = 1_000;
 /// The approximate memory of one entry of a list or map, without its texts.
 const ENTRY_BYTES: usize = 64;
@@ -31,12 +31,12 @@ pub struct RejectReason {
 }
 
 impl RejectReason {
-    /// A field is at fault.
+    /// Creates a rejection that blames one field.
     pub fn for_field(field: impl Into<String>, message: impl Into<String>) -> RejectReason {
         RejectReason { field: Some(truncate_message(field.into())), message: truncate_message(message.into()) }
     }
 
-    /// The line as a whole is at fault.
+    /// Creates a rejection of the line as a whole.
     pub fn for_line(message: impl Into<String>) -> RejectReason {
         RejectReason { field: None, message: truncate_message(message.into()) }
     }
@@ -60,18 +60,18 @@ impl std::fmt::Display for RejectReason {
 /// One record of a source.
 #[derive(Clone, Debug, PartialEq)]
 pub struct SourceRow<T> {
-    /// Its line, from 1.
+    /// The line or row number, counted from 1.
     pub line: u64,
-    /// The record, checked; or why it is refused.
+    /// The validated record, or the reason why it was rejected.
     pub record: Result<T, RejectReason>,
 }
 
-/// What the pipeline needs to know of a record.
+/// A record that can be batched and sent to a cluster.
 pub trait ImportRecord: Send + 'static {
-    /// The record's approximate size in memory, which is at least its size on the wire.
+    /// Returns the record's approximate size in memory, which is at least its size on the wire.
     fn size_bytes(&self) -> usize;
 
-    /// Records with the same key are applied in the order of their lines.
+    /// Returns the key, if any, among whose records the order of the lines must be preserved.
     fn ordering_key(&self) -> Option<&str> {
         None
     }
@@ -168,7 +168,8 @@ impl ImportEntity for v1::User {
     }
 }
 
-/// What one line says about an item or a user. Fields that it neither sets nor removes keep their stored values.
+/// The changes that one line makes to an item or a user. Fields that it neither sets nor removes keep their stored
+/// values.
 #[derive(Clone, Debug, PartialEq)]
 pub struct EntityUpdate<T> {
     /// The values to set.
@@ -182,7 +183,7 @@ pub struct EntityUpdate<T> {
 }
 
 impl<T> EntityUpdate<T> {
-    /// An update that removes nothing.
+    /// Creates an update that removes nothing.
     pub fn new(record: T) -> EntityUpdate<T> {
         EntityUpdate { record, removed_fields: Vec::new(), removed_attributes: Vec::new(), is_verbatim: false }
     }
@@ -220,38 +221,69 @@ impl EntityUpdate<v1::Item> {
     }
 }
 
-/// Records of one source, in order.
+/// A sequence of records to import. Methods may block, so a source is read on a thread of its own.
+///
+/// A source must use bounded memory, and must report a bad record as a rejected row and not as an error.
+///
+/// ```
+/// use docent_ingest::row::{ImportSource, SourceRow};
+/// use docent_proto::v1::Event;
+///
+/// struct EventList {
+///     events: Vec<Event>,
+///     next: usize,
+/// }
+///
+/// impl ImportSource for EventList {
+///     type Record = Event;
+///
+///     fn name(&self) -> &str {
+///         "list"
+///     }
+///     fn total_size(&self) -> u64 {
+///         self.events.len() as u64
+///     }
+///     fn position(&self) -> u64 {
+///         self.next as u64
+///     }
+///     fn next_row(&mut self) -> docent_ingest::Result<Option<SourceRow<Event>>> {
+///         let Some(event) = self.events.get(self.next).cloned() else { return Ok(None) };
+///         self.next += 1;
+///         Ok(Some(SourceRow { line: self.position(), record: Ok(event) }))
+///     }
+/// }
+/// ```
 pub trait ImportSource: Send {
     type Record: ImportRecord;
-    /// The file's name, for messages.
+    /// Returns the source's name, for messages.
     fn name(&self) -> &str;
-    /// Its size in units of [`ImportSource::position`]; 0 where that is not known.
+    /// Returns the source's size in the unit of [`ImportSource::position`], or 0 if it is unknown.
     fn total_size(&self) -> u64;
-    /// The current read position, for progress reports.
+    /// Returns the current read position, for progress reports.
     fn position(&self) -> u64;
     /// Describes how the source will be interpreted; shown before anything is sent.
     fn plan_notes(&self) -> Vec<String> {
         Vec::new()
     }
-    /// The warnings collected while reading.
+    /// Returns a shared handle to the warnings collected while reading.
     fn warnings(&self) -> ImportWarnings {
         ImportWarnings::default()
     }
-    /// The next record. A failure ends the source: the file cannot be read on.
+    /// Returns the next row, or `None` at the end. After an error the source cannot be read any further.
     fn next_row(&mut self) -> Result<Option<SourceRow<Self::Record>>, IngestError>;
 }
 
 /// Warns of an id such as `101.0`. It is kept as written, because text is never reinterpreted.
-pub(crate) fn warn_if_float_id(field: &str, id: &str, remarks: &ImportWarnings) {
+pub(crate) fn warn_if_float_id(field: &str, id: &str, warnings: &ImportWarnings) {
     let digits = id.strip_suffix(".0").unwrap_or_default();
     if !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit()) {
-        remarks.record(format!(
+        warnings.record(format!(
             "{field} ends in .0, as when a data frame has turned integers into floats; 101.0 and 101 are different ids"
         ));
     }
 }
 
-/// Checks an event as the cluster will, so that a bad line is named by its line. `now_ms`: the clock that bounds the future.
+/// Validates an event as the cluster will, so that errors can name their line. `now_ms` bounds future timestamps.
 pub fn check_event(event: &v1::Event, now_ms: i64) -> Result<(), RejectReason> {
     UserId::new(&event.user_id)?;
     ItemId::new(&event.item_id)?;

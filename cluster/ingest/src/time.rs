@@ -1,20 +1,23 @@
-//! Timestamps of sources.
+//! Parses timestamps to milliseconds since 1970.
 //!
-//! Numbers count from 1970; their size tells the unit, unless `--timestamp-unit` does: below 10^11 seconds (the year 5138), below 10^14
-//! milliseconds (from March 1973 on), below 10^17 microseconds, above it nanoseconds. Seconds may have decimals. Eight digits that are a date
-//! (`20210304`), and fourteen that are a date and a time, are one. Text is RFC 3339, RFC 2822, or a date with or without a time, taken as UTC;
-//! `--time-format` reads every other form.
+//! Unless a unit is given, a number's magnitude decides it: seconds below 10^11 (the year 5138), milliseconds below
+//! 10^14, microseconds below 10^17, and nanoseconds above. Seconds may have decimals. Eight digits that form a date
+//! (`20210304`), or fourteen that form a date and time, are read as such.
+//!
+//! Text may be RFC 3339, RFC 2822, or a date with an optional time, which is taken as UTC. Other formats have to be
+//! given explicitly.
 
+use crate::row::RejectReason;
 use jiff::civil::{Date, DateTime};
 use jiff::fmt::{rfc2822, strtime};
 use jiff::tz::TimeZone;
 
-/// The units by the first number that is taken for them, largest first: units of a second.
+/// Pairs of a minimum magnitude and the units per second that it implies, largest first.
 const UNITS: [(f64, f64); 4] = [(1e17, 1e9), (1e14, 1e6), (1e11, 1e3), (0.0, 1.0)];
-/// Forms that have one meaning only. `Sat Mar 09 07:15:42 +0900 2013` is what Twitter's interface wrote for a decade.
+/// Further formats that are recognized automatically. The first is that of Twitter's API.
 const UNAMBIGUOUS_FORMATS: [&str; 3] = ["%a %b %d %H:%M:%S %z %Y", "%a %b %e %H:%M:%S %Y", "%Y/%m/%d %H:%M:%S"];
 
-/// The unit of numbers.
+/// The unit of numeric timestamps.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum TimestampUnit {
     /// Inferred from the magnitude of the number.
@@ -35,24 +38,30 @@ pub enum TimestampUnit {
 pub struct TimestampParser {
     /// The unit of numbers.
     pub unit: TimestampUnit,
-    /// Forms in the words of `strptime`, tried in order before everything else.
+    /// Formats in `strptime` syntax, which are tried in order before all built-in formats.
     pub formats: Vec<String>,
 }
 
 impl TimestampParser {
-    /// Milliseconds since 1970.
+    /// Parses a number or a date to milliseconds since 1970.
     ///
     /// # Errors
-    /// Text that is no time, for a person.
+    /// Returns a message for the user if the text is not a time.
     pub fn parse(&self, text: &str) -> Result<i64, String> {
-        match self.formats.iter().find_map(|form| parse_with_format(form, text.trim())) {
+        match self.formats.iter().find_map(|format| parse_with_format(format, text.trim())) {
             Some(ms) => Ok(ms),
             None => parse(text, self.unit),
         }
     }
+
+    /// Parses an optional cell, and blames `field` if it is not a time.
+    pub(crate) fn parse_cell(&self, field: &str, cell: Option<&str>) -> Result<Option<i64>, RejectReason> {
+        let Some(text) = cell else { return Ok(None) };
+        self.parse(text).map(Some).map_err(|message| RejectReason::for_field(field, message))
+    }
 }
 
-/// Milliseconds since 1970 of a number or a date.
+/// Parses a number in `unit`, or a date in a built-in format, to milliseconds since 1970.
 ///
 /// # Errors
 /// As [`TimestampParser::parse`].
@@ -62,10 +71,13 @@ pub fn parse(text: &str, unit: TimestampUnit) -> Result<i64, String> {
     if !number.is_finite() || number.abs() > 1e19 {
         return Err(format!("{text:?} is not a time"));
     }
-    let of_second = match unit {
+    let units_per_second = match unit {
         TimestampUnit::Auto => match parse_compact_date(text) {
             Some(ms) => return Ok(ms),
-            None => UNITS.iter().find(|(from, _)| number.abs() >= *from).map_or(1.0, |(_, of_second)| *of_second),
+            None => UNITS
+                .iter()
+                .find(|(from, _)| number.abs() >= *from)
+                .map_or(1.0, |(_, units_per_second)| *units_per_second),
         },
         TimestampUnit::S => 1.0,
         TimestampUnit::Ms => 1e3,
@@ -76,56 +88,57 @@ pub fn parse(text: &str, unit: TimestampUnit) -> Result<i64, String> {
         clippy::cast_possible_truncation,
         reason = "a cast to i64 saturates, and bounds are checked with the event"
     )]
-    Ok((number * (1e3 / of_second)).round() as i64)
+    Ok((number * (1e3 / units_per_second)).round() as i64)
 }
 
-/// Digits that are a date from 1970 to 2100, with or without a time: `20210304`, `20210304083000`.
+/// Parses digits that form a date from 1970 to 2099, with an optional time: `20210304`, `20210304083000`.
 fn parse_compact_date(text: &str) -> Option<i64> {
-    let form = match text.len() {
+    let format = match text.len() {
         8 => "%Y%m%d",
         14 => "%Y%m%d%H%M%S",
         _ => return None,
     };
     let is_plain = text.bytes().all(|b| b.is_ascii_digit()) && ("1970".."2100").contains(&&text[..4]);
-    is_plain.then(|| parse_with_format(form, text))?
+    if is_plain { parse_with_format(format, text) } else { None }
 }
 
-fn parse_with_format(form: &str, text: &str) -> Option<i64> {
-    let time = strtime::parse(form, text).ok()?;
+fn parse_with_format(format: &str, text: &str) -> Option<i64> {
+    let time = strtime::parse(format, text).ok()?;
     match time.to_timestamp() {
         Ok(time) => Some(time.as_millisecond()),
         Err(_) => utc_ms(time.to_datetime().ok()?),
     }
 }
 
-/// Databases write 9999-12-31 for "never". That is a day after the last `Timestamp`, which stands in for it.
+/// Converts a UTC time to milliseconds since 1970. Databases write 9999-12-31 for "never", which is beyond the largest
+/// `Timestamp`, so the result is clamped.
 fn utc_ms(civil: DateTime) -> Option<i64> {
     let ms = i64::try_from(civil.duration_since(Date::constant(1970, 1, 1).into()).as_millis()).ok()?;
     Some(ms.min(jiff::Timestamp::MAX.as_second() * 1_000))
 }
 
-/// Milliseconds since 1970 of text; without an offset it is UTC.
+/// Parses a date in a built-in format to milliseconds since 1970. Without an offset, it is taken as UTC.
 ///
 /// # Errors
 /// As [`TimestampParser::parse`].
 pub fn parse_date(text: &str) -> Result<i64, String> {
     let text = text.trim();
     // Parquet's readers and others put a space before the offset.
-    let spaced = || {
+    let parse_spaced_offset = || {
         let (time, offset) = text.rsplit_once(' ').filter(|(_, offset)| offset.starts_with(['+', '-']))?;
         format!("{time}{offset}").parse::<jiff::Timestamp>().ok()
     };
-    if let Some(time) = text.parse::<jiff::Timestamp>().ok().or_else(spaced) {
+    if let Some(time) = text.parse::<jiff::Timestamp>().ok().or_else(parse_spaced_offset) {
         return Ok(time.as_millisecond());
     }
     let plain = [" UTC", " GMT", "Z"].iter().find_map(|zone| text.strip_suffix(zone)).unwrap_or(text);
     let civil = plain.parse::<DateTime>().or_else(|_| plain.parse::<Date>().map(|date| date.at(0, 0, 0, 0)));
-    let named = || rfc2822::parse(text).ok().map(|zoned| zoned.timestamp().as_millisecond());
+    let parse_rfc2822 = || rfc2822::parse(text).ok().map(|zoned| zoned.timestamp().as_millisecond());
     let found = civil
         .ok()
         .and_then(utc_ms)
-        .or_else(named)
-        .or_else(|| UNAMBIGUOUS_FORMATS.iter().find_map(|form| parse_with_format(form, plain)));
+        .or_else(parse_rfc2822)
+        .or_else(|| UNAMBIGUOUS_FORMATS.iter().find_map(|format| parse_with_format(format, plain)));
     found.ok_or_else(|| {
         format!(
             "{:?} is not a time such as 2024-05-01T12:00:00Z or a number since 1970; --time-format accepts other formats, such as '%m/%d/%Y %I:%M:%S %p'",
@@ -134,17 +147,17 @@ pub fn parse_date(text: &str) -> Result<i64, String> {
     })
 }
 
-/// Checks a form of `--time-format`: it has to read what it writes.
+/// Validates a `--time-format` by formatting a sample time with it and parsing the result.
 ///
 /// # Errors
-/// A directive that does not exist, or a form without a date.
-pub fn validate_format(form: &str) -> Result<String, String> {
+/// The format has an unknown directive, or does not describe a full date.
+pub fn validate_format(format: &str) -> Result<String, String> {
     let sample =
         Date::constant(2013, 11, 19).at(17, 45, 31, 0).to_zoned(TimeZone::UTC).map_err(|error| error.to_string())?;
-    let written = strtime::format(form, &sample).map_err(|error| format!("{form:?}: {error}"))?;
-    match parse_with_format(form, &written) {
-        Some(_) => Ok(form.to_owned()),
-        None => Err(format!("{form:?} does not describe a full date: use strptime syntax, such as '%d.%m.%Y %H:%M'")),
+    let written = strtime::format(format, &sample).map_err(|error| format!("{format:?}: {error}"))?;
+    match parse_with_format(format, &written) {
+        Some(_) => Ok(format.to_owned()),
+        None => Err(format!("{format:?} does not describe a full date: use strptime syntax, such as '%d.%m.%Y %H:%M'")),
     }
 }
 
@@ -156,13 +169,13 @@ pub fn parse_year(text: &str) -> Option<i64> {
     year_start_ms(digits.parse().ok().filter(|_| is_year)?)
 }
 
-/// The first instant of a year, for items of which only the year is known; 1 to 9999.
+/// Returns the first instant of a year, or `None` unless the year is 1 to 9999.
 pub fn year_start_ms(year: i16) -> Option<i64> {
     let date = Date::new(year, 1, 1).ok().filter(|_| year > 0)?;
     utc_ms(date.at(0, 0, 0, 0))
 }
 
-/// Long garbage shortened for a message.
+/// Shortens input to 40 characters, for quoting in a message.
 pub fn truncate_for_message(text: &str) -> String {
     match text.char_indices().nth(40) {
         Some((end, _)) => format!("{}...", &text[..end]),
@@ -215,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn a_form_reads_what_has_two_meanings() {
+    fn an_explicit_format_resolves_ambiguous_dates() {
         let times = TimestampParser {
             formats: vec!["%d/%m/%Y".to_owned(), "%m/%d/%Y %I:%M:%S %p".to_owned()],
             unit: TimestampUnit::Auto,

@@ -1,36 +1,37 @@
 //! Counts an import's warnings, as opposed to its rejected lines. Sources record them and the summary reports them.
 
 use crate::row::truncate_message;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
-/// Different remarks that are kept; a file with a new field on every line has more.
+/// The most distinct warnings that are counted separately. A file with a new field on every line would have more.
 const MAX_DISTINCT_WARNINGS: usize = 50;
 
-/// Remarks with the number of their lines. Clones share them.
+/// The number of lines to which each warning applies. Clones share the counts.
 #[derive(Clone, Debug, Default)]
 pub struct ImportWarnings(Arc<Mutex<BTreeMap<String, u64>>>);
 
 impl ImportWarnings {
-    /// One more line to which it applies.
-    pub fn record(&self, remark: impl AsRef<str>) {
-        self.record_many(remark, 1);
+    /// Counts one line for a warning.
+    pub fn record(&self, warning: impl AsRef<str>) {
+        self.record_many(warning, 1);
     }
 
-    /// So many more lines to which it applies.
-    pub fn record_many(&self, remark: impl AsRef<str>, more: u64) {
-        let remark = truncate_message(remark.as_ref().to_owned());
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(lines) = all.get_mut(&remark) {
-            *lines += more;
+    /// Counts `line_count` lines for a warning.
+    pub fn record_many(&self, warning: impl AsRef<str>, line_count: u64) {
+        let warning = truncate_message(warning.as_ref().to_owned());
+        let mut counts = self.0.lock();
+        if let Some(lines) = counts.get_mut(&warning) {
+            *lines += line_count;
             return;
         }
-        let kind = if all.len() < MAX_DISTINCT_WARNINGS { remark.as_str() } else { "other remarks" };
-        *all.entry(kind.to_owned()).or_default() += more;
+        let kind = if counts.len() < MAX_DISTINCT_WARNINGS { warning.as_str() } else { "other warnings" };
+        *counts.entry(kind.to_owned()).or_default() += line_count;
     }
 
-    /// All of them.
+    /// Returns the number of lines for each warning.
     pub fn counts(&self) -> BTreeMap<String, u64> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.lock().clone()
     }
 }

@@ -119,19 +119,27 @@ pub(super) struct ColumnCursor {
 
 impl ColumnCursor {
     pub(super) fn new(column: ColumnDescPtr, pages: Box<dyn PageReader>) -> ColumnCursor {
-        let of = column.clone();
+        let descriptor = column.clone();
         let reader = match column.physical_type() {
-            PhysicalType::BOOLEAN => TypedReader::<BoolType>::boxed(of, pages, |flag, _| Value::Bool(*flag)),
-            PhysicalType::INT32 => TypedReader::<Int32Type>::boxed(of, pages, |int, kind| values::int32(*int, kind)),
-            PhysicalType::INT64 => TypedReader::<Int64Type>::boxed(of, pages, |int, kind| values::int64(*int, kind)),
-            PhysicalType::INT96 => TypedReader::<Int96Type>::boxed(of, pages, |time, _| values::int96(time)),
-            PhysicalType::FLOAT => TypedReader::<FloatType>::boxed(of, pages, |float, _| values::float(*float)),
-            PhysicalType::DOUBLE => TypedReader::<DoubleType>::boxed(of, pages, |float, _| values::double(*float)),
+            PhysicalType::BOOLEAN => TypedReader::<BoolType>::boxed(descriptor, pages, |flag, _| Value::Bool(*flag)),
+            PhysicalType::INT32 => {
+                TypedReader::<Int32Type>::boxed(descriptor, pages, |int, kind| values::int32(*int, kind))
+            }
+            PhysicalType::INT64 => {
+                TypedReader::<Int64Type>::boxed(descriptor, pages, |int, kind| values::int64(*int, kind))
+            }
+            PhysicalType::INT96 => TypedReader::<Int96Type>::boxed(descriptor, pages, |time, _| values::int96(time)),
+            PhysicalType::FLOAT => TypedReader::<FloatType>::boxed(descriptor, pages, |float, _| values::float(*float)),
+            PhysicalType::DOUBLE => {
+                TypedReader::<DoubleType>::boxed(descriptor, pages, |float, _| values::double(*float))
+            }
             PhysicalType::BYTE_ARRAY => {
-                TypedReader::<ByteArrayType>::boxed(of, pages, |bytes, kind| values::bytes(bytes.data(), kind))
+                TypedReader::<ByteArrayType>::boxed(descriptor, pages, |bytes, kind| values::bytes(bytes.data(), kind))
             }
             PhysicalType::FIXED_LEN_BYTE_ARRAY => {
-                TypedReader::<FixedLenByteArrayType>::boxed(of, pages, |bytes, kind| values::bytes(bytes.data(), kind))
+                TypedReader::<FixedLenByteArrayType>::boxed(descriptor, pages, |bytes, kind| {
+                    values::bytes(bytes.data(), kind)
+                })
             }
         };
         ColumnCursor { column, reader, record: ColumnRecord::default() }

@@ -4,8 +4,8 @@
 
 use crate::backup::{decode_hex, encode_hex};
 use crate::error::{CliError, Result};
-use crate::import::file::InputFile;
 use docent_client::{ClusterClient, GrpcClient};
+use docent_ingest::file::InputFile;
 use docent_proto::v1;
 use docent_types::user::Consent;
 use serde::{Deserialize, Serialize};

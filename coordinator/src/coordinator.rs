@@ -170,7 +170,7 @@ impl Coordinator {
         if let Some(last_index) = last_metadata_log_index(&multi_raft)
             && let Some(reason) = coordinator_peers.stale_data_dir_reason(storage.replica_id, last_index).await
         {
-            tracing::error!(dir = %settings.data_dir.display(), "{reason}; it begins anew, and the others fill it");
+            tracing::error!(dir = %settings.data_dir.display(), "{reason}; resetting it and copying the cluster metadata from the other coordinators");
             storage.reset_replica(&multi_raft, platform, settings.id).await?;
         }
         let mut group = multi_raft.open_group(METADATA_GROUP, storage.replica_id, storage.state_machine.clone()).await;
@@ -284,7 +284,7 @@ impl Coordinator {
         let dir = self._dir;
         let closed = self.threads.run_blocking(move || {
             if let Err(error) = state_machine.flush() {
-                tracing::warn!(%error, "the catalog's file could not be written; the next start replays the journal");
+                tracing::warn!(%error, "could not write the cluster metadata file; the next start replays the journal");
             }
             journal.close();
             drop(dir);

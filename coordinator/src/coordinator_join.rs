@@ -194,7 +194,7 @@ fn describe_wait(is_voter: bool, replies: &[(NodeId, Option<HandshakeResponse>)]
     }
 
     if is_voter {
-        format!("the coordinators have no leader; silent: {}", format_coordinators(&unreachable))
+        format!("the coordinators have no leader; unreachable: {}", format_coordinators(&unreachable))
     } else if !with_log.is_empty() {
         format!(
             "this coordinator's directory is empty; the cluster metadata will be copied from {} once a majority of \

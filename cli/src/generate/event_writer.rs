@@ -107,12 +107,12 @@ mod tests {
     use super::*;
     use crate::generate::dataset::{GeneratorSettings, SyntheticDataset};
     use crate::generate::events::EventGenerator;
-    use crate::import::csv::{CsvDialect, CsvEventSource};
-    use crate::import::events::{EventDefaults, JsonlEventSource};
-    use crate::import::file::InputFile;
-    use crate::import::records::QuoteStyle;
-    use crate::import::row::ImportSource;
-    use crate::import::time::TimestampParser;
+    use docent_ingest::csv::{CsvDialect, CsvEventSource};
+    use docent_ingest::events::{EventDefaults, JsonlEventSource};
+    use docent_ingest::file::InputFile;
+    use docent_ingest::records::QuoteStyle;
+    use docent_ingest::row::ImportSource;
+    use docent_ingest::time::TimestampParser;
     use std::sync::Arc;
 
     fn dataset() -> Arc<SyntheticDataset> {
@@ -183,7 +183,7 @@ mod tests {
         let mut out = Vec::new();
         EventWriter::new(EventFileFormat::Csv).write(&mut out, &event).unwrap();
         let (_, line) = std::str::from_utf8(&out).unwrap().split_once('\n').unwrap();
-        let fields = crate::import::records::split_fields(line.trim_end(), ",", QuoteStyle::default()).unwrap();
+        let fields = docent_ingest::records::split_fields(line.trim_end(), ",", QuoteStyle::default()).unwrap();
         assert_eq!((fields[1].as_str(), fields[2].as_str(), fields[6].as_str()), ("a,b", "say \"hi\"", "two\nlines"));
     }
 

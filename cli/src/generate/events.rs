@@ -183,7 +183,7 @@ impl Iterator for EventGenerator {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::import::row::check_event;
+    use docent_ingest::row::check_event;
 
     fn events(users: u64, items: u64, events: u64, seed: u64) -> Vec<Event> {
         EventGenerator::new(Arc::new(SyntheticDataset::new(GeneratorSettings { users, items, events, seed }).unwrap()))

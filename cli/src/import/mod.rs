@@ -24,8 +24,6 @@ pub mod sender;
 mod tests;
 pub mod undo;
 
-pub use docent_ingest::{csv, entities, events, file, records, row, time};
-
 use crate::error::CliError;
 use docent_ingest::IngestError;
 

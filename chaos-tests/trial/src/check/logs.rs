@@ -61,7 +61,7 @@ const EXPECTED_LOG_LINES: &[(&str, LogLineCause)] = &[
     ("no disk space for the journal: free space soon", LogLineCause::Kinds(&[FaultKind::DiskFull])),
     ("cannot read the free disk space", DISK_FAULTS),
     ("state was not flushed; it is rebuilt from the journal", DISK_FAULTS),
-    ("the catalog's file could not be written; the next start replays the journal", DISK_FAULTS),
+    ("could not write the cluster metadata file", DISK_FAULTS),
     ("the state store has failed; the next start", CORRUPTION_FAULTS),
     ("the state store failed in its last life and is sound", CORRUPTION_FAULTS),
     ("cannot note that the store has failed", CORRUPTION_FAULTS),
@@ -81,9 +81,9 @@ const EXPECTED_LOG_LINES: &[(&str, LogLineCause)] = &[
     ("replica is lost and must be recreated", LogLineCause::Kinds(&[FaultKind::BitRot, FaultKind::Wipe])),
     ("removing a damaged snapshot", LogLineCause::Kinds(&[FaultKind::BitRot])),
     ("this node's directory is an old copy", STALE_DATA_FAULTS),
-    ("it begins anew, and the others fill it", STALE_DATA_FAULTS),
+    ("copying the cluster metadata from the other coordinators", STALE_DATA_FAULTS),
     ("this coordinator's directory is empty", STALE_DATA_FAULTS),
-    ("the coordinators have no leader; silent", ANY_FAULT),
+    ("the coordinators have no leader; unreachable", ANY_FAULT),
     ("the catalog cannot be read", LogLineCause::Kinds(&[FaultKind::RestartWith])),
 ];
 

@@ -41,8 +41,8 @@ mod faiss {
         Ok(())
     }
 
-    /// Asks cargo for the sources, since `faiss-sys` does not export their path. The metadata of our own workspace would need
-    /// every test dependency downloaded.
+    /// Asks cargo where the sources are, because `faiss-sys` does not export their path. A probe package is used
+    /// because the metadata of this workspace would require downloading every test dependency.
     fn sources() -> Result<PathBuf, Box<dyn Error>> {
         let probe = Path::new(&env::var("OUT_DIR")?).join("Cargo.toml");
         fs::write(&probe, PROBE)?;
@@ -50,11 +50,11 @@ mod faiss {
             .args(["metadata", "--offline", "--format-version=1", "--manifest-path"])
             .arg(probe)
             .output()?;
-        // One string is needed; a JSON parser would have to be compiled for this script alone.
+        // Only one string is needed, which does not justify compiling a JSON parser for this script.
         let metadata = String::from_utf8(output.stdout)?;
         let packages = metadata.split('"').filter_map(|text| text.strip_suffix("/Cargo.toml"));
-        let found = packages.map(|dir| Path::new(dir).join("faiss")).find(|dir| dir.is_dir());
-        let complaint = String::from_utf8_lossy(&output.stderr);
-        found.ok_or_else(|| format!("cargo did not find the sources of faiss-sys: {complaint}").into())
+        let source_dir = packages.map(|dir| Path::new(dir).join("faiss")).find(|dir| dir.is_dir());
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        source_dir.ok_or_else(|| format!("cargo did not find the sources of faiss-sys: {stderr}").into())
     }
 }

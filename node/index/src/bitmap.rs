@@ -1,8 +1,9 @@
-//! A bitmap of the segment positions that a query may return, 64 to a word.
+//! A bitmap over positions, such as the rows of a segment that a query may return.
 
 use std::ops::{BitAnd, BitOr, Not};
 
-/// A fixed-length set of positions. Bits at and beyond `len` are always clear, so whole words may be trusted.
+/// A set of positions below a fixed length. Bits at and beyond `len` are always clear, so operations can work on entire
+/// words.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Bitmap {
     len: usize,
@@ -10,23 +11,26 @@ pub struct Bitmap {
 }
 
 impl Bitmap {
-    /// No position of `len`.
+    /// Creates a bitmap of length `len` with no position set.
     #[must_use]
     pub fn none(len: usize) -> Self {
         Self { len, words: vec![0; len.div_ceil(64)] }
     }
 
-    /// Every position of `len`.
+    /// Creates a bitmap of length `len` with every position set.
     #[must_use]
     pub fn all(len: usize) -> Self {
         let mut words = vec![u64::MAX; len.div_ceil(64)];
-        if let (Some(last), rest @ 1..) = (words.last_mut(), len % 64) {
-            *last = (1 << rest) - 1;
+        let tail_bits = len % 64;
+        if tail_bits > 0
+            && let Some(last_word) = words.last_mut()
+        {
+            *last_word = (1 << tail_bits) - 1;
         }
         Self { len, words }
     }
 
-    /// The given positions; those at or beyond `len` are ignored.
+    /// Creates a bitmap with the given positions set. Positions at or beyond `len` are ignored.
     #[must_use]
     pub fn from_positions(len: usize, positions: impl IntoIterator<Item = u32>) -> Self {
         let mut bitmap = Self::none(len);
@@ -34,7 +38,7 @@ impl Bitmap {
         bitmap
     }
 
-    /// Number of positions, set or not.
+    /// Returns the number of positions, whether set or not.
     #[must_use]
     pub fn len(&self) -> usize {
         self.len
@@ -45,7 +49,7 @@ impl Bitmap {
         self.len == 0
     }
 
-    /// Adds a position; one at or beyond `len` is ignored.
+    /// Sets a position. A position at or beyond `len` is ignored.
     #[inline]
     pub fn set(&mut self, position: u32) {
         if let Some((word, bit)) = self.locate(position) {
@@ -53,7 +57,7 @@ impl Bitmap {
         }
     }
 
-    /// Takes a position out; one at or beyond `len` is ignored.
+    /// Clears a position. A position at or beyond `len` is ignored.
     pub fn clear(&mut self, position: u32) {
         if let Some((word, bit)) = self.locate(position) {
             self.words[word] &= !bit;
@@ -65,25 +69,29 @@ impl Bitmap {
         self.locate(position).is_some_and(|(word, bit)| self.words[word] & bit != 0)
     }
 
-    /// Keeps what both hold. Where the lengths differ, the part that only one covers becomes clear.
+    /// Keeps only the positions that are also set in `other`. Positions beyond the length of `other` are cleared.
     pub fn intersect_with(&mut self, other: &Self) {
-        self.words.iter_mut().zip(&other.words).for_each(|(word, other)| *word &= other);
-        self.words.iter_mut().skip(other.words.len()).for_each(|word| *word = 0);
+        for (word, other_word) in self.words.iter_mut().zip(&other.words) {
+            *word &= other_word;
+        }
+        for word in self.words.iter_mut().skip(other.words.len()) {
+            *word = 0;
+        }
     }
 
-    /// Number of set positions.
+    /// Returns the number of set positions.
     #[must_use]
     pub fn count(&self) -> usize {
         self.words.iter().map(|word| word.count_ones() as usize).sum()
     }
 
-    /// Position `p` is bit `p % 64` of word `p / 64`.
+    /// Returns the underlying words. Position `p` is bit `p % 64` of word `p / 64`.
     #[must_use]
     pub fn words(&self) -> &[u64] {
         &self.words
     }
 
-    /// The set positions, ascending.
+    /// Iterates over the set positions in ascending order.
     pub fn positions(&self) -> impl Iterator<Item = u32> {
         self.words.iter().enumerate().flat_map(|(index, &word)| SetBits(word).map(move |bit| index as u32 * 64 + bit))
     }
@@ -107,10 +115,12 @@ impl BitAnd for Bitmap {
 impl BitOr for Bitmap {
     type Output = Self;
 
-    /// As long as the longer one.
+    /// Returns the union, which has the length of the longer operand.
     fn bitor(self, other: Self) -> Self {
         let (mut longer, shorter) = if self.len < other.len { (other, self) } else { (self, other) };
-        longer.words.iter_mut().zip(shorter.words).for_each(|(word, other)| *word |= other);
+        for (word, other_word) in longer.words.iter_mut().zip(shorter.words) {
+            *word |= other_word;
+        }
         longer
     }
 }
@@ -119,13 +129,15 @@ impl Not for Bitmap {
     type Output = Self;
 
     fn not(self) -> Self {
-        let mut others = Self::all(self.len);
-        others.words.iter_mut().zip(self.words).for_each(|(word, own)| *word ^= own);
-        others
+        let mut complement = Self::all(self.len);
+        for (complement_word, word) in complement.words.iter_mut().zip(self.words) {
+            *complement_word ^= word;
+        }
+        complement
     }
 }
 
-/// The set bits of a word, ascending.
+/// An iterator over the indexes of a word's set bits, in ascending order.
 pub(crate) struct SetBits(pub(crate) u64);
 
 impl Iterator for SetBits {

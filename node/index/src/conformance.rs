@@ -2,18 +2,18 @@
 
 use crate::bitmap::Bitmap;
 use crate::error::IndexError;
-use crate::sample::SplitMix64;
+use crate::sample::SeededRng;
 use crate::score::{MAX_COMPONENT, dot};
 use crate::segment::{SegmentQuery, VectorSegment};
 use crate::top_k::SearchHit;
 
-/// Makes the engine under test from `dim` and rows.
+/// Builds the engine under test from a dimension and rows.
 pub type SegmentFactory<'a> = &'a dyn Fn(usize, &[Vec<f32>]) -> Result<Box<dyn VectorSegment>, IndexError>;
 
-/// Minimum recall of an approximate engine over the whole suite (most of its cases are small).
+/// The minimum recall of an approximate engine over the entire suite, in which most cases are small.
 const MIN_RECALL: f64 = 0.9;
 
-/// Runs the whole suite; panics with the case that failed.
+/// Runs the entire suite. Panics with a description of the first case that fails.
 pub fn check(build: SegmentFactory<'_>) {
     let mut recall = RecallCounter::default();
     for dim in [1, 2, 3, 7, 8, 15, 16, 17, 31, 33, 64, 65, 100, 128, 130] {
@@ -42,27 +42,27 @@ impl RecallCounter {
 }
 
 fn random_rows(seed: u64, len: usize, dim: usize) -> Vec<Vec<f32>> {
-    let mut random = SplitMix64(seed);
-    (0..len).map(|_| (0..dim).map(|_| random.normal()).collect()).collect()
+    let mut rng = SeededRng::new(seed);
+    (0..len).map(|_| (0..dim).map(|_| rng.normal()).collect()).collect()
 }
 
-/// The definition of a right answer.
+/// Returns the correct result by scoring every allowed row.
 fn brute_force(rows: &[Vec<f32>], query: &[f32], k: usize, allowed: &Bitmap) -> Vec<SearchHit> {
     let mut hits: Vec<SearchHit> = (0u32..)
         .zip(rows)
-        .filter(|(position, _)| allowed.contains(*position))
-        .map(|(position, row)| SearchHit { row_index: position, score: dot(query, row) })
+        .filter(|(row_index, _)| allowed.contains(*row_index))
+        .map(|(row_index, row)| SearchHit { row_index, score: dot(query, row) })
         .collect();
     hits.sort();
     hits.truncate(k);
     hits
 }
 
-/// Filters that exclude 0, 1, 50, 99 and 100 percent, by chance.
-fn filters(len: usize, random: &mut SplitMix64) -> Vec<Bitmap> {
+/// Returns random filters that exclude about 0, 1, 50, 99 and 100 percent of the rows.
+fn filters(len: usize, rng: &mut SeededRng) -> Vec<Bitmap> {
     [0, 1, 50, 99, 100]
         .into_iter()
-        .map(|excluded| Bitmap::from_positions(len, (0..len as u32).filter(|_| random.below(100) >= excluded)))
+        .map(|excluded| Bitmap::from_positions(len, (0..len as u32).filter(|_| rng.below(100) >= excluded)))
         .collect()
 }
 
@@ -71,24 +71,24 @@ fn check_case(build: SegmentFactory<'_>, rows: &[Vec<f32>], recall: &mut RecallC
     let segment = build(dim, rows).expect("valid rows");
     assert_eq!((segment.len(), segment.dim(), segment.is_empty()), (len, dim, false));
     assert!(segment.memory_bytes() >= (len * dim * 4) as u64, "{}", segment.memory_bytes());
-    let mut random = SplitMix64(len as u64);
+    let mut rng = SeededRng::new(len as u64);
     let queries = random_rows(99 + dim as u64, 3, dim);
-    let filters = filters(len, &mut random);
+    let filters = filters(len, &mut rng);
     for k in [0, 1, 10, len, len + 5] {
-        let mut probes = Vec::new();
-        let mut alone = Vec::new();
+        let mut batch = Vec::new();
+        let mut single_results = Vec::new();
         for query in &queries {
             for allowed in &filters {
                 let hits = segment.search(query, k, allowed).expect("a valid query");
                 check_hits(segment.as_ref(), rows, query, k, allowed, &hits, recall);
-                probes.push(SegmentQuery { query, allowed, shared_subset: None });
-                alone.push(hits);
+                batch.push(SegmentQuery { query, allowed, shared_subset: None });
+                single_results.push(hits);
             }
         }
         assert_eq!(
-            segment.search_batch(&probes, k).expect("valid queries"),
-            alone,
-            "a batch answers as one by one, k {k}"
+            segment.search_batch(&batch, k).expect("valid queries"),
+            single_results,
+            "a batch must return the same hits as single searches, k {k}"
         );
     }
 }
@@ -117,26 +117,26 @@ fn check_hits(
             hit.row_index
         );
     }
-    let truth = brute_force(rows, query, k, allowed);
+    let expected_hits = brute_force(rows, query, k, allowed);
     if segment.is_exact() {
-        assert_eq!(hits, truth, "{case}: equals brute force");
+        assert_eq!(hits, expected_hits, "{case}: equals brute force");
     }
-    if let Some(worst) = truth.last() {
+    if let Some(worst) = expected_hits.last() {
         recall.correct += hits.iter().filter(|hit| hit.score >= worst.score).count();
-        recall.total += truth.len();
+        recall.total += expected_hits.len();
     }
 }
 
-/// Many equal scores: whole answers must still be determined.
+/// Checks that results are fully determined even when many scores are equal.
 fn check_ties(build: SegmentFactory<'_>) {
-    let mut random = SplitMix64(3);
-    let coarse: Vec<Vec<f32>> = (0..500).map(|_| (0..4).map(|_| random.below(3) as f32 - 1.0).collect()).collect();
-    let alike = vec![vec![0.5f32; 8]; 200];
+    let mut rng = SeededRng::new(3);
+    let coarse: Vec<Vec<f32>> = (0..500).map(|_| (0..4).map(|_| rng.below(3) as f32 - 1.0).collect()).collect();
+    let identical = vec![vec![0.5f32; 8]; 200];
     let zero = vec![vec![0.0f32; 8]; 200];
     let mut unmeasured = RecallCounter::default();
-    for rows in [coarse, alike, zero] {
+    for rows in [coarse, identical, zero] {
         let segment = build(rows[0].len(), &rows).expect("valid rows");
-        for filter in filters(rows.len(), &mut random) {
+        for filter in filters(rows.len(), &mut rng) {
             for k in [1, 10, 64, 150] {
                 let query = &rows[7];
                 let hits = segment.search(query, k, &filter).expect("a valid query");
@@ -157,9 +157,9 @@ fn check_rows(build: SegmentFactory<'_>) {
     let rows = random_rows(11, 130, 6);
     let segment = build(6, &rows).expect("valid rows");
     let mut out = [0.0; 6];
-    for (position, row) in (0u32..).zip(&rows) {
-        assert!(segment.row(position, &mut out));
-        assert_eq!(out.as_slice(), row.as_slice(), "row {position} comes back as given");
+    for (row_index, row) in (0u32..).zip(&rows) {
+        assert!(segment.row(row_index, &mut out));
+        assert_eq!(out.as_slice(), row.as_slice(), "row {row_index} comes back as given");
     }
     assert!(!segment.row(130, &mut out) && !segment.row(u32::MAX, &mut out), "no row beyond the last");
     assert!(!segment.row(0, &mut [0.0; 5]), "no row into a buffer of another length");
@@ -168,11 +168,8 @@ fn check_rows(build: SegmentFactory<'_>) {
 fn check_rejections(build: SegmentFactory<'_>) {
     let bad_values = [f32::NAN, f32::INFINITY, f32::NEG_INFINITY, MAX_COMPONENT * 4.0];
     for bad in bad_values {
-        let refused = build(2, &[vec![0.0, 1.0], vec![bad, 0.0]]).err();
-        assert!(
-            matches!(refused, Some(IndexError::InvalidComponent { component: 0, .. })),
-            "row with {bad}: {refused:?}"
-        );
+        let error = build(2, &[vec![0.0, 1.0], vec![bad, 0.0]]).err();
+        assert!(matches!(error, Some(IndexError::InvalidComponent { component: 0, .. })), "row with {bad}: {error:?}");
     }
     assert!(matches!(build(2, &[vec![1.0]]).err(), Some(IndexError::VectorLength { expected: 2, found: 1 })));
     assert!(matches!(build(0, &[]).err(), Some(IndexError::InvalidDimension { dim: 0 })));
@@ -180,10 +177,10 @@ fn check_rejections(build: SegmentFactory<'_>) {
     let segment = build(2, &random_rows(5, 100, 2)).expect("valid rows");
     let all = Bitmap::all(100);
     for bad in bad_values {
-        let refused = segment.search(&[0.0, bad], 3, &all).err();
+        let error = segment.search(&[0.0, bad], 3, &all).err();
         assert!(
-            matches!(refused, Some(IndexError::InvalidComponent { component: 1, .. })),
-            "query with {bad}: {refused:?}"
+            matches!(error, Some(IndexError::InvalidComponent { component: 1, .. })),
+            "query with {bad}: {error:?}"
         );
     }
     assert!(matches!(segment.search(&[0.0], 3, &all), Err(IndexError::VectorLength { expected: 2, found: 1 })));
@@ -191,9 +188,9 @@ fn check_rejections(build: SegmentFactory<'_>) {
         segment.search(&[0.0; 2], 3, &Bitmap::all(99)),
         Err(IndexError::FilterLength { expected: 100, found: 99 })
     ));
-    let probes = [
+    let batch = [
         SegmentQuery { query: &[0.0; 2], allowed: &all, shared_subset: None },
         SegmentQuery { query: &[0.0; 3], allowed: &all, shared_subset: None },
     ];
-    assert!(matches!(segment.search_batch(&probes, 3), Err(IndexError::VectorLength { .. })));
+    assert!(matches!(segment.search_batch(&batch, 3), Err(IndexError::VectorLength { .. })));
 }

@@ -2,7 +2,7 @@
 
 use crate::score::{MAX_COMPONENT, MAX_DIM};
 
-/// A refusal. Nothing is half applied when one is returned: the index is as it was.
+/// An error from building, changing or searching an index. An operation that fails leaves the index unchanged.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum IndexError {
@@ -10,7 +10,7 @@ pub enum IndexError {
     InvalidDimension { dim: usize },
     #[error("vector has {found} components where the index has {expected}")]
     VectorLength { expected: usize, found: usize },
-    /// NaN, an infinity, or so large that a score could overflow.
+    /// A component is NaN, infinite, or so large that a score could overflow.
     #[error(
         "vector component {component} is {value}; finite values of at most {MAX_COMPONENT:e} in magnitude are allowed"
     )]
@@ -26,7 +26,7 @@ pub enum IndexError {
     DuplicateId { id: String },
     #[error("{rows} rows ({id_bytes} id bytes) are too many for one segment; use more shards")]
     TooManyRows { rows: usize, id_bytes: usize },
-    #[error("filter covers {found} positions where the segment has {expected}")]
+    #[error("filter covers {found} rows, but the segment has {expected}")]
     FilterLength { expected: usize, found: usize },
     #[error("overlay already holds {max} items (overlay_items_max); rebuild the segment")]
     OverlayFull { max: usize },

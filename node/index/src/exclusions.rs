@@ -1,7 +1,7 @@
-//! Items that an answer must not hold: by their ids, and by fingerprints where they are many.
+//! The items that a search must not return, given by id or, for long lists, by fingerprint.
 //!
-//! What a user has seen may be most of a catalogue. Fingerprints take 8 bytes each, are compared as numbers, and are found in a segment by one pass over
-//! both lists where that is less work than a search for each.
+//! A user may have seen most of a catalog. Fingerprints take only 8 bytes each and compare as integers, and a long list
+//! of them is matched against a segment in a single merge pass.
 
 use crate::bitmap::Bitmap;
 use crate::ids::SortedIds;
@@ -14,9 +14,9 @@ use std::collections::BTreeSet;
 pub struct Exclusions<'a> {
     /// Ids, in any order.
     pub ids: &'a [&'a str],
-    /// Fingerprints, ascending.
+    /// Fingerprints, in ascending order.
     pub fingerprints: &'a [u64],
-    /// All items outside this set.
+    /// If set, every item outside this subset is excluded as well.
     pub allowed_items: Option<&'a ItemSubset>,
 }
 
@@ -32,7 +32,7 @@ impl<'a, const N: usize> From<&'a [&'a str; N]> for Exclusions<'a> {
     }
 }
 
-/// [`Exclusions`] as searches ask it.
+/// [`Exclusions`] prepared for fast lookups.
 pub struct ExclusionSet<'a> {
     ids: BTreeSet<&'a str>,
     fingerprints: &'a [u64],
@@ -40,102 +40,110 @@ pub struct ExclusionSet<'a> {
 }
 
 impl<'a> ExclusionSet<'a> {
-    pub fn new(exclude: Exclusions<'a>) -> Self {
+    pub fn new(exclusions: Exclusions<'a>) -> Self {
         Self {
-            ids: exclude.ids.iter().copied().collect(),
-            fingerprints: exclude.fingerprints,
-            allowed_items: exclude.allowed_items,
+            ids: exclusions.ids.iter().copied().collect(),
+            fingerprints: exclusions.fingerprints,
+            allowed_items: exclusions.allowed_items,
         }
     }
 
-    /// Whether the item of this id and fingerprint is left out.
-    pub fn contains(&self, id: &str, print: u64) -> bool {
+    /// Returns true if the item with this id and fingerprint is excluded.
+    pub fn contains(&self, id: &str, fingerprint: u64) -> bool {
         self.ids.contains(id)
-            || self.fingerprints.binary_search(&print).is_ok()
+            || self.fingerprints.binary_search(&fingerprint).is_ok()
             || self.allowed_items.is_some_and(|subset| !subset.contains(id))
     }
 
-    /// The positions of `live` that are not excluded.
+    /// Returns `live_rows` without the excluded rows. The bitmap is copied only if something is excluded.
     pub(crate) fn allowed_rows<'l>(
         &self,
         ids: &SortedIds,
-        prints: &FingerprintIndex,
-        live: &'l Bitmap,
+        fingerprints: &FingerprintIndex,
+        live_rows: &'l Bitmap,
     ) -> Cow<'l, Bitmap> {
-        let mut allowed = Cow::Borrowed(live);
+        let mut allowed = Cow::Borrowed(live_rows);
         if let Some(subset) = self.allowed_items {
             allowed.to_mut().intersect_with(&subset.segment_rows(ids));
         }
-        let by_id = self.ids.iter().filter_map(|id| prints.row_index(ids, id));
-        by_id.for_each(|position| allowed.to_mut().clear(position));
-        prints.for_each_match(self.fingerprints, |position| allowed.to_mut().clear(position));
+        for row_index in self.ids.iter().filter_map(|id| fingerprints.row_index(ids, id)) {
+            allowed.to_mut().clear(row_index);
+        }
+        fingerprints.for_each_match(self.fingerprints, |row_index| allowed.to_mut().clear(row_index));
         allowed
     }
 }
 
-/// The fingerprints of a segment's items.
+/// Maps the fingerprints of a segment's items to their rows.
 #[derive(Clone, Debug)]
 pub(crate) struct FingerprintIndex {
     hash_id: fn(&str) -> u64,
-    /// With their positions, ascending.
+    /// Pairs of fingerprint and row index, sorted.
     sorted: Vec<(u64, u32)>,
     /// The start offset of each bucket, then the end of the last. Fingerprints are uniform, so a bucket holds one or
     /// two.
     buckets: Vec<u32>,
-    /// Of a fingerprint, those above so many bits are its bucket.
+    /// A fingerprint's bucket is `fingerprint >> shift`.
     shift: u32,
 }
 
-/// From this share of the items on, all are passed by: a step takes a nanosecond, a search some thirty.
+/// A merge pass is used if there is more than one fingerprint for this many items. A step of the pass takes about 1 ns,
+/// and a lookup about 30 ns.
 const LINEAR_SCAN_RATIO: usize = 32;
 
 impl FingerprintIndex {
-    /// None: nothing is found by a fingerprint.
+    /// Creates an index in which no fingerprint matches any row.
     pub(crate) fn empty() -> Self {
         Self { hash_id: |_| 0, sorted: Vec::new(), buckets: vec![0; 3], shift: u64::BITS - 1 }
     }
 
-    pub(crate) fn new(ids: &SortedIds, of: fn(&str) -> u64) -> Self {
-        let mut sorted: Vec<(u64, u32)> = (0..).take(ids.len()).map(|at| (of(ids.get(at as usize)), at)).collect();
+    pub(crate) fn new(ids: &SortedIds, hash_id: fn(&str) -> u64) -> Self {
+        let mut sorted: Vec<(u64, u32)> =
+            (0..).take(ids.len()).map(|row_index| (hash_id(ids.get(row_index as usize)), row_index)).collect();
         sorted.sort_unstable();
         let bits = (sorted.len().max(2) as u64).ilog2();
         let shift = u64::BITS - bits;
-        let first = |bucket| sorted.partition_point(|(print, _)| print >> shift < bucket) as u32;
-        let buckets = (0..=1u64 << bits).map(first).collect();
-        Self { hash_id: of, sorted, buckets, shift }
+        let bucket_start = |bucket| sorted.partition_point(|(fingerprint, _)| fingerprint >> shift < bucket) as u32;
+        let buckets = (0..=1u64 << bits).map(bucket_start).collect();
+        Self { hash_id, sorted, buckets, shift }
     }
 
     pub(crate) fn fingerprint(&self, id: &str) -> u64 {
         (self.hash_id)(id)
     }
 
-    /// As [`SortedIds::position`], with three looks at memory in place of one for each halving.
+    /// Returns the same as [`SortedIds::row_index`], with about three cache misses instead of one for each step of a
+    /// binary search.
     pub(crate) fn row_index(&self, ids: &SortedIds, id: &str) -> Option<u32> {
         if self.sorted.is_empty() {
             return ids.row_index(id);
         }
         let mut found = None;
-        self.for_each_match(&[self.fingerprint(id)], |position| {
-            found = found.or((ids.get(position as usize) == id).then_some(position))
+        self.for_each_match(&[self.fingerprint(id)], |row_index| {
+            if found.is_none() && ids.get(row_index as usize) == id {
+                found = Some(row_index);
+            }
         });
         found
     }
 
-    /// Visits the positions of all items with one of `prints`, which ascend.
-    fn for_each_match(&self, prints: &[u64], mut visit: impl FnMut(u32)) {
-        let is_many = prints.len() > self.sorted.len() / LINEAR_SCAN_RATIO;
-        let mut left = &self.sorted[..];
-        for print in prints {
-            let before = |(other, _): &(u64, u32)| other < print;
-            left = if is_many {
-                &left[left.iter().take_while(|entry| before(entry)).count()..]
+    /// Visits the row of every item that has one of the sorted `fingerprints`.
+    fn for_each_match(&self, fingerprints: &[u64], mut visit: impl FnMut(u32)) {
+        let should_merge = fingerprints.len() > self.sorted.len() / LINEAR_SCAN_RATIO;
+        let mut remaining = &self.sorted[..];
+        for fingerprint in fingerprints {
+            let is_before = |(other, _): &(u64, u32)| other < fingerprint;
+            remaining = if should_merge {
+                &remaining[remaining.iter().take_while(|entry| is_before(entry)).count()..]
             } else {
-                let bucket = (print >> self.shift) as usize;
+                let bucket = (fingerprint >> self.shift) as usize;
                 let bucket = &self.sorted[self.buckets[bucket] as usize..self.buckets[bucket + 1] as usize];
-                &bucket[bucket.partition_point(before)..]
+                &bucket[bucket.partition_point(is_before)..]
             };
-            // Two items may share one.
-            left.iter().take_while(|(other, _)| other == print).for_each(|(_, position)| visit(*position));
+            // Several items may share a fingerprint.
+            for (_, row_index) in remaining.iter().take_while(|(other, _)| other == fingerprint) {
+                visit(*row_index);
+            }
         }
     }
 
@@ -149,31 +157,31 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// Some ids share theirs.
-    fn print(id: &str) -> u64 {
+    /// A weak hash under which some ids collide.
+    fn fingerprint(id: &str) -> u64 {
         id.parse::<u64>().unwrap_or(0) * 7 % 90
     }
 
     proptest! {
         #[test]
-        fn what_is_excluded_by_fingerprint_is_not_allowed_and_all_else_is(
+        fn exactly_the_excluded_ids_and_fingerprints_are_disallowed(
             items in prop::collection::btree_set(0u64..200, 0..150), seen in prop::collection::btree_set(0u64..100, 0..60),
             named in prop::collection::btree_set(0u64..200, 0..5),
         ) {
             let mut names: Vec<String> = items.iter().map(u64::to_string).collect();
             names.sort();
             let ids = SortedIds::new(names.iter().map(String::as_str)).unwrap();
-            let prints = FingerprintIndex::new(&ids, print);
+            let fingerprints = FingerprintIndex::new(&ids, fingerprint);
             let seen: Vec<u64> = seen.into_iter().collect();
             let named: Vec<String> = named.iter().map(u64::to_string).collect();
             let named: Vec<&str> = named.iter().map(String::as_str).collect();
             let excluded = ExclusionSet::new(Exclusions { ids: &named, fingerprints: &seen, allowed_items: None });
-            let live = Bitmap::all(names.len());
-            let allowed = excluded.allowed_rows(&ids, &prints, &live);
-            for (at, name) in (0..).zip(&names) {
-                let is_allowed = !named.contains(&name.as_str()) && !seen.contains(&print(name));
-                prop_assert_eq!(allowed.contains(at), is_allowed);
-                prop_assert_eq!(!excluded.contains(name, print(name)), is_allowed);
+            let live_rows = Bitmap::all(names.len());
+            let allowed = excluded.allowed_rows(&ids, &fingerprints, &live_rows);
+            for (row_index, name) in (0..).zip(&names) {
+                let is_allowed = !named.contains(&name.as_str()) && !seen.contains(&fingerprint(name));
+                prop_assert_eq!(allowed.contains(row_index), is_allowed);
+                prop_assert_eq!(!excluded.contains(name, fingerprint(name)), is_allowed);
             }
         }
     }

@@ -1,24 +1,26 @@
-//! The sorted ids of a segment in one string: 4 bytes an id beside its text, where an `Arc<str>` each would take 32.
+//! The sorted item ids of a segment, packed into one string. This costs 4 bytes of overhead per id, where an `Arc<str>`
+//! would cost 32.
 
 use crate::error::IndexError;
 use crate::subset::RowsByNumber;
 use std::sync::{Arc, OnceLock};
 
-/// The longest item id, in bytes (design.md section 3).
+/// The maximum length of an item id, in bytes.
 pub(crate) const MAX_ID_BYTES: usize = 256;
 
-/// Ids ascending by bytes; an id's rank is its row's position in the segment.
+/// Item ids in ascending byte order. An id's rank is its row index in the segment.
 #[derive(Debug, Default)]
 pub(crate) struct SortedIds {
     text: String,
     /// The end offset of each id in `text`.
     ends: Vec<u32>,
-    /// Looked up at the first search among a [`crate::ItemSubset`].
+    /// Built on the first search within a [`crate::ItemSubset`].
     pub(crate) rows_by_number: OnceLock<Arc<RowsByNumber>>,
 }
 
 impl SortedIds {
-    /// `sorted` is ascending by bytes. Refuses duplicates, ids outside 1..=256 bytes and more text than u32 offsets reach.
+    /// Packs ids that are already sorted by bytes. Fails on a duplicate, on an id outside 1..=256 bytes, and on more
+    /// than 4 GiB of ids.
     pub(crate) fn new<'a>(sorted: impl IntoIterator<Item = &'a str>) -> Result<Self, IndexError> {
         let mut ids = Self::default();
         for id in sorted {
@@ -38,10 +40,10 @@ impl SortedIds {
         self.ends.len()
     }
 
-    /// The id at `position`, which is below `len`.
-    pub(crate) fn get(&self, position: usize) -> &str {
-        let start = if position == 0 { 0 } else { self.ends[position - 1] as usize };
-        &self.text[start..self.ends[position] as usize]
+    /// Returns the id of a row. Panics if the row does not exist.
+    pub(crate) fn get(&self, row_index: usize) -> &str {
+        let start = if row_index == 0 { 0 } else { self.ends[row_index - 1] as usize };
+        &self.text[start..self.ends[row_index] as usize]
     }
 
     pub(crate) fn row_index(&self, id: &str) -> Option<u32> {
@@ -88,12 +90,12 @@ mod tests {
     }
 
     #[test]
-    fn a_second_row_for_an_id_is_refused() {
+    fn a_duplicate_id_is_rejected() {
         assert!(matches!(SortedIds::new(["a", "b", "b"]), Err(IndexError::DuplicateId { id }) if id == "b"));
     }
 
     #[test]
-    fn empty_and_over_long_ids_are_refused() {
+    fn empty_and_overlong_ids_are_rejected() {
         assert!(matches!(SortedIds::new([""]), Err(IndexError::InvalidId { bytes: 0 })));
         assert!(matches!(SortedIds::new(["x".repeat(257).as_str()]), Err(IndexError::InvalidId { bytes: 257 })));
     }

@@ -1,20 +1,20 @@
-//! Search over the items of a shard, filtered: the top k items by inner product, exact or by faiss HNSW, or by the neighbours of a history.
+//! Filtered top-k search over the items of a shard: by inner product (exact, or approximate with faiss HNSW), or by the
+//! graph neighbours of a history.
 //!
-//! Pure: no files, clocks, sockets or threads of its own (faiss is held to one OpenMP thread). The same rows give the same index.
+//! The crate is pure: it uses no files, clocks, sockets or threads, and the same rows always give the same index.
 //!
-//! | module | what it owns |
+//! | module | contents |
 //! |---|---|
-//! | [`score`] | the one definition of a score (`dot`, its order of additions) and of a valid vector |
-//! | [`bitmap`] | which positions a query may return |
-//! | [`top`] | the best k, with the tie rule |
-//! | [`segment`] | the seam: [`VectorSegment`], an immutable searchable set of rows |
-//! | [`exact`] | the exact engine: a coarse scan with AVX2, then exact scores of what is left |
-//! | `hnsw` | the approximate engine on faiss (feature `faiss`), with a recall floor |
-//! | [`exclude`] | what an answer must not hold |
-//! | [`subset`] | searches among some items only |
-//! | [`settings`] | which engine, and its numbers |
-//! | [`items`] | [`ItemIndex`]: segment + overlay + take-downs under item ids; [`NeighbourIndex`]: the same under lists of neighbours |
-//! | `conformance` | the suite that every engine passes (tests and feature `testing`) |
+//! | [`items`] | [`ItemIndex`] and [`NeighbourIndex`]: items by id, searchable while they change |
+//! | [`segment`] | [`VectorSegment`], the trait that search engines implement |
+//! | [`exact`] | the exact engine: a quantized AVX2 scan, then exact scores for the remaining rows |
+//! | `hnsw` | the approximate engine (feature `faiss`), with a recall floor |
+//! | [`score`] | the definition of a score and of a valid vector |
+//! | [`top_k`] | collecting the best k hits, and the rule for ties |
+//! | [`bitmap`] | the rows that a query may return |
+//! | [`exclusions`], [`subset`] | excluding items, and restricting a search to a subset |
+//! | [`settings`] | the choice of engine and its parameters |
+//! | `conformance` | the test suite that every engine must pass (feature `testing`) |
 
 pub mod bitmap;
 #[cfg(any(test, feature = "testing"))]

@@ -1,6 +1,6 @@
-//! The one definition of a score, and of the vectors that may have one.
+//! The definition of a score and of a valid vector.
 //!
-//! **The documented order (promise 5: sharding does not change the answer).** For every engine, kernel and processor
+//! Sharding must not change a result, so every engine, kernel and processor computes
 //!
 //! ```text
 //! score(q, v) = (((+0.0 + q[0]*v[0]) + q[1]*v[1]) + ...) + q[dim-1]*v[dim-1]
@@ -22,13 +22,14 @@ pub const MAX_DIM: usize = 4096;
 /// Trained factors are around 1.
 pub const MAX_COMPONENT: f32 = (1u64 << 50) as f32;
 
-/// Inner product in the documented order; the reference that every engine equals bit for bit.
+/// Returns the inner product in the documented order. Every engine must match it bit for bit.
 ///
-/// Both slices have the same length (the shorter one decides otherwise).
+/// If the slices differ in length, the extra values of the longer one are ignored.
 #[must_use]
 pub fn dot(query: &[f32], vector: &[f32]) -> f32 {
     let dim = query.len().min(vector.len());
-    let (query, vector) = (&query[..dim], &vector[..dim]);
+    let query = &query[..dim];
+    let vector = &vector[..dim];
     let mut sum = 0.0f32;
     for d in 0..dim {
         sum += query[d] * vector[d];
@@ -36,21 +37,17 @@ pub fn dot(query: &[f32], vector: &[f32]) -> f32 {
     sum
 }
 
-/// Refuses a dimension outside `1..=MAX_DIM`.
+/// Checks that the dimension is in `1..=MAX_DIM`.
 pub fn check_dim(dim: usize) -> Result<(), IndexError> {
     if (1..=MAX_DIM).contains(&dim) { Ok(()) } else { Err(IndexError::InvalidDimension { dim }) }
 }
 
-/// Refuses a vector of another length than `dim`, or with a component that is NaN, infinite or beyond [`MAX_COMPONENT`].
+/// Checks that the vector has `dim` components, each finite and at most [`MAX_COMPONENT`] in magnitude.
 pub fn check_vector(dim: usize, vector: &[f32]) -> Result<(), IndexError> {
     if vector.len() != dim {
         return Err(IndexError::VectorLength { expected: dim, found: vector.len() });
     }
-    // NaN fails every comparison, so it is refused here too.
-    match vector
-        .iter()
-        .position(|value| !matches!(value.abs().partial_cmp(&MAX_COMPONENT), Some(order) if order.is_le()))
-    {
+    match vector.iter().position(|value| value.is_nan() || value.abs() > MAX_COMPONENT) {
         Some(component) => Err(IndexError::InvalidComponent { component, value: vector[component] }),
         None => Ok(()),
     }
@@ -84,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn vectors_that_could_break_the_order_are_refused() {
+    fn vectors_that_could_break_the_order_of_scores_are_rejected() {
         for bad in [f32::NAN, f32::INFINITY, f32::NEG_INFINITY, MAX_COMPONENT * 2.0] {
             assert!(
                 matches!(check_vector(2, &[0.0, bad]), Err(IndexError::InvalidComponent { component: 1, .. })),

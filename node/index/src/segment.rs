@@ -1,4 +1,4 @@
-//! The seam between a search engine and the rest: an immutable set of rows that can be asked for its best k.
+//! [`VectorSegment`], the extension point for search engines: an immutable set of rows with a top-k search.
 
 use crate::bitmap::Bitmap;
 use crate::error::IndexError;
@@ -6,7 +6,7 @@ use crate::score::check_vector;
 use crate::top_k::SearchHit;
 use std::sync::Arc;
 
-/// The most rows of a segment: faiss numbers its nodes with an i32.
+/// The maximum number of rows in a segment, because faiss numbers its nodes with an `i32`.
 pub const MAX_SEGMENT_ROWS: usize = i32::MAX as usize;
 
 /// One query of a batch.
@@ -14,24 +14,35 @@ pub const MAX_SEGMENT_ROWS: usize = i32::MAX as usize;
 pub struct SegmentQuery<'a> {
     /// Must have `dim` components.
     pub query: &'a [f32],
-    /// As long as the segment.
+    /// The rows that the query may return. The bitmap must be as long as the segment.
     pub allowed: &'a Bitmap,
-    /// A superset of `allowed` that other queries share. An engine may prepare for it.
+    /// A superset of `allowed` that other queries share, for which an engine may cache data.
     pub shared_subset: Option<&'a Arc<Bitmap>>,
 }
 
-/// An immutable set of `len` rows of `dim` components, at positions `0..len`.
+/// An immutable set of `len` rows of `dim` components, with the row indexes `0..len`.
 ///
-/// Every engine holds to this, and `conformance` tests it:
-/// - an answer has exactly `min(k, allowed.count())` hits, none forbidden, none twice, sorted by score descending then position ascending;
-/// - each score equals [`dot`](crate::score::dot) bit for bit;
-/// - an exact engine's answer is the true top k (the caller orders rows by item id, so ties fall to the smaller id);
-/// - a query of another length, with a bad component, or with a filter of another length is refused.
+/// Every engine must follow these rules, which the `conformance` module tests:
+/// - A result has exactly `min(k, allowed.count())` distinct allowed hits, sorted by descending score and then
+///   ascending row index.
+/// - Each score equals [`dot`](crate::score::dot) bit for bit.
+/// - An exact engine returns the true top k.
+/// - A query with the wrong length or an invalid component, or a filter with the wrong length, is an error.
+///
+/// ```
+/// use docent_index::{Bitmap, ExactSegment, VectorSegment};
+///
+/// let segment = ExactSegment::build(2, [[1.0f32, 0.0], [0.0, 1.0], [1.0, 1.0]])?;
+/// let allowed = Bitmap::from_positions(3, [0, 1]);
+/// let hits = segment.search(&[1.0, 2.0], 1, &allowed)?;
+/// assert_eq!((hits[0].row_index, hits[0].score), (1, 2.0));
+/// # Ok::<(), docent_index::IndexError>(())
+/// ```
 pub trait VectorSegment: Send + Sync {
-    /// For logs and metrics: `exact`, `hnsw`.
+    /// Returns the engine's name for logs and metrics, such as `exact` or `hnsw`.
     fn name(&self) -> &'static str;
 
-    /// Whether answers are the true top k.
+    /// Returns true if searches return the true top k.
     fn is_exact(&self) -> bool;
 
     fn len(&self) -> usize;
@@ -42,22 +53,23 @@ pub trait VectorSegment: Send + Sync {
 
     fn dim(&self) -> usize;
 
-    /// Writes a row, as it was given, into `out` (of length `dim`). False, and `out` untouched, where there is no such row.
-    fn row(&self, position: u32, out: &mut [f32]) -> bool;
+    /// Copies a row into `out`. Returns false and leaves `out` unchanged if the row does not exist or `out` does not
+    /// have `dim` values.
+    fn row(&self, row_index: u32, out: &mut [f32]) -> bool;
 
-    /// The best `k` rows by inner product with `query` among those allowed.
+    /// Returns the `k` allowed rows with the largest inner product with `query`.
     fn search(&self, query: &[f32], k: usize, allowed: &Bitmap) -> Result<Vec<SearchHit>, IndexError>;
 
-    /// Many queries at once, for exports: the same answers as one by one, one list per probe.
-    fn search_batch(&self, probes: &[SegmentQuery<'_>], k: usize) -> Result<Vec<Vec<SearchHit>>, IndexError> {
-        probes.iter().map(|probe| self.search(probe.query, k, probe.allowed)).collect()
+    /// Runs many queries and returns one list for each. The results must equal those of [`Self::search`].
+    fn search_batch(&self, queries: &[SegmentQuery<'_>], k: usize) -> Result<Vec<Vec<SearchHit>>, IndexError> {
+        queries.iter().map(|query| self.search(query.query, k, query.allowed)).collect()
     }
 
-    /// Heap memory held, roughly.
+    /// Returns the approximate heap memory of the segment.
     fn memory_bytes(&self) -> u64;
 }
 
-/// The checks every engine makes before it searches.
+/// Validates a query and its filter, as every engine must before it searches.
 pub(crate) fn check_search(segment: &dyn VectorSegment, query: &[f32], allowed: &Bitmap) -> Result<(), IndexError> {
     check_vector(segment.dim(), query)?;
     if allowed.len() != segment.len() {

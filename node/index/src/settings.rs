@@ -8,21 +8,22 @@ use crate::error::IndexError;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum SearchEngineKind {
-    /// Exact below `hnsw_rows_min` rows; above, HNSW if it is in the build and reaches its recall floor, else exact.
+    /// Uses HNSW from `hnsw_rows_min` rows on, if it is compiled in and reaches its recall floor, and exact search
+    /// otherwise.
     #[default]
     Auto,
-    /// The exact scan.
+    /// Always uses exact search.
     Exact,
-    /// faiss HNSW or an error.
+    /// Always uses faiss HNSW, and fails if that is not possible.
     Hnsw,
 }
 
-/// Numbers of an [`ItemIndex`](crate::ItemIndex).
+/// The settings of an [`ItemIndex`](crate::ItemIndex).
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct IndexSettings {
-    /// From how many rows on `auto` chooses HNSW. The exact scan of 500,000 x 64 takes about 6 ms of one core (study/vector-search.md:
-    /// 12.5 ms at 1 M, the limit of the RAM); below, exactness is worth more than the milliseconds.
+    /// The number of rows from which `auto` chooses HNSW. An exact scan of 500,000 rows of 64 components takes about 6
+    /// ms of one core. Below that size, exact results are worth the time.
     pub hnsw_rows_min: usize,
     /// Maximum number of items in the overlay. Each costs a query about 70 ns at 64 components, ten times as much as a
     /// segment row (`examples/index-bench.rs`). The owner therefore rebuilds long before this limit.
@@ -36,29 +37,31 @@ impl Default for IndexSettings {
     }
 }
 
-/// Numbers of the HNSW engine (Malkov and Yashunin, arXiv 1603.09320, section 4).
+/// The settings of the HNSW engine (Malkov and Yashunin, arXiv 1603.09320, section 4).
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct HnswSettings {
-    /// Links of a node per level (twice as many on the lowest), 4..=128. Memory: about 8 m bytes a row.
+    /// The number of links per node and level, from 4 to 128. The lowest level has twice as many. They take about `8 *
+    /// m` bytes per row.
     pub m: u32,
-    /// Candidates kept while a row is linked in, 8..=4096.
+    /// The size of the candidate list while a row is inserted, from 8 to 4096.
     pub ef_construction: u32,
-    /// Candidates kept during a search, 8..=4096.
+    /// The size of the candidate list during a search, from 8 to 4096.
     pub ef_search: u32,
-    /// The least recall@10 that a built index may have on its own sample of queries, 0..=1.
+    /// The minimum recall@10 that a new index must reach on sample queries, from 0 to 1.
     pub recall_floor: f64,
     /// Number of sample queries used to measure recall, 1..=10,000.
     pub recall_probes: u32,
-    /// Above this k the exact engine answers: measured recall@100 of HNSW is 0.6 to 0.87 where recall@10 is 0.95 to 0.99.
+    /// Searches for more than this many items use the exact engine. HNSW's measured recall@100 is 0.6 to 0.87 where its
+    /// recall@10 is 0.95 to 0.99.
     pub k_max: usize,
-    /// Below this share of allowed rows, in percent (0..=100), the exact engine answers: HNSW walks the forbidden rows too
-    /// and loses recall (0.2 to 0.5 at 1 % allowed).
+    /// Searches that allow less than this percentage of the rows use the exact engine. HNSW also traverses the excluded
+    /// rows, and its recall falls to between 0.2 and 0.5 when 1 % are allowed.
     pub allowed_percent_min: u32,
 }
 
 impl Default for HnswSettings {
-    /// The start point of study/vector-search.md section D for shards above a million rows.
+    /// Returns a starting point for shards with more than a million rows.
     fn default() -> Self {
         Self {
             m: 32,
@@ -73,7 +76,7 @@ impl Default for HnswSettings {
 }
 
 impl HnswSettings {
-    /// Refuses a number outside its documented range.
+    /// Checks that every setting is within its documented range.
     pub fn validate(&self) -> Result<(), IndexError> {
         let checks = [
             ("hnsw.m", f64::from(self.m), 4.0, 128.0, "4..=128"),
@@ -83,8 +86,8 @@ impl HnswSettings {
             ("hnsw.recall_probes", f64::from(self.recall_probes), 1.0, 10_000.0, "1..=10000"),
             ("hnsw.allowed_percent_min", f64::from(self.allowed_percent_min), 0.0, 100.0, "0..=100"),
         ];
-        for (name, value, least, most, range) in checks {
-            if !(least..=most).contains(&value) {
+        for (name, value, min, max, range) in checks {
+            if !(min..=max).contains(&value) {
                 return Err(IndexError::InvalidSetting { name, value, range });
             }
         }
@@ -108,13 +111,16 @@ mod tests {
     }
 
     #[test]
-    fn a_number_out_of_range_is_refused_by_name() {
-        let refused = |settings: HnswSettings| match settings.validate() {
+    fn a_setting_out_of_range_is_rejected_by_name() {
+        let rejected_setting = |settings: HnswSettings| match settings.validate() {
             Err(IndexError::InvalidSetting { name, .. }) => name,
             other => panic!("{other:?}"),
         };
-        assert_eq!(refused(HnswSettings { m: 3, ..Default::default() }), "hnsw.m");
-        assert_eq!(refused(HnswSettings { ef_search: 5000, ..Default::default() }), "hnsw.ef_search");
-        assert_eq!(refused(HnswSettings { recall_floor: f64::NAN, ..Default::default() }), "hnsw.recall_floor");
+        assert_eq!(rejected_setting(HnswSettings { m: 3, ..Default::default() }), "hnsw.m");
+        assert_eq!(rejected_setting(HnswSettings { ef_search: 5000, ..Default::default() }), "hnsw.ef_search");
+        assert_eq!(
+            rejected_setting(HnswSettings { recall_floor: f64::NAN, ..Default::default() }),
+            "hnsw.recall_floor"
+        );
     }
 }

@@ -1,47 +1,67 @@
-//! Searches among some items only.
+//! Restricts a search to a subset of the items.
 //!
-//! The owner of an index numbers its items and states a subset as a bitmap over those numbers. Each segment has an order of
-//! its own, so the bitmap is translated once for each segment and kept with the subset.
+//! The owner of an index numbers its items and describes a subset as a bitmap over those numbers. Each segment has its
+//! own row order, so the bitmap is translated once for each segment, and the translation is cached in the subset.
 
 use crate::bitmap::Bitmap;
 use crate::ids::SortedIds;
+use parking_lot::Mutex;
 use std::fmt::Debug;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
-/// The owner's numbers for items. An item's number never changes, and all subsets given to an index use the same ones.
+/// The owner's numbering of items. An item's number must never change, and all subsets used with one index must share
+/// the same numbering.
+///
+/// ```
+/// use docent_index::{Bitmap, ItemNumbering, ItemSubset};
+/// use std::sync::Arc;
+///
+/// #[derive(Debug)]
+/// struct NumericIds;
+///
+/// impl ItemNumbering for NumericIds {
+///     fn number(&self, id: &str) -> Option<u32> {
+///         id.parse().ok()
+///     }
+/// }
+///
+/// let subset = ItemSubset::new(Arc::new(NumericIds), Bitmap::from_positions(10, [3]));
+/// assert!(subset.contains("3") && !subset.contains("4"));
+/// ```
 pub trait ItemNumbering: Debug + Send + Sync {
-    /// `None` for an item that has no number yet.
+    /// Returns the item's number, or `None` if it has none yet.
     fn number(&self, id: &str) -> Option<u32>;
 }
 
-/// A segment, known by its numbers, and a subset's positions in it.
+/// A segment, identified by its [`RowsByNumber`], and a subset's rows in that segment.
 type SegmentBitmap = (Weak<RowsByNumber>, Arc<Bitmap>);
 
-/// Beyond every bitmap, which ignores it.
+/// A row index beyond the length of every bitmap, so setting it has no effect.
 const NO_ROW: u32 = u32::MAX;
 
-/// A segment's positions by the owner's numbers.
-#[derive(Debug, Default)]
+/// Maps the owner's item numbers to the rows of one segment.
+#[derive(Debug)]
 pub(crate) struct RowsByNumber {
-    /// [`NO_ROW`] for an item that is not in the segment.
-    positions: Vec<u32>,
-    /// Positions of items that had no number when this was made.
+    /// The row of each item number, or [`NO_ROW`] if the item is not in the segment.
+    row_indexes: Vec<u32>,
+    /// The rows of the items that had no number when this map was built.
     unnumbered: Vec<u32>,
 }
 
 impl RowsByNumber {
     fn new(ids: &SortedIds, numbering: &dyn ItemNumbering) -> RowsByNumber {
-        let RowsByNumber { mut positions, mut unnumbered } = RowsByNumber::default();
-        for position in 0..ids.len() as u32 {
-            match numbering.number(ids.get(position as usize)).map(|number| number as usize) {
+        let mut row_indexes = Vec::new();
+        let mut unnumbered = Vec::new();
+        for row_index in 0..ids.len() as u32 {
+            match numbering.number(ids.get(row_index as usize)).map(|number| number as usize) {
                 Some(number) => {
-                    positions.resize(positions.len().max(number + 1), NO_ROW);
-                    positions[number] = position;
+                    row_indexes.resize(row_indexes.len().max(number + 1), NO_ROW);
+                    row_indexes[number] = row_index;
                 }
-                None => unnumbered.push(position),
+                None => unnumbered.push(row_index),
             }
         }
-        RowsByNumber { positions, unnumbered }
+        RowsByNumber { row_indexes, unnumbered }
     }
 }
 
@@ -54,12 +74,12 @@ pub struct ItemSubset {
 }
 
 impl ItemSubset {
-    /// The items whose numbers are set in `members`.
+    /// Creates the subset of the items whose numbers are set in `members`.
     pub fn new(numbering: Arc<dyn ItemNumbering>, members: Bitmap) -> ItemSubset {
         ItemSubset { numbering, members, translations: Mutex::default() }
     }
 
-    /// The numbers of its items.
+    /// Returns the numbers of the subset's items.
     pub fn members(&self) -> &Bitmap {
         &self.members
     }
@@ -68,28 +88,35 @@ impl ItemSubset {
         self.numbering.number(id).is_some_and(|number| self.members.contains(number))
     }
 
-    /// The positions of its items in a segment.
+    /// Returns the rows of the subset's items in the segment with these ids.
     pub(crate) fn segment_rows(&self, ids: &SortedIds) -> Arc<Bitmap> {
-        let numbers = ids.rows_by_number.get_or_init(|| Arc::new(RowsByNumber::new(ids, &*self.numbering)));
-        let mut translations = self.translations.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((_, positions)) = translations.iter().find(|(of, _)| of.as_ptr() == Arc::as_ptr(numbers)) {
-            return positions.clone();
+        let rows_by_number = ids.rows_by_number.get_or_init(|| Arc::new(RowsByNumber::new(ids, &*self.numbering)));
+        let mut translations = self.translations.lock();
+        if let Some((_, rows)) =
+            translations.iter().find(|(segment, _)| segment.as_ptr() == Arc::as_ptr(rows_by_number))
+        {
+            return rows.clone();
         }
-        let positions = Arc::new(self.translate(ids, numbers));
-        translations.retain(|(of, _)| of.strong_count() > 0);
-        translations.push((Arc::downgrade(numbers), positions.clone()));
-        positions
+        let rows = Arc::new(self.translate(ids, rows_by_number));
+        translations.retain(|(segment, _)| segment.strong_count() > 0);
+        translations.push((Arc::downgrade(rows_by_number), rows.clone()));
+        rows
     }
 
-    /// Visits the members or the others, whichever are fewer: leaving out one user's own items costs next to nothing.
-    fn translate(&self, ids: &SortedIds, RowsByNumber { positions, unnumbered }: &RowsByNumber) -> Bitmap {
-        let mut members = Bitmap::all(positions.len());
+    /// Translates the subset into a segment's rows. It visits the members or the non-members, whichever are fewer, so a
+    /// subset that lacks only a few items is cheap.
+    fn translate(&self, ids: &SortedIds, rows_by_number: &RowsByNumber) -> Bitmap {
+        let RowsByNumber { row_indexes, unnumbered } = rows_by_number;
+        let mut members = Bitmap::all(row_indexes.len());
         members.intersect_with(&self.members);
         let is_sparse = members.count() <= members.len() / 2;
-        let fewer = if is_sparse { members } else { !members };
-        let late = unnumbered.iter().copied().filter(|at| self.contains(ids.get(*at as usize)) == is_sparse);
-        let found =
-            Bitmap::from_positions(ids.len(), fewer.positions().map(|number| positions[number as usize]).chain(late));
-        if is_sparse { found } else { !found }
+        let minority = if is_sparse { members } else { !members };
+
+        let numbered_rows = minority.positions().map(|number| row_indexes[number as usize]);
+        // These items may have received a number since the map was built, so they are looked up by id.
+        let unnumbered_rows =
+            unnumbered.iter().copied().filter(|row_index| self.contains(ids.get(*row_index as usize)) == is_sparse);
+        let minority_rows = Bitmap::from_positions(ids.len(), numbered_rows.chain(unnumbered_rows));
+        if is_sparse { minority_rows } else { !minority_rows }
     }
 }

@@ -1,9 +1,9 @@
-//! The best k hits: highest score first, equal scores by position ascending.
+//! Collects the best k hits: highest score first, and among equal scores the lowest row index.
 
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
 
-/// A row and its score. `Ord` is the order of answers: a smaller hit is a better one.
+/// A row and its score. Hits are ordered as in a result, so a better hit compares as smaller.
 #[derive(Clone, Copy, Debug)]
 pub struct SearchHit {
     pub row_index: u32,
@@ -34,18 +34,19 @@ impl Eq for SearchHit {}
 #[derive(Debug)]
 pub struct TopK {
     k: usize,
-    /// The worst hit on top.
+    /// A max-heap, which has the worst hit on top.
     heap: BinaryHeap<SearchHit>,
 }
 
 impl TopK {
-    /// `k` also bounds the memory: pass the smaller of what is asked and what there is.
+    /// Creates a collector and allocates space for `k` hits, so pass no more than the number of candidates.
     #[must_use]
     pub fn new(k: usize) -> Self {
         Self { k, heap: BinaryHeap::with_capacity(k) }
     }
 
-    /// A score at or below this cannot enter *from a later position*. Minus infinity while there is room, plus infinity for k = 0.
+    /// Returns the score of the k-th best hit, below which no hit can enter. It is minus infinity until there are k
+    /// hits, and plus infinity for k = 0.
     #[must_use]
     pub fn threshold(&self) -> f32 {
         if self.heap.len() < self.k {
@@ -94,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn equal_scores_are_ordered_by_position() {
+    fn equal_scores_are_ordered_by_row_index() {
         assert!(SearchHit { row_index: 1, score: 2.0 } < SearchHit { row_index: 2, score: 2.0 });
         assert!(SearchHit { row_index: 9, score: 3.0 } < SearchHit { row_index: 2, score: 2.0 });
     }

@@ -1,17 +1,19 @@
-//! Coarse copies of the rows that a much-used filter allows.
+//! A cache of quantized copies that hold only the rows that a frequently used filter allows.
 //!
-//! The k-th best of a tenth of the rows scores lower than the k-th best of all, so a scan of the whole copy ends later
-//! with a filter than without. A copy of the allowed rows alone ends about as early as an unfiltered scan.
+//! A filter lowers the k-th best score, so a scan of all quantized rows terminates later with a filter than without. A
+//! scan of only the allowed rows terminates about as early as an unfiltered one.
 
 use super::quantized_rows::QuantizedRows;
 use crate::bitmap::Bitmap;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use parking_lot::Mutex;
+use std::sync::{Arc, OnceLock, Weak};
 
-/// Subsets that are remembered.
+/// The number of subsets whose use is tracked.
 const MAX_CACHED_SUBSETS: usize = 8;
-/// A subset gets a copy if it has at most one row in this many. All copies together are at most twice the whole one.
+/// A subset gets a copy only if it has at most one row in this many. All copies together are therefore at most twice
+/// the size of the full one.
 const MIN_SELECTIVITY_RATIO: usize = 4;
-/// Searches after which a subset gets its copy; making it costs about as much as they did.
+/// A subset gets its copy after this many searches, which together cost about as much as building it.
 const MIN_USES_BEFORE_COPY: u32 = 32;
 
 #[derive(Debug)]
@@ -21,33 +23,34 @@ struct FilteredCopy {
     quantized: Arc<OnceLock<Arc<QuantizedRows>>>,
 }
 
-/// A segment's recent subsets, the least recently used first.
+/// The subsets that a segment was recently searched with, least recently used first.
 #[derive(Debug, Default)]
 pub(super) struct FilteredCopies(Mutex<Vec<FilteredCopy>>);
 
 impl FilteredCopies {
-    /// Counts a search among `subset`, and gives its copy if it has earned one.
-    pub(super) fn get(&self, whole: &QuantizedRows, subset: &Arc<Bitmap>) -> Option<Arc<QuantizedRows>> {
-        let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+    /// Records a search within `subset`, and returns the subset's copy of `all_rows` if it has been used often enough
+    /// to have one.
+    pub(super) fn get(&self, all_rows: &QuantizedRows, subset: &Arc<Bitmap>) -> Option<Arc<QuantizedRows>> {
+        let mut entries = self.0.lock();
         entries.retain(|entry| entry.subset.strong_count() > 0);
         let entry = match entries.iter().position(|entry| entry.subset.as_ptr() == Arc::as_ptr(subset)) {
-            Some(at) => entries.remove(at),
+            Some(index) => entries.remove(index),
             None if subset.count() > subset.len() / MIN_SELECTIVITY_RATIO => return None,
             None => FilteredCopy { subset: Arc::downgrade(subset), use_count: 0, quantized: Arc::default() },
         };
         if entries.len() == MAX_CACHED_SUBSETS {
             entries.remove(0);
         }
-        let (uses, cell) = (entry.use_count.saturating_add(1), entry.quantized.clone());
-        entries.push(FilteredCopy { use_count: uses, ..entry });
+        let use_count = entry.use_count.saturating_add(1);
+        let copy = entry.quantized.clone();
+        entries.push(FilteredCopy { use_count, ..entry });
         drop(entries);
-        // One search makes the copy. Others do without it meanwhile.
-        if uses == MIN_USES_BEFORE_COPY {
-            Some(cell.get_or_init(|| Arc::new(whole.filtered_copy(subset))))
-        } else {
-            cell.get()
+
+        // Exactly one search builds the copy. Concurrent searches scan all rows instead of waiting for it.
+        if use_count == MIN_USES_BEFORE_COPY {
+            copy.get_or_init(|| Arc::new(all_rows.filtered_copy(subset)));
         }
-        .cloned()
+        copy.get().cloned()
     }
 }
 
@@ -57,16 +60,16 @@ mod tests {
     use crate::{ExactSegment, SegmentQuery, VectorSegment};
 
     #[test]
-    fn a_much_used_subset_gets_a_copy_and_the_same_answers() {
+    fn a_frequently_used_subset_gets_a_copy_and_the_same_results() {
         let value = |n: u32| (n.wrapping_mul(2_654_435_761) >> 8) as f32 / 8e6 - 1.0;
         let row = |row: u32| -> Vec<f32> { (0..10).map(|d| value(row * 7 + d * d * row) * value(row)).collect() };
         let exact = ExactSegment::build(10, (0..5_000).map(row)).unwrap();
         let subset = Arc::new(Bitmap::from_positions(5_000, (0..5_000).step_by(9)));
-        let allowed = Bitmap::from_positions(5_000, subset.positions().filter(|at| at % 5 > 0));
+        let allowed = Bitmap::from_positions(5_000, subset.positions().filter(|row_index| row_index % 5 > 0));
         for query in (1..4 * MIN_USES_BEFORE_COPY).map(row) {
-            let found = exact
+            let hits = exact
                 .search_batch(&[SegmentQuery { query: &query, allowed: &allowed, shared_subset: Some(&subset) }], 7);
-            assert_eq!(found.unwrap(), [exact.search(&query, 7, &allowed).unwrap()]);
+            assert_eq!(hits.unwrap(), [exact.search(&query, 7, &allowed).unwrap()]);
         }
         let blocks = exact.filtered_copies.get(&exact.quantized, &subset).map(|copy| copy.block_count());
         assert_eq!(blocks, exact.kernel.has_bounds().then_some(9));

@@ -1,10 +1,11 @@
-//! The inner loop over the coarse copy, for the instruction set that is found at run time. Lanes are rows: no sum crosses them.
+//! The inner loop of the scan over quantized rows, selected at run time. Each SIMD lane holds one row, so no sum
+//! crosses lanes.
 
 use super::quantized_rows::{BlockCodes, BlockStats, QuantizedQuery};
 #[cfg(target_arch = "x86_64")]
 use std::arch::x86_64::*;
 
-/// Rows in a block: 64 running sums fill 8 of AVX2's 16 registers, and a block's filter is one `u64`.
+/// The number of rows in a block. Their 64 running sums fill 8 of AVX2's 16 registers, and their mask is one `u64`.
 pub(super) const LANES: usize = 64;
 
 /// A number for each of the 64 rows of a block.
@@ -13,13 +14,14 @@ pub(super) type BlockValues = [f32; LANES];
 /// An instruction set that the scan can be compiled for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ScanKernel {
+    /// Prunes rows with a quantized scan before scoring the remaining ones.
     Avx2,
-    /// No coarse copy: every allowed row is scored.
+    /// Scores every allowed row, without a quantized scan.
     Portable,
 }
 
 impl ScanKernel {
-    /// Best first.
+    /// All kernels, fastest first.
     pub const ALL: [Self; 2] = [Self::Avx2, Self::Portable];
 
     #[must_use]
@@ -30,7 +32,7 @@ impl ScanKernel {
         }
     }
 
-    /// Whether this processor (and its operating system) can run it.
+    /// Returns true if this processor and its operating system support the kernel.
     #[must_use]
     pub fn is_available(self) -> bool {
         match self {
@@ -42,14 +44,14 @@ impl ScanKernel {
         }
     }
 
-    /// Those of this processor, best first; never empty.
+    /// Returns the kernels that this processor supports, fastest first. There is always at least one.
     pub fn available() -> impl Iterator<Item = Self> {
         Self::ALL.into_iter().filter(|kernel| kernel.is_available())
     }
 }
 
-/// A kernel that was found on this processor. The field is private to this module and `new` is the only way in: that is what makes
-/// the calls below sound.
+/// A kernel that this processor is known to support. The field is private and both constructors check for support,
+/// which makes the unsafe call in [`Self::bounds`] sound.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct DetectedKernel(ScanKernel);
 
@@ -66,13 +68,16 @@ impl DetectedKernel {
         self.0
     }
 
-    /// Whether [`Self::bounds`] rules anything out: in plain loops that takes longer than scores do.
+    /// Returns true if [`Self::bounds`] can prune rows. Without SIMD, computing bounds is slower than scoring.
     pub(super) fn has_bounds(self) -> bool {
         self.0 != ScanKernel::Portable
     }
 
-    /// Writes the lower and the upper bounds of a block's 64 scores and returns which upper ones are not below `floor` (bit = lane).
-    /// `query` and `codes` have as many fours of components; `next` is what comes after them. `rows` begins with this block's.
+    /// Writes the lower and upper bounds of a block's 64 scores to `bounds`. Returns a mask with one bit for each row
+    /// whose upper bound reaches `threshold`.
+    ///
+    /// `codes` holds the block's codes and `block_stats` starts with its statistics. The data that follows them, in
+    /// `next_codes` and `block_stats`, is prefetched.
     #[cfg_attr(
         target_arch = "x86_64",
         allow(unsafe_code, reason = "calls of functions compiled for a detected instruction set")
@@ -80,15 +85,16 @@ impl DetectedKernel {
     pub(super) fn bounds(
         self,
         query: &QuantizedQuery,
-        [codes, next]: [&[BlockCodes]; 2],
-        rows: &[BlockStats],
-        floor: f32,
+        codes: &[BlockCodes],
+        next_codes: &[BlockCodes],
+        block_stats: &[BlockStats],
+        threshold: f32,
         bounds: &mut [BlockValues; 2],
     ) -> u64 {
         match self.0 {
-            // SAFETY: `bounds_avx2` needs AVX2 and nothing else; `is_available` saw it on this processor.
+            // SAFETY: `bounds_avx2` requires only AVX2, and a `DetectedKernel` holds `Avx2` only if it was detected.
             #[cfg(target_arch = "x86_64")]
-            ScanKernel::Avx2 => unsafe { bounds_avx2(query, [codes, next], rows, floor, bounds) },
+            ScanKernel::Avx2 => unsafe { bounds_avx2(query, codes, next_codes, block_stats, threshold, bounds) },
             _ => {
                 *bounds = [[f32::NEG_INFINITY; LANES], [f32::INFINITY; LANES]];
                 u64::MAX
@@ -97,7 +103,7 @@ impl DetectedKernel {
     }
 }
 
-/// Below this, bounds tell nothing: products of 32 bits may be 0.
+/// A margin of 2^-100 that is added to every bound, because smaller `f32` products may underflow to 0.
 pub(super) const BOUND_EPSILON: f32 = f32::from_bits(27 << 23);
 
 #[cfg(target_arch = "x86_64")]
@@ -106,64 +112,76 @@ pub(super) const BOUND_EPSILON: f32 = f32::from_bits(27 << 23);
 #[allow(clippy::needless_range_loop, reason = "the index is a register number and an offset as well")]
 fn bounds_avx2(
     query: &QuantizedQuery,
-    [codes, next]: [&[BlockCodes]; 2],
-    rows: &[BlockStats],
-    floor: f32,
+    codes: &[BlockCodes],
+    next_codes: &[BlockCodes],
+    block_stats: &[BlockStats],
+    threshold: f32,
     bounds: &mut [BlockValues; 2],
 ) -> u64 {
     const WIDTH: usize = 8;
     const REGISTERS: usize = LANES / WIDTH;
-    /// Bytes that come from memory together.
-    const LINE: usize = 64;
-    if let Some(next) = rows.get(1) {
-        for offset in (0..size_of::<BlockStats>()).step_by(LINE) {
-            _mm_prefetch::<_MM_HINT_T0>(std::ptr::from_ref(next).cast::<i8>().wrapping_add(offset));
+    const CACHE_LINE_BYTES: usize = 64;
+
+    if let Some(next_stats) = block_stats.get(1) {
+        for offset in (0..size_of::<BlockStats>()).step_by(CACHE_LINE_BYTES) {
+            _mm_prefetch::<_MM_HINT_T0>(std::ptr::from_ref(next_stats).cast::<i8>().wrapping_add(offset));
         }
     }
-    let rows = &rows[0];
-    let fours = codes.len().min(query.codes.len());
-    let (asked, codes) = (&query.codes[..fours], &codes[..fours]);
+    let stats = &block_stats[0];
+
+    // Compute the integer dot products, one group of four components at a time.
+    let group_count = codes.len().min(query.codes.len());
+    let query_codes = &query.codes[..group_count];
+    let codes = &codes[..group_count];
     let ones = _mm256_set1_epi16(1);
     let mut sums = [_mm256_set1_epi32(query.zero_point_correction); REGISTERS];
-    for at in 0..fours {
-        let asked = _mm256_set1_epi32(asked[at]);
-        // A processor fetches ahead within a page alone, and a block of 64 components is one.
-        if let Some(next) = next.get(at) {
-            for line in next.chunks(LINE / size_of::<[u8; 4]>()) {
-                _mm_prefetch::<_MM_HINT_T0>(line.as_ptr().cast());
+    for group in 0..group_count {
+        let query_group = _mm256_set1_epi32(query_codes[group]);
+        // The hardware prefetcher stops at page boundaries, and a block of 64 components is exactly one page.
+        if let Some(next_group) = next_codes.get(group) {
+            for cache_line in next_group.chunks(CACHE_LINE_BYTES / size_of::<[u8; 4]>()) {
+                _mm_prefetch::<_MM_HINT_T0>(cache_line.as_ptr().cast());
             }
         }
         for register in 0..REGISTERS {
-            // SAFETY: reads the codes of 8 rows from row `8 register` on, 32 bytes that end within the 64 rows. The load is an unaligned one.
-            let codes = unsafe { _mm256_loadu_si256(codes[at].as_ptr().add(register * WIDTH).cast()) };
-            let pairs = _mm256_madd_epi16(_mm256_maddubs_epi16(codes, asked), ones);
-            sums[register] = _mm256_add_epi32(sums[register], pairs);
+            // SAFETY: The unaligned load reads the 32 bytes of the 8 rows from `register * WIDTH` on, which lie within
+            // the array's 64 rows.
+            let row_codes = unsafe { _mm256_loadu_si256(codes[group].as_ptr().add(register * WIDTH).cast()) };
+            let products = _mm256_madd_epi16(_mm256_maddubs_epi16(row_codes, query_group), ones);
+            sums[register] = _mm256_add_epi32(sums[register], products);
         }
     }
-    let (step, norm, error) = (_mm256_set1_ps(query.step), _mm256_set1_ps(query.norm), _mm256_set1_ps(query.error));
-    let (least, floor) = (_mm256_set1_ps(BOUND_EPSILON), _mm256_set1_ps(floor));
-    let mut near = 0;
+
+    // Turn each dot product into an estimate of the score and a margin around it.
+    let query_step = _mm256_set1_ps(query.step);
+    let query_norm = _mm256_set1_ps(query.norm);
+    let query_error = _mm256_set1_ps(query.error);
+    let epsilon = _mm256_set1_ps(BOUND_EPSILON);
+    let threshold = _mm256_set1_ps(threshold);
+    let mut candidate_mask = 0;
     for register in 0..REGISTERS {
         let lane = register * WIDTH;
-        // SAFETY: each reads 8 floats from `lane` on, within the 64 of its array. The loads are unaligned ones.
+        // SAFETY: Each unaligned load reads 8 floats from `lane` on, which lie within its array of 64.
         let (steps, errors, norms) = unsafe {
             (
-                _mm256_loadu_ps(rows.step.as_ptr().add(lane)),
-                _mm256_loadu_ps(rows.error.as_ptr().add(lane)),
-                _mm256_loadu_ps(rows.norm.as_ptr().add(lane)),
+                _mm256_loadu_ps(stats.step.as_ptr().add(lane)),
+                _mm256_loadu_ps(stats.error.as_ptr().add(lane)),
+                _mm256_loadu_ps(stats.norm.as_ptr().add(lane)),
             )
         };
-        let about = _mm256_mul_ps(_mm256_cvtepi32_ps(sums[register]), _mm256_mul_ps(step, steps));
-        let off = _mm256_add_ps(_mm256_mul_ps(norm, errors), _mm256_mul_ps(error, norms));
-        let off = _mm256_add_ps(off, least);
-        let (lower, upper) = (_mm256_sub_ps(about, off), _mm256_add_ps(about, off));
-        // SAFETY: each writes 8 floats from `lane` on, within the 64 of its array. The stores are unaligned ones.
+        let estimate = _mm256_mul_ps(_mm256_cvtepi32_ps(sums[register]), _mm256_mul_ps(query_step, steps));
+        let margin = _mm256_add_ps(_mm256_mul_ps(query_norm, errors), _mm256_mul_ps(query_error, norms));
+        let margin = _mm256_add_ps(margin, epsilon);
+        let lower = _mm256_sub_ps(estimate, margin);
+        let upper = _mm256_add_ps(estimate, margin);
+        // SAFETY: Each unaligned store writes 8 floats from `lane` on, which lie within its array of 64.
         unsafe {
             _mm256_storeu_ps(bounds[0].as_mut_ptr().add(lane), lower);
             _mm256_storeu_ps(bounds[1].as_mut_ptr().add(lane), upper);
         }
-        // The sign bits of the lanes' comparison; 8 of them, so the cast adds zeros.
-        near |= u64::from(_mm256_movemask_ps(_mm256_cmp_ps::<_CMP_GE_OQ>(upper, floor)) as u8) << lane;
+        // The mask has one bit for each of the 8 lanes, so the cast to `u8` loses nothing.
+        let register_mask = _mm256_movemask_ps(_mm256_cmp_ps::<_CMP_GE_OQ>(upper, threshold)) as u8;
+        candidate_mask |= u64::from(register_mask) << lane;
     }
-    near
+    candidate_mask
 }

@@ -1,7 +1,7 @@
-//! The exact engine: a coarse copy ([`sketch`]) rules most rows out, and the rest are scored.
+//! The exact search engine: a scan of a quantized copy prunes most rows, and the remaining ones are scored exactly.
 //!
-//! Rows lie one after the other. The few that are scored, or read for a history, are scattered: each takes 4 cache lines at 64 components, where blocks
-//! of 64 rows side by side took 64.
+//! The `f32` rows are stored row-major, because the few rows that are scored or read for a history are scattered. At 64
+//! components a row then spans 4 cache lines, whereas a column-major block would spread it over 64.
 
 mod filtered_copies;
 mod kernel;
@@ -10,7 +10,8 @@ mod quantized_rows;
 use filtered_copies::FilteredCopies;
 use kernel::DetectedKernel;
 pub use kernel::ScanKernel;
-use quantized_rows::{QuantizedRows, ScanCandidates};
+use quantized_rows::{QuantizedQuery, QuantizedRows, ScanCandidates};
+use std::sync::Arc;
 
 use crate::bitmap::Bitmap;
 use crate::error::IndexError;
@@ -18,28 +19,48 @@ use crate::score::{check_dim, check_vector, dot};
 use crate::segment::{MAX_SEGMENT_ROWS, SegmentQuery, VectorSegment, check_search};
 use crate::top_k::{SearchHit, TopK};
 
-/// Rows that are scored side by side: each sum waits for its own last addition, and memory serves several rows at a time.
+/// The number of rows that are scored together. This hides the latency of each row's dependent additions and of its
+/// memory loads.
 const ROWS_PER_GROUP: usize = 8;
 
 /// If fewer than one row in this many is allowed, the allowed rows are scored directly. That is cheaper than scanning
-/// the quantised copy of every row.
+/// the quantized copy of every row.
 const SPARSE_FILTER_RATIO: usize = 32;
 
-/// All rows: 4 bytes a component, and a fifth one for the coarse copy.
+/// A segment that returns the true top k. It needs five bytes per component: four for the row and one for its quantized
+/// copy.
 #[derive(Debug)]
 pub struct ExactSegment {
     dim: usize,
     len: usize,
-    /// `dim` for each row.
+    /// The rows, `dim` values each.
     components: Vec<f32>,
-    /// Empty where no kernel reads it.
+    /// The quantized copy. It is empty if the kernel does not use it.
     quantized: Box<QuantizedRows>,
     filtered_copies: Box<FilteredCopies>,
     kernel: DetectedKernel,
 }
 
+/// The state of one query's scan over quantized rows.
+struct QuantizedScan {
+    /// A copy of only the rows in the query's shared subset, which is scanned instead of all rows.
+    filtered_copy: Option<Arc<QuantizedRows>>,
+    query: QuantizedQuery,
+    candidates: ScanCandidates,
+}
+
+/// One query of a batch while it is being searched.
+struct PendingSearch<'a> {
+    query: SegmentQuery<'a>,
+    /// The smaller of k and the number of allowed rows.
+    hit_count: usize,
+    /// `None` if all allowed rows are scored directly.
+    scan: Option<QuantizedScan>,
+}
+
 impl ExactSegment {
-    /// Takes rows at positions 0, 1, ... Refuses a row of another length than `dim` or with a bad component (see [`check_vector`]).
+    /// Builds a segment whose row indexes follow the order of `rows`. Fails if the dimension or a row is invalid (see
+    /// [`check_vector`]).
     pub fn build<R: AsRef<[f32]>>(dim: usize, rows: impl IntoIterator<Item = R>) -> Result<Self, IndexError> {
         check_dim(dim)?;
         let rows = rows.into_iter();
@@ -61,7 +82,7 @@ impl ExactSegment {
         Ok(exact)
     }
 
-    /// The same rows, scanned by a kernel of choice (tests and benchmarks; [`ExactSegment::build`] takes the best).
+    /// Replaces the kernel, for tests and benchmarks. [`ExactSegment::build`] chooses the fastest one.
     pub fn with_kernel(mut self, kernel: ScanKernel) -> Result<Self, IndexError> {
         self.kernel = DetectedKernel::new(kernel).ok_or(IndexError::KernelMissing { kernel: kernel.name() })?;
         Ok(self)
@@ -72,9 +93,9 @@ impl ExactSegment {
         self.kernel.kernel()
     }
 
-    /// The score of one row, which exists.
-    pub(crate) fn score(&self, query: &[f32], position: u32) -> f32 {
-        dot(query, self.row_slice(position))
+    /// Returns the score of one row. Panics if the row does not exist.
+    pub(crate) fn score(&self, query: &[f32], row_index: u32) -> f32 {
+        dot(query, self.row_slice(row_index))
     }
 
     fn push(&mut self, row: &[f32]) -> Result<(), IndexError> {
@@ -87,23 +108,25 @@ impl ExactSegment {
         Ok(())
     }
 
-    fn row_slice(&self, position: u32) -> &[f32] {
-        &self.components[position as usize * self.dim..][..self.dim]
+    fn row_slice(&self, row_index: u32) -> &[f32] {
+        &self.components[row_index as usize * self.dim..][..self.dim]
     }
 
-    /// The best `k` of some rows.
-    fn top_k(&self, query: &[f32], k: usize, positions: &[u32]) -> Vec<SearchHit> {
+    /// Scores the given rows exactly and returns the best `k`.
+    fn top_k(&self, query: &[f32], k: usize, row_indexes: &[u32]) -> Vec<SearchHit> {
         let mut top = TopK::new(k);
-        for group in positions.chunks(ROWS_PER_GROUP) {
-            // The last group is filled up with its last row.
-            let scores = dot_group(query, std::array::from_fn(|at| self.row_slice(group[at.min(group.len() - 1)])));
-            group.iter().zip(scores).for_each(|(&position, score)| top.offer(SearchHit { row_index: position, score }));
+        for group in row_indexes.chunks(ROWS_PER_GROUP) {
+            // An incomplete last group is padded with its last row.
+            let scores = dot_group(query, std::array::from_fn(|slot| self.row_slice(group[slot.min(group.len() - 1)])));
+            for (&row_index, score) in group.iter().zip(scores) {
+                top.offer(SearchHit { row_index, score });
+            }
         }
         top.into_hits()
     }
 }
 
-/// [`dot`] with each of several rows.
+/// Returns the [`dot`] product of the query with each of the rows.
 #[allow(clippy::needless_range_loop, reason = "zip is not always inlined across codegen units without LTO")]
 fn dot_group(query: &[f32], rows: [&[f32]; ROWS_PER_GROUP]) -> [f32; ROWS_PER_GROUP] {
     let mut sums = [0.0; ROWS_PER_GROUP];
@@ -132,11 +155,11 @@ impl VectorSegment for ExactSegment {
         self.dim
     }
 
-    fn row(&self, position: u32, out: &mut [f32]) -> bool {
-        if position as usize >= self.len || out.len() != self.dim {
+    fn row(&self, row_index: u32, out: &mut [f32]) -> bool {
+        if row_index as usize >= self.len || out.len() != self.dim {
             return false;
         }
-        out.copy_from_slice(self.row_slice(position));
+        out.copy_from_slice(self.row_slice(row_index));
         true
     }
 
@@ -144,42 +167,45 @@ impl VectorSegment for ExactSegment {
         Ok(self.search_batch(&[SegmentQuery { query, allowed, shared_subset: None }], k)?.swap_remove(0))
     }
 
-    /// Block by block over all queries: a block (5 KiB at 64 components) comes from memory once for the whole batch.
-    fn search_batch(&self, probes: &[SegmentQuery<'_>], k: usize) -> Result<Vec<Vec<SearchHit>>, IndexError> {
-        let mut asked = Vec::with_capacity(probes.len());
-        for probe in probes {
-            check_search(self, probe.query, probe.allowed)?;
-            let count = probe.allowed.count();
-            let is_worth = self.kernel.has_bounds() && count > k && count >= self.len / SPARSE_FILTER_RATIO;
-            let narrowed = || probe.shared_subset.and_then(|subset| self.filtered_copies.get(&self.quantized, subset));
-            let query =
-                is_worth.then(|| (narrowed(), self.quantized.quantize_query(probe.query), ScanCandidates::new(k)));
-            asked.push((probe, k.min(count), query));
-        }
-        for block in 0..self.quantized.block_count() {
-            let coarse = asked.iter_mut().filter_map(|(probe, _, query)| Some((*probe, query.as_mut()?)));
-            let scans = coarse.map(|(probe, (narrowed, query, candidates))| {
-                narrowed.as_deref().unwrap_or(&self.quantized).scan_block(
-                    self.kernel,
-                    block,
-                    query,
-                    probe.allowed,
-                    candidates,
-                )
+    /// Scans each block for all queries before moving on, so that a block (5 KiB at 64 components) is loaded from
+    /// memory once per batch.
+    fn search_batch(&self, queries: &[SegmentQuery<'_>], k: usize) -> Result<Vec<Vec<SearchHit>>, IndexError> {
+        let mut searches = Vec::with_capacity(queries.len());
+        for &query in queries {
+            check_search(self, query.query, query.allowed)?;
+            let allowed_count = query.allowed.count();
+            let should_scan =
+                self.kernel.has_bounds() && allowed_count > k && allowed_count >= self.len / SPARSE_FILTER_RATIO;
+            let scan = should_scan.then(|| QuantizedScan {
+                filtered_copy: query.shared_subset.and_then(|subset| self.filtered_copies.get(&self.quantized, subset)),
+                query: self.quantized.quantize_query(query.query),
+                candidates: ScanCandidates::new(k),
             });
-            // A fold asks every query, while `any` would end at the first that goes on.
-            if !scans.fold(false, |any, is_open| any | is_open) {
+            searches.push(PendingSearch { query, hit_count: k.min(allowed_count), scan });
+        }
+
+        for block in 0..self.quantized.block_count() {
+            let mut has_unfinished_scan = false;
+            for search in &mut searches {
+                let Some(scan) = &mut search.scan else { continue };
+                let rows = scan.filtered_copy.as_deref().unwrap_or(&self.quantized);
+                has_unfinished_scan |=
+                    rows.scan_block(self.kernel, block, &scan.query, search.query.allowed, &mut scan.candidates);
+            }
+            if !has_unfinished_scan {
                 break;
             }
         }
-        let best = asked.into_iter().map(|(probe, k, query)| {
-            let left: Vec<u32> = match query {
-                Some((.., candidates)) => candidates.into_row_indexes().collect(),
-                None => probe.allowed.positions().collect(),
+
+        let mut results = Vec::with_capacity(searches.len());
+        for search in searches {
+            let candidate_rows: Vec<u32> = match search.scan {
+                Some(scan) => scan.candidates.into_row_indexes().collect(),
+                None => search.query.allowed.positions().collect(),
             };
-            self.top_k(probe.query, k, &left)
-        });
-        Ok(best.collect())
+            results.push(self.top_k(search.query.query, search.hit_count, &candidate_rows));
+        }
+        Ok(results)
     }
 
     fn memory_bytes(&self) -> u64 {
@@ -201,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn a_kernel_that_the_processor_lacks_is_refused() {
+    fn an_unsupported_kernel_is_rejected() {
         for kernel in ScanKernel::ALL.into_iter().filter(|kernel| !kernel.is_available()) {
             let exact = ExactSegment::build(1, [[1.0f32]]).expect("a valid row");
             assert!(matches!(exact.with_kernel(kernel), Err(IndexError::KernelMissing { .. })), "{kernel:?}");
@@ -209,7 +235,8 @@ mod tests {
         assert!(ScanKernel::Portable.is_available());
     }
 
-    /// Magnitudes from subnormal to huge, so that a different order or a fused multiply-add would show in the bits.
+    /// Generates magnitudes from subnormal to huge, so that a different order or a fused multiply-add would change the
+    /// bits.
     fn component() -> impl Strategy<Value = f32> {
         prop_oneof![4 => -2.0f32..2.0, 1 => -1e15f32..1e15, 1 => -1e-38f32..1e-38, 1 => Just(0.0), 1 => Just(-0.0)]
     }
@@ -225,8 +252,8 @@ mod tests {
             for kernel in ScanKernel::available() {
                 let exact = ExactSegment::build(dim, &rows).and_then(|exact| exact.with_kernel(kernel)).expect("valid rows");
                 let all = Bitmap::all(len);
-                let probes: Vec<_> = queries.iter().map(|query| SegmentQuery { query, allowed: &all, shared_subset: None }).collect();
-                for (query, hits) in queries.iter().zip(exact.search_batch(&probes, len).expect("valid queries")) {
+                let batch: Vec<_> = queries.iter().map(|query| SegmentQuery { query, allowed: &all, shared_subset: None }).collect();
+                for (query, hits) in queries.iter().zip(exact.search_batch(&batch, len).expect("valid queries")) {
                     prop_assert_eq!(hits.len(), len);
                     for hit in hits {
                         let expected = dot(query, rows[hit.row_index as usize]);
@@ -241,21 +268,22 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(256))]
 
-        /// One component may be large in every row, as a bias is; rows may be of nearly equal scores, or hardly numbers.
+        /// The cases include a component that is large in every row (like a bias), nearly equal scores, and subnormal
+        /// values.
         #[test]
-        fn the_best_few_are_those_of_a_scan_of_all(
+        fn the_top_k_equals_that_of_brute_force(
             dim in 1usize..=70, flat in prop::collection::vec(component(), 70 * 5), len in 1usize..400, k in 1usize..12,
-            bias in prop_oneof![Just(0.0f32), Just(1e4)], alike in any::<bool>(), size in prop_oneof![Just(1.0f32), Just(1e-30), Just(1e-38)],
+            bias in prop_oneof![Just(0.0f32), Just(1e4)], are_similar in any::<bool>(), size in prop_oneof![Just(1.0f32), Just(1e-30), Just(1e-38)],
         ) {
             let noise = |row: usize, d: usize| ((row * 31 + d * 17) % 97) as f32 / 97.0 - 0.5;
             let row = |row: usize| -> Vec<f32> {
-                let value = |d: usize| if alike { flat[d] + noise(row, d) * 1e-6 } else { flat[(row * 13 + d) % flat.len()] * noise(row, d) };
+                let value = |d: usize| if are_similar { flat[d] + noise(row, d) * 1e-6 } else { flat[(row * 13 + d) % flat.len()] * noise(row, d) };
                 (0..dim).map(|d| if d + 1 == dim { bias + value(d) } else { value(d) } * size).collect()
             };
             let rows: Vec<Vec<f32>> = (0..len).map(row).collect();
             let query = &flat[flat.len() - dim..];
             let mut best: Vec<SearchHit> =
-                (0..).zip(&rows).map(|(position, row)| SearchHit { row_index: position, score: dot(query, row) }).collect();
+                (0..).zip(&rows).map(|(row_index, row)| SearchHit { row_index, score: dot(query, row) }).collect();
             best.sort();
             best.truncate(k);
             for kernel in ScanKernel::available() {

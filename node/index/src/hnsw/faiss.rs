@@ -1,9 +1,9 @@
 //! A small safe wrapper of faiss 1.12, through `shim.cpp`: build an HNSW graph, search it with a filter.
 //!
-//! Own, because the `faiss` crate leaks its selectors, keeps a bitmap's pointer without its lifetime, and demands `&mut` to search.
-//! faiss checks little (`FAISS_ASSERT` ends the process), so everything is validated before a call. A C++ exception comes back as a
-//! return code and becomes [`IndexError::Faiss`].
-#![allow(unsafe_code, reason = "this module is the only caller of faiss; each block has its proof")]
+//! The `faiss` crate is not used because it leaks its selectors, keeps a pointer to a bitmap without its lifetime, and
+//! needs `&mut` to search. faiss itself validates little, and its assertions abort the process, so all arguments are
+//! checked before a call. A C++ exception is returned as [`IndexError::Faiss`].
+#![allow(unsafe_code, reason = "this module is the only caller of faiss, and each block has a SAFETY comment")]
 
 use std::ffi::{CStr, c_int, c_void};
 use std::ptr::{self, NonNull};
@@ -41,7 +41,7 @@ unsafe extern "C" {
     fn docent_hnsw_free(graph: *mut c_void);
 }
 
-/// The NUL-terminated text of an exception. Mirrors `ExceptionMessage` in `shim.cpp`.
+/// The NUL-terminated text of an exception. It must match `Message` in `shim.cpp`.
 #[repr(C)]
 struct ExceptionMessage([u8; 512]);
 
@@ -71,16 +71,17 @@ unsafe impl Send for FaissGraph {}
 unsafe impl Sync for FaissGraph {}
 
 impl FaissGraph {
-    /// `rows` is row-major with `dim` components each, at least one row.
+    /// Builds the graph from `rows`, which holds `dim` values for each of at least one row.
     pub(super) fn build(settings: &HnswSettings, dim: usize, rows: &[f32]) -> Result<Self, IndexError> {
         settings.validate()?;
         let len = rows.len() / dim.max(1);
         let (Ok(dim_c), 1..=MAX_SEGMENT_ROWS) = (c_int::try_from(dim), len) else {
             return Err(IndexError::TooManyRows { rows: len, id_bytes: 0 });
         };
-        // The check above bounds them far below `c_int::MAX`.
-        let [m, ef_construction, ef_search] =
-            [settings.m as c_int, settings.ef_construction as c_int, settings.ef_search as c_int];
+        // `validate` has bounded these settings far below `c_int::MAX`.
+        let m = settings.m as c_int;
+        let ef_construction = settings.ef_construction as c_int;
+        let ef_search = settings.ef_search as c_int;
         let mut message = ExceptionMessage::EMPTY;
         // SAFETY: `rows` holds at least `len * dim` floats, which the shim copies; it keeps no pointer. `len` fits faiss's i32 node ids.
         let index =
@@ -89,8 +90,9 @@ impl FaissGraph {
         Ok(Self { index, dim, len })
     }
 
-    /// Up to `count` (1..=len) allowed positions that score high, in no promised order. `query` has `dim` components and `allowed` covers
-    /// all rows; anything else finds nothing.
+    /// Returns up to `count` allowed rows with high scores, in no particular order.
+    ///
+    /// The result is empty unless `count` is in `1..=len`, `query` has `dim` components and `allowed` covers all rows.
     pub(super) fn search(&self, query: &[f32], count: usize, allowed: &Bitmap) -> Result<Vec<u32>, IndexError> {
         if query.len() != self.dim || allowed.len() != self.len || !(1..=self.len).contains(&count) {
             return Ok(Vec::new());
@@ -101,7 +103,7 @@ impl FaissGraph {
         let mut message = ExceptionMessage::EMPTY;
         // SAFETY: the index is live for `&self`. The shim reads `dim` floats of `query` (checked above) and, unless `filter` is null, at
         // most the bytes of `words`. It writes `count` labels, which the buffer holds, and keeps no pointer.
-        let is_done = unsafe {
+        let has_succeeded = unsafe {
             docent_hnsw_search(
                 self.index.as_ptr(),
                 query.as_ptr(),
@@ -112,12 +114,13 @@ impl FaissGraph {
                 &mut message,
             )
         };
-        if !is_done {
+        if !has_succeeded {
             return Err(message.to_error("search"));
         }
-        // Missing results are padded with -1. The filter is applied once more: a forbidden row must not depend on foreign code.
-        let found = labels.into_iter().filter_map(|label| u32::try_from(label).ok());
-        Ok(found.filter(|&position| allowed.contains(position)).collect())
+        // faiss pads missing results with -1. The filter is applied again, so that a bug in faiss cannot return an
+        // excluded item.
+        let row_indexes = labels.into_iter().filter_map(|label| u32::try_from(label).ok());
+        Ok(row_indexes.filter(|&row_index| allowed.contains(row_index)).collect())
     }
 }
 
@@ -132,7 +135,7 @@ impl Drop for FaissGraph {
 mod tests {
     use super::*;
 
-    /// The rows 0, 1, ..., 99 of one component.
+    /// Builds a graph of the one-dimensional rows 0, 1, ..., 99.
     fn line() -> FaissGraph {
         let rows: Vec<f32> = (0..100u8).map(f32::from).collect();
         FaissGraph::build(&HnswSettings::default(), 1, &rows).unwrap()
@@ -141,14 +144,15 @@ mod tests {
     #[test]
     fn an_exception_comes_back_as_an_error() {
         let (graph, mut message) = (line(), ExceptionMessage::EMPTY);
-        // SAFETY: as in `search`, but for no labels, which faiss refuses by throwing.
+        // SAFETY: The graph is live and the query has one float. With a count of 0, faiss throws before it writes a
+        // label.
         let is_done =
             unsafe { docent_hnsw_search(graph.index.as_ptr(), &1.0, ptr::null(), 0, &mut 0, 0, &mut message) };
         assert!(!is_done);
         assert!(message.to_error("search").to_string().contains("k > 0"));
     }
 
-    /// The exact engine fills short answers, so no test of `Hnsw` would notice a filter that faiss ignores.
+    /// The exact engine replaces short results, so no test of `HnswSegment` would notice if faiss ignored the filter.
     #[test]
     fn the_filter_applies_during_the_search() {
         let allowed = Bitmap::from_positions(100, (0..100).step_by(3));

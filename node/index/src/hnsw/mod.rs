@@ -1,12 +1,12 @@
-//! The approximate engine: a faiss HNSW graph proposes candidates, our own rows score them.
+//! The approximate search engine: a faiss HNSW graph proposes candidates, which are then scored exactly.
 //!
-//! For shards above about a million rows or tight latency: 0.7 ms at 1 M x 64 where the exact scan takes 12.5 ms
-//! (study/vector-search.md). What keeps it honest:
-//! - scores are recomputed by the documented [`dot`](crate::score::dot), so a hit's score never depends on the engine;
-//! - a built index that misses its recall floor on sample queries is refused;
-//! - where HNSW is known to be weak (few rows allowed, large k) or comes back short, the exact engine answers.
+//! It is meant for shards with about a million rows or more, or for tight latency limits. At a million rows of 64
+//! components it takes 0.7 ms, where a full scan of the `f32` rows took 12.5 ms. Three safeguards apply:
+//! - Scores are recomputed with [`dot`](crate::score::dot), so a hit's score never depends on the engine.
+//! - A graph that misses its recall floor on sample queries is rejected.
+//! - The exact engine takes over where HNSW is weak (few allowed rows, large k) or returns too few hits.
 //!
-//! The rows are held twice, by [`ExactSegment`] and by faiss.
+//! The rows are stored twice, in the [`ExactSegment`] and in faiss.
 
 mod faiss;
 
@@ -18,33 +18,36 @@ use crate::segment::{VectorSegment, check_search};
 use crate::settings::HnswSettings;
 use crate::top_k::{SearchHit, TopK};
 
-/// k of the recall self-test.
+/// The k of the recall self-test.
 const RECALL_K: usize = 10;
 
-/// Candidates asked of faiss beyond k: it adds in another order than we do, so near-ties at the k-th place may swap.
+/// How many candidates beyond k are requested. faiss sums in a different order, so near-ties at rank k may swap.
 const SPARE_CANDIDATES: usize = 8;
 
-/// A faiss HNSW index (inner product) over the rows of an [`ExactSegment`], which stays beside it.
+/// A faiss HNSW index for inner products over the rows of an [`ExactSegment`].
 #[derive(Debug)]
 pub struct HnswSegment {
     exact: ExactSegment,
-    /// `None` without rows: faiss is not asked about nothing.
+    /// `None` if the segment has no rows.
     graph: Option<faiss::FaissGraph>,
     settings: HnswSettings,
     recall: f64,
 }
 
 impl HnswSegment {
-    /// Links the rows into a graph, single-threaded (the same rows give the same graph; about 0.2 ms of CPU a row), and measures
-    /// recall@10 on sample queries. Refuses settings out of range and, with [`IndexError::RecallBelowFloor`], a graph that is not good enough;
-    /// the rows come back with the refusal.
+    /// Builds the graph and measures its recall@10 on sample queries. The build is single-threaded, so the same rows
+    /// give the same graph, and takes about 0.2 ms per row.
+    ///
+    /// # Errors
+    /// Fails if a setting is out of range, or with [`IndexError::RecallBelowFloor`]. The exact segment is returned with
+    /// the error, so that the caller can fall back to it.
     pub fn build(settings: &HnswSettings, exact: ExactSegment) -> Result<Self, (ExactSegment, IndexError)> {
         let graph = match build_graph(settings, &exact) {
             Ok(graph) => graph,
-            Err(refusal) => return Err((exact, refusal)),
+            Err(error) => return Err((exact, error)),
         };
         let mut hnsw = Self { exact, graph, settings: settings.clone(), recall: 1.0 };
-        let refusal = match hnsw.measure_recall() {
+        let error = match hnsw.measure_recall() {
             Ok(measured) if measured >= settings.recall_floor => {
                 hnsw.recall = measured;
                 return Ok(hnsw);
@@ -52,44 +55,47 @@ impl HnswSegment {
             Ok(measured) => IndexError::RecallBelowFloor { measured, floor: settings.recall_floor },
             Err(error) => error,
         };
-        Err((hnsw.exact, refusal))
+        Err((hnsw.exact, error))
     }
 
-    /// Mean recall@10 of the self-test, 0..=1.
+    /// Returns the recall@10 that the self-test measured, from 0 to 1.
     #[must_use]
     pub fn recall(&self) -> f64 {
         self.recall
     }
 
-    /// The share of true top-10 places that the graph fills, ties counting as filled: a hit is right if it scores at least what the
-    /// true tenth does.
+    /// Measures the graph's recall@10. To allow for ties, a hit counts as correct if it scores at least as high as the
+    /// true tenth hit.
     fn measure_recall(&self) -> Result<f64, IndexError> {
         let allowed = Bitmap::all(self.len());
-        let (mut right, mut places) = (0usize, 0usize);
+        let mut correct_count = 0usize;
+        let mut expected_count = 0usize;
         for query in history_queries(&self.exact, self.settings.recall_probes as usize) {
-            let truth = self.exact.search(&query, RECALL_K, &allowed)?;
-            let Some(worst) = truth.last() else { continue };
+            let exact_hits = self.exact.search(&query, RECALL_K, &allowed)?;
+            let Some(worst) = exact_hits.last() else { continue };
             let found = self.search_graph(&query, RECALL_K, &allowed)?;
-            right += found.iter().filter(|hit| hit.score >= worst.score).count();
-            places += truth.len();
+            correct_count += found.iter().filter(|hit| hit.score >= worst.score).count();
+            expected_count += exact_hits.len();
         }
-        Ok(if places == 0 { 1.0 } else { right as f64 / places as f64 })
+        Ok(if expected_count == 0 { 1.0 } else { correct_count as f64 / expected_count as f64 })
     }
 
-    /// Up to k hits from the graph alone.
+    /// Returns up to `k` hits from the graph, without falling back to the exact engine.
     fn search_graph(&self, query: &[f32], k: usize, allowed: &Bitmap) -> Result<Vec<SearchHit>, IndexError> {
         let Some(graph) = &self.graph else { return Ok(Vec::new()) };
         let candidates = (k + SPARE_CANDIDATES).min(self.len());
         let mut top = TopK::new(k.min(candidates));
-        for position in graph.search(query, candidates, allowed)? {
-            top.offer(SearchHit { row_index: position, score: self.exact.score(query, position) });
+        for row_index in graph.search(query, candidates, allowed)? {
+            top.offer(SearchHit { row_index, score: self.exact.score(query, row_index) });
         }
         Ok(top.into_hits())
     }
 
     fn should_use_graph(&self, k: usize, allowed_count: usize) -> bool {
-        let share_min = u64::from(self.settings.allowed_percent_min) * self.len() as u64;
-        (1..=self.settings.k_max).contains(&k) && k < allowed_count && allowed_count as u64 * 100 >= share_min
+        let min_allowed_times_100 = u64::from(self.settings.allowed_percent_min) * self.len() as u64;
+        (1..=self.settings.k_max).contains(&k)
+            && k < allowed_count
+            && allowed_count as u64 * 100 >= min_allowed_times_100
     }
 }
 
@@ -98,10 +104,11 @@ fn build_graph(settings: &HnswSettings, exact: &ExactSegment) -> Result<Option<f
     if exact.is_empty() {
         return Ok(None);
     }
-    // One call with all rows: faiss inserts them from the highest level down, and each further call would lock all rows anew.
+    // All rows are added in one call, because faiss inserts them from the highest level down and each call has a setup
+    // cost for all rows.
     let mut rows = vec![0.0f32; exact.len() * exact.dim()];
-    for (position, row) in rows.chunks_exact_mut(exact.dim()).enumerate() {
-        exact.row(position as u32, row);
+    for (row_index, row) in rows.chunks_exact_mut(exact.dim()).enumerate() {
+        exact.row(row_index as u32, row);
     }
     faiss::FaissGraph::build(settings, exact.dim(), &rows).map(Some)
 }
@@ -123,8 +130,8 @@ impl VectorSegment for HnswSegment {
         self.exact.dim()
     }
 
-    fn row(&self, position: u32, out: &mut [f32]) -> bool {
-        self.exact.row(position, out)
+    fn row(&self, row_index: u32, out: &mut [f32]) -> bool {
+        self.exact.row(row_index, out)
     }
 
     fn search(&self, query: &[f32], k: usize, allowed: &Bitmap) -> Result<Vec<SearchHit>, IndexError> {
@@ -139,7 +146,7 @@ impl VectorSegment for HnswSegment {
     }
 
     fn memory_bytes(&self) -> u64 {
-        // faiss: the rows again, 2m + about m/8 links of 4 bytes a row, its level and offset.
+        // faiss stores the rows again, and for each row about 2m + m/8 links of 4 bytes, a level and an offset.
         let links = u64::from(self.settings.m) * 17 / 2 + 16;
         self.exact.memory_bytes() * 2 + links * self.len() as u64
     }
@@ -149,31 +156,30 @@ impl VectorSegment for HnswSegment {
 mod tests {
     use super::*;
     use crate::conformance;
-    use crate::sample::SplitMix64;
+    use crate::sample::SeededRng;
     use std::sync::Arc;
 
     fn rows(seed: u64, count: usize, dim: usize) -> Vec<Vec<f32>> {
-        let mut random = SplitMix64(seed);
-        (0..count).map(|_| (0..dim).map(|_| random.normal()).collect()).collect()
+        let mut rng = SeededRng::new(seed);
+        (0..count).map(|_| (0..dim).map(|_| rng.normal()).collect()).collect()
     }
 
     fn hnsw(rows: &[Vec<f32>], settings: &HnswSettings) -> Result<HnswSegment, IndexError> {
-        HnswSegment::build(settings, ExactSegment::build(rows[0].len(), rows)?).map_err(|(_, refusal)| refusal)
+        HnswSegment::build(settings, ExactSegment::build(rows[0].len(), rows)?).map_err(|(_, error)| error)
     }
 
     #[test]
     fn hnsw_conforms() {
-        // No floor here: the suite has rows that are all alike, which no graph serves well.
+        // The floor is off, because the suite includes identical rows, on which no graph has good recall.
         let settings = HnswSettings { recall_floor: 0.0, recall_probes: 10, ..HnswSettings::default() };
         conformance::check(&|dim, rows| {
-            let hnsw =
-                HnswSegment::build(&settings, ExactSegment::build(dim, rows)?).map_err(|(_, refusal)| refusal)?;
+            let hnsw = HnswSegment::build(&settings, ExactSegment::build(dim, rows)?).map_err(|(_, error)| error)?;
             Ok(Box::new(hnsw))
         });
     }
 
     #[test]
-    fn an_index_below_its_recall_floor_is_refused() {
+    fn an_index_below_its_recall_floor_is_rejected() {
         let rows = rows(1, 3000, 32);
         let poor =
             HnswSettings { m: 4, ef_construction: 8, ef_search: 8, recall_floor: 0.999, ..HnswSettings::default() };
@@ -186,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn the_graph_answers_wide_queries_and_the_exact_engine_narrow_ones() {
+    fn the_graph_serves_wide_filters_and_the_exact_engine_narrow_ones() {
         let rows = rows(2, 1000, 8);
         let hnsw = hnsw(&rows, &HnswSettings::default()).expect("valid rows");
         assert!(hnsw.should_use_graph(10, 1000));
@@ -200,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn the_same_rows_give_the_same_answers() {
+    fn the_same_rows_give_the_same_results() {
         let rows = rows(3, 2000, 16);
         let build = || {
             hnsw(&rows, &HnswSettings { ef_search: 16, recall_floor: 0.0, ..HnswSettings::default() })
@@ -217,16 +223,16 @@ mod tests {
     }
 
     #[test]
-    fn searches_at_once_give_what_searches_alone_give() {
+    fn concurrent_searches_give_the_same_results_as_sequential_ones() {
         let rows = Arc::new(rows(4, 2000, 16));
         let hnsw = Arc::new(hnsw(&rows, &HnswSettings::default()).expect("valid rows"));
         let allowed = Bitmap::from_positions(2000, (0..2000).filter(|p| p % 3 != 0));
-        let alone: Vec<Vec<SearchHit>> =
+        let sequential: Vec<Vec<SearchHit>> =
             rows.iter().step_by(20).map(|q| hnsw.search(q, 10, &allowed).expect("alone")).collect();
         std::thread::scope(|scope| {
             for _ in 0..4 {
                 scope.spawn(|| {
-                    for (query, expected) in rows.iter().step_by(20).zip(&alone) {
+                    for (query, expected) in rows.iter().step_by(20).zip(&sequential) {
                         assert_eq!(&hnsw.search(query, 10, &allowed).expect("at once"), expected);
                     }
                 });
@@ -234,7 +240,7 @@ mod tests {
         });
     }
 
-    /// The safe faiss crate leaks 22 KB a filtered search (study/vector-search.md): 440 MB here.
+    /// The `faiss` crate leaks 22 KB for each filtered search, which would be 440 MB here.
     #[cfg(target_os = "linux")]
     #[test]
     fn twenty_thousand_filtered_searches_leak_nothing() {
@@ -247,7 +253,7 @@ mod tests {
         let graph = hnsw(&rows, &HnswSettings { ef_search: 8, recall_floor: 0.0, ..HnswSettings::default() })
             .expect("valid rows");
         let allowed = Bitmap::from_positions(200, 0..150);
-        let mut grown: Vec<u64> = Vec::new();
+        let mut growth_kib: Vec<u64> = Vec::new();
         // The first round warms the allocator up.
         for _ in 0..6 {
             let before = resident_kib();
@@ -255,10 +261,10 @@ mod tests {
                 let hits = graph.search_graph(query, 5, &allowed).expect("a valid query");
                 assert!(hits.iter().all(|hit| hit.row_index < 150));
             }
-            grown.push(resident_kib().saturating_sub(before));
+            growth_kib.push(resident_kib().saturating_sub(before));
         }
-        // The median, for other tests of this process take memory meanwhile. A selector and its parameters are 64 bytes: 1250 KiB.
-        let rounds = &mut grown[1..];
+        // Use the median, because other tests allocate concurrently. Leaking a 64-byte selector would add 1250 KiB.
+        let rounds = &mut growth_kib[1..];
         rounds.sort_unstable();
         assert!(rounds[2] < 640, "{rounds:?} KiB more after 20,000 searches each");
     }

@@ -17,7 +17,7 @@ namespace docent {
 
 using faiss::idx_t;
 
-// Inner products with stored rows, by faiss's kernels.
+// Computes inner products with the stored rows, using faiss's kernels.
 struct Products final : faiss::DistanceComputer {
     const float* rows;
     size_t dim;
@@ -62,7 +62,7 @@ struct Graph {
     Graph(int dim, int m) : rows(dim), index(&rows, m) {}
 };
 
-// Mirrors `Message` in faiss.rs.
+// Must match `ExceptionMessage` in faiss.rs.
 struct Message {
     char text[512];
 };

@@ -1,14 +1,15 @@
-//! [`ItemIndex`]: a shard's items under their ids, searchable while they change.
+//! [`ItemIndex`]: a shard's item vectors by id, searchable while they change.
 //!
-//! An immutable segment holds the rows of a model version, ordered by id bytes, so that a segment position *is* the rank of an id and
-//! ties fall to the smaller id. New and replaced vectors wait in a small overlay that is scanned exactly; take-downs are a set of ids that
-//! also clears bits of the filter. When [`ItemIndex::overlay_len`] passes about 5 % of [`ItemIndex::segment_len`], or
-//! [`ItemIndex::covered_len`] 10 %, the owner builds a new index in the background and swaps it in. Items that are taken down by then are left
-//! out of its segment ([`ItemIndex::with_hidden`]), so both begin at 0 again.
+//! An immutable segment holds the rows of a model version, sorted by id, so that ties between rows favour the smaller
+//! id. New and replaced vectors go into a small overlay that is scanned exactly, and hidden (taken-down) items are
+//! masked out. When [`ItemIndex::overlay_len`] exceeds about 5 % of [`ItemIndex::segment_len`], or
+//! [`ItemIndex::masked_row_count`] 10 %, the owner builds a new index in the background and swaps it in. Hidden items
+//! stay out of the new segment ([`ItemIndex::with_hidden`]), so both counts start at 0 again.
 //!
-//! **Concurrency.** Everything takes `&self`. A reader holds the lock only to copy an `Arc` and searches that snapshot, so writers never
-//! wait for a search and a search sees all of a change or nothing of it. A writer changes the state in place where no search holds it,
-//! else it copies the bookkeeping (not the vectors): microseconds per thousand overlay items.
+//! # Concurrency
+//! All methods take `&self`. A search holds the lock only to clone an `Arc` of the overlay, so writers never wait for a
+//! search, and a search sees each change entirely or not at all. A writer updates the overlay in place if no search
+//! holds it. Otherwise it copies the overlay without its vectors, which takes microseconds per thousand items.
 
 pub mod neighbours;
 mod overlay;
@@ -17,7 +18,9 @@ mod posting_lists;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
+
+use parking_lot::RwLock;
 
 use crate::bitmap::Bitmap;
 use crate::error::IndexError;
@@ -30,14 +33,15 @@ use crate::settings::{IndexSettings, SearchEngineKind};
 use crate::top_k::SearchHit;
 use overlay::IndexOverlay;
 
-/// Queries of a batch that are scanned together: bounds the filters in memory (N/8 bytes each).
+/// The maximum number of queries that are scanned together. It bounds the memory of their filters, which take one bit
+/// per row each.
 const MAX_QUERIES_PER_SCAN: usize = 64;
 
-/// An item of an answer.
+/// An item of a search result.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ScoredItem {
     pub id: Arc<str>,
-    /// [`dot`](crate::score::dot) of the query and the item's vector.
+    /// The [`dot`](crate::score::dot) product of the query and the item's vector.
     pub score: f32,
 }
 
@@ -53,9 +57,9 @@ pub struct VectorQuery<'a> {
 /// The searchable items of one shard under one model version.
 pub struct ItemIndex {
     base: Arc<BaseSegment>,
-    /// Rows of items that were taken down when the index was built: no search reads them.
+    /// The rows of items that were hidden when the index was built. They are not part of the segment.
     hidden: BTreeMap<Arc<str>, Arc<[f32]>>,
-    /// Of the segment's items.
+    /// The fingerprints of the segment's items.
     fingerprints: FingerprintIndex,
     overlay: RwLock<Arc<IndexOverlay>>,
     overlay_items_max: usize,
@@ -70,11 +74,15 @@ struct BaseSegment {
 }
 
 impl ItemIndex {
-    /// Builds the segment from rows in any order: each id once (1..=256 bytes), each vector of `dim` components (1..=4096) within
-    /// [`MAX_COMPONENT`](crate::COMPONENT_MAX). [`SearchEngineKind::Hnsw`] fails where HNSW is not in the build or misses its recall floor;
-    /// [`SearchEngineKind::Auto`] falls back to exact and keeps the reason in [`ItemIndex::refused`].
+    /// Builds an index from (id, vector) rows in any order.
+    ///
+    /// # Errors
+    /// Fails unless the ids are distinct and 1 to 256 bytes long, `dim` is from 1 to 4096, and every vector has `dim`
+    /// components within [`MAX_COMPONENT`](crate::MAX_COMPONENT). [`SearchEngineKind::Hnsw`] also fails if HNSW is not
+    /// compiled in or misses its recall floor. [`SearchEngineKind::Auto`] then falls back to exact search and records
+    /// the [`ItemIndex::fallback_reason`].
     pub fn build(
-        choice: SearchEngineKind,
+        engine: SearchEngineKind,
         settings: &IndexSettings,
         dim: usize,
         mut rows: Vec<(String, Vec<f32>)>,
@@ -89,21 +97,24 @@ impl ItemIndex {
             check_vector(dim, vector)
                 .map_err(|error| IndexError::InvalidItem { id: id.clone(), source: Box::new(error) })?;
         }
-        // Each vector is freed as soon as it is in its block.
+        // The iterator consumes the rows, so each vector is freed as soon as it has been copied.
         let exact = ExactSegment::build(dim, rows.into_iter().map(|(_, vector)| vector))?;
-        let (segment, refused) = build_segment(choice, settings, exact)?;
-        let delta = RwLock::new(Arc::new(IndexOverlay::new(ids.len())));
+        let (segment, fallback_reason) = build_segment(engine, settings, exact)?;
+        let overlay = RwLock::new(Arc::new(IndexOverlay::new(ids.len())));
         Ok(Self {
-            base: Arc::new(BaseSegment { ids, segment, fallback_reason: refused }),
+            base: Arc::new(BaseSegment { ids, segment, fallback_reason }),
             hidden: BTreeMap::new(),
             fingerprints: FingerprintIndex::empty(),
-            overlay: delta,
+            overlay,
             overlay_items_max: settings.overlay_items_max,
         })
     }
 
-    /// The same index with the rows of items that cannot be found until [`ItemIndex::restore`], but are part of histories ([`ItemIndex::row`]).
-    /// Refuses bad ids and vectors, and ids of the segment.
+    /// Adds items that start out hidden. Searches skip them until [`ItemIndex::unhide`], but [`ItemIndex::row`] returns
+    /// their vectors for histories.
+    ///
+    /// # Errors
+    /// Fails on an invalid id or vector, and on an id that the index already has.
     pub fn with_hidden(mut self, rows: Vec<(String, Vec<f32>)>) -> Result<Self, IndexError> {
         for (id, vector) in rows {
             check_id(&id)?;
@@ -119,119 +130,128 @@ impl ItemIndex {
         Ok(self)
     }
 
-    /// The same index, which finds items by fingerprints as well: [`Exclusions::prints`]. `print` gives an id's.
+    /// Enables exclusion by [`Exclusions::fingerprints`]. `fingerprint` computes the fingerprint of an id.
     #[must_use]
-    pub fn with_fingerprints(mut self, print: fn(&str) -> u64) -> Self {
-        self.fingerprints = FingerprintIndex::new(&self.base.ids, print);
+    pub fn with_fingerprints(mut self, fingerprint: fn(&str) -> u64) -> Self {
+        self.fingerprints = FingerprintIndex::new(&self.base.ids, fingerprint);
         self
     }
 
-    /// Whether the index had a vector of the item from the beginning.
+    /// Returns true if the item had a vector when the index was built.
     #[must_use]
     pub fn was_built_with(&self, id: &str) -> bool {
         self.fingerprints.row_index(&self.base.ids, id).is_some() || self.hidden.contains_key(id)
     }
 
-    /// Gives an item a vector, in place of any it had; it is in the next search. A taken-down item stays hidden until [`ItemIndex::restore`].
-    /// Refuses bad ids and vectors, and a new id when the overlay is full.
+    /// Sets or replaces an item's vector, effective from the next search. A hidden item stays hidden until
+    /// [`ItemIndex::unhide`].
+    ///
+    /// # Errors
+    /// Fails on an invalid id or vector, and with [`IndexError::OverlayFull`] if the overlay has no space for another
+    /// item.
     pub fn upsert(&self, id: &str, vector: &[f32]) -> Result<(), IndexError> {
         check_id(id)?;
         check_vector(self.dim(), vector)
             .map_err(|error| IndexError::InvalidItem { id: id.to_owned(), source: Box::new(error) })?;
-        self.update_overlay(|delta, ids| {
-            if delta.overlay_len() >= self.overlay_items_max && !delta.contains(id) {
+        self.update_overlay(|overlay, ids| {
+            if overlay.overlay_len() >= self.overlay_items_max && !overlay.contains(id) {
                 return Err(IndexError::OverlayFull { max: self.overlay_items_max });
             }
-            delta.upsert(ids, (id, self.fingerprints.fingerprint(id)), vector);
+            overlay.upsert(ids, id, self.fingerprints.fingerprint(id), vector);
             Ok(())
         })
     }
 
-    /// Takes an item down, also one that has no vector yet: no later search shows it. Returns whether it could be found until now.
-    /// Ids that no item can have (empty, over 256 bytes) are never shown anyway and are not kept.
+    /// Hides an item from all later searches, even if it has no vector yet. Returns true if it was visible before. An
+    /// invalid id is ignored.
     pub fn hide(&self, id: &str) -> bool {
-        check_id(id).is_ok() && self.update_overlay(|delta, ids| delta.hide(ids, id))
+        check_id(id).is_ok() && self.update_overlay(|overlay, ids| overlay.hide(ids, id))
     }
 
-    /// Ends a take-down; the item has its last vector again. Returns whether it can be found from now on.
+    /// Makes a hidden item visible again, with its latest vector. Returns true if it is visible afterwards.
     pub fn unhide(&self, id: &str) -> bool {
-        self.update_overlay(|delta, ids| {
-            delta.unhide(ids, (id, self.fingerprints.fingerprint(id)), self.hidden.get(id))
+        self.update_overlay(|overlay, ids| {
+            overlay.unhide(ids, id, self.fingerprints.fingerprint(id), self.hidden.get(id))
         })
     }
 
-    /// An item has no vector any more: no search finds it and no history has a row of it, until [`ItemIndex::upsert`]. Also ends a take-down.
+    /// Removes an item's vector, from both searches and [`ItemIndex::row`], until the next [`ItemIndex::upsert`]. The
+    /// item also stops being hidden.
     pub fn delete(&self, id: &str) {
-        let is_built = self.was_built_with(id);
-        self.update_overlay(|delta, ids| delta.delete(ids, id, is_built));
+        let was_built_with = self.was_built_with(id);
+        self.update_overlay(|overlay, ids| overlay.delete(ids, id, was_built_with));
     }
 
-    /// The `min(k, available)` best items outside `exclude`, score descending, id bytes ascending. Exact engines give the true top k.
-    /// Refuses a query of another dimension or with a bad component.
+    /// Returns the `k` best visible items that are not excluded, by descending score and then ascending id. There are
+    /// fewer only if fewer items qualify.
+    ///
+    /// # Errors
+    /// Fails if the query has the wrong dimension or an invalid component.
     pub fn search<'a>(
         &self,
         query: &[f32],
         k: usize,
-        exclude: impl Into<Exclusions<'a>>,
+        exclusions: impl Into<Exclusions<'a>>,
     ) -> Result<Vec<ScoredItem>, IndexError> {
-        let delta = self.overlay_snapshot();
-        let excluded = ExclusionSet::new(exclude.into());
-        let allowed = excluded.allowed_rows(&self.base.ids, &self.fingerprints, delta.live_rows());
+        let overlay = self.overlay_snapshot();
+        let excluded = ExclusionSet::new(exclusions.into());
+        let allowed = excluded.allowed_rows(&self.base.ids, &self.fingerprints, overlay.live_rows());
         let hits = self.base.segment.search(query, k, &allowed)?;
-        Ok(self.merge_results(hits, delta.search(query, k, &excluded), k))
+        Ok(self.merge_results(hits, overlay.search(query, k, &excluded), k))
     }
 
-    /// Many queries over one snapshot, for exports: the same answers as one by one, for less memory traffic.
+    /// Runs many queries against one snapshot of the index. The results equal those of [`ItemIndex::search`], but need
+    /// less memory traffic.
     pub fn search_batch(&self, queries: &[VectorQuery<'_>], k: usize) -> Result<Vec<Vec<ScoredItem>>, IndexError> {
-        let delta = self.overlay_snapshot();
-        let mut answers = Vec::with_capacity(queries.len());
+        let overlay = self.overlay_snapshot();
+        let mut results = Vec::with_capacity(queries.len());
         for chunk in queries.chunks(MAX_QUERIES_PER_SCAN) {
             let excluded: Vec<ExclusionSet<'_>> =
                 chunk.iter().map(|query| ExclusionSet::new(query.exclusions)).collect();
-            let of = |excluded: &ExclusionSet<'_>| {
-                excluded.allowed_rows(&self.base.ids, &self.fingerprints, delta.live_rows())
-            };
-            let allowed: Vec<Cow<'_, Bitmap>> = excluded.iter().map(of).collect();
-            let among: Vec<_> =
+            let allowed: Vec<Cow<'_, Bitmap>> = excluded
+                .iter()
+                .map(|excluded| excluded.allowed_rows(&self.base.ids, &self.fingerprints, overlay.live_rows()))
+                .collect();
+            let subsets: Vec<Option<Arc<Bitmap>>> =
                 chunk.iter().map(|query| Some(query.exclusions.allowed_items?.segment_rows(&self.base.ids))).collect();
-            let probe = |at: usize| SegmentQuery {
-                query: chunk[at].vector,
-                allowed: &allowed[at],
-                shared_subset: among[at].as_ref(),
-            };
-            let probes: Vec<SegmentQuery<'_>> = (0..chunk.len()).map(probe).collect();
-            let hits = self.base.segment.search_batch(&probes, k)?;
+            let mut segment_queries = Vec::with_capacity(chunk.len());
+            for ((query, allowed), subset) in chunk.iter().zip(&allowed).zip(&subsets) {
+                segment_queries.push(SegmentQuery { query: query.vector, allowed, shared_subset: subset.as_ref() });
+            }
+
+            let hits = self.base.segment.search_batch(&segment_queries, k)?;
             for ((query, excluded), hits) in chunk.iter().zip(&excluded).zip(hits) {
-                answers.push(self.merge_results(hits, delta.search(query.vector, k, excluded), k));
+                results.push(self.merge_results(hits, overlay.search(query.vector, k, excluded), k));
             }
         }
-        Ok(answers)
+        Ok(results)
     }
 
-    /// The vector of an item that can be found.
+    /// Returns the vector of a visible item.
     #[must_use]
     pub fn vector(&self, id: &str) -> Option<Vec<f32>> {
-        let delta = self.overlay_snapshot();
-        if let Some(vector) = delta.vector(id) {
+        let overlay = self.overlay_snapshot();
+        if let Some(vector) = overlay.vector(id) {
             return Some(vector.to_vec());
         }
-        let position =
-            self.fingerprints.row_index(&self.base.ids, id).filter(|&position| delta.live_rows().contains(position))?;
-        Some(self.base.row(position))
+        let row_index = self
+            .fingerprints
+            .row_index(&self.base.ids, id)
+            .filter(|&row_index| overlay.live_rows().contains(row_index))?;
+        Some(self.base.row(row_index))
     }
 
-    /// The vector of an item, taken down or not: what is hidden from searches is still part of the histories that it is in.
+    /// Returns an item's vector even if the item is hidden, because a hidden item still counts in users' histories.
     #[must_use]
     pub fn row(&self, id: &str) -> Option<Vec<f32>> {
         if let Some(vector) = self.overlay_snapshot().last_vector(id) {
             return vector.map(<[f32]>::to_vec);
         }
-        let of_segment = self.fingerprints.row_index(&self.base.ids, id).map(|position| self.base.row(position));
-        of_segment.or_else(|| self.hidden.get(id).map(|vector| vector.to_vec()))
+        let segment_row = self.fingerprints.row_index(&self.base.ids, id).map(|row_index| self.base.row(row_index));
+        segment_row.or_else(|| self.hidden.get(id).map(|vector| vector.to_vec()))
     }
 
-    /// Every item that can be found, with its vector, ascending by id bytes: what brute force over this index would score. A snapshot;
-    /// later changes do not show.
+    /// Iterates over a snapshot of the visible items and their vectors, in ascending order of id.
     #[must_use]
     pub fn iter(&self) -> ItemIndexIter {
         ItemIndexIter {
@@ -243,7 +263,7 @@ impl ItemIndex {
         }
     }
 
-    /// Number of searchable items.
+    /// Returns the number of visible items.
     #[must_use]
     pub fn len(&self) -> usize {
         self.overlay_snapshot().visible_count()
@@ -259,43 +279,43 @@ impl ItemIndex {
         self.base.segment.dim()
     }
 
-    /// Rows of the segment, hidden ones included.
+    /// Returns the number of rows in the segment, including masked ones.
     #[must_use]
     pub fn segment_len(&self) -> usize {
         self.base.segment.len()
     }
 
-    /// Items in the overlay, taken-down ones included.
+    /// Returns the number of items in the overlay, including hidden ones.
     #[must_use]
     pub fn overlay_len(&self) -> usize {
         self.overlay_snapshot().overlay_len()
     }
 
-    /// Rows of the segment that were taken down or replaced since: searches pass them by.
+    /// Returns the number of segment rows that searches skip because they were hidden, replaced or deleted.
     #[must_use]
     pub fn masked_row_count(&self) -> usize {
         self.overlay_snapshot().masked_row_count()
     }
 
-    /// The engine of the segment, for status and metrics: `exact` or `hnsw`.
+    /// Returns the name of the segment's engine, `exact` or `hnsw`, for status and metrics.
     #[must_use]
     pub fn engine(&self) -> &'static str {
         self.base.segment.name()
     }
 
-    /// Whether answers are the true top k (promise 5 speaks of these).
+    /// Returns true if searches return the true top k.
     #[must_use]
     pub fn is_exact(&self) -> bool {
         self.base.segment.is_exact()
     }
 
-    /// The error that made [`SearchEngineKind::Auto`] fall back to exact search, for the owner to log.
+    /// Returns the error that made [`SearchEngineKind::Auto`] fall back to exact search, for the owner to log.
     #[must_use]
     pub fn fallback_reason(&self) -> Option<&IndexError> {
         self.base.fallback_reason.as_ref()
     }
 
-    /// Heap memory held, roughly.
+    /// Returns the approximate heap memory of the index.
     #[must_use]
     pub fn memory_bytes(&self) -> u64 {
         let hidden: usize = self.hidden.iter().map(|(id, row)| id.len() + size_of_val(&**row)).sum();
@@ -304,16 +324,16 @@ impl ItemIndex {
     }
 
     fn overlay_snapshot(&self) -> Arc<IndexOverlay> {
-        // A panic while writing leaves a delta that is whole or lacks its last change; serving goes on.
-        Arc::clone(&self.overlay.read().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.overlay.read())
     }
 
     fn update_overlay<T>(&self, edit: impl FnOnce(&mut IndexOverlay, &SortedIds) -> T) -> T {
-        let mut delta = self.overlay.write().unwrap_or_else(PoisonError::into_inner);
-        edit(Arc::make_mut(&mut delta), &self.base.ids)
+        let mut overlay = self.overlay.write();
+        edit(Arc::make_mut(&mut overlay), &self.base.ids)
     }
 
-    /// Both lists are sorted and hold different ids.
+    /// Merges the segment's hits and the overlay's items into the top `k`. Both lists are sorted and have no id in
+    /// common.
     fn merge_results(&self, hits: Vec<SearchHit>, overlay: Vec<ScoredItem>, k: usize) -> Vec<ScoredItem> {
         let mut merged = Vec::with_capacity(k.min(hits.len() + overlay.len()));
         let mut hits = hits.into_iter().map(|hit| (hit.score, self.base.ids.get(hit.row_index as usize))).peekable();
@@ -348,20 +368,20 @@ impl fmt::Debug for ItemIndex {
 }
 
 impl BaseSegment {
-    /// A row that exists.
-    fn row(&self, position: u32) -> Vec<f32> {
+    /// Copies a row, which must exist.
+    fn row(&self, row_index: u32) -> Vec<f32> {
         let mut row = vec![0.0; self.segment.dim()];
-        self.segment.row(position, &mut row);
+        self.segment.row(row_index, &mut row);
         row
     }
 }
 
 fn build_segment(
-    choice: SearchEngineKind,
+    engine: SearchEngineKind,
     settings: &IndexSettings,
     exact: ExactSegment,
 ) -> Result<(Box<dyn VectorSegment>, Option<IndexError>), IndexError> {
-    let wants_hnsw = match choice {
+    let wants_hnsw = match engine {
         SearchEngineKind::Exact => false,
         SearchEngineKind::Hnsw => true,
         SearchEngineKind::Auto => cfg!(feature = "faiss") && exact.len() >= settings.hnsw_rows_min,
@@ -371,12 +391,12 @@ fn build_segment(
     }
     match build_hnsw(settings, exact) {
         Ok(hnsw) => Ok((hnsw, None)),
-        Err((exact, refusal)) if choice == SearchEngineKind::Auto => Ok((Box::new(exact), Some(refusal))),
-        Err((_, refusal)) => Err(refusal),
+        Err((exact, error)) if engine == SearchEngineKind::Auto => Ok((Box::new(exact), Some(error))),
+        Err((_, error)) => Err(error),
     }
 }
 
-/// Gives the rows back where HNSW is refused.
+/// Builds an HNSW segment, or returns the exact segment with the error.
 #[cfg(feature = "faiss")]
 fn build_hnsw(
     settings: &IndexSettings,
@@ -397,9 +417,9 @@ fn build_hnsw(
 pub struct ItemIndexIter {
     base: Arc<BaseSegment>,
     overlay: Arc<IndexOverlay>,
-    /// The next segment position to look at.
+    /// The next row of the segment to consider.
     row_index: u32,
-    /// The last overlay id that was given.
+    /// The id of the last overlay item that was returned.
     overlay_after: Option<Arc<str>>,
     is_overlay_done: bool,
 }
@@ -413,13 +433,14 @@ impl Iterator for ItemIndexIter {
         }
         let row_id =
             ((self.row_index as usize) < self.base.ids.len()).then(|| self.base.ids.get(self.row_index as usize));
-        let waiting = if self.is_overlay_done { None } else { self.overlay.next_item(self.overlay_after.as_deref()) };
-        if let Some((id, vector)) = waiting.filter(|(id, _)| row_id.is_none_or(|row_id| ***id < *row_id)) {
+        let next_overlay_item =
+            if self.is_overlay_done { None } else { self.overlay.next_item(self.overlay_after.as_deref()) };
+        if let Some((id, vector)) = next_overlay_item.filter(|(id, _)| row_id.is_none_or(|row_id| ***id < *row_id)) {
             let item = (Arc::clone(id), vector.to_vec());
             self.overlay_after = Some(Arc::clone(id));
             return Some(item);
         }
-        self.is_overlay_done = waiting.is_none();
+        self.is_overlay_done = next_overlay_item.is_none();
         let item = (Arc::from(row_id?), self.base.row(self.row_index));
         self.row_index += 1;
         Some(item)

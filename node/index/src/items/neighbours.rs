@@ -1,11 +1,14 @@
-//! [`NeighbourIndex`]: a shard's items under the lists of a graph filter, searchable while items are taken down and restored.
+//! [`NeighbourIndex`]: a shard's items with the edge weights of a graph filter, searchable while items are hidden and
+//! unhidden.
 //!
-//! A query is a history: the fingerprints of its items, the *sources*. A *target*, an item of this shard, scores the sum of the weights
-//! that the sources have for it. Weights are added in the order of the sources' fingerprints, so a score has the same bits however items are
-//! spread over shards. Items that came after the model was trained have no place here; popularity finds them.
+//! A query is a history, given as the fingerprints of its items (the *sources*). The score of an item of this shard (a
+//! *target*) is the sum of the sources' weights for it. Weights are added in fingerprint order, so a score has the same
+//! bits for any sharding. Items added after training are not in this index and are found through popularity instead.
 
 use std::borrow::Cow;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
+
+use parking_lot::RwLock;
 
 use super::ScoredItem;
 use super::overlay::IndexOverlay;
@@ -17,17 +20,18 @@ use crate::ids::SortedIds;
 use crate::segment::MAX_SEGMENT_ROWS;
 use crate::top_k::{SearchHit, TopK};
 
-/// So many sources reach most items. One pass over all scores then costs less than noting each item as it is reached.
+/// A history with this many sources reaches most items. One pass over all scores is then cheaper than tracking which
+/// items were reached.
 const MIN_DENSE_SOURCES: usize = 512;
 
-/// A weight that a source has for an item: `at` counts the ids as they are given to [`NeighbourIndex::build`].
+/// The weight of one source item for one target item.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct NeighbourEdge {
     /// The source's fingerprint.
     pub source: u64,
-    /// The target item's position.
+    /// The target's index in the ids that are passed to [`NeighbourIndex::build`].
     pub target: u32,
-    /// Above 0 and finite.
+    /// The weight, which must be positive and finite.
     pub weight: f32,
 }
 
@@ -40,86 +44,89 @@ pub struct NeighbourIndex {
 }
 
 impl NeighbourIndex {
-    /// Builds the index of `ids` (in any order, each once, 1..=256 bytes) with their neighbours. Of several weights of one source for one item
-    /// (two sources of one fingerprint) the largest stays.
+    /// Builds the index from the target `ids`, in any order, and their edges. If two sources share a fingerprint and a
+    /// target, the larger weight is kept.
     ///
     /// # Errors
-    /// Bad or repeated ids; more than [`MAX_SEGMENT_ROWS`] of them; a weight that is not above 0 and finite; a neighbour of no item.
-    pub fn build(ids: &[&str], mut neighbours: Vec<NeighbourEdge>) -> Result<Self, IndexError> {
+    /// Fails on an invalid or duplicate id, on more than [`MAX_SEGMENT_ROWS`] ids, on a weight that is not positive and
+    /// finite, and on an edge whose target is out of range.
+    pub fn build(ids: &[&str], mut edges: Vec<NeighbourEdge>) -> Result<Self, IndexError> {
         if ids.len() > MAX_SEGMENT_ROWS {
             return Err(IndexError::TooManyRows { rows: ids.len(), id_bytes: 0 });
         }
         let mut order: Vec<u32> = (0..).take(ids.len()).collect();
-        order.sort_unstable_by_key(|at| ids[*at as usize]);
-        let sorted = SortedIds::new(order.iter().map(|at| ids[*at as usize]))?;
-        let mut positions = vec![0u32; ids.len()];
-        (0u32..).zip(&order).for_each(|(position, at)| positions[*at as usize] = position);
-        for neighbour in &mut neighbours {
-            let position = positions.get(neighbour.target as usize).copied();
-            neighbour.target = position
-                .ok_or(IndexError::InvalidNeighbour { fingerprint: neighbour.source, reason: "it is of no item" })?;
-            if !(neighbour.weight > 0.0 && neighbour.weight.is_finite()) {
-                return Err(IndexError::InvalidNeighbour {
-                    fingerprint: neighbour.source,
-                    reason: "it is not above 0 and finite",
-                });
-            }
+        order.sort_unstable_by_key(|index| ids[*index as usize]);
+        let sorted = SortedIds::new(order.iter().map(|index| ids[*index as usize]))?;
+        let mut row_indexes = vec![0u32; ids.len()];
+        for (row_index, index) in (0u32..).zip(&order) {
+            row_indexes[*index as usize] = row_index;
         }
-        let delta = RwLock::new(Arc::new(IndexOverlay::new(sorted.len())));
-        Ok(Self {
-            ids: sorted,
-            fingerprints: FingerprintIndex::empty(),
-            lists: PostingLists::new(neighbours),
-            overlay: delta,
-        })
+
+        for edge in &mut edges {
+            let fingerprint = edge.source;
+            let Some(&row_index) = row_indexes.get(edge.target as usize) else {
+                return Err(IndexError::InvalidNeighbour { fingerprint, reason: "its target item does not exist" });
+            };
+            if !(edge.weight > 0.0 && edge.weight.is_finite()) {
+                return Err(IndexError::InvalidNeighbour { fingerprint, reason: "it is not positive and finite" });
+            }
+            edge.target = row_index;
+        }
+        let overlay = RwLock::new(Arc::new(IndexOverlay::new(sorted.len())));
+        Ok(Self { ids: sorted, fingerprints: FingerprintIndex::empty(), lists: PostingLists::new(edges), overlay })
     }
 
-    /// The same index, which finds items by fingerprints as well: [`Exclusions::prints`]. `print` gives an id's, as those of the sources are.
+    /// Enables exclusion by [`Exclusions::fingerprints`]. `fingerprint` must be the function that was used for the
+    /// sources.
     #[must_use]
-    pub fn with_fingerprints(mut self, print: fn(&str) -> u64) -> Self {
-        self.fingerprints = FingerprintIndex::new(&self.ids, print);
+    pub fn with_fingerprints(mut self, fingerprint: fn(&str) -> u64) -> Self {
+        self.fingerprints = FingerprintIndex::new(&self.ids, fingerprint);
         self
     }
 
-    /// Scores every item by a history. Sources count once each, in any order; unknown ones are ignored.
+    /// Scores every item for a history. Sources may be in any order, and duplicate or unknown ones are ignored.
     #[must_use]
     pub fn score_history(&self, sources: SourceItems<'_>) -> NeighbourScores<'_> {
-        let (mut scores, mut reached) = (vec![0.0f32; self.ids.len()], Vec::new());
+        let mut scores = vec![0.0f32; self.ids.len()];
+        let mut nonzero_rows = Vec::new();
         if sources.liked.len() >= MIN_DENSE_SOURCES.max(scores.len() / 64) {
-            self.postings(sources.liked).for_each(|entry| scores[entry.row_index as usize] += entry.weight);
-            reached.extend(0..scores.len() as u32);
+            self.postings(sources.liked).for_each(|posting| scores[posting.row_index as usize] += posting.weight);
+            nonzero_rows.extend(0..scores.len() as u32);
         } else {
-            for entry in self.postings(sources.liked) {
-                let score = &mut scores[entry.row_index as usize];
+            for posting in self.postings(sources.liked) {
+                let score = &mut scores[posting.row_index as usize];
                 if *score == 0.0 {
-                    reached.push(entry.row_index);
+                    nonzero_rows.push(posting.row_index);
                 }
-                *score += entry.weight;
+                *score += posting.weight;
             }
         }
-        for entry in self.postings(sources.disliked) {
-            let score = &mut scores[entry.row_index as usize];
-            *score = (*score - DISLIKE_WEIGHT * entry.weight).max(0.0);
+        for posting in self.postings(sources.disliked) {
+            let score = &mut scores[posting.row_index as usize];
+            *score = (*score - DISLIKE_WEIGHT * posting.weight).max(0.0);
         }
-        reached.retain(|at| scores[*at as usize] > 0.0);
-        NeighbourScores { index: self, scores, nonzero_rows: reached }
+        nonzero_rows.retain(|index| scores[*index as usize] > 0.0);
+        NeighbourScores { index: self, scores, nonzero_rows }
     }
 
-    /// Scores every item by sources that each count so many times, added up in their order.
+    /// Scores every item for (fingerprint, factor) pairs, whose weighted edges are added in the given order.
     #[must_use]
     pub fn score_weighted_sources(&self, sources: &[(u64, f32)]) -> NeighbourScores<'_> {
-        let (mut scores, mut reached) = (vec![0.0f32; self.ids.len()], Vec::new());
+        let mut scores = vec![0.0f32; self.ids.len()];
+        let mut nonzero_rows = Vec::new();
         for (source, factor) in sources {
-            for entry in self.lists.postings_for(*source).iter().filter(|entry| factor * entry.weight > 0.0) {
-                let score = &mut scores[entry.row_index as usize];
-                reached.extend((*score == 0.0).then_some(entry.row_index));
-                *score += factor * entry.weight;
+            for posting in self.lists.postings_for(*source).iter().filter(|posting| factor * posting.weight > 0.0) {
+                let score = &mut scores[posting.row_index as usize];
+                if *score == 0.0 {
+                    nonzero_rows.push(posting.row_index);
+                }
+                *score += factor * posting.weight;
             }
         }
-        NeighbourScores { index: self, scores, nonzero_rows: reached }
+        NeighbourScores { index: self, scores, nonzero_rows }
     }
 
-    /// Entries of all `sources`, in the order of their fingerprints, each source once.
+    /// Iterates over the postings of the distinct `sources`, in fingerprint order.
     fn postings(&self, sources: &[u64]) -> impl Iterator<Item = &Posting> {
         let mut sources = sources.to_vec();
         sources.sort_unstable();
@@ -129,35 +136,35 @@ impl NeighbourIndex {
         lists.into_iter().flatten()
     }
 
-    /// Weights of each item, one for each of `sources` in their order: 0 where a source has none, `None` for an item without a place here. Items
-    /// that are taken down have theirs too.
+    /// Returns, for each of `ids`, the weight of each of `sources`, or 0 where there is no edge. An unknown item gives
+    /// `None`. Hidden items keep their weights.
     #[must_use]
     pub fn weights(&self, ids: &[&str], sources: &[u64]) -> Vec<Option<Vec<f32>>> {
         let lists: Vec<&[Posting]> = sources.iter().map(|source| self.lists.postings_for(*source)).collect();
-        let weight = |list: &&[Posting], position: u32| {
-            list.binary_search_by_key(&position, |entry| entry.row_index).map_or(0.0, |at| list[at].weight)
+        let weight = |list: &&[Posting], row_index: u32| {
+            list.binary_search_by_key(&row_index, |posting| posting.row_index).map_or(0.0, |index| list[index].weight)
         };
-        let weights = |position| lists.iter().map(|list| weight(list, position)).collect();
+        let weights = |row_index| lists.iter().map(|list| weight(list, row_index)).collect();
         ids.iter().map(|id| self.ids.row_index(id).map(weights)).collect()
     }
 
-    /// The positions of the items that are neither hidden nor excluded.
+    /// Returns the rows of the items that are neither hidden nor excluded.
     #[must_use]
     pub fn allowed_rows(&self, excluded: &ExclusionSet<'_>) -> Bitmap {
         excluded.allowed_rows(&self.ids, &self.fingerprints, self.overlay_snapshot().live_rows()).into_owned()
     }
 
-    /// Hides an item. Returns whether it could be found until now.
+    /// Hides an item. Returns true if it was visible before.
     pub fn hide(&self, id: &str) -> bool {
-        crate::ids::check_id(id).is_ok() && self.update_overlay(|delta, ids| delta.hide(ids, id))
+        crate::ids::check_id(id).is_ok() && self.update_overlay(|overlay, ids| overlay.hide(ids, id))
     }
 
-    /// Shows a hidden item again. Returns whether it can be found from now on.
+    /// Makes a hidden item visible again. Returns true if it is visible afterwards.
     pub fn unhide(&self, id: &str) -> bool {
-        self.update_overlay(|delta, ids| delta.unhide(ids, (id, self.fingerprints.fingerprint(id)), None))
+        self.update_overlay(|overlay, ids| overlay.unhide(ids, id, self.fingerprints.fingerprint(id), None))
     }
 
-    /// Number of searchable items.
+    /// Returns the number of visible items.
     #[must_use]
     pub fn len(&self) -> usize {
         self.overlay_snapshot().visible_count()
@@ -168,32 +175,31 @@ impl NeighbourIndex {
         self.len() == 0
     }
 
-    /// Every id, hidden ones included, ascending by bytes.
+    /// Iterates over all ids in row order, including hidden ones.
     pub fn ids(&self) -> impl Iterator<Item = &str> {
-        (0..self.ids.len()).map(|position| self.ids.get(position))
+        (0..self.ids.len()).map(|row_index| self.ids.get(row_index))
     }
 
-    /// A source with a weight for an item, where there is any: what a probe asks for.
+    /// Returns some source that has an edge, for use in a probe query.
     #[must_use]
     pub fn any_source(&self) -> Option<u64> {
         self.lists.first_source()
     }
 
     fn overlay_snapshot(&self) -> Arc<IndexOverlay> {
-        // A panic while writing leaves a delta that is whole or lacks its last change; serving goes on.
-        Arc::clone(&self.overlay.read().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.overlay.read())
     }
 
     fn update_overlay<T>(&self, edit: impl FnOnce(&mut IndexOverlay, &SortedIds) -> T) -> T {
-        let mut delta = self.overlay.write().unwrap_or_else(PoisonError::into_inner);
-        edit(Arc::make_mut(&mut delta), &self.ids)
+        let mut overlay = self.overlay.write();
+        edit(Arc::make_mut(&mut overlay), &self.ids)
     }
 }
 
 /// The weight of a dislike relative to a like, subtracted from an item's score. Measured in decision 0041.
 const DISLIKE_WEIGHT: f32 = 0.25;
 
-/// A history: fingerprints of its items.
+/// A user's history, as the fingerprints of its items.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SourceItems<'a> {
     /// Liked items. A candidate's score is the sum of their weights for it.
@@ -209,53 +215,52 @@ impl std::fmt::Debug for NeighbourIndex {
     }
 }
 
-/// Scores of an index's items by one history.
+/// The scores of an index's items for one history.
 pub struct NeighbourScores<'a> {
     index: &'a NeighbourIndex,
-    /// Indexed by item position.
+    /// The score of each row.
     scores: Vec<f32>,
-    /// Positions that score above 0.
+    /// The rows with a positive score.
     nonzero_rows: Vec<u32>,
 }
 
 impl NeighbourScores<'_> {
-    /// The `min(k, reached)` best items outside `exclude` that score above 0: score descending, id bytes ascending.
+    /// Returns up to `k` visible items with a positive score that are not excluded, by descending score and then
+    /// ascending id.
     #[must_use]
-    pub fn top_items<'a>(&self, k: usize, exclude: impl Into<Exclusions<'a>>) -> Vec<ScoredItem> {
-        let (index, delta) = (self.index, self.index.overlay_snapshot());
-        let excluded = ExclusionSet::new(exclude.into());
-        let allowed: Cow<'_, Bitmap> = excluded.allowed_rows(&index.ids, &index.fingerprints, delta.live_rows());
+    pub fn top_items<'a>(&self, k: usize, exclusions: impl Into<Exclusions<'a>>) -> Vec<ScoredItem> {
+        let index = self.index;
+        let overlay = index.overlay_snapshot();
+        let excluded = ExclusionSet::new(exclusions.into());
+        let allowed: Cow<'_, Bitmap> = excluded.allowed_rows(&index.ids, &index.fingerprints, overlay.live_rows());
         let item =
             |hit: SearchHit| ScoredItem { id: Arc::from(index.ids.get(hit.row_index as usize)), score: hit.score };
         self.top_rows(k, &allowed).into_iter().map(item).collect()
     }
 
-    /// The `k` best of some positions that score above 0.
+    /// Returns the `k` best allowed rows that have a positive score.
     #[must_use]
     pub fn top_rows(&self, k: usize, allowed: &Bitmap) -> Vec<SearchHit> {
-        let reached = self.nonzero_rows.iter().filter(|position| allowed.contains(**position));
         let mut top = TopK::new(k.min(self.nonzero_rows.len()));
-        reached.for_each(|position| top.offer(SearchHit { row_index: *position, score: self.row_score(*position) }));
+        for &row_index in &self.nonzero_rows {
+            if allowed.contains(row_index) {
+                top.offer(SearchHit { row_index, score: self.row_score(row_index) });
+            }
+        }
         top.into_hits()
     }
 
-    /// The score at a position; 0 beyond the last.
+    /// Returns the score of a row, or 0 if the row does not exist.
     #[must_use]
-    pub fn row_score(&self, position: u32) -> f32 {
-        self.scores.get(position as usize).copied().unwrap_or(0.0)
+    pub fn row_score(&self, row_index: u32) -> f32 {
+        self.scores.get(row_index as usize).copied().unwrap_or(0.0)
     }
 
-    /// The scores of `ids`, those that [`Self::top`] ranks by: 0 for an item that no source reaches, or without a place in the index.
+    /// Returns the scores of `ids`. An item that is unknown or that no source reaches scores 0.
     #[must_use]
     pub fn item_scores(&self, ids: &[&str]) -> Vec<f32> {
-        ids.iter()
-            .map(|id| {
-                self.index
-                    .fingerprints
-                    .row_index(&self.index.ids, id)
-                    .map_or(0.0, |position| self.scores[position as usize])
-            })
-            .collect()
+        let row_indexes = ids.iter().map(|id| self.index.fingerprints.row_index(&self.index.ids, id));
+        row_indexes.map(|row_index| row_index.map_or(0.0, |row_index| self.scores[row_index as usize])).collect()
     }
 }
 
@@ -264,22 +269,23 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn of(liked: &[u64]) -> SourceItems<'_> {
+    fn history(liked: &[u64]) -> SourceItems<'_> {
         SourceItems { liked, disliked: &[] }
     }
     use std::collections::{BTreeMap, BTreeSet};
 
     const ITEMS: u32 = 12;
 
-    fn id(at: u32) -> String {
-        // Not in the order of the numbers.
-        format!("{}-{at}", (at * 7) % 5)
+    fn id(item: u32) -> String {
+        // The ids do not sort in the order of the numbers.
+        format!("{}-{item}", (item * 7) % 5)
     }
 
     fn index(weights: &BTreeMap<(u64, u32), f32>) -> NeighbourIndex {
         let ids: Vec<String> = (0..ITEMS).map(id).collect();
         let ids: Vec<&str> = ids.iter().map(String::as_str).collect();
-        let neighbour = |(&(source, at), &weight): (&(u64, u32), &f32)| NeighbourEdge { source, target: at, weight };
+        let neighbour =
+            |(&(source, item), &weight): (&(u64, u32), &f32)| NeighbourEdge { source, target: item, weight };
         NeighbourIndex::build(&ids, weights.iter().map(neighbour).collect()).unwrap()
     }
 
@@ -289,30 +295,30 @@ mod tests {
 
     proptest! {
         #[test]
-        fn answers_are_brute_force_over_what_is_shown(
+        fn results_equal_brute_force_over_the_visible_items(
             weights in weights(), sources in prop::collection::vec(0u64..12, 0..12), k in 0usize..15,
             hidden in prop::collection::btree_set(0..ITEMS, 0..5), excluded in prop::collection::btree_set(0..ITEMS, 0..5),
         ) {
             let index = index(&weights);
-            hidden.iter().for_each(|at| _ = index.hide(&id(*at)));
+            hidden.iter().for_each(|item| _ = index.hide(&id(*item)));
             let distinct: BTreeSet<u64> = sources.iter().copied().collect();
-            let mut brute: Vec<(String, f32)> = (0..ITEMS)
-                .filter(|at| !hidden.contains(at) && !excluded.contains(at))
-                .map(|at| (id(at), distinct.iter().filter_map(|source| weights.get(&(*source, at))).sum::<f32>()))
+            let mut expected: Vec<(String, f32)> = (0..ITEMS)
+                .filter(|item| !hidden.contains(item) && !excluded.contains(item))
+                .map(|item| (id(item), distinct.iter().filter_map(|source| weights.get(&(*source, item))).sum::<f32>()))
                 .filter(|(_, score)| *score > 0.0)
                 .collect();
-            brute.sort_by(|a, b| b.1.total_cmp(&a.1).then_with(|| a.0.cmp(&b.0)));
-            brute.truncate(k);
-            let exclude: Vec<String> = excluded.iter().map(|at| id(*at)).collect();
+            expected.sort_by(|a, b| b.1.total_cmp(&a.1).then_with(|| a.0.cmp(&b.0)));
+            expected.truncate(k);
+            let exclude: Vec<String> = excluded.iter().map(|item| id(*item)).collect();
             let exclude: Vec<&str> = exclude.iter().map(String::as_str).collect();
-            let found = index.score_history(of(&sources)).top_items(k, &exclude[..]);
+            let found = index.score_history(history(&sources)).top_items(k, &exclude[..]);
             let long: Vec<u64> = sources.iter().copied().chain((100..).take(MIN_DENSE_SOURCES)).collect();
-            prop_assert_eq!(&index.score_history(of(&long)).top_items(k, &exclude[..]), &found);
-            prop_assert_eq!(found.iter().map(|item| (item.id.to_string(), item.score)).collect::<Vec<_>>(), brute);
+            prop_assert_eq!(&index.score_history(history(&long)).top_items(k, &exclude[..]), &found);
+            prop_assert_eq!(found.iter().map(|item| (item.id.to_string(), item.score)).collect::<Vec<_>>(), expected);
             prop_assert_eq!(index.len(), ITEMS as usize - hidden.len());
-            for at in 0..ITEMS {
-                let of: Vec<f32> = (0..12).map(|source| weights.get(&(source, at)).copied().unwrap_or(0.0)).collect();
-                prop_assert_eq!(index.weights(&[&id(at)], &(0..12).collect::<Vec<u64>>()), [Some(of)]);
+            for item in 0..ITEMS {
+                let expected_weights: Vec<f32> = (0..12).map(|source| weights.get(&(source, item)).copied().unwrap_or(0.0)).collect();
+                prop_assert_eq!(index.weights(&[&id(item)], &(0..12).collect::<Vec<u64>>()), [Some(expected_weights)]);
             }
         }
     }
@@ -320,18 +326,18 @@ mod tests {
     #[test]
     fn a_hidden_item_comes_back_with_its_weights() {
         let index = index(&BTreeMap::from([((4, 3), 2.0)]));
-        assert!(index.hide(&id(3)) && index.score_history(of(&[4])).top_items(5, &[]).is_empty());
+        assert!(index.hide(&id(3)) && index.score_history(history(&[4])).top_items(5, &[]).is_empty());
         assert!(index.unhide(&id(3)));
-        assert_eq!(index.score_history(of(&[4])).top_items(5, &[]), [ScoredItem { id: id(3).into(), score: 2.0 }]);
+        assert_eq!(index.score_history(history(&[4])).top_items(5, &[]), [ScoredItem { id: id(3).into(), score: 2.0 }]);
         assert_eq!(index.weights(&["nobody"], &[4]), [None]);
         assert!(!index.hide("nobody") && !index.unhide("nobody"));
     }
 
     #[test]
-    fn neighbours_that_make_no_sense_are_refused() {
-        for (at, weight) in [(1, 1.0), (0, 0.0), (0, f32::NAN), (0, f32::INFINITY)] {
-            let built = NeighbourIndex::build(&["a"], vec![NeighbourEdge { source: 1, target: at, weight }]);
-            assert!(matches!(built, Err(IndexError::InvalidNeighbour { .. })), "{at} {weight}");
+    fn invalid_edges_are_rejected() {
+        for (item, weight) in [(1, 1.0), (0, 0.0), (0, f32::NAN), (0, f32::INFINITY)] {
+            let built = NeighbourIndex::build(&["a"], vec![NeighbourEdge { source: 1, target: item, weight }]);
+            assert!(matches!(built, Err(IndexError::InvalidNeighbour { .. })), "{item} {weight}");
         }
         assert!(matches!(NeighbourIndex::build(&["a", "a"], Vec::new()), Err(IndexError::DuplicateId { .. })));
         // Two sources of one fingerprint.

@@ -1,19 +1,21 @@
-//! [`PostingLists`]: the items of each source, and their weights. A history of thousands of sources reads one list after the other, and most of the time
-//! goes to waiting for memory. So a source is found by its leading bits, without a search, and each list lies in one piece.
+//! [`PostingLists`]: the inverted index from each source item to its targets and their weights.
+//!
+//! A history can have thousands of sources, and reading their lists is memory-bound. A source is therefore located by
+//! the leading bits of its fingerprint instead of by a binary search, and each list is contiguous.
 
 use super::neighbours::NeighbourEdge;
 
-/// Weight of one item in a source's list.
+/// One target in a source's list.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Posting {
-    /// The item's position.
+    /// The target's row.
     pub(super) row_index: u32,
     pub(super) weight: f32,
 }
 
-/// The entries of every source, positions ascending.
+/// The postings of every source, each list sorted by row.
 pub(super) struct PostingLists {
-    /// Fingerprints, ascending.
+    /// The sources' fingerprints, in ascending order.
     sources: Vec<u64>,
     /// The start offset of each source's entries, then the end of the last.
     starts: Vec<usize>,
@@ -21,52 +23,55 @@ pub(super) struct PostingLists {
     /// The start offset of each bucket, then the end of the last. Fingerprints are uniform, so a bucket holds one or
     /// two.
     buckets: Vec<u32>,
-    /// Of a fingerprint, those above so many bits are its bucket.
+    /// A fingerprint's bucket is `fingerprint >> shift`.
     shift: u32,
 }
 
 impl PostingLists {
-    /// Of several weights of one source for one item (two sources of one fingerprint) the largest stays.
-    pub(super) fn new(mut neighbours: Vec<NeighbourEdge>) -> Self {
-        // Parts of a model come one after the other, each by source: this sort merges such runs.
-        neighbours.sort_by_key(|neighbour| neighbour.source);
-        for list in neighbours.chunk_by_mut(|a, b| a.source == b.source) {
+    /// Builds the lists. If two sources share a fingerprint and a target, the larger weight is kept.
+    pub(super) fn new(mut edges: Vec<NeighbourEdge>) -> Self {
+        // The edges are concatenated model parts that are each sorted by source, and the stable sort merges such runs
+        // quickly.
+        edges.sort_by_key(|edge| edge.source);
+        for list in edges.chunk_by_mut(|a, b| a.source == b.source) {
             list.sort_unstable_by(|a, b| a.target.cmp(&b.target).then(b.weight.total_cmp(&a.weight)));
         }
-        neighbours.dedup_by_key(|neighbour| (neighbour.source, neighbour.target));
-        let (mut sources, mut starts) = (Vec::new(), Vec::new());
-        for (at, neighbour) in neighbours.iter().enumerate() {
-            if sources.last() != Some(&neighbour.source) {
-                sources.push(neighbour.source);
-                starts.push(at);
+        edges.dedup_by_key(|edge| (edge.source, edge.target));
+
+        let mut sources = Vec::new();
+        let mut starts = Vec::new();
+        for (index, edge) in edges.iter().enumerate() {
+            if sources.last() != Some(&edge.source) {
+                sources.push(edge.source);
+                starts.push(index);
             }
         }
-        starts.push(neighbours.len());
+        starts.push(edges.len());
         let bits = (sources.len().max(2) as u64).ilog2();
         let shift = u64::BITS - bits;
-        let firsts = 0..=(1u64 << bits);
-        let buckets = firsts.map(|bucket| sources.partition_point(|source| source >> shift < bucket) as u32).collect();
-        let entries = neighbours
-            .iter()
-            .map(|neighbour| Posting { row_index: neighbour.target, weight: neighbour.weight })
-            .collect();
-        Self { sources, starts, postings: entries, buckets, shift }
+        let bucket_numbers = 0..=(1u64 << bits);
+        let buckets =
+            bucket_numbers.map(|bucket| sources.partition_point(|source| source >> shift < bucket) as u32).collect();
+        let postings = edges.iter().map(|edge| Posting { row_index: edge.target, weight: edge.weight }).collect();
+        Self { sources, starts, postings, buckets, shift }
     }
 
-    /// The entries of a source; none for an unknown one.
+    /// Returns a source's postings, which are empty for an unknown source.
     pub(super) fn postings_for(&self, source: u64) -> &[Posting] {
         let bucket = (source >> self.shift) as usize;
-        let (first, end) = (self.buckets[bucket] as usize, self.buckets[bucket + 1] as usize);
-        let Ok(at) = self.sources[first..end].binary_search(&source) else { return &[] };
-        &self.postings[self.starts[first + at]..self.starts[first + at + 1]]
+        let bucket_start = self.buckets[bucket] as usize;
+        let bucket_end = self.buckets[bucket + 1] as usize;
+        let Ok(offset) = self.sources[bucket_start..bucket_end].binary_search(&source) else { return &[] };
+        let source_index = bucket_start + offset;
+        &self.postings[self.starts[source_index]..self.starts[source_index + 1]]
     }
 
-    /// Number of entries.
+    /// Returns the total number of postings.
     pub(super) fn len(&self) -> usize {
         self.postings.len()
     }
 
-    /// A source, where there is any.
+    /// Returns the smallest source fingerprint, if there is any.
     pub(super) fn first_source(&self) -> Option<u64> {
         self.sources.first().copied()
     }

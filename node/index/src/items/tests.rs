@@ -1,11 +1,11 @@
-//! Promises of [`ItemIndex`], against a plain map as the oracle.
+//! Tests of [`ItemIndex`], with a plain map as the oracle.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
 
 use super::*;
-use crate::sample::SplitMix64;
+use crate::sample::SeededRng;
 use crate::score::dot;
 
 fn exact(dim: usize, rows: &[(&str, &[f32])]) -> ItemIndex {
@@ -40,7 +40,7 @@ impl Oracle {
     }
 }
 
-fn answer(items: &[ScoredItem]) -> Vec<(String, u32)> {
+fn score_bits(items: &[ScoredItem]) -> Vec<(String, u32)> {
     items.iter().map(|item| (item.id.to_string(), item.score.to_bits())).collect()
 }
 
@@ -53,7 +53,7 @@ enum Step {
 }
 
 fn id() -> impl Strategy<Value = String> {
-    // Few ids, of different lengths, so that steps meet.
+    // There are few distinct ids, so that steps often affect the same item.
     "[abé]{1,3}"
 }
 
@@ -75,7 +75,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(128))]
 
     #[test]
-    fn whatever_changed_an_answer_equals_brute_force_over_the_visible_items(
+    fn after_any_changes_results_equal_brute_force_over_the_visible_items(
         rows in prop::collection::btree_map(id(), vector(), 0..30),
         hidden in prop::collection::btree_map(id(), vector(), 0..10),
         steps in prop::collection::vec(step(), 0..40),
@@ -114,10 +114,10 @@ proptest! {
             }
         }
         let expected = oracle.search(&query, k, &exclude);
-        prop_assert_eq!(answer(&index.search(&query, k, &exclude[..]).expect("a valid query")), expected.clone());
+        prop_assert_eq!(score_bits(&index.search(&query, k, &exclude[..]).expect("a valid query")), expected.clone());
         let batch = index.search_batch(&[VectorQuery { vector: &query, exclusions: exclude[..].into() }, VectorQuery { vector: &query, exclusions: Exclusions::default() }], k).expect("valid queries");
-        prop_assert_eq!(answer(&batch[0]), expected);
-        prop_assert_eq!(answer(&batch[1]), oracle.search(&query, k, &[]));
+        prop_assert_eq!(score_bits(&batch[0]), expected);
+        prop_assert_eq!(score_bits(&batch[1]), oracle.search(&query, k, &[]));
 
         let exported: Vec<(String, Vec<f32>)> = index.iter().map(|(id, vector)| (id.to_string(), vector)).collect();
         let visible: Vec<(String, Vec<f32>)> = oracle.visible().map(|(id, vector)| (id.clone(), vector.clone())).collect();
@@ -130,14 +130,14 @@ proptest! {
     }
 
     #[test]
-    fn merged_shards_answer_like_one_machine(
+    fn merged_results_of_shards_equal_those_of_one_index(
         rows in prop::collection::btree_map("[a-d]{1,4}", vector(), 1..80),
         query in vector(),
         shards in 1usize..6,
         k in 0usize..30,
     ) {
         let build = |rows: Vec<(String, Vec<f32>)>| ItemIndex::build(SearchEngineKind::Exact, &IndexSettings::default(), 3, rows).expect("valid rows");
-        let whole = build(rows.clone().into_iter().collect()).search(&query, k, &[]).expect("a valid query");
+        let unsharded = build(rows.clone().into_iter().collect()).search(&query, k, &[]).expect("a valid query");
         let mut merged = Vec::new();
         for shard in 0..shards {
             let part = rows.iter().enumerate().filter(|(rank, _)| rank % shards == shard).map(|(_, (id, v))| (id.clone(), v.clone())).collect();
@@ -145,7 +145,7 @@ proptest! {
         }
         merged.sort_by(|a, b| b.score.total_cmp(&a.score).then(a.id.cmp(&b.id)));
         merged.truncate(k);
-        prop_assert_eq!(answer(&merged), answer(&whole));
+        prop_assert_eq!(score_bits(&merged), score_bits(&unsharded));
     }
 }
 
@@ -161,7 +161,7 @@ fn ties_are_ordered_by_id_bytes_across_segment_and_overlay() {
 }
 
 #[test]
-fn a_take_down_outlives_a_new_vector_and_ends_with_restore() {
+fn a_hidden_item_stays_hidden_after_an_upsert_until_it_is_unhidden() {
     let index = exact(1, &[("a", &[1.0])]);
     assert!(index.hide("a"));
     assert!(!index.hide("a"), "it was hidden already");
@@ -179,7 +179,7 @@ fn a_take_down_outlives_a_new_vector_and_ends_with_restore() {
 }
 
 #[test]
-fn a_full_overlay_refuses_new_items_and_takes_new_vectors_of_its_own() {
+fn a_full_overlay_rejects_new_items_but_accepts_updates() {
     let settings = IndexSettings { overlay_items_max: 2, ..IndexSettings::default() };
     let index =
         ItemIndex::build(SearchEngineKind::Exact, &settings, 1, vec![("a".to_owned(), vec![1.0])]).expect("valid rows");
@@ -191,7 +191,7 @@ fn a_full_overlay_refuses_new_items_and_takes_new_vectors_of_its_own() {
 }
 
 #[test]
-fn bad_rows_and_queries_are_refused_by_name_and_change_nothing() {
+fn invalid_rows_and_queries_are_rejected_and_change_nothing() {
     let build = |dim, rows: Vec<(&str, Vec<f32>)>| {
         let rows = rows.into_iter().map(|(id, vector)| (id.to_owned(), vector)).collect();
         ItemIndex::build(SearchEngineKind::Auto, &IndexSettings::default(), dim, rows)
@@ -212,7 +212,7 @@ fn bad_rows_and_queries_are_refused_by_name_and_change_nothing() {
 }
 
 #[test]
-fn an_empty_index_answers_and_can_grow() {
+fn an_empty_index_can_be_searched_and_can_grow() {
     let index = exact(2, &[]);
     assert!(index.is_empty() && index.iter().next().is_none());
     assert_eq!(index.search(&[1.0, 1.0], 3, &["x"]).expect("a valid query"), []);
@@ -222,7 +222,7 @@ fn an_empty_index_answers_and_can_grow() {
 }
 
 #[test]
-fn searches_see_all_of_a_change_or_nothing_while_writers_go_on() {
+fn concurrent_searches_see_each_change_entirely_or_not_at_all() {
     let index = exact(1, &[("a", &[1.0]), ("b", &[1.0])]);
     std::thread::scope(|scope| {
         let writer = scope.spawn(|| {
@@ -239,8 +239,8 @@ fn searches_see_all_of_a_change_or_nothing_while_writers_go_on() {
 }
 
 fn random_rows(count: usize, dim: usize) -> Vec<(String, Vec<f32>)> {
-    let mut random = SplitMix64(8);
-    (0..count).map(|row| (format!("item-{row:05}"), (0..dim).map(|_| random.normal()).collect())).collect()
+    let mut rng = SeededRng::new(8);
+    (0..count).map(|row| (format!("item-{row:05}"), (0..dim).map(|_| rng.normal()).collect())).collect()
 }
 
 #[cfg(feature = "faiss")]
@@ -257,9 +257,9 @@ fn the_engine_follows_the_choice_the_size_and_the_recall() {
     let mut poor = small.clone();
     poor.hnsw = crate::HnswSettings { m: 4, ef_construction: 8, ef_search: 8, recall_floor: 1.0, ..poor.hnsw };
     assert!(matches!(build(SearchEngineKind::Hnsw, &poor, 3000), Err(IndexError::RecallBelowFloor { .. })));
-    let fallen = build(SearchEngineKind::Auto, &poor, 3000).expect("auto falls back");
-    assert!(fallen.is_exact() && matches!(fallen.fallback_reason(), Some(IndexError::RecallBelowFloor { .. })));
-    assert_eq!((fallen.len(), fallen.vector("item-00007")), (3000, Some(random_rows(8, 16)[7].1.clone())));
+    let fallback = build(SearchEngineKind::Auto, &poor, 3000).expect("auto falls back");
+    assert!(fallback.is_exact() && matches!(fallback.fallback_reason(), Some(IndexError::RecallBelowFloor { .. })));
+    assert_eq!((fallback.len(), fallback.vector("item-00007")), (3000, Some(random_rows(8, 16)[7].1.clone())));
 }
 
 #[cfg(feature = "faiss")]
@@ -279,10 +279,10 @@ fn an_hnsw_index_hides_and_finds_like_an_exact_one() {
 
 #[cfg(not(feature = "faiss"))]
 #[test]
-fn hnsw_is_refused_by_name_where_faiss_is_not_in_the_build() {
+fn hnsw_is_rejected_in_a_build_without_faiss() {
     let small = IndexSettings { hnsw_rows_min: 1, ..IndexSettings::default() };
     let refused = ItemIndex::build(SearchEngineKind::Hnsw, &small, 4, random_rows(10, 4)).err();
-    assert!(matches!(refused, Some(Error::EngineMissing { engine: "hnsw" })));
+    assert!(matches!(refused, Some(IndexError::EngineMissing { engine: "hnsw" })));
     let index = ItemIndex::build(SearchEngineKind::Auto, &small, 4, random_rows(10, 4)).expect("auto is exact");
-    assert!(index.engine() == "exact" && index.refused().is_none());
+    assert!(index.engine() == "exact" && index.fallback_reason().is_none());
 }

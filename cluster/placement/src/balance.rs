@@ -1,12 +1,15 @@
-//! The network both planners share: shards choose nodes, and every unit a node takes in one keyspace, then in all, is dearer than
-//! the one before. The sum of squares is least exactly where loads are as even as the arcs allow, which is what makes an
-//! optimal semi-matching (Harvey, Ladner, Lovasz, Tamir, "Semi-matchings for bipartite graphs and load balancing", 2006).
+//! The flow network that both the replica planner and the leader planner solve: an assignment of shards to nodes.
+//!
+//! Each additional unit on a node costs more than the previous one, first within a keyspace and then in total, so the
+//! total cost is a sum of squared loads. That sum is smallest exactly when the loads are as even as the arcs allow,
+//! which gives an optimal semi-matching (Harvey, Ladner, Lovasz, Tamir, "Semi-matchings for bipartite graphs and load
+//! balancing", 2006).
 
 use crate::flow::{ArcId, Cost, FlowNetwork, Vertex, ZERO_COST, cost};
 use docent_types::{Keyspace, NodeId, ShardId};
 use std::collections::BTreeMap;
 
-// The levels of a cost, the weightiest first.
+// The levels of a cost, most important first.
 const ZONE_SHARING_LEVEL: usize = 0;
 const KEYSPACE_LOAD_LEVEL: usize = 1;
 const TOTAL_LOAD_LEVEL: usize = 2;
@@ -15,61 +18,78 @@ const CHANGE_LEVEL: usize = 3;
 /// The cost of a choice that differs from the current placement.
 pub(crate) const CHANGE_COST: Cost = cost(CHANGE_LEVEL, 1);
 
-/// Shards on one side, nodes on the other.
+/// A flow network from shards to nodes, in which each unit of flow assigns a shard to a node.
 pub(crate) struct BalanceNetwork {
     network: FlowNetwork,
     sink: Vertex,
+    /// The vertex that collects each node's load in each keyspace.
     loads: BTreeMap<(Keyspace, NodeId), Vertex>,
-    choices: Vec<(ShardId, NodeId, ArcId)>,
+    candidates: Vec<CandidateArc>,
+}
+
+/// A possible assignment of a shard to a node. It is chosen if its arc carries flow.
+struct CandidateArc {
+    shard: ShardId,
+    node: NodeId,
+    arc: ArcId,
 }
 
 impl BalanceNetwork {
-    /// Among `nodes`, no shard yet.
+    /// Creates a network with these nodes and no shards.
     pub(crate) fn new(nodes: impl Iterator<Item = NodeId>) -> BalanceNetwork {
         let mut network = FlowNetwork::default();
         let sink = network.add_vertex();
         let mut loads = BTreeMap::new();
         for node in nodes {
-            let all = network.add_vertex();
-            network.add_arc(all, sink, i64::MAX, cost(TOTAL_LOAD_LEVEL, 1), cost(TOTAL_LOAD_LEVEL, 2));
+            let total_load = network.add_vertex();
+            network.add_arc(total_load, sink, i64::MAX, cost(TOTAL_LOAD_LEVEL, 1), cost(TOTAL_LOAD_LEVEL, 2));
             for keyspace in [Keyspace::Users, Keyspace::Items] {
-                let load = network.add_vertex();
-                // 1 + 3 + 5 + ...: n units cost n squared.
-                network.add_arc(load, all, i64::MAX, cost(KEYSPACE_LOAD_LEVEL, 1), cost(KEYSPACE_LOAD_LEVEL, 2));
-                loads.insert((keyspace, node), load);
+                let keyspace_load = network.add_vertex();
+                // The units cost 1, 3, 5, ..., so n of them cost n squared.
+                network.add_arc(
+                    keyspace_load,
+                    total_load,
+                    i64::MAX,
+                    cost(KEYSPACE_LOAD_LEVEL, 1),
+                    cost(KEYSPACE_LOAD_LEVEL, 2),
+                );
+                loads.insert((keyspace, node), keyspace_load);
             }
         }
-        BalanceNetwork { network, sink, loads, choices: Vec::new() }
+        BalanceNetwork { network, sink, loads, candidates: Vec::new() }
     }
 
-    /// Something that chooses: a shard.
+    /// Adds the source vertex of one shard.
     pub(crate) fn add_shard(&mut self) -> Vertex {
         self.network.add_vertex()
     }
 
-    /// One zone of a chooser: unit `k` in it makes `k` pairs that share the zone.
-    pub(crate) fn add_zone(&mut self, chooser: Vertex) -> Vertex {
+    /// Adds a vertex for one zone of a shard. The `k`-th unit through it, counted from 0, costs the `k` new pairs of
+    /// replicas that share the zone.
+    pub(crate) fn add_zone(&mut self, shard_vertex: Vertex) -> Vertex {
         let zone = self.network.add_vertex();
-        self.network.add_arc(chooser, zone, i64::MAX, ZERO_COST, cost(ZONE_SHARING_LEVEL, 1));
+        self.network.add_arc(shard_vertex, zone, i64::MAX, ZERO_COST, cost(ZONE_SHARING_LEVEL, 1));
         zone
     }
 
-    /// `chooser` may put `shard` on `node`, at most once, for `price`. A node outside those given to [`Self::new`] is no choice.
-    pub(crate) fn add_candidate(&mut self, chooser: Vertex, shard: ShardId, node: NodeId, price: Cost) {
+    /// Allows one unit from `source`, a shard's vertex or one of its zones, to assign `shard` to `node`. A node that
+    /// was not given to [`Self::new`] is ignored.
+    pub(crate) fn add_candidate(&mut self, source: Vertex, shard: ShardId, node: NodeId, cost: Cost) {
         if let Some(&load) = self.loads.get(&(shard.keyspace, node)) {
-            let arc = self.network.add_arc(chooser, load, 1, price, ZERO_COST);
-            self.choices.push((shard, node, arc));
+            let arc = self.network.add_arc(source, load, 1, cost, ZERO_COST);
+            self.candidates.push(CandidateArc { shard, node, arc });
         }
     }
 
-    /// `chooser` takes one more node. False where it has all that it was offered.
-    pub(crate) fn assign_one(&mut self, chooser: Vertex) -> bool {
-        self.network.send_unit(chooser, self.sink)
+    /// Assigns a shard to one more node, possibly changing earlier assignments. Returns false if it has no candidate
+    /// left.
+    pub(crate) fn assign_one(&mut self, shard_vertex: Vertex) -> bool {
+        self.network.send_unit(shard_vertex, self.sink)
     }
 
-    /// The assignments in the solution.
+    /// Returns the assignments of the current solution.
     pub(crate) fn assignments(&self) -> impl Iterator<Item = (ShardId, NodeId)> + '_ {
-        let taken = self.choices.iter().filter(|(.., arc)| self.network.units(*arc) > 0);
-        taken.map(|&(shard, node, _)| (shard, node))
+        let chosen = self.candidates.iter().filter(|candidate| self.network.units(candidate.arc) > 0);
+        chosen.map(|candidate| (candidate.shard, candidate.node))
     }
 }

@@ -1,7 +1,7 @@
-//! `slot = SipHash-2-4(placement_key, tenant 0x1F id) >> 52`.
+//! Stable hashes of ids and records, above all the slot: `SipHash-2-4(placement_key, tenant 0x1F id) >> 52`.
 //!
-//! Keyed, so that a client cannot aim its ids at one slot; a published algorithm, so that it never changes under us.
-//! Aumasson and Bernstein, "SipHash: a fast short-input PRF", 2012.
+//! The hash is keyed so that a client cannot direct its ids to one slot. It is a published algorithm, so a library
+//! update cannot change it (Aumasson and Bernstein, "SipHash: a fast short-input PRF", 2012).
 
 use docent_types::item::ItemState;
 use docent_types::user::User;
@@ -9,7 +9,8 @@ use docent_types::{Slot, TenantId, codec};
 use siphasher::sip::SipHasher24;
 use std::hash::Hasher;
 
-/// Between tenant and id: a tenant cannot contain it, so that no two pairs share their bytes.
+/// Separates the tenant from the id. A tenant name cannot contain this byte, so different pairs never hash the same
+/// bytes.
 const SEPARATOR: u8 = 0x1f;
 
 /// Hashes ids to slots under a cluster's placement key.
@@ -19,7 +20,7 @@ pub struct SlotHasher {
 }
 
 impl SlotHasher {
-    /// A hasher under `placement_key`, which is fixed for the life of a cluster.
+    /// Creates a hasher for `placement_key`, which is fixed for the life of a cluster.
     pub fn new(placement_key: &[u8; 16]) -> SlotHasher {
         SlotHasher { key: SipHasher24::new_with_key(placement_key) }
     }
@@ -29,7 +30,7 @@ impl SlotHasher {
         self.key.key()
     }
 
-    /// The slot of `id` in either keyspace, 0 to 4,095.
+    /// Returns the slot of a user or item id, from 0 to 4,095.
     pub fn slot(&self, tenant: &TenantId, id: &str) -> Slot {
         let mut hasher = self.key;
         hasher.write(tenant.as_str().as_bytes());
@@ -39,11 +40,13 @@ impl SlotHasher {
         Slot((hasher.finish() >> 52) as u16)
     }
 
-    /// 64 bits that stand for an id where the id itself must not be kept. Whoever has the placement key can test an id against them; nobody can
-    /// read it from them. One of 10^8 users has the slot and the mark of one of 10^7 others with a chance of 1 in 10^7.
+    /// Returns a 64-bit hash that stands in for an id that must not be stored, such as that of an erased user.
+    ///
+    /// With the placement key, a given id can be tested against the hash, but the id cannot be recovered from it. With
+    /// 10^8 users and 10^7 erased ones, the probability of any collision in both slot and hash is about 10^-7.
     pub fn erasure_hash(&self, tenant: &TenantId, id: &str) -> u64 {
         let mut hasher = self.key;
-        // No tenant begins so: what is hashed for a slot is never hashed here.
+        // No tenant starts with the separator, so this input can never equal the input of a slot.
         hasher.write(&[SEPARATOR]);
         hasher.write(tenant.as_str().as_bytes());
         hasher.write(&[SEPARATOR]);
@@ -52,20 +55,21 @@ impl SlotHasher {
     }
 }
 
-/// 64 bits that stand for an item in the lists of a graph model: the same in every cluster, unlike its slot. Of 10^6 items two share theirs
-/// with a chance of 3 in 10^8; they would share their neighbours.
+/// Returns the 64-bit hash that identifies an item in a graph model. Unlike a slot, it is the same in every cluster.
+///
+/// Among 10^6 items, the probability of a collision is 3 in 10^8. Colliding items would share their neighbours.
 pub fn fingerprint(id: &str) -> u64 {
     let mut hasher = SipHasher24::new_with_key(b"docent 2026 item");
     hasher.write(id.as_bytes());
     hasher.finish()
 }
 
-/// 64 bits that stand for an item as it is: metadata and take-down, not its events. Another state has others.
+/// Returns a hash that changes whenever an item's metadata or take-down status does. Its event count is ignored.
 pub fn item_revision(state: ItemState) -> u64 {
     revision(&codec::encode(&ItemState { events: 0, ..state }))
 }
 
-/// The same of a user: everything but the events.
+/// Returns a hash that changes whenever a user's record does. The event count is ignored.
 pub fn user_revision(user: User) -> u64 {
     revision(&codec::encode(&User { events: 0, ..user }))
 }
@@ -86,7 +90,7 @@ mod tests {
         SlotHasher::new(&key)
     }
 
-    /// A change of these numbers would re-home every record of every cluster.
+    /// Changing these numbers would move every record of every cluster to another slot.
     #[test]
     fn slots_never_change() {
         let tenant = TenantId::default();
@@ -106,7 +110,7 @@ mod tests {
 
     #[test]
     fn fingerprints_never_change() {
-        // They are in the parts of every graph model.
+        // Every stored graph model contains fingerprints.
         assert_eq!(
             (fingerprint("1"), fingerprint("item-42")),
             (14_828_046_007_990_708_762, 16_544_886_520_984_935_785)
@@ -124,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn marks_never_change_and_say_nothing_of_the_slot() {
+    fn erasure_hashes_never_change_and_are_independent_of_the_slot() {
         let tenant = TenantId::default();
         assert_eq!(
             hasher().erasure_hash(&tenant, "user-42"),

@@ -2,10 +2,12 @@
 
 use docent_types::metadata::{ReplicaPlacement, ShardPlacement};
 use docent_types::{Keyspace, NodeId, ReplicaId, SLOTS, ShardId, SlotRange};
+use std::collections::BTreeSet;
 
-/// Virtual workers of a keyspace; shard boundaries fall on theirs, so that a worker's input never spans two shards.
+/// The number of virtual workers in a keyspace. Shard boundaries are aligned with theirs, so a virtual worker's input
+/// never spans two shards.
 pub const VIRTUAL_WORKERS: u16 = 64;
-/// Slots of one virtual worker.
+/// The number of slots of one virtual worker.
 pub const SLOTS_PER_VIRTUAL_WORKER: u16 = SLOTS / VIRTUAL_WORKERS;
 
 /// A node that can hold replicas.
@@ -19,52 +21,59 @@ pub struct CandidateNode {
 /// The reason that no valid placement exists.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PlacementError {
-    /// Shards must divide evenly into virtual workers.
-    #[error("{0} shards of a keyspace: must be 1 to {VIRTUAL_WORKERS}")]
+    /// A keyspace needs at least one shard, and each shard at least one virtual worker.
+    #[error("the number of shards of a keyspace must be 1 to {VIRTUAL_WORKERS}, not {0}")]
     InvalidShardCount(u16),
-    /// Fewer nodes than replicas.
-    #[error("replication {replication} needs as many nodes; there are {nodes}")]
+    /// There are fewer nodes than replicas of a shard.
+    #[error("replication factor {replication} needs at least that many nodes, but the cluster has {nodes}")]
     TooFewNodes {
-        /// Wanted replicas of each shard.
+        /// The requested number of replicas of each shard.
         replication: u8,
-        /// Nodes there are.
+        /// The number of available nodes.
         nodes: usize,
     },
 }
 
-/// The slot ranges of `shards` shards: contiguous, on virtual-worker boundaries, sizes differ by at most one worker.
-pub fn slot_ranges(shards: u16) -> Result<Vec<SlotRange>, PlacementError> {
-    if shards == 0 || shards > VIRTUAL_WORKERS {
-        return Err(PlacementError::InvalidShardCount(shards));
+/// Splits the slots into `shard_count` contiguous ranges on virtual-worker boundaries. Their sizes differ by at most
+/// one virtual worker.
+pub fn slot_ranges(shard_count: u16) -> Result<Vec<SlotRange>, PlacementError> {
+    if shard_count == 0 || shard_count > VIRTUAL_WORKERS {
+        return Err(PlacementError::InvalidShardCount(shard_count));
     }
-    let boundary =
-        |i: u16| (u32::from(i) * u32::from(VIRTUAL_WORKERS) / u32::from(shards)) as u16 * SLOTS_PER_VIRTUAL_WORKER;
-    Ok((0..shards).map(|i| SlotRange { first: boundary(i), end: boundary(i + 1) }).collect())
+    let boundary = |shard: u16| {
+        (u32::from(shard) * u32::from(VIRTUAL_WORKERS) / u32::from(shard_count)) as u16 * SLOTS_PER_VIRTUAL_WORKER
+    };
+    Ok((0..shard_count).map(|shard| SlotRange { first: boundary(shard), end: boundary(shard + 1) }).collect())
 }
 
-/// Places both keyspaces. Replica ids count up from `first_replica`, which the caller makes unique for ever (the index of the
-/// catalog entry times the most replicas an entry can make). The first replica of each shard is the wished leader: those are
-/// spread evenly too.
+/// Places the shards of both keyspaces on the candidates. The first replica of each shard is its preferred leader, and
+/// those are spread evenly too.
+///
+/// Replica ids count up from `first_replica_id`. The caller must ensure that they are never reused, for example by
+/// multiplying the log index of the metadata entry by the maximum number of replicas that one entry can create.
+///
+/// # Errors
+/// Fails if a shard count is out of range, or if `replication` is 0 or exceeds the number of candidates.
 pub fn place_shards(
     user_shards: u16,
     item_shards: u16,
     replication: u8,
     candidates: &[CandidateNode],
-    first_replica: u64,
+    first_replica_id: u64,
 ) -> Result<Vec<ShardPlacement>, PlacementError> {
     if candidates.len() < usize::from(replication) || replication == 0 {
         return Err(PlacementError::TooFewNodes { replication, nodes: candidates.len() });
     }
-    let mut load = NodeLoads::new(candidates);
-    let mut next = first_replica;
+    let mut loads = NodeLoads::new(candidates);
+    let mut next_replica_id = first_replica_id;
     let mut shards = Vec::new();
     for (keyspace, count) in [(Keyspace::Users, user_shards), (Keyspace::Items, item_shards)] {
         for (index, slots) in (0u16..).zip(slot_ranges(count)?) {
-            let replicas = load.choose(replication).into_iter().map(|node| {
-                next += 1;
-                ReplicaPlacement { id: ReplicaId(next - 1), node }
-            });
-            let replicas = replicas.collect();
+            let mut replicas = Vec::new();
+            for node in loads.choose(replication) {
+                replicas.push(ReplicaPlacement { id: ReplicaId(next_replica_id), node });
+                next_replica_id += 1;
+            }
             shards.push(ShardPlacement {
                 id: ShardId { keyspace, index },
                 slots,
@@ -77,38 +86,59 @@ pub fn place_shards(
     Ok(shards)
 }
 
-/// Replicas and wished leaders each candidate has so far.
-struct NodeLoads {
-    nodes: Vec<(CandidateNode, u32, u32)>,
-    zones: usize,
+/// The load that has been placed on one candidate so far.
+struct NodeLoad<'a> {
+    candidate: &'a CandidateNode,
+    replica_count: u32,
+    leader_count: u32,
 }
 
-impl NodeLoads {
-    fn new(candidates: &[CandidateNode]) -> NodeLoads {
-        let mut nodes: Vec<_> = candidates.iter().map(|candidate| (candidate.clone(), 0, 0)).collect();
-        nodes.sort_by_key(|(candidate, ..)| candidate.node);
-        let zones: std::collections::BTreeSet<&str> = candidates.iter().map(|c| c.zone.as_str()).collect();
-        NodeLoads { zones: zones.len(), nodes }
+/// The loads of all candidates during the initial placement.
+struct NodeLoads<'a> {
+    nodes: Vec<NodeLoad<'a>>,
+    has_several_zones: bool,
+}
+
+impl<'a> NodeLoads<'a> {
+    fn new(candidates: &'a [CandidateNode]) -> Self {
+        let mut nodes: Vec<_> =
+            candidates.iter().map(|candidate| NodeLoad { candidate, replica_count: 0, leader_count: 0 }).collect();
+        nodes.sort_by_key(|load| load.candidate.node);
+        let zones: BTreeSet<&str> = candidates.iter().map(|candidate| candidate.zone.as_str()).collect();
+        NodeLoads { nodes, has_several_zones: zones.len() > 1 }
     }
 
-    /// The least loaded nodes, one a zone while zones last; the one that leads least comes first.
+    /// Chooses the nodes for one shard, preferring unused zones and then the least loaded nodes. The node that leads
+    /// the fewest shards comes first.
     fn choose(&mut self, replication: u8) -> Vec<NodeId> {
         let mut chosen: Vec<usize> = Vec::new();
         for _ in 0..replication {
-            let uses = |zone: &str| chosen.iter().filter(|&&i| self.nodes[i].0.zone == zone).count();
-            let best = (0..self.nodes.len()).filter(|i| !chosen.contains(i)).min_by_key(|&i| {
-                (if self.zones > 1 { uses(&self.nodes[i].0.zone) } else { 0 }, self.nodes[i].1, self.nodes[i].0.node)
+            let remaining = (0..self.nodes.len()).filter(|index| !chosen.contains(index));
+            let best = remaining.min_by_key(|&index| {
+                let load = &self.nodes[index];
+                (self.count_in_zone(&chosen, &load.candidate.zone), load.replica_count, load.candidate.node)
             });
-            // `place` has checked that there are at least `replication` nodes.
+            // `place_shards` has checked that there are at least `replication` nodes.
             let Some(best) = best else { break };
             chosen.push(best);
         }
-        chosen.sort_by_key(|&i| (self.nodes[i].2, self.nodes[i].0.node));
-        for (rank, &i) in chosen.iter().enumerate() {
-            self.nodes[i].1 += 1;
-            self.nodes[i].2 += u32::from(rank == 0);
+
+        chosen.sort_by_key(|&index| (self.nodes[index].leader_count, self.nodes[index].candidate.node));
+        if let Some(&leader) = chosen.first() {
+            self.nodes[leader].leader_count += 1;
         }
-        chosen.into_iter().map(|i| self.nodes[i].0.node).collect()
+        for &index in &chosen {
+            self.nodes[index].replica_count += 1;
+        }
+        chosen.into_iter().map(|index| self.nodes[index].candidate.node).collect()
+    }
+
+    /// Returns how many of the `chosen` nodes are in `zone`, or 0 if the cluster has only one zone.
+    fn count_in_zone(&self, chosen: &[usize], zone: &str) -> usize {
+        if !self.has_several_zones {
+            return 0;
+        }
+        chosen.iter().filter(|&&index| self.nodes[index].candidate.zone == zone).count()
     }
 }
 
@@ -134,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn too_few_nodes_are_refused() {
+    fn too_few_nodes_and_invalid_shard_counts_are_rejected() {
         assert_eq!(
             place_shards(8, 4, 3, &candidates(2, 1), 0),
             Err(PlacementError::TooFewNodes { replication: 3, nodes: 2 })
@@ -156,7 +186,9 @@ mod tests {
         }
 
         #[test]
-        fn replicas_sit_apart_and_even(nodes in 1u64..12, zones in 1u64..5, users in 1u16..32, items in 1u16..16, wanted in 1u8..5) {
+        fn replicas_are_on_distinct_nodes_and_zones_and_evenly_spread(
+            nodes in 1u64..12, zones in 1u64..5, users in 1u16..32, items in 1u16..16, wanted in 1u8..5,
+        ) {
             let replication = wanted.min(nodes as u8);
             let candidates = candidates(nodes, zones);
             let shards = place_shards(users, items, replication, &candidates, 1).unwrap();

@@ -1,13 +1,14 @@
-//! Pure placement: key -> slot -> shard, the initial table of replicas, and the fewest moves that keep it even.
+//! Placement as pure functions: from an id to its slot and shard, the initial placement of replicas, and the fewest
+//! moves that keep it balanced.
 //!
-//! | module | owns |
+//! | module | contents |
 //! |---|---|
-//! | [`hash`] | the slot of an id, with frozen vectors |
-//! | [`initial`] | shards and replicas of a cluster's first placement |
-//! | [`moves`] | the fewest changes that bring replicas to rest after a join, a drain or a death |
-//! | [`leaders`] | the replica that should lead each shard |
-//! | `even` | the network of shards and nodes that both solve |
-//! | `flow` | cheapest flow by augmenting paths |
+//! | [`hash`] | the slot of an id, and other hashes that must never change |
+//! | [`initial`] | the shards and replicas of a new cluster |
+//! | [`moves`] | the fewest replica moves after a node joins, drains or fails |
+//! | [`leaders`] | the preferred leader of each shard |
+//! | `balance` | the flow network of shards and nodes that `moves` and `leaders` solve |
+//! | `flow` | minimum-cost flow |
 
 mod balance;
 mod flow;

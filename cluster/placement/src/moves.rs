@@ -1,17 +1,20 @@
 //! Plans replica moves when nodes join, leave or fail: the fewest changes that reach a stable placement.
 //!
-//! At rest every shard has its replicas on candidates and, in this order of weight,
-//! 1. as few pairs of a shard's replicas as possible share a zone (spread wins over balance);
-//! 2. the replicas of each keyspace are as even over the nodes as that allows: floor or ceil of the average with one zone;
-//! 3. the totals over both keyspaces are as even as that allows: floor or ceil of their average with one zone.
+//! A placement is stable when all replicas are on candidate nodes and, in this order of priority:
+//! 1. As few pairs of a shard's replicas as possible share a zone.
+//! 2. The replicas of each keyspace are spread over the nodes as evenly as that allows.
+//! 3. The totals over both keyspaces are as even as that allows.
 //!
-//! With one zone that rest always exists: `x[shard][node] = replicas / nodes` meets every bound, and the bounds of a keyspace lie
-//! inside those of the total, so that this is a network flow and has a whole-numbered solution too. Of all placements at rest
-//! the flow takes one that keeps the most replicas where they are, and each change makes one kept replica more: hence the
-//! fewest changes, and one fewer after each that is carried out, whatever the order.
+//! With one zone, every node then has the floor or the ceiling of the average, both per keyspace and in total. Such a
+//! placement always exists: the fractional solution `x[shard][node] = replicas / nodes` meets every bound, and the
+//! bounds are nested, so the problem is a network flow and also has an integral solution.
 //!
-//! A counting bound alone (evacuated + missing + surplus) is not always reached: where every node with room holds the shard
-//! already, another replica has to make way.
+//! Among the stable placements, the flow picks one that keeps the most replicas in place. Each step of the plan puts
+//! one more replica in its final place, so the plan has the fewest steps, and replanning after any of them gives one
+//! step fewer.
+//!
+//! The plan can be longer than the count of evacuated, missing and surplus replicas. If every underloaded node already
+//! holds a shard, another shard's replica has to move first.
 
 use crate::balance::{BalanceNetwork, CHANGE_COST};
 use crate::flow::ZERO_COST;
@@ -20,7 +23,7 @@ use docent_types::{NodeId, ShardId};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// A shard's replicas by node (as they will be once the moves under way are done).
+/// The nodes of a shard's replicas, as they will be once the moves in progress have finished.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ShardAssignment {
     pub shard: ShardId,
@@ -28,111 +31,132 @@ pub struct ShardAssignment {
     pub nodes: Vec<NodeId>,
 }
 
-/// One step: a replica moves from a node to another, or (`from: None`) one more replica is made.
+/// One step of a plan, which moves a replica to another node or adds a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MoveStep {
     pub shard: ShardId,
-    /// The node that gives its replica up.
+    /// The node that gives up its replica, or `None` if a replica is added.
     pub from: Option<NodeId>,
-    /// The node that gets one; it holds none of this shard.
+    /// The node that receives a replica. It does not hold this shard yet.
     pub to: NodeId,
 }
 
 type NodeSet = BTreeSet<NodeId>;
 type ZonesByNode<'a> = BTreeMap<NodeId, &'a str>;
 
-/// All changes that bring the placement to rest, most urgent first: evacuations, then replicas that are missing (both: shards
-/// with the fewest replicas on candidates first), then moves for zone spread and balance.
+/// Returns the steps that make the placement stable, most urgent first.
 ///
-/// `candidates` are the nodes that may hold replicas; a replica on any other node is evacuated, or stays where it is if each
-/// candidate holds the shard. A shard grows to `replication` replicas or one on each candidate; one that has more keeps its
-/// number. Every change can be carried out at once or in any order among different shards; changes of one shard in the order given.
+/// Evacuations come first, then missing replicas, and then moves for zone spread and balance. Within the first two
+/// groups, shards with the fewest replicas on candidates come first. Steps of different shards may run concurrently or
+/// in any order, but the steps of one shard must run in the given order.
+///
+/// `candidates` are the nodes that may hold replicas. A replica on any other node is evacuated, unless every candidate
+/// already holds the shard. A shard grows to `replication` replicas, or to one on each candidate if there are fewer. A
+/// shard with more replicas keeps its number.
 pub fn plan(shards: &[ShardAssignment], candidates: &[CandidateNode], replication: u8) -> Vec<MoveStep> {
     let zones: ZonesByNode<'_> = candidates.iter().map(|candidate| (candidate.node, candidate.zone.as_str())).collect();
-    let mut held = BTreeMap::<ShardId, NodeSet>::new();
-    for placed in shards {
-        held.entry(placed.shard).or_default().extend(&placed.nodes);
+    let mut current = BTreeMap::<ShardId, NodeSet>::new();
+    for assignment in shards {
+        current.entry(assignment.shard).or_default().extend(&assignment.nodes);
     }
-    let rest = stable_placement(&held, &zones, replication);
-    let none = NodeSet::new();
-    let steps =
-        held.iter().map(|(shard, nodes)| ShardMovePlan::new(*shard, nodes, rest.get(shard).unwrap_or(&none), &zones));
-    order_by_priority(steps.collect(), &held, &zones)
+    let target = stable_placement(&current, &zones, replication);
+    let no_nodes = NodeSet::new();
+    let shard_plans = current
+        .iter()
+        .map(|(shard, nodes)| ShardMovePlan::new(*shard, nodes, target.get(shard).unwrap_or(&no_nodes), &zones));
+    order_by_priority(shard_plans.collect(), &current, &zones)
 }
 
-/// The candidates that hold each shard once the plan is done.
+/// Returns the candidates that hold each shard once the plan has been executed.
 fn stable_placement(
-    held: &BTreeMap<ShardId, NodeSet>,
+    current: &BTreeMap<ShardId, NodeSet>,
     zones: &ZonesByNode<'_>,
     replication: u8,
 ) -> BTreeMap<ShardId, NodeSet> {
-    let mut even = BalanceNetwork::new(zones.keys().copied());
-    let mut choosers = Vec::new();
-    for (&shard, nodes) in held {
-        let chooser = even.add_shard();
-        let mut of_zone = BTreeMap::new();
+    let mut network = BalanceNetwork::new(zones.keys().copied());
+    let mut shard_demands = Vec::new();
+    for (&shard, nodes) in current {
+        let shard_vertex = network.add_shard();
+        let mut zone_vertices = BTreeMap::new();
         for (&node, &zone) in zones {
-            let zone = *of_zone.entry(zone).or_insert_with(|| even.add_zone(chooser));
-            even.add_candidate(zone, shard, node, if nodes.contains(&node) { ZERO_COST } else { CHANGE_COST });
+            let zone_vertex = *zone_vertices.entry(zone).or_insert_with(|| network.add_zone(shard_vertex));
+            let cost = if nodes.contains(&node) { ZERO_COST } else { CHANGE_COST };
+            network.add_candidate(zone_vertex, shard, node, cost);
         }
-        let replicas = nodes.len().max(usize::from(replication)).min(zones.len());
-        choosers.push((chooser, replicas));
+        let replica_count = nodes.len().max(usize::from(replication)).min(zones.len());
+        shard_demands.push((shard_vertex, replica_count));
     }
-    for (chooser, replicas) in choosers {
-        // There are at least as many offers as replicas, so that each finds its place.
-        (0..replicas).all(|_| even.assign_one(chooser));
+
+    for (shard_vertex, replica_count) in shard_demands {
+        for _ in 0..replica_count {
+            // This always succeeds, because a shard has at least as many candidates as replicas.
+            network.assign_one(shard_vertex);
+        }
     }
-    let mut rest = BTreeMap::<ShardId, NodeSet>::new();
-    for (shard, node) in even.assignments() {
-        rest.entry(shard).or_default().insert(node);
+
+    let mut target = BTreeMap::<ShardId, NodeSet>::new();
+    for (shard, node) in network.assignments() {
+        target.entry(shard).or_default().insert(node);
     }
-    rest
+    target
 }
 
-/// The changes of one shard. Each queue is carried out in its order, `evacuate` before `grow` before `balance`.
+/// The steps of one shard. They are executed in order: first `evacuate`, then `grow`, then `balance`.
 struct ShardMovePlan {
-    /// Replicas on candidates before any change.
+    /// The number of replicas on candidates before any step.
     alive_replicas: usize,
     evacuate: Vec<MoveStep>,
     grow: Vec<MoveStep>,
-    /// With the pairs of replicas that cease to share a zone; never negative, see [`ShardMovePlan::balance`].
-    balance: VecDeque<(MoveStep, i64)>,
+    balance: VecDeque<BalanceStep>,
+}
+
+/// A move between two candidates.
+#[derive(Clone, Copy)]
+struct BalanceStep {
+    step: MoveStep,
+    /// By how much the move reduces the pairs of replicas that share a zone. It is never negative; see
+    /// [`ShardMovePlan::plan_balancing`].
+    zone_gain: i64,
 }
 
 impl ShardMovePlan {
-    fn new(shard: ShardId, held: &NodeSet, rest: &NodeSet, zones: &ZonesByNode<'_>) -> ShardMovePlan {
-        let (mut live, lost): (NodeSet, NodeSet) = held.iter().partition(|node| zones.contains_key(node));
-        let leaving: NodeSet = live.difference(rest).copied().collect();
-        let mut arriving: NodeSet = rest.difference(held).copied().collect();
-        let mut steps = ShardMovePlan {
-            alive_replicas: live.len(),
+    fn new(shard: ShardId, current: &NodeSet, target: &NodeSet, zones: &ZonesByNode<'_>) -> ShardMovePlan {
+        let (mut alive, lost): (NodeSet, NodeSet) = current.iter().partition(|node| zones.contains_key(node));
+        let leaving: NodeSet = alive.difference(target).copied().collect();
+        let mut arriving: NodeSet = target.difference(current).copied().collect();
+        let mut plan = ShardMovePlan {
+            alive_replicas: alive.len(),
             evacuate: Vec::new(),
             grow: Vec::new(),
             balance: VecDeque::new(),
         };
-        // Each that leaves has an arrival of its own; the others replace lost replicas, then are new.
-        let mut sources = lost.into_iter();
+        // One arrival is reserved for each replica that leaves a candidate. The other arrivals first replace lost
+        // replicas and then add new ones.
+        let mut lost_nodes = lost.into_iter();
         for _ in leaving.len()..arriving.len() {
-            let best = arriving.iter().copied().min_by_key(|&to| (count_in_same_zone(to, &live, zones), to));
+            let best = arriving.iter().copied().min_by_key(|&to| (count_in_same_zone(to, &alive, zones), to));
             let Some(to) = best else { break };
             arriving.remove(&to);
-            live.insert(to);
-            match sources.next() {
-                Some(from) => steps.evacuate.push(MoveStep { shard, from: Some(from), to }),
-                None => steps.grow.push(MoveStep { shard, from: None, to }),
+            alive.insert(to);
+            match lost_nodes.next() {
+                Some(from) => plan.evacuate.push(MoveStep { shard, from: Some(from), to }),
+                None => plan.grow.push(MoveStep { shard, from: None, to }),
             }
         }
-        steps.balance(shard, live, leaving, arriving, zones);
-        steps
+        plan.plan_balancing(shard, alive, leaving, arriving, zones);
+        plan
     }
 
-    /// Pairs those that leave with those that arrive, the best for the zone spread first. No step worsens the spread: pairs are
-    /// convex in the replicas of each zone and the end has the fewest, so that from any placement some exchange towards the
-    /// end adds none (the exchange property of M-convex functions: Murota, "Discrete Convex Analysis", 2003).
-    fn balance(
+    /// Pairs the nodes that the shard leaves with those that it arrives on, starting with the pair that most improves
+    /// the zone spread.
+    ///
+    /// No step worsens the spread. The number of pairs that share a zone is convex in each zone's replica count and
+    /// minimal in the target placement, so some exchange towards the target never increases it (the exchange property
+    /// of M-convex functions: Murota, "Discrete Convex Analysis", 2003).
+    fn plan_balancing(
         &mut self,
         shard: ShardId,
-        mut live: NodeSet,
+        mut alive: NodeSet,
         mut leaving: NodeSet,
         mut arriving: NodeSet,
         zones: &ZonesByNode<'_>,
@@ -140,65 +164,82 @@ impl ShardMovePlan {
         while !leaving.is_empty() {
             let exchanges = leaving.iter().flat_map(|&from| arriving.iter().map(move |&to| (from, to)));
             let gains = exchanges.map(|(from, to)| {
-                let shared = u8::from(zones.get(&from) == zones.get(&to));
-                let gain =
-                    count_in_same_zone(from, &live, zones) - (count_in_same_zone(to, &live, zones) - i64::from(shared));
-                (Reverse(gain), from, to)
+                // The leaving replica must not count as a neighbour of the arriving one.
+                let is_same_zone = zones.get(&from) == zones.get(&to);
+                let pairs_removed = count_in_same_zone(from, &alive, zones);
+                let pairs_added = count_in_same_zone(to, &alive, zones) - i64::from(is_same_zone);
+                (Reverse(pairs_removed - pairs_added), from, to)
             });
-            let Some((Reverse(gain), from, to)) = gains.min() else { break };
-            live.remove(&from);
-            live.insert(to);
+            let Some((Reverse(zone_gain), from, to)) = gains.min() else { break };
+            alive.remove(&from);
+            alive.insert(to);
             leaving.remove(&from);
             arriving.remove(&to);
-            self.balance.push_back((MoveStep { shard, from: Some(from), to }, gain));
+            self.balance.push_back(BalanceStep { step: MoveStep { shard, from: Some(from), to }, zone_gain });
         }
     }
 }
 
-/// Others among `nodes` in the zone of `node`.
+/// Returns how many of `nodes`, other than `node` itself, are in the zone of `node`.
 fn count_in_same_zone(node: NodeId, nodes: &NodeSet, zones: &ZonesByNode<'_>) -> i64 {
     let zone = zones.get(&node);
-    nodes.iter().filter(|&&other| other != node && zones.get(&other) == zone).map(|_| 1).sum()
+    nodes.iter().filter(|&&other| other != node && zones.get(&other) == zone).count() as i64
 }
 
-/// All steps, most urgent first.
+/// Merges the plans of all shards into one list, most urgent first.
 fn order_by_priority(
-    mut shards: Vec<ShardMovePlan>,
-    held: &BTreeMap<ShardId, NodeSet>,
+    mut shard_plans: Vec<ShardMovePlan>,
+    current: &BTreeMap<ShardId, NodeSet>,
     zones: &ZonesByNode<'_>,
 ) -> Vec<MoveStep> {
-    let mut changes = Vec::new();
-    let mut urgent: Vec<(bool, usize, MoveStep)> = Vec::new();
-    for steps in &shards {
-        // Each step adds a live replica, which makes the shard's next less urgent.
-        let (evacuated, grown) = (steps.evacuate.iter(), steps.grow.iter());
-        urgent.extend(evacuated.zip(steps.alive_replicas..).map(|(change, live)| (false, live, *change)));
-        urgent.extend(
-            grown.zip(steps.alive_replicas + steps.evacuate.len()..).map(|(change, live)| (true, live, *change)),
-        );
-    }
-    urgent.sort_by_key(|&(grows, live, change)| (grows, live, change.shard));
-    changes.extend(urgent.into_iter().map(|(.., change)| change));
+    let mut steps = repair_steps(&shard_plans);
 
+    // Count the replicas that each candidate has after the repairs.
     let mut loads = BTreeMap::<NodeId, i64>::new();
-    held.values()
-        .flatten()
-        .filter(|node| zones.contains_key(node))
-        .for_each(|&node| *loads.entry(node).or_default() += 1);
-    changes.iter().for_each(|change| *loads.entry(change.to).or_default() += 1);
-    let load = |loads: &BTreeMap<NodeId, i64>, node: NodeId| loads.get(&node).copied().unwrap_or(0);
-    loop {
-        let heads = shards.iter_mut().filter_map(|steps| {
-            let &(change, gain) = steps.balance.front()?;
-            let given = change.from.map_or(0, |from| load(&loads, from));
-            Some(((Reverse(gain), Reverse(given - load(&loads, change.to)), change.shard), steps))
-        });
-        let next = heads.min_by_key(|(key, _)| *key).and_then(|(_, steps)| steps.balance.pop_front());
-        let Some((change, _)) = next else { return changes };
-        change.from.into_iter().for_each(|from| *loads.entry(from).or_default() -= 1);
-        *loads.entry(change.to).or_default() += 1;
-        changes.push(change);
+    for &node in current.values().flatten().filter(|node| zones.contains_key(node)) {
+        *loads.entry(node).or_default() += 1;
     }
+    for step in &steps {
+        *loads.entry(step.to).or_default() += 1;
+    }
+
+    while let Some(step) = pop_best_balance_step(&mut shard_plans, &loads) {
+        if let Some(from) = step.from {
+            *loads.entry(from).or_default() -= 1;
+        }
+        *loads.entry(step.to).or_default() += 1;
+        steps.push(step);
+    }
+    steps
+}
+
+/// Returns all evacuations and then all additions of replicas. In both groups, shards with fewer replicas on candidates
+/// come first.
+fn repair_steps(shard_plans: &[ShardMovePlan]) -> Vec<MoveStep> {
+    let mut evacuations = Vec::new();
+    let mut additions = Vec::new();
+    for plan in shard_plans {
+        // Each step adds a replica on a candidate, which makes the shard's next step less urgent.
+        evacuations.extend(plan.evacuate.iter().zip(plan.alive_replicas..));
+        additions.extend(plan.grow.iter().zip(plan.alive_replicas + plan.evacuate.len()..));
+    }
+    evacuations.sort_by_key(|&(step, alive_replicas)| (alive_replicas, step.shard));
+    additions.sort_by_key(|&(step, alive_replicas)| (alive_replicas, step.shard));
+    evacuations.into_iter().chain(additions).map(|(step, _)| *step).collect()
+}
+
+/// Removes and returns the best of the shards' next balancing steps: that with the largest zone gain, and then with the
+/// largest difference in load between its two nodes.
+fn pop_best_balance_step(shard_plans: &mut [ShardMovePlan], loads: &BTreeMap<NodeId, i64>) -> Option<MoveStep> {
+    let load = |node: NodeId| loads.get(&node).copied().unwrap_or(0);
+    let next_steps = shard_plans.iter_mut().filter_map(|plan| {
+        let BalanceStep { step, zone_gain } = *plan.balance.front()?;
+        let load_difference = step.from.map_or(0, load) - load(step.to);
+        let priority = (Reverse(zone_gain), Reverse(load_difference), step.shard);
+        Some((priority, plan))
+    });
+    let (_, best_plan) = next_steps.min_by_key(|(priority, _)| *priority)?;
+    Some(best_plan.balance.pop_front()?.step)
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The promises of `plan`, against brute force on tiny clusters and against counting on larger ones.
+//! Checks `plan` against brute force on tiny clusters, and against a lower bound on larger ones.
 
 use super::*;
 use crate::initial::place_shards;
@@ -9,7 +9,7 @@ use proptest::sample::subsequence;
 const USERS: Keyspace = Keyspace::Users;
 const ITEMS: Keyspace = Keyspace::Items;
 
-/// A placement and who may hold it.
+/// A placement and the nodes that may hold replicas.
 #[derive(Clone, Debug)]
 struct PlacementFixture {
     shards: Vec<ShardAssignment>,
@@ -22,17 +22,17 @@ impl PlacementFixture {
         plan(&self.shards, &self.candidates, self.replication)
     }
 
-    /// Carries a change out as a coordinator would, and checks that it can be.
+    /// Executes a step as a coordinator would, and checks that it is possible.
     fn apply(&mut self, change: MoveStep) {
         assert!(self.zone(change.to).is_some(), "{change:?} goes to a candidate");
-        let placed = self.shards.iter_mut().find(|placed| placed.shard == change.shard).unwrap();
-        assert!(!placed.nodes.contains(&change.to), "{change:?}: two replicas on a node");
+        let assignment = self.shards.iter_mut().find(|assignment| assignment.shard == change.shard).unwrap();
+        assert!(!assignment.nodes.contains(&change.to), "{change:?}: two replicas on a node");
         match change.from {
             Some(from) => {
-                let place = placed.nodes.iter().position(|&node| node == from).unwrap();
-                placed.nodes[place] = change.to;
+                let place = assignment.nodes.iter().position(|&node| node == from).unwrap();
+                assignment.nodes[place] = change.to;
             }
-            None => placed.nodes.push(change.to),
+            None => assignment.nodes.push(change.to),
         }
     }
 
@@ -46,33 +46,38 @@ impl PlacementFixture {
         self.candidates.iter().find(|c| c.node == node).map(|c| c.zone.as_str())
     }
 
-    /// Replicas on each candidate.
+    /// Returns the number of replicas on each candidate.
     fn loads(&self, keyspaces: &[Keyspace]) -> Vec<i64> {
         let of = |node| {
-            let holds =
-                |placed: &&ShardAssignment| keyspaces.contains(&placed.shard.keyspace) && placed.nodes.contains(&node);
+            let holds = |assignment: &&ShardAssignment| {
+                keyspaces.contains(&assignment.shard.keyspace) && assignment.nodes.contains(&node)
+            };
             self.shards.iter().filter(holds).count() as i64
         };
         self.candidates.iter().map(|candidate| of(candidate.node)).collect()
     }
 
-    /// Pairs of a shard's replicas on candidates that share a zone.
-    fn pairs(&self, placed: &ShardAssignment) -> i64 {
+    /// Returns the number of pairs of a shard's replicas on candidates that share a zone.
+    fn pairs(&self, assignment: &ShardAssignment) -> i64 {
         let mut zones = BTreeMap::<&str, i64>::new();
-        placed.nodes.iter().filter_map(|&node| self.zone(node)).for_each(|zone| *zones.entry(zone).or_default() += 1);
+        assignment
+            .nodes
+            .iter()
+            .filter_map(|&node| self.zone(node))
+            .for_each(|zone| *zones.entry(zone).or_default() += 1);
         zones.values().map(|n| n * (n - 1) / 2).sum()
     }
 
     /// The objective that a stable placement minimizes: shared zones, squared loads per keyspace, squared total loads.
     fn imbalance(&self) -> [i64; 3] {
         let squares = |keyspaces: &[Keyspace]| self.loads(keyspaces).into_iter().map(|n| n * n).sum::<i64>();
-        let pairs = self.shards.iter().map(|placed| self.pairs(placed)).sum();
+        let pairs = self.shards.iter().map(|assignment| self.pairs(assignment)).sum();
         [pairs, squares(&[USERS]) + squares(&[ITEMS]), squares(&[USERS, ITEMS])]
     }
 
-    /// Replicas each shard should end with on candidates.
-    fn target_replica_count(&self, placed: &ShardAssignment) -> usize {
-        placed.nodes.len().max(usize::from(self.replication)).min(self.candidates.len())
+    /// Returns the number of replicas that a shard should end up with on candidates.
+    fn target_replica_count(&self, assignment: &ShardAssignment) -> usize {
+        assignment.nodes.len().max(usize::from(self.replication)).min(self.candidates.len())
     }
 
     fn drain(&mut self, node: u64) {
@@ -90,67 +95,69 @@ fn candidates(nodes: u64, zones: u64) -> Vec<CandidateNode> {
 
 fn fresh(users: u16, items: u16, replication: u8, candidates: Vec<CandidateNode>) -> PlacementFixture {
     let shards = place_shards(users, items, replication, &candidates, 1).unwrap();
-    let placed = |nodes: Vec<NodeId>, shard| ShardAssignment { shard, nodes };
-    let shards = shards.iter().map(|s| placed(s.replicas.iter().map(|r| r.node).collect(), s.id)).collect();
+    let assignment = |nodes: Vec<NodeId>, shard| ShardAssignment { shard, nodes };
+    let shards = shards.iter().map(|s| assignment(s.replicas.iter().map(|r| r.node).collect(), s.id)).collect();
     PlacementFixture { shards, candidates, replication }
 }
 
 fn cluster(shards: &[(Keyspace, &[u64])], candidates: Vec<CandidateNode>, replication: u8) -> PlacementFixture {
-    let placed = |(index, (keyspace, nodes)): (u16, &(Keyspace, &[u64]))| ShardAssignment {
+    let assignment = |(index, (keyspace, nodes)): (u16, &(Keyspace, &[u64]))| ShardAssignment {
         shard: ShardId { keyspace: *keyspace, index },
         nodes: nodes.iter().copied().map(NodeId).collect(),
     };
-    PlacementFixture { shards: (0..).zip(shards).map(placed).collect(), candidates, replication }
+    PlacementFixture { shards: (0..).zip(shards).map(assignment).collect(), candidates, replication }
 }
 
 fn spread(loads: &[i64]) -> i64 {
     loads.iter().max().unwrap_or(&0) - loads.iter().min().unwrap_or(&0)
 }
 
-/// Fewest changes to a placement at rest, by looking at every placement there is.
+/// Returns the fewest steps to a stable placement, by enumerating all placements.
 fn fewest_by_brute_force(cluster: &PlacementFixture) -> usize {
     let nodes: Vec<NodeId> = cluster.candidates.iter().map(|c| c.node).collect();
     let mut ends = vec![(cluster.clone(), 0)];
     for i in 0..cluster.shards.len() {
-        let (placed, wanted) = (&cluster.shards[i], cluster.target_replica_count(&cluster.shards[i]));
+        let (assignment, wanted) = (&cluster.shards[i], cluster.target_replica_count(&cluster.shards[i]));
         let subsets = (0u32..1 << nodes.len()).filter(|bits| bits.count_ones() as usize == wanted);
         let choices = subsets.map(|bits| (0..nodes.len()).filter(|n| bits & (1 << n) != 0).map(|n| nodes[n]).collect());
         let choices: Vec<Vec<NodeId>> = choices.collect();
         let with = |(end, changes): &(PlacementFixture, usize), choice: &Vec<NodeId>| {
             let mut end = end.clone();
             end.shards[i].nodes = choice.clone();
-            (end, changes + choice.iter().filter(|node| !placed.nodes.contains(node)).count())
+            (end, changes + choice.iter().filter(|node| !assignment.nodes.contains(node)).count())
         };
         ends = ends.iter().flat_map(|end| choices.iter().map(move |choice| with(end, choice))).collect();
     }
     ends.iter().map(|(end, changes)| (end.imbalance(), *changes)).min().unwrap().1
 }
 
-/// No plan can do with less: evacuated and missing replicas come anew, and so does all that a node is short of; what a node
-/// has too much goes.
+/// Returns a lower bound on the number of steps. Evacuated and missing replicas must be created, overloaded nodes must
+/// lose their surplus, and underloaded nodes must be filled.
 fn fewest_by_counting(cluster: &PlacementFixture) -> i64 {
     let nodes = cluster.candidates.len() as i64;
-    let live = |placed: &ShardAssignment| placed.nodes.iter().filter(|node| cluster.zone(**node).is_some()).count();
+    let alive =
+        |assignment: &ShardAssignment| assignment.nodes.iter().filter(|node| cluster.zone(**node).is_some()).count();
     let bound = |keyspaces: &[Keyspace]| {
-        let of = || cluster.shards.iter().filter(|placed| keyspaces.contains(&placed.shard.keyspace));
-        let anew: i64 = of().map(|placed| cluster.target_replica_count(placed) as i64 - live(placed) as i64).sum();
-        let all: i64 = of().map(|placed| cluster.target_replica_count(placed) as i64).sum();
+        let of = || cluster.shards.iter().filter(|assignment| keyspaces.contains(&assignment.shard.keyspace));
+        let created: i64 =
+            of().map(|assignment| cluster.target_replica_count(assignment) as i64 - alive(assignment) as i64).sum();
+        let all: i64 = of().map(|assignment| cluster.target_replica_count(assignment) as i64).sum();
         let (floor, ceil) = (all / nodes, (all + nodes - 1) / nodes);
         let loads = cluster.loads(keyspaces);
         let surplus: i64 = loads.iter().map(|load| (load - ceil).max(0)).sum();
         let short: i64 = loads.iter().map(|load| (floor - load).max(0)).sum();
-        (anew + surplus).max(short)
+        (created + surplus).max(short)
     };
     bound(&[USERS, ITEMS]).max(bound(&[USERS]) + bound(&[ITEMS]))
 }
 
-/// Clusters in any state: dead and draining nodes (not candidates), joins (candidates without replicas), missing and too many
-/// replicas.
+/// Generates clusters in any state: with failed or draining nodes (not candidates), new nodes (candidates without
+/// replicas), and too few or too many replicas.
 fn any_cluster(shards: usize, nodes: u64, zones: u64, replication: u8) -> impl Strategy<Value = PlacementFixture> {
     let all: Vec<u64> = (1..=nodes).collect();
-    let held = subsequence(all.clone(), 1..=usize::from(replication).min(all.len()));
+    let holders = subsequence(all.clone(), 1..=usize::from(replication).min(all.len()));
     let candidates = subsequence(candidates(nodes, zones), 1..=all.len());
-    (proptest::collection::vec((any::<bool>(), held), 1..=shards), candidates, 1..=replication).prop_map(
+    (proptest::collection::vec((any::<bool>(), holders), 1..=shards), candidates, 1..=replication).prop_map(
         |(shards, candidates, replication)| {
             let shards: Vec<_> =
                 shards.iter().map(|(users, nodes)| (if *users { USERS } else { ITEMS }, nodes.as_slice())).collect();
@@ -181,7 +188,8 @@ fn a_replica_without_an_eligible_destination_stays() {
 
 #[test]
 fn the_most_urgent_come_first() {
-    // 9 is dead. Shard 1 has no live replica, shard 0 one, shard 2 lacks one, and node 1 holds most.
+    // Nodes 8 and 9 are down. Shard 1 has no alive replica, shard 0 has one, shard 2 is missing one, and node 1 holds
+    // the most.
     let cluster = cluster(
         &[(USERS, &[1, 9]), (USERS, &[8, 9]), (USERS, &[1]), (USERS, &[1, 2]), (USERS, &[1, 2]), (USERS, &[1, 2])],
         candidates(4, 1),
@@ -196,8 +204,8 @@ fn the_most_urgent_come_first() {
 }
 
 #[test]
-fn a_replica_makes_way_where_the_only_room_is_on_a_holder() {
-    // 9 is dead; shard 0 can only go to 2, which is full, so that shard 1 moves on to 1.
+fn another_replica_moves_when_the_only_underloaded_node_already_holds_the_shard() {
+    // Node 9 is down. Shard 0 can only go to node 2, which is full, so another shard must move to node 1.
     let cluster = cluster(&[(USERS, &[1, 9]), (USERS, &[2]), (USERS, &[2])], candidates(2, 1), 1);
     let plan = cluster.plan();
     assert_eq!(plan.len(), 2, "{plan:?}");
@@ -205,7 +213,7 @@ fn a_replica_makes_way_where_the_only_room_is_on_a_holder() {
 }
 
 #[test]
-fn a_planner_for_the_largest_cluster_comes_to_rest() {
+fn the_plan_for_the_largest_cluster_reaches_a_stable_placement() {
     let mut cluster = fresh(64, 64, 5, candidates(50, 5));
     (1..=5).for_each(|node| cluster.drain(node));
     (51..=60).for_each(|node| cluster.join(node, &format!("z{}", node % 5)));
@@ -246,12 +254,12 @@ proptest! {
     }
 
     #[test]
-    fn at_rest_every_shard_is_whole_and_every_node_has_its_share(cluster in any_cluster(20, 9, 1, 4)) {
+    fn after_the_plan_every_shard_is_fully_replicated_and_loads_are_even(cluster in any_cluster(20, 9, 1, 4)) {
         let after = cluster.after(&cluster.plan());
-        for (placed, before) in after.shards.iter().zip(&cluster.shards) {
-            let live = placed.nodes.iter().filter(|node| after.zone(**node).is_some()).count();
-            prop_assert_eq!(live, cluster.target_replica_count(before));
-            prop_assert!(placed.nodes.len() <= before.nodes.len().max(usize::from(cluster.replication)));
+        for (assignment, before) in after.shards.iter().zip(&cluster.shards) {
+            let alive = assignment.nodes.iter().filter(|node| after.zone(**node).is_some()).count();
+            prop_assert_eq!(alive, cluster.target_replica_count(before));
+            prop_assert!(assignment.nodes.len() <= before.nodes.len().max(usize::from(cluster.replication)));
         }
         for keyspaces in [&[USERS][..], &[ITEMS], &[USERS, ITEMS]] {
             prop_assert!(spread(&after.loads(keyspaces)) <= 1, "{:?}: {:?}", keyspaces, after.loads(keyspaces));
@@ -269,7 +277,7 @@ proptest! {
     #[test]
     fn no_balancing_move_worsens_a_shards_zone_spread(mut cluster in any_cluster(20, 9, 4, 5)) {
         for change in cluster.plan() {
-            let i = cluster.shards.iter().position(|placed| placed.shard == change.shard).unwrap();
+            let i = cluster.shards.iter().position(|assignment| assignment.shard == change.shard).unwrap();
             let before = cluster.pairs(&cluster.shards[i]);
             let balances = change.from.is_some_and(|from| cluster.zone(from).is_some());
             let nodes = cluster.shards[i].nodes.clone();
@@ -288,7 +296,7 @@ proptest! {
     }
 
     #[test]
-    fn a_fresh_cluster_is_at_rest(users in 1u16..=64, items in 1u16..=64, replication in 1u8..=5, more in 0u64..=8) {
+    fn a_new_cluster_is_stable(users in 1u16..=64, items in 1u16..=64, replication in 1u8..=5, more in 0u64..=8) {
         let cluster = fresh(users, items, replication, candidates(u64::from(replication) + more, 1));
         prop_assert_eq!(cluster.plan(), []);
     }
@@ -307,10 +315,10 @@ proptest! {
 
     #[test]
     fn the_order_of_the_input_does_not_matter(cluster in any_cluster(10, 7, 2, 3)) {
-        let mut turned = cluster.clone();
-        turned.shards.reverse();
-        turned.candidates.reverse();
-        turned.shards.iter_mut().for_each(|placed| placed.nodes.reverse());
-        prop_assert_eq!(cluster.plan(), turned.plan());
+        let mut reversed = cluster.clone();
+        reversed.shards.reverse();
+        reversed.candidates.reverse();
+        reversed.shards.iter_mut().for_each(|assignment| assignment.nodes.reverse());
+        prop_assert_eq!(cluster.plan(), reversed.plan());
     }
 }

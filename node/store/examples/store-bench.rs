@@ -1,8 +1,9 @@
 //! Measures the cost of applying and storing events: `cargo run --release -p docent-store --example store-bench --
-//! ../shared/data/gowalla/train.txt`.
+//! FILE`.
 //!
-//! Reads `user item item ...` lines, cuts them into batches of 10,000 as an import does, routes each to 8 user shards, and
-//! prints microseconds of CPU (user and system, background threads included) and of wall clock an event.
+//! The file has lines of the form `user item item ...`. The events are split into batches of 10,000, as in an import,
+//! and routed to 8 user shards. The output gives the wall-clock and CPU time per event in microseconds, including
+//! background threads.
 
 #![allow(clippy::disallowed_methods, reason = "a benchmark measures with the real clock")]
 
@@ -21,18 +22,18 @@ use std::error::Error;
 use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
 
-type Done = Result<(), Box<dyn Error>>;
+type BenchResult = Result<(), Box<dyn Error>>;
 
 const USER_SHARDS: u16 = 8;
 const ITEM_SHARDS: u16 = 4;
-const ALL: SlotRange = SlotRange { first: 0, end: SLOTS };
+const ALL_SLOTS: SlotRange = SlotRange { first: 0, end: SLOTS };
 
-fn main() -> Done {
+fn main() -> BenchResult {
     let path = std::env::args().nth(1).ok_or("usage: bench FILE [BATCH] [shuffled]")?;
     let batch: usize = std::env::args().nth(2).map_or(Ok(10_000), |batch| batch.parse())?;
     let mut events = read(&path)?;
     if std::env::args().nth(3).is_some() {
-        // By event id's hash: users interleave, as in data sorted by time.
+        // Sorting by the hash of the event id interleaves the users, as in data that is sorted by time.
         events.sort_by_cached_key(|event| crc32c::crc32c(event.event_id.as_str().as_bytes()));
     }
     let dir = tempfile::tempdir()?;
@@ -45,7 +46,7 @@ fn main() -> Done {
     bench.items(&events)?;
     bench.reads(&events)?;
     bench.snapshot()?;
-    let reopening = Measure::start();
+    let reopening = Stopwatch::start();
     drop(bench);
     StateStore::open(dir.path(), &options)?.flush()?;
     reopening.print("close and open again", 1);
@@ -89,20 +90,20 @@ impl Bench {
         self.store.shard(ShardId { keyspace: Keyspace::Users, index })
     }
 
-    fn import(&self, events: &[Event], batch: usize) -> Done {
+    fn import(&self, events: &[Event], batch: usize) -> BenchResult {
         let (mut apply, mut commit) = (Duration::ZERO, Duration::ZERO);
-        let whole = Measure::start();
+        let total = Stopwatch::start();
         self.append(events, batch, 1, &mut apply, &mut commit)?;
         self.store.flush()?;
-        whole.print(&format!("apply and commit, batches of {batch}"), self.count);
+        total.print(&format!("apply and commit, batches of {batch}"), self.count);
         println!("  of which apply {:.2} us, commit {:.2} us of wall clock an event", self.us(apply), self.us(commit));
         let usage = self.store.usage()?;
         println!("  {} records, {usage:?}", self.store.verify_and_count_records()?);
         Ok(())
     }
 
-    fn import_again(&self, events: &[Event], batch: usize) -> Done {
-        let again = Measure::start();
+    fn import_again(&self, events: &[Event], batch: usize) -> BenchResult {
+        let again = Stopwatch::start();
         self.append(events, batch, 1_000_000, &mut Duration::default(), &mut Duration::default())?;
         again.print("the same again, all duplicates", self.count);
         Ok(())
@@ -112,7 +113,14 @@ impl Bench {
         duration.as_secs_f64() * 1e6 / self.count as f64
     }
 
-    fn append(&self, events: &[Event], batch: usize, first: u64, apply: &mut Duration, commit: &mut Duration) -> Done {
+    fn append(
+        &self,
+        events: &[Event],
+        batch: usize,
+        first: u64,
+        apply: &mut Duration,
+        commit: &mut Duration,
+    ) -> BenchResult {
         let machine = UserShard::new(self.hasher);
         for (index, events) in (first..).zip(events.chunks(batch)) {
             let mut routed: BTreeMap<u16, Vec<Event>> = BTreeMap::new();
@@ -136,33 +144,34 @@ impl Bench {
         Ok(())
     }
 
-    /// Stubs for all items, then what people like, from every user shard.
-    fn items(&self, events: &[Event]) -> Done {
+    /// Measures creating stubs for all items, and scanning every user shard for popularity signals.
+    fn items(&self, events: &[Event]) -> BenchResult {
         let machine = ItemShard::new(self.hasher);
         let mut item_ids: BTreeMap<u16, Vec<ItemId>> = BTreeMap::new();
         for event in events {
             item_ids.entry(self.item_shard(&event.item_id)).or_default().push(event.item_id.clone());
         }
-        let ensure = Measure::start();
+        let stubs = Stopwatch::start();
         for (shard, mut item_ids) in item_ids {
             item_ids.sort();
             item_ids.dedup();
             self.item_command(&machine, shard, ItemCommand::CreateStubs { tenant: self.tenant.clone(), item_ids })?;
         }
-        ensure.print("stubs for all items", self.count);
-        let (counting, mut pairs) = (Measure::start(), 0);
+        stubs.print("stubs for all items", self.count);
+        let counting = Stopwatch::start();
+        let mut pairs = 0;
         for index in 0..USER_SHARDS {
             let (view, mut numbers) = (self.user_shard(index)?.view()?, HashMap::new());
             let mut number = |item: &str| {
                 let next = numbers.len() as u32;
                 Ok(numbers.get(item).copied().unwrap_or_else(|| *numbers.entry(item.to_owned()).or_insert(next)))
             };
-            scan_user_item_signals(&view, &self.tenant, ALL, &Schema::default(), &mut number, &mut |_, _| {
+            scan_user_item_signals(&view, &self.tenant, ALL_SLOTS, &Schema::default(), &mut number, &mut |_, _| {
                 pairs += 1;
                 Ok(())
             })?;
         }
-        counting.print(&format!("what people like ({pairs} pairs), an event"), self.count);
+        counting.print(&format!("popularity signals ({pairs} pairs), per event"), self.count);
         Ok(())
     }
 
@@ -170,7 +179,7 @@ impl Bench {
         self.hasher.slot(&self.tenant, item_id.as_str()).0 / (SLOTS / ITEM_SHARDS)
     }
 
-    fn item_command(&self, machine: &ItemShard, index: u16, command: ItemCommand) -> Done {
+    fn item_command(&self, machine: &ItemShard, index: u16, command: ItemCommand) -> BenchResult {
         let shard = self.store.shard(ShardId { keyspace: Keyspace::Items, index })?;
         let view = shard.view()?;
         let mut tx = Transaction::new(&view);
@@ -178,13 +187,13 @@ impl Bench {
         Ok(shard.commit(tx.into_batch(), b"1")?)
     }
 
-    fn reads(&self, events: &[Event]) -> Done {
+    fn reads(&self, events: &[Event]) -> BenchResult {
         let machine = UserShard::new(self.hasher);
         let schema = Schema::default();
         let mut users: Vec<&UserId> = events.iter().map(|event| &event.user_id).collect();
         users.sort();
         users.dedup();
-        let histories = Measure::start();
+        let histories = Stopwatch::start();
         let mut positives = 0;
         for user_id in &users {
             let slot = self.hasher.slot(&self.tenant, user_id.as_str());
@@ -194,7 +203,9 @@ impl Bench {
             positives += history.map_or(0, |history| history.positives.len());
         }
         histories.print(&format!("history of a user ({positives} positives in all), a user"), users.len());
-        let (training, mut pairs, mut numbers) = (Measure::start(), 0, HashMap::new());
+        let training = Stopwatch::start();
+        let mut pairs = 0;
+        let mut numbers = HashMap::new();
         for index in 0..USER_SHARDS {
             let view = self.user_shard(index)?.view()?;
             let number = &mut |item: &str| {
@@ -204,13 +215,14 @@ impl Bench {
                     numbers.len() as u32 - 1
                 }))
             };
-            scan_training_users(&view, &self.tenant, ALL, &Schema::default(), number, &mut |user| {
+            scan_training_users(&view, &self.tenant, ALL_SLOTS, &Schema::default(), number, &mut |user| {
                 pairs += user.positives.len();
                 Ok(ControlFlow::Continue(()))
             })?;
         }
         training.print(&format!("training input ({pairs} pairs), an event"), self.count);
-        let (scan, mut keys) = (Measure::start(), 0);
+        let scan = Stopwatch::start();
+        let mut keys = 0;
         for index in 0..USER_SHARDS {
             self.user_shard(index)?.view()?.scan(b"", None, &mut |_, _| {
                 keys += 1;
@@ -221,8 +233,8 @@ impl Bench {
         Ok(())
     }
 
-    fn snapshot(&self) -> Done {
-        let taking = Measure::start();
+    fn snapshot(&self) -> BenchResult {
+        let taking = Stopwatch::start();
         let source = self.user_shard(0)?;
         let chunks: Vec<Bytes> = source.snapshot()?.chunks(1 << 20).collect::<Result<_, _>>()?;
         let bytes: usize = chunks.iter().map(Bytes::len).sum();
@@ -230,32 +242,36 @@ impl Bench {
             &format!("a snapshot of one shard ({} chunks, {bytes} bytes), an event", chunks.len()),
             self.count / 8,
         );
-        let installing = Measure::start();
+        let installing = Stopwatch::start();
         self.user_shard(99)?.install(b"m", chunks.into_iter().map(Ok))?;
         installing.print("its installation, an event", self.count / 8);
         Ok(())
     }
 }
 
-/// Wall clock and CPU since a moment.
-struct Measure {
+/// Measures wall-clock and CPU time from its start.
+struct Stopwatch {
     wall: Instant,
     cpu: Duration,
 }
 
-impl Measure {
-    fn start() -> Measure {
-        Measure { wall: Instant::now(), cpu: cpu() }
+impl Stopwatch {
+    fn start() -> Stopwatch {
+        Stopwatch { wall: Instant::now(), cpu: cpu() }
     }
 
-    fn print(&self, what: &str, count: usize) {
+    fn print(&self, label: &str, count: usize) {
         let (wall, cpu) = (self.wall.elapsed(), cpu() - self.cpu);
-        let each = |duration: Duration| duration.as_secs_f64() * 1e6 / count.max(1) as f64;
-        println!("{what}: {count} in {wall:.2?}, {:.2} us wall and {:.2} us CPU each", each(wall), each(cpu));
+        let micros_each = |duration: Duration| duration.as_secs_f64() * 1e6 / count.max(1) as f64;
+        println!(
+            "{label}: {count} in {wall:.2?}, {:.2} us wall and {:.2} us CPU each",
+            micros_each(wall),
+            micros_each(cpu)
+        );
     }
 }
 
-/// User and system time of this process, all threads, in ticks of 10 ms.
+/// Returns the user and system time of all threads of this process, with a resolution of 10 ms.
 fn cpu() -> Duration {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
     let after_name = stat.rsplit(')').next().unwrap_or_default();

@@ -1,20 +1,21 @@
-//! A shard's state at chosen log indexes: the same on every replica, to be hashed or read.
+//! A shard's state at chosen log indexes, which is identical on every replica and can be hashed or read.
 //!
-//! Whoever applies *pins* the state as of an entry: a view of what is committed and the writes of the batch at work up to that entry.
-//! That costs a moment; reading every record comes later, on a thread that may block, when somebody asks. A pin holds back the space of
-//! what is overwritten meanwhile, so it goes after a while, asked for or not; who needs it for longer takes it along ([`PinnedState`]).
+//! While applying an entry, the state machine *pins* the state as of that entry: a view of the committed state plus the
+//! uncommitted writes up to the entry. Pinning is cheap. The records are read later, on request, on a thread that may
+//! block. A pin prevents overwritten data from being reclaimed, so it expires after a while. A caller that needs it for
+//! longer keeps the [`PinnedState`].
 
 use crate::error::Result;
-use crate::store::lock;
 use crate::view::ShardView;
 use bytes::Bytes;
 use docent_shard::digest::compute_digest;
 use docent_shard::view::{OverlayView, ScanVisitor, StateView};
 use docent_shard::{ShardDigest, WriteBatch};
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
-/// Pins and results kept of a shard: as many as askers that overlap.
+/// The number of pins and digests that are kept for each shard, which limits how many requests can overlap.
 const MAX_RETAINED_DIGESTS: usize = 4;
 
 /// The state at one log index: pinned, or already digested.
@@ -22,13 +23,13 @@ const MAX_RETAINED_DIGESTS: usize = 4;
 enum DigestEntry {
     Pinned {
         pin: Arc<PinnedState>,
-        /// Whether a sweep has seen it.
+        /// Whether [`DigestCache::expire_pins`] has seen this pin, so that its next call drops it.
         is_old: bool,
     },
     Computed(ShardDigest),
 }
 
-/// The state as of one entry. Holds back the space of what is overwritten meanwhile.
+/// The state as of one log entry. While it exists, overwritten data cannot be reclaimed.
 pub struct PinnedState {
     view: ShardView,
     batch: WriteBatch,
@@ -54,60 +55,63 @@ impl StateView for PinnedState {
     }
 }
 
-/// The digests of one shard, newest last.
+/// The most recent pins and digests of one shard, by log index.
 #[derive(Default)]
 pub struct DigestCache {
     by_index: Mutex<BTreeMap<u64, DigestEntry>>,
 }
 
 impl DigestCache {
-    /// Keeps the state as of log index `index`: `view` with the writes of `batch`.
+    /// Pins the state as of log index `index`, which is `view` plus the uncommitted writes in `batch`.
     pub fn pin(&self, index: u64, view: &ShardView, batch: WriteBatch) {
         let pin = Arc::new(PinnedState { view: view.pin(), batch });
-        let mut by_index = lock(&self.by_index);
+        let mut by_index = self.by_index.lock();
         by_index.insert(index, DigestEntry::Pinned { pin, is_old: false });
         while by_index.len() > MAX_RETAINED_DIGESTS {
             by_index.pop_first();
         }
     }
 
-    /// Drops the pins that were there at the last call already. By time and not by the log's length: an item shard may get no entry for days.
+    /// Drops the pins that already existed at the previous call. Call this periodically: expiry by log index would not
+    /// work, because an item shard may get no entry for days.
     pub fn expire_pins(&self) {
-        lock(&self.by_index).retain(|_, at| match at {
+        self.by_index.lock().retain(|_, entry| match entry {
             DigestEntry::Pinned { is_old, .. } => !std::mem::replace(is_old, true),
             DigestEntry::Computed(_) => true,
         });
     }
 
-    /// Drops everything: the shard goes.
+    /// Drops all pins and digests, when the shard is deleted.
     pub(crate) fn clear(&self) {
-        lock(&self.by_index).clear();
+        self.by_index.lock().clear();
     }
 
-    /// The state at `index`; `None` where it was never seen here or is gone.
+    /// Returns the state at `index`, or `None` if it was never pinned, has expired or has been digested.
     pub fn pinned_state(&self, index: u64) -> Option<Arc<PinnedState>> {
-        match lock(&self.by_index).get(&index) {
+        match self.by_index.lock().get(&index) {
             Some(DigestEntry::Pinned { pin, .. }) => Some(pin.clone()),
             _ => None,
         }
     }
 
-    /// The digest at `index`, taken now if it was not yet: reads every record. `None` where the state at `index` was never seen here,
-    /// is gone, or `is_over` said so before the end.
+    /// Returns the digest at `index`, reading every record if it has not been computed yet. Returns `None` if that
+    /// state was never pinned or has expired, or if `is_cancelled` returns true before the end.
     ///
     /// # Errors
-    /// The store's.
-    pub fn get_or_compute(&self, index: u64, is_over: &dyn Fn() -> bool) -> Result<Option<ShardDigest>> {
-        let found = lock(&self.by_index).get(&index).cloned();
-        let pin = match found {
+    /// Fails if the store cannot be read.
+    pub fn get_or_compute(&self, index: u64, is_cancelled: &dyn Fn() -> bool) -> Result<Option<ShardDigest>> {
+        let entry = self.by_index.lock().get(&index).cloned();
+        let pin = match entry {
             None => return Ok(None),
             Some(DigestEntry::Computed(digest)) => return Ok(Some(digest)),
             Some(DigestEntry::Pinned { pin, .. }) => pin,
         };
-        let taken = compute_digest(&*pin, is_over).map_err(crate::error::StoreError::Source)?;
-        if let (Some(digest), Some(at)) = (taken, lock(&self.by_index).get_mut(&index)) {
-            *at = DigestEntry::Computed(digest);
+        let digest = compute_digest(&*pin, is_cancelled).map_err(crate::error::StoreError::Source)?;
+        if let Some(digest) = digest
+            && let Some(entry) = self.by_index.lock().get_mut(&index)
+        {
+            *entry = DigestEntry::Computed(digest);
         }
-        Ok(taken)
+        Ok(digest)
     }
 }

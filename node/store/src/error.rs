@@ -8,14 +8,14 @@ use std::path::{Path, PathBuf};
 /// Result with this crate's error.
 pub type Result<T, E = StoreError> = std::result::Result<T, E>;
 
-/// An error of the store. After a failed write every later write fails too: the process has to end and recover.
+/// An error of the store. After a failed write, every later write fails too, and the process must restart to recover.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StoreError {
     /// An option is out of range.
     #[error("{0}")]
     InvalidOption(String),
-    /// No space left.
+    /// The disk is full.
     #[error("no disk space left for the state in {}: free some, then restart the node", .dir.display())]
     DiskFull {
         /// The store's directory.
@@ -35,13 +35,13 @@ pub enum StoreError {
         /// The store's directory.
         dir: PathBuf,
     },
-    /// Another process has it open.
+    /// Another process has the store open.
     #[error("the state in {} is in use by another process", .dir.display())]
     Locked {
         /// The store's directory.
         dir: PathBuf,
     },
-    /// Written in another format than ours.
+    /// The data has a format version that this binary does not read.
     #[error("{}", unsupported_format_error(.subject, *.found).message)]
     UnsupportedFormat {
         /// A description of the data being read.
@@ -49,24 +49,24 @@ pub enum StoreError {
         found: u32,
     },
     /// Written by a version of fjall that this binary does not read.
-    #[error("the state in {} was written as fjall's format {found}, which this binary does not read: run the docent that wrote it", .dir.display())]
+    #[error("the state in {} was written as fjall's format {found}, which this binary does not read: run the Docent version that wrote it", .dir.display())]
     UnsupportedEngineFormat {
         /// The store's directory.
         dir: PathBuf,
         /// The format as reported by fjall.
         found: String,
     },
-    /// Bytes that are not as they were written.
+    /// The data is corrupt.
     #[error("{subject} is corrupt: {message}")]
     Corrupt {
         /// A description of the data being read.
         subject: String,
         message: String,
     },
-    /// The source of an installation failed; the old state stands.
+    /// The source of the data failed, such as the sender of a snapshot. The shard's state is unchanged.
     #[error("{0}")]
     Source(docent_types::Error),
-    /// The shard was destroyed while a handle to it was kept.
+    /// The shard was deleted after this handle was obtained.
     #[error("the state of shard {0} was removed from this node")]
     ShardDeleted(ShardId),
 }
@@ -86,8 +86,10 @@ impl StoreError {
         }
     }
 
-    /// Converts a fjall error from the database in `dir`. `Corrupt` means proven damage. A failed operation alone is no
-    /// proof: the process may have run out of file descriptors or memory.
+    /// Converts a fjall error from the database in `dir`.
+    ///
+    /// `Corrupt` makes the next start delete the store, so it is returned only for evidence of corruption. An operation
+    /// can also fail because the process ran out of file descriptors or memory.
     pub(crate) fn from_fjall(dir: &Path, error: fjall::Error) -> StoreError {
         let dir = dir.to_owned();
         let corrupt =
@@ -95,7 +97,7 @@ impl StoreError {
         match &error {
             fjall::Error::Io(io) | fjall::Error::Storage(fjall::LsmError::Io(io)) => match io.kind() {
                 std::io::ErrorKind::StorageFull | std::io::ErrorKind::QuotaExceeded => StoreError::DiskFull { dir },
-                // One of the database's own files is missing, or another one names a place in it that cannot be.
+                // One of the database's files is missing, or holds an invalid offset into another.
                 std::io::ErrorKind::NotFound | std::io::ErrorKind::InvalidInput => corrupt(io.to_string()),
                 _ if is_corruption(io) => corrupt(io.to_string()),
                 _ => StoreError::Io { dir, message: io.to_string() },
@@ -124,8 +126,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn too_many_open_files_and_the_like_leave_the_store_as_it_is() {
-        let of = |code| {
+    fn resource_errors_are_not_classified_as_corruption() {
+        let classify = |code| {
             StoreError::from_fjall(
                 Path::new("/data/state"),
                 fjall::Error::Storage(fjall::LsmError::Io(std::io::Error::from_raw_os_error(code))),
@@ -133,9 +135,9 @@ mod tests {
         };
         // Linux: EPERM, EINTR, EAGAIN, ENOMEM, EACCES, ENFILE, EMFILE, EROFS.
         for code in [1, 4, 11, 12, 13, 23, 24, 30] {
-            assert!(matches!(of(code), StoreError::Io { .. }), "{}", of(code));
+            assert!(matches!(classify(code), StoreError::Io { .. }), "{}", classify(code));
         }
-        assert!(matches!(of(5), StoreError::Corrupt { .. }), "a device that cannot read a sector");
+        assert!(matches!(classify(5), StoreError::Corrupt { .. }), "a device that cannot read a sector");
         assert!(matches!(
             StoreError::from_fjall(Path::new("/data/state"), fjall::Error::InvalidTrailer),
             StoreError::Corrupt { .. }

@@ -1,22 +1,25 @@
-//! The materialised state of a node's shards: one database (fjall), every shard a key range of its own.
+//! The materialized state of a node's shards: one fjall database in which every shard has its own key range.
 //!
-//! State here is derived: the raft journal is the truth. A commit is atomic (writes and the *applied mark* together) but not
-//! durable until [`StateStore::flush`]; after a crash a shard is where some earlier mark says, and the journal replays from there.
-//! A database that is damaged is removed at the next start and begun anew: snapshots and journal hold it all. One that failed a write is read
-//! as a whole first.
-//! All calls may block on the disk; call them from threads that may.
+//! This state is derived from the Raft journal. A commit atomically stores its writes and the *applied mark*, an opaque
+//! record of how far the log has been applied. Commits are durable only after [`StateStore::flush`], so after a crash a
+//! shard may be at an earlier mark, and the journal is replayed from there.
 //!
-//! | module | owns |
+//! A corrupt database is deleted at the next start and rebuilt from Raft snapshots and the journal. A database that
+//! failed a write for an unknown reason is verified first.
+//!
+//! Every call may block on the disk, so use threads that are allowed to block.
+//!
+//! | module | contents |
 //! |---|---|
+//! | [`store`] | [`StateStore`]: the database, its key ranges, flushing and garbage collection |
+//! | [`shard`] | [`ShardStore`]: one shard's views, commits and snapshot installation |
+//! | [`view`] | [`ShardView`]: a consistent view of a shard, for its state machine |
+//! | [`snapshot`] | [`StoreSnapshot`]: a view encoded as checksummed chunks |
+//! | [`digest`] | [`DigestCache`] and [`PinnedState`]: the state at chosen log indexes |
 //! | [`options`] | memory and disk limits |
-//! | [`store`] | [`StateStore`]: the database, store ids, flush, garbage of crashed installs |
-//! | [`shard`] | [`ShardStore`]: views, commits, installs of one shard |
-//! | [`view`] | [`ShardView`]: the `docent-shard` seam over one moment of the database |
-//! | [`snapshot`] | [`StoreSnapshot`]: a view as checksummed chunks, and back |
-//! | [`digest`] | [`DigestCache`]: the state at chosen log indexes, hashed or kept ([`PinnedState`]) |
-//! | `engine` | the tables below: fjall, and its twin for simulations |
-//! | `damage` | the note that a store is to be begun anew |
-//! | [`error`] | what can go wrong |
+//! | [`error`] | [`StoreError`] |
+//! | `engine` | the storage engines: fjall, and an in-memory fake for simulations |
+//! | `corruption` | marker files that make the next start verify or rebuild the store |
 
 mod corruption;
 pub mod digest;

@@ -3,20 +3,21 @@
 use crate::error::{Result, StoreError};
 use serde::{Deserialize, Serialize};
 
-/// Limits of the one database of a node, shared by all its shards.
+/// The limits of a node's database, which all its shards share.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct StoreOptions {
-    /// Blocks kept in memory.
+    /// The size of the block cache.
     pub cache_bytes: u64,
-    /// A write buffer; there are at most five (one active, four on their way to disk) before writes wait. Readers of older states keep those of
-    /// their moment beside them.
+    /// The size of one memtable (write buffer). Writes stall when five exist, one active and four being flushed.
+    /// Readers of older states retain additional ones.
     pub memtable_bytes: u64,
-    /// The database's own journals, from 64 MiB. They are what a start replays: about 2 s of CPU for 128 MiB.
+    /// The limit on the database's own journal, at least 64 MiB. A start replays it, which takes about 2 s of CPU for
+    /// 128 MiB.
     pub journal_bytes_max: u64,
-    /// Threads that write buffers out and compact. With two of them one spins while the other compacts.
+    /// The number of threads that flush and compact. With exactly two, one spins while the other compacts.
     pub worker_threads: usize,
-    /// File descriptors kept open.
+    /// The maximum number of file descriptors that are kept open.
     pub files_max: usize,
 }
 
@@ -33,7 +34,7 @@ impl Default for StoreOptions {
 }
 
 impl StoreOptions {
-    /// Checks every range; the error names the setting.
+    /// Checks that every setting is within its range. The error names the first one that is not.
     pub fn validate(&self) -> Result<()> {
         for (name, value, min) in [
             ("memtable_bytes", self.memtable_bytes, 1 << 20),
@@ -54,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_setting_out_of_range_is_refused_by_name() {
+    fn a_setting_out_of_range_is_rejected_by_name() {
         assert!(StoreOptions::default().validate().is_ok());
         let error = StoreOptions { journal_bytes_max: 1, ..StoreOptions::default() }.validate().unwrap_err();
         assert!(error.to_string().starts_with("store.journal_bytes_max is 1"), "{error}");

@@ -1,19 +1,20 @@
-//! One shard's state: views for reading, atomic commits, installation of a snapshot beside the old state.
+//! One shard's state: views for reading, atomic commits, and the installation of a snapshot.
 
 use crate::digest::DigestCache;
 use crate::error::{Result, StoreError};
 use crate::snapshot::{ChunkDecoder, StoreSnapshot};
-use crate::store::{Database, lock};
+use crate::store::Database;
 use crate::view::{ShardView, StoreId};
 use bytes::Bytes;
 use docent_shard::WriteBatch;
 use docent_types::ShardId;
-use std::sync::{Arc, Mutex, MutexGuard};
+use parking_lot::{Mutex, MutexGuard};
+use std::sync::Arc;
 
-/// About what a record takes in the database's journal beside its key and value.
+/// The approximate space that a record takes in the database's journal in addition to its key and value.
 const RECORD_OVERHEAD_BYTES: usize = 64;
 
-/// A shard's state. Cheap to clone; all clones are one shard.
+/// A handle to one shard's state. Clones are cheap and refer to the same shard.
 #[derive(Clone)]
 pub struct ShardStore {
     inner: Arc<ShardStoreInner>,
@@ -22,16 +23,16 @@ pub struct ShardStore {
 struct ShardStoreInner {
     database: Arc<Database>,
     id: ShardId,
-    /// Held by whoever changes the state, while it does.
+    /// Serializes commits, installations and deletion.
     write_lock: Mutex<()>,
-    /// Shared with the whole store: one flush at a time.
+    /// Serializes flushes. It is shared with all shards of the store.
     flush_lock: Arc<Mutex<()>>,
-    /// `None` once destroyed. Held for moments only, so that a view never waits for a commit.
+    /// `None` once the shard is deleted. This lock is held only briefly, so taking a view never waits for a commit.
     active_range: Mutex<Option<ActiveRange>>,
     digests: DigestCache,
 }
 
-/// The shard's current key range and its applied and flushed positions.
+/// The shard's current key range, with its latest applied mark and its latest durable one.
 #[derive(Clone)]
 pub(crate) struct ActiveRange {
     store_id: StoreId,
@@ -40,22 +41,23 @@ pub(crate) struct ActiveRange {
 }
 
 impl ShardStore {
-    /// Everything found must be durable by now.
+    /// Opens a shard's existing key range. Its contents must already be durable, because its mark is reported as
+    /// flushed.
     pub(crate) fn open(
         database: Arc<Database>,
-        flushing: Arc<Mutex<()>>,
+        flush_lock: Arc<Mutex<()>>,
         id: ShardId,
         store_id: StoreId,
     ) -> Result<ShardStore> {
         let view = ShardView { database: database.clone(), snapshot: database.engine.snapshot(), store_id };
         let applied = view.applied()?;
-        let live = ActiveRange { store_id, flushed: applied.clone(), applied };
+        let active = ActiveRange { store_id, flushed: applied.clone(), applied };
         let inner = ShardStoreInner {
             database,
             id,
             write_lock: Mutex::default(),
-            flush_lock: flushing,
-            active_range: Mutex::new(Some(live)),
+            flush_lock,
+            active_range: Mutex::new(Some(active)),
             digests: DigestCache::default(),
         };
         Ok(ShardStore { inner: Arc::new(inner) })
@@ -65,77 +67,82 @@ impl ShardStore {
         self.inner.id
     }
 
-    /// The state as it is now, whatever is committed or installed later.
+    /// Returns a view of the current state that later commits and installations do not affect.
     pub fn view(&self) -> Result<ShardView> {
-        let live = lock(&self.inner.active_range);
-        let store_id = live.as_ref().ok_or(StoreError::ShardDeleted(self.inner.id))?.store_id;
-        // Under the lock: an installation deletes the old range only after it changed `live`.
-        let frozen = self.inner.database.engine.snapshot();
-        Ok(ShardView { database: self.inner.database.clone(), snapshot: frozen, store_id })
+        let active = self.inner.active_range.lock();
+        let store_id = active.as_ref().ok_or(StoreError::ShardDeleted(self.inner.id))?.store_id;
+        // Take the snapshot under the lock. An installation deletes the old range only after it has switched
+        // `active_range`.
+        let snapshot = self.inner.database.engine.snapshot();
+        Ok(ShardView { database: self.inner.database.clone(), snapshot, store_id })
     }
 
-    /// Applies the writes and the opaque mark that says up to where the log is applied, both or neither. Survives the process,
-    /// not a power loss: that takes [`ShardStore::flush`].
+    /// Atomically applies the writes and stores `applied`, the opaque mark of how far the log has been applied.
+    ///
+    /// The commit survives the end of the process. It survives a power loss only after [`ShardStore::flush`].
     pub fn commit(&self, batch: WriteBatch, applied: &[u8]) -> Result<()> {
-        // Not under the lock: who destroys the shard, which makes room, waits for that.
+        // Wait before taking the lock, because deleting the shard, which frees space, needs the lock too.
         let bytes = batch.len() * RECORD_OVERHEAD_BYTES + batch.size_bytes();
         self.inner.database.wait_for_free_space(bytes as u64)?;
-        let _writing = lock(&self.inner.write_lock);
+        let _write_guard = self.inner.write_lock.lock();
         let store_id = self.active_range().ok_or(StoreError::ShardDeleted(self.inner.id))?.store_id;
         self.write(store_id, batch, Some(applied))?;
-        if let Some(live) = lock(&self.inner.active_range).as_mut() {
-            live.applied = Some(Bytes::copy_from_slice(applied));
+        if let Some(active) = self.inner.active_range.lock().as_mut() {
+            active.applied = Some(Bytes::copy_from_slice(applied));
         }
         Ok(())
     }
 
-    /// The mark of the last commit or installation; `None` before the first.
+    /// Returns the mark of the latest commit or installation, or `None` before the first.
     pub fn applied(&self) -> Option<Bytes> {
-        self.active_range().and_then(|live| live.applied)
+        self.active_range().and_then(|active| active.applied)
     }
 
-    /// A mark whose state survives a power loss; `None` while none does.
+    /// Returns the latest mark that is known to survive a power loss, if any.
     pub fn flushed_mark(&self) -> Option<Bytes> {
-        self.active_range().and_then(|live| live.flushed)
+        self.active_range().and_then(|active| active.flushed)
     }
 
     /// Makes everything committed so far durable.
     pub fn flush(&self) -> Result<()> {
-        let _flushing = lock(&self.inner.flush_lock);
-        let mark = self.active_range();
-        if mark.as_ref().is_some_and(|live| live.applied != live.flushed) {
+        let _flush_guard = self.inner.flush_lock.lock();
+        let before_sync = self.active_range();
+        if before_sync.as_ref().is_some_and(|active| active.applied != active.flushed) {
             self.inner.database.sync()?;
-            self.record_flushed(mark);
+            self.record_flushed(before_sync);
         }
         Ok(())
     }
 
-    /// Digests of the state at chosen log indexes.
+    /// Returns the shard's pins and digests.
     pub fn digests(&self) -> &DigestCache {
         &self.inner.digests
     }
 
-    /// The state as it is now, as chunks to send to another replica.
+    /// Returns a snapshot of the current state, to be sent to another replica in chunks.
     pub fn snapshot(&self) -> Result<StoreSnapshot> {
         StoreSnapshot::from_view(self.view()?)
     }
 
-    /// Replaces the state by that of a snapshot taken at `applied`: built beside the old one and flipped in one durable step. On an
-    /// error, and after a crash at any moment, the old state stands.
+    /// Replaces the state with a snapshot that was taken at the mark `applied`.
+    ///
+    /// The new state is built in a fresh key range and activated in one durable step. An error or a crash before that
+    /// step leaves the old state in place.
     pub fn install(&self, applied: &[u8], chunks: impl IntoIterator<Item = docent_types::Result<Bytes>>) -> Result<()> {
-        let _writing = lock(&self.inner.write_lock);
-        let old = self.active_range().ok_or(StoreError::ShardDeleted(self.inner.id))?.store_id;
-        let new = self.inner.database.allocate_store_id(self.inner.id.keyspace)?;
-        if let Err(error) = self.write_snapshot_chunks(new, applied, chunks) {
-            // Best effort: what stays is deleted at the next start.
-            let _ = self.inner.database.delete_range(new);
+        let _write_guard = self.inner.write_lock.lock();
+        let old_store_id = self.active_range().ok_or(StoreError::ShardDeleted(self.inner.id))?.store_id;
+        let new_store_id = self.inner.database.allocate_store_id(self.inner.id.keyspace)?;
+        if let Err(error) = self.write_snapshot_chunks(new_store_id, applied, chunks) {
+            // If this fails too, the next start deletes the range.
+            let _ = self.inner.database.delete_range(new_store_id);
             return Err(error);
         }
-        self.inner.database.set_shard_store_id(self.inner.id, Some(new))?;
+        self.inner.database.set_shard_store_id(self.inner.id, Some(new_store_id))?;
         let applied = Some(Bytes::copy_from_slice(applied));
-        *lock(&self.inner.active_range) = Some(ActiveRange { store_id: new, flushed: applied.clone(), applied });
-        tracing::info!(shard = %self.inner.id, store_id = new.0, "installed a snapshot");
-        self.inner.database.delete_range(old)
+        *self.inner.active_range.lock() =
+            Some(ActiveRange { store_id: new_store_id, flushed: applied.clone(), applied });
+        tracing::info!(shard = %self.inner.id, store_id = new_store_id.0, "installed a snapshot");
+        self.inner.database.delete_range(old_store_id)
     }
 
     fn write_snapshot_chunks(
@@ -144,16 +151,16 @@ impl ShardStore {
         applied: &[u8],
         chunks: impl IntoIterator<Item = docent_types::Result<Bytes>>,
     ) -> Result<()> {
-        let mut unpacker = ChunkDecoder::default();
+        let mut decoder = ChunkDecoder::default();
         for chunk in chunks {
             let chunk = chunk.map_err(StoreError::Source)?;
             self.inner.database.wait_for_free_space(chunk.len() as u64)?;
-            let batch = unpacker.decode(&chunk)?;
+            let batch = decoder.decode(&chunk)?;
             self.write(store_id, batch, None)?;
         }
-        unpacker.finish()?;
+        decoder.finish()?;
         self.write(store_id, WriteBatch::default(), Some(applied))?;
-        // Before the flip: it must never be the only thing that survives.
+        // Sync before the switch, or a power loss could keep the switch and lose the data.
         self.inner.database.sync()
     }
 
@@ -165,23 +172,26 @@ impl ShardStore {
     }
 
     pub(crate) fn active_range(&self) -> Option<ActiveRange> {
-        lock(&self.inner.active_range).clone()
+        self.inner.active_range.lock().clone()
     }
 
-    /// Notes that what `mark` says is durable, unless another state was installed meanwhile.
-    pub(crate) fn record_flushed(&self, mark: Option<ActiveRange>) {
-        if let (Some(live), Some(mark)) = (lock(&self.inner.active_range).as_mut(), mark)
-            && live.store_id == mark.store_id
+    /// Records that the mark in `before_sync`, which was read before a sync, is now durable. It is ignored if a
+    /// snapshot was installed in the meantime.
+    pub(crate) fn record_flushed(&self, before_sync: Option<ActiveRange>) {
+        if let Some(active) = self.inner.active_range.lock().as_mut()
+            && let Some(before_sync) = before_sync
+            && active.store_id == before_sync.store_id
         {
-            live.flushed = mark.applied;
+            active.flushed = before_sync.applied;
         }
     }
 
-    /// Waits for a running commit, then fails all later calls.
+    /// Waits for a commit in progress and makes all later calls fail. Returns the write lock, which the caller holds
+    /// while it deletes the data.
     pub(crate) fn close(&self) -> MutexGuard<'_, ()> {
-        let writing = lock(&self.inner.write_lock);
-        *lock(&self.inner.active_range) = None;
+        let write_guard = self.inner.write_lock.lock();
+        *self.inner.active_range.lock() = None;
         self.inner.digests.clear();
-        writing
+        write_guard
     }
 }

@@ -1,7 +1,8 @@
-//! A state as chunks: `[version u8][number u32 LE][is_last u8]`, records `[key length u16 LE][value length u32 LE][key][value]`
-//! in key order, `[crc32c u32 LE]` of all before it.
+//! Encodes a shard's state as a stream of chunks, and decodes it.
 //!
-//! Numbers and the last mark are there because a stream that lost, repeated or swapped a chunk still has good checksums.
+//! A chunk is a header `[version u8][number u32 LE][is_last u8]`, records `[key length u16 LE][value length u32
+//! LE][key][value]` in key order, and a `[crc32c u32 LE]` of all that. The number and the `is_last` flag detect lost,
+//! repeated and reordered chunks, which checksums alone would not.
 
 use crate::error::{Result, StoreError};
 use crate::view::ShardView;
@@ -17,11 +18,11 @@ const HEADER_BYTES: usize = 6;
 const RECORD_HEADER_BYTES: usize = 6;
 const CHECKSUM_BYTES: usize = 4;
 
-/// A consistent state of a shard, read in chunks. Holds back the space of what is overwritten meanwhile.
+/// A consistent state of a shard that is read in chunks. While it exists, overwritten data cannot be reclaimed.
 pub struct StoreSnapshot {
     applied: Option<Bytes>,
     view: ShardView,
-    /// The last key that is out.
+    /// The last key that was written to a chunk.
     last_key: Vec<u8>,
     is_finished: bool,
     chunk_number: u32,
@@ -38,31 +39,34 @@ impl StoreSnapshot {
         })
     }
 
-    /// The mark committed with this state; `None` where nothing was ever committed.
+    /// Returns the applied mark of this state, or `None` if nothing was ever committed.
     pub fn applied(&self) -> Option<&Bytes> {
         self.applied.as_ref()
     }
 
-    /// The next chunk, of about `bytes_max` bytes (at most one record more); `None` after the last. Never empty.
-    pub fn next_chunk(&mut self, bytes_max: usize) -> Result<Option<Bytes>> {
+    /// Returns the next chunk, or `None` after the last one. A chunk exceeds `max_bytes` by at most one record. Even an
+    /// empty state has one chunk.
+    pub fn next_chunk(&mut self, max_bytes: usize) -> Result<Option<Bytes>> {
         if self.is_finished {
             return Ok(None);
         }
         let mut chunk = vec![FORMAT_VERSION];
         chunk.extend_from_slice(&self.chunk_number.to_le_bytes());
         chunk.push(0);
-        let bytes_max = bytes_max.max(HEADER_BYTES + CHECKSUM_BYTES + 1);
+        let max_bytes = max_bytes.max(HEADER_BYTES + CHECKSUM_BYTES + 1);
         let mut has_more = false;
-        let (after, last_key) = (self.last_key.clone(), &mut self.last_key);
+        let after = self.last_key.clone();
+        let last_key = &mut self.last_key;
         self.view.scan_after(&after, &mut |key, value| {
-            if chunk.len() + CHECKSUM_BYTES >= bytes_max {
+            if chunk.len() + CHECKSUM_BYTES >= max_bytes {
                 has_more = true;
                 return ControlFlow::Break(());
             }
             if is_dropped_by_planted_bug(key, value) {
                 return ControlFlow::Continue(());
             }
-            // Keys have at most a few kilobytes and values at most a few megabytes, by the limits of docent-types.
+            // The casts are lossless, because the limits of docent-types keep keys to a few kilobytes and values to a
+            // few megabytes.
             chunk.extend_from_slice(&(key.len() as u16).to_le_bytes());
             chunk.extend_from_slice(&(value.len() as u32).to_le_bytes());
             chunk.extend_from_slice(key);
@@ -80,9 +84,9 @@ impl StoreSnapshot {
         Ok(Some(Bytes::from(chunk)))
     }
 
-    /// All chunks of about `bytes_max` bytes.
-    pub fn chunks(mut self, bytes_max: usize) -> impl Iterator<Item = Result<Bytes>> + Send {
-        std::iter::from_fn(move || self.next_chunk(bytes_max).transpose())
+    /// Iterates over all remaining chunks; see [`Self::next_chunk`].
+    pub fn chunks(mut self, max_bytes: usize) -> impl Iterator<Item = Result<Bytes>> + Send {
+        std::iter::from_fn(move || self.next_chunk(max_bytes).transpose())
     }
 }
 
@@ -93,7 +97,7 @@ fn is_dropped_by_planted_bug(key: &[u8], value: &[u8]) -> bool {
         || is_active(Bug::DedupeLostInSnapshot) && is_of(RecordKind::User) && value == encode(&UserRecord::default())
 }
 
-/// Reads chunks back.
+/// Decodes and validates a stream of chunks.
 #[derive(Default)]
 pub(crate) struct ChunkDecoder {
     chunk_number: u32,
@@ -102,12 +106,12 @@ pub(crate) struct ChunkDecoder {
 }
 
 impl ChunkDecoder {
-    /// The records of the next chunk.
+    /// Decodes the next chunk into a batch of its records.
     pub(crate) fn decode(&mut self, chunk: &[u8]) -> Result<WriteBatch> {
         let (&version, _) = chunk.split_first().ok_or_else(|| corrupt_chunk_error(self.chunk_number, "it is empty"))?;
         if version != FORMAT_VERSION {
-            let what = format!("snapshot chunk {}", self.chunk_number);
-            return Err(StoreError::UnsupportedFormat { subject: what, found: version.into() });
+            let subject = format!("snapshot chunk {}", self.chunk_number);
+            return Err(StoreError::UnsupportedFormat { subject, found: version.into() });
         }
         let body_end = chunk.len().checked_sub(CHECKSUM_BYTES).filter(|&end| end >= HEADER_BYTES);
         let (body, checksum) =
@@ -117,33 +121,35 @@ impl ChunkDecoder {
         }
         let (header, mut rest) = body.split_at(HEADER_BYTES);
         if header[1..5] != self.chunk_number.to_le_bytes() || self.is_finished {
-            return Err(corrupt_chunk_error(self.chunk_number, "another chunk came in its place"));
+            return Err(corrupt_chunk_error(self.chunk_number, "another chunk arrived in its place"));
         }
         self.is_finished = header[5] != 0;
         let mut batch = WriteBatch::default();
         while !rest.is_empty() {
-            let (key, value, after) =
-                split_record(rest).ok_or_else(|| corrupt_chunk_error(self.chunk_number, "a record is cut short"))?;
+            let (key, value, later_records) =
+                split_record(rest).ok_or_else(|| corrupt_chunk_error(self.chunk_number, "a record is truncated"))?;
             if key <= self.last_key.as_slice() {
                 return Err(corrupt_chunk_error(self.chunk_number, "its keys are out of order"));
             }
             key.clone_into(&mut self.last_key);
             batch.put(key.to_vec(), Bytes::copy_from_slice(value));
-            rest = after;
+            rest = later_records;
         }
         self.chunk_number += 1;
         Ok(batch)
     }
 
-    /// Checks that the last chunk has come.
+    /// Checks that the last chunk has arrived.
     pub(crate) fn finish(self) -> Result<()> {
-        match self.is_finished {
-            true => Ok(()),
-            false => Err(corrupt_chunk_error(self.chunk_number, "the snapshot ends before it")),
+        if self.is_finished {
+            Ok(())
+        } else {
+            Err(corrupt_chunk_error(self.chunk_number, "the snapshot ended before this chunk"))
         }
     }
 }
 
+/// Splits off the first record. Returns its key, its value and the remaining bytes, or `None` if it is truncated.
 fn split_record(bytes: &[u8]) -> Option<(&[u8], &[u8], &[u8])> {
     let (lengths, rest) = bytes.split_at_checked(RECORD_HEADER_BYTES)?;
     let key_bytes = usize::from(u16::from_le_bytes(lengths[..2].try_into().ok()?));
@@ -169,37 +175,37 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_chunk_is_refused_by_number() {
+    fn an_invalid_chunk_is_rejected_with_its_number() {
         let a = chunk(0, 0, b"\x01\0\x02\0\0\0kvv");
-        let mut unpacker = ChunkDecoder::default();
-        assert_eq!(unpacker.decode(&a).unwrap().len(), 1);
+        let mut decoder = ChunkDecoder::default();
+        assert_eq!(decoder.decode(&a).unwrap().len(), 1);
         let cases: [(Vec<u8>, &str); 6] = [
             (a.clone(), "chunk 1 is corrupt: another chunk"),
             (chunk(1, 0, b"\x01\0\0\0\0\0k"), "chunk 1 is corrupt: its keys are out of order"),
-            (chunk(1, 0, b"\x01\0\xff\xff\xff\xffz"), "chunk 1 is corrupt: a record is cut short"),
+            (chunk(1, 0, b"\x01\0\xff\xff\xff\xffz"), "chunk 1 is corrupt: a record is truncated"),
             (Vec::new(), "chunk 1 is corrupt: it is empty"),
             (vec![FORMAT_VERSION; 9], "chunk 1 is corrupt: it is too short"),
             (vec![FORMAT_VERSION + 1; 20], "chunk 1 has format "),
         ];
         for (bytes, message) in cases {
-            let error = unpacker.decode(&bytes).unwrap_err().to_string();
+            let error = decoder.decode(&bytes).unwrap_err().to_string();
             assert!(error.contains(message), "{error}");
         }
-        assert!(unpacker.finish().is_err(), "no last chunk");
+        assert!(decoder.finish().is_err(), "no last chunk");
     }
 
     proptest! {
         #[test]
-        fn any_bytes_unpack_or_are_refused(body in proptest::collection::vec(any::<u8>(), 0..60)) {
+        fn decoding_arbitrary_bytes_never_panics(body in proptest::collection::vec(any::<u8>(), 0..60)) {
             let _ = ChunkDecoder::default().decode(&body);
             let _ = ChunkDecoder::default().decode(&chunk(0, 1, &body));
         }
 
         #[test]
-        fn a_flipped_bit_is_noticed(at in 0usize..20, bit in 0u8..8) {
+        fn a_flipped_bit_is_noticed(offset in 0usize..20, bit in 0u8..8) {
             let mut bytes = chunk(0, 1, b"\x01\0\x02\0\0\0kvv");
-            let at = at % bytes.len();
-            bytes[at] ^= 1 << bit;
+            let offset = offset % bytes.len();
+            bytes[offset] ^= 1 << bit;
             prop_assert!(ChunkDecoder::default().decode(&bytes).is_err());
         }
     }

@@ -1,8 +1,16 @@
-//! The one database of a node: which shard has which key range, flushing, garbage.
+//! A node's database: the key range of each shard, flushing, and garbage collection.
 //!
-//! Keyspaces `users` and `items`: `[store_id u32 BE][key]`, the bare `store_id` holds the applied mark. Keyspace `meta`: `format`, `next`
-//! (the least store id that was never used) and `shard` + group number -> store id. What no `shard` record names is garbage of an interrupted
-//! installation or removal and is deleted when the store is opened.
+//! In the tables `users` and `items`, a key is `[store_id u32 BE][key]`, and the bare store id holds the applied mark.
+//! The table `meta` has these records:
+//!
+//! | key | value |
+//! |---|---|
+//! | `format` | the format version |
+//! | `next` | the lowest store id that was never used |
+//! | `shard` and a Raft group number | the shard's store id |
+//!
+//! A range that no `shard` record refers to is left over from an interrupted installation or deletion, and is deleted
+//! when the store is opened.
 
 use crate::corruption::{self, CorruptionKind};
 use crate::engine::{FjallEngine, InMemoryEngine, KeyRange, RecordWrite, StorageEngine, TableKind};
@@ -14,60 +22,58 @@ use bytes::Bytes;
 use docent_runtime::disk::{Disk, DiskReserve};
 use docent_types::codec;
 use docent_types::{Keyspace, ShardId};
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, ControlFlow};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
-/// Of everything in it, records included.
+/// The format version of the store's layout and of its records.
 const FORMAT_VERSION: u32 = codec::FORMAT_VERSION as u32;
-/// Keys deleted in one batch.
+/// The number of keys that are deleted in one batch.
 const DELETE_BATCH_KEYS: usize = 4_096;
 
 const FORMAT_KEY: &[u8] = b"format";
 const NEXT_STORE_ID_KEY: &[u8] = b"next";
 const SHARD_KEY_PREFIX: &[u8] = b"shard";
 
-/// The materialised state of all shards of a node. Cheap to clone.
+/// The materialized state of all shards of a node. Clones are cheap and refer to the same store.
 #[derive(Clone)]
 pub struct StateStore {
     database: Arc<Database>,
     shards: Arc<Mutex<BTreeMap<ShardId, ShardStore>>>,
-    /// One flush at a time: their marks must not overtake each other.
+    /// Serializes flushes, so that an older flushed mark never overwrites a newer one.
     flush_lock: Arc<Mutex<()>>,
 }
 
 /// Memory and disk usage of the state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StoreUsage {
-    /// Tables and journals on disk.
+    /// The size of the tables and journals on disk.
     pub disk_bytes: u64,
-    /// Write buffers in memory.
+    /// The size of the memtables (write buffers) in memory.
     pub memtable_bytes: u64,
-    /// Cached blocks in memory.
+    /// The size of the cached blocks in memory.
     pub cache_bytes: u64,
 }
 
-/// The tables, and what is known of them.
+/// The storage engine, and the state that all shards share.
 pub(crate) struct Database {
     dir: PathBuf,
     pub(crate) engine: Box<dyn StorageEngine>,
-    /// The next store id, as on disk.
+    /// The lowest unused store id, as it is stored on disk.
     next_store_id: Mutex<u32>,
-    /// The first error after which nothing is written any more.
+    /// The first error that made the store unusable.
     failure: OnceLock<String>,
     reserve: OnceLock<DiskReserve>,
 }
 
-/// A lock whose holders never panic half-way: what they protect is written in one assignment.
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl StateStore {
-    /// Opens or makes the store in `dir`. What is found is made durable first, so that every mark it then reports is. A store that is
-    /// damaged is removed and begun anew: all of it is rebuilt from snapshots and logs. One that failed in its last life for a reason that
-    /// nobody knows is read as a whole first.
+    /// Opens the store in `dir`, or creates it. The existing contents are synced first, so every mark that it reports
+    /// is durable.
+    ///
+    /// A corrupt store is deleted and recreated empty, to be rebuilt from snapshots and logs. A store that previously
+    /// failed for an unknown reason is verified by reading all of it.
     pub fn open(dir: impl AsRef<Path>, options: &StoreOptions) -> Result<StateStore> {
         options.validate()?;
         let dir = dir.as_ref();
@@ -85,9 +91,9 @@ impl StateStore {
     }
 
     fn open_and_verify(dir: &Path, options: &StoreOptions) -> Result<StateStore> {
-        let doubt = corruption::read_marker(dir, CorruptionKind::Suspected)?;
+        let suspicion = corruption::read_marker(dir, CorruptionKind::Suspected)?;
         let store = StateStore::open_unverified(dir, options)?;
-        if let Some(reason) = doubt {
+        if let Some(reason) = suspicion {
             let records = store.verify_and_count_records()?;
             tracing::warn!(dir = %dir.display(), reason, records, "the state store failed in its last life and is sound");
             corruption::remove_marker(dir, CorruptionKind::Suspected)?;
@@ -95,8 +101,8 @@ impl StateStore {
         Ok(store)
     }
 
-    /// A store in memory with its durable image in `dir` of `disk`: the twin of [`StateStore::open`] for simulations and tests. What was committed
-    /// and not flushed is gone with it.
+    /// Opens an in-memory store for simulations and tests, which persists its contents in `dir` of `disk`. Commits that
+    /// were not flushed can be lost.
     pub fn open_in_memory(disk: Arc<dyn Disk>, dir: impl AsRef<Path>) -> Result<StateStore> {
         let dir = dir.as_ref();
         let engine = InMemoryEngine::open(disk, dir).map_err(|error| StoreError::from_fjall(dir, error))?;
@@ -117,13 +123,14 @@ impl StateStore {
         Ok(store)
     }
 
-    /// From now on a write first waits until it fits: a database that met a full disk takes no more writes.
+    /// Makes every later write wait until there is space for it. fjall accepts no more writes once it has hit a full
+    /// disk. Only the first call has an effect.
     pub fn set_disk_reserve(&self, reserve: DiskReserve) {
-        // The first one stays.
-        let _second = self.database.reserve.set(reserve);
+        let _ = self.database.reserve.set(reserve);
     }
 
-    /// The failure that made the store unusable, if any. The process must exit, and its next start inspects the files.
+    /// Returns the failure that made the store unusable, if any. The process must then exit, and its next start
+    /// inspects the files.
     #[must_use]
     pub fn failure(&self) -> Option<&str> {
         self.database.failure.get().map(String::as_str)
@@ -134,19 +141,19 @@ impl StateStore {
         self.database.handle_engine_error(error)
     }
 
-    /// The shards with a state on this node.
+    /// Returns the shards that have state on this node.
     pub fn shards(&self) -> Result<Vec<ShardId>> {
         Ok(self.database.shards()?.into_keys().collect())
     }
 
-    /// The state of a shard, empty where there was none. All handles to a shard are one.
+    /// Returns a handle to a shard's state, which is created empty if it does not exist.
     pub fn shard(&self, id: ShardId) -> Result<ShardStore> {
-        let mut shards = lock(&self.shards);
+        let mut shards = self.shards.lock();
         if let Some(shard) = shards.get(&id) {
             return Ok(shard.clone());
         }
-        let known = self.database.shards()?.get(&id).copied();
-        let store_id = match known {
+        let existing = self.database.shards()?.get(&id).copied();
+        let store_id = match existing {
             Some(store_id) => store_id,
             None => {
                 let store_id = self.database.allocate_store_id(id.keyspace)?;
@@ -159,32 +166,34 @@ impl StateStore {
         Ok(shard)
     }
 
-    /// Removes a shard's state for good. Handles to it fail from now on.
+    /// Deletes a shard's state permanently. Existing handles to it fail from then on.
     pub fn delete_shard(&self, id: ShardId) -> Result<()> {
-        let mut shards = lock(&self.shards);
+        let mut shards = self.shards.lock();
         let Some(store_id) = self.database.shards()?.get(&id).copied() else { return Ok(()) };
         let closed = shards.remove(&id);
-        let _writing = closed.as_ref().map(ShardStore::close);
+        let _write_guard = closed.as_ref().map(ShardStore::close);
         self.database.set_shard_store_id(id, None)?;
         self.database.delete_range(store_id)
     }
 
     /// Makes everything committed so far durable, on every shard.
     pub fn flush(&self) -> Result<()> {
-        let shards: Vec<ShardStore> = lock(&self.shards).values().cloned().collect();
-        let _flushing = lock(&self.flush_lock);
+        let shards: Vec<ShardStore> = self.shards.lock().values().cloned().collect();
+        let _flush_guard = self.flush_lock.lock();
         let marks: Vec<Option<ActiveRange>> = shards.iter().map(ShardStore::active_range).collect();
         self.database.sync()?;
-        shards.iter().zip(marks).for_each(|(shard, mark)| shard.record_flushed(mark));
+        for (shard, mark) in shards.iter().zip(marks) {
+            shard.record_flushed(mark);
+        }
         Ok(())
     }
 
-    /// Memory and disk usage of the state.
+    /// Returns the memory and disk usage of the state.
     pub fn usage(&self) -> Result<StoreUsage> {
         self.database.engine.usage().map_err(|error| self.database.handle_engine_error(error))
     }
 
-    /// Tells the metrics how much memory and disk the state takes. A store that fails says so elsewhere.
+    /// Updates the usage gauges. Errors are ignored here, because a failed store is reported through [`Self::failure`].
     pub fn report_metrics(&self) {
         if let Ok(StoreUsage { disk_bytes, memtable_bytes, cache_bytes }) = self.usage() {
             metrics::gauge!("docent_store_disk_bytes").set(disk_bytes as f64);
@@ -193,16 +202,18 @@ impl StateStore {
         }
     }
 
-    /// Reads everything, which verifies it, and says how many records of the shards there are, marks included.
+    /// Reads the entire store, which verifies its checksums. Returns the number of the shards' records, including their
+    /// applied marks.
     pub fn verify_and_count_records(&self) -> Result<usize> {
-        let (view, mut count) = (self.database.engine.snapshot(), 0);
+        let snapshot = self.database.engine.snapshot();
+        let mut count = 0;
         for table in TableKind::ALL {
             let mut visit = |_: &[u8], _: &[u8]| {
                 count += usize::from(table != TableKind::Meta);
                 ControlFlow::Continue(())
             };
-            let all = (Bound::Unbounded, Bound::Unbounded);
-            view.scan(table, all, &mut visit).map_err(|error| self.database.handle_engine_error(error))?;
+            let all_keys = (Bound::Unbounded, Bound::Unbounded);
+            snapshot.scan(table, all_keys, &mut visit).map_err(|error| self.database.handle_engine_error(error))?;
         }
         Ok(count)
     }
@@ -210,25 +221,28 @@ impl StateStore {
     /// Deletes every range that no shard owns.
     fn collect_garbage(&self) -> Result<()> {
         let owned: BTreeSet<StoreId> = self.database.shards()?.into_values().collect();
-        [TableKind::Users, TableKind::Items].into_iter().try_for_each(|table| self.collect_table_garbage(table, &owned))
+        self.collect_table_garbage(TableKind::Users, &owned)?;
+        self.collect_table_garbage(TableKind::Items, &owned)
     }
 
+    /// Visits each range in a table by seeking to its first key, and deletes those that are not `owned`.
     fn collect_table_garbage(&self, table: TableKind, owned: &BTreeSet<StoreId>) -> Result<()> {
         let mut next = Some(StoreId(0));
         while let Some(from) = next {
-            let mut first = None;
+            let mut first_key = None;
             self.database.scan_keys(table, (Bound::Included(from.key(b"")), Bound::Unbounded), &mut |key| {
-                first = Some(key.to_vec());
+                first_key = Some(key.to_vec());
                 ControlFlow::Break(())
             })?;
-            let Some(key) = first else { break };
-            let id: [u8; 4] = key.get(..4).and_then(|id| id.try_into().ok()).ok_or_else(|| StoreError::Corrupt {
-                subject: format!("the state in {}", self.database.dir.display()),
-                message: "a key is too short".to_owned(),
-            })?;
-            let id = StoreId(u32::from_be_bytes(id));
+            let Some(key) = first_key else { break };
+            let id_bytes =
+                key.first_chunk().ok_or_else(|| self.database.corrupt_error("a key is too short".to_owned()))?;
+            let id = StoreId(u32::from_be_bytes(*id_bytes));
             if !owned.contains(&id) {
-                tracing::info!(store_id = id.0, "removing the remains of an interrupted installation or removal");
+                tracing::info!(
+                    store_id = id.0,
+                    "deleting data left by an interrupted snapshot installation or shard deletion"
+                );
                 self.database.delete_range(id)?;
             }
             next = id.0.checked_add(1).map(StoreId);
@@ -249,8 +263,8 @@ impl Database {
         match database.read_meta_number(FORMAT_KEY)? {
             Some(FORMAT_VERSION) => {}
             Some(found) => {
-                let what = format!("the state in {}", dir.display());
-                return Err(StoreError::UnsupportedFormat { subject: what, found });
+                let subject = format!("the state in {}", dir.display());
+                return Err(StoreError::UnsupportedFormat { subject, found });
             }
             None => database.write_meta_number(FORMAT_KEY, Some(FORMAT_VERSION))?,
         }
@@ -259,24 +273,29 @@ impl Database {
         Ok(database)
     }
 
-    /// Converts an engine error, and records possible damage for the next start.
+    /// Converts an engine error. If it indicates corruption, the store is marked as failed and a marker is left for the
+    /// next start.
     pub(crate) fn handle_engine_error(&self, error: fjall::Error) -> StoreError {
         let error = StoreError::from_fjall(&self.dir, error);
-        let doubt = match &error {
+        let kind = match &error {
             StoreError::Corrupt { .. } => CorruptionKind::Confirmed,
-            // fjall does not say why: a device that failed, or a thread of its own that found no free descriptor.
+            // fjall does not report the cause, which may be a failed device or merely a lack of file descriptors.
             StoreError::Poisoned { .. } => CorruptionKind::Suspected,
             _ => return error,
         };
         if self.failure.set(error.to_string()).is_ok() {
-            let next = match doubt {
+            let recovery = match kind {
                 CorruptionKind::Confirmed => "rebuilds it from snapshots and logs",
-                CorruptionKind::Suspected => "reads all of it, and rebuilds it only if it is damaged",
+                CorruptionKind::Suspected => "verifies it and rebuilds it only if it is corrupt",
             };
-            tracing::error!(%error, "the state store has failed; the next start {next}");
-            self.engine.mark_corruption(doubt, &error.to_string());
+            tracing::error!(%error, "the state store has failed; the next start {recovery}");
+            self.engine.mark_corruption(kind, &error.to_string());
         }
         error
+    }
+
+    fn corrupt_error(&self, message: String) -> StoreError {
+        StoreError::Corrupt { subject: format!("the state in {}", self.dir.display()), message }
     }
 
     /// Waits until `bytes` may be written without filling the disk.
@@ -290,22 +309,23 @@ impl Database {
         self.engine.sync().map_err(|error| self.handle_engine_error(error))
     }
 
-    /// A store id that was never used, for a shard of this kind; durable before it is.
+    /// Allocates a store id in the table of `keyspace`. The allocation is durable before the id is returned, so a crash
+    /// cannot cause its reuse.
     pub(crate) fn allocate_store_id(&self, keyspace: Keyspace) -> Result<StoreId> {
-        let mut next = lock(&self.next_store_id);
-        let free = StoreId::next_for_keyspace(keyspace, *next).and_then(|id| Some((id, id.0.checked_add(1)?)));
-        let (id, after) = free.ok_or_else(|| StoreError::Corrupt {
-            subject: format!("the state in {}", self.dir.display()),
-            message: "all store ids are used up".to_owned(),
-        })?;
+        let mut next_store_id = self.next_store_id.lock();
+        let exhausted = || self.corrupt_error("all store ids are used up".to_owned());
+        let id = StoreId::next_for_keyspace(keyspace, *next_store_id).ok_or_else(exhausted)?;
+        let following_id = id.0.checked_add(1).ok_or_else(exhausted)?;
+
         self.wait_for_free_space(0)?;
-        self.write_meta_number(NEXT_STORE_ID_KEY, Some(after))?;
+        self.write_meta_number(NEXT_STORE_ID_KEY, Some(following_id))?;
         self.sync()?;
-        *next = after;
+        *next_store_id = following_id;
         Ok(id)
     }
 
-    /// Makes `store_id` the state of `shard`, durably: the one step that flips an installation.
+    /// Durably points `shard` at `store_id`, or at nothing. This single write is the commit point of an installation or
+    /// a deletion.
     pub(crate) fn set_shard_store_id(&self, shard: ShardId, store_id: Option<StoreId>) -> Result<()> {
         self.wait_for_free_space(0)?;
         let key = [SHARD_KEY_PREFIX, &shard.group().to_be_bytes()].concat();
@@ -318,7 +338,7 @@ impl Database {
         self.engine.commit(store_id.table(), writes).map_err(|error| self.handle_engine_error(error))
     }
 
-    /// Sets or removes a number of the table of shards.
+    /// Sets or deletes a number in the `meta` table.
     fn write_meta_number(&self, key: &[u8], number: Option<u32>) -> Result<()> {
         let value = number.map(|number| Bytes::copy_from_slice(&number.to_be_bytes()));
         self.engine
@@ -335,16 +355,18 @@ impl Database {
         self.engine.snapshot().scan_keys(table, range, visit).map_err(|error| self.handle_engine_error(error))
     }
 
-    /// Deletes all keys of a range that nobody owns any more.
+    /// Deletes all keys of a range that no shard owns any more, in batches.
     pub(crate) fn delete_range(&self, store_id: StoreId) -> Result<()> {
-        let (view, (mut from, to)) = (self.engine.snapshot(), store_id.range());
+        let snapshot = self.engine.snapshot();
+        let (mut from, to) = store_id.range();
         loop {
             let mut keys = Vec::new();
             let mut visit = |key: &[u8]| {
                 keys.push(key.to_vec());
                 if keys.len() < DELETE_BATCH_KEYS { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
             };
-            view.scan_keys(store_id.table(), (from, to.clone()), &mut visit)
+            snapshot
+                .scan_keys(store_id.table(), (from, to.clone()), &mut visit)
                 .map_err(|error| self.handle_engine_error(error))?;
             let Some(last) = keys.last() else { return Ok(()) };
             from = Bound::Excluded(last.clone());
@@ -353,8 +375,9 @@ impl Database {
         }
     }
 
+    /// Reads the store id of every shard from the `meta` table.
     fn shards(&self) -> Result<BTreeMap<ShardId, StoreId>> {
-        let broken = || StoreError::Corrupt {
+        let malformed = || StoreError::Corrupt {
             subject: format!("the shard table in {}", self.dir.display()),
             message: "a record is malformed".to_owned(),
         };
@@ -375,21 +398,17 @@ impl Database {
             let shard = ShardId::from_group(u64::from_be_bytes(group.try_into().ok()?))?;
             Some((shard, StoreId(u32::from_be_bytes(id.try_into().ok()?))))
         };
-        records.into_iter().map(|record| parse(record).ok_or_else(broken)).collect()
+        records.into_iter().map(|record| parse(record).ok_or_else(malformed)).collect()
     }
 
     fn read_meta_number(&self, key: &[u8]) -> Result<Option<u32>> {
-        let found =
+        let value =
             self.engine.snapshot().get(TableKind::Meta, key).map_err(|error| self.handle_engine_error(error))?;
-        found
-            .map(|value| {
-                let bytes: [u8; 4] = value.as_ref().try_into().map_err(|_| StoreError::Corrupt {
-                    subject: format!("the state in {}", self.dir.display()),
-                    message: format!("record {:?} is malformed", String::from_utf8_lossy(key)),
-                })?;
-                Ok(u32::from_be_bytes(bytes))
-            })
-            .transpose()
+        let Some(value) = value else { return Ok(None) };
+        let Ok(bytes) = <[u8; 4]>::try_from(&value[..]) else {
+            return Err(self.corrupt_error(format!("record {:?} is malformed", String::from_utf8_lossy(key))));
+        };
+        Ok(Some(u32::from_be_bytes(bytes)))
     }
 }
 
@@ -398,7 +417,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_store_of_another_format_is_refused_by_number() {
+    fn a_store_of_another_format_is_rejected_with_its_version() {
         let dir = tempfile::tempdir().unwrap();
         let options = StoreOptions::default();
         let store = StateStore::open(dir.path(), &options).unwrap();

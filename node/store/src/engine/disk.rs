@@ -1,17 +1,17 @@
-//! The tables on fjall.
+//! The production storage engine, which keeps the tables in the LSM database fjall.
 
 use super::pinned_table::PinnedTable;
 use super::{EngineSnapshot, KeyRange, RecordVisitor, RecordWrite, Result, StorageEngine, TableKind};
 use crate::StoreUsage;
 use crate::corruption::{self, CorruptionKind};
 use crate::options::StoreOptions;
-use crate::store::lock;
 use bytes::Bytes;
 use fjall::{AbstractTree, KeyspaceCreateOptions, PersistMode, Readable};
 use lsm_tree::Memtable;
+use parking_lot::Mutex;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 
 #[derive(Clone)]
 struct FjallTables {
@@ -30,13 +30,14 @@ impl FjallTables {
     }
 }
 
-/// fjall's handles and where they live.
+/// An open fjall database.
 pub(crate) struct FjallEngine {
     dir: PathBuf,
     database: fjall::Database,
     tables: FjallTables,
     memtable_bytes: u64,
-    /// Write buffers that were full. They stay in memory until they are written out and nobody needs them to read an older state.
+    /// The memtables that have been rotated out, tracked for usage reports. Each stays in memory until it has been
+    /// flushed and no snapshot needs it.
     sealed_memtables: Mutex<Vec<Weak<Memtable>>>,
 }
 
@@ -49,29 +50,29 @@ impl FjallEngine {
             .max_cached_files(Some(options.files_max))
             .open()?;
         let meta = database.keyspace("meta", || KeyspaceCreateOptions::default().max_memtable_size(1 << 20))?;
-        // fjall keeps for ever what is said here, whatever the settings say later: [`FjallEngine::limit`] does it instead.
-        let state = |name| database.keyspace(name, || KeyspaceCreateOptions::default().max_memtable_size(u64::MAX));
-        let (users, items) = (state("users")?, state("items")?);
-        let memtable_bytes = options.memtable_bytes;
+        // fjall persists a keyspace's memtable size and ignores later changes to it. The size is therefore unlimited
+        // here, and `rotate_memtable_if_full` enforces the current setting.
+        let unlimited_memtable = || KeyspaceCreateOptions::default().max_memtable_size(u64::MAX);
+        let users = database.keyspace("users", unlimited_memtable)?;
+        let items = database.keyspace("items", unlimited_memtable)?;
         Ok(FjallEngine {
             dir: dir.to_owned(),
             database,
             tables: FjallTables { meta, users, items },
-            memtable_bytes,
+            memtable_bytes: options.memtable_bytes,
             sealed_memtables: Mutex::default(),
         })
     }
-}
 
-impl FjallEngine {
-    /// Has a write buffer that is full written out, and begins the next.
+    /// Seals the table's memtable if it is full, which schedules its flush and starts a new one.
     fn rotate_memtable_if_full(&self, table: &fjall::Keyspace) -> Result<()> {
         let is_full = || table.tree.active_memtable().size() > self.memtable_bytes;
         if is_full() {
-            let mut full = lock(&self.sealed_memtables);
+            let mut sealed = self.sealed_memtables.lock();
+            // Another thread may have rotated the memtable while this one waited for the lock.
             if is_full() {
-                full.retain(|memtable| memtable.strong_count() > 0);
-                full.push(Arc::downgrade(&table.tree.active_memtable()));
+                sealed.retain(|memtable| memtable.strong_count() > 0);
+                sealed.push(Arc::downgrade(&table.tree.active_memtable()));
                 table.rotate_memtable()?;
             }
         }
@@ -102,16 +103,16 @@ impl StorageEngine for FjallEngine {
         self.database.persist(PersistMode::SyncAll)
     }
 
-    fn mark_corruption(&self, doubt: CorruptionKind, reason: &str) {
-        corruption::write_marker(&self.dir, doubt, reason);
+    fn mark_corruption(&self, kind: CorruptionKind, reason: &str) {
+        corruption::write_marker(&self.dir, kind, reason);
     }
 
     fn usage(&self) -> Result<StoreUsage> {
         let active = TableKind::ALL.into_iter().map(|table| self.tables.table(table).tree.active_memtable());
-        let full: Vec<_> = lock(&self.sealed_memtables).iter().filter_map(Weak::upgrade).collect();
+        let sealed: Vec<_> = self.sealed_memtables.lock().iter().filter_map(Weak::upgrade).collect();
         Ok(StoreUsage {
             disk_bytes: self.database.disk_space()?,
-            memtable_bytes: active.chain(full).map(|memtable| memtable.size()).sum(),
+            memtable_bytes: active.chain(sealed).map(|memtable| memtable.size()).sum(),
             cache_bytes: self.database.cache_size(),
         })
     }

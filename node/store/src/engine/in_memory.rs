@@ -1,30 +1,33 @@
-//! fjall's twin for simulations: ordered maps in memory and one image file on the injected disk. No threads, no clock, no files of its own.
+//! An in-memory fake of fjall for simulations: ordered maps, persisted on the injected disk. It uses no threads or
+//! clocks.
 //!
-//! As with fjall, a commit that was not synced survives the end of the process, and after a power loss the disk decides: none, or the first
-//! few. Views are copies on write, and a sync writes everything: right for thousands of records, not for millions.
+//! As with fjall, a commit that was not synced survives the end of the process, and a power loss keeps some prefix of
+//! such commits. Snapshots are copy-on-write and a sync rewrites everything, which suits thousands of records but not
+//! millions.
 //!
-//! Image: `[generation u64 LE]`, records `[table u8][key length u32 LE][value length u32 LE][key][value]` in order, `[crc32c u32 LE]` of all
-//! before it. Commits since then, one behind the other in a file of their own: `[length u32 LE]` of the rest, and the rest in the image's form
-//! and of its generation; a removed key has the value length `u32::MAX`.
+//! - The *image* file holds `[generation u64 LE]`, the sorted records `[table u8][key length u32 LE][value length u32
+//!   LE][key][value]`, and a `[crc32c u32 LE]` of all that.
+//! - The *commits* file holds the commits since the image. Each is a `[length u32 LE]` followed by data in the image's
+//!   format and with its generation. A deleted key has the value length `u32::MAX`.
 
 use super::{EngineSnapshot, KeyRange, RecordVisitor, RecordWrite, Result, StorageEngine, TableKind};
 use crate::StoreUsage;
 use crate::corruption::CorruptionKind;
-use crate::store::lock;
 use bytes::Bytes;
 use docent_runtime::disk::{Disk, DiskFile, atomic_file};
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 type InMemoryTable = BTreeMap<Vec<u8>, Bytes>;
 
 const RECORD_HEADER_BYTES: usize = 9;
 const CHECKSUM_BYTES: usize = 4;
 const GENERATION_BYTES: usize = 8;
-/// The length of a value that a commit removed.
+/// The value length that marks a deleted key.
 const TOMBSTONE_LENGTH: usize = u32::MAX as usize;
 
 #[derive(Clone, Default)]
@@ -60,8 +63,8 @@ impl InMemoryTables {
     }
 
     fn encode(&self, generation: u64) -> Vec<u8> {
-        let of = |table| self.table(table).iter().map(move |(key, value)| (table, key, Some(value)));
-        encode(generation, TableKind::ALL.into_iter().flat_map(of))
+        let records_of_table = |table| self.table(table).iter().map(move |(key, value)| (table, key, Some(value)));
+        encode(generation, TableKind::ALL.into_iter().flat_map(records_of_table))
     }
 }
 
@@ -103,7 +106,7 @@ fn read_length(bytes: &[u8]) -> Option<usize> {
     Some(u32::from_le_bytes(bytes.get(..4)?.try_into().ok()?) as usize)
 }
 
-/// See the module.
+/// A [`StorageEngine`] that keeps its tables in memory.
 pub(crate) struct InMemoryEngine {
     disk: Arc<dyn Disk>,
     image_path: PathBuf,
@@ -113,49 +116,57 @@ pub(crate) struct InMemoryEngine {
 
 struct InMemoryState {
     tables: InMemoryTables,
-    /// The last image's.
+    /// The generation of the latest image.
     generation: u64,
-    /// The offset of the next commit. `None` after a commit that did not fit: until the next image, commits are lost
-    /// when the process ends.
+    /// The offset of the next commit in the commits file. It is `None` after a commit could not be written. Until the
+    /// next image, further commits are then lost when the process ends.
     next_commit_offset: Option<u64>,
 }
 
 impl InMemoryEngine {
     pub(crate) fn open(disk: Arc<dyn Disk>, dir: &Path) -> Result<InMemoryEngine> {
         disk.create_dir_all(dir)?;
-        let image = dir.join("image");
+        let image_path = dir.join("image");
         let mut tables = InMemoryTables::default();
         let mut generation = 0;
-        if let Some(bytes) = atomic_file::read(disk.as_ref(), &image, u64::MAX)? {
-            let damaged = || io::Error::new(io::ErrorKind::InvalidData, format!("{} is damaged", image.display()));
-            let records;
-            (generation, records) = decode(&bytes).ok_or_else(damaged)?;
-            records.into_iter().for_each(|(table, write)| tables.set(table, write));
+        if let Some(bytes) = atomic_file::read(disk.as_ref(), &image_path, u64::MAX)? {
+            let Some((image_generation, records)) = decode(&bytes) else {
+                let message = format!("{} is corrupt", image_path.display());
+                return Err(io::Error::new(io::ErrorKind::InvalidData, message).into());
+            };
+            generation = image_generation;
+            for (table, write) in records {
+                tables.set(table, write);
+            }
         }
-        let path = dir.join("commits");
-        let commits = match atomic_file::read(disk.as_ref(), &path, u64::MAX)? {
+
+        let commit_log_path = dir.join("commits");
+        let commit_log = match atomic_file::read(disk.as_ref(), &commit_log_path, u64::MAX)? {
             Some(bytes) => {
                 replay(&mut tables, generation, &bytes);
-                disk.open(&path)?
+                disk.open(&commit_log_path)?
             }
-            None => disk.create(&path)?,
+            None => disk.create(&commit_log_path)?,
         };
-        let now = Mutex::new(InMemoryState { tables, generation, next_commit_offset: None });
-        let engine = InMemoryEngine { disk, image_path: image, commit_log: commits, state: now };
-        // What is found is kept, and what lies behind a torn commit is never taken for one that follows.
+
+        let state = Mutex::new(InMemoryState { tables, generation, next_commit_offset: None });
+        let engine = InMemoryEngine { disk, image_path, commit_log, state };
+        // Writing a new image makes the recovered state durable. Its new generation also invalidates any stale data
+        // behind a torn commit.
         engine.sync()?;
         Ok(engine)
     }
 }
 
-/// Applies the whole commits that belong to the image, up to the first that does not.
+/// Applies the logged commits, up to the first one that is torn or belongs to another generation.
 fn replay(tables: &mut InMemoryTables, generation: u64, mut bytes: &[u8]) {
     while let Some((commit, rest)) = read_length(bytes).and_then(|length| bytes[4..].split_at_checked(length)) {
-        match decode(commit) {
-            Some((of, writes)) if of == generation => {
-                writes.into_iter().for_each(|(table, write)| tables.set(table, write))
-            }
-            _ => return,
+        let Some((commit_generation, writes)) = decode(commit) else { return };
+        if commit_generation != generation {
+            return;
+        }
+        for (table, write) in writes {
+            tables.set(table, write);
         }
         bytes = rest;
     }
@@ -163,46 +174,48 @@ fn replay(tables: &mut InMemoryTables, generation: u64, mut bytes: &[u8]) {
 
 impl StorageEngine for InMemoryEngine {
     fn snapshot(&self) -> Box<dyn EngineSnapshot> {
-        Box::new(lock(&self.state).tables.clone())
+        Box::new(self.state.lock().tables.clone())
     }
 
     fn commit(&self, table: TableKind, writes: Vec<RecordWrite>) -> Result<()> {
-        let mut now = lock(&self.state);
-        let commit = encode(now.generation, writes.iter().map(|(key, value)| (table, key, value.as_ref())));
+        let mut state = self.state.lock();
+        let commit = encode(state.generation, writes.iter().map(|(key, value)| (table, key, value.as_ref())));
         let framed = [&(commit.len() as u32).to_le_bytes()[..], &commit].concat();
-        now.next_commit_offset = now
-            .next_commit_offset
-            .filter(|end| self.commit_log.write_at(&framed, *end).is_ok())
-            .map(|end| end + framed.len() as u64);
-        writes.into_iter().for_each(|write| now.tables.set(table, write));
-        Ok(())
-    }
-
-    fn sync(&self) -> Result<()> {
-        let mut now = lock(&self.state);
-        if now.next_commit_offset != Some(0) {
-            // The image replaces them; unsynced, they would pile up in the disk's memory.
-            self.commit_log.sync()?;
-            atomic_file::write_atomically(
-                self.disk.as_ref(),
-                &self.image_path,
-                &now.tables.encode(now.generation + 1),
-            )?;
-            now.generation += 1;
-            now.next_commit_offset = Some(0);
+        if let Some(offset) = state.next_commit_offset {
+            let is_written = self.commit_log.write_at(&framed, offset).is_ok();
+            state.next_commit_offset = is_written.then(|| offset + framed.len() as u64);
+        }
+        for write in writes {
+            state.tables.set(table, write);
         }
         Ok(())
     }
 
-    fn mark_corruption(&self, _doubt: CorruptionKind, _reason: &str) {
-        // The image is replaced whole, so what lies there is always to be believed.
+    fn sync(&self) -> Result<()> {
+        let mut state = self.state.lock();
+        if state.next_commit_offset != Some(0) {
+            // The image supersedes the commits, but the simulated disk would keep unsynced writes in memory.
+            self.commit_log.sync()?;
+            atomic_file::write_atomically(
+                self.disk.as_ref(),
+                &self.image_path,
+                &state.tables.encode(state.generation + 1),
+            )?;
+            state.generation += 1;
+            state.next_commit_offset = Some(0);
+        }
+        Ok(())
+    }
+
+    fn mark_corruption(&self, _kind: CorruptionKind, _reason: &str) {
+        // The image is replaced atomically, so it never needs to be verified or discarded.
     }
 
     fn usage(&self) -> Result<StoreUsage> {
-        let tables = lock(&self.state).tables.clone();
-        let bytes =
+        let tables = self.state.lock().tables.clone();
+        let table_bytes =
             |records: &InMemoryTable| records.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum::<u64>();
-        let memtable_bytes = TableKind::ALL.into_iter().map(|table| bytes(tables.table(table))).sum();
+        let memtable_bytes = TableKind::ALL.into_iter().map(|table| table_bytes(tables.table(table))).sum();
         Ok(StoreUsage { disk_bytes: 0, memtable_bytes, cache_bytes: 0 })
     }
 }
@@ -275,7 +288,7 @@ mod tests {
     #[test]
     fn a_torn_power_loss_keeps_the_first_few_commits_and_never_a_later_one_without_them() {
         let key = |n: u8| vec![n; 700];
-        let mut kept = std::collections::BTreeSet::new();
+        let mut prefix_lengths = std::collections::BTreeSet::new();
         for seed in 0..64 {
             let disk = MemDisk::default();
             let open = || InMemoryEngine::open(Arc::new(disk.process_handle()), Path::new("/d/state")).unwrap();
@@ -283,24 +296,24 @@ mod tests {
             (0..4).for_each(|n| engine.commit(TableKind::Users, vec![(key(n), Some(Bytes::new()))]).unwrap());
             disk.crash(CrashKind::Tear(seed));
             let view = open().snapshot();
-            let there: Vec<bool> = (0..4).map(|n| contains(&*view, &key(n))).collect();
-            let first = there.iter().take_while(|is_there| **is_there).count();
-            assert!(there[first..].iter().all(|is_there| !is_there), "seed {seed}: {there:?}");
-            kept.insert(first);
+            let survived: Vec<bool> = (0..4).map(|n| contains(&*view, &key(n))).collect();
+            let first = survived.iter().take_while(|has_survived| **has_survived).count();
+            assert!(survived[first..].iter().all(|has_survived| !has_survived), "seed {seed}: {survived:?}");
+            prefix_lengths.insert(first);
         }
-        assert!(kept.len() > 1, "every power loss kept {kept:?}");
+        assert!(prefix_lengths.len() > 1, "every power loss kept {prefix_lengths:?}");
     }
 
     #[test]
-    fn a_damaged_image_is_told() {
+    fn a_corrupt_image_is_detected() {
         let mut tables = InMemoryTables::default();
         tables.table_mut(TableKind::Meta).insert(b"k".to_vec(), Bytes::from_static(b"value"));
         let good = tables.encode(7);
         assert_eq!(decode(&good).map(|(generation, records)| (generation, records.len())), Some((7, 1)));
-        for at in 0..good.len() {
+        for offset in 0..good.len() {
             let mut bad = good.clone();
-            bad[at] ^= 1;
-            assert!(decode(&bad).is_none(), "byte {at}");
+            bad[offset] ^= 1;
+            assert!(decode(&bad).is_none(), "byte {offset}");
         }
         assert!((0..good.len()).all(|length| decode(&good[..length]).is_none()));
     }

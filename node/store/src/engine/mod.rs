@@ -1,5 +1,7 @@
-//! The seam below the store: ordered tables with atomic batches and consistent views. fjall in the product; in a simulation a twin without
-//! threads, whose durable image lies on the simulated disk. `tests/it` runs the same promises over both.
+//! The storage engine interface: ordered tables with atomic batches and consistent snapshots.
+//!
+//! Production uses fjall. Simulations use an in-memory fake that persists to the simulated disk. The tests in
+//! `tests/it` run against both.
 
 mod disk;
 mod in_memory;
@@ -12,10 +14,11 @@ use std::ops::ControlFlow;
 pub(crate) use disk::FjallEngine;
 pub(crate) use in_memory::InMemoryEngine;
 
-/// All engines use fjall's error type; the twin returns only [`fjall::Error::Io`].
+/// All engines use fjall's error type. The in-memory fake returns only [`fjall::Error::Io`].
 pub(crate) type Result<T> = std::result::Result<T, fjall::Error>;
 
-/// One of the ordered tables of a node. Users and items are apart: what is compacted for the events of an import would be all items as well.
+/// One of a node's ordered tables. Users and items are separate, so that the compactions caused by an import of events
+/// do not rewrite all items too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum TableKind {
     /// Maps shards to key ranges.
@@ -27,46 +30,53 @@ pub(crate) enum TableKind {
 }
 
 impl TableKind {
-    /// All of them.
     pub(crate) const ALL: [TableKind; 3] = [TableKind::Meta, TableKind::Users, TableKind::Items];
 }
 
-/// One record to set, or to remove.
+/// A key with its new value, or with `None` to delete it.
 pub(crate) type RecordWrite = (Vec<u8>, Option<Bytes>);
 
-/// A visit of records in key order, until it breaks.
+/// A callback that receives records in key order until it returns `Break`.
 pub(crate) type RecordVisitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>;
 
-/// From and to of a scan.
+/// The start and end bounds of a scan.
 pub(crate) type KeyRange = (std::ops::Bound<Vec<u8>>, std::ops::Bound<Vec<u8>>);
 
 /// The storage backend of the tables.
+///
+/// ```ignore
+/// engine.commit(TableKind::Users, vec![(b"key".to_vec(), Some(value))])?;
+/// engine.sync()?;
+/// assert!(engine.snapshot().contains(TableKind::Users, b"key")?);
+/// ```
 pub(crate) trait StorageEngine: Send + Sync {
-    /// The tables as they are now, whatever is written later.
+    /// Returns a snapshot of all tables that later writes do not affect.
     fn snapshot(&self) -> Box<dyn EngineSnapshot>;
 
-    /// Writes all of a batch or nothing; survives the process at most.
+    /// Applies the writes atomically. They survive a power loss only after [`Self::sync`].
     fn commit(&self, table: TableKind, writes: Vec<RecordWrite>) -> Result<()>;
 
     /// Makes every earlier commit survive a power loss.
     fn sync(&self) -> Result<()>;
 
-    /// Notes, beyond the end of this process, what lies on the disk is worth.
-    fn mark_corruption(&self, doubt: CorruptionKind, reason: &str);
+    /// Durably records that the files are, or may be, corrupt, so that the next start can act on it.
+    fn mark_corruption(&self, kind: CorruptionKind, reason: &str);
 
-    /// Memory and disk taken.
+    /// Returns the memory and disk space in use.
     fn usage(&self) -> Result<crate::StoreUsage>;
 }
 
-/// The tables at one moment. Until it goes, every write buffer filled since then stays in memory: for moments only.
+/// The tables at one point in time. Keep it only briefly, because every memtable that fills up while it exists stays in
+/// memory.
 pub(crate) trait EngineSnapshot: Send + Sync {
-    /// The same moment for as long as anybody likes: holds back the write buffers and the files of that moment alone.
+    /// Returns an equivalent snapshot that may be kept indefinitely. It retains only the memtables and files of its own
+    /// point in time.
     fn pin(&self) -> Box<dyn EngineSnapshot>;
 
-    /// The value of a key.
+    /// Returns the value of a key.
     fn get(&self, table: TableKind, key: &[u8]) -> Result<Option<Bytes>>;
 
-    /// Whether there is the key.
+    /// Returns true if the key exists.
     fn contains(&self, table: TableKind, key: &[u8]) -> Result<bool>;
 
     /// Visits the records of a range in key order.

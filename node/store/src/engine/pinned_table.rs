@@ -1,8 +1,8 @@
-//! Views of fjall's tables that may live long.
+//! Long-lived snapshots of fjall's tables.
 //!
-//! A snapshot of fjall 3.1 keeps every version of a table's parts since its moment, and with them each write buffer that was filled and written out
-//! since: 25 MB a minute at 1,100 events a second. What a reader needs is the version of its moment alone. So this holds that one, and fjall
-//! forgets the snapshot.
+//! A snapshot of fjall 3.1 retains every later version of the LSM tree, and with them every memtable that has been
+//! flushed since: 25 MB per minute at 1,100 events per second. A reader needs only the version that was current for its
+//! snapshot, so a pinned table holds that version directly and lets fjall's snapshot go.
 
 use super::{EngineSnapshot, KeyRange, RecordVisitor, Result, TableKind};
 use bytes::Bytes;
@@ -13,12 +13,12 @@ use std::sync::Arc;
 
 type RecordIterator = Box<dyn Iterator<Item = lsm_tree::Result<(Slice, Slice)>>>;
 
-/// One table at one moment. The library does not name the type of a version, so a closure holds it.
+/// One table at one point in time. `lsm_tree` does not export the type of a version, so a closure holds it.
 #[derive(Clone)]
 pub(super) struct PinnedTable(Arc<dyn Fn(KeyRange) -> RecordIterator + Send + Sync>);
 
 impl PinnedTable {
-    /// The table at a sequence number that a snapshot still holds.
+    /// Pins the table at `seqno`, which a live fjall snapshot must still hold.
     pub(super) fn new(tree: &AnyTree, seqno: u64) -> PinnedTable {
         let version = tree.get_version_history_lock().get_version_for_snapshot(seqno);
         PinnedTable(Arc::new(move |range: KeyRange| -> RecordIterator {
@@ -46,8 +46,8 @@ impl EngineSnapshot for [PinnedTable; 3] {
 
     fn get(&self, table: TableKind, key: &[u8]) -> Result<Option<Bytes>> {
         let mut found = None;
-        let only = (Bound::Included(key.to_vec()), Bound::Included(key.to_vec()));
-        self.scan(table, only, &mut |_, value| {
+        let single_key = (Bound::Included(key.to_vec()), Bound::Included(key.to_vec()));
+        self.scan(table, single_key, &mut |_, value| {
             found = Some(Bytes::copy_from_slice(value));
             ControlFlow::Break(())
         })?;

@@ -1,4 +1,5 @@
-//! Snapshots: a replica that installed one is the same as one that applied everything, and an interrupted installation changes nothing.
+//! Installing a snapshot gives the same state as applying the entire log, and an interrupted installation changes
+//! nothing.
 
 use crate::support::{TestBackend, apply, batch, open, sample_log, shard, shard_state};
 use bytes::Bytes;
@@ -6,38 +7,38 @@ use docent_store::{ShardStore, StoreError};
 use docent_types::ErrorKind;
 use proptest::prelude::*;
 
-fn chunks(state: &ShardStore, bytes_max: usize) -> Vec<docent_types::Result<Bytes>> {
-    state.snapshot().unwrap().chunks(bytes_max).map(|chunk| chunk.map_err(Into::into)).collect()
+fn chunks(state: &ShardStore, max_bytes: usize) -> Vec<docent_types::Result<Bytes>> {
+    state.snapshot().unwrap().chunks(max_bytes).map(|chunk| chunk.map_err(Into::into)).collect()
 }
 
 proptest! {
     #![proptest_config(ProptestConfig { cases: 8, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_replica_from_a_snapshot_is_one_that_applied_everything(
-        cut in 0usize..40, bytes_max in 1usize..20_000, together in 1usize..9,
+    fn a_replica_installed_from_a_snapshot_equals_one_that_applied_the_entire_log(
+        snapshot_index in 0usize..40, max_bytes in 1usize..20_000, commands_per_commit in 1usize..9,
     ) {
-        for ground in TestBackend::all() {
-            let store = ground.open();
-            let [whole, leader, joined] = [0, 1, 2].map(|index| store.shard(shard(index)).unwrap());
+        for backend in TestBackend::all() {
+            let store = backend.open();
+            let [reference, leader, joined] = [0, 1, 2].map(|index| store.shard(shard(index)).unwrap());
             let log = sample_log(40);
-            apply(&whole, &log, 0, 40, 40);
-            apply(&leader, &log, 0, cut, together);
+            apply(&reference, &log, 0, 40, 40);
+            apply(&leader, &log, 0, snapshot_index, commands_per_commit);
             joined.commit(batch(&[(b"\x01stale", b"goes away")]), b"old").unwrap();
             let mark = leader.snapshot().unwrap().applied().cloned().unwrap_or_default();
-            joined.install(&mark, chunks(&leader, bytes_max)).unwrap();
+            joined.install(&mark, chunks(&leader, max_bytes)).unwrap();
             prop_assert_eq!(joined.applied(), Some(mark.clone()));
             prop_assert_eq!(joined.flushed_mark(), Some(mark), "an installation is durable");
-            apply(&joined, &log, cut, 40, together);
-            prop_assert_eq!(shard_state(&joined).1, shard_state(&whole).1);
+            apply(&joined, &log, snapshot_index, 40, commands_per_commit);
+            prop_assert_eq!(shard_state(&joined).1, shard_state(&reference).1);
         }
     }
 }
 
 #[test]
 fn a_snapshot_does_not_see_later_commits() {
-    for ground in TestBackend::all() {
-        let store = ground.open();
+    for backend in TestBackend::all() {
+        let store = backend.open();
         let (a, b) = (store.shard(shard(0)).unwrap(), store.shard(shard(1)).unwrap());
         a.commit(batch(&[(b"\x01k", b"1")]), b"1").unwrap();
         let snapshot = a.snapshot().unwrap();
@@ -50,8 +51,8 @@ fn a_snapshot_does_not_see_later_commits() {
 
 #[test]
 fn a_bad_stream_leaves_the_old_state() {
-    for ground in TestBackend::all() {
-        let store = ground.open();
+    for backend in TestBackend::all() {
+        let store = backend.open();
         let (source, state) = (store.shard(shard(0)).unwrap(), store.shard(shard(1)).unwrap());
         apply(&source, &sample_log(9), 0, 9, 1);
         state.commit(batch(&[(b"\x01k", b"v")]), b"old").unwrap();
@@ -76,12 +77,12 @@ fn a_bad_stream_leaves_the_old_state() {
             assert_eq!(shard_state(&state), before);
         }
         drop((store, source, state));
-        let store = ground.open();
+        let store = backend.open();
         assert_eq!(shard_state(&store.shard(shard(1)).unwrap()), before);
     }
 }
 
-/// A crash, as a copy of the directory taken in the middle: what another process would find.
+/// The crash is simulated by copying the directory in the middle of the installation.
 #[test]
 fn after_a_crash_in_an_installation_the_old_state_stands_and_the_new_one_is_removed() {
     let (dir, crashed) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
@@ -101,20 +102,20 @@ fn after_a_crash_in_an_installation_the_old_state_stands_and_the_new_one_is_remo
     state.install(b"new", stream).unwrap();
     assert_eq!(state.applied().unwrap(), "new");
     assert_eq!(shard_state(&state).1, shard_state(&source).1);
-    let of_source = shard_state(&source);
+    let source_state = shard_state(&source);
     drop((store, source, state));
 
     for (path, expected) in [
         (crashed.path().join("state"), before),
         (dir.path().to_owned(), {
-            let (_, data) = of_source.clone();
+            let (_, data) = source_state.clone();
             (Some("new".into()), data)
         }),
     ] {
         let store = open(&path);
         let states = [0, 1].map(|index| shard_state(&store.shard(shard(index)).unwrap()));
-        assert_eq!(states, [of_source.clone(), expected], "in {path:?}");
-        // Nothing is left of the state that lost: a fresh shard after the next id would otherwise meet it.
+        assert_eq!(states, [source_state.clone(), expected], "in {path:?}");
+        // No record of the discarded state may remain.
         let all: usize = states.iter().map(|(_, records)| records.len() + 1).sum();
         assert_eq!(store.verify_and_count_records().unwrap(), all);
     }
@@ -124,9 +125,10 @@ fn copy(from: &std::path::Path, to: &std::path::Path) {
     std::fs::create_dir_all(to).unwrap();
     for entry in std::fs::read_dir(from).unwrap() {
         let entry = entry.unwrap();
-        match entry.file_type().unwrap().is_dir() {
-            true => copy(&entry.path(), &to.join(entry.file_name())),
-            false => _ = std::fs::copy(entry.path(), to.join(entry.file_name())).unwrap(),
+        if entry.file_type().unwrap().is_dir() {
+            copy(&entry.path(), &to.join(entry.file_name()));
+        } else {
+            std::fs::copy(entry.path(), to.join(entry.file_name())).unwrap();
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The store over real files: the view seam, restarts, snapshots, crashes in the middle of an installation.
+//! Integration tests of the store: views, restarts, snapshots, and crashes during an installation.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 

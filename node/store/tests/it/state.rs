@@ -7,8 +7,8 @@ use docent_store::{ShardStore, StateStore, StoreError, StoreOptions};
 
 struct Subject {
     state: ShardStore,
-    /// Whether its views are such that may live long.
-    keeps: bool,
+    /// Whether the views are pinned, as long-lived ones are.
+    is_pinned: bool,
 }
 
 impl conformance::StoreUnderTest for Subject {
@@ -17,30 +17,30 @@ impl conformance::StoreUnderTest for Subject {
     }
     fn view(&self) -> Box<dyn StateView + '_> {
         let view = self.state.view().unwrap();
-        Box::new(if self.keeps { view.pin() } else { view })
+        Box::new(if self.is_pinned { view.pin() } else { view })
     }
 }
 
 #[test]
-fn a_shard_is_a_view() {
-    for (ground, keeps) in
+fn plain_and_pinned_views_pass_the_conformance_suite() {
+    for (backend, is_pinned) in
         TestBackend::all().into_iter().zip([false; 2]).chain(TestBackend::all().into_iter().zip([true; 2]))
     {
-        let store = ground.open();
-        // Neighbours on both sides must not show.
+        let store = backend.open();
+        // The records of the neighbouring ranges must not be visible.
         let [before, state, after] = [0, 1, 2].map(|index| store.shard(shard(index)).unwrap());
         for neighbour in [&before, &after] {
             neighbour.commit(batch(&[(b"\x00", b"n"), (b"\xff\xff", b"n")]), b"other").unwrap();
         }
-        conformance::check(&mut Subject { state, keeps });
+        conformance::check(&mut Subject { state, is_pinned });
         assert_eq!(contents(&before.view().unwrap()).len(), 2);
     }
 }
 
 #[test]
 fn a_view_does_not_change_while_it_lives() {
-    for ground in TestBackend::all() {
-        let state = ground.open().shard(shard(0)).unwrap();
+    for backend in TestBackend::all() {
+        let state = backend.open().shard(shard(0)).unwrap();
         state.commit(batch(&[(b"a", b"1")]), b"1").unwrap();
         let view = state.view().unwrap();
         state.commit(batch(&[(b"a", b"2"), (b"b", b"2")]), b"2").unwrap();
@@ -51,37 +51,37 @@ fn a_view_does_not_change_while_it_lives() {
 }
 
 #[test]
-fn after_a_restart_data_and_mark_are_there_and_agree() {
-    for ground in TestBackend::all() {
+fn data_and_applied_mark_survive_a_restart() {
+    for backend in TestBackend::all() {
         let log = sample_log(40);
         let before = {
-            let store = ground.open();
+            let store = backend.open();
             let state = store.shard(shard(3)).unwrap();
             apply(&state, &log, 0, 25, 4);
-            // fjall needs none where only the process ends; its twin does.
-            if matches!(ground, TestBackend::InMemory(_)) {
+            // fjall needs no flush if only the process ends, but the in-memory fake does.
+            if matches!(backend, TestBackend::InMemory(_)) {
                 store.flush().unwrap();
             }
             shard_state(&state)
         };
-        let store = ground.open();
+        let store = backend.open();
         assert_eq!(store.shards().unwrap(), [shard(3)]);
         let state = store.shard(shard(3)).unwrap();
         assert_eq!(shard_state(&state), before);
         assert_eq!(state.applied().unwrap(), 25u64.to_be_bytes()[..]);
         assert_eq!(state.flushed_mark(), state.applied(), "what an open finds is made durable");
-        // The log goes on where it stopped, to where a replica without a restart is.
+        // Applying the rest of the log must give the state of a replica that never restarted.
         apply(&state, &log, 25, 40, 3);
-        let whole = store.shard(shard(4)).unwrap();
-        apply(&whole, &log, 0, 40, 40);
-        assert_eq!(shard_state(&state), shard_state(&whole));
+        let reference = store.shard(shard(4)).unwrap();
+        apply(&reference, &log, 0, 40, 40);
+        assert_eq!(shard_state(&state), shard_state(&reference));
     }
 }
 
 #[test]
 fn a_mark_is_flushed_only_after_a_flush() {
-    for ground in TestBackend::all() {
-        let store = ground.open();
+    for backend in TestBackend::all() {
+        let store = backend.open();
         let [a, b] = [0, 1].map(|index| store.shard(shard(index)).unwrap());
         assert_eq!((a.applied(), a.flushed_mark()), (None, None));
         a.commit(batch(&[(b"k", b"v")]), b"1").unwrap();
@@ -98,8 +98,8 @@ fn a_mark_is_flushed_only_after_a_flush() {
 
 #[test]
 fn a_removed_shard_is_gone_and_comes_back_empty() {
-    for ground in TestBackend::all() {
-        let store = ground.open();
+    for backend in TestBackend::all() {
+        let store = backend.open();
         let (state, other) = (store.shard(shard(0)).unwrap(), store.shard(shard(1)).unwrap());
         state.commit(batch(&[(b"k", b"v")]), b"1").unwrap();
         other.commit(batch(&[(b"k", b"other")]), b"1").unwrap();
@@ -110,14 +110,14 @@ fn a_removed_shard_is_gone_and_comes_back_empty() {
         assert_eq!(store.shards().unwrap(), [shard(1)]);
         assert_eq!(shard_state(&store.shard(shard(0)).unwrap()), (None, Vec::new()));
         drop((store, state, other));
-        let store = ground.open();
+        let store = backend.open();
         assert_eq!(shard_state(&store.shard(shard(0)).unwrap()), (None, Vec::new()));
         assert_eq!(shard_state(&store.shard(shard(1)).unwrap()).1.len(), 1);
     }
 }
 
 #[test]
-fn a_store_in_use_is_refused_by_name() {
+fn opening_a_store_that_is_in_use_fails() {
     let dir = tempfile::tempdir().unwrap();
     let _store = open(dir.path());
     let error = StateStore::open(dir.path(), &StoreOptions::default()).err().unwrap();
@@ -133,7 +133,7 @@ fn a_digest_is_of_the_state_at_its_entry_and_survives_later_writes() {
     apply(&a, &log, 0, 20, 7);
     apply(&b, &log, 0, 18, 1);
     let at_20 = docent_shard::digest::compute_digest(&a.view().unwrap(), &|| false).unwrap();
-    // The pin is of a batch at work: two entries that are not committed yet.
+    // The pin includes two entries that are not committed yet.
     let view = b.view().unwrap();
     let batch = {
         let mut tx = docent_shard::Transaction::new(&view);
@@ -156,9 +156,9 @@ fn a_digest_is_of_the_state_at_its_entry_and_survives_later_writes() {
     assert_ne!(now, at_20);
     b.digests().pin(30, &b.view().unwrap(), WriteBatch::default());
     b.digests().expire_pins();
-    assert!(b.digests().pinned_state(30).is_some(), "who wants a pin has time to take it");
+    assert!(b.digests().pinned_state(30).is_some(), "a pin survives the first expiry pass");
     b.digests().expire_pins();
-    assert_eq!(b.digests().get_or_compute(30, &|| false).unwrap(), None, "a pin that nobody asked for goes");
+    assert_eq!(b.digests().get_or_compute(30, &|| false).unwrap(), None, "an unused pin expires");
 }
 
 /// Overwrites a few records with `mib` MiB in all, in commits of 64 KiB.
@@ -172,29 +172,29 @@ fn write(state: &ShardStore, mib: usize) {
     }
 }
 
-/// Five that wait for the disk or were just written out, those of a pin, and what a commit adds to a full one.
-const MEMTABLES_MAX: u64 = 9 << 20;
+/// Allows for five memtables that are being flushed or just were, those of a pin, and a commit's overshoot.
+const MAX_MEMTABLE_BYTES: u64 = 9 << 20;
 
 #[test]
-fn a_state_that_is_pinned_for_long_does_not_hold_back_what_is_written_meanwhile() {
+fn a_long_lived_pin_does_not_retain_later_memtables() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path());
     let state = store.shard(shard(0)).unwrap();
     write(&state, 1);
-    let then = contents(&state.view().unwrap());
+    let pinned_contents = contents(&state.view().unwrap());
     state.digests().pin(1, &state.view().unwrap(), WriteBatch::default());
     write(&state, 32);
-    let held = store.usage().unwrap().memtable_bytes;
-    assert!(held < MEMTABLES_MAX, "{held} bytes of write buffers are in memory");
-    assert_eq!(contents(&*state.digests().pinned_state(1).unwrap()), then);
+    let memtable_bytes = store.usage().unwrap().memtable_bytes;
+    assert!(memtable_bytes < MAX_MEMTABLE_BYTES, "{memtable_bytes} bytes of write buffers are in memory");
+    assert_eq!(contents(&*state.digests().pinned_state(1).unwrap()), pinned_contents);
 }
 
 #[test]
-fn the_size_of_write_buffers_follows_the_settings_of_a_store_that_is_there() {
+fn a_changed_memtable_size_applies_to_an_existing_store() {
     let dir = tempfile::tempdir().unwrap();
     drop(StateStore::open(dir.path(), &StoreOptions::default()).unwrap().shard(shard(0)).unwrap());
     let store = open(dir.path());
     write(&store.shard(shard(0)).unwrap(), 24);
-    let held = store.usage().unwrap().memtable_bytes;
-    assert!(held < MEMTABLES_MAX, "{held} bytes of write buffers are in memory");
+    let memtable_bytes = store.usage().unwrap().memtable_bytes;
+    assert!(memtable_bytes < MAX_MEMTABLE_BYTES, "{memtable_bytes} bytes of write buffers are in memory");
 }

@@ -18,19 +18,19 @@ pub(crate) fn shard(index: u16) -> ShardId {
     ShardId { keyspace: Keyspace::Users, index }
 }
 
-/// A store's backend: fjall on real files, or its twin on an in-memory disk.
+/// A store's backend: fjall on real files, or the in-memory fake on a simulated disk.
 pub(crate) enum TestBackend {
     Fjall(tempfile::TempDir),
     InMemory(MemDisk),
 }
 
 impl TestBackend {
-    /// One of each: what a test promises holds on both.
+    /// Returns one backend of each kind, so that a test can run on both.
     pub(crate) fn all() -> [TestBackend; 2] {
         [TestBackend::Fjall(tempfile::tempdir().unwrap()), TestBackend::InMemory(MemDisk::default())]
     }
 
-    /// Opens the store, also again after all handles to it are gone.
+    /// Opens the store. It can be reopened once all handles to it have been dropped.
     pub(crate) fn open(&self) -> StateStore {
         match self {
             TestBackend::Fjall(dir) => open(dir.path()),
@@ -44,7 +44,7 @@ pub(crate) fn open(dir: &Path) -> StateStore {
     StateStore::open(dir, &options).unwrap()
 }
 
-/// Everything in the shard with its mark: equal where two replicas are.
+/// Returns the shard's applied mark and all its records, for comparing replicas.
 pub(crate) fn shard_state(shard: &ShardStore) -> (Option<Bytes>, Vec<(Vec<u8>, Bytes)>) {
     let view = shard.view().unwrap();
     (view.applied().unwrap(), contents(&view))
@@ -84,11 +84,11 @@ pub(crate) fn sample_log(commands: u64) -> Vec<UserCommand> {
     (1..=commands).map(command).collect()
 }
 
-/// Applies `log[from..to]`, `together` commands a commit; the mark is the index.
-pub(crate) fn apply(shard: &ShardStore, log: &[UserCommand], from: usize, to: usize, together: usize) {
+/// Applies `log[from..to]` with `commands_per_commit` commands in each commit. The mark is the log index.
+pub(crate) fn apply(shard: &ShardStore, log: &[UserCommand], from: usize, to: usize, commands_per_commit: usize) {
     let machine = UserShard::new(SlotHasher::new(&[1; 16]));
     let mut index = from as u64;
-    for commands in log[from..to].chunks(together) {
+    for commands in log[from..to].chunks(commands_per_commit) {
         let view = shard.view().unwrap();
         let mut tx = Transaction::new(&view);
         for command in commands {

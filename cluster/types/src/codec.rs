@@ -1,50 +1,51 @@
-//! The one binary codec of our own records and messages: a version byte (the *format*), then postcard.
+//! The binary encoding of Docent's stored records and internal messages: a format version byte followed by postcard.
 //!
-//! postcard is not self-describing, so the number stands for one exact set of types: whoever changes a stored or sent layout raises
-//! [`FORMAT_VERSION`]. Another number is refused, never guessed at, and so is a variant that we do not know. Decoding is bounded by the input's
-//! length and never panics. What carries data from one format to another: `docs/decisions/0012-versions.md`.
+//! postcard is not self-describing, so a version stands for one exact set of types. Any change to a stored or sent
+//! layout must increase [`FORMAT_VERSION`]. Decoding rejects other versions and unknown variants, does work bounded by
+//! the input's length, and never panics. `docs/decisions/0012-versions.md` explains how data moves between formats.
 
 use crate::error::{Error, ErrorKind, Result};
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// The format that this docent reads and writes. Those of 1 to 10 were given up before the first release.
+/// The only format that this binary reads and writes. Formats 1 to 10 were abandoned before the first release.
 pub const FORMAT_VERSION: u8 = 26;
 
-/// The bytes of `value`.
+/// Encodes `value`, starting with the format version.
 pub fn encode<T: Serialize>(value: &T) -> Bytes {
     let bytes = postcard::serialize_with_flavor(value, EncodeBuffer(vec![FORMAT_VERSION]));
     Bytes::from(bytes.expect("postcard writes any value of our types to a growing buffer"))
 }
 
-/// The length of [`encode`]'s bytes, without making them.
+/// Returns the length of [`encode`]'s result without allocating it.
 pub fn encoded_len<T: Serialize>(value: &T) -> usize {
     let size = postcard::serialize_with_flavor(value, postcard::ser_flavors::Size::default());
     1 + size.expect("postcard measures any value of our types")
 }
 
-/// The last field of an encoded value as if it had been encoded alone; `Head` is everything before it.
+/// Extracts the last field of an encoded value, as if that field had been encoded alone. `Head` is the type of
+/// everything before it, and `subject` names the value in errors.
 ///
 /// # Errors
 /// `Corrupt` if `bytes` do not begin with a `Head`.
-pub fn encoded_tail<Head: DeserializeOwned>(what: &str, bytes: &[u8]) -> Result<Bytes> {
+pub fn encoded_tail<Head: DeserializeOwned>(subject: &str, bytes: &[u8]) -> Result<Bytes> {
     let (format, body) = bytes.split_at(bytes.len().min(1));
-    let (_, rest) = postcard::take_from_bytes::<Head>(body).map_err(|error| decode_error(what, &error))?;
+    let (_, rest) = postcard::take_from_bytes::<Head>(body).map_err(|error| decode_error(subject, &error))?;
     Ok([format, rest].concat().into())
 }
 
-/// Says that `what` has another format than ours, and what to do.
-pub fn unsupported_format_error(what: &str, found: u32) -> Error {
+/// Returns the error for data in a format that this binary does not read. `subject` names the data.
+pub fn unsupported_format_error(subject: &str, found: u32) -> Error {
     let age = if found > FORMAT_VERSION.into() { "a newer" } else { "an older" };
     let message = format!(
-        "{what} has format {found}, and this docent reads format {FORMAT_VERSION} alone: use {age} docent, or carry the data over by \
+        "{subject} has format {found}, and this docent reads format {FORMAT_VERSION} alone: use {age} docent, or carry the data over by \
          export and import (docs/operations.md)"
     );
     Error::new(ErrorKind::Unsupported, message)
 }
 
-/// A growing buffer that takes slices whole; postcard's own for a buffer that is there takes them byte by byte.
+/// An output buffer that appends whole slices. postcard's own flavor for an existing buffer appends byte by byte.
 struct EncodeBuffer(Vec<u8>);
 
 impl postcard::ser_flavors::Flavor for EncodeBuffer {
@@ -65,31 +66,36 @@ impl postcard::ser_flavors::Flavor for EncodeBuffer {
     }
 }
 
-/// The value of `bytes`; `what` names it in the error.
+/// Decodes a value that must fill `bytes` exactly. `subject` names it in errors, as in "user record".
 ///
 /// # Errors
-/// `Unsupported` for a format or a variant that this binary does not know; `Corrupt` for bytes that are no such value.
-pub fn decode<T: DeserializeOwned>(what: &str, bytes: &[u8]) -> Result<T> {
+/// Returns `Unsupported` for a format or variant that this binary does not know, and `Corrupt` for any other invalid
+/// input.
+pub fn decode<T: DeserializeOwned>(subject: &str, bytes: &[u8]) -> Result<T> {
     match bytes.split_first() {
-        None => Err(Error::new(ErrorKind::Corrupt, format!("{what} is empty"))),
-        Some((&found, _)) if found != FORMAT_VERSION => Err(unsupported_format_error(what, found.into())),
+        None => Err(Error::new(ErrorKind::Corrupt, format!("{subject} is empty"))),
+        Some((&found, _)) if found != FORMAT_VERSION => Err(unsupported_format_error(subject, found.into())),
         Some((_, body)) => match postcard::take_from_bytes::<T>(body) {
             Ok((value, [])) => Ok(value),
-            Ok((_, rest)) => Err(Error::new(ErrorKind::Corrupt, format!("{what} has {} bytes too many", rest.len()))),
-            Err(error) => Err(decode_error(what, &error)),
+            Ok((_, rest)) => {
+                Err(Error::new(ErrorKind::Corrupt, format!("{subject} has {} bytes too many", rest.len())))
+            }
+            Err(error) => Err(decode_error(subject, &error)),
         },
     }
 }
 
-/// postcard says the same of an unknown variant and of a value that its type refuses. What we decode is behind a checksum: such bytes
-/// were written as they are, by a docent that knows more than this one.
-fn decode_error(what: &str, error: &postcard::Error) -> Error {
+/// Classifies a postcard error.
+///
+/// postcard reports an unknown variant and a value that fails its type's validation in the same way. All decoded bytes
+/// are protected by a checksum, so such input is not damaged: a newer binary wrote it.
+fn decode_error(subject: &str, error: &postcard::Error) -> Error {
     match error {
         postcard::Error::SerdeDeCustom => Error::new(
             ErrorKind::Unsupported,
-            format!("{what} has a known format but content that this docent does not recognise: run a newer docent"),
+            format!("{subject} has a known format but content that this docent does not recognise: run a newer docent"),
         ),
-        _ => Error::new(ErrorKind::Corrupt, format!("{what} cannot be decoded: {error}")),
+        _ => Error::new(ErrorKind::Corrupt, format!("{subject} cannot be decoded: {error}")),
     }
 }
 

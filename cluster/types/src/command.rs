@@ -1,6 +1,6 @@
 //! The commands of the shards' replicated logs and their outcomes.
 //!
-//! Everything that `apply` needs is in the command: the proposer puts clocks and settings in.
+//! Applying a command must be deterministic, so the proposer puts timestamps and settings into the command.
 
 use crate::error::Error;
 use crate::event::{Event, EventOutcome};
@@ -16,35 +16,35 @@ use serde::{Deserialize, Serialize};
 /// A command of a user shard's log.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum UserCommand {
-    /// Append events, each at most once per `(user, event_id)`, where the user's consent allows.
+    /// Appends events, each at most once per `(user, event_id)`, if the user's consent allows it.
     Append {
         tenant: TenantId,
         /// In the client's order.
         events: Vec<Event>,
-        /// The proposer's clock.
+        /// The time of receipt by the proposer's clock, in milliseconds since 1970.
         received_ms: i64,
     },
-    /// Create users or replace their attributes.
+    /// Creates users or replaces their attributes.
     PutProfiles {
         tenant: TenantId,
         /// At most 10,000.
         profiles: Vec<UserProfile>,
     },
-    /// Set all three flags; creates the user.
+    /// Sets all three consent flags, creating the user if necessary.
     SetConsent { tenant: TenantId, user_id: UserId, consent: Consent },
-    /// Replace the block list; creates the user.
+    /// Replaces the block list, creating the user if necessary.
     SetBlocks {
         tenant: TenantId,
         user_id: UserId,
         /// At most 10,000.
         blocks: Vec<ItemId>,
     },
-    /// Change parts of a user; creates the user.
+    /// Changes some of a user's fields, creating the user if necessary.
     Change { tenant: TenantId, user_id: UserId, change: UserChange },
-    /// Take events of a user back: they are gone, and so is their part of every count. Sent again, one is a new event.
+    /// Deletes some of a user's events and removes them from all counts. If one is sent again, it is a new event.
     DeleteEvents { tenant: TenantId, user_id: UserId, events: EventSelector },
-    /// Erase everything of the user, the dedupe of events included. What stays is a mark without the id: events up to the erasure are refused
-    /// from then on, and an opt-out holds if the user comes back.
+    /// Erases all data of a user, including the event ids kept for deduplication. Only a mark without the user's id
+    /// remains. It rejects events from before the erasure, and keeps opt-outs in force if the user returns.
     DeleteUser {
         tenant: TenantId,
         user_id: UserId,
@@ -56,37 +56,39 @@ pub enum UserCommand {
     /// A write that was made under aliases and now addresses their accounts. It is applied only if all links still
     /// exist, and it can add opt-outs and blocks but not lift them.
     Forwarded { tenant: TenantId, links: Vec<MergeLink>, command: Box<UserCommand> },
-    /// Changes nothing: every replica takes a digest of its state as of this entry, for the replicas to be compared.
+    /// Makes every replica compute a digest of its state at this entry, so that replicas can be compared. It changes
+    /// nothing.
     Digest,
-    /// A part of a backup, into an empty shard.
+    /// Restores one chunk of a backup into an empty shard.
     Restore(RestoreChunk),
-    /// The end of a backup's parts: from here on the shard is alive.
+    /// Completes a restore and opens the shard to other writes.
     RestoreDone(RestoreEnd),
-    /// Users as an export has them. Attributes are replaced; what a user refuses there or here is refused from now on, and nothing is lifted.
+    /// Imports users from an export. It replaces their attributes and adds their opt-outs and blocks, but lifts none.
     ImportUsers {
         tenant: TenantId,
-        /// At most 10,000; their counts of events are left out.
+        /// At most 10,000. Their event counts are ignored.
         users: Vec<User>,
-        /// Whether those who were erased here come back; else they are left out.
+        /// Whether users who were erased in this cluster are recreated. Otherwise they are skipped.
         restore_deleted: bool,
     },
     /// Lines of a user import: as [`UserCommand::ImportUsers`], but attributes that a line does not mention are kept.
     ImportUpdates { tenant: TenantId, updates: Vec<UserUpdate>, options: UpdateOptions },
-    /// Events as an export has them, kept although the user's consent to collect may be off by now: it was on when they came in. Those of unknown
-    /// users are `NotCollected`: an export that lacks the user was overtaken by an erasure.
+    /// Imports events from an export. They are stored even if the user has since opted out of collection, because they
+    /// were collected with consent. Events of unknown users are `NotCollected`, because a user who is missing from an
+    /// export was erased while it ran.
     ImportEvents {
         tenant: TenantId,
         /// Each at most once per `(user, event_id)`.
         events: Vec<Event>,
     },
-    /// As [`UserCommand::Append`], but an event that is there with another value is replaced: a rating that was corrected. To be sent within
-    /// [`UserCommand::Idempotent`]: a late copy would bring the old value back.
+    /// Like [`UserCommand::Append`], but replaces an existing event whose value differs, such as a corrected rating. It
+    /// must be wrapped in [`UserCommand::Idempotent`], or a delayed retry could bring an old value back.
     ReplaceEvents {
         tenant: TenantId,
         /// In the client's order.
         events: Vec<Event>,
     },
-    /// Another command of a user, if the user's record still has this revision.
+    /// Applies `command` only if the user's record still has the expected revision.
     IfRevision {
         tenant: TenantId,
         user_id: UserId,
@@ -94,20 +96,20 @@ pub enum UserCommand {
         expected_revision: u64,
         command: Box<UserCommand>,
     },
-    /// Another command, once: a copy that comes later changes nothing and has the outcome of the first.
+    /// Applies `command` at most once. A later copy changes nothing and returns the outcome of the first.
     Idempotent {
-        /// Drawn by the gateway, the same in every copy.
+        /// A random number that the gateway draws once and sends with every retry.
         idempotency_key: u64,
         command: Box<UserCommand>,
     },
-    /// Store answers of known users whose consent allows it. Readers ignore a second copy.
+    /// Stores recommendations for existing users whose consent allows it. Readers ignore duplicates.
     StoreRecommendations {
         tenant: TenantId,
         recommendations: Vec<(UserId, StoredRecommendation)>,
         /// The schema revision that the proposer knew.
         schema_revision: u64,
     },
-    /// Remove these users' stored answers from before a time.
+    /// Removes these users' stored recommendations from before `before_ms`.
     ExpireRecommendations { tenant: TenantId, user_ids: Vec<UserId>, before_ms: i64 },
     /// Stores the erasure marks of an export. Every user shard receives all of them.
     ImportErasures { tenant: TenantId, marks: Vec<ErasureMark> },
@@ -125,36 +127,36 @@ impl UserCommand {
     }
 }
 
-/// Some events of one user.
+/// Selects some of one user's events.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum EventSelector {
-    /// Those with these ids, at most 10,000.
+    /// The events with these ids, at most 10,000.
     Ids(Vec<EventId>),
-    /// All with this item.
+    /// All events for this item.
     Item(ItemId),
 }
 
 /// The result of applying a [`UserCommand`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum UserOutcome {
-    /// One outcome an event, in order.
+    /// One outcome for each event, in order.
     Events(Vec<EventOutcome>),
     Done,
-    /// Nothing is kept about such a user.
+    /// The user does not exist.
     NotFound,
-    /// To `DeleteEvents` and `ExpireRecommendations`: so many events or answers are gone.
+    /// The number of events or recommendations that `DeleteEvents` or `ExpireRecommendations` removed.
     Deleted(u64),
-    /// To `ImportUpdates`.
+    /// The result of `ImportUpdates`.
     Updated(UpdateOutcome),
-    /// To `Restore` and `RestoreDone`.
+    /// The result of `Restore` or `RestoreDone`.
     Restore(RestoreOutcome),
-    /// The shard is being restored from a backup and takes no other writes; nothing was done.
+    /// Nothing was done, because the shard is being restored from a backup and accepts no other writes.
     Restoring,
-    /// Refused, nothing was done: the user would have more of something than one may, or a merge is not possible.
+    /// Nothing was done, because the user would exceed a limit or a merge is not possible.
     Rejected(Error),
-    /// To `ImportUsers` and `PutProfiles`: done, except for the users at these indexes of the command.
+    /// `ImportUsers` or `PutProfiles` was applied, except to the users at these indexes of the command.
     Partial {
-        /// Users who were erased and stay so.
+        /// Users who were erased and remain erased.
         erased: Vec<u32>,
         /// Users to whom [`UserOutcome::Redirected`] applies.
         redirected: Vec<u32>,
@@ -162,59 +164,55 @@ pub enum UserOutcome {
     /// Nothing was done, because the id is being merged or is an alias. The outcome does not name the account,
     /// because shards remember outcomes even after an erasure.
     Redirected,
-    /// To `Forwarded`: nothing was done, because the links at these indexes of the command no longer exist.
+    /// A `Forwarded` command was not applied, because the links at these indexes no longer exist.
     LinksEnded(Vec<u32>),
-    /// To [`MergeStep::CopyEvents`]: what the account has received so far.
+    /// The result of [`MergeStep::CopyEvents`]: what the account has received so far.
     Copied(CopyProgress),
-    /// To `DeleteUser`: the account is erased, and its aliases have yet to be.
+    /// `DeleteUser` erased the account, but its aliases still have to be erased.
     AliasesRemain,
 }
 
 /// A command of an item shard's log.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum ItemCommand {
-    /// Create stubs for items that are not there and were not deleted; leaves others alone.
+    /// Creates a stub for each item that neither exists nor was deleted.
     CreateStubs {
         tenant: TenantId,
         /// At most 10,000.
         item_ids: Vec<ItemId>,
     },
-    /// Create items or replace their metadata; leaves take-down and counts alone. A deleted item comes back with both.
+    /// Creates items or replaces their metadata. Take-downs and counts are preserved, even across a deletion.
     Put {
         tenant: TenantId,
         /// At most 10,000.
         items: Vec<Item>,
     },
-    /// Take an item down, or show it again.
-    SetTakenDown {
-        tenant: TenantId,
-        item_id: ItemId,
-        /// Down or up.
-        is_taken_down: bool,
-    },
-    /// Remove the item's metadata; only `Put` brings it back. Users' events with it stay and count again if it comes back.
+    /// Takes an item down or lifts its take-down.
+    SetTakenDown { tenant: TenantId, item_id: ItemId, is_taken_down: bool },
+    /// Removes an item's metadata. Events for the item are retained, and count again if `Put` recreates it.
     Delete { tenant: TenantId, item_id: ItemId },
-    /// Change parts of items' metadata: of several at once none is lost. All or nothing, but for items that are not there.
+    /// Changes some fields of items, so that concurrent changes to other fields are not lost. Items that do not exist
+    /// are skipped; the other changes are applied atomically.
     Change {
         tenant: TenantId,
         /// At most 10,000.
         changes: Vec<(ItemId, ItemChange)>,
     },
-    /// As [`UserCommand::Digest`].
+    /// See [`UserCommand::Digest`].
     Digest,
-    /// As [`UserCommand::Restore`].
+    /// See [`UserCommand::Restore`].
     Restore(RestoreChunk),
-    /// As [`UserCommand::RestoreDone`].
+    /// See [`UserCommand::RestoreDone`].
     RestoreDone(RestoreEnd),
-    /// Items as an export has them: `Put`, and what was taken down there is taken down here. Nothing is shown again by it.
+    /// Imports items from an export. It acts like `Put` and also applies their take-downs, but never lifts one.
     Import {
         tenant: TenantId,
-        /// At most 10,000; their counts are left out.
+        /// At most 10,000. Their event counts are ignored.
         items: Vec<ItemState>,
-        /// Whether those that were deleted here come back; else they are left out.
+        /// Whether items that were deleted in this cluster are recreated. Otherwise they are skipped.
         restore_deleted: bool,
     },
-    /// Lines of an item import. Each is applied or refused by itself.
+    /// Applies the lines of an item import. Each is applied or rejected independently.
     ImportUpdates {
         tenant: TenantId,
         /// At most 10,000.
@@ -225,13 +223,13 @@ pub enum ItemCommand {
     },
     /// Reverts an import's changes to the items of `slots`. It may stop early, and its outcome says where.
     UndoImport { tenant: TenantId, import: u32, slots: SlotRange, is_dry_run: bool },
-    /// Remember items as deleted that are not there; leaves others alone.
+    /// Marks items as deleted, unless they exist.
     CreateTombstones {
         tenant: TenantId,
         /// At most 10,000.
         item_ids: Vec<ItemId>,
     },
-    /// Another command of an item, if the item's record still has this revision.
+    /// Applies `command` only if the item's record still has the expected revision.
     IfRevision {
         tenant: TenantId,
         item_id: ItemId,
@@ -239,9 +237,9 @@ pub enum ItemCommand {
         expected_revision: u64,
         command: Box<ItemCommand>,
     },
-    /// As [`UserCommand::Idempotent`].
+    /// See [`UserCommand::Idempotent`].
     Idempotent {
-        /// Drawn by the gateway, the same in every copy.
+        /// A random number that the gateway draws once and sends with every retry.
         idempotency_key: u64,
         command: Box<ItemCommand>,
     },
@@ -253,50 +251,51 @@ pub enum ItemOutcome {
     Done,
     /// There is no such item; nothing was done.
     NotFound,
-    /// To `Restore` and `RestoreDone`.
+    /// The result of `Restore` or `RestoreDone`.
     Restore(RestoreOutcome),
-    /// The shard is being restored from a backup and takes no other writes; nothing was done.
+    /// Nothing was done, because the shard is being restored from a backup and accepts no other writes.
     Restoring,
-    /// To `Import` and `Change`: done, but for the items at these places, which were deleted or are not there.
+    /// `Import` or `Change` was applied, except to the items at these indexes, which are deleted or do not exist.
     Skipped(Vec<u32>),
-    /// To `Change` and `IfRevision`: nothing was done, because the item at this place would not be valid, or was changed before.
+    /// `Change` or `IfRevision` was not applied, because the item at this index would be invalid or has another
+    /// revision.
     Rejected(u32, Error),
-    /// To `ImportUpdates`.
+    /// The result of `ImportUpdates`.
     Updated(UpdateOutcome),
-    /// To `UndoImport`.
+    /// The result of `UndoImport`.
     Undone(UndoProgress),
 }
 
-/// The field of the error of a guarded write whose object was changed.
+/// The [`Error::field`] of a conditional write that failed because the object had changed.
 pub const IF_MATCH: &str = "if-match";
 
-/// The error of a guarded write whose object has another revision.
+/// Returns the error for a conditional write whose object has a different revision.
 pub fn revision_mismatch_error() -> Error {
     let message = "it has changed since this revision: read it again";
     Error { field: Some(IF_MATCH.to_owned()), ..Error::new(crate::ErrorKind::Conflict, message) }
 }
 
-/// Names a backup: the first bytes of its manifest's hash.
+/// Identifies a backup by the first 16 bytes of its manifest's hash.
 pub type BackupId = [u8; 16];
 
-/// Records of a shard's backup.
+/// A batch of records from a shard's backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestoreChunk {
     pub backup: BackupId,
-    /// From 0, each once and in order; a part that was applied before does nothing.
+    /// Counted from 0. Chunks must arrive in order, and one that was already applied has no effect.
     pub chunk_number: u64,
-    /// Records in key order, as `docent-shard` frames them: at most 1 MiB, or one record. May be empty: the first part of a restore
-    /// only closes the shard to every other write.
+    /// Records in key order, framed by `docent-shard`: at most 1 MiB, or a single larger record. The first chunk is
+    /// empty and only closes the shard to other writes.
     pub records: Vec<u8>,
 }
 
-/// The expected state of a shard after all parts are restored.
+/// The expected state of a shard after all chunks are restored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestoreEnd {
     pub backup: BackupId,
-    /// The number of parts.
+    /// The number of chunks.
     pub chunk_count: u64,
-    /// The newest stamp that a restored record may have; what is written from now on is stamped above it.
+    /// An upper bound on the sequence numbers of the restored records. Later writes get higher ones.
     pub max_sequence: u64,
     /// Expected number of content records.
     pub record_count: u64,
@@ -307,18 +306,18 @@ pub struct RestoreEnd {
 /// The result of one restore step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RestoreOutcome {
-    /// Applied, now or before: this part is next.
+    /// The chunk was applied, now or earlier. The shard expects this chunk number next.
     NextChunk(u64),
-    /// The shard is whole, now or before.
+    /// The shard is completely restored, by this step or an earlier one.
     Complete,
-    /// Refused: the shard has records that are not of this backup.
+    /// Rejected, because the shard has records that do not come from this backup.
     NotEmpty,
-    /// Refused: the shard is being restored from another backup.
+    /// Rejected, because the shard is being restored from another backup.
     OtherBackup,
-    /// Refused: this part is next.
+    /// Rejected, because the shard expects this chunk number next.
     OutOfOrder(u64),
-    /// Refused: the record at this place in the part cannot be a record of this shard.
+    /// Rejected, because the record at this index of the chunk is not a valid record of this shard.
     CorruptRecord(u32),
-    /// Refused: the content is not what the backup says; the shard stays closed.
+    /// Rejected, because the restored content does not match the backup's digest. The shard stays closed.
     WrongDigest,
 }

@@ -1,22 +1,22 @@
-//! The circumstances of a query or of a like, as clients state them and as models read them.
+//! The context of a query or an event, such as device, time or location, as clients send it and as models read it.
 
 use crate::error::{Error, Result};
 use crate::event;
 use crate::schema::attribute::parse_location;
 use std::collections::BTreeMap;
 
-/// Key of a latitude and a longitude in degrees.
+/// The context key for a latitude and a longitude in degrees.
 pub const LOCATION_KEY: &str = "place";
-/// Key of the hour, 0 to 23.
+/// The context key for the hour of the day, 0 to 23.
 pub const HOUR_KEY: &str = "hour";
-/// Key of one of the [`WEEKDAYS`].
+/// The context key for one of the [`WEEKDAYS`].
 pub const WEEKDAY_KEY: &str = "weekday";
 /// Values of [`WEEKDAY_KEY`].
 pub const WEEKDAYS: [&str; 7] = ["monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday"];
 
-/// A request's context, with the keys and values that events have in theirs.
+/// A request's context. It uses the same keys and values as the context of events.
 pub type RequestContext = BTreeMap<String, String>;
-/// Hashes of a key and of its value.
+/// A categorical feature: the hash of a key and the hash of its value.
 pub type ContextFeature = (u32, u32);
 
 /// A context as models read it.
@@ -29,7 +29,7 @@ pub struct EncodedContext {
     pub position: Option<u32>,
 }
 
-/// A user's training input beside the positives.
+/// A user's training input in addition to the positives.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct UserSideFeatures {
     pub attribute_features: Vec<ContextFeature>,
@@ -37,7 +37,7 @@ pub struct UserSideFeatures {
     pub contexts: BTreeMap<u64, EncodedContext>,
 }
 
-/// Checks the sizes of a request's context, and its place.
+/// Checks the size limits of a request's context and the format of its location.
 ///
 /// # Errors
 /// `Invalid`, naming the key.

@@ -1,7 +1,8 @@
-//! The one error that crosses process boundaries.
+//! The error type that crosses process boundaries.
 //!
-//! Each component has its own enum; at its boundary that becomes an [`Error`] whose [`ErrorKind`] decides the status code
-//! and what the caller may do next. The message names the thing (user-supplied field, shard, node, file) and the way out.
+//! Each component has its own error enum, and converts it to an [`Error`] at its boundary. The [`ErrorKind`] determines
+//! the status code and what the caller may do next. The message names the field, shard, node or file concerned, and
+//! says how to fix the problem.
 
 use serde::{Deserialize, Serialize};
 
@@ -10,15 +11,15 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum ErrorKind {
-    /// The request can never succeed as it is (HTTP 400).
+    /// The request is invalid and will never succeed unchanged (HTTP 400).
     Invalid,
     /// The named user, item, model or job does not exist (404).
     NotFound,
-    /// The state of the cluster or of the thing forbids it now; the message says what to do first (409).
+    /// The current state of the cluster or the object forbids the request; the message says what to do first (409).
     Conflict,
     /// The token is missing or wrong (401).
     Unauthenticated,
-    /// This replica does not lead the shard; ask the hinted one (503, retried inside the cluster).
+    /// This replica is not the shard's leader; try the hinted node (503, retried inside the cluster).
     NotLeader,
     /// The shard is not on that node, or the caller's map is stale (503, retried inside the cluster).
     WrongShard,
@@ -26,20 +27,20 @@ pub enum ErrorKind {
     Unavailable,
     /// Back-pressure: nothing was done; wait `retry_after_ms` (429).
     Overloaded,
-    /// The deadline passed before an answer; a read may be repeated (504).
+    /// The deadline passed before a response arrived; a read may be retried (504).
     DeadlineExceeded,
     /// A write was submitted and its outcome is not known; repeat it only under the same id (504).
     Unknown,
-    /// Reserved in the interface and not built yet (501).
+    /// The feature or data format is not supported by this version (501).
     Unsupported,
     /// Stored bytes failed their checksum or their decoding (500).
     Corrupt,
-    /// A defect (500).
+    /// A bug in Docent (500).
     Internal,
 }
 
 impl ErrorKind {
-    /// The name on the wire and in JSON.
+    /// Returns the name used on the wire and in JSON.
     pub fn name(self) -> &'static str {
         match self {
             ErrorKind::Invalid => "invalid",
@@ -58,7 +59,7 @@ impl ErrorKind {
         }
     }
 
-    /// The inverse of [`ErrorKind::name`].
+    /// Parses a name from [`ErrorKind::name`]. An unknown name gives [`ErrorKind::Internal`].
     pub fn from_name(name: &str) -> ErrorKind {
         use ErrorKind::*;
         [
@@ -80,7 +81,7 @@ impl ErrorKind {
         .unwrap_or(Internal)
     }
 
-    /// Whether nothing was done and another attempt, perhaps on another node, may succeed.
+    /// Returns true if nothing was done and another attempt, perhaps on another node, may succeed.
     pub fn is_retryable(self) -> bool {
         matches!(self, ErrorKind::NotLeader | ErrorKind::WrongShard | ErrorKind::Unavailable | ErrorKind::Overloaded)
     }
@@ -106,17 +107,17 @@ pub struct Error {
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 impl Error {
-    /// An error of `kind` that says `message`.
+    /// Creates an error with only a kind and a message.
     pub fn new(kind: ErrorKind, message: impl Into<String>) -> Error {
         Error { kind, message: message.into(), field: None, retry_after_ms: None, hint: None }
     }
 
-    /// A bad user-supplied field.
+    /// Creates the error for an invalid field of a request.
     pub fn invalid(field: impl Into<String>, message: impl Into<String>) -> Error {
         Error { field: Some(field.into()), ..Error::new(ErrorKind::Invalid, message) }
     }
 
-    /// Prefixes the field with where it stands (`events[3]` + `user_id`).
+    /// Prefixes the field with its parent's path, so that `user_id` becomes `events[3].user_id`.
     #[must_use]
     pub fn with_field_prefix(mut self, prefix: &str) -> Error {
         self.field = Some(match self.field {
@@ -126,19 +127,19 @@ impl Error {
         self
     }
 
-    /// Adds the node to ask instead.
+    /// Sets the node that the caller should try instead.
     #[must_use]
     pub fn with_hint(mut self, hint: Option<crate::id::NodeId>) -> Error {
         self.hint = hint;
         self
     }
 
-    /// Nothing was done, and no other node would do it: come back after `retry_after_ms`.
+    /// Creates an `Unavailable` error for a request that no node can serve before `retry_after_ms` has passed.
     pub fn unavailable_for(message: impl Into<String>, retry_after_ms: u32) -> Error {
         Error { retry_after_ms: Some(retry_after_ms), ..Error::new(ErrorKind::Unavailable, message) }
     }
 
-    /// Back-pressure: nothing was done, come back after `retry_after_ms`.
+    /// Creates an `Overloaded` error, which asks the caller to retry after `retry_after_ms`.
     pub fn overloaded(message: impl Into<String>, retry_after_ms: u32) -> Error {
         Error { retry_after_ms: Some(retry_after_ms), ..Error::new(ErrorKind::Overloaded, message) }
     }

@@ -8,10 +8,11 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// One event. `(user, event_id)` is its identity: the same identity is the same event, whatever the other fields say.
+/// An interaction of a user with an item. Two events with the same `(user_id, event_id)` are duplicates, whatever their
+/// other fields are.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Event {
-    /// The client's id; the gateway makes one where the client gave none.
+    /// The id that the client chose, or one that the gateway generated if there was none.
     pub event_id: EventId,
     pub user_id: UserId,
     pub item_id: ItemId,
@@ -24,18 +25,18 @@ pub struct Event {
     pub timestamp_ms: i64,
     /// The client's session.
     pub session_id: Option<Arc<str>>,
-    /// The answer that showed the item.
+    /// The id of the recommendation that showed the item.
     pub recommendation_id: Option<Arc<str>>,
-    /// The item's zero-based position in that answer.
+    /// The item's position in that recommendation, counted from 0.
     pub position: Option<u32>,
     /// Free context (device, weekday, ...).
     pub context: BTreeMap<String, String>,
-    /// The import that brought it, see [`crate::import`].
+    /// The number of the import that added the event. See [`crate::import`].
     pub import: Option<u32>,
 }
 
 impl Event {
-    /// Checks everything that the ids' constructors have not. `now_ms` is the receiving node's clock.
+    /// Validates all fields except the ids, which their constructors validate. `now_ms` is the receiving node's clock.
     pub fn validate(&self, now_ms: i64) -> Result<()> {
         validate_name("type", &self.event_type)?;
         if let Some(value) = self.value
@@ -63,15 +64,15 @@ impl Event {
 pub enum EventOutcome {
     /// Durable on a quorum, counted once.
     Accepted,
-    /// Already there under this id: counted once before.
+    /// An event with this id is already stored. It is not counted again.
     Duplicate,
-    /// As `Duplicate`, of the same item and type, but with another value: it can be corrected.
+    /// A duplicate with the same item and type but a different value. The client may send it again as a replacement.
     ValueDiffers,
-    /// The user's `collect` consent is off: not kept.
+    /// Not stored, because the user's `collect` consent is off.
     NotCollected,
-    /// Refused in `apply`, nothing kept.
+    /// Not stored, because the shard rejected it when applying the command.
     Rejected(Error),
-    /// From before the erasure of its user: not kept.
+    /// Not stored, because it happened before its user was erased.
     Erased,
     /// Not stored, because its user id is an alias. It must be forwarded to the account.
     Alias(MergeLink),
@@ -101,16 +102,16 @@ pub fn validate_timestamp(timestamp_ms: i64, now_ms: i64) -> Result<()> {
     Ok(())
 }
 
-/// Checks a map of short keys to text values.
+/// Checks the number of entries in a map of attributes, and the lengths of its keys and values.
 pub fn validate_attributes(field: &str, map: &BTreeMap<String, String>) -> Result<()> {
     validate_attributes_with_limit(field, map, |_| limits::MAX_TEXT_BYTES)
 }
 
-/// Checks a map of short keys to values, each against its own limit in bytes.
+/// Like [`validate_attributes`], but `max_bytes` gives the length limit of each value.
 pub(crate) fn validate_attributes_with_limit(
     field: &str,
     map: &BTreeMap<String, String>,
-    bytes_max: fn(&str) -> usize,
+    max_bytes: fn(&str) -> usize,
 ) -> Result<()> {
     if map.len() > limits::MAX_ATTRIBUTES {
         return Err(Error::invalid(
@@ -125,10 +126,10 @@ pub(crate) fn validate_attributes_with_limit(
                 format!("a key of {field} must have 1 to {} bytes", limits::MAX_NAME_BYTES),
             ));
         }
-        if value.len() > bytes_max(value) {
+        if value.len() > max_bytes(value) {
             return Err(Error::invalid(
                 format!("{field}.{key}"),
-                format!("the value has {} bytes; at most {}", value.len(), bytes_max(value)),
+                format!("the value has {} bytes; at most {}", value.len(), max_bytes(value)),
             ));
         }
     }

@@ -1,4 +1,4 @@
-//! Problems that need an operator's attention. The lead coordinator detects them and `docent status` shows them.
+//! Problems that need an operator's attention. The coordinators' leader detects them and `docent status` shows them.
 
 use crate::id::NodeId;
 use crate::shard::ShardId;
@@ -8,28 +8,28 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum HealthProblemKind {
-    /// A shard takes no writes.
+    /// A shard cannot accept writes.
     NoWrites,
-    /// A shard or the coordinators stop at the next death.
+    /// A shard or the coordinator group would lose quorum if one more member failed.
     UnderReplicated,
-    /// A replica lacks what its leader has.
+    /// A replica is behind its leader.
     ReplicaLagging,
-    /// A member has not been heard.
+    /// A member has stopped sending heartbeats.
     MemberDown,
-    /// A move takes long.
+    /// A replica move is taking unusually long.
     SlowMove,
-    /// A node cannot answer with the live version.
+    /// A node cannot serve the live model version.
     ModelLoadFailed,
-    /// A version that was to go live does not.
+    /// A model version that was meant to go live is held back.
     HeldBack,
-    /// A node refuses or cuts off clients, or takes no writes, because of one of its limits.
+    /// A node rejects clients or writes because it has reached one of its limits.
     AtLimit,
-    /// Events come in whose type the schema does not declare.
+    /// Events are arriving whose type the schema does not declare.
     UndeclaredTypes,
 }
 
 impl HealthProblemKind {
-    /// The name on the wire.
+    /// Returns the name used on the wire.
     pub fn name(self) -> &'static str {
         match self {
             HealthProblemKind::NoWrites => "no_writes",
@@ -49,10 +49,10 @@ impl HealthProblemKind {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct HealthProblem {
     pub kind: HealthProblemKind,
-    /// The shard, where it is one's.
+    /// The affected shard, if the problem concerns one.
     pub shard: Option<ShardId>,
-    /// The member, where it is one's.
+    /// The affected member, if the problem concerns one.
     pub member: Option<NodeId>,
-    /// For a person: what it is, and what comes of it.
+    /// A description of the problem and its consequences, for the operator.
     pub message: String,
 }

@@ -1,4 +1,5 @@
-//! Identifiers. External ids are opaque UTF-8, compared bytewise, never normalised; internal ids are numbers that are never reused.
+//! Identifiers. External ids are opaque UTF-8 that is compared bytewise and never normalized. Internal ids are numbers
+//! that are never reused.
 
 use crate::error::{Error, Result};
 use crate::limits;
@@ -26,7 +27,7 @@ macro_rules! text_id {
                 &self.0
             }
 
-            /// The shared text.
+            /// Returns the reference-counted text, which is cheap to clone.
             pub fn as_arc(&self) -> &Arc<str> {
                 &self.0
             }
@@ -59,10 +60,10 @@ macro_rules! text_id {
     };
 }
 
-fn check_length(text: &str, what: &str, bytes_max: usize) -> Result<(), String> {
+fn check_length(text: &str, subject: &str, max_bytes: usize) -> Result<(), String> {
     match text.len() {
-        0 => Err(format!("{what} is empty; it must have 1 to {bytes_max} bytes")),
-        bytes if bytes > bytes_max => Err(format!("{what} has {bytes} bytes; at most {bytes_max} are allowed")),
+        0 => Err(format!("{subject} is empty; it must have 1 to {max_bytes} bytes")),
+        bytes if bytes > max_bytes => Err(format!("{subject} has {bytes} bytes; at most {max_bytes} are allowed")),
         _ => Ok(()),
     }
 }
@@ -83,15 +84,15 @@ text_id!(
     /// A tenant, `[a-z0-9-]{1,63}`.
     TenantId, "tenant", |text| {
         check_length(text, "tenant", limits::MAX_TENANT_BYTES)?;
-        match text.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-') {
-            true => Ok(()),
-            false => Err("tenant may contain only a-z, 0-9 and '-'".to_owned()),
+        if !text.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-') {
+            return Err("tenant may contain only a-z, 0-9 and '-'".to_owned());
         }
+        Ok(())
     }
 );
 
 impl Default for TenantId {
-    /// The one tenant until tenants exist.
+    /// Returns the tenant `default`, which is the only one as long as multi-tenancy is not implemented.
     fn default() -> Self {
         TenantId(Arc::from("default"))
     }
@@ -117,12 +118,13 @@ number_id!(
     NodeId
 );
 number_id!(
-    /// One replica of one shard: the index of the catalog entry that created it (times the replicas it created), never
-    /// reused, because a raft member that returns under its old id with an empty log can elect itself.
+    /// One replica of one shard, derived from the index of the coordinator log entry that created it. It is never
+    /// reused, because a Raft member that returns under its old id with an empty log could elect itself.
     ReplicaId
 );
 
-/// A cluster's identity, derived from the secret that it was born with. Every frame between members carries it.
+/// A cluster's identity, derived from the secret with which it was bootstrapped. Every frame between members carries
+/// it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct ClusterId(pub u128);

@@ -1,5 +1,5 @@
-//! The register of imports: a file that came in by mistake is taken back by its number, long after it is gone itself.
-//! Also the updates that an import makes to items and users, and their outcomes.
+//! The registry of imports, which lets an operator undo an import by its number without having the file. This module
+//! also defines the updates that an import makes to items and users, and their outcomes.
 
 use crate::error::{Error, Result};
 use crate::id::ItemId;
@@ -7,38 +7,39 @@ use crate::item::ItemChange;
 use crate::user::User;
 use serde::{Deserialize, Serialize};
 
-/// Imports that a cluster remembers, the newest. Events keep the numbers of older ones, and can still be taken back by them.
+/// The number of recent imports that a cluster lists. Older ones can still be undone, because events keep their
+/// import's number.
 pub const MAX_IMPORTS: usize = 100;
-/// Bytes of [`ImportEntry::source`].
+/// The maximum length of [`ImportEntry::source`].
 pub const MAX_SOURCE_BYTES: usize = 512;
 /// How many of the latest imports that changed an item can be undone for it. Part of the replicated behaviour.
 pub const UNDO_DEPTH: usize = 10;
 /// The most fields that one update may remove. A sparse table has more columns than one item may have attributes.
 pub const MAX_REMOVED_FIELDS: usize = 1_000;
 
-/// An import of files.
+/// The record of one import.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImportEntry {
-    /// Counts from 1; 0 asks for the next one.
+    /// Counted from 1. In a request, 0 asks the cluster to assign the next number.
     pub number: u32,
     /// The command and its files, 1 to 512 bytes.
     pub source: String,
     /// Milliseconds since 1970, by the clock of the machine that imports.
     pub started_ms: i64,
-    /// `None` while it runs, and for ever where it broke off.
+    /// `None` while the import runs, and permanently if it was interrupted.
     pub finished_ms: Option<i64>,
-    /// Events and items that were kept.
+    /// The number of events and items that were stored.
     pub accepted: u64,
-    /// Events that were there before.
+    /// The number of events that already existed.
     pub duplicate: u64,
-    /// Events and items that were refused.
+    /// The number of events and items that were rejected.
     pub rejected: u64,
     /// The time at which the import was undone.
     pub undone_ms: Option<i64>,
 }
 
 impl ImportEntry {
-    /// Checks the source.
+    /// Checks the length of `source`.
     ///
     /// # Errors
     /// `Invalid`, naming the field.

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Item {
     pub item_id: ItemId,
-    /// A title for people, at most 2,048 bytes.
+    /// The display title, at most 2,048 bytes.
     pub title: Option<String>,
     /// Categories, at most 64, each 1 to 64 bytes.
     pub categories: Vec<String>,
@@ -28,7 +28,7 @@ pub struct Item {
 }
 
 impl Item {
-    /// An item of which nothing is known but its id.
+    /// Creates an item that has only an id.
     pub fn stub(item_id: ItemId) -> Item {
         Item {
             item_id,
@@ -42,32 +42,32 @@ impl Item {
         }
     }
 
-    /// Whether it has a title, a description, a category or an attribute.
+    /// Returns true if the item has a title, a description, a category or an attribute.
     pub fn has_content(&self) -> bool {
         self.title.is_some() || self.description.is_some() || !self.categories.is_empty() || !self.attributes.is_empty()
     }
 
-    /// Whether it is shown at this time, milliseconds since 1970, as far as its own times say.
+    /// Returns true if `now_ms` is within the item's period of availability. Take-downs are not considered.
     pub fn is_available(&self, now_ms: i64) -> bool {
         self.effective_available_from_ms().is_none_or(|from| from <= now_ms)
             && self.expires_ms.is_none_or(|until| now_ms < until)
     }
 
-    /// The effective start of availability, in milliseconds since 1970.
+    /// Returns the start of availability, which defaults to the publication time.
     pub fn effective_available_from_ms(&self) -> Option<i64> {
         self.available_from_ms.or(self.published_ms)
     }
 
-    /// Checks everything that the id's constructor has not.
+    /// Validates all fields except the id, which its constructor validates.
     pub fn validate(&self) -> Result<()> {
-        for (field, text, bytes_max) in [
+        for (field, text, max_bytes) in [
             ("title", &self.title, limits::MAX_TEXT_BYTES),
             ("description", &self.description, limits::MAX_DESCRIPTION_BYTES),
         ] {
             if let Some(text) = text
-                && text.len() > bytes_max
+                && text.len() > max_bytes
             {
-                return Err(Error::invalid(field, format!("{field} has {} bytes; at most {bytes_max}", text.len())));
+                return Err(Error::invalid(field, format!("{field} has {} bytes; at most {max_bytes}", text.len())));
             }
         }
         if self.categories.len() > limits::MAX_CATEGORIES {
@@ -93,10 +93,11 @@ impl Item {
     }
 }
 
-/// Vectors take the room of other attributes, so that they do not make the largest item larger.
+/// The limit on all attribute values together. Vectors count towards it, so they do not raise an item's maximum size.
 const MAX_TOTAL_ATTRIBUTE_BYTES: usize = limits::MAX_ATTRIBUTES * limits::MAX_TEXT_BYTES;
 
-/// A list of numbers may be longer than a text. This goes by the characters, because `apply` knows no schema.
+/// Returns the length limit of an attribute value, which is higher for a list of numbers. The value's characters
+/// decide, because a shard has no schema when it applies a command.
 fn max_value_bytes(value: &str) -> usize {
     let is_numbers = value.contains(',') && value.bytes().all(|byte| b"0123456789,.-+eE ".contains(&byte));
     if is_numbers { limits::MAX_VECTOR_BYTES } else { limits::MAX_TEXT_BYTES }
@@ -106,7 +107,7 @@ fn max_value_bytes(value: &str) -> usize {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct ItemChange {
     pub title: Option<Option<String>>,
-    /// See [`Item::categories`]; all of them.
+    /// Replaces the whole list of categories.
     pub categories: Option<Vec<String>>,
     pub description: Option<Option<String>>,
     pub published_ms: Option<Option<i64>>,
@@ -117,7 +118,7 @@ pub struct ItemChange {
 }
 
 impl ItemChange {
-    /// Changes an item's metadata.
+    /// Applies the change to an item. The result is not validated.
     pub fn apply_to(self, item: &mut Item) {
         fn set<T>(field: &mut T, new: Option<T>) {
             if let Some(new) = new {
@@ -131,21 +132,23 @@ impl ItemChange {
         set(&mut item.available_from_ms, self.available_from_ms);
         set(&mut item.expires_ms, self.expires_ms);
         for (key, value) in self.attributes {
-            match value {
-                Some(value) => drop(item.attributes.insert(key, value)),
-                None => drop(item.attributes.remove(&key)),
+            if let Some(value) = value {
+                item.attributes.insert(key, value);
+            } else {
+                item.attributes.remove(&key);
             }
         }
     }
 }
 
-/// An item as its shard keeps it.
+/// An item with its status.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ItemState {
     pub item: Item,
-    /// Never shown while set; counters and history stay.
+    /// A taken-down item is never recommended, but its counts and events are retained.
     pub is_taken_down: bool,
-    /// Kept events of all users with this item, as last counted. Filled in by the replica that answers a client; 0 in what shards keep and change.
+    /// The number of stored events for this item, as last counted. A replica fills it in when it responds to a client;
+    /// in stored records and commands it is 0.
     pub events: u64,
 }
 

@@ -1,34 +1,31 @@
-//! The vocabulary of Docent: what every crate means by a user, an item, an event, a slot, a shard, a version.
+//! The domain types that all of Docent's crates share: users, items, events, shards, models and so on.
 //!
-//! Pure data: no I/O, no clocks, no async. Constructors validate, so that a value of these types is always within
-//! the limits that the documentation states; nothing downstream checks an id again.
+//! This crate holds only data, with no I/O, clocks or async code. The constructors of ids validate their input, so no
+//! other code needs to check an id again.
 //!
-//! | module | owns |
+//! | module | contents |
 //! |---|---|
-//! | [`id`] | external ids (tenant, user, item, event), internal ids (node, replica, cluster) |
-//! | [`shard`] | keyspaces, slots, shards, log positions |
-//! | [`event`] | events and their limits |
-//! | [`user`] | profiles, consent, blocks |
-//! | [`item`] | item metadata |
-//! | [`catalog`] | what the coordinator replicates: members, shard map, model registry, jobs |
-//! | [`training`] | settings of a training job, family by family |
-//! | [`import`] | the register of imports |
-//! | [`schema`] | what events mean |
-//! | [`schedule`] | training that begins by itself |
-//! | [`study`] | search for settings |
-//! | [`quality`] | how model versions compare |
-//! | [`query`] | queries and answers: coverage, scored items, reasons |
-//! | [`steering`] | filters, boosts, pins, caps and scenarios as clients state them |
-//! | [`health`] | what a person should look after |
-//! | [`placement`] | how replicas come and go |
-//! | [`command`] | the commands of the shards' logs |
-//! | [`error`] | the one error that crosses process boundaries |
-//! | [`codec`] | version byte + postcard, for records and messages |
-//! | [`limits`] | every size limit a client can meet |
-//! | [`merge`] | the steps of merges and of erasures that span shards |
-//! | [`served`] | stored answers, and the events that followed them |
-//! | [`outcomes`] | clicks and purchases per shown item, with intervals |
-//! | [`sabotage`] | known bugs for the proof of the checkers; absent from every ordinary build |
+//! | [`id`] | external ids (tenant, user, item, event) and internal ids (node, replica, cluster) |
+//! | [`event`], [`user`], [`item`] | the data that clients store |
+//! | [`schema`] | the meaning of event types, and the types of attributes |
+//! | [`query`], [`context`] | recommendation requests and responses |
+//! | [`rules`] | business rules: filters, boosts, pins, caps and scenarios |
+//! | [`recommendation_store`] | stored recommendations and the events that followed them |
+//! | [`outcomes`] | click and purchase rates with confidence intervals |
+//! | [`shard`] | keyspaces, slots, shards and log positions |
+//! | [`command`] | the commands of the shards' logs, and their outcomes |
+//! | [`merge`] | the steps of merges and erasures that span shards |
+//! | [`import`] | the registry of imports, and the updates that they make |
+//! | [`metadata`] | the state that the coordinators replicate: members, shard map, models and jobs |
+//! | [`placement`] | replica moves and placement changes |
+//! | [`health`] | problems that need an operator's attention |
+//! | [`training`] | the settings of a training job |
+//! | [`schedule`], [`study`] | training schedules and hyperparameter searches |
+//! | [`quality`] | the quality gate that compares a new model with the live one |
+//! | [`error`] | the error type that crosses process boundaries |
+//! | [`codec`] | the binary encoding of records and messages |
+//! | [`limits`] | the size limits that clients can reach |
+//! | [`sabotage`] | the switch for planted bugs, which no ordinary build contains |
 
 pub mod codec;
 pub mod command;

@@ -1,52 +1,55 @@
-//! Every limit a client can meet, in one place, so that the documentation, the errors and the checks agree.
+//! The limits that clients can reach. They are defined in one place, so that checks, errors and documentation agree.
 
-/// Bytes of a user, item, session or recommendation id.
+/// The maximum length of a user, item, session or recommendation id.
 pub const MAX_ID_BYTES: usize = 256;
-/// Bytes of a client's event id.
+/// The maximum length of an event id.
 pub const MAX_EVENT_ID_BYTES: usize = 64;
-/// Bytes of a tenant name.
+/// The maximum length of a tenant name.
 pub const MAX_TENANT_BYTES: usize = 63;
-/// Bytes of an event type, a category, a context or attribute key.
+/// The maximum length of an event type, a category, or a context or attribute key.
 pub const MAX_NAME_BYTES: usize = 64;
-/// Bytes of a free text field: title, attribute or context value.
+/// The maximum length of a title, an attribute value or a context value.
 pub const MAX_TEXT_BYTES: usize = 2_048;
-/// Bytes of an item's attribute that is a list of numbers: the longest vector, with every digit of a 64-bit float.
+/// The maximum length of an item attribute that is a list of numbers. It fits the longest vector at full `f64`
+/// precision.
 pub const MAX_VECTOR_BYTES: usize = 25 * crate::schema::attribute::MAX_VECTOR_LENGTH as usize;
-/// Bytes of an item's description.
+/// The maximum length of an item's description.
 pub const MAX_DESCRIPTION_BYTES: usize = 16_384;
-/// Categories of an item.
+/// The maximum number of categories of an item.
 pub const MAX_CATEGORIES: usize = 64;
-/// Context entries of an event, attributes of a user or item.
+/// The maximum number of an event's context entries, and of a user's or an item's attributes.
 pub const MAX_ATTRIBUTES: usize = 64;
-/// Events, users or items of one batch.
+/// The maximum number of events, users or items in one batch.
 pub const MAX_BATCH_SIZE: usize = 10_000;
-/// Bytes of one request.
+/// The maximum size of a request.
 pub const MAX_REQUEST_BYTES: usize = 8 << 20;
-/// Blocked items of one user.
+/// The maximum number of items that a user can block.
 pub const MAX_BLOCKS: usize = 10_000;
-/// Items of one answer.
+/// The maximum number of items in a response.
 pub const MAX_RESPONSE_ITEMS: u32 = 1_000;
-/// Excluded ids of one query.
+/// The maximum number of item ids that a query can exclude.
 pub const MAX_EXCLUDED_ITEMS: usize = 10_000;
-/// Limit on future timestamps: client clocks are wrong, but not by more than a day.
+/// How far a timestamp may be in the future. One day allows for clients whose clocks are wrong.
 pub const MAX_FUTURE_MS: i64 = 86_400_000;
-/// Bytes of one internal message; larger results are paged.
+/// The maximum size of an internal message. Larger results are paged.
 pub const MAX_MESSAGE_BYTES: usize = 32 << 20;
-/// Visitors that were merged into one user: more share a device, or are a fault.
+/// The maximum number of visitors merged into one user. More would indicate a shared device or a client bug.
 pub const MAX_MERGED_VISITORS: usize = 1_000;
-/// Unfinished merges of one user shard. They accumulate only while the shards of their accounts are unavailable.
+/// The maximum number of unfinished merges in a user shard. They accumulate only while the accounts' shards are
+/// unavailable.
 pub const MAX_PENDING_MERGES: usize = 1_000;
-/// Erased events of one user whose ids are remembered, in 4 bytes each. Part of the replicated behaviour.
+/// The number of an erased user's event ids that are remembered, as 4-byte hashes. All replicas must use the same
+/// value.
 pub const MAX_ERASED_EVENT_IDS: usize = 1_000;
-/// Other clusters whose erasures one cluster can import. Each costs one more read for every new user.
+/// The maximum number of other clusters whose erasures can be imported. Each costs one more read for every new user.
 pub const MAX_IMPORTED_ERASURE_KEYS: usize = 32;
-/// Stored answers of one user. Part of the replicated behaviour.
+/// The maximum number of stored recommendations per user. All replicas must use the same value.
 pub const MAX_STORED_RECOMMENDATIONS: u32 = 100;
-/// Stored items of one answer.
+/// The maximum number of items that are stored for one recommendation.
 pub const MAX_STORED_ITEMS: usize = 100;
-/// Days for which answers are stored.
+/// The maximum retention of stored recommendations.
 pub const MAX_STORED_DAYS: u32 = 366;
-/// Items or events of a basket.
+/// The maximum number of items or events in a basket.
 pub const MAX_BASKET_SIZE: usize = 200;
-/// Queries of one batch.
+/// The maximum number of queries in one batch.
 pub const MAX_BATCH_QUERIES: usize = 100;

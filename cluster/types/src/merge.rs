@@ -28,7 +28,7 @@ pub enum MergeStep {
     /// On the account's shard: accepts or refuses the visitor. Accepting takes over consent, blocks and attributes.
     ///
     /// The decision must be the same for every sender, so the step is always sent inside a
-    /// [`UserCommand::Idempotent`](crate::command::UserCommand::Once) whose number is the merge id.
+    /// [`UserCommand::Idempotent`](crate::command::UserCommand::Idempotent) whose key is the merge id.
     AcceptVisitor {
         /// The frozen visitor. `None` only asks for the decision, and refuses the merge if there is none yet.
         profile: Option<User>,
@@ -139,6 +139,7 @@ pub struct ErasureMark {
     pub erased_ms: i64,
     /// The user's consent at the erasure. Its opt-outs continue to hold.
     pub consent: Consent,
-    /// Hashes of the ids of the newest erased events, at most [`MAX_ERASED_EVENT_IDS`](crate::limits::ERASED_EVENT_IDS_MAX).
+    /// Hashes of the ids of the newest erased events, at most
+    /// [`MAX_ERASED_EVENT_IDS`](crate::limits::MAX_ERASED_EVENT_IDS).
     pub event_hashes: Vec<[u8; 4]>,
 }

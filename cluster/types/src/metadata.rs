@@ -1,7 +1,7 @@
 //! Cluster state that the coordinators replicate and all members watch: members, shard map, model registry and jobs.
 //!
-//! This is the data alone; the commands that change it and the rules they obey are `docent-coordinator`'s. A watcher gets whole
-//! catalogs with a rising [`ClusterMetadata::index`] and never goes back to a lower one.
+//! This module holds only the data; `docent-coordinator` has the commands that change it. A watcher receives complete
+//! copies with an increasing [`ClusterMetadata::index`], and never goes back to a lower one.
 
 use crate::id::{ClusterId, NodeId, ReplicaId};
 use crate::import::ImportEntry;
@@ -16,18 +16,19 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// The replicated catalog at one log index.
+/// The coordinators' replicated state at one log index.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct ClusterMetadata {
-    /// The coordinator log index that this catalog reflects.
+    /// The coordinator log index that this state reflects.
     pub index: u64,
-    /// The cluster's identity, once born.
+    /// The cluster's fixed parameters, or `None` until it is bootstrapped.
     pub cluster: Option<ClusterConfig>,
     /// Coordinators, by id.
     pub coordinators: BTreeMap<NodeId, ClusterMember>,
     /// Nodes, by id.
     pub nodes: BTreeMap<NodeId, ClusterMember>,
-    /// The shard map: a hint, the group's own membership is the truth. Empty until the initial placement.
+    /// The shard map, which is empty until the initial placement. It may lag behind a shard's Raft membership, which is
+    /// authoritative.
     pub shards: BTreeMap<ShardId, ShardPlacement>,
     /// The model registry, by version.
     pub models: BTreeMap<u64, RegisteredModel>,
@@ -35,11 +36,11 @@ pub struct ClusterMetadata {
     pub live: Option<ModelActivation>,
     /// Jobs, by id.
     pub jobs: BTreeMap<u64, TrainingJob>,
-    /// Replicas that belong to no group any more and must be destroyed where they lie.
+    /// Replicas that have left their Raft group and that their nodes must still delete.
     pub pending_deletions: BTreeMap<ReplicaId, PendingDeletion>,
-    /// Training that begins by itself, by name.
+    /// Training schedules, by name.
     pub schedules: BTreeMap<String, ScheduleState>,
-    /// Searches for settings, by name.
+    /// Hyperparameter searches, by name.
     pub studies: BTreeMap<String, StudyState>,
     /// Progress history of each recent job, oldest step first. Keeps the current attempt's last report for each phase
     /// and epoch.
@@ -50,7 +51,7 @@ pub struct ClusterMetadata {
     pub schema: Arc<Schema>,
     /// Previous schemas by revision, kept while a job still needs them.
     pub earlier_schemas: BTreeMap<u64, Arc<Schema>>,
-    /// Stored steering, by name.
+    /// Scenarios (stored business rules), by name.
     pub scenarios: BTreeMap<String, Arc<Scenario>>,
     /// The version that a share of the users gets instead of the live one.
     pub split: Option<TrafficSplit>,
@@ -59,7 +60,7 @@ pub struct ClusterMetadata {
 /// Parameters fixed at cluster creation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterConfig {
-    /// Sent in every frame.
+    /// The cluster's id, which every internal frame carries.
     pub id: ClusterId,
     /// The key of the slot hash; never changes.
     pub placement_key: [u8; 16],
@@ -76,21 +77,21 @@ pub struct ClusterConfig {
 /// A coordinator or a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterMember {
-    /// Its id, never reused.
+    /// The member's id, which is never reused.
     pub id: NodeId,
-    /// Its internal address, `host:port`.
+    /// The address for traffic between members, as `host:port`.
     pub internal_addr: String,
-    /// Its query address; empty for a coordinator.
+    /// The address for clients. It is empty for a coordinator.
     pub query_addr: String,
-    /// Its failure zone; replicas of a shard spread over zones.
+    /// The failure zone. A shard's replicas are spread over zones.
     pub zone: String,
-    /// Whether the coordinator's leader heard of it lately.
+    /// Whether the coordinators' leader has recently received a heartbeat from the member.
     pub is_alive: bool,
     /// Determines whether the member may hold replicas; a coordinator is always active.
     pub state: NodeState,
 }
 
-/// A shard of the map.
+/// A shard's entry in the shard map.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShardPlacement {
     pub id: ShardId,
@@ -98,28 +99,29 @@ pub struct ShardPlacement {
     pub replicas: Vec<ReplicaPlacement>,
     /// The index, in the shard's own log, of the membership that `replicas` shows; 0 for the first placement.
     pub membership_index: u64,
-    /// The change of its replicas that is under way.
+    /// The replica move in progress, if any.
     pub active_move: Option<ReplicaMove>,
 }
 
 /// A replica of a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaPlacement {
-    /// Its id, never reused.
+    /// The replica's id, which is never reused.
     pub id: ReplicaId,
     pub node: NodeId,
 }
 
-/// The one entry that makes a version live everywhere.
+/// The record of which model version is live. Changing it takes one log entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ModelActivation {
     /// The live version.
     pub version: u64,
-    /// Rises with each activation, rollback and change of the split.
+    /// Increases with each activation, rollback and change of the traffic split.
     pub epoch: u64,
     /// The version that was live before; nodes keep it for rollback.
     pub previous: Option<u64>,
-    /// Versions up to this one do not become live by themselves any more: they were there when somebody last chose one.
+    /// Only versions above this one are activated automatically. The others already existed when an operator last chose
+    /// a version.
     pub auto_activate_above: u64,
 }
 
@@ -140,9 +142,9 @@ pub struct TrafficSplit {
 pub enum ModelState {
     /// Trained, evaluated and registered; replicas fetch, verify and probe it.
     Validated,
-    /// Enough replicas of every shard can answer with it.
+    /// Enough replicas of every shard have loaded it, so it can be activated.
     Staged,
-    /// Answers use it.
+    /// Queries are served with it.
     Live,
     /// Was live; parts are kept while it is the rollback target.
     Retired,
@@ -153,17 +155,17 @@ pub enum ModelState {
 /// A model version.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct RegisteredModel {
-    /// Rises by one with each registered model.
+    /// Increases by one with each registered model.
     pub version: u64,
     pub state: ModelState,
-    /// The job that made it.
+    /// The job that trained the model.
     pub job: u64,
     pub settings: TrainSettings,
-    /// The log positions at which the training data was cut.
+    /// The log positions of the training snapshot.
     pub snapshot_positions: Vec<LogPosition>,
-    /// The item rows, one part a virtual worker, sorted by slot range.
+    /// The item rows, in one part per virtual worker, sorted by slot range.
     pub parts: Vec<ModelPart>,
-    /// Gramian, category means, settings: needed on every node.
+    /// The part that every node needs: the Gramian, category means and settings.
     pub global: ModelPart,
     /// Held-out metrics (`recall@20`, ...) and counts.
     pub metrics: BTreeMap<String, f64>,
@@ -173,21 +175,21 @@ pub struct RegisteredModel {
     pub created_ms: i64,
     /// Replicas that have loaded, verified and probed this version.
     pub staged: BTreeSet<(ShardId, NodeId)>,
-    /// Activate as soon as it is staged.
+    /// Whether to activate the version as soon as it is staged.
     pub activate: bool,
     /// The reason for [`ModelState::Failed`].
     pub error: Option<String>,
 }
 
-/// An immutable file, content-addressed.
+/// An immutable, content-addressed file that holds a part of a model.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ModelPart {
     pub keyspace: Keyspace,
     pub slots: SlotRange,
-    /// blake3 of the bytes.
+    /// The BLAKE3 hash of the file.
     pub hash: [u8; 32],
     pub bytes: u64,
-    /// Nodes that had it when it was registered.
+    /// The nodes that had the file when the model was registered.
     pub holders: Vec<NodeId>,
 }
 
@@ -195,20 +197,20 @@ pub struct ModelPart {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum JobState {
-    /// Waits for the job before it, or for a driver.
+    /// Waiting for an earlier job or for a driver.
     Queued,
-    /// A node drives it.
+    /// A node is driving the job.
     Running,
-    /// Registered its model.
+    /// The job has registered its model.
     Succeeded,
-    /// Gave up; see `error`.
+    /// The job failed and will not be retried. [`TrainingJob::error`] has the reason.
     Failed,
-    /// Ended by command.
+    /// An operator cancelled the job.
     Cancelled,
 }
 
 impl JobState {
-    /// Nothing more will come of it. A job that failed once may be queued again, as another attempt.
+    /// Returns true if the state is final. A job that is retried after a failed attempt is queued, not finished.
     pub fn is_finished(self) -> bool {
         !matches!(self, JobState::Queued | JobState::Running)
     }
@@ -220,7 +222,7 @@ pub struct TrainingJob {
     pub id: u64,
     pub state: JobState,
     pub settings: TrainSettings,
-    /// Rises with each attempt; messages of an older epoch are dropped everywhere.
+    /// The number of the current attempt. All members drop messages from earlier attempts.
     pub epoch: u64,
     /// The node that drives the current attempt.
     pub driver: Option<NodeId>,
@@ -228,20 +230,21 @@ pub struct TrainingJob {
     pub progress: Option<JobProgress>,
     /// The error of the last failed attempt.
     pub error: Option<String>,
-    /// The version it made.
+    /// The model version that the job produced.
     pub version: Option<u64>,
     /// Submission time, by the proposer's clock.
     pub created_ms: i64,
-    /// The revision of the schema when it was queued: all of its attempts read events by that one.
+    /// The schema revision when the job was queued. All its attempts interpret events with that revision.
     pub schema_revision: u64,
-    /// The nodes on which the current attempt is short of processor time, with the percentage that it gets of what it wants.
+    /// The nodes on which the current attempt is short of CPU time, with the percentage of the requested time that it
+    /// gets.
     pub low_cpu_shares: BTreeMap<NodeId, u8>,
 }
 
 /// Progress of a running job.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct JobProgress {
-    /// `load`, `train`, `evaluate`, `refit`, `publish`.
+    /// The phase, such as `load`, `train`, `evaluate` or `publish`.
     pub phase: String,
     /// The epoch, from 1.
     pub epoch: u32,
@@ -249,67 +252,72 @@ pub struct JobProgress {
     pub epochs: u32,
     /// The objective's value.
     pub loss: Option<f64>,
-    /// Since the attempt began.
+    /// The time since the attempt started.
     pub seconds: f64,
     /// Bytes exchanged between nodes so far.
     pub bytes: u64,
 }
 
-/// A step of a job's course.
+/// One entry of a job's progress history.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct ProgressSample {
     pub progress: JobProgress,
-    /// Time spent waiting for the slowest host since the attempt began, summed over hosts.
+    /// The time spent waiting for the slowest worker since the attempt started, summed over all workers.
     pub waited_seconds: f64,
     pub workers: u32,
 }
 
 impl ShardPlacement {
-    /// Its replicas as they will be, and while a change is under way the one that comes too.
+    /// Returns the shard's replicas, including the one that a move in progress is adding.
     pub fn all_replicas(&self) -> impl Iterator<Item = ReplicaPlacement> + '_ {
-        self.replicas
-            .iter()
-            .copied()
-            .chain(self.active_move.map(|change| change.new).filter(|new| !self.has_replica(new.id)))
+        let incoming = self.active_move.map(|active_move| active_move.new).filter(|new| !self.has_replica(new.id));
+        self.replicas.iter().copied().chain(incoming)
     }
 
-    /// Whether the node has one of these.
+    /// Returns true if the node hosts one of [`ShardPlacement::all_replicas`].
     pub fn is_on_node(&self, node: NodeId) -> bool {
         self.all_replicas().any(|replica| replica.node == node)
     }
 
-    /// Whether the replica is one of those that the group counts, as far as is known.
+    /// Returns true if the replica is in the last reported membership of the shard's Raft group.
     pub fn has_replica(&self, replica: ReplicaId) -> bool {
-        self.replicas.iter().any(|known| known.id == replica)
+        self.replicas.iter().any(|member| member.id == replica)
     }
 
-    /// The replicas once the change under way is done.
+    /// Returns the replicas that the shard will have when the move in progress, if any, has finished.
     pub fn target_replicas(&self) -> Vec<ReplicaPlacement> {
-        let Some(change) = self.active_move.filter(|change| !change.is_cancelled) else { return self.replicas.clone() };
-        let stay = self.replicas.iter().copied().filter(|replica| Some(replica.id) != change.old);
-        stay.chain([change.new].into_iter().filter(|new| !self.has_replica(new.id))).collect()
+        let mut replicas = self.replicas.clone();
+        if let Some(active_move) = self.active_move
+            && !active_move.is_cancelled
+        {
+            replicas.retain(|replica| Some(replica.id) != active_move.old);
+            if !self.has_replica(active_move.new.id) {
+                replicas.push(active_move.new);
+            }
+        }
+        replicas
     }
 }
 
 impl ClusterMetadata {
-    /// The shard that owns `slot`.
+    /// Returns the shard that owns `slot`, or `None` before the initial placement.
     pub fn shard_for_slot(&self, keyspace: Keyspace, slot: Slot) -> Option<&ShardPlacement> {
         self.shards_in_keyspace(keyspace).find(|shard| shard.slots.contains(slot))
     }
 
-    /// All shards of a keyspace, by index.
+    /// Returns all shards of a keyspace in order of their index.
     pub fn shards_in_keyspace(&self, keyspace: Keyspace) -> impl Iterator<Item = &ShardPlacement> {
         let first = ShardId { keyspace, index: 0 };
         let last = ShardId { keyspace, index: u16::MAX };
         self.shards.range(first..=last).map(|(_, shard)| shard)
     }
 
-    /// The schema of a revision, while it is the newest or a job needs it.
+    /// Returns the schema with this revision, if it is the current one or a job still needs it.
     pub fn schema_at_revision(&self, revision: u64) -> Option<&Arc<Schema>> {
         if self.schema.revision == revision { Some(&self.schema) } else { self.earlier_schemas.get(&revision) }
     }
 
-    /// Explains what a job is waiting for. Returns `None` if it is over, runs unhindered or is about to start.
+    /// Explains what a job is waiting for. Returns `None` if it is finished, running normally or about to start.
     pub fn waiting_reason(&self, job: &TrainingJob) -> Option<String> {
         if job.state.is_finished() {
             return None;
@@ -339,23 +347,26 @@ impl ClusterMetadata {
         }
     }
 
-    /// The live model.
+    /// Returns the live model.
     pub fn live_model(&self) -> Option<&RegisteredModel> {
         self.live.and_then(|live| self.models.get(&live.version))
     }
 
-    /// The versions that answers use: the live one, and that of a split.
+    /// Returns the versions that serve queries: the live one, and the other one of a traffic split.
     pub fn serving_versions(&self) -> impl Iterator<Item = u64> + use<> {
         self.live.map(|live| live.version).into_iter().chain(self.split.map(|split| split.version))
     }
 
-    /// A version's share of the users, if it takes part in a split.
+    /// Returns the percentage of users that a version serves, if it takes part in a traffic split.
     pub fn split_percent(&self, version: u64) -> Option<u32> {
-        let (split, live) = (self.split?, self.live?);
-        (version == split.version).then_some(split.percent).or((version == live.version).then_some(100 - split.percent))
+        let split = self.split?;
+        if version == self.live?.version && version != split.version {
+            return Some(100 - split.percent);
+        }
+        (version == split.version).then_some(split.percent)
     }
 
-    /// A member of either kind.
+    /// Returns the node or coordinator with this id.
     pub fn member(&self, id: NodeId) -> Option<&ClusterMember> {
         self.nodes.get(&id).or_else(|| self.coordinators.get(&id))
     }

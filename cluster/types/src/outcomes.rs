@@ -26,6 +26,7 @@ pub struct OutcomeSums {
     purchases: CountMoments,
 }
 
+/// Sums over users of a count, of its square, and of its product with the user's impressions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct CountMoments {
     count: u64,
@@ -43,46 +44,52 @@ pub struct RateEstimate {
 }
 
 impl OutcomeSums {
-    /// The contribution of one user. Neither count may exceed `shown`.
-    pub fn for_user(shown: u64, clicks: u64, purchases: u64) -> OutcomeSums {
-        let moments = |count| CountMoments { count, squared: count * count, times_impressions: count * shown };
+    /// Returns the contribution of one user. Neither count may exceed `impressions`.
+    pub fn for_user(impressions: u64, clicks: u64, purchases: u64) -> OutcomeSums {
+        let moments = |count| CountMoments { count, squared: count * count, times_impressions: count * impressions };
         OutcomeSums {
             users: 1,
-            impressions: shown,
-            impressions_squared: shown * shown,
+            impressions,
+            impressions_squared: impressions * impressions,
             clicks: moments(clicks),
             purchases: moments(purchases),
         }
     }
 
-    /// Shown items that got a positive event.
+    /// Returns the share of impressions that were followed by a positive event.
     pub fn clicks(&self) -> RateEstimate {
         self.rate(self.clicks)
     }
 
-    /// Shown items that were bought.
+    /// Returns the share of impressions that were followed by a purchase.
     pub fn purchases(&self) -> RateEstimate {
         self.rate(self.purchases)
     }
 
-    fn rate(&self, CountMoments { count, squared, times_impressions: times_shown }: CountMoments) -> RateEstimate {
+    fn rate(&self, CountMoments { count, squared, times_impressions }: CountMoments) -> RateEstimate {
         if self.impressions == 0 {
             return RateEstimate { count, rate: 0.0, low: 0.0, high: 1.0 };
         }
-        let (users, shown) = (self.users as f64, self.impressions as f64);
-        let rate = count as f64 / shown;
-        let spread = rate * (1.0 - rate);
-        let size = if self.users == 1 || spread == 0.0 {
+        let users = self.users as f64;
+        let impressions = self.impressions as f64;
+        let rate = count as f64 / impressions;
+        let bernoulli_variance = rate * (1.0 - rate);
+        let effective_size = if self.users == 1 || bernoulli_variance == 0.0 {
             // The variance cannot be estimated, so each user counts as one observation.
             users
         } else {
             let residuals =
-                squared as f64 - 2.0 * rate * times_shown as f64 + rate * rate * self.impressions_squared as f64;
-            let variance = residuals / (shown * shown) * users / (users - 1.0);
-            spread / variance.max(spread / shown)
+                squared as f64 - 2.0 * rate * times_impressions as f64 + rate * rate * self.impressions_squared as f64;
+            let variance = residuals / (impressions * impressions) * users / (users - 1.0);
+            bernoulli_variance / variance.max(bernoulli_variance / impressions)
         };
-        let (centre, half) = (rate * size + Z * Z / 2.0, Z * (spread * size + Z * Z / 4.0).sqrt());
-        let [low, high] = [centre - half, centre + half].map(|end| end / (size + Z * Z));
+
+        // The Wilson score interval.
+        let center = rate * effective_size + Z * Z / 2.0;
+        let half_width = Z * (bernoulli_variance * effective_size + Z * Z / 4.0).sqrt();
+        let denominator = effective_size + Z * Z;
+        let low = (center - half_width) / denominator;
+        let high = (center + half_width) / denominator;
         RateEstimate { count, rate, low: low.clamp(0.0, rate), high: high.clamp(rate, 1.0) }
     }
 }

@@ -1,4 +1,4 @@
-//! Replica placement: changes recorded in the catalog, operator requests and planned moves.
+//! Replica placement: moves in progress, planned moves and operators' requests.
 
 use crate::id::{NodeId, ReplicaId};
 use crate::metadata::ReplicaPlacement;
@@ -9,26 +9,28 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum NodeState {
-    /// Holds and leads replicas.
+    /// The node hosts replicas and may lead shards.
     #[default]
     Active,
-    /// Gives its leaderships and replicas away; by command.
+    /// An operator has asked to move all leaderships and replicas off the node.
     Draining,
-    /// Will not come back: its replicas are made anew elsewhere, then it is forgotten; by command.
+    /// An operator has removed the node. Its replicas are rebuilt elsewhere, and then its entry is deleted.
     Removed,
 }
 
-/// A change of a shard's replicas: one comes and, unless the shard grows, one goes. Every step of it is found again from here and
-/// from the group's own membership: whoever leads the shard goes on with it, whoever leads the coordinators sees it done.
+/// A change of a shard's replicas: one is added and, unless the shard grows, one is removed.
+///
+/// The next step always follows from this record and the Raft group's membership, so a move survives a change of either
+/// the shard's leader or the coordinators' leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaMove {
-    /// The one that comes, opened empty and filled by the leader.
+    /// The replica to add. It starts empty and is filled by the leader.
     pub new: ReplicaPlacement,
-    /// The one that goes.
+    /// The replica to remove.
     pub old: Option<ReplicaId>,
     pub cause: MoveCause,
-    /// Given up: the new one goes instead, unless the group took it in meanwhile. Stands only as long as the new one's node lives and can
-    /// say what became of it.
+    /// Whether the move was cancelled. The new replica is then removed instead of the old one, unless it has already
+    /// become a voter. A cancelled move is retained only while the new replica's node is alive and can report on it.
     pub is_cancelled: bool,
 }
 
@@ -36,18 +38,18 @@ pub struct ReplicaMove {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum MoveCause {
-    /// An operator said so.
+    /// An operator requested the move.
     Command,
-    /// The old replica or its node is lost, or there are fewer than there should be.
+    /// The old replica or its node is lost, or the shard has too few replicas.
     Repair,
-    /// Its node drains.
+    /// The old replica's node is draining.
     Drain,
-    /// Another node has fewer.
+    /// The target node has fewer replicas than the source node.
     Balance,
 }
 
 impl MoveCause {
-    /// The name on the wire.
+    /// Returns the name used on the wire.
     pub fn name(self) -> &'static str {
         match self {
             MoveCause::Command => "command",
@@ -58,17 +60,18 @@ impl MoveCause {
     }
 }
 
-/// A replica to be destroyed.
+/// A replica that its node must delete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PendingDeletion {
     pub shard: ShardId,
     pub node: NodeId,
-    /// Whether its group may have given it a vote after its move was given up: its node looks before it destroys it.
+    /// Whether the replica may have become a voter after its move was cancelled. Its node checks that before deleting
+    /// it.
     pub may_vote: bool,
 }
 
 impl NodeState {
-    /// The name on the wire.
+    /// Returns the name used on the wire.
     pub fn name(self) -> &'static str {
         match self {
             NodeState::Active => "active",
@@ -81,19 +84,19 @@ impl NodeState {
 /// An operator's request to change replica placement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PlacementChange {
-    /// Give a node's leaderships and replicas away.
+    /// Moves all leaderships and replicas off a node.
     Drain(NodeId),
-    /// Take a draining node back.
+    /// Returns a draining node to service.
     Resume(NodeId),
-    /// A drained or dead node will not come back.
+    /// Permanently removes a drained or dead node.
     Remove(NodeId),
-    /// Move one replica.
+    /// Moves one replica.
     Move { shard: ShardId, from: NodeId, to: NodeId },
-    /// Give up the change of a shard that is under way.
+    /// Cancels a shard's move in progress.
     Cancel(ShardId),
 }
 
-/// One replica's way in a plan.
+/// One replica move of a placement plan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlannedMove {
     pub shard: ShardId,

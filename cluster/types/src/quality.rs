@@ -1,68 +1,71 @@
 //! Compares a new model version with the live one and decides whether it may replace it.
 //!
-//! Figures of two jobs are of two states of the data: of a catalogue that has grown every figure is lower, however good the model. So each job measures the
-//! version that is live beside its own model, on what users did since that was trained (`docent_train::ModelComparison`); only where next to nothing has
-//! happened since do the figures of both jobs decide. Why: docs/decisions/0033-the-live-version-measured-anew.md.
+//! The metrics of two jobs are usually not comparable: when the catalog grows, every metric falls, however good the
+//! model is. Each job therefore evaluates the live version next to its own model, on the events that arrived after the
+//! live version was trained. The two jobs' own metrics decide only if there are too few such events. See
+//! `docs/decisions/0033-the-live-version-measured-anew.md`.
 
 use crate::metadata::{ClusterMetadata, ModelState, RegisteredModel};
 use crate::training::AlgorithmSettings;
 
-/// The figure that versions are compared by. Its 95 % interval is beside it, as `ndcg@20.low` and `ndcg@20.high`.
+/// The metric by which versions are compared. Its 95 % interval is stored as `ndcg@20.low` and `ndcg@20.high`.
 pub const COMPARISON_METRIC: &str = "ndcg@20";
-/// Names of the figures of a [`ModelComparison`], in the order of its fields.
+/// The names of the metrics that make up a [`ModelComparison`], in the order of its fields.
 pub const LIVE_COMPARISON_METRICS: [&str; 5] =
     ["beside.version", "beside.users", "beside.ndcg@20", "beside.ndcg@20.live", "beside.ndcg@20.error"];
 
-/// Names of the figures of the most liked items, for the users that a version was measured on: their number, [`COMPARISON_METRIC`], and the standard error of
-/// the difference.
+/// The names of the popularity baseline's metrics, on the same users as the model: their number, [`COMPARISON_METRIC`],
+/// and the standard error of the difference.
 pub const BASELINE_METRICS: [&str; 3] = ["popularity.users", "popularity.ndcg@20", "popularity.ndcg@20.error"];
-/// Follows a family's name in the figure that this model has by itself, where a version has several.
+/// The suffix after an algorithm's name in the metric that a component model reaches on its own.
 pub const STANDALONE_SUFFIX: &str = ".alone.ndcg@20";
 
-/// Names of a learned ranker's figures: 1 if it is on, its trees, and its gain in [`COMPARISON_METRIC`] over fixed weights with the
-/// standard error of that.
+/// The names of a learned ranker's metrics: 1 if it is enabled, its number of trees, its gain in [`COMPARISON_METRIC`]
+/// over fixed weights, and that gain's standard error.
 pub const RANKER_METRICS: [&str; 4] = ["ranker.on", "ranker.trees", "ranker.gain", "ranker.gain.error"];
-/// Names of two more: the stored answers among its examples, and the position bias by which it weighed likes.
+/// The names of two more ranker metrics: the number of stored recommendations among its training examples, and the
+/// position bias with which it weighted likes.
 pub const LOGGED_EXAMPLE_METRICS: [&str; 2] = ["ranker.answers", "ranker.position_bias"];
 
-/// Least users that prove anything.
+/// The minimum number of users for a comparison to count.
 const MIN_COMPARED_USERS: f64 = 30.0;
-/// Standard errors by which a version must be behind to be held back.
+/// A version is held back if it is worse by more than this many standard errors.
 const SIGNIFICANCE_STANDARD_ERRORS: f64 = 2.0;
-/// Figures of two jobs are compared where their numbers of positives differ by no more than this share.
+/// Two jobs' own metrics are comparable only if their numbers of positives differ by at most this fraction.
 const MAX_POSITIVES_DRIFT: f64 = 0.05;
 
-/// A version beside the one that was live when it was trained, on what users did since that was trained itself.
+/// A paired comparison of a new version with the version that was live during its training, on events that the live
+/// version had not seen.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct ModelComparison {
     /// The version that was live.
     pub version: u64,
-    /// Users who did anything since, of those that were asked.
+    /// The number of evaluated users who have such events.
     pub users: f64,
-    /// Mean of [`COMPARISON_METRIC`] over them.
+    /// The new version's mean [`COMPARISON_METRIC`] over those users.
     pub candidate_ndcg: f64,
-    /// The same of the version that was live.
+    /// The live version's mean over the same users.
     pub baseline_ndcg: f64,
     /// Standard error of the difference.
     pub standard_error: f64,
 }
 
-/// The result of comparing a new version with the live one.
+/// The result of comparing a new version with the live one. Each variant holds an explanation for the operator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum QualityVerdict {
-    /// It is worse, and is held back.
+    /// The new version is worse and is held back.
     Worse(String),
-    /// It is no worse.
+    /// The new version is at least as good, within the uncertainty.
     NotWorse(String),
-    /// The two cannot be compared. It may go live.
+    /// The versions cannot be compared. The new one may go live.
     Inconclusive(String),
 }
 
 impl QualityVerdict {
-    /// The human-readable explanation.
+    /// Returns the explanation.
     pub fn into_text(self) -> String {
         match self {
-            QualityVerdict::Worse(why) | QualityVerdict::NotWorse(why) | QualityVerdict::Inconclusive(why) => why,
+            QualityVerdict::Worse(text) | QualityVerdict::NotWorse(text) | QualityVerdict::Inconclusive(text) => text,
         }
     }
 }
@@ -71,82 +74,112 @@ impl ModelComparison {
     fn is_worse(&self) -> bool {
         self.baseline_ndcg - self.candidate_ndcg > SIGNIFICANCE_STANDARD_ERRORS * self.standard_error
     }
+
+    fn verdict(&self) -> QualityVerdict {
+        let ModelComparison { version, users, candidate_ndcg, baseline_ndcg, standard_error } = self;
+        let margin = SIGNIFICANCE_STANDARD_ERRORS * standard_error;
+        let text = format!(
+            "its {COMPARISON_METRIC} is {candidate_ndcg:.4}, that of version {version} {baseline_ndcg:.4} \
+             (difference +-{margin:.4}), on what {users} users did since that was trained"
+        );
+        if self.is_worse() { QualityVerdict::Worse(text) } else { QualityVerdict::NotWorse(text) }
+    }
 }
 
 impl RegisteredModel {
-    /// The figure that versions are compared by and its 95 % interval; `None` where nothing was held out.
+    /// Returns [`COMPARISON_METRIC`] and its 95 % interval, or `None` if nothing was held out.
     pub fn ndcg_with_interval(&self) -> Option<(f64, [f64; 2])> {
-        let figure = |suffix: &str| self.metrics.get(&format!("{COMPARISON_METRIC}{suffix}")).copied();
-        Some((figure("")?, [figure(".low")?, figure(".high")?]))
+        let low = self.metric(&format!("{COMPARISON_METRIC}.low"))?;
+        let high = self.metric(&format!("{COMPARISON_METRIC}.high"))?;
+        Some((self.metric(COMPARISON_METRIC)?, [low, high]))
     }
 
-    /// The version beside the one that was live when it was trained; `None` where nothing was, or too few users did anything since.
+    /// Returns the paired comparison with the version that was live during training. It is `None` if no version was
+    /// live or too few users had new events.
     pub fn live_comparison(&self) -> Option<ModelComparison> {
-        let figures = LIVE_COMPARISON_METRICS.map(|name| self.metrics.get(name).copied());
-        let [Some(version), Some(users), Some(ours), Some(theirs), Some(error)] = figures else { return None };
-        Some(ModelComparison {
-            version: version as u64,
-            users,
-            candidate_ndcg: ours,
-            baseline_ndcg: theirs,
-            standard_error: error,
-        })
-        .filter(|of| of.users >= MIN_COMPARED_USERS)
+        let [version, users, candidate_ndcg, baseline_ndcg, standard_error] =
+            LIVE_COMPARISON_METRICS.map(|name| self.metric(name));
+        let comparison = ModelComparison {
+            version: version? as u64,
+            users: users?,
+            candidate_ndcg: candidate_ndcg?,
+            baseline_ndcg: baseline_ndcg?,
+            standard_error: standard_error?,
+        };
+        (comparison.users >= MIN_COMPARED_USERS).then_some(comparison)
     }
 
     /// Describes the version in one line, with its score against popularity and each component model; `None` if nothing
     /// was held out.
     pub fn describe_quality(&self) -> Option<String> {
-        let figure = |name: &str| self.metrics.get(name).copied();
-        let (ours, popularity) = (self.ndcg_with_interval()?.0, figure(BASELINE_METRICS[1])?);
-        let AlgorithmSettings { title, values, data_dependent_keys: fitted, .. } = &self.settings.algorithm;
-        let chosen: Vec<String> = fitted.iter().filter_map(|key| Some(format!("{key} {}", values.get(key)?))).collect();
-        let chosen = if chosen.is_empty() { String::new() } else { format!(" ({})", chosen.join(", ")) };
-        let alone = |(name, figure): (&String, &f64)| {
-            Some(format!(", {} alone {figure:.4}", name.strip_suffix(STANDALONE_SUFFIX)?))
-        };
-        let alone: String = self.metrics.iter().filter_map(alone).collect();
-        let ranker = self.describe_ranker().unwrap_or_default();
-        Some(format!("{title}{chosen}: {COMPARISON_METRIC} {ours:.4}; popularity {popularity:.4}{alone}{ranker}"))
+        let (ndcg, _) = self.ndcg_with_interval()?;
+        let popularity = self.metric(BASELINE_METRICS[1])?;
+        let AlgorithmSettings { title, values, data_dependent_keys, .. } = &self.settings.algorithm;
+
+        let mut text = title.clone();
+        let derived_settings: Vec<String> =
+            data_dependent_keys.iter().filter_map(|key| Some(format!("{key} {}", values.get(key)?))).collect();
+        if !derived_settings.is_empty() {
+            text += &format!(" ({})", derived_settings.join(", "));
+        }
+        text += &format!(": {COMPARISON_METRIC} {ndcg:.4}; popularity {popularity:.4}");
+        for (name, value) in &self.metrics {
+            if let Some(algorithm) = name.strip_suffix(STANDALONE_SUFFIX) {
+                text += &format!(", {algorithm} alone {value:.4}");
+            }
+        }
+        text += &self.describe_ranker().unwrap_or_default();
+        Some(text)
     }
 
-    /// Tells whether the version's ranker was switched on, and why; `None` if its family has none.
+    /// Explains whether the version's learned ranker is enabled and why. Returns `None` if its algorithm has no
+    /// ranker.
     fn describe_ranker(&self) -> Option<String> {
-        let [is_on, trees, gain, error] = RANKER_METRICS.map(|name| self.metrics.get(name).copied());
+        let [is_on, trees, gain, error] = RANKER_METRICS.map(|name| self.metric(name));
         let gain =
             format!("{:+.4} (+-{:.4}) over the best fixed weights", gain?, SIGNIFICANCE_STANDARD_ERRORS * error?);
-        let logged = match LOGGED_EXAMPLE_METRICS.map(|name| self.metrics.get(name).copied()) {
-            [Some(answers @ 1.0..), Some(bias)] => {
-                format!("; it read {answers} stored answers, position bias {bias:.2}")
-            }
+        let logged = match LOGGED_EXAMPLE_METRICS.map(|name| self.metric(name)) {
+            [Some(count @ 1.0..), Some(bias)] => format!("; it read {count} stored answers, position bias {bias:.2}"),
             _ => String::new(),
         };
-        Some(match is_on? > 0.0 {
-            true => format!("; the learned ranker is on, with {} trees: {gain}{logged}", trees?),
-            false => format!("; the learned ranker is off, because {gain} proves no gain{logged}"),
-        })
+        if is_on? > 0.0 {
+            Some(format!("; the learned ranker is on, with {} trees: {gain}{logged}", trees?))
+        } else {
+            Some(format!("; the learned ranker is off, because {gain} proves no gain{logged}"))
+        }
     }
 
-    /// A reason to reject the version if it does not beat popularity, which needs no model. `None` if it does, or if
-    /// too few users were evaluated.
+    /// Returns a reason to hold the version back if it does not beat the popularity baseline, and `None` if it does
+    /// or if too few users were evaluated.
     fn below_popularity_reason(&self) -> Option<String> {
-        let [users, popularity, ..] = BASELINE_METRICS.map(|name| self.metrics.get(name).copied());
-        let (users, popularity, (ours, _)) = (users?, popularity?, self.ndcg_with_interval()?);
-        (users >= MIN_COMPARED_USERS && ours <= popularity).then(|| {
+        let users = self.evaluated_users()?;
+        let popularity = self.metric(BASELINE_METRICS[1])?;
+        let (ndcg, _) = self.ndcg_with_interval()?;
+        (users >= MIN_COMPARED_USERS && ndcg <= popularity).then(|| {
             format!(
-                "its {COMPARISON_METRIC} of {ours:.4} does not beat that of the most popular items, {popularity:.4}, for the {users} users with something held out"
+                "its {COMPARISON_METRIC} of {ndcg:.4} does not beat that of the most popular items, {popularity:.4}, \
+                         for the {users} users with something held out"
             )
         })
     }
 
+    fn metric(&self, name: &str) -> Option<f64> {
+        self.metrics.get(name).copied()
+    }
+
+    fn evaluated_users(&self) -> Option<f64> {
+        self.metric(BASELINE_METRICS[0])
+    }
+
     fn positives(&self) -> f64 {
-        self.metrics.get("positives").copied().unwrap_or(0.0)
+        self.metric("positives").unwrap_or(0.0)
     }
 }
 
 impl ClusterMetadata {
-    /// The reason that automatic activation is withheld, if any. A newer version is live, another was activated
-    /// manually since training, or this one fails against popularity or the live version.
+    /// Returns the reason why a version is not activated automatically, if there is one: a newer version is live, an
+    /// operator has chosen a version since, a traffic split is running, or it loses to popularity or to the live
+    /// version.
     pub fn held_back_reason(&self, model: &RegisteredModel) -> Option<String> {
         if !model.activate || !has_never_been_live(model) {
             return None;
@@ -164,77 +197,79 @@ impl ClusterMetadata {
         model.below_popularity_reason().or_else(|| self.worse_than_live_reason(model))
     }
 
-    /// The explanation if the version is worse than the live one; `None` if it is not, or if they cannot be compared.
+    /// Returns the explanation if the version is worse than the live one, and `None` if it is not or they cannot be
+    /// compared.
     /// Previously live versions are exempt, so a rollback is always possible.
     pub fn worse_than_live_reason(&self, model: &RegisteredModel) -> Option<String> {
         match self.compare_with_live(model).filter(|_| has_never_been_live(model))? {
-            QualityVerdict::Worse(why) => Some(why),
+            QualityVerdict::Worse(text) => Some(text),
             QualityVerdict::NotWorse(_) | QualityVerdict::Inconclusive(_) => None,
         }
     }
 
-    /// A human-readable comparison with popularity, each component model and the version that was live.
+    /// Describes how the version compares with popularity, with its component models and with the version that was
+    /// live.
     pub fn describe_comparison(&self, model: &RegisteredModel) -> Option<String> {
-        let both = [model.describe_quality(), self.compare_with_live(model).map(QualityVerdict::into_text)];
-        both.into_iter().flatten().reduce(|told, found| format!("{told}; {found}"))
+        let descriptions = [model.describe_quality(), self.compare_with_live(model).map(QualityVerdict::into_text)];
+        descriptions.into_iter().flatten().reduce(|first, second| format!("{first}; {second}"))
     }
 
     /// Compares a new version with the live one, or a once-live version with its parent; `None` if there is no such
     /// version.
     pub fn compare_with_live(&self, model: &RegisteredModel) -> Option<QualityVerdict> {
-        let before = model.parent.and_then(|parent| self.models.get(&parent));
-        let rival = if has_never_been_live(model) { self.live_model() } else { before };
-        let rival = rival.filter(|rival| rival.version != model.version)?;
-        // Who is worse than the version of the day stays so, whatever went live since.
-        if let Some(of) = model.live_comparison().filter(|of| of.version == rival.version || of.is_worse()) {
-            let ModelComparison { version, users, candidate_ndcg: ours, baseline_ndcg: theirs, standard_error: error } =
-                of;
-            let both = format!(
-                "{ours:.4}, that of version {version} {theirs:.4} (difference +-{:.4})",
-                SIGNIFICANCE_STANDARD_ERRORS * error
-            );
-            let told = format!("its {COMPARISON_METRIC} is {both}, on what {users} users did since that was trained");
-            return Some(if of.is_worse() { QualityVerdict::Worse(told) } else { QualityVerdict::NotWorse(told) });
+        let parent = model.parent.and_then(|parent| self.models.get(&parent));
+        let baseline = if has_never_been_live(model) { self.live_model() } else { parent };
+        let baseline = baseline.filter(|baseline| baseline.version != model.version)?;
+
+        // A version that lost its paired comparison remains worse, even if another version has gone live since.
+        if let Some(comparison) = model.live_comparison()
+            && (comparison.version == baseline.version || comparison.is_worse())
+        {
+            return Some(comparison.verdict());
         }
-        Some(compare_by_own_metrics(model, rival))
+        Some(compare_by_own_metrics(model, baseline))
     }
 }
 
-/// By the figures that each version has of its own job.
-fn compare_by_own_metrics(model: &RegisteredModel, rival: &RegisteredModel) -> QualityVerdict {
-    let unknown =
-        |why: String| QualityVerdict::Inconclusive(format!("not compared with version {}: {why}", rival.version));
-    let split = |model: &RegisteredModel| (model.settings.holdout, model.settings.split);
-    let (Some((ours, _)), Some((theirs, [low, high]))) = (model.ndcg_with_interval(), rival.ndcg_with_interval())
-    else {
-        let which = if model.ndcg_with_interval().is_none() { "this one" } else { "that one" };
-        return unknown(format!("{which} was not measured, because nothing was held out"));
+/// Compares two versions by the metrics from their own jobs, if those jobs had nearly the same data and
+/// holdout.
+fn compare_by_own_metrics(model: &RegisteredModel, baseline: &RegisteredModel) -> QualityVerdict {
+    let version = baseline.version;
+    let inconclusive =
+        |reason: &str| QualityVerdict::Inconclusive(format!("not compared with version {version}: {reason}"));
+    let Some((ndcg, _)) = model.ndcg_with_interval() else {
+        return inconclusive("this one was not measured, because nothing was held out");
     };
-    if split(model) != split(rival) {
-        return unknown("another share or split was held out".to_owned());
+    let Some((baseline_ndcg, [low, high])) = baseline.ndcg_with_interval() else {
+        return inconclusive("that one was not measured, because nothing was held out");
+    };
+    if model.settings.holdout != baseline.settings.holdout || model.settings.split != baseline.settings.split {
+        return inconclusive("another share or split was held out");
     }
-    let (now, then) = (model.positives(), rival.positives());
-    if (now - then).abs() > MAX_POSITIVES_DRIFT * then {
-        return unknown(format!(
-            "there were {then} positives then and are {now} now, and fewer than {MIN_COMPARED_USERS} users have anything newer held out"
+
+    let positives = model.positives();
+    let baseline_positives = baseline.positives();
+    if (positives - baseline_positives).abs() > MAX_POSITIVES_DRIFT * baseline_positives {
+        return inconclusive(&format!(
+            "there were {baseline_positives} positives then and are {positives} now, and fewer than \
+                     {MIN_COMPARED_USERS} users have anything newer held out"
         ));
     }
-    let told = |is: &str| {
-        let version = rival.version;
-        format!(
-            "its {COMPARISON_METRIC} of {ours:.4} {is} that of live version {version}, {theirs:.4} ({low:.4} to {high:.4})"
-        )
+
+    // A job that held out entire users evaluated a model that was trained on less data than the published one.
+    let user_ratio = match (model.evaluated_users(), baseline.evaluated_users()) {
+        (Some(users), Some(baseline_users)) => (users / baseline_users).min(1.0),
+        _ => 1.0,
     };
-    // A job that left out whole users measured a model of less data than it published.
-    let users = |model: &RegisteredModel| model.metrics.get(BASELINE_METRICS[0]).copied();
-    let share = users(model).zip(users(rival)).map_or(1.0, |(ours, theirs)| (ours / theirs).min(1.0));
-    if (low * share..low).contains(&ours) {
-        return unknown("this one was measured on fewer users, which may explain its lower figure".to_owned());
+    if (low * user_ratio..low).contains(&ndcg) {
+        return inconclusive("this one was measured on fewer users, which may explain its lower figure");
     }
-    if ours < low {
-        QualityVerdict::Worse(told("lies below"))
+
+    let baseline_text = format!("that of live version {version}, {baseline_ndcg:.4} ({low:.4} to {high:.4})");
+    if ndcg < low {
+        QualityVerdict::Worse(format!("its {COMPARISON_METRIC} of {ndcg:.4} lies below {baseline_text}"))
     } else {
-        QualityVerdict::NotWorse(told("is no worse than"))
+        QualityVerdict::NotWorse(format!("its {COMPARISON_METRIC} of {ndcg:.4} is no worse than {baseline_text}"))
     }
 }
 
@@ -279,12 +314,13 @@ mod tests {
         ]
     }
 
-    /// A version beside version 5, which has .2 there; the difference is known to .01.
+    /// Returns the metrics of a paired comparison in which version 5 reaches 0.2, with a standard error of 0.01.
     fn beside(value: f64, users: f64) -> Vec<(&'static str, f64)> {
         LIVE_COMPARISON_METRICS.into_iter().zip([5.0, users, value, 0.2, 0.01]).collect()
     }
 
-    /// Version 5 is live with .2 on 1,000 positives; versions up to `settled` do not go live by themselves.
+    /// Returns metadata in which version 5 is live with 0.2 on 1,000 positives. Only versions above `settled` activate
+    /// automatically.
     fn catalog(settled: u64) -> ClusterMetadata {
         ClusterMetadata {
             models: BTreeMap::from([(5, model(5, ModelState::Live, &measured(0.2, 1_000.0)))]),
@@ -297,7 +333,8 @@ mod tests {
         model(6, ModelState::Staged, figures)
     }
 
-    /// F1: a pilot with 100 items stayed live for good, because every figure of later data was lower.
+    /// Without the paired comparison, a pilot with 100 items would stay live forever, because later metrics are all
+    /// lower.
     #[test]
     fn a_version_of_a_grown_catalogue_goes_live_though_its_figure_is_lower_than_the_pilots() {
         let grown = |figures: Vec<(&'static str, f64)>| staged(&[&measured(0.07, 30_000.0)[..], &figures].concat());
@@ -337,7 +374,7 @@ mod tests {
         assert_eq!(ClusterMetadata::default().held_back_reason(&worse), None, "nothing is live");
     }
 
-    /// F4: versions went live without a word where there was nothing to compare.
+    /// An operator must be able to see that a version went live without a comparison, and why.
     #[test]
     fn a_version_that_cannot_be_compared_goes_live_and_is_told_with_the_reason() {
         let settings = TrainSettings { holdout: 0.2, ..TrainSettings::default() };
@@ -347,7 +384,7 @@ mod tests {
             let told = catalog(0).compare_with_live(&version);
             assert!(matches!(&told, Some(QualityVerdict::Inconclusive(why)) if why.contains(reason)), "{told:?}");
         }
-        // It says so still when it is live.
+        // The verdict remains available after the version has gone live.
         let mut after = catalog(0);
         let live = RegisteredModel { state: ModelState::Live, parent: Some(5), ..staged(&[]) };
         after.live = Some(ModelActivation { version: 6, epoch: 2, previous: Some(5), auto_activate_above: 0 });

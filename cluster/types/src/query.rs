@@ -1,4 +1,4 @@
-//! Queries and answers as the domain knows them; the wire forms are converted at the edge.
+//! Recommendation requests and responses. The gateway converts them to and from their HTTP and gRPC forms.
 
 use crate::context::RequestContext;
 use crate::error::{Error, Result};
@@ -13,29 +13,29 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq)]
 pub struct RecommendRequest {
     pub subject: QuerySubject,
-    /// The name of the scenario that `steering` builds on.
+    /// The name of the scenario whose settings `rules` overrides.
     pub scenario: Option<String>,
     pub rules: BusinessRules,
-    /// The circumstances of the request, for a model that has learned from those of events.
+    /// The request's context. It matters only to a model that has learned from the context of events.
     pub context: RequestContext,
     /// The only items to rank, at most 1,000.
     pub candidates: Option<Vec<ItemId>>,
     /// Items not to return, at most 10,000.
     pub exclude_ids: Vec<ItemId>,
-    /// The cursor of the page before.
+    /// The cursor from the previous page.
     pub cursor: Option<String>,
-    /// Names the history items that contributed most.
+    /// Whether to name the history items that contributed most.
     pub explain: bool,
-    /// Reports the time of each stage.
+    /// Whether to report the time of each stage.
     pub profile: bool,
     /// Milliseconds until the caller gives up; 0 for the default.
     pub deadline_ms: u32,
-    /// A client's session token from an earlier answer: the answer is at least as fresh as that one.
+    /// The session token from an earlier response. This response will be at least as fresh as that one.
     pub session: Option<String>,
 }
 
 impl RecommendRequest {
-    /// A request with every setting at its default.
+    /// Creates a request with every setting at its default.
     pub fn new(subject: QuerySubject) -> RecommendRequest {
         RecommendRequest {
             subject,
@@ -52,7 +52,7 @@ impl RecommendRequest {
         }
     }
 
-    /// The same request for `n` items.
+    /// Sets the number of items to return.
     #[must_use]
     pub fn with_page_size(mut self, n: u32) -> RecommendRequest {
         self.rules.n = Some(n);
@@ -65,20 +65,21 @@ impl RecommendRequest {
 pub enum QuerySubject {
     /// A user's history. Unknown users get popular items.
     User(UserId),
-    /// A history that comes with the query, oldest first, and is not stored. A user's blocks, seen items and consent hold.
+    /// A history that is sent with the query, oldest first, and not stored. If a user is given, their blocks, seen
+    /// items and consent apply.
     Basket(Vec<BasketEvent>, Option<UserId>),
-    /// Nearness to an item.
+    /// Similarity to an item.
     Similar(ItemId),
     Popular(PopularityScope),
-    /// Items to ask a new user about, without those that the user has answered.
+    /// Items to ask a new user about, except those on which the user has given feedback.
     Onboarding(Option<UserId>),
 }
 
 impl QuerySubject {
-    /// The subject of a request for recommendations, from its fields of these names.
+    /// Builds the subject from a request's `user_id`, `item_ids` and `events` fields.
     ///
     /// # Errors
-    /// `Invalid` if there is none, both kinds of basket, or a basket that is too long or has a bad event.
+    /// Returns `Invalid` if all are absent, if both `item_ids` and `events` are given, or if the basket is invalid.
     pub fn from_request_fields(
         user_id: Option<UserId>,
         item_ids: Option<Vec<ItemId>>,
@@ -87,19 +88,15 @@ impl QuerySubject {
         let liked = |item_id| BasketEvent { item_id, event_type: None, value: None, timestamp_ms: None };
         let (field, basket) = match (item_ids, events) {
             (None, None) => {
-                let nobody =
-                    || Error::invalid("user_id", "user_id is missing; without a user, send item_ids or events");
-                return user_id.map(QuerySubject::User).ok_or_else(nobody);
+                return user_id.map(QuerySubject::User).ok_or_else(|| {
+                    Error::invalid("user_id", "user_id is missing; without a user, send item_ids or events")
+                });
             }
             (Some(_), Some(_)) => return Err(Error::invalid("events", "send either item_ids or events, not both")),
             (Some(ids), None) => ("item_ids", ids.into_iter().map(liked).collect()),
             (None, Some(events)) => ("events", events),
         };
-        validate_list(field, Some(&basket), limits::MAX_BASKET_SIZE, |one, _| match (one.value, one.timestamp_ms) {
-            (Some(value), _) if !value.is_finite() => Err(Error::invalid("value", "value must be a finite number")),
-            (_, Some(..0)) => Err(Error::invalid("timestamp", "timestamp is before 1970")),
-            _ => one.event_type.as_ref().map_or(Ok(()), |name| event::validate_name("type", name)),
-        })?;
+        validate_list(field, Some(&basket), limits::MAX_BASKET_SIZE, |event, _| event.validate())?;
         Ok(QuerySubject::Basket(basket, user_id))
     }
 }
@@ -108,17 +105,33 @@ impl QuerySubject {
 #[derive(Clone, Debug, PartialEq)]
 pub struct BasketEvent {
     pub item_id: ItemId,
-    /// Read by the schema. `None` is a like of weight 1 that hides the item.
+    /// The type, which the schema interprets. `None` is a like of weight 1 that hides the item.
     pub event_type: Option<String>,
     pub value: Option<f32>,
-    /// Milliseconds since 1970; by default just now, in the order given.
+    /// Milliseconds since 1970. By default the events have just happened, in the given order.
     pub timestamp_ms: Option<i64>,
 }
 
-/// Among what the most popular items are looked for. By default all that people like, newer likes counting more.
+impl BasketEvent {
+    fn validate(&self) -> Result<()> {
+        if self.value.is_some_and(|value| !value.is_finite()) {
+            return Err(Error::invalid("value", "value must be a finite number"));
+        }
+        if self.timestamp_ms.is_some_and(|timestamp_ms| timestamp_ms < 0) {
+            return Err(Error::invalid("timestamp", "timestamp is before 1970"));
+        }
+        match &self.event_type {
+            Some(name) => event::validate_name("type", name),
+            None => Ok(()),
+        }
+    }
+}
+
+/// Restricts a query for popular items. By default all likes count, and recent ones count more.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PopularityScope {
-    /// Only what people liked in so many last days, today included, 1 to 3,660. Beyond 63 days the window ends at a multiple of four weeks.
+    /// Counts only the likes of the last 1 to 3,660 days, including today. Beyond 63 days, the window's edge is aligned
+    /// to a multiple of four weeks.
     pub window_days: Option<u32>,
     /// Only items of this category.
     pub category: Option<String>,
@@ -138,14 +151,14 @@ pub enum ItemSource {
     Pinned,
 }
 
-/// One history item's part in a recommendation.
+/// The contribution of one history item to a recommendation.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct RecommendationReason {
     /// The history item.
     pub item_id: ItemId,
-    /// Its title, where known.
+    /// The item's title, if it has one.
     pub title: Option<String>,
-    /// Its share of the score, in the score's unit.
+    /// The item's contribution to the score, in the same unit as the score.
     pub contribution: f32,
 }
 
@@ -153,22 +166,22 @@ pub struct RecommendationReason {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ScoredItem {
     pub item_id: ItemId,
-    /// The score; f32 sum in the index's documented lane order.
+    /// The score. It is summed in the index's documented lane order, so it is the same on every machine.
     pub score: f32,
 }
 
-/// The total order of answers: score descending, then id bytes ascending.
+/// Orders items as responses list them: by descending score, and then by ascending id bytes.
 pub fn compare_by_rank(a: &ScoredItem, b: &ScoredItem) -> std::cmp::Ordering {
     b.score.total_cmp(&a.score).then_with(|| a.item_id.cmp(&b.item_id))
 }
 
-/// One item of an answer.
+/// One item of a response.
 #[derive(Clone, Debug, PartialEq)]
 pub struct RecommendedItem {
     pub item_id: ItemId,
     pub score: f32,
     pub source: ItemSource,
-    /// Its metadata, where the shard answered.
+    /// The item's metadata, if its shard responded.
     pub item: Option<Item>,
     /// Explanations, strongest first; empty unless requested.
     pub reasons: Vec<RecommendationReason>,
@@ -176,36 +189,37 @@ pub struct RecommendedItem {
     pub probability: Option<f32>,
 }
 
-/// A reason that an answer is incomplete or stale.
+/// A reason why a response is incomplete or stale.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "kind")]
 pub enum Degradation {
-    /// An item shard gave no answer in time.
+    /// An item shard did not respond in time.
     MissingShard { shard: ShardId },
-    /// The user's shard had no leader in time, or could not solve the user's vector: the answer is not personal.
+    /// The response is not personalized, because the user's shard had no leader in time or could not compute the user's
+    /// vector.
     UserState { shard: ShardId },
-    /// A part was answered by a replica more than a second behind.
+    /// An item shard was served by a replica that is more than a second behind.
     StaleItems {
         shard: ShardId,
-        /// The node that answered.
+        /// The node that hosts that replica.
         node: NodeId,
     },
 }
 
-/// The part of the catalogue that was searched for an answer.
+/// How much of the catalog was searched for a response.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Coverage {
-    /// Item shards asked.
+    /// The number of item shards that were queried.
     pub asked: u32,
-    /// Item shards that answered.
+    /// The number of item shards that responded.
     pub answered: u32,
-    /// Items that the answering shards hold for this query (before exclusions).
+    /// The number of items that the responding shards hold for this query, before exclusions.
     pub items: u64,
-    /// Missing or stale inputs; empty for a complete answer.
+    /// Missing or stale inputs. It is empty for a complete response.
     pub degraded: Vec<Degradation>,
 }
 
-/// The model an answer was made with.
+/// The model that produced a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ModelRef {
     /// The version; 0 while no model is live.
@@ -215,7 +229,7 @@ pub struct ModelRef {
 /// A ranked list of items, with the model and coverage behind it.
 #[derive(Clone, Debug, PartialEq)]
 pub struct RecommendResponse {
-    /// Names this answer in later events.
+    /// The id by which later events refer to this response.
     pub recommendation_id: String,
     /// Best first.
     pub items: Vec<RecommendedItem>,
@@ -223,13 +237,13 @@ pub struct RecommendResponse {
     pub coverage: Coverage,
     /// The session token to send with the next request.
     pub session: String,
-    /// Milliseconds this took on the gateway.
+    /// The time that the gateway took to respond.
     pub took_ms: f32,
     /// Milliseconds by stage, in order of first use; empty unless requested.
     pub profile: Vec<(&'static str, f32)>,
-    /// The name and revision of the scenario that steered it.
+    /// The name and revision of the scenario that was applied.
     pub scenario: Option<(String, u64)>,
-    /// Popular items added because the ranking had too few.
+    /// The number of popular items that were added because the ranking had too few.
     pub backfilled: u32,
     /// The token for the next page; `None` at the end.
     pub cursor: Option<String>,
@@ -237,18 +251,19 @@ pub struct RecommendResponse {
     pub warnings: Vec<String>,
 }
 
-/// The fate of one item in a user's list.
+/// Explains why one item is or is not in a user's list.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ItemExplanation {
     /// The first of the verdicts that applies.
     pub verdict: ExplainVerdict,
-    /// The same as a sentence.
+    /// The verdict as a sentence.
     pub message: String,
     /// The part of the filter that the item fails, as it was written.
     pub clause: Option<String>,
-    /// From 1: its position if it is in the list, else its place by score, if that is among the first 1,000.
+    /// The item's position in the list, counted from 1. For an item that is not in the list, its rank by score, if that
+    /// is at most 1,000.
     pub rank: Option<u32>,
-    /// Its score, source and reasons, unless it was ruled out before scoring.
+    /// The item's score, source and reasons, unless it was excluded before scoring.
     pub scored: Option<RecommendedItem>,
     /// The inputs of the ranker, if the version has one.
     pub features: Vec<FeatureContribution>,
@@ -261,7 +276,7 @@ pub struct ItemExplanation {
 pub struct FeatureContribution {
     pub name: String,
     pub value: f32,
-    /// Its part of the score before boosts; the parts add up to that score.
+    /// The feature's contribution to the score before boosts. All contributions add up to that score.
     pub contribution: f32,
 }
 
@@ -274,16 +289,19 @@ pub enum ExplainVerdict {
     /// Before its `available_from` or after its `expires_at`.
     Unavailable,
     Blocked,
-    /// By `exclude_ids`, `candidates` or an earlier page.
+    /// Excluded by `exclude_ids` or `candidates`, or shown on an earlier page.
     Excluded,
     Seen,
+    /// The `exclude_own` attribute names the user.
     Own,
     Filtered,
     /// Shown too often without a positive event.
     Fatigued,
+    /// A cap has already been reached by better items.
     Capped,
+    /// Its score is too low.
     Outranked,
-    /// The model has no score for it, and back-fill is off.
+    /// The model has no score for it, and backfill is off.
     Unscored,
 }
 

@@ -1,40 +1,40 @@
-//! Answers in the recommendation store, and the events that followed them.
+//! Stored recommendations, and the events that followed them.
 
 use crate::id::{EventId, ItemId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
-/// An answer that a user got.
+/// A recommendation that was served to a user.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct StoredRecommendation {
     pub recommendation_id: String,
     /// The start of the query, by its gateway's clock.
     pub timestamp_ms: i64,
-    /// 0 if no model was live.
+    /// The model version, or 0 if no model was live.
     pub version: u64,
     pub scenario: Option<String>,
     pub items: Vec<Impression>,
 }
 
-/// An item of a stored answer.
+/// One item of a stored recommendation.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Impression {
     pub item_id: ItemId,
-    /// From 1, counted across pages.
+    /// The position, counted from 1 and across pages.
     pub position: u32,
-    /// The probability that the answer gave for the item, if any.
+    /// The probability with which exploration chose the item, if exploration was on.
     pub probability: Option<f32>,
 }
 
-/// A stored answer as training reads it.
+/// A stored recommendation that led to a positive event, as training reads it.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ClickedRecommendation {
     pub recommendation: StoredRecommendation,
-    /// Indexes of the items that a positive event names together with the answer; not empty.
+    /// The indexes of the items with a positive event that refers to this recommendation. It is never empty.
     pub items: BTreeSet<usize>,
 }
 
-/// An event that names a stored answer and one of its items.
+/// An event that refers to a stored recommendation and to one of its items.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct AttributedEvent {
     pub event_id: EventId,
@@ -43,10 +43,10 @@ pub struct AttributedEvent {
     pub timestamp_ms: i64,
 }
 
-/// A stored answer joined with its events.
+/// A stored recommendation joined with its events.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct RecommendationWithEvents {
     pub recommendation: StoredRecommendation,
-    /// One list for each item of the answer, oldest event first.
+    /// One list for each item of the recommendation, oldest event first.
     pub attributed_events: Vec<Vec<AttributedEvent>>,
 }

@@ -1,4 +1,5 @@
-//! Steering as clients state it, in a query or in a named scenario. `docent-steering` compiles and applies it.
+//! Business rules as clients specify them, in a query or in a named scenario. `docent-steering` compiles and applies
+//! them.
 
 use crate::error::{Error, Result};
 use crate::event;
@@ -9,23 +10,24 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::ops::RangeInclusive;
 
-/// Bytes of a filter's text.
+/// The maximum length of a filter expression.
 pub const MAX_FILTER_BYTES: usize = 4_096;
-/// Boosts of a query. A shard searches once for each combination of them that its items have.
+/// The maximum number of boosts in a query. A shard searches once for each combination of boosts that its items match.
 pub const MAX_BOOSTS: usize = 6;
-/// Pins of a query.
+/// The maximum number of pins in a query.
 pub const MAX_PINS: usize = 50;
-/// Caps of a query.
+/// The maximum number of caps in a query.
 pub const MAX_CAPS: usize = 4;
-/// Positions that a cap may span. Each page has to find out anew which values are used up, at worst with a scan for each.
+/// The maximum number of positions that a cap may span. Each page must work out again which values have reached their
+/// cap, which can take one scan per value.
 pub const MAX_CAP_POSITIONS: u32 = 100;
-/// Scenarios of a cluster: every member holds them all.
+/// The maximum number of scenarios in a cluster. Every member keeps all of them in memory.
 pub const MAX_SCENARIOS: usize = 100;
 
-/// Settings of a list; `None` leaves one to the scenario, and then to its default.
+/// The options that shape a list. A field that is `None` takes its value from the scenario, or else its default.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct BusinessRules {
-    /// Items of a page, 1 to 1,000.
+    /// The number of items per page, 1 to 1,000.
     pub n: Option<u32>,
     /// An expression that every item must satisfy.
     pub filter: Option<String>,
@@ -40,7 +42,7 @@ pub struct BusinessRules {
     pub serendipity: Option<f64>,
     /// An item attribute that holds user ids: users do not get the items that name them.
     pub exclude_own: Option<String>,
-    /// Allows items that the user's or the session's events would hide. Blocks hold regardless.
+    /// Allows items that the user's or the session's events would hide. Blocks still apply.
     pub include_seen: Option<bool>,
     /// Fills a short list with popular items that pass the same rules.
     pub backfill: Option<bool>,
@@ -67,16 +69,17 @@ pub struct Pin {
 pub struct Cap {
     /// An attribute, or `category`.
     pub by: String,
-    /// Items for each value, 1 to 1,000.
+    /// The maximum number of items for each value, 1 to 1,000.
     pub max: u32,
-    /// The first 1 to 100 positions, counted across pages; `None` for each page by itself.
+    /// Applies the cap to the first 1 to 100 positions, counted across pages. `None` applies it to each page
+    /// separately.
     pub within: Option<u32>,
 }
 
-/// Steering stored under a name.
+/// Business rules stored under a name.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Scenario {
-    /// Rises by one with each change, from 1.
+    /// Starts at 1 and increases by one with each change.
     pub revision: u64,
     pub rules: BusinessRules,
 }
@@ -90,22 +93,27 @@ impl BusinessRules {
     /// # Errors
     /// `Invalid`, naming the field: `pins[2].position`.
     pub fn validate(&self) -> Result<()> {
-        let count = |field, value| check_range(field, value, 1..=MAX_RESPONSE_ITEMS);
-        self.n.map_or(Ok(()), |n| count("n", n))?;
-        self.filter.as_deref().map_or(Ok(()), check_filter_size)?;
+        if let Some(n) = self.n {
+            check_range("n", n, 1..=MAX_RESPONSE_ITEMS)?;
+        }
+        if let Some(filter) = &self.filter {
+            check_filter_size(filter)?;
+        }
         check_range("diversity", self.diversity.unwrap_or(0.0), 0.0..=1.0)?;
         check_range("exploration", self.exploration.unwrap_or(0.0), 0.0..=1.0)?;
         check_range("serendipity", self.serendipity.unwrap_or(0.0), 0.0..=1.0)?;
-        self.exclude_own.as_ref().map_or(Ok(()), |name| event::validate_name("exclude_own", name))?;
+        if let Some(attribute) = &self.exclude_own {
+            event::validate_name("exclude_own", attribute)?;
+        }
+
         validate_list("boost", self.boost.as_deref(), MAX_BOOSTS, |boost, _| {
-            check_filter_size(&boost.filter).and(check_range("factor", boost.factor, 0.001..=1_000.0))
+            check_filter_size(&boost.filter)?;
+            check_range("factor", boost.factor, 0.001..=1_000.0)
         })?;
         validate_list("caps", self.caps.as_deref(), MAX_CAPS, |cap, _| {
-            event::validate_name("by", &cap.by).and(count("max", cap.max)).and(check_range(
-                "within",
-                cap.within.unwrap_or(1),
-                1..=MAX_CAP_POSITIONS,
-            ))
+            event::validate_name("by", &cap.by)?;
+            check_range("max", cap.max, 1..=MAX_RESPONSE_ITEMS)?;
+            check_range("within", cap.within.unwrap_or(1), 1..=MAX_CAP_POSITIONS)
         })?;
         validate_list("pins", self.pins.as_deref(), MAX_PINS, |pin, before| {
             if before.iter().any(|other| other.item_id == pin.item_id) {
@@ -114,7 +122,7 @@ impl BusinessRules {
             if before.iter().any(|other| other.position == pin.position) {
                 return Err(Error::invalid("position", format!("two items are pinned to position {}", pin.position)));
             }
-            count("position", pin.position)
+            check_range("position", pin.position, 1..=MAX_RESPONSE_ITEMS)
         })
     }
 }
@@ -127,11 +135,13 @@ fn check_filter_size(text: &str) -> Result<()> {
 }
 
 fn check_range<T: PartialOrd + Display>(field: &str, value: T, range: RangeInclusive<T>) -> Result<()> {
-    let message = || format!("{field} is {value}; it must be {} to {}", range.start(), range.end());
-    range.contains(&value).then_some(()).ok_or_else(|| Error::invalid(field, message()))
+    if range.contains(&value) {
+        return Ok(());
+    }
+    Err(Error::invalid(field, format!("{field} is {value}; it must be {} to {}", range.start(), range.end())))
 }
 
-/// Checks the length of a list, and each entry beside those before it.
+/// Checks the length of a list, and calls `check` with each entry and the entries before it.
 pub(crate) fn validate_list<T>(
     field: &str,
     list: Option<&[T]>,
@@ -142,7 +152,8 @@ pub(crate) fn validate_list<T>(
     if list.len() > max {
         return Err(Error::invalid(field, format!("{field} has {} entries; at most {max}", list.len())));
     }
-    (0..list.len()).try_for_each(|i| {
-        check(&list[i], &list[..i]).map_err(|error| error.with_field_prefix(&format!("{field}[{i}]")))
-    })
+    for (index, entry) in list.iter().enumerate() {
+        check(entry, &list[..index]).map_err(|error| error.with_field_prefix(&format!("{field}[{index}]")))?;
+    }
+    Ok(())
 }

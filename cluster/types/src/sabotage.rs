@@ -1,8 +1,9 @@
-//! Known bugs, to prove that the checkers find them: one build carries all of them, one is chosen when it starts.
+//! The switch for planted bugs, which prove that the chaos checkers detect what they should. One special build contains
+//! all of the bugs, and each process activates at most one when it starts.
 //!
-//! Without the cargo feature `sabotage` (which is nobody's default) [`is`] is a constant `false`, so that the planted branches vanish from
-//! the code, and [`choose`] refuses. With it the build has to say `DOCENT_SABOTAGE_BUILD=yes` as well: see
-//! `docs/decisions/0014-sabotage.md` and `make sabotage`.
+//! Without the cargo feature `sabotage`, which is never a default, [`is_active`] is constantly false and [`choose`]
+//! fails. With the feature, the build must also set `DOCENT_SABOTAGE_BUILD=yes`. See `docs/decisions/0014-sabotage.md`
+//! and `make sabotage`.
 
 use std::fmt;
 
@@ -76,10 +77,10 @@ impl fmt::Display for Bug {
     }
 }
 
-/// The bug of a name.
+/// Returns the bug with this name.
 ///
 /// # Errors
-/// A message with the names that there are.
+/// Returns a message that lists all valid names.
 pub fn find_by_name(name: &str) -> Result<Bug, String> {
     Bug::ALL.iter().copied().find(|bug| bug.name() == name).ok_or_else(|| {
         let names: Vec<&str> = Bug::ALL.iter().map(|bug| bug.name()).collect();
@@ -100,17 +101,17 @@ mod planted {
     /// Whether this build carries the bugs.
     pub const IS_BUILT_IN: bool = true;
 
-    /// Chooses the bug of this process, once.
+    /// Activates a bug for the lifetime of this process.
     ///
     /// # Errors
-    /// An unknown name; a second choice of another bug; a build without the feature.
+    /// Fails if the name is unknown or another bug is already active.
     pub fn choose(name: &str) -> Result<Bug, String> {
         let bug = find_by_name(name)?;
         let chosen = *CHOSEN.get_or_init(|| bug);
         if chosen == bug { Ok(bug) } else { Err(format!("this process has the bug {chosen} already")) }
     }
 
-    /// Whether this process has the bug.
+    /// Returns true if this process has activated the bug.
     pub fn is_active(bug: Bug) -> bool {
         CHOSEN.get() == Some(&bug)
     }
@@ -146,16 +147,13 @@ mod planted {
     /// Whether this build carries the bugs.
     pub const IS_BUILT_IN: bool = false;
 
-    /// Chooses the bug of this process, once.
-    ///
-    /// # Errors
-    /// An unknown name; a second choice of another bug; a build without the feature.
+    /// Always fails, because this build contains no planted bugs.
     pub fn choose(name: &str) -> Result<Bug, String> {
         super::find_by_name(name)?;
         Err("this docent has no bugs planted: build it with `make sabotage`".to_owned())
     }
 
-    /// Whether this process has the bug.
+    /// Always returns false, so that the compiler removes the planted branches.
     pub const fn is_active(_: Bug) -> bool {
         false
     }

@@ -1,22 +1,22 @@
-//! Training that begins by itself: every so often, or after so many new events.
+//! Training schedules, which queue a job at an interval or after a number of new events.
 
 use crate::error::{Error, Result};
 use crate::training::TrainSettings;
 use serde::{Deserialize, Serialize};
 
-/// Schedules of a cluster.
+/// The maximum number of schedules in a cluster.
 pub const MAX_SCHEDULES: usize = 100;
-/// Bytes of a schedule's name.
+/// The maximum length of a schedule's name.
 const MAX_NAME_BYTES: usize = 64;
 /// The shortest interval.
 const MIN_INTERVAL_MS: u64 = 1_000;
 /// The longest interval: a year.
 const MAX_INTERVAL_MS: u64 = 366 * 24 * 3_600_000;
 
-/// A training job that is queued again and again.
+/// The definition of a recurring training job.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct TrainingSchedule {
-    /// Names it: 1 to 64 bytes of `a-z`, `0-9`, `-` and `_`.
+    /// The name: 1 to 64 bytes of `a-z`, `0-9`, `-` and `_`.
     pub name: String,
     /// Settings for each scheduled job.
     pub settings: TrainSettings,
@@ -26,23 +26,23 @@ pub struct TrainingSchedule {
     pub after_events: Option<u64>,
 }
 
-/// A schedule as the catalog has it.
+/// A schedule and its progress, as the cluster metadata stores it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ScheduleState {
     pub schedule: TrainingSchedule,
-    /// Jobs that it has queued. The next one's number is the fence against queueing it twice.
+    /// The number of jobs queued so far. A proposal names the next run's number, so that no run is queued twice.
     pub runs: u64,
     /// The time at which the last job was queued or, before the first job, the schedule was set; by the proposer's
     /// clock.
     pub since_ms: i64,
-    /// The events that the cluster had accepted by then, 0 before the first job.
+    /// The number of events that the cluster had accepted at that time, or 0 before the first job.
     pub since_events: u64,
     /// The last job.
     pub last_job: Option<u64>,
 }
 
 impl TrainingSchedule {
-    /// Checks the name, the settings and when it is due.
+    /// Checks the name, the settings and the triggers.
     ///
     /// # Errors
     /// `Invalid`, naming the field.
@@ -63,28 +63,29 @@ impl TrainingSchedule {
     }
 }
 
-/// Checks a schedule's name.
+/// Checks the name of a schedule or a study.
 ///
 /// # Errors
-/// `Invalid` for a name that no schedule can have.
+/// Returns `Invalid` unless it has 1 to 64 characters from `a-z`, `0-9`, `-` and `_`.
 pub fn check_name(name: &str) -> Result<()> {
-    let is_known = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || matches!(byte, b'-' | b'_');
-    match (1..=MAX_NAME_BYTES).contains(&name.len()) && name.bytes().all(is_known) {
-        true => Ok(()),
-        false => Err(Error::invalid(
-            "name",
-            format!("a name must have 1 to {MAX_NAME_BYTES} characters from a-z, 0-9, - and _; this one is {name:?}"),
-        )),
+    let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || matches!(byte, b'-' | b'_');
+    if (1..=MAX_NAME_BYTES).contains(&name.len()) && name.bytes().all(is_allowed) {
+        return Ok(());
     }
+    Err(Error::invalid(
+        "name",
+        format!("a name must have 1 to {MAX_NAME_BYTES} characters from a-z, 0-9, - and _; this one is {name:?}"),
+    ))
 }
 
 impl ScheduleState {
-    /// Whether the next job is due at `now_ms` with `events` events ever accepted, where that is known.
+    /// Returns true if the next job is due. `events` is the total number of events that the cluster has accepted, if
+    /// known.
     pub fn is_due(&self, now_ms: i64, events: Option<u64>) -> bool {
-        let passed = u64::try_from(now_ms.saturating_sub(self.since_ms)).unwrap_or(0);
-        let new = events.map_or(0, |events| events.saturating_sub(self.since_events));
-        self.schedule.every_ms.is_some_and(|every| passed >= every)
-            || self.schedule.after_events.is_some_and(|wanted| new >= wanted)
+        let elapsed_ms = u64::try_from(now_ms.saturating_sub(self.since_ms)).unwrap_or(0);
+        let new_events = events.map_or(0, |events| events.saturating_sub(self.since_events));
+        self.schedule.every_ms.is_some_and(|every_ms| elapsed_ms >= every_ms)
+            || self.schedule.after_events.is_some_and(|threshold| new_events >= threshold)
     }
 }
 

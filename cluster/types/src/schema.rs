@@ -1,14 +1,14 @@
-//! The schema: what an event of each type says about its item, and what attributes hold, declared once for the whole cluster.
+//! The cluster-wide schema, which declares what each event type means and what type each attribute has.
 //!
-//! Events are stored as they were sent. Whoever reads them asks the newest schema what they mean, so a changed schema needs no new import.
+//! Events are stored as they were sent and interpreted when they are read, so changing the schema needs no new import.
 //!
-//! | module | owns |
+//! | module | contents |
 //! |---|---|
-//! | [`attribute`] | types of attributes |
-//! | [`defaults`] | the event types that a new cluster knows |
-//! | [`feature`] | the ranker's features in windows of time |
-//! | [`recording`] | the declaration of the recommendation store |
-//! | [`form`] | the schema as people write it: JSON and TOML |
+//! | [`attribute`] | the types of attributes |
+//! | [`defaults`] | the event types of a new cluster |
+//! | [`feature`] | the ranker's time-window features |
+//! | [`recommendation_store`] | the settings of the recommendation store |
+//! | [`spec`] | the schema as users write it in JSON and TOML |
 
 pub mod attribute;
 pub mod defaults;
@@ -25,27 +25,27 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// Event types of a schema, declared attributes of items, and of users.
+/// The maximum number of event types, of declared item attributes, and of declared user attributes.
 pub const MAX_TYPES: usize = 200;
-/// The longest that an event hides its item by days: ten years.
+/// The maximum value of [`HidePolicy::Days`]: ten years.
 pub const MAX_HIDE_DAYS: u32 = 3_650;
-/// The type of imported events whose lines say nothing but who and what.
+/// The type of imported events that have only a user and an item.
 pub const INTERACTION: &str = "interaction";
-/// The type of events whose value is an opinion.
+/// The type of events whose value is a rating.
 pub const RATING: &str = "rating";
 
 const DAY_MS: i64 = 86_400_000;
 
-/// All declared types.
+/// One revision of the schema.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Schema {
-    /// Rises by one with each change, from 1.
+    /// Starts at 1 and increases by one with each change.
     pub revision: u64,
-    /// By event type. An event of any other type says nothing and hides nothing.
+    /// The event types, by name. An event of any other type carries no feedback and hides nothing.
     pub types: BTreeMap<String, EventType>,
     /// Declared attribute types. An undeclared attribute accepts any text.
     pub attributes: AttributeSchema,
-    /// Features for the ranker, beside its built-in ones.
+    /// Features for the ranker, in addition to its built-in ones.
     pub features: WindowFeatures,
     /// The recommendation store; off unless declared.
     pub recommendations: Option<RecommendationStoreSettings>,
@@ -66,13 +66,13 @@ pub struct EventType {
     pub weight: f32,
     /// The range of values.
     pub scale: Option<RatingScale>,
-    /// Values from here on are likes. An event of a type with this or `dislikes_below` says nothing without a value.
+    /// Values at or above this threshold are likes. If either threshold is set, an event without a value is neutral.
     pub likes_from: Option<f32>,
-    /// Values below this are dislikes. A value that is neither says nothing.
+    /// Values below this threshold are dislikes. Values between the two thresholds are neutral.
     pub dislikes_below: Option<f32>,
     /// The period for which an event hides its item from the user. An event made neutral by its value hides nothing.
     pub hides: HidePolicy,
-    /// Whether the events that are no dislikes make their item popular.
+    /// Whether events of this type count towards popularity. If the type has thresholds, only its likes count.
     pub counts_as_popular: bool,
 }
 
@@ -82,30 +82,30 @@ pub struct EventType {
 pub enum FeedbackKind {
     /// The user likes it.
     Positive,
-    /// The user does not like it: takes back the likes before it.
+    /// The user dislikes the item. This cancels earlier likes.
     Negative,
     /// Neither a like nor a dislike.
     Neutral,
-    /// It was shown; the user did nothing.
+    /// The item was shown, and the user did nothing.
     Impression,
 }
 
 /// The period for which an event hides its item from the user.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HidePolicy {
-    /// Not at all.
+    /// The item stays visible.
     Never,
     Always,
-    /// So many days from the event's time on, 1 to [`MAX_HIDE_DAYS`].
+    /// The item is hidden for this many days after the event, 1 to [`MAX_HIDE_DAYS`].
     Days(u32),
 }
 
-/// The least and the greatest value.
+/// The inclusive range of a rating's values.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct RatingScale {
-    /// The least value.
+    /// The lowest value.
     pub min: f32,
-    /// The greatest value, above `min`.
+    /// The highest value, above `min`.
     pub max: f32,
 }
 
@@ -122,7 +122,7 @@ impl Default for Schema {
 }
 
 impl Schema {
-    /// Checks every type.
+    /// Validates the whole schema.
     ///
     /// # Errors
     /// `Invalid`, naming the field: `types.rating.weight`.
@@ -130,14 +130,13 @@ impl Schema {
         if self.types.len() > MAX_TYPES {
             return Err(Error::invalid("types", format!("there are {} types; at most {MAX_TYPES}", self.types.len())));
         }
-        self.types.iter().try_for_each(|(name, declared)| {
+        for (name, event_type) in &self.types {
             event::validate_name("types", name)?;
-            declared.validate().map_err(|error| error.with_field_prefix(&format!("types.{name}")))
-        })?;
-        self.recommendations
-            .iter()
-            .try_for_each(RecommendationStoreSettings::validate)
-            .map_err(|error| error.with_field_prefix("recommendations"))?;
+            event_type.validate().map_err(|error| error.with_field_prefix(&format!("types.{name}")))?;
+        }
+        if let Some(settings) = &self.recommendations {
+            settings.validate().map_err(|error| error.with_field_prefix("recommendations"))?;
+        }
         let AttributeSchema { items, users } = &self.attributes;
         for (field, declared) in [("item_attributes", items), ("user_attributes", users)] {
             if declared.len() > MAX_TYPES {
@@ -151,56 +150,51 @@ impl Schema {
         feature::validate(&self.features, items)
     }
 
-    /// An event's signed weight: positive for a like, negative for a dislike, otherwise 0.
+    /// Returns an event's signed weight: positive for a like, negative for a dislike, and otherwise 0.
     pub fn signal(&self, event_type: &str, value: Option<f32>) -> f32 {
         self.types.get(event_type).map_or(0.0, |declared| declared.signal(value))
     }
 
-    /// Whether an event makes its item popular.
+    /// Returns true if an event counts towards its item's popularity.
     pub fn counts_as_popular(&self, event_type: &str, value: Option<f32>) -> bool {
         self.types.get(event_type).is_some_and(|declared| declared.makes_popular(value))
     }
 
     /// Describes the differences between this schema and `new`, one line each.
     pub fn describe_changes(&self, new: &Schema) -> Vec<String> {
-        let names: std::collections::BTreeSet<&String> = self.types.keys().chain(new.types.keys()).collect();
-        let change = |name: &String| match (self.types.get(name), new.types.get(name)) {
-            (Some(old), Some(new)) if old == new => None,
-            (Some(old), Some(new)) => Some(format!("{name}: {old} -> {new}")),
-            (None, Some(new)) => Some(format!("{name}: new, {new}")),
-            (Some(old), None) => Some(format!("{name}: no longer declared, was {old}")),
-            (None, None) => None,
-        };
-        let events = names.into_iter().filter_map(change);
-        let items = describe_map_changes("item attribute", &self.attributes.items, &new.attributes.items);
-        let users = describe_map_changes("user attribute", &self.attributes.users, &new.attributes.users);
-        let features = describe_map_changes("feature", &self.features, &new.features);
-        let recording =
-            recommendation_store::describe_change(self.recommendations.as_ref(), new.recommendations.as_ref());
-        events.chain(items).chain(users).chain(features).chain(recording).collect()
+        let mut changes = describe_map_changes("", &self.types, &new.types);
+        changes.extend(describe_map_changes("item attribute ", &self.attributes.items, &new.attributes.items));
+        changes.extend(describe_map_changes("user attribute ", &self.attributes.users, &new.attributes.users));
+        changes.extend(describe_map_changes("feature ", &self.features, &new.features));
+        changes
+            .extend(recommendation_store::describe_change(self.recommendations.as_ref(), new.recommendations.as_ref()));
+        changes
     }
 }
 
 /// Types of attributes by name.
 pub type AttributeTypes = BTreeMap<String, AttributeType>;
 
+/// Returns one line, starting with `prefix`, for each entry that was added, changed or removed.
 fn describe_map_changes<T: PartialEq + fmt::Display>(
-    whose: &str,
+    prefix: &str,
     old: &BTreeMap<String, T>,
     new: &BTreeMap<String, T>,
 ) -> Vec<String> {
     let names: std::collections::BTreeSet<&String> = old.keys().chain(new.keys()).collect();
-    let line = |name: &String| match (old.get(name), new.get(name)) {
-        (old, new) if old == new => None,
-        (Some(old), Some(new)) => Some(format!("{whose} {name}: {old} -> {new}")),
-        (_, Some(new)) => Some(format!("{whose} {name}: new, {new}")),
-        (Some(old), None) => Some(format!("{whose} {name}: no longer declared, was {old}")),
-        (None, None) => None,
-    };
-    names.into_iter().filter_map(line).collect()
+    let mut changes = Vec::new();
+    for name in names {
+        match (old.get(name), new.get(name)) {
+            (Some(old), Some(new)) if old != new => changes.push(format!("{prefix}{name}: {old} -> {new}")),
+            (None, Some(new)) => changes.push(format!("{prefix}{name}: new, {new}")),
+            (Some(old), None) => changes.push(format!("{prefix}{name}: no longer declared, was {old}")),
+            _ => {}
+        }
+    }
+    changes
 }
 
-/// Checks attributes against what is declared of them.
+/// Checks attribute values against their declared types. Undeclared attributes accept any value.
 ///
 /// # Errors
 /// `Invalid`, naming the attribute: `attributes.price`.
@@ -208,15 +202,19 @@ pub fn check_attributes<'a>(
     declared: &AttributeTypes,
     given: impl IntoIterator<Item = (&'a String, &'a String)>,
 ) -> Result<()> {
-    given.into_iter().try_for_each(|(name, value)| {
-        let Some(Err(why)) = declared.get(name).map(|declared| declared.check(value)) else { return Ok(()) };
-        let field = format!("attributes.{name}");
-        Err(Error::invalid(field.clone(), format!("{field} {why}; its type is declared in the schema")))
-    })
+    for (name, value) in given {
+        if let Some(attribute_type) = declared.get(name)
+            && let Err(reason) = attribute_type.check(value)
+        {
+            let field = format!("attributes.{name}");
+            return Err(Error::invalid(field.clone(), format!("{field} {reason}; its type is declared in the schema")));
+        }
+    }
+    Ok(())
 }
 
 impl EventType {
-    /// A type without a condition, of weight 1.
+    /// Creates a type of weight 1 whose meaning does not depend on the event's value.
     pub fn new(meaning: FeedbackKind, hides: HidePolicy) -> EventType {
         EventType {
             meaning,
@@ -229,7 +227,7 @@ impl EventType {
         }
     }
 
-    /// A type whose values are ratings of a scale.
+    /// Creates a type for ratings on `scale`, with the scale's default thresholds.
     pub fn for_rating_scale(scale: RatingScale, hides: HidePolicy) -> EventType {
         EventType {
             scale: Some(scale),
@@ -239,12 +237,12 @@ impl EventType {
         }
     }
 
-    /// Whether an event of this type says something by its value alone.
+    /// Returns true if an event's value decides whether it is a like or a dislike.
     pub fn is_conditional(&self) -> bool {
         self.likes_from.is_some() || self.dislikes_below.is_some()
     }
 
-    /// See [`Schema::word`].
+    /// Returns the signed weight of an event with this value. See [`Schema::signal`].
     pub fn signal(&self, value: Option<f32>) -> f32 {
         match (self.meaning, value) {
             (FeedbackKind::Neutral | FeedbackKind::Impression, _) => 0.0,
@@ -259,12 +257,12 @@ impl EventType {
         }
     }
 
-    /// The period for which an event hides its item. An event made neutral by its value hides nothing.
+    /// Returns how long an event with this value hides its item. An event made neutral by its value hides nothing.
     pub fn hide_policy(&self, value: Option<f32>) -> HidePolicy {
         if self.is_conditional() && self.signal(value) == 0.0 { HidePolicy::Never } else { self.hides }
     }
 
-    /// Whether an event of `timestamp_ms` hides its item at `now_ms`, and until when; `None` where it does not.
+    /// Returns the time until which an event hides its item, or `None` if it does not hide the item at `now_ms`.
     pub fn hidden_until(&self, value: Option<f32>, timestamp_ms: i64, now_ms: i64) -> Option<i64> {
         let until_ms = match self.hide_policy(value) {
             HidePolicy::Never => return None,
@@ -315,37 +313,41 @@ impl EventType {
 }
 
 impl RatingScale {
-    /// Whether a value is one of the scale's.
+    /// Returns true if `value` is within the scale.
     pub fn contains(&self, value: f32) -> bool {
         (self.min..=self.max).contains(&value)
     }
 
-    /// Whether these are the usual five stars: up to 5, from anything between 0 and 1.
+    /// Returns true for the usual five-star scale, which ends at 5 and starts between 0 and 1.
     fn is_five_stars(&self) -> bool {
         self.max == 5.0 && (0.0..=1.0).contains(&self.min)
     }
 
-    /// The value that lies a share of the scale above its beginning.
-    fn value_at_fraction(&self, share: f64) -> f32 {
-        let (min, max) = (f64::from(self.min), f64::from(self.max));
-        (min + share * (max - min)) as f32
+    /// Interpolates linearly between `min` (at 0) and `max` (at 1).
+    fn value_at_fraction(&self, fraction: f64) -> f32 {
+        let min = f64::from(self.min);
+        let max = f64::from(self.max);
+        (min + fraction * (max - min)) as f32
     }
 
-    /// The default like threshold: the upper 30 % of the scale, or 3.5 for five stars.
+    /// Returns the default like threshold: the start of the upper 30 % of the scale, or 3.5 for five stars.
     pub fn likes_from(&self) -> f32 {
         if self.is_five_stars() { 3.5 } else { self.value_at_fraction(0.7) }
     }
 
-    /// The default dislike threshold: the lower 40 % of the scale, or 3.5 for five stars.
+    /// Returns the default dislike threshold: the end of the lower 40 % of the scale, or 3.5 for five stars.
     pub fn dislikes_below(&self) -> f32 {
         if self.is_five_stars() { 3.5 } else { self.value_at_fraction(0.4) }
     }
 
-    /// The scale of a sample of ratings, guessed from the least and the greatest; `None` where all are equal or there are none.
+    /// Guesses the scale from a sample of ratings, by widening their range to a common scale. Returns `None` if there
+    /// are fewer than two distinct values.
     pub fn infer_from_values(values: impl IntoIterator<Item = f32>) -> Option<RatingScale> {
-        let (mut min, mut max) = (f32::INFINITY, f32::NEG_INFINITY);
+        let mut min = f32::INFINITY;
+        let mut max = f32::NEG_INFINITY;
         for value in values.into_iter().filter(|value| value.is_finite()) {
-            (min, max) = (min.min(value), max.max(value));
+            min = min.min(value);
+            max = max.max(value);
         }
         let (min, max) = match (min, max) {
             _ if min >= max => return None,
@@ -367,7 +369,7 @@ impl fmt::Display for RatingScale {
 }
 
 impl FeedbackKind {
-    /// The name in files and messages.
+    /// Returns the name used in files and messages.
     pub fn name(self) -> &'static str {
         match self {
             FeedbackKind::Positive => "positive",
@@ -390,7 +392,7 @@ impl fmt::Display for HidePolicy {
 }
 
 impl fmt::Display for EventType {
-    /// For a person: `positive from 3.5, negative below 2.5, hides always`.
+    /// Describes the type, as in `positive from 3.5, negative below 2.5, hides always`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (self.likes_from, self.dislikes_below) {
             (None, None) => f.write_str(self.meaning.name())?,

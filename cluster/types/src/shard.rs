@@ -5,14 +5,14 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::str::FromStr;
 
-/// Slots of each keyspace, fixed for ever: `slot = hash >> 52`.
+/// The number of slots in each keyspace. It can never change: an id's slot is the top 12 bits of its hash.
 pub const SLOTS: u16 = 4_096;
 
-/// The two keyspaces, sharded apart because a query visits one user shard and every item shard.
+/// The two keyspaces. They are sharded separately, because a query reads one user shard but every item shard.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Keyspace {
-    /// Profiles, consent, blocks, events, dedupe.
+    /// Profiles, consent, blocks and events.
     Users,
     /// Metadata, take-downs, counters, vectors.
     Items,
@@ -33,27 +33,28 @@ pub struct SlotRange {
 }
 
 impl SlotRange {
-    /// Whether `slot` lies in the range.
+    /// Returns true if `slot` is in the range.
     pub fn contains(self, slot: Slot) -> bool {
         (self.first..self.end).contains(&slot.0)
     }
 
-    /// Whether both ranges share a slot.
+    /// Returns true if the ranges have a slot in common.
     pub fn overlaps(self, other: SlotRange) -> bool {
         self.first < other.end && other.first < self.end
     }
 }
 
-/// A shard: one raft group that owns a slot range of one keyspace.
+/// Identifies a shard, which is one Raft group that owns a slot range of one keyspace.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct ShardId {
     pub keyspace: Keyspace,
-    /// Its number, from 0, never reused.
+    /// The shard's number within its keyspace, counted from 0 and never reused.
     pub index: u16,
 }
 
 impl ShardId {
-    /// The raft group: 0 is the coordinator's, user shards follow from `1 << 16`, item shards from `2 << 16`.
+    /// Returns the shard's Raft group id. User shards start at `1 << 16` and item shards at `2 << 16`; 0 is the
+    /// coordinators' group.
     pub fn group(self) -> u64 {
         let space = match self.keyspace {
             Keyspace::Users => 1u64,
@@ -62,7 +63,7 @@ impl ShardId {
         space << 16 | u64::from(self.index)
     }
 
-    /// The inverse of [`ShardId::group`].
+    /// Returns the shard with this Raft group id, or `None` if the id is not a shard's.
     pub fn from_group(group: u64) -> Option<ShardId> {
         let keyspace = match group >> 16 {
             1 => Keyspace::Users,
@@ -101,7 +102,7 @@ impl FromStr for ShardId {
     }
 }
 
-/// A place in a shard's log. The spine of the system: whatever is derived says from which positions.
+/// A position in a shard's log. Derived data, such as a model, records the positions from which it was computed.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct LogPosition {
     pub shard: ShardId,

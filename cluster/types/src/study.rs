@@ -1,22 +1,22 @@
-//! Search for settings: training jobs that are tried on held-out training data, one after the other, and the best of them.
+//! Hyperparameter searches. A study runs training jobs (trials) one after another and compares them on held-out data.
 
 use crate::error::{Error, Result};
 use crate::schedule::check_name;
 use crate::training::TrainSettings;
 use serde::{Deserialize, Serialize};
 
-/// Studies of a cluster.
+/// The maximum number of studies in a cluster.
 pub const MAX_STUDIES: usize = 20;
-/// Trials of a study.
+/// The maximum number of trials in a study.
 pub const MAX_TRIALS: u32 = 100;
-/// Settings that a study searches.
+/// The maximum number of settings that a study searches.
 const MAX_DIMENSIONS: usize = 16;
-/// Values of a choice.
+/// The maximum number of values in a [`SearchRange::OneOf`].
 const MAX_CHOICES: usize = 32;
 /// Metrics that a study can maximize.
 pub const METRICS: [&str; 10] =
     ["ndcg@20", "ndcg@10", "recall@20", "recall@10", "hr@20", "hr@10", "mrr@20", "mrr@10", "map@20", "map@10"];
-/// Trials with a score from which on every second one stays near the best.
+/// Once this many trials have a score, every second trial samples near the best one.
 const MIN_TRIALS_FOR_LOCAL_SEARCH: usize = 4;
 /// The radius of a local search step, as a fraction of the dimension's width.
 const LOCAL_SEARCH_RADIUS: f64 = 0.15;
@@ -24,7 +24,7 @@ const LOCAL_SEARCH_RADIUS: f64 = 0.15;
 /// A hyperparameter search.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Study {
-    /// Names it, as a schedule.
+    /// The name, which follows the same rules as a schedule's.
     pub name: String,
     /// Base settings, also used as the first trial. `refit` and `activate` apply to the best settings once the search
     /// ends.
@@ -33,7 +33,7 @@ pub struct Study {
     pub space: Vec<SearchDimension>,
     /// Number of trials, 1 to [`MAX_TRIALS`].
     pub trials: u32,
-    /// One of [`METRICS`], on what `settings.holdout` holds out.
+    /// The metric to maximize on the held-out data, one of [`METRICS`].
     pub metric: String,
 }
 
@@ -48,7 +48,7 @@ pub struct SearchDimension {
 /// The candidate values of one setting.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum SearchRange {
-    /// Uniformly from `low` to `high`; by the logarithm where `is_log`. Whole numbers are rounded.
+    /// A continuous range that is sampled uniformly or log-uniformly. Values of integer settings are rounded.
     Between {
         low: f64,
         /// Must be above `low`.
@@ -60,32 +60,33 @@ pub enum SearchRange {
     OneOf(Vec<f64>),
 }
 
-/// A study as the catalog has it.
+/// A study and its progress, as the cluster metadata stores it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct StudyState {
     pub study: Study,
     /// Trials so far, oldest first.
     pub trials: Vec<StudyTrial>,
-    /// The job with the best settings, which does what `settings` says beside them.
+    /// The final job, which trains with the best settings and applies the study's `refit` and `activate`.
     pub best_job: Option<u64>,
     /// Submission time, by the proposer's clock.
     pub created_ms: i64,
 }
 
-/// A job of a study.
+/// One training job of a study.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct StudyTrial {
     pub job: u64,
     /// The values of the space's dimensions, in their order; empty for the settings as they were given.
     pub values: Vec<f64>,
-    /// Whether its job is over.
+    /// Whether the trial's job has finished.
     pub is_finished: bool,
-    /// The metric, where its job made a model.
+    /// The study's metric, if the job produced a model.
     pub score: Option<f64>,
 }
 
 impl Study {
-    /// Checks the name, the space and the metric. The ranges of a family's settings are left to [`crate::training::AlgorithmRegistry::check_study`].
+    /// Checks the name, the search space and the metric. [`crate::training::AlgorithmRegistry::check_study`] also
+    /// checks the ranges of the algorithm's settings.
     ///
     /// # Errors
     /// `Invalid`, naming the field.
@@ -110,8 +111,8 @@ impl Study {
         if !(1..=MAX_DIMENSIONS).contains(&self.space.len()) {
             return Err(Error::invalid("space", format!("a study searches 1 to {MAX_DIMENSIONS} settings")));
         }
-        for (at, dimension) in self.space.iter().enumerate() {
-            if self.space[..at].iter().any(|other| other.setting == dimension.setting) {
+        for (index, dimension) in self.space.iter().enumerate() {
+            if self.space[..index].iter().any(|other| other.setting == dimension.setting) {
                 return Err(Error::invalid("space", format!("{} is there twice", dimension.setting)));
             }
             dimension.check(&self.settings)?;
@@ -119,10 +120,10 @@ impl Study {
         Ok(())
     }
 
-    /// The settings of a trial.
+    /// Returns the base settings with one value applied for each dimension of the search space.
     ///
     /// # Errors
-    /// `Invalid`, naming the setting, for values that are none of the space's.
+    /// Returns `Invalid`, naming the setting, if a value cannot be applied.
     pub fn trial_settings(&self, values: &[f64]) -> Result<TrainSettings> {
         let mut settings = self.settings.clone();
         for (dimension, value) in self.space.iter().zip(values) {
@@ -134,22 +135,22 @@ impl Study {
 
 impl SearchDimension {
     fn check(&self, settings: &TrainSettings) -> Result<()> {
-        let refuse = |why: &str| Err(Error::invalid("space", format!("{}: {why}", self.setting)));
+        let reject = |reason: &str| Err(Error::invalid("space", format!("{}: {reason}", self.setting)));
         match &self.values {
             SearchRange::Between { low, high, .. } if !(low.is_finite() && high.is_finite() && low < high) => {
-                refuse("low must be below high")
+                reject("low must be below high")
             }
             SearchRange::Between { low, is_log: true, .. } if *low <= 0.0 => {
-                refuse("a logarithmic range must start above 0")
+                reject("a logarithmic range must start above 0")
             }
             SearchRange::OneOf(values) if !(1..=MAX_CHOICES).contains(&values.len()) => {
-                refuse(&format!("a choice must have 1 to {MAX_CHOICES} values"))
+                reject(&format!("a choice must have 1 to {MAX_CHOICES} values"))
             }
             _ => self.boundary_values().into_iter().try_for_each(|end| settings.clone().set_number(&self.setting, end)),
         }
     }
 
-    /// Both ends of a range, or every value of a choice.
+    /// Returns both ends of a range, or every value of a choice.
     pub(crate) fn boundary_values(&self) -> Vec<f64> {
         match &self.values {
             SearchRange::Between { low, high, .. } => vec![*low, *high],
@@ -157,16 +158,16 @@ impl SearchDimension {
         }
     }
 
-    /// The value at a share of the dimension, 0 to 1.
-    fn value_at_fraction(&self, share: f64) -> f64 {
+    /// Maps a relative position from 0 to 1 to a value of the dimension.
+    fn value_at_fraction(&self, fraction: f64) -> f64 {
         match &self.values {
-            SearchRange::Between { low, high, is_log: false } => low + (high - low) * share,
+            SearchRange::Between { low, high, is_log: false } => low + (high - low) * fraction,
             SearchRange::Between { low, high, is_log: true } => {
-                (low.ln() + (high / low).ln() * share).exp().clamp(*low, *high)
+                (low.ln() + (high / low).ln() * fraction).exp().clamp(*low, *high)
             }
             SearchRange::OneOf(values) => {
-                let at = (share * values.len() as f64) as usize;
-                values.get(at.min(values.len().saturating_sub(1))).copied().unwrap_or_default()
+                let index = (fraction * values.len() as f64) as usize;
+                values.get(index.min(values.len().saturating_sub(1))).copied().unwrap_or_default()
             }
         }
     }
@@ -177,66 +178,78 @@ impl SearchDimension {
             SearchRange::Between { low, high, is_log: false } => (value - low) / (high - low),
             SearchRange::Between { low, high, is_log: true } => (value / low).ln() / (high / low).ln(),
             SearchRange::OneOf(values) => {
-                let at = values.iter().position(|known| *known == value).unwrap_or(0);
-                (at as f64 + 0.5) / values.len() as f64
+                let index = values.iter().position(|choice| *choice == value).unwrap_or(0);
+                (index as f64 + 0.5) / values.len() as f64
             }
         }
     }
 }
 
 impl StudyState {
-    /// The trial with the highest score, the first of equals.
+    /// Returns the trial with the highest score. Ties go to the earliest trial.
     pub fn best_trial(&self) -> Option<&StudyTrial> {
         let scored = self.trials.iter().filter(|trial| trial.score.is_some_and(f64::is_finite));
         scored.reduce(|best, trial| if trial.score > best.score { trial } else { best })
     }
 
-    /// Whether every trial is over, and the job with the best settings is queued where one was wanted.
+    /// Returns true if all trials have finished and the final job, if one is needed, has been queued.
     pub fn is_finished(&self) -> bool {
-        let is_tried =
+        let all_trials_finished =
             self.trials.len() >= self.study.trials as usize && self.trials.iter().all(|trial| trial.is_finished);
-        is_tried && (self.best_job.is_some() || !self.should_train_best())
+        all_trials_finished && (self.best_job.is_some() || !self.should_train_best())
     }
 
-    /// Whether a job with the best settings is to follow.
+    /// Returns true if a final job with the best settings should follow the trials.
     pub fn should_train_best(&self) -> bool {
         (self.study.settings.refit || self.study.settings.activate) && self.best_trial().is_some()
     }
 
-    /// The values of the next trial: first the settings as given, then drawn at random from the space, and once some are known every
-    /// second one near the best. A function of the study, its scores and its seed, but not to the last bit on every machine: whoever
-    /// proposes a trial says its values.
+    /// Chooses the values of the next trial.
+    ///
+    /// The first trial uses the base settings, which is an empty list. Later trials sample the search space at random,
+    /// and once enough have a score, every second one samples near the best. The result depends only on the study, its
+    /// scores and its seed. It may still differ between machines in the last bit, so the proposer must put the values
+    /// into the log entry.
     pub fn sample_next_trial(&self) -> Vec<f64> {
-        let trial = self.trials.len() as u64;
-        if trial == 0 {
+        let trial_number = self.trials.len() as u64;
+        if trial_number == 0 {
             return Vec::new();
         }
-        let scored = self.trials.iter().filter(|trial| trial.score.is_some()).count();
-        let near = self
-            .best_trial()
-            .filter(|best| trial % 2 == 1 && scored >= MIN_TRIALS_FOR_LOCAL_SEARCH && !best.values.is_empty());
-        let value = |(at, dimension): (u64, &SearchDimension)| {
-            let random = hash_to_unit_interval(self.study.settings.seed, trial, at);
-            let share = near.and_then(|best| best.values.get(at as usize)).map_or(random, |value| {
-                (dimension.fraction_for_value(*value) + (2.0 * random - 1.0) * LOCAL_SEARCH_RADIUS).clamp(0.0, 1.0)
-            });
-            dimension.value_at_fraction(share)
-        };
-        (0..).zip(&self.study.space).map(value).collect()
+        let scored_count = self.trials.iter().filter(|trial| trial.score.is_some()).count();
+        let is_local_search = trial_number % 2 == 1 && scored_count >= MIN_TRIALS_FOR_LOCAL_SEARCH;
+        let center = if is_local_search { self.best_trial() } else { None };
+
+        let mut values = Vec::with_capacity(self.study.space.len());
+        for (index, dimension) in self.study.space.iter().enumerate() {
+            let random = hash_to_unit_interval(self.study.settings.seed, trial_number, index as u64);
+            let fraction = match center.and_then(|best| best.values.get(index)) {
+                Some(best_value) => {
+                    let offset = (2.0 * random - 1.0) * LOCAL_SEARCH_RADIUS;
+                    (dimension.fraction_for_value(*best_value) + offset).clamp(0.0, 1.0)
+                }
+                None => random,
+            };
+            values.push(dimension.value_at_fraction(fraction));
+        }
+        values
     }
 }
 
-/// A number of [0, 1) that depends on its three coordinates alone.
+/// Returns a pseudorandom number in `[0, 1)` that depends only on the arguments.
 fn hash_to_unit_interval(seed: u64, trial: u64, dimension: u64) -> f64 {
-    let mix = |x: u64| {
-        // The finaliser of SplitMix64 (Steele, Lea, Flood 2014).
-        let x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        x ^ (x >> 31)
-    };
-    let step = |state: u64, with: u64| mix(state.wrapping_add(with).wrapping_add(0x9e37_79b9_7f4a_7c15));
-    let bits = [seed, trial, dimension].into_iter().fold(0, step);
-    (bits >> 11) as f64 / (1u64 << 53) as f64
+    let mut state = 0;
+    for input in [seed, trial, dimension] {
+        state = splitmix64(input.wrapping_add(state));
+    }
+    (state >> 11) as f64 / (1u64 << 53) as f64
+}
+
+/// Returns the first output of SplitMix64 (Steele, Lea and Flood 2014) for this seed.
+fn splitmix64(seed: u64) -> u64 {
+    let x = seed.wrapping_add(0x9e37_79b9_7f4a_7c15);
+    let x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    let x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    x ^ (x >> 31)
 }
 
 #[cfg(test)]
@@ -297,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_named() {
+    fn a_validation_error_names_its_field() {
         let field = |study: Study| families().check_study(&study).unwrap_err().field.unwrap();
         assert!(families().check_study(&study()).is_ok());
         assert_eq!(field(Study { name: "S".into(), ..study() }), "name");

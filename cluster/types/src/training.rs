@@ -1,7 +1,8 @@
-//! Settings of a training job: those of its family of models, and those that all families share.
+//! The settings of a training job: those of its algorithm, and those that all algorithms share.
 //!
-//! Clients give and read settings flat ([`RawSettings`]). Each family declares its own in a table ([`SettingSpec`]), from which validation,
-//! defaults, flags and the OpenAPI document are made. The catalog keeps values by key and knows no family.
+//! Clients send and receive settings as one flat map ([`RawSettings`]). Each algorithm declares its settings in a table
+//! of [`SettingSpec`]s, from which validation, defaults, CLI flags and the OpenAPI document are derived. The cluster
+//! metadata stores values by key and knows nothing about specific algorithms.
 
 mod raw_settings;
 mod registry;
@@ -18,16 +19,18 @@ use crate::error::{Error, Result};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// Key of the family's name.
+/// The key of the algorithm's name.
 pub const ALGORITHM_KEY: &str = "algorithm";
-/// Key of the passes from an earlier version. The catalog settles that version for any family that declares this key.
+/// The key of the number of epochs for a warm start. For any algorithm that declares it, the coordinator fills in
+/// [`WARM_FROM`].
 const WARM_EPOCHS: &str = "warm_epochs";
+/// The key of the model version from which a warm start continues.
 const WARM_FROM: &str = "warm_from";
 
-/// Checked and complete settings of a job.
+/// The validated settings of a job, with defaults filled in.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct TrainSettings {
-    /// The family of the model.
+    /// The algorithm and its own settings.
     pub algorithm: AlgorithmSettings,
     /// Seed of every random number.
     pub seed: u64,
@@ -37,9 +40,9 @@ pub struct TrainSettings {
     pub split: HoldoutSplit,
     /// Limits on the items and history used in training.
     pub data_limits: TrainingDataLimits,
-    /// After the evaluation, train again on everything.
+    /// Whether to train again on all data after the evaluation.
     pub refit: bool,
-    /// Activate the version as soon as it is staged.
+    /// Whether to activate the version as soon as it is staged.
     pub activate: bool,
 }
 
@@ -47,27 +50,32 @@ pub struct TrainSettings {
 /// users are trained on their remaining history. It is served as a new item until a later version admits it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TrainingDataLimits {
-    /// Least positives of an item, 1 (all items) to 1,000,000.
+    /// The minimum number of positives that an item needs, 1 (all items) to 1,000,000.
     pub min_positives: u32,
-    /// Most items, the most liked ones: those with equally many as the first that is left out are left out, too. None: no bound.
+    /// The maximum number of items, or `None` for no limit. The most liked items are kept, and items that tie with the
+    /// first excluded one are excluded too.
     pub items_max: Option<u64>,
-    /// Most items of a user that count, the newest ones, 1 to 1,000,000. Counting pairs of items grows with the square of the longest history: the
-    /// default is above that of every data set in README's tables (ml-latest-small: 2,698), and keeps an account that is no person to what those take.
+    /// The maximum number of items per user, 1 to 1,000,000; the newest are kept.
+    ///
+    /// The cost of counting item pairs grows with the square of the longest history. The default exceeds the longest
+    /// history in the benchmark datasets (2,698 in ml-latest-small), and bounds the cost of a bot's account.
     pub history_max: u32,
 }
 
-/// A family of models with its settings.
+/// An algorithm with its settings.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct AlgorithmSettings {
-    /// The family's name.
+    /// The algorithm's name.
     pub name: String,
-    /// The model in a few words, for people.
+    /// A short description of the model, for display.
     pub title: String,
     /// Settings by key, defaults included.
     pub values: BTreeMap<String, SettingValue>,
-    /// Keys that follow the data unless they are given. They lack in `values` until the job has counted its input.
+    /// The keys whose defaults depend on the data. Unless they were given, they are missing from `values` until the job
+    /// has counted its input.
     pub data_dependent_keys: Vec<String>,
-    /// Whether the family itself is a default that may still change with the data ([`AlgorithmRegistry::choose`]).
+    /// Whether the algorithm is itself a default that the data may still change
+    /// ([`AlgorithmRegistry::resolve_algorithm`]).
     pub is_provisional: bool,
 }
 
@@ -75,22 +83,23 @@ pub struct AlgorithmSettings {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum HoldoutSplit {
-    /// The newest ones.
+    /// The user's newest positives.
     #[default]
     Time,
-    /// Ones drawn by the seed.
+    /// A random sample, determined by the seed.
     Random,
 }
 
 impl Default for TrainSettings {
-    /// The shared defaults, without a family: [`AlgorithmRegistry::settings`] chooses one.
+    /// Returns the defaults of the common settings, without an algorithm. [`AlgorithmRegistry::parse_settings`] chooses
+    /// one.
     fn default() -> Self {
         registry::take_common_settings(&mut RawSettings::default()).expect("defaults lie within their ranges")
     }
 }
 
 impl TrainSettings {
-    /// Checks the ranges of the shared settings. A family's own are checked by [`AlgorithmRegistry::settings`].
+    /// Checks the ranges of the common settings. [`AlgorithmRegistry::parse_settings`] checks the algorithm's own.
     ///
     /// # Errors
     /// `Invalid`, naming the setting.
@@ -98,25 +107,29 @@ impl TrainSettings {
         registry::take_common_settings(&mut self.into()).map(drop)
     }
 
-    /// Refuses a version to go on from: a schedule must leave it to each of its jobs which version is live then.
+    /// Rejects `warm_from`. Each job of a schedule must start from the version that is live when it is queued.
     ///
     /// # Errors
     /// `Invalid`, naming the setting.
     pub fn reject_fixed_warm_start(&self) -> Result<()> {
-        let why = "jobs that are queued later start from whichever version is live at the time: leave warm_from out";
-        self.algorithm.warm_from().map_or(Ok(()), |_| Err(Error::invalid(WARM_FROM, why)))
+        if self.algorithm.warm_from().is_none() {
+            return Ok(());
+        }
+        let message =
+            "jobs that are queued later start from whichever version is live at the time: leave warm_from out";
+        Err(Error::invalid(WARM_FROM, message))
     }
 
-    /// Sets a number that a study may search; whole numbers are rounded. Its range is not checked.
+    /// Sets a numeric setting for a study's trial, rounding it if it is an integer. The range is not checked.
     ///
     /// # Errors
-    /// `Invalid` for a key that is no such number, and for a whole one below 0.
+    /// Returns `Invalid` if the key is not a numeric setting, or if an integer would be negative.
     pub fn set_number(&mut self, key: &str, number: f64) -> Result<()> {
-        let AlgorithmSettings { name, values, data_dependent_keys: fitted, is_provisional, .. } = &mut self.algorithm;
-        // Another family might not have this setting.
+        let AlgorithmSettings { name, values, data_dependent_keys, is_provisional, .. } = &mut self.algorithm;
+        // The algorithm must not change any more, because another one might not have this setting.
         *is_provisional = false;
         match (key, values.get_mut(key)) {
-            // A cast would make them 0.
+            // A cast to an integer would silently turn these values into 0.
             ("min_positives" | "history_max", _) | (_, Some(SettingValue::Integer(_)))
                 if number < 0.0 || number.is_nan() =>
             {
@@ -126,8 +139,8 @@ impl TrainSettings {
             ("history_max", _) => self.data_limits.history_max = number.round() as u32,
             (_, Some(SettingValue::Integer(value))) => *value = number.round() as u64,
             (_, Some(SettingValue::Number(value))) => *value = number,
-            _ if fitted.iter().any(|open| open == key) => {
-                drop(values.insert(key.to_owned(), SettingValue::Number(number)))
+            _ if data_dependent_keys.iter().any(|dependent_key| dependent_key == key) => {
+                values.insert(key.to_owned(), SettingValue::Number(number));
             }
             _ => return Err(Error::invalid(key, format!("{key:?} is not a numeric setting of {name}"))),
         }
@@ -136,37 +149,38 @@ impl TrainSettings {
 }
 
 impl AlgorithmSettings {
-    /// A setting as the type that its reader wants.
+    /// Returns a setting as type `T`.
     ///
     /// # Errors
     /// `Invalid` if it is missing or of another type.
     pub fn get<T: FromValue>(&self, key: &str) -> Result<T> {
-        let unfit =
-            || Error::invalid(key, format!("{key} is missing from the settings of {}, or has another type", self.name));
-        T::from_value(self.values.get(key)).ok_or_else(unfit)
+        T::from_value(self.values.get(key)).ok_or_else(|| {
+            Error::invalid(key, format!("{key} is missing from the settings of {}, or has another type", self.name))
+        })
     }
 
-    /// Whether the family or a setting waits for the data to be counted.
+    /// Returns true if the algorithm or a setting cannot be decided until the data has been counted.
     pub fn is_unresolved(&self) -> bool {
         self.is_provisional || self.data_dependent_keys.iter().any(|key| !self.values.contains_key(key))
     }
 
-    /// Whether the job asks to go on from an earlier version.
+    /// Returns true if the job should continue from an earlier version.
     pub fn is_warm_start(&self) -> bool {
         self.values.contains_key(WARM_EPOCHS)
     }
 
-    /// The version that the job goes on from.
+    /// Returns the version from which the job continues.
     pub fn warm_from(&self) -> Option<u64> {
         self.get(WARM_FROM).ok()
     }
 
-    /// Names the version to go on from.
+    /// Sets the version from which the job continues.
     pub fn set_warm_from(&mut self, version: u64) {
         self.values.insert(WARM_FROM.to_owned(), SettingValue::Integer(version));
     }
 
-    /// Whether a version of `earlier` can be gone on from: it has the same family and dimension.
+    /// Returns true if a model trained with `earlier` can be continued, which requires the same algorithm and
+    /// dimension.
     pub fn can_warm_start_from(&self, earlier: &AlgorithmSettings) -> bool {
         self.name == earlier.name && self.values.get("dim") == earlier.values.get("dim")
     }

@@ -12,9 +12,9 @@ use std::collections::BTreeMap;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Consent {
-    /// Events of this user are kept.
+    /// The user's events may be stored.
     pub collect: bool,
-    /// Answers to this user may use what is kept.
+    /// The stored data may be used to personalize the user's recommendations.
     pub recommend: bool,
     /// Models may be trained on this user's events.
     pub train: bool,
@@ -50,7 +50,7 @@ pub struct User {
     pub events: u64,
     /// The user this visitor was merged into. Events and queries are redirected to that user.
     pub merged_into: Option<UserId>,
-    /// Visitors who turned out to be this user.
+    /// The visitors that were merged into this user.
     pub merged: Vec<UserId>,
     /// For a user who came back after an erasure, the time of that erasure in milliseconds since the Unix epoch. An
     /// import uses it to tell data that is newer than the erasure from data that was erased.
@@ -65,7 +65,7 @@ impl User {
     }
 }
 
-/// A profile to put: replaces the attributes, leaves consent, blocks and events.
+/// A user's attributes. Storing a profile replaces them and leaves consent, blocks and events unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UserProfile {
     pub user_id: UserId,
@@ -88,14 +88,14 @@ pub struct UserChange {
     pub collect: Option<bool>,
     pub recommend: Option<bool>,
     pub train: Option<bool>,
-    /// Items to be blocked.
+    /// Items to block.
     pub block: Vec<ItemId>,
-    /// Items to be blocked no longer. One that is in both lists is blocked.
+    /// Items to unblock. An item that is in both lists ends up blocked.
     pub unblock: Vec<ItemId>,
 }
 
 impl UserChange {
-    /// Checks what can be checked without the user.
+    /// Checks the limits that do not depend on the user's current state.
     ///
     /// # Errors
     /// `Invalid`, with the field.
@@ -108,20 +108,18 @@ impl UserChange {
         Ok(())
     }
 
-    /// The attributes and flags after the change.
+    /// Applies the changes to attributes and consent. The caller applies `block` and `unblock`.
     pub fn apply_to(&self, attributes: &mut BTreeMap<String, String>, consent: &mut Consent) {
         for (key, value) in &self.attributes {
-            match value {
-                Some(value) => drop(attributes.insert(key.clone(), value.clone())),
-                None => drop(attributes.remove(key)),
+            if let Some(value) = value {
+                attributes.insert(key.clone(), value.clone());
+            } else {
+                attributes.remove(key);
             }
         }
-        let flags = [
-            (self.collect, &mut consent.collect),
-            (self.recommend, &mut consent.recommend),
-            (self.train, &mut consent.train),
-        ];
-        flags.into_iter().for_each(|(new, flag)| *flag = new.unwrap_or(*flag));
+        consent.collect = self.collect.unwrap_or(consent.collect);
+        consent.recommend = self.recommend.unwrap_or(consent.recommend);
+        consent.train = self.train.unwrap_or(consent.train);
     }
 }
 

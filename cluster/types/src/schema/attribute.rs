@@ -7,7 +7,7 @@ use std::str::FromStr;
 
 /// The separator in a list of tags.
 pub const TAG_SEPARATOR: char = '|';
-/// Between the numbers of a place or a vector.
+/// The separator between the numbers of a location or a vector.
 const NUMBER_SEPARATOR: char = ',';
 /// The longest vector. Sentence and image encoders give 384 to 1,536 numbers.
 pub const MAX_VECTOR_LENGTH: u16 = 1_536;
@@ -26,17 +26,17 @@ pub enum AttributeType {
     Flag,
     /// Latitude and longitude in degrees: `52.5,13.4`.
     Place,
-    /// So many finite numbers: `0.1,-2,3.5`.
+    /// Exactly this many finite numbers: `0.1,-2,3.5`.
     Vector(u16),
 }
 
 impl AttributeType {
-    /// Whether a value is of this type; else what it should be.
+    /// Checks that a value has this type.
     ///
     /// # Errors
-    /// For a person: `is no number`.
+    /// Returns a phrase that completes a message about the attribute, such as `must be a number`.
     pub fn check(self, value: &str) -> Result<(), String> {
-        let is_right = match self {
+        let is_valid = match self {
             AttributeType::Text => true,
             AttributeType::Tags => value.is_empty() || value.split(TAG_SEPARATOR).all(|tag| !tag.trim().is_empty()),
             AttributeType::Number => parse_number(value).is_some(),
@@ -47,7 +47,7 @@ impl AttributeType {
                 parse_numbers(value).is_some_and(|numbers| numbers.len() == usize::from(length))
             }
         };
-        let form = match self {
+        let expected = match self {
             AttributeType::Text => "a text",
             AttributeType::Tags => "tags, as in \"red|blue\"",
             AttributeType::Number => "a number",
@@ -56,16 +56,16 @@ impl AttributeType {
             AttributeType::Place => "a place: latitude and longitude in degrees, as in \"52.5,13.4\"",
             AttributeType::Vector(_) => "a vector of as many numbers as declared, as in \"0.1,-2,3.5\"",
         };
-        if is_right { Ok(()) } else { Err(format!("must be {form}")) }
+        if is_valid { Ok(()) } else { Err(format!("must be {expected}")) }
     }
 
-    /// The classes that a value belongs to, for models: each tag, a number's half octave, a place's square degree, or the
-    /// value itself. Times and vectors have none.
+    /// Returns the categorical labels that models use for a value: each tag, a number's half octave, a location's cell
+    /// of one degree, or the text itself. Times and vectors have no labels.
     pub fn labels(self, value: &str) -> Vec<String> {
-        let plain = |text: &str| Some(text.trim().to_lowercase()).filter(|text| !text.is_empty());
+        let normalize = |text: &str| Some(text.trim().to_lowercase()).filter(|text| !text.is_empty());
         let label = match self {
-            AttributeType::Tags => return value.split(TAG_SEPARATOR).filter_map(plain).collect(),
-            AttributeType::Text | AttributeType::Flag => plain(value),
+            AttributeType::Tags => return value.split(TAG_SEPARATOR).filter_map(normalize).collect(),
+            AttributeType::Text | AttributeType::Flag => normalize(value),
             // Sign, exponent and the first bit of the mantissa.
             AttributeType::Number => parse_number(value).map(|number| (number.to_bits() >> 51).to_string()),
             AttributeType::Place => parse_location(value).map(|[lat, lon]| format!("{},{}", lat.floor(), lon.floor())),
@@ -74,17 +74,23 @@ impl AttributeType {
         label.into_iter().collect()
     }
 
-    /// The type that all values have, the narrowest first; `None` where there are none.
+    /// Returns the most specific type that all values have, or `None` if there are no values.
     pub fn infer_from_values<'a>(values: impl Iterator<Item = &'a str> + Clone) -> Option<AttributeType> {
         let first = values.clone().next()?;
-        let length = parse_numbers(first).and_then(|numbers| u16::try_from(numbers.len()).ok());
-        let vector = length.filter(|length| (3..=MAX_VECTOR_LENGTH).contains(length)).map(AttributeType::Vector);
-        let narrow = [AttributeType::Flag, AttributeType::Number, AttributeType::Time, AttributeType::Place];
-        let fits = |candidate: &AttributeType| values.clone().all(|value| candidate.check(value).is_ok());
-        let has_several = || values.clone().any(|value| value.contains(TAG_SEPARATOR));
-        let tags = AttributeType::Tags;
-        let found = narrow.into_iter().chain(vector).find(fits);
-        Some(found.or_else(|| (has_several() && fits(&tags)).then_some(tags)).unwrap_or(AttributeType::Text))
+        let mut candidates =
+            vec![AttributeType::Flag, AttributeType::Number, AttributeType::Time, AttributeType::Place];
+        if let Some(numbers) = parse_numbers(first)
+            && let Ok(length @ 3..=MAX_VECTOR_LENGTH) = u16::try_from(numbers.len())
+        {
+            candidates.push(AttributeType::Vector(length));
+        }
+        if values.clone().any(|value| value.contains(TAG_SEPARATOR)) {
+            candidates.push(AttributeType::Tags);
+        }
+
+        let matching =
+            candidates.into_iter().find(|candidate| values.clone().all(|value| candidate.check(value).is_ok()));
+        Some(matching.unwrap_or(AttributeType::Text))
     }
 }
 
@@ -103,13 +109,17 @@ pub fn parse_location(text: &str) -> Option<[f64; 2]> {
     <[f64; 2]>::try_from(parse_numbers(text)?).ok().filter(|[lat, lon]| lat.abs() <= 90.0 && lon.abs() <= 180.0)
 }
 
-/// Reads a time as milliseconds since 1970. Without an offset it is UTC, and a date is its midnight.
+/// Parses a number of milliseconds, an RFC 3339 time or a date into milliseconds since 1970. A time without an offset
+/// is in UTC, and a date means its midnight.
 pub fn parse_time_ms(text: &str) -> Option<i64> {
-    let civil = || {
-        let since = text.parse::<jiff::civil::DateTime>().ok()?.duration_since(jiff::civil::date(1970, 1, 1).into());
-        i64::try_from(since.as_millis()).ok()
-    };
-    text.parse().ok().or_else(|| Some(text.parse::<jiff::Timestamp>().ok()?.as_millisecond())).or_else(civil)
+    if let Ok(timestamp_ms) = text.parse() {
+        return Some(timestamp_ms);
+    }
+    if let Ok(timestamp) = text.parse::<jiff::Timestamp>() {
+        return Some(timestamp.as_millisecond());
+    }
+    let since_epoch = text.parse::<jiff::civil::DateTime>().ok()?.duration_since(jiff::civil::date(1970, 1, 1).into());
+    i64::try_from(since_epoch.as_millis()).ok()
 }
 
 impl fmt::Display for AttributeType {

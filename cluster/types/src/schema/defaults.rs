@@ -1,9 +1,9 @@
-//! The types that a new cluster knows: what shops, players and feeds send.
+//! The event types that a new cluster declares. They cover the names that shops, media players and feeds commonly use.
 
 use super::{EventType, FeedbackKind, HidePolicy, INTERACTION, RATING};
 use std::collections::BTreeMap;
 
-/// Somebody looked at it or used it, and may do so again.
+/// Positive events that do not hide their item, because the user may well want it again.
 const ENGAGEMENT_TYPES: [&str; 17] = [
     "add_to_cart",
     "addtocart",
@@ -23,7 +23,7 @@ const ENGAGEMENT_TYPES: [&str; 17] = [
     "watch",
     "use",
 ];
-/// Somebody said yes, or has done what is done once.
+/// Explicit likes and one-time actions. They hide their item permanently.
 const LIKE_TYPES: [&str; 21] = [
     "add_to_wishlist",
     "bookmark",
@@ -47,11 +47,11 @@ const LIKE_TYPES: [&str; 21] = [
     "want",
     "wishlist",
 ];
-/// Somebody paid. Coffee is bought again.
+/// Purchases. They hide their item only for a while, because consumables are bought again.
 pub(super) const PURCHASE_TYPES: [&str; 6] = ["buy", "checkout", "order", "purchase", "rent", "transaction"];
 /// Days for which a purchased item stays hidden.
 const PURCHASE_HIDE_DAYS: u32 = 90;
-/// Somebody said no.
+/// Dislikes, and actions that revoke a like.
 const NEGATIVE_TYPES: [&str; 19] = [
     "block",
     "cancel",
@@ -73,29 +73,37 @@ const NEGATIVE_TYPES: [&str; 19] = [
     "unsave",
     "unsubscribe",
 ];
-/// Only the shop did something.
+/// Events that record only that an item was shown.
 const IMPRESSION_TYPES: [&str; 2] = ["exposure", "impression"];
-/// Their values are opinions.
+/// Events whose value is a rating.
 const RATING_TYPES: [&str; 2] = [RATING, "review"];
-/// The like threshold if no scale is declared: the middle of the upper half of five stars.
+/// The like threshold if no scale is declared. It suits ratings of up to five stars.
 const DEFAULT_LIKES_FROM: f32 = 3.5;
 
-/// A rating whose scale nobody declared.
+/// Returns the type of a rating without a declared scale.
 pub fn rating() -> EventType {
-    let (likes_from, dislikes_below) = (Some(DEFAULT_LIKES_FROM), Some(DEFAULT_LIKES_FROM));
-    EventType { likes_from, dislikes_below, ..EventType::new(FeedbackKind::Positive, HidePolicy::Always) }
+    EventType {
+        likes_from: Some(DEFAULT_LIKES_FROM),
+        dislikes_below: Some(DEFAULT_LIKES_FROM),
+        ..EventType::new(FeedbackKind::Positive, HidePolicy::Always)
+    }
 }
 
-/// All of them.
+/// Returns all default event types by name.
 pub(super) fn types() -> BTreeMap<String, EventType> {
-    let plain = |names: &'static [&'static str], meaning, hides| {
-        names.iter().map(move |name| ((*name).to_owned(), EventType::new(meaning, hides)))
-    };
-    plain(&ENGAGEMENT_TYPES, FeedbackKind::Positive, HidePolicy::Never)
-        .chain(plain(&LIKE_TYPES, FeedbackKind::Positive, HidePolicy::Always))
-        .chain(plain(&PURCHASE_TYPES, FeedbackKind::Positive, HidePolicy::Days(PURCHASE_HIDE_DAYS)))
-        .chain(plain(&NEGATIVE_TYPES, FeedbackKind::Negative, HidePolicy::Always))
-        .chain(plain(&IMPRESSION_TYPES, FeedbackKind::Impression, HidePolicy::Never))
-        .chain(RATING_TYPES.map(|name| (name.to_owned(), rating())))
-        .collect()
+    let groups: [(&[&str], EventType); 6] = [
+        (&ENGAGEMENT_TYPES, EventType::new(FeedbackKind::Positive, HidePolicy::Never)),
+        (&LIKE_TYPES, EventType::new(FeedbackKind::Positive, HidePolicy::Always)),
+        (&PURCHASE_TYPES, EventType::new(FeedbackKind::Positive, HidePolicy::Days(PURCHASE_HIDE_DAYS))),
+        (&NEGATIVE_TYPES, EventType::new(FeedbackKind::Negative, HidePolicy::Always)),
+        (&IMPRESSION_TYPES, EventType::new(FeedbackKind::Impression, HidePolicy::Never)),
+        (&RATING_TYPES, rating()),
+    ];
+    let mut types = BTreeMap::new();
+    for (names, event_type) in groups {
+        for name in names {
+            types.insert((*name).to_owned(), event_type.clone());
+        }
+    }
+    types
 }

@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// Features of a schema. Each takes a column of the ranker's examples, which one host holds in memory.
+/// The maximum number of declared features. Each adds a column to the ranker's examples, which one worker holds in
+/// memory.
 pub const MAX_FEATURES: usize = 8;
 /// The longest window: ten years.
 pub const MAX_WINDOW_DAYS: u32 = 3_650;
@@ -28,7 +29,7 @@ pub struct WindowFeature {
 /// The likes that a feature looks at.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FeatureScope {
-    /// Everybody's likes of the candidate.
+    /// All users' likes of the candidate.
     Item,
     /// All of the user's likes.
     User,
@@ -43,7 +44,8 @@ pub enum FeatureScope {
 pub enum FeatureMeasure {
     /// Likes in the window.
     Count,
-    /// Their share: of all likes so far, or for a pair of the user's likes in the window.
+    /// The likes in the window as a share of all likes so far. For a `user x ...` scope, it is their share of all the
+    /// user's likes in the window.
     Rate,
     /// Time since the newest like, at most the window's length.
     Recency,
@@ -52,7 +54,7 @@ pub enum FeatureMeasure {
 const MEASURES: [(&str, FeatureMeasure); 3] =
     [("count", FeatureMeasure::Count), ("rate", FeatureMeasure::Rate), ("recency", FeatureMeasure::Recency)];
 
-/// A [`WindowFeature`] as people write it.
+/// A [`WindowFeature`] as users write it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct FeatureSpec {
@@ -66,8 +68,8 @@ pub struct FeatureSpec {
 impl TryFrom<FeatureSpec> for WindowFeature {
     type Error = Error;
 
-    fn try_from(FeatureSpec { scope: of, measure, days }: FeatureSpec) -> Result<WindowFeature> {
-        let of = match (of.as_str(), of.strip_prefix("user x ")) {
+    fn try_from(FeatureSpec { scope, measure, days }: FeatureSpec) -> Result<WindowFeature> {
+        let scope = match (scope.as_str(), scope.strip_prefix("user x ")) {
             ("item", _) => FeatureScope::Item,
             ("user", _) => FeatureScope::User,
             (_, Some("category")) => FeatureScope::UserByCategory,
@@ -76,27 +78,27 @@ impl TryFrom<FeatureSpec> for WindowFeature {
         };
         let named = MEASURES.into_iter().find(|(name, _)| *name == measure);
         let (_, measure) = named.ok_or_else(|| Error::invalid("measure", "measure must be count, rate or recency"))?;
-        Ok(WindowFeature { scope: of, measure, days })
+        Ok(WindowFeature { scope, measure, days })
     }
 }
 
 impl From<&WindowFeature> for FeatureSpec {
-    fn from(WindowFeature { scope: of, measure, days }: &WindowFeature) -> FeatureSpec {
-        let of = match of {
+    fn from(WindowFeature { scope, measure, days }: &WindowFeature) -> FeatureSpec {
+        let scope = match scope {
             FeatureScope::Item => "item".to_owned(),
             FeatureScope::User => "user".to_owned(),
             FeatureScope::UserByCategory => "user x category".to_owned(),
             FeatureScope::UserByAttribute(name) => format!("user x {name}"),
         };
         let measure = MEASURES.into_iter().filter(|(_, named)| named == measure).map(|(name, _)| name).collect();
-        FeatureSpec { scope: of, measure, days: *days }
+        FeatureSpec { scope, measure, days: *days }
     }
 }
 
 impl fmt::Display for WindowFeature {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let FeatureSpec { scope: of, measure, days } = self.into();
-        write!(f, "{measure} of {of} in {days} day{}", if days == 1 { "" } else { "s" })
+        let FeatureSpec { scope, measure, days } = self.into();
+        write!(f, "{measure} of {scope} in {days} day{}", if days == 1 { "" } else { "s" })
     }
 }
 
@@ -106,7 +108,7 @@ impl WindowFeature {
             return Err(Error::invalid("days", format!("days must be 1 to {MAX_WINDOW_DAYS}")));
         }
         let FeatureScope::UserByAttribute(name) = &self.scope else { return Ok(()) };
-        let why = match attributes.get(name) {
+        let reason = match attributes.get(name) {
             // A misspelt name would otherwise give a feature that is always 0.
             None => format!("`{name:.64}` is not among the item_attributes; declare it there"),
             Some(kind @ (AttributeType::Time | AttributeType::Vector(_))) => {
@@ -114,7 +116,7 @@ impl WindowFeature {
             }
             Some(_) => return Ok(()),
         };
-        Err(Error::invalid("scope", why))
+        Err(Error::invalid("scope", reason))
     }
 }
 
@@ -126,10 +128,11 @@ pub(super) fn validate(features: &WindowFeatures, attributes: &AttributeTypes) -
             format!("there are {} features; at most {MAX_FEATURES}", features.len()),
         ));
     }
-    features.iter().try_for_each(|(name, feature)| {
+    for (name, feature) in features {
         event::validate_name("features", name)?;
-        feature.validate(attributes).map_err(|error| error.with_field_prefix(&format!("features.{name}")))
-    })
+        feature.validate(attributes).map_err(|error| error.with_field_prefix(&format!("features.{name}")))?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -138,7 +141,7 @@ mod tests {
     use crate::schema::Schema;
     use crate::schema::spec::{AttributeTypeSpec, SchemaSpec};
 
-    /// A schema with so many features of one kind.
+    /// Returns a schema with `count` identical features.
     fn form(count: usize, of: &str, measure: &str, days: u32) -> SchemaSpec {
         let feature = FeatureSpec { scope: of.into(), measure: measure.into(), days };
         let attributes = [("brand", AttributeType::Text), ("launch", AttributeType::Time)];

@@ -10,8 +10,9 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RecommendationStoreSettings {
+    /// The number of days for which recommendations are stored, 1 to 366.
     pub keep_days: u32,
-    /// Impressions without a positive event after which an item steps back; 0 for never.
+    /// The number of impressions without a positive event after which an item counts as fatigued. 0 turns fatigue off.
     #[serde(default = "default_fatigue")]
     pub fatigue: u32,
     /// Event types that count as purchases.
@@ -28,14 +29,16 @@ fn default_purchases() -> Vec<String> {
 }
 
 impl RecommendationStoreSettings {
-    /// Fills in the defaults.
+    /// Creates the settings, using the default for each value that is `None`.
     pub fn new(keep_days: u32, fatigue: Option<u32>, purchases: Option<Vec<String>>) -> RecommendationStoreSettings {
-        let (fatigue, purchases) =
-            (fatigue.unwrap_or_else(default_fatigue), purchases.unwrap_or_else(default_purchases));
-        RecommendationStoreSettings { keep_days, fatigue, purchases }
+        RecommendationStoreSettings {
+            keep_days,
+            fatigue: fatigue.unwrap_or_else(default_fatigue),
+            purchases: purchases.unwrap_or_else(default_purchases),
+        }
     }
 
-    /// The time before which answers have expired.
+    /// Returns the time before which stored recommendations have expired.
     pub fn retention_start_ms(&self, now_ms: i64) -> i64 {
         now_ms.saturating_sub(i64::from(self.keep_days) * DAY_MS)
     }
@@ -54,16 +57,19 @@ impl RecommendationStoreSettings {
     }
 }
 
-/// Describes a change of the declaration in one line.
+/// Describes a change of the settings in one line, or returns `None` if they are equal.
 pub(super) fn describe_change(
     old: Option<&RecommendationStoreSettings>,
     new: Option<&RecommendationStoreSettings>,
 ) -> Option<String> {
-    let text = |declared: Option<&RecommendationStoreSettings>| match declared {
+    (old != new).then(|| format!("recommendations: {} -> {}", describe(old), describe(new)))
+}
+
+fn describe(settings: Option<&RecommendationStoreSettings>) -> String {
+    match settings {
         Some(RecommendationStoreSettings { keep_days, fatigue, purchases }) => {
             format!("keep_days {keep_days}, fatigue {fatigue}, purchases {}", purchases.join(" "))
         }
         None => "not stored".to_owned(),
-    };
-    (old != new).then(|| format!("recommendations: {} -> {}", text(old), text(new)))
+    }
 }

@@ -1,4 +1,4 @@
-//! The schema as people write it, in JSON and TOML: whole, with defaults for what a type leaves out. Unknown fields are refused.
+//! The schema as users write it in JSON and TOML. Omitted fields get defaults, and unknown fields are rejected.
 
 use super::attribute::AttributeType;
 use super::feature::{FeatureSpec, WindowFeature};
@@ -14,7 +14,7 @@ use std::str::FromStr;
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SchemaSpec {
-    /// The revision that it replaces; without it whichever there is.
+    /// The revision that this schema must replace. If absent, it replaces any revision.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revision: Option<u64>,
     /// By event type.
@@ -50,11 +50,15 @@ impl<'de> Deserialize<'de> for AttributeTypeSpec {
     }
 }
 
-fn into_attribute_types(form: BTreeMap<String, AttributeTypeSpec>) -> AttributeTypes {
-    form.into_iter().map(|(name, holding)| (name, holding.0)).collect()
+fn into_attribute_types(specs: BTreeMap<String, AttributeTypeSpec>) -> AttributeTypes {
+    specs.into_iter().map(|(name, spec)| (name, spec.0)).collect()
 }
 
-/// One type. See [`EventType`] for the fields.
+fn to_attribute_specs(types: &AttributeTypes) -> BTreeMap<String, AttributeTypeSpec> {
+    types.iter().map(|(name, attribute_type)| (name.clone(), AttributeTypeSpec(*attribute_type))).collect()
+}
+
+/// The declaration of one event type. [`EventType`] describes the fields.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct EventTypeSpec {
@@ -63,7 +67,7 @@ pub struct EventTypeSpec {
     /// 1 when left out.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub weight: Option<f64>,
-    /// The least and the greatest value.
+    /// The lowest and the highest value.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scale: Option<[f64; 2]>,
     /// Follows from the scale when left out.
@@ -124,7 +128,7 @@ impl serde::de::Visitor<'_> for HidePolicyVisitor {
     }
 
     fn visit_u64<E: serde::de::Error>(self, days: u64) -> std::result::Result<HidePolicySpec, E> {
-        // Beyond u32 is too long as well, which validation says by name.
+        // Saturate, so that validation rejects the value with an error that names the field.
         Ok(HidePolicySpec(HidePolicy::Days(u32::try_from(days).unwrap_or(u32::MAX))))
     }
 
@@ -133,7 +137,7 @@ impl serde::de::Visitor<'_> for HidePolicyVisitor {
     }
 }
 
-/// The shortest decimal that reads back as the same `f32`.
+/// Returns the shortest decimal that parses back to the same `f32`, so that 0.1 is not printed as 0.10000000149.
 fn shortest_decimal(value: f32) -> f64 {
     value.to_string().parse().unwrap_or(f64::from(value))
 }
@@ -141,14 +145,11 @@ fn shortest_decimal(value: f32) -> f64 {
 impl From<&Schema> for SchemaSpec {
     fn from(schema: &Schema) -> SchemaSpec {
         let types = schema.types.iter().map(|(name, declared)| (name.clone(), declared.into()));
-        let holding = |declared: &AttributeTypes| {
-            declared.iter().map(|(name, of)| (name.clone(), AttributeTypeSpec(*of))).collect()
-        };
         SchemaSpec {
             revision: Some(schema.revision),
             types: types.collect(),
-            item_attributes: holding(&schema.attributes.items),
-            user_attributes: holding(&schema.attributes.users),
+            item_attributes: to_attribute_specs(&schema.attributes.items),
+            user_attributes: to_attribute_specs(&schema.attributes.users),
             features: schema.features.iter().map(|(name, feature)| (name.clone(), feature.into())).collect(),
             recommendations: schema.recommendations.clone(),
         }
@@ -156,63 +157,69 @@ impl From<&Schema> for SchemaSpec {
 }
 
 impl From<&EventType> for EventTypeSpec {
-    fn from(declared: &EventType) -> EventTypeSpec {
-        let is_usual = declared.counts_as_popular == (declared.meaning == FeedbackKind::Positive);
+    fn from(event_type: &EventType) -> EventTypeSpec {
+        let has_default_popularity = event_type.counts_as_popular == (event_type.meaning == FeedbackKind::Positive);
         EventTypeSpec {
-            meaning: declared.meaning,
-            weight: Some(shortest_decimal(declared.weight)).filter(|weight| *weight != 1.0),
-            scale: declared.scale.map(|scale| [shortest_decimal(scale.min), shortest_decimal(scale.max)]),
-            likes_from: declared.likes_from.map(shortest_decimal),
-            dislikes_below: declared.dislikes_below.map(shortest_decimal),
-            hides: Some(HidePolicySpec(declared.hides)),
-            counts_as_popular: (!is_usual).then_some(declared.counts_as_popular),
+            meaning: event_type.meaning,
+            weight: Some(shortest_decimal(event_type.weight)).filter(|weight| *weight != 1.0),
+            scale: event_type.scale.map(|scale| [shortest_decimal(scale.min), shortest_decimal(scale.max)]),
+            likes_from: event_type.likes_from.map(shortest_decimal),
+            dislikes_below: event_type.dislikes_below.map(shortest_decimal),
+            hides: Some(HidePolicySpec(event_type.hides)),
+            counts_as_popular: (!has_default_popularity).then_some(event_type.counts_as_popular),
         }
     }
 }
 
 impl From<EventTypeSpec> for EventType {
-    fn from(form: EventTypeSpec) -> EventType {
-        // What is no f32 becomes infinite, which validation refuses by name.
-        let f32 = |value: f64| value as f32;
-        let scale = form.scale.map(|[min, max]| RatingScale { min: f32(min), max: f32(max) });
-        // Of a type that says the same whatever the value, the scale is a bound alone.
-        let divided = scale.filter(|_| form.meaning == FeedbackKind::Positive);
-        let (mut likes_from, mut dislikes_below) = (form.likes_from.map(f32), form.dislikes_below.map(f32));
-        if let Some(scale) = divided {
-            // A threshold that was moved beyond the other's default takes it along.
-            let (from, below) = (scale.likes_from(), scale.dislikes_below());
-            likes_from = likes_from.or_else(|| Some(dislikes_below.map_or(from, |below| from.max(below))));
-            dislikes_below = dislikes_below.or_else(|| Some(likes_from.map_or(below, |from| below.min(from))));
+    fn from(spec: EventTypeSpec) -> EventType {
+        // A value beyond the range of `f32` becomes infinite, which validation rejects with the field's name.
+        let scale = spec.scale.map(|[min, max]| RatingScale { min: min as f32, max: max as f32 });
+        let mut likes_from = spec.likes_from.map(|value| value as f32);
+        let mut dislikes_below = spec.dislikes_below.map(|value| value as f32);
+
+        // Only positive types have thresholds. For other types, the scale merely bounds the values.
+        if let Some(scale) = scale
+            && spec.meaning == FeedbackKind::Positive
+        {
+            // A default threshold gives way to an explicit one, so that the two never cross.
+            if likes_from.is_none() {
+                likes_from = Some(dislikes_below.map_or(scale.likes_from(), |below| scale.likes_from().max(below)));
+            }
+            if dislikes_below.is_none() {
+                dislikes_below = likes_from.map(|from| scale.dislikes_below().min(from));
+            }
         }
-        let plain = EventType::new(form.meaning, form.hides.map_or(HidePolicy::Never, |hides| hides.0));
+
+        let defaults = EventType::new(spec.meaning, spec.hides.map_or(HidePolicy::Never, |hides| hides.0));
         EventType {
-            weight: form.weight.map_or(1.0, f32),
+            weight: spec.weight.map_or(1.0, |weight| weight as f32),
             scale,
             likes_from,
             dislikes_below,
-            counts_as_popular: form.counts_as_popular.unwrap_or(plain.counts_as_popular),
-            ..plain
+            counts_as_popular: spec.counts_as_popular.unwrap_or(defaults.counts_as_popular),
+            ..defaults
         }
     }
 }
 
 impl SchemaSpec {
-    /// The schema that this is the form of, under the revision that it names, or 0.
+    /// Fills in the defaults and validates the result. The schema gets the spec's revision, or 0 if it has none.
     ///
     /// # Errors
     /// `Invalid`, naming the field.
     pub fn into_schema(self) -> Result<Schema> {
-        let types = self.types.into_iter().map(|(name, form)| (name, form.into())).collect();
+        let types = self.types.into_iter().map(|(name, spec)| (name, spec.into())).collect();
         let attributes = AttributeSchema {
             items: into_attribute_types(self.item_attributes),
             users: into_attribute_types(self.user_attributes),
         };
-        let feature = |(name, form): (String, FeatureSpec)| {
+        let mut features = BTreeMap::new();
+        for (name, spec) in self.features {
             let feature =
-                WindowFeature::try_from(form).map_err(|error| error.with_field_prefix(&format!("features.{name}")))?;
-            Ok((name, feature))
-        };
-        let features = self.features.into_iter().map(feature).collect::<Result<_>>()?;
+                WindowFeature::try_from(spec).map_err(|error| error.with_field_prefix(&format!("features.{name}")))?;
+            features.insert(name, feature);
+        }
         let schema = Schema {
             revision: self.revision.unwrap_or(0),
             types,

@@ -1,11 +1,11 @@
-//! The schema's promises: what events say, what is refused, and that people's form of it loses nothing.
+//! Tests how the schema interprets events, what it rejects, and that converting it to a spec loses nothing.
 
 use super::spec::{EventTypeSpec, SchemaSpec};
 use super::*;
 
 fn plain(meaning: FeedbackKind) -> EventTypeSpec {
-    let form = EventTypeSpec::from(&EventType::new(meaning, HidePolicy::Never));
-    EventTypeSpec { hides: None, ..form }
+    let spec = EventTypeSpec::from(&EventType::new(meaning, HidePolicy::Never));
+    EventTypeSpec { hides: None, ..spec }
 }
 
 fn scaled(min: f64, max: f64) -> EventType {
@@ -13,11 +13,11 @@ fn scaled(min: f64, max: f64) -> EventType {
 }
 
 #[test]
-fn the_defaults_say_what_people_mean() {
+fn default_event_types_have_their_usual_meanings() {
     let schema = Schema::default();
     assert_eq!(schema.validate(), Ok(()));
     let now = 1_800_000_000_000;
-    for (event_type, value, word, hides_days, is_popular) in [
+    for (event_type, value, signal, hides_days, is_popular) in [
         ("view", None, 1.0, 0, true),
         ("purchase", Some(0.5), 1.0, 90, true),
         ("like", None, 1.0, 10_000, true),
@@ -29,8 +29,8 @@ fn the_defaults_say_what_people_mean() {
         ("impression", None, 0.0, 0, false),
         ("nobody's", None, 0.0, 0, false),
     ] {
-        let said = (schema.signal(event_type, value), schema.counts_as_popular(event_type, value));
-        assert_eq!(said, (word, is_popular), "{event_type} {value:?}");
+        let actual = (schema.signal(event_type, value), schema.counts_as_popular(event_type, value));
+        assert_eq!(actual, (signal, is_popular), "{event_type} {value:?}");
         for days in [1, 89, 91, 9_999] {
             let hidden = |declared: &EventType| declared.hidden_until(value, now - days * DAY_MS, now).is_some();
             let is_hidden = schema.types.get(event_type).is_some_and(hidden);
@@ -41,7 +41,7 @@ fn the_defaults_say_what_people_mean() {
 
 #[test]
 fn thresholds_follow_from_the_scale() {
-    for ((min, max), likes, dislikes, silent) in [
+    for ((min, max), likes, dislikes, neutral) in [
         ((0.5, 5.0), vec![3.5, 5.0], vec![0.5, 3.0], vec![]),
         ((1.0, 5.0), vec![4.0], vec![1.0, 3.0], vec![]),
         ((0.0, 1.0), vec![1.0], vec![0.0], vec![0.5]),
@@ -51,14 +51,14 @@ fn thresholds_follow_from_the_scale() {
     ] {
         let declared = scaled(min, max);
         assert_eq!(declared.validate(), Ok(()), "{declared}");
-        for (values, word) in [(likes, 1.0), (dislikes, -1.0), (silent, 0.0)] {
-            values.iter().for_each(|value| assert_eq!(declared.signal(Some(*value)), word, "{value} of {declared}"));
+        for (values, signal) in [(likes, 1.0), (dislikes, -1.0), (neutral, 0.0)] {
+            values.iter().for_each(|value| assert_eq!(declared.signal(Some(*value)), signal, "{value} of {declared}"));
         }
     }
 }
 
 #[test]
-fn a_scale_is_told_from_a_sample() {
+fn a_scale_is_inferred_from_a_sample() {
     for (values, scale) in [
         (&[0.0, 1.0, 1.0][..], Some((0.0, 1.0))),
         (&[1.0, -1.0], Some((-1.0, 1.0))),
@@ -76,26 +76,26 @@ fn a_scale_is_told_from_a_sample() {
 }
 
 #[test]
-fn what_is_wrong_is_named() {
+fn a_validation_error_names_its_field() {
     let field = |change: &dyn Fn(&mut EventTypeSpec)| {
-        let mut form = EventTypeSpec { scale: Some([1.0, 5.0]), ..plain(FeedbackKind::Positive) };
-        change(&mut form);
-        let types = BTreeMap::from([("x".to_owned(), form)]);
+        let mut spec = EventTypeSpec { scale: Some([1.0, 5.0]), ..plain(FeedbackKind::Positive) };
+        change(&mut spec);
+        let types = BTreeMap::from([("x".to_owned(), spec)]);
         SchemaSpec { types, ..SchemaSpec::default() }.into_schema().map(drop).map_err(|error| error.field.unwrap())
     };
     assert_eq!(field(&|_| ()), Ok(()));
     let wrong = |change: &dyn Fn(&mut EventTypeSpec)| field(change).unwrap_err();
-    assert_eq!(wrong(&|form| form.weight = Some(0.0)), "types.x.weight");
-    assert_eq!(wrong(&|form| form.weight = Some(1e300)), "types.x.weight");
-    assert_eq!(wrong(&|form| form.scale = Some([5.0, 1.0])), "types.x.scale");
-    assert_eq!(wrong(&|form| form.likes_from = Some(7.0)), "types.x.likes_from");
-    assert_eq!(wrong(&|form| form.hides = Some(spec::HidePolicySpec(HidePolicy::Days(0)))), "types.x.hides");
+    assert_eq!(wrong(&|spec| spec.weight = Some(0.0)), "types.x.weight");
+    assert_eq!(wrong(&|spec| spec.weight = Some(1e300)), "types.x.weight");
+    assert_eq!(wrong(&|spec| spec.scale = Some([5.0, 1.0])), "types.x.scale");
+    assert_eq!(wrong(&|spec| spec.likes_from = Some(7.0)), "types.x.likes_from");
+    assert_eq!(wrong(&|spec| spec.hides = Some(spec::HidePolicySpec(HidePolicy::Days(0)))), "types.x.hides");
     assert_eq!(
-        wrong(&|form| (form.likes_from, form.dislikes_below) = (Some(2.0), Some(3.0))),
+        wrong(&|spec| (spec.likes_from, spec.dislikes_below) = (Some(2.0), Some(3.0))),
         "types.x.dislikes_below"
     );
     assert_eq!(
-        wrong(&|form| (form.meaning, form.likes_from) = (FeedbackKind::Negative, Some(2.0))),
+        wrong(&|spec| (spec.meaning, spec.likes_from) = (FeedbackKind::Negative, Some(2.0))),
         "types.x.likes_from",
         "a condition divides likes from dislikes"
     );
@@ -112,7 +112,7 @@ fn what_is_wrong_is_named() {
 }
 
 #[test]
-fn people_s_form_loses_nothing() {
+fn a_schema_survives_conversion_to_a_spec_and_back() {
     let mut schema = Schema::default();
     let odd = EventType {
         weight: 0.1,

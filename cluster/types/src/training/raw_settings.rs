@@ -1,4 +1,4 @@
-//! Settings as clients give and read them: one flat map.
+//! Training settings as clients send and receive them: one flat map.
 
 use super::{ALGORITHM_KEY, FromValue, HoldoutSplit, TrainSettings};
 use serde::de::{self, Deserializer, MapAccess, Visitor};
@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize, Serializer};
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// Most keys of a request; no family has a quarter of them.
+/// The maximum number of keys in a request. No algorithm has even a quarter as many.
 const MAX_KEYS: usize = 256;
 
 /// The value of a setting.
@@ -22,31 +22,32 @@ impl fmt::Display for SettingValue {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             SettingValue::Flag(flag) => flag.fmt(f),
-            SettingValue::Integer(whole) => whole.fmt(f),
+            SettingValue::Integer(integer) => integer.fmt(f),
             SettingValue::Number(number) => number.fmt(f),
             SettingValue::Text(text) => text.fmt(f),
         }
     }
 }
 
-/// Unchecked settings by key, the family's and the shared ones side by side. In JSON an object, in which `null` is the same as no key.
+/// Unvalidated settings by key, both the algorithm's and the common ones. In JSON they are an object, in which `null`
+/// is the same as an absent key.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct RawSettings(pub BTreeMap<String, SettingValue>);
 
 impl RawSettings {
-    /// The same settings with one more.
+    /// Adds or replaces one setting.
     #[must_use]
     pub fn with(mut self, key: &str, value: SettingValue) -> RawSettings {
         self.0.insert(key.to_owned(), value);
         self
     }
 
-    /// A setting, if it is there and of this type.
+    /// Returns a setting if it is present and has type `T`.
     pub fn get<T: FromValue>(&self, key: &str) -> Option<T> {
         T::from_value(self.0.get(key))
     }
 
-    /// Whether a setting is given as 0.
+    /// Returns true if a setting is explicitly 0.
     pub fn is_zero(&self, key: &str) -> bool {
         self.get(key) == Some(0u64) || self.get(key) == Some(0f64)
     }
@@ -54,19 +55,20 @@ impl RawSettings {
 
 impl From<&TrainSettings> for RawSettings {
     fn from(settings: &TrainSettings) -> RawSettings {
-        let TrainSettings { algorithm, seed, holdout, split, data_limits: admission, refit, activate } =
-            settings.clone();
-        let mut given = RawSettings(algorithm.values)
+        let TrainSettings { algorithm, seed, holdout, split, data_limits, refit, activate } = settings.clone();
+        let mut settings = RawSettings(algorithm.values)
             .with(ALGORITHM_KEY, SettingValue::Text(algorithm.name))
             .with("seed", SettingValue::Integer(seed))
             .with("holdout", SettingValue::Number(holdout))
             .with("split", SettingValue::Text(if split == HoldoutSplit::Time { "time" } else { "random" }.to_owned()))
-            .with("min_positives", SettingValue::Integer(admission.min_positives.into()))
-            .with("history_max", SettingValue::Integer(admission.history_max.into()))
+            .with("min_positives", SettingValue::Integer(data_limits.min_positives.into()))
+            .with("history_max", SettingValue::Integer(data_limits.history_max.into()))
             .with("refit", SettingValue::Flag(refit))
             .with("activate", SettingValue::Flag(activate));
-        given.0.extend(admission.items_max.map(|items| ("items_max".to_owned(), SettingValue::Integer(items))));
-        given
+        if let Some(items_max) = data_limits.items_max {
+            settings.0.insert("items_max".to_owned(), SettingValue::Integer(items_max));
+        }
+        settings
     }
 }
 
@@ -77,7 +79,7 @@ impl Serialize for UntaggedValue {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match &self.0 {
             SettingValue::Flag(flag) => flag.serialize(serializer),
-            SettingValue::Integer(whole) => whole.serialize(serializer),
+            SettingValue::Integer(integer) => integer.serialize(serializer),
             SettingValue::Number(number) => number.serialize(serializer),
             SettingValue::Text(text) => text.serialize(serializer),
         }
@@ -95,8 +97,8 @@ impl<'de> Deserialize<'de> for UntaggedValue {
             fn visit_bool<E>(self, flag: bool) -> Result<SettingValue, E> {
                 Ok(SettingValue::Flag(flag))
             }
-            fn visit_u64<E>(self, whole: u64) -> Result<SettingValue, E> {
-                Ok(SettingValue::Integer(whole))
+            fn visit_u64<E>(self, integer: u64) -> Result<SettingValue, E> {
+                Ok(SettingValue::Integer(integer))
             }
             fn visit_i64<E>(self, signed: i64) -> Result<SettingValue, E> {
                 Ok(signed.try_into().map_or(SettingValue::Number(signed as f64), SettingValue::Integer))

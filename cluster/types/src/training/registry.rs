@@ -1,4 +1,4 @@
-//! The families that a program has, as far as settings go: from what a client gave to the settings of a job.
+//! The registry of algorithms, which turns the settings that a client sent into the validated settings of a job.
 
 use super::SettingDefault::{Fixed, FromData, Unset};
 use super::{
@@ -30,95 +30,132 @@ crate::settings! {
     }
 }
 
-/// Settings of every job, whatever its family.
+/// The settings that every job has, whatever its algorithm.
 pub const COMMON_SETTINGS: SettingsTable = CommonOptions::TABLE;
 
-/// A family of models as clients know it.
+/// Describes an algorithm to clients: its name and its settings.
+///
+/// ```
+/// use docent_types::training::SettingDefault::Fixed;
+/// use docent_types::training::{AlgorithmRegistry, AlgorithmSpec, RawSettings, SettingsTable, integer};
+///
+/// docent_types::settings! {
+///     struct KnnSettings {
+///         /// Neighbours to keep for each item
+///         neighbours: u32 = integer(1, 1_000), Fixed("50");
+///     }
+/// }
+///
+/// struct Knn;
+///
+/// impl AlgorithmSpec for Knn {
+///     fn name(&self) -> &'static str {
+///         "knn"
+///     }
+///     fn description(&self) -> &'static str {
+///         "nearest neighbours"
+///     }
+///     fn tables(&self) -> &'static [SettingsTable] {
+///         &[KnnSettings::TABLE]
+///     }
+/// }
+///
+/// let registry = AlgorithmRegistry::from_iter([&Knn as &dyn AlgorithmSpec]);
+/// let settings = registry.parse_settings(RawSettings::default())?;
+/// assert_eq!(KnnSettings::read(&settings.algorithm)?.neighbours, 50);
+/// # Ok::<(), docent_types::Error>(())
+/// ```
 pub trait AlgorithmSpec: Send + Sync {
-    /// The value of `algorithm` that chooses it.
+    /// Returns the value of the `algorithm` setting that selects this algorithm.
     fn name(&self) -> &'static str;
 
-    /// A few words for `--help`.
+    /// Returns a few words for `--help`.
     fn description(&self) -> &'static str;
 
-    /// Its own settings.
+    /// Returns the algorithm's own settings.
     fn tables(&self) -> &'static [SettingsTable];
 
-    /// Settings of other families that it takes as well, given its own.
+    /// Returns the settings of other algorithms that this one also accepts, given its own settings.
     fn inherited_tables(&self, _own: &AlgorithmSettings) -> Result<Vec<SettingsTable>> {
         Ok(Vec::new())
     }
 
-    /// Whether it can be the default for these settings. The first family that can is trained where none is named.
+    /// Returns true if the algorithm can be the default for these settings. A job that names none uses the first that
+    /// can.
     fn can_be_default_for(&self, _given: &RawSettings) -> bool {
         true
     }
 
-    /// The family that replaces it as the default if the data has nothing but ids.
+    /// Returns the algorithm that replaces this one as the default if the data contains only ids.
     fn id_only_replacement(&self) -> Option<&'static str> {
         None
     }
 
-    /// Checks and fills in what depends on several settings. Each of them is within its range.
+    /// Checks and fills in whatever depends on several settings. Each setting is already known to be within its range.
     fn complete(&self, _settings: &mut TrainSettings) -> Result<()> {
         Ok(())
     }
 }
 
-/// All families of a program, the preferred default first.
+/// All algorithms of a program, with the preferred default first.
 #[derive(Clone)]
 pub struct AlgorithmRegistry(Arc<[&'static dyn AlgorithmSpec]>);
 
 impl FromIterator<&'static dyn AlgorithmSpec> for AlgorithmRegistry {
-    fn from_iter<I: IntoIterator<Item = &'static dyn AlgorithmSpec>>(families: I) -> AlgorithmRegistry {
-        AlgorithmRegistry(families.into_iter().collect())
+    fn from_iter<I: IntoIterator<Item = &'static dyn AlgorithmSpec>>(specs: I) -> AlgorithmRegistry {
+        AlgorithmRegistry(specs.into_iter().collect())
     }
 }
 
 impl AlgorithmRegistry {
-    /// The settings of a job, checked. Absent ones take their defaults, or wait for the data ([`AlgorithmRegistry::fit`]).
+    /// Validates a client's settings and fills in the defaults, except those that depend on the data (see
+    /// [`AlgorithmRegistry::resolve_data_dependent`]).
     ///
     /// # Errors
-    /// `Invalid`, naming a setting that is out of range, unknown, or another family's.
+    /// Returns `Invalid`, naming a setting that is out of range, unknown, or belongs to another algorithm.
     pub fn parse_settings(&self, mut given: RawSettings) -> Result<TrainSettings> {
         let named = given.0.remove(ALGORITHM_KEY).map(|name| name.to_string());
-        let default = self.0.iter().find(|family| family.can_be_default_for(&given)).map(|family| family.name());
-        let family = self.find(named.as_deref().or(default).unwrap_or_default())?;
-        let name = family.name().to_owned();
-        let is_asked_for = named.is_some() || given.0.keys().any(|key| declares_key(family, key));
-        let is_provisional = !is_asked_for && family.id_only_replacement().is_some();
+        let default = self.0.iter().find(|spec| spec.can_be_default_for(&given)).map(|spec| spec.name());
+        let spec = self.find(named.as_deref().or(default).unwrap_or_default())?;
+        let name = spec.name().to_owned();
+        let is_explicit = named.is_some() || given.0.keys().any(|key| declares_key(spec, key));
+        let is_provisional = !is_explicit && spec.id_only_replacement().is_some();
         let mut algorithm =
             AlgorithmSettings { title: name.clone(), name, is_provisional, ..AlgorithmSettings::default() };
-        take_settings(family.tables(), &mut given, &mut algorithm)?;
-        take_settings(&family.inherited_tables(&algorithm)?, &mut given, &mut algorithm)?;
+        take_settings(spec.tables(), &mut given, &mut algorithm)?;
+        take_settings(&spec.inherited_tables(&algorithm)?, &mut given, &mut algorithm)?;
         let mut settings = TrainSettings { algorithm, ..take_common_settings(&mut given)? };
         if let Some(key) = given.0.keys().next() {
-            return Err(self.unknown_key_error(key, family.name(), named.is_none()));
+            return Err(self.unknown_key_error(key, spec.name(), named.is_none()));
         }
-        family.complete(&mut settings)?;
+        spec.complete(&mut settings)?;
         Ok(settings)
     }
 
-    /// Settles a provisional family. `is_ids_alone` says that the data has no times, contexts, attributes or metadata.
+    /// Makes the final choice for a provisional algorithm. `has_only_ids` means that the data has no times, contexts,
+    /// attributes or metadata.
     ///
     /// # Errors
-    /// `Invalid` for an unknown family.
-    pub fn resolve_algorithm(&self, mut settings: TrainSettings, is_ids_alone: bool) -> Result<TrainSettings> {
-        let family = self.find(&settings.algorithm.name)?;
-        let is_replaced = std::mem::take(&mut settings.algorithm.is_provisional) && is_ids_alone;
-        let Some(other) = family.id_only_replacement().filter(|_| is_replaced) else { return Ok(settings) };
+    /// Returns `Invalid` for an unknown algorithm.
+    pub fn resolve_algorithm(&self, mut settings: TrainSettings, has_only_ids: bool) -> Result<TrainSettings> {
+        let spec = self.find(&settings.algorithm.name)?;
+        let was_provisional = std::mem::take(&mut settings.algorithm.is_provisional);
+        let replacement = match spec.id_only_replacement() {
+            Some(replacement) if was_provisional && has_only_ids => replacement,
+            _ => return Ok(settings),
+        };
         let mut given = RawSettings::from(&settings);
-        given.0.retain(|key, _| !declares_key(family, key));
-        given.0.insert(ALGORITHM_KEY.to_owned(), SettingValue::Text(other.to_owned()));
+        given.0.retain(|key, _| !declares_key(spec, key));
+        given.0.insert(ALGORITHM_KEY.to_owned(), SettingValue::Text(replacement.to_owned()));
         let mut settings = self.parse_settings(given)?;
         settings.algorithm.title += ", the default for data that has only ids";
         Ok(settings)
     }
 
-    /// Decides the settings that were left to the data; given ones stay.
+    /// Fills in the settings whose defaults depend on the dataset's size. Explicit values are preserved.
     ///
     /// # Errors
-    /// `Invalid` for an unknown family.
+    /// Returns `Invalid` for an unknown algorithm.
     pub fn resolve_data_dependent(&self, algorithm: &mut AlgorithmSettings, size: DatasetSize) -> Result<()> {
         for setting in self.setting_specs(algorithm)? {
             if let FromData(_, rule) = setting.default {
@@ -128,7 +165,7 @@ impl AlgorithmRegistry {
         Ok(())
     }
 
-    /// Checks a study, and its settings with every end of its space.
+    /// Validates a study, including its settings at both ends of every dimension.
     ///
     /// # Errors
     /// `Invalid`, naming the field.
@@ -155,28 +192,31 @@ impl AlgorithmRegistry {
         Ok(())
     }
 
-    /// Help for `algorithm`.
+    /// Returns the help text of the `algorithm` setting.
     pub fn help(&self) -> String {
-        let each: Vec<String> =
-            self.0.iter().map(|family| format!("{} ({})", family.name(), family.description())).collect();
-        format!("Family of the model: {} [default: the first of these that suits the other settings]", each.join(", "))
+        let descriptions: Vec<String> =
+            self.0.iter().map(|spec| format!("{} ({})", spec.name(), spec.description())).collect();
+        format!("Algorithm: {} [default: the first of these that suits the other settings]", descriptions.join(", "))
     }
 
-    /// Each key of any family once, with the names of the families that have it and its help.
+    /// Lists each algorithm-specific setting once, with the names of the algorithms that have it and their combined
+    /// help.
     pub fn keys(&self) -> Vec<(&'static SettingSpec, String, String)> {
         let mut keys: Vec<(&'static SettingSpec, String, String)> = Vec::new();
-        for family in self.0.iter() {
-            for row in family.tables().iter().copied().flatten() {
-                let (name, own) = (family.name(), row.to_string());
-                let Some((_, owners, help)) = keys.iter_mut().find(|(known, ..)| known.key == row.key) else {
-                    keys.push((row, name.to_owned(), own));
+        for spec in self.0.iter() {
+            for row in spec.tables().iter().copied().flatten() {
+                let name = spec.name();
+                let own_help = row.to_string();
+                let Some((_, owners, help)) = keys.iter_mut().find(|(existing, ..)| existing.key == row.key) else {
+                    keys.push((row, name.to_owned(), own_help));
                     continue;
                 };
                 *owners += &format!(", {name}");
-                *help = match help.find(&own) {
+                // Algorithms with the same help text share one entry. The first algorithm's text has no prefix.
+                *help = match help.find(&own_help) {
                     Some(0) => continue,
-                    Some(_) => help.replace(&format!(": {own}"), &format!(", {name}: {own}")),
-                    None => format!("{help}. With {name}: {own}"),
+                    Some(_) => help.replace(&format!(": {own_help}"), &format!(", {name}: {own_help}")),
+                    None => format!("{help}. With {name}: {own_help}"),
                 };
             }
         }
@@ -184,9 +224,9 @@ impl AlgorithmRegistry {
     }
 
     fn find(&self, name: &str) -> Result<&'static dyn AlgorithmSpec> {
-        self.0.iter().copied().find(|family| family.name() == name).ok_or_else(|| {
-            let known: Vec<&str> = self.0.iter().map(|family| family.name()).collect();
-            Error::invalid(ALGORITHM_KEY, format!("unknown algorithm \"{name:.64}\"; known: {}", known.join(", ")))
+        self.0.iter().copied().find(|spec| spec.name() == name).ok_or_else(|| {
+            let existing: Vec<&str> = self.0.iter().map(|spec| spec.name()).collect();
+            Error::invalid(ALGORITHM_KEY, format!("unknown algorithm \"{name:.64}\"; known: {}", existing.join(", ")))
         })
     }
 
@@ -194,27 +234,29 @@ impl AlgorithmRegistry {
         &self,
         algorithm: &AlgorithmSettings,
     ) -> Result<impl Iterator<Item = &'static SettingSpec> + use<>> {
-        let family = self.find(&algorithm.name)?;
-        Ok(family.tables().iter().copied().chain(family.inherited_tables(algorithm)?).flatten())
+        let spec = self.find(&algorithm.name)?;
+        Ok(spec.tables().iter().copied().chain(spec.inherited_tables(algorithm)?).flatten())
     }
 
-    /// The refusal of a key that `family` did not take.
-    fn unknown_key_error(&self, key: &str, family: &str, is_default: bool) -> Error {
+    /// Returns the error for a key that the chosen algorithm does not accept.
+    fn unknown_key_error(&self, key: &str, algorithm: &str, is_default: bool) -> Error {
         let key = format!("{key:.64}");
-        let why = if is_default { ", the default when algorithm is not set" } else { "" };
+        let default_note = if is_default { ", the default when algorithm is not set" } else { "" };
         let message = match self.keys().into_iter().find(|(row, ..)| row.key == key) {
-            Some((_, owners, _)) => format!("{key} is not a setting of {family}{why}; it belongs to {owners}"),
+            Some((_, owners, _)) => {
+                format!("{key} is not a setting of {algorithm}{default_note}; it belongs to {owners}")
+            }
             None => format!("unknown setting `{key}`; `docent train --help` and /v1/openapi.json list all of them"),
         };
         Error::invalid(key, message)
     }
 }
 
-fn declares_key(family: &dyn AlgorithmSpec, key: &str) -> bool {
-    family.tables().iter().copied().flatten().any(|setting| setting.key == key)
+fn declares_key(spec: &dyn AlgorithmSpec, key: &str) -> bool {
+    spec.tables().iter().copied().flatten().any(|setting| setting.key == key)
 }
 
-/// Moves the settings of `tables` from `given` into `algorithm`.
+/// Validates the settings of `tables` and moves them from `given` into `algorithm`, filling in fixed defaults.
 fn take_settings(tables: &[SettingsTable], given: &mut RawSettings, algorithm: &mut AlgorithmSettings) -> Result<()> {
     for setting in tables.iter().copied().flatten() {
         let value = setting.value_or_default(given.0.remove(setting.key))?;
@@ -226,21 +268,13 @@ fn take_settings(tables: &[SettingsTable], given: &mut RawSettings, algorithm: &
     Ok(())
 }
 
-/// Takes the shared settings out of `given`.
+/// Validates the common settings and removes them from `given`.
 pub(super) fn take_common_settings(given: &mut RawSettings) -> Result<TrainSettings> {
     let mut values = AlgorithmSettings::default();
     take_settings(&[COMMON_SETTINGS], given, &mut values)?;
     let CommonOptions { seed, holdout, split, min_positives, items_max, history_max, refit, activate } =
         CommonOptions::read(&values)?;
     let split = if split == "time" { HoldoutSplit::Time } else { HoldoutSplit::Random };
-    let admission = TrainingDataLimits { min_positives, items_max, history_max };
-    Ok(TrainSettings {
-        algorithm: AlgorithmSettings::default(),
-        seed,
-        holdout,
-        split,
-        data_limits: admission,
-        refit,
-        activate,
-    })
+    let data_limits = TrainingDataLimits { min_positives, items_max, history_max };
+    Ok(TrainSettings { algorithm: AlgorithmSettings::default(), seed, holdout, split, data_limits, refit, activate })
 }

@@ -1,4 +1,4 @@
-//! Tables of settings: key, type, range, default and help, each said once.
+//! Tables of settings. Each setting's key, type, range, default and help text are declared once.
 
 use super::SettingValue;
 use crate::error::{Error, Result};
@@ -7,7 +7,7 @@ use std::fmt;
 /// Settings that belong together.
 pub type SettingsTable = &'static [SettingSpec];
 
-/// A row of a [`SettingsTable`]; [`settings!`](crate::settings) writes them.
+/// The declaration of one setting. The [`settings!`](crate::settings) macro generates these.
 #[derive(Clone, Copy, Debug)]
 pub struct SettingSpec {
     /// The key in JSON and gRPC; the flag has hyphens for its underscores.
@@ -29,7 +29,7 @@ pub enum SettingRange {
     Integer { min: u64, max: u64, step: u64 },
     /// Real numbers.
     Number { min: f64, max: f64 },
-    /// Real numbers above 0, also in single precision: jobs calculate with that.
+    /// Real numbers that remain above 0 when converted to `f32`, in which jobs compute.
     Positive { max: f64 },
     /// One of these words.
     Choice(&'static [&'static str]),
@@ -42,7 +42,8 @@ pub enum SettingDefault {
     Fixed(&'static str),
     /// No value; the text tells users what that means.
     Unset(&'static str),
-    /// A function of the data's size, so that every attempt on every node decides alike; the text describes it.
+    /// A function of the dataset's size, so that every attempt on every node gets the same value. The text describes
+    /// it.
     FromData(&'static str, fn(DatasetSize) -> f64),
 }
 
@@ -83,7 +84,7 @@ pub const fn choice(words: &'static [&'static str]) -> SettingRange {
 }
 
 impl SettingRange {
-    /// Reads a value of this type, within the range or not.
+    /// Parses a value of this type, without checking its range.
     pub fn parse(self, text: &str) -> Option<SettingValue> {
         match self {
             SettingRange::Flag => text.parse().ok().map(SettingValue::Flag),
@@ -93,15 +94,15 @@ impl SettingRange {
         }
     }
 
-    /// The value as this type, if it lies within the range.
+    /// Returns the value converted to this type, or `None` if it has another type or is out of range.
     fn accept(self, value: SettingValue) -> Option<SettingValue> {
         let is_within = match (self, &value) {
-            (SettingRange::Number { .. } | SettingRange::Positive { .. }, SettingValue::Integer(whole)) => {
-                return self.accept(SettingValue::Number(*whole as f64));
+            (SettingRange::Number { .. } | SettingRange::Positive { .. }, SettingValue::Integer(integer)) => {
+                return self.accept(SettingValue::Number(*integer as f64));
             }
             (SettingRange::Flag, SettingValue::Flag(_)) => true,
-            (SettingRange::Integer { min, max, step }, SettingValue::Integer(whole)) => {
-                (min..=max).contains(whole) && whole.is_multiple_of(step)
+            (SettingRange::Integer { min, max, step }, SettingValue::Integer(integer)) => {
+                (min..=max).contains(integer) && integer.is_multiple_of(step)
             }
             (SettingRange::Number { min, max }, SettingValue::Number(number)) => (min..=max).contains(number),
             (SettingRange::Positive { max }, SettingValue::Number(number)) => *number as f32 > 0.0 && *number <= max,
@@ -127,19 +128,19 @@ impl fmt::Display for SettingRange {
 }
 
 impl SettingSpec {
-    /// The given value, checked, or else the default.
+    /// Validates the given value, or returns the fixed default if there is none.
     pub(super) fn value_or_default(&self, given: Option<SettingValue>) -> Result<Option<SettingValue>> {
         let value = match (given, self.default) {
             (Some(given), _) => Some(given),
             (None, SettingDefault::Fixed(text)) => self.range.parse(text),
             (None, SettingDefault::Unset(_) | SettingDefault::FromData(..)) => return Ok(None),
         };
-        let refused = || Error::invalid(self.key, format!("{} must be {}", self.key, self.range));
-        value.and_then(|value| self.range.accept(value)).map(Some).ok_or_else(refused)
+        let out_of_range = || Error::invalid(self.key, format!("{} must be {}", self.key, self.range));
+        value.and_then(|value| self.range.accept(value)).map(Some).ok_or_else(out_of_range)
     }
 }
 
-/// Help, range and default.
+/// Formats the setting's help text with its range and default.
 impl fmt::Display for SettingSpec {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (SettingDefault::Fixed(default) | SettingDefault::Unset(default) | SettingDefault::FromData(default, _)) =
@@ -148,9 +149,9 @@ impl fmt::Display for SettingSpec {
     }
 }
 
-/// A type that settings are read as.
+/// A Rust type to which a [`SettingValue`] can be converted.
 pub trait FromValue: Sized {
-    /// `None` if the value is missing, of another type or too large.
+    /// Converts the value. Returns `None` if it is missing, has another type or is too large.
     fn from_value(value: Option<&SettingValue>) -> Option<Self>;
 }
 
@@ -181,9 +182,10 @@ impl<T: FromValue> FromValue for Option<T> {
     }
 }
 
-/// Declares a struct of settings with its `TABLE`, and `read` to fill it from an [`AlgorithmSettings`](super::Algorithm).
+/// Declares a struct of settings, its `TABLE`, and a function `read` that fills it from an
+/// [`AlgorithmSettings`](crate::training::AlgorithmSettings).
 ///
-/// A row is its help as a doc comment, then `key: type = range, default;`.
+/// Each row is its help text as a doc comment, followed by `key: type = range, default;`.
 #[macro_export]
 macro_rules! settings {
     ($(#[$meta:meta])* $vis:vis struct $name:ident {

@@ -11,10 +11,16 @@ use crate::GroupId;
 #[non_exhaustive]
 pub enum JournalError {
     /// Another process, or another journal in this process, has locked the directory.
-    #[error("journal directory {} is in use by another process: stop that one or choose another data directory", dir.display())]
+    #[error(
+        "journal directory {} is in use by another process: stop that process or choose another data directory",
+        dir.display()
+    )]
     Locked { dir: PathBuf },
     /// The file was written by a newer version.
-    #[error("journal file {} has format {found}, this binary reads up to {supported}: start the newer version", file.display())]
+    #[error(
+        "journal file {} has format {found}, but this binary reads only up to {supported}: run the newer version",
+        file.display()
+    )]
     UnsupportedFormat { file: PathBuf, found: u8, supported: u8 },
     /// The disk is full. The journal accepts no more writes, but existing entries can still be read.
     #[error("no disk space for the journal at {}: free space and start the node again", path.display())]
@@ -43,8 +49,8 @@ pub enum JournalError {
     #[error("journal group {group} rejected a write: {reason}")]
     Rejected { group: GroupId, reason: String },
     /// A setting is out of range.
-    #[error("journal setting {name} is out of range: it must be {need}")]
-    InvalidSetting { name: &'static str, need: &'static str },
+    #[error("journal setting {name} is out of range: it must be {requirement}")]
+    InvalidSetting { name: &'static str, requirement: &'static str },
 }
 
 /// The error category, which tells a caller how to react.

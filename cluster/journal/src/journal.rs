@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use crate::memory_index::{MemoryIndex, MemoryIndexState, TicketedEntry};
 use crate::queue::WriterQueue;
 use crate::record::{MAX_PAYLOAD_BYTES, record_size};
-use crate::recovery;
+use crate::recovery::{self, RecoveredSegment};
 use crate::segment::ActiveSegment;
 use crate::stepped_writer::SteppedWriter;
 use crate::writer::{JournalOp, JournalWriter, PendingCompletion, QueuedWrite};
@@ -33,7 +33,7 @@ pub type CompletionCallback = Box<dyn FnOnce(Result<(), JournalError>) + Send + 
 /// The maximum size of the entries in one queued write. A larger append is split into several.
 const MAX_APPEND_RUN_BYTES: usize = 4 * 1024 * 1024;
 
-/// One raft log entry.
+/// An entry in a group's Raft log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JournalEntry {
     /// The entry's index in its group's log. It must be less than `u64::MAX`.
@@ -49,7 +49,7 @@ pub struct JournalEntry {
 pub struct PurgePoint {
     /// The highest purged index.
     pub index: u64,
-    /// Opaque data supplied by the owner (a serialised log id).
+    /// Opaque data supplied by the caller. Raft stores the encoded id of the last purged entry.
     pub marker: Bytes,
 }
 
@@ -184,7 +184,7 @@ fn recover_and_build_writer(
         Some(segment) => segment,
         None => {
             let first = ActiveSegment::create(disk.as_ref(), &options, 1, 0)?;
-            recovered.segments.insert(1, (Arc::clone(&first.segment), first.end));
+            recovered.segments.insert(1, RecoveredSegment { file: Arc::clone(&first.segment), end: first.end });
             first
         }
     };
@@ -192,7 +192,7 @@ fn recover_and_build_writer(
         .segments
         .iter()
         .filter(|(id, _)| **id != active_segment.segment.id)
-        .map(|(id, (_, end))| (*id, *end))
+        .map(|(id, segment)| (*id, segment.end))
         .collect();
 
     let memory_index = Arc::new(MemoryIndex::new(&recovered, options.cache_bytes_max));

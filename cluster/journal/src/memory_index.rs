@@ -114,7 +114,7 @@ impl MemoryIndex {
         for (&id, reason) in &recovered.quarantined {
             state.groups.entry(id).or_default().quarantine_reason = Some(reason.clone());
         }
-        state.segments = recovered.segments.iter().map(|(&id, (segment, _))| (id, Arc::clone(segment))).collect();
+        state.segments = recovered.segments.iter().map(|(&id, segment)| (id, Arc::clone(&segment.file))).collect();
         Self(Mutex::new(state))
     }
 

@@ -187,11 +187,11 @@ mod tests {
 
     use super::*;
 
-    const PLACE: RecordOffset = RecordOffset { segment: 7, offset: 4096 };
+    const START: RecordOffset = RecordOffset { segment: 7, offset: 4096 };
     /// The expected encoding of a record. It may change only with the format version.
-    const FROZEN: &str = "0102644a01000000030000000000000009000000000000000c000000000000000200000000000000b4e04405761b7e997600000000000000";
+    const FORMAT_1_HEX: &str = "0102644a01000000030000000000000009000000000000000c000000000000000200000000000000b4e04405761b7e997600000000000000";
 
-    fn head(kind: JournalRecordKind) -> RecordHeader {
+    fn header(kind: JournalRecordKind) -> RecordHeader {
         RecordHeader { kind, group: 3, sequence: 9, index: 12, term: 2 }
     }
 
@@ -199,28 +199,30 @@ mod tests {
         #[test]
         fn a_record_round_trips(group: u64, seq in 0..u64::MAX, index in 0..u64::MAX, term: u64, kind in 1u8..=8,
                                          payload in prop::collection::vec(any::<u8>(), 0..200)) {
-            let head = RecordHeader { kind: JournalRecordKind::from_byte(kind).unwrap(), group, sequence: seq, index, term };
+            let kind = JournalRecordKind::from_byte(kind).unwrap();
+            let header = RecordHeader { kind, group, sequence: seq, index, term };
             let mut buffer = vec![0xAA; 5];
-            let size = encode(&mut buffer, PLACE, &head, &payload);
+            let size = encode(&mut buffer, START, &header, &payload);
             prop_assert_eq!(size % ALIGN_BYTES, 0);
-            prop_assert_eq!(decode(&buffer[5..], PLACE), DecodedRecord::Record { header: head, payload: Some(&payload), size });
+            let expected = DecodedRecord::Record { header, payload: Some(&payload), size };
+            prop_assert_eq!(decode(&buffer[5..], START), expected);
         }
 
         #[test]
         fn decoding_arbitrary_bytes_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
-            decode(&bytes, PLACE);
+            decode(&bytes, START);
         }
 
         #[test]
         fn a_flipped_bit_is_always_detected(at in 0usize..48 + 40, bit in 0u8..8) {
             let payload = [5; 40];
             let mut buffer = Vec::new();
-            encode(&mut buffer, PLACE, &head(JournalRecordKind::Entry), &payload);
+            encode(&mut buffer, START, &header(JournalRecordKind::Entry), &payload);
             buffer[at] ^= 1 << bit;
-            match decode(&buffer, PLACE) {
+            match decode(&buffer, START) {
                 DecodedRecord::Invalid => prop_assert!(at < RECORD_HEADER_BYTES),
                 DecodedRecord::Record { payload, .. } => prop_assert!(at >= RECORD_HEADER_BYTES && payload.is_none()),
-                DecodedRecord::UnsupportedFormat(_) => prop_assert!(false, "a damaged head was trusted"),
+                DecodedRecord::UnsupportedFormat(_) => prop_assert!(false, "a corrupt header was trusted"),
             }
         }
     }
@@ -228,16 +230,16 @@ mod tests {
     #[test]
     fn a_record_at_another_position_is_invalid() {
         let mut buffer = Vec::new();
-        encode(&mut buffer, PLACE, &head(JournalRecordKind::Entry), b"a payload");
-        assert_eq!(decode(&buffer, RecordOffset { offset: 4104, ..PLACE }), DecodedRecord::Invalid);
-        assert_eq!(decode(&buffer, RecordOffset { segment: 8, ..PLACE }), DecodedRecord::Invalid);
+        encode(&mut buffer, START, &header(JournalRecordKind::Entry), b"a payload");
+        assert_eq!(decode(&buffer, RecordOffset { offset: 4104, ..START }), DecodedRecord::Invalid);
+        assert_eq!(decode(&buffer, RecordOffset { segment: 8, ..START }), DecodedRecord::Invalid);
     }
 
     #[test]
     fn the_encoding_of_format_1_is_stable() {
         let mut buffer = Vec::new();
-        encode(&mut buffer, PLACE, &head(JournalRecordKind::Vote), b"v");
+        encode(&mut buffer, START, &header(JournalRecordKind::Vote), b"v");
         let hex: String = buffer.iter().map(|byte| format!("{byte:02x}")).collect();
-        assert_eq!(hex, FROZEN);
+        assert_eq!(hex, FORMAT_1_HEX);
     }
 }

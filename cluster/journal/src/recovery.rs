@@ -23,12 +23,19 @@ use crate::{GroupId, JournalError};
 /// The journal state rebuilt by recovery.
 pub(crate) struct RecoveredJournal {
     pub(crate) disk_index: DiskIndex,
-    /// Every segment by id, including the last, with the offset at which its records end.
-    pub(crate) segments: BTreeMap<u64, (Arc<SegmentFile>, u64)>,
+    /// Every segment by id, including the last.
+    pub(crate) segments: BTreeMap<u64, RecoveredSegment>,
     /// The last segment, or `None` if the directory has no segments.
     pub(crate) tail: Option<ActiveSegment>,
     /// The reason for each quarantined group.
     pub(crate) quarantined: BTreeMap<GroupId, String>,
+}
+
+/// A segment that recovery has scanned.
+pub(crate) struct RecoveredSegment {
+    pub(crate) file: Arc<SegmentFile>,
+    /// The offset at which its records end.
+    pub(crate) end: u64,
 }
 
 /// What is known about where a segment's records end.
@@ -47,8 +54,8 @@ pub(crate) fn recover(disk: &dyn Disk, dir: &Path) -> Result<RecoveredJournal, J
     let mut files = open_segments(disk, dir)?;
     if let Some((last, SegmentHeader::Corrupt)) = files.last() {
         let bytes = last.read_all()?;
-        // The header is synced before the first record is written. A bad header without any record therefore means that a crash
-        // interrupted the segment's creation.
+        // The header is synced before the first record is written. A bad header without any record therefore means that
+        // a crash interrupted the segment's creation.
         if find_next_record(&bytes, last.id, SEGMENT_HEADER_BYTES).is_none() {
             tracing::info!(file = %last.path.display(), "removing a journal segment whose creation was interrupted");
             disk.remove(&last.path).map_err(|error| JournalError::io("remove", &last.path, error))?;
@@ -80,7 +87,7 @@ pub(crate) fn recover(disk: &dyn Disk, dir: &Path) -> Result<RecoveredJournal, J
         if expected_end == SegmentEnd::Active {
             tail = Some(truncate_torn_tail(segment, &bytes, end)?);
         }
-        segments.insert(segment.id, (Arc::clone(segment), end));
+        segments.insert(segment.id, RecoveredSegment { file: Arc::clone(segment), end });
     }
 
     // The process may have been killed between creating a segment and syncing the directory. Without this sync, a later

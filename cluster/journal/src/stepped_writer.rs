@@ -9,7 +9,7 @@ use docent_runtime::{BlockingExecutor, OnExit, Platform, Supervisor};
 use tokio::sync::Notify;
 
 use crate::queue::WriterQueue;
-use crate::writer::{JournalWriter, QueuedWrite};
+use crate::writer::{JournalBatch, JournalWriter, QueuedWrite};
 use crate::{Journal, JournalError, JournalOptions};
 
 /// The writer of a journal that was opened with [`Journal::open_stepped`]. Its owner calls each step explicitly.
@@ -21,9 +21,8 @@ pub struct SteppedWriter {
 }
 
 struct UnsyncedBatch {
-    batch: Vec<QueuedWrite>,
+    batch: JournalBatch,
     write_result: Result<(), JournalError>,
-    is_last: bool,
 }
 
 impl Journal {
@@ -72,20 +71,20 @@ impl SteppedWriter {
     /// [`SteppedWriter::sync`] may discard it.
     pub fn write(&mut self) {
         if self.unsynced.is_none() {
-            let (batch, is_last) = self.writer.collect_batch(self.writer.queue.try_recv());
-            let write_result = self.writer.write_batch(&batch);
-            self.unsynced = Some(UnsyncedBatch { batch, write_result, is_last });
+            let batch = self.writer.collect_batch(self.writer.queue.try_recv());
+            let write_result = self.writer.write_batch(&batch.writes);
+            self.unsynced = Some(UnsyncedBatch { batch, write_result });
         }
     }
 
     /// Syncs the written batch and calls its callbacks. Returns false if the journal has been closed and the writer is
     /// finished.
     pub fn sync(&mut self) -> bool {
-        let Some(UnsyncedBatch { batch, write_result, is_last }) = self.unsynced.take() else { return true };
-        self.writer.sync_and_complete(batch, write_result);
-        let step = if is_last { JournalWriter::finish } else { JournalWriter::maintain_between_batches };
+        let Some(UnsyncedBatch { batch, write_result }) = self.unsynced.take() else { return true };
+        self.writer.sync_and_complete(batch.writes, write_result);
+        let step = if batch.is_last { JournalWriter::finish } else { JournalWriter::maintain_between_batches };
         self.writer.run_maintenance_step(step);
-        !is_last
+        !batch.is_last
     }
 
     /// Writes and syncs batches until the journal is closed or the process shuts down. Queued writes take priority over

@@ -78,6 +78,13 @@ impl QueuedWrite {
     }
 }
 
+/// Queued writes that are written and synced together.
+pub(crate) struct JournalBatch {
+    pub(crate) writes: Vec<QueuedWrite>,
+    /// True if the journal closes after this batch.
+    pub(crate) is_last: bool,
+}
+
 /// The state of the writer, which only its own thread or task accesses.
 pub(crate) struct JournalWriter {
     pub(crate) disk: Arc<dyn Disk>,
@@ -110,9 +117,9 @@ impl JournalWriter {
     /// Runs until the journal is closed or all handles are gone.
     pub(crate) fn run(mut self) {
         loop {
-            let (batch, is_last) = self.next_batch();
-            let write_result = self.write_batch(&batch);
-            self.sync_and_complete(batch, write_result);
+            let JournalBatch { writes, is_last } = self.next_batch();
+            let write_result = self.write_batch(&writes);
+            self.sync_and_complete(writes, write_result);
             if is_last {
                 break;
             }
@@ -123,7 +130,7 @@ impl JournalWriter {
 
     /// Waits for a write and returns a batch that starts with it. If records are waiting for relocation, it does not
     /// wait, and the batch may be empty.
-    fn next_batch(&mut self) -> (Vec<QueuedWrite>, bool) {
+    fn next_batch(&mut self) -> JournalBatch {
         let first = if self.relocation_queue.is_empty() {
             self.queue.recv().map_err(|_| TryRecvError::Disconnected)
         } else {
@@ -132,25 +139,25 @@ impl JournalWriter {
         self.collect_batch(first)
     }
 
-    /// Returns a batch of `first` and the writes already queued behind it, and true if the journal closes after it.
-    pub(crate) fn collect_batch(&self, first: Result<QueuedWrite, TryRecvError>) -> (Vec<QueuedWrite>, bool) {
+    /// Returns a batch of `first` and the writes that are already queued behind it.
+    pub(crate) fn collect_batch(&self, first: Result<QueuedWrite, TryRecvError>) -> JournalBatch {
         let first = match first {
             Ok(write) => write,
-            Err(error) => return (Vec::new(), error.is_disconnected()),
+            Err(error) => return JournalBatch { writes: Vec::new(), is_last: error.is_disconnected() },
         };
 
-        let mut batch = Vec::new();
+        let mut writes = Vec::new();
         let mut batch_bytes = 0;
         let mut next = Some(first);
         while let Some(write) = next {
             if matches!(write.op, JournalOp::Close) {
-                return (batch, true);
+                return JournalBatch { writes, is_last: true };
             }
             batch_bytes += write.encoded_bytes();
-            batch.push(write);
+            writes.push(write);
             next = if batch_bytes < MAX_BATCH_BYTES { self.queue.try_recv().ok() } else { None };
         }
-        (batch, false)
+        JournalBatch { writes, is_last: false }
     }
 
     /// Encodes and writes a batch without syncing it.
@@ -171,7 +178,7 @@ impl JournalWriter {
     /// Syncs a written batch if any of its writes has a callback, and then calls the callbacks.
     pub(crate) fn sync_and_complete(&mut self, batch: Vec<QueuedWrite>, write_result: Result<(), JournalError>) {
         let needs_sync = batch.iter().any(|write| write.completion.needs_sync());
-        let result = write_result.and_then(|()| if needs_sync { self.sync() } else { Ok(()) });
+        let result = if write_result.is_ok() && needs_sync { self.sync() } else { write_result };
         if let Err(error) = &result {
             self.poison(error);
         }

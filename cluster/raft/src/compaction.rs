@@ -27,7 +27,7 @@ pub(crate) struct LogCompactor {
     pub(crate) state_machine: Arc<dyn StateMachine>,
     pub(crate) snapshots: Arc<RaftSnapshotStore>,
     pub(crate) options: Arc<RaftOptions>,
-    pub(crate) threads: BlockingExecutor,
+    pub(crate) executor: BlockingExecutor,
     pub(crate) metrics: RaftMetrics,
     /// Limits the number of concurrent snapshot builds in the process.
     pub(crate) build_permits: Arc<Semaphore>,
@@ -92,19 +92,19 @@ impl LogCompactor {
         let snapshots = Arc::clone(&self.snapshots);
         let chunk_bytes = self.options.chunk_bytes;
         let built =
-            self.threads.run_blocking(move || snapshots.publish(snapshots.write(source.as_mut(), chunk_bytes)?)).await;
+            self.executor.run_blocking(move || snapshots.publish(snapshots.write(source.as_mut(), chunk_bytes)?)).await;
         built.map_err(|error| GroupError::Storage { group: self.group, message: error.to_string() })??;
         self.bytes_at_snapshot.store(applied_bytes, Ordering::Relaxed);
         self.metrics.snapshots_built.increment(1);
 
-        // openraft picks up the finished file asynchronously. Purges go by the snapshot that it reports, so a timeout here
-        // only delays the next purge.
+        // openraft picks up the finished file asynchronously. Purges go by the snapshot that it reports, so a timeout
+        // here only delays the next purge.
         self.raft.trigger().snapshot().await.map_err(|error| self.fatal_error(error))?;
         self.raft
             .wait(Some(Duration::from_secs(10)))
             .metrics(|metrics| metrics.snapshot.is_some_and(|id| id.index >= last_entry.index), "snapshot registered")
             .await
-            .map_err(|_| GroupError::TimedOut { group: self.group, what: "register its snapshot" })?;
+            .map_err(|_| GroupError::TimedOut { group: self.group, operation: "register its snapshot" })?;
         Ok(Some(last_entry.index))
     }
 
@@ -120,7 +120,7 @@ impl LogCompactor {
 
         // After a crash the state is rebuilt from the log, so entries can go only once their effects are durable.
         let state_machine = Arc::clone(&self.state_machine);
-        let flush = self.threads.run_blocking(move || {
+        let flush = self.executor.run_blocking(move || {
             if sabotage::is_active(Bug::PurgeBeforeDurable) {
                 return Ok(Some(limit));
             }

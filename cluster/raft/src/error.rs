@@ -31,10 +31,10 @@ pub enum GroupError {
     #[error("raft group {group} is quarantined: {reason}; create a new replica of it under a new id")]
     Quarantined { group: u64, reason: String },
     /// A message or stored record is corrupt, or has a newer format version.
-    #[error("cannot decode {what}: {message}")]
+    #[error("cannot decode {description}: {message}")]
     Malformed {
         /// The kind of message or record.
-        what: &'static str,
+        description: &'static str,
         message: String,
     },
     /// This node's disk is too full to accept entries or snapshots. Retry later.
@@ -66,11 +66,11 @@ pub enum GroupError {
     #[error("membership of raft group {group} does not allow this: {message}")]
     Membership { group: u64, message: String },
     /// The operation did not finish before its deadline, but may still take effect.
-    #[error("raft group {group} did not {what} in time; it may still happen")]
+    #[error("raft group {group} did not {operation} in time; it may still happen")]
     TimedOut {
         group: u64,
         /// The operation, as a verb phrase such as "add a learner".
-        what: &'static str,
+        operation: &'static str,
     },
 }
 

@@ -106,8 +106,8 @@ async fn revoke_leader_lease(group: &RaftGroup, old_leader: &RaftMember) -> Opti
     };
     let position = candidates.iter().position(|candidate| *candidate == group.replica_id())?;
 
-    // Pretend that the old leader announced a leadership transfer, which ends its lease here. openraft compares the vote,
-    // so the lease of a newer leader is unaffected.
+    // Pretend that the old leader announced a leadership transfer, which ends its lease here. openraft compares the
+    // vote, so the lease of a newer leader is unaffected.
     let request = TransferLeaderRequest::new(vote, old_leader.replica, None);
     group.raft().handle_transfer_leader(request).await.ok()?.ok()?;
     tracing::info!(group = group.id(), node = old_leader.node, "the leader's process has exited; starting an election");

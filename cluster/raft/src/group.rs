@@ -174,6 +174,7 @@ impl RaftGroup {
         &self.inner.leases
     }
 
+    /// Returns true if this replica has started a leadership transfer in `term` or later.
     pub(crate) fn is_transferring(&self, term: u64) -> bool {
         self.inner.last_transfer_term.load(Ordering::Acquire) >= term
     }
@@ -200,10 +201,13 @@ impl RaftGroup {
         self.leases().is_in_election_blackout(Instant::now())
     }
 
-    /// Bounds this replica's staleness: milliseconds since the latest contact whose commits are all applied here. A
-    /// contact is a message from the leader or, on the leader, a quorum acknowledgement; `None` before the first one.
-    /// The value grows on an isolated leader, on replicas cut off from any leader, and on reachable replicas that get
-    /// no entries. A leader change does not reset it.
+    /// Returns an upper bound on this replica's staleness in milliseconds, or `None` if it has had no contact with a
+    /// leader yet.
+    ///
+    /// The bound is the time since the latest contact whose commit index has been applied here. A contact is a message
+    /// from the leader or, on the leader, a quorum acknowledgement. The value grows on an isolated leader, on a
+    /// follower without a leader, and on a follower that gets heartbeats but no entries. A leader change does not reset
+    /// it.
     pub fn millis_since_leader_contact(&self) -> Option<u64> {
         self.record_own_leader_contact();
         let caught_up_at =
@@ -391,7 +395,7 @@ impl RaftGroup {
         let unknown = |reason| ProposeError::Unknown { group, reason };
         let result = timeout_at(deadline, receiver)
             .await
-            .map_err(|_| unknown("it was not committed before the deadline"))?
+            .map_err(|_| unknown("timed out waiting for the commit"))?
             .map_err(|_| unknown("the group stopped"))?;
         match result {
             Ok(response) => Ok(SubmitOutcome::Committed(CommittedProposal {
@@ -443,13 +447,8 @@ impl RaftGroup {
     /// # Errors
     /// The same as for [`RaftGroup::add_learner`].
     pub async fn remove_learner(&self, replica: u64, timeout: Duration) -> Result<(), GroupError> {
-        self.change_membership(
-            ChangeMembers::RemoveNodes(BTreeSet::from([replica])),
-            false,
-            "remove a learner",
-            timeout,
-        )
-        .await
+        let change = ChangeMembers::RemoveNodes(BTreeSet::from([replica]));
+        self.change_membership(change, false, "remove a learner", timeout).await
     }
 
     /// Commits a membership change, retrying while the leader's lease is expired. If `retain` is true, removed voters
@@ -467,7 +466,7 @@ impl RaftGroup {
         loop {
             let changed = timeout_at(deadline, self.raft().change_membership(change.clone(), retain)).await;
             let error = match changed {
-                Err(_) => return Err(GroupError::TimedOut { group, what: operation }),
+                Err(_) => return Err(GroupError::TimedOut { group, operation }),
                 Ok(Ok(_)) => return Ok(()),
                 Ok(Err(RaftError::Fatal(error))) => return Err(self.fatal_error(&error)),
                 Ok(Err(RaftError::APIError(error))) => error,
@@ -483,7 +482,7 @@ impl RaftGroup {
                 ClientWriteError::ForwardToLeader(forward) => {
                     return Err(GroupError::NotLeader { group, hint: leader_hint(forward) });
                 }
-                ClientWriteError::LogEntryDiscarded(_) => return Err(GroupError::TimedOut { group, what: operation }),
+                ClientWriteError::LogEntryDiscarded(_) => return Err(GroupError::TimedOut { group, operation }),
                 ClientWriteError::ChangeMembershipError(error) => return Err(self.membership_error(&error)),
                 ClientWriteError::PreconditionFailed(error) => return Err(self.membership_error(&error)),
             }
@@ -524,7 +523,7 @@ impl RaftGroup {
             if lease_end >= deadline {
                 return Err(GroupError::TimedOut {
                     group: self.id(),
-                    what: "wait out the previous leader's read lease",
+                    operation: "wait out the previous leader's read lease",
                 });
             }
             tokio::time::sleep_until(lease_end).await; // Only time can end a lease.
@@ -551,7 +550,7 @@ impl RaftGroup {
         let wait =
             status_watch.wait_for(|status| condition(status) || status.fatal_error.is_some() || status.is_closed);
         let status = match timeout_at(deadline, wait).await {
-            Err(_) => return Err(GroupError::TimedOut { group: self.id(), what: operation }),
+            Err(_) => return Err(GroupError::TimedOut { group: self.id(), operation }),
             Ok(Err(_)) => return Err(self.fatal_error(&"its tasks have exited")),
             Ok(Ok(status)) => status.clone(),
         };

@@ -148,8 +148,10 @@ impl JournalLogStore {
     pub(crate) fn last_log_id(&self) -> io::Result<Option<LogId>> {
         let state = self.journal.state();
         let purged = self.decode_purge_marker(&state)?;
-        let Some((last, _)) = state.last_entry.filter(|_| state.first_index.is_some()) else { return Ok(purged) };
-        Ok(self.read(last - 1, last)?.pop().map(|entry| entry.log_id).max(purged))
+        let Some((journal_index, _)) = state.last_entry else { return Ok(purged) };
+        let raft_index = journal_index - 1;
+        let last_entry = self.read(raft_index, raft_index + 1)?.pop();
+        Ok(last_entry.map(|entry| entry.log_id).max(purged))
     }
 
     /// Returns the id of the last purged entry, if any.
@@ -183,6 +185,7 @@ pub(crate) fn to_journal_entry(entry: &Entry) -> JournalEntry {
         payload: record::encode_entry(entry),
     }
 }
+
 /// Returns the approximate size of an entry in a message.
 pub(crate) fn estimated_entry_bytes(entry: &Entry) -> u64 {
     const OVERHEAD_BYTES: u64 = 32;
@@ -236,6 +239,7 @@ impl RaftLogReader<TypeConfig> for JournalLogStore {
     }
 }
 
+/// Converts a range to an inclusive start and an exclusive end.
 fn half_open_bounds(range: &impl RangeBounds<u64>) -> (u64, u64) {
     let start = match range.start_bound() {
         Bound::Included(start) => *start,

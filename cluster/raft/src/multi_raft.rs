@@ -47,7 +47,7 @@ pub struct MultiRaft {
 struct MultiRaftInner {
     journal: Journal,
     disk: Arc<dyn Disk>,
-    threads: BlockingExecutor,
+    executor: BlockingExecutor,
     snapshot_dir: PathBuf,
     transport: Arc<dyn GroupTransport>,
     supervisor: Supervisor,
@@ -97,7 +97,7 @@ impl MultiRaft {
         let inner = MultiRaftInner {
             journal,
             disk: Arc::clone(&platform.disk),
-            threads: platform.threads,
+            executor: platform.threads,
             snapshot_dir,
             transport,
             supervisor,
@@ -166,7 +166,7 @@ impl MultiRaft {
             log.watch_synced_index(),
             Arc::clone(&snapshots),
             Arc::clone(&options),
-            inner.threads,
+            inner.executor,
             metrics.clone(),
         )?;
         check_log_is_complete(group, &log, &adapter, &snapshots)?;
@@ -179,7 +179,7 @@ impl MultiRaft {
             replica,
             transport: Arc::clone(&inner.transport),
             options: Arc::clone(&options),
-            threads: inner.threads,
+            executor: inner.executor,
             metrics: metrics.clone(),
             disk_full_replicas: disk_full_replicas.clone(),
             outgoing_snapshots: outgoing_snapshots.clone(),
@@ -194,7 +194,7 @@ impl MultiRaft {
             state_machine,
             snapshots: Arc::clone(&snapshots),
             options: Arc::clone(&options),
-            threads: inner.threads,
+            executor: inner.executor,
             metrics: metrics.clone(),
             build_permits: Arc::clone(&inner.snapshot_build_permits),
             applied_bytes,
@@ -238,7 +238,7 @@ impl MultiRaft {
 
         let disk = Arc::clone(&self.inner.disk);
         let dir = self.inner.snapshot_dir.clone();
-        let opened = self.inner.threads.run_blocking(move || RaftSnapshotStore::open(group, replica, disk, dir)).await;
+        let opened = self.inner.executor.run_blocking(move || RaftSnapshotStore::open(group, replica, disk, dir)).await;
         let store = Arc::new(opened.map_err(|error| storage_error(group, error))??);
 
         let mut stores = self.inner.snapshot_stores.lock();
@@ -260,7 +260,7 @@ impl MultiRaft {
         let dir = self.inner.snapshot_dir.clone();
         let removed = self
             .inner
-            .threads
+            .executor
             .run_blocking(move || snapshot_store::remove_orphans(disk.as_ref(), &dir, is_deleted))
             .await;
         removed.flatten().map_err(|error| storage_error(0, error))
@@ -400,11 +400,12 @@ impl MultiRaft {
             return Err(record::malformed("snapshot", message));
         }
 
-        let threads = self.inner.threads;
+        let executor = self.inner.executor;
         let storage = |error: std::io::Error| storage_error(group, error);
         let store = Arc::clone(snapshots);
         let size_bytes = header.size_bytes;
-        let mut incoming = threads.run_blocking(move || store.start_receiving(size_bytes)).await.map_err(storage)??;
+        let mut incoming =
+            executor.run_blocking(move || store.create_temp_file(size_bytes)).await.map_err(storage)??;
         loop {
             let Ok(next) = timeout(SNAPSHOT_CHUNK_TIMEOUT, chunks.next()).await else {
                 let message = format!("no chunk arrived for {} s", SNAPSHOT_CHUNK_TIMEOUT.as_secs());
@@ -412,11 +413,11 @@ impl MultiRaft {
             };
             let Some(chunk) = next else { break };
             let chunk = chunk.map_err(|error| record::malformed("snapshot", error))?;
-            let pushed = threads.run_blocking(move || incoming.push(&chunk).map(|()| incoming)).await;
+            let pushed = executor.run_blocking(move || incoming.push(&chunk).map(|()| incoming)).await;
             incoming = pushed.map_err(storage)??;
         }
 
-        let snapshot = threads.run_blocking(move || incoming.finish()).await.map_err(storage)??;
+        let snapshot = executor.run_blocking(move || incoming.finish()).await.map_err(storage)??;
         if snapshot.meta != header.meta || snapshot.size_bytes != header.size_bytes {
             return Err(record::malformed("snapshot", "the received file does not match the stream's header"));
         }
@@ -486,7 +487,7 @@ impl MultiRaft {
             let disk = Arc::clone(&self.inner.disk);
             Arc::new(RaftSnapshotStore::without_loading(group, replica, disk, self.inner.snapshot_dir.clone()))
         });
-        let removed = self.inner.threads.run_blocking(move || snapshots.remove()).await;
+        let removed = self.inner.executor.run_blocking(move || snapshots.remove()).await;
         removed.map_err(|error| storage_error(group, error))??;
 
         log_store::write_durably(|done| self.inner.journal.remove_group(group, done))

@@ -44,7 +44,7 @@ pub(crate) struct ReplicaLinkFactory {
     pub(crate) replica: u64,
     pub(crate) transport: Arc<dyn GroupTransport>,
     pub(crate) options: Arc<RaftOptions>,
-    pub(crate) threads: BlockingExecutor,
+    pub(crate) executor: BlockingExecutor,
     pub(crate) metrics: RaftMetrics,
     pub(crate) disk_full_replicas: DiskFullReplicas,
     pub(crate) outgoing_snapshots: OutgoingSnapshots,
@@ -60,7 +60,7 @@ impl ReplicaLinkFactory {
             append_kind,
             transport: Arc::clone(&self.transport),
             options: Arc::clone(&self.options),
-            threads: self.threads,
+            executor: self.executor,
             metrics: self.metrics.clone(),
             disk_full_replicas: self.disk_full_replicas.clone(),
             outgoing_snapshots: self.outgoing_snapshots.clone(),
@@ -91,7 +91,7 @@ pub(crate) struct ReplicaLink {
     append_kind: RaftMessageKind,
     transport: Arc<dyn GroupTransport>,
     options: Arc<RaftOptions>,
-    threads: BlockingExecutor,
+    executor: BlockingExecutor,
     metrics: RaftMetrics,
     disk_full_replicas: DiskFullReplicas,
     outgoing_snapshots: OutgoingSnapshots,
@@ -199,13 +199,13 @@ impl ReplicaLink {
     /// Returns the raw bytes of a snapshot file as a stream of chunks, which ends after the first error.
     fn stream_snapshot_file(&self, snapshot: RaftSnapshotFile) -> BoxStream<'static, Result<Bytes, TransportError>> {
         let chunk_bytes = self.options.chunk_bytes;
-        let threads = self.threads;
+        let executor = self.executor;
         let node = self.target.node;
         let chunks = futures::stream::unfold(Some(0_u64), move |offset| {
             let snapshot = snapshot.clone();
             async move {
                 let offset = offset?;
-                match threads.run_blocking(move || snapshot.read(offset, chunk_bytes)).await.flatten() {
+                match executor.run_blocking(move || snapshot.read(offset, chunk_bytes)).await.flatten() {
                     Ok(Some(chunk)) => {
                         let next = offset + chunk.len() as u64;
                         Some((Ok(chunk), Some(next)))
@@ -244,12 +244,13 @@ impl RaftNetworkV2<TypeConfig> for ReplicaLink {
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let candidate = lease_holder(&request.vote);
+        let (term, _) = candidate;
         let released = self.leases.campaign(Instant::now(), candidate);
         let request = VoteRequestWithLease { request, released };
         let VoteResponseWithLease { response, remaining_lease_ms } =
             self.call(RaftMessageKind::Vote, &request, option.soft_ttl()).await?;
         if response.vote_granted {
-            self.leases.record_vote(Instant::now(), candidate.0, Duration::from_millis(remaining_lease_ms));
+            self.leases.record_vote(Instant::now(), term, Duration::from_millis(remaining_lease_ms));
         }
         Ok(response)
     }

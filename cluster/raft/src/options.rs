@@ -122,7 +122,8 @@ impl RaftOptions {
             || u32::try_from(self.proposal_bytes_in_flight_max).is_err()
         {
             return invalid(
-                "payload_bytes_max must be 1 byte to 15 MiB and at most proposal_bytes_in_flight_max, which must be below 4 GiB",
+                "payload_bytes_max must be 1 byte to 15 MiB and at most proposal_bytes_in_flight_max, \
+                 which must be below 4 GiB",
             );
         }
         let must_be_positive = [

@@ -27,23 +27,20 @@ impl RaftMetrics {
     pub(crate) fn for_group(group: u64) -> Self {
         // Use the shard's name as the CLI prints it. The only group that is not a shard holds the cluster metadata.
         let shard = ShardId::from_group(group).map_or_else(|| "metadata".to_owned(), |shard| shard.to_string());
-        let proposals = |outcome: &'static str| counter!("docent_raft_proposals_total", "shard" => shard.clone(), "outcome" => outcome);
-        let snapshots =
-            |event: &'static str| counter!("docent_raft_snapshots_total", "shard" => shard.clone(), "event" => event);
         Self {
-            proposals_committed: proposals("committed"),
-            proposals_rejected: proposals("rejected"),
-            proposals_unknown: proposals("unknown"),
+            proposals_committed: proposal_counter(&shard, "committed"),
+            proposals_rejected: proposal_counter(&shard, "rejected"),
+            proposals_unknown: proposal_counter(&shard, "unknown"),
             propose_seconds: histogram!("docent_raft_propose_seconds", "shard" => shard.clone()),
             apply_batch_size: histogram!("docent_raft_apply_batch_commands", "shard" => shard.clone()),
             leader_changes: counter!("docent_raft_leader_changes_total", "shard" => shard.clone()),
             is_leader: gauge!("docent_raft_is_leader", "shard" => shard.clone()),
             term: gauge!("docent_raft_term", "shard" => shard.clone()),
             applied_index: gauge!("docent_raft_applied_index", "shard" => shard.clone()),
-            snapshots_built: snapshots("built"),
-            snapshots_failed: snapshots("failed"),
-            snapshots_installed: snapshots("installed"),
-            snapshots_sent: snapshots("sent"),
+            snapshots_built: snapshot_counter(&shard, "built"),
+            snapshots_failed: snapshot_counter(&shard, "failed"),
+            snapshots_installed: snapshot_counter(&shard, "installed"),
+            snapshots_sent: snapshot_counter(&shard, "sent"),
         }
     }
 
@@ -51,4 +48,12 @@ impl RaftMetrics {
         outcome.increment(1);
         self.propose_seconds.record(elapsed);
     }
+}
+
+fn proposal_counter(shard: &str, outcome: &'static str) -> Counter {
+    counter!("docent_raft_proposals_total", "shard" => shard.to_owned(), "outcome" => outcome)
+}
+
+fn snapshot_counter(shard: &str, event: &'static str) -> Counter {
+    counter!("docent_raft_snapshots_total", "shard" => shard.to_owned(), "event" => event)
 }

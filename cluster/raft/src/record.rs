@@ -48,7 +48,7 @@ fn strip_version<'a>(description: &'static str, bytes: &'a [u8]) -> Result<&'a [
 }
 
 pub(crate) fn malformed(description: &'static str, message: impl ToString) -> GroupError {
-    GroupError::Malformed { what: description, message: message.to_string() }
+    GroupError::Malformed { description, message: message.to_string() }
 }
 
 /// Encodes a vote with the id of the replica that cast it, which records whose log this is.
@@ -176,7 +176,8 @@ mod tests {
                 let record = Bytes::from(bytes);
                 let _ = decode_vote(&record);
                 let _ = decode_entry(1, 1, &record);
-                let _ = decode_applied(&AppliedState { last_entry: Some(LogEntryId { term: 1, index: 1 }), raft_state: record });
+                let last_entry = Some(LogEntryId { term: 1, index: 1 });
+                let _ = decode_applied(&AppliedState { last_entry, raft_state: record });
             }
         }
     }

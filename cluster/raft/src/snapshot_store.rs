@@ -87,7 +87,9 @@ pub(crate) fn remove_orphans(disk: &dyn Disk, dir: &Path, is_deleted: impl Fn(u6
 
 fn remove_where(disk: &dyn Disk, dir: &Path, should_remove: impl Fn(&str) -> bool) -> io::Result<usize> {
     let names: Vec<String> = disk.list(dir)?.into_iter().filter(|name| should_remove(name)).collect();
-    names.iter().try_for_each(|name| disk.remove(&dir.join(name)))?;
+    for name in &names {
+        disk.remove(&dir.join(name))?;
+    }
     disk.sync_dir(dir)?;
     Ok(names.len())
 }
@@ -190,7 +192,7 @@ impl RaftSnapshotStore {
         let meta = SnapshotMeta { last_log_id, last_membership };
         let header = record::encode(&(self.group, &meta));
 
-        let mut writer = RaftSnapshotWriter { output: self.start_receiving(u64::MAX)?, hasher: blake3::Hasher::new() };
+        let mut writer = RaftSnapshotWriter { output: self.create_temp_file(u64::MAX)?, hasher: blake3::Hasher::new() };
         writer.write_bytes(MAGIC)?;
         writer.write_bytes(&[FORMAT_VERSION])?;
         writer.write_block(&header)?;
@@ -214,19 +216,19 @@ impl RaftSnapshotStore {
         }
         Ok(RaftSnapshotFile {
             meta,
-            size_bytes: output.received_bytes,
+            size_bytes: output.written_bytes,
             file: output.file,
             temp_file: Some(output.temp_file),
         })
     }
 
     /// Creates a temporary file for a snapshot of at most `max_bytes`.
-    pub(crate) fn start_receiving(&self, max_bytes: u64) -> Result<IncomingSnapshot, GroupError> {
+    pub(crate) fn create_temp_file(&self, max_bytes: u64) -> Result<TempSnapshotFile, GroupError> {
         let number = self.next_temp_number.fetch_add(1, Ordering::Relaxed);
         let path = self.dir.join(format!("{}.{number}{TEMP_SUFFIX}", self.file_name));
         let file = self.disk.create(&path).map_err(|error| storage_error(self.group, &error))?;
         let temp_file = Arc::new(TempFileGuard { disk: Arc::clone(&self.disk), path });
-        Ok(IncomingSnapshot { group: self.group, file, temp_file, received_bytes: 0, max_bytes })
+        Ok(TempSnapshotFile { group: self.group, file, temp_file, written_bytes: 0, max_bytes })
     }
 
     /// Makes `snapshot` the current one durably, unless the current one is at least as recent. This blocks.
@@ -256,10 +258,9 @@ impl RaftSnapshotStore {
     }
 
     fn copy(&self, snapshot: &RaftSnapshotFile) -> Result<RaftSnapshotFile, GroupError> {
-        let mut output = self.start_receiving(snapshot.size_bytes)?;
-        while let Some(bytes) = snapshot
-            .read(output.received_bytes, COPY_BUFFER_BYTES)
-            .map_err(|error| storage_error(self.group, &error))?
+        let mut output = self.create_temp_file(snapshot.size_bytes)?;
+        while let Some(bytes) =
+            snapshot.read(output.written_bytes, COPY_BUFFER_BYTES).map_err(|error| storage_error(self.group, &error))?
         {
             output.push(&bytes)?;
         }
@@ -286,23 +287,23 @@ fn storage_error(group: u64, error: &io::Error) -> GroupError {
 }
 
 /// A temporary snapshot file that is being received or written.
-pub(crate) struct IncomingSnapshot {
+pub(crate) struct TempSnapshotFile {
     group: u64,
     file: Arc<dyn DiskFile>,
     temp_file: Arc<TempFileGuard>,
-    received_bytes: u64,
+    written_bytes: u64,
     max_bytes: u64,
 }
 
-impl IncomingSnapshot {
+impl TempSnapshotFile {
     /// Appends bytes to the file. This blocks.
     pub(crate) fn push(&mut self, bytes: &[u8]) -> Result<(), GroupError> {
-        let new_size = self.received_bytes.saturating_add(bytes.len() as u64);
+        let new_size = self.written_bytes.saturating_add(bytes.len() as u64);
         if new_size > self.max_bytes {
             return Err(malformed("snapshot", format!("it is longer than the expected {} bytes", self.max_bytes)));
         }
-        self.file.write_at(bytes, self.received_bytes).map_err(|error| storage_error(self.group, &error))?;
-        self.received_bytes = new_size;
+        self.file.write_at(bytes, self.written_bytes).map_err(|error| storage_error(self.group, &error))?;
+        self.written_bytes = new_size;
         Ok(())
     }
 
@@ -316,7 +317,7 @@ impl IncomingSnapshot {
 
 /// Writes a snapshot file and hashes it along the way.
 struct RaftSnapshotWriter {
-    output: IncomingSnapshot,
+    output: TempSnapshotFile,
     hasher: blake3::Hasher,
 }
 
@@ -361,7 +362,7 @@ fn verify(group: u64, file: Arc<dyn DiskFile>) -> Result<RaftSnapshotFile, Group
 
     let size_bytes = file.size().map_err(|error| classify_read_error(group, &error))?;
     if size_bytes != reader.offset {
-        return Err(malformed("snapshot", format!("{size_bytes} bytes where {} were expected", reader.offset)));
+        return Err(malformed("snapshot", format!("it has {size_bytes} bytes, but should end at {}", reader.offset)));
     }
     Ok(RaftSnapshotFile { meta, size_bytes, file, temp_file: None })
 }

@@ -26,6 +26,7 @@ use crate::type_config::{
 };
 use crate::{CommittedCommand, GroupError, RaftOptions, SnapshotSource, StateMachine, StateMachineError, record};
 
+/// Adapts a group's [`StateMachine`] to openraft, and tracks its applied position and membership.
 pub(crate) struct StateMachineAdapter {
     group: u64,
     state_machine: Arc<dyn StateMachine>,
@@ -34,7 +35,7 @@ pub(crate) struct StateMachineAdapter {
     synced_index: SyncedIndexWatch,
     snapshots: Arc<RaftSnapshotStore>,
     options: Arc<RaftOptions>,
-    threads: BlockingExecutor,
+    executor: BlockingExecutor,
     metrics: RaftMetrics,
     /// The payload bytes applied since the group was opened. Compaction uses it to decide when a snapshot is due.
     applied_bytes: Arc<AtomicU64>,
@@ -47,7 +48,7 @@ impl StateMachineAdapter {
         synced_index: SyncedIndexWatch,
         snapshots: Arc<RaftSnapshotStore>,
         options: Arc<RaftOptions>,
-        threads: BlockingExecutor,
+        executor: BlockingExecutor,
         metrics: RaftMetrics,
     ) -> Result<Self, GroupError> {
         let applied = state_machine.applied_state().map_err(|source| GroupError::StateMachine { group, source })?;
@@ -61,7 +62,7 @@ impl StateMachineAdapter {
             synced_index,
             snapshots,
             options,
-            threads,
+            executor,
             metrics,
             applied_bytes,
         })
@@ -79,7 +80,7 @@ impl StateMachineAdapter {
     /// Returns a consistent view of the state between two batches.
     pub(crate) async fn snapshot_source(&self) -> Result<Box<dyn SnapshotSource>, StateMachineError> {
         let state_machine = Arc::clone(&self.state_machine);
-        let view = self.threads.run_blocking(move || state_machine.snapshot()).await;
+        let view = self.executor.run_blocking(move || state_machine.snapshot()).await;
         view.map_err(StateMachineError::storage)?
     }
 
@@ -87,7 +88,7 @@ impl StateMachineAdapter {
         let mut source = self.snapshot_source().await.map_err(io::Error::other)?;
         let snapshots = Arc::clone(&self.snapshots);
         let chunk_bytes = self.options.chunk_bytes;
-        let build = self.threads.run_blocking(move || {
+        let build = self.executor.run_blocking(move || {
             let snapshot = snapshots.write(source.as_mut(), chunk_bytes)?;
             snapshots.publish(snapshot.clone()).map(|()| snapshot)
         });
@@ -107,6 +108,8 @@ impl StateMachineAdapter {
         }
     }
 
+    /// Applies a batch once it is durable locally, and sends each response to the proposal's caller, if it is on this
+    /// node.
     async fn apply_batch(&mut self, batch: ApplyBatch) -> io::Result<()> {
         let Some(last) = batch.last_log_id else { return Ok(()) };
         self.wait_for_local_sync(last).await?;
@@ -119,7 +122,7 @@ impl StateMachineAdapter {
         let state_machine = Arc::clone(&self.state_machine);
         let commands = batch.commands;
         self.trace_commands(&commands);
-        let responses = self.threads.run_blocking(move || state_machine.apply(commands, applied)).await?;
+        let responses = self.executor.run_blocking(move || state_machine.apply(commands, applied)).await?;
         let responses = responses.map_err(io::Error::other)?;
         if responses.len() != command_count {
             let message =
@@ -138,8 +141,8 @@ impl StateMachineAdapter {
         Ok(())
     }
 
-    /// Emits a trace event with a hash of each command, which the simulation uses to check that all replicas apply the same
-    /// log. In production the target is disabled, and this returns immediately.
+    /// Emits a trace event with a hash of each command, which the simulation uses to check that all replicas apply the
+    /// same log. In production the target is disabled, and this returns immediately.
     fn trace_commands(&self, commands: &[CommittedCommand]) {
         if !tracing::enabled!(target: "docent_raft::applied", tracing::Level::TRACE) {
             return;
@@ -240,7 +243,7 @@ impl RaftStateMachine<TypeConfig> for StateMachineAdapter {
         let state_machine = Arc::clone(&self.state_machine);
         let snapshots = Arc::clone(&self.snapshots);
         let group = self.group;
-        let install = self.threads.run_blocking(move || {
+        let install = self.executor.run_blocking(move || {
             snapshots.publish(snapshot.clone()).map_err(io::Error::other)?;
             let chunks = snapshot.chunks(group).map_err(io::Error::other)?;
             state_machine.install_snapshot(applied, chunks).map_err(io::Error::other)

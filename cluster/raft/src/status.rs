@@ -191,12 +191,13 @@ pub(crate) fn report_log_regressions(previous: &GroupStatus, current: &GroupStat
                 node,
                 acknowledged = *previous_index,
                 "a replica has lost entries that it had acknowledged: its disk loses synced writes, or its data \
-         directory is an older copy"
+                 directory is an older copy"
             );
         }
     }
 }
 
+/// Returns the voters, or during joint consensus the new voters.
 fn target_voters(metrics: &OpenraftMetrics) -> Arc<[u64]> {
     let configs = metrics.membership_config.get_joint_config();
     configs.last().map(|voters| voters.iter().copied().collect()).unwrap_or_default()

@@ -175,7 +175,8 @@ fn classify_http2_connection(frame: &[u8]) -> Option<ConnectionKind> {
         return Some(ConnectionKind::General);
     }
 
-    for setting in payload.get(..payload_bytes)?.chunks_exact(SETTING_BYTES) {
+    let (settings, _) = payload.get(..payload_bytes)?.as_chunks::<SETTING_BYTES>();
+    for setting in settings {
         let (id, value) = setting.split_at(size_of::<u16>());
         if id == INITIAL_WINDOW_SIZE_SETTING.to_be_bytes() && value == TRAINING_WINDOW_BYTES.to_be_bytes() {
             return Some(ConnectionKind::Training);

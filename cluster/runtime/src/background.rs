@@ -45,7 +45,7 @@ impl BackgroundRuntime {
             .thread_name("docent-bulk")
             .on_thread_start(move || {
                 if let Err(error) = executor.lower_priority(niceness) {
-                    tracing::warn!(%error, niceness, "cannot lower the priority of bulk transfers; they may delay queries");
+                    tracing::warn!(%error, niceness, "cannot lower thread priority; bulk transfers may slow queries");
                 }
             })
             .enable_all()

@@ -117,8 +117,8 @@ impl ClientConnections {
         u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// Returns the connection that has been idle longest. Returns `None` if all are busy, or if an evicted connection is
-    /// still closing and will soon free a slot.
+    /// Returns the connection that has been idle longest. Returns `None` if all are busy, or if an evicted connection
+    /// is still closing and will soon free a slot.
     fn eviction_candidate(&self) -> Option<Arc<ConnectionState>> {
         let connections = self.by_id.lock();
         let now_ms = self.now_ms();
@@ -235,7 +235,7 @@ impl LimitedListener {
     /// Frees a connection and backs off after the operating system has run out of file descriptors or memory.
     async fn handle_accept_error(&mut self, error: &io::Error) {
         if self.should_log() {
-            tracing::warn!(port = self.name, %error, "cannot accept connections; raise the open file limit (ulimit -n)");
+            tracing::warn!(port = self.name, %error, "cannot accept connections; raise ulimit -n (open files)");
         }
         self.evict_idlest().await;
         tokio::time::sleep(ACCEPT_ERROR_BACKOFF).await; // Give other connections time to close.

@@ -28,7 +28,7 @@ pub enum OnExit {
 /// Spawns, monitors and shuts down the tasks of one process. Clones share their state.
 #[derive(Clone, Debug)]
 pub struct Supervisor {
-    shared: Arc<SupervisorInner>,
+    inner: Arc<SupervisorInner>,
 }
 
 #[derive(Debug)]
@@ -50,13 +50,13 @@ impl Default for Supervisor {
 impl Supervisor {
     /// Creates a supervisor without tasks.
     pub fn new() -> Supervisor {
-        let shared = SupervisorInner {
+        let inner = SupervisorInner {
             tracker: TaskTracker::new(),
             cancel: CancellationToken::new(),
             fatal: watch::channel(None).0,
             running: Mutex::default(),
         };
-        Supervisor { shared: Arc::new(shared) }
+        Supervisor { inner: Arc::new(inner) }
     }
 
     /// Spawns `task` on the current runtime. The task must watch [`Supervisor::cancelled`] and finish soon after it.
@@ -81,7 +81,7 @@ impl Supervisor {
             supervisor.handle_exit(name, on_exit, result);
         };
         #[allow(clippy::disallowed_methods, reason = "this is the one supervised spawn")]
-        let _detached = self.shared.tracker.spawn_on(supervised, runtime);
+        let _detached = self.inner.tracker.spawn_on(supervised, runtime);
     }
 
     /// Spawns a task that does not watch for shutdown itself. At shutdown it is dropped at its current await point.
@@ -101,14 +101,14 @@ impl Supervisor {
     }
 
     fn adjust_count(&self, name: &'static str, delta: isize) {
-        let mut running = self.shared.running.lock();
+        let mut running = self.inner.running.lock();
         let count = running.entry(name).or_default();
         *count = count.saturating_add_signed(delta);
     }
 
     /// Returns the names of the running tasks, with the number of tasks of each name.
     pub fn running(&self) -> Vec<(&'static str, usize)> {
-        let running = self.shared.running.lock();
+        let running = self.inner.running.lock();
         running.iter().filter(|(_, count)| **count > 0).map(|(name, count)| (*name, *count)).collect()
     }
 
@@ -124,19 +124,19 @@ impl Supervisor {
 
     /// Returns a future that completes when shutdown begins.
     pub fn cancelled(&self) -> WaitForCancellationFuture<'_> {
-        self.shared.cancel.cancelled()
+        self.inner.cancel.cancelled()
     }
 
     /// Returns true once shutdown has begun.
     pub fn is_cancelled(&self) -> bool {
-        self.shared.cancel.is_cancelled()
+        self.inner.cancel.is_cancelled()
     }
 
     /// Logs an error that the process cannot recover from and wakes [`Supervisor::wait_fatal`], which returns the first
     /// such message.
     pub fn fatal(&self, message: String) {
         tracing::error!(%message, "fatal error: the process cannot go on and will exit");
-        self.shared.fatal.send_if_modified(|slot| {
+        self.inner.fatal.send_if_modified(|slot| {
             let is_first = slot.is_none();
             slot.get_or_insert(message);
             is_first
@@ -145,7 +145,7 @@ impl Supervisor {
 
     /// Waits for a fatal error and returns its message.
     pub async fn wait_fatal(&self) -> String {
-        let mut receiver = self.shared.fatal.subscribe();
+        let mut receiver = self.inner.fatal.subscribe();
         match receiver.wait_for(Option::is_some).await {
             Ok(message) => message.clone().unwrap_or_default(),
             Err(_) => "the task supervisor was dropped".to_owned(),
@@ -154,10 +154,10 @@ impl Supervisor {
 
     /// Cancels all tasks and waits for them to finish. Returns false if some are still running after `timeout`.
     pub async fn shutdown(&self, timeout: Duration) -> bool {
-        self.shared.cancel.cancel();
-        self.shared.tracker.close();
+        self.inner.cancel.cancel();
+        self.inner.tracker.close();
 
-        let all_finished = tokio::time::timeout(timeout, self.shared.tracker.wait()).await.is_ok();
+        let all_finished = tokio::time::timeout(timeout, self.inner.tracker.wait()).await.is_ok();
         if !all_finished {
             tracing::warn!(running = ?self.running(), "shutdown timed out: some tasks did not end in time");
         }

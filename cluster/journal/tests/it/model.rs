@@ -86,6 +86,11 @@ struct GroupHistory(Vec<(GroupModel, Option<CompletionReceiver>)>);
 
 type CompletionReceiver = Receiver<Result<(), JournalError>>;
 
+/// Waits for a write's result and returns true if it succeeded.
+fn is_acknowledged(completion: &CompletionReceiver) -> bool {
+    matches!(completion.recv(), Ok(Ok(())))
+}
+
 struct ModelRun {
     disk: MemDisk,
     journal: Journal,
@@ -203,8 +208,10 @@ impl ModelRun {
         self.journal.close();
         self.journal = open(&self.disk);
         for (id, GroupHistory(states)) in (0..GROUPS).zip(&mut self.groups) {
-            let is_acknowledged = |completion: &Option<CompletionReceiver>| matches!(completion, Some(completion) if matches!(completion.recv(), Ok(Ok(()))));
-            let last_acknowledged = states.iter().rposition(|(_, completion)| is_acknowledged(completion)).unwrap_or(0);
+            let last_acknowledged = states
+                .iter()
+                .rposition(|(_, completion)| completion.as_ref().is_some_and(is_acknowledged))
+                .unwrap_or(0);
             let found = GroupModel::from_journal(&self.journal, id);
             assert!(
                 states[last_acknowledged..].iter().any(|(state, _)| *state == found),
@@ -225,7 +232,8 @@ proptest! {
         for step in &writer {
             run.apply_step(step);
             if let ModelStep::Append { group, .. } = step {
-                prop_assert_eq!(GroupModel::from_journal(&run.journal, *group), run.current_state(*group), "visible at once");
+                let visible = GroupModel::from_journal(&run.journal, *group);
+                prop_assert_eq!(visible, run.current_state(*group), "an append is visible immediately");
             }
         }
         run.apply_step(&ModelStep::Crash(CrashKind::DropUnsynced));

@@ -20,10 +20,10 @@ const SECTOR_BYTES: usize = 512;
 pub enum CrashKind {
     /// Only the process dies. Everything that it wrote survives, synced or not.
     KillProcess,
-    /// A power loss that exactly the synced data survives.
+    /// A power loss that discards everything that was not synced.
     DropUnsynced,
-    /// A power loss that the synced data survives, along with a random subset of the unsynced sectors and a random
-    /// prefix of the unsynced directory changes. The value seeds these choices.
+    /// A power loss that keeps some of the unsynced data: a random subset of the sectors, and a random prefix of the
+    /// directory changes. The value seeds these choices.
     Tear(u64),
 }
 
@@ -42,7 +42,7 @@ impl DiskSnapshot {
 /// An in-memory fake of a disk. Clones share their state. Files opened before a [`MemDisk::crash`] fail after it.
 #[derive(Debug, Clone, Default)]
 pub struct MemDisk {
-    shared: Arc<MemDiskInner>,
+    inner: Arc<MemDiskInner>,
     /// In a handle from [`MemDisk::process_handle`], the epoch in which the handle is valid.
     process: Option<u64>,
 }
@@ -61,25 +61,27 @@ struct MemDiskState {
     durable_names: BTreeMap<PathBuf, u64>,
     /// The unsynced directory changes, oldest first.
     name_changes: Vec<NameChange>,
-    nodes: BTreeMap<u64, Inode>,
-    next_node: u64,
+    inodes: BTreeMap<u64, Inode>,
+    next_inode: u64,
     locks: Vec<PathBuf>,
     /// The number of crashes so far. Handles from an earlier epoch fail.
     epoch: u64,
     capacity_bytes: Option<u64>,
     syncs_until_failure: Option<u64>,
     syncs_held: bool,
-    syncs: u64,
-    writes: u64,
+    sync_count: u64,
+    write_count: u64,
 }
 
+/// A change to a directory.
 #[derive(Debug, Clone)]
 enum NameChange {
-    Set(PathBuf, u64),
-    Move(PathBuf, PathBuf, u64),
-    Unset(PathBuf),
+    Link { path: PathBuf, inode: u64 },
+    Rename { from: PathBuf, to: PathBuf, inode: u64 },
+    Unlink { path: PathBuf },
 }
 
+/// A file's contents, both as processes see them and as of its last sync.
 #[derive(Debug, Default)]
 struct Inode {
     current: Vec<u8>,
@@ -100,7 +102,7 @@ impl MemDisk {
     #[must_use]
     pub fn process_handle(&self) -> Self {
         let epoch = self.state().epoch;
-        Self { shared: Arc::clone(&self.shared), process: Some(epoch) }
+        Self { inner: Arc::clone(&self.inner), process: Some(epoch) }
     }
 
     /// Simulates a crash: invalidates all process handles and open files, releases all locks, and discards the data
@@ -119,7 +121,7 @@ impl MemDisk {
                 state.lose_power(&mut || rng.next_u64() & 1 == 1);
             }
         }
-        self.shared.syncs_released.notify_all();
+        self.inner.syncs_released.notify_all();
     }
 
     /// Copies the current contents of every file, synced or not, like a snapshot of a running machine.
@@ -128,7 +130,7 @@ impl MemDisk {
         let state = self.state();
         let mut files = BTreeMap::new();
         for (path, id) in &state.names {
-            if let Some(inode) = state.nodes.get(id) {
+            if let Some(inode) = state.inodes.get(id) {
                 files.insert(path.clone(), inode.current.clone());
             }
         }
@@ -139,13 +141,13 @@ impl MemDisk {
     /// the disk.
     pub fn restore_snapshot(&self, files: &DiskSnapshot) {
         let mut state = self.state();
-        state.nodes.clear();
+        state.inodes.clear();
         state.names.clear();
         state.name_changes.clear();
         for (path, content) in &files.0 {
-            let id = state.next_node;
-            state.next_node += 1;
-            state.nodes.insert(id, Inode { current: content.clone(), durable: content.clone(), unsynced: Vec::new() });
+            let id = state.next_inode;
+            state.next_inode += 1;
+            state.inodes.insert(id, Inode { current: content.clone(), durable: content.clone(), unsynced: Vec::new() });
             state.names.insert(path.clone(), id);
         }
         state.durable_names = state.names.clone();
@@ -164,25 +166,25 @@ impl MemDisk {
     /// Blocks all file syncs while `should_hold` is true, so that a test can observe writes that are not yet durable.
     pub fn hold_syncs(&self, should_hold: bool) {
         self.state().syncs_held = should_hold;
-        self.shared.syncs_released.notify_all();
+        self.inner.syncs_released.notify_all();
     }
 
     /// Returns the number of successful file syncs so far.
     #[must_use]
     pub fn sync_count(&self) -> u64 {
-        self.state().syncs
+        self.state().sync_count
     }
 
     /// Returns the number of successful file writes so far.
     #[must_use]
     pub fn write_count(&self) -> u64 {
-        self.state().writes
+        self.state().write_count
     }
 
     /// Returns the total number of bytes that have been written but not synced.
     #[must_use]
     pub fn unsynced_bytes(&self) -> u64 {
-        self.state().nodes.values().flat_map(|node| &node.unsynced).map(|(_, bytes)| bytes.len() as u64).sum()
+        self.state().inodes.values().flat_map(|inode| &inode.unsynced).map(|(_, bytes)| bytes.len() as u64).sum()
     }
 
     /// Returns the total size of all files.
@@ -198,46 +200,47 @@ impl MemDisk {
     pub fn corrupt(&self, path: &Path, offset: u64, mask: u8) {
         let mut state = self.state();
         let id = *state.names.get(path).expect("the file to corrupt exists");
-        let node = state.nodes.get_mut(&id).expect("a named node exists");
+        let inode = state.inodes.get_mut(&id).expect("a named inode exists");
         let index = usize::try_from(offset).expect("the offset fits memory");
-        node.current[index] ^= mask;
-        if let Some(byte) = node.durable.get_mut(index) {
+        inode.current[index] ^= mask;
+        if let Some(byte) = inode.durable.get_mut(index) {
             *byte ^= mask;
         }
     }
 
     fn state(&self) -> MutexGuard<'_, MemDiskState> {
-        self.shared.state.lock()
+        self.inner.state.lock()
     }
 
     fn state_if_alive(&self) -> io::Result<MutexGuard<'_, MemDiskState>> {
         let state = self.state();
         match self.process {
-            Some(epoch) if epoch != state.epoch => Err(io::Error::other("the process ended in the crash")),
+            Some(epoch) if epoch != state.epoch => Err(io::Error::other("the process has died in a simulated crash")),
             _ => Ok(state),
         }
     }
 
-    fn handle(&self, state: &MemDiskState, node: u64) -> Arc<dyn DiskFile> {
-        Arc::new(MemFile { disk: self.clone(), node, epoch: state.epoch })
+    fn open_file(&self, state: &MemDiskState, inode: u64) -> Arc<dyn DiskFile> {
+        Arc::new(MemFile { disk: self.clone(), inode, epoch: state.epoch })
     }
 }
 
 impl MemDiskState {
     fn used_bytes(&self) -> u64 {
-        self.names.values().filter_map(|id| self.nodes.get(id)).map(|node| node.current.len() as u64).sum()
+        self.names.values().filter_map(|id| self.inodes.get(id)).map(|inode| inode.current.len() as u64).sum()
     }
 
-    fn change(&mut self, change: NameChange) {
-        apply(&mut self.names, &change);
+    fn change_name(&mut self, change: NameChange) {
+        change.apply_to(&mut self.names);
         self.name_changes.push(change);
     }
 
+    /// Counts a sync towards [`MemDisk::fail_syncs_after`], and fails if no successes are left.
     fn count_sync(&mut self) -> io::Result<()> {
         match &mut self.syncs_until_failure {
             Some(0) => Err(io::Error::other("injected sync failure")),
-            Some(left) => {
-                *left -= 1;
+            Some(successes_left) => {
+                *successes_left -= 1;
                 Ok(())
             }
             None => Ok(()),
@@ -251,58 +254,63 @@ impl MemDiskState {
             if !survives() {
                 break;
             }
-            apply(&mut self.durable_names, &change);
+            change.apply_to(&mut self.durable_names);
         }
         self.names = self.durable_names.clone();
 
-        for node in self.nodes.values_mut() {
-            for (offset, bytes) in std::mem::take(&mut node.unsynced) {
-                tear(&mut node.durable, offset, &bytes, survives);
+        for inode in self.inodes.values_mut() {
+            for (offset, bytes) in std::mem::take(&mut inode.unsynced) {
+                apply_torn_write(&mut inode.durable, offset, &bytes, survives);
             }
-            node.current.clone_from(&node.durable);
+            inode.current.clone_from(&inode.durable);
         }
 
         let linked_inodes: Vec<u64> = self.names.values().copied().collect();
-        self.nodes.retain(|id, _| linked_inodes.contains(id));
+        self.inodes.retain(|id, _| linked_inodes.contains(id));
     }
 }
 
-fn apply(names: &mut BTreeMap<PathBuf, u64>, change: &NameChange) {
-    match change {
-        NameChange::Set(path, node) => {
-            names.insert(path.clone(), *node);
-        }
-        NameChange::Move(from, to, node) => {
-            names.remove(from);
-            names.insert(to.clone(), *node);
-        }
-        NameChange::Unset(path) => {
-            names.remove(path);
+impl NameChange {
+    fn apply_to(&self, names: &mut BTreeMap<PathBuf, u64>) {
+        match self {
+            NameChange::Link { path, inode } => {
+                names.insert(path.clone(), *inode);
+            }
+            NameChange::Rename { from, to, inode } => {
+                names.remove(from);
+                names.insert(to.clone(), *inode);
+            }
+            NameChange::Unlink { path } => {
+                names.remove(path);
+            }
         }
     }
-}
 
-fn parent_dir(change: &NameChange) -> Option<&Path> {
-    match change {
-        NameChange::Set(path, _) | NameChange::Unset(path) | NameChange::Move(_, path, _) => path.parent(),
+    /// Returns the directory whose sync makes this change durable.
+    fn dir(&self) -> Option<&Path> {
+        match self {
+            NameChange::Link { path, .. } | NameChange::Unlink { path } | NameChange::Rename { to: path, .. } => {
+                path.parent()
+            }
+        }
     }
 }
 
 /// Applies those sectors of an unsynced write that survive a power loss.
-fn tear(content: &mut Vec<u8>, offset: usize, bytes: &[u8], survives: &mut dyn FnMut() -> bool) {
+fn apply_torn_write(content: &mut Vec<u8>, offset: usize, bytes: &[u8], survives: &mut dyn FnMut() -> bool) {
     let mut start = 0;
     while start < bytes.len() {
         let left_in_sector = SECTOR_BYTES - (offset + start) % SECTOR_BYTES;
         let end = bytes.len().min(start + left_in_sector);
         if survives() {
-            put(content, offset + start, &bytes[start..end]);
+            write_into(content, offset + start, &bytes[start..end]);
         }
         start = end;
     }
 }
 
 /// Copies `bytes` into `content` at `offset`, extending it with zeros if necessary.
-fn put(content: &mut Vec<u8>, offset: usize, bytes: &[u8]) {
+fn write_into(content: &mut Vec<u8>, offset: usize, bytes: &[u8]) {
     let end = offset + bytes.len();
     if content.len() < end {
         content.resize(end, 0);
@@ -327,23 +335,23 @@ impl Disk for MemDisk {
         if state.names.contains_key(path) {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
-        let node = state.next_node;
-        state.next_node += 1;
-        state.nodes.insert(node, Inode::default());
-        state.change(NameChange::Set(path.to_owned(), node));
-        Ok(self.handle(&state, node))
+        let inode = state.next_inode;
+        state.next_inode += 1;
+        state.inodes.insert(inode, Inode::default());
+        state.change_name(NameChange::Link { path: path.to_owned(), inode });
+        Ok(self.open_file(&state, inode))
     }
 
     fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
         let state = self.state_if_alive()?;
-        let node = *state.names.get(path).ok_or(io::ErrorKind::NotFound)?;
-        Ok(self.handle(&state, node))
+        let inode = *state.names.get(path).ok_or(io::ErrorKind::NotFound)?;
+        Ok(self.open_file(&state, inode))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         let mut state = self.state_if_alive()?;
-        let node = *state.names.get(from).ok_or(io::ErrorKind::NotFound)?;
-        state.change(NameChange::Move(from.to_owned(), to.to_owned(), node));
+        let inode = *state.names.get(from).ok_or(io::ErrorKind::NotFound)?;
+        state.change_name(NameChange::Rename { from: from.to_owned(), to: to.to_owned(), inode });
         Ok(())
     }
 
@@ -352,7 +360,7 @@ impl Disk for MemDisk {
         if !state.names.contains_key(path) {
             return Err(io::ErrorKind::NotFound.into());
         }
-        state.change(NameChange::Unset(path.to_owned()));
+        state.change_name(NameChange::Unlink { path: path.to_owned() });
         Ok(())
     }
 
@@ -360,8 +368,8 @@ impl Disk for MemDisk {
         let mut state = self.state_if_alive()?;
         state.count_sync()?;
         for change in std::mem::take(&mut state.name_changes) {
-            if parent_dir(&change) == Some(dir) {
-                apply(&mut state.durable_names, &change);
+            if change.dir() == Some(dir) {
+                change.apply_to(&mut state.durable_names);
             } else {
                 state.name_changes.push(change);
             }
@@ -389,25 +397,29 @@ impl Disk for MemDisk {
 #[derive(Debug)]
 struct MemFile {
     disk: MemDisk,
-    node: u64,
+    inode: u64,
     epoch: u64,
 }
 
 impl MemFile {
     fn state(&self) -> io::Result<MutexGuard<'_, MemDiskState>> {
         let state = self.disk.state();
-        if state.epoch == self.epoch { Ok(state) } else { Err(io::Error::other("the handle is from before the crash")) }
+        if state.epoch == self.epoch { Ok(state) } else { Err(stale_file_error()) }
     }
 }
 
+fn stale_file_error() -> io::Error {
+    io::Error::other("the file was opened before a simulated crash")
+}
+
 fn inode_mut(state: &mut MemDiskState, id: u64) -> io::Result<&mut Inode> {
-    state.nodes.get_mut(&id).ok_or_else(|| io::ErrorKind::NotFound.into())
+    state.inodes.get_mut(&id).ok_or_else(|| io::ErrorKind::NotFound.into())
 }
 
 impl DiskFile for MemFile {
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
         let mut state = self.state()?;
-        let content = &inode_mut(&mut state, self.node)?.current;
+        let content = &inode_mut(&mut state, self.inode)?.current;
         let start = usize::try_from(offset).map_or(content.len(), |offset| offset.min(content.len()));
         let length = buf.len().min(content.len() - start);
         buf[..length].copy_from_slice(&content[start..start + length]);
@@ -419,38 +431,38 @@ impl DiskFile for MemFile {
         let offset = usize::try_from(offset).map_err(io::Error::other)?;
         let used = state.used_bytes();
         let capacity = state.capacity_bytes;
-        let node = inode_mut(&mut state, self.node)?;
-        let grows_by = (offset + bytes.len()).saturating_sub(node.current.len()) as u64;
+        let inode = inode_mut(&mut state, self.inode)?;
+        let grows_by = (offset + bytes.len()).saturating_sub(inode.current.len()) as u64;
         if capacity.is_some_and(|limit| grows_by > 0 && used + grows_by > limit) {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        put(&mut node.current, offset, bytes);
-        node.unsynced.push((offset, bytes.to_vec()));
-        state.writes += 1;
+        write_into(&mut inode.current, offset, bytes);
+        inode.unsynced.push((offset, bytes.to_vec()));
+        state.write_count += 1;
         Ok(())
     }
 
     fn sync(&self) -> io::Result<Duration> {
         let mut state = self.state()?;
         while state.syncs_held && state.epoch == self.epoch {
-            self.disk.shared.syncs_released.wait(&mut state);
+            self.disk.inner.syncs_released.wait(&mut state);
         }
         if state.epoch != self.epoch {
-            return Err(io::Error::other("the handle is from before the crash"));
+            return Err(stale_file_error());
         }
         state.count_sync()?;
-        let node = inode_mut(&mut state, self.node)?;
+        let inode = inode_mut(&mut state, self.inode)?;
         // Copy only the written ranges. Copying the whole file would make long tests take quadratic time.
-        for (offset, bytes) in std::mem::take(&mut node.unsynced) {
-            put(&mut node.durable, offset, &bytes);
+        for (offset, bytes) in std::mem::take(&mut inode.unsynced) {
+            write_into(&mut inode.durable, offset, &bytes);
         }
-        state.syncs += 1;
+        state.sync_count += 1;
         Ok(Duration::ZERO)
     }
 
     fn size(&self) -> io::Result<u64> {
         let mut state = self.state()?;
-        Ok(inode_mut(&mut state, self.node)?.current.len() as u64)
+        Ok(inode_mut(&mut state, self.inode)?.current.len() as u64)
     }
 }
 

@@ -38,7 +38,7 @@ pub enum DiskSpaceLevel {
 /// Monitors the free space of one file system and manages its ballast. Clones share their state.
 #[derive(Clone)]
 pub struct DiskReserve {
-    shared: Arc<DiskReserveInner>,
+    inner: Arc<DiskReserveInner>,
 }
 
 struct DiskReserveInner {
@@ -76,37 +76,37 @@ impl DiskReserve {
             state: Mutex::default(),
             closed: Condvar::new(),
         };
-        let reserve = DiskReserve { shared: Arc::new(inner) };
+        let reserve = DiskReserve { inner: Arc::new(inner) };
         reserve.poll()?;
         Ok(reserve)
     }
 
     /// Returns the size of the reserve in bytes.
     pub fn bytes(&self) -> u64 {
-        self.shared.bytes
+        self.inner.bytes
     }
 
     /// Returns the level as of the last poll or failed write.
     pub fn space_level(&self) -> DiskSpaceLevel {
-        *self.shared.space_level.borrow()
+        *self.inner.space_level.borrow()
     }
 
     /// Subscribes to changes of the level.
     pub fn watch(&self) -> watch::Receiver<DiskSpaceLevel> {
-        self.shared.space_level.subscribe()
+        self.inner.space_level.subscribe()
     }
 
     /// Measures the free space, updates the level, and deletes or recreates the ballast as needed. Blocks briefly.
     pub fn poll(&self) -> io::Result<DiskSpace> {
-        let mut state = self.shared.state.lock();
-        let space = self.shared.disk.space(&self.shared.dir)?;
-        let level = next_space_level(*self.shared.space_level.borrow(), space.free_bytes, self.shared.bytes);
+        let mut state = self.inner.state.lock();
+        let space = self.inner.disk.space(&self.inner.dir)?;
+        let level = next_space_level(*self.inner.space_level.borrow(), space.free_bytes, self.inner.bytes);
         match level {
-            DiskSpaceLevel::Exhausted => self.shared.drop_ballast(&mut state)?,
-            DiskSpaceLevel::Enough => self.shared.take_ballast(&mut state, space.free_bytes)?,
+            DiskSpaceLevel::Exhausted => self.inner.drop_ballast(&mut state)?,
+            DiskSpaceLevel::Enough => self.inner.take_ballast(&mut state, space.free_bytes)?,
             DiskSpaceLevel::Low => {}
         }
-        self.shared.set_space_level(level);
+        self.inner.set_space_level(level);
         Ok(space)
     }
 
@@ -114,28 +114,28 @@ impl DiskReserve {
     ///
     /// On a single-threaded runtime it returns without waiting, because no other task could run to free space.
     pub fn wait_for_space(&self, bytes: u64) -> io::Result<()> {
-        let needed_bytes = bytes + self.shared.bytes / 16;
-        if self.shared.bytes == 0 || self.shared.free_bytes()? >= needed_bytes {
+        let needed_bytes = bytes + self.inner.bytes / 16;
+        if self.inner.bytes == 0 || self.inner.free_bytes()? >= needed_bytes {
             return Ok(());
         }
 
         let is_single_threaded =
             Handle::try_current().is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::CurrentThread);
         // Polling may delete the ballast, so measure again afterwards and wait only if that freed too little.
-        while self.poll()?.free_bytes < needed_bytes && self.shared.free_bytes()? < needed_bytes {
-            let mut state = self.shared.state.lock();
+        while self.poll()?.free_bytes < needed_bytes && self.inner.free_bytes()? < needed_bytes {
+            let mut state = self.inner.state.lock();
             if state.is_closed || is_single_threaded {
                 return Ok(());
             }
-            self.shared.closed.wait_for(&mut state, POLL_INTERVAL);
+            self.inner.closed.wait_for(&mut state, POLL_INTERVAL);
         }
         Ok(())
     }
 
     /// Makes all current and future calls of [`DiskReserve::wait_for_space`] return, so that the process can shut down.
     pub fn close(&self) {
-        self.shared.state.lock().is_closed = true;
-        self.shared.closed.notify_all();
+        self.inner.state.lock().is_closed = true;
+        self.inner.closed.notify_all();
     }
 
     /// Returns a wrapper of the disk that deletes the ballast and retries once when a write finds the disk full.
@@ -145,13 +145,13 @@ impl DiskReserve {
 
     /// Handles a write that found the disk full. Returns true if the ballast was deleted, so that a retry may succeed.
     fn handle_disk_full(&self) -> bool {
-        let mut state = self.shared.state.lock();
+        let mut state = self.inner.state.lock();
         let had_ballast = state.has_ballast;
-        if self.shared.bytes == 0 {
+        if self.inner.bytes == 0 {
             return false;
         }
-        self.shared.set_space_level(DiskSpaceLevel::Exhausted);
-        self.shared.drop_ballast(&mut state).is_ok() && had_ballast
+        self.inner.set_space_level(DiskSpaceLevel::Exhausted);
+        self.inner.drop_ballast(&mut state).is_ok() && had_ballast
     }
 }
 
@@ -210,7 +210,7 @@ struct ReservedDisk(DiskReserve);
 
 impl ReservedDisk {
     fn disk(&self) -> &dyn Disk {
-        &*self.0.shared.disk
+        &*self.0.inner.disk
     }
 
     fn file(&self, file: Arc<dyn DiskFile>) -> Arc<dyn DiskFile> {

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use crossbeam::channel::{Receiver, TryRecvError};
 use docent_runtime::disk::{Disk, DiskLock};
-use docent_runtime::sabotage::{self, Bug};
 
 use crate::disk_index::{DiskIndex, LiveRecord, RecordLocation};
 use crate::memory_index::{EntryKey, MemoryIndex, TicketedEntry, WrittenEntry};
@@ -335,11 +334,7 @@ impl JournalWriter {
     /// Syncs the active segment if it has unsynced writes.
     pub(crate) fn sync(&mut self) -> Result<(), JournalError> {
         if !self.is_synced {
-            let sync_time = if sabotage::is_active(Bug::SkippedFsync) {
-                Default::default()
-            } else {
-                self.active_segment.segment.sync()?
-            };
+            let sync_time = self.active_segment.segment.sync()?;
             metrics::histogram!("docent_journal_sync_seconds").record(sync_time.as_secs_f64());
             self.is_synced = true;
             self.is_sync_floor_due = true;

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use docent_journal::GroupLog;
 use docent_runtime::BlockingExecutor;
-use docent_runtime::sabotage::{self, Bug};
 use openraft::async_runtime::WatchReceiver;
 use tokio::sync::{Mutex, Semaphore};
 
@@ -65,7 +64,7 @@ impl LogCompactor {
     fn is_snapshot_due(&self) -> bool {
         let progress = LogProgress::from_raft(&self.raft);
         // With a gap between the snapshot and the start of the log, this replica could not bring another up to date.
-        if progress.purged_index > progress.snapshot_index && !sabotage::is_active(Bug::AppliedBeforeSynced) {
+        if progress.purged_index > progress.snapshot_index {
             return true;
         }
 
@@ -121,9 +120,6 @@ impl LogCompactor {
         // After a crash the state is rebuilt from the log, so entries can go only once their effects are durable.
         let state_machine = Arc::clone(&self.state_machine);
         let flush = self.executor.run_blocking(move || {
-            if sabotage::is_active(Bug::PurgeBeforeDurable) {
-                return Ok(Some(limit));
-            }
             if state_machine.flushed_index()? < Some(limit) {
                 state_machine.flush()?;
             }

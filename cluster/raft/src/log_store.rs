@@ -12,7 +12,6 @@ use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
 
 use docent_journal::{CompletionCallback, GroupLog, JournalEntry};
-use docent_runtime::sabotage::{self, Bug};
 use futures::{Stream, StreamExt, stream};
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{LogState, OptionalSend, RaftLogReader};
@@ -268,9 +267,7 @@ impl RaftLogStorage<TypeConfig> for JournalLogStore {
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         let bytes = record::encode_vote(self.replica, vote);
-        if !sabotage::is_active(Bug::VoteNotSaved) {
-            write_durably(|done| self.journal.save_vote(bytes, done)).await?;
-        }
+        write_durably(|done| self.journal.save_vote(bytes, done)).await?;
         *self.vote.lock() = Some(*vote);
         Ok(())
     }
@@ -309,9 +306,6 @@ impl RaftLogStorage<TypeConfig> for JournalLogStore {
 
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> io::Result<()> {
         let keep_through = last_log_id.map_or(0, |id| Self::journal_index(id.index));
-        if sabotage::is_active(Bug::TruncateForgotten) {
-            return Ok(());
-        }
         // The simulation counts these events to check that its schedules cause truncations.
         tracing::trace!(target: "docent_raft::truncated", replica = self.replica, keep_through);
         write_durably(|done| self.journal.truncate_after(keep_through, done)).await?;

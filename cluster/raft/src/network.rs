@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use docent_runtime::BlockingExecutor;
-use docent_runtime::sabotage::{Bug, is_active};
 use futures::StreamExt;
 use futures::future::{Either, select};
 use futures::stream::BoxStream;
@@ -142,9 +141,6 @@ impl ReplicaLink {
     /// Sends a request's entries in as many messages as the [`AppendSizer`] calls for. If a later message fails, the
     /// entries acknowledged so far are reported as a partial success.
     async fn send_append_in_batches(&mut self, request: AppendRequest) -> Result<AppendResponse, RPCError<TypeConfig>> {
-        if is_active(Bug::AppendsCutShort) {
-            return self.send_append(&request, Duration::from_millis(1_500)).await;
-        }
         let started_at = Instant::now();
         let AppendRequest { vote, mut prev_log_id, mut entries, leader_commit } = request;
         let mut last_acknowledged = None;

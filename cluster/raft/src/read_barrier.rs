@@ -9,7 +9,6 @@
 
 use std::time::Duration;
 
-use docent_runtime::sabotage::{self, Bug};
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{LinearizableReadError, RaftError};
 use openraft::raft::linearizable_read::LinearizerOption;
@@ -49,9 +48,6 @@ impl ReadGuard {
     /// the suspension of a virtual machine, which stops that clock. If the lease has expired, it asks a quorum.
     pub async fn is_still_leader(&self) -> bool {
         let Some(lease_age) = self.lease_age() else { return false };
-        if sabotage::is_active(Bug::LeaseNotRechecked) {
-            return true;
-        }
         if lease_age < lease_duration(&self.group) * 7 / 8 {
             return true;
         }
@@ -90,16 +86,6 @@ fn lease_duration(group: &RaftGroup) -> Duration {
 /// Implements [`RaftGroup::read_barrier`].
 pub(crate) async fn wait_for_read_barrier(group: &RaftGroup, timeout: Duration) -> Result<ReadGuard, ReadError> {
     let deadline = Instant::now() + timeout;
-    // openraft caps any age at its own lease, so ignoring the lease means bypassing openraft too.
-    if sabotage::is_active(Bug::LeaseNotRechecked) && group.status().is_leader() {
-        return Ok(ReadGuard {
-            group: group.clone(),
-            term: group.term(),
-            confirmed_at: Instant::now(),
-            read_index: group.applied_index(),
-            deadline,
-        });
-    }
 
     // The last eighth of the lease is a margin for clock drift, and the eighth before it is for the read itself.
     let max_ack_age = lease_duration(group) * 3 / 4;

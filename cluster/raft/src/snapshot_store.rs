@@ -14,7 +14,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use docent_runtime::disk::{self, Disk, DiskFile, atomic_file};
-use docent_runtime::sabotage::{self, Bug};
 use parking_lot::Mutex;
 
 use crate::record::malformed;
@@ -211,9 +210,7 @@ impl RaftSnapshotStore {
         let hash = writer.hasher.finalize();
         let mut output = writer.output;
         output.push(hash.as_bytes())?;
-        if !sabotage::is_active(Bug::PurgeBeforeDurable) {
-            output.file.sync().map_err(|error| storage_error(self.group, &error))?;
-        }
+        output.file.sync().map_err(|error| storage_error(self.group, &error))?;
         Ok(RaftSnapshotFile {
             meta,
             size_bytes: output.written_bytes,

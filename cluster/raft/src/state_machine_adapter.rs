@@ -13,7 +13,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use docent_runtime::BlockingExecutor;
-use docent_runtime::sabotage::{self, Bug};
 use futures::{Stream, StreamExt};
 use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine};
 use openraft::{OptionalSend, RaftSnapshotBuilder};
@@ -97,9 +96,6 @@ impl StateMachineAdapter {
 
     /// Waits until the local log is durable up to `last`. The module documentation explains why.
     async fn wait_for_local_sync(&mut self, last: LogId) -> io::Result<()> {
-        if sabotage::is_active(Bug::AppliedBeforeSynced) {
-            return Ok(());
-        }
         let needed_index = JournalLogStore::journal_index(last.index);
         let synced = self.synced_index.wait_for(|synced| synced.is_none_or(|index| index >= needed_index)).await;
         match synced.map(|synced| *synced) {

@@ -9,8 +9,6 @@ use serde::de::{Deserializer, Visitor};
 use serde::{Deserialize, Serialize, Serializer};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
-use docent_runtime::sabotage::{Bug, is_active};
-
 use crate::snapshot_store::RaftSnapshotFile;
 use crate::state_machine_adapter::StateMachineAdapter;
 use crate::{GroupError, RaftMember, RaftOptions};
@@ -163,7 +161,7 @@ pub(crate) fn openraft_config(group: u64, options: &RaftOptions) -> Result<Arc<C
         enable_leader_restore: Some(false),
         // Let the leader resend entries to a replica that has lost them, for example after a restore of an old data
         // directory. Otherwise the leader would trust the earlier acknowledgement and never send them.
-        allow_log_reversion: Some(!is_active(Bug::OldCopyTrusted)),
+        allow_log_reversion: Some(true),
         ..Config::default()
     };
     config.validate().map(Arc::new).map_err(|error| GroupError::InvalidOptions { message: error.to_string() })

@@ -170,7 +170,10 @@ impl Coordinator {
         if let Some(last_index) = last_metadata_log_index(&multi_raft)
             && let Some(reason) = coordinator_peers.stale_data_dir_reason(storage.replica_id, last_index).await
         {
-            tracing::error!(dir = %settings.data_dir.display(), "{reason}; resetting it and copying the cluster metadata from the other coordinators");
+            tracing::error!(
+                dir = %settings.data_dir.display(),
+                "{reason}; resetting it and copying the cluster metadata from the other coordinators"
+            );
             storage.reset_replica(&multi_raft, platform, settings.id).await?;
         }
         let mut group = multi_raft.open_group(METADATA_GROUP, storage.replica_id, storage.state_machine.clone()).await;

@@ -205,7 +205,8 @@ impl CoordinatorHandler {
         let group = self.proposer.group();
         let Some((_, addr)) = self.policy.coordinators.iter().find(|(id, _)| *id == request.coordinator) else {
             let message = format!(
-                "coordinator {} is not in the `coordinators` setting of coordinator {}: it must be the same on all of them",
+                "coordinator {} is not in the `coordinators` setting of coordinator {}: it must be the same on \
+                 all of them",
                 request.coordinator, self.policy.local_id
             );
             return Err(Error::new(ErrorKind::NotFound, message));

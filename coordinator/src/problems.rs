@@ -241,7 +241,8 @@ fn undeclared_types_problem(metadata: &ClusterMetadata, liveness: &LivenessTrack
         more => format!(" and {more} more"),
     };
     let message = format!(
-        "events of undeclared types were received and have no effect: {}{more}; declare them with `docent schema show >schema.toml` and `docent schema apply schema.toml`",
+        "events of undeclared types were received and have no effect: {}{more}; declare them with \
+         `docent schema show >schema.toml` and `docent schema apply schema.toml`",
         types.iter().take(MAX_LISTED_TYPES).cloned().collect::<Vec<_>>().join(", ")
     );
     let problem = HealthProblem { kind: HealthProblemKind::UndeclaredTypes, shard: None, member: None, message };

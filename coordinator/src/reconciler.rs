@@ -135,11 +135,12 @@ pub(crate) async fn send_heartbeats<C: PeerClient>(
         let status = proposer.group().status();
         let Some(leader) = status.leader.filter(|leader| leader.node != local_id.0) else { continue };
         let deadline = Deadline::after(interval);
-        tokio::select! {
+        let result = tokio::select! {
             () = supervisor.cancelled() => return Ok(()),
-            result = peers.call(NodeId(leader.node), ServiceId::Coordinator, heartbeat.clone(), deadline) => if let Err(error) = result {
-                tracing::debug!(%error, leader = leader.node, "heartbeat to the leader failed");
-            },
+            result = peers.call(NodeId(leader.node), ServiceId::Coordinator, heartbeat.clone(), deadline) => result,
+        };
+        if let Err(error) = result {
+            tracing::debug!(%error, leader = leader.node, "heartbeat to the leader failed");
         }
     }
 }
@@ -174,7 +175,8 @@ fn log_command(command: &CoordinatorCommand, metadata: &ClusterMetadata) {
             tracing::info!(version, comparison, "a version goes live");
         }
         CoordinatorCommand::BeginMove { shard, old, to, cause } => {
-            tracing::info!(%shard, old_replica = old.map(|old| old.0), to_node = %to, cause = cause.name(), "starting a replica move");
+            let old_replica = old.map(|replica| replica.0);
+            tracing::info!(%shard, old_replica, to_node = %to, cause = cause.name(), "starting a replica move");
         }
         CoordinatorCommand::CancelMove(shard) => tracing::info!(%shard, "cancelling a replica move"),
         CoordinatorCommand::ObserveMembership { shard, index, replicas } => {

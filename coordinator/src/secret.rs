@@ -50,7 +50,8 @@ impl ClusterSecret {
             std::io::ErrorKind::NotFound => Error::invalid(
                 "secret_file",
                 format!(
-                    "secret file {} does not exist; create it with `docent token secret` or copy it from another coordinator",
+                    "secret file {} does not exist; create it with `docent token secret` or copy it from \
+                     another coordinator",
                     path.display()
                 ),
             ),
@@ -87,7 +88,8 @@ impl ClusterSecret {
         }
         Err(Error::new(
             ErrorKind::Unauthenticated,
-            "the join token does not belong to this cluster; create one with `docent token create` and this cluster's secret file",
+            "the join token does not belong to this cluster; create one with `docent token create` and this \
+             cluster's secret file",
         ))
     }
 

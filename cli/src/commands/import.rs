@@ -103,7 +103,7 @@ enum ImportCommand {
         #[arg(required = true, value_name = "FILE")]
         files: Vec<PathBuf>,
         #[command(flatten)]
-        form: DelimitedFileFlags,
+        delimited: DelimitedFileFlags,
         /// Columns to store as event context
         #[arg(long, value_delimiter = ',', value_name = "COLUMN,...")]
         context: Vec<String>,
@@ -147,7 +147,7 @@ enum ImportCommand {
         #[arg(required = true, value_name = "FILE")]
         files: Vec<PathBuf>,
         #[command(flatten)]
-        form: DelimitedFileFlags,
+        delimited: DelimitedFileFlags,
     },
     /// Import items from JSON Lines or CSV (item_id, title, categories separated by |, description, published, other
     /// columns as attributes; or one property per line). Take-down marks are applied
@@ -156,7 +156,7 @@ enum ImportCommand {
         #[arg(required = true, value_name = "FILE")]
         files: Vec<PathBuf>,
         #[command(flatten)]
-        form: DelimitedFileFlags,
+        delimited: DelimitedFileFlags,
     },
     /// Import a synthetic data set, the same that `docent generate` writes
     Generated(DatasetSizeFlags),
@@ -395,7 +395,7 @@ pub async fn run(global: &GlobalFlags, args: &ImportArgs) -> Result<()> {
     if args.undo {
         if !has_events(&args.source) {
             return Err(CliError::usage(
-                "--undo takes back items, and the events of csv, adjacency, jsonl and dataset",
+                "--undo applies to items, and to the events of csv, adjacency, jsonl and dataset",
             )
             .with_hint("`docent imports undo NUMBER` undoes other imports, but not their changes to users"));
         }
@@ -429,17 +429,17 @@ async fn import_source(
             };
             import_dataset(name, dir, definitions.as_deref(), target, options, report).await?;
         }
-        ImportCommand::Csv { files, form, context, item_separator, item_suffixes, events } => {
+        ImportCommand::Csv { files, delimited, context, item_separator, item_suffixes, events } => {
             let multi_item =
                 MultiItemFormat { separator: item_separator.clone(), item_suffixes: item_suffixes.clone() };
-            let dialect = CsvDialect { multi_item, ..form.dialect(context)? };
-            let inputs = form.text.open_files(files, report)?;
+            let dialect = CsvDialect { multi_item, ..delimited.dialect(context)? };
+            let inputs = delimited.text.open_files(files, report)?;
             if let Some(input) = inputs.iter().find(|input| input.is_parquet()) {
                 return Err(CliError::usage(format!("{} is a parquet file", input.name()))
                     .with_hint("import it with `docent import jsonl`: its columns are read as keys"));
             }
             for input in inputs {
-                let source = CsvEventSource::open(input, &dialect, events.defaults(&form.text)?)?;
+                let source = CsvEventSource::open(input, &dialect, events.defaults(&delimited.text)?)?;
                 import_events(source, target, options, report).await?;
             }
         }
@@ -455,9 +455,9 @@ async fn import_source(
                 import_events(source, target, options, report).await?;
             }
         }
-        ImportCommand::Users { files, form } => {
-            let read_options = form.read_options()?;
-            for input in form.text.open_files(files, report)? {
+        ImportCommand::Users { files, delimited } => {
+            let read_options = delimited.read_options()?;
+            for input in delimited.text.open_files(files, report)? {
                 let open = if is_jsonl(&input) { entities::open_users_jsonl } else { entities::open_users_csv };
                 import_entities(
                     "users",
@@ -470,7 +470,7 @@ async fn import_source(
                 .await?;
             }
         }
-        ImportCommand::Items { files, form } => import_items(files, form, target, options, report).await?,
+        ImportCommand::Items { files, delimited } => import_items(files, delimited, target, options, report).await?,
     }
     Ok(())
 }
@@ -478,15 +478,15 @@ async fn import_source(
 /// Imports items. Property tables are imported last and together, because one item's properties may span several files.
 async fn import_items(
     files: &[PathBuf],
-    form: &DelimitedFileFlags,
+    delimited: &DelimitedFileFlags,
     target: &ImportTarget<'_>,
     options: PipelineOptions,
     report: &mut ImportReport,
 ) -> Result<()> {
-    let read_options = form.read_options()?;
+    let read_options = delimited.read_options()?;
     let timestamp_parser = &read_options.timestamp_parser;
     let mut property_tables = Vec::new();
-    for input in form.text.open_files(files, report)? {
+    for input in delimited.text.open_files(files, report)? {
         let source = if is_jsonl(&input) {
             entities::open_items_jsonl(input, &read_options)?
         } else if let Some(columns) = PropertyTableSource::detect_columns(&input, &read_options)? {
@@ -549,7 +549,7 @@ async fn import_dataset(
     for (names, source) in steps {
         if target.is_undo && !has_events(&source) {
             report.add_plan_notes(vec![format!(
-                "{names}: only events are taken back; `docent imports undo NUMBER` also reverts items"
+                "{names}: --undo removes only events; `docent imports undo NUMBER` also reverts items"
             )]);
             continue;
         }
@@ -673,7 +673,7 @@ async fn import_full_export(
 async fn import_erasures(target: &ImportTarget<'_>, file: &Path, report: &mut ImportReport) -> Result<()> {
     if !file.exists() {
         let warning = "erasures and the opt-outs of erased users are not imported";
-        report.add_plan_notes(vec![format!("{} is not there: {warning}", file.display())]);
+        report.add_plan_notes(vec![format!("{} is missing: {warning}", file.display())]);
         return Ok(());
     }
     let count = crate::erasures::import(target.cluster, file, target.is_dry_run).await?;
@@ -686,14 +686,14 @@ async fn import_erasures(target: &ImportTarget<'_>, file: &Path, report: &mut Im
 /// Applies an export's schema. It must arrive before the events that it describes.
 async fn import_schema(target: &ImportTarget<'_>, file: &Path, report: &mut ImportReport) -> Result<()> {
     if !file.exists() {
-        let note = format!("{} is not there: the cluster's own schema says what the events mean", file.display());
+        let note = format!("{} is missing: the cluster's current schema applies to the events", file.display());
         report.add_plan_notes(vec![note]);
         return Ok(());
     }
     let text = crate::settings_file::read(file)?;
-    let form = schema::parse(file, &text)?;
+    let spec = schema::parse(file, &text)?;
     if !target.is_dry_run {
-        let change = schema::apply(target.cluster, form, false).await.map_err(client::to_cli_error)?;
+        let change = schema::apply(target.cluster, spec, false).await.map_err(client::to_cli_error)?;
         let types = output::pluralize(change.changes.len() as u64, "type");
         report.add_plan_notes(vec![format!("{}: applied the export's schema, which changed {types}", file.display())]);
     }

@@ -59,9 +59,9 @@ fn import_json(import: &v1::Import) -> Value {
 
 fn import_row(import: &v1::Import) -> Vec<String> {
     let state = match (import.undone_ms, import.finished_ms) {
-        (Some(ms), _) => format!("taken back {}", output::format_time(ms)),
+        (Some(ms), _) => format!("undone {}", output::format_time(ms)),
         (None, Some(_)) => "complete".to_owned(),
-        (None, None) => "not ended".to_owned(),
+        (None, None) => "unfinished".to_owned(),
     };
     vec![
         import.number.to_string(),

@@ -87,10 +87,10 @@ fn check_rating_scale(schema: &Schema, event_type: &str, values: &[f32]) -> Scal
     }
     match RatingScale::infer_from_values(values.iter().copied()) {
         None => ScaleAction::Warn(format!(
-            "the first {value_count} of {event_type} do not tell their scale; the schema says: {declared}"
+            "the first {value_count} of {event_type} are not enough to infer a scale; the schema declares: {declared}"
         )),
         Some(scale) if *declared != defaults::rating() => ScaleAction::Warn(format!(
-            "{event_type} seems to go from {scale}, and no scale is declared; the schema says: {declared}"
+            "{event_type} seems to go from {scale}, and no scale is declared; the schema declares: {declared}"
         )),
         Some(scale) => ScaleAction::Declare(Box::new(EventType::for_rating_scale(scale, declared.hides))),
     }
@@ -128,14 +128,15 @@ async fn declare_scale(
     declared: Box<EventType>,
     is_dry_run: bool,
 ) -> String {
-    let inference = format!("judging by its first values {event_type} is {declared}");
+    let inference = format!("inferred from the first values: {event_type} is {declared}");
     if is_dry_run {
         return format!("{inference}; the import would declare that in the schema, where no scale is declared yet");
     }
     schema.types.insert(event_type.to_owned(), *declared);
     match schema::apply(cluster, (&schema).into(), false).await {
         Ok(change) => format!(
-            "{inference}; that is declared in the schema now, revision {}, where no scale was declared yet; `docent schema apply` changes it",
+            "{inference}; no scale was declared, so this one is now in the schema (revision {}); change it with \
+             `docent schema apply`",
             change.revision
         ),
         Err(error) => format!("{inference}, but it could not be declared in the schema: {}", error.message),
@@ -160,7 +161,7 @@ mod tests {
         assert_eq!(check_rating_scale(&schema, RATING, &[7.0, 2.0]), expected(1.0, 10.0));
         assert_eq!(check_rating_scale(&schema, RATING, &[0.0, 1.0, 1.0]), expected(0.0, 1.0));
         assert!(
-            matches!(check_rating_scale(&schema, RATING, &[1.0]), ScaleAction::Warn(text) if text.contains("do not tell"))
+            matches!(check_rating_scale(&schema, RATING, &[1.0]), ScaleAction::Warn(text) if text.contains("not enough to infer"))
         );
         assert_eq!(check_rating_scale(&schema, "purchase", &[7.0, 2.0]), ScaleAction::Accept, "a price");
         let declared = schema.types.get_mut(RATING).unwrap();

@@ -81,7 +81,7 @@ impl<'a> ActiveImport<'a> {
         let number = import.number;
         if !is_complete {
             output::print_note(format!(
-                "this was import {number}; `docent imports undo {number}` takes back what was imported"
+                "this was import {number}; `docent imports undo {number}` removes what was imported"
             ));
             return None;
         }
@@ -90,7 +90,7 @@ impl<'a> ActiveImport<'a> {
         let import = v1::Import { finished_ms, accepted, duplicate, rejected, ..import };
         if let Err(error) = record_import(self.cluster, import).await {
             output::print_note(format!(
-                "`docent imports list` will show import {number} as not ended: {}",
+                "`docent imports list` will show import {number} as unfinished: {}",
                 error.message
             ));
         }

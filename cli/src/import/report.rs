@@ -59,9 +59,9 @@ pub struct SourceSummary {
 
 impl SourceSummary {
     fn per_second(&self) -> f64 {
-        #[allow(clippy::cast_precision_loss, reason = "a rate for people")]
-        let n = self.counts.total() as f64;
-        n / self.elapsed.as_secs_f64().max(1e-3)
+        #[allow(clippy::cast_precision_loss, reason = "the rate is only displayed")]
+        let total = self.counts.total() as f64;
+        total / self.elapsed.as_secs_f64().max(1e-3)
     }
 
     fn to_json(&self) -> Value {
@@ -178,7 +178,7 @@ impl ImportReport {
                 self.sources.iter().flat_map(format_warnings).for_each(output::print_line);
                 if let Some(import) = self.import_number {
                     output::print_line(format!(
-                        "this was import {import}; `docent imports undo {import}` takes back its events and item changes"
+                        "this was import {import}; `docent imports undo {import}` reverts its events and item changes"
                     ));
                 }
                 if self.is_dry_run {
@@ -209,7 +209,7 @@ impl ImportReport {
         let header = ["source", "kind", accepted, duplicate, "not collected", "rejected", "seconds", "per second"];
         let rows = self.sources.iter().map(|source| {
             let counts = &source.counts;
-            #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a rate for people")]
+            #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "the rate is only displayed")]
             let rate = source.per_second() as u64;
             vec![
                 source.name.clone(),
@@ -239,7 +239,8 @@ fn format_skipped_notice(SourceSummary { name, kind, counts, .. }: &SourceSummar
     let explanation = match *kind {
         "items" => "of deleted items, which stay deleted; --restore-deleted brings them back",
         "users" => {
-            "of users who were erased and stay so, or whose merge conflicts with one made here; --restore-deleted brings erased ones back"
+            "of erased users, or of users whose merge conflicts with one in this cluster; --restore-deleted restores \
+             erased users"
         }
         _ => "of erased users, from before their erasure",
     };

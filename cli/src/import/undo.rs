@@ -26,7 +26,7 @@ pub async fn run(
 ) -> Result<()> {
     if entry.is_some_and(|import| import.finished_ms.is_none()) {
         output::print_note(format!(
-            "import {number} has not ended: if it is still running, stop it and run this again"
+            "import {number} has not finished: if it is still running, stop it and run this again"
         ));
     }
     let mut report = ImportReport::new(0, None, is_dry_run)?.for_undo();

@@ -302,12 +302,12 @@ fn check_required_fields(
     required: &[&str],
     detail: &str,
 ) -> Result<()> {
-    match required.iter().find(|field| !index_by_field.contains_key(**field)) {
-        None => Ok(()),
-        Some(field) => Err(IngestError::invalid_options(format!("{file} has no column for {field}: {detail}")).with_hint(format!(
-            "name the column with --map {field}=COLUMN; for a file without a header add --no-header and give column numbers from 1"
-        ))),
-    }
+    let Some(field) = required.iter().find(|field| !index_by_field.contains_key(**field)) else { return Ok(()) };
+    let hint = format!(
+        "name the column with --map {field}=COLUMN; for a file without a header add --no-header and give column \
+         numbers from 1"
+    );
+    Err(IngestError::invalid_options(format!("{file} has no column for {field}: {detail}")).with_hint(hint))
 }
 
 #[cfg(test)]

@@ -71,7 +71,8 @@ impl EventFileContext {
     /// Returns the note that explains which type events get when the file has none.
     pub(crate) fn missing_type_note(&self) -> String {
         format!(
-            "{}: no event type found: events are of type {INTERACTION}, which are likes and hide their items; override with --type or --map type=NAME",
+            "{}: no event type found: events are of type {INTERACTION}, which are likes and hide their items; \
+             override with --type or --map type=NAME",
             self.input.name()
         )
     }
@@ -82,7 +83,8 @@ impl EventFileContext {
         match self.defaults.timestamp_ms {
             Some(ms) => format!("{name}: every event gets the time {} (--timestamp)", messages::format_time(ms)),
             None => format!(
-                "{name}: no timestamp found: every event gets the file's modification time, {}; override with --map timestamp=NAME or --timestamp",
+                "{name}: no timestamp found: every event gets the file's modification time, {}; override with \
+                  --map timestamp=NAME or --timestamp",
                 messages::format_time(self.input.modified_ms())
             ),
         }

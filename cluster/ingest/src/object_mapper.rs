@@ -310,8 +310,8 @@ mod tests {
         let (event, is_rating) = objects.read_event(parse(line)).unwrap();
         assert_eq!((event.user_id.as_str(), event.item_id.as_str(), event.value), ("j1", "B0", Some(5.0)));
         assert_eq!((event.timestamp_ms, is_rating), (Some(1_600_000_000_000), true));
-        let told: Vec<String> = objects.warnings.counts().into_keys().collect();
-        assert_eq!(told, ["the field asin is not used", "the field ok is not used", "the field title is not used"]);
+        let warnings: Vec<String> = objects.warnings.counts().into_keys().collect();
+        assert_eq!(warnings, ["the field asin is not used", "the field ok is not used", "the field title is not used"]);
     }
 
     #[test]

@@ -268,7 +268,7 @@ impl ImportSource for PropertyTableSource {
             .map(|(input, table)| format!("{}: {}", input.name(), columns::describe_mapping(&table.mapped_fields())));
         let name = &self.name;
         let note = format!(
-            "{name}: a line is one property: an item that stands in several lines has the newest value of each"
+            "{name}: each line holds one property: an item that stands in several lines has the newest value of each"
         );
         columns.chain([note]).collect()
     }

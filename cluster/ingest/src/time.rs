@@ -141,7 +141,8 @@ pub fn parse_date(text: &str) -> Result<i64, String> {
         .or_else(|| UNAMBIGUOUS_FORMATS.iter().find_map(|format| parse_with_format(format, plain)));
     found.ok_or_else(|| {
         format!(
-            "{:?} is not a time such as 2024-05-01T12:00:00Z or a number since 1970; --time-format accepts other formats, such as '%m/%d/%Y %I:%M:%S %p'",
+            "{:?} is not a time such as 2024-05-01T12:00:00Z or a number since 1970; --time-format accepts \
+             other formats, such as '%m/%d/%Y %I:%M:%S %p'",
             truncate_for_message(text)
         )
     })

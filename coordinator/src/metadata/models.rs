@@ -263,8 +263,8 @@ impl RetentionClass {
     }
 }
 
-/// Returns the versions among `staged` that have `staged_max` newer ones of their own class or a stronger one. So trials
-/// and scheduled jobs, however many, never push out a version that waits for a person.
+/// Returns the versions among `staged` that have `staged_max` newer ones of their own class or a stronger one. Trials and
+/// scheduled jobs therefore never displace a version that is waiting for manual activation.
 fn displaced_versions(metadata: &ClusterMetadata, staged: &[u64], staged_max: u32) -> Vec<u64> {
     let mut newer_classes = Vec::new();
     let mut displaced = Vec::new();

@@ -244,7 +244,8 @@ fn check_removable(metadata: &ClusterMetadata, node: &ClusterMember) -> Result<(
     let shard_count = shards_on_node(metadata, id).count();
     if node.is_alive && shard_count > 0 {
         return Err(conflict(format!(
-            "node {id} is alive and has replicas of {shard_count} shards: run `docent nodes drain {id}` and remove it when it is empty"
+            "node {id} is alive and has replicas of {shard_count} shards: run `docent nodes drain {id}` and \
+             remove it when it is empty"
         )));
     }
     let shard_without_majority = metadata.shards.values().find(|shard| {
@@ -256,7 +257,8 @@ fn check_removable(metadata: &ClusterMetadata, node: &ClusterMember) -> Result<(
     });
     match shard_without_majority {
         Some(shard) => Err(conflict(format!(
-            "without node {id} shard {} has no majority left and could not continue: bring the node back, or see `docent recover`",
+            "without node {id} shard {} has no majority left and could not continue: bring the node back, or \
+             see `docent recover`",
             shard.id
         ))),
         None => Ok(()),

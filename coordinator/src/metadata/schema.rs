@@ -20,7 +20,8 @@ impl CoordinatorState {
         }
         if current.revision != schema.revision {
             return Err(conflict(format!(
-                "the schema has revision {} and not {}: somebody changed it; read it again, or leave the revision out to overwrite it",
+                "the schema has revision {} and not {}: it has changed; read it again, or leave the revision \
+                 out to overwrite it",
                 current.revision, schema.revision
             )));
         }
@@ -77,9 +78,9 @@ mod tests {
         let first = log.state.metadata().schema.clone();
         declare(&mut log, "sniff", 1).unwrap();
         declare(&mut log, "lick", 2).unwrap();
-        let catalog = log.state.metadata();
-        assert_eq!(catalog.schema_at_revision(catalog.jobs[&1].schema_revision), Some(&first));
-        assert_eq!(catalog.schema_at_revision(2), None, "nobody reads by it");
+        let metadata = log.state.metadata();
+        assert_eq!(metadata.schema_at_revision(metadata.jobs[&1].schema_revision), Some(&first));
+        assert_eq!(metadata.schema_at_revision(2), None, "nobody reads by it");
         log.expect_ok(CoordinatorCommand::CancelJob(1));
         declare(&mut log, "bite", 3).unwrap();
         assert!(log.state.metadata().earlier_schemas.is_empty());

@@ -41,8 +41,8 @@ impl MovesFixture {
         NodeId(100 + nonce)
     }
 
-    /// Every alive node reports; each group's first alive replica leads it and has exactly the metadata's replicas, after the swap if the
-    /// change's newcomer is on an alive node.
+    /// Sends a report from every alive node, with each shard led by its first alive replica. If `swap` is set, moves to
+    /// alive nodes are reported as complete.
     fn report_with(&mut self, swap: bool) {
         let metadata = self.metadata();
         let is_alive = |node: NodeId| metadata.nodes.get(&node).is_some_and(|node| node.is_alive);

@@ -96,8 +96,8 @@ impl CoordinatorTestCluster {
         drop(coordinator);
     }
 
-    /// Ends a coordinator in order. Not asserted: that every task ended in time, because an incoming raft stream of `docent-rpc` ends
-    /// only when the other side closes it; assert it here once those end with their supervisor.
+    /// Stops a coordinator gracefully. Not every task stops in time, because an incoming Raft stream ends only when the
+    /// other side closes it, so the result is ignored.
     pub(crate) fn stop(&mut self, at: usize) {
         let CoordinatorProcess { runtime, coordinator } = self.processes[at].take().unwrap();
         let _is_orderly = runtime.block_on(coordinator.shutdown(Duration::from_secs(2)));

@@ -33,7 +33,7 @@ impl CoordinatorTestCluster {
         self.processes[at].as_ref().unwrap().coordinator.group().replica_id()
     }
 
-    /// Waits until the coordinators that run are all that vote. While a change of voters is half done, those of before are needed too.
+    /// Waits until the voters are exactly the running coordinators, and that membership is committed and not joint.
     fn wait_voters(&self) {
         let mut running: Vec<u64> =
             self.processes.iter().flatten().map(|process| process.coordinator.group().replica_id()).collect();

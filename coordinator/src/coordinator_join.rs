@@ -20,7 +20,6 @@ use docent_proto::internal::coordinator::{
 use docent_raft::{GroupError as RaftError, GroupStatus, RaftGroup, RaftMember};
 use docent_rpc::GrpcPeerClient;
 use docent_runtime::{Deadline, Supervisor};
-use docent_types::sabotage::{Bug, is_active};
 use docent_types::{Error, ErrorKind, NodeId, Result, codec};
 use futures::future::join_all;
 use std::collections::BTreeSet;
@@ -103,11 +102,6 @@ impl CoordinatorPeers {
     /// # Errors
     /// `Conflict` if the data directory turns out to be stale. It is reset at the next start.
     pub(crate) async fn maintain_membership(self, group: RaftGroup, supervisor: Supervisor) -> Result<()> {
-        if is_active(Bug::EmptyCoordinatorVotes) {
-            let all = self.members.iter().filter_map(|(node, _)| self.raft_member(*node, node.0));
-            let begun = group.initialize(all.collect()).await;
-            return begun.map_err(|error| Error::new(ErrorKind::Internal, error.to_string()));
-        }
         let mut waiting_since = Instant::now();
         let mut has_warned = false;
         let mut has_been_voter = is_local_voter(&group.status());
@@ -310,9 +304,6 @@ pub(crate) async fn advance_join(group: &RaftGroup, new_member: RaftMember, time
 pub(crate) fn new_replica_id(coordinator: u64, random: [u8; 4]) -> u64 {
     /// Large enough to make collisions unlikely, and small enough that the id fits in 32 bits.
     const DRAWS: u64 = 1 << 25;
-    if is_active(Bug::EmptyCoordinatorVotes) {
-        return coordinator;
-    }
     coordinator + 100 * (1 + u64::from(u32::from_le_bytes(random)) % DRAWS)
 }
 

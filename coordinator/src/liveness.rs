@@ -4,7 +4,6 @@
 
 use docent_proto::internal::coordinator::{GroupMembership, ReplicaCondition, ReplicaReport};
 use docent_types::metadata::{ClusterMetadata, JobProgress, JobState, ModelState, ReplicaPlacement, TrainingJob};
-use docent_types::sabotage::{Bug, is_active};
 use docent_types::{Keyspace, NodeId, ReplicaId, ShardId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -219,7 +218,7 @@ impl LivenessTracker {
     ) -> (Vec<(ShardId, ReplicaId, u64)>, bool) {
         let mut stale = Vec::new();
         let mut may_have_more = false;
-        for shard in metadata.shards.values().filter(|_| !is_active(Bug::OldCopyTrusted)) {
+        for shard in metadata.shards.values() {
             let Some(replica) = shard.replicas.iter().find(|replica| replica.node == node) else { continue };
             let Some(acknowledged_index) = self.acknowledged_indexes.get(&replica.id).copied() else { continue };
             let last_index = logs.iter().find(|(id, _)| *id == shard.id).map(|(_, last)| *last);

@@ -8,7 +8,6 @@ use docent_placement::initial::CandidateNode;
 use docent_placement::moves::{self, ShardAssignment};
 use docent_types::metadata::{ClusterMember, ClusterMetadata, JobState, ReplicaPlacement, ShardPlacement};
 use docent_types::placement::{MoveCause, NodeState, PlannedMove};
-use docent_types::sabotage::{Bug, is_active};
 use docent_types::{NodeId, ReplicaId};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -129,11 +128,10 @@ fn redirect_to_alive_node(metadata: &ClusterMetadata, desired: DesiredMove) -> D
     let can_host = |node: &ClusterMember| node.is_alive && node.state == NodeState::Active;
     let planned = desired.planned;
     let needs_redirect = !metadata.nodes.get(&planned.to).is_some_and(can_host) && planned.cause != MoveCause::Balance;
-    let Some(shard) =
-        metadata.shards.get(&planned.shard).filter(|_| needs_redirect && !is_active(Bug::DeadTargetBlocksMoves))
-    else {
+    if !needs_redirect {
         return desired;
-    };
+    }
+    let Some(shard) = metadata.shards.get(&planned.shard) else { return desired };
     let candidates =
         metadata.nodes.values().filter(|node| can_host(node) && !shard.is_on_node(node.id)).map(|node| node.id);
     let to = candidates.min_by_key(|node| (shards_on_node(metadata, *node).count(), *node)).unwrap_or(planned.to);
@@ -148,9 +146,6 @@ fn counts_toward_move_limit(
     liveness: &LivenessTracker,
     now: Duration,
 ) -> bool {
-    if is_active(Bug::DeadTargetBlocksMoves) {
-        return shard.active_move.is_some();
-    }
     let Some(replica_move) = shard.active_move else { return false };
     !replica_move.is_cancelled
         && liveness.time_moving(replica_move.new.id, now) < policy.repair_after

@@ -7,7 +7,6 @@
 use super::{ApplyResult, CommandEffect, CommandOutput, CoordinatorState, JobAttempt, conflict, not_found};
 use docent_proto::internal::coordinator::TrainedModel;
 use docent_types::metadata::{ClusterMetadata, JobState, ModelActivation, ModelState, RegisteredModel};
-use docent_types::sabotage::{Bug, is_active};
 use docent_types::{Error, NodeId, ShardId};
 
 impl CoordinatorState {
@@ -44,9 +43,6 @@ impl CoordinatorState {
         job.version = Some(version);
         job.error = None;
         self.metadata_mut().models.insert(version, model);
-        if is_active(Bug::ActivationBeforeReady) {
-            self.make_live(version);
-        }
         Ok(CommandEffect::Changed(CommandOutput::Version(version)))
     }
 

@@ -7,7 +7,6 @@ use super::members::REPLICA_ID_SHIFT;
 use super::{ApplyResult, CommandEffect, CommandOutput, CoordinatorState, conflict, not_bootstrapped, not_found};
 use docent_types::metadata::{ClusterMember, ClusterMetadata, ReplicaPlacement, ShardPlacement};
 use docent_types::placement::{MoveCause, NodeState, PendingDeletion, ReplicaMove};
-use docent_types::sabotage::{Bug, is_active};
 use docent_types::{Error, NodeId, ReplicaId, ShardId};
 
 impl CoordinatorState {
@@ -65,8 +64,7 @@ impl CoordinatorState {
             let state = if target.is_alive { target.state.name() } else { "dead" };
             return Err(conflict(format!("node {to} is {state} and takes no replicas")));
         }
-        let fresh = ReplicaId(index << REPLICA_ID_SHIFT);
-        let new = ReplicaPlacement { id: old.filter(|_| is_active(Bug::ReplicaIdReused)).unwrap_or(fresh), node: to };
+        let new = ReplicaPlacement { id: ReplicaId(index << REPLICA_ID_SHIFT), node: to };
         let replica_move = ReplicaMove { new, old, cause, is_cancelled: false };
         self.shard_mut(id)?.active_move = Some(replica_move);
         Ok(CommandEffect::Changed(CommandOutput::Done))
@@ -191,9 +189,7 @@ fn abort_move(metadata: &mut ClusterMetadata, id: ShardId, replica_move: Replica
 /// moves must not wait for it. The pending deletion remains.
 pub(super) fn clear_cancelled_moves_to_dead_nodes(metadata: &mut ClusterMetadata) {
     let is_dead = |node: NodeId| metadata.nodes.get(&node).is_none_or(|node| !node.is_alive);
-    let is_abandoned = |replica_move: &ReplicaMove| {
-        replica_move.is_cancelled && is_dead(replica_move.new.node) && !is_active(Bug::DeadTargetBlocksMoves)
-    };
+    let is_abandoned = |replica_move: &ReplicaMove| replica_move.is_cancelled && is_dead(replica_move.new.node);
     for shard in metadata.shards.values_mut() {
         shard.active_move = shard.active_move.filter(|replica_move| !is_abandoned(replica_move));
     }

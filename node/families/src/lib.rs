@@ -1,15 +1,20 @@
-//! The families of models, a folder each: settings, the driver's and the hosts' side of training, parts, a user's side and an index.
+//! Docent's recommendation algorithms.
 //!
-//! | module | family |
+//! | module | algorithm |
 //! |---|---|
-//! | [`ials`] | matrix factorisation by implicit alternating least squares |
-//! | [`graph`] | the item-item graph filter, item-kNN included |
-//! | [`gradient`] | sampled softmax and two towers, over a parameter server |
-//! | [`transitions`] | decayed transitions between items |
-//! | [`blend`] | the graph filter, a model with vectors and popularity in one ranking |
-//! | [`hybrid`] | graph, transitions, iALS, content and context under a learned ranker |
+//! | [`ials`] | matrix factorization by implicit alternating least squares |
+//! | [`graph`] | an item-item graph filter, of which item-kNN is a special case |
+//! | [`gradient`] | sampled softmax and two-tower models, trained with a parameter server |
+//! | [`transitions`] | sequential rules: decayed counts of which item follows which |
+//! | [`blend`] | a weighted combination of the graph filter, a vector model and popularity |
+//! | [`hybrid`] | multi-channel retrieval (graph, transitions, iALS, content, context) with a learned ranker |
 //!
-//! Several of them share [`part`], the layouts of files, and `vectors`, everything about a row for each item.
+//! Each module holds its algorithm's settings, the driver's and the workers' sides of training (see `docent_train`),
+//! and the serving code. Serving has two steps: one node turns a user's history into an encoded query, and every item
+//! shard scores its own items against that query.
+//!
+//! Two modules are shared: [`part`] defines the file formats, and `vectors` has the fold-in and retrieval of all models
+//! that learn one vector per item.
 
 pub mod blend;
 pub mod gradient;
@@ -23,7 +28,7 @@ mod vectors;
 use docent_serving::algorithm::ServableAlgorithm;
 use docent_train::algorithm::TrainableAlgorithm;
 
-/// A family of models: its name and settings, how it is trained, and how it is served. The node's `start.rs` lists them.
+/// An algorithm that can be both trained and served. The node's `start.rs` lists the algorithms of the binary.
 pub trait Algorithm: TrainableAlgorithm + ServableAlgorithm {}
 
 impl<F: TrainableAlgorithm + ServableAlgorithm> Algorithm for F {}

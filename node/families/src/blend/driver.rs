@@ -1,8 +1,9 @@
-//! A blend: its models one after the other, weights on what was held out, then one version of all.
+//! The driver's side of a blend. It trains both models on the holdout split, fits the weights on the holdout, retrains
+//! both models on all data, and publishes them as one version.
 //!
-//! While a run is under way hosts keep what earlier ones left for the blend (`host.rs`): what ranks, and parts.
+//! Each model is trained in a run of its own. Between runs, the workers retain the earlier model's ranker or parts.
 
-use super::{BlendGlobal, BlendRequest, partner};
+use super::{BlendGlobal, BlendModelKind, BlendRequest, partner};
 use crate::graph::GraphAlgorithm;
 use crate::part::{self, GlobalPart};
 use docent_model::{
@@ -19,95 +20,109 @@ use docent_train::{EvaluationSettings, JobResult, TrainError, wire};
 use docent_types::quality::STANDALONE_SUFFIX;
 use docent_types::training::AlgorithmSpec;
 
-/// Users that weights are learned on, about. On gowalla weighing with all 24,000, and measuring, took four times as long as training both models.
+/// The approximate number of users that the weights are fitted on. On Gowalla, fitting and evaluating with all 24,000
+/// users took four times as long as training both models.
 const MAX_WEIGHT_FITTING_USERS: u32 = 8_192;
 
 fn channel_weights(blend: &Blend) -> Vec<ChannelWeights> {
     blend.channels.iter().map(|channel| channel.weights).collect()
 }
 
-/// Trains, weighs, measures and publishes a blend of a graph filter and the job's model.
-pub(super) async fn run_blend_job(job: &mut JobContext<'_>) -> Result<JobResult, TrainError> {
-    let evaluate = job.plan.settings.evaluation.clone();
-    let evaluate = evaluate.ok_or_else(|| TrainError::Invalid("a blend needs something held out".into()))?;
-    let mut saved = job.find_latest_checkpoint().await;
-    let mut measured = None;
-    match saved
-        .as_ref()
-        .map(SavedCheckpoint::evaluation_results)
-        .filter(|findings| !findings.learned_parameters.is_empty())
-    {
-        Some(findings) => job.evaluation_results.clone_from(findings),
-        None => {
-            let both = train_models(job, 0, &evaluate, &mut saved).await?;
-            fit_and_evaluate(job, &both[1].0).await?;
-            measured = Some(both);
-        }
-    }
-    let last = match measured {
-        Some(models) if !evaluate.retrain => models,
-        _ => train_models(job, 2, &evaluate, &mut saved).await?,
-    };
-    let [(_, filter), (trained, with)] = last;
-    let parts = job.publish(BlendRequest::PublishParts.to_request(trained.input.key)).await?;
-    let (Ok(blend), Some(graph), Some(with)) =
-        (postcard::from_bytes(&job.evaluation_results.learned_parameters), filter, with)
-    else {
-        return Err(TrainError::Internal("a blend without its models".into()));
-    };
-    let global = BlendGlobal { blend, graph, partner: with }.encode().map_err(part::PartFormatError::into_diverged)?;
-    Ok(job.finish(parts, global, trained))
+/// A blend's two models after their runs.
+struct TrainedModels {
+    /// The model of the last run, whose session is still open.
+    last: TrainedModel,
+    /// The global parts of the graph filter and the partner. They are built only if the models will be published.
+    global_parts: Option<(Vec<u8>, Vec<u8>)>,
 }
 
-/// Weighs and measures the blend, and leaves its constants and figures in the job's findings.
+/// Trains, fits, evaluates and publishes a blend.
+pub(super) async fn run_blend_job(job: &mut JobContext<'_>) -> Result<JobResult, TrainError> {
+    let Some(evaluation) = job.plan.settings.evaluation.clone() else {
+        return Err(TrainError::Invalid("a blend needs something held out".into()));
+    };
+    let mut saved = job.find_latest_checkpoint().await;
+    let mut evaluated = None;
+    if let Some(results) = saved.as_ref().map(SavedCheckpoint::evaluation_results)
+        && !results.learned_parameters.is_empty()
+    {
+        // An earlier attempt has already fitted the weights.
+        job.evaluation_results.clone_from(results);
+    } else {
+        let models = train_models(job, BlendModelKind::evaluation_run, &evaluation, &mut saved).await?;
+        fit_and_evaluate(job, &models.last).await?;
+        evaluated = Some(models);
+    }
+
+    let TrainedModels { last, global_parts } = match evaluated {
+        Some(models) if !evaluation.retrain => models,
+        _ => train_models(job, BlendModelKind::final_run, &evaluation, &mut saved).await?,
+    };
+    let parts = job.publish(BlendRequest::PublishParts.to_request(last.input.key)).await?;
+    let blend = postcard::from_bytes(&job.evaluation_results.learned_parameters);
+    let (Ok(blend), Some((graph, partner))) = (blend, global_parts) else {
+        return Err(TrainError::Internal("the blend's weights or models are missing".into()));
+    };
+    let global = BlendGlobal { blend, graph, partner }.encode().map_err(part::PartFormatError::into_diverged)?;
+    Ok(job.finish(parts, global, last))
+}
+
+/// Fits the weights and evaluates the blend. The weights and metrics are stored in the job's evaluation results.
 async fn fit_and_evaluate(job: &mut JobContext<'_>, trained: &TrainedModel) -> Result<(), TrainError> {
     let key = trained.input.key;
-    let (blend, blends) = fit_weights(job, trained).await?;
-    let ahead = standalone_gains(job, key, &blends).await?;
-    job.broadcast(&job.plan.assignment.user_nodes(), &BlendRequest::SetBlends { blends }.to_request(key)).await?;
+    let FittedWeights { blend, cross_fitted } = fit_weights(job, trained).await?;
+    let gains = standalone_gains(job, key, &cross_fitted).await?;
+    let request = BlendRequest::SetBlends { blends: cross_fitted }.to_request(key);
+    job.broadcast(&job.plan.assignment.user_nodes(), &request).await?;
     job.evaluate(trained).await?;
-    let (findings, names) =
-        (&mut job.evaluation_results, [GraphAlgorithm.name(), partner(&job.plan.settings.algorithm)?.name()]);
-    if let Some(report) = findings.reports.iter().find(|report| report.cutoff == 20) {
-        let alone = |(name, ahead)| (format!("{name}{STANDALONE_SUFFIX}"), report.means.ndcg + ahead);
-        findings.metrics.extend(names.into_iter().zip(ahead).map(alone));
+
+    let model_names = [GraphAlgorithm.name(), partner(&job.plan.settings.algorithm)?.name()];
+    let results = &mut job.evaluation_results;
+    if let Some(report) = results.reports.iter().find(|report| report.cutoff == 20) {
+        for (name, gain) in model_names.into_iter().zip(gains) {
+            results.metrics.insert(format!("{name}{STANDALONE_SUFFIX}"), report.means.ndcg + gain);
+        }
     }
     for (name, BlendChannel { unit, weights, .. }) in ["graph", "with", "popularity"].into_iter().zip(&blend.channels) {
-        let figures = [("unit", *unit), ("weight", weights.base), ("slope", weights.slope)];
-        findings.metrics.extend(figures.map(|(figure, value)| (format!("blend_{name}_{figure}"), f64::from(value))));
+        for (metric, value) in [("unit", *unit), ("weight", weights.base), ("slope", weights.slope)] {
+            results.metrics.insert(format!("blend_{name}_{metric}"), f64::from(value));
+        }
     }
-    findings.learned_parameters = wire::encode(&blend);
+    results.learned_parameters = wire::encode(&blend);
     Ok(())
 }
 
-/// Trains both models, in runs `first` (0 to measure them, 2 to publish them) and the one after it. What an earlier attempt left of the second is of use
-/// although the first begins anew: a graph filter is soon counted.
+/// Trains both models, each in the run that `run_for` gives. A checkpoint of the partner is used even though the
+/// graph filter must then be retrained, because that is fast.
 async fn train_models(
     job: &mut JobContext<'_>,
-    first: u8,
-    evaluate: &EvaluationSettings,
+    run_for: fn(BlendModelKind) -> u8,
+    evaluation: &EvaluationSettings,
     saved: &mut Option<SavedCheckpoint>,
-) -> Result<[(TrainedModel, Option<Vec<u8>>); 2], TrainError> {
-    let mut of_run = |run| saved.take_if(|saved| saved.run() == run);
-    let (of_filter, of_other) = (of_run(first), of_run(first + 1));
-    Ok([train_model(job, first, evaluate, of_filter).await?, train_model(job, first + 1, evaluate, of_other).await?])
+) -> Result<TrainedModels, TrainError> {
+    let (_, graph_global) = train_model(job, run_for(BlendModelKind::Graph), evaluation, saved).await?;
+    let (last, partner_global) = train_model(job, run_for(BlendModelKind::Partner), evaluation, saved).await?;
+    Ok(TrainedModels { last, global_parts: graph_global.zip(partner_global) })
 }
 
-/// Trains one of the models and has hosts keep what the blend needs of it; with its global part if it is to be published.
+/// Trains one model, and asks the workers to retain its ranker or its parts. Also returns its global part if the
+/// model will be published.
 async fn train_model(
     job: &mut JobContext<'_>,
     run: u8,
-    evaluate: &EvaluationSettings,
-    saved: Option<SavedCheckpoint>,
+    evaluation: &EvaluationSettings,
+    saved: &mut Option<SavedCheckpoint>,
 ) -> Result<(TrainedModel, Option<Vec<u8>>), TrainError> {
-    let is_measuring = job.is_evaluation_run(run);
-    let trained = job.train(run, saved).await?;
-    let (key, items) = (trained.input.key, trained.input.item_counts.clone());
-    if is_measuring {
+    let is_evaluation = job.is_evaluation_run(run);
+    let checkpoint = saved.take_if(|saved| saved.run() == run);
+    let trained = job.train(run, checkpoint).await?;
+    let key = trained.input.key;
+    if is_evaluation {
         trained.trainer.prepare_ranking(job, &trained.input).await?;
-        job.exchange(&job.plan.assignment.user_nodes(), &BlendRequest::CacheRanker { items }.to_request(key)).await?;
+        let request = BlendRequest::CacheRanker { items: trained.input.item_counts.clone() }.to_request(key);
+        job.exchange(&job.plan.assignment.user_nodes(), &request).await?;
     }
-    if is_measuring && evaluate.retrain {
+    if is_evaluation && evaluation.retrain {
         return Ok((trained, None));
     }
     job.publish(BlendRequest::CacheParts.to_request(key)).await?;
@@ -115,81 +130,99 @@ async fn train_model(
     Ok((trained, Some(global)))
 }
 
-/// Finds the weights of the models that hosts rank by; `trained` is the last of them. Also what to judge the blend by: for each half of the users
-/// the weights that the other half found. If a blend is not ahead of the first weights in this way, those it keeps.
-async fn fit_weights(job: &mut JobContext<'_>, trained: &TrainedModel) -> Result<(Blend, [Blend; 2]), TrainError> {
-    let first = initial_blend(job, trained).await?;
-    let key = trained.input.key;
-    let crosswise =
-        [search_weights(job, key, &first, Some(1)).await?, search_weights(job, key, &first, Some(0)).await?];
-    let mut ahead = NdcgGain::default();
-    for (half, blend) in (0..).zip(&crosswise) {
-        let proposals = vec![channel_weights(blend)];
-        evaluate_proposals(job, key, &first, proposals, Some(half)).await?.into_iter().for_each(|gain| ahead.add(gain));
-    }
-    let found = match ahead.is_significant() {
-        true => (search_weights(job, key, &first, None).await?, crosswise),
-        false => (first.clone(), [first.clone(), first]),
-    };
-    job.report_progress(TrainingPhase::Weigh, trained.trainer.epochs(), None);
-    Ok(found)
+/// The result of the weight search.
+struct FittedWeights {
+    /// The blend to publish.
+    blend: Blend,
+    /// For each half of the users, the blend that was fitted on the other half. The evaluation uses these, so that no user
+    /// is scored with weights that were fitted on that user.
+    cross_fitted: [Blend; 2],
 }
 
-/// The gains of the graph filter alone and of the other model alone over a blend. Each half of the users is compared
-/// with its own blend.
+/// Fits the channel weights by two-fold cross-validation. The initial weights are kept unless the fitted ones are
+/// significantly better. `trained` is the model of the last run.
+async fn fit_weights(job: &mut JobContext<'_>, trained: &TrainedModel) -> Result<FittedWeights, TrainError> {
+    let initial = initial_blend(job, trained).await?;
+    let key = trained.input.key;
+    let cross_fitted =
+        [search_weights(job, key, &initial, Some(1)).await?, search_weights(job, key, &initial, Some(0)).await?];
+    let mut total_gain = NdcgGain::default();
+    for (half, blend) in (0..).zip(&cross_fitted) {
+        for gain in evaluate_proposals(job, key, &initial, vec![channel_weights(blend)], Some(half)).await? {
+            total_gain.add(gain);
+        }
+    }
+
+    let fitted = if total_gain.is_significant() {
+        FittedWeights { blend: search_weights(job, key, &initial, None).await?, cross_fitted }
+    } else {
+        FittedWeights { blend: initial.clone(), cross_fitted: [initial.clone(), initial] }
+    };
+    job.report_progress(TrainingPhase::Weigh, trained.trainer.epochs(), None);
+    Ok(fitted)
+}
+
+/// Returns the mean NDCG gain over the blend of the graph filter alone and of the partner alone. Each half of the users
+/// is compared with its own blend.
 async fn standalone_gains(
     job: &mut JobContext<'_>,
     key: SessionKey,
     blends: &[Blend; 2],
 ) -> Result<[f64; 2], TrainError> {
-    let (counts, not) = (ChannelWeights { base: 1.0, slope: 0.0 }, ChannelWeights::default());
-    let proposals = vec![vec![counts, not, not], vec![not, counts, not]];
-    let mut ahead = vec![NdcgGain::default(); 2];
+    let on = ChannelWeights { base: 1.0, slope: 0.0 };
+    let off = ChannelWeights::default();
+    let proposals = vec![vec![on, off, off], vec![off, on, off]];
+    let mut gains = vec![NdcgGain::default(); 2];
     for (half, blend) in (0..).zip(blends) {
-        ahead.add(evaluate_proposals(job, key, blend, proposals.clone(), Some(half)).await?);
+        gains.add(evaluate_proposals(job, key, blend, proposals.clone(), Some(half)).await?);
     }
-    Ok([ahead[0].mean(), ahead[1].mean()])
+    Ok([gains[0].mean(), gains[1].mean()])
 }
 
-/// The blend that the search begins with: the graph filter, and the other model as its family wants it.
+/// Asks the workers to score their candidates, and returns the blend from which the search starts: the graph filter
+/// with weight 1, the partner with the weight that its algorithm suggests, and popularity with weight 0.
 async fn initial_blend(job: &mut JobContext<'_>, trained: &TrainedModel) -> Result<Blend, TrainError> {
-    let (key, items, hosts) = (trained.input.key, trained.input.item_counts.clone(), job.plan.assignment.user_nodes());
-    let sums = job
-        .broadcast_and_sum(
-            &hosts,
-            &BlendRequest::ScoreCandidates { items, users_max: MAX_WEIGHT_FITTING_USERS }.to_request(key),
-        )
-        .await?;
-    let bests = sums.try_into().map_err(|_| TrainError::Internal("best scores of another length".into()))?;
-    let channel = |scale, unit, is_sum| BlendChannel { scale, unit, is_sum, weights: ChannelWeights::default() };
-    let popularity = channel(ScoreTransform::Logarithm, 1.0, false);
-    let graph = channel(ScoreTransform::Logarithm, TopScoreStats::from_array(bests).unit(), true);
+    let request =
+        BlendRequest::ScoreCandidates { items: trained.input.item_counts.clone(), users_max: MAX_WEIGHT_FITTING_USERS };
+    let sums = job.broadcast_and_sum(&job.plan.assignment.user_nodes(), &request.to_request(trained.input.key)).await?;
+    let top_scores =
+        sums.try_into().map_err(|_| TrainError::Internal("the score sums have an unexpected length".into()))?;
+
+    let graph = BlendChannel {
+        scale: ScoreTransform::Logarithm,
+        unit: TopScoreStats::from_array(top_scores).unit(),
+        is_sum: true,
+        weights: ChannelWeights { base: 1.0, slope: 0.0 },
+    };
     let algorithm = &job.plan.settings.algorithm;
-    let with = partner(algorithm)?.blend_channel(algorithm)?;
-    let mut channels = vec![graph, with, popularity];
-    channels[0].weights.base = 1.0;
-    Ok(Blend { channels })
+    let partner = partner(algorithm)?.blend_channel(algorithm)?;
+    let popularity =
+        BlendChannel { scale: ScoreTransform::Logarithm, unit: 1.0, is_sum: false, weights: ChannelWeights::default() };
+    Ok(Blend { channels: vec![graph, partner, popularity] })
 }
 
-/// The weights that a half of the users wants, or all of them.
+/// Searches for the weights that maximize NDCG on one half of the users, or on all users if `half` is `None`.
 async fn search_weights(
     job: &mut JobContext<'_>,
     key: SessionKey,
-    first: &Blend,
+    initial: &Blend,
     half: Option<u8>,
 ) -> Result<Blend, TrainError> {
-    let (mut blend, mut search) = (first.clone(), BlendWeightSearch::from_weights(channel_weights(first)));
+    let mut blend = initial.clone();
+    let mut search = BlendWeightSearch::from_weights(channel_weights(initial));
     loop {
         let proposals = search.proposals();
         if proposals.is_empty() {
             return Ok(blend);
         }
         search.advance(&evaluate_proposals(job, key, &blend, proposals, half).await?)?;
-        blend.channels.iter_mut().zip(search.weights()).for_each(|(channel, weights)| channel.weights = *weights);
+        for (channel, weights) in blend.channels.iter_mut().zip(search.weights()) {
+            channel.weights = *weights;
+        }
     }
 }
 
-/// By how much each of `proposals` is ahead of a blend.
+/// Returns the NDCG gain of each of `proposals` over `blend`.
 async fn evaluate_proposals(
     job: &mut JobContext<'_>,
     key: SessionKey,
@@ -199,6 +232,10 @@ async fn evaluate_proposals(
 ) -> Result<Vec<NdcgGain>, TrainError> {
     let request = BlendRequest::EvaluateProposals { blend: blend.clone(), proposals, half }.to_request(key);
     let sums = job.broadcast_and_sum(&job.plan.assignment.user_nodes(), &request).await?;
-    let gain = |[users, sum, squares]: &[f64; 3]| NdcgGain { user_count: *users, sum: *sum, sum_of_squares: *squares };
-    Ok(sums.as_chunks().0.iter().map(gain).collect())
+    Ok(sums
+        .as_chunks()
+        .0
+        .iter()
+        .map(|&[user_count, sum, sum_of_squares]| NdcgGain { user_count, sum, sum_of_squares })
+        .collect())
 }

@@ -1,4 +1,5 @@
-//! The graph filter, a model with vectors and popularity in one ranking, by weights that are learned on what is held out (decision 0020).
+//! A weighted combination of three channels: the graph filter, a vector model (the *partner*) and popularity. The
+//! weights are fitted on the holdout (decision 0020).
 mod driver;
 mod ranker;
 mod serving;
@@ -23,32 +24,62 @@ use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
 docent_types::settings! {
-    /// iALS adds three quarters of what sampled softmax adds, for a twelfth of the training.
+    /// iALS is the default because it gives three quarters of the gain of sampled softmax in a twelfth of the training
+    /// time.
     struct BlendOptions {
-        /// Family that is blended with graph; the settings of both apply
+        /// Algorithm that is blended with graph; the settings of both apply
         blend_with: String = choice(&["ials", "softmax", "tower"]), Fixed("ials");
     }
 }
 
 const PARTNERS: [&dyn VectorAlgorithm; 3] = [&IalsAlgorithm, &GradientAlgorithm::Softmax, &GradientAlgorithm::Tower];
-/// Channels: the graph filter, the other model, popularity.
+/// The number of channels: the graph filter, the partner and popularity.
 const CHANNELS: usize = 3;
-/// Of each model so many of a user's best are candidates, if no more are asked for.
+/// The minimum number of candidates that are retrieved from each model.
 const CANDIDATES_PER_MODEL: usize = 100;
 
-/// The family: better than either of its models on all of six data sets (decision 0039).
+/// The blend algorithm. It beat both of its models on all six datasets of decision 0039.
 pub struct BlendAlgorithm;
 
 fn partner(algorithm: &AlgorithmSettings) -> docent_types::Result<&'static dyn VectorAlgorithm> {
     let name = BlendOptions::read(algorithm)?.blend_with;
-    let unknown =
-        || docent_types::Error::invalid("blend_with", format!("a graph filter cannot be blended with {name:?}"));
-    PARTNERS.into_iter().find(|partner| partner.name() == name).ok_or_else(unknown)
+    PARTNERS.into_iter().find(|partner| partner.name() == name).ok_or_else(|| {
+        docent_types::Error::invalid("blend_with", format!("a graph filter cannot be blended with {name:?}"))
+    })
 }
 
-/// The family that a run trains: they take turns, the graph filter first.
-fn algorithm_for_run(open: &OpenSessionRequest) -> Result<&'static dyn TrainableAlgorithm, TrainError> {
-    Ok(if open.key.run.is_multiple_of(2) { &GraphAlgorithm } else { partner(&open.algorithm)? })
+/// The models of a blend. A job has an evaluation run for each, in this order, and then a final run for each.
+#[derive(Clone, Copy)]
+enum BlendModelKind {
+    Graph,
+    Partner,
+}
+
+impl BlendModelKind {
+    const ALL: [Self; 2] = [Self::Graph, Self::Partner];
+
+    /// Returns the model that a run trains.
+    fn for_run(run: u8) -> Self {
+        Self::ALL[usize::from(run) % Self::ALL.len()]
+    }
+
+    /// Returns the run that trains this model on the holdout split.
+    fn evaluation_run(self) -> u8 {
+        self as u8
+    }
+
+    /// Returns the run that trains this model on all data.
+    fn final_run(self) -> u8 {
+        Self::ALL.len() as u8 + self as u8
+    }
+}
+
+/// Returns the algorithm that trains the model of a run.
+fn algorithm_for_run(request: &OpenSessionRequest) -> Result<&'static dyn TrainableAlgorithm, TrainError> {
+    Ok(match BlendModelKind::for_run(request.key.run) {
+        BlendModelKind::Graph => &GraphAlgorithm,
+        BlendModelKind::Partner => partner(&request.algorithm)?,
+    })
 }
 
 impl AlgorithmSpec for BlendAlgorithm {
@@ -57,26 +88,26 @@ impl AlgorithmSpec for BlendAlgorithm {
     }
 
     fn description(&self) -> &'static str {
-        "graph, another family and popularity in one ranking"
+        "graph, another algorithm and popularity in one ranking"
     }
 
     fn tables(&self) -> &'static [SettingsTable] {
         &[BlendOptions::TABLE]
     }
 
-    fn inherited_tables(&self, own: &AlgorithmSettings) -> docent_types::Result<Vec<SettingsTable>> {
-        Ok([GraphAlgorithm.tables(), partner(own)?.blended_tables()].concat())
+    fn inherited_tables(&self, settings: &AlgorithmSettings) -> docent_types::Result<Vec<SettingsTable>> {
+        Ok([GraphAlgorithm.tables(), partner(settings)?.blended_tables()].concat())
     }
 
-    /// A blend needs something held out, and has nothing to go on from.
-    fn can_be_default_for(&self, given: &RawSettings) -> bool {
-        !given.is_zero("holdout") && !given.0.keys().any(|key| key.starts_with("warm_") && !given.is_zero(key))
+    /// A blend needs a holdout, and does not support warm starts.
+    fn can_be_default_for(&self, explicit: &RawSettings) -> bool {
+        !explicit.is_zero("holdout") && !explicit.0.keys().any(|key| key.starts_with("warm_") && !explicit.is_zero(key))
     }
 
     fn complete(&self, settings: &mut TrainSettings) -> docent_types::Result<()> {
         if settings.holdout == 0.0 {
-            let why = "holdout must be above 0: a blend learns its weights on what is held out";
-            return Err(docent_types::Error::invalid("holdout", why));
+            let message = "holdout must be above 0: a blend learns its weights on what is held out";
+            return Err(docent_types::Error::invalid("holdout", message));
         }
         let partner = partner(&settings.algorithm)?;
         settings.algorithm.title = format!("blend of {} and {}", GraphAlgorithm.name(), partner.name());
@@ -87,21 +118,19 @@ impl AlgorithmSpec for BlendAlgorithm {
 
 #[async_trait]
 impl TrainableAlgorithm for BlendAlgorithm {
-    fn driver_trainer(&self, open: &OpenSessionRequest) -> Result<Box<dyn DriverTrainer>, TrainError> {
-        algorithm_for_run(open)?.driver_trainer(open)
+    fn driver_trainer(&self, request: &OpenSessionRequest) -> Result<Box<dyn DriverTrainer>, TrainError> {
+        algorithm_for_run(request)?.driver_trainer(request)
     }
 
     fn worker_trainer(&self, session: Arc<TrainingSession>) -> Result<Arc<dyn WorkerTrainer>, TrainError> {
-        Ok(Arc::new(worker::BlendWorker::new(
-            algorithm_for_run(&session.request)?.worker_trainer(session.clone())?,
-            session,
-        )?))
+        let model = algorithm_for_run(&session.request)?.worker_trainer(session.clone())?;
+        Ok(Arc::new(worker::BlendWorker::new(model, session)?))
     }
 
     fn load_ranker(
         &self,
         stored: StoredModelParts,
-        measure: &EvaluationInput,
+        evaluation: &EvaluationInput,
     ) -> Result<(EvaluationInput, Arc<dyn EvaluationRanker>), TrainError> {
         let global = BlendGlobal::decode(&stored.global)?;
         let parts = stored
@@ -109,25 +138,19 @@ impl TrainableAlgorithm for BlendAlgorithm {
             .into_iter()
             .map(|bytes| part::BlendPart::decode(&bytes).map(|part| (part.neighbours, part.rows)));
         let (neighbours, rows) = parts.collect::<Result<_, _>>()?;
-        let (measure, by_source) = graph::ranker::neighbours_from_parts(neighbours, measure);
-        let rows = VectorRanker::from_parts(&global.vectors()?.encoder, rows, &measure)?;
+        let (evaluation, by_source) = graph::ranker::neighbours_from_parts(neighbours, evaluation);
+        let rows = VectorRanker::from_parts(&global.vectors()?.encoder, rows, &evaluation)?;
         let models: ranker::ChannelRankers = [Arc::new(NeighbourRanker(by_source)), Arc::new(rows)];
-        Ok((
-            measure,
-            Arc::new(ranker::BlendRanker {
-                blends: [global.blend.clone(), global.blend],
-                models,
-                candidate_cache: None,
-            }),
-        ))
+        let blends = [global.blend.clone(), global.blend];
+        Ok((evaluation, Arc::new(ranker::BlendRanker { blends, models, candidate_cache: None })))
     }
 
-    fn checkpointed_sides(&self, open: &OpenSessionRequest) -> &'static [MatrixSide] {
-        algorithm_for_run(open).map_or(&[], |family| family.checkpointed_sides(open))
+    fn checkpointed_sides(&self, request: &OpenSessionRequest) -> &'static [MatrixSide] {
+        algorithm_for_run(request).map_or(&[], |algorithm| algorithm.checkpointed_sides(request))
     }
 
     fn model_count(&self) -> u8 {
-        2
+        BlendModelKind::ALL.len() as u8
     }
 
     async fn run_job(&self, job: &mut JobContext<'_>) -> Result<JobResult, TrainError> {
@@ -142,7 +165,7 @@ impl ServableAlgorithm for BlendAlgorithm {
     }
 }
 
-/// A blend's constants, and the global parts of its models.
+/// The global part of a blend: its weights and the encoded global parts of its two models.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct BlendGlobal {
     /// Scales, units and weights of the channels.
@@ -167,7 +190,7 @@ impl GlobalPart for BlendGlobal {
     fn validate(&self) -> Result<(), part::PartFormatError> {
         self.blend.validate()?;
         if self.blend.channels.len() != CHANNELS {
-            return Err(part::PartFormatError::Corrupt("a blend of another number of channels"));
+            return Err(part::PartFormatError::Corrupt("the blend has the wrong number of channels"));
         }
         GraphGlobal::decode(&self.graph)?;
         self.vectors().map(drop)

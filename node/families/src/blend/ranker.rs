@@ -1,4 +1,4 @@
-//! Ranking by a blend, to weigh and to measure it.
+//! Ranks items with a blend, for fitting its weights and for the offline evaluation.
 
 use super::{CANDIDATES_PER_MODEL, CHANNELS};
 use docent_model::{
@@ -16,15 +16,15 @@ use docent_train::worker::EvaluationInput;
 use parking_lot::Mutex;
 use std::sync::Arc;
 
-/// Weights are found for NDCG at this cut-off.
+/// The weights are fitted to maximize NDCG at this cutoff.
 const CUTOFF: usize = 20;
 
-/// The graph filter and the other model.
+/// The rankers of the graph filter and of the partner.
 pub(super) type ChannelRankers = [Arc<dyn EvaluationRanker>; 2];
 
 /// Ranks items with a blend.
 pub(super) struct BlendRanker {
-    /// For each half of the users.
+    /// The blend to use for each half of the users.
     pub(super) blends: [Blend; 2],
     pub(super) models: ChannelRankers,
     /// Cached candidates on which the weights were fitted.
@@ -39,18 +39,19 @@ struct BlendCandidates {
     scores: Vec<f32>,
 }
 
-/// Candidates of this host's measured users, by virtual worker.
+/// The scored candidates of this worker's evaluated users, grouped by virtual worker.
 pub(super) struct CandidateCache {
     users: Vec<(u16, Vec<LabeledUser>)>,
-    /// The same in nats, by the units of the channels.
+    /// The same candidates with their scores transformed by the channels' units.
     examples: Mutex<Option<CachedExamples>>,
 }
 
-/// Units, and what weights are judged on.
+/// The channels' units, and the examples that were built with them.
 type CachedExamples = (Vec<f32>, Arc<Vec<VirtualWorkerExamples>>);
-/// A virtual worker's, with the half of the users that each is of.
+/// A virtual worker's examples, each with the half that its user belongs to.
 type VirtualWorkerExamples = (u16, Vec<(u8, BlendExample)>);
 
+/// A user's candidates, each labeled with whether it is a held-out positive.
 struct LabeledUser {
     number: usize,
     half: u8,
@@ -61,34 +62,33 @@ struct LabeledUser {
 }
 
 impl CandidateCache {
-    /// Scores the candidates of users with something held out; also gives the sums of the graph filter's best scores.
+    /// Retrieves and scores the candidates of the evaluated users. Also returns the partial sums of the graph filter's
+    /// top scores, from which the driver derives that channel's unit.
     pub(super) fn new(
         models: &ChannelRankers,
-        measure: &EvaluationInput,
+        evaluation: &EvaluationInput,
     ) -> Result<(CandidateCache, PartialSums), TrainError> {
-        let (mut chosen, mut leaves) = (Vec::new(), Vec::new());
-        for (vworker, range) in &measure.users.side.virtual_workers {
-            let (users, seen) = measure.evaluated_users(range.clone())?;
+        let mut cached = Vec::new();
+        let mut leaves = Vec::new();
+        for (virtual_worker, range) in &evaluation.users.side.virtual_workers {
+            let (users, seen) = evaluation.evaluated_users(range.clone())?;
             let seen: Vec<&[u32]> = seen.iter().map(Vec::as_slice).collect();
-            let found = retrieve_candidates(models, measure, &users, &seen, CANDIDATES_PER_MODEL)?;
-            let found: Vec<LabeledUser> = users
-                .iter()
-                .zip(&seen)
-                .zip(found)
-                .map(|((user, seen), found)| label_candidates(measure, *user, seen, found))
-                .collect();
-            let mut bests = TopScoreStats::default();
-            for user in &found {
-                let scores = user.candidates.scores.iter().step_by(CHANNELS);
-                bests.add(scores.copied().fold(0.0, f32::max), user.history_len);
+            let candidates = retrieve_candidates(models, evaluation, &users, &seen, CANDIDATES_PER_MODEL)?;
+
+            let mut labeled = Vec::with_capacity(users.len());
+            let mut top_scores = TopScoreStats::default();
+            for ((user, seen), candidates) in users.iter().zip(&seen).zip(candidates) {
+                let graph_scores = candidates.scores.iter().step_by(CHANNELS);
+                top_scores.add(graph_scores.copied().fold(0.0, f32::max), seen.len());
+                labeled.push(label_candidates(evaluation, *user, seen, candidates));
             }
-            leaves.push(ReductionNode { level: 0, index: *vworker, value: bests.to_array().to_vec() });
-            chosen.push((*vworker, found));
+            leaves.push(ReductionNode { level: 0, index: *virtual_worker, value: top_scores.to_array().to_vec() });
+            cached.push((*virtual_worker, labeled));
         }
-        Ok((CandidateCache { users: chosen, examples: Mutex::default() }, reduction_tree::merge_siblings(leaves)))
+        Ok((CandidateCache { users: cached, examples: Mutex::default() }, reduction_tree::merge_siblings(leaves)))
     }
 
-    /// By how much each of `proposals` is ahead of the blend's weights for a half of the users, or for all.
+    /// Returns the partial sums of each proposal's NDCG gain over `blend`, on one half of the users or on all.
     pub(super) fn gains(
         &self,
         blend: &Blend,
@@ -99,60 +99,64 @@ impl CandidateCache {
         blend.validate()?;
         let channels = blend.channels.len();
         if channels != CHANNELS || proposals.iter().any(|proposal| proposal.len() != channels) {
-            return Err(TrainError::Invalid(format!(
-                "a blend has {CHANNELS} channels, and a proposal a weight for each"
-            )));
+            return Err(TrainError::Invalid(format!("a blend and each proposal must have {CHANNELS} channels")));
         }
         let examples = self.examples(blend)?;
-        let present: Vec<ChannelWeights> = blend.channels.iter().map(|channel| channel.weights).collect();
+        let current: Vec<ChannelWeights> = blend.channels.iter().map(|channel| channel.weights).collect();
         let mut sums = vec![vec![NdcgGain::default(); proposals.len()]; examples.len()];
         parallel::for_each(
             threads,
             sums.iter_mut().zip(examples.iter()).collect(),
             || (),
             |(), (sums, (_, examples)): (&mut Vec<NdcgGain>, &VirtualWorkerExamples)| {
-                for (_, example) in examples.iter().filter(|(of, _)| half.is_none_or(|half| half == *of)) {
-                    sums.add(example.gains(&present, proposals, CUTOFF));
+                for (_, example) in examples.iter().filter(|(user_half, _)| half.is_none_or(|half| half == *user_half))
+                {
+                    sums.add(example.gains(&current, proposals, CUTOFF));
                 }
             },
         );
-        let flat =
-            |gains: Vec<NdcgGain>| gains.into_iter().flat_map(|gain| [gain.user_count, gain.sum, gain.sum_of_squares]);
-        let leaf = |((vworker, _), gains): (&VirtualWorkerExamples, _)| ReductionNode {
-            level: 0,
-            index: *vworker,
-            value: flat(gains).collect(),
-        };
-        Ok(reduction_tree::merge_siblings(examples.iter().zip(sums).map(leaf).collect()))
+        let leaves = examples.iter().zip(sums).map(|((virtual_worker, _), gains)| {
+            let value = gains.iter().flat_map(|gain| [gain.user_count, gain.sum, gain.sum_of_squares]).collect();
+            ReductionNode { level: 0, index: *virtual_worker, value }
+        });
+        Ok(reduction_tree::merge_siblings(leaves.collect()))
     }
 
-    /// The cached candidates of a user, if any.
+    /// Returns the cached candidates of a user, if any.
     fn for_user(&self, number: usize) -> Option<&BlendCandidates> {
         self.users.iter().find_map(|(_, users)| {
-            let at = users.binary_search_by_key(&number, |user| user.number).ok()?;
-            Some(&users[at].candidates)
+            let index = users.binary_search_by_key(&number, |user| user.number).ok()?;
+            Some(&users[index].candidates)
         })
     }
 
-    /// In nats, made once: units do not change while weights are found.
+    /// Returns the candidates as training examples. They are cached, because the units do not change during the search.
     fn examples(&self, blend: &Blend) -> Result<Arc<Vec<VirtualWorkerExamples>>, TrainError> {
         let units: Vec<f32> = blend.channels.iter().map(|channel| channel.unit).collect();
-        let mut made = self.examples.lock();
-        if let Some((_, examples)) = made.as_ref().filter(|(of, _)| *of == units) {
+        let mut cache = self.examples.lock();
+        if let Some((cached_units, examples)) = &*cache
+            && *cached_units == units
+        {
             return Ok(examples.clone());
         }
-        let example = |user: &LabeledUser| {
-            let scores = &user.candidates.scores;
-            Ok((
-                user.half,
-                BlendExample::new(blend, user.history_len, scores, user.hits.clone(), user.ground_truth_count)?,
-            ))
-        };
-        let of_vworker = |(vworker, users): &(u16, Vec<LabeledUser>)| {
-            Ok((*vworker, users.iter().map(example).collect::<Result<Vec<_>, docent_model::ModelError>>()?))
-        };
-        let examples = Arc::new(self.users.iter().map(of_vworker).collect::<Result<Vec<_>, TrainError>>()?);
-        *made = Some((units, examples.clone()));
+
+        let mut examples = Vec::with_capacity(self.users.len());
+        for (virtual_worker, users) in &self.users {
+            let mut group = Vec::with_capacity(users.len());
+            for user in users {
+                let example = BlendExample::new(
+                    blend,
+                    user.history_len,
+                    &user.candidates.scores,
+                    user.hits.clone(),
+                    user.ground_truth_count,
+                )?;
+                group.push((user.half, example));
+            }
+            examples.push((*virtual_worker, group));
+        }
+        let examples = Arc::new(examples);
+        *cache = Some((units, examples.clone()));
         Ok(examples)
     }
 }
@@ -160,67 +164,77 @@ impl CandidateCache {
 impl EvaluationRanker for BlendRanker {
     fn top_items(
         &self,
-        measure: &EvaluationInput,
+        evaluation: &EvaluationInput,
         users: &[usize],
         seen: &[&[u32]],
-        n: usize,
+        limit: usize,
     ) -> Result<Vec<Vec<u32>>, TrainError> {
-        let known = |user: &usize| self.candidate_cache.as_ref().filter(|_| n <= CANDIDATES_PER_MODEL)?.for_user(*user);
-        let (new, seen_of_new): (Vec<usize>, Vec<&[u32]>) =
-            users.iter().zip(seen).filter(|(user, _)| known(user).is_none()).unzip();
-        let mut found =
-            retrieve_candidates(&self.models, measure, &new, &seen_of_new, n.max(CANDIDATES_PER_MODEL))?.into_iter();
-        let lots = &measure.users.side.user_hashes;
-        let list = |(user, seen): (&usize, &&[u32])| {
-            let BlendCandidates { items, scores } = match known(user) {
-                Some(known) => known,
-                None => &found.next().ok_or_else(|| TrainError::Internal("a user without candidates".into()))?,
+        // The cached candidates are too few for longer lists.
+        let cache = self.candidate_cache.as_deref().filter(|_| limit <= CANDIDATES_PER_MODEL);
+        let cached = |user: usize| cache?.for_user(user);
+        let (uncached_users, uncached_seen): (Vec<usize>, Vec<&[u32]>) =
+            users.iter().zip(seen).filter(|(user, _)| cached(**user).is_none()).unzip();
+        let depth = limit.max(CANDIDATES_PER_MODEL);
+        let mut retrieved =
+            retrieve_candidates(&self.models, evaluation, &uncached_users, &uncached_seen, depth)?.into_iter();
+
+        let mut lists = Vec::with_capacity(users.len());
+        for (&user, seen) in users.iter().zip(seen) {
+            let BlendCandidates { items, scores } = match cached(user) {
+                Some(candidates) => candidates,
+                None => &retrieved.next().ok_or_else(|| TrainError::Internal("a user has no candidates".into()))?,
             };
+            let half = cross_fit_fold(evaluation.users.side.user_hashes[user]);
             let scored = items.iter().copied().zip(scores.chunks_exact(CHANNELS));
-            let blend = &self.blends[usize::from(cross_fit_fold(lots[*user]))];
-            let top = blend.for_user(seen.len()).top(scored, n)?;
-            Ok(top.into_iter().map(|(item, _)| item).collect())
-        };
-        users.iter().zip(seen).map(list).collect()
+            let top = self.blends[usize::from(half)].for_user(seen.len()).top(scored, limit)?;
+            lists.push(top.into_iter().map(|(item, _)| item).collect());
+        }
+        Ok(lists)
     }
 }
 
-/// A user's candidates beside what was held out.
-fn label_candidates(measure: &EvaluationInput, user: usize, seen: &[u32], candidates: BlendCandidates) -> LabeledUser {
-    let held_out = measure.users.side.held_out.row(user).0;
-    let truth = measure.to_item_numbers(held_out);
-    let hits = candidates.items.iter().map(|item| truth.binary_search(item).is_ok()).collect();
-    let half = cross_fit_fold(measure.users.side.user_hashes[user]);
+/// Labels each of a user's candidates with whether it is held out.
+fn label_candidates(
+    evaluation: &EvaluationInput,
+    user: usize,
+    seen: &[u32],
+    candidates: BlendCandidates,
+) -> LabeledUser {
+    let held_out = evaluation.users.side.held_out.row(user).0;
+    let relevant = evaluation.to_item_numbers(held_out);
+    let hits = candidates.items.iter().map(|item| relevant.binary_search(item).is_ok()).collect();
+    let half = cross_fit_fold(evaluation.users.side.user_hashes[user]);
     LabeledUser { number: user, half, history_len: seen.len(), candidates, hits, ground_truth_count: held_out.len() }
 }
 
-/// The `depth` best of both models for each user, with all channels' scores.
+/// Returns, for each user, the union of both models' top `depth` items with the scores of all channels.
 fn retrieve_candidates(
     models: &ChannelRankers,
-    measure: &EvaluationInput,
+    evaluation: &EvaluationInput,
     users: &[usize],
     seen: &[&[u32]],
     depth: usize,
 ) -> Result<Vec<BlendCandidates>, TrainError> {
-    let mut found = vec![BlendCandidates::default(); users.len()];
+    let mut candidates = vec![BlendCandidates::default(); users.len()];
     for model in models {
-        for (found, list) in found.iter_mut().zip(model.top_items(measure, users, seen, depth)?) {
-            found.items.extend(list);
+        for (candidates, list) in candidates.iter_mut().zip(model.top_items(evaluation, users, seen, depth)?) {
+            candidates.items.extend(list);
         }
     }
-    let tasks = found.into_iter().zip(users).zip(seen).map(|((found, user), seen)| ScoringTask {
+    let tasks = candidates.into_iter().zip(users).zip(seen).map(|((candidates, user), seen)| ScoringTask {
         user: *user,
         seen,
-        outcome: Ok(found),
+        outcome: Ok(candidates),
     });
     let mut tasks: Vec<ScoringTask<'_>> = tasks.collect();
     parallel::for_each(
-        measure.threads,
+        evaluation.threads,
         tasks.iter_mut().collect(),
-        || models.each_ref().map(|model| model.scorer(measure)),
+        || models.each_ref().map(|model| model.scorer(evaluation)),
         |models, task: &mut ScoringTask<'_>| {
-            let found = std::mem::replace(&mut task.outcome, Ok(BlendCandidates::default()));
-            task.outcome = found.and_then(|found| found.with_scores(models, measure, task.user, task.seen));
+            let candidates = std::mem::replace(&mut task.outcome, Ok(BlendCandidates::default()));
+            task.outcome =
+                candidates.and_then(|candidates| candidates.with_scores(models, evaluation, task.user, task.seen));
         },
     );
     tasks.into_iter().map(|task| task.outcome).collect()
@@ -234,20 +248,21 @@ struct ScoringTask<'a> {
 }
 
 impl BlendCandidates {
-    /// Each item once, with all channels' scores.
+    /// Removes duplicate items and scores the rest in every channel.
     fn with_scores(
         mut self,
         models: &mut [CandidateScorer<'_>; 2],
-        measure: &EvaluationInput,
+        evaluation: &EvaluationInput,
         user: usize,
         seen: &[u32],
     ) -> Result<Self, TrainError> {
         self.items.sort_unstable();
         self.items.dedup();
-        let of_models = models.iter_mut().map(|model| model(user, seen, &self.items));
-        let mut channels: Vec<Vec<f32>> = of_models.collect::<Result<_, TrainError>>()?;
-        channels.push(self.items.iter().map(|item| measure.positives[*item as usize] as f32).collect());
-        self.scores = (0..self.items.len()).flat_map(|at| channels.iter().map(move |scores| scores[at])).collect();
+        let model_scores = models.iter_mut().map(|model| model(user, seen, &self.items));
+        let mut channels: Vec<Vec<f32>> = model_scores.collect::<Result<_, TrainError>>()?;
+        channels.push(self.items.iter().map(|item| evaluation.positives[*item as usize] as f32).collect());
+        self.scores =
+            (0..self.items.len()).flat_map(|index| channels.iter().map(move |scores| scores[index])).collect();
         Ok(self)
     }
 }

@@ -1,5 +1,5 @@
-//! A graph filter, a model with vectors and popularity in one ranking: what either model finds is scored by both, and by how popular it was when the version was
-//! trained.
+//! Serves a blend. Each shard takes the union of both models' top candidates, scores every candidate with both models
+//! and with its popularity at training time, and combines the three scores.
 
 use super::CANDIDATES_PER_MODEL;
 use crate::graph::serving::{self as graph, GraphQuery, NeighbourQuery as _, NeighbourRetriever};
@@ -11,20 +11,20 @@ use docent_model::blend::Blend;
 use docent_placement::hash::fingerprint;
 use docent_proto::internal::query::EncodedQuery;
 use docent_serving::algorithm::{
-    Contributions, ItemPayloadKind, PartBytes, RetrievalRequest, Retriever, RowsByItem as Found, ServingModel,
-    ShardItems, UserFeedback, excluded_item_ids, to_index_exclusions,
+    Contributions, ItemPayloadKind, PartBytes, RetrievalRequest, Retriever, RowsByItem, ServingModel, ShardItems,
+    UserFeedback, excluded_item_ids, to_index_exclusions,
 };
 use docent_types::item::Item;
 use docent_types::{Error, ErrorKind, ItemId, Result};
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
-/// A version of this family.
+/// A version of a blend, as serving uses it.
 #[derive(Debug)]
 pub(crate) struct BlendModel {
-    /// Constants: of the graph filter, the other model and popularity, in this order.
+    /// The transforms and weights of the graph filter, the partner and popularity, in that order.
     pub(super) blend: Arc<Blend>,
-    /// The other model.
+    /// The vector model.
     pub(super) partner: Arc<VectorParameters>,
 }
 
@@ -32,70 +32,71 @@ pub(crate) struct BlendModel {
 type BlendQuery = (Vec<f32>, GraphQuery);
 
 impl ServingModel for BlendModel {
-    fn required_rows(&self, said: &UserFeedback) -> Vec<ItemId> {
-        self.partner.required_rows(said)
+    fn required_rows(&self, feedback: &UserFeedback) -> Vec<ItemId> {
+        self.partner.required_rows(feedback)
     }
 
-    fn build_query(&self, said: &UserFeedback, rows: &Found) -> Result<Option<EncodedQuery>> {
-        // A vector is made of the history: without one there is none.
-        let Some(history) = GraphQuery::from_feedback(said) else { return Ok(None) };
-        let asked: BlendQuery = (self.partner.user_vector(said, rows)?.unwrap_or_default(), history);
-        Ok(Some(EncodedQuery::new(&asked)))
+    fn build_query(&self, feedback: &UserFeedback, rows: &RowsByItem) -> Result<Option<EncodedQuery>> {
+        // Without likes there is neither a history nor a vector.
+        let Some(history) = GraphQuery::from_feedback(feedback) else { return Ok(None) };
+        let query: BlendQuery = (self.partner.user_vector(feedback, rows)?.unwrap_or_default(), history);
+        Ok(Some(EncodedQuery::new(&query)))
     }
 
-    fn required_payloads(&self, said: &UserFeedback) -> Vec<ItemPayloadKind> {
-        vec![graph::weights_payload(said), ItemPayloadKind::Row]
+    fn required_payloads(&self, feedback: &UserFeedback) -> Vec<ItemPayloadKind> {
+        vec![graph::weights_payload(feedback), ItemPayloadKind::Row]
     }
 
     fn contributions(
         &self,
-        said: &UserFeedback,
-        rows: &Found,
+        feedback: &UserFeedback,
+        rows: &RowsByItem,
         candidates: &[ItemId],
-        kept: &[Found],
+        payloads: &[RowsByItem],
     ) -> Result<Vec<Contributions>> {
-        let of_graph = graph::graph_contributions(said, candidates, &kept[0]);
-        let of_vectors = self.partner.contributions(said, rows, candidates, &kept[1])?;
-        of_graph
+        let from_graph = graph::graph_contributions(feedback, candidates, &payloads[0]);
+        let from_vectors = self.partner.contributions(feedback, rows, candidates, &payloads[1])?;
+        from_graph
             .into_iter()
-            .zip(of_vectors)
-            .map(|(graph, vectors)| self.blend_contributions(said.liked.len(), graph, vectors))
+            .zip(from_vectors)
+            .map(|(graph, vectors)| self.blend_contributions(feedback.liked.len(), graph, vectors))
             .collect()
     }
 
     fn build_retriever(&self, parts: Vec<PartBytes>, items: &ShardItems<'_>) -> Result<Box<dyn Retriever>> {
         let parts = part::decode_all(parts, part::BlendPart::decode)?;
-        let (graphs, others): (Vec<_>, Vec<_>) = parts.into_iter().map(|part| (part.neighbours, part.rows)).unzip();
-        let trained = others.iter().flat_map(|part| &part.items);
+        let (graphs, vector_parts): (Vec<_>, Vec<_>) =
+            parts.into_iter().map(|part| (part.neighbours, part.rows)).unzip();
+        let trained = vector_parts.iter().flat_map(|part| &part.items);
         Ok(Box::new(BlendIndex {
             blend: self.blend.clone(),
             positives: trained.map(|row| (row.id.clone(), row.positives)).collect(),
             graph: graph::build_retriever(&graphs, items.slots)?,
-            rows: VectorRetriever::build(&self.partner, &others, items)?,
+            rows: VectorRetriever::build(&self.partner, &vector_parts, items)?,
         }))
     }
 }
 
 impl BlendModel {
-    /// The contributions of history items to a candidate's blended score, in nats. Each model's part is split in
-    /// proportion to the contributions to that model's own score. Popularity's part is not attributed to any item.
+    /// Returns the contributions of history items to a candidate's blended score, in nats. Each model's term is split
+    /// in proportion to the contributions to that model's own score. The popularity term is not attributed to any item.
     fn blend_contributions(
         &self,
-        entries: usize,
+        history_len: usize,
         graph: Contributions,
         vectors: Contributions,
     ) -> Result<Contributions> {
         let scores = [graph.values().sum(), vectors.values().sum(), 0.0f32];
-        let parts = self.blend.for_user(entries).contributions(&scores);
+        let parts = self.blend.for_user(history_len).contributions(&scores);
         let parts =
             parts.map_err(|error| Error::new(ErrorKind::Internal, format!("cannot explain a blend: {error}")))?;
-        let mut shares = Contributions::new();
-        for ((of_model, score), part) in [graph, vectors].into_iter().zip(scores).zip(parts) {
-            for (id, share) in of_model.into_iter().filter(|_| score != 0.0) {
-                *shares.entry(id).or_default() += (part * f64::from(share / score)) as f32;
+        let mut contributions = Contributions::new();
+        for ((model_contributions, score), part) in [graph, vectors].into_iter().zip(scores).zip(parts) {
+            for (id, contribution) in model_contributions.into_iter().filter(|_| score != 0.0) {
+                *contributions.entry(id).or_default() += (part * f64::from(contribution / score)) as f32;
             }
         }
-        Ok(shares)
+        Ok(contributions)
     }
 }
 
@@ -105,42 +106,47 @@ struct BlendIndex {
     blend: Arc<Blend>,
     graph: NeighbourRetriever<GraphQuery>,
     rows: VectorRetriever,
-    /// Positives of the items that were trained.
+    /// The number of positives of each trained item.
     positives: HashMap<Arc<str>, u32>,
 }
 
 impl BlendIndex {
-    /// The best `n` items for a user; `near` are the best by the rows.
+    /// Returns the shard's top `limit` items for a user. `nearest` are the vector model's candidates.
     ///
-    /// An item's score needs no other item, so shards are merged by it; what is scored is what either model has among the best of the shard.
+    /// A blended score does not depend on other items, so the results of several shards can be merged by score.
     fn top_items(
         &self,
         (vector, history): &BlendQuery,
-        near: Vec<ScoredItem>,
-        n: usize,
+        nearest: Vec<ScoredItem>,
+        limit: usize,
         exclude: Exclusions<'_>,
     ) -> Result<Vec<ScoredItem>> {
         let scored = history.score_items(&self.graph.index);
-        let ids: BTreeSet<Arc<str>> =
-            scored.top_items(n.max(CANDIDATES_PER_MODEL), exclude).into_iter().chain(near).map(|hit| hit.id).collect();
+        let ids: BTreeSet<Arc<str>> = scored
+            .top_items(limit.max(CANDIDATES_PER_MODEL), exclude)
+            .into_iter()
+            .chain(nearest)
+            .map(|hit| hit.id)
+            .collect();
         let names: Vec<&str> = ids.iter().map(|id| &**id).collect();
-        let of_graph = scored.item_scores(&names);
+        let graph_scores = scored.item_scores(&names);
         let user = self.blend.for_user(history.sources().liked.len());
         let scores: Vec<[f32; 3]> = ids
             .iter()
-            .zip(of_graph)
+            .zip(graph_scores)
             .map(|(id, graph)| {
-                // The model of a version that has no vector for the user, or none for the item, says nothing of it.
+                // The vector channel scores 0 if the user or the item has no vector.
                 let row = self.rows.row(id).filter(|row| row.len() == vector.len());
-                let near = row.map_or(0.0, |row| dot(vector, &row));
-                [graph, near, self.positives.get(id).copied().unwrap_or(0) as f32]
+                let inner_product = row.map_or(0.0, |row| dot(vector, &row));
+                [graph, inner_product, self.positives.get(id).copied().unwrap_or(0) as f32]
             })
             .collect();
-        let unfit = |error: ModelError| Error::new(ErrorKind::Internal, format!("a blend cannot score: {error}"));
-        // Ids are in order, and so are their numbers: ties go to the lower id, as everywhere.
-        let top = user.top((0u32..).zip(scores.iter().map(|scores| &scores[..])), n).map_err(unfit)?;
+        // The ids are sorted, so ties go to the lower id, as they do everywhere else.
+        let top = user
+            .top((0u32..).zip(scores.iter().map(|scores| &scores[..])), limit)
+            .map_err(|error: ModelError| Error::new(ErrorKind::Internal, format!("cannot score a blend: {error}")))?;
         let ids: Vec<Arc<str>> = ids.into_iter().collect();
-        Ok(top.into_iter().map(|(at, score)| ScoredItem { id: ids[at as usize].clone(), score }).collect())
+        Ok(top.into_iter().map(|(index, score)| ScoredItem { id: ids[index as usize].clone(), score }).collect())
     }
 
     fn models(&self) -> [&dyn Retriever; 2] {
@@ -149,34 +155,36 @@ impl BlendIndex {
 }
 
 impl Retriever for BlendIndex {
-    fn search(&self, searches: &[RetrievalRequest<'_>], n: usize) -> Vec<Result<Vec<ScoredItem>>> {
+    fn search(&self, searches: &[RetrievalRequest<'_>], limit: usize) -> Vec<Result<Vec<ScoredItem>>> {
         let ids = excluded_item_ids(searches);
         let excluded = to_index_exclusions(searches, &ids);
-        let asked: Vec<Result<BlendQuery>> = searches.iter().map(|search| search.query.decode()).collect();
+        let queries: Vec<Result<BlendQuery>> = searches.iter().map(|search| search.query.decode()).collect();
         let vectors: Vec<&[f32]> =
-            asked.iter().map(|asked| asked.as_ref().map_or(&[][..], |(vector, _)| &vector[..])).collect();
-        let near = self.rows.nearest(&vectors, &excluded, n.max(CANDIDATES_PER_MODEL));
-        let found = asked.iter().zip(near).zip(excluded);
-        found
-            .map(|((asked, near), exclude)| self.top_items(asked.as_ref().map_err(Clone::clone)?, near?, n, exclude))
+            queries.iter().map(|query| query.as_ref().map_or(&[][..], |(vector, _)| &vector[..])).collect();
+        let nearest = self.rows.nearest(&vectors, &excluded, limit.max(CANDIDATES_PER_MODEL));
+        queries
+            .into_iter()
+            .zip(nearest)
+            .zip(excluded)
+            .map(|((query, nearest), exclude)| self.top_items(&query?, nearest?, limit, exclude))
             .collect()
     }
 
-    /// As for somebody who has this item alone.
+    /// Returns the query of a user whose history is this one item.
     fn similar_items_query(&self, id: &str) -> Option<EncodedQuery> {
-        let asked: BlendQuery =
-            (self.rows.alike(id, 1.0).unwrap_or_default(), GraphQuery::for_single_item(fingerprint(id)));
-        Some(EncodedQuery::new(&asked))
+        let query: BlendQuery =
+            (self.rows.row_as_query(id, 1.0).unwrap_or_default(), GraphQuery::for_single_item(fingerprint(id)));
+        Some(EncodedQuery::new(&query))
     }
 
-    fn item_payloads(&self, ids: &[&str], kept: &ItemPayloadKind) -> Result<Vec<Option<Vec<f32>>>> {
-        match kept {
-            ItemPayloadKind::Row | ItemPayloadKind::Content => self.rows.item_payloads(ids, kept),
-            ItemPayloadKind::Weights(_) => self.graph.item_payloads(ids, kept),
+    fn item_payloads(&self, ids: &[&str], kind: &ItemPayloadKind) -> Result<Vec<Option<Vec<f32>>>> {
+        match kind {
+            ItemPayloadKind::Row | ItemPayloadKind::Content => self.rows.item_payloads(ids, kind),
+            ItemPayloadKind::Weights(_) => self.graph.item_payloads(ids, kind),
         }
     }
 
-    /// Those with a row are all that the graph has, and items that came later.
+    /// The vector index has every item of the graph, and newer items as well.
     fn len(&self) -> usize {
         self.rows.len()
     }
@@ -188,8 +196,8 @@ impl Retriever for BlendIndex {
     fn probe_query(&self) -> EncodedQuery {
         let history: Result<GraphQuery> = self.graph.probe_query().decode();
         let vector: Result<Vec<f32>> = self.rows.probe_query().decode();
-        let asked: BlendQuery = (vector.unwrap_or_default(), history.unwrap_or_default());
-        EncodedQuery::new(&asked)
+        let query: BlendQuery = (vector.unwrap_or_default(), history.unwrap_or_default());
+        EncodedQuery::new(&query)
     }
 
     fn item_ids(&self) -> Vec<String> {
@@ -197,18 +205,22 @@ impl Retriever for BlendIndex {
     }
 
     fn upsert_item(&self, item: &Item) {
-        self.models().into_iter().for_each(|model| model.upsert_item(item));
+        self.rows.upsert_item(item);
+        self.graph.upsert_item(item);
     }
 
     fn unhide_item(&self, id: &str) {
-        self.models().into_iter().for_each(|model| model.unhide_item(id));
+        self.rows.unhide_item(id);
+        self.graph.unhide_item(id);
     }
 
     fn hide_item(&self, id: &str) {
-        self.models().into_iter().for_each(|model| model.hide_item(id));
+        self.rows.hide_item(id);
+        self.graph.hide_item(id);
     }
 
     fn delete_item(&self, id: &str) {
-        self.models().into_iter().for_each(|model| model.delete_item(id));
+        self.rows.delete_item(id);
+        self.graph.delete_item(id);
     }
 }

@@ -1,5 +1,7 @@
-//! A blend on a host: the model of each run is trained by its own family, and leaves its ranking or its parts on a shelf.
+//! The worker's side of a blend. Each run's model is trained by its own algorithm, and its ranker or parts are retained
+//! in the job state for later runs.
 
+use super::BlendModelKind;
 use super::ranker::{BlendRanker, CandidateCache, ChannelRankers};
 use crate::part;
 use async_trait::async_trait;
@@ -16,36 +18,37 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// A phase of the blend itself.
+/// A request from the blend's driver.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum BlendRequest {
-    /// Keeps what ranks by this run's model, for the blend that it is part of. Answer: `Exchanged`.
+    /// Builds the ranker of this run's model and retains it. The response is `Exchanged`.
     CacheRanker {
-        /// Items of each virtual worker.
+        /// The number of items in each virtual worker.
         items: Vec<u32>,
     },
-    /// Scores what the models of a blend find for users with something held out. Answer: `Summed` with the sums of the graph filter's
-    /// best scores (`docent_model::blend::TopScoreStats`).
+    /// Retrieves and scores both models' candidates for the evaluated users. The response is `Summed`, with the graph
+    /// filter's `docent_model::blend::TopScoreStats`.
     ScoreCandidates {
-        /// Items of each virtual worker.
+        /// The number of items in each virtual worker.
         items: Vec<u32>,
-        /// As in `Evaluate`.
+        /// The approximate maximum number of users across all workers.
         users_max: u32,
     },
-    /// By how much proposed weights are ahead of a blend's. Answer: `Summed` with users, sum and squares of each proposal.
+    /// Computes the NDCG gain of proposed weights over a blend. The response is `Summed`, with the user count, sum and
+    /// sum of squares for each proposal.
     EvaluateProposals {
-        /// The blend as it is.
+        /// The current blend.
         blend: Blend,
-        /// One weight a channel.
+        /// Each proposal has one entry per channel.
         proposals: Vec<Vec<ChannelWeights>>,
-        /// The users who are asked ([`docent_model::blend::search::half_of`]); none: all.
+        /// The half of the users to use ([`docent_model::blend::search::cross_fit_fold`]), or `None` for all.
         half: Option<u8>,
     },
-    /// Makes the host rank by these blends, one for each half of the users. Answer: `Done`.
+    /// Sets the blends for the evaluation, one for each half of the users. The response is `Done`.
     SetBlends { blends: [Blend; 2] },
-    /// As `Publish`, but keeps the parts for the blend that they are part of. Answer: `Published`.
+    /// Encodes the parts of this run's model and retains them instead of storing them. The response is `Published`.
     CacheParts,
-    /// Writes this owner's parts of a blend. Answer: `Published`.
+    /// Combines the retained parts of both models and stores the result. The response is `Published`.
     PublishParts,
 }
 
@@ -53,27 +56,29 @@ impl AlgorithmMessage for BlendRequest {
     const KIND: &'static str = "blend phase";
 }
 
-/// As [`PublishedPart`] has them.
+/// See [`PublishedPart::slots`].
 type PartSlots = Option<(u16, u16)>;
 
-/// The leavings of an attempt's runs.
+/// What earlier runs of an attempt retain for later ones.
 #[derive(Default)]
 struct BlendJobState {
     /// Keyed by run number.
     rankers: Mutex<BTreeMap<u8, Arc<dyn EvaluationRanker>>>,
-    /// By slots: the graph filter's, then the other model's.
+    /// The encoded parts of each slot range, indexed by [`BlendModelKind`].
     parts: Mutex<BTreeMap<PartSlots, [Option<Vec<u8>>; 2]>>,
 }
 
-/// Puts the parts of a run on the shelf.
-struct BlendJobStatePartSink(Arc<BlendJobState>, u8);
+/// Retains one model's parts in the job state.
+struct BlendJobStatePartSink {
+    job_state: Arc<BlendJobState>,
+    model: BlendModelKind,
+}
 
 impl PartSink for BlendJobStatePartSink {
     fn put(&self, parts: &mut dyn Iterator<Item = (PublishedPart, Vec<u8>)>) -> Result<(), TrainError> {
-        let BlendJobStatePartSink(shelf, run) = self;
-        parts.for_each(|(part, bytes)| {
-            shelf.parts.lock().entry(part.slots).or_default()[usize::from(run % 2)] = Some(bytes)
-        });
+        for (part, bytes) in parts {
+            self.job_state.parts.lock().entry(part.slots).or_default()[self.model as usize] = Some(bytes);
+        }
         Ok(())
     }
 }
@@ -81,65 +86,64 @@ impl PartSink for BlendJobStatePartSink {
 impl BlendJobState {
     fn models(&self) -> Result<ChannelRankers, TrainError> {
         let models: Vec<_> = self.rankers.lock().values().cloned().collect();
-        models.try_into().map_err(|_| TrainError::out_of_order("to blend", "both models are ranked first"))
+        models.try_into().map_err(|_| TrainError::out_of_order("to blend", "the rankers of both models are needed"))
     }
 
-    /// Takes the parts of both models for a virtual worker, and makes one of them.
-    fn compose(&self, vworker: u16) -> Result<Vec<u8>, TrainError> {
-        let Some([Some(neighbours), Some(rows)]) = self.parts.lock().remove(&Some(PartWriter::slots(vworker))) else {
-            return Err(TrainError::out_of_order("to compose", "both models are shelved first"));
+    /// Removes both models' parts for a virtual worker and combines them into one blend part.
+    fn compose(&self, virtual_worker: u16) -> Result<Vec<u8>, TrainError> {
+        let Some([Some(neighbours), Some(rows)]) = self.parts.lock().remove(&Some(PartWriter::slots(virtual_worker)))
+        else {
+            return Err(TrainError::out_of_order("to publish a blend", "the parts of both models are needed"));
         };
         let (neighbours, rows) = (part::NeighbourPart::decode(&neighbours)?, part::VectorPart::decode(&rows)?);
         part::BlendPart { neighbours, rows }.encode().map_err(part::PartFormatError::into_diverged)
     }
 }
 
-/// A host's side of a run.
+/// One worker's state during one run of a blend.
 pub(super) struct BlendWorker {
     session: Arc<TrainingSession>,
     model: Arc<dyn WorkerTrainer>,
     job_state: Arc<BlendJobState>,
-    /// The candidates that weights are found on.
+    /// The candidates on which the weights are fitted.
     candidate_cache: Mutex<Option<Arc<CandidateCache>>>,
     cross_fitted_blends: Mutex<Option<[Blend; 2]>>,
 }
 
 impl BlendWorker {
     pub(super) fn new(model: Arc<dyn WorkerTrainer>, session: Arc<TrainingSession>) -> Result<Self, TrainError> {
-        let shelf: Arc<BlendJobState> = session.shared_job_state()?;
+        let job_state: Arc<BlendJobState> = session.shared_job_state()?;
         if session.request.hold_out.is_none() {
-            // Measuring is over, and a ranking is as large as its model.
-            shelf.rankers.lock().clear();
+            // The evaluation is over, so free the rankers, which are as large as their models.
+            job_state.rankers.lock().clear();
         }
-        Ok(Self {
-            session,
-            model,
-            job_state: shelf,
-            candidate_cache: Mutex::default(),
-            cross_fitted_blends: Mutex::default(),
-        })
+        Ok(Self { session, model, job_state, candidate_cache: Mutex::default(), cross_fitted_blends: Mutex::default() })
     }
 
     async fn run_blend_phase(&self, request: BlendRequest) -> Result<TrainResponse, TrainError> {
-        let (session, shelf, run) = (&self.session, self.job_state.clone(), self.session.request.key.run);
+        let session = &self.session;
+        let job_state = self.job_state.clone();
+        let run = session.request.key.run;
         match request {
             BlendRequest::CacheRanker { items } => {
-                let ranking = self.model.build_ranker(&ItemNumbering::new(&items)?).await?;
-                shelf.rankers.lock().insert(run, ranking);
+                let ranker = self.model.build_ranker(&ItemNumbering::new(&items)?).await?;
+                job_state.rankers.lock().insert(run, ranker);
                 Ok(session.exchanged_response())
             }
             BlendRequest::ScoreCandidates { items, users_max } => {
-                let (measure, models) =
-                    (session.prepare_evaluation(&ItemNumbering::new(&items)?, users_max).await?, shelf.models()?);
-                let (chosen, sums) = session.compute(move || CandidateCache::new(&models, &measure)).await??;
-                *self.candidate_cache.lock() = Some(Arc::new(chosen));
+                let evaluation = session.prepare_evaluation(&ItemNumbering::new(&items)?, users_max).await?;
+                let models = job_state.models()?;
+                let (cache, sums) = session.compute(move || CandidateCache::new(&models, &evaluation)).await??;
+                *self.candidate_cache.lock() = Some(Arc::new(cache));
                 Ok(session.summed_response(sums))
             }
             BlendRequest::EvaluateProposals { blend, proposals, half } => {
-                let (chosen, threads) = (self.candidate_cache.lock().clone(), session.threads());
-                let chosen = chosen.ok_or_else(|| TrainError::out_of_order("to weigh", "candidates come first"))?;
-                Ok(session
-                    .summed_response(session.compute(move || chosen.gains(&blend, &proposals, half, threads)).await??))
+                let cache = self.candidate_cache.lock().clone();
+                let cache = cache
+                    .ok_or_else(|| TrainError::out_of_order("to fit weights", "the candidates are not scored yet"))?;
+                let threads = session.threads();
+                let sums = session.compute(move || cache.gains(&blend, &proposals, half, threads)).await??;
+                Ok(session.summed_response(sums))
             }
             BlendRequest::SetBlends { blends } => {
                 blends.iter().try_for_each(Blend::validate)?;
@@ -148,13 +152,15 @@ impl BlendWorker {
             }
             BlendRequest::CacheParts => {
                 let mut writer = session.part_writer()?;
-                writer.sink = Arc::new(BlendJobStatePartSink(shelf, run));
+                writer.sink = Arc::new(BlendJobStatePartSink { job_state, model: BlendModelKind::for_run(run) });
                 session.publish(writer).await
             }
             BlendRequest::PublishParts => {
                 let writer = session.part_writer()?;
                 let stored = session
-                    .compute(move || writer.write_parts(|vworker, _| Ok((shelf.compose(vworker)?, ()))))
+                    .compute(move || {
+                        writer.write_parts(|virtual_worker, _| Ok((job_state.compose(virtual_worker)?, ())))
+                    })
                     .await??;
                 Ok(TrainResponse::Published { parts: stored.into_iter().map(|(part, ())| part).collect() })
             }
@@ -180,12 +186,12 @@ impl WorkerTrainer for BlendWorker {
         self.model.serve_blob(blob).await
     }
 
-    fn checkpoint(&self, side: MatrixSide, vworker: u16, step: u32) -> Result<Bytes, TrainError> {
-        self.model.checkpoint(side, vworker, step)
+    fn checkpoint(&self, side: MatrixSide, virtual_worker: u16, step: u32) -> Result<Bytes, TrainError> {
+        self.model.checkpoint(side, virtual_worker, step)
     }
 
-    fn final_step(&self, vworker: u16) -> Option<u32> {
-        self.model.final_step(vworker)
+    fn final_step(&self, virtual_worker: u16) -> Option<u32> {
+        self.model.final_step(virtual_worker)
     }
 
     async fn restore(
@@ -193,9 +199,9 @@ impl WorkerTrainer for BlendWorker {
         step: u32,
         users: VirtualWorkerStates,
         items: VirtualWorkerStates,
-        order: ItemNumbering,
+        numbering: ItemNumbering,
     ) -> Result<PartialSums, TrainError> {
-        self.model.restore(step, users, items, order).await
+        self.model.restore(step, users, items, numbering).await
     }
 
     async fn build_ranker(&self, _: &ItemNumbering) -> Result<Arc<dyn EvaluationRanker>, TrainError> {
@@ -203,7 +209,7 @@ impl WorkerTrainer for BlendWorker {
             .cross_fitted_blends
             .lock()
             .clone()
-            .ok_or_else(|| TrainError::out_of_order("to rank", "weights come first"))?;
+            .ok_or_else(|| TrainError::out_of_order("to rank", "the weights are not set yet"))?;
         Ok(Arc::new(BlendRanker {
             blends,
             models: self.job_state.models()?,

@@ -1,121 +1,131 @@
-//! An epoch of sampled softmax whose hosts wait for one another no longer than they must.
+//! Runs an epoch of sampled softmax with bounded staleness, so that workers need not wait for each other at every step.
 //!
-//! With a staleness k a step reads rows as they were k steps before it ([`StepPosition::reads`]), so a user host may compute step t as soon as every owner has
-//! applied step t - k - 1, and an owner applies step t as soon as every user host has computed it. Hosts are k steps apart at most: a bounded
-//! staleness as in Ho et al., *More effective distributed ML via a stale synchronous parallel parameter server* (NIPS 2013). But what a step
-//! reads does not depend on who is how far, so the bytes of the model do not either.
+//! With staleness k, step t reads the rows as they were k steps earlier ([`StepPosition::read_version`]). A user worker
+//! can therefore compute step t once every owner has applied step t - k - 1, and an owner can apply step t once every
+//! user worker has computed it. This is the stale synchronous parallel model of Ho et al., *More effective distributed
+//! ML via a stale synchronous parallel parameter server* (NIPS 2013), with one difference: a step always reads the same
+//! version, however far the owners have advanced, so the model is deterministic.
 
 use super::{GradientRequest, StepPosition};
-use docent_model::reduction_tree::ReductionNode;
 use docent_train::driver::{JobContext, unexpected_response};
-use docent_train::message::{AlgorithmMessage, SessionKey};
+use docent_train::message::{AlgorithmMessage, PartialSums, SessionKey};
 use docent_train::{TrainError, TrainResponse};
 use futures::future::{try_join, try_join_all};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// The result of an epoch.
+/// The results of one epoch, from one user worker or from all workers.
+#[derive(Default)]
 pub(super) struct EpochResult {
-    /// Of each step, what user hosts lost.
-    pub(super) sums: Vec<Vec<ReductionNode<Vec<f64>>>>,
+    /// The partial sums of the loss, for each step.
+    pub(super) sums: Vec<PartialSums>,
     pub(super) bytes_pulled: u64,
-    /// Total time that user hosts waited for owners.
+    /// The total time that user workers waited for owners.
     pub(super) waited: Duration,
 }
 
-/// Number of steps that each host has completed.
+/// The number of steps that each worker has completed in this epoch.
 struct StepProgress {
+    /// One count per user worker.
     computed: Vec<u32>,
+    /// One count per owner.
     applied: Vec<u32>,
 }
 
-/// Of one user host: what each step lost, bytes pulled, and what it waited.
-type UserWorkerResult = (Vec<Vec<ReductionNode<Vec<f64>>>>, u64, Duration);
-
-/// Runs the `steps` steps of an epoch.
+/// Runs all `steps` of an epoch, with an independent sequence of requests for each user worker and each owner.
 pub(super) async fn run_epoch(
     job: &JobContext<'_>,
     key: SessionKey,
-    (epoch, steps): (u32, u32),
+    epoch: u32,
+    steps: u32,
     staleness: u32,
 ) -> Result<EpochResult, TrainError> {
-    let (users, owners) = (job.plan.assignment.user_nodes(), job.plan.assignment.item_nodes());
-    let board = StepProgress { computed: vec![0; users.len()], applied: vec![0; owners.len()] };
-    let board = &watch::Sender::new(board);
-    let all = (0..steps).map(|step| StepPosition { epoch, step, steps });
-    let users = users
+    let users = job.plan.assignment.user_nodes();
+    let owners = job.plan.assignment.item_nodes();
+    let progress = &watch::Sender::new(StepProgress { computed: vec![0; users.len()], applied: vec![0; owners.len()] });
+    let positions = (0..steps).map(|step| StepPosition { epoch, step, steps });
+    let user_tasks = users
         .iter()
         .enumerate()
-        .map(|(host, node)| run_gradient_steps(job, key, staleness, all.clone(), (host, *node), board));
-    let owners =
-        owners.iter().enumerate().map(|(host, node)| run_apply_steps(job, key, all.clone(), (host, *node), board));
-    let (of_users, of_owners) = try_join(try_join_all(users), try_join_all(owners)).await?;
-    let mut done = EpochResult {
+        .map(|(index, node)| run_gradient_steps(job, key, staleness, positions.clone(), index, *node, progress));
+    let owner_tasks = owners
+        .iter()
+        .enumerate()
+        .map(|(index, node)| run_apply_steps(job, key, positions.clone(), index, *node, progress));
+    let (user_results, owner_bytes) = try_join(try_join_all(user_tasks), try_join_all(owner_tasks)).await?;
+
+    let mut total = EpochResult {
         sums: vec![Vec::new(); steps as usize],
-        bytes_pulled: of_owners.iter().sum(),
+        bytes_pulled: owner_bytes.iter().sum(),
         waited: Duration::ZERO,
     };
-    for (sums, bytes_pulled, waited) in of_users {
-        done.sums.iter_mut().zip(sums).for_each(|(all, of_host)| all.extend(of_host));
-        done.bytes_pulled += bytes_pulled;
-        done.waited += waited;
+    for result in user_results {
+        for (step_sums, worker_sums) in total.sums.iter_mut().zip(result.sums) {
+            step_sums.extend(worker_sums);
+        }
+        total.bytes_pulled += result.bytes_pulled;
+        total.waited += result.waited;
     }
-    Ok(done)
+    Ok(total)
 }
 
-/// A user host's steps.
+/// Asks one user worker to compute each step as soon as the owners are within `staleness` steps of it.
 async fn run_gradient_steps(
     job: &JobContext<'_>,
     key: SessionKey,
     staleness: u32,
     steps: impl Iterator<Item = StepPosition>,
-    (host, node): (usize, u64),
-    board: &watch::Sender<StepProgress>,
-) -> Result<UserWorkerResult, TrainError> {
-    let (mut all, mut bytes, mut waited) = (Vec::new(), 0, Duration::ZERO);
-    for at in steps {
-        let begin = job.now();
-        let needed = at.step.saturating_sub(staleness);
-        wait_until(board, |board| board.applied.iter().all(|applied| *applied >= needed)).await?;
-        waited += job.now().saturating_sub(begin);
-        let TrainResponse::Summed { sums, bytes_pulled } =
-            job.call_worker(node, &GradientRequest::ComputeGradients { at }.to_request(key)).await?
-        else {
+    worker_index: usize,
+    node: u64,
+    progress: &watch::Sender<StepProgress>,
+) -> Result<EpochResult, TrainError> {
+    let mut result = EpochResult::default();
+    for position in steps {
+        let wait_started_at = job.now();
+        let required = position.step.saturating_sub(staleness);
+        wait_until(progress, |progress| progress.applied.iter().all(|applied| *applied >= required)).await?;
+        result.waited += job.now().saturating_sub(wait_started_at);
+
+        let request = GradientRequest::ComputeGradients { at: position }.to_request(key);
+        let TrainResponse::Summed { sums, bytes_pulled } = job.call_worker(node, &request).await? else {
             return Err(unexpected_response(node));
         };
-        all.push(sums);
-        bytes += bytes_pulled;
-        board.send_modify(|board| board.computed[host] += 1);
+        result.sums.push(sums);
+        result.bytes_pulled += bytes_pulled;
+        progress.send_modify(|progress| progress.computed[worker_index] += 1);
     }
-    Ok((all, bytes, waited))
+    Ok(result)
 }
 
-/// An owner's steps; gives the bytes that it pulled.
+/// Asks one owner to apply each step as soon as all user workers have computed it. Returns the bytes that it
+/// pulled.
 async fn run_apply_steps(
     job: &JobContext<'_>,
     key: SessionKey,
     steps: impl Iterator<Item = StepPosition>,
-    (host, node): (usize, u64),
-    board: &watch::Sender<StepProgress>,
+    owner_index: usize,
+    node: u64,
+    progress: &watch::Sender<StepProgress>,
 ) -> Result<u64, TrainError> {
-    let mut bytes = 0;
-    for at in steps {
-        wait_until(board, |board| board.computed.iter().all(|computed| *computed > at.step)).await?;
-        let TrainResponse::Exchanged { bytes_pulled } =
-            job.call_worker(node, &GradientRequest::ApplyGradients { at }.to_request(key)).await?
-        else {
+    let mut total_bytes = 0;
+    for position in steps {
+        wait_until(progress, |progress| progress.computed.iter().all(|computed| *computed > position.step)).await?;
+        let request = GradientRequest::ApplyGradients { at: position }.to_request(key);
+        let TrainResponse::Exchanged { bytes_pulled } = job.call_worker(node, &request).await? else {
             return Err(unexpected_response(node));
         };
-        bytes += bytes_pulled;
-        board.send_modify(|board| board.applied[host] += 1);
+        total_bytes += bytes_pulled;
+        progress.send_modify(|progress| progress.applied[owner_index] += 1);
     }
-    Ok(bytes)
+    Ok(total_bytes)
 }
 
 async fn wait_until(
-    board: &watch::Sender<StepProgress>,
-    is_met: impl FnMut(&StepProgress) -> bool,
+    progress: &watch::Sender<StepProgress>,
+    condition: impl FnMut(&StepProgress) -> bool,
 ) -> Result<(), TrainError> {
-    let met = board.subscribe().wait_for(is_met).await.map(drop);
-    met.map_err(|_| TrainError::Internal("nobody counts steps any more".into()))
+    match progress.subscribe().wait_for(condition).await {
+        Ok(_) => Ok(()),
+        Err(_) => Err(TrainError::Internal("the step progress channel was closed".into())),
+    }
 }

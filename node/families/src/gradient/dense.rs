@@ -1,4 +1,4 @@
-//! The dense weights of two towers: the driver keeps them, and tells them to all hosts before each step.
+//! The dense weights of the two towers. The driver optimizes them with Adam and broadcasts them before each step.
 
 use super::{FeatureCountsResponse, GradientRequest, StepPosition};
 use docent_model::tower::{self, MAX_FEATURES, TowerHyperparameters, adam::AdamOptimizer};
@@ -9,80 +9,83 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Dense weights with their moments.
+/// The dense weights with their Adam moments.
 #[derive(Serialize, Deserialize)]
 pub(super) struct DenseOptimizer {
     pub(super) settings: TowerHyperparameters,
-    /// Names of the features with a row, sorted.
+    /// The sorted names of the item features that have an embedding.
     pub(super) features: Vec<Arc<str>>,
     users: AdamOptimizer,
-    /// The item tower's, then the features'.
+    /// The item tower's weights, followed by the feature embeddings.
     items: AdamOptimizer,
 }
 
 impl DenseOptimizer {
-    /// Chooses the features, and draws the weights before the first step.
+    /// Selects the item features and initializes the weights.
     pub(super) async fn initialize(
         settings: TowerHyperparameters,
         job: &JobContext<'_>,
         key: SessionKey,
     ) -> Result<DenseOptimizer, TrainError> {
         let features = select_features(job, key).await?;
-        let first = tower::DenseWeights::initial(&settings, features.len())?;
+        let initial = tower::DenseWeights::initial(&settings, features.len())?;
         let (users, items) =
-            (AdamOptimizer::new(first.users), AdamOptimizer::new([first.items, first.features].concat()));
+            (AdamOptimizer::new(initial.users), AdamOptimizer::new([initial.items, initial.features].concat()));
         Ok(DenseOptimizer { settings, features, users, items })
     }
 
-    /// All weights, in the layout of [`tower::Dense::to_vec`].
+    /// Returns all weights in the layout of [`tower::DenseWeights::to_vec`].
     pub(super) fn values(&self) -> Vec<f32> {
         [self.users.weights(), self.items.weights()].concat()
     }
 
-    /// Tells every host the weights of a step.
+    /// Sends the weights for a step to every worker.
     pub(super) async fn broadcast_weights(
         &self,
         job: &JobContext<'_>,
         key: SessionKey,
-        at: StepPosition,
+        position: StepPosition,
     ) -> Result<(), TrainError> {
         let weights = wire::pack_floats(&self.values());
-        job.broadcast(&job.plan.assignment.nodes(), &GradientRequest::SetDenseWeights { at, weights }.to_request(key))
-            .await
-            .map(drop)
+        job.broadcast(
+            &job.plan.assignment.nodes(),
+            &GradientRequest::SetDenseWeights { at: position, weights }.to_request(key),
+        )
+        .await
+        .map(drop)
     }
 
-    /// One step; gives the sums of loss and weight.
+    /// Runs one synchronous step and updates the dense weights. Returns the sums of loss and example weight.
     pub(super) async fn step(
         &mut self,
         job: &mut JobContext<'_>,
         key: SessionKey,
-        at: StepPosition,
+        position: StepPosition,
     ) -> Result<[f64; 2], TrainError> {
-        self.broadcast_weights(job, key, at).await?;
-        let of_users = job
+        self.broadcast_weights(job, key, position).await?;
+        let user_sums = job
             .broadcast_and_sum(
                 &job.plan.assignment.user_nodes(),
-                &GradientRequest::ComputeGradients { at }.to_request(key),
+                &GradientRequest::ComputeGradients { at: position }.to_request(key),
             )
             .await?;
-        let of_items = job
+        let item_sums = job
             .broadcast_and_sum(
                 &job.plan.assignment.item_nodes(),
-                &GradientRequest::ApplyGradients { at }.to_request(key),
+                &GradientRequest::ApplyGradients { at: position }.to_request(key),
             )
             .await?;
-        let [loss, weight, of_users @ ..] = &of_users[..] else {
-            return Err(TrainError::Internal("losses of another length".into()));
+        let [loss, weight, user_sums @ ..] = &user_sums[..] else {
+            return Err(TrainError::Internal("the loss sums have an unexpected length".into()));
         };
-        let rate = self.settings.dense_learning_rate(at.steps, at.epoch, at.step);
-        self.users.apply(rate, of_users).map_err(diverged)?;
-        self.items.apply(rate, &of_items).map_err(diverged)?;
+        let rate = self.settings.dense_learning_rate(position.steps, position.epoch, position.step);
+        self.users.apply(rate, user_sums).map_err(diverged)?;
+        self.items.apply(rate, &item_sums).map_err(diverged)?;
         Ok([*loss, *weight])
     }
 }
 
-/// Chooses the features that most items have, and tells them to the owners; gives their names, sorted.
+/// Selects the most frequent item features and sends them to the owners. Returns their sorted names.
 async fn select_features(job: &JobContext<'_>, key: SessionKey) -> Result<Vec<Arc<str>>, TrainError> {
     let owners = job.plan.assignment.item_nodes();
     let mut counts = BTreeMap::<Arc<str>, u64>::new();
@@ -91,10 +94,10 @@ async fn select_features(job: &JobContext<'_>, key: SessionKey) -> Result<Vec<Ar
     {
         names.into_iter().for_each(|(name, count)| *counts.entry(name).or_default() += count);
     }
-    let mut chosen: Vec<(Arc<str>, u64)> = counts.into_iter().collect();
-    chosen.sort_by(|a, b| b.1.cmp(&a.1).then_with(|| a.0.cmp(&b.0)));
-    chosen.truncate(MAX_FEATURES);
-    let mut names: Vec<Arc<str>> = chosen.into_iter().map(|(name, _)| name).collect();
+    let mut by_frequency: Vec<(Arc<str>, u64)> = counts.into_iter().collect();
+    by_frequency.sort_by(|a, b| b.1.cmp(&a.1).then_with(|| a.0.cmp(&b.0)));
+    by_frequency.truncate(MAX_FEATURES);
+    let mut names: Vec<Arc<str>> = by_frequency.into_iter().map(|(name, _)| name).collect();
     names.sort_unstable();
     job.broadcast(&owners, &GradientRequest::SetFeatures { names: names.clone() }.to_request(key)).await?;
     Ok(names)

@@ -1,4 +1,5 @@
-//! Sampled softmax: in each step workers compute gradients, then owners apply them; nobody is ahead of anybody, but for a staleness (`ahead`).
+//! The driver's side of gradient training. In each step the user workers compute gradients and the owners apply them.
+//! Steps are synchronous unless a staleness is set (see `bounded_staleness`).
 
 use super::{
     GradientRequest, GradientRunSettings, SamplingMassesResponse, SoftmaxGlobal, StepPosition, TowerGlobal,
@@ -16,19 +17,19 @@ use docent_train::{TrainError, VIRTUAL_WORKERS};
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
 
-/// The driver's side of a run.
+/// The driver's state during a run.
 pub(super) struct GradientDriver {
     run: GradientRunSettings,
-    /// Of two towers, once they are trained.
+    /// The dense weights of a two-tower model, once training has finished.
     dense: Option<DenseOptimizer>,
 }
 
 /// The driver's state at a checkpoint.
 #[derive(Default, Serialize, Deserialize)]
 struct GradientDriverState {
-    /// The mean loss of a positive in each epoch.
+    /// The mean loss per positive in each completed epoch.
     losses: Vec<f64>,
-    /// Sums of loss and weight in the epoch that is under way.
+    /// The sums of loss and example weight in the current epoch.
     loss: [f64; 2],
     dense: Option<DenseOptimizer>,
 }
@@ -42,51 +43,55 @@ impl DriverTrainer for GradientDriver {
     async fn train(
         &mut self,
         job: &mut JobContext<'_>,
-        linked: &ShuffledInput,
+        input: &ShuffledInput,
         start: ResumePoint,
     ) -> Result<Vec<f64>, TrainError> {
-        self.broadcast_sampling_masses(job, linked).await?;
-        let (key, mut notes) = (linked.key, start.trainer_state::<GradientDriverState>()?);
-        let (steps, epochs) =
-            (plan::steps_per_epoch(&self.run.settings, linked.counts.positives), u32::from(self.epochs()));
+        self.broadcast_sampling_masses(job, input).await?;
+        let key = input.key;
+        let mut state = start.trainer_state::<GradientDriverState>()?;
+        let steps = plan::steps_per_epoch(&self.run.settings, input.counts.positives);
+        let epochs = u32::from(self.epochs());
         if let Some(towers) = self.run.towers {
-            // Owners have to hear of the features in every attempt.
-            let first = DenseOptimizer::initialize(towers, job, key).await?;
-            notes.dense.get_or_insert(first);
+            // This also sends the features to the owners, so it must run even when resuming from a checkpoint.
+            let initial = DenseOptimizer::initialize(towers, job, key).await?;
+            state.dense.get_or_insert(initial);
         } else if self.run.staleness > 0 {
-            return self.train_with_staleness(job, linked, steps, start.step / steps..epochs, notes).await;
+            return self.train_with_staleness(job, input, steps, start.step / steps..epochs, state).await;
         }
         for step in start.step..steps.saturating_mul(epochs) {
-            let at = StepPosition { epoch: step / steps, step: step % steps, steps };
-            let loss = match &mut notes.dense {
-                Some(dense) => dense.step(job, key, at).await?,
-                None => run_step(job, linked, at).await?,
+            let position = StepPosition { epoch: step / steps, step: step % steps, steps };
+            let loss = match &mut state.dense {
+                Some(dense) => dense.step(job, key, position).await?,
+                None => run_step(job, input, position).await?,
             };
-            notes.record_step_loss(job, at, loss)?;
-            job.save_checkpoint_if_due(linked, step + 1, &notes).await;
+            state.record_step_loss(job, position, loss)?;
+            job.save_checkpoint_if_due(input, step + 1, &state).await;
         }
-        if let Some(dense) = &notes.dense {
-            // What is measured and published is made by the last weights.
+        if let Some(dense) = &state.dense {
+            // The evaluation and the published vectors must use the final weights.
             dense.broadcast_weights(job, key, StepPosition { epoch: epochs, step: 0, steps }).await?;
         }
-        self.dense = notes.dense;
-        Ok(notes.losses)
+        self.dense = state.dense;
+        Ok(state.losses)
     }
 
     async fn build_global_part(
         &self,
         job: &JobContext<'_>,
-        linked: &ShuffledInput,
+        input: &ShuffledInput,
         loss: f64,
     ) -> Result<Vec<u8>, TrainError> {
-        let (settings, DatasetCounts { users, items, positives, .. }) = (self.run.settings, linked.counts);
-        // The bias is one more value of a published row.
-        let means = MeanVectors::gather(job, linked, settings.dim + u16::from(self.run.popularity_bias > 0.0)).await?;
+        let settings = self.run.settings;
+        let DatasetCounts { users, items, positives, .. } = input.counts;
+        // A popularity bias is appended to each published row.
+        let means = MeanVectors::gather(job, input, settings.dim + u16::from(self.run.popularity_bias > 0.0)).await?;
         let numerics = NUMERICS_VERSION.to_owned();
         let bytes = match &self.dense {
             None => SoftmaxGlobal { settings, numerics, users, items, positives, loss, means }.encode(),
             Some(towers) => {
-                let (settings, features, dense) = (towers.settings, towers.features.clone(), towers.values());
+                let settings = towers.settings;
+                let features = towers.features.clone();
+                let dense = towers.values();
                 TowerGlobal { settings, numerics, users, items, positives, loss, means, features, dense }.encode()
             }
         };
@@ -99,51 +104,49 @@ impl GradientDriver {
         Self { run, dense: None }
     }
 
-    /// All steps of the epochs that are left, hosts a few steps apart. They meet at the end of each epoch, so checkpoints are made there.
+    /// Runs the remaining epochs with bounded staleness. Workers are in sync only between epochs, so checkpoints are
+    /// saved there.
     async fn train_with_staleness(
         &self,
         job: &mut JobContext<'_>,
-        linked: &ShuffledInput,
+        input: &ShuffledInput,
         steps: u32,
         epochs: Range<u32>,
-        mut notes: GradientDriverState,
+        mut state: GradientDriverState,
     ) -> Result<Vec<f64>, TrainError> {
         for epoch in epochs {
-            let done = bounded_staleness::run_epoch(job, linked.key, (epoch, steps), self.run.staleness).await?;
-            job.record_transfer(done.bytes_pulled, done.waited);
-            for (step, sums) in (0..).zip(done.sums) {
-                notes.record_step_loss(
-                    job,
-                    StepPosition { epoch, step, steps },
-                    loss_and_weight(&reduction_tree::reduce_to_root(VIRTUAL_WORKERS, sums)?)?,
-                )?;
+            let result = bounded_staleness::run_epoch(job, input.key, epoch, steps, self.run.staleness).await?;
+            job.record_transfer(result.bytes_pulled, result.waited);
+            for (step, sums) in (0..).zip(result.sums) {
+                let loss = loss_and_weight(&reduction_tree::reduce_to_root(VIRTUAL_WORKERS, sums)?)?;
+                state.record_step_loss(job, StepPosition { epoch, step, steps }, loss)?;
             }
-            job.save_checkpoint_if_due(linked, (epoch + 1).saturating_mul(steps), &notes).await;
+            job.save_checkpoint_if_due(input, (epoch + 1).saturating_mul(steps), &state).await;
         }
-        Ok(notes.losses)
+        Ok(state.losses)
     }
 
-    /// Numbers the items for user hosts, and tells all owners how much of the negatives falls to each virtual worker.
+    /// Prepares negative sampling. Each owner samples among its own items, so it needs to know every virtual worker's
+    /// share of the sampling distribution. Also locates the items and computes the popularity priors.
     async fn broadcast_sampling_masses(
         &self,
         job: &mut JobContext<'_>,
-        linked: &ShuffledInput,
+        input: &ShuffledInput,
     ) -> Result<(), TrainError> {
-        let (key, owners) = (linked.key, job.plan.assignment.item_nodes());
-        job.locate_items(linked).await?;
+        let key = input.key;
+        job.locate_items(input).await?;
         if self.run.popularity_bias > 0.0 {
-            job.exchange(
-                &job.plan.assignment.nodes(),
-                &GradientRequest::ComputePriors { items: linked.item_counts.clone() }.to_request(key),
-            )
-            .await?;
+            let request = GradientRequest::ComputePriors { items: input.item_counts.clone() }.to_request(key);
+            job.exchange(&job.plan.assignment.nodes(), &request).await?;
         }
+
+        let owners = job.plan.assignment.item_nodes();
+        let responses =
+            job.broadcast_and_decode(&owners, &GradientRequest::ComputeSamplingMasses.to_request(key)).await?;
         let mut masses = vec![[0.0; 2]; usize::from(VIRTUAL_WORKERS)];
-        for (node, SamplingMassesResponse(of_owner)) in
-            job.broadcast_and_decode(&owners, &GradientRequest::ComputeSamplingMasses.to_request(key)).await?
-        {
-            for (vworker, mass) in of_owner {
-                *masses.get_mut(usize::from(vworker)).ok_or_else(|| unexpected_response(node))? = mass;
+        for (node, SamplingMassesResponse(owner_masses)) in responses {
+            for (virtual_worker, mass) in owner_masses {
+                *masses.get_mut(usize::from(virtual_worker)).ok_or_else(|| unexpected_response(node))? = mass;
             }
         }
         job.broadcast(&owners, &GradientRequest::PrepareSampler { masses }.to_request(key)).await?;
@@ -152,10 +155,15 @@ impl GradientDriver {
 }
 
 impl GradientDriverState {
-    /// Adds what a step lost to the notes, and the mean loss at the end of an epoch.
-    fn record_step_loss(&mut self, job: &JobContext<'_>, at: StepPosition, loss: [f64; 2]) -> Result<(), TrainError> {
+    /// Adds a step's loss to the epoch's sums. After the epoch's last step, records and reports the mean loss.
+    fn record_step_loss(
+        &mut self,
+        job: &JobContext<'_>,
+        position: StepPosition,
+        loss: [f64; 2],
+    ) -> Result<(), TrainError> {
         self.loss = [self.loss[0] + loss[0], self.loss[1] + loss[1]];
-        if at.step + 1 == at.steps {
+        if position.step + 1 == position.steps {
             let mean = mean_loss(self.loss, self.losses.len() + 1)?;
             self.loss = [0.0; 2];
             self.losses.push(mean);
@@ -165,21 +173,26 @@ impl GradientDriverState {
     }
 }
 
-/// One step; gives the sums of loss and weight.
-async fn run_step(job: &mut JobContext<'_>, linked: &ShuffledInput, at: StepPosition) -> Result<[f64; 2], TrainError> {
-    let gradients = GradientRequest::ComputeGradients { at }.to_request(linked.key);
+/// Runs one synchronous step. Returns the sums of loss and example weight.
+async fn run_step(
+    job: &mut JobContext<'_>,
+    input: &ShuffledInput,
+    position: StepPosition,
+) -> Result<[f64; 2], TrainError> {
+    let gradients = GradientRequest::ComputeGradients { at: position }.to_request(input.key);
     let sums = job.broadcast_and_sum(&job.plan.assignment.user_nodes(), &gradients).await?;
-    let apply = GradientRequest::ApplyGradients { at }.to_request(linked.key);
+    let apply = GradientRequest::ApplyGradients { at: position }.to_request(input.key);
     job.exchange(&job.plan.assignment.item_nodes(), &apply).await?;
     loss_and_weight(&sums)
 }
 
-/// The sums of loss and weight.
+/// Checks that `sums` consists of a loss and an example weight.
 fn loss_and_weight(sums: &[f64]) -> Result<[f64; 2], TrainError> {
-    sums.try_into().map_err(|_| TrainError::Internal("losses of another length".into()))
+    sums.try_into().map_err(|_| TrainError::Internal("the loss sums have an unexpected length".into()))
 }
 
-/// The mean loss of a positive from an epoch's sums of loss and weight. Without a history of two there is nothing to learn from, and no loss.
+/// Returns an epoch's mean loss per positive. It is 0 if no user has two items, because then there is nothing to
+/// predict.
 fn mean_loss([loss, weight]: [f64; 2], epoch: usize) -> Result<f64, TrainError> {
     let mean = if weight > 0.0 { loss / weight } else { 0.0 };
     if mean.is_finite() {

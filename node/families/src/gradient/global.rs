@@ -6,20 +6,20 @@ use docent_model::{softmax, tower};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-/// Settings, sizes and means.
+/// The global part of a sampled softmax model.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct SoftmaxGlobal {
-    /// As trained, seed included.
+    /// The hyperparameters of the run, including the seed.
     pub settings: softmax::SoftmaxHyperparameters,
-    /// Name of the arithmetic that gave the bytes (`docent_model::kernel::NUMERICS_VERSION`).
+    /// The version of the floating-point kernels that trained the model (`docent_model::kernel::NUMERICS_VERSION`).
     pub numerics: String,
-    /// Users, items and positives trained on.
+    /// The number of users that were trained on.
     pub users: u64,
-    /// Items with a row.
+    /// The number of items in the model.
     pub items: u64,
     /// Number of positive user-item pairs.
     pub positives: u64,
-    /// The mean loss of a positive in the last epoch.
+    /// The mean loss per positive in the last epoch.
     pub loss: f64,
     pub means: MeanVectors,
 }
@@ -33,36 +33,36 @@ impl GlobalPart for SoftmaxGlobal {
     }
 }
 
-/// Settings, sizes, means and dense weights. A user's vector is what the user tower makes of the history's item vectors.
+/// The global part of a two-tower model. A user's vector is the user tower applied to the history's item vectors.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct TowerGlobal {
-    /// As trained, seed included.
+    /// The hyperparameters of the run, including the seed.
     pub settings: tower::TowerHyperparameters,
-    /// Name of the arithmetic that gave the bytes (`docent_model::kernel::NUMERICS_VERSION`).
+    /// The version of the floating-point kernels that trained the model (`docent_model::kernel::NUMERICS_VERSION`).
     pub numerics: String,
-    /// Users, items and positives trained on.
+    /// The number of users that were trained on.
     pub users: u64,
-    /// Items with a vector.
+    /// The number of items in the model.
     pub items: u64,
     /// Number of positive user-item pairs.
     pub positives: u64,
-    /// The mean loss of a positive in the last epoch.
+    /// The mean loss per positive in the last epoch.
     pub loss: f64,
     pub means: MeanVectors,
-    /// Features with a row, sorted.
+    /// The sorted names of the item features that have an embedding.
     pub features: Vec<Arc<str>>,
-    /// `docent_model::tower::DenseWeights::to_vec` for so many features.
+    /// The dense weights, in the layout of `docent_model::tower::DenseWeights::to_vec`.
     pub dense: Vec<f32>,
 }
 
 impl TowerGlobal {
-    /// The dense weights.
+    /// Decodes the dense weights.
     ///
     /// # Errors
-    /// [`PartFormatError::Corrupt`] for another number of weights, or some that are not finite.
+    /// [`PartFormatError::Corrupt`] if their number does not match the settings, or one is not finite.
     pub fn dense(&self) -> Result<tower::DenseWeights, PartFormatError> {
         tower::DenseWeights::from_vec(&self.settings, self.features.len(), &self.dense)
-            .map_err(|_| PartFormatError::Corrupt("its weights are not those of its settings"))
+            .map_err(|_| PartFormatError::Corrupt("its dense weights do not match its settings"))
     }
 }
 
@@ -79,7 +79,7 @@ impl GlobalPart for TowerGlobal {
     }
 }
 
-/// Values of a row of sampled softmax: with a bias by popularity one more than the model's dimension.
+/// Returns the length of a published row: `dim`, plus one if `mean` shows that rows end in a popularity bias.
 fn width(dim: u16, mean: &[f32]) -> usize {
     usize::from(dim) + usize::from(mean.len() == usize::from(dim) + 1)
 }

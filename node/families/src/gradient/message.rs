@@ -4,25 +4,26 @@ use docent_train::message::AlgorithmMessage;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-/// A step of a model that is trained by gradients.
+/// Identifies a gradient step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StepPosition {
-    /// Counted from 0.
+    /// The epoch, counted from 0.
     pub epoch: u32,
-    /// From 0 in each epoch.
+    /// The step within the epoch, counted from 0.
     pub step: u32,
-    /// Steps of an epoch.
+    /// The number of steps per epoch.
     pub steps: u32,
 }
 
 impl StepPosition {
-    /// Steps before this one.
+    /// Returns the number of steps before this one, across all epochs.
     #[must_use]
     pub fn version(self) -> u32 {
         self.epoch.saturating_mul(self.steps).saturating_add(self.step)
     }
 
-    /// The version of the rows that it reads: of the step so many before, but not before the epoch's first.
+    /// Returns the version of the rows that this step reads: `staleness` steps earlier, but not before the start of the
+    /// epoch.
     #[must_use]
     pub fn read_version(self, staleness: u32) -> u32 {
         self.version().saturating_sub(staleness.min(self.step))
@@ -32,35 +33,37 @@ impl StepPosition {
 /// A request to run one phase.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum GradientRequest {
-    /// Tells a host how much each item counts beside its row. Answer: `Exchanged`.
+    /// Computes the popularity prior of every item. The response is `Exchanged`.
     ComputePriors {
-        /// Items of each virtual worker.
+        /// The number of items in each virtual worker.
         items: Vec<u32>,
     },
-    /// Computes the negative-sampling mass of each of this owner's virtual workers. Answer: [`SamplingMassesResponse`].
+    /// Computes the negative-sampling mass of each of this owner's virtual workers. The response is
+    /// [`SamplingMassesResponse`].
     ComputeSamplingMasses,
-    /// Tells this owner what it needs to draw negatives.
+    /// Builds this owner's negative sampler. The response is `Done`.
     PrepareSampler {
-        /// Of each virtual worker of items.
+        /// The sampling mass of every item virtual worker.
         masses: Vec<[f64; 2]>,
     },
-    /// Computes what this host's users push in a step. Answer: `Summed` with the sums of loss and weight, then those of the user
-    /// tower's gradient.
+    /// Computes the gradients of this worker's mini-batch. The response is `Summed`: the loss, the example weight, and
+    /// then the gradient of the user tower, if any.
     ComputeGradients { at: StepPosition },
-    /// Applies what all users pushed in a step to this owner's rows. Answer: `Exchanged`, with towers `Summed` with the
-    /// sums of the item side's dense gradient.
+    /// Pulls all user workers' gradients for this owner's rows and applies them. The response is `Exchanged` or, with
+    /// towers, `Summed` with the gradient of the item side's dense weights.
     ApplyGradients { at: StepPosition },
-    /// Lists the features of this owner's items. Answer: [`FeatureCountsResponse`].
+    /// Counts the features of this owner's items. The response is [`FeatureCountsResponse`].
     CountFeatures,
-    /// Tells this owner which features have a row, in their order; those of no rank are left out. Answer: `EpochResult`.
+    /// Tells this owner which features have an embedding. Other features are ignored. The response is `Done`.
     SetFeatures {
         /// Feature names, sorted.
         names: Vec<Arc<str>>,
     },
-    /// Tells a host the dense weights of a step (of the one after the last, once all are done). Answer: `EpochResult`.
+    /// Sets the dense weights for a step. The final weights are sent for the step after the last. The response is
+    /// `Done`.
     SetDenseWeights {
         at: StepPosition,
-        /// Packed f32 (`docent_model::tower::SetDenseWeights::to_vec`).
+        /// Packed `f32` values in the layout of `docent_model::tower::DenseWeights::to_vec`.
         #[serde(with = "docent_train::packed")]
         weights: Bytes,
     },
@@ -69,31 +72,31 @@ pub enum GradientRequest {
 impl AlgorithmMessage for GradientRequest {
     const KIND: &'static str = "gradient phase";
 
-    /// With a staleness a host's users are steps ahead of its items.
+    /// With staleness, a worker computes the gradients of a later step while it applies those of an earlier one.
     fn is_concurrent(&self) -> bool {
         matches!(self, Self::ApplyGradients { .. })
     }
 }
 
-/// Rows and gradients that hosts read of one another.
+/// The rows and gradients that workers pull from each other.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum GradientBlob {
-    /// From an owner: some of its rows at a step.
+    /// Served by an owner: the requested rows, at the version that step `at` reads.
     Rows {
         at: StepPosition,
-        /// Places among its items.
+        /// Ascending indexes into the owner's rows.
         #[serde(with = "super::ascending")]
         row_indexes: Vec<u32>,
     },
-    /// From an owner: the negatives that it draws in a step, with their rows.
+    /// Served by an owner: the negatives that it samples for a step, with their rows.
     Negatives { at: StepPosition },
-    /// From a user host: what its users push to `reader` in a step.
+    /// Served by a user worker: a step's gradients for the items of `reader`.
     Push {
         at: StepPosition,
-        /// The owner that asks.
+        /// The node id of the owner that pulls the gradients.
         reader: u64,
     },
-    /// From an owner of rows that are trained by gradients: all of them as they are, in order.
+    /// Served by an owner: all of its current rows, in order, for the evaluation.
     TrainedRows,
 }
 
@@ -101,7 +104,7 @@ impl AlgorithmMessage for GradientBlob {
     const KIND: &'static str = "gradient blob";
 }
 
-/// The mass of negatives of each of an owner's virtual workers.
+/// The negative-sampling mass of each of an owner's virtual workers.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct SamplingMassesResponse(pub Vec<(u16, [f64; 2])>);
 
@@ -109,7 +112,7 @@ impl AlgorithmMessage for SamplingMassesResponse {
     const KIND: &'static str = "list of masses";
 }
 
-/// Features with the number of items that have them: the most frequent of each virtual worker, added up.
+/// An owner's features with their item counts, summed over the most frequent features of each virtual worker.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct FeatureCountsResponse(pub Vec<(Arc<str>, u64)>);
 

@@ -1,4 +1,16 @@
-//! Vectors trained by gradients over a parameter server: sampled softmax, and two towers on top of it. `docent_model::{softmax, tower}` have the rules.
+//! Embedding models trained by stochastic gradient descent: sampled softmax, and a two-tower model that extends it.
+//! `docent_model::softmax` and `docent_model::tower` define the mathematics.
+//!
+//! # Distributed training
+//!
+//! The item owners act as a sharded parameter server. Each step has three parts:
+//!
+//! 1. **Pull.** Each user worker fetches the rows of the items in its mini-batch, and the step's shared negatives.
+//! 2. **Compute.** It computes the gradients of those rows and holds them as its *push*.
+//! 3. **Apply.** Each owner fetches its share of every push, sums the shares in the fixed reduction tree, and updates
+//!   its rows with Adagrad.
+//!
+//! The towers' dense weights are small. The driver optimizes them and broadcasts them before each step.
 mod ascending;
 mod bounded_staleness;
 mod dense;
@@ -75,7 +87,7 @@ docent_types::settings! {
 
 const HIDDEN: SettingRange = SettingRange::Integer { min: 0, max: 512, step: 16 };
 
-/// The two families.
+/// The two algorithms that share this trainer.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum GradientAlgorithm {
     Softmax,
@@ -87,42 +99,55 @@ pub enum GradientAlgorithm {
 struct GradientRunSettings {
     settings: softmax::SoftmaxHyperparameters,
     towers: Option<tower::TowerHyperparameters>,
-    /// Exponent of the items' odds, 0 for none.
+    /// The exponent of the items' popularity prior, or 0 for no prior.
     popularity_bias: f32,
     loss: LossKind,
     staleness: u32,
 }
 
 impl GradientAlgorithm {
-    fn run_settings(self, open: &OpenSessionRequest) -> Result<GradientRunSettings, TrainError> {
-        let (VectorOptions { dim, epochs }, own) =
-            (VectorOptions::read(&open.algorithm)?, SoftmaxOptions::read(&open.algorithm)?);
+    fn run_settings(self, request: &OpenSessionRequest) -> Result<GradientRunSettings, TrainError> {
+        let VectorOptions { dim, epochs } = VectorOptions::read(&request.algorithm)?;
+        let options = SoftmaxOptions::read(&request.algorithm)?;
         let settings = softmax::SoftmaxHyperparameters {
             dim,
             epochs,
-            batch: own.batch,
-            negatives: own.negatives,
-            temperature: own.temperature,
-            folds: own.folds,
-            learning_rate: own.learning_rate,
-            popularity_exponent: own.popularity_exponent,
-            uniform_share: own.uniform_share,
-            seed: open.seed,
+            batch: options.batch,
+            negatives: options.negatives,
+            temperature: options.temperature,
+            folds: options.folds,
+            learning_rate: options.learning_rate,
+            popularity_exponent: options.popularity_exponent,
+            uniform_share: options.uniform_share,
+            seed: request.seed,
         };
-        let towers = (self == Self::Tower).then(|| TowerOptions::read(&open.algorithm)).transpose()?;
-        let towers = towers.map(|TowerOptions { user_hidden, item_hidden, dense_learning_rate }| {
-            tower::TowerHyperparameters { base: settings, user_hidden, item_hidden, dense_learning_rate }
-        });
-        towers.map_or_else(|| settings.validate(), |towers| towers.validate())?;
-        let loss = if own.loss == "bpr" { LossKind::Bpr } else { LossKind::Softmax };
+        let towers = match self {
+            Self::Softmax => {
+                settings.validate()?;
+                None
+            }
+            Self::Tower => {
+                let TowerOptions { user_hidden, item_hidden, dense_learning_rate } =
+                    TowerOptions::read(&request.algorithm)?;
+                let towers =
+                    tower::TowerHyperparameters { base: settings, user_hidden, item_hidden, dense_learning_rate };
+                towers.validate()?;
+                Some(towers)
+            }
+        };
+        let loss = if options.loss == "bpr" { LossKind::Bpr } else { LossKind::Softmax };
         Ok(GradientRunSettings {
             settings,
             towers,
-            popularity_bias: own.popularity_bias,
+            popularity_bias: options.popularity_bias,
             loss,
-            staleness: own.staleness,
+            staleness: options.staleness,
         })
     }
+}
+
+fn setting_must_be(key: &str, requirement: &str) -> docent_types::Error {
+    docent_types::Error::invalid(key, format!("{key} must be {requirement}"))
 }
 
 impl AlgorithmSpec for GradientAlgorithm {
@@ -148,17 +173,20 @@ impl AlgorithmSpec for GradientAlgorithm {
     }
 
     fn complete(&self, settings: &mut TrainSettings) -> docent_types::Result<()> {
-        let (VectorOptions { dim, .. }, own) =
-            (VectorOptions::read(&settings.algorithm)?, SoftmaxOptions::read(&settings.algorithm)?);
-        let must = |holds: bool, key: &str, be: &str| {
-            holds.then_some(()).ok_or_else(|| docent_types::Error::invalid(key, format!("{key} must be {be}")))
-        };
-        must(own.popularity_bias == 0.0 || dim < MAX_DIM, "dim", "at most 511 with a popularity_bias")?;
+        let dim = VectorOptions::read(&settings.algorithm)?.dim;
+        let options = SoftmaxOptions::read(&settings.algorithm)?;
+        if options.popularity_bias != 0.0 && dim >= MAX_DIM {
+            return Err(setting_must_be("dim", "at most 511 with a popularity_bias"));
+        }
         if *self == Self::Tower {
-            must(own.staleness == 0, "staleness", "0 with towers: their weights are updated at every step")?;
+            if options.staleness != 0 {
+                return Err(setting_must_be("staleness", "0 with towers: their weights are updated at every step"));
+            }
             let layers = TowerOptions::read(&settings.algorithm)?;
             for (key, hidden) in [("user_hidden", layers.user_hidden), ("item_hidden", layers.item_hidden)] {
-                must(u32::from(hidden) * u32::from(dim) <= 65_536, key, "at most 65536 divided by dim")?;
+                if u32::from(hidden) * u32::from(dim) > 65_536 {
+                    return Err(setting_must_be(key, "at most 65536 divided by dim"));
+                }
             }
         }
         Ok(())
@@ -166,8 +194,8 @@ impl AlgorithmSpec for GradientAlgorithm {
 }
 
 impl TrainableAlgorithm for GradientAlgorithm {
-    fn driver_trainer(&self, open: &OpenSessionRequest) -> Result<Box<dyn DriverTrainer>, TrainError> {
-        Ok(Box::new(driver::GradientDriver::new(self.run_settings(open)?)))
+    fn driver_trainer(&self, request: &OpenSessionRequest) -> Result<Box<dyn DriverTrainer>, TrainError> {
+        Ok(Box::new(driver::GradientDriver::new(self.run_settings(request)?)))
     }
 
     fn worker_trainer(&self, session: Arc<TrainingSession>) -> Result<Arc<dyn WorkerTrainer>, TrainError> {
@@ -177,9 +205,9 @@ impl TrainableAlgorithm for GradientAlgorithm {
     fn load_ranker(
         &self,
         stored: StoredModelParts,
-        measure: &EvaluationInput,
+        evaluation: &EvaluationInput,
     ) -> Result<(EvaluationInput, Arc<dyn EvaluationRanker>), TrainError> {
-        ranker::load_published(self, stored, measure)
+        ranker::load_published(self, stored, evaluation)
     }
 }
 
@@ -208,7 +236,7 @@ impl VectorAlgorithm for GradientAlgorithm {
         Ok(VectorParameters { encoder: UserEncoder::sum(tower, dim, means.all.len()), means })
     }
 
-    /// It counts only where held-out data prove it.
+    /// The channel starts with weight 0, so it is used only if it significantly improves the holdout metric.
     fn blend_channel(&self, algorithm: &AlgorithmSettings) -> docent_types::Result<BlendChannel> {
         let unit = SoftmaxOptions::read(algorithm)?.temperature;
         Ok(BlendChannel { scale: ScoreTransform::Linear, unit, is_sum: false, weights: ChannelWeights::default() })

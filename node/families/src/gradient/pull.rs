@@ -1,5 +1,4 @@
-//! The input of a user host's step: the items in its histories, and their rows and the negatives, pulled from their
-//! owners.
+//! The pull phase of a step: a user worker builds its mini-batch and fetches the rows that it needs from their owners.
 
 use super::{
     GradientBlob, StepPosition,
@@ -12,32 +11,33 @@ use docent_train::{TrainError, wire};
 use futures::future::{try_join, try_join_all};
 use std::collections::BTreeMap;
 
-/// Negatives of an owner: places on it with weights, and behind them on the wire their rows, packed.
-pub(super) type SampledNegatives = Vec<(u32, f32)>;
+/// An owner's sampled negatives as (row index, weight). On the wire, their packed rows follow this header.
+pub(super) type NegativesHeader = Vec<(u32, f32)>;
 
 /// The histories of a step's users.
 pub(super) struct MiniBatch {
-    /// By own virtual worker; items by the numbers of all items.
+    /// One matrix per user virtual worker, with global item numbers as columns.
     histories: Vec<AdjacencyMatrix>,
-    /// By owner: places of the items in them, ascending.
+    /// For each owner, the ascending indexes of its rows that the histories refer to.
     required_rows: BTreeMap<u64, Vec<u32>>,
 }
 
 impl MiniBatch {
     pub(super) fn new(
         users: &WorkerUsers,
-        places: &[u32],
+        item_numbers: &[u32],
         batches: &EpochBatches,
         step: u32,
         owners: &ItemOwners,
     ) -> Result<Self, TrainError> {
-        let (mut histories, mut items) = (Vec::with_capacity(users.side.virtual_workers.len()), Vec::new());
-        for (at, (_, range)) in users.side.virtual_workers.iter().enumerate() {
-            let own = batches.get(at).and_then(|steps| steps.get(step as usize)).map_or(&[][..], Vec::as_slice);
+        let mut histories = Vec::with_capacity(users.side.virtual_workers.len());
+        let mut items = Vec::new();
+        for (index, (_, range)) in users.side.virtual_workers.iter().enumerate() {
+            let batch = batches.get(index).and_then(|steps| steps.get(step as usize)).map_or(&[][..], Vec::as_slice);
             let mut rows = AdjacencyMatrix::new();
-            for user in own {
+            for user in batch {
                 let (columns, confidences) = users.side.adjacency.row(range.start + *user as usize);
-                let numbers = columns.iter().map(|item| places[*item as usize]);
+                let numbers = columns.iter().map(|item| item_numbers[*item as usize]);
                 items.extend(numbers.clone());
                 rows.push_row(numbers.zip(confidences.iter().copied()));
             }
@@ -45,39 +45,45 @@ impl MiniBatch {
         }
         items.sort_unstable();
         items.dedup();
-        let mut wanted: BTreeMap<u64, Vec<u32>> = BTreeMap::new();
-        for OwnedItems { node, row_indexes: places, .. } in owners.group_by_owner(&items)? {
-            wanted.entry(node).or_default().extend(places);
+        let mut required_rows: BTreeMap<u64, Vec<u32>> = BTreeMap::new();
+        for OwnedItems { node, row_indexes, .. } in owners.group_by_owner(&items)? {
+            required_rows.entry(node).or_default().extend(row_indexes);
         }
-        Ok(Self { histories, required_rows: wanted })
+        Ok(Self { histories, required_rows })
     }
 
-    /// The histories with the numbers of the step's own items.
+    /// Returns the histories with the step's local item numbers as columns.
     pub(super) fn renumbered_histories(&self, numbers: &StepItemNumbers) -> Vec<AdjacencyMatrix> {
-        let numbered = |histories: &AdjacencyMatrix| {
-            let mut rows = AdjacencyMatrix::new();
-            for user in 0..histories.row_count() {
-                let (items, confidences) = histories.row(user);
-                rows.push_row(items.iter().map(|item| numbers.local_number(*item)).zip(confidences.iter().copied()));
-            }
-            rows
-        };
-        self.histories.iter().map(numbered).collect()
+        self.histories
+            .iter()
+            .map(|histories| {
+                let mut rows = AdjacencyMatrix::new();
+                for user in 0..histories.row_count() {
+                    let (items, confidences) = histories.row(user);
+                    rows.push_row(
+                        items.iter().map(|item| numbers.local_number(*item)).zip(confidences.iter().copied()),
+                    );
+                }
+                rows
+            })
+            .collect()
     }
 }
 
-/// Maps global item numbers to a step's local ones. The buffer is reused because it is as large as the catalogue.
+/// Maps global item numbers to a step's local ones. The buffer is reused because it is as large as the catalog.
 #[derive(Default)]
 pub(super) struct StepItemNumbers(Vec<u32>);
 
 impl StepItemNumbers {
     const NONE: u32 = u32::MAX;
 
-    /// Counts `items`, which ascend.
+    /// Assigns consecutive local numbers to the ascending `items`.
     fn with_items(mut self, items: &[u32]) -> Self {
-        let least = items.last().map_or(0, |last| *last as usize + 1);
-        self.0.resize(self.0.len().max(least), Self::NONE);
-        (0..).zip(items).for_each(|(number, item)| self.0[*item as usize] = number);
+        let min_len = items.last().map_or(0, |last| *last as usize + 1);
+        self.0.resize(self.0.len().max(min_len), Self::NONE);
+        for (number, item) in (0..).zip(items) {
+            self.0[*item as usize] = number;
+        }
         self
     }
 
@@ -85,30 +91,47 @@ impl StepItemNumbers {
         self.0.get(item as usize).copied().unwrap_or(Self::NONE)
     }
 
-    /// Counts none of `items` any more.
+    /// Removes the local numbers of `items`, so that the buffer can be reused.
     pub(super) fn cleared(mut self, items: &[u32]) -> Self {
-        items.iter().for_each(|item| self.0[*item as usize] = Self::NONE);
+        for item in items {
+            self.0[*item as usize] = Self::NONE;
+        }
         self
     }
 }
 
-/// Rows as they came from their owners, packed.
+/// The encoded rows that a step received from the owners.
 pub(super) struct PulledRows {
-    /// Owner, places and their rows, piece by piece.
-    rows: Vec<(u64, Vec<u32>, Vec<Bytes>)>,
-    negatives: Vec<(u64, SampledNegatives, Bytes)>,
+    rows: Vec<OwnerRows>,
+    negatives: Vec<OwnerNegatives>,
+}
+
+/// The history rows from one owner.
+struct OwnerRows {
+    node: u64,
+    row_indexes: Vec<u32>,
+    /// The packed rows, in chunks of whole rows.
+    chunks: Vec<Bytes>,
+}
+
+/// The negatives from one owner.
+struct OwnerNegatives {
+    node: u64,
+    samples: NegativesHeader,
+    rows: Bytes,
 }
 
 /// The rows that a step reads.
 pub(super) struct StepRows {
-    /// Numbers of all items, ascending, and their rows.
+    /// The ascending global numbers of the step's items. An item's index here is its local number.
     pub(super) items: Vec<u32>,
     pub(super) rows: Vec<f32>,
-    /// Places in `items`, ascending, with their weights.
+    /// The negatives as (local number, weight), ascending.
     pub(super) negatives: Vec<(u32, f32)>,
 }
 
 impl PulledRows {
+    /// Decodes the rows into one table, and fills `numbers` with the items' local numbers.
     pub(super) fn table(
         &self,
         owners: &ItemOwners,
@@ -116,81 +139,97 @@ impl PulledRows {
         numbers: StepItemNumbers,
     ) -> Result<(StepRows, StepItemNumbers), TrainError> {
         let mut entries: Vec<(u32, &[u8])> = Vec::new();
-        let mut drawn: Vec<(u32, f32)> = Vec::new();
-        for (node, places, rows) in &self.rows {
-            let of_owner = owners.item_numbers(*node);
-            let numbers = places.iter().map(|place| of_owner.get(*place as usize).copied());
-            let numbers =
-                numbers.collect::<Option<Vec<_>>>().ok_or_else(|| TrainError::Internal("no such place".into()))?;
-            entries.extend(numbers.into_iter().zip(rows.iter().flat_map(|piece| piece.chunks_exact(dim * 4))));
-        }
-        for (node, items, rows) in &self.negatives {
-            let of_owner = owners.item_numbers(*node);
-            for ((place, weight), row) in items.iter().zip(rows.chunks_exact(dim * 4)) {
-                let number = of_owner.get(*place as usize);
-                let number =
-                    *number.ok_or_else(|| TrainError::Malformed { node: *node, reason: "negatives".into() })?;
-                entries.push((number, row));
-                drawn.push((number, *weight));
+        let mut negatives: Vec<(u32, f32)> = Vec::new();
+        for OwnerRows { node, row_indexes, chunks } in &self.rows {
+            let owned_items = owners.item_numbers(*node);
+            let rows = chunks.iter().flat_map(|chunk| chunk.chunks_exact(dim * 4));
+            for (row_index, row) in row_indexes.iter().zip(rows) {
+                let item = owned_items
+                    .get(*row_index as usize)
+                    .ok_or_else(|| TrainError::Internal("a row index is out of range".into()))?;
+                entries.push((*item, row));
             }
         }
-        // An item that is a negative, too, has its row twice.
+        for OwnerNegatives { node, samples, rows } in &self.negatives {
+            let owned_items = owners.item_numbers(*node);
+            for ((row_index, weight), row) in samples.iter().zip(rows.chunks_exact(dim * 4)) {
+                let item = *owned_items.get(*row_index as usize).ok_or_else(|| malformed_negatives(*node))?;
+                entries.push((item, row));
+                negatives.push((item, *weight));
+            }
+        }
+
+        // A history item that is also a negative has arrived twice.
         entries.sort_unstable_by_key(|(item, _)| *item);
         entries.dedup_by_key(|(item, _)| *item);
         let mut rows = Vec::with_capacity(entries.len() * dim);
-        entries.iter().for_each(|(_, packed)| wire::extend_floats(packed, &mut rows));
+        for (_, packed) in &entries {
+            wire::extend_floats(packed, &mut rows);
+        }
         let items: Vec<u32> = entries.into_iter().map(|(item, _)| item).collect();
+
         let numbers = numbers.with_items(&items);
-        drawn.iter_mut().for_each(|(item, _)| *item = numbers.local_number(*item));
-        drawn.sort_unstable_by_key(|(item, _)| *item);
-        Ok((StepRows { items, rows, negatives: drawn }, numbers))
+        for (item, _) in &mut negatives {
+            *item = numbers.local_number(*item);
+        }
+        negatives.sort_unstable_by_key(|(item, _)| *item);
+        Ok((StepRows { items, rows, negatives }, numbers))
     }
 }
 
+fn malformed_negatives(node: u64) -> TrainError {
+    TrainError::Malformed { node, reason: "invalid negatives".into() }
+}
+
 impl GradientWorker {
-    /// The rows of a step's histories and of its negatives, from their owners.
+    /// Pulls the rows of a mini-batch and the step's negatives from all owners concurrently.
     pub(super) async fn pull_step_rows(
         &self,
-        at: StepPosition,
-        cut: &MiniBatch,
+        position: StepPosition,
+        batch: &MiniBatch,
         dim: usize,
     ) -> Result<PulledRows, TrainError> {
-        let rows = try_join_all(cut.required_rows.iter().map(|(node, places)| async move {
-            let rows = self.rows_from(*node, at, places, dim * 4).await?;
-            if rows.iter().map(Bytes::len).sum::<usize>() != places.len() * dim * 4 {
-                return Err(TrainError::Malformed { node: *node, reason: "item rows of another number".into() });
+        let history_pulls = try_join_all(batch.required_rows.iter().map(|(&node, row_indexes)| async move {
+            let chunks = self.rows_from(node, position, row_indexes, dim * 4).await?;
+            if chunks.iter().map(Bytes::len).sum::<usize>() != row_indexes.len() * dim * 4 {
+                return Err(TrainError::Malformed { node, reason: "wrong number of item rows".into() });
             }
-            Ok((*node, places.clone(), rows))
+            Ok(OwnerRows { node, row_indexes: row_indexes.clone(), chunks })
         }));
-        let (rows, blobs) = try_join(rows, self.session.pull_from_owners(GradientBlob::Negatives { at })).await?;
-        let drawn = blobs.into_iter().map(|(node, blob)| {
-            let drawn: Option<(SampledNegatives, Bytes)> = wire::split_header(&blob);
-            let drawn = drawn.filter(|(items, rows)| rows.len() == items.len() * dim * 4);
-            let (items, rows) = drawn.ok_or_else(|| TrainError::Malformed { node, reason: "negatives".into() })?;
-            Ok((node, items, rows))
-        });
-        Ok(PulledRows { rows, negatives: drawn.collect::<Result<_, TrainError>>()? })
+        let negative_pulls = self.session.pull_from_owners(GradientBlob::Negatives { at: position });
+        let (rows, negative_blobs) = try_join(history_pulls, negative_pulls).await?;
+
+        let mut negatives = Vec::with_capacity(negative_blobs.len());
+        for (node, blob) in negative_blobs {
+            let (samples, rows) =
+                wire::split_header::<NegativesHeader>(&blob).ok_or_else(|| malformed_negatives(node))?;
+            if rows.len() != samples.len() * dim * 4 {
+                return Err(malformed_negatives(node));
+            }
+            negatives.push(OwnerNegatives { node, samples, rows });
+        }
+        Ok(PulledRows { rows, negatives })
     }
 
-    /// Rows by their places on an owner, in pieces of whole ones; of this host's own without the network.
+    /// Reads rows from one owner, in chunks of whole rows. Local rows bypass the network.
     async fn rows_from(
         &self,
         node: u64,
-        at: StepPosition,
-        places: &[u32],
+        position: StepPosition,
+        row_indexes: &[u32],
         row_bytes: usize,
     ) -> Result<Vec<Bytes>, TrainError> {
         if node == self.session.node() {
-            return Ok(vec![self.rows_at(at, places.to_vec())?.into_bytes()?]);
+            return Ok(vec![self.rows_at(position, row_indexes.to_vec())?.into_bytes()?]);
         }
-        let mut pieces = Vec::new();
-        let take = |_: u64, _: u64, piece: Bytes| {
-            pieces.push(piece);
-            Ok(())
-        };
+        let blob = GradientBlob::Rows { at: position, row_indexes: row_indexes.to_vec() };
+        let mut chunks = Vec::new();
         self.session
-            .fetch_chunks(node, row_bytes, GradientBlob::Rows { at, row_indexes: places.to_vec() }, take)
+            .fetch_chunks(node, row_bytes, blob, |_, _, chunk| {
+                chunks.push(chunk);
+                Ok(())
+            })
             .await?;
-        Ok(pieces)
+        Ok(chunks)
     }
 }

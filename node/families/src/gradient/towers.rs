@@ -1,8 +1,11 @@
-//! Two towers on a host, beside what they share with sampled softmax (`host.rs`): as a worker it has the user tower of the step, as an owner it
-//! makes its rows into the vectors that others read, and takes their gradients back. `docent_model::tower` has the contract.
+//! What a two-tower model adds to the sampled softmax worker. `docent_model::tower` defines the mathematics.
 //!
-//! Dense weights come from the driver before each step and name it; rows and weights of different steps never meet. An owner makes the vectors of all of
-//! its items then, so that reading them costs what reading rows does.
+//! A user worker applies the user tower. An owner applies the item tower to its rows, serves the outputs instead of the
+//! rows, and backpropagates their gradients.
+//!
+//! The driver sends the dense weights before each step, tagged with that step, so rows and weights of different steps
+//! are never combined. An owner then computes the outputs of all its items, so that serving them is as cheap as serving
+//! rows.
 
 use super::{FeatureCountsResponse, StepPosition, versioned_rows::TowerOutputs, worker::GradientWorker};
 use bytes::Bytes;
@@ -23,16 +26,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Features of an item that count, at most.
+/// The maximum number of features per item.
 const MAX_FEATURES_PER_ITEM: usize = 32;
 
 /// Tower state carried between phases.
 #[derive(Default)]
 pub(super) struct TowerState {
-    /// On an owner: the features of each of its items by name, and once they are chosen by number.
+    /// On an owner: the feature names of each of its items.
     feature_names: Option<Arc<Vec<Vec<Arc<str>>>>>,
+    /// On an owner: the numbers of each item's selected features.
     bags: Option<Arc<AdjacencyMatrix>>,
-    /// Of the step that comes.
+    /// The towers for the next step.
     current: Option<Arc<StepTowers>>,
 }
 
@@ -40,7 +44,7 @@ pub(super) struct TowerState {
 pub(super) struct StepTowers {
     version: u32,
     pub(super) users: Option<Mlp>,
-    /// On an owner.
+    /// Set only on an owner.
     items: Option<ItemTower>,
 }
 
@@ -61,7 +65,7 @@ impl GradientWorker {
         self.run.towers.as_ref().ok_or_else(|| TrainError::Invalid("only two towers have dense weights".into()))
     }
 
-    /// The placeholder for outputs before the first dense weights, if the model has towers.
+    /// Returns the placeholder for outputs before the first dense weights, if the model has towers.
     pub(super) fn no_outputs(&self) -> Option<TowerOutputs> {
         self.tower_settings().is_ok().then_some(NO_OUTPUTS)
     }
@@ -71,67 +75,69 @@ impl GradientWorker {
         self.tower_settings()?;
         let (items, input) = (self.session.items()?, self.session.item_input()?);
         let work = move || -> Result<_, TrainError> {
-            let (mut named, mut sums) = (Vec::with_capacity(items.items.len()), BTreeMap::<Arc<str>, u64>::new());
-            for (vworker, range) in &items.virtual_workers {
-                let own = item_features(input.items(*vworker)?, &items.items[range.clone()]);
-                for (name, count) in most_frequent_features(&own) {
-                    *sums.entry(name).or_default() += count;
+            let (mut features_by_item, mut counts) =
+                (Vec::with_capacity(items.items.len()), BTreeMap::<Arc<str>, u64>::new());
+            for (virtual_worker, range) in &items.virtual_workers {
+                let features = item_features(input.items(*virtual_worker)?, &items.items[range.clone()]);
+                for (name, count) in most_frequent_features(&features) {
+                    *counts.entry(name).or_default() += count;
                 }
-                named.extend(own);
+                features_by_item.extend(features);
             }
-            Ok((named, sums))
+            Ok((features_by_item, counts))
         };
-        let (named, sums) = self.session.compute(work).await??;
-        self.state.lock().tower.feature_names = Some(Arc::new(named));
-        Ok(TrainResponse::Algorithm(FeatureCountsResponse(sums.into_iter().collect()).to_encoded()))
+        let (features_by_item, counts) = self.session.compute(work).await??;
+        self.state.lock().tower.feature_names = Some(Arc::new(features_by_item));
+        Ok(TrainResponse::Algorithm(FeatureCountsResponse(counts.into_iter().collect()).to_encoded()))
     }
 
-    /// Takes the features that have a row.
+    /// Maps each item's features to their numbers among the selected `names`.
     pub(super) fn set_features(&self, names: &[Arc<str>]) -> Result<TrainResponse, TrainError> {
         self.tower_settings()?;
         if names.len() > MAX_FEATURES || names.windows(2).any(|pair| pair[0] >= pair[1]) {
             return Err(TrainError::Invalid("features must be sorted, and not too many".into()));
         }
         let mut state = self.state.lock();
-        let named = state
+        let features_by_item = state
             .tower
             .feature_names
             .clone()
-            .ok_or_else(|| TrainError::out_of_order("to choose", "a survey comes first"))?;
+            .ok_or_else(|| TrainError::out_of_order("to set features", "the features are not counted yet"))?;
         let mut bags = AdjacencyMatrix::new();
-        for own in named.iter() {
-            // Both are sorted, and so are the numbers.
-            let numbers = own.iter().filter_map(|name| names.binary_search(name).ok());
+        for features in features_by_item.iter() {
+            // Both lists are sorted, so the numbers ascend.
+            let numbers = features.iter().filter_map(|name| names.binary_search(name).ok());
             bags.push_row(numbers.map(|number| (number as u32, 1.0)));
         }
         state.tower.bags = Some(Arc::new(bags));
         Ok(TrainResponse::Done)
     }
 
-    /// Takes the dense weights of a step; an owner makes its rows into the vectors that others read.
+    /// Stores the dense weights for a step. An owner also computes the item tower's outputs for all of its items.
     pub(super) async fn set_dense_weights(
         &self,
-        at: StepPosition,
+        position: StepPosition,
         weights: Bytes,
     ) -> Result<TrainResponse, TrainError> {
         let settings = *self.tower_settings()?;
-        // A host that owns nothing was not told which features there are, and needs none of their rows.
+        // A worker that owns no items has not received the features and does not need them.
         let bags = self.state.lock().tower.bags.clone();
         let table = self.table();
         let (kernel, threads) = (self.session.kernel(), self.session.threads());
         let work = move || -> Result<StepTowers, TrainError> {
             let weights: Vec<f32> = wire::unpack_floats(&weights);
-            let fixed = DenseWeights::initial(&settings, 0)?.to_vec().len();
-            let features = weights.len().saturating_sub(fixed) / usize::from(settings.base.dim);
+            let tower_weight_count = DenseWeights::initial(&settings, 0)?.to_vec().len();
+            let features = weights.len().saturating_sub(tower_weight_count) / usize::from(settings.base.dim);
             let dense = DenseWeights::from_vec(&settings, features, &weights)?;
-            let mut current = StepTowers { version: at.version(), users: dense.user_tower(&settings)?, items: None };
+            let mut current =
+                StepTowers { version: position.version(), users: dense.user_tower(&settings)?, items: None };
             if let (Some(bags), Ok(table)) = (bags, table) {
                 let tower = dense.item_tower(&settings)?;
                 let mut versioned = table.write();
-                versioned.check_version(at.version())?;
+                versioned.check_version(position.version())?;
                 let items: Vec<u32> = (0..bags.row_count() as u32).collect();
                 let rows = ItemTowerInput { rows: versioned.table.rows(), feature_bags: &bags };
-                versioned.outputs = Some((at.version(), tower.outputs(kernel, threads, rows, &items)?));
+                versioned.outputs = Some((position.version(), tower.outputs(kernel, threads, rows, &items)?));
                 current.items = Some(tower);
             }
             Ok(current)
@@ -141,32 +147,33 @@ impl GradientWorker {
         Ok(TrainResponse::Done)
     }
 
-    /// The towers of a step, if the model has any.
-    pub(super) fn towers(&self, at: StepPosition) -> Result<Option<Arc<StepTowers>>, TrainError> {
+    /// Returns the towers for a step, or `None` if the model has none.
+    pub(super) fn towers(&self, position: StepPosition) -> Result<Option<Arc<StepTowers>>, TrainError> {
         if self.tower_settings().is_err() {
             return Ok(None);
         }
-        let current = self.state.lock().tower.current.clone().filter(|current| current.version == at.version());
+        let current = self.state.lock().tower.current.clone().filter(|current| current.version == position.version());
         current.ok_or_else(|| TrainError::out_of_order("for a step", "its dense weights come first")).map(Some)
     }
 
     /// Prepares backpropagation for a step, if the model has towers.
-    pub(super) fn backward_pass(&self, at: StepPosition) -> Result<Option<BackwardPass>, TrainError> {
-        let Some(current) = self.towers(at)? else { return Ok(None) };
+    pub(super) fn backward_pass(&self, position: StepPosition) -> Result<Option<BackwardPass>, TrainError> {
+        let Some(current) = self.towers(position)? else { return Ok(None) };
         let bags = self.state.lock().tower.bags.clone();
         let bags = bags.ok_or_else(|| TrainError::out_of_order("for a step", "features are chosen first"))?;
         let (kernel, threads) = (self.session.kernel(), self.session.threads());
         Ok(Some(BackwardPass { current, bags, items: self.session.items()?, kernel, threads }))
     }
 
-    /// The user tower of the trained model, if it has one.
+    /// Returns the user tower of the trained model, if it has one.
     pub(super) fn last_user_tower(&self) -> Option<Mlp> {
         self.state.lock().tower.current.as_ref().and_then(|current| current.users.clone())
     }
 }
 
 impl BackwardPass {
-    /// Applies the gradients of all vectors, virtual worker by virtual worker, and gives the sums of the dense ones.
+    /// Backpropagates the gradients of the tower's outputs and updates the rows. Returns the partial sums of the dense
+    /// gradients.
     pub(super) fn apply(
         &self,
         table: &mut AdagradTable,
@@ -175,41 +182,42 @@ impl BackwardPass {
     ) -> Result<Vec<ReductionNode<Vec<f64>>>, TrainError> {
         let tower = self.current.items.as_ref();
         let tower = tower.ok_or_else(|| TrainError::out_of_order("for a step", "its dense weights come first"))?;
-        let of = ItemTowerInput { rows: table.rows(), feature_bags: &self.bags };
-        let mut backs: Vec<Result<InputGradients, docent_model::ModelError>> =
+        let input = ItemTowerInput { rows: table.rows(), feature_bags: &self.bags };
+        let mut results: Vec<Result<InputGradients, docent_model::ModelError>> =
             self.items.virtual_workers.iter().map(|_| Ok(InputGradients::default())).collect();
         parallel::for_each(
             self.threads,
-            backs.iter_mut().zip(&self.items.virtual_workers).collect(),
+            results.iter_mut().zip(&self.items.virtual_workers).collect(),
             || (),
-            |(), (back, (_, own)): (&mut Result<InputGradients, docent_model::ModelError>, &(u16, Range<usize>))| {
-                let part = gradients.select_items(|item| own.contains(&(item as usize)).then_some(item));
-                *back = tower.gradients(self.kernel, of, &part);
+            |(), (result, (_, rows)): (&mut Result<InputGradients, docent_model::ModelError>, &(u16, Range<usize>))| {
+                let part = gradients.select_items(|item| rows.contains(&(item as usize)).then_some(item));
+                *result = tower.gradients(self.kernel, input, &part);
             },
         );
-        let mut leaves = Vec::with_capacity(backs.len());
-        for ((vworker, _), back) in self.items.virtual_workers.iter().zip(backs) {
-            let InputGradients { rows, dense } = back?;
+        let mut leaves = Vec::with_capacity(results.len());
+        for ((virtual_worker, _), result) in self.items.virtual_workers.iter().zip(results) {
+            let InputGradients { rows, dense } = result?;
             table.apply(self.kernel, rate, &rows)?;
-            leaves.push(ReductionNode { level: 0, index: *vworker, value: dense });
+            leaves.push(ReductionNode { level: 0, index: *virtual_worker, value: dense });
         }
         Ok(reduction_tree::merge_siblings(leaves))
     }
 }
 
-/// The features of a virtual worker's `items`, in their order: categories, each once, sorted.
+/// Returns the features of each of `items`, which are its distinct categories in sorted order.
 fn item_features(infos: Vec<ItemInfo>, items: &[ItemKey]) -> Vec<Vec<Arc<str>>> {
-    let of_item = |info: Option<ItemInfo>| {
+    let features_for = |info: Option<ItemInfo>| {
         let names: BTreeSet<Arc<str>> = info.map(|info| info.categories).unwrap_or_default().into_iter().collect();
         names.into_iter().filter(|name| !name.is_empty()).take(MAX_FEATURES_PER_ITEM).collect()
     };
-    ItemInfo::align_with_items(infos, items).map(of_item).collect()
+    ItemInfo::align_with_items(infos, items).map(features_for).collect()
 }
 
-/// The features that most of a virtual worker's items have. As many of each worker, so that what is chosen of all does not depend on who owns which.
-fn most_frequent_features(named: &[Vec<Arc<str>>]) -> Vec<(Arc<str>, u64)> {
+/// Returns the most frequent features of one virtual worker's items. The limit applies per virtual worker, so that the
+/// final selection does not depend on the worker assignment.
+fn most_frequent_features(features_by_item: &[Vec<Arc<str>>]) -> Vec<(Arc<str>, u64)> {
     let mut counts = BTreeMap::<&Arc<str>, u64>::new();
-    named.iter().flatten().for_each(|name| *counts.entry(name).or_default() += 1);
+    features_by_item.iter().flatten().for_each(|name| *counts.entry(name).or_default() += 1);
     let mut counts: Vec<(Arc<str>, u64)> = counts.into_iter().map(|(name, count)| (name.clone(), count)).collect();
     counts.sort_by(|a, b| b.1.cmp(&a.1).then_with(|| a.0.cmp(&b.0)));
     counts.truncate(MAX_FEATURES);

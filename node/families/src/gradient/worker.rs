@@ -1,15 +1,15 @@
-//! Sampled softmax on a host: as a worker it computes what its users push in a step, as a parameter server it keeps the rows of its items and applies
-//! what all users pushed, once. `docent_model::softmax` has the contract.
+//! The worker's side of gradient training. As a user worker it computes the gradients of its mini-batches. As an owner
+//! it is a parameter server: it holds its items' rows and applies each step's gradients exactly once.
 //!
-//! A step is synchronous: workers read rows at step t, the driver waits for all of them, owners pull the pushes and are at t + 1. With a staleness k hosts
-//! need not wait for one another so long: step t reads rows as they were at step t - k (in the first steps of an epoch, at its beginning), whatever
-//! its owner has applied meanwhile. Every blob names its step, and an owner or a worker that is not there refuses it (or says again what it
-//! said then), so that a request that comes twice or late changes nothing.
+//! In a synchronous step t, the user workers read the rows at version t, the driver waits for all of them, and the
+//! owners pull the gradients and advance to version t + 1. With staleness k, step t reads version t - k (or the version
+//! at the start of the epoch), even if the owner has advanced since. Every request and blob names its step. A worker at
+//! another step either rejects it or repeats its earlier response, so duplicate and delayed requests have no effect.
 
 use super::{
     GradientBlob, GradientRequest, GradientRunSettings, SamplingMassesResponse, StepPosition,
     popularity_priors::PopularityPriors,
-    pull::{MiniBatch, SampledNegatives, StepItemNumbers, StepRows as StepTable},
+    pull::{MiniBatch, NegativesHeader, PulledRows, StepItemNumbers, StepRows},
     push::{OutgoingPush, PushDecoder},
     towers::TowerState,
     versioned_rows::VersionedRows,
@@ -20,6 +20,7 @@ use crate::vectors::{
 };
 use async_trait::async_trait;
 use bytes::Bytes;
+use docent_model::tower::Mlp;
 use docent_model::{
     AdjacencyMatrix, TrainingKernel,
     reduction_tree::ReductionNode,
@@ -49,10 +50,11 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Most steps of an epoch: what the smallest batches make of 67 million positives. Each costs a host memory.
+/// The maximum number of steps per epoch, which bounds the memory of the batch plan. It allows 67 million positives at
+/// the smallest batch size.
 const MAX_STEPS_PER_EPOCH: u32 = 1 << 20;
 
-/// A host's side of a run.
+/// One worker's state during a run.
 pub(super) struct GradientWorker {
     pub(super) session: Arc<TrainingSession>,
     pub(super) run: GradientRunSettings,
@@ -65,44 +67,113 @@ pub(super) struct GradientWorkerState {
     /// The items' popularity priors, if the model uses them.
     pub(super) priors: Option<Arc<PopularityPriors>>,
     pub(super) tower: TowerState,
-    /// On a user host: who is in which step of an epoch, by own virtual worker.
+    /// On a user worker: an epoch and its assignment of users to steps.
     batches: Option<(u32, Arc<EpochBatches>)>,
-    /// On a user host: what the latest steps push, the oldest first.
+    /// On a user worker: the gradients of the steps that owners may still pull, oldest first.
     pushed: VecDeque<Arc<OutgoingPush>>,
-    /// On a user host: room for how a step counts its items.
+    /// On a user worker: the reusable mapping to a step's local item numbers.
     numbers: Option<StepItemNumbers>,
-    /// On a user host: what a step computes in.
+    /// On a user worker: reusable buffers for computing a step.
     scratch: Arc<ScratchBuffers>,
     /// On an owner: its rows.
     pub(super) table: Option<Arc<RwLock<VersionedRows>>>,
-    /// On an owner: how it draws negatives.
+    /// On an owner: its negative sampler.
     sampler: Option<Arc<OwnerNegativeSampler>>,
 }
 
-/// By own virtual worker and step: rows of users.
+/// The users in each mini-batch, indexed by virtual worker and then by step.
 pub(super) type EpochBatches = Vec<Vec<Vec<u32>>>;
 
+/// Samples an owner's share of each step's negatives.
 struct OwnerNegativeSampler {
+    /// Decides how many negatives each virtual worker contributes.
     masses: VirtualWorkerSampler,
-    /// Virtual worker, its first item's place on the owner, and its draws.
+    /// For each non-empty virtual worker: its id, the owner's row index of its first item, and its sampler.
     workers: Vec<(u16, u32, NegativeSampler)>,
 }
 
 impl OwnerNegativeSampler {
-    /// Places on the owner with weights, ascending.
-    fn sample(&self, at: StepPosition) -> Vec<(u32, f32)> {
-        let counts = self.masses.sample_counts(at.epoch, at.step);
-        let of = |(vworker, first, draw): &(u16, u32, NegativeSampler)| {
-            let count = counts.get(usize::from(*vworker)).copied().unwrap_or(0);
-            let drawn = draw.sample(at.epoch, at.step, count).into_iter();
-            let first = *first;
-            drawn.map(move |(item, weight)| (first + item, weight))
-        };
-        self.workers.iter().flat_map(of).collect()
+    /// Returns a step's negatives as (row index, weight), ascending. The same step always gives the same sample.
+    fn sample(&self, position: StepPosition) -> Vec<(u32, f32)> {
+        let counts = self.masses.sample_counts(position.epoch, position.step);
+        let mut negatives = Vec::new();
+        for (virtual_worker, first_row, sampler) in &self.workers {
+            let count = counts.get(usize::from(*virtual_worker)).copied().unwrap_or(0);
+            let sampled = sampler.sample(position.epoch, position.step, count);
+            negatives.extend(sampled.into_iter().map(|(item, weight)| (first_row + item, weight)));
+        }
+        negatives
     }
 }
 
-/// The rows of an owner before the first step.
+/// Everything that the compute thread needs for the gradients of one step.
+struct GradientTask {
+    run: GradientRunSettings,
+    position: StepPosition,
+    session: Arc<TrainingSession>,
+    batch: MiniBatch,
+    pulled: PulledRows,
+    numbers: StepItemNumbers,
+    priors: Option<Arc<PopularityPriors>>,
+    scratch: Arc<ScratchBuffers>,
+}
+
+impl GradientTask {
+    /// Returns the gradients to push, the partial sums for the driver, and the cleared `numbers` for reuse.
+    fn compute(self, user_tower: Option<&Mlp>) -> Result<(OutgoingPush, PartialSums, StepItemNumbers), TrainError> {
+        let Self { run, position, session, batch, pulled, numbers, priors, scratch } = self;
+        let dim = usize::from(run.settings.dim);
+        let users = session.users()?;
+        let owners = session.item_owners()?;
+        let (StepRows { items, rows, negatives }, numbers) = pulled.table(&owners, dim, numbers)?;
+        let negatives = negatives::SampledNegatives::new(dim, &negatives, &rows)?;
+        let histories = batch.renumbered_histories(&numbers);
+        let priors = priors.map(|priors| priors.for_items(&items)).transpose()?;
+
+        let clock = session.clock();
+        let started_at = clock.monotonic();
+        let mut step = SoftmaxStep::new(&run.settings, session.kernel(), &rows, &negatives)?
+            .with_buffers(&scratch)
+            .with_loss(run.loss)
+            .with_tower(user_tower)?;
+        if let Some(priors) = &priors {
+            step = step.with_priors(priors)?;
+        }
+        // The histories contain only this step's users, so each batch selects all of its rows.
+        let max_users = histories.iter().map(AdjacencyMatrix::row_count).max().unwrap_or(0);
+        let all_rows: Vec<u32> = (0..).take(max_users).collect();
+        let batches: Vec<UserBatch<'_>> = users
+            .side
+            .virtual_workers
+            .iter()
+            .zip(&histories)
+            .map(|((virtual_worker, _), histories)| UserBatch {
+                virtual_worker: *virtual_worker,
+                histories,
+                users: &all_rows[..histories.row_count()],
+            })
+            .collect();
+        let roots = step.compute_gradients(session.threads(), (position.epoch, position.step), &batches)?;
+        let seconds = clock.monotonic().saturating_sub(started_at).as_secs_f64();
+        if seconds > 0.0 {
+            metrics::histogram!("docent_train_gradient_gflops").record(step.flop_count(&batches) / seconds / 1e9);
+        }
+
+        // The driver receives the loss and the dense gradient. The item gradients go to the owners.
+        let sums = roots
+            .iter()
+            .map(|root| ReductionNode {
+                level: root.level,
+                index: root.index,
+                value: [&root.value.loss[..], &root.value.dense].concat(),
+            })
+            .collect();
+        let numbers = numbers.cleared(&items);
+        Ok((OutgoingPush::new(position, items, &negatives, roots), sums, numbers))
+    }
+}
+
+/// Creates an owner's randomly initialized rows.
 fn initial_rows(
     settings: &SoftmaxHyperparameters,
     kernel: TrainingKernel,
@@ -119,7 +190,8 @@ fn initial_rows(
 #[async_trait]
 impl WorkerTrainer for GradientWorker {
     async fn initialize_items(&self, items: Arc<ItemSide>) -> Result<PartialSums, TrainError> {
-        let (settings, kernel) = (self.run.settings, self.session.kernel());
+        let settings = self.run.settings;
+        let kernel = self.session.kernel();
         let table = self.session.compute(move || initial_rows(&settings, kernel, &items)).await??;
         let table = Arc::new(RwLock::new(VersionedRows::new(0, table, self.no_outputs())));
         *self.state.lock() = GradientWorkerState { table: Some(table), ..GradientWorkerState::default() };
@@ -143,21 +215,25 @@ impl WorkerTrainer for GradientWorker {
         self.blob_content(blob.decode()?).await
     }
 
-    /// The rows and squares of a virtual worker after `step` steps.
-    fn checkpoint(&self, _: MatrixSide, vworker: u16, step: u32) -> Result<Bytes, TrainError> {
-        let (dim, items, versioned) = (usize::from(self.run.settings.dim), self.session.items()?, self.table()?);
-        let versioned = versioned.read();
+    /// Serializes a virtual worker's rows after `step` steps, followed by their Adagrad accumulators.
+    fn checkpoint(&self, _: MatrixSide, virtual_worker: u16, step: u32) -> Result<Bytes, TrainError> {
+        let dim = self.dim();
+        let items = self.session.items()?;
+        let table = self.table()?;
+        let versioned = table.read();
         versioned.check_version(step)?;
-        let range = items.virtual_workers.iter().find(|(own, _)| *own == vworker).map(|(_, range)| range.clone());
-        let range = range.ok_or_else(|| TrainError::Invalid(format!("virtual worker {vworker} is not here")))?;
-        let (rows, squares) = (versioned.table.rows(), versioned.table.squared_gradient_sums());
+        let Some((_, range)) = items.virtual_workers.iter().find(|(id, _)| *id == virtual_worker).cloned() else {
+            return Err(TrainError::Invalid(format!("virtual worker {virtual_worker} is not on this node")));
+        };
+        let rows = versioned.table.rows();
+        let squares = versioned.table.squared_gradient_sums();
         let mut bytes = Vec::with_capacity(range.len() * (dim + 1) * 4);
         wire::push_floats(&rows[range.start * dim..range.end * dim], &mut bytes);
         wire::push_floats(&squares[range], &mut bytes);
         Ok(bytes.into())
     }
 
-    /// Takes up rows and squares after `step` steps.
+    /// Restores the rows and their Adagrad accumulators after `step` steps.
     async fn restore(
         &self,
         step: u32,
@@ -165,44 +241,49 @@ impl WorkerTrainer for GradientWorker {
         states: VirtualWorkerStates,
         _: ItemNumbering,
     ) -> Result<PartialSums, TrainError> {
-        let (dim, items) = (usize::from(self.run.settings.dim), self.session.items()?);
+        let dim = self.dim();
+        let items = self.session.items()?;
         let values = concat_states(&states, &items.virtual_workers, dim + 1)?;
-        let (mut rows, mut squares, mut rest) = (Vec::new(), Vec::new(), &values[..]);
-        for (_, state) in states {
-            let (of_vworker, others) = rest.split_at(state.len() / 4);
-            let (of_rows, of_squares) = of_vworker.split_at(of_vworker.len() / (dim + 1) * dim);
-            rows.extend_from_slice(of_rows);
-            squares.extend_from_slice(of_squares);
-            rest = others;
+        let mut rows = Vec::new();
+        let mut squares = Vec::new();
+        let mut remaining = &values[..];
+        for (_, range) in &items.virtual_workers {
+            let (state, after) = remaining.split_at(range.len() * (dim + 1));
+            let (state_rows, state_squares) = state.split_at(range.len() * dim);
+            rows.extend_from_slice(state_rows);
+            squares.extend_from_slice(state_squares);
+            remaining = after;
         }
         let table = VersionedRows::new(step, AdagradTable::from_parts(dim, rows, squares)?, self.no_outputs());
         self.state.lock().table = Some(Arc::new(RwLock::new(table)));
         Ok(PartialSums::new())
     }
 
-    /// Ranks by the rows of the trained model; users are what a reader makes of their histories.
-    async fn build_ranker(&self, order: &ItemNumbering) -> Result<Arc<dyn EvaluationRanker>, TrainError> {
+    /// Pulls all item rows, and computes the user vectors from their histories as serving would.
+    async fn build_ranker(&self, numbering: &ItemNumbering) -> Result<Arc<dyn EvaluationRanker>, TrainError> {
         let settings = self.run.settings;
-        let (dim, kernel) = (usize::from(settings.dim), self.session.kernel());
-        let (users, places) = (self.session.users()?, self.session.item_numbers()?);
-        let items = self.session.fetch_all_item_rows(dim, GradientBlob::TrainedRows, order).await?;
-        let (tower, odds) = (self.last_user_tower(), self.state.lock().priors.clone());
+        let dim = self.dim();
+        let kernel = self.session.kernel();
+        let users = self.session.users()?;
+        let item_numbers = self.session.item_numbers()?;
+        let items = self.session.fetch_all_item_rows(dim, GradientBlob::TrainedRows, numbering).await?;
+        let tower = self.last_user_tower();
+        let priors = self.state.lock().priors.clone();
         let work = move || -> Result<VectorRanker, TrainError> {
-            let mut rows = Vec::with_capacity(users.side.adjacency.row_count() * dim);
-            for at in 0..users.side.adjacency.row_count() {
-                let (of_user, confidences) = users.side.adjacency.row(at);
-                // Every item that is trained on is in the model.
-                let row = |(item, confidence): (&u32, &f32)| {
-                    let row = items.chunks_exact(dim).nth(places[*item as usize] as usize);
-                    Ok((row.ok_or_else(|| TrainError::Internal("a trained item has no row".into()))?, *confidence))
-                };
-                let history: Vec<(&[f32], f32)> =
-                    of_user.iter().zip(confidences).map(row).collect::<Result<_, TrainError>>()?;
-                rows.extend(user::vector(kernel, tower.as_ref(), dim, &history)?);
+            let mut user_rows = Vec::with_capacity(users.side.adjacency.row_count() * dim);
+            for user in 0..users.side.adjacency.row_count() {
+                let (referenced, confidences) = users.side.adjacency.row(user);
+                let mut history = Vec::with_capacity(referenced.len());
+                for (item, confidence) in referenced.iter().zip(confidences) {
+                    let row = items.chunks_exact(dim).nth(item_numbers[*item as usize] as usize);
+                    let row = row.ok_or_else(|| TrainError::Internal("a trained item has no row".into()))?;
+                    history.push((row, *confidence));
+                }
+                user_rows.extend(user::vector(kernel, tower.as_ref(), dim, &history)?);
             }
-            Ok(match odds {
-                Some(odds) => odds.build_ranker(&settings, &rows, &items),
-                None => VectorRanker { dim, users: UserRows::All(Arc::new(rows)), items },
+            Ok(match priors {
+                Some(priors) => priors.build_ranker(&settings, &user_rows, &items),
+                None => VectorRanker { dim, users: UserRows::All(Arc::new(user_rows)), items },
             })
         };
         Ok(Arc::new(self.session.compute(work).await??))
@@ -219,90 +300,71 @@ impl GradientWorker {
         Self { session, run, state: Mutex::default() }
     }
 
-    /// Computes the negative-sampling mass of each of this owner's virtual workers.
-    fn compute_sampling_masses(&self) -> Result<TrainResponse, TrainError> {
-        let (settings, items) = (&self.run.settings, self.session.items()?);
-        let weighed = items
-            .virtual_workers
-            .iter()
-            .map(|(vworker, _)| (*vworker, sampling_mass(settings, &positives(&items, *vworker))));
-        Ok(TrainResponse::Algorithm(SamplingMassesResponse(weighed.collect()).to_encoded()))
+    fn dim(&self) -> usize {
+        usize::from(self.run.settings.dim)
     }
 
-    /// Takes the masses of all virtual workers of items.
+    /// Computes the negative-sampling mass of each of this owner's virtual workers.
+    fn compute_sampling_masses(&self) -> Result<TrainResponse, TrainError> {
+        let items = self.session.items()?;
+        let masses = items.virtual_workers.iter().map(|(virtual_worker, rows)| {
+            (*virtual_worker, sampling_mass(&self.run.settings, &positive_counts(&items, rows)))
+        });
+        Ok(TrainResponse::Algorithm(SamplingMassesResponse(masses.collect()).to_encoded()))
+    }
+
+    /// Builds this owner's negative sampler from the masses of all item virtual workers.
     fn prepare_sampler(&self, masses: &[[f64; 2]]) -> Result<TrainResponse, TrainError> {
-        let (settings, items) = (&self.run.settings, self.session.items()?);
+        let items = self.session.items()?;
         if masses.len() != usize::from(VIRTUAL_WORKERS) {
             return Err(TrainError::Invalid(format!("negatives need the masses of {VIRTUAL_WORKERS} virtual workers")));
         }
-        let masses = VirtualWorkerSampler::new(settings, masses)?;
-        let own = items.virtual_workers.iter().filter(|(_, rows)| !rows.is_empty());
-        let workers = own.map(|(vworker, rows)| {
-            Ok((*vworker, rows.start as u32, NegativeSampler::new(&masses, *vworker, &positives(&items, *vworker))?))
-        });
-        let workers = workers.collect::<Result<_, TrainError>>()?;
+        let masses = VirtualWorkerSampler::new(&self.run.settings, masses)?;
+        let mut workers = Vec::new();
+        for (virtual_worker, rows) in items.virtual_workers.iter().filter(|(_, rows)| !rows.is_empty()) {
+            let sampler = NegativeSampler::new(&masses, *virtual_worker, &positive_counts(&items, rows))?;
+            workers.push((*virtual_worker, rows.start as u32, sampler));
+        }
         self.state.lock().sampler = Some(Arc::new(OwnerNegativeSampler { masses, workers }));
         Ok(TrainResponse::Done)
     }
 
-    /// Computes what this host's users push in a step. The answer has the step's loss and its weight.
-    async fn compute_gradients(&self, at: StepPosition) -> Result<TrainResponse, TrainError> {
-        let settings = self.run.settings;
-        if at.step >= at.steps || at.steps > MAX_STEPS_PER_EPOCH {
-            return Err(TrainError::Invalid(format!("there is no step {} of {} in an epoch", at.step, at.steps)));
+    /// Computes and stores the gradients of this worker's mini-batch. The response holds the step's loss and weight.
+    async fn compute_gradients(&self, position: StepPosition) -> Result<TrainResponse, TrainError> {
+        if position.step >= position.steps || position.steps > MAX_STEPS_PER_EPOCH {
+            return Err(TrainError::Invalid(format!(
+                "there is no step {} of {} in an epoch",
+                position.step, position.steps
+            )));
         }
         let newest = self.state.lock().pushed.back().map(|pushed| pushed.at.version());
-        if newest.is_some_and(|newest| newest >= at.version()) {
-            return Err(TrainError::out_of_order("for gradients", "those of a later step are there"));
+        if newest.is_some_and(|newest| newest >= position.version()) {
+            return Err(TrainError::out_of_order("for gradients", "this step or a later one is already computed"));
         }
-        let (users, places, owners) =
-            (self.session.users()?, self.session.item_numbers()?, self.session.item_owners()?);
-        let batches = self.batches(&users, at).await?;
-        let dim = usize::from(settings.dim);
-        let cut = {
-            let (users, owners) = (users.clone(), owners.clone());
-            move || MiniBatch::new(&users, &places, &batches, at.step, &owners)
-        };
-        let cut = self.session.compute(cut).await??;
-        let pulled = self.pull_step_rows(at, &cut, dim).await?;
+
+        let users = self.session.users()?;
+        let item_numbers = self.session.item_numbers()?;
+        let owners = self.session.item_owners()?;
+        let batches = self.batches(&users, position).await?;
+        let build_batch = move || MiniBatch::new(&users, &item_numbers, &batches, position.step, &owners);
+        let batch = self.session.compute(build_batch).await??;
+        let pulled = self.pull_step_rows(position, &batch, self.dim()).await?;
+
         let numbers = self.state.lock().numbers.take().unwrap_or_default();
-        let (kernel, threads, loss) = (self.session.kernel(), self.session.threads(), self.run.loss);
-        let (towers, odds) = (self.towers(at)?, self.state.lock().priors.clone());
-        let (room, clock) = (self.state.lock().scratch.clone(), self.session.clock());
-        let work = move || -> Result<_, TrainError> {
-            let tower = towers.as_ref().and_then(|towers| towers.users.as_ref());
-            let (StepTable { items, rows: table, negatives }, numbers) = pulled.table(&owners, dim, numbers)?;
-            let negatives = negatives::SampledNegatives::new(dim, &negatives, &table)?;
-            let histories = cut.renumbered_histories(&numbers);
-            let odds = odds.map(|odds| odds.for_items(&items)).transpose()?;
-            let begin = clock.monotonic();
-            let step = SoftmaxStep::new(&settings, kernel, &table, &negatives)?.with_buffers(&room);
-            let mut step = step.with_loss(loss).with_tower(tower)?;
-            if let Some(odds) = &odds {
-                step = step.with_priors(odds)?;
-            }
-            // Everybody who was cut out is in the step.
-            let all: Vec<u32> =
-                (0..).take(histories.iter().map(AdjacencyMatrix::row_count).max().unwrap_or(0)).collect();
-            let vworkers = users.side.virtual_workers.iter().map(|(vworker, _)| *vworker);
-            let batch = |(vworker, histories): (u16, _)| UserBatch {
-                virtual_worker: vworker,
-                histories,
-                users: &all[..AdjacencyMatrix::row_count(histories)],
-            };
-            let batches: Vec<UserBatch<'_>> = vworkers.zip(&histories).map(batch).collect();
-            let roots = step.compute_gradients(threads, (at.epoch, at.step), &batches)?;
-            let seconds = clock.monotonic().saturating_sub(begin).as_secs_f64();
-            if seconds > 0.0 {
-                metrics::histogram!("docent_train_gradient_gflops").record(step.flop_count(&batches) / seconds / 1e9);
-            }
-            let sums = |root: &ReductionNode<GradientPush>| {
-                let GradientPush { loss, dense, .. } = &root.value;
-                ReductionNode { level: root.level, index: root.index, value: [&loss[..], dense].concat() }
-            };
-            let (sums, numbers) = (roots.iter().map(sums).collect(), numbers.cleared(&items));
-            Ok((OutgoingPush::new(at, items, &negatives, roots), sums, numbers))
+        let towers = self.towers(position)?;
+        let priors = self.state.lock().priors.clone();
+        let scratch = self.state.lock().scratch.clone();
+        let task = GradientTask {
+            run: self.run,
+            position,
+            session: self.session.clone(),
+            batch,
+            pulled,
+            numbers,
+            priors,
+            scratch,
         };
+        let work = move || task.compute(towers.as_ref().and_then(|towers| towers.users.as_ref()));
         let (pushed, sums, numbers) = self.session.compute(work).await??;
         let mut state = self.state.lock();
         state.numbers = Some(numbers);
@@ -314,97 +376,120 @@ impl GradientWorker {
         Ok(self.session.summed_response(sums))
     }
 
-    /// Assigns this host's users to the steps of the epoch.
-    async fn batches(&self, users: &Arc<WorkerUsers>, at: StepPosition) -> Result<Arc<EpochBatches>, TrainError> {
-        let known = self.state.lock().batches.clone().filter(|(epoch, _)| *epoch == at.epoch);
-        if let Some((_, batches)) = known {
+    /// Returns the assignment of this worker's users to the steps of the epoch, computing it once per epoch.
+    async fn batches(&self, users: &Arc<WorkerUsers>, position: StepPosition) -> Result<Arc<EpochBatches>, TrainError> {
+        let cached = self.state.lock().batches.clone();
+        if let Some((epoch, batches)) = cached
+            && epoch == position.epoch
+        {
             return Ok(batches);
         }
-        let (settings, users) = (self.run.settings, users.clone());
+        let settings = self.run.settings;
+        let users = users.clone();
         let work = move || -> EpochBatches {
-            let of = |(vworker, range): &(u16, std::ops::Range<usize>)| {
-                let sizes: Vec<u32> = range.clone().map(|user| users.side.adjacency.row(user).0.len() as u32).collect();
-                plan::assign_batches(&settings, at.epoch, *vworker, &sizes, at.steps)
-            };
-            users.side.virtual_workers.iter().map(of).collect()
+            users
+                .side
+                .virtual_workers
+                .iter()
+                .map(|(virtual_worker, range)| {
+                    let sizes: Vec<u32> =
+                        range.clone().map(|user| users.side.adjacency.row(user).0.len() as u32).collect();
+                    plan::assign_batches(&settings, position.epoch, *virtual_worker, &sizes, position.steps)
+                })
+                .collect()
         };
         let batches = Arc::new(self.session.compute(work).await?);
-        self.state.lock().batches = Some((at.epoch, batches.clone()));
+        self.state.lock().batches = Some((position.epoch, batches.clone()));
         Ok(batches)
     }
 
-    /// Rows of this owner at a step.
-    pub(super) fn rows_at(&self, at: StepPosition, places: Vec<u32>) -> Result<BlobContent, TrainError> {
-        let (dim, version) = (usize::from(self.run.settings.dim), at.read_version(self.run.staleness));
-        let (count, table) = (places.len(), self.table()?);
+    /// Serves this owner's rows at the version that a step reads.
+    pub(super) fn rows_at(&self, position: StepPosition, row_indexes: Vec<u32>) -> Result<BlobContent, TrainError> {
+        let dim = self.dim();
+        let version = position.read_version(self.run.staleness);
+        let count = row_indexes.len();
+        let table = self.table()?;
+        // Fail now if the version is unavailable, even if no rows are requested.
         table.read().view_at(dim, version)?;
-        let pack = move |asked: Range<usize>, bytes: &mut Vec<u8>| {
+        let pack = move |range: Range<usize>, bytes: &mut Vec<u8>| {
             let versioned = table.read();
             let rows = versioned.view_at(dim, version)?;
-            places[asked].iter().try_for_each(|place| {
+            for &index in &row_indexes[range] {
                 let row =
-                    rows.row(*place).ok_or_else(|| TrainError::Invalid(format!("there is no item {place} here")))?;
+                    rows.row(index).ok_or_else(|| TrainError::Invalid(format!("this node has no row {index}")))?;
                 wire::push_floats(row, bytes);
-                Ok(())
-            })
+            }
+            Ok(())
         };
         Ok(BlobContent::Rows { count, row_bytes: dim * 4, pack: Box::new(pack) })
     }
 
     pub(super) fn table(&self) -> Result<Arc<RwLock<VersionedRows>>, TrainError> {
-        self.state.lock().table.clone().ok_or_else(|| TrainError::out_of_order("for rows", "link comes first"))
+        self.state
+            .lock()
+            .table
+            .clone()
+            .ok_or_else(|| TrainError::out_of_order("for rows", "the shuffle has not run yet"))
     }
 
-    /// Applies what all users pushed in a step to this owner's rows.
-    async fn apply_gradients(&self, at: StepPosition) -> Result<TrainResponse, TrainError> {
+    /// Pulls a step's gradients from all user workers, sums them and applies them to this owner's rows.
+    async fn apply_gradients(&self, position: StepPosition) -> Result<TrainResponse, TrainError> {
         let settings = self.run.settings;
         let table = self.table()?;
-        table.read().check_version(at.version())?;
-        let draws = self.sampler()?;
-        let (kernel, dim) = (self.session.kernel(), usize::from(settings.dim));
-        let pushed = try_join_all(
-            self.session.request.assignment.user_nodes().into_iter().map(|node| self.fetch_push(node, at, dim)),
-        );
-        let pushed = pushed.await?;
-        let (climb, staleness) = (self.backward_pass(at)?, self.run.staleness);
-        let work = move || -> Result<Option<Vec<ReductionNode<Vec<f64>>>>, TrainError> {
+        table.read().check_version(position.version())?;
+        let sampler = self.sampler()?;
+        let dim = self.dim();
+        let user_nodes = self.session.request.assignment.user_nodes();
+        let pushes = try_join_all(user_nodes.into_iter().map(|node| self.fetch_push(node, position, dim))).await?;
+
+        let backward_pass = self.backward_pass(position)?;
+        let kernel = self.session.kernel();
+        let staleness = self.run.staleness;
+        let work = move || -> Result<Option<PartialSums>, TrainError> {
             let mut versioned = table.write();
-            versioned.check_version(at.version())?;
-            let negatives: Vec<u32> = draws.sample(at).into_iter().map(|(item, _)| item).collect();
+            versioned.check_version(position.version())?;
+            // Sampling is deterministic, so these are the negatives that the user workers pulled.
+            let negatives: Vec<u32> = sampler.sample(position).into_iter().map(|(item, _)| item).collect();
             let mut roots = Vec::new();
-            for (node, mut push, parts) in pushed {
-                let all = parts.iter().try_for_each(|part| push.feed(dim, part));
-                let of_node = all.and_then(|()| push.into_roots(dim, negatives.len()));
-                roots.extend(of_node.ok_or_else(|| malformed(node))?);
+            for (node, mut decoder, local_chunks) in pushes {
+                for chunk in &local_chunks {
+                    decoder.feed(dim, chunk).ok_or_else(|| malformed(node))?;
+                }
+                roots.extend(decoder.into_roots(dim, negatives.len()).ok_or_else(|| malformed(node))?);
             }
             let gradients = GradientPush::reduce_roots(dim, roots)?.into_gradients(dim, &negatives)?;
-            let rate = settings.learning_rate_at_step(at.steps, at.epoch, at.step);
-            let Some(climb) = climb else {
-                return versioned.apply((kernel, dim), rate, &gradients, staleness).map(|()| None);
+            let rate = settings.learning_rate_at_step(position.steps, position.epoch, position.step);
+
+            let Some(backward_pass) = backward_pass else {
+                versioned.apply(kernel, dim, rate, &gradients, staleness)?;
+                return Ok(None);
             };
-            let sums = climb.apply(&mut versioned.table, rate, &gradients)?;
+            let dense_sums = backward_pass.apply(&mut versioned.table, rate, &gradients)?;
             versioned.end_step(staleness);
-            Ok(Some(sums))
+            Ok(Some(dense_sums))
         };
-        let sums = self.session.compute(work).await??;
-        Ok(sums.map_or_else(|| self.session.exchanged_response(), |sums| self.session.summed_response(sums)))
+        Ok(match self.session.compute(work).await?? {
+            Some(dense_sums) => self.session.summed_response(dense_sums),
+            None => self.session.exchanged_response(),
+        })
     }
 
-    /// Fetches the gradients that a host pushes to this owner: decoded from a remote host, or as raw parts from the
-    /// local one.
+    /// Fetches one user worker's gradients for this owner. A remote push is decoded as it arrives. The local push
+    /// is returned as raw chunks, to be decoded on the compute thread.
     async fn fetch_push(
         &self,
         node: u64,
-        at: StepPosition,
+        position: StepPosition,
         dim: usize,
     ) -> Result<(u64, PushDecoder, Vec<Bytes>), TrainError> {
-        let (mut push, blob) = (PushDecoder::default(), GradientBlob::Push { at, reader: self.session.node() });
+        let mut decoder = PushDecoder::default();
+        let blob = GradientBlob::Push { at: position, reader: self.session.node() };
         if node == self.session.node() {
-            return Ok((node, push, self.blob_content(blob).await?.into_chunks()?));
+            return Ok((node, decoder, self.blob_content(blob).await?.into_chunks()?));
         }
-        let take = |_: u64, _: u64, piece: Bytes| push.feed(dim, &piece).ok_or_else(|| malformed(node));
-        self.session.fetch_chunks(node, size_of::<f32>(), blob, take).await?;
-        Ok((node, push, Vec::new()))
+        let consume = |_: u64, _: u64, chunk: Bytes| decoder.feed(dim, &chunk).ok_or_else(|| malformed(node));
+        self.session.fetch_chunks(node, size_of::<f32>(), blob, consume).await?;
+        Ok((node, decoder, Vec::new()))
     }
 
     fn sampler(&self) -> Result<Arc<OwnerNegativeSampler>, TrainError> {
@@ -412,21 +497,23 @@ impl GradientWorker {
             .lock()
             .sampler
             .clone()
-            .ok_or_else(|| TrainError::out_of_order("for negatives", "prepare comes first"))
+            .ok_or_else(|| TrainError::out_of_order("for negatives", "the sampler is not prepared yet"))
     }
 
-    /// A blob of this family.
+    /// Returns the content of a [`GradientBlob`].
     async fn blob_content(&self, blob: GradientBlob) -> Result<BlobContent, TrainError> {
-        let dim = usize::from(self.run.settings.dim);
+        let dim = self.dim();
         match blob {
             GradientBlob::Negatives { at } => {
-                let (draws, table, staleness) = (self.sampler()?, self.table()?, self.run.staleness);
+                let sampler = self.sampler()?;
+                let table = self.table()?;
+                let staleness = self.run.staleness;
                 let work = move || {
                     let versioned = table.read();
                     let rows = versioned.view_at(dim, at.read_version(staleness))?;
-                    let items: SampledNegatives = draws.sample(at);
+                    let items: NegativesHeader = sampler.sample(at);
                     let mut blob = wire::blob_with_header(&items, items.len() * dim * 4)?;
-                    for row in items.iter().filter_map(|(place, _)| rows.row(*place)) {
+                    for row in items.iter().filter_map(|(row_index, _)| rows.row(*row_index)) {
                         wire::push_floats(row, &mut blob);
                     }
                     Ok(blob)
@@ -439,29 +526,33 @@ impl GradientWorker {
             GradientBlob::Push { at, reader } => {
                 let pushed = self.state.lock().pushed.iter().find(|pushed| pushed.at == at).cloned();
                 let pushed =
-                    pushed.ok_or_else(|| TrainError::out_of_order("for a push", "its gradients come first"))?;
+                    pushed.ok_or_else(|| TrainError::out_of_order("for gradients", "this step is not computed yet"))?;
                 let owners = self.session.item_owners()?;
                 self.session.compute(move || pushed.content_for_owner(&owners, reader)).await?
             }
-            GradientBlob::Rows { at, row_indexes: places } => self.rows_at(at, places),
+            GradientBlob::Rows { at, row_indexes } => self.rows_at(at, row_indexes),
             GradientBlob::TrainedRows => self.serve_trained(),
         }
     }
 
     /// Serves [`GradientBlob::TrainedRows`].
     fn serve_trained(&self) -> Result<BlobContent, TrainError> {
-        let (dim, table) = (usize::from(self.run.settings.dim), self.table()?);
+        let dim = self.dim();
+        let table = self.table()?;
         let count = table.read().latest()?.len() / dim;
-        let pack = move |asked: Range<usize>, bytes: &mut Vec<u8>| {
+        let pack = move |range: Range<usize>, bytes: &mut Vec<u8>| {
             let versioned = table.read();
-            let rows = versioned.latest()?.get(asked.start * dim..asked.end * dim);
-            wire::push_floats(rows.ok_or_else(|| TrainError::Internal("rows have gone".into()))?, bytes);
+            let rows = versioned.latest()?.get(range.start * dim..range.end * dim);
+            wire::push_floats(
+                rows.ok_or_else(|| TrainError::Internal("the rows changed during a read".into()))?,
+                bytes,
+            );
             Ok(())
         };
         Ok(BlobContent::Rows { count, row_bytes: dim * 4, pack: Box::new(pack) })
     }
 
-    /// This owner's rows as they are.
+    /// Returns a copy of this owner's current rows.
     pub(super) fn trained_rows(&self) -> Result<Vec<f32>, TrainError> {
         let versioned = self.table()?;
         let versioned = versioned.read();
@@ -470,11 +561,10 @@ impl GradientWorker {
 }
 
 fn malformed(node: u64) -> TrainError {
-    TrainError::Malformed { node, reason: "a push".into() }
+    TrainError::Malformed { node, reason: "invalid gradients".into() }
 }
 
-/// Positives of a virtual worker's items.
-fn positives(items: &ItemSide, vworker: u16) -> Vec<u32> {
-    let rows = items.virtual_workers.iter().find(|(own, _)| *own == vworker).map_or(0..0, |(_, rows)| rows.clone());
-    rows.map(|row| u32::try_from(items.adjacency.row(row).0.len()).unwrap_or(u32::MAX)).collect()
+/// Returns the number of positives of each item in a range of an owner's rows.
+fn positive_counts(items: &ItemSide, rows: &Range<usize>) -> Vec<u32> {
+    rows.clone().map(|row| u32::try_from(items.adjacency.row(row).0.len()).unwrap_or(u32::MAX)).collect()
 }

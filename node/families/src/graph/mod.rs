@@ -1,6 +1,11 @@
-//! The item-item graph filter; `docent_model::graph` has the formula and its sources.
+//! The item-item graph filter. `docent_model::graph` gives the formula and its sources.
 //!
-//! Counting, parts and index serve any model that keeps weighted neighbours of each item: `host::PairCounting` and `serve::Asked` say what differs.
+//! The model is a sparse matrix of edges from *sources* (items in a history) to *targets* (items to score). An item's
+//! score is the sum of its incoming edges from the user's history. The `worker` module describes the distributed
+//! training.
+//!
+//! The training, the file format and the index work for any model of weighted item neighbours. `worker::PairCounting`
+//! and `serving::NeighbourQuery` are the two points where such models differ.
 mod global;
 mod pairs;
 pub(crate) mod ranker;
@@ -60,20 +65,21 @@ docent_types::settings! {
 
 const DEFAULT_LENGTH_SHARE: f64 = 0.75;
 
+/// The graph filter algorithm.
 pub struct GraphAlgorithm;
 
 fn read_settings(algorithm: &AlgorithmSettings) -> Result<GraphFilterSettings, TrainError> {
-    let own = GraphOptions::read(algorithm)?;
+    let options = GraphOptions::read(algorithm)?;
     let settings = GraphFilterSettings {
-        user_exponent: own.user_exponent,
-        source_exponent: own.source_exponent,
-        target_exponent: own.target_exponent,
-        power: own.power,
-        neighbours: own.neighbours,
-        source_mass_exponent: own.source_mass_exponent,
-        target_mass_exponent: own.target_mass_exponent,
-        idf_power: own.idf_power,
-        item_norm: match (own.item_norm.as_str(), own.length_share) {
+        user_exponent: options.user_exponent,
+        source_exponent: options.source_exponent,
+        target_exponent: options.target_exponent,
+        power: options.power,
+        neighbours: options.neighbours,
+        source_mass_exponent: options.source_mass_exponent,
+        target_mass_exponent: options.target_mass_exponent,
+        idf_power: options.idf_power,
+        item_norm: match (options.item_norm.as_str(), options.length_share) {
             ("length", Some(share)) => ItemNorm::Length { share },
             ("weights", _) => ItemNorm::Weights,
             _ => ItemNorm::Positives,
@@ -97,14 +103,11 @@ impl AlgorithmSpec for GraphAlgorithm {
     }
 
     fn complete(&self, settings: &mut TrainSettings) -> docent_types::Result<()> {
-        let own = GraphOptions::read(&settings.algorithm)?;
-        if own.item_norm == "length" {
-            settings
-                .algorithm
-                .values
-                .entry("length_share".to_owned())
-                .or_insert(SettingValue::Number(DEFAULT_LENGTH_SHARE));
-        } else if own.length_share.is_some() {
+        let options = GraphOptions::read(&settings.algorithm)?;
+        if options.item_norm == "length" {
+            let default = SettingValue::Number(DEFAULT_LENGTH_SHARE);
+            settings.algorithm.values.entry("length_share".to_owned()).or_insert(default);
+        } else if options.length_share.is_some() {
             return Err(docent_types::Error::invalid("length_share", "length_share needs item_norm = \"length\""));
         }
         Ok(())
@@ -112,8 +115,8 @@ impl AlgorithmSpec for GraphAlgorithm {
 }
 
 impl TrainableAlgorithm for GraphAlgorithm {
-    fn driver_trainer(&self, open: &OpenSessionRequest) -> Result<Box<dyn DriverTrainer>, TrainError> {
-        let settings = read_settings(&open.algorithm)?;
+    fn driver_trainer(&self, request: &OpenSessionRequest) -> Result<Box<dyn DriverTrainer>, TrainError> {
+        let settings = read_settings(&request.algorithm)?;
         Ok(Box::new(NeighbourDriver(move |DatasetCounts { users, items, positives, .. }| GraphGlobal {
             settings,
             users,
@@ -123,20 +126,17 @@ impl TrainableAlgorithm for GraphAlgorithm {
     }
 
     fn worker_trainer(&self, session: Arc<TrainingSession>) -> Result<Arc<dyn WorkerTrainer>, TrainError> {
-        Ok(Arc::new(NeighbourWorker::new(
-            read_settings(&session.request.algorithm)?,
-            Arc::new(CooccurrenceCounting),
-            session,
-        )))
+        let settings = read_settings(&session.request.algorithm)?;
+        Ok(Arc::new(NeighbourWorker::new(settings, Arc::new(CooccurrenceCounting), session)))
     }
 
     fn load_ranker(
         &self,
         stored: StoredModelParts,
-        measure: &EvaluationInput,
+        evaluation: &EvaluationInput,
     ) -> Result<(EvaluationInput, Arc<dyn EvaluationRanker>), TrainError> {
-        let (measure, by_source) = ranker::load_published(stored.parts, measure)?;
-        Ok((measure, CooccurrenceCounting.build_ranker(by_source)))
+        let (evaluation, by_source) = ranker::load_published(stored.parts, evaluation)?;
+        Ok((evaluation, CooccurrenceCounting.build_ranker(by_source)))
     }
 }
 
@@ -147,12 +147,18 @@ impl ServableAlgorithm for GraphAlgorithm {
     }
 }
 
-/// Pairs all items that a user likes.
+/// Counts every pair of items that the same user likes.
 struct CooccurrenceCounting;
 
 impl PairCounting for CooccurrenceCounting {
-    fn count(&self, counter: &mut CooccurrenceCounter, side: &UserSide, units: &[u64], source: u32) -> Vec<(u32, u64)> {
-        counter.count(source, side.by_item.row(source as usize).0, &side.adjacency, units)
+    fn count(
+        &self,
+        counter: &mut CooccurrenceCounter,
+        side: &UserSide,
+        user_weights: &[u64],
+        source: u32,
+    ) -> Vec<(u32, u64)> {
+        counter.count(source, side.by_item.row(source as usize).0, &side.adjacency, user_weights)
     }
 
     fn build_ranker(&self, by_source: AdjacencyMatrix) -> Arc<dyn EvaluationRanker> {
@@ -160,7 +166,8 @@ impl PairCounting for CooccurrenceCounting {
     }
 }
 
-/// The driver's side of a run: owners count in rounds. The function makes the global part.
+/// The driver's side of a neighbourhood model, which runs the counting rounds. The wrapped function builds the global
+/// part from the dataset's size.
 pub(crate) struct NeighbourDriver<F>(pub(crate) F);
 
 #[async_trait]
@@ -172,15 +179,15 @@ impl<G: GlobalPart, F: Fn(DatasetCounts) -> G + Send + Sync> DriverTrainer for N
     async fn train(
         &mut self,
         job: &mut JobContext<'_>,
-        linked: &ShuffledInput,
+        input: &ShuffledInput,
         start: ResumePoint,
     ) -> Result<Vec<f64>, TrainError> {
-        job.locate_items(linked).await?;
+        job.locate_items(input).await?;
         for round in (0..COUNT_ROUNDS).skip(start.step as usize) {
-            let count = GraphRequest::Count { items: linked.item_counts.clone(), round }.to_request(linked.key);
+            let count = GraphRequest::Count { items: input.item_counts.clone(), round }.to_request(input.key);
             job.exchange(&job.plan.assignment.item_nodes(), &count).await?;
             job.report_progress(TrainingPhase::Count, round + 1, None);
-            job.save_checkpoint_if_due(linked, u32::from(round) + 1, &()).await;
+            job.save_checkpoint_if_due(input, u32::from(round) + 1, &()).await;
         }
         Ok(Vec::new())
     }
@@ -188,9 +195,9 @@ impl<G: GlobalPart, F: Fn(DatasetCounts) -> G + Send + Sync> DriverTrainer for N
     async fn build_global_part(
         &self,
         _: &JobContext<'_>,
-        linked: &ShuffledInput,
+        input: &ShuffledInput,
         _: f64,
     ) -> Result<Vec<u8>, TrainError> {
-        self.0(linked.counts).encode().map_err(part::PartFormatError::into_diverged)
+        self.0(input.counts).encode().map_err(part::PartFormatError::into_diverged)
     }
 }

@@ -1,49 +1,59 @@
-//! Pure: lists of numbered items with a value each, as bytes and back: what is liked together, and the weights of neighbours.
+//! A compact encoding of sparse item-item matrices, used for co-occurrence counts and for neighbour weights.
 use docent_train::TrainError;
 use serde::{Serialize, de::DeserializeOwned};
 
-/// Rows with their entries, both ascending.
+/// Sparse rows as (source item, entries), where an entry is (target item, value). Both levels ascend by item number.
 pub(crate) type SparseLists<T> = Vec<(u32, Vec<(u32, T)>)>;
 
-/// Bytes of lists. Numbers are sent as differences to the one before, so most take a byte.
+/// Encodes sparse rows. Item numbers are delta-encoded as varints, so most take one byte.
 pub(crate) fn encode<T: Serialize + Copy>(lists: &SparseLists<T>) -> Result<Vec<u8>, TrainError> {
-    let mut last = 0;
-    let rows = lists.iter().map(|(row, entries)| {
-        let mut before = 0;
-        let entries = entries.iter().map(|(at, value)| (at - std::mem::replace(&mut before, *at), *value));
-        (row - std::mem::replace(&mut last, *row), entries.collect::<Vec<_>>())
-    });
-    postcard::to_stdvec(&rows.collect::<Vec<_>>()).map_err(|error| TrainError::Internal(error.to_string()))
+    let mut rows = Vec::with_capacity(lists.len());
+    let mut previous_row = 0;
+    for (row, entries) in lists {
+        let mut deltas = Vec::with_capacity(entries.len());
+        let mut previous_item = 0;
+        for (item, value) in entries {
+            deltas.push((item - previous_item, *value));
+            previous_item = *item;
+        }
+        rows.push((row - previous_row, deltas));
+        previous_row = *row;
+    }
+    postcard::to_stdvec(&rows).map_err(|error| TrainError::Internal(error.to_string()))
 }
 
-/// The lists that `node` sent: rows and entries strictly ascending and below `items`, as they are asked for.
-pub(crate) fn decode<T: DeserializeOwned>(node: u64, bytes: &[u8], items: usize) -> Result<SparseLists<T>, TrainError> {
-    let malformed = || TrainError::Malformed { node, reason: "lists of items".to_owned() };
+/// Decodes rows from `node`, and checks that all item numbers are strictly ascending and below `item_count`.
+pub(crate) fn decode<T: DeserializeOwned>(
+    node: u64,
+    bytes: &[u8],
+    item_count: usize,
+) -> Result<SparseLists<T>, TrainError> {
+    let malformed = || TrainError::Malformed { node, reason: "invalid sparse item lists".to_owned() };
     let mut lists: SparseLists<T> = match postcard::take_from_bytes(bytes) {
         Ok((lists, [])) => lists,
         _ => return Err(malformed()),
     };
-    let mut last = None;
+    let mut previous_row = None;
     for (row, entries) in &mut lists {
-        *row = apply_delta(last, *row, items).ok_or_else(malformed)?;
-        last = Some(*row);
-        let mut before = None;
-        for (at, _) in entries {
-            *at = apply_delta(before, *at, items).ok_or_else(malformed)?;
-            before = Some(*at);
+        *row = apply_delta(previous_row, *row, item_count).ok_or_else(malformed)?;
+        previous_row = Some(*row);
+        let mut previous_item = None;
+        for (item, _) in entries {
+            *item = apply_delta(previous_item, *item, item_count).ok_or_else(malformed)?;
+            previous_item = Some(*item);
         }
     }
     Ok(lists)
 }
 
-/// The number that is `step` beyond the last one, if it is above it and below `items`.
-fn apply_delta(last: Option<u32>, step: u32, items: usize) -> Option<u32> {
-    let number = match last {
-        Some(last) if step > 0 => last.checked_add(step)?,
+/// Returns `previous + delta`, or `None` unless that is greater than `previous` and below `item_count`.
+fn apply_delta(previous: Option<u32>, delta: u32, item_count: usize) -> Option<u32> {
+    let number = match previous {
+        Some(previous) if delta > 0 => previous.checked_add(delta)?,
         Some(_) => return None,
-        None => step,
+        None => delta,
     };
-    ((number as usize) < items).then_some(number)
+    ((number as usize) < item_count).then_some(number)
 }
 
 #[cfg(test)]
@@ -53,7 +63,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn lists_come_back(
+        fn lists_round_trip(
             lists in prop::collection::btree_map(0u32..500, prop::collection::btree_map(0u32..500, any::<u64>(), 0..9), 0..9)
         ) {
             let lists: SparseLists<u64> = lists.into_iter().map(|(row, entries)| (row, entries.into_iter().collect())).collect();
@@ -73,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_given_twice_is_refused() {
+    fn a_duplicate_entry_is_rejected() {
         let twice = postcard::to_stdvec(&vec![(3u32, vec![(1u32, 5u64), (0, 5)])]).unwrap();
         assert!(decode::<u64>(1, &twice, 10).is_err());
     }

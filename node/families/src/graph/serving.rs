@@ -1,4 +1,5 @@
-//! The graph filter: a query is a history, and an item scores the sum of the weights that the history's items have for it.
+//! Serves the graph filter. The query is the user's history, and an item's score is the sum of the weights of the edges
+//! from the history's items to it.
 
 use crate::part;
 use docent_index::{NeighbourEdge, NeighbourIndex, NeighbourScores, ScoredItem, SourceItems};
@@ -17,11 +18,11 @@ use serde::{Deserialize, Serialize};
 use std::fmt::Debug;
 use std::marker::PhantomData;
 
-/// A version of this family: a history and the items' own parts are all that it needs.
+/// A version of the graph filter. It has no global parameters, because all weights are in the item parts.
 #[derive(Debug)]
 pub(crate) struct GraphModel;
 
-/// Fingerprints of a history's items.
+/// A user's history as item fingerprints.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct GraphQuery {
     liked: Fingerprints,
@@ -29,30 +30,35 @@ pub struct GraphQuery {
 }
 
 impl GraphQuery {
-    /// Of what a user said; `None` where there is no like.
-    pub(crate) fn from_feedback(said: &UserFeedback) -> Option<GraphQuery> {
-        let of = |said: &[Interaction]| Fingerprints::new(item_fingerprints(said));
-        (!said.liked.is_empty()).then(|| GraphQuery { liked: of(&said.liked), disliked: of(&said.disliked) })
+    /// Builds the query for a user. Returns `None` if the user has no likes.
+    pub(crate) fn from_feedback(feedback: &UserFeedback) -> Option<GraphQuery> {
+        if feedback.liked.is_empty() {
+            return None;
+        }
+        Some(GraphQuery {
+            liked: Fingerprints::new(item_fingerprints(&feedback.liked)),
+            disliked: Fingerprints::new(item_fingerprints(&feedback.disliked)),
+        })
     }
 
-    /// As an index takes it.
+    /// Returns the history in the form that a [`NeighbourIndex`] scores.
     pub(crate) fn sources(&self) -> SourceItems<'_> {
         SourceItems { liked: self.liked.as_slice(), disliked: self.disliked.as_slice() }
     }
 }
 
-/// A query that lists of neighbours answer.
+/// A query that a [`NeighbourIndex`] can score.
 pub(crate) trait NeighbourQuery: Debug + Default + Send + Sync + Serialize + DeserializeOwned {
-    /// The query of somebody who has the item of this fingerprint alone.
-    fn for_single_item(print: u64) -> Self;
+    /// Returns the query of a user whose history is this one item.
+    fn for_single_item(item_fingerprint: u64) -> Self;
 
     /// Scores all items of an index.
     fn score_items<'a>(&self, index: &'a NeighbourIndex) -> NeighbourScores<'a>;
 }
 
 impl NeighbourQuery for GraphQuery {
-    fn for_single_item(print: u64) -> GraphQuery {
-        GraphQuery { liked: Fingerprints::new(vec![print]), disliked: Fingerprints::default() }
+    fn for_single_item(item_fingerprint: u64) -> GraphQuery {
+        GraphQuery { liked: Fingerprints::new(vec![item_fingerprint]), disliked: Fingerprints::default() }
     }
 
     fn score_items<'a>(&self, index: &'a NeighbourIndex) -> NeighbourScores<'a> {
@@ -60,32 +66,35 @@ impl NeighbourQuery for GraphQuery {
     }
 }
 
-/// A shard's items, searched by queries of the type `Q`.
+/// The neighbour index of one shard, searched with queries of type `Q`.
 #[derive(Debug)]
 pub(crate) struct NeighbourRetriever<Q> {
     pub(crate) index: NeighbourIndex,
     query_type: PhantomData<Q>,
 }
 
-fn item_fingerprints(said: &[Interaction]) -> Vec<u64> {
-    said.iter().map(|opinion| fingerprint(opinion.item_id.as_str())).collect()
+fn item_fingerprints(interactions: &[Interaction]) -> Vec<u64> {
+    interactions.iter().map(|interaction| fingerprint(interaction.item_id.as_str())).collect()
 }
 
-/// The request for the weights that attribute a score to the history's items.
-pub(crate) fn weights_payload(said: &UserFeedback) -> ItemPayloadKind {
-    ItemPayloadKind::Weights(item_fingerprints(&said.liked))
+/// Returns the payload request for the edge weights from the user's liked items, which explain a score.
+pub(crate) fn weights_payload(feedback: &UserFeedback) -> ItemPayloadKind {
+    ItemPayloadKind::Weights(item_fingerprints(&feedback.liked))
 }
 
-/// The contributions of liked items to each candidate, from the answers to [`weights_of`].
+/// Returns the contributions of the liked items to each candidate, given the response to [`weights_payload`].
 pub(crate) fn graph_contributions(
-    said: &UserFeedback,
+    feedback: &UserFeedback,
     candidates: &[ItemId],
     weights: &RowsByItem,
 ) -> Vec<Contributions> {
-    let ids = || said.liked.iter().map(|opinion| opinion.item_id.clone());
-    let of =
-        |id: &ItemId| weights.get(id).map_or_else(Contributions::new, |of| ids().zip(of.iter().copied()).collect());
-    candidates.iter().map(of).collect()
+    candidates
+        .iter()
+        .map(|candidate| {
+            let liked_ids = feedback.liked.iter().map(|interaction| interaction.item_id.clone());
+            liked_ids.zip(weights.get(candidate).into_iter().flatten().copied()).collect()
+        })
+        .collect()
 }
 
 impl ServingModel for GraphModel {
@@ -93,71 +102,69 @@ impl ServingModel for GraphModel {
         Vec::new()
     }
 
-    fn build_query(&self, said: &UserFeedback, _: &RowsByItem) -> Result<Option<EncodedQuery>> {
-        Ok(GraphQuery::from_feedback(said).map(|history| EncodedQuery::new(&history)))
+    fn build_query(&self, feedback: &UserFeedback, _: &RowsByItem) -> Result<Option<EncodedQuery>> {
+        Ok(GraphQuery::from_feedback(feedback).map(|history| EncodedQuery::new(&history)))
     }
 
-    fn required_payloads(&self, said: &UserFeedback) -> Vec<ItemPayloadKind> {
-        vec![weights_payload(said)]
+    fn required_payloads(&self, feedback: &UserFeedback) -> Vec<ItemPayloadKind> {
+        vec![weights_payload(feedback)]
     }
 
     fn contributions(
         &self,
-        said: &UserFeedback,
+        feedback: &UserFeedback,
         _: &RowsByItem,
         candidates: &[ItemId],
-        kept: &[RowsByItem],
+        payloads: &[RowsByItem],
     ) -> Result<Vec<Contributions>> {
-        Ok(graph_contributions(said, candidates, &kept[0]))
+        Ok(graph_contributions(feedback, candidates, &payloads[0]))
     }
 
     fn build_retriever(&self, parts: Vec<PartBytes>, items: &ShardItems<'_>) -> Result<Box<dyn Retriever>> {
-        Ok(Box::new(build_retriever::<GraphQuery>(
-            &part::decode_all(parts, part::NeighbourPart::decode)?,
-            items.slots,
-        )?))
+        let parts = part::decode_all(parts, part::NeighbourPart::decode)?;
+        Ok(Box::new(build_retriever::<GraphQuery>(&parts, items.slots)?))
     }
 }
 
-/// One index of several parts' items.
+/// Builds one index of the parts' items that lie in `slots`.
 pub(crate) fn build_retriever<Q>(parts: &[part::NeighbourPart], slots: SlotRange) -> Result<NeighbourRetriever<Q>> {
     let mut ids = Vec::new();
     let mut neighbours = Vec::with_capacity(parts.iter().map(|part| part.neighbours.len()).sum());
     for part in parts {
-        // Places of the part's items among those of the shard.
-        let mut places = vec![None; part.items.len()];
-        for (row, place) in part.items.iter().zip(&mut places) {
-            if (slots.first..slots.end).contains(&row.slot) {
-                *place = u32::try_from(ids.len()).ok();
-                ids.push(&*row.id);
+        // The row in the index of each of the part's items, or `None` if the item belongs to another shard.
+        let mut row_indexes = vec![None; part.items.len()];
+        for (item, row_index) in part.items.iter().zip(&mut row_indexes) {
+            if (slots.first..slots.end).contains(&item.slot) {
+                *row_index = u32::try_from(ids.len()).ok();
+                ids.push(&*item.id);
             }
         }
-        let kept = part.neighbours.iter().filter_map(|neighbour| {
-            let at = places[neighbour.target_index as usize]?;
-            Some(NeighbourEdge { source: neighbour.source, target: at, weight: neighbour.weight })
-        });
-        neighbours.extend(kept);
+        for edge in &part.neighbours {
+            if let Some(target) = row_indexes[edge.target_index as usize] {
+                neighbours.push(NeighbourEdge { source: edge.source, target, weight: edge.weight });
+            }
+        }
     }
     let index = NeighbourIndex::build(&ids, neighbours).map_err(index_build_error)?.with_fingerprints(fingerprint);
     Ok(NeighbourRetriever { index, query_type: PhantomData })
 }
 
 impl<Q: NeighbourQuery> Retriever for NeighbourRetriever<Q> {
-    fn search(&self, searches: &[RetrievalRequest<'_>], n: usize) -> Vec<Result<Vec<ScoredItem>>> {
+    fn search(&self, searches: &[RetrievalRequest<'_>], limit: usize) -> Vec<Result<Vec<ScoredItem>>> {
         let ids = excluded_item_ids(searches);
-        let found = searches.iter().zip(to_index_exclusions(searches, &ids)).map(|(search, exclude)| {
-            let asked: Q = search.query.decode()?;
-            Ok(asked.score_items(&self.index).top_items(n, exclude))
+        let results = searches.iter().zip(to_index_exclusions(searches, &ids)).map(|(search, exclude)| {
+            let query: Q = search.query.decode()?;
+            Ok(query.score_items(&self.index).top_items(limit, exclude))
         });
-        found.collect()
+        results.collect()
     }
 
     fn similar_items_query(&self, id: &str) -> Option<EncodedQuery> {
         Some(EncodedQuery::new(&Q::for_single_item(fingerprint(id))))
     }
 
-    fn item_payloads(&self, ids: &[&str], kept: &ItemPayloadKind) -> Result<Vec<Option<Vec<f32>>>> {
-        match kept {
+    fn item_payloads(&self, ids: &[&str], kind: &ItemPayloadKind) -> Result<Vec<Option<Vec<f32>>>> {
+        match kind {
             ItemPayloadKind::Weights(sources) => Ok(self.index.weights(ids, sources)),
             ItemPayloadKind::Row | ItemPayloadKind::Content => Err(unsupported_payload_error()),
         }
@@ -180,7 +187,7 @@ impl<Q: NeighbourQuery> Retriever for NeighbourRetriever<Q> {
         self.index.ids().map(str::to_owned).collect()
     }
 
-    /// Items that came after the training have no place here; popularity finds them.
+    /// Does nothing, because an item added after training has no edges. It can still be retrieved by popularity.
     fn upsert_item(&self, _: &Item) {}
 
     fn unhide_item(&self, id: &str) {

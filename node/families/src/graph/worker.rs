@@ -1,7 +1,13 @@
-//! The graph filter on a host: what users like together, counted where they are and added up where items are; then neighbours.
+//! The worker's side of training a neighbourhood model.
 //!
-//! Items are numbered in the order of all (`order`). A user host counts pairs of a virtual worker of sources at a time, and only when their
-//! owner asks, so that no host ever holds more pairs than one virtual worker of sources has.
+//! 1. **Count.** For one item virtual worker at a time, its owner asks every user worker for the co-occurrence counts
+//!   of its source items. The owner sums them, converts them to weights and keeps the strongest neighbours of each
+//!   source. Counts are computed on demand, so no worker ever holds more than one virtual worker's pairs.
+//! 2. **Publish.** Owners exchange the edges so that each has those that point *to* its items. An item shard can then
+//!   score its own items for any history.
+//!
+//! Items are identified by their global [`ItemNumbering`]. Counts are fixed-point integers, so their sums do not depend
+//! on the order of the workers.
 
 use super::pairs::{self, SparseLists};
 use crate::part::{self, NeighbourWeight, PartItem};
@@ -25,20 +31,22 @@ use futures::future::try_join_all;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
-/// Rounds in which owners count neighbours: in each, the virtual workers whose number leaves this remainder.
+/// The number of counting rounds. Round `r` covers the virtual workers that are congruent to `r` modulo this number,
+/// and a checkpoint can follow each round.
 pub(super) const COUNT_ROUNDS: u16 = 8;
 
-/// A phase of counting.
+/// A request from the driver of a neighbourhood model.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum GraphRequest {
-    /// Counts the neighbours of a share of this owner's items. Answer: `Exchanged`.
+    /// Computes the neighbours of this owner's items in one round. The response is `Exchanged`.
     Count {
-        /// Items of each virtual worker.
+        /// The number of items in each virtual worker.
         items: Vec<u32>,
-        /// The index of the share, below `COUNT_ROUNDS`.
+        /// The round, below `COUNT_ROUNDS`.
         round: u16,
     },
 }
@@ -47,23 +55,20 @@ impl AlgorithmMessage for GraphRequest {
     const KIND: &'static str = "graph phase";
 }
 
-/// Lists that hosts read of one another.
+/// The blobs that workers pull from each other. All but `Fingerprints` are encoded as sparse lists.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub enum GraphBlob {
-    /// From a user host that has located: for each of its touched items of virtual worker `vworker` what is liked together with it (`pairs`).
-    Pairs {
-        /// Item virtual worker of the sources.
-        vworker: u16,
-    },
-    /// From a user host that has located: what the users of each of its touched items add to a pair, as the list of one item (`pairs`).
+    /// Served by a user worker: the co-occurrence counts of its referenced items in one item virtual worker.
+    Pairs { virtual_worker: u16 },
+    /// Served by a user worker: a single list with the summed user weights of each referenced item.
     Units,
-    /// From an owner that has counted: the neighbours of each of its items, in order (`pairs`).
+    /// Served by an owner after counting: the outgoing edges of all its items, for the evaluation.
     Neighbours,
-    /// From an owner: the fingerprints of its items (u64), in order.
+    /// Served by an owner: the fingerprints (`u64`) of its items, in row order.
     Fingerprints,
-    /// From an owner that has counted: the weights that its items have for those of `reader` (`pairs`).
+    /// Served by an owner after counting: the edges from its items to those of `reader`.
     Weights {
-        /// The owner that asks.
+        /// The node id of the owner that pulls the edges.
         reader: u64,
     },
 }
@@ -72,16 +77,23 @@ impl AlgorithmMessage for GraphBlob {
     const KIND: &'static str = "graph blob";
 }
 
-/// The pairs of items that a model counts, and its use of the neighbours that come of them.
+/// Defines which item pairs a neighbourhood model counts, and how it ranks with the resulting weights.
 pub(crate) trait PairCounting: Send + Sync {
-    /// The sums of a touched item with all others, ascending by item; each user adds its `units` to a pair, or a share of them.
-    fn count(&self, counter: &mut CooccurrenceCounter, side: &UserSide, units: &[u64], source: u32) -> Vec<(u32, u64)>;
+    /// Returns the weighted count of `source` with every other referenced item, ascending by item. Each user adds its
+    /// entry of `user_weights`, or a fraction of it, to a pair.
+    fn count(
+        &self,
+        counter: &mut CooccurrenceCounter,
+        side: &UserSide,
+        user_weights: &[u64],
+        source: u32,
+    ) -> Vec<(u32, u64)>;
 
-    /// Ranks by the neighbours of all items.
+    /// Returns a ranker for the weight matrix, which has one row per source.
     fn build_ranker(&self, by_source: AdjacencyMatrix) -> Arc<dyn EvaluationRanker>;
 }
 
-/// A host's side of a run.
+/// One worker's state while it trains a neighbourhood model.
 pub(crate) struct NeighbourWorker {
     session: Arc<TrainingSession>,
     settings: GraphFilterSettings,
@@ -92,17 +104,17 @@ pub(crate) struct NeighbourWorker {
 /// State carried between phases.
 #[derive(Default)]
 struct NeighbourWorkerState {
-    /// On an owner: the neighbours of its items by virtual worker, one row an item.
+    /// On an owner: the outgoing edges of each virtual worker's items, with one row per item.
     lists: BTreeMap<u16, Arc<AdjacencyMatrix>>,
-    /// On an owner: the order that those numbers are of.
+    /// On an owner: the item numbering that `lists` uses.
     numbering: Option<Arc<ItemNumbering>>,
-    /// On an owner, once it has asked: what the users of each item add to a pair.
-    item_units: Option<Arc<Vec<u64>>>,
-    /// On a user host: what each of its users adds to a pair, the same for every virtual worker of sources.
-    user_units: Arc<OnceLock<Vec<u64>>>,
+    /// On an owner: the summed user weights of every item, once they have been fetched.
+    item_weights: Option<Arc<Vec<u64>>>,
+    /// On a user worker: the fixed-point weight that each user adds to a pair, computed on first use.
+    user_weights: Arc<OnceLock<Vec<u64>>>,
 }
 
-/// Sources that one task counts: their lists are very different in length.
+/// The number of sources per parallel task. It is small because the work per source varies widely.
 const SOURCES_PER_TASK: usize = 16;
 
 #[async_trait]
@@ -113,119 +125,77 @@ impl WorkerTrainer for NeighbourWorker {
     }
 
     async fn serve_blob(&self, blob: &EncodedMessage) -> Result<BlobContent, TrainError> {
-        let blob: GraphBlob = blob.decode()?;
-        let written = match blob {
-            GraphBlob::Pairs { vworker } if vworker >= VIRTUAL_WORKERS => {
-                Err(TrainError::Invalid(format!("there is no virtual worker {vworker}")))
-            }
-            GraphBlob::Pairs { vworker } => {
-                let pairing = self.pairing.clone();
-                let (users, settings, threads) = (self.session.users()?, self.settings, self.session.threads());
-                let (places, owners, units) =
-                    (self.session.item_numbers()?, self.session.item_owners()?, self.state.lock().user_units.clone());
-                self.session
-                    .cached_blob(blob, move || {
-                        let units = units.get_or_init(|| units_of_users(&users.side, &settings, owners.item_count()));
-                        pairs::encode(&count_pairs(&*pairing, &users.side, units, &places, threads, vworker))
-                    })
-                    .await
-            }
-            GraphBlob::Units => {
-                let (users, settings) = (self.session.users()?, self.settings);
-                let (places, owners, units) =
-                    (self.session.item_numbers()?, self.session.item_owners()?, self.state.lock().user_units.clone());
-                self.session
-                    .cached_blob(blob, move || {
-                        let units = units.get_or_init(|| units_of_users(&users.side, &settings, owners.item_count()));
-                        pairs::encode(&vec![(0, units_of_items(&users.side, units, &places))])
-                    })
-                    .await
-            }
+        match blob.decode()? {
+            GraphBlob::Pairs { virtual_worker } => self.serve_pairs(virtual_worker).await,
+            GraphBlob::Units => self.serve_item_weights().await,
             GraphBlob::Neighbours => {
                 let counted = self.neighbour_lists()?;
-                self.session.cached_blob(blob, move || pairs::encode(&counted.lists(|_| true))).await
+                let encode = move || pairs::encode(&counted.edges(|_| true));
+                self.session.cached_blob(GraphBlob::Neighbours, encode).await.map(BlobContent::from)
             }
-            GraphBlob::Weights { reader } if !self.session.request.assignment.items.contains(&reader) => {
-                Err(unknown_worker(reader))
-            }
-            GraphBlob::Weights { reader } => {
-                let counted = self.neighbour_lists()?;
-                let of_reader = counted.order.numbers_for_owner(&self.session.request.assignment, reader);
-                self.session
-                    .cached_blob(blob, move || {
-                        let mut is_readers = vec![false; counted.order.item_count()];
-                        of_reader.iter().for_each(|target| is_readers[*target as usize] = true);
-                        pairs::encode(&counted.lists(|target| is_readers[target as usize]))
-                    })
-                    .await
-            }
-            GraphBlob::Fingerprints => return self.serve_fingerprints(),
-        };
-        written.map(BlobContent::from)
+            GraphBlob::Weights { reader } => self.serve_edges_to(reader).await,
+            GraphBlob::Fingerprints => self.serve_fingerprints(),
+        }
     }
 
-    /// The neighbours of a virtual worker's items, as far as they are counted.
-    fn checkpoint(&self, _: MatrixSide, vworker: u16, _: u32) -> Result<Bytes, TrainError> {
-        let CountedNeighbours { order, lists } = self.neighbour_lists()?;
-        let of_vworker = lists.get_key_value(&vworker).map(|(vworker, lists)| (*vworker, lists.clone()));
-        Ok(pairs::encode(&CountedNeighbours { order, lists: of_vworker.into_iter().collect() }.lists(|_| true))?.into())
+    /// Serializes the neighbours of a virtual worker's items. They are empty if its round has not run yet.
+    fn checkpoint(&self, _: MatrixSide, virtual_worker: u16, _: u32) -> Result<Bytes, TrainError> {
+        let mut counted = self.neighbour_lists()?;
+        counted.lists.retain(|id, _| *id == virtual_worker);
+        Ok(pairs::encode(&counted.edges(|_| true))?.into())
     }
 
-    /// Takes up neighbours that are counted.
+    /// Restores the neighbours of the rounds that had completed.
     async fn restore(
         &self,
         _: u32,
         _: VirtualWorkerStates,
         states: VirtualWorkerStates,
-        order: ItemNumbering,
+        numbering: ItemNumbering,
     ) -> Result<PartialSums, TrainError> {
         let mut lists = BTreeMap::new();
-        for (vworker, state) in states {
-            let (range, node) = (order.range_for_virtual_worker(vworker), self.session.node());
+        for (virtual_worker, state) in states {
+            let range = numbering.range_for_virtual_worker(virtual_worker);
+            let node = self.session.node();
             let mut rows = AdjacencyMatrix::new();
-            for (source, entries) in pairs::decode::<f32>(node, &state, order.item_count())? {
-                let foreign = || TrainError::Malformed { node, reason: "neighbours of another virtual worker".into() };
-                let at =
-                    (source as usize).checked_sub(range.start).filter(|at| *at < range.len()).ok_or_else(foreign)?;
-                while rows.row_count() < at {
-                    rows.push_row([]);
+            for (source, entries) in pairs::decode::<f32>(node, &state, numbering.item_count())? {
+                if !range.contains(&(source as usize)) {
+                    return Err(TrainError::Malformed { node, reason: "neighbours of another virtual worker".into() });
                 }
+                pad_with_empty_rows(&mut rows, source as usize - range.start);
                 rows.push_row(entries);
             }
-            while rows.row_count() < range.len() {
-                rows.push_row([]);
-            }
-            lists.insert(vworker, Arc::new(rows));
+            pad_with_empty_rows(&mut rows, range.len());
+            lists.insert(virtual_worker, Arc::new(rows));
         }
         *self.state.lock() =
-            NeighbourWorkerState { lists, numbering: Some(Arc::new(order)), ..NeighbourWorkerState::default() };
+            NeighbourWorkerState { lists, numbering: Some(Arc::new(numbering)), ..NeighbourWorkerState::default() };
         Ok(PartialSums::new())
     }
 
-    /// Ranks by the neighbours of all items.
-    async fn build_ranker(&self, order: &ItemNumbering) -> Result<Arc<dyn EvaluationRanker>, TrainError> {
+    /// Pulls the edges of all owners and ranks with the full weight matrix.
+    async fn build_ranker(&self, numbering: &ItemNumbering) -> Result<Arc<dyn EvaluationRanker>, TrainError> {
         let pulled = self.session.pull_from_owners(GraphBlob::Neighbours).await?;
-        let (total, settings) = (order.item_count(), self.settings);
+        let item_count = numbering.item_count();
+        let settings = self.settings;
         let work = move || -> Result<AdjacencyMatrix, TrainError> {
-            let mut of_owners = Vec::new();
+            let mut rows = Vec::new();
             for (node, blob) in pulled {
-                of_owners.extend(pairs::decode::<f32>(node, &blob, total)?);
+                rows.extend(pairs::decode::<f32>(node, &blob, item_count)?);
             }
-            of_owners.sort_unstable_by_key(|(source, _)| *source);
+            rows.sort_unstable_by_key(|(source, _)| *source);
             let mut by_source = AdjacencyMatrix::new();
-            for (source, entries) in of_owners {
-                while by_source.row_count() < source as usize {
-                    by_source.push_row([]);
-                }
+            for (source, entries) in rows {
+                pad_with_empty_rows(&mut by_source, source as usize);
                 by_source.push_row(entries);
             }
-            Ok(normalize_targets(&settings, &by_source, total))
+            Ok(normalize_targets(&settings, &by_source, item_count))
         };
         Ok(self.pairing.build_ranker(self.session.compute(work).await??))
     }
 
-    fn final_step(&self, vworker: u16) -> Option<u32> {
-        Some(u32::from(vworker % COUNT_ROUNDS) + 1)
+    fn final_step(&self, virtual_worker: u16) -> Option<u32> {
+        Some(u32::from(virtual_worker % COUNT_ROUNDS) + 1)
     }
 
     async fn publish(&self, writer: PartWriter) -> Result<PublishedOutput, TrainError> {
@@ -244,131 +214,161 @@ impl NeighbourWorker {
         Self { session, settings, pairing, state: Mutex::default() }
     }
 
-    /// Counts the neighbours of the items of every [`COUNT_ROUNDS`]th virtual worker of this owner.
-    async fn count_round(&self, order: ItemNumbering, round: u16) -> Result<TrainResponse, TrainError> {
-        let settings = self.settings;
-        let positives = self.session.fetch_positive_counts(&order).await?;
-        let units = match settings.item_norm {
-            ItemNorm::Weights => self.fetch_item_units(&order).await?,
+    /// Computes the neighbours of this owner's items in the virtual workers that belong to `round`.
+    async fn count_round(&self, numbering: ItemNumbering, round: u16) -> Result<TrainResponse, TrainError> {
+        let positives = self.session.fetch_positive_counts(&numbering).await?;
+        let item_weights = match self.settings.item_norm {
+            ItemNorm::Weights => self.fetch_item_weights(&numbering).await?,
             ItemNorm::Positives | ItemNorm::Length { .. } => Arc::default(),
         };
-        let weights = Arc::new(EdgeWeighting::new(&settings, &positives, &units));
-        let own = WorkerAssignment::virtual_workers_on(&self.session.request.assignment.items, self.session.node());
-        for vworker in own.into_iter().filter(|vworker| vworker % COUNT_ROUNDS == round) {
-            let users = self.session.request.assignment.user_nodes();
-            let blob = GraphBlob::Pairs { vworker };
-            let pulls = users
+        let weighting = Arc::new(EdgeWeighting::new(&self.settings, &positives, &item_weights));
+
+        let assignment = &self.session.request.assignment;
+        let owned = WorkerAssignment::virtual_workers_on(&assignment.items, self.session.node());
+        for virtual_worker in owned.into_iter().filter(|virtual_worker| virtual_worker % COUNT_ROUNDS == round) {
+            let blob = GraphBlob::Pairs { virtual_worker };
+            let pulls = assignment
+                .user_nodes()
                 .into_iter()
                 .map(|node| async move { Ok::<_, TrainError>((node, self.session.pull(node, blob).await?)) });
             let blobs = try_join_all(pulls).await?;
-            let (range, threads) = (order.range_for_virtual_worker(vworker), self.session.threads());
-            let (weights, items) = (weights.clone(), order.item_count());
+
+            let sources = numbering.range_for_virtual_worker(virtual_worker);
+            let item_count = numbering.item_count();
+            let threads = self.session.threads();
+            let weighting = weighting.clone();
             let work = move || -> Result<AdjacencyMatrix, TrainError> {
-                let mut sums: Vec<Vec<Vec<(u32, u64)>>> = vec![Vec::new(); range.len()];
-                for (node, blob) in blobs {
-                    for (source, entries) in pairs::decode::<u64>(node, &blob, items)? {
-                        let of_source = (source as usize).checked_sub(range.start).and_then(|at| sums.get_mut(at));
-                        let of_source = of_source.ok_or_else(|| TrainError::Malformed {
-                            node,
-                            reason: "a source that was not asked for".into(),
-                        })?;
-                        of_source.push(entries);
-                    }
-                }
-                Ok(select_neighbours(&weights, (threads, items), range.start, sums))
+                let counts = group_counts_by_source(blobs, &sources, item_count)?;
+                Ok(select_neighbours(&weighting, threads, item_count, sources.start, counts))
             };
             let lists = self.session.compute(work).await??;
             if self.session.stop.load(Ordering::Relaxed) {
                 return Err(TrainError::Cancelled);
             }
-            self.state.lock().lists.insert(vworker, Arc::new(lists));
+            self.state.lock().lists.insert(virtual_worker, Arc::new(lists));
         }
-        self.state.lock().numbering = Some(Arc::new(order));
+        self.state.lock().numbering = Some(Arc::new(numbering));
         Ok(self.session.exchanged_response())
     }
 
-    /// The summed pair weights of each item's users, fetched once from the user hosts.
-    async fn fetch_item_units(&self, order: &ItemNumbering) -> Result<Arc<Vec<u64>>, TrainError> {
-        let known = self.state.lock().item_units.clone();
-        if let Some(units) = known {
-            return Ok(units);
+    /// Returns the summed user weights of every item. They are fetched from the user workers once per run.
+    async fn fetch_item_weights(&self, numbering: &ItemNumbering) -> Result<Arc<Vec<u64>>, TrainError> {
+        let cached = self.state.lock().item_weights.clone();
+        if let Some(weights) = cached {
+            return Ok(weights);
         }
-        let mut units = vec![0u64; order.item_count()];
+
+        let mut weights = vec![0u64; numbering.item_count()];
         for node in self.session.request.assignment.user_nodes() {
-            for (_, entries) in
-                pairs::decode::<u64>(node, &self.session.pull(node, GraphBlob::Units).await?, units.len())?
+            let blob = self.session.pull(node, GraphBlob::Units).await?;
+            for (item, weight) in
+                pairs::decode::<u64>(node, &blob, weights.len())?.into_iter().flat_map(|(_, entries)| entries)
             {
-                // Whole numbers: hosts in any order give the same.
-                entries.into_iter().for_each(|(item, sum)| {
-                    let unit = &mut units[item as usize];
-                    *unit = unit.saturating_add(sum);
-                });
+                weights[item as usize] = weights[item as usize].saturating_add(weight);
             }
         }
-        let units = Arc::new(units);
-        self.state.lock().item_units = Some(units.clone());
-        Ok(units)
+        let weights = Arc::new(weights);
+        self.state.lock().item_weights = Some(weights.clone());
+        Ok(weights)
+    }
+
+    /// Serves [`GraphBlob::Pairs`].
+    async fn serve_pairs(&self, virtual_worker: u16) -> Result<BlobContent, TrainError> {
+        if virtual_worker >= VIRTUAL_WORKERS {
+            return Err(TrainError::Invalid(format!("there is no virtual worker {virtual_worker}")));
+        }
+        let pairing = self.pairing.clone();
+        let threads = self.session.threads();
+        self.serve_user_counts(GraphBlob::Pairs { virtual_worker }, move |side, user_weights, item_numbers| {
+            count_pairs(&*pairing, side, user_weights, item_numbers, threads, virtual_worker)
+        })
+        .await
+    }
+
+    /// Serves [`GraphBlob::Units`].
+    async fn serve_item_weights(&self) -> Result<BlobContent, TrainError> {
+        self.serve_user_counts(GraphBlob::Units, |side, user_weights, item_numbers| {
+            vec![(0, sum_user_weights_by_item(side, user_weights, item_numbers))]
+        })
+        .await
+    }
+
+    /// Serves the lists that `count(users, user_weights, item_numbers)` computes on the compute thread.
+    async fn serve_user_counts(
+        &self,
+        blob: GraphBlob,
+        count: impl FnOnce(&UserSide, &[u64], &[u32]) -> SparseLists<u64> + Send + 'static,
+    ) -> Result<BlobContent, TrainError> {
+        let users = self.session.users()?;
+        let item_numbers = self.session.item_numbers()?;
+        let item_count = self.session.item_owners()?.item_count();
+        let settings = self.settings;
+        let user_weights = self.state.lock().user_weights.clone();
+        let encode = move || {
+            let user_weights = user_weights.get_or_init(|| compute_user_weights(&users.side, &settings, item_count));
+            pairs::encode(&count(&users.side, user_weights, &item_numbers))
+        };
+        self.session.cached_blob(blob, encode).await.map(BlobContent::from)
+    }
+
+    /// Serves [`GraphBlob::Weights`].
+    async fn serve_edges_to(&self, reader: u64) -> Result<BlobContent, TrainError> {
+        let assignment = &self.session.request.assignment;
+        if !assignment.items.contains(&reader) {
+            return Err(unknown_worker(reader));
+        }
+        let counted = self.neighbour_lists()?;
+        let reader_items = counted.numbering.numbers_for_owner(assignment, reader);
+        let encode = move || {
+            let mut is_owned_by_reader = vec![false; counted.numbering.item_count()];
+            for item in reader_items {
+                is_owned_by_reader[item as usize] = true;
+            }
+            pairs::encode(&counted.edges(|target| is_owned_by_reader[target as usize]))
+        };
+        self.session.cached_blob(GraphBlob::Weights { reader }, encode).await.map(BlobContent::from)
     }
 
     /// Serves [`GraphBlob::Fingerprints`].
     fn serve_fingerprints(&self) -> Result<BlobContent, TrainError> {
-        let items = self.session.items()?;
-        let push = move |n: usize, bytes: &mut Vec<u8>| bytes.extend(fingerprint(&items.items[n].1).to_le_bytes());
-        Ok(BlobContent::from_rows(self.session.items()?.items.len(), 8, push))
+        let side = self.session.items()?;
+        let count = side.items.len();
+        Ok(BlobContent::from_rows(count, 8, move |row, bytes| {
+            bytes.extend(fingerprint(&side.items[row].1).to_le_bytes())
+        }))
     }
 
     fn neighbour_lists(&self) -> Result<CountedNeighbours, TrainError> {
         let state = self.state.lock();
-        let missing = || TrainError::out_of_order("for neighbours", "count comes first");
-        let (order, lists) = (state.numbering.clone().ok_or_else(missing)?, state.lists.clone());
-        Ok(CountedNeighbours { order, lists })
+        let Some(numbering) = state.numbering.clone() else {
+            return Err(TrainError::out_of_order("for neighbours", "no counting round has run yet"));
+        };
+        Ok(CountedNeighbours { numbering, lists: state.lists.clone() })
     }
 
-    /// The weights that all items have for this owner's: by its place, with the source's fingerprint.
+    /// Pulls the edges that point to this owner's items and normalizes them per target. Returns them sorted by the
+    /// target's row on this owner.
     async fn fetch_incoming_weights(&self) -> Result<Vec<NeighbourWeight>, TrainError> {
-        let (CountedNeighbours { order, .. }, settings) = (self.neighbour_lists()?, self.settings);
+        let numbering = self.neighbour_lists()?.numbering;
         let reader = self.session.node();
-        let prints = self.session.pull_from_owners(GraphBlob::Fingerprints).await?;
-        let lists = self.session.pull_from_owners(GraphBlob::Weights { reader }).await?;
-        let open = self.session.request.clone();
+        let fingerprint_blobs = self.session.pull_from_owners(GraphBlob::Fingerprints).await?;
+        let edge_blobs = self.session.pull_from_owners(GraphBlob::Weights { reader }).await?;
+
+        let settings = self.settings;
+        let request = self.session.request.clone();
         let work = move || -> Result<Vec<NeighbourWeight>, TrainError> {
-            let mut of_number = vec![0u64; order.item_count()];
-            for (node, prints) in prints {
-                let of_owner = order.numbers_for_owner(&open.assignment, node);
-                if prints.len() != of_owner.len() * 8 {
-                    return Err(TrainError::Malformed {
-                        node,
-                        reason: "fingerprints of another number of items".into(),
-                    });
-                }
-                let prints = prints.as_chunks().0.iter().map(|eight| u64::from_le_bytes(*eight));
-                of_owner.iter().zip(prints).for_each(|(number, print)| of_number[*number as usize] = print);
-            }
-            let own = order.numbers_for_owner(&open.assignment, reader);
-            let mut places = vec![u32::MAX; order.item_count()];
-            (0..).zip(&own).for_each(|(place, number)| places[*number as usize] = place);
-            let mut by_target: Vec<Vec<(u32, f32)>> = vec![Vec::new(); own.len()];
-            for (node, blob) in lists {
-                for (source, entries) in pairs::decode::<f32>(node, &blob, order.item_count())? {
-                    for (target, weight) in entries {
-                        let foreign =
-                            || TrainError::Malformed { node, reason: "a weight for another owner's item".into() };
-                        let of_target = by_target.get_mut(places[target as usize] as usize).ok_or_else(foreign)?;
-                        of_target.push((source, weight));
-                    }
-                }
-            }
+            let fingerprints = decode_fingerprints(fingerprint_blobs, &numbering, &request.assignment)?;
+            let owned_items = numbering.numbers_for_owner(&request.assignment, reader);
+            let by_target = group_edges_by_target(edge_blobs, &owned_items, numbering.item_count())?;
+
             let mut weights = Vec::new();
-            for (at, mut entries) in (0..).zip(by_target) {
-                // Owners come one after the other; what weights add up to must not depend on who they are.
-                entries.sort_unstable_by_key(|(source, _)| *source);
-                settings.normalize_target(&mut entries);
-                let neighbour = |(source, weight): (u32, f32)| NeighbourWeight {
-                    source: of_number[source as usize],
-                    target_index: at,
-                    weight,
-                };
-                weights.extend(entries.into_iter().map(neighbour));
+            for (target_index, mut edges) in (0..).zip(by_target) {
+                // Sort by source, so that the sum in the normalization does not depend on the worker assignment.
+                edges.sort_unstable_by_key(|(source, _)| *source);
+                settings.normalize_target(&mut edges);
+                for (source, weight) in edges {
+                    weights.push(NeighbourWeight { source: fingerprints[source as usize], target_index, weight });
+                }
             }
             Ok(weights)
         };
@@ -378,64 +378,141 @@ impl NeighbourWorker {
 
 /// The neighbour lists that an owner has computed.
 struct CountedNeighbours {
-    order: Arc<ItemNumbering>,
-    /// By virtual worker.
+    numbering: Arc<ItemNumbering>,
+    /// The outgoing edges of each virtual worker's items.
     lists: BTreeMap<u16, Arc<AdjacencyMatrix>>,
 }
 
 impl CountedNeighbours {
-    /// The neighbours that `keep` holds for, of every item that has any.
-    fn lists(&self, keep: impl Fn(u32) -> bool) -> SparseLists<f32> {
-        let rows = self.lists.iter().flat_map(|(vworker, lists)| {
-            self.order
-                .range_for_virtual_worker(*vworker)
-                .zip(0..lists.row_count())
-                .map(move |(source, row)| (source as u32, lists.row(row)))
-        });
-        let kept = rows.map(|(source, (targets, weights))| {
-            let entries = targets.iter().copied().zip(weights.iter().copied());
-            (source, entries.filter(|(target, _)| keep(*target)).collect::<Vec<_>>())
-        });
-        kept.filter(|(_, entries)| !entries.is_empty()).collect()
+    /// Returns the edges whose target passes `include_target`, omitting sources that have none.
+    fn edges(&self, include_target: impl Fn(u32) -> bool) -> SparseLists<f32> {
+        let mut edges = SparseLists::new();
+        for (virtual_worker, matrix) in &self.lists {
+            for (source, row) in self.numbering.range_for_virtual_worker(*virtual_worker).zip(0..matrix.row_count()) {
+                let (targets, weights) = matrix.row(row);
+                let entries = targets.iter().copied().zip(weights.iter().copied());
+                let entries: Vec<_> = entries.filter(|(target, _)| include_target(*target)).collect();
+                if !entries.is_empty() {
+                    edges.push((source as u32, entries));
+                }
+            }
+        }
+        edges
     }
 }
 
-/// The weight that each of this host's users adds to a pair.
-fn units_of_users(side: &UserSide, settings: &GraphFilterSettings, items: usize) -> Vec<u64> {
+/// The (target, count) lists of one source item, one from each user worker that references it.
+type SourceCounts = Vec<Vec<(u32, u64)>>;
+
+/// Decodes the user workers' [`GraphBlob::Pairs`] and returns the counts of each item in `sources`.
+fn group_counts_by_source(
+    blobs: Vec<(u64, Bytes)>,
+    sources: &Range<usize>,
+    item_count: usize,
+) -> Result<Vec<SourceCounts>, TrainError> {
+    let mut counts = vec![SourceCounts::new(); sources.len()];
+    for (node, blob) in blobs {
+        for (source, entries) in pairs::decode::<u64>(node, &blob, item_count)? {
+            if !sources.contains(&(source as usize)) {
+                return Err(TrainError::Malformed { node, reason: "counts of an item that was not requested".into() });
+            }
+            counts[source as usize - sources.start].push(entries);
+        }
+    }
+    Ok(counts)
+}
+
+/// Decodes the owners' [`GraphBlob::Fingerprints`] into one table by item number.
+fn decode_fingerprints(
+    blobs: Vec<(u64, Bytes)>,
+    numbering: &ItemNumbering,
+    assignment: &WorkerAssignment,
+) -> Result<Vec<u64>, TrainError> {
+    let mut fingerprints = vec![0u64; numbering.item_count()];
+    for (node, blob) in blobs {
+        let owned_items = numbering.numbers_for_owner(assignment, node);
+        if blob.len() != owned_items.len() * 8 {
+            return Err(TrainError::Malformed { node, reason: "wrong number of fingerprints".into() });
+        }
+        for (item, bytes) in owned_items.iter().zip(blob.as_chunks().0) {
+            fingerprints[*item as usize] = u64::from_le_bytes(*bytes);
+        }
+    }
+    Ok(fingerprints)
+}
+
+/// Decodes the owners' [`GraphBlob::Weights`] and returns the (source, weight) pairs of each item in `targets`.
+fn group_edges_by_target(
+    blobs: Vec<(u64, Bytes)>,
+    targets: &[u32],
+    item_count: usize,
+) -> Result<Vec<Vec<(u32, f32)>>, TrainError> {
+    let mut row_indexes = vec![u32::MAX; item_count];
+    for (row, item) in (0..).zip(targets) {
+        row_indexes[*item as usize] = row;
+    }
+
+    let mut by_target = vec![Vec::new(); targets.len()];
+    for (node, blob) in blobs {
+        for (source, entries) in pairs::decode::<f32>(node, &blob, item_count)? {
+            for (target, weight) in entries {
+                let Some(edges) = by_target.get_mut(row_indexes[target as usize] as usize) else {
+                    return Err(TrainError::Malformed { node, reason: "an edge to another owner's item".into() });
+                };
+                edges.push((source, weight));
+            }
+        }
+    }
+    Ok(by_target)
+}
+
+fn pad_with_empty_rows(matrix: &mut AdjacencyMatrix, row_count: usize) {
+    while matrix.row_count() < row_count {
+        matrix.push_row([]);
+    }
+}
+
+/// Returns the fixed-point weight that each of this worker's users adds to a pair.
+fn compute_user_weights(side: &UserSide, settings: &GraphFilterSettings, item_count: usize) -> Vec<u64> {
     (0..side.adjacency.row_count())
-        .map(|user| settings.user_pair_weight(side.adjacency.row(user).0.len(), items))
+        .map(|user| settings.user_pair_weight(side.adjacency.row(user).0.len(), item_count))
         .collect()
 }
 
-/// The summed pair weights of this host's users for each touched item, by global item number.
-fn units_of_items(side: &UserSide, units: &[u64], places: &[u32]) -> Vec<(u32, u64)> {
-    let sum =
-        |at: usize| side.by_item.row(at).0.iter().fold(0u64, |sum, user| sum.saturating_add(units[*user as usize]));
-    let known = places.iter().enumerate().filter(|(_, place)| **place != u32::MAX);
-    known.map(|(at, place)| (*place, sum(at))).collect()
+/// Returns (item number, summed weight of its users) for each referenced item that is in the model.
+fn sum_user_weights_by_item(side: &UserSide, user_weights: &[u64], item_numbers: &[u32]) -> Vec<(u32, u64)> {
+    let mut sums = Vec::new();
+    for (item, &number) in item_numbers.iter().enumerate() {
+        if number != u32::MAX {
+            let users = side.by_item.row(item).0;
+            sums.push((number, users.iter().fold(0u64, |sum, user| sum.saturating_add(user_weights[*user as usize]))));
+        }
+    }
+    sums
 }
 
-/// Counts co-occurrences for this host's touched items of one virtual worker, using global item numbers.
+/// Counts the co-occurrences of this worker's referenced items in one virtual worker, by global item number.
 fn count_pairs(
     pairing: &dyn PairCounting,
     side: &UserSide,
-    units: &[u64],
-    places: &[u32],
+    user_weights: &[u64],
+    item_numbers: &[u32],
     threads: usize,
-    vworker: u16,
+    virtual_worker: u16,
 ) -> SparseLists<u64> {
-    let sources: Vec<usize> = side.referenced_item_range(vworker).filter(|at| places[*at] != u32::MAX).collect();
-    let mut lists: SparseLists<u64> = sources.iter().map(|at| (places[*at], Vec::new())).collect();
+    let sources: Vec<usize> =
+        side.referenced_item_range(virtual_worker).filter(|item| item_numbers[*item] != u32::MAX).collect();
+    let mut lists: SparseLists<u64> = sources.iter().map(|item| (item_numbers[*item], Vec::new())).collect();
     let tasks = lists.chunks_mut(SOURCES_PER_TASK).zip(sources.chunks(SOURCES_PER_TASK)).collect();
     parallel::for_each(
         threads,
         tasks,
         || CooccurrenceCounter::new(side.referenced_items.len()),
         |counter, (lists, sources)| {
-            for ((_, sums), at) in lists.iter_mut().zip(sources) {
-                let counted = pairing.count(counter, side, units, *at as u32);
-                // Touched items are in the order of all items, and so are their numbers.
-                *sums = counted.into_iter().map(|(other, sum)| (places[other as usize], sum)).collect();
+            for ((_, sums), item) in lists.iter_mut().zip(sources) {
+                let counted = pairing.count(counter, side, user_weights, *item as u32);
+                // Referenced items and item numbers have the same order, so the list stays sorted.
+                *sums = counted.into_iter().map(|(target, sum)| (item_numbers[target as usize], sum)).collect();
             }
         },
     );
@@ -443,43 +520,50 @@ fn count_pairs(
     lists
 }
 
-/// The neighbours of sources `first..` of so many items, from the sums of each host.
+/// Merges the counts of consecutive sources, starting at item `first_source`, and keeps each one's strongest
+/// neighbours.
 fn select_neighbours(
-    weights: &EdgeWeighting,
-    (threads, items): (usize, usize),
-    first: usize,
-    sums: Vec<Vec<Vec<(u32, u64)>>>,
+    weighting: &EdgeWeighting,
+    threads: usize,
+    item_count: usize,
+    first_source: usize,
+    counts: Vec<SourceCounts>,
 ) -> AdjacencyMatrix {
-    let mut lists = vec![Vec::new(); sums.len()];
-    let tasks = lists.chunks_mut(SOURCES_PER_TASK).zip(sums.chunks(SOURCES_PER_TASK)).enumerate().collect();
+    let mut lists = vec![Vec::new(); counts.len()];
+    let tasks = lists.chunks_mut(SOURCES_PER_TASK).zip(counts.chunks(SOURCES_PER_TASK)).enumerate().collect();
     parallel::for_each(
         threads,
         tasks,
-        || CooccurrenceCounter::new(items),
-        |counter, (task, (lists, sums))| {
-            for ((at, list), sums) in (first + task * SOURCES_PER_TASK..).zip(lists).zip(sums) {
-                *list = weights.neighbours(at as u32, &counter.merge(sums));
+        || CooccurrenceCounter::new(item_count),
+        |counter, (task, (lists, counts))| {
+            for ((source, list), counts) in (first_source + task * SOURCES_PER_TASK..).zip(lists).zip(counts) {
+                *list = weighting.neighbours(source as u32, &counter.merge(counts));
             }
         },
     );
     let mut rows = AdjacencyMatrix::new();
-    lists.into_iter().for_each(|list| rows.push_row(list));
+    for list in lists {
+        rows.push_row(list);
+    }
     rows
 }
 
-/// Parts with the weights that sources have for this owner's items, which come in the order of their places on it.
+/// Writes this owner's parts. `weights` must be sorted by the target's row on this owner.
 fn write_parts(writer: &PartWriter, weights: &[NeighbourWeight]) -> Result<Vec<PublishedPart>, TrainError> {
-    let stored = writer.write_parts(|vworker, range| {
-        let place = |at: usize| weights.partition_point(|neighbour| (neighbour.target_index as usize) < at);
-        let mut neighbours = weights[place(range.start)..place(range.end)].to_vec();
-        neighbours.iter_mut().for_each(|neighbour| neighbour.target_index -= range.start as u32);
-        // Two sources of one fingerprint leave the larger weight.
+    let stored = writer.write_parts(|virtual_worker, range| {
+        let start = weights.partition_point(|edge| (edge.target_index as usize) < range.start);
+        let end = weights.partition_point(|edge| (edge.target_index as usize) < range.end);
+        let mut neighbours = weights[start..end].to_vec();
+        for edge in &mut neighbours {
+            edge.target_index -= range.start as u32;
+        }
+        // If two sources have the same fingerprint, the larger weight wins.
         neighbours.sort_unstable_by(|a, b| {
             (a.source, a.target_index).cmp(&(b.source, b.target_index)).then(b.weight.total_cmp(&a.weight))
         });
         neighbours.dedup_by_key(|neighbour| (neighbour.source, neighbour.target_index));
         let part = part::NeighbourPart {
-            slots: PartWriter::slots(vworker),
+            slots: PartWriter::slots(virtual_worker),
             items: PartItem::from_item_side(&writer.items, range),
             neighbours,
         };

@@ -1,5 +1,5 @@
-//! Gradient-boosted trees on top of linear weights. forust bins the features and grows each tree; the listwise gradients
-//! are ours, and so is the stored form.
+//! Fits gradient-boosted trees on top of the linear ranker. The `forust` crate bins the features and grows each tree.
+//! The listwise gradients and the stored form of a tree come from `docent_model::ranker`.
 
 use docent_model::ranker::{
     FEATURE_COUNT, LinearRanker, Ranker, RankingExample, RegressionTree, SPLITS_PER_TREE, TREE_DEPTH,
@@ -14,44 +14,54 @@ use forust_ml::{Matrix, tree};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 const BINS: u16 = 64;
-/// Fewer examples fill no tree.
+/// With fewer examples than this, no trees are fitted.
 const MIN_EXAMPLES: usize = 50;
 
-/// Adds up to `trees` trees that lower the loss of the examples.
+/// Fits `trees` trees to the residuals of `linear`. Returns the linear ranker alone if the data is insufficient.
 pub(super) fn fit_boosted_trees(
     linear: LinearRanker,
     examples: &[&RankingExample],
     trees: u16,
     stop: &AtomicBool,
 ) -> Result<Ranker, TrainError> {
-    let (mut ranker, candidates) = (Ranker::from(linear), || examples.iter().flat_map(|example| &example.candidates));
-    let varies = |at: &usize| candidates().zip(candidates().skip(1)).any(|(a, b)| a[*at] != b[*at]);
-    let (features, rows): (Vec<usize>, _) = ((0..FEATURE_COUNT).filter(varies).collect(), candidates().count());
+    let mut ranker = Ranker::from(linear);
+    let candidates = examples.iter().flat_map(|example| &example.candidates);
+    let rows = candidates.clone().count();
+    // A constant feature cannot split anything.
+    let features: Vec<usize> = (0..FEATURE_COUNT)
+        .filter(|&feature| candidates.clone().zip(candidates.clone().skip(1)).any(|(a, b)| a[feature] != b[feature]))
+        .collect();
     if trees == 0 || features.is_empty() || examples.len() < MIN_EXAMPLES {
         return Ok(ranker);
     }
-    let values: Vec<f64> = features.iter().flat_map(|at| candidates().map(|one| f64::from(one[*at]))).collect();
+
+    // forust expects a column-major matrix.
+    let values: Vec<f64> = features
+        .iter()
+        .flat_map(|&feature| candidates.clone().map(move |candidate| f64::from(candidate[feature])))
+        .collect();
     let binned = bin_matrix(&Matrix::new(&values, rows, features.len()), &vec![1.0; rows], BINS, f64::NAN, false);
     let binned =
         binned.map_err(|error| TrainError::Diverged(format!("the ranker's features cannot be binned: {error}")))?;
     drop(values);
-    let (data, columns) = (Matrix::new(&binned.binned_data, rows, features.len()), Vec::from_iter(0..features.len()));
+    let data = Matrix::new(&binned.binned_data, rows, features.len());
+    let columns = Vec::from_iter(0..features.len());
     let mut scores: Vec<Vec<f32>> =
-        examples.iter().map(|one| ranker.scores(one.history_len, &one.candidates)).collect();
+        examples.iter().map(|example| ranker.scores(example.history_len, &example.candidates)).collect();
     for _ in 0..trees {
         if stop.load(Ordering::Relaxed) {
             return Err(TrainError::Cancelled);
         }
         let derivatives = examples.iter().zip(&scores).flat_map(|(example, scores)| example.loss(scores).1);
-        let (first, second): (Vec<f32>, Vec<f32>) = derivatives.map(|(a, b)| (a as f32, b as f32)).unzip();
-        let (mut grown, mut tree) = (tree::Tree::new(), RegressionTree::default());
+        let (gradients, hessians): (Vec<f32>, Vec<f32>) = derivatives.map(|(a, b)| (a as f32, b as f32)).unzip();
+        let mut grown = tree::Tree::new();
         grown.fit(
             &data,
             data.index.clone(),
             &columns,
             &binned.cuts,
-            &first,
-            &second,
+            &gradients,
+            &hessians,
             &splitter(),
             usize::MAX,
             TREE_DEPTH,
@@ -59,14 +69,18 @@ pub(super) fn fit_boosted_trees(
             &SampleMethod::None,
             &GrowPolicy::DepthWise,
         );
-        copy_subtree((&grown, 0), (&mut tree, 0), &features);
-        scores.iter_mut().zip(examples).for_each(|(scores, example)| tree.add_to(scores, &example.candidates));
+        let mut tree = RegressionTree::default();
+        copy_subtree(&grown, 0, &mut tree, 0, &features);
+        for (scores, example) in scores.iter_mut().zip(examples) {
+            tree.add_to(scores, &example.candidates);
+        }
         ranker.trees.push(tree);
     }
     Ok(ranker)
 }
 
-/// A list's second derivatives add up to about 1, so a leaf rests on five lists or more.
+/// Returns the settings for growing a tree. The Hessians of one list sum to about 1, so a minimum leaf weight of 5
+/// means about five lists.
 fn splitter() -> MissingImputerSplitter {
     MissingImputerSplitter {
         l1: 0.0,
@@ -80,14 +94,16 @@ fn splitter() -> MissingImputerSplitter {
     }
 }
 
-/// Copies a subtree. An early leaf is repeated down to the full depth.
-fn copy_subtree((grown, from): (&tree::Tree, usize), (tree, to): (&mut RegressionTree, usize), features: &[usize]) {
+/// Copies the subtree at node `from` of `grown` to node `to` of a complete binary tree. A leaf above the full depth is
+/// repeated down to it. `features` maps forust's columns to feature indexes.
+fn copy_subtree(grown: &tree::Tree, from: usize, tree: &mut RegressionTree, to: usize, features: &[usize]) {
     let node = &grown.nodes[from];
     tree.values[to] = node.weight_value;
     if to < SPLITS_PER_TREE {
-        let children = if node.is_leaf { [from; 2] } else { [node.left_child, node.right_child] };
+        let [left, right] = if node.is_leaf { [from; 2] } else { [node.left_child, node.right_child] };
         tree.splits[to] = (features[node.split_feature] as u8, node.split_value as f32);
-        (1..).zip(children).for_each(|(side, child)| copy_subtree((grown, child), (tree, 2 * to + side), features));
+        copy_subtree(grown, left, tree, 2 * to + 1, features);
+        copy_subtree(grown, right, tree, 2 * to + 2, features);
     }
 }
 
@@ -96,8 +112,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn trees_find_a_peak_that_no_weight_can_and_their_parts_add_up() {
-        let candidate = |value: u8| std::array::from_fn(|at| if at == 3 { f32::from(value) } else { 1.0 });
+    fn trees_fit_a_non_monotonic_feature_and_their_contributions_sum_to_the_score() {
+        let candidate = |value: u8| std::array::from_fn(|index| if index == 3 { f32::from(value) } else { 1.0 });
         let example = RankingExample {
             history_len: 4,
             candidates: (0..9).map(candidate).collect(),
@@ -106,7 +122,7 @@ mod tests {
         };
         let ranker = fit_boosted_trees(LinearRanker::default(), &[&example; 200], 10, &AtomicBool::new(false)).unwrap();
         let scores = ranker.scores(4, &example.candidates);
-        assert!((0..9).all(|at| at == 4 || scores[at] + 1.0 < scores[4]) && ranker.is_valid(), "{scores:?}");
+        assert!((0..9).all(|index| index == 4 || scores[index] + 1.0 < scores[4]) && ranker.is_valid(), "{scores:?}");
         assert!((ranker.contributions(4, &example.candidates[4])[3] - scores[4]).abs() < 1e-4);
     }
 }

@@ -1,28 +1,32 @@
-//! The ranker's features, and scores from them. docs/recommending.md says what each one means.
+//! The ranker's features, and the scoring of feature vectors. docs/recommending.md explains each feature.
 
 use docent_model::arithmetic::{dot, ln};
 use docent_model::ranker::{FEATURE_COUNT, FeatureVector, LinearRanker, Ranker, RankingExample};
 use docent_types::schema::feature::MAX_FEATURES;
 use serde::{Deserialize, Serialize};
 
-/// Features that every version has. Those that the schema declares follow them.
+/// The number of features that every version has. The schema's window features follow them in a feature vector.
 pub(super) const BUILT_IN_FEATURE_COUNT: usize = FEATURE_COUNT - MAX_FEATURES;
 
+/// Extends the weights of the built-in features with zeros for the window features.
 const fn widened(built_in: [f32; BUILT_IN_FEATURE_COUNT]) -> FeatureVector {
     let mut all = [0.0; FEATURE_COUNT];
     all.split_at_mut(BUILT_IN_FEATURE_COUNT).0.copy_from_slice(&built_in);
     all
 }
 
-/// Declares each feature's place, its name, and its fixed weights.
+/// Declares the built-in features. Each line has a variant, the name that users see, the default base weight, and the
+/// default extra weight for short histories.
 macro_rules! features {
-    ($($place:ident $name:literal $base:literal $early:literal)*) => {
-        /// A place in [`FeatureVector`].
+    ($($variant:ident $name:literal $base:literal $early:literal)*) => {
+        /// A built-in feature. Its discriminant is its index in a [`FeatureVector`].
         #[derive(Clone, Copy)]
-        pub(super) enum Feature { $($place),* }
-        pub(super) const NAMES: [&str; BUILT_IN_FEATURE_COUNT] = [$($name),*];
-        /// The weights where nothing better is proven: the plain blend, and a little of everything else.
-        pub(super) const FIXED: LinearRanker = LinearRanker { base: widened([$($base),*]), early: widened([$($early),*]) };
+        pub(super) enum BuiltInFeature { $($variant),* }
+        pub(super) const FEATURE_NAMES: [&str; BUILT_IN_FEATURE_COUNT] = [$($name),*];
+        /// The weights that are used unless a fitted ranker is significantly better: an equal blend of the graph
+        /// filter and iALS, plus the other channels with small weights.
+        pub(super) const DEFAULT_WEIGHTS: LinearRanker =
+            LinearRanker { base: widened([$($base),*]), early: widened([$($early),*]) };
     };
 }
 
@@ -48,121 +52,132 @@ features! {
     Trend         "lift.trend"       0.0 0.5
 }
 
-/// Scores below these say little: 3 %, 30 % and 10 % of a usual weight between two items, and a blend's unit of iALS.
+// The units for `nats`. A score below its unit carries little information.
+
+/// About 3 % of a typical graph edge weight.
 pub(super) const GRAPH_UNIT: f32 = 2e-4;
+/// About 30 % and 10 % of a typical transition weight, for the short and the long recency span.
 pub(super) const NEXT_UNITS: [f32; 2] = [0.04, 0.014];
+/// The same unit that a blend uses for iALS.
 pub(super) const FACTORS_UNIT: f32 = 1e-3;
 
-/// `ln(1 + score / unit)`, and 0 for a score below 0.
+/// Compresses a score to `ln(1 + score / unit)`. A score that is not positive gives 0.
 pub(super) fn nats(score: f32, unit: f32) -> f32 {
     if score > 0.0 { ln(1.0 + f64::from(score) / f64::from(unit)) as f32 } else { 0.0 }
 }
 
-/// The values of some features; the others are 0.
-pub(super) fn feature_vector<const N: usize>(values: [(Feature, f32); N]) -> FeatureVector {
+/// Builds a feature vector with the given values, and 0 for all other features.
+pub(super) fn feature_vector<const N: usize>(values: [(BuiltInFeature, f32); N]) -> FeatureVector {
     let mut features = [0.0; FEATURE_COUNT];
-    values.into_iter().for_each(|(feature, value)| features[feature as usize] = value);
+    for (feature, value) in values {
+        features[feature as usize] = value;
+    }
     features
 }
 
-/// The rankings that a learned one has to beat: the fixed weights, the plain blend, and each channel nearly alone.
+/// Returns the rankers that a fitted one has to beat: each main channel almost alone, the default base weights, and the
+/// full default weights.
 pub(super) fn baseline_rankers() -> impl Iterator<Item = LinearRanker> {
-    let mostly = |channel: Feature| {
-        let mut base = FIXED.base;
-        // The others still order what this channel does not reach.
-        base[..Feature::Popularity as usize].iter_mut().for_each(|weight| *weight *= 0.02);
-        base[channel as usize] = 1.0;
-        base
-    };
-    let bases = [Feature::Graph, Feature::FactorsLog, Feature::NextLast].map(mostly).into_iter().chain([FIXED.base]);
-    bases.map(|base| LinearRanker { base, ..LinearRanker::default() }).chain([FIXED])
+    let single_channels =
+        [BuiltInFeature::Graph, BuiltInFeature::FactorsLog, BuiltInFeature::NextLast].map(weights_dominated_by);
+    let bases = single_channels.into_iter().chain([DEFAULT_WEIGHTS.base]);
+    bases.map(|base| LinearRanker { base, ..LinearRanker::default() }).chain([DEFAULT_WEIGHTS])
 }
 
-/// Histories of up to 3, 4 to 15, 16 to 63 and more items.
+/// Returns weights in which one channel dominates. The other channels keep a small weight, to order the items that it
+/// does not score.
+fn weights_dominated_by(channel: BuiltInFeature) -> FeatureVector {
+    let mut weights = DEFAULT_WEIGHTS.base;
+    for weight in &mut weights[..BuiltInFeature::Popularity as usize] {
+        *weight *= 0.02;
+    }
+    weights[channel as usize] = 1.0;
+    weights
+}
+
+/// Histories are bucketed by length: up to 3 items, 4 to 15, 16 to 63, and 64 or more.
 const HISTORY_BUCKETS: usize = 4;
 
-fn history_bucket(history: u32) -> usize {
-    history.checked_ilog(4).map_or(0, |log| log as usize).min(HISTORY_BUCKETS - 1)
+fn history_bucket(history_len: u32) -> usize {
+    history_len.checked_ilog(4).map_or(0, |log| log as usize).min(HISTORY_BUCKETS - 1)
 }
 
-/// Scores of all items.
+/// Scores candidates, including cold-start items.
 ///
-/// The ranker has seen no item without likes, and would put them all last. They are ordered by their affinity instead:
-/// content plus 0.3 times the cosine of their projected row. A line takes that to the score that trained candidates of
-/// the same affinity have.
+/// The ranker never saw an item without positives, and would rank all such items last. They are scored by their
+/// *affinity* instead: the content similarity plus 0.3 times the cosine of their cold-start vector. A linear regression
+/// maps the affinity to the score that trained candidates with the same affinity receive.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct HybridScorer {
     pub(super) ranker: Ranker,
-    /// Offset and slope by the class of the history.
+    /// The intercept and slope of that regression for each history bucket.
     cold_start_lines: [[f32; 2]; HISTORY_BUCKETS],
 }
 
 impl Default for HybridScorer {
     fn default() -> HybridScorer {
-        HybridScorer { ranker: FIXED.into(), cold_start_lines: [[0.0, 6.0]; HISTORY_BUCKETS] }
+        HybridScorer { ranker: DEFAULT_WEIGHTS.into(), cold_start_lines: [[0.0, 6.0]; HISTORY_BUCKETS] }
     }
 }
 
+/// Returns the weights that compute `slope` times the affinity.
 fn affinity(slope: f32) -> FeatureVector {
-    feature_vector([(Feature::Content, slope), (Feature::FactorsCosine, 0.3 * slope)])
+    feature_vector([(BuiltInFeature::Content, slope), (BuiltInFeature::FactorsCosine, 0.3 * slope)])
 }
 
 impl HybridScorer {
-    /// The fixed weights without popularity.
+    /// Returns the scorer for similar items, which has the default weights without popularity.
     pub(super) fn similarity() -> HybridScorer {
         HybridScorer {
-            ranker: LinearRanker { base: FIXED.base, ..LinearRanker::default() }.into(),
+            ranker: LinearRanker { base: DEFAULT_WEIGHTS.base, ..LinearRanker::default() }.into(),
             ..HybridScorer::default()
         }
     }
 
-    /// Fits the lines to the ranker's scores of the examples.
+    /// Fits the cold-start regressions to the ranker's scores of `examples`.
     pub(super) fn new(ranker: Ranker, examples: &[&RankingExample]) -> HybridScorer {
-        let mut sums = [[0.0f64; 5]; HISTORY_BUCKETS];
-        for RankingExample { history_len: history, candidates, .. } in examples {
-            let (near, sums) = (proximity_weights(&ranker, *history), &mut sums[history_bucket(*history)]);
-            for (features, score) in candidates.iter().zip(ranker.scores(*history, candidates)) {
-                let (x, y) = (f64::from(dot(&affinity(1.0), features)), f64::from(score - dot(&near, features)));
-                sums.iter_mut().zip([1.0, x, y, x * x, x * y]).for_each(|(sum, term)| *sum += term);
+        let mut sums: [RegressionSums; HISTORY_BUCKETS] = [[0.0; 5]; HISTORY_BUCKETS];
+        for RankingExample { history_len, candidates, .. } in examples {
+            let proximity = proximity_weights(&ranker, *history_len);
+            let bucket_sums = &mut sums[history_bucket(*history_len)];
+            for (features, score) in candidates.iter().zip(ranker.scores(*history_len, candidates)) {
+                let x = f64::from(dot(&affinity(1.0), features));
+                let y = f64::from(score - dot(&proximity, features));
+                for (sum, term) in bucket_sums.iter_mut().zip([1.0, x, y, x * x, x * y]) {
+                    *sum += term;
+                }
             }
         }
-        let line = |own: usize| {
-            let Some(nearest) = (0..HISTORY_BUCKETS).filter(|at| sums[*at][0] > 0.0).min_by_key(|at| at.abs_diff(own))
-            else {
-                return HybridScorer::default().cold_start_lines[own];
-            };
-            let [_, x, y, xx, xy] = sums[nearest].map(|sum| sum / sums[nearest][0]);
-            // Even where content predicts little, more of it must not rank lower.
-            let slope = ((xy - x * y) / (xx - x * x).max(1e-6)).clamp(1.0, 30.0);
-            [(y - slope * x) as f32, slope as f32]
-        };
-        HybridScorer { cold_start_lines: std::array::from_fn(line), ranker }
+        HybridScorer { cold_start_lines: std::array::from_fn(|bucket| fit_cold_start_line(&sums, bucket)), ranker }
     }
 
-    pub(super) fn scores(&self, history: u32, candidates: &[FeatureVector]) -> Vec<f32> {
-        let scored = self.ranker.scores(history, candidates).into_iter().zip(candidates);
+    /// Scores the candidates of a user with `history_len` likes.
+    pub(super) fn scores(&self, history_len: u32, candidates: &[FeatureVector]) -> Vec<f32> {
+        let scored = self.ranker.scores(history_len, candidates).into_iter().zip(candidates);
         scored
             .map(|(score, features)| {
-                self.cold_start_contributions(history, features).map_or(score, |parts| parts.iter().sum())
+                self.cold_start_contributions(history_len, features).map_or(score, |parts| parts.iter().sum())
             })
             .collect()
     }
 
-    /// Each feature's part of a score.
-    pub(super) fn contributions(&self, history: u32, features: &FeatureVector) -> FeatureVector {
-        self.cold_start_contributions(history, features).unwrap_or_else(|| self.ranker.contributions(history, features))
+    /// Returns each feature's contribution to a candidate's score.
+    pub(super) fn contributions(&self, history_len: u32, features: &FeatureVector) -> FeatureVector {
+        self.cold_start_contributions(history_len, features)
+            .unwrap_or_else(|| self.ranker.contributions(history_len, features))
     }
 
-    fn cold_start_contributions(&self, history: u32, features: &FeatureVector) -> Option<FeatureVector> {
-        (features[Feature::Popularity as usize] == 0.0).then(|| {
-            let [offset, slope] = self.cold_start_lines[history_bucket(history)];
-            let (offset, alike, near) = (
-                feature_vector([(Feature::Popularity, offset)]),
-                affinity(slope),
-                proximity_weights(&self.ranker, history),
-            );
-            std::array::from_fn(|at| offset[at] + (alike[at] + near[at]) * features[at])
-        })
+    /// Returns the contributions of a cold-start item, or `None` for an item that has positives.
+    fn cold_start_contributions(&self, history_len: u32, features: &FeatureVector) -> Option<FeatureVector> {
+        if features[BuiltInFeature::Popularity as usize] != 0.0 {
+            return None;
+        }
+        let [intercept, slope] = self.cold_start_lines[history_bucket(history_len)];
+        // The intercept is reported as the contribution of popularity.
+        let constant = feature_vector([(BuiltInFeature::Popularity, intercept)]);
+        let affinity = affinity(slope);
+        let proximity = proximity_weights(&self.ranker, history_len);
+        Some(std::array::from_fn(|index| constant[index] + (affinity[index] + proximity[index]) * features[index]))
     }
 
     pub(super) fn is_valid(&self) -> bool {
@@ -170,8 +185,25 @@ impl HybridScorer {
     }
 }
 
-/// The ranker's weights of distances, which hold for new items as for others.
-fn proximity_weights(ranker: &Ranker, history: u32) -> FeatureVector {
-    let weights = ranker.linear.weights_for_history(history);
-    feature_vector([Feature::NearPlace, Feature::NearHistory].map(|feature| (feature, weights[feature as usize])))
+/// The sums of 1, x, y, x² and xy for a simple linear regression.
+type RegressionSums = [f64; 5];
+
+/// Returns the least-squares intercept and slope for a history bucket, from the nearest bucket that has data.
+fn fit_cold_start_line(sums: &[RegressionSums; HISTORY_BUCKETS], bucket: usize) -> [f32; 2] {
+    let buckets_with_data = (0..HISTORY_BUCKETS).filter(|other| sums[*other][0] > 0.0);
+    let Some(nearest) = buckets_with_data.min_by_key(|other| other.abs_diff(bucket)) else {
+        return HybridScorer::default().cold_start_lines[bucket];
+    };
+    let [_, x, y, xx, xy] = sums[nearest].map(|sum| sum / sums[nearest][0]);
+    // Even if content predicts little, a higher affinity must not lower the score.
+    let slope = ((xy - x * y) / (xx - x * x).max(1e-6)).clamp(1.0, 30.0);
+    [(y - slope * x) as f32, slope as f32]
+}
+
+/// Returns the ranker's weights of the distance features, which apply to cold-start items as to any other.
+fn proximity_weights(ranker: &Ranker, history_len: u32) -> FeatureVector {
+    let weights = ranker.linear.weights_for_history(history_len);
+    feature_vector(
+        [BuiltInFeature::NearPlace, BuiltInFeature::NearHistory].map(|feature| (feature, weights[feature as usize])),
+    )
 }

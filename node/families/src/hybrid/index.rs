@@ -1,7 +1,10 @@
-//! A shard's items under a hybrid: each channel proposes candidates, and every candidate gets all features.
+//! Retrieval and ranking on one item shard. Each channel proposes candidates, every candidate gets the full feature
+//! vector, and the ranker orders them.
 
 use super::content_index::{ContentEntry, ContentIndex, squared_km_from};
-use super::features::{self, BUILT_IN_FEATURE_COUNT, FACTORS_UNIT, Feature, GRAPH_UNIT, NAMES, NEXT_UNITS, nats};
+use super::features::{
+    self, BUILT_IN_FEATURE_COUNT, BuiltInFeature, FACTORS_UNIT, FEATURE_NAMES, GRAPH_UNIT, NEXT_UNITS, nats,
+};
 use super::model::HybridParameters;
 use super::query::{ContentPayload, HybridQuery, LAST, RECENT};
 use crate::graph::serving::{GraphQuery, build_retriever};
@@ -27,12 +30,15 @@ use std::collections::BTreeMap;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 
-/// Candidates of a channel over all shards; graph and factors give twice as many. A shard gives its share, so that the
-/// ranker meets the same kind of candidates as in training, where all items are in one index.
+/// The number of candidates per channel across all shards. The graph filter and iALS contribute twice as many.
+///
+/// Each shard retrieves its proportional share, so that the ranker sees the same distribution of candidates as in
+/// training, where all items are in one index.
 const CANDIDATES_PER_CHANNEL: usize = 32;
-/// Popular items that are looked at; a narrow filter leaves the rest to other channels and to back-fill.
+/// The length of each list of popular items. If a filter excludes them all, other channels and backfill take over.
 const MAX_POPULAR_ITEMS: usize = 1_024;
 
+/// The indexes of all channels for one model version on one shard.
 #[derive(Debug)]
 pub(super) struct HybridIndex {
     pub(super) version: Arc<HybridParameters>,
@@ -40,21 +46,22 @@ pub(super) struct HybridIndex {
     transitions: NeighbourIndex,
     rows: VectorRetriever,
     content_index: RwLock<ContentIndex>,
-    /// The place of each trained item in the order of the parts, by number.
+    /// For each trained item, by its number here, its index in the concatenated parts.
     pub(super) trained: Vec<u32>,
-    /// Numbers of the most liked items, best first: under each cue, and under `None` of all.
+    /// The numbers of the most popular items, best first, for each context feature and (under `None`) overall.
     popular: BTreeMap<Option<ContextFeature>, Vec<u32>>,
+    /// This shard's share of [`CANDIDATES_PER_CHANNEL`].
     depth: usize,
 }
 
-/// The candidates of a query, ascending by number.
+/// A query's candidates in ascending order of item number, with their feature vectors.
 pub(super) struct HybridCandidates {
     pub(super) numbers: Vec<u32>,
     pub(super) features: Vec<FeatureVector>,
 }
 
 impl HybridIndex {
-    /// An index whose items have no content yet.
+    /// Builds the indexes. The items' content must be added afterwards.
     pub(super) fn build(
         version: Arc<HybridParameters>,
         mut parts: Vec<HybridPart>,
@@ -64,273 +71,328 @@ impl HybridIndex {
             parts.iter_mut().flat_map(|part| std::mem::take(&mut part.activity)).collect();
         let (graph, transitions, rows): (Vec<_>, Vec<_>, Vec<_>) =
             parts.into_iter().map(|part| (part.graph, part.transitions, part.rows)).collect();
-        let (slots, mut catalogue) = (items.slots.first..items.slots.end, ContentIndex::default());
-        let own = rows.iter().flat_map(|part| &part.items).zip(activity).filter(|(row, _)| slots.contains(&row.slot));
-        let mut trained: Vec<_> = own.zip(0..).collect();
-        // By id, so that numbers are also positions in the two indexes of neighbours.
+        let slots = items.slots.first..items.slots.end;
+        let mut content_index = ContentIndex::default();
+        let in_shard =
+            rows.iter().flat_map(|part| &part.items).zip(activity).filter(|(row, _)| slots.contains(&row.slot));
+        let mut trained: Vec<_> = in_shard.zip(0..).collect();
+        // Sort by id, so that an item's number is also its row in both neighbour indexes.
         trained.sort_unstable_by_key(|((row, _), _)| &row.id);
         for ((row, activity), _) in &mut trained {
-            catalogue.push(row.id.clone(), row.positives, std::mem::take(activity));
+            content_index.push(row.id.clone(), row.positives, std::mem::take(activity));
         }
-        // A standard deviation more, because the best are not spread evenly.
+        // The depth adds one standard deviation to the share, because the best items are not spread evenly over shards.
         let share = (CANDIDATES_PER_CHANNEL * slots.len()).div_ceil(usize::from(SLOTS));
         Ok(HybridIndex {
             graph: build_retriever::<GraphQuery>(&graph, items.slots)?.index,
             transitions: build_retriever::<GraphQuery>(&transitions, items.slots)?.index,
             rows: VectorRetriever::with_cold_start(&version.vectors, version.clone(), &rows, items)?,
-            trained: trained.iter().map(|(_, place)| *place).collect(),
-            popular: popular_items_by_context(&version.vocabulary.priors, &catalogue.entries),
-            content_index: RwLock::new(catalogue),
+            trained: trained.iter().map(|(_, index)| *index).collect(),
+            popular: popular_items_by_context(&version.vocabulary.priors, &content_index.entries),
+            content_index: RwLock::new(content_index),
             depth: (share + share.isqrt()).min(CANDIDATES_PER_CHANNEL),
             version,
         })
     }
 
-    /// One index of all trained items as they were at the cut.
+    /// Builds one index of all trained items, with the content that they had in the training snapshot.
     pub(super) fn from_training_snapshot(
         version: Arc<HybridParameters>,
         mut parts: Vec<HybridPart>,
     ) -> Result<HybridIndex> {
-        let descriptions: Vec<ItemContent> =
-            parts.iter_mut().flat_map(|part| std::mem::take(&mut part.contents)).collect();
+        let contents: Vec<ItemContent> = parts.iter_mut().flat_map(|part| std::mem::take(&mut part.contents)).collect();
         let ids = parts.iter().flat_map(|part| &part.rows.items).map(|row| ItemId::new(&row.id));
         let ids: Vec<ItemId> = ids.collect::<Result<_>>()?;
-        let items = &|visit: &mut dyn FnMut(&ItemState)| {
-            ids.iter()
-                .for_each(|id| visit(&ItemState { item: Item::stub(id.clone()), is_taken_down: false, events: 0 }));
+        let for_each_item = &|visit: &mut dyn FnMut(&ItemState)| {
+            for id in &ids {
+                visit(&ItemState { item: Item::stub(id.clone()), is_taken_down: false, events: 0 });
+            }
             Ok(())
         };
-        let (slots, settings) = (SlotRange { first: 0, end: SLOTS }, &IndexSettings::default());
-        let index = HybridIndex::build(
-            version,
-            parts,
-            &ShardItems { slots, engine: SearchEngineKind::Exact, settings, for_each_item: items },
-        )?;
-        for (id, description) in ids.iter().zip(descriptions) {
-            index.set_content(id.as_str(), description, 0);
+        let items = ShardItems {
+            slots: SlotRange { first: 0, end: SLOTS },
+            engine: SearchEngineKind::Exact,
+            settings: &IndexSettings::default(),
+            for_each_item,
+        };
+        let index = HybridIndex::build(version, parts, &items)?;
+        for (id, content) in ids.iter().zip(contents) {
+            index.set_content(id.as_str(), content, 0);
         }
         Ok(index)
     }
 
-    fn set_content(&self, id: &str, description: ItemContent, digest: u64) {
-        let terms = self.version.vocabulary.tf_idf_vector(&description);
-        self.content_index.write().set_content(id, terms, description, digest);
+    fn set_content(&self, id: &str, content: ItemContent, digest: u64) {
+        let terms = self.version.vocabulary.tf_idf_vector(&content);
+        self.content_index.write().set_content(id, terms, content, digest);
     }
 
     pub(super) fn number(&self, id: &str) -> Option<u32> {
         self.content_index.read().number(id)
     }
 
-    /// The query for a history whose items are all here.
-    pub(super) fn build_query(&self, said: &UserFeedback) -> Result<HybridQuery> {
-        let rows =
-            said.liked.iter().filter_map(|one| Some((one.item_id.clone(), self.packed_content(one.item_id.as_str())?)));
-        HybridQuery::new(&self.version, said, &rows.collect())
+    /// Builds a query from the items in this index. Liked items that are on other shards are ignored.
+    pub(super) fn build_query(&self, feedback: &UserFeedback) -> Result<HybridQuery> {
+        let rows = feedback
+            .liked
+            .iter()
+            .filter_map(|like| Some((like.item_id.clone(), self.packed_content(like.item_id.as_str())?)));
+        HybridQuery::new(&self.version, feedback, &rows.collect())
     }
 
     fn packed_content(&self, id: &str) -> Option<Vec<f32>> {
-        let catalogue = self.content_index.read();
-        let at = catalogue.number(id)? as usize;
-        Some(ContentPayload::pack(self.rows.row(id)?, catalogue.locations[at], &catalogue.entries[at]))
+        let content_index = self.content_index.read();
+        let number = content_index.number(id)? as usize;
+        Some(ContentPayload::pack(self.rows.row(id)?, content_index.locations[number], &content_index.entries[number]))
     }
 
-    /// Candidates of a channel in this shard; the same for all lists of up to 64 items.
-    fn depth_for(&self, n: usize) -> usize {
-        self.depth.max(n * self.depth / (2 * CANDIDATES_PER_CHANNEL))
+    /// Returns the most popular items for a context feature, or overall, best first.
+    fn popular_items(&self, feature: Option<ContextFeature>) -> impl Iterator<Item = u32> {
+        self.popular.get(&feature).into_iter().flatten().copied()
     }
 
-    /// Candidates for a list of `n`.
+    /// Returns this shard's candidates per channel for a list of `limit` items. It is constant up to a limit of 64.
+    fn depth_for(&self, limit: usize) -> usize {
+        self.depth.max(limit * self.depth / (2 * CANDIDATES_PER_CHANNEL))
+    }
+
+    /// Retrieves the candidates for a list of `limit` items and computes their features.
     pub(super) fn candidates(
         &self,
-        asked: &HybridQuery,
+        query: &HybridQuery,
         exclude: Exclusions<'_>,
-        n: usize,
+        limit: usize,
     ) -> Result<HybridCandidates> {
-        let catalogue = self.content_index.read();
-        let channels = ChannelScores::new(self, &catalogue, asked);
-        let mut numbers = channels.retrieve_candidates(exclude, n);
-        // Only the factors reach every item, so they make up for what the other channels lack.
-        for k in [2 * self.depth_for(n), n] {
-            let near = self.rows.nearest(&[&asked.vector], &[exclude], k).swap_remove(0)?;
-            numbers.extend(near.iter().filter_map(|hit| catalogue.number(&hit.id)));
+        let content_index = self.content_index.read();
+        let channels = ChannelScores::new(self, &content_index, query);
+        let mut numbers = channels.retrieve_candidates(exclude, limit);
+        // Only iALS scores every item, so it is queried again if the channels found too few candidates.
+        for k in [2 * self.depth_for(limit), limit] {
+            let nearest = self.rows.nearest(&[&query.vector], &[exclude], k).swap_remove(0)?;
+            numbers.extend(nearest.iter().filter_map(|hit| content_index.number(&hit.id)));
             numbers.sort_unstable();
             numbers.dedup();
-            if numbers.len() >= n || near.len() < k {
+            if numbers.len() >= limit || nearest.len() < k {
                 break;
             }
         }
         Ok(HybridCandidates { features: channels.features(&numbers), numbers })
     }
 
-    /// The features of the items with these numbers.
-    pub(super) fn compute_features(&self, asked: &HybridQuery, numbers: &[u32]) -> Vec<FeatureVector> {
-        ChannelScores::new(self, &self.content_index.read(), asked).features(numbers)
+    /// Computes the feature vectors of the items with these numbers.
+    pub(super) fn compute_features(&self, query: &HybridQuery, numbers: &[u32]) -> Vec<FeatureVector> {
+        ChannelScores::new(self, &self.content_index.read(), query).features(numbers)
     }
 
-    fn top_items(&self, query: &EncodedQuery, exclude: Exclusions<'_>, n: usize) -> Result<Vec<ScoredItem>> {
-        let asked: HybridQuery = query.decode()?;
-        let HybridCandidates { numbers, features } = self.candidates(&asked, exclude, n)?;
-        let (scores, catalogue) =
-            (self.version.scoring(&asked).scores(asked.history_len, &features), self.content_index.read());
-        let mut scored: Vec<_> = numbers.iter().map(|at| &catalogue.entries[*at as usize].id).zip(scores).collect();
+    fn top_items(&self, encoded: &EncodedQuery, exclude: Exclusions<'_>, limit: usize) -> Result<Vec<ScoredItem>> {
+        let query: HybridQuery = encoded.decode()?;
+        let HybridCandidates { numbers, features } = self.candidates(&query, exclude, limit)?;
+        let scores = self.version.scoring(&query).scores(query.history_len, &features);
+        let content_index = self.content_index.read();
+        let mut scored: Vec<_> =
+            numbers.iter().map(|number| &content_index.entries[*number as usize].id).zip(scores).collect();
         scored.sort_unstable_by(|a, b| b.1.total_cmp(&a.1).then_with(|| a.0.cmp(b.0)));
-        Ok(scored.into_iter().take(n).map(|(id, score)| ScoredItem { id: id.clone(), score }).collect())
+        Ok(scored.into_iter().take(limit).map(|(id, score)| ScoredItem { id: id.clone(), score }).collect())
     }
 }
 
+/// Returns the most popular items overall and, weighted by their lift, for each context feature.
 fn popular_items_by_context(
     priors: &BTreeMap<ContextFeature, ContextPrior>,
     entries: &[ContentEntry],
 ) -> BTreeMap<Option<ContextFeature>, Vec<u32>> {
-    let best = |scored| docent_model::blend::top_n(scored, MAX_POPULAR_ITEMS).into_iter().map(|(at, _)| at).collect();
-    let by_print: BTreeMap<u64, (u32, u32)> =
-        (0..).zip(entries).map(|(at, one)| (one.fingerprint, (at, one.positives))).collect();
-    let under = |prior: &ContextPrior| {
-        let here = prior.likes.iter().filter_map(|(print, _)| by_print.get_key_value(print));
-        best(here.map(|(print, (at, positives))| (*at, *positives as f32 * prior.lift(*print, *positives))).collect())
-    };
-    let all = best(by_print.values().map(|(at, positives)| (*at, *positives as f32)).collect());
-    priors.iter().map(|(cue, prior)| (Some(*cue), under(prior))).chain([(None, all)]).collect()
+    let entries_by_fingerprint: BTreeMap<u64, (u32, u32)> =
+        (0..).zip(entries).map(|(number, entry)| (entry.fingerprint, (number, entry.positives))).collect();
+
+    let mut popular = BTreeMap::new();
+    for (feature, prior) in priors {
+        let mut scored = Vec::new();
+        for (fingerprint, _) in &prior.likes {
+            if let Some(&(number, positives)) = entries_by_fingerprint.get(fingerprint) {
+                scored.push((number, positives as f32 * prior.lift(*fingerprint, positives)));
+            }
+        }
+        popular.insert(Some(*feature), top_popular_items(scored));
+    }
+    let scored = entries_by_fingerprint.values().map(|&(number, positives)| (number, positives as f32)).collect();
+    popular.insert(None, top_popular_items(scored));
+    popular
 }
 
-/// One query's scores of all items, channel by channel.
+fn top_popular_items(scored: Vec<(u32, f32)>) -> Vec<u32> {
+    docent_model::blend::top_n(scored, MAX_POPULAR_ITEMS).into_iter().map(|(number, _)| number).collect()
+}
+
+/// Returns the sum of an item's log lifts under `priors`.
+fn log_lift(priors: &[&ContextPrior], entry: &ContentEntry) -> f32 {
+    priors.iter().fold(0.0, |sum, prior| sum + ln(prior.lift(entry.fingerprint, entry.positives).into()) as f32)
+}
+
+/// Returns how close `location` is to the nearest of some points, each given by its squared-distance function. The
+/// value falls with the logarithm of the distance between 100 meters and 100 kilometers, and is 0 without a
+/// location.
+fn proximity(squared_distances: &[impl Fn([f32; 2]) -> f32], location: Option<[f32; 2]>) -> f32 {
+    let Some(location) = location else { return 0.0 };
+    let nearest = squared_distances.iter().map(|squared_km_to| squared_km_to(location)).reduce(f32::min);
+    nearest.map_or(0.0, |squared_km| nats(100.0, 0.1 + squared_km.sqrt()))
+}
+
+/// One query's scores for all items in the graph, transitions and content channels.
 struct ChannelScores<'a> {
     index: &'a HybridIndex,
     content_index: &'a ContentIndex,
     query: &'a HybridQuery,
     graph: NeighbourScores<'a>,
+    /// The transition scores for the [`LAST`] and [`RECENT`] spans.
     next: [NeighbourScores<'a>; 2],
+    /// The content similarity to the whole history and to the last likes.
     content: [Vec<f32>; 2],
 }
 
 impl<'a> ChannelScores<'a> {
-    fn new(index: &'a HybridIndex, catalogue: &'a ContentIndex, asked: &'a HybridQuery) -> ChannelScores<'a> {
+    fn new(index: &'a HybridIndex, content_index: &'a ContentIndex, query: &'a HybridQuery) -> ChannelScores<'a> {
         ChannelScores {
             index,
-            content_index: catalogue,
-            query: asked,
-            graph: index.graph.score_history(asked.history.sources()),
-            next: asked.recent.each_ref().map(|recent| index.transitions.score_weighted_sources(recent)),
-            content: asked.profiles.each_ref().map(|profile| catalogue.similarities(profile)),
+            content_index,
+            query,
+            graph: index.graph.score_history(query.history.sources()),
+            next: query.recent.each_ref().map(|recent| index.transitions.score_weighted_sources(recent)),
+            content: query.profiles.each_ref().map(|profile| content_index.similarities(profile)),
         }
     }
 
-    /// The best of each channel but the factors, with repeats.
-    fn retrieve_candidates(&self, exclude: Exclusions<'_>, n: usize) -> Vec<u32> {
-        let (ChannelScores { index, content_index: catalogue, query: asked, .. }, excluded) =
-            (self, ExclusionSet::new(exclude));
-        let (allowed, trained) = (index.graph.allowed_rows(&excluded), index.trained.len());
-        let is_allowed = &|at: u32| {
-            let is_open = |new: &ContentEntry| new.is_visible && !excluded.contains(&new.id, new.fingerprint);
-            allowed.contains(at) || at as usize >= trained && is_open(&catalogue.entries[at as usize])
+    /// Returns the top items of every channel except iALS. An item may occur several times.
+    fn retrieve_candidates(&self, exclude: Exclusions<'_>, limit: usize) -> Vec<u32> {
+        let ChannelScores { index, content_index, query, .. } = self;
+        let excluded = ExclusionSet::new(exclude);
+        let allowed = index.graph.allowed_rows(&excluded);
+        let trained_count = index.trained.len();
+        let is_allowed = &|number: u32| {
+            if allowed.contains(number) {
+                return true;
+            }
+            // Cold-start items are not in the graph, so they are checked one by one.
+            let entry = &content_index.entries[number as usize];
+            number as usize >= trained_count && entry.is_visible && !excluded.contains(&entry.id, entry.fingerprint)
         };
-        let depth = index.depth_for(n);
-        let next = self.next.iter().flat_map(|next| next.top_rows(depth, &allowed));
+        let depth = index.depth_for(limit);
+
+        // Transitions and the graph filter.
+        let transition_hits = self.next.iter().flat_map(|scores| scores.top_rows(depth, &allowed));
         let mut numbers: Vec<u32> =
-            next.chain(self.graph.top_rows(2 * depth, &allowed)).map(|hit| hit.row_index).collect();
-        let [all, last] = &self.content;
-        let both = (0..).zip(all.iter().zip(last).map(|(all, last)| all + last));
-        numbers.extend(catalogue.top_items(depth, both.take(trained), is_allowed));
-        let new = (trained as u32..).zip(all.iter().skip(trained).copied());
-        numbers.extend(catalogue.top_items(n.max(depth), new, is_allowed));
-        if let Some(squared_km) = asked.location.map(squared_km_from) {
-            let near =
-                (0..).zip(&catalogue.locations).filter_map(|(at, to)| Some((at, 1.0 / (0.01 + squared_km((*to)?)))));
-            numbers.extend(catalogue.top_items(depth, near, is_allowed));
+            transition_hits.chain(self.graph.top_rows(2 * depth, &allowed)).map(|hit| hit.row_index).collect();
+
+        // Content. Cold-start items get a list of their own, because few other channels can find them.
+        let [to_history, to_last] = &self.content;
+        let combined = (0..).zip(to_history.iter().zip(to_last).map(|(history, last)| history + last));
+        numbers.extend(content_index.top_items(depth, combined.take(trained_count), is_allowed));
+        let cold_start = (trained_count as u32..).zip(to_history.iter().skip(trained_count).copied());
+        numbers.extend(content_index.top_items(limit.max(depth), cold_start, is_allowed));
+
+        // Items near the request's location.
+        if let Some(squared_km) = query.location.map(squared_km_from) {
+            let nearby = (0..)
+                .zip(&content_index.locations)
+                .filter_map(|(number, location)| Some((number, 1.0 / (0.01 + squared_km((*location)?)))));
+            numbers.extend(content_index.top_items(depth, nearby, is_allowed));
         }
-        let cues = asked.attributes.iter().chain(&asked.context).chain(&asked.trend);
-        let (each, of_all) = (
-            depth.div_ceil(cues.clone().count().isqrt().max(1)),
-            if asked.history_len == 0 { n.max(depth) } else { depth },
-        );
-        for (cue, k) in cues.map(|cue| (Some(*cue), each)).chain((!asked.is_similar).then_some((None, of_all))) {
-            let liked = index.popular.get(&cue).into_iter().flatten();
-            numbers.extend(liked.filter(|at| is_allowed(**at)).take(k));
+
+        // Popular items, for each context feature and overall.
+        let context_features = query.attributes.iter().chain(&query.context).chain(&query.trend);
+        let depth_per_feature = depth.div_ceil(context_features.clone().count().isqrt().max(1));
+        for feature in context_features {
+            numbers.extend(
+                index.popular_items(Some(*feature)).filter(|number| is_allowed(*number)).take(depth_per_feature),
+            );
+        }
+        if !query.is_similar {
+            let count = if query.history_len == 0 { limit.max(depth) } else { depth };
+            numbers.extend(index.popular_items(None).filter(|number| is_allowed(*number)).take(count));
         }
         numbers
     }
 
+    /// Computes the feature vectors of the items with these numbers.
     fn features(&self, numbers: &[u32]) -> Vec<FeatureVector> {
-        let ChannelScores { index, content_index: catalogue, query: asked, .. } = self;
-        let priors = |cues: &[ContextFeature]| -> Vec<&ContextPrior> {
-            cues.iter().filter_map(|cue| index.version.vocabulary.priors.get(cue)).collect()
-        };
-        let [attributes, context, trend] = [&asked.attributes, &asked.context, asked.trend.as_slice()].map(priors);
-        let places = [asked.location.as_slice(), &asked.history_locations]
-            .map(|of| of.iter().copied().map(squared_km_from).collect::<Vec<_>>());
-        let per_user = inverse_norm(&asked.vector);
-        let [history, session, gap] =
-            [asked.history_len as f32, asked.session_len as f32, asked.gap_minutes].map(|count| nats(count, 1.0));
-        let of = |&at: &u32| {
-            let (number, entry) = (at as usize, &catalogue.entries[at as usize]);
+        let ChannelScores { index, content_index, query, .. } = self;
+        let vocabulary = &index.version.vocabulary;
+        let attribute_priors = vocabulary.priors_for(&query.attributes);
+        let context_priors = vocabulary.priors_for(&query.context);
+        let trend_priors = vocabulary.priors_for(query.trend.as_slice());
+        let from_request: Vec<_> = query.location.into_iter().map(squared_km_from).collect();
+        let from_history: Vec<_> = query.history_locations.iter().copied().map(squared_km_from).collect();
+        let inverse_user_norm = inverse_norm(&query.vector);
+        let history_len = nats(query.history_len as f32, 1.0);
+        let session_len = nats(query.session_len as f32, 1.0);
+        let gap = nats(query.gap_minutes, 1.0);
+
+        let mut vectors = Vec::with_capacity(numbers.len());
+        for &number in numbers {
+            let entry = &content_index.entries[number as usize];
+            let location = content_index.locations[number as usize];
             let row = index.rows.row(&entry.id).unwrap_or_default();
-            let (factors, per_row) = (dot(&asked.vector, &row), inverse_norm(&row));
-            let content = self.content.each_ref().map(|all| all.get(number).copied().unwrap_or(0.0));
-            let lift = |priors: &[&ContextPrior]| {
-                priors
-                    .iter()
-                    .fold(0.0, |sum, prior| sum + ln(prior.lift(entry.fingerprint, entry.positives).into()) as f32)
-            };
-            let near = places.each_ref().map(|from| {
-                let nearest =
-                    catalogue.locations[number].and_then(|to| from.iter().map(|from| from(to)).reduce(f32::min));
-                // Falls with the logarithm of the distance between 100 metres and 100 kilometres.
-                nearest.map_or(0.0, |squared_km| nats(100.0, 0.1 + squared_km.sqrt()))
-            });
-            let mut all = features::feature_vector([
-                (Feature::Graph, nats(self.graph.row_score(at) / asked.history_len.max(1) as f32, GRAPH_UNIT)),
-                (Feature::NextLast, nats(self.next[LAST].row_score(at), NEXT_UNITS[LAST])),
-                (Feature::NextLately, nats(self.next[RECENT].row_score(at), NEXT_UNITS[RECENT])),
-                (Feature::Factors, factors),
-                (Feature::FactorsLog, nats(factors, FACTORS_UNIT)),
-                (Feature::FactorsCosine, factors * per_user * per_row),
-                (Feature::TasteLast, dot(&asked.recent_directions[LAST], &row) * per_row),
-                (Feature::TasteLately, dot(&asked.recent_directions[RECENT], &row) * per_row),
-                (Feature::Content, content[0]),
-                (Feature::ContentLast, content[1]),
+            let factors = dot(&query.vector, &row);
+            let inverse_row_norm = inverse_norm(&row);
+            let [content, content_last] =
+                self.content.each_ref().map(|scores| scores.get(number as usize).copied().unwrap_or(0.0));
+            let positives = query.window_values.positives(entry.positives, &entry.activity);
+
+            let mut vector = features::feature_vector([
                 (
-                    Feature::Popularity,
-                    nats(asked.window_values.positives(entry.positives, &entry.activity) as f32, 1.0),
+                    BuiltInFeature::Graph,
+                    nats(self.graph.row_score(number) / query.history_len.max(1) as f32, GRAPH_UNIT),
                 ),
-                (Feature::Attributes, lift(&attributes)),
-                (Feature::Context, lift(&context)),
-                (Feature::NearPlace, near[0]),
-                (Feature::NearHistory, near[1]),
-                (Feature::History, history),
-                (Feature::Session, session),
-                (Feature::Gap, gap),
-                (Feature::Trend, lift(&trend)),
+                (BuiltInFeature::NextLast, nats(self.next[LAST].row_score(number), NEXT_UNITS[LAST])),
+                (BuiltInFeature::NextLately, nats(self.next[RECENT].row_score(number), NEXT_UNITS[RECENT])),
+                (BuiltInFeature::Factors, factors),
+                (BuiltInFeature::FactorsLog, nats(factors, FACTORS_UNIT)),
+                (BuiltInFeature::FactorsCosine, factors * inverse_user_norm * inverse_row_norm),
+                (BuiltInFeature::TasteLast, dot(&query.recent_directions[LAST], &row) * inverse_row_norm),
+                (BuiltInFeature::TasteLately, dot(&query.recent_directions[RECENT], &row) * inverse_row_norm),
+                (BuiltInFeature::Content, content),
+                (BuiltInFeature::ContentLast, content_last),
+                (BuiltInFeature::Popularity, nats(positives as f32, 1.0)),
+                (BuiltInFeature::Attributes, log_lift(&attribute_priors, entry)),
+                (BuiltInFeature::Context, log_lift(&context_priors, entry)),
+                (BuiltInFeature::NearPlace, proximity(&from_request, location)),
+                (BuiltInFeature::NearHistory, proximity(&from_history, location)),
+                (BuiltInFeature::History, history_len),
+                (BuiltInFeature::Session, session_len),
+                (BuiltInFeature::Gap, gap),
+                (BuiltInFeature::Trend, log_lift(&trend_priors, entry)),
             ]);
-            let declared =
-                index.version.vocabulary.windows.candidate_values(&asked.window_values, &entry.groups, &entry.activity);
-            all[BUILT_IN_FEATURE_COUNT..].iter_mut().zip(declared).for_each(|(place, value)| *place = value);
-            all
-        };
-        numbers.iter().map(of).collect()
+            let window_values =
+                vocabulary.windows.candidate_values(&query.window_values, &entry.groups, &entry.activity);
+            for (feature, value) in vector[BUILT_IN_FEATURE_COUNT..].iter_mut().zip(window_values) {
+                *feature = value;
+            }
+            vectors.push(vector);
+        }
+        vectors
     }
 }
 
 impl Retriever for HybridIndex {
-    fn search(&self, searches: &[RetrievalRequest<'_>], n: usize) -> Vec<Result<Vec<ScoredItem>>> {
+    fn search(&self, searches: &[RetrievalRequest<'_>], limit: usize) -> Vec<Result<Vec<ScoredItem>>> {
         let ids = excluded_item_ids(searches);
         searches
             .iter()
             .zip(to_index_exclusions(searches, &ids))
-            .map(|(search, exclude)| self.top_items(search.query, exclude, n))
+            .map(|(search, exclude)| self.top_items(search.query, exclude, limit))
             .collect()
     }
 
-    /// As for somebody who has this item alone.
+    /// Returns the query of a user whose history is this one item.
     fn similar_items_query(&self, id: &str) -> Option<EncodedQuery> {
         let liked = vec![Interaction { item_id: ItemId::new(id).ok()?, confidence: 1.0, last_ms: 0 }];
-        HybridQuery { is_similar: true, ..self.build_query(&UserFeedback { liked, ..UserFeedback::default() }).ok()? }
-            .encode()
+        let query = self.build_query(&UserFeedback { liked, ..UserFeedback::default() }).ok()?;
+        HybridQuery { is_similar: true, ..query }.encode()
     }
 
-    /// Weights are the graph's, followed by those of transitions.
-    fn item_payloads(&self, ids: &[&str], kept: &ItemPayloadKind) -> Result<Vec<Option<Vec<f32>>>> {
-        match kept {
-            ItemPayloadKind::Row => self.rows.item_payloads(ids, kept),
+    /// A `Weights` payload holds the graph's weights followed by the transition weights.
+    fn item_payloads(&self, ids: &[&str], kind: &ItemPayloadKind) -> Result<Vec<Option<Vec<f32>>>> {
+        match kind {
+            ItemPayloadKind::Row => self.rows.item_payloads(ids, kind),
             ItemPayloadKind::Content => Ok(ids.iter().map(|id| self.packed_content(id)).collect()),
             ItemPayloadKind::Weights(sources) => {
                 let both = self.graph.weights(ids, sources).into_iter().zip(self.transitions.weights(ids, sources));
@@ -339,18 +401,16 @@ impl Retriever for HybridIndex {
         }
     }
 
-    fn feature_contributions(&self, query: &EncodedQuery, id: &str) -> Result<Vec<query::FeatureContribution>> {
-        let asked: HybridQuery = query.decode()?;
+    fn feature_contributions(&self, encoded: &EncodedQuery, id: &str) -> Result<Vec<query::FeatureContribution>> {
+        let query: HybridQuery = encoded.decode()?;
         let Some(number) = self.rows.row(id).and(self.number(id)) else { return Ok(Vec::new()) };
-        let values = self.compute_features(&asked, &[number])[0];
-        let declared = self.version.vocabulary.windows.features.keys().map(|name| format!("window.{name}"));
-        let named = NAMES
-            .map(str::to_owned)
-            .into_iter()
-            .chain(declared)
+        let values = self.compute_features(&query, &[number])[0];
+        let contributions = self.version.scoring(&query).contributions(query.history_len, &values);
+        let window_names = self.version.vocabulary.windows.features.keys().map(|name| format!("window.{name}"));
+        let names = FEATURE_NAMES.map(str::to_owned).into_iter().chain(window_names);
+        Ok(names
             .zip(values)
-            .zip(self.version.scoring(&asked).contributions(asked.history_len, &values));
-        Ok(named
+            .zip(contributions)
             .map(|((name, value), contribution)| query::FeatureContribution { name, value, contribution })
             .collect())
     }
@@ -376,9 +436,10 @@ impl Retriever for HybridIndex {
     }
 
     fn upsert_item(&self, item: &Item) {
-        // Staging enters every item again while the log is held back, and reading its text takes much longer than this.
-        let (id, digest) =
-            (item.item_id.as_str(), BuildHasherDefault::<DefaultHasher>::new().hash_one(wire::encode(item)));
+        // Staging upserts every item a second time while the log is paused. Hashing an item is much faster than
+        // tokenizing it, so unchanged items are skipped.
+        let id = item.item_id.as_str();
+        let digest = BuildHasherDefault::<DefaultHasher>::new().hash_one(wire::encode(item));
         if self.content_index.read().get(id).is_none_or(|entry| entry.digest != digest) {
             self.set_content(id, self.version.vocabulary.extract_terms(item), digest);
             self.rows.upsert_item(item);

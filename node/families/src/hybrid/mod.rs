@@ -1,19 +1,24 @@
-//! Candidates from co-occurrence, order, factors, content, place and priors, under one learned ranker (decision 0047).
+//! The default algorithm: multi-channel retrieval followed by a learned ranker (decision 0047).
 //!
-//! Training has no features of its own. It loads the measured version into the index that serving uses, and replays
-//! what was held out through it.
+//! Candidates come from co-occurrence (the graph filter), transitions, iALS, content similarity, geographic proximity,
+//! and popularity by context. A linear ranker, with boosted trees if they help, orders them.
 //!
-//! | module | holds |
+//! Training has no feature code of its own, which rules out training-serving skew. It loads the version that was
+//! trained on the holdout split into the serving index, and replays the held-out likes through that index to produce
+//! the ranker's examples.
+//!
+//! | module | contents |
 //! |---|---|
-//! | `describe` | an item's metadata as terms |
-//! | `version` | the global part, and the version as every node has it |
-//! | `query` | a history and a context as a query |
-//! | `catalogue`, `index` | a shard's items: candidates and their features |
-//! | `features` | the list of features, and scores from them |
-//! | `windows` | the features that the schema declares |
-//! | `replay`, `learn`, `boost` | examples, the choice of a ranker, its trees |
-//! | `position` | the bias of positions in a list |
-//! | `drive`, `host` | the job |
+//! | `model` | the global part and the serving model |
+//! | `query` | the query, built from a user's history and the request's context |
+//! | `index`, `content_index` | candidate retrieval and feature computation on one shard |
+//! | `features` | the built-in features and the scoring of feature vectors |
+//! | `window_features` | the time-window features that the schema declares |
+//! | `term_extraction` | the conversion of item metadata into terms |
+//! | `replay` | the generation of the ranker's training examples |
+//! | `ranker_training`, `boosted_trees` | fitting and selecting the ranker |
+//! | `position_bias` | estimating and correcting position bias |
+//! | `driver`, `worker` | the distributed training job |
 mod boosted_trees;
 mod content_index;
 mod driver;
@@ -70,16 +75,44 @@ docent_types::settings! {
     }
 }
 
-/// Runs that make a version: graph, transitions, iALS.
-const MODEL_COUNT: u8 = 3;
-
-/// The family, and the default.
-pub struct HybridAlgorithm;
-
-/// The family that leads a run. Transitions are counted in the graph filter's rounds.
-fn algorithm_for_run(open: &OpenSessionRequest) -> &'static dyn TrainableAlgorithm {
-    if open.key.run % MODEL_COUNT < 2 { &GraphAlgorithm } else { &IalsAlgorithm }
+/// The channels whose models are trained. A job has an evaluation run for each, in this order, and then a final run for
+/// each.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum TrainedChannel {
+    Graph,
+    Transitions,
+    Ials,
 }
+
+impl TrainedChannel {
+    const ALL: [Self; 3] = [Self::Graph, Self::Transitions, Self::Ials];
+
+    /// Returns the channel that a run trains.
+    fn for_run(run: u8) -> Self {
+        Self::ALL[usize::from(run) % Self::ALL.len()]
+    }
+
+    /// Returns the run that trains this channel on the holdout split.
+    fn evaluation_run(self) -> u8 {
+        self as u8
+    }
+
+    /// Returns the run that trains this channel on all data.
+    fn final_run(self) -> u8 {
+        Self::ALL.len() as u8 + self as u8
+    }
+
+    /// Returns the algorithm that drives this channel's runs. Transitions use the graph filter's counting rounds.
+    fn driving_algorithm(self) -> &'static dyn TrainableAlgorithm {
+        match self {
+            Self::Graph | Self::Transitions => &GraphAlgorithm,
+            Self::Ials => &IalsAlgorithm,
+        }
+    }
+}
+
+/// The hybrid algorithm.
+pub struct HybridAlgorithm;
 
 impl AlgorithmSpec for HybridAlgorithm {
     fn name(&self) -> &'static str {
@@ -98,22 +131,22 @@ impl AlgorithmSpec for HybridAlgorithm {
         Ok([GraphAlgorithm.tables(), IalsAlgorithm.blended_tables()].concat())
     }
 
-    fn can_be_default_for(&self, given: &RawSettings) -> bool {
-        BlendAlgorithm.can_be_default_for(given) && !given.0.contains_key("blend_with")
+    fn can_be_default_for(&self, explicit: &RawSettings) -> bool {
+        BlendAlgorithm.can_be_default_for(explicit) && !explicit.0.contains_key("blend_with")
     }
 
-    /// With ids alone its further channels are idle, and the blend is cheaper (decision 0050).
+    /// On ID-only data the additional channels contribute nothing, and the blend is cheaper (decision 0050).
     fn id_only_replacement(&self) -> Option<&'static str> {
         Some(BlendAlgorithm.name())
     }
 
     fn complete(&self, settings: &mut TrainSettings) -> docent_types::Result<()> {
         if settings.holdout == 0.0 {
-            let why = "holdout must be above 0: a hybrid learns its ranker on what is held out";
-            return Err(docent_types::Error::invalid("holdout", why));
+            let message = "holdout must be above 0: a hybrid learns its ranker on what is held out";
+            return Err(docent_types::Error::invalid("holdout", message));
         }
         if !settings.refit {
-            // The measured model is published, and must not lack anybody.
+            // Without a refit the evaluated model is published, so it must be trained on every user.
             settings.algorithm.values.insert("cold_start_holdout".to_owned(), SettingValue::Flag(false));
         }
         GraphAlgorithm.complete(settings)?;
@@ -123,14 +156,15 @@ impl AlgorithmSpec for HybridAlgorithm {
 
 #[async_trait]
 impl TrainableAlgorithm for HybridAlgorithm {
-    fn driver_trainer(&self, open: &OpenSessionRequest) -> Result<Box<dyn DriverTrainer>, TrainError> {
-        algorithm_for_run(open).driver_trainer(open)
+    fn driver_trainer(&self, request: &OpenSessionRequest) -> Result<Box<dyn DriverTrainer>, TrainError> {
+        TrainedChannel::for_run(request.key.run).driving_algorithm().driver_trainer(request)
     }
 
     fn worker_trainer(&self, session: Arc<TrainingSession>) -> Result<Arc<dyn WorkerTrainer>, TrainError> {
-        let model = match session.request.key.run % MODEL_COUNT {
-            1 => transitions::hybrid_channel_worker(session.clone())?,
-            _ => algorithm_for_run(&session.request).worker_trainer(session.clone())?,
+        let model = match TrainedChannel::for_run(session.request.key.run) {
+            TrainedChannel::Graph => GraphAlgorithm.worker_trainer(session.clone())?,
+            TrainedChannel::Transitions => transitions::hybrid_channel_worker(session.clone())?,
+            TrainedChannel::Ials => IalsAlgorithm.worker_trainer(session.clone())?,
         };
         Ok(Arc::new(worker::HybridWorker::new(model, session)?))
     }
@@ -138,7 +172,7 @@ impl TrainableAlgorithm for HybridAlgorithm {
     fn load_ranker(
         &self,
         stored: StoredModelParts,
-        measure: &EvaluationInput,
+        evaluation: &EvaluationInput,
     ) -> Result<(EvaluationInput, Arc<dyn EvaluationRanker>), TrainError> {
         let version = HybridParameters::new(HybridGlobal::decode(&stored.global)?)?;
         let parts: Vec<HybridPart> =
@@ -146,23 +180,23 @@ impl TrainableAlgorithm for HybridAlgorithm {
         let (keys, positives) = PartItem::unzip(parts.iter().flat_map(|part| &part.rows.items));
         let rankers = [0, 1].map(|_| version.scoring.ranker.clone());
         let index = Arc::new(HybridIndex::from_training_snapshot(version, parts)?);
-        Ok((measure.with_items(&keys, positives), Arc::new(replay::HybridRanker { index, rankers })))
+        Ok((evaluation.with_items(&keys, positives), Arc::new(replay::HybridRanker { index, rankers })))
     }
 
-    fn checkpointed_sides(&self, open: &OpenSessionRequest) -> &'static [MatrixSide] {
-        algorithm_for_run(open).checkpointed_sides(open)
+    fn checkpointed_sides(&self, request: &OpenSessionRequest) -> &'static [MatrixSide] {
+        TrainedChannel::for_run(request.key.run).driving_algorithm().checkpointed_sides(request)
     }
 
     fn needs_event_order(&self) -> bool {
         true
     }
 
-    fn holds_out_cold_start_users(&self, open: &OpenSessionRequest) -> bool {
-        HybridOptions::read(&open.algorithm).is_ok_and(|own| own.cold_start_holdout)
+    fn holds_out_cold_start_users(&self, request: &OpenSessionRequest) -> bool {
+        HybridOptions::read(&request.algorithm).is_ok_and(|options| options.cold_start_holdout)
     }
 
     fn model_count(&self) -> u8 {
-        MODEL_COUNT
+        TrainedChannel::ALL.len() as u8
     }
 
     async fn run_job(&self, job: &mut JobContext<'_>) -> Result<JobResult, TrainError> {

@@ -1,4 +1,4 @@
-//! A history and a context as a query.
+//! The hybrid's query, which summarizes a user's history and the request's context for the item shards.
 
 use super::content_index::ContentEntry;
 use super::model::HybridParameters;
@@ -16,22 +16,24 @@ use docent_types::{ItemId, Result};
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 
-/// Places in the pairs that look at the last two or three likes, and at the last dozen.
+/// The index of the short recency span, about two or three likes, in the arrays that have a value per span.
 pub(super) const LAST: usize = 0;
+/// The index of the long recency span, about a dozen likes.
 pub(super) const RECENT: usize = 1;
 /// The weight of a like relative to the next newer one.
 const RECENCY_DECAYS: [f32; 2] = [0.6, 0.92];
-/// The newest likes whose transitions count. Older ones have less than a tenth of the weight together.
+/// The number of likes per span whose transitions are used. All older likes together have less than 10 % of the weight.
 const MAX_RECENT_LIKES: [usize; 2] = [8, 32];
-/// Terms of the two profiles. On citeulike 256 lose .002 of recall, and 512 half of that.
+/// The number of terms in the two content profiles. On CiteULike, 256 terms lose 0.002 of recall, and 512 lose half as
+/// much.
 const MAX_PROFILE_TERMS: [usize; 2] = [384, 96];
-/// The newest likes whose content counts. Queries are made on the thread that serves.
+/// The number of recent likes whose content is used. It is bounded because queries are built on the serving thread.
 const MAX_PROFILE_ITEMS: usize = 256;
-/// The newest places of a history that count.
+/// The number of recent locations in a history that are used.
 const MAX_LOCATIONS: usize = 16;
 const HOUR_MS: i64 = 3_600_000;
 
-/// An item of a history, as its shard describes it.
+/// What an item shard returns about an item in a user's history.
 pub(super) struct ContentPayload<'a> {
     pub(super) row: &'a [f32],
     pub(super) location: Option<[f32; 2]>,
@@ -40,13 +42,14 @@ pub(super) struct ContentPayload<'a> {
 }
 
 impl<'a> ContentPayload<'a> {
-    /// The row, the place (infinite if there is none), the number of groups, the groups, then each term and its weight.
+    /// Packs a payload into floats: the row, the location (infinite if there is none), the number of groups, the
+    /// groups, and then each term with its weight.
     pub(super) fn pack(
         mut row: Vec<f32>,
-        place: Option<[f32; 2]>,
+        location: Option<[f32; 2]>,
         ContentEntry { groups, terms, .. }: &ContentEntry,
     ) -> Vec<f32> {
-        row.extend(place.unwrap_or([f32::INFINITY; 2]));
+        row.extend(location.unwrap_or([f32::INFINITY; 2]));
         row.push(groups.len() as f32);
         row.extend(groups.iter().map(|group| *group as f32));
         row.extend(terms.iter().flat_map(|(term, weight)| [f32::from(*term), *weight]));
@@ -62,38 +65,46 @@ impl<'a> ContentPayload<'a> {
         Some(ContentPayload { row, location: lat.is_finite().then_some([lat, lon]), groups, terms })
     }
 
-    /// The rows alone of packed items.
+    /// Extracts just the rows from packed payloads.
     pub(super) fn rows(packed: &RowsByItem, dim: usize) -> RowsByItem {
         packed.iter().filter_map(|(id, packed)| Some((id.clone(), packed.get(..dim)?.to_vec()))).collect()
     }
 }
 
-/// A liked item that the version knows.
+/// A liked item for which the version has a row.
 pub(super) struct LikedItem<'a> {
-    /// Its place in [`UserFeedback::liked`].
+    /// Its index in [`UserFeedback::liked`].
     pub(super) index: usize,
     pub(super) id: &'a ItemId,
     pub(super) content: ContentPayload<'a>,
-    /// Its share of the history under each of the two decays.
+    /// Its normalized recency weight in each of the two spans.
     pub(super) recency: [f32; 2],
 }
 
 impl<'a> LikedItem<'a> {
-    /// Newest first. Likes of one moment share their weights equally.
-    pub(super) fn from_feedback(said: &'a UserFeedback, rows: &'a RowsByItem, dim: usize) -> Vec<LikedItem<'a>> {
-        let known = said.liked.iter().enumerate().filter_map(|(at, opinion)| {
-            let content = ContentPayload::unpack(rows.get(&opinion.item_id)?, dim)?;
-            Some(LikedItem { index: at, id: &opinion.item_id, content, recency: [0.0; 2] })
-        });
-        let (mut liked, time) = (known.collect::<Vec<_>>(), |one: &LikedItem<'_>| said.liked[one.index].last_ms);
-        liked.sort_by_key(|one| Reverse(time(one)));
+    /// Returns the liked items that have a payload in `rows`, newest first. Likes with the same timestamp share their
+    /// recency weights equally.
+    pub(super) fn from_feedback(feedback: &'a UserFeedback, rows: &'a RowsByItem, dim: usize) -> Vec<LikedItem<'a>> {
+        let mut liked = Vec::new();
+        for (index, interaction) in feedback.liked.iter().enumerate() {
+            if let Some(content) = rows.get(&interaction.item_id).and_then(|packed| ContentPayload::unpack(packed, dim))
+            {
+                liked.push(LikedItem { index, id: &interaction.item_id, content, recency: [0.0; 2] });
+            }
+        }
+        let time_ms = |like: &LikedItem<'_>| feedback.liked[like.index].last_ms;
+        liked.sort_by_key(|like| Reverse(time_ms(like)));
+
         for (span, decay) in RECENCY_DECAYS.into_iter().enumerate() {
             let mut weights =
                 std::iter::successors(Some(1.0), |weight| Some(weight * decay).filter(|next| *next > 1e-3));
             let total: f32 = weights.clone().take(liked.len()).sum();
-            for moment in liked.chunk_by_mut(|a, b| time(a) == time(b)) {
-                let share = weights.by_ref().take(moment.len()).sum::<f32>() / (total * moment.len() as f32);
-                moment.iter_mut().for_each(|one| one.recency[span] = share);
+            for simultaneous in liked.chunk_by_mut(|a, b| time_ms(a) == time_ms(b)) {
+                let weight =
+                    weights.by_ref().take(simultaneous.len()).sum::<f32>() / (total * simultaneous.len() as f32);
+                for like in simultaneous {
+                    like.recency[span] = weight;
+                }
             }
         }
         liked
@@ -103,27 +114,28 @@ impl<'a> LikedItem<'a> {
 /// Everything that a shard needs to compute a candidate's features.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct HybridQuery {
-    /// Liked items that the version knows.
+    /// The number of liked items that the version knows.
     pub(super) history_len: u32,
-    /// Whether it asks for items like one, and not for what its user takes next.
+    /// True for a similar-items query, false for a user's recommendations.
     pub(super) is_similar: bool,
     pub(super) history: GraphQuery,
-    /// Fingerprints of the newest items with their weights.
+    /// For each span, the fingerprints of the most recent items with their recency weights.
     pub(super) recent: [Vec<(u64, f32)>; 2],
-    /// The user's row of iALS; empty without a history.
+    /// The user's iALS vector. Empty if there is no history.
     pub(super) vector: Vec<f32>,
-    /// The direction of the newest items' rows.
+    /// For each span, the unit vector of the recency-weighted mean of the items' normalized rows.
     pub(super) recent_directions: [Vec<f32>; 2],
-    /// The content of all likes, and of the last ones.
+    /// The TF-IDF profiles of the whole history and of the last likes.
     pub(super) profiles: [SparseVector; 2],
     pub(super) history_locations: Vec<[f32; 2]>,
-    /// Likes in the hour up to the last one.
+    /// The number of likes in the hour that ends with the last like.
     pub(super) session_len: u32,
     /// Minutes between the last like and the one before.
     pub(super) gap_minutes: f32,
-    /// The window before the last like.
+    /// The last complete trend window before the last like.
     pub(super) trend: Option<ContextFeature>,
-    /// The newest likes, if features are declared. A query is cached with them, and sent with their [`HybridQuery::moment`].
+    /// The most recent likes, if the schema declares window features. A cached query holds them. Before the query is
+    /// sent, [`HybridQuery::with_request_time`] replaces them by `window_values`.
     pub(super) likes: Vec<TimedLike>,
     pub(super) window_values: WindowValues,
     pub(super) attributes: Vec<ContextFeature>,
@@ -132,67 +144,57 @@ pub(super) struct HybridQuery {
 }
 
 impl HybridQuery {
-    /// `rows` has the [packed](Content::pack) items of the history.
-    pub(super) fn new(version: &HybridParameters, said: &UserFeedback, rows: &RowsByItem) -> Result<HybridQuery> {
+    /// Builds the query for a user. `rows` holds the [packed](ContentPayload::pack) payloads of the history's items.
+    pub(super) fn new(version: &HybridParameters, feedback: &UserFeedback, rows: &RowsByItem) -> Result<HybridQuery> {
         let dim = version.vectors.encoder.dim();
-        let liked = LikedItem::from_feedback(said, rows, dim);
-        let recent = |span: usize| {
-            liked
-                .iter()
-                .take(MAX_RECENT_LIKES[span])
-                .map(|one| (fingerprint(one.id.as_str()), one.recency[span]))
-                .collect()
-        };
-        let taste = |span: usize| {
-            let mut sum = vec![0.0; dim];
-            for LikedItem { content, recency, .. } in liked.iter().take_while(|one| one.recency[span] > 0.0) {
-                add_scaled(&mut sum, recency[span] * inverse_norm(content.row), content.row);
-            }
-            with_norm(sum, 1.0)
-        };
-        let all: Vec<_> = liked.iter().take(MAX_PROFILE_ITEMS).map(|one| (&one.content.terms, 1.0)).collect();
-        let last = liked.iter().take(MAX_PROFILE_ITEMS).map(|one| (&one.content.terms, one.recency[LAST]));
+        let liked = LikedItem::from_feedback(feedback, rows, dim);
+        let all: Vec<_> = liked.iter().take(MAX_PROFILE_ITEMS).map(|like| (&like.content.terms, 1.0)).collect();
+        let last = liked.iter().take(MAX_PROFILE_ITEMS).map(|like| (&like.content.terms, like.recency[LAST]));
         let last: Vec<_> = last.take_while(|(_, weight)| *weight > 0.0).collect();
-        let times = liked.iter().map(|one| said.liked[one.index].last_ms);
+        let times = liked.iter().map(|like| feedback.liked[like.index].last_ms);
         let last_ms = times.clone().next().unwrap_or(i64::MAX);
         let mut ages_ms = times.map(|ms| last_ms.saturating_sub(ms));
         Ok(HybridQuery {
             history_len: liked.len() as u32,
-            history: GraphQuery::from_feedback(said).unwrap_or_default(),
-            recent: [LAST, RECENT].map(recent),
-            vector: version.vectors.user_vector(said, &ContentPayload::rows(rows, dim))?.unwrap_or_default(),
-            recent_directions: [LAST, RECENT].map(taste),
+            history: GraphQuery::from_feedback(feedback).unwrap_or_default(),
+            recent: [LAST, RECENT].map(|span| recent_fingerprints(&liked, span)),
+            vector: version.vectors.user_vector(feedback, &ContentPayload::rows(rows, dim))?.unwrap_or_default(),
+            recent_directions: [LAST, RECENT].map(|span| recent_direction(&liked, span, dim)),
             profiles: [content_profile(&all, MAX_PROFILE_TERMS[0]), content_profile(&last, MAX_PROFILE_TERMS[1])],
-            history_locations: liked.iter().filter_map(|one| one.content.location).take(MAX_LOCATIONS).collect(),
+            history_locations: liked.iter().filter_map(|like| like.content.location).take(MAX_LOCATIONS).collect(),
             session_len: ages_ms.clone().take_while(|ms| *ms < HOUR_MS).count() as u32,
             gap_minutes: ages_ms.nth(1).unwrap_or(0) as f32 / 60_000.0,
             trend: version.trend(last_ms),
-            likes: if version.vocabulary.windows.features.is_empty() { Vec::new() } else { newest_likes(said, &liked) },
-            attributes: version.features_with_priors(&said.attribute_features),
+            likes: if version.vocabulary.windows.features.is_empty() {
+                Vec::new()
+            } else {
+                newest_likes(feedback, &liked)
+            },
+            attributes: version.features_with_priors(&feedback.attribute_features),
             ..HybridQuery::default()
         })
     }
 
-    /// Counts the declared features for a request at this time.
+    /// Computes the window features for a request at `now_ms`.
     #[must_use]
     pub(super) fn with_request_time(mut self, version: &HybridParameters, now_ms: i64) -> HybridQuery {
         self.window_values = version.vocabulary.windows.values_at(&std::mem::take(&mut self.likes), now_ms);
         self
     }
 
-    /// Takes as much of a situation as the version can use.
-    pub(super) fn apply_context(&mut self, version: &HybridParameters, situation: &EncodedContext) {
-        self.context = version.features_with_priors(&situation.features);
-        self.location = situation
-            .location
-            .filter(|_| version.vocabulary.attribute_types.values().any(|of| *of == AttributeType::Place));
+    /// Adds the context features that have a prior, and the location if the schema gives items one.
+    pub(super) fn apply_context(&mut self, version: &HybridParameters, context: &EncodedContext) {
+        self.context = version.features_with_priors(&context.features);
+        let has_locations = version.vocabulary.attribute_types.values().any(|kind| *kind == AttributeType::Place);
+        self.location = context.location.filter(|_| has_locations);
     }
 
     pub(super) fn has_context(&self) -> bool {
         !self.context.is_empty() || self.location.is_some()
     }
 
-    /// Whether it tells nothing, so that current popularity is the better answer.
+    /// Returns true if the query has nothing to personalize by, in which case current popularity is the better
+    /// response.
     pub(super) fn is_blank(&self) -> bool {
         self.history_len == 0 && self.attributes.is_empty() && !self.has_context()
     }
@@ -202,30 +204,47 @@ impl HybridQuery {
     }
 }
 
-/// The newest likes, also those of items that the version does not know.
-fn newest_likes(said: &UserFeedback, known: &[LikedItem<'_>]) -> Vec<TimedLike> {
-    let mut likes: Vec<TimedLike> = said.liked.iter().map(|opinion| (opinion.last_ms, Vec::new())).collect();
-    known.iter().for_each(|one| likes[one.index].1.clone_from(&one.content.groups));
+/// Returns the fingerprints and recency weights of the most recent likes in a span.
+fn recent_fingerprints(liked: &[LikedItem<'_>], span: usize) -> Vec<(u64, f32)> {
+    liked.iter().take(MAX_RECENT_LIKES[span]).map(|like| (fingerprint(like.id.as_str()), like.recency[span])).collect()
+}
+
+/// Returns the unit vector of the recency-weighted sum of the likes' normalized rows.
+fn recent_direction(liked: &[LikedItem<'_>], span: usize, dim: usize) -> Vec<f32> {
+    let mut sum = vec![0.0; dim];
+    for LikedItem { content, recency, .. } in liked.iter().take_while(|like| like.recency[span] > 0.0) {
+        add_scaled(&mut sum, recency[span] * inverse_norm(content.row), content.row);
+    }
+    with_norm(sum, 1.0)
+}
+
+/// Returns the most recent likes, including those of items that the version does not know, which have no groups.
+fn newest_likes(feedback: &UserFeedback, known: &[LikedItem<'_>]) -> Vec<TimedLike> {
+    let mut likes: Vec<TimedLike> = feedback.liked.iter().map(|like| (like.last_ms, Vec::new())).collect();
+    for like in known {
+        likes[like.index].1.clone_from(&like.content.groups);
+    }
     likes.sort_by_key(|(time_ms, _)| Reverse(*time_ms));
     likes.truncate(MAX_WINDOW_LIKES);
     likes
 }
 
-/// Adds the hour and the weekday (UTC) of a time, unless the situation states its own.
-pub(super) fn with_time_features(mut situation: EncodedContext, time_ms: Option<i64>) -> EncodedContext {
-    let Some(hours) = time_ms.map(|ms| ms.div_euclid(HOUR_MS)) else { return situation };
+/// Adds the hour and the weekday (UTC) of `time_ms` to a context, unless it already has those keys.
+pub(super) fn with_time_features(mut context: EncodedContext, time_ms: Option<i64>) -> EncodedContext {
+    let Some(hours) = time_ms.map(|ms| ms.div_euclid(HOUR_MS)) else { return context };
     // 1970 began on a Thursday.
     let weekday = WEEKDAYS[(hours.div_euclid(24) + 3).rem_euclid(7) as usize];
     for derived in [context_feature(HOUR_KEY, &hours.rem_euclid(24).to_string()), context_feature(WEEKDAY_KEY, weekday)]
     {
-        if situation.features.iter().all(|(key, _)| *key != derived.0) {
-            situation.features.push(derived);
+        if context.features.iter().all(|(key, _)| *key != derived.0) {
+            context.features.push(derived);
         }
     }
-    situation
+    context
 }
 
-/// The window of so many days that a time lies in, as a cue. Windows have the key 0 and ascend with time.
+/// Returns the trend window of `days` days that contains `time_ms`, as a context feature. Windows have key 0, and their
+/// values increase with time.
 pub(super) fn trend_window(time_ms: i64, days: u16) -> ContextFeature {
     (0, u32::try_from(time_ms.max(0) / (24 * HOUR_MS * i64::from(days.max(1)))).unwrap_or(u32::MAX))
 }

@@ -1,8 +1,10 @@
-//! Chooses among fixed weights, learned weights, and learned weights with trees. Each half of the users is judged by what
-//! the other half taught.
+//! Fits the ranker, and chooses among fixed weights, fitted weights, and fitted weights with boosted trees.
+//!
+//! The choice is made by two-fold cross-validation: each half of the users is scored by a ranker that was fitted on the
+//! other half.
 
 use super::boosted_trees::fit_boosted_trees;
-use super::features::{FIXED, HybridScorer, baseline_rankers};
+use super::features::{DEFAULT_WEIGHTS, HybridScorer, baseline_rankers};
 use super::replay::{CHANNELS, ReplayedUser};
 use super::{HybridOptions, position_bias};
 use docent_model::blend::search::NdcgGain;
@@ -16,14 +18,14 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;
 
-/// Fewer users prove nothing, whatever their standard error says.
+/// With fewer users than this, no gain counts as significant, whatever its standard error.
 const MIN_REPLAYED_USERS: usize = 30;
 
-/// The outcome of learning.
+/// The result of fitting the ranker.
 #[derive(Serialize, Deserialize)]
 pub(super) struct FittedRanker {
     pub(super) scoring: HybridScorer,
-    /// For measuring each half of the users: the same kind of ranker, learned on the other half.
+    /// For evaluating each half of the users: a ranker of the chosen kind that was fitted on the other half.
     pub(super) cross_fitted: [Ranker; 2],
     pub(super) metrics: BTreeMap<String, f64>,
 }
@@ -32,78 +34,115 @@ impl AlgorithmMessage for FittedRanker {
     const KIND: &'static str = "hybrid ranker";
 }
 
+/// Corrects the examples for position bias, then fits and selects the ranker.
 pub(super) fn fit_ranker(
     mut users: Vec<ReplayedUser>,
-    own: &HybridOptions,
+    options: &HybridOptions,
     threads: usize,
     stop: &AtomicBool,
 ) -> Result<FittedRanker, TrainError> {
-    let answers = users.iter().map(|user| user.logged.len()).sum::<usize>() as f64;
-    let bias =
-        if own.estimate_position_bias { position_bias::estimate(&users, own.position_bias) } else { own.position_bias };
-    users.iter_mut().for_each(|user| position_bias::correct(user, bias));
-    let mut learned = select_ranker(&users, own.trees, threads, stop)?;
-    learned.metrics.extend(LOGGED_EXAMPLE_METRICS.map(str::to_owned).into_iter().zip([answers, bias]));
-    Ok(learned)
+    let logged_count = users.iter().map(|user| user.logged.len()).sum::<usize>() as f64;
+    let bias = if options.estimate_position_bias {
+        position_bias::estimate(&users, options.position_bias)
+    } else {
+        options.position_bias
+    };
+    for user in &mut users {
+        position_bias::correct(user, bias);
+    }
+    let mut fitted = select_ranker(&users, options.trees, threads, stop)?;
+    fitted.metrics.extend(LOGGED_EXAMPLE_METRICS.map(str::to_owned).into_iter().zip([logged_count, bias]));
+    Ok(fitted)
 }
 
-/// Stored answers teach, but do not judge: they hold only what an earlier version liked best.
+/// Selects the ranker. Stored recommendations are used for fitting but not for validation, because they contain only
+/// the items that an earlier version ranked highest.
 fn select_ranker(
-    teaching: &[ReplayedUser],
+    all_users: &[ReplayedUser],
     trees: u16,
     threads: usize,
     stop: &AtomicBool,
 ) -> Result<FittedRanker, TrainError> {
-    let users: &Vec<&ReplayedUser> = &teaching.iter().filter(|user| !user.is_logged_only).collect();
-    let without = |half: Option<u8>| -> Vec<&RankingExample> {
-        teaching.iter().filter(|user| Some(user.half) != half).flat_map(ReplayedUser::all_examples).collect()
+    let users: Vec<&ReplayedUser> = all_users.iter().filter(|user| !user.is_logged_only).collect();
+    let halves = parallel::map(threads, vec![0, 1], |half| fit_without_half(all_users, Some(half), trees, stop));
+    let halves: Vec<Ranker> = halves.into_iter().collect::<Result<_, _>>()?;
+    let boosted = [0, 1].map(|half| halves[half].clone());
+    let linear = [0, 1].map(|half| Ranker::from(halves[half].linear));
+
+    // The trees must gain more than one standard error over the linear weights.
+    let tree_gain = ndcg_gain(&users, &boosted, &linear);
+    let (fitted, trees) = if tree_gain.mean() > tree_gain.standard_error() { (boosted, trees) } else { (linear, 0) };
+
+    // The fitted ranker must be significantly better than the best fixed one.
+    let baseline = best_baseline(&users);
+    let gain = ndcg_gain(&users, &fitted, &baseline);
+    let use_fitted = users.len() >= MIN_REPLAYED_USERS && gain.is_significant();
+    let (ranker, cross_fitted) = if use_fitted {
+        (fit_without_half(all_users, None, trees, stop)?, fitted)
+    } else {
+        (baseline[0].clone(), baseline)
     };
-    let fit = |examples: &[&RankingExample], trees| fit_boosted_trees(FIXED.fit(examples), examples, trees, stop);
-    let halves = parallel::map(threads, vec![0, 1], |half| fit(&without(Some(half)), trees));
-    let boosted: Vec<Ranker> = halves.into_iter().collect::<Result<_, _>>()?;
-    let (boosted, linear) = ([0, 1].map(|half| boosted[half].clone()), [0, 1].map(|half| boosted[half].linear.into()));
-    let of_trees = ndcg_gain(users, &boosted, &linear);
-    let (learned, trees) = if of_trees.mean() > of_trees.standard_error() { (boosted, trees) } else { (linear, 0) };
-    let (fixed, replayed) = (best_baseline(users), Vec::from_iter(users.iter().flat_map(|user| &user.examples)));
-    let ahead = ndcg_gain(users, &learned, &fixed);
-    let is_on = users.len() >= MIN_REPLAYED_USERS && ahead.is_significant();
-    let (ranker, crosswise) = if is_on { (fit(&without(None), trees)?, learned) } else { (fixed[0].clone(), fixed) };
-    let told = [f64::from(is_on), ranker.trees.len() as f64, ahead.mean(), ahead.standard_error()];
-    let figures = RANKER_METRICS.map(str::to_owned).into_iter().zip(told).chain(standalone_metrics(users)).collect();
-    Ok(FittedRanker { scoring: HybridScorer::new(ranker, &replayed), cross_fitted: crosswise, metrics: figures })
+
+    let values = [f64::from(use_fitted), ranker.trees.len() as f64, gain.mean(), gain.standard_error()];
+    let metrics = RANKER_METRICS.map(str::to_owned).into_iter().zip(values).chain(standalone_metrics(&users)).collect();
+    let replayed_examples: Vec<&RankingExample> = users.iter().flat_map(|user| &user.examples).collect();
+    Ok(FittedRanker { scoring: HybridScorer::new(ranker, &replayed_examples), cross_fitted, metrics })
 }
 
-/// The best of the rankers that need no learning, once for each half of the users.
+/// Fits linear weights and `trees` trees on all users except those in `excluded_half`.
+fn fit_without_half(
+    users: &[ReplayedUser],
+    excluded_half: Option<u8>,
+    trees: u16,
+    stop: &AtomicBool,
+) -> Result<Ranker, TrainError> {
+    let included = users.iter().filter(|user| Some(user.half) != excluded_half);
+    let examples: Vec<&RankingExample> = included.flat_map(ReplayedUser::all_examples).collect();
+    fit_boosted_trees(DEFAULT_WEIGHTS.fit(&examples), &examples, trees, stop)
+}
+
+/// Returns the best ranker with fixed weights, once for each half of the users.
 fn best_baseline(users: &[&ReplayedUser]) -> [Ranker; 2] {
-    let both = |linear| [linear; 2].map(Ranker::from);
-    let gains = baseline_rankers()
-        .filter(|_| users.len() >= MIN_REPLAYED_USERS)
-        .map(|rival| (ndcg_gain(users, &both(rival), &both(FIXED)).sum, rival));
-    both(gains.max_by(|a, b| a.0.total_cmp(&b.0)).map_or(FIXED, |(_, rival)| rival))
+    let for_both_halves = |linear| [linear; 2].map(Ranker::from);
+    let default = for_both_halves(DEFAULT_WEIGHTS);
+    if users.len() < MIN_REPLAYED_USERS {
+        return default;
+    }
+    let gains =
+        baseline_rankers().map(|baseline| (ndcg_gain(users, &for_both_halves(baseline), &default).sum, baseline));
+    for_both_halves(gains.max_by(|a, b| a.0.total_cmp(&b.0)).map_or(DEFAULT_WEIGHTS, |(_, baseline)| baseline))
 }
 
-/// The difference in NDCG by user, since one user's moments are not independent.
-fn ndcg_gain(users: &[&ReplayedUser], ours: &[Ranker; 2], theirs: &[Ranker; 2]) -> NdcgGain {
+/// Returns the NDCG gain of `candidate` over `baseline`. It is averaged per user first, because one user's replay
+/// points are not independent.
+fn ndcg_gain(users: &[&ReplayedUser], candidate: &[Ranker; 2], baseline: &[Ranker; 2]) -> NdcgGain {
     let mut gain = NdcgGain::default();
-    for ReplayedUser { half, examples, replay_point_count: moments, .. } in users {
-        let ndcg = |rankers: &[Ranker; 2]| -> f64 {
-            let ranker = &rankers[usize::from(half % 2)];
-            examples
-                .iter()
-                .map(|one| one.mean_weight() * one.ndcg(&ranker.scores(one.history_len, &one.candidates)))
-                .sum()
-        };
-        let sum = (ndcg(ours) - ndcg(theirs)) / f64::from(*moments).max(1.0);
-        gain.add(NdcgGain { user_count: 1.0, sum, sum_of_squares: sum * sum });
+    for user in users {
+        let difference = weighted_ndcg_sum(user, candidate) - weighted_ndcg_sum(user, baseline);
+        let mean = difference / f64::from(user.replay_point_count).max(1.0);
+        gain.add(NdcgGain { user_count: 1.0, sum: mean, sum_of_squares: mean * mean });
     }
     gain
 }
 
-/// The figures of the channels that found anything.
-fn standalone_metrics(users: &[&ReplayedUser]) -> impl Iterator<Item = (String, f64)> + use<> {
-    let measured: Vec<_> = users.iter().filter_map(|user| user.standalone_ndcg).collect();
-    let mean = move |at: usize| measured.iter().map(|alone| alone[at]).sum::<f64>() / measured.len().max(1) as f64;
-    let figures =
-        CHANNELS.iter().enumerate().map(move |(at, (name, _))| (format!("{name}{STANDALONE_SUFFIX}"), mean(at)));
-    figures.filter(|(_, mean)| *mean > 0.0)
+/// Sums the propensity-weighted NDCG of a user's examples under the ranker for the user's half.
+fn weighted_ndcg_sum(user: &ReplayedUser, rankers: &[Ranker; 2]) -> f64 {
+    let ranker = &rankers[usize::from(user.half % 2)];
+    user.examples
+        .iter()
+        .map(|example| example.mean_weight() * example.ndcg(&ranker.scores(example.history_len, &example.candidates)))
+        .sum()
+}
+
+/// Returns the mean standalone NDCG of each channel that had any hit.
+fn standalone_metrics(users: &[&ReplayedUser]) -> Vec<(String, f64)> {
+    let per_user: Vec<_> = users.iter().filter_map(|user| user.standalone_ndcg).collect();
+    let mut metrics = Vec::new();
+    for (channel, (name, _)) in CHANNELS.iter().enumerate() {
+        let mean = per_user.iter().map(|ndcg| ndcg[channel]).sum::<f64>() / per_user.len().max(1) as f64;
+        if mean > 0.0 {
+            metrics.push((format!("{name}{STANDALONE_SUFFIX}"), mean));
+        }
+    }
+    metrics
 }

@@ -1,11 +1,12 @@
-//! Replays users' timelines through the index that serving uses.
+//! Generates the ranker's training examples by replaying users' timelines through the serving index.
 //!
-//! A moment lies before a held-out like. Its query is made of the likes before it, and its truth is the likes from it on.
-//! A stored answer is a moment too, and its truth is the clicks on it. The models have seen none of either truth.
-//! Examples name neither users nor items, so they may leave their host.
+//! A *replay point* lies just before a held-out like. Its query is built from the earlier likes, and its ground truth
+//! is the likes from that point on. A stored recommendation is a replay point too, with its clicks as the ground truth.
+//! The channels were not trained on either ground truth. Examples contain no user or item ids, so they may leave their
+//! worker.
 
 use super::HybridOptions;
-use super::features::Feature;
+use super::features::BuiltInFeature;
 use super::index::{HybridCandidates, HybridIndex};
 use super::position_bias::LoggedExample;
 use super::query::{HybridQuery, trend_window, with_time_features};
@@ -30,50 +31,51 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Moments of a virtual worker's measured users, about: 8,192 in all, whatever the size of the data.
+/// The approximate number of replay points per virtual worker. The total is about 8,192 for any size of dataset.
 pub(super) const REPLAY_POINTS_PER_VIRTUAL_WORKER: usize = 128;
-/// Moments of one user; more would be much alike.
+/// The maximum number of replay points per user. More would be nearly identical.
 const MAX_REPLAY_POINTS_PER_USER: usize = 6;
-/// Lengths of history at which a newcomer is replayed.
+/// The history lengths at which a cold-start user is replayed.
 const COLD_START_REPLAY_POINTS: [usize; 5] = [1, 2, 3, 5, 10];
-/// Pairs of a cue and a like after which a virtual worker counts no more users: two million in all.
+/// The maximum number of (context feature, like) pairs that a virtual worker counts, about two million in total.
 const MAX_CONTEXT_LIKES: usize = 1 << 15;
-/// The newest of one user's, so that a few users cannot use up the room.
+/// The maximum per user, newest first, so that a few users cannot exhaust the budget.
 const MAX_CONTEXT_LIKES_PER_USER: usize = 1 << 10;
-/// Users of a virtual worker whose stored answers are read, at most: 131,072 in all.
+/// The maximum number of users per virtual worker whose stored recommendations are read, 131,072 in total.
 const MAX_LOGGED_USERS: usize = 2_048;
-/// The channels that a version is compared with.
-pub(super) const CHANNELS: [(&str, Feature); 4] = [
-    ("graph", Feature::Graph),
-    ("ials", Feature::Factors),
-    ("transitions", Feature::NextLast),
-    ("content", Feature::Content),
+/// The channels whose standalone NDCG is reported, each with the feature that it ranks by.
+pub(super) const CHANNELS: [(&str, BuiltInFeature); 4] = [
+    ("graph", BuiltInFeature::Graph),
+    ("ials", BuiltInFeature::Factors),
+    ("transitions", BuiltInFeature::NextLast),
+    ("content", BuiltInFeature::Content),
 ];
 
-/// The outcome of one user's replay.
+/// The examples from replaying one user.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct ReplayedUser {
     /// The half of the users that this one belongs to.
     pub half: u8,
-    /// Those with a hit; the others teach nothing. A hit has its position (from 1) until the lead makes that a weight.
+    /// The examples that have a hit. Each hit carries its position (from 1) until the chief worker converts that to a
+    /// weight.
     pub examples: Vec<RankingExample>,
     pub logged: Vec<LoggedExample>,
-    /// Whether the user is here for stored answers alone, and no held-out like was replayed.
+    /// True if the user contributes only stored recommendations, and no held-out like was replayed.
     pub is_logged_only: bool,
-    /// Examples, with a hit or without.
+    /// The number of replayed examples, including those without a hit.
     pub replay_point_count: u32,
-    /// NDCG of each channel alone on all that is held out; `None` for a newcomer.
+    /// The NDCG of each channel alone on the user's whole holdout. `None` for a cold-start user.
     pub standalone_ndcg: Option<[f64; CHANNELS.len()]>,
 }
 
 impl ReplayedUser {
-    /// Those of held-out likes, and those of stored answers.
+    /// Returns the examples from held-out likes, followed by those from stored recommendations.
     pub fn all_examples(&self) -> impl Iterator<Item = &RankingExample> {
         self.examples.iter().chain(self.logged.iter().map(|logged| &logged.example))
     }
 }
 
-/// A timeline with the ids of its items.
+/// One user's timeline, with access to the ids of its items.
 #[derive(Clone, Copy)]
 struct TimelineView<'a> {
     timelines: &'a UserTimelines,
@@ -90,71 +92,76 @@ impl<'a> TimelineView<'a> {
     }
 
     fn attributes(self) -> &'a [ContextFeature] {
-        self.timeline.side_features.as_ref().map_or(&[], |known| &known.attribute_features)
+        self.timeline.side_features.as_ref().map_or(&[], |features| &features.attribute_features)
     }
 
     fn encoded_context(self, positive: &Positive, has_clock: bool) -> EncodedContext {
-        let stated =
-            self.timeline.side_features.as_ref().and_then(|known| known.contexts.get(&self.item_fingerprint(positive)));
+        let stated = self
+            .timeline
+            .side_features
+            .as_ref()
+            .and_then(|features| features.contexts.get(&self.item_fingerprint(positive)));
         with_time_features(stated.cloned().unwrap_or_default(), has_clock.then_some(positive.last_ts_ms))
     }
 
     fn build_query(self, index: &HybridIndex, past: &[Positive], now_ms: i64) -> docent_types::Result<HybridQuery> {
-        let opinion = |of: &Positive| {
+        let to_interaction = |positive: &Positive| {
             Ok(Interaction {
-                item_id: ItemId::new(self.timelines.item_id(of))?,
-                confidence: of.confidence,
-                last_ms: of.last_ts_ms,
+                item_id: ItemId::new(self.timelines.item_id(positive))?,
+                confidence: positive.confidence,
+                last_ms: positive.last_ts_ms,
             })
         };
-        let mut liked: Vec<Interaction> = past.iter().map(opinion).collect::<docent_types::Result<_>>()?;
+        let mut liked: Vec<Interaction> = past.iter().map(to_interaction).collect::<docent_types::Result<_>>()?;
         liked.sort_unstable_by(|a, b| a.item_id.cmp(&b.item_id));
-        let said = UserFeedback { liked, disliked: Vec::new(), attribute_features: self.attributes().to_vec() };
-        let mut asked = index.build_query(&said)?;
-        // A random split leaves later likes in the history.
-        asked.likes.retain(|(time_ms, _)| *time_ms <= now_ms);
-        Ok(asked.with_request_time(&index.version, now_ms))
+        let feedback = UserFeedback { liked, disliked: Vec::new(), attribute_features: self.attributes().to_vec() };
+        let mut query = index.build_query(&feedback)?;
+        // With a random holdout split, the history can contain likes from after `now_ms`.
+        query.likes.retain(|(time_ms, _)| *time_ms <= now_ms);
+        Ok(query.with_request_time(&index.version, now_ms))
     }
 
     fn candidates(
         self,
         index: &HybridIndex,
-        asked: &HybridQuery,
+        query: &HybridQuery,
         past: &[Positive],
-        n: usize,
+        limit: usize,
     ) -> Result<HybridCandidates, TrainError> {
-        let mut prints: Vec<u64> = past.iter().map(|positive| self.item_fingerprint(positive)).collect();
-        prints.sort_unstable();
-        Ok(index.candidates(asked, Exclusions { fingerprints: &prints, ..Exclusions::default() }, n)?)
+        let mut fingerprints: Vec<u64> = past.iter().map(|positive| self.item_fingerprint(positive)).collect();
+        fingerprints.sort_unstable();
+        Ok(index.candidates(query, Exclusions { fingerprints: &fingerprints, ..Exclusions::default() }, limit)?)
     }
 
-    /// The position that a like's event states, from 1.
+    /// Returns the list position, counted from 1, that a like's event recorded.
     fn position(self, positive: &Positive) -> f32 {
         1.0 + self.encoded_context(positive, false).position.unwrap_or(0) as f32
     }
 
-    /// A stored answer as an example. `None` if the models have seen a click on it or a later like, or know too few of its
-    /// items.
+    /// Converts a stored recommendation to an example. Returns `None` if the channels were trained on one of its clicks
+    /// or on a later like, or if the version knows too few of its items.
     fn logged_example(
         self,
         index: &HybridIndex,
-        ClickedRecommendation { recommendation: answer, items }: &ClickedRecommendation,
+        ClickedRecommendation { recommendation, items }: &ClickedRecommendation,
     ) -> Result<Option<LoggedExample>, TrainError> {
         let UserTimeline { trained, held_out, .. } = self.timeline;
-        // By id and not by time: the event's is the client's, and may lie a little before the answer's.
-        let is_click =
-            |like: &Positive| items.iter().any(|at| answer.items[*at].item_id.as_str() == self.timelines.item_id(like));
-        let is_past = |like: &&Positive| like.last_ts_ms <= answer.timestamp_ms && !is_click(like);
+        // Clicks are matched by id, not by time: an event's timestamp comes from the client and may be slightly earlier
+        // than the recommendation's.
+        let is_click = |like: &Positive| {
+            items.iter().any(|offset| recommendation.items[*offset].item_id.as_str() == self.timelines.item_id(like))
+        };
+        let is_past = |like: &&Positive| like.last_ts_ms <= recommendation.timestamp_ms && !is_click(like);
         let past: Vec<Positive> = trained.iter().chain(held_out).filter(is_past).copied().collect();
-        // The ranker serves no query without a history.
+        // The fitted ranker is never used for a query without a history.
         if past.is_empty() || !trained.iter().all(|like| is_past(&like)) {
             return Ok(None);
         }
         let (mut numbers, mut positions, mut hits) = (Vec::new(), Vec::new(), Vec::new());
-        for (at, shown) in answer.items.iter().enumerate() {
+        for (offset, shown) in recommendation.items.iter().enumerate() {
             let Some(number) = index.number(shown.item_id.as_str()) else { continue };
-            // A click that was taken back is no like any more.
-            let is_hit = items.contains(&at)
+            // A click whose event was deleted is no longer a like.
+            let is_hit = items.contains(&offset)
                 && held_out.iter().any(|like| self.timelines.item_id(like) == shown.item_id.as_str());
             hits.extend(is_hit.then_some((numbers.len() as u32, shown.position as f32)));
             numbers.push(number);
@@ -163,56 +170,69 @@ impl<'a> TimelineView<'a> {
         if hits.is_empty() || hits.len() == numbers.len() {
             return Ok(None);
         }
-        let asked = self.build_query(index, &past, answer.timestamp_ms)?;
-        let (candidates, truths) = (index.compute_features(&asked, &numbers), hits.len() as u32);
+        let query = self.build_query(index, &past, recommendation.timestamp_ms)?;
+        let (candidates, relevant_count) = (index.compute_features(&query, &numbers), hits.len() as u32);
         Ok(Some(LoggedExample {
-            example: RankingExample { history_len: asked.history_len, candidates, hits, relevant_count: truths },
+            example: RankingExample { history_len: query.history_len, candidates, hits, relevant_count },
             positions,
         }))
     }
 
-    fn replay(self, index: &HybridIndex, moments: usize, own: &HybridOptions) -> Result<ReplayedUser, TrainError> {
+    fn replay(
+        self,
+        index: &HybridIndex,
+        replay_points: usize,
+        options: &HybridOptions,
+    ) -> Result<ReplayedUser, TrainError> {
         let (UserTimeline { trained, held_out, .. }, has_clock) = (self.timeline, index.version.vocabulary.has_clock);
         let (mut likes, mut replayed) = ([&trained[..], held_out].concat(), ReplayedUser::default());
-        // The order of ids must not pass for one in time.
+        // Break ties in time by fingerprint, so that the order of ids is not mistaken for a sequence.
         likes[trained.len()..].sort_by_cached_key(|positive| (positive.last_ts_ms, self.item_fingerprint(positive)));
-        let mut moments: Vec<usize> = match trained.len() {
-            0 => COLD_START_REPLAY_POINTS.into_iter().filter(|at| *at < likes.len()).collect(),
-            first => (0..moments).map(|moment| first + moment * held_out.len() / moments).collect(),
+        let mut replay_points: Vec<usize> = match trained.len() {
+            0 => COLD_START_REPLAY_POINTS.into_iter().filter(|offset| *offset < likes.len()).collect(),
+            first => (0..replay_points).map(|point| first + point * held_out.len() / replay_points).collect(),
         };
-        moments.dedup();
-        // First clicks tell little of the next ones. A newcomer's list aims at lasting taste, unless the horizon is 1.
-        let horizon = usize::from(own.horizon).pow(if trained.is_empty() { 2 } else { 1 });
-        let example = |asked: &HybridQuery, found: &HybridCandidates, truth: &[Positive]| {
-            let place = |of: &Positive| found.numbers.binary_search(&index.number(self.timelines.item_id(of))?).ok();
-            let hits = truth.iter().filter_map(|of| Some((place(of)? as u32, self.position(of))));
+        replay_points.dedup();
+        // A user's first clicks say little about the very next ones, so cold-start users get a longer horizon (unless
+        // it is 1).
+        let horizon = usize::from(options.horizon).pow(if trained.is_empty() { 2 } else { 1 });
+        let example = |query: &HybridQuery, candidates: &HybridCandidates, ground_truth: &[Positive]| {
+            let candidate_index = |positive: &Positive| {
+                candidates.numbers.binary_search(&index.number(self.timelines.item_id(positive))?).ok()
+            };
+            let hits = ground_truth
+                .iter()
+                .filter_map(|positive| Some((candidate_index(positive)? as u32, self.position(positive))));
             RankingExample {
-                history_len: asked.history_len,
-                candidates: found.features.clone(),
+                history_len: query.history_len,
+                candidates: candidates.features.clone(),
                 hits: hits.collect(),
-                relevant_count: truth.len() as u32,
+                relevant_count: ground_truth.len() as u32,
             }
         };
-        for (past, future) in moments.into_iter().map(|at| likes.split_at(at)) {
-            let (mut asked, next) =
+        for (past, future) in replay_points.into_iter().map(|offset| likes.split_at(offset)) {
+            let (mut query, next) =
                 (self.build_query(index, past, future[0].last_ts_ms)?, &future[..horizon.min(future.len())]);
-            let found = self.candidates(index, &asked, past, 0)?;
+            let candidates = self.candidates(index, &query, past, 0)?;
             if !trained.is_empty() && past.len() == trained.len() {
-                let whole = example(&asked, &found, future);
+                let whole = example(&query, &candidates, future);
                 replayed.standalone_ndcg = Some(CHANNELS.map(|(_, channel)| channel_ndcg(&whole, channel)));
             }
-            replayed.examples.push(example(&asked, &found, next));
-            // Requests come with a context and without, so the ranker meets both.
-            let situation = self.encoded_context(&next[0], has_clock);
-            asked.apply_context(&index.version, &situation);
-            if asked.has_context() {
-                let is_alike = |other: EncodedContext| {
-                    index.version.features_with_priors(&other.features) == asked.context
-                        && other.location == situation.location
+            replayed.examples.push(example(&query, &candidates, next));
+            // Requests arrive both with and without a context, so the ranker is trained on both.
+            let context = self.encoded_context(&next[0], has_clock);
+            query.apply_context(&index.version, &context);
+            if query.has_context() {
+                let has_same_context = |other: EncodedContext| {
+                    index.version.features_with_priors(&other.features) == query.context
+                        && other.location == context.location
                 };
-                let alike: Vec<Positive> =
-                    next.iter().copied().filter(|one| is_alike(self.encoded_context(one, has_clock))).collect();
-                replayed.examples.push(example(&asked, &self.candidates(index, &asked, past, 0)?, &alike));
+                let in_same_context: Vec<Positive> = next
+                    .iter()
+                    .copied()
+                    .filter(|like| has_same_context(self.encoded_context(like, has_clock)))
+                    .collect();
+                replayed.examples.push(example(&query, &self.candidates(index, &query, past, 0)?, &in_same_context));
             }
         }
         replayed.replay_point_count = replayed.examples.len() as u32;
@@ -221,106 +241,116 @@ impl<'a> TimelineView<'a> {
     }
 }
 
-/// NDCG by one channel, which finds only what it scores above 0.
-fn channel_ndcg(example: &RankingExample, channel: Feature) -> f64 {
+/// Returns the NDCG of ranking by one channel, which retrieves only the items that it scores above 0.
+fn channel_ndcg(example: &RankingExample, channel: BuiltInFeature) -> f64 {
     let scores: Vec<f32> = example.candidates.iter().map(|features| features[channel as usize]).collect();
     let hits = example.hits.iter().copied().filter(|(hit, _)| scores[*hit as usize] > 0.0).collect();
     RankingExample { hits, relevant_count: example.relevant_count, ..RankingExample::default() }.ndcg(&scores)
 }
 
-/// Up to about [`REPLAY_POINTS_PER_VIRTUAL_WORKER`] stored answers of a virtual worker's users, by row.
+/// Reads up to about [`REPLAY_POINTS_PER_VIRTUAL_WORKER`] examples from the stored recommendations of a virtual
+/// worker's users. They are keyed by user row.
 fn read_logged_examples(
     index: &HybridIndex,
     (side, input): (&UserSide, &dyn UserInput),
-    (vworker, rows): (u16, Range<usize>),
+    (virtual_worker, rows): (u16, Range<usize>),
 ) -> Result<BTreeMap<usize, Vec<LoggedExample>>, TrainError> {
     let mut rows: Vec<usize> = rows.filter(|row| !side.timelines.users[*row].held_out.is_empty()).collect();
     rows.sort_by_key(|row| side.user_hashes[*row]);
-    let (mut found, mut count) = (BTreeMap::new(), 0);
+    let (mut candidates, mut count) = (BTreeMap::new(), 0);
     for row in rows.into_iter().take(MAX_LOGGED_USERS) {
         let user = TimelineView::new(side, row);
-        let answers = input.clicked_recommendations(vworker, &user.timeline.id)?;
-        let usable = answers.iter().filter_map(|clicked| user.logged_example(index, clicked).transpose());
+        let recommendations = input.clicked_recommendations(virtual_worker, &user.timeline.id)?;
+        let usable = recommendations.iter().filter_map(|clicked| user.logged_example(index, clicked).transpose());
         let usable: Vec<LoggedExample> = usable.take(MAX_REPLAY_POINTS_PER_USER).collect::<Result<_, _>>()?;
         count += usable.len();
-        found.extend((!usable.is_empty()).then_some((row, usable)));
+        candidates.extend((!usable.is_empty()).then_some((row, usable)));
         if count >= REPLAY_POINTS_PER_VIRTUAL_WORKER {
             break;
         }
     }
-    Ok(found)
+    Ok(candidates)
 }
 
-/// Replays the measured users, the newcomers and the stored answers of a virtual worker.
+/// Replays a virtual worker's evaluated users, cold-start users and stored recommendations.
 pub(super) fn replay_virtual_worker(
     index: &HybridIndex,
-    (measure, input): (&EvaluationInput, &dyn UserInput),
-    (vworker, rows): (u16, Range<usize>),
-    own: &HybridOptions,
+    (evaluation, input): (&EvaluationInput, &dyn UserInput),
+    (virtual_worker, rows): (u16, Range<usize>),
+    options: &HybridOptions,
 ) -> Result<Vec<ReplayedUser>, TrainError> {
-    let (side, (mut users, _)) = (&measure.users.side, measure.evaluated_users(rows.clone())?);
-    let moments = (REPLAY_POINTS_PER_VIRTUAL_WORKER / users.len().max(1)).clamp(1, MAX_REPLAY_POINTS_PER_USER);
+    let (side, (mut users, _)) = (&evaluation.users.side, evaluation.evaluated_users(rows.clone())?);
+    let replay_points = (REPLAY_POINTS_PER_VIRTUAL_WORKER / users.len().max(1)).clamp(1, MAX_REPLAY_POINTS_PER_USER);
     users.extend(rows.clone().filter(|row| side.timelines.users[*row].trained.is_empty()));
-    let mut logged = read_logged_examples(index, (side, input), (vworker, rows))?;
+    let mut logged = read_logged_examples(index, (side, input), (virtual_worker, rows))?;
     let mut users: Vec<_> =
-        users.into_iter().map(|row| (row, moments, logged.remove(&row).unwrap_or_default())).collect();
+        users.into_iter().map(|row| (row, replay_points, logged.remove(&row).unwrap_or_default())).collect();
     users.extend(logged.into_iter().map(|(row, logged)| (row, 0, logged)));
-    let replay = |(row, moments, logged): (usize, usize, Vec<LoggedExample>)| {
-        let (half, is_logged_only) = (cross_fit_fold(side.user_hashes[row]), moments == 0);
-        Ok(ReplayedUser { half, logged, is_logged_only, ..TimelineView::new(side, row).replay(index, moments, own)? })
+    let replay = |(row, replay_points, logged): (usize, usize, Vec<LoggedExample>)| {
+        let (half, is_logged_only) = (cross_fit_fold(side.user_hashes[row]), replay_points == 0);
+        Ok(ReplayedUser {
+            half,
+            logged,
+            is_logged_only,
+            ..TimelineView::new(side, row).replay(index, replay_points, options)?
+        })
     };
-    parallel::map(measure.threads, users, replay).into_iter().collect()
+    parallel::map(evaluation.threads, users, replay).into_iter().collect()
 }
 
-/// Counts the trained likes of a host's users by cue.
-pub(super) fn count_context_likes(side: &UserSide, own: &HybridOptions) -> ContextLikeCounts {
+/// Counts the training likes of a worker's users by context feature.
+pub(super) fn count_context_likes(side: &UserSide, options: &HybridOptions) -> ContextLikeCounts {
     let mut counts = ContextLikeCounts::default();
     for (_, rows) in &side.virtual_workers {
-        let mut room = MAX_CONTEXT_LIKES;
+        let mut budget = MAX_CONTEXT_LIKES;
         for user in rows.clone().map(|row| TimelineView::new(side, row)) {
-            let cued = user.timeline.trained.iter().rev().flat_map(|positive| {
-                let (cues, print) =
-                    (user.encoded_context(positive, own.time_context).features, user.item_fingerprint(positive));
-                let window = user.timeline.has_order().then(|| trend_window(positive.last_ts_ms, own.trend_days));
-                cues.into_iter().chain(window).chain(user.attributes().iter().copied()).map(move |cue| (cue, print))
+            let context_likes = user.timeline.trained.iter().rev().flat_map(|positive| {
+                let (features, item_fingerprint) =
+                    (user.encoded_context(positive, options.time_context).features, user.item_fingerprint(positive));
+                let window = user.timeline.has_order().then(|| trend_window(positive.last_ts_ms, options.trend_days));
+                features
+                    .into_iter()
+                    .chain(window)
+                    .chain(user.attributes().iter().copied())
+                    .map(move |feature| (feature, item_fingerprint))
             });
-            let cued: Vec<_> = cued.take(room.min(MAX_CONTEXT_LIKES_PER_USER)).collect();
-            room -= cued.len();
-            counts.add_user(cued);
+            let context_likes: Vec<_> = context_likes.take(budget.min(MAX_CONTEXT_LIKES_PER_USER)).collect();
+            budget -= context_likes.len();
+            counts.add_user(context_likes);
         }
     }
     counts
 }
 
-/// Ranks for measuring, without a context.
+/// Ranks with a hybrid for the offline evaluation, without a request context.
 pub(super) struct HybridRanker {
     pub(super) index: Arc<HybridIndex>,
-    /// For each half of the users.
+    /// The ranker to use for each half of the users.
     pub(super) rankers: [Ranker; 2],
 }
 
 impl EvaluationRanker for HybridRanker {
     fn top_items(
         &self,
-        measure: &EvaluationInput,
+        evaluation: &EvaluationInput,
         users: &[usize],
         _: &[&[u32]],
-        n: usize,
+        limit: usize,
     ) -> Result<Vec<Vec<u32>>, TrainError> {
-        let side = &measure.users.side;
+        let side = &evaluation.users.side;
         let list = |row: usize| {
             let user = TimelineView::new(side, row);
             let now_ms = user.timeline.held_out.first().map_or(i64::MAX, |next| next.last_ts_ms);
-            let asked = user.build_query(&self.index, &user.timeline.trained, now_ms)?;
+            let query = user.build_query(&self.index, &user.timeline.trained, now_ms)?;
             let HybridCandidates { numbers, features } =
-                user.candidates(&self.index, &asked, &user.timeline.trained, n)?;
+                user.candidates(&self.index, &query, &user.timeline.trained, limit)?;
             let scores =
-                self.rankers[usize::from(cross_fit_fold(side.user_hashes[row]))].scores(asked.history_len, &features);
-            Ok(top_n(numbers.into_iter().zip(scores).collect(), n)
+                self.rankers[usize::from(cross_fit_fold(side.user_hashes[row]))].scores(query.history_len, &features);
+            Ok(top_n(numbers.into_iter().zip(scores).collect(), limit)
                 .into_iter()
                 .map(|(number, _)| self.index.trained[number as usize])
                 .collect())
         };
-        parallel::map(measure.threads, users.to_vec(), list).into_iter().collect()
+        parallel::map(evaluation.threads, users.to_vec(), list).into_iter().collect()
     }
 }

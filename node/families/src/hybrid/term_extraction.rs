@@ -1,4 +1,5 @@
-//! An item's metadata as terms, by the declared types of its attributes. It needs no dictionary and knows no language.
+//! Converts an item's metadata into terms, according to the declared types of its attributes. It needs no dictionary
+//! and is independent of the language.
 
 use super::window_features;
 use crate::part::ItemContent;
@@ -10,15 +11,15 @@ use docent_types::schema::feature::WindowFeatures;
 use std::collections::BTreeMap;
 use unicode_segmentation::UnicodeSegmentation;
 
-/// Distinct terms of an item. The description is read last, so its end is what does not count.
+/// The maximum number of distinct terms per item. The description is read last, so it is what gets truncated.
 const MAX_TERMS_PER_ITEM: usize = 384;
-/// A longer text attribute is prose, and is split into words.
+/// A text attribute that is longer than this is treated as prose and split into words.
 const MAX_LABEL_BYTES: usize = 64;
 
-/// Types of item attributes by name; an undeclared one is a text.
+/// The types of item attributes by name. An undeclared attribute is text.
 pub(super) type ItemAttributeTypes = BTreeMap<String, AttributeType>;
 
-/// Squared frequencies by term, so that repeats count by their root.
+/// The number of occurrences of each hashed term. The term frequency is its square root.
 #[derive(Default)]
 struct TermBag(BTreeMap<u64, f32>);
 
@@ -29,44 +30,65 @@ impl TermBag {
         }
     }
 
-    /// Scripts without spaces fall apart into single characters, so neighbouring ones also count as a pair.
+    /// Adds the words of a text. Scripts without spaces are segmented into single characters, so adjacent segments are
+    /// also added as a bigram.
     fn add_words(&mut self, text: &str) {
-        let (text, mut before) = (text.to_lowercase(), None);
-        for (at, word) in text.unicode_word_indices() {
+        let text = text.to_lowercase();
+        let mut previous = None;
+        for (start, word) in text.unicode_word_indices() {
+            let end = start + word.len();
             self.add("#word", word);
-            if let Some((start, _)) = before.replace((at, at + word.len())).filter(|(_, end)| *end == at) {
-                self.add("#word", &text[start..at + word.len()]);
+            if let Some((previous_start, previous_end)) = previous
+                && previous_end == start
+            {
+                self.add("#word", &text[previous_start..end]);
             }
+            previous = Some((start, end));
+        }
+    }
+
+    fn add_all(&mut self, kind: &str, texts: &[String]) {
+        for text in texts {
+            self.add(kind, text);
         }
     }
 }
 
+/// Extracts an item's terms, embedding, location and window-feature groups.
 pub(super) fn extract_terms(item: &Item, declared: &ItemAttributeTypes, features: &WindowFeatures) -> ItemContent {
-    let (mut bag, mut located, mut prose) = (TermBag::default(), None, Vec::new());
-    // Its own id is a tag, which relates it to the items whose tags name it.
+    let mut bag = TermBag::default();
+    // The item's own id is a tag, which relates it to the items whose tags refer to it.
     bag.add("#tag", &item.item_id.as_str().to_lowercase());
-    item.categories.iter().for_each(|category| bag.add("#category", category));
-    item.title.iter().for_each(|title| bag.add_words(title));
+    bag.add_all("#category", &item.categories);
+    if let Some(title) = &item.title {
+        bag.add_words(title);
+    }
+
+    let mut location = None;
+    let mut prose = Vec::new();
     for (name, value) in &item.attributes {
         match declared.get(name).copied().unwrap_or(AttributeType::Text) {
-            AttributeType::Place => located = located.or(parse_location(value)),
+            AttributeType::Place => location = location.or(parse_location(value)),
             AttributeType::Text if value.len() > MAX_LABEL_BYTES => prose.push(value),
-            tags @ AttributeType::Tags => tags.labels(value).iter().for_each(|tag| bag.add("#tag", tag)),
-            other => other.labels(value).iter().for_each(|label| bag.add(name, label)),
+            AttributeType::Tags => bag.add_all("#tag", &AttributeType::Tags.labels(value)),
+            kind => bag.add_all(name, &kind.labels(value)),
         }
     }
-    prose.into_iter().chain(&item.description).for_each(|text| bag.add_words(text));
-    let vector = |(name, kind): (&String, &AttributeType)| {
-        let AttributeType::Vector(length) = kind else { return None };
-        Some((
-            usize::from(*length),
-            item.attributes.get(name).and_then(|value| parse_numbers(value)).unwrap_or_default(),
-        ))
-    };
+    for text in prose.into_iter().chain(&item.description) {
+        bag.add_words(text);
+    }
+
+    let mut vectors = Vec::new();
+    for (name, kind) in declared {
+        if let AttributeType::Vector(length) = kind {
+            let values = item.attributes.get(name).and_then(|value| parse_numbers(value)).unwrap_or_default();
+            vectors.push((usize::from(*length), values));
+        }
+    }
     ItemContent {
-        embedding: quantize_embedding(&declared.iter().filter_map(vector).collect::<Vec<_>>()),
-        terms: bag.0.into_iter().map(|(term, square)| (term, square.sqrt())).collect(),
-        location: located.map(|degrees| degrees.map(|degree| degree as f32)),
+        embedding: quantize_embedding(&vectors),
+        terms: bag.0.into_iter().map(|(term, count)| (term, count.sqrt())).collect(),
+        location: location.map(|degrees| degrees.map(|degree| degree as f32)),
         groups: window_features::item_groups(item, features, declared),
     }
 }
@@ -77,7 +99,7 @@ mod tests {
     use docent_types::ItemId;
 
     #[test]
-    fn values_share_terms_as_their_type_says() {
+    fn the_attribute_type_decides_which_terms_two_values_share() {
         for (kind, a, b, shared) in [
             ("title", "Green TEA, loose", "tea (green)", 2),
             ("title", "緑茶の葉", "高級緑茶", 3),

@@ -1,7 +1,8 @@
-//! The features that the schema declares: counts, rates and recency of likes in the days before a moment.
+//! The window features that the schema declares: the count, rate and recency of likes in the days before a request.
 //!
-//! A user's windows end at the moment itself, and are counted from the history. An item's end with the day before, and
-//! are counted from the likes by day that the version holds. So a replay never sees the like that it predicts.
+//! A user's windows end at the time of the request and are computed from the history. An item's windows end with the
+//! previous day and are computed from the daily counts in the model. A replay therefore never sees the like that it
+//! predicts.
 
 use super::features::nats;
 use super::term_extraction::ItemAttributeTypes;
@@ -16,35 +17,37 @@ use std::collections::BTreeMap;
 
 const HOUR_MS: i64 = 3_600_000;
 const DAY_MS: i64 = 24 * HOUR_MS;
-/// The newest likes of a user that count. Every request reads them.
+/// The number of a user's most recent likes that are used. It is bounded because every request reads them.
 pub(super) const MAX_WINDOW_LIKES: usize = 1_024;
-/// Categories or tags of an item that count in one feature.
+/// The maximum number of an item's categories or tags that one feature uses.
 const MAX_GROUPS_PER_FEATURE: usize = 16;
 
-/// Bits of a [`GroupHash`] below its [`key`].
+/// The number of bits of a [`GroupHash`] below its [`scope_key`].
 const KEY_SHIFT: u32 = 21;
 
-/// A category or an attribute's value: a hash of 24 bits, which an `f32` holds exactly.
+/// Identifies a category or an attribute value. It has 24 bits, so that an `f32` represents it exactly.
 pub(super) type GroupHash = u32;
-/// A like's time, and the groups of its item.
+/// A like's time in Unix milliseconds, and the groups of its item.
 pub(super) type TimedLike = (i64, Vec<GroupHash>);
-/// Likes by the item's fingerprint and the day.
+/// Counts of likes by (item fingerprint, day since 1970).
 pub(super) type DailyLikes = BTreeMap<(u64, u32), u32>;
 
-/// The declared features of a version.
+/// The window features of a version.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct FeatureWindows {
     pub(super) features: WindowFeatures,
-    /// The day of the newest like, which may not have been over. Later requests get the windows that end here, and not empty ones.
+    /// The day of the newest like, which may be incomplete. Item windows never end later than this, so that they do not
+    /// become empty as the model ages.
     pub(super) end_day: u32,
 }
 
-/// The windows of one request.
+/// The user's feature values for one request.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct WindowValues {
     /// Days since 1970.
     today: u32,
-    /// For each feature: its value by group, and under `None` for any other. Empty for an item's feature.
+    /// For each feature, its value per group, with the value for all other groups under `None`. Empty for a feature
+    /// over items.
     values: Vec<BTreeMap<Option<GroupHash>, f32>>,
 }
 
@@ -52,23 +55,21 @@ pub(super) struct WindowValues {
 #[derive(Clone, Copy, Default)]
 struct WindowCounts {
     likes: u32,
-    /// The age of the newest.
+    /// The age of the newest like.
     age_ms: Option<i64>,
 }
 
 impl WindowCounts {
     fn add(&mut self, age_ms: i64) {
-        *self = WindowCounts {
-            likes: self.likes + 1,
-            age_ms: Some(self.age_ms.map_or(age_ms, |newest| newest.min(age_ms))),
-        };
+        self.likes += 1;
+        self.age_ms = Some(self.age_ms.map_or(age_ms, |newest| newest.min(age_ms)));
     }
 
-    /// `all` is the denominator of a rate.
-    fn value(self, feature: &WindowFeature, all: u32) -> f32 {
+    /// Returns the feature's value. `total_likes` is the denominator of a rate.
+    fn value(self, feature: &WindowFeature, total_likes: u32) -> f32 {
         match feature.measure {
             FeatureMeasure::Count => nats(self.likes as f32, 1.0),
-            FeatureMeasure::Rate => self.likes as f32 / all.max(1) as f32,
+            FeatureMeasure::Rate => self.likes as f32 / total_likes.max(1) as f32,
             FeatureMeasure::Recency => nats(self.age_ms.unwrap_or(length_ms(feature)) as f32, HOUR_MS as f32),
         }
     }
@@ -82,53 +83,51 @@ fn day(time_ms: i64) -> u32 {
     u32::try_from(time_ms.max(0) / DAY_MS).unwrap_or(u32::MAX)
 }
 
-/// The upper three bits name the first feature that groups in this way, so that a brand cannot pass for a category.
+/// Returns the upper three bits of a [`GroupHash`]: the index of the first feature with this scope. They keep a brand
+/// from colliding with a category of the same name.
 fn scope_key(features: &WindowFeatures, scope: &FeatureScope) -> GroupHash {
     features.values().position(|feature| feature.scope == *scope).unwrap_or(0) as GroupHash
 }
 
-/// The groups of an item under all features, ascending.
+/// Returns an item's groups under all features, in ascending order.
 pub(super) fn item_groups(item: &Item, features: &WindowFeatures, declared: &ItemAttributeTypes) -> Vec<GroupHash> {
-    let of_feature = |WindowFeature { scope: of, .. }: &WindowFeature| {
-        let labels = match of {
-            FeatureScope::Item | FeatureScope::User => Vec::new(),
+    let mut groups = Vec::new();
+    for WindowFeature { scope, .. } in features.values() {
+        let labels = match scope {
+            FeatureScope::Item | FeatureScope::User => continue,
             FeatureScope::UserByCategory => item.categories.clone(),
-            FeatureScope::UserByAttribute(name) => {
-                declared.get(name).zip(item.attributes.get(name)).map_or(Vec::new(), |(kind, value)| kind.labels(value))
-            }
+            FeatureScope::UserByAttribute(name) => match (declared.get(name), item.attributes.get(name)) {
+                (Some(kind), Some(value)) => kind.labels(value),
+                _ => continue,
+            },
         };
-        let key = scope_key(features, of) << KEY_SHIFT;
-        labels
-            .into_iter()
-            .take(MAX_GROUPS_PER_FEATURE)
-            .map(move |label| key | (fingerprint(&label) % (1 << KEY_SHIFT)) as GroupHash)
-    };
-    let mut groups: Vec<GroupHash> = features.values().flat_map(of_feature).collect();
+        let key = scope_key(features, scope) << KEY_SHIFT;
+        for label in labels.iter().take(MAX_GROUPS_PER_FEATURE) {
+            groups.push(key | (fingerprint(label) % (1 << KEY_SHIFT)) as GroupHash);
+        }
+    }
     groups.sort_unstable();
     groups.dedup();
     groups
 }
 
-/// Whether any feature needs items' likes by day.
+/// Returns true if any feature needs the items' daily likes.
 pub(super) fn has_item_features(features: &WindowFeatures) -> bool {
     features.values().any(|feature| feature.scope == FeatureScope::Item)
 }
 
-/// Counts the trained likes of a host's users, by the item's virtual worker.
+/// Counts the daily training likes of a worker's users, grouped by item virtual worker.
 pub(super) fn count_daily_likes(timelines: &UserTimelines) -> BTreeMap<u16, DailyLikes> {
     let mut days = BTreeMap::<u16, DailyLikes>::new();
     for positive in timelines.users.iter().flat_map(|user| &user.trained) {
         let (slot, id) = &timelines.items[positive.item as usize];
-        *days
-            .entry(slot / SLOTS_PER_VIRTUAL_WORKER)
-            .or_default()
-            .entry((fingerprint(id), day(positive.last_ts_ms)))
-            .or_default() += 1;
+        let counts = days.entry(slot / SLOTS_PER_VIRTUAL_WORKER).or_default();
+        *counts.entry((fingerprint(id), day(positive.last_ts_ms))).or_default() += 1;
     }
     days
 }
 
-/// Adds another host's counts.
+/// Adds another worker's counts to `sum`.
 pub(super) fn merge_daily_likes(mut sum: DailyLikes, other: DailyLikes) -> DailyLikes {
     for (key, likes) in other {
         sum.entry(key).and_modify(|sum| *sum = sum.saturating_add(likes)).or_insert(likes);
@@ -136,18 +135,20 @@ pub(super) fn merge_daily_likes(mut sum: DailyLikes, other: DailyLikes) -> Daily
     sum
 }
 
-/// An item's activity from all hosts' counts. Unless it is for a replay, days that no window can reach are one entry.
+/// Returns an item's cumulative likes. Unless they are for a replay, the days that no window can reach are collapsed
+/// into one entry.
 pub(super) fn item_activity(days: &DailyLikes, id: &str, features: &WindowFeatures, is_replayed: bool) -> ItemActivity {
-    let (print, mut sum) = (fingerprint(id), 0u32);
-    let cumulated = |((_, day), likes): (&(u64, u32), &u32)| {
-        sum = sum.saturating_add(*likes);
-        (*day, sum)
-    };
-    let mut activity: ItemActivity = days.range((print, 0)..=(print, u32::MAX)).map(cumulated).collect();
-    if let Some((last_day, _)) = activity.last().filter(|_| !is_replayed) {
+    let item = fingerprint(id);
+    let mut total = 0u32;
+    let mut activity = ItemActivity::new();
+    for ((_, day), likes) in days.range((item, 0)..=(item, u32::MAX)) {
+        total = total.saturating_add(*likes);
+        activity.push((*day, total));
+    }
+    if !is_replayed && let Some((last_day, _)) = activity.last() {
         let longest =
             features.values().filter(|feature| feature.scope == FeatureScope::Item).map(|feature| feature.days).max();
-        // A day more, for a last like from a clock that is ahead.
+        // Keep one more day, in case the last like came from a clock that is ahead.
         let first_day = last_day.saturating_sub(longest.unwrap_or(0) + 1);
         activity.drain(..activity.partition_point(|(day, _)| *day < first_day).saturating_sub(1));
     }
@@ -155,74 +156,84 @@ pub(super) fn item_activity(days: &DailyLikes, id: &str, features: &WindowFeatur
 }
 
 impl WindowValues {
-    /// An item's positives less those of later days, which only a replay has. Beside a window, they would tell the ranker
-    /// how much the item is going to be liked.
-    pub(super) fn positives(&self, all: u32, activity: &[(u32, u32)]) -> u32 {
+    /// Returns an item's positives up to today. Only a replay has later ones. Combined with a window feature, they
+    /// would reveal how popular the item is going to be.
+    pub(super) fn positives(&self, total_likes: u32, activity: &[(u32, u32)]) -> u32 {
         if self.values.is_empty() || activity.is_empty() {
-            return all;
+            return total_likes;
         }
-        // 0 would mean a new item.
+        // The ranker would treat 0 as a cold-start item.
         activity_before(activity, self.today.saturating_add(1)).1.max(1)
     }
 }
 
-/// The last day with a like before `end_day`, and all likes until then.
+/// Returns the last day with a like before `end_day`, and the total likes up to that day.
 fn activity_before(activity: &[(u32, u32)], end_day: u32) -> (u32, u32) {
     activity[..activity.partition_point(|(day, _)| *day < end_day)].last().copied().unwrap_or_default()
 }
 
 impl FeatureWindows {
-    /// Counts a user's likes at a moment. A like from a clock that is ahead counts as just made.
+    /// Computes the user's feature values at `now_ms`. A like with a future timestamp has age 0.
     pub(super) fn values_at(&self, likes: &[TimedLike], now_ms: i64) -> WindowValues {
-        let values = |feature: &WindowFeature| {
-            let (mut all, mut by_group, key) = (
-                WindowCounts::default(),
-                BTreeMap::<GroupHash, WindowCounts>::new(),
-                scope_key(&self.features, &feature.scope),
-            );
-            let ages = likes.iter().map(|(time_ms, groups)| (now_ms.saturating_sub(*time_ms).max(0), groups));
-            for (age_ms, groups) in ages.filter(|(age_ms, _)| *age_ms < length_ms(feature)) {
-                all.add(age_ms);
-                let own = groups.iter().filter(|group| *group >> KEY_SHIFT == key);
-                own.for_each(|group| by_group.entry(*group).or_default().add(age_ms));
-            }
-            match feature.scope {
-                FeatureScope::Item => BTreeMap::new(),
-                FeatureScope::User => [(None, all.value(feature, likes.len() as u32))].into(),
-                FeatureScope::UserByCategory | FeatureScope::UserByAttribute(_) => {
-                    let tallies = by_group.into_iter().map(|(group, tally)| (Some(group), tally));
-                    tallies
-                        .chain([(None, WindowCounts::default())])
-                        .map(|(group, tally)| (group, tally.value(feature, all.likes)))
-                        .collect()
-                }
-            }
-        };
-        WindowValues { today: day(now_ms), values: self.features.values().map(values).collect() }
+        let values = self.features.values().map(|feature| self.user_values(feature, likes, now_ms)).collect();
+        WindowValues { today: day(now_ms), values }
     }
 
-    /// The features of a candidate, by name. Of several groups, the one that the user likes most or last counts.
+    /// Computes one entry of [`WindowValues::values`].
+    fn user_values(
+        &self,
+        feature: &WindowFeature,
+        likes: &[TimedLike],
+        now_ms: i64,
+    ) -> BTreeMap<Option<GroupHash>, f32> {
+        let key = scope_key(&self.features, &feature.scope);
+        let mut total = WindowCounts::default();
+        let mut by_group = BTreeMap::<GroupHash, WindowCounts>::new();
+        for (time_ms, groups) in likes {
+            let age_ms = now_ms.saturating_sub(*time_ms).max(0);
+            if age_ms >= length_ms(feature) {
+                continue;
+            }
+            total.add(age_ms);
+            for group in groups.iter().filter(|group| *group >> KEY_SHIFT == key) {
+                by_group.entry(*group).or_default().add(age_ms);
+            }
+        }
+
+        match feature.scope {
+            FeatureScope::Item => BTreeMap::new(),
+            FeatureScope::User => [(None, total.value(feature, likes.len() as u32))].into(),
+            FeatureScope::UserByCategory | FeatureScope::UserByAttribute(_) => {
+                let counts = by_group.into_iter().map(|(group, counts)| (Some(group), counts));
+                let counts = counts.chain([(None, WindowCounts::default())]);
+                counts.map(|(group, counts)| (group, counts.value(feature, total.likes))).collect()
+            }
+        }
+    }
+
+    /// Returns a candidate's feature values, ordered by feature name. If the candidate is in several groups, the one
+    /// that the user liked most often or most recently is used.
     pub(super) fn candidate_values(
         &self,
-        moment: &WindowValues,
+        request_values: &WindowValues,
         groups: &[GroupHash],
         activity: &[(u32, u32)],
     ) -> impl Iterator<Item = f32> {
-        self.features.values().zip(&moment.values).map(move |(feature, values)| {
-            let Some(other) = values.get(&None) else {
-                return item_feature_value(feature, activity, moment.today.min(self.end_day));
+        self.features.values().zip(&request_values.values).map(move |(feature, values)| {
+            let Some(default_value) = values.get(&None) else {
+                return item_feature_value(feature, activity, request_values.today.min(self.end_day));
             };
             let best = if feature.measure == FeatureMeasure::Recency { f32::min } else { f32::max };
-            groups.iter().filter_map(|group| values.get(&Some(*group))).copied().fold(*other, best)
+            groups.iter().filter_map(|group| values.get(&Some(*group))).copied().fold(*default_value, best)
         })
     }
 }
 
 fn item_feature_value(feature: &WindowFeature, activity: &[(u32, u32)], end_day: u32) -> f32 {
-    let (last_day, all) = activity_before(activity, end_day);
-    let likes = all.saturating_sub(activity_before(activity, end_day.saturating_sub(feature.days)).1);
+    let (last_day, total_likes) = activity_before(activity, end_day);
+    let likes = total_likes.saturating_sub(activity_before(activity, end_day.saturating_sub(feature.days)).1);
     let age_ms = (likes > 0).then(|| i64::from(end_day - 1 - last_day) * DAY_MS);
-    WindowCounts { likes, age_ms }.value(feature, all)
+    WindowCounts { likes, age_ms }.value(feature, total_likes)
 }
 
 #[cfg(test)]
@@ -231,18 +242,18 @@ mod tests {
     use docent_types::ItemId;
     use docent_types::schema::attribute::AttributeType;
 
-    /// Count, rate and hours since the newest like, in seven days. The user liked a tea of Acme 2 hours and 10 days
-    /// before, and a coffee whose brand is `tea` 3 days before.
+    /// Returns the count, the rate and the hours since the newest like, in a window of seven days. The user liked a tea
+    /// of the brand Acme 2 hours and 10 days ago, and a coffee of the brand `tea` 3 days ago.
     fn measures(
-        of: &FeatureScope,
+        scope: &FeatureScope,
         (categories, brand): (&[&str], &str),
         activity: &[(u32, u32)],
         today: i64,
     ) -> [f32; 3] {
-        let feature = |measure| WindowFeature { scope: of.clone(), measure, days: 7 };
+        let feature = |measure| WindowFeature { scope: scope.clone(), measure, days: 7 };
         let others = [FeatureScope::UserByCategory, FeatureScope::UserByAttribute("brand".into())];
         let features = [FeatureMeasure::Count, FeatureMeasure::Rate, FeatureMeasure::Recency].map(feature).into_iter();
-        let features = features.chain(others.map(|of| WindowFeature { scope: of, ..feature(FeatureMeasure::Count) }));
+        let features = features.chain(others.map(|scope| WindowFeature { scope, ..feature(FeatureMeasure::Count) }));
         let windows = FeatureWindows { features: ('a'..).map(String::from).zip(features).collect(), end_day: 101 };
         let groups = |categories: &[&str], brand: &str| {
             let (categories, attributes) =
@@ -262,7 +273,7 @@ mod tests {
     #[test]
     fn a_users_windows_count_what_the_candidate_shares_with_the_likes_in_them() {
         let brand = FeatureScope::UserByAttribute("brand".into());
-        for (of, candidate, expected) in [
+        for (scope, candidate, expected) in [
             (&FeatureScope::User, (&[][..], ""), [2.0, 0.67, 2.0]),
             (&FeatureScope::UserByCategory, (&["tea"], ""), [1.0, 0.5, 2.0]),
             (&FeatureScope::UserByCategory, (&["cocoa", "coffee"], "Acme"), [1.0, 0.5, 72.0]),
@@ -270,7 +281,7 @@ mod tests {
             (&brand, (&["coffee"], "ACME"), [1.0, 0.5, 2.0]),
             (&brand, (&["tea"], "coffee"), [0.0, 0.0, 168.0]),
         ] {
-            assert_eq!(measures(of, candidate, &[], 100), expected, "{of:?} {candidate:?}");
+            assert_eq!(measures(scope, candidate, &[], 100), expected, "{scope:?} {candidate:?}");
         }
     }
 

@@ -1,4 +1,5 @@
-//! A hybrid on a host. Each run's model is trained by its own family and publishes to a shelf; the last run does the rest.
+//! The worker's side of a hybrid. Each run's channel is trained by its own algorithm, and its parts are retained in the
+//! job state. The session of the last run combines them and runs the hybrid's own phases.
 
 use super::features::HybridScorer;
 use super::index::HybridIndex;
@@ -7,7 +8,7 @@ use super::ranker_training::fit_ranker;
 use super::replay::{self, HybridRanker, REPLAY_POINTS_PER_VIRTUAL_WORKER, ReplayedUser};
 use super::term_extraction::extract_terms;
 use super::window_features::{self, DailyLikes, FeatureWindows};
-use super::{HybridOptions, MODEL_COUNT};
+use super::{HybridOptions, TrainedChannel};
 use crate::part::{self, GlobalPart, HybridPart, ItemContent};
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -21,10 +22,10 @@ use docent_train::message::{AlgorithmMessage, EncodedMessage, MatrixSide, Partia
 use docent_train::shuffle::ItemSide;
 use docent_train::worker::{ItemNumbering, PartWriter, PublishedOutput, TrainingSession, VirtualWorkerStates};
 use docent_train::{
-    PartSink, PublishedPart, SLOTS_PER_VIRTUAL_WORKER, TrainError, TrainResponse, VIRTUAL_WORKERS, WorkerAssignment,
-    wire,
+    ItemInput, PartSink, PublishedPart, SLOTS_PER_VIRTUAL_WORKER, TrainError, TrainResponse, VIRTUAL_WORKERS,
+    WorkerAssignment, wire,
 };
-use docent_types::{ItemId, item::Item};
+use docent_types::{ItemId, item::Item, schema::Schema};
 use futures::{StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -32,29 +33,30 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Blobs that a host reads at a time.
+/// The number of blobs that a worker pulls concurrently.
 const MAX_CONCURRENT_PULLS: usize = 4;
 
-/// A phase of the hybrid itself, in their order. The answer is `Exchanged` unless another is named.
+/// The hybrid's own phases, in the order in which they run. The response is `Exchanged` unless stated otherwise.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum HybridRequest {
-    /// Has a user host make [`HybridBlob::DailyLikes`], if a declared feature needs them.
+    /// Asks a user worker to build [`HybridBlob::DailyLikes`], if a window feature needs them.
     CountDailyLikes,
-    /// Has an owner make [`HybridBlob::Part`].
+    /// Asks an owner to build [`HybridBlob::Part`].
     AssembleParts,
-    /// Has a user host make [`HybridBlob::ContextUserCounts`].
+    /// Asks a user worker to build [`HybridBlob::ContextUserCounts`].
     CountContextUsers,
-    /// Has a user host make [`HybridBlob::ContextLikes`].
+    /// Asks a user worker to build [`HybridBlob::ContextLikes`].
     ShareContextLikes,
-    /// Has the lead make [`HybridBlob::Global`], given that of iALS.
+    /// Asks the chief worker to build [`HybridBlob::Global`]. `factors` is the global part of iALS.
     BuildGlobalPart { factors: Vec<u8>, scoring: Box<HybridScorer> },
-    /// Has a user host load the version and make [`HybridBlob::Examples`]; `items` are those of each virtual worker.
+    /// Asks a user worker to load the version and build [`HybridBlob::Examples`]. `items` is the number of items in
+    /// each virtual worker.
     Replay { items: Vec<u32> },
-    /// Has the lead learn the ranker, which is the answer.
+    /// Asks the chief worker to fit the ranker. The response is the fitted ranker.
     FitRanker,
-    /// Gives a user host the rankers to measure each half of its users by.
+    /// Gives a user worker the rankers with which to evaluate each half of its users.
     SetRankers(Box<[Ranker; 2]>),
-    /// Has an owner store its parts. Answer: `Published`.
+    /// Asks an owner to store its parts. The response is `Published`.
     Publish,
 }
 
@@ -62,20 +64,20 @@ impl AlgorithmMessage for HybridRequest {
     const KIND: &'static str = "hybrid phase";
 }
 
-/// Data that hosts read of one another.
+/// The blobs that workers pull from each other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum HybridBlob {
-    /// From a user host: its likes of a virtual worker's items, by item and day.
+    /// Served by a user worker: its users' likes of one virtual worker's items, by item and day.
     DailyLikes(u16),
-    /// From an owner: the [`HybridPart`] of a virtual worker.
+    /// Served by an owner: the [`HybridPart`] of a virtual worker.
     Part(u16),
-    /// From a user host: the number of its users with each cue.
+    /// Served by a user worker: the number of its users that have each context feature.
     ContextUserCounts,
-    /// From a user host: its likes under the cues that enough users share.
+    /// Served by a user worker: its users' likes under the context features that enough users share.
     ContextLikes,
-    /// From the lead: the global part.
+    /// Served by the chief worker: the global part.
     Global,
-    /// From a user host: a [`ReplayedUser`] for each replayed user of a virtual worker.
+    /// Served by a user worker: a [`ReplayedUser`] for each replayed user of a virtual worker.
     Examples(u16),
 }
 
@@ -83,28 +85,52 @@ impl AlgorithmMessage for HybridBlob {
     const KIND: &'static str = "hybrid blob";
 }
 
-/// The host that does what cannot be split. Any would come to the same bytes.
-pub(super) fn chief_worker(hosts: &WorkerAssignment) -> u64 {
-    hosts.items[0]
+/// Returns the worker that runs the steps that are not distributed. Any worker would produce the same bytes.
+pub(super) fn chief_worker(assignment: &WorkerAssignment) -> u64 {
+    assignment.items[0]
 }
 
-/// The parts of an attempt's models, by virtual worker and model.
+/// What earlier runs of an attempt retain for the last one.
 #[derive(Default)]
-struct HybridJobState(Mutex<BTreeMap<(u16, u8), Vec<u8>>>);
+struct HybridJobState {
+    /// The encoded parts, by virtual worker and channel.
+    parts: Mutex<BTreeMap<(u16, TrainedChannel), Vec<u8>>>,
+}
 
-/// Puts the parts of one model on the shelf.
-struct HybridJobStatePartSink(Arc<HybridJobState>, u8);
+/// Retains one channel's parts in the job state.
+struct HybridJobStatePartSink {
+    job_state: Arc<HybridJobState>,
+    channel: TrainedChannel,
+}
 
 impl PartSink for HybridJobStatePartSink {
     fn put(&self, parts: &mut dyn Iterator<Item = (PublishedPart, Vec<u8>)>) -> Result<(), TrainError> {
         for (part, bytes) in parts {
-            self.0.0.lock().extend(part.slots.map(|(first, _)| ((first / SLOTS_PER_VIRTUAL_WORKER, self.1), bytes)));
+            if let Some((first_slot, _)) = part.slots {
+                self.job_state.parts.lock().insert((first_slot / SLOTS_PER_VIRTUAL_WORKER, self.channel), bytes);
+            }
         }
         Ok(())
     }
 }
 
-/// A host's side of a run.
+/// What the chief worker needs of one virtual worker's part to build the global part.
+struct PartSummary {
+    rows: part::VectorPart,
+    contents: Vec<ItemContent>,
+    /// The last day on which any of the items was liked.
+    last_day: Option<u32>,
+}
+
+impl PartSummary {
+    fn decode(bytes: &[u8]) -> Result<Self, part::PartFormatError> {
+        let HybridPart { rows, contents, activity, .. } = HybridPart::decode(bytes)?;
+        let last_day = activity.iter().filter_map(|days| days.last()).map(|(day, _)| *day).max();
+        Ok(Self { rows, contents, last_day })
+    }
+}
+
+/// One worker's state during one run of a hybrid.
 pub(super) struct HybridWorker {
     session: Arc<TrainingSession>,
     options: Arc<HybridOptions>,
@@ -117,17 +143,40 @@ pub(super) struct HybridWorker {
 }
 
 fn too_early() -> TrainError {
-    TrainError::out_of_order("of a hybrid", "an earlier phase comes first")
+    TrainError::out_of_order("for a hybrid", "an earlier phase has not run yet")
+}
+
+/// Extracts the content of the items with these `ids` from one virtual worker's metadata.
+fn extract_contents(
+    input: &dyn ItemInput,
+    schema: &Schema,
+    virtual_worker: u16,
+    ids: &[&str],
+) -> Result<Vec<ItemContent>, TrainError> {
+    // An item without metadata gets the content of a stub, so that the model does not depend on whether its stub had
+    // reached the item shard when the training snapshot was taken.
+    let mut contents = Vec::with_capacity(ids.len());
+    for id in ids {
+        contents.push(extract_terms(&Item::stub(ItemId::new(id)?), &schema.attributes.items, &schema.features));
+    }
+    let indexes: BTreeMap<&str, usize> = ids.iter().copied().zip(0..).collect();
+    input.visit_items(virtual_worker, &mut |item| {
+        if let Some(index) = indexes.get(item.item_id.as_str()) {
+            contents[*index] = extract_terms(item, &schema.attributes.items, &schema.features);
+        }
+    })?;
+    Ok(contents)
 }
 
 impl HybridWorker {
     pub(super) fn new(model: Arc<dyn WorkerTrainer>, session: Arc<TrainingSession>) -> Result<Self, TrainError> {
-        let (own, shelf) = (Arc::new(HybridOptions::read(&session.request.algorithm)?), session.shared_job_state()?);
+        let options = Arc::new(HybridOptions::read(&session.request.algorithm)?);
+        let job_state = session.shared_job_state()?;
         Ok(Self {
             session,
-            options: own,
+            options,
             model,
-            job_state: shelf,
+            job_state,
             blobs: Mutex::default(),
             counts: Mutex::default(),
             index: Mutex::default(),
@@ -135,46 +184,50 @@ impl HybridWorker {
         })
     }
 
-    /// A blob of each virtual worker from its host, in their order, read on the compute thread.
+    /// Pulls one blob per virtual worker from its node in `nodes`, and decodes it on the compute thread. The results
+    /// are in the order of the virtual workers.
     async fn gather<T: Send + 'static>(
         &self,
-        hosts: &[u64],
+        nodes: &[u64],
         blob: fn(u16) -> HybridBlob,
-        read: fn(&[u8]) -> Result<T, part::PartFormatError>,
+        decode: fn(&[u8]) -> Result<T, part::PartFormatError>,
     ) -> Result<Vec<T>, TrainError> {
-        let one = |vworker: u16| async move {
-            let node = hosts[usize::from(vworker)];
-            let bytes = self.session.pull(node, blob(vworker)).await?;
-            let read = self.session.compute(move || read(&bytes)).await?;
-            read.map_err(|error| TrainError::Malformed { node, reason: error.to_string() })
-        };
-        stream::iter(0..VIRTUAL_WORKERS).map(one).buffered(MAX_CONCURRENT_PULLS).try_collect().await
+        let pulls = stream::iter(0..VIRTUAL_WORKERS).map(|virtual_worker: u16| async move {
+            let node = nodes[usize::from(virtual_worker)];
+            let bytes = self.session.pull(node, blob(virtual_worker)).await?;
+            let decoded = self.session.compute(move || decode(&bytes)).await?;
+            decoded.map_err(|error| TrainError::Malformed { node, reason: error.to_string() })
+        });
+        pulls.buffered(MAX_CONCURRENT_PULLS).try_collect().await
     }
 
-    /// The sum of all user hosts' counts.
+    /// Pulls `blob` from every user worker and sums the counts.
     async fn sum_context_counts(&self, blob: HybridBlob) -> Result<ContextLikeCounts, TrainError> {
         let mut sum = ContextLikeCounts::default();
         for node in self.session.request.assignment.user_nodes() {
             let bytes = self.session.pull(node, blob).await?;
-            sum = self.session.compute(move || part::decode_exact(&bytes).map(|of_host| sum.merge(of_host))).await??;
+            sum = self.session.compute(move || part::decode_exact(&bytes).map(|counts| sum.merge(counts))).await??;
         }
         Ok(sum)
     }
 
-    /// Counts this host's likes by cue.
+    /// Counts this worker's likes by context feature, and serves the number of users per feature.
     async fn count_context_users(&self) -> Result<(), TrainError> {
-        let (users, own) = (self.session.users()?, self.options.clone());
-        let counts = Arc::new(self.session.compute(move || replay::count_context_likes(&users.side, &own)).await?);
+        let users = self.session.users()?;
+        let options = self.options.clone();
+        let counts = Arc::new(self.session.compute(move || replay::count_context_likes(&users.side, &options)).await?);
         *self.counts.lock() = counts.clone();
         let users = self.session.compute(move || wire::encode(&counts.without_likes())).await?;
         self.blobs.lock().insert(HybridBlob::ContextUserCounts, users.into());
         Ok(())
     }
 
-    /// The likes under a rare cue are one person's history, and stay here.
+    /// Serves the likes under the context features that enough users share. Those under a rare feature would reveal one
+    /// person's history, so they stay on this worker.
     async fn share_context_likes(&self) -> Result<(), TrainError> {
-        let (all, own) = (self.sum_context_counts(HybridBlob::ContextUserCounts).await?, self.counts.lock().clone());
-        let shared = self.session.compute(move || wire::encode(&own.select_frequent(&all))).await?;
+        let user_counts = self.sum_context_counts(HybridBlob::ContextUserCounts).await?;
+        let local_counts = self.counts.lock().clone();
+        let shared = self.session.compute(move || wire::encode(&local_counts.select_frequent(&user_counts))).await?;
         self.blobs.lock().insert(HybridBlob::ContextLikes, shared.into());
         Ok(())
     }
@@ -186,126 +239,125 @@ impl HybridWorker {
         let users = self.session.users()?;
         let work = move || {
             let mut days = window_features::count_daily_likes(&users.side.timelines);
-            let blob = |vworker| {
-                (HybridBlob::DailyLikes(vworker), wire::encode(&days.remove(&vworker).unwrap_or_default()).into())
-            };
-            (0..VIRTUAL_WORKERS).map(blob).collect::<Vec<_>>()
+            let mut blobs = Vec::with_capacity(usize::from(VIRTUAL_WORKERS));
+            for virtual_worker in 0..VIRTUAL_WORKERS {
+                let encoded = wire::encode(&days.remove(&virtual_worker).unwrap_or_default());
+                blobs.push((HybridBlob::DailyLikes(virtual_worker), Bytes::from(encoded)));
+            }
+            blobs
         };
         let blobs = self.session.compute(work).await?;
         self.blobs.lock().extend(blobs);
         Ok(())
     }
 
-    /// The likes of this owner's items by day, summed over all user hosts.
+    /// Returns the daily likes of this owner's items, summed over all user workers.
     async fn sum_daily_likes(&self, side: &ItemSide) -> Result<DailyLikes, TrainError> {
         let mut sum = DailyLikes::new();
         for node in self.session.request.assignment.user_nodes() {
-            for (vworker, _) in &side.virtual_workers {
-                let bytes = self.session.pull(node, HybridBlob::DailyLikes(*vworker)).await?;
-                sum = self
-                    .session
-                    .compute(move || {
-                        part::decode_exact(&bytes).map(|days| window_features::merge_daily_likes(sum, days))
-                    })
-                    .await??;
+            for (virtual_worker, _) in &side.virtual_workers {
+                let bytes = self.session.pull(node, HybridBlob::DailyLikes(*virtual_worker)).await?;
+                let merge =
+                    move || part::decode_exact(&bytes).map(|days| window_features::merge_daily_likes(sum, days));
+                sum = self.session.compute(merge).await??;
             }
         }
         Ok(sum)
     }
 
+    /// Combines the channels' parts with the items' content and activity into one [`HybridPart`] per virtual worker.
     async fn assemble_parts(&self) -> Result<(), TrainError> {
-        let (side, input, shelf) = (self.session.items()?, self.session.item_input()?, self.job_state.clone());
-        let (vworkers, schema, threads) = (side.virtual_workers.clone(), input.schema(), self.session.threads());
+        let side = self.session.items()?;
+        let input = self.session.item_input()?;
+        let schema = input.schema();
         let is_replayed = self.session.request.hold_out.is_some();
         let days = if window_features::has_item_features(&schema.features) {
             self.sum_daily_likes(&side).await?
         } else {
             DailyLikes::new()
         };
-        let part = move |(vworker, rows): (u16, Range<usize>)| {
-            let describe = |item: &Item| extract_terms(item, &schema.attributes.items, &schema.features);
-            let ids = side.items[rows].iter().map(|(_, id)| &**id);
-            let places: BTreeMap<&str, usize> = ids.clone().zip(0..).collect();
-            let activity: Vec<_> = ids
-                .clone()
-                .map(|id| window_features::item_activity(&days, id, &schema.features, is_replayed))
-                .collect();
-            // The bytes must not depend on whether an item's stub had arrived at the cut.
-            let stubs = ids.map(|id| ItemId::new(id).map(|id| describe(&Item::stub(id))));
-            let mut descriptions: Vec<ItemContent> = stubs.collect::<Result<_, _>>()?;
-            input.visit_items(vworker, &mut |item| {
-                places.get(item.item_id.as_str()).into_iter().for_each(|at| descriptions[*at] = describe(item));
-            })?;
 
-            let models: Option<Vec<_>> =
-                (0..MODEL_COUNT).map(|model| shelf.0.lock().get(&(vworker, model)).cloned()).collect();
-            Ok((
-                HybridBlob::Part(vworker),
-                HybridPart::encode_from_parts(&models.ok_or_else(too_early)?, &descriptions, &activity).into(),
-            ))
+        let job_state = self.job_state.clone();
+        let virtual_workers = side.virtual_workers.clone();
+        let threads = self.session.threads();
+        let work = move || {
+            parallel::map(threads, virtual_workers, |(virtual_worker, rows): (u16, Range<usize>)| {
+                let ids: Vec<&str> = side.items[rows].iter().map(|(_, id)| &**id).collect();
+                let activity: Vec<_> = ids
+                    .iter()
+                    .map(|id| window_features::item_activity(&days, id, &schema.features, is_replayed))
+                    .collect();
+                let contents = extract_contents(&*input, &schema, virtual_worker, &ids)?;
+                let mut channel_parts = Vec::new();
+                for channel in TrainedChannel::ALL {
+                    channel_parts
+                        .push(job_state.parts.lock().get(&(virtual_worker, channel)).cloned().ok_or_else(too_early)?);
+                }
+                let bytes = HybridPart::encode_from_parts(&channel_parts, &contents, &activity);
+                Ok((HybridBlob::Part(virtual_worker), Bytes::from(bytes)))
+            })
         };
-        let parts = self.session.compute(move || parallel::map(threads, vworkers, part)).await?;
-        // Other owners may still be reading this host's days.
-        self.blobs.lock().extend(parts.into_iter().collect::<Result<Vec<_>, TrainError>>()?);
-        self.job_state.0.lock().clear();
+        let parts = self.session.compute(work).await?.into_iter().collect::<Result<Vec<_>, TrainError>>()?;
+        // The existing blobs stay, because other owners may still be pulling this worker's daily likes.
+        self.blobs.lock().extend(parts);
+        self.job_state.parts.lock().clear();
         Ok(())
     }
 
+    /// Fits the vocabulary and the context priors on all items, and encodes the global part.
     async fn build_global_part(&self, factors: Vec<u8>, scoring: HybridScorer) -> Result<(), TrainError> {
-        let (session, has_clock, trend_days) = (&self.session, self.options.time_context, self.options.trend_days);
-        let read = |bytes: &[u8]| {
-            let HybridPart { rows, contents: descriptions, activity, .. } = HybridPart::decode(bytes)?;
-            Ok((rows, descriptions, activity.iter().filter_map(|days| Some(days.last()?.0)).max()))
-        };
-        let mut parts = self.gather(&session.request.assignment.items, HybridBlob::Part, read).await?;
-        let (schema, counts) =
-            (session.item_input()?.schema(), self.sum_context_counts(HybridBlob::ContextLikes).await?);
+        let session = &self.session;
+        let mut parts = self.gather(&session.request.assignment.items, HybridBlob::Part, PartSummary::decode).await?;
+        let schema = session.item_input()?.schema();
+        let counts = self.sum_context_counts(HybridBlob::ContextLikes).await?;
+        let options = self.options.clone();
         let work = move || {
-            let embeddings = parts.iter().flat_map(|(_, descriptions, _)| descriptions).map(|of| &of.embedding);
+            let embeddings = parts.iter().flat_map(|part| &part.contents).map(|content| &content.embedding);
             let projection = PcaProjection::fit(embeddings);
-            let with_embedding = |description: ItemContent| description.all_terms(&projection);
-            let terms: Vec<_> = parts
-                .iter_mut()
-                .flat_map(|(_, descriptions, _)| std::mem::take(descriptions))
-                .map(with_embedding)
-                .collect();
-            let rows = parts.iter().flat_map(|(rows, ..)| rows.vectors.chunks_exact(rows.dim.into()));
-            let vocabulary = Vocabulary::fit(&terms.iter().zip(rows).collect::<Vec<_>>());
-            let positives =
-                parts.iter().flat_map(|(rows, ..)| &rows.items).map(|row| (fingerprint(&row.id), row.positives));
-            let end_day = parts.iter().filter_map(|(.., last_day)| *last_day).max().unwrap_or(0);
-            let (declared, windows) =
-                (schema.attributes.items.clone(), FeatureWindows { features: schema.features.clone(), end_day });
-            let lexicon = HybridVocabulary {
-                attribute_types: declared,
+            let contents = parts.iter_mut().flat_map(|part| std::mem::take(&mut part.contents));
+            let terms: Vec<_> = contents.map(|content| content.all_terms(&projection)).collect();
+            let rows = parts.iter().flat_map(|part| part.rows.vectors.chunks_exact(part.rows.dim.into()));
+            let term_vocabulary = Vocabulary::fit(&terms.iter().zip(rows).collect::<Vec<_>>());
+
+            let items = parts.iter().flat_map(|part| &part.rows.items);
+            let positives = items.map(|item| (fingerprint(&item.id), item.positives)).collect();
+            let end_day = parts.iter().filter_map(|part| part.last_day).max().unwrap_or(0);
+            let vocabulary = HybridVocabulary {
+                attribute_types: schema.attributes.items.clone(),
                 projection,
-                vocabulary,
-                priors: counts.fit(&positives.collect()),
-                has_clock,
-                trend_days,
-                windows,
+                vocabulary: term_vocabulary,
+                priors: counts.fit(&positives),
+                has_clock: options.time_context,
+                trend_days: options.trend_days,
+                windows: FeatureWindows { features: schema.features.clone(), end_day },
             };
-            HybridGlobal { vocabulary: lexicon, scoring, factors }.encode()
+            HybridGlobal { vocabulary, scoring, factors }.encode()
         };
         let global = session.compute(work).await?.map_err(part::PartFormatError::into_diverged)?;
         self.blobs.lock().insert(HybridBlob::Global, global.into());
         Ok(())
     }
 
-    async fn replay(&self, order: &ItemNumbering) -> Result<(), TrainError> {
-        let (session, own, input) = (&self.session, self.options.clone(), self.session.user_input()?);
-        let measure = session
-            .prepare_evaluation(order, REPLAY_POINTS_PER_VIRTUAL_WORKER as u32 * u32::from(VIRTUAL_WORKERS))
-            .await?;
+    /// Loads the whole version into one index, and replays this worker's users against it.
+    async fn replay(&self, numbering: &ItemNumbering) -> Result<(), TrainError> {
+        let session = &self.session;
+        let options = self.options.clone();
+        let input = session.user_input()?;
+        let users_max = REPLAY_POINTS_PER_VIRTUAL_WORKER as u32 * u32::from(VIRTUAL_WORKERS);
+        let evaluation = session.prepare_evaluation(numbering, users_max).await?;
         let global = session.pull(chief_worker(&session.request.assignment), HybridBlob::Global).await?;
         let parts = self.gather(&session.request.assignment.items, HybridBlob::Part, HybridPart::decode).await?;
         let work = move || {
             let index =
                 HybridIndex::from_training_snapshot(HybridParameters::new(HybridGlobal::decode(&global)?)?, parts)?;
-            let examples = measure.users.side.virtual_workers.iter().map(|(vworker, rows)| {
-                let replayed =
-                    replay::replay_virtual_worker(&index, (&measure, &*input), (*vworker, rows.clone()), &own)?;
-                Ok((HybridBlob::Examples(*vworker), Bytes::from(wire::encode(&replayed))))
+            let examples = evaluation.users.side.virtual_workers.iter().map(|(virtual_worker, rows)| {
+                let replayed = replay::replay_virtual_worker(
+                    &index,
+                    (&evaluation, &*input),
+                    (*virtual_worker, rows.clone()),
+                    &options,
+                )?;
+                Ok((HybridBlob::Examples(*virtual_worker), Bytes::from(wire::encode(&replayed))))
             });
             examples.collect::<Result<Vec<_>, TrainError>>().map(|examples| (examples, index))
         };
@@ -315,23 +367,26 @@ impl HybridWorker {
         Ok(())
     }
 
+    /// Pulls the examples of all user workers and fits the ranker.
     async fn fit_ranker(&self) -> Result<TrainResponse, TrainError> {
-        let (session, own) = (&self.session, self.options.clone());
-        let users = self
-            .gather(&session.request.assignment.users, HybridBlob::Examples, part::decode_exact::<Vec<ReplayedUser>>)
-            .await?;
-        let (users, threads, stop) =
-            (Vec::from_iter(users.into_iter().flatten()), session.threads(), session.stop.clone());
-        Ok(TrainResponse::Algorithm(
-            session.compute(move || fit_ranker(users, &own, threads, &stop)).await??.to_encoded(),
-        ))
+        let user_nodes = &self.session.request.assignment.users;
+        let batches = self.gather(user_nodes, HybridBlob::Examples, part::decode_exact::<Vec<ReplayedUser>>).await?;
+        let users: Vec<ReplayedUser> = batches.into_iter().flatten().collect();
+        let options = self.options.clone();
+        let threads = self.session.threads();
+        let stop = self.session.stop.clone();
+        let fitted = self.session.compute(move || fit_ranker(users, &options, threads, &stop)).await??;
+        Ok(TrainResponse::Algorithm(fitted.to_encoded()))
     }
 
+    /// Stores the parts that [`Self::assemble_parts`] built.
     async fn store_parts(&self) -> Result<TrainResponse, TrainError> {
-        let (writer, blobs) = (self.session.part_writer()?, self.blobs.lock().clone());
+        let writer = self.session.part_writer()?;
+        let blobs = self.blobs.lock().clone();
         let work = move || {
-            writer.write_parts(|vworker, _| {
-                Ok((blobs.get(&HybridBlob::Part(vworker)).ok_or_else(too_early)?.to_vec(), ()))
+            writer.write_parts(|virtual_worker, _| {
+                let bytes = blobs.get(&HybridBlob::Part(virtual_worker)).ok_or_else(too_early)?;
+                Ok((bytes.to_vec(), ()))
             })
         };
         let stored = self.session.compute(work).await??;
@@ -357,7 +412,7 @@ impl WorkerTrainer for HybridWorker {
                 *self.rankers.lock() = Some(*rankers)
             }
             HybridRequest::SetRankers(_) => {
-                return Err(TrainError::Diverged("a number of the ranker is not finite".into()));
+                return Err(TrainError::Diverged("a weight of the ranker is not finite".into()));
             }
             HybridRequest::Publish => return self.store_parts().await,
         }
@@ -372,13 +427,14 @@ impl WorkerTrainer for HybridWorker {
     }
 
     async fn build_ranker(&self, _: &ItemNumbering) -> Result<Arc<dyn EvaluationRanker>, TrainError> {
-        let (index, rankers) = self.index.lock().clone().zip(self.rankers.lock().clone()).ok_or_else(too_early)?;
+        let index = self.index.lock().clone().ok_or_else(too_early)?;
+        let rankers = self.rankers.lock().clone().ok_or_else(too_early)?;
         Ok(Arc::new(HybridRanker { index, rankers }))
     }
 
     async fn publish(&self, mut writer: PartWriter) -> Result<PublishedOutput, TrainError> {
-        writer.sink =
-            Arc::new(HybridJobStatePartSink(self.job_state.clone(), self.session.request.key.run % MODEL_COUNT));
+        let channel = TrainedChannel::for_run(self.session.request.key.run);
+        writer.sink = Arc::new(HybridJobStatePartSink { job_state: self.job_state.clone(), channel });
         self.model.publish(writer).await
     }
 
@@ -391,16 +447,16 @@ impl WorkerTrainer for HybridWorker {
         step: u32,
         users: VirtualWorkerStates,
         items: VirtualWorkerStates,
-        order: ItemNumbering,
+        numbering: ItemNumbering,
     ) -> Result<PartialSums, TrainError> {
-        self.model.restore(step, users, items, order).await
+        self.model.restore(step, users, items, numbering).await
     }
 
-    fn checkpoint(&self, side: MatrixSide, vworker: u16, step: u32) -> Result<Bytes, TrainError> {
-        self.model.checkpoint(side, vworker, step)
+    fn checkpoint(&self, side: MatrixSide, virtual_worker: u16, step: u32) -> Result<Bytes, TrainError> {
+        self.model.checkpoint(side, virtual_worker, step)
     }
 
-    fn final_step(&self, vworker: u16) -> Option<u32> {
-        self.model.final_step(vworker)
+    fn final_step(&self, virtual_worker: u16) -> Option<u32> {
+        self.model.final_step(virtual_worker)
     }
 }

@@ -1,26 +1,27 @@
-//! Settings that follow the size of the data. Decision 0039 tells how the rules were found.
+//! Derives the default iALS hyperparameters from the size of the dataset. Decision 0039 explains the formulas.
 
 use docent_types::training::DatasetSize;
 
-/// The weight of an unobserved pair, over the share of the pairs that are positives.
-const UNOBSERVED: f64 = 15.0;
-/// Range of a weight that was decided here: a few positives in a large catalogue still need some.
+/// The default weight of an unobserved pair is this multiple of the matrix density.
+const UNOBSERVED_WEIGHT_FACTOR: f64 = 15.0;
+/// The range of the default weight. Even a very sparse matrix needs some weight on unobserved pairs.
 const UNOBSERVED_RANGE: [f64; 2] = [1e-5, 1.0];
-/// Regularisation over the fourth power of the noise ([`noise`]).
-const REGULARIZATION: f64 = 0.064;
-/// Range of a regularisation that was decided here: the lower end is best for large data, beyond the upper one nothing is learned.
+/// The default regularization is this multiple of the fourth power of [`noise`].
+const REGULARIZATION_FACTOR: f64 = 0.064;
+/// The range of the default regularization. The lower end is best for large datasets, and above the upper end the model
+/// learns nothing.
 const REGULARIZATION_RANGE: [f64; 2] = [0.003, 0.06];
 
 pub(super) fn unobserved_weight(size: DatasetSize) -> f64 {
-    clamp_and_round(UNOBSERVED * density(size), UNOBSERVED_RANGE)
+    clamp_and_round(UNOBSERVED_WEIGHT_FACTOR * density(size), UNOBSERVED_RANGE)
 }
 
 pub(super) fn regularization(size: DatasetSize) -> f64 {
-    let noise = noise(size) * noise(size);
-    clamp_and_round(REGULARIZATION * noise * noise, REGULARIZATION_RANGE)
+    let noise_squared = noise(size) * noise(size);
+    clamp_and_round(REGULARIZATION_FACTOR * noise_squared * noise_squared, REGULARIZATION_RANGE)
 }
 
-/// The share of all pairs that are positives.
+/// Returns the fraction of all user-item pairs that are positives.
 fn density(size: DatasetSize) -> f64 {
     size.positives as f64 / (size.users as f64 * size.items as f64).max(1.0)
 }
@@ -32,7 +33,7 @@ fn noise(size: DatasetSize) -> f64 {
     (size.users as f64 / positives).sqrt() + (size.items as f64 / positives).sqrt()
 }
 
-/// Three digits, so that people can read a setting and give it again.
+/// Clamps a value and rounds it to three significant digits, so that users can read the setting and enter it again.
 fn clamp_and_round(value: f64, [low, high]: [f64; 2]) -> f64 {
     let value = value.clamp(low, high);
     format!("{value:.2e}").parse().unwrap_or(value)

@@ -1,4 +1,17 @@
-//! Matrix factorisation by implicit alternating least squares; `docent_model::IalsHyperparameters` has the objective and its source.
+//! Matrix factorization by implicit alternating least squares (iALS). `docent_model::IalsHyperparameters` gives the
+//! objective and its source.
+//!
+//! # Distributed training
+//!
+//! User rows live on the user workers and item rows on the item owners. Each epoch has two *half passes*:
+//!
+//! 1. The driver broadcasts the item Gramian. Each user worker pulls the rows of its referenced items, updates its user
+//!   rows, and returns its share of the user Gramian.
+//! 2. The driver broadcasts the user Gramian. Each owner pulls the rows of the users that reference its items, updates
+//!   its item rows, and returns its share of the item Gramian.
+//!
+//! The Gramian accounts for all unobserved pairs, so a worker only needs the rows that its positives refer to. Only the
+//! item rows and the item Gramian are published. Serving recomputes a user's row from them by fold-in.
 mod data_defaults;
 mod driver;
 mod panel;
@@ -27,7 +40,8 @@ use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
 docent_types::settings! {
-    /// Popular items weigh more, because that is better on three of four data sets (decision 0017); rows of 16 bits are no worse on any (0028).
+    /// Weighting by popularity was better on three of four datasets (decision 0017), and 16-bit rows were no worse on
+    /// any (decision 0028).
     struct IalsOptions {
         /// Weight of an unobserved pair
         unobserved_weight: f32 = positive(1.0), FromData("15 times the share of all pairs that are positives", data_defaults::unobserved_weight);
@@ -43,7 +57,7 @@ docent_types::settings! {
 }
 
 docent_types::settings! {
-    /// Not in a blend, whose model has no version of its own to go on from.
+    /// These settings do not apply in a blend, whose vector model has no version of its own to start from.
     struct WarmStartOptions {
         /// Warm-start passes from the live version, if it has the same family and dimensions. The evaluated model
         /// still trains from scratch, because the live version has seen the held-out data
@@ -53,9 +67,10 @@ docent_types::settings! {
     }
 }
 
-/// Unit of scores in a blend: the preference below which an item is not thought of at all.
+/// The unit of iALS scores in a blend. A predicted preference below it carries almost no information.
 const BLEND_SCORE_UNIT: f32 = 0.001;
 
+/// The iALS algorithm.
 pub struct IalsAlgorithm;
 
 /// The settings of one run.
@@ -68,24 +83,25 @@ struct IalsRunSettings {
 }
 
 impl IalsRunSettings {
-    fn from_request(open: &OpenSessionRequest) -> Result<IalsRunSettings, TrainError> {
-        let (VectorOptions { dim, epochs }, own) =
-            (VectorOptions::read(&open.algorithm)?, IalsOptions::read(&open.algorithm)?);
+    fn from_request(request: &OpenSessionRequest) -> Result<IalsRunSettings, TrainError> {
+        let VectorOptions { dim, epochs } = VectorOptions::read(&request.algorithm)?;
+        let options = IalsOptions::read(&request.algorithm)?;
+        let epochs = match WarmStartOptions::read(&request.algorithm)?.warm_epochs {
+            Some(warm_epochs) if request.warm_start_parts.is_some() => warm_epochs,
+            _ => epochs,
+        };
         let settings = IalsHyperparameters {
             dim,
-            epochs: WarmStartOptions::read(&open.algorithm)?
-                .warm_epochs
-                .filter(|_| open.warm_start_parts.is_some())
-                .unwrap_or(epochs),
-            alpha0: own.unobserved_weight,
-            regularization: own.regularization,
-            frequency_exponent: own.frequency_scaling,
-            seed: open.seed,
+            epochs,
+            alpha0: options.unobserved_weight,
+            regularization: options.regularization,
+            frequency_exponent: options.frequency_scaling,
+            seed: request.seed,
             ..IalsHyperparameters::default()
         };
         settings.validate()?;
-        let precision = if own.row_precision == "f32" { RowPrecision::F32 } else { RowPrecision::Bf16 };
-        Ok(IalsRunSettings { settings, popularity_exponent: own.popularity_exponent, precision })
+        let precision = if options.row_precision == "f32" { RowPrecision::F32 } else { RowPrecision::Bf16 };
+        Ok(IalsRunSettings { settings, popularity_exponent: options.popularity_exponent, precision })
     }
 }
 
@@ -103,8 +119,9 @@ impl AlgorithmSpec for IalsAlgorithm {
     }
 
     fn complete(&self, settings: &mut TrainSettings) -> docent_types::Result<()> {
+        // `warm_epochs = 0` means the same as not setting it.
         settings.algorithm.values.retain(|key, value| key != "warm_epochs" || *value != SettingValue::Integer(0));
-        let (field, why) = match WarmStartOptions::read(&settings.algorithm)? {
+        let (field, message) = match WarmStartOptions::read(&settings.algorithm)? {
             WarmStartOptions { warm_epochs: None, warm_from: Some(_) } => {
                 ("warm_from", "warm_from needs warm_epochs: the number of passes to run from that version")
             }
@@ -113,13 +130,13 @@ impl AlgorithmSpec for IalsAlgorithm {
             }
             _ => return Ok(()),
         };
-        Err(docent_types::Error::invalid(field, why))
+        Err(docent_types::Error::invalid(field, message))
     }
 }
 
 impl TrainableAlgorithm for IalsAlgorithm {
-    fn driver_trainer(&self, open: &OpenSessionRequest) -> Result<Box<dyn DriverTrainer>, TrainError> {
-        Ok(Box::new(driver::IalsDriver::new(IalsRunSettings::from_request(open)?)))
+    fn driver_trainer(&self, request: &OpenSessionRequest) -> Result<Box<dyn DriverTrainer>, TrainError> {
+        Ok(Box::new(driver::IalsDriver::new(IalsRunSettings::from_request(request)?)))
     }
 
     fn worker_trainer(&self, session: Arc<TrainingSession>) -> Result<Arc<dyn WorkerTrainer>, TrainError> {
@@ -129,9 +146,9 @@ impl TrainableAlgorithm for IalsAlgorithm {
     fn load_ranker(
         &self,
         stored: StoredModelParts,
-        measure: &EvaluationInput,
+        evaluation: &EvaluationInput,
     ) -> Result<(EvaluationInput, Arc<dyn EvaluationRanker>), TrainError> {
-        ranker::load_published(self, stored, measure)
+        ranker::load_published(self, stored, evaluation)
     }
 
     fn checkpointed_sides(&self, _: &OpenSessionRequest) -> &'static [MatrixSide] {
@@ -152,11 +169,12 @@ impl VectorAlgorithm for IalsAlgorithm {
 
     fn load_parameters(&self, global: &[u8]) -> Result<VectorParameters, part::PartFormatError> {
         let IalsGlobal { settings, item_gramian, items, means, .. } = IalsGlobal::decode(global)?;
-        let fold = FoldInSolver::new(settings, TrainingKernel::detect(), &item_gramian, items)?;
-        Ok(VectorParameters { encoder: UserEncoder::ridge(fold, means.all.len()), means })
+        let solver = FoldInSolver::new(settings, TrainingKernel::detect(), &item_gramian, items)?;
+        Ok(VectorParameters { encoder: UserEncoder::ridge(solver, means.all.len()), means })
     }
 
-    /// It counts from the start: on small data nothing proves it, though it is better on nearly all (decision 0039).
+    /// iALS starts with a non-zero weight. It helps on nearly all datasets, but small ones have too few users to show
+    /// that significantly (decision 0039).
     fn blend_channel(&self, _: &AlgorithmSettings) -> docent_types::Result<BlendChannel> {
         Ok(BlendChannel {
             scale: ScoreTransform::Logarithm,
@@ -171,20 +189,20 @@ impl VectorAlgorithm for IalsAlgorithm {
     }
 }
 
-/// Settings, sizes, Gramian and means.
+/// The global part of an iALS model.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct IalsGlobal {
-    /// As trained, seed included.
+    /// The hyperparameters of the run, including the seed.
     pub settings: IalsHyperparameters,
-    /// Name of the arithmetic that gave the bytes (`docent_model::kernel::NUMERICS_VERSION`).
+    /// The version of the floating-point kernels that trained the model (`docent_model::kernel::NUMERICS_VERSION`).
     pub numerics: String,
-    /// Users, items and positives trained on.
+    /// The number of users that were trained on.
     pub users: u64,
-    /// Items with a row: `|I|` of the regularisation.
+    /// The number of items with a row, which is `|I|` in the regularization.
     pub items: u64,
     /// Number of positive user-item pairs.
     pub positives: u64,
-    /// The objective after the last pass.
+    /// The objective after the last epoch.
     pub loss: f64,
     /// Packed item Gramian (`docent_model::gramian`), for fold-in.
     pub item_gramian: Vec<f64>,
@@ -198,7 +216,7 @@ impl GlobalPart for IalsGlobal {
         self.settings.validate()?;
         let dim = usize::from(self.settings.dim);
         if self.item_gramian.len() != gramian::packed_len(dim) {
-            return Err(part::PartFormatError::Corrupt("a size is not what the dimension asks for"));
+            return Err(part::PartFormatError::Corrupt("the Gramian does not match the dimension"));
         }
         if self.item_gramian.iter().any(|v| !v.is_finite()) {
             return Err(part::PartFormatError::Corrupt("a value is not finite"));

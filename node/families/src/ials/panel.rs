@@ -1,4 +1,7 @@
-//! The other side's rows that half a pass reads: each is put where it is needed as it comes, and this host's own are copied at the end.
+//! Assembles the *panel*: the rows of the fixed side that a worker needs for one half pass.
+//!
+//! Remote rows are written to their final position as they arrive. Local rows are copied afterwards, on the compute
+//! thread.
 
 use super::{IalsBlob, precision::RowPrecision, worker::IalsWorker};
 use bytes::Bytes;
@@ -11,65 +14,65 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use zerocopy::IntoBytes;
 
-/// The rows of one host.
+/// The rows that one worker contributes to a panel.
 pub(super) struct PanelSource {
     pub(super) node: u64,
-    /// The rows' positions in the panel, in the order that the host sends them.
+    /// The rows' positions in the panel, in the order in which the worker sends them.
     pub(super) row_indexes: PanelIndexes,
 }
 
-/// Places in a panel.
+/// A list of row positions in a panel.
 pub(super) enum PanelIndexes {
     Listed(Arc<Vec<u32>>),
-    /// One after the other: the first, and how many.
-    Contiguous(usize, usize),
+    Contiguous { first: usize, count: usize },
 }
 
 impl PanelIndexes {
     fn len(&self) -> usize {
         match self {
-            PanelIndexes::Listed(places) => places.len(),
-            PanelIndexes::Contiguous(_, count) => *count,
+            PanelIndexes::Listed(positions) => positions.len(),
+            PanelIndexes::Contiguous { count, .. } => *count,
         }
     }
 
-    fn get(&self, n: usize) -> Option<usize> {
+    fn get(&self, index: usize) -> Option<usize> {
         match self {
-            PanelIndexes::Listed(places) => places.get(n).map(|place| *place as usize),
-            PanelIndexes::Contiguous(first, count) => (n < *count).then(|| first + n),
+            PanelIndexes::Listed(positions) => positions.get(index).map(|position| *position as usize),
+            PanelIndexes::Contiguous { first, count } => (index < *count).then(|| first + index),
         }
     }
 }
 
-/// Rows that have come, and what is still to be copied from this host's own.
+/// A panel whose remote rows have arrived. [`RowPanel::finish`] adds the local rows.
 pub(super) struct RowPanel {
-    /// Words in the beginning of this, as they travel.
+    /// The rows in their wire format. The buffer is reused, so it may be longer than `count` rows.
     buffer: Vec<u32>,
     count: usize,
     local: Option<LocalRows>,
 }
 
-/// This host's own share: rows, and which of them go where.
+/// The rows that this worker contributes to its own panel.
 struct LocalRows {
     rows: Arc<Vec<f32>>,
+    /// The indexes of the rows to copy. `row_indexes` holds their destinations.
     list: Arc<Vec<u32>>,
     row_indexes: PanelIndexes,
 }
 
 impl RowPanel {
-    /// Puts this host's own rows where they belong. Copies tens of megabytes: not on a thread that queries wait for.
+    /// Copies the local rows into the panel. This can move tens of megabytes, so it must not run on the async runtime.
     pub(super) fn finish(&mut self, precision: RowPrecision, dim: usize) -> Result<(), TrainError> {
-        let Some(LocalRows { rows, list, row_indexes: places }) = self.local.take() else { return Ok(()) };
-        let width = precision.words(dim) * size_of::<u32>();
-        if list.len() != places.len() {
-            return Err(TrainError::Internal("a host does not agree with itself about rows".to_owned()));
+        let Some(LocalRows { rows, list, row_indexes }) = self.local.take() else { return Ok(()) };
+        let row_bytes = precision.words(dim) * size_of::<u32>();
+        if list.len() != row_indexes.len() {
+            return Err(TrainError::Internal("the local rows do not match their panel positions".to_owned()));
         }
-        for (n, from) in list.iter().enumerate() {
-            let to = places.get(n).and_then(|place| row_bytes_mut(&mut self.buffer, place, width));
-            precision.pack_row(
-                row(&rows, *from, dim),
-                to.ok_or_else(|| TrainError::Internal("a row beyond the panel".to_owned()))?,
-            );
+        for (index, source) in list.iter().enumerate() {
+            let destination =
+                row_indexes.get(index).and_then(|position| row_bytes_mut(&mut self.buffer, position, row_bytes));
+            let destination =
+                destination.ok_or_else(|| TrainError::Internal("a row is outside the panel".to_owned()))?;
+            precision.pack_row(row(&rows, *source, dim), destination);
         }
         Ok(())
     }
@@ -79,75 +82,77 @@ impl RowPanel {
         precision.table(&self.buffer[..self.count * precision.words(dim)])
     }
 
-    /// The memory, for the next one: users' and items' are of different sizes, and it stays as large as the larger.
+    /// Returns the buffer for reuse. It keeps the size of the larger of the user and item panels.
     pub(super) fn into_buffer(self) -> Vec<u32> {
         self.buffer
     }
 }
 
-/// The bytes of a row in a panel.
-fn row_bytes_mut(room: &mut [u32], place: usize, width: usize) -> Option<&mut [u8]> {
-    room.as_mut_bytes().get_mut(place * width..(place + 1) * width)
+/// Returns the bytes of one row in a panel's buffer.
+fn row_bytes_mut(buffer: &mut [u32], position: usize, row_bytes: usize) -> Option<&mut [u8]> {
+    buffer.as_mut_bytes().get_mut(position * row_bytes..(position + 1) * row_bytes)
 }
 
-/// A row of a table; none for an item that is not in the model.
-pub(super) fn row(rows: &[f32], at: u32, dim: usize) -> Option<&[f32]> {
-    rows.get((at as usize).checked_mul(dim)?..)?.get(..dim)
+/// Returns a row of a table, or `None` if `index` is out of range, as it is for an item that is not in the model.
+pub(super) fn row(rows: &[f32], index: u32, dim: usize) -> Option<&[f32]> {
+    rows.get((index as usize).checked_mul(dim)?..)?.get(..dim)
 }
 
 impl IalsWorker {
-    /// The rows of `side` at `version` that this host needs, `count` of them; `room` is used again.
+    /// Pulls the `count` rows of `side` at `version` that this worker needs, reusing `buffer`.
     pub(super) async fn fetch_panel(
         &self,
         side: MatrixSide,
         version: u32,
-        shares: Vec<PanelSource>,
+        sources: Vec<PanelSource>,
         count: usize,
-        mut room: Vec<u32>,
+        mut buffer: Vec<u32>,
     ) -> Result<RowPanel, TrainError> {
-        let (node, dim) = (self.session.node(), self.dim());
-        room.resize(room.len().max(count * self.run.precision.words(dim)), 0);
-        let (own, others): (Vec<PanelSource>, Vec<PanelSource>) =
-            shares.into_iter().partition(|share| share.node == node);
-        let own = match own.into_iter().next() {
+        let node = self.session.node();
+        let dim = self.dim();
+        buffer.resize(buffer.len().max(count * self.run.precision.words(dim)), 0);
+        let (local, remote): (Vec<PanelSource>, Vec<PanelSource>) =
+            sources.into_iter().partition(|source| source.node == node);
+        let local = match local.into_iter().next() {
             None => None,
-            Some(PanelSource { row_indexes: places, .. }) => Some(LocalRows {
-                rows: self.rows(side, version)?,
-                list: self.sent_rows(side, node)?,
-                row_indexes: places,
-            }),
+            Some(PanelSource { row_indexes, .. }) => {
+                Some(LocalRows { rows: self.rows(side, version)?, list: self.sent_rows(side, node)?, row_indexes })
+            }
         };
-        // All pulls are polled by this task alone, so nobody ever waits for the lock.
-        let room = Mutex::new(room);
+
+        // This task polls all pulls, so the lock is never contended.
+        let buffer = Mutex::new(buffer);
         let blob = IalsBlob::Rows { side, version, reader: node };
-        try_join_all(others.iter().map(|share| self.pull_into(share, blob, dim, &room))).await?;
-        Ok(RowPanel { buffer: room.into_inner(), count, local: own })
+        try_join_all(remote.iter().map(|source| self.pull_into(source, blob, dim, &buffer))).await?;
+        Ok(RowPanel { buffer: buffer.into_inner(), count, local })
     }
 
+    /// Streams one worker's rows into their positions in `buffer`.
     async fn pull_into(
         &self,
-        share: &PanelSource,
+        source: &PanelSource,
         blob: IalsBlob,
         dim: usize,
-        room: &Mutex<Vec<u32>>,
+        buffer: &Mutex<Vec<u32>>,
     ) -> Result<(), TrainError> {
-        let malformed = || TrainError::Malformed { node: share.node, reason: "rows of another number".to_owned() };
-        let width = self.run.precision.words(dim) * size_of::<u32>();
-        let take = |offset: u64, _: u64, bytes: Bytes| {
-            let first = usize::try_from(offset).map_err(|_| malformed())? / width;
-            let mut panel = room.lock();
-            for (n, row) in (first..).zip(bytes.chunks_exact(width)) {
-                let to = share.row_indexes.get(n).and_then(|place| row_bytes_mut(&mut panel, place, width));
-                to.ok_or_else(malformed)?.copy_from_slice(row);
+        let malformed = || TrainError::Malformed { node: source.node, reason: "wrong number of rows".to_owned() };
+        let row_bytes = self.run.precision.words(dim) * size_of::<u32>();
+        let copy_rows = |offset: u64, _: u64, bytes: Bytes| {
+            let first = usize::try_from(offset).map_err(|_| malformed())? / row_bytes;
+            let mut panel = buffer.lock();
+            for (index, row) in (first..).zip(bytes.chunks_exact(row_bytes)) {
+                let destination =
+                    source.row_indexes.get(index).and_then(|position| row_bytes_mut(&mut panel, position, row_bytes));
+                destination.ok_or_else(malformed)?.copy_from_slice(row);
             }
             Ok(())
         };
-        let total = self.session.fetch_chunks(share.node, width, blob, take).await?;
-        if total == (share.row_indexes.len() * width) as u64 { Ok(()) } else { Err(malformed()) }
+        let total_bytes = self.session.fetch_chunks(source.node, row_bytes, blob, copy_rows).await?;
+        if total_bytes == (source.row_indexes.len() * row_bytes) as u64 { Ok(()) } else { Err(malformed()) }
     }
 
-    /// The rows of a side that this host sends to `reader`, in order. An item that is not in the model has an index
-    /// past the last row.
+    /// Returns the indexes of the rows of `side` that this worker sends to `reader`, in order. An item that is not in
+    /// the model has an index past the last row.
     pub(super) fn sent_rows(&self, side: MatrixSide, reader: u64) -> Result<Arc<Vec<u32>>, TrainError> {
         let list = match side {
             MatrixSide::Users => self.session.users()?.user_rows_by_owner.get(&reader).cloned(),

@@ -5,14 +5,14 @@ use zerocopy::{IntoBytes, transmute_ref};
 /// The format to which rows are rounded after each half pass, so that sending them loses nothing more.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RowPrecision {
-    /// 32 bits: not at all.
+    /// Full 32-bit floats, without rounding.
     F32,
-    /// bfloat16, 16 bits: the upper half of an f32, 8 bits of significand. Half the bytes.
+    /// bfloat16, which is the upper half of an `f32` with 8 significant bits. It halves the traffic.
     Bf16,
 }
 
 impl RowPrecision {
-    /// Words of a row of `dim` values, on the wire and in a panel.
+    /// Returns the number of 32-bit words that a row of `dim` values takes on the wire and in a panel.
     pub(crate) fn words(self, dim: usize) -> usize {
         match self {
             Self::F32 => dim,
@@ -20,16 +20,16 @@ impl RowPrecision {
         }
     }
 
-    /// Rounds values, which are finite, to the nearest that there is, ties to the even one.
+    /// Rounds finite values to the nearest representable value, with ties to even.
     pub(crate) fn round(self, threads: usize, values: &mut [f32]) {
         if self == Self::Bf16 {
-            // A quarter of a megabyte each.
+            // Each task covers 256 KiB.
             let tasks = values.chunks_mut(1 << 16).collect();
             parallel::for_each(threads, tasks, || (), |(), values| bf16::round(values));
         }
     }
 
-    /// Puts a row of rounded values into the bytes of its words; zeros where there is no row.
+    /// Encodes a row of rounded values into `bytes`, or writes zeros if there is no row.
     pub(crate) fn pack_row(self, row: Option<&[f32]>, bytes: &mut [u8]) {
         match (row, self) {
             (None, _) => bytes.fill(0),
@@ -38,7 +38,7 @@ impl RowPrecision {
         }
     }
 
-    /// Rows as half a pass reads them, from their words.
+    /// Views encoded rows as the table that a half pass reads.
     pub(crate) fn table(self, words: &[u32]) -> FactorTable<'_> {
         match self {
             Self::F32 => FactorTable::F32(transmute_ref!(words)),

@@ -1,4 +1,4 @@
-//! iALS on a host: first rows, half passes, and the rows that peers read.
+//! The worker's side of iALS: initializes rows, runs half passes, and serves rows to other workers.
 
 use super::{
     IalsRunSettings,
@@ -33,22 +33,22 @@ use serde::{Deserialize, Serialize};
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Rows that a thread fills at a time: enough that taking them is cheap.
+/// The number of rows per parallel task, large enough to amortize the scheduling.
 const ROWS_PER_TASK: usize = 256;
 
-/// A phase of iALS.
+/// A request from the iALS driver.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum IalsRequest {
-    /// Solves all of a side's rows on this host. Answer: `Summed`.
+    /// Runs a half pass over this worker's rows of `side`. The response is `Summed`.
     Step {
         side: MatrixSide,
-        /// Counted from 0.
+        /// The epoch, counted from 0.
         step: u32,
         /// The other side's packed Gramian, little-endian f64.
         #[serde(with = "docent_train::packed")]
         gramian: Bytes,
         /// The total weight of the other side's rows across the cluster; their count if each weighs 1.
-        others: f64,
+        fixed_side_weight: f64,
     },
 }
 
@@ -56,20 +56,20 @@ impl AlgorithmMessage for IalsRequest {
     const KIND: &'static str = "iALS phase";
 }
 
-/// Rows that hosts read of one another.
+/// The rows that workers pull from each other.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub enum IalsBlob {
-    /// Rows of `side` at `version` that `reader` needs, in the order that both sides derive from the link phase.
+    /// The rows of `side` at `version` that `reader` needs, in the order that both derived from the shuffle.
     Rows {
         side: MatrixSide,
-        /// Half passes of that side done so far.
+        /// The number of half passes that `side` has completed.
         version: u32,
-        /// The host that asks.
+        /// The node id of the worker that pulls the rows.
         reader: u64,
     },
-    /// From an owner: all its item rows, in order.
+    /// All item rows of an owner, in row order, for the evaluation.
     Table {
-        /// As in `Rows`.
+        /// The number of half passes that the items have completed.
         version: u32,
     },
 }
@@ -78,23 +78,23 @@ impl AlgorithmMessage for IalsBlob {
     const KIND: &'static str = "iALS blob";
 }
 
-/// A host's side of a run.
+/// One worker's state during an iALS run.
 pub(super) struct IalsWorker {
     pub(super) session: Arc<TrainingSession>,
     pub(super) run: IalsRunSettings,
     state: Mutex<IalsWorkerState>,
 }
 
-/// Both sides' rows on this host, as far as they are solved.
+/// This worker's current user and item rows.
 #[derive(Default)]
 struct IalsWorkerState {
     users: Option<SolvedRows>,
     items: Option<SolvedRows>,
-    /// Memory that the next panel may use.
+    /// The previous panel's memory, for reuse.
     panel_buffer: Vec<u32>,
 }
 
-/// A side's rows on this host after `version` half passes of that side.
+/// This worker's rows of one side after `version` half passes of that side.
 struct SolvedRows {
     version: u32,
     values: Arc<Vec<f32>>,
@@ -102,11 +102,11 @@ struct SolvedRows {
 
 /// The starting point of a half pass.
 enum SolverStart {
-    /// Each row's value after the pass before: it is moved towards its optimum.
+    /// Refines the rows of the previous epoch by one iteration of the solver.
     From(Arc<Vec<f32>>),
-    /// Zero, and moved twice: items that are trained already would lose by users that are half-way.
+    /// Refines zero rows twice. A warm start uses this, because half-converged users would degrade the trained items.
     RefineTwice,
-    /// Nothing: each row is solved exactly.
+    /// Solves each row exactly.
     Exact,
 }
 
@@ -114,6 +114,11 @@ enum SolverStart {
 trait HalfPassInput {
     fn adjacency(&self) -> &AdjacencyMatrix;
     fn virtual_workers(&self) -> &[(u16, Range<usize>)];
+
+    /// Returns the rows of a virtual worker, or `None` if it is not on this worker.
+    fn row_range(&self, virtual_worker: u16) -> Option<Range<usize>> {
+        self.virtual_workers().iter().find(|(id, _)| *id == virtual_worker).map(|(_, rows)| rows.clone())
+    }
 }
 
 impl HalfPassInput for WorkerUsers {
@@ -134,16 +139,19 @@ impl HalfPassInput for ItemSide {
     }
 }
 
-/// Rows of items before the first pass, and their sums: those of an earlier version's parts, if there are any, else drawn ones.
+/// Creates an owner's initial item rows, and returns them with their partial sums. The rows are copied from
+/// `warm_start_parts` if there are any, and are random otherwise.
 fn initial_rows(
-    IalsRunSettings { settings, popularity_exponent: popularity, precision }: IalsRunSettings,
-    (kernel, threads): (TrainingKernel, usize),
+    run: IalsRunSettings,
+    kernel: TrainingKernel,
+    threads: usize,
     side: &ItemSide,
-    base: &[Vec<u8>],
-) -> Result<(IalsWorkerState, PartialSums), TrainError> {
+    warm_start_parts: &[Vec<u8>],
+) -> Result<(Vec<f32>, PartialSums), TrainError> {
+    let IalsRunSettings { settings, popularity_exponent, precision } = run;
     let dim = usize::from(settings.dim);
     let mut rows = vec![0.0; side.items.len() * dim];
-    if base.is_empty() {
+    if warm_start_parts.is_empty() {
         let tasks = side.items.chunks(ROWS_PER_TASK).zip(rows.chunks_mut(ROWS_PER_TASK * dim)).collect();
         parallel::map(threads, tasks, |(items, rows): (&[ItemKey], &mut [f32])| {
             for ((_, id), row) in items.iter().zip(rows.chunks_exact_mut(dim)) {
@@ -151,38 +159,26 @@ fn initial_rows(
             }
         });
     } else {
-        let mut rest = &mut rows[..];
-        let tasks = base.iter().zip(&side.virtual_workers).map(|(part, (_, range))| {
-            let (own, after) = std::mem::take(&mut rest).split_at_mut(range.len() * dim);
-            rest = after;
-            (part, &side.items[range.clone()], own)
+        let mut remaining = &mut rows[..];
+        let mut tasks = Vec::with_capacity(warm_start_parts.len());
+        for (part, (_, range)) in warm_start_parts.iter().zip(&side.virtual_workers) {
+            let (part_rows, after) = remaining.split_at_mut(range.len() * dim);
+            remaining = after;
+            tasks.push((part, &side.items[range.clone()], part_rows));
+        }
+        let results = parallel::map(threads, tasks, |(part, items, rows): (&Vec<u8>, &[ItemKey], &mut [f32])| {
+            copy_warm_start_rows(part, items, dim, rows)
         });
-        let taken =
-            parallel::map(threads, tasks.collect(), |(part, items, rows): (&Vec<u8>, &[ItemKey], &mut [f32])| {
-                copy_warm_start_rows(part, items, dim, rows)
-            });
-        taken.into_iter().collect::<Result<(), TrainError>>()?;
+        results.into_iter().collect::<Result<(), TrainError>>()?;
     }
     precision.round(threads, &mut rows);
-    let losses = vec![[0.0; 2]; side.virtual_workers.len()];
-    let sums = partial_sums(
-        (kernel, threads),
-        dim,
-        (&rows, &popularity_factors(&side.adjacency, popularity)),
-        &side.virtual_workers,
-        &losses,
-    );
-    Ok((
-        IalsWorkerState {
-            items: Some(SolvedRows { version: 0, values: Arc::new(rows) }),
-            ..IalsWorkerState::default()
-        },
-        sums,
-    ))
+
+    let sums = partial_sums(kernel, threads, dim, side, &rows, popularity_exponent, &[]);
+    Ok((rows, sums))
 }
 
-/// Copies the rows of an earlier version's part. `items` (sorted, as the part's are) that are not in it stay zero: users are solved as if they
-/// had not met them, and their own first half pass gives them a row.
+/// Copies the rows of the sorted `items` from an earlier version's part. Items that the part lacks stay zero,
+/// so they do not affect the first user half pass, and get their row from the first item half pass.
 fn copy_warm_start_rows(part: &[u8], items: &[ItemKey], dim: usize, rows: &mut [f32]) -> Result<(), TrainError> {
     let part = VectorPart::decode(part)
         .map_err(|error| TrainError::Input(format!("an earlier version cannot be read: {error}")))?;
@@ -204,18 +200,23 @@ fn copy_warm_start_rows(part: &[u8], items: &[ItemKey], dim: usize, rows: &mut [
 #[async_trait]
 impl WorkerTrainer for IalsWorker {
     async fn initialize_items(&self, items: Arc<ItemSide>) -> Result<PartialSums, TrainError> {
-        let (run, base) = (self.run, self.session.fetch_warm_start_parts().await?);
-        let machine = (self.session.kernel(), self.session.threads());
-        let (rows, sums) = self.session.compute(move || initial_rows(run, machine, &items, &base)).await??;
-        *self.state.lock() = rows;
+        let run = self.run;
+        let kernel = self.session.kernel();
+        let threads = self.session.threads();
+        let warm_start_parts = self.session.fetch_warm_start_parts().await?;
+        let (rows, sums) =
+            self.session.compute(move || initial_rows(run, kernel, threads, &items, &warm_start_parts)).await??;
+
+        let items = Some(SolvedRows { version: 0, values: Arc::new(rows) });
+        *self.state.lock() = IalsWorkerState { items, ..IalsWorkerState::default() };
         Ok(sums)
     }
 
     async fn run_phase(&self, phase: &EncodedMessage) -> Result<TrainResponse, TrainError> {
-        let IalsRequest::Step { side, step, gramian, others } = phase.decode()?;
+        let IalsRequest::Step { side, step, gramian, fixed_side_weight } = phase.decode()?;
         match side {
-            MatrixSide::Users => self.solve_users(step, wire::unpack_doubles(&gramian), others).await,
-            MatrixSide::Items => self.solve_items(step, wire::unpack_doubles(&gramian), others).await,
+            MatrixSide::Users => self.solve_users(step, wire::unpack_doubles(&gramian), fixed_side_weight).await,
+            MatrixSide::Items => self.solve_items(step, wire::unpack_doubles(&gramian), fixed_side_weight).await,
         }
     }
 
@@ -226,19 +227,20 @@ impl WorkerTrainer for IalsWorker {
         }
     }
 
-    /// The rows of a virtual worker after `step` passes.
-    fn checkpoint(&self, side: MatrixSide, vworker: u16, step: u32) -> Result<Bytes, TrainError> {
-        let (dim, rows) = (self.dim(), self.rows(side, step)?);
-        let find = |vworkers: &[(u16, Range<usize>)]| vworkers.iter().find(|(own, _)| *own == vworker).cloned();
+    /// Serializes the rows of a virtual worker after `step` epochs.
+    fn checkpoint(&self, side: MatrixSide, virtual_worker: u16, step: u32) -> Result<Bytes, TrainError> {
+        let dim = self.dim();
+        let rows = self.rows(side, step)?;
         let range = match side {
-            MatrixSide::Users => find(self.session.users()?.virtual_workers()),
-            MatrixSide::Items => find(self.session.items()?.virtual_workers()),
+            MatrixSide::Users => self.session.users()?.row_range(virtual_worker),
+            MatrixSide::Items => self.session.items()?.row_range(virtual_worker),
         };
-        let (_, range) = range.ok_or_else(|| TrainError::Invalid(format!("virtual worker {vworker} is not here")))?;
+        let range =
+            range.ok_or_else(|| TrainError::Invalid(format!("virtual worker {virtual_worker} is not on this node")))?;
         Ok(wire::pack_floats(&rows[range.start * dim..range.end * dim]))
     }
 
-    /// Takes up rows after `step` passes; gives the sums of the items'.
+    /// Restores the rows after `step` epochs, and returns the partial sums of the item Gramian.
     async fn restore(
         &self,
         step: u32,
@@ -246,15 +248,16 @@ impl WorkerTrainer for IalsWorker {
         items: VirtualWorkerStates,
         _: ItemNumbering,
     ) -> Result<PartialSums, TrainError> {
-        let (dim, user_side, side) = (self.dim(), self.session.users()?, self.session.items()?);
-        let (kernel, threads, popularity) =
-            (self.session.kernel(), self.session.threads(), self.run.popularity_exponent);
+        let dim = self.dim();
+        let user_side = self.session.users()?;
+        let item_side = self.session.items()?;
+        let kernel = self.session.kernel();
+        let threads = self.session.threads();
+        let popularity_exponent = self.run.popularity_exponent;
         let work = move || {
             let users = concat_states(&users, user_side.virtual_workers(), dim)?;
-            let items = concat_states(&items, side.virtual_workers(), dim)?;
-            let losses = vec![[0.0; 2]; side.virtual_workers.len()];
-            let factors = popularity_factors(&side.adjacency, popularity);
-            let sums = partial_sums((kernel, threads), dim, (&items, &factors), &side.virtual_workers, &losses);
+            let items = concat_states(&items, item_side.virtual_workers(), dim)?;
+            let sums = partial_sums(kernel, threads, dim, &*item_side, &items, popularity_exponent, &[]);
             Ok::<_, TrainError>((users, items, sums))
         };
         let (users, items, sums) = self.session.compute(work).await??;
@@ -264,11 +267,13 @@ impl WorkerTrainer for IalsWorker {
         Ok(sums)
     }
 
-    /// Ranks by the rows of the trained model; users were solved once more after the items' last half pass.
-    async fn build_ranker(&self, order: &ItemNumbering) -> Result<Arc<dyn EvaluationRanker>, TrainError> {
-        let (dim, version) = (self.dim(), u32::from(self.run.settings.epochs));
+    /// Pulls all item rows and ranks by inner product. The users are one version ahead of the items, because the driver
+    /// solves them once more before the evaluation.
+    async fn build_ranker(&self, numbering: &ItemNumbering) -> Result<Arc<dyn EvaluationRanker>, TrainError> {
+        let dim = self.dim();
+        let version = u32::from(self.run.settings.epochs);
         let users = UserRows::All(self.rows(MatrixSide::Users, version + 1)?);
-        let items = self.session.fetch_all_item_rows(dim, IalsBlob::Table { version }, order).await?;
+        let items = self.session.fetch_all_item_rows(dim, IalsBlob::Table { version }, numbering).await?;
         Ok(Arc::new(VectorRanker { dim, users, items }))
     }
 
@@ -287,7 +292,7 @@ impl IalsWorker {
         usize::from(self.run.settings.dim)
     }
 
-    /// The rows of a side when they are at `version`.
+    /// Returns this worker's rows of `side`, or an error unless they are at `version`.
     pub(super) fn rows(&self, side: MatrixSide, version: u32) -> Result<Arc<Vec<f32>>, TrainError> {
         let state = self.state.lock();
         let rows = match side {
@@ -296,53 +301,65 @@ impl IalsWorker {
         };
         match rows {
             Some(rows) if rows.version == version => Ok(rows.values.clone()),
-            Some(rows) => {
-                Err(TrainError::out_of_order("for rows", &format!("they are at {}, not {version}", rows.version)))
-            }
+            Some(rows) => Err(TrainError::out_of_order(
+                "for rows",
+                &format!("they are at version {}, not {version}", rows.version),
+            )),
             None => Err(TrainError::out_of_order("for rows", "there are none yet")),
         }
     }
 
-    /// Item rows at version `step` -> user rows at `step + 1`.
-    async fn solve_users(&self, step: u32, gramian: Vec<f64>, others: f64) -> Result<TrainResponse, TrainError> {
+    /// Computes the user rows at version `step + 1` from the item rows at version `step`.
+    async fn solve_users(
+        &self,
+        step: u32,
+        gramian: Vec<f64>,
+        fixed_side_weight: f64,
+    ) -> Result<TrainResponse, TrainError> {
         let users = self.session.users()?;
-        let share = |(node, places): (&u64, &Arc<Vec<u32>>)| PanelSource {
-            node: *node,
-            row_indexes: PanelIndexes::Listed(places.clone()),
-        };
-        let shares = users.referenced_items_by_owner.iter().map(share).collect();
-        let panel = self
-            .fetch_panel(MatrixSide::Items, step, shares, users.side.referenced_items.len(), self.take_panel_buffer())
-            .await?;
-        // The first pass starts from zero, and what is measured with is what a reader solves from the items alone.
+        let sources = users
+            .referenced_items_by_owner
+            .iter()
+            .map(|(node, items)| PanelSource { node: *node, row_indexes: PanelIndexes::Listed(items.clone()) })
+            .collect();
+        let row_count = users.side.referenced_items.len();
+        let panel = self.fetch_panel(MatrixSide::Items, step, sources, row_count, self.take_panel_buffer()).await?;
+
+        // The extra half pass before the evaluation solves exactly, as fold-in does in serving.
         let start = match step {
             step if step == u32::from(self.run.settings.epochs) => SolverStart::Exact,
             0 if self.session.request.warm_start_parts.is_some() => SolverStart::RefineTwice,
             0 => SolverStart::From(Arc::new(vec![0.0; users.side.adjacency.row_count() * self.dim()])),
             step => SolverStart::From(self.take_rows(MatrixSide::Users, step)?),
         };
-        let (rows, sums) = self.half_pass(users, panel, (gramian, others), MatrixSide::Users, start).await?;
+        let (rows, sums) = self.half_pass(users, panel, gramian, fixed_side_weight, MatrixSide::Users, start).await?;
         self.state.lock().users = Some(SolvedRows { version: step + 1, values: Arc::new(rows) });
         Ok(self.session.summed_response(sums))
     }
 
-    /// User rows at version `step + 1` -> item rows at `step + 1`.
-    async fn solve_items(&self, step: u32, gramian: Vec<f64>, others: f64) -> Result<TrainResponse, TrainError> {
+    /// Computes the item rows at version `step + 1` from the user rows at version `step + 1`.
+    async fn solve_items(
+        &self,
+        step: u32,
+        gramian: Vec<f64>,
+        fixed_side_weight: f64,
+    ) -> Result<TrainResponse, TrainError> {
         let items = self.session.items()?;
-        let mut count = 0;
-        let share = |(node, rows): (&u64, &usize)| {
-            count += rows;
-            PanelSource { node: *node, row_indexes: PanelIndexes::Contiguous(count - rows, *rows) }
-        };
-        let shares = items.panel_row_counts.iter().map(share).collect();
-        let panel = self.fetch_panel(MatrixSide::Users, step + 1, shares, count, self.take_panel_buffer()).await?;
+        let mut sources = Vec::with_capacity(items.panel_row_counts.len());
+        let mut row_count = 0;
+        for (&node, &count) in &items.panel_row_counts {
+            sources.push(PanelSource { node, row_indexes: PanelIndexes::Contiguous { first: row_count, count } });
+            row_count += count;
+        }
+        let panel = self.fetch_panel(MatrixSide::Users, step + 1, sources, row_count, self.take_panel_buffer()).await?;
+
         let start = SolverStart::From(self.take_rows(MatrixSide::Items, step)?);
-        let (rows, sums) = self.half_pass(items, panel, (gramian, others), MatrixSide::Items, start).await?;
+        let (rows, sums) = self.half_pass(items, panel, gramian, fixed_side_weight, MatrixSide::Items, start).await?;
         self.state.lock().items = Some(SolvedRows { version: step + 1, values: Arc::new(rows) });
         Ok(self.session.summed_response(sums))
     }
 
-    /// Rows that nobody reads any more: they become those of the next version where they are.
+    /// Removes the rows from the state so that they can be updated in place. No peer reads them any more at this point.
     fn take_rows(&self, side: MatrixSide, version: u32) -> Result<Arc<Vec<f32>>, TrainError> {
         self.rows(side, version)?;
         let mut state = self.state.lock();
@@ -353,100 +370,113 @@ impl IalsWorker {
         rows.map(|rows| rows.values).ok_or_else(|| TrainError::out_of_order("for rows", "there are none yet"))
     }
 
-    /// The memory of the last panel: a new one would be cleared page by page.
+    /// Takes the previous panel's memory. Reusing it avoids the page faults of a fresh allocation.
     fn take_panel_buffer(&self) -> Vec<u32> {
         std::mem::take(&mut self.state.lock().panel_buffer)
     }
 
-    /// Puts the other side's rows together, solves a side's rows and sums up their Gramian and losses: on the compute thread, because tens of
-    /// megabytes are too much for one that queries wait for.
+    /// Completes the panel and solves this worker's rows of `side`, on the compute thread. Returns the new rows and the
+    /// partial sums of their Gramian and loss.
     async fn half_pass<T: HalfPassInput + Send + Sync + 'static>(
         &self,
         data: Arc<T>,
         mut panel: RowPanel,
-        (gramian, others): (Vec<f64>, f64),
+        gramian: Vec<f64>,
+        fixed_side_weight: f64,
         side: MatrixSide,
         start: SolverStart,
     ) -> Result<(Vec<f32>, PartialSums), TrainError> {
-        let (kernel, threads) = (self.session.kernel(), self.session.threads());
-        let (settings, stop) = (self.run.settings, self.session.stop.clone());
-        let (precision, popularity) =
-            (self.run.precision, if side == MatrixSide::Items { self.run.popularity_exponent } else { 0.0 });
+        let kernel = self.session.kernel();
+        let threads = self.session.threads();
+        let stop = self.session.stop.clone();
+        let IalsRunSettings { settings, precision, .. } = self.run;
+        let popularity_exponent = if side == MatrixSide::Items { self.run.popularity_exponent } else { 0.0 };
         let work = move || {
             let dim = usize::from(settings.dim);
-            let (adjacency, vworkers) = (data.adjacency(), data.virtual_workers());
+            let adjacency = data.adjacency();
             panel.finish(precision, dim)?;
             let table = panel.table(precision, dim);
-            let pass = HalfPass::new(&settings, kernel, threads, &gramian, table, others, &stop)?;
-            let pass = pass.with_popularity_exponent(popularity);
-            let zeros = || vec![0.0; adjacency.row_count() * dim];
-            let (mut rows, times) = match start {
+            let pass = HalfPass::new(&settings, kernel, threads, &gramian, table, fixed_side_weight, &stop)?
+                .with_popularity_exponent(popularity_exponent);
+
+            let (mut rows, refinements) = match start {
                 SolverStart::From(rows) => (Arc::unwrap_or_clone(rows), 1),
-                SolverStart::RefineTwice => (zeros(), 2),
-                SolverStart::Exact => (zeros(), 0),
+                SolverStart::RefineTwice => (vec![0.0; adjacency.row_count() * dim], 2),
+                SolverStart::Exact => (vec![0.0; adjacency.row_count() * dim], 0),
             };
             let mut objectives = Vec::new();
-            for _ in 0..times {
-                objectives = pass.refine(adjacency, &mut rows)?;
-            }
-            if times == 0 {
+            if refinements == 0 {
                 pass.solve(adjacency, &mut rows)?;
             } else {
+                for _ in 0..refinements {
+                    objectives = pass.refine(adjacency, &mut rows)?;
+                }
                 precision.round(threads, &mut rows);
             }
-            let losses: Vec<_> = vworkers.iter().map(|(_, range)| losses(&objectives, range)).collect();
-            let factors = popularity_factors(adjacency, popularity);
-            let sums = partial_sums((kernel, threads), dim, (&rows, &factors), vworkers, &losses);
+
+            let sums = partial_sums(kernel, threads, dim, &*data, &rows, popularity_exponent, &objectives);
             Ok::<_, TrainError>((rows, sums, panel.into_buffer()))
         };
-        let (rows, sums, room) = self.session.compute(work).await??;
-        self.state.lock().panel_buffer = room;
+        let (rows, sums, panel_buffer) = self.session.compute(work).await??;
+        self.state.lock().panel_buffer = panel_buffer;
         Ok((rows, sums))
     }
 
     /// Serves [`IalsBlob::Rows`].
     pub(super) fn serve_rows(&self, side: MatrixSide, version: u32, reader: u64) -> Result<BlobContent, TrainError> {
-        let (dim, rows, list) = (self.dim(), self.rows(side, version)?, self.sent_rows(side, reader)?);
-        let (precision, count) = (self.run.precision, list.len());
+        let dim = self.dim();
+        let rows = self.rows(side, version)?;
+        let list = self.sent_rows(side, reader)?;
+        let precision = self.run.precision;
+        let count = list.len();
         if precision == RowPrecision::F32 {
             return Ok(BlobContent::from_table(rows, dim, list));
         }
         let row_bytes = precision.words(dim) * size_of::<u32>();
-        let push = move |n: usize, bytes: &mut Vec<u8>| {
+        let push = move |index: usize, bytes: &mut Vec<u8>| {
             let start = bytes.len();
             bytes.resize(start + row_bytes, 0);
-            precision.pack_row(panel::row(&rows, list[n], dim), &mut bytes[start..]);
+            precision.pack_row(panel::row(&rows, list[index], dim), &mut bytes[start..]);
         };
         Ok(BlobContent::from_rows(count, row_bytes, push))
     }
 }
 
-/// The roots of what items weigh by their numbers of positives; none where all weigh the same.
-fn popularity_factors(adjacency: &AdjacencyMatrix, popularity: f32) -> Vec<f32> {
-    let items = if popularity == 0.0 { 0..0 } else { 0..adjacency.row_count() };
-    items.map(|item| popularity_weight(adjacency.row(item).0.len() as f64, popularity / 2.0) as f32).collect()
+/// Returns the square root of each item's popularity weight, or nothing if all items have the same weight.
+fn popularity_factors(adjacency: &AdjacencyMatrix, exponent: f32) -> Vec<f32> {
+    if exponent == 0.0 {
+        return Vec::new();
+    }
+    (0..adjacency.row_count())
+        .map(|item| popularity_weight(adjacency.row(item).0.len() as f64, exponent / 2.0) as f32)
+        .collect()
 }
 
-/// The rows' contribution to the objective, and the regularisation part of it.
-fn losses(objectives: &[RowObjective], rows: &Range<usize>) -> [f64; 2] {
-    let rows = objectives.get(rows.clone()).unwrap_or(&[]);
-    rows.iter().fold([0.0; 2], |[whole, penalty], row| [whole + row.total, penalty + row.penalty])
-}
-
-/// Per virtual worker the packed Gramian of its rows (each times its factor) and its losses, added up as far as this host has the tree.
+/// Returns this worker's share of the reduction tree. Each virtual worker contributes the packed, popularity-weighted
+/// Gramian of its rows, followed by their objective and their penalty. These two are 0 if `objectives` is empty.
 fn partial_sums(
-    (kernel, threads): (TrainingKernel, usize),
+    kernel: TrainingKernel,
+    threads: usize,
     dim: usize,
-    rows: (&[f32], &[f32]),
-    vworkers: &[(u16, Range<usize>)],
-    losses: &[[f64; 2]],
+    input: &impl HalfPassInput,
+    rows: &[f32],
+    popularity_exponent: f32,
+    objectives: &[RowObjective],
 ) -> PartialSums {
-    let ranges: Vec<_> = vworkers.iter().map(|(_, range)| range.clone()).collect();
-    let gramians = gramian::compute_for_ranges(kernel, threads, dim, rows, &ranges);
+    let factors = popularity_factors(input.adjacency(), popularity_exponent);
+    let ranges: Vec<_> = input.virtual_workers().iter().map(|(_, range)| range.clone()).collect();
+    let gramians = gramian::compute_for_ranges(kernel, threads, dim, (rows, &factors), &ranges);
+
     let mut leaves = Vec::with_capacity(ranges.len());
-    for (((index, _), mut value), loss) in vworkers.iter().zip(gramians).zip(losses) {
-        value.extend(loss);
-        leaves.push(reduction_tree::ReductionNode { level: 0, index: *index, value });
+    for ((virtual_worker, range), mut value) in input.virtual_workers().iter().zip(gramians) {
+        let mut objective = 0.0;
+        let mut penalty = 0.0;
+        for row in objectives.get(range.clone()).unwrap_or(&[]) {
+            objective += row.total;
+            penalty += row.penalty;
+        }
+        value.extend([objective, penalty]);
+        leaves.push(reduction_tree::ReductionNode { level: 0, index: *virtual_worker, value });
     }
     reduction_tree::merge_siblings(leaves)
 }

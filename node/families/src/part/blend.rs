@@ -1,48 +1,48 @@
-//! A part of a blend: those of its two models, side by side.
-use super::{KIND_ITEMS, LAYOUT_BLENDED, NeighbourPart, PartFormatError, VectorPart, expect_header, header};
+//! The item part of a blend, which concatenates the parts of its two models.
+use super::{KIND_ITEMS, LAYOUT_BLENDED, NeighbourPart, PartFormatError, VectorPart, expect_header, header, truncated};
 use docent_train::wire::ByteReader;
 
-/// Items of a contiguous slot range with what each model of a blend keeps of them.
+/// A blend's data for the items of a contiguous slot range.
 #[derive(Debug, Clone, PartialEq)]
 pub struct BlendPart {
-    /// Of the graph filter.
+    /// The graph filter's part.
     pub neighbours: NeighbourPart,
-    /// Of the other model; the same items, their positives included.
+    /// The vector model's part. It has the same items with the same positive counts.
     pub rows: VectorPart,
 }
 
 impl BlendPart {
-    /// The part's bytes.
+    /// Validates and encodes the part.
     ///
     /// # Errors
-    /// [`PartFormatError::Corrupt`] when the fields contradict one another or the range of their types.
+    /// [`PartFormatError::Corrupt`] if the fields are inconsistent or too large for the format.
     pub fn encode(&self) -> Result<Vec<u8>, PartFormatError> {
         self.check()?;
-        let (neighbours, rows) = (self.neighbours.encode()?, self.rows.encode()?);
+        let neighbours = self.neighbours.encode()?;
+        let rows = self.rows.encode()?;
         let len =
             u32::try_from(neighbours.len()).map_err(|_| PartFormatError::Corrupt("a graph of more than 4 GiB"))?;
         Ok([&header(KIND_ITEMS, LAYOUT_BLENDED)[..], &len.to_le_bytes(), &neighbours, &rows].concat())
     }
 
-    /// Reads a part.
+    /// Decodes and validates a part.
     ///
     /// # Errors
     /// Any [`PartFormatError`]; never panics.
     pub fn decode(bytes: &[u8]) -> Result<Self, PartFormatError> {
-        let short = || PartFormatError::Corrupt("cut off");
         let mut reader = ByteReader(expect_header(bytes, KIND_ITEMS, LAYOUT_BLENDED)?);
-        let len = reader.u32().ok_or_else(short)? as usize;
-        let neighbours = NeighbourPart::decode(reader.take(len).ok_or_else(short)?)?;
+        let len = reader.u32().ok_or_else(truncated)? as usize;
+        let neighbours = NeighbourPart::decode(reader.take(len).ok_or_else(truncated)?)?;
         let part = Self { neighbours, rows: VectorPart::decode(reader.0)? };
         part.check()?;
         Ok(part)
     }
 
     fn check(&self) -> Result<(), PartFormatError> {
-        match self.neighbours.slots == self.rows.slots && self.neighbours.items == self.rows.items {
-            true => Ok(()),
-            false => Err(PartFormatError::Corrupt("the models of a blend have different items")),
+        if self.neighbours.slots != self.rows.slots || self.neighbours.items != self.rows.items {
+            return Err(PartFormatError::Corrupt("the models of a blend have different items"));
         }
+        Ok(())
     }
 }
 
@@ -63,7 +63,7 @@ mod tests {
     }
 
     #[test]
-    fn a_part_comes_back_as_it_was_and_its_bytes_are_frozen() {
+    fn a_part_round_trips_and_its_encoding_is_stable() {
         let bytes = part().encode().unwrap();
         assert_eq!(BlendPart::decode(&bytes).unwrap(), part());
         assert_eq!(&blake3::hash(&bytes).to_hex()[..16], FROZEN, "the format changed: raise its version");
@@ -76,7 +76,7 @@ mod tests {
     const FROZEN: &str = "bb225922e514951e";
 
     #[test]
-    fn models_of_different_items_are_refused() {
+    fn models_with_different_items_are_rejected() {
         let mut other = part();
         other.rows.items[1].positives = 4;
         assert!(other.encode().is_err());

@@ -1,49 +1,73 @@
-//! The global part: everything that is one for the whole model.
+//! The global part, which holds the parameters that do not belong to any one item. Every node loads it.
 use super::{KIND_GLOBAL, PartFormatError, expect_header, header, parse_header};
 use serde::{Serialize, de::DeserializeOwned};
 
-/// A family's global part.
+/// An algorithm's global part.
+///
+/// # Examples
+///
+/// ```
+/// use docent_families::part::{GlobalPart, PartFormatError};
+///
+/// #[derive(Debug, PartialEq, serde::Serialize, serde::Deserialize)]
+/// struct ExampleGlobal {
+///     dim: u16,
+/// }
+///
+/// impl GlobalPart for ExampleGlobal {
+///     const CODE: u8 = 200;
+///
+///     fn validate(&self) -> Result<(), PartFormatError> {
+///         if self.dim == 0 { Err(PartFormatError::Corrupt("dim is 0")) } else { Ok(()) }
+///     }
+/// }
+///
+/// let bytes = ExampleGlobal { dim: 8 }.encode()?;
+/// assert_eq!(ExampleGlobal::decode(&bytes)?, ExampleGlobal { dim: 8 });
+/// # Ok::<(), PartFormatError>(())
+/// ```
 pub trait GlobalPart: Serialize + DeserializeOwned {
-    /// Its byte in the header; no two families have the same.
+    /// The algorithm code in the header. It must be unique among algorithms.
     const CODE: u8;
 
-    /// Fails with [`Error::Corrupt`] if fields contradict one another.
+    /// Fails with [`PartFormatError::Corrupt`] if the fields are inconsistent.
     fn validate(&self) -> Result<(), PartFormatError>;
 
-    /// The bytes behind the header.
+    /// Encodes the bytes that follow the header.
     fn encode_body(&self) -> Result<Vec<u8>, postcard::Error> {
         postcard::to_stdvec(self)
     }
 
-    /// Reads the bytes behind the header.
+    /// Decodes the bytes that follow the header.
     fn decode_body(body: &[u8]) -> Result<Self, PartFormatError> {
         decode_exact(body)
     }
 
-    /// The checked part's bytes.
+    /// Validates and encodes the part.
     fn encode(&self) -> Result<Vec<u8>, PartFormatError> {
         self.validate()?;
         let body = self.encode_body().map_err(|_| PartFormatError::Corrupt("it cannot be encoded"))?;
         Ok([&header(KIND_GLOBAL, Self::CODE)[..], &body].concat())
     }
 
-    /// Reads and checks a part; never panics.
+    /// Decodes and validates a part. It never panics.
     fn decode(bytes: &[u8]) -> Result<Self, PartFormatError> {
         let part = Self::decode_body(expect_header(bytes, KIND_GLOBAL, Self::CODE)?)?;
-        part.validate().map(|()| part)
+        part.validate()?;
+        Ok(part)
     }
 }
 
-/// The [`GlobalPart::CODE`] of a part.
+/// Returns the [`GlobalPart::CODE`] in an encoded global part's header.
 pub(crate) fn algorithm_code(bytes: &[u8]) -> Result<u8, PartFormatError> {
     Ok(parse_header(bytes, KIND_GLOBAL)?.0)
 }
 
-/// A value that takes all of `body`.
+/// Decodes a postcard value and rejects trailing bytes.
 pub(crate) fn decode_exact<T: DeserializeOwned>(body: &[u8]) -> Result<T, PartFormatError> {
     match postcard::take_from_bytes(body) {
         Ok((part, [])) => Ok(part),
-        Ok(_) => Err(PartFormatError::Corrupt("bytes that belong to nothing")),
+        Ok(_) => Err(PartFormatError::Corrupt("it has trailing bytes")),
         Err(_) => Err(PartFormatError::Corrupt("its fields cannot be read")),
     }
 }

@@ -1,19 +1,21 @@
-//! The items of a part: who they are, in front of what is kept of each.
+//! The item table, which lists a part's items ahead of the model's data for them.
 //!
 //! ```text
 //! width u16 | slot_first u16 | slot_end u16 | 0 u16 | count u32 | id_bytes u32
 //! | count x (slot u16, id length u16, positives u32) | ids | zeros to a multiple of 64 from the start of the file
 //! ```
-use super::{HEADER_BYTES, PartFormatError};
+use super::{HEADER_BYTES, PartFormatError, truncated};
 use docent_train::shuffle::ItemSide;
 use docent_train::user_side::ItemKey;
 use docent_train::{MAX_ID_BYTES, SLOTS, wire::ByteReader};
 use std::ops::Range;
 use std::sync::Arc;
 
-const FIXED: usize = HEADER_BYTES + 16;
-const ENTRY: usize = 8;
-const ALIGN: usize = 64;
+/// The size of the part's header plus the table's fixed fields.
+const PREFIX_BYTES: usize = HEADER_BYTES + 16;
+const ENTRY_BYTES: usize = 8;
+/// The model's data starts at a multiple of this offset.
+const ALIGNMENT: usize = 64;
 
 /// An item of a part.
 #[derive(Debug, Clone, PartialEq)]
@@ -22,27 +24,30 @@ pub struct PartItem {
     pub slot: u16,
     /// External id.
     pub id: Arc<str>,
-    /// Positives that it was trained on.
+    /// The number of positives that the item was trained on.
     pub positives: u32,
 }
 
 impl PartItem {
-    /// Some of an owner's items.
+    /// Returns the items in a range of an owner's rows.
     pub(crate) fn from_item_side(side: &ItemSide, range: &Range<usize>) -> Vec<PartItem> {
-        let of_row = |at: usize| {
-            let (slot, id) = side.items[at].clone();
-            PartItem { slot, id, positives: u32::try_from(side.adjacency.row(at).0.len()).unwrap_or(u32::MAX) }
-        };
-        range.clone().map(of_row).collect()
+        range
+            .clone()
+            .map(|row| {
+                let (slot, id) = side.items[row].clone();
+                PartItem { slot, id, positives: u32::try_from(side.adjacency.row(row).0.len()).unwrap_or(u32::MAX) }
+            })
+            .collect()
     }
 
-    /// Keys and positives of a version's items.
-    pub(crate) fn unzip<'a>(rows: impl Iterator<Item = &'a PartItem>) -> (Vec<ItemKey>, Vec<u32>) {
-        rows.map(|row| ((row.slot, row.id.clone()), row.positives)).unzip()
+    /// Splits items into their keys and their positive counts.
+    pub(crate) fn unzip<'a>(items: impl Iterator<Item = &'a PartItem>) -> (Vec<ItemKey>, Vec<u32>) {
+        items.map(|item| ((item.slot, item.id.clone()), item.positives)).unzip()
     }
 }
 
-/// Appends the table to a file's header. `width`: values a row, 0 where there are no vectors.
+/// Appends the table to `bytes`, which must hold just the part's header. `width` is the dimension of the vectors, or 0
+/// if the part has none.
 pub(super) fn write(
     bytes: &mut Vec<u8>,
     width: u16,
@@ -65,7 +70,7 @@ pub(super) fn write(
     for item in items {
         bytes.extend(item.id.as_bytes());
     }
-    bytes.resize(bytes.len().next_multiple_of(ALIGN), 0);
+    bytes.resize(bytes.len().next_multiple_of(ALIGNMENT), 0);
     Ok(())
 }
 
@@ -76,30 +81,31 @@ pub(super) struct PartItemTable {
     pub(super) items: Vec<PartItem>,
 }
 
-/// Reads a table. `reader` stands behind the file's header, and after this behind the padding.
+/// Reads the table and its padding. `reader` must be positioned directly after the part's header.
 pub(super) fn read(reader: &mut ByteReader<'_>) -> Result<PartItemTable, PartFormatError> {
-    let short = || PartFormatError::Corrupt("cut off");
-    let width = reader.u16().ok_or_else(short)?;
-    let slots = (reader.u16().ok_or_else(short)?, reader.u16().ok_or_else(short)?);
-    let reserved = reader.u16().ok_or_else(short)?;
-    let (count, id_bytes) = (reader.u32().ok_or_else(short)? as usize, reader.u32().ok_or_else(short)? as usize);
+    let width = reader.u16().ok_or_else(truncated)?;
+    let slots = (reader.u16().ok_or_else(truncated)?, reader.u16().ok_or_else(truncated)?);
+    let reserved = reader.u16().ok_or_else(truncated)?;
+    let count = reader.u32().ok_or_else(truncated)? as usize;
+    let id_bytes = reader.u32().ok_or_else(truncated)? as usize;
     if reserved != 0 {
         return Err(PartFormatError::Corrupt("a reserved field is not 0"));
     }
-    // Taken whole before anything is allocated by the numbers of the file.
-    let mut entries = ByteReader(reader.take(count.saturating_mul(ENTRY)).ok_or_else(short)?);
-    let mut ids = ByteReader(reader.take(id_bytes).ok_or_else(short)?);
-    let end = FIXED + count * ENTRY + id_bytes;
-    let padding = reader.take(end.next_multiple_of(ALIGN) - end).ok_or_else(short)?;
+    // Check that the bytes exist before allocating memory for a count that may be corrupt.
+    let mut entries = ByteReader(reader.take(count.saturating_mul(ENTRY_BYTES)).ok_or_else(truncated)?);
+    let mut ids = ByteReader(reader.take(id_bytes).ok_or_else(truncated)?);
+    let end = PREFIX_BYTES + count * ENTRY_BYTES + id_bytes;
+    let padding = reader.take(end.next_multiple_of(ALIGNMENT) - end).ok_or_else(truncated)?;
     let mut items = Vec::with_capacity(count);
     for _ in 0..count {
-        let (slot, len) = (entries.u16().ok_or_else(short)?, entries.u16().ok_or_else(short)?);
-        let positives = entries.u32().ok_or_else(short)?;
+        let slot = entries.u16().ok_or_else(truncated)?;
+        let len = entries.u16().ok_or_else(truncated)?;
+        let positives = entries.u32().ok_or_else(truncated)?;
         let id = ids.take(usize::from(len)).and_then(|id| std::str::from_utf8(id).ok());
         items.push(PartItem { slot, id: id.ok_or(PartFormatError::Corrupt("an id is not text"))?.into(), positives });
     }
     if !ids.0.is_empty() || padding.iter().any(|byte| *byte != 0) {
-        return Err(PartFormatError::Corrupt("bytes that belong to nothing"));
+        return Err(PartFormatError::Corrupt("the item table has unused id bytes or non-zero padding"));
     }
     check(slots, &items)?;
     Ok(PartItemTable { width, slots, items })

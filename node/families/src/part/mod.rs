@@ -1,15 +1,16 @@
-//! The files of a model: 64 parts with items, one per virtual worker, and a global part.
+//! The file formats of a model, which consists of 64 item parts (one per virtual worker) and one global part.
 //!
-//! Little-endian throughout. Nothing in them names a cluster, host, job or version number: the same training gives the same hash.
-//! Readers check every length and value and never panic; a newer format is refused by its number.
+//! All numbers are little-endian. A part contains no cluster, node, job or version id, so the same training always
+//! produces the same hash. Decoders validate every length and value, never panic, and reject newer format versions.
 //!
 //! ```text
-//! items    "DOCM" version=1 kind=0 layout 0 | the items, see `table` | what the model keeps of them:
-//!          1 (vectors) count x dim f32
-//!          2 (graph)   sources u32 | sources x (fingerprint u64, length u32) | each source's (item u32, weight f32)
-//!          5 (blend)   length u32 of the graph's part | that part, whole | the part with vectors, whole; both have the same items
-//!          7 (hybrid)  three times (length u64 | a part, whole): graph, transitions, vectors | descriptions, postcard
-//! global   "DOCM" version=1 kind=1 code 0 | the family's [`GlobalPart`]
+//! item part    "DOCM" version=1 kind=0 layout 0, followed by, for each layout:
+//!   1 (vectors)     item table | count x dim f32
+//!   2 (neighbours)  item table | sources u32 | sources x (fingerprint u64, length u32)
+//!                   | each source's (item u32, weight f32)
+//!   5 (blend)       length u32 | a neighbours part of that length | a vectors part with the same items
+//!   7 (hybrid)      3 x (length u64 | part): graph, transitions, vectors | item content and activity (postcard)
+//! global part  "DOCM" version=1 kind=1 code 0 | the algorithm's GlobalPart
 //! ```
 mod blend;
 mod global;
@@ -37,28 +38,28 @@ const LAYOUT_ROWS: u8 = 1;
 const LAYOUT_NEIGHBOURS: u8 = 2;
 const LAYOUT_BLENDED: u8 = 5;
 const LAYOUT_HYBRID: u8 = 7;
-/// Length of what every part begins with.
+/// The length of the header that every part starts with.
 const HEADER_BYTES: usize = 8;
 
 /// An error in decoding a part.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum PartFormatError {
-    /// Not a model part at all.
+    /// The bytes do not start with a model part's header.
     #[error("not a docent model part")]
     Magic,
-    /// Written by a newer program.
+    /// The part was written by a newer version of Docent.
     #[error("model part has format {found}, this program reads up to {VERSION}; upgrade this node")]
     Version { found: u8 },
-    /// An algorithm that this program does not know, or another kind of part than asked for.
+    /// The part belongs to an unknown algorithm, or is not the kind of part that was expected.
     #[error("model part of kind {kind}, algorithm {algorithm} is not what was expected")]
     Kind {
-        /// 0 items, 1 global.
+        /// 0 for an item part, 1 for a global part.
         kind: u8,
-        /// The layout of items, or [`GlobalPart::CODE`].
+        /// The layout of an item part, or the [`GlobalPart::CODE`] of a global part.
         algorithm: u8,
     },
-    /// Cut off, or a field contradicts another.
+    /// The part is truncated or its fields are inconsistent.
     #[error("model part is damaged: {0}")]
     Corrupt(&'static str),
 }
@@ -67,22 +68,23 @@ fn header(kind: u8, algorithm: u8) -> [u8; HEADER_BYTES] {
     [MAGIC[0], MAGIC[1], MAGIC[2], MAGIC[3], VERSION, kind, algorithm, 0]
 }
 
-/// Checks the first eight bytes and gives the algorithm and the rest.
-fn parse_header(bytes: &[u8], kind: u8) -> Result<(u8, &[u8]), PartFormatError> {
-    let (head, rest) = bytes.split_first_chunk::<HEADER_BYTES>().ok_or(PartFormatError::Magic)?;
-    if !head.starts_with(MAGIC) {
+/// Validates the header. Returns its algorithm code and the bytes that follow it.
+fn parse_header(bytes: &[u8], expected_kind: u8) -> Result<(u8, &[u8]), PartFormatError> {
+    let (header, body) = bytes.split_first_chunk::<HEADER_BYTES>().ok_or(PartFormatError::Magic)?;
+    if !header.starts_with(MAGIC) {
         return Err(PartFormatError::Magic);
     }
-    if head[4] != VERSION {
-        return Err(PartFormatError::Version { found: head[4] });
+    let [.., version, kind, algorithm, reserved] = *header;
+    if version != VERSION {
+        return Err(PartFormatError::Version { found: version });
     }
-    if head[5] != kind || head[7] != 0 {
-        return Err(PartFormatError::Kind { kind: head[5], algorithm: head[6] });
+    if kind != expected_kind || reserved != 0 {
+        return Err(PartFormatError::Kind { kind, algorithm });
     }
-    Ok((head[6], rest))
+    Ok((algorithm, body))
 }
 
-/// The rest of a part of this algorithm.
+/// Returns the bytes after the header, which must have this kind and algorithm code.
 fn expect_header(bytes: &[u8], kind: u8, algorithm: u8) -> Result<&[u8], PartFormatError> {
     match parse_header(bytes, kind)? {
         (found, rest) if found == algorithm => Ok(rest),
@@ -90,21 +92,27 @@ fn expect_header(bytes: &[u8], kind: u8, algorithm: u8) -> Result<&[u8], PartFor
     }
 }
 
-/// Reads parts one after the other.
+fn truncated() -> PartFormatError {
+    PartFormatError::Corrupt("it is truncated")
+}
+
+/// Decodes each part with `decode`. An error names the part that is damaged.
 pub(crate) fn decode_all<T>(
     parts: Vec<PartBytes>,
     decode: fn(&[u8]) -> Result<T, PartFormatError>,
 ) -> docent_types::Result<Vec<T>> {
-    let one = |PartBytes { name, bytes }: PartBytes| {
-        decode(&bytes).map_err(|error| {
+    let mut decoded = Vec::with_capacity(parts.len());
+    for PartBytes { name, bytes } in parts {
+        let part = decode(&bytes).map_err(|error| {
             docent_types::Error::new(ErrorKind::Corrupt, format!("part {name} of a model is damaged: {error}"))
-        })
-    };
-    parts.into_iter().map(one).collect()
+        })?;
+        decoded.push(part);
+    }
+    Ok(decoded)
 }
 
 impl PartFormatError {
-    /// For a model that was just trained and cannot be encoded.
+    /// Converts a failure to encode a newly trained model, which usually means that a value is not finite.
     pub(crate) fn into_diverged(self) -> docent_train::TrainError {
         docent_train::TrainError::Diverged(self.to_string())
     }

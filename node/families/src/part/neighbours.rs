@@ -1,35 +1,35 @@
-//! A part of a graph model: the weights that the items of histories have for its items.
+//! The item part of a neighbourhood model, which holds the incoming edges of its items.
 use super::item_table::{self, PartItem, PartItemTable};
-use super::{KIND_ITEMS, LAYOUT_NEIGHBOURS, PartFormatError, expect_header, header};
+use super::{KIND_ITEMS, LAYOUT_NEIGHBOURS, PartFormatError, expect_header, header, truncated};
 use docent_train::wire::ByteReader;
 
-/// A weight that a source has for a target.
+/// A weighted edge from a source (an item in a history) to a target (an item to score).
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct NeighbourWeight {
-    /// The source, an item of any slot: its fingerprint (`docent_placement::hash::fingerprint`).
+    /// The fingerprint (`docent_placement::hash::fingerprint`) of the source, which may be in any slot.
     pub source: u64,
-    /// The target: its place among the part's items.
+    /// The target's index in the part's items.
     pub target_index: u32,
-    /// Above 0 and finite.
+    /// Finite and greater than 0.
     pub weight: f32,
 }
 
-/// Items of a contiguous slot range with the weights that sources have for them.
+/// The items of a contiguous slot range, with all edges that point to them.
 #[derive(Debug, Clone, PartialEq)]
 pub struct NeighbourPart {
     /// Slots `[first, end)`.
     pub slots: (u16, u16),
     /// The targets, sorted by (slot, id).
     pub items: Vec<PartItem>,
-    /// Strictly ascending by (source, at).
+    /// Strictly ascending by (source, target index).
     pub neighbours: Vec<NeighbourWeight>,
 }
 
 impl NeighbourPart {
-    /// The part's bytes.
+    /// Validates and encodes the part.
     ///
     /// # Errors
-    /// [`PartFormatError::Corrupt`] when the fields contradict one another or the range of their types.
+    /// [`PartFormatError::Corrupt`] if the fields are inconsistent or too large for the format.
     pub fn encode(&self) -> Result<Vec<u8>, PartFormatError> {
         self.check()?;
         let mut bytes = header(KIND_ITEMS, LAYOUT_NEIGHBOURS).to_vec();
@@ -48,22 +48,23 @@ impl NeighbourPart {
         Ok(bytes)
     }
 
-    /// Reads a part.
+    /// Decodes and validates a part.
     ///
     /// # Errors
     /// Any [`PartFormatError`]; never panics.
     pub fn decode(bytes: &[u8]) -> Result<Self, PartFormatError> {
-        let short = || PartFormatError::Corrupt("cut off");
         let mut reader = ByteReader(expect_header(bytes, KIND_ITEMS, LAYOUT_NEIGHBOURS)?);
         let PartItemTable { width, slots, items } = item_table::read(&mut reader)?;
-        let count = reader.u32().ok_or_else(short)? as usize;
-        let mut lists = ByteReader(reader.take(count.saturating_mul(12)).ok_or_else(short)?);
+        let count = reader.u32().ok_or_else(truncated)? as usize;
+        let mut lists = ByteReader(reader.take(count.saturating_mul(12)).ok_or_else(truncated)?);
         let mut neighbours = Vec::with_capacity(reader.0.len() / 8);
         for _ in 0..count {
-            let (source, len) = (lists.u64().ok_or_else(short)?, lists.u32().ok_or_else(short)?);
+            let source = lists.u64().ok_or_else(truncated)?;
+            let len = lists.u32().ok_or_else(truncated)?;
             for _ in 0..len {
-                let (at, weight) = (reader.u32().ok_or_else(short)?, reader.f32().ok_or_else(short)?);
-                neighbours.push(NeighbourWeight { source, target_index: at, weight });
+                let target_index = reader.u32().ok_or_else(truncated)?;
+                let weight = reader.f32().ok_or_else(truncated)?;
+                neighbours.push(NeighbourWeight { source, target_index, weight });
             }
             if len == 0 {
                 return Err(PartFormatError::Corrupt("a source without weights"));
@@ -78,11 +79,7 @@ impl NeighbourPart {
     }
 
     fn check(&self) -> Result<(), PartFormatError> {
-        if self
-            .neighbours
-            .windows(2)
-            .any(|pair| (pair[0].source, pair[0].target_index) >= (pair[1].source, pair[1].target_index))
-        {
+        if !self.neighbours.is_sorted_by(|a, b| (a.source, a.target_index) < (b.source, b.target_index)) {
             return Err(PartFormatError::Corrupt("weights are not in order"));
         }
         let is_usable = |neighbour: &NeighbourWeight| {
@@ -91,7 +88,7 @@ impl NeighbourPart {
                 && neighbour.weight.is_finite()
         };
         if !self.neighbours.iter().all(is_usable) {
-            return Err(PartFormatError::Corrupt("a weight is of no item, or not above 0 and finite"));
+            return Err(PartFormatError::Corrupt("an edge has an unknown target or an invalid weight"));
         }
         Ok(())
     }
@@ -104,7 +101,7 @@ mod tests {
 
     fn part() -> NeighbourPart {
         let row = |slot, id: &str| PartItem { slot, id: id.into(), positives: 3 };
-        let neighbour = |source, at, weight| NeighbourWeight { source, target_index: at, weight };
+        let neighbour = |source, target_index, weight| NeighbourWeight { source, target_index, weight };
         NeighbourPart {
             slots: (64, 128),
             items: vec![row(64, "b"), row(70, "a")],
@@ -113,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn a_part_comes_back_as_it_was_and_its_bytes_are_frozen() {
+    fn a_part_round_trips_and_its_encoding_is_stable() {
         let bytes = part().encode().unwrap();
         assert_eq!(NeighbourPart::decode(&bytes).unwrap(), part());
         assert_eq!(&blake3::hash(&bytes).to_hex()[..16], FROZEN, "the format changed: raise its version");
@@ -125,7 +122,7 @@ mod tests {
     const FROZEN: &str = "e52acb0cbfb86060";
 
     #[test]
-    fn what_is_cut_off_or_out_of_order_is_refused() {
+    fn truncated_or_unsorted_parts_are_rejected() {
         let bytes = part().encode().unwrap();
         for end in 0..bytes.len() {
             assert!(NeighbourPart::decode(&bytes[..end]).is_err(), "cut at {end}");

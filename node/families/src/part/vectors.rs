@@ -1,4 +1,4 @@
-//! A part with item rows.
+//! The item part of a model with one vector per item.
 use super::item_table::{self, PartItem, PartItemTable};
 use super::{KIND_ITEMS, LAYOUT_ROWS, PartFormatError, expect_header, header};
 use docent_model::settings::MAX_DIM;
@@ -18,10 +18,10 @@ pub struct VectorPart {
 }
 
 impl VectorPart {
-    /// The part's bytes.
+    /// Validates and encodes the part.
     ///
     /// # Errors
-    /// [`PartFormatError::Corrupt`] when the fields contradict one another or the range of their types.
+    /// [`PartFormatError::Corrupt`] if the fields are inconsistent or too large for the format.
     pub fn encode(&self) -> Result<Vec<u8>, PartFormatError> {
         self.check()?;
         let mut bytes = header(KIND_ITEMS, LAYOUT_ROWS).to_vec();
@@ -31,7 +31,7 @@ impl VectorPart {
         Ok(bytes)
     }
 
-    /// Reads a part.
+    /// Decodes and validates a part.
     ///
     /// # Errors
     /// Any [`PartFormatError`]; never panics.
@@ -46,11 +46,11 @@ impl VectorPart {
         Ok(part)
     }
 
-    /// The vector of item number `at`, if there is one.
+    /// Returns the vector of the item at `index`, or `None` if that is out of range.
     #[must_use]
-    pub fn vector(&self, at: usize) -> Option<&[f32]> {
+    pub fn vector(&self, index: usize) -> Option<&[f32]> {
         let dim = usize::from(self.dim);
-        self.vectors.get(at.checked_mul(dim)?..)?.get(..dim)
+        self.vectors.get(index.checked_mul(dim)?..)?.get(..dim)
     }
 
     fn check(&self) -> Result<(), PartFormatError> {
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn a_part_comes_back_as_it_was_and_its_bytes_are_frozen() {
+    fn a_part_round_trips_and_its_encoding_is_stable() {
         let bytes = part().encode().unwrap();
         assert_eq!(VectorPart::decode(&bytes).unwrap(), part());
         let hash = blake3::hash(&bytes).to_hex().to_string();
@@ -93,7 +93,7 @@ mod tests {
     const FROZEN: &str = "bf1bd7a5a63a32c7";
 
     #[test]
-    fn every_cut_and_every_flipped_byte_of_the_header_is_refused_or_read_whole() {
+    fn truncation_and_header_corruption_are_detected() {
         let bytes = part().encode().unwrap();
         for end in 0..bytes.len() {
             assert!(VectorPart::decode(&bytes[..end]).is_err(), "cut at {end}");

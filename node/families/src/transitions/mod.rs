@@ -1,11 +1,12 @@
-//! Decayed transitions between items: what people took next, where nearer steps count more.
+//! A sequential model that counts which items users choose next, with a decay over distance.
 //!
-//! A user who took item j `s` steps after item i adds `decay^(s - 1)` to the pair, for `s` up to `window`. Sums are damped by both items' positives, and
-//! the strongest are kept as a graph filter's are. A user's score of j is the sum of the weights that the newest items have for it, each step back counting
-//! `recency` times as much. These are the sequential rules of Ludewig and Jannach (*Evaluation of session-based recommendation algorithms*, 2018), with
-//! geometric decay and more than the last item.
+//! A user who chose item j `s` steps after item i adds `decay^(s - 1)` to the pair (i, j), for `s` up to `window`. The
+//! sums are normalized by the popularity of both items, and the strongest neighbours are kept, as in the graph filter.
+//! A user's score for j is the sum of the weights from the most recent items to j, discounted by `recency` for each
+//! step back. These are the sequential rules of Ludewig and Jannach (*Evaluation of session-based recommendation
+//! algorithms*, 2018), extended by geometric decay and by using more than the last item.
 //!
-//! An item stands in a history once, at its newest positive event; equal times go by id.
+//! An item appears in a history once, at the time of its newest positive event. Ties in time are broken by item id.
 mod model;
 
 use crate::graph::worker::{NeighbourWorker, PairCounting};
@@ -45,6 +46,7 @@ docent_types::settings! {
     }
 }
 
+/// The transitions algorithm.
 pub struct TransitionsAlgorithm;
 
 impl AlgorithmSpec for TransitionsAlgorithm {
@@ -62,8 +64,8 @@ impl AlgorithmSpec for TransitionsAlgorithm {
 }
 
 impl TrainableAlgorithm for TransitionsAlgorithm {
-    fn driver_trainer(&self, open: &OpenSessionRequest) -> Result<Box<dyn DriverTrainer>, TrainError> {
-        let recency = TransitionsOptions::read(&open.algorithm)?.recency;
+    fn driver_trainer(&self, request: &OpenSessionRequest) -> Result<Box<dyn DriverTrainer>, TrainError> {
+        let recency = TransitionsOptions::read(&request.algorithm)?.recency;
         Ok(Box::new(NeighbourDriver(move |_| TransitionsModel { recency })))
     }
 
@@ -74,10 +76,10 @@ impl TrainableAlgorithm for TransitionsAlgorithm {
     fn load_ranker(
         &self,
         stored: StoredModelParts,
-        measure: &EvaluationInput,
+        evaluation: &EvaluationInput,
     ) -> Result<(EvaluationInput, Arc<dyn EvaluationRanker>), TrainError> {
-        let (measure, by_source) = ranker::load_published(stored.parts, measure)?;
-        Ok((measure, TransitionsModel::decode(&stored.global)?.build_ranker(by_source)))
+        let (evaluation, by_source) = ranker::load_published(stored.parts, evaluation)?;
+        Ok((evaluation, TransitionsModel::decode(&stored.global)?.build_ranker(by_source)))
     }
 
     fn needs_event_order(&self) -> bool {
@@ -85,7 +87,8 @@ impl TrainableAlgorithm for TransitionsAlgorithm {
     }
 }
 
-/// The run of a hybrid. It has the default settings, and takes no order from a history without times.
+/// Creates the worker for a hybrid's transitions channel. It uses the default settings and ignores histories without
+/// timestamps.
 pub(crate) fn hybrid_channel_worker(session: Arc<TrainingSession>) -> Result<Arc<dyn WorkerTrainer>, TrainError> {
     let defaults = AlgorithmRegistry::from_iter([&TransitionsAlgorithm as &dyn AlgorithmSpec])
         .parse_settings(RawSettings::default())?;
@@ -93,11 +96,11 @@ pub(crate) fn hybrid_channel_worker(session: Arc<TrainingSession>) -> Result<Arc
 }
 
 fn build_worker(
-    own: TransitionsOptions,
+    options: TransitionsOptions,
     orders_by_id: bool,
     session: Arc<TrainingSession>,
 ) -> Result<Arc<dyn WorkerTrainer>, TrainError> {
-    let TransitionsOptions { source_exponent, target_exponent, neighbours, .. } = own;
+    let TransitionsOptions { source_exponent, target_exponent, neighbours, .. } = options;
     let settings = GraphFilterSettings {
         user_exponent: 0.0,
         source_exponent,
@@ -107,11 +110,8 @@ fn build_worker(
         ..GraphFilterSettings::default()
     };
     settings.validate()?;
-    Ok(Arc::new(NeighbourWorker::new(
-        settings,
-        Arc::new(TransitionCounting { options: own, orders_by_id, sequences: OnceLock::new() }),
-        session,
-    )))
+    let counting = TransitionCounting { options, orders_by_id, sequences: OnceLock::new() };
+    Ok(Arc::new(NeighbourWorker::new(settings, Arc::new(counting), session)))
 }
 
 impl ServableAlgorithm for TransitionsAlgorithm {
@@ -124,37 +124,54 @@ impl GlobalPart for TransitionsModel {
     const CODE: u8 = 6;
 
     fn validate(&self) -> Result<(), part::PartFormatError> {
-        let is_within = self.recency > 0.0 && self.recency <= 1.0;
-        is_within.then_some(()).ok_or(part::PartFormatError::Corrupt("recency is out of range"))
+        if self.recency > 0.0 && self.recency <= 1.0 {
+            Ok(())
+        } else {
+            Err(part::PartFormatError::Corrupt("recency is out of range"))
+        }
     }
 }
 
-/// Pairs items that follow one another.
+/// Counts the pairs of items that are close together in a user's sequence.
 struct TransitionCounting {
     options: TransitionsOptions,
-    /// Whether a history in which all times are equal counts.
+    /// If true, a history whose timestamps are all equal is ordered by item id. If false, it is ignored.
     orders_by_id: bool,
     /// Each user's items, oldest first.
     sequences: OnceLock<Vec<Vec<u32>>>,
 }
 
+impl TransitionCounting {
+    /// Returns a user's items, oldest first, or nothing if the user's history is ignored.
+    fn sequence(&self, side: &UserSide, user: usize) -> Vec<u32> {
+        let is_usable = self.orders_by_id || side.timelines.users.get(user).is_some_and(UserTimeline::has_order);
+        if is_usable { side.sequence(user) } else { Vec::new() }
+    }
+}
+
 impl PairCounting for TransitionCounting {
-    fn count(&self, counter: &mut CooccurrenceCounter, side: &UserSide, units: &[u64], source: u32) -> Vec<(u32, u64)> {
-        let counts = |user| self.orders_by_id || side.timelines.users.get(user).is_some_and(UserTimeline::has_order);
-        let sequence = |user| if counts(user) { side.sequence(user) } else { Vec::new() };
-        let sequences = self.sequences.get_or_init(|| (0..units.len()).map(sequence).collect());
+    fn count(
+        &self,
+        counter: &mut CooccurrenceCounter,
+        side: &UserSide,
+        user_weights: &[u64],
+        source: u32,
+    ) -> Vec<(u32, u64)> {
+        let sequences =
+            self.sequences.get_or_init(|| (0..user_weights.len()).map(|user| self.sequence(side, user)).collect());
         for user in side.by_item.row(source as usize).0 {
-            let (sequence, mut share) = (&sequences[*user as usize], units[*user as usize] as f64);
-            let Some(at) = sequence.iter().position(|item| *item == source) else { continue };
+            let sequence = &sequences[*user as usize];
+            let mut weight = user_weights[*user as usize] as f64;
+            let Some(source_index) = sequence.iter().position(|item| *item == source) else { continue };
             for step in 1..=usize::from(self.options.window) {
-                // Whole units add up to the same on any hosts.
-                if let Some(later) = sequence.get(at + step) {
-                    counter.add(*later, share as u64);
+                // Truncating to integers makes the sums independent of the worker assignment.
+                if let Some(later) = sequence.get(source_index + step) {
+                    counter.add(*later, weight as u64);
                 }
-                if let Some(earlier) = at.checked_sub(step) {
-                    counter.add(sequence[earlier], (share * self.options.backward) as u64);
+                if let Some(earlier) = source_index.checked_sub(step) {
+                    counter.add(sequence[earlier], (weight * self.options.backward) as u64);
                 }
-                share *= self.options.decay;
+                weight *= self.options.decay;
             }
         }
         counter.take()

@@ -1,4 +1,4 @@
-//! A user's side: the newest items of a history with their weights, for serving and for measuring alike.
+//! Scores items from a user's most recent likes, both in serving and in the offline evaluation.
 
 use crate::graph::serving::{NeighbourQuery, build_retriever};
 use crate::part::{self, NeighbourPart};
@@ -17,42 +17,43 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Items of a history that count. With a recency of .8 an older one would have a hundredth of the newest one's weight.
+/// The number of recent items that are used. At a recency of 0.8, the next one would have about 1 % of the weight of
+/// the newest.
 const MAX_RECENT_ITEMS: usize = 20;
 
-/// A version of this family, and its global part.
+/// A version of the transitions model, which is also its global part.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct TransitionsModel {
     pub(super) recency: f32,
 }
 
-/// Fingerprints with their weights, newest first.
+/// The fingerprints of the most recent items with their weights, newest first.
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct TransitionsQuery(Vec<(u64, f32)>);
 
 impl TransitionsModel {
-    /// The items that count of a sequence that begins with the oldest; newest first.
+    /// Takes a sequence that starts with the oldest item, and returns its most recent items with their weights, newest
+    /// first.
     fn weight_by_recency<T>(self, sequence: Vec<T>) -> impl Iterator<Item = (T, f32)> {
         let weights = std::iter::successors(Some(1.0), move |weight| Some(weight * self.recency));
         sequence.into_iter().rev().take(MAX_RECENT_ITEMS).zip(weights)
     }
 
-    fn recent_likes(self, said: &UserFeedback) -> impl Iterator<Item = (&ItemId, f32)> {
-        let mut sequence: Vec<_> =
-            said.liked.iter().map(|opinion| (opinion.last_ms, Reverse(&opinion.item_id))).collect();
+    fn recent_likes(self, feedback: &UserFeedback) -> impl Iterator<Item = (&ItemId, f32)> {
+        let mut sequence: Vec<_> = feedback.liked.iter().map(|like| (like.last_ms, Reverse(&like.item_id))).collect();
         sequence.sort_unstable();
         self.weight_by_recency(sequence).map(|((_, Reverse(id)), weight)| (id, weight))
     }
 
-    /// Ranks by the neighbours of all items.
+    /// Returns a ranker for the weight matrix, which has one row per source.
     pub(super) fn build_ranker(self, by_source: AdjacencyMatrix) -> Arc<dyn EvaluationRanker> {
         Arc::new(TransitionsRanker { model: self, by_source })
     }
 }
 
 impl NeighbourQuery for TransitionsQuery {
-    fn for_single_item(print: u64) -> Self {
-        TransitionsQuery(vec![(print, 1.0)])
+    fn for_single_item(item_fingerprint: u64) -> Self {
+        TransitionsQuery(vec![(item_fingerprint, 1.0)])
     }
 
     fn score_items<'a>(&self, index: &'a NeighbourIndex) -> NeighbourScores<'a> {
@@ -65,35 +66,38 @@ impl ServingModel for TransitionsModel {
         Vec::new()
     }
 
-    fn build_query(&self, said: &UserFeedback, _: &RowsByItem) -> Result<Option<EncodedQuery>> {
-        let sources = self.recent_likes(said).map(|(id, weight)| (fingerprint(id.as_str()), weight));
-        Ok((!said.liked.is_empty()).then(|| EncodedQuery::new(&TransitionsQuery(sources.collect()))))
+    fn build_query(&self, feedback: &UserFeedback, _: &RowsByItem) -> Result<Option<EncodedQuery>> {
+        if feedback.liked.is_empty() {
+            return Ok(None);
+        }
+        let sources = self.recent_likes(feedback).map(|(id, weight)| (fingerprint(id.as_str()), weight));
+        Ok(Some(EncodedQuery::new(&TransitionsQuery(sources.collect()))))
     }
 
-    fn required_payloads(&self, said: &UserFeedback) -> Vec<ItemPayloadKind> {
-        vec![ItemPayloadKind::Weights(self.recent_likes(said).map(|(id, _)| fingerprint(id.as_str())).collect())]
+    fn required_payloads(&self, feedback: &UserFeedback) -> Vec<ItemPayloadKind> {
+        vec![ItemPayloadKind::Weights(self.recent_likes(feedback).map(|(id, _)| fingerprint(id.as_str())).collect())]
     }
 
     fn contributions(
         &self,
-        said: &UserFeedback,
+        feedback: &UserFeedback,
         _: &RowsByItem,
         candidates: &[ItemId],
-        kept: &[RowsByItem],
+        payloads: &[RowsByItem],
     ) -> Result<Vec<Contributions>> {
-        let sources: Vec<_> = self.recent_likes(said).collect();
-        let of = |candidate| {
-            let weights = sources.iter().zip(kept[0].get(candidate).into_iter().flatten());
-            weights.map(|((id, factor), weight)| ((*id).clone(), factor * weight)).collect()
-        };
-        Ok(candidates.iter().map(of).collect())
+        let sources: Vec<_> = self.recent_likes(feedback).collect();
+        Ok(candidates
+            .iter()
+            .map(|candidate| {
+                let weights = sources.iter().zip(payloads[0].get(candidate).into_iter().flatten());
+                weights.map(|((id, factor), weight)| ((*id).clone(), factor * weight)).collect()
+            })
+            .collect())
     }
 
     fn build_retriever(&self, parts: Vec<PartBytes>, items: &ShardItems<'_>) -> Result<Box<dyn Retriever>> {
-        Ok(Box::new(build_retriever::<TransitionsQuery>(
-            &part::decode_all(parts, NeighbourPart::decode)?,
-            items.slots,
-        )?))
+        let parts = part::decode_all(parts, NeighbourPart::decode)?;
+        Ok(Box::new(build_retriever::<TransitionsQuery>(&parts, items.slots)?))
     }
 }
 
@@ -102,32 +106,40 @@ struct TransitionsRanker {
     by_source: AdjacencyMatrix,
 }
 
+impl TransitionsRanker {
+    fn top_items_for_user(&self, evaluation: &EvaluationInput, user: usize, seen: &[u32], limit: usize) -> Vec<u32> {
+        let mut scores = BTreeMap::<u32, f32>::new();
+        for (item, factor) in self.model.weight_by_recency(evaluation.users.side.sequence(user)) {
+            if let Some(source) = evaluation.item_number(item)
+                && (source as usize) < self.by_source.row_count()
+            {
+                let (targets, weights) = self.by_source.row(source as usize);
+                for (target, weight) in targets.iter().zip(weights) {
+                    *scores.entry(*target).or_default() += factor * weight;
+                }
+            }
+        }
+
+        let mut top = TopK::new(limit);
+        for (item, score) in scores {
+            if seen.binary_search(&item).is_err() {
+                top.offer(SearchHit { row_index: item, score });
+            }
+        }
+        top.into_hits().into_iter().map(|hit| hit.row_index).collect()
+    }
+}
+
 impl EvaluationRanker for TransitionsRanker {
     fn top_items(
         &self,
-        measure: &EvaluationInput,
+        evaluation: &EvaluationInput,
         users: &[usize],
         seen: &[&[u32]],
-        n: usize,
+        limit: usize,
     ) -> Result<Vec<Vec<u32>>, docent_train::TrainError> {
-        let list = |(user, seen): (&usize, &&[u32])| {
-            let mut scores = BTreeMap::<u32, f32>::new();
-            for (item, factor) in self.model.weight_by_recency(measure.users.side.sequence(*user)) {
-                let Some(source) = measure.item_number(item).filter(|at| (*at as usize) < self.by_source.row_count())
-                else {
-                    continue;
-                };
-                let (targets, weights) = self.by_source.row(source as usize);
-                targets
-                    .iter()
-                    .zip(weights)
-                    .for_each(|(target, weight)| *scores.entry(*target).or_default() += factor * weight);
-            }
-            let mut top = TopK::new(n);
-            let unseen = scores.into_iter().filter(|(item, _)| seen.binary_search(item).is_err());
-            unseen.for_each(|(position, score)| top.offer(SearchHit { row_index: position, score }));
-            top.into_hits().into_iter().map(|hit| hit.row_index).collect()
-        };
-        Ok(parallel::map(measure.threads, users.iter().zip(seen).collect(), list))
+        Ok(parallel::map(evaluation.threads, users.iter().zip(seen).collect(), |(user, seen): (&usize, &&[u32])| {
+            self.top_items_for_user(evaluation, *user, seen, limit)
+        }))
     }
 }

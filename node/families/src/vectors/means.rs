@@ -1,4 +1,4 @@
-//! Publishing rows, and their means: the first vectors of items that come after training.
+//! Publishes item vectors and computes their category means, which serve as cold-start vectors for new items.
 
 use crate::part::{self, PartItem};
 use docent_model::{
@@ -14,23 +14,23 @@ use docent_types::item::Item;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-/// Most categories with a mean row, the largest ones.
+/// The maximum number of categories that get a mean. The largest categories are chosen.
 const MAX_CATEGORIES: usize = 4096;
 
-/// Most categories of an item that count.
+/// The maximum number of categories that one item contributes to.
 const MAX_CATEGORIES_PER_ITEM: usize = 32;
 
-/// A category's mean row: a new item's first vector.
+/// The mean vector of a category's items.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct CategoryMean {
     pub name: Arc<str>,
-    /// Items in it, of those that were trained and live.
+    /// The number of trained, visible items in the category.
     pub items: u64,
     /// Has `dim` values.
     pub mean: Vec<f32>,
 }
 
-/// Mean rows of live items.
+/// The mean vectors of a model's visible items, overall and per category.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct MeanVectors {
     pub all: Vec<f32>,
@@ -39,32 +39,34 @@ pub struct MeanVectors {
 }
 
 impl MeanVectors {
-    /// The mean row of all live items, and of each category's.
+    /// Fetches the category sums that the owners computed while publishing, and averages them.
     pub(crate) async fn gather(
         job: &JobContext<'_>,
-        linked: &ShuffledInput,
+        input: &ShuffledInput,
         dim: u16,
     ) -> Result<MeanVectors, TrainError> {
         let mut sums: Vec<ReductionNode<CategorySums>> = Vec::new();
         for node in job.plan.assignment.item_nodes() {
-            let blob = job.fetch_blob(node, linked.key, BlobId::Summary).await?;
-            let partial: Vec<ReductionNode<CategorySums>> = postcard::from_bytes(&blob)
+            let blob = job.fetch_blob(node, input.key, BlobId::Summary).await?;
+            let owner_sums: Vec<ReductionNode<CategorySums>> = postcard::from_bytes(&blob)
                 .map_err(|_| TrainError::Malformed { node, reason: "category sums".into() })?;
-            sums.extend(partial);
+            sums.extend(owner_sums);
         }
         let mut sums = reduction_tree::reduce_to_root(VIRTUAL_WORKERS, sums)?;
+        // The sum over all items is stored under the empty category name.
         let all = CategorySums { sums: sums.sums.remove_entry("").into_iter().collect() };
         let mean = all.means(1).pop().map_or_else(|| vec![0.0; usize::from(dim)], |(_, _, mean)| mean);
-        let category = |(name, items, mean)| CategoryMean { name, items, mean };
-        Ok(MeanVectors { all: mean, categories: sums.means(MAX_CATEGORIES).into_iter().map(category).collect() })
+        let categories =
+            sums.means(MAX_CATEGORIES).into_iter().map(|(name, items, mean)| CategoryMean { name, items, mean });
+        Ok(MeanVectors { all: mean, categories: categories.collect() })
     }
 
-    /// Checks the mean rows of all items and of categories.
+    /// Checks that all means have `dim` finite values and that the categories are sorted.
     pub(crate) fn check(&self, dim: usize) -> Result<(), part::PartFormatError> {
         let MeanVectors { all, categories } = self;
         let rows = std::iter::once(all).chain(categories.iter().map(|category| &category.mean));
         if categories.len() > MAX_CATEGORIES || rows.clone().any(|row| row.len() != dim) {
-            return Err(part::PartFormatError::Corrupt("a size is not what the dimension asks for"));
+            return Err(part::PartFormatError::Corrupt("the category means have the wrong size"));
         }
         if rows.flatten().any(|v| !v.is_finite()) {
             return Err(part::PartFormatError::Corrupt("a value is not finite"));
@@ -75,54 +77,55 @@ impl MeanVectors {
         Ok(())
     }
 
-    /// The first vector of an item that was not trained: the mean of its categories' means. `None` without a known category.
+    /// Returns the average of the item's category means, or `None` if the model knows none of its categories.
     pub(crate) fn cold_start_vector(&self, item: &Item) -> Option<Vec<f32>> {
-        let known = |name: &String| {
-            let at = self.categories.binary_search_by(|category| category.name.as_ref().cmp(name)).ok()?;
-            Some(self.categories[at].mean.as_slice())
-        };
         let mut names: Vec<&String> = item.categories.iter().collect();
         names.sort();
         names.dedup();
-        let means: Vec<&[f32]> = names.into_iter().filter_map(known).collect();
-        let share = 1.0 / means.len() as f32;
-        let mean = (0..self.all.len()).map(|d| means.iter().map(|mean| mean[d]).sum::<f32>() * share).collect();
-        (!means.is_empty()).then_some(mean)
+        let means: Vec<&[f32]> = names.into_iter().filter_map(|name| self.category_mean(name)).collect();
+        if means.is_empty() {
+            return None;
+        }
+        let scale = 1.0 / means.len() as f32;
+        Some((0..self.all.len()).map(|column| means.iter().map(|mean| mean[column]).sum::<f32>() * scale).collect())
+    }
+
+    fn category_mean(&self, name: &str) -> Option<&[f32]> {
+        let index = self.categories.binary_search_by(|category| category.name.as_ref().cmp(name)).ok()?;
+        Some(&self.categories[index].mean)
     }
 }
 
-/// Writes an owner's `rows` of `dim` values; the summary has the sums of each category's.
+/// Writes an owner's item `rows` of `dim` values as model parts. The summary holds the owner's category sums.
 pub(crate) async fn publish(
     session: &TrainingSession,
     writer: PartWriter,
     rows: Arc<Vec<f32>>,
     dim: u16,
 ) -> Result<PublishedOutput, TrainError> {
-    let (input, width) = (session.item_input()?, usize::from(dim));
+    let input = session.item_input()?;
+    let width = usize::from(dim);
     let work = move || {
-        writer.write_parts(|vworker, range| {
+        writer.write_parts(|virtual_worker, range| {
             let vectors = rows[range.start * width..range.end * width].to_vec();
-            let sums = sum_by_category(input.items(vworker)?, &writer.items.items[range.clone()], &vectors, width);
+            let sums =
+                sum_by_category(input.items(virtual_worker)?, &writer.items.items[range.clone()], &vectors, width);
             let part = part::VectorPart {
                 dim,
-                slots: PartWriter::slots(vworker),
+                slots: PartWriter::slots(virtual_worker),
                 items: PartItem::from_item_side(&writer.items, range),
                 vectors,
             };
-            Ok((
-                part.encode().map_err(part::PartFormatError::into_diverged)?,
-                ReductionNode { level: 0, index: vworker, value: sums },
-            ))
+            let bytes = part.encode().map_err(part::PartFormatError::into_diverged)?;
+            Ok((bytes, ReductionNode { level: 0, index: virtual_worker, value: sums }))
         })
     };
     let (parts, leaves): (_, Vec<_>) = session.compute(work).await??.into_iter().unzip();
-    Ok(PublishedOutput {
-        parts,
-        summary: session.compute(|| wire::encode(&reduction_tree::merge_siblings(leaves))).await?.into(),
-    })
+    let summary = session.compute(|| wire::encode(&reduction_tree::merge_siblings(leaves))).await?;
+    Ok(PublishedOutput { parts, summary: summary.into() })
 }
 
-/// Sums of live items' rows per category, in the order of the items; under the empty name those of all live items.
+/// Sums the vectors of visible items per category. The sum over all visible items is stored under the empty name.
 fn sum_by_category(infos: Vec<ItemInfo>, items: &[ItemKey], vectors: &[f32], dim: usize) -> CategorySums {
     let all: Arc<str> = "".into();
     let mut sums = CategorySums::default();

@@ -1,4 +1,7 @@
-//! Models with a vector for each item: iALS, sampled softmax, two towers. A user's vector is solved from the rows of the history's items when it is asked for.
+//! Code shared by the models that learn one vector per item: iALS, sampled softmax and two towers.
+//!
+//! User vectors are not stored. They are computed at query time from the rows of the items in the user's history
+//! (fold-in), so new events and new users take effect without retraining.
 
 pub(crate) mod fold_in;
 pub(crate) mod means;
@@ -9,7 +12,7 @@ use crate::part;
 use docent_model::blend::BlendChannel;
 use docent_proto::internal::query::EncodedQuery;
 use docent_serving::algorithm::{
-    Contributions, ItemPayloadKind, PartBytes, Retriever, RowsByItem as Found, ServingModel, ShardItems, UserFeedback,
+    Contributions, ItemPayloadKind, PartBytes, Retriever, RowsByItem, ServingModel, ShardItems, UserFeedback,
 };
 use docent_shard::Interaction;
 use docent_train::algorithm::TrainableAlgorithm;
@@ -21,7 +24,7 @@ use retriever::VectorRetriever;
 use std::sync::Arc;
 
 docent_types::settings! {
-    /// Settings of every family with vectors.
+    /// The settings that all vector models share.
     pub(crate) struct VectorOptions {
         /// Dimensions of the vectors
         dim: u16 = integer(1, 512), Fixed("64");
@@ -30,24 +33,24 @@ docent_types::settings! {
     }
 }
 
-/// A family with vectors. Any can be a part of a blend.
+/// An algorithm that learns one vector per item. Any such algorithm can be part of a blend.
 pub(crate) trait VectorAlgorithm: TrainableAlgorithm {
-    /// The [`part::Global::CODE`] of its global part.
+    /// Returns the [`part::GlobalPart::CODE`] of its global part.
     fn code(&self) -> u8;
 
-    /// Reads its global part.
+    /// Decodes its global part.
     fn load_parameters(&self, global: &[u8]) -> Result<VectorParameters, part::PartFormatError>;
 
-    /// The scale of its scores in a blend, and the weight that the search begins with.
+    /// Returns how a blend transforms its scores, and the weight from which the weight search starts.
     fn blend_channel(&self, algorithm: &AlgorithmSettings) -> Result<BlendChannel>;
 
-    /// Its settings as a part of a blend.
+    /// Returns the settings that apply when it is part of a blend.
     fn blended_tables(&self) -> &'static [SettingsTable] {
         self.tables()
     }
 }
 
-/// A version with vectors, as every node has it.
+/// The parameters of a vector model that every node holds.
 #[derive(Debug)]
 pub(crate) struct VectorParameters {
     pub(crate) means: MeanVectors,
@@ -58,83 +61,99 @@ pub(crate) struct VectorParameters {
 type WeightedHistory<'r> = Vec<(&'r ItemId, &'r [f32], f32)>;
 
 impl VectorParameters {
-    /// As serving takes it.
+    /// Wraps the parameters as a model for serving.
     pub(crate) fn into_model(self) -> Box<dyn ServingModel> {
         Box::new(VectorModel(Arc::new(self)))
     }
 
-    /// Items whose rows the user's vector is made of.
-    pub(crate) fn required_rows(&self, said: &UserFeedback) -> Vec<ItemId> {
-        said.liked.iter().chain(self.disliked(said)).map(|opinion| opinion.item_id.clone()).collect()
+    /// Returns the items whose rows are needed to compute the user's vector.
+    pub(crate) fn required_rows(&self, feedback: &UserFeedback) -> Vec<ItemId> {
+        feedback.liked.iter().chain(self.disliked(feedback)).map(|interaction| interaction.item_id.clone()).collect()
     }
 
-    /// Dislikes, as far as they count.
-    fn disliked<'s>(&self, said: &'s UserFeedback) -> &'s [Interaction] {
-        if self.encoder.uses_dislikes() { &said.disliked } else { &[] }
+    /// Returns the user's dislikes if the model uses them, and nothing otherwise.
+    fn disliked<'s>(&self, feedback: &'s UserFeedback) -> &'s [Interaction] {
+        if self.encoder.uses_dislikes() { &feedback.disliked } else { &[] }
     }
 
-    /// A user's vector; `None` where no liked item has a row.
-    pub(crate) fn user_vector(&self, said: &UserFeedback, rows: &Found) -> Result<Option<Vec<f32>>> {
-        Ok(self.fold_in(said, rows)?.map(|(folded, _)| folded.vector().to_vec()))
+    /// Returns the user's vector, or `None` if no liked item has a row.
+    pub(crate) fn user_vector(&self, feedback: &UserFeedback, rows: &RowsByItem) -> Result<Option<Vec<f32>>> {
+        Ok(self.fold_in(feedback, rows)?.map(|(user, _)| user.vector().to_vec()))
     }
 
     fn fold_in<'r>(
         &self,
-        said: &'r UserFeedback,
-        rows: &'r Found,
+        feedback: &'r UserFeedback,
+        rows: &'r RowsByItem,
     ) -> Result<Option<(EncodedUser, WeightedHistory<'r>)>> {
-        let weighted = |said: &'r [Interaction]| -> WeightedHistory<'r> {
-            said.iter().filter_map(|of| Some((&of.item_id, &**rows.get(&of.item_id)?, of.confidence))).collect()
-        };
-        let (liked, disliked) = (weighted(&said.liked), weighted(self.disliked(said)));
+        let liked = weighted_history(&feedback.liked, rows);
+        let disliked = weighted_history(self.disliked(feedback), rows);
         if liked.is_empty() {
             return Ok(None);
         }
-        let folded = self.encoder.solve(&without_ids(&liked), &without_ids(&disliked));
-        let folded = folded.map_err(|error| failed("solve a user's vector", &error))?;
-        Ok(Some((folded, liked)))
+        let user = self
+            .encoder
+            .solve(&without_ids(&liked), &without_ids(&disliked))
+            .map_err(|error| internal_error("solve a user's vector", &error))?;
+        Ok(Some((user, liked)))
     }
 
-    /// The contributions of history items to each candidate's score; empty for a candidate without a row.
+    /// Returns the contributions of the history items to each candidate's score. A candidate without a row has none.
     pub(crate) fn contributions(
         &self,
-        said: &UserFeedback,
-        rows: &Found,
+        feedback: &UserFeedback,
+        rows: &RowsByItem,
         candidates: &[ItemId],
-        of_candidates: &Found,
+        candidate_rows: &RowsByItem,
     ) -> Result<Vec<Contributions>> {
-        let Some((folded, liked)) = self.fold_in(said, rows)? else {
+        let Some((user, liked)) = self.fold_in(feedback, rows)? else {
             return Ok(vec![Contributions::new(); candidates.len()]);
         };
         let history = without_ids(&liked);
-        let of = |candidate| {
-            let Some(row) = of_candidates.get(candidate) else { return Ok(Contributions::new()) };
-            let added = folded.contributions(row, &history).map_err(|error| failed("explain a score", &error))?;
-            Ok(liked.iter().map(|(id, ..)| (*id).clone()).zip(added).collect())
-        };
-        candidates.iter().map(of).collect()
+        let mut contributions = Vec::with_capacity(candidates.len());
+        for candidate in candidates {
+            let Some(row) = candidate_rows.get(candidate) else {
+                contributions.push(Contributions::new());
+                continue;
+            };
+            let values =
+                user.contributions(row, &history).map_err(|error| internal_error("explain a score", &error))?;
+            contributions.push(liked.iter().map(|(id, ..)| (*id).clone()).zip(values).collect());
+        }
+        Ok(contributions)
     }
+}
+
+/// Pairs each interaction with its item's row, skipping items that have none.
+fn weighted_history<'r>(interactions: &'r [Interaction], rows: &'r RowsByItem) -> WeightedHistory<'r> {
+    interactions
+        .iter()
+        .filter_map(|interaction| {
+            let row = rows.get(&interaction.item_id)?;
+            Some((&interaction.item_id, &**row, interaction.confidence))
+        })
+        .collect()
 }
 
 fn without_ids<'r>(weighted: &WeightedHistory<'r>) -> Vec<(&'r [f32], f32)> {
     weighted.iter().map(|(_, row, confidence)| (*row, *confidence)).collect()
 }
 
-fn failed(what: &str, error: &docent_model::ModelError) -> Error {
-    Error::new(ErrorKind::Internal, format!("cannot {what}: {error}"))
+fn internal_error(action: &str, error: &docent_model::ModelError) -> Error {
+    Error::new(ErrorKind::Internal, format!("cannot {action}: {error}"))
 }
 
-/// A version of this family.
+/// A version of a vector model, as serving uses it.
 #[derive(Debug)]
 struct VectorModel(Arc<VectorParameters>);
 
 impl ServingModel for VectorModel {
-    fn required_rows(&self, said: &UserFeedback) -> Vec<ItemId> {
-        self.0.required_rows(said)
+    fn required_rows(&self, feedback: &UserFeedback) -> Vec<ItemId> {
+        self.0.required_rows(feedback)
     }
 
-    fn build_query(&self, said: &UserFeedback, rows: &Found) -> Result<Option<EncodedQuery>> {
-        Ok(self.0.user_vector(said, rows)?.map(|vector| EncodedQuery::new(&vector)))
+    fn build_query(&self, feedback: &UserFeedback, rows: &RowsByItem) -> Result<Option<EncodedQuery>> {
+        Ok(self.0.user_vector(feedback, rows)?.map(|vector| EncodedQuery::new(&vector)))
     }
 
     fn required_payloads(&self, _: &UserFeedback) -> Vec<ItemPayloadKind> {
@@ -143,16 +162,16 @@ impl ServingModel for VectorModel {
 
     fn contributions(
         &self,
-        said: &UserFeedback,
-        rows: &Found,
+        feedback: &UserFeedback,
+        rows: &RowsByItem,
         candidates: &[ItemId],
-        kept: &[Found],
+        payloads: &[RowsByItem],
     ) -> Result<Vec<Contributions>> {
-        self.0.contributions(said, rows, candidates, &kept[0])
+        self.0.contributions(feedback, rows, candidates, &payloads[0])
     }
 
-    fn user_vector(&self, said: &UserFeedback, rows: &Found) -> Result<Option<Vec<f32>>> {
-        self.0.user_vector(said, rows)
+    fn user_vector(&self, feedback: &UserFeedback, rows: &RowsByItem) -> Result<Option<Vec<f32>>> {
+        self.0.user_vector(feedback, rows)
     }
 
     fn build_retriever(&self, parts: Vec<PartBytes>, items: &ShardItems<'_>) -> Result<Box<dyn Retriever>> {

@@ -1,4 +1,4 @@
-//! Ranking by rows, to measure a model.
+//! Ranks items by inner product, for the offline evaluation of vector models.
 
 use super::{VectorAlgorithm, fold_in::UserEncoder};
 use crate::part::{PartItem, VectorPart};
@@ -9,24 +9,24 @@ use docent_train::worker::{EvaluationInput, StoredModelParts};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Inner products of rows of `dim` values.
+/// Scores an item by the inner product of its row and the user's row, each of `dim` values.
 pub(crate) struct VectorRanker {
     pub(crate) dim: usize,
     pub(crate) users: UserRows,
-    /// All items' rows, in their order.
+    /// The rows of all items, by item number.
     pub(crate) items: Vec<f32>,
 }
 
-/// Rows of this host's users.
+/// The vectors of a worker's users.
 pub(crate) enum UserRows {
-    /// One after the other.
+    /// The rows of all users, concatenated.
     All(Arc<Vec<f32>>),
-    /// By number, those that are asked for.
+    /// The rows of the evaluated users only, by user index.
     Subset(BTreeMap<usize, Vec<f32>>),
 }
 
 impl UserRows {
-    /// A user's row of `dim` values.
+    /// Returns a user's row of `dim` values.
     fn row(&self, dim: usize, user: usize) -> Result<&[f32], TrainError> {
         let row = match self {
             Self::All(rows) => rows.get(user * dim..(user + 1) * dim),
@@ -39,62 +39,62 @@ impl UserRows {
 impl EvaluationRanker for VectorRanker {
     fn top_items(
         &self,
-        measure: &EvaluationInput,
+        evaluation: &EvaluationInput,
         users: &[usize],
         seen: &[&[u32]],
-        n: usize,
+        limit: usize,
     ) -> Result<Vec<Vec<u32>>, TrainError> {
         let rows = users.iter().map(|user| self.users.row(self.dim, *user)).collect::<Result<Vec<_>, _>>()?.concat();
-        Ok(full_ranking::PackedItems::new(self.dim, &self.items)?.rank(
-            measure.kernel,
-            measure.threads,
-            &rows,
-            seen,
-            n,
-        )?)
+        let items = full_ranking::PackedItems::new(self.dim, &self.items)?;
+        Ok(items.rank(evaluation.kernel, evaluation.threads, &rows, seen, limit)?)
     }
 
-    fn scorer<'a>(&'a self, measure: &'a EvaluationInput) -> CandidateScorer<'a> {
+    fn scorer<'a>(&'a self, evaluation: &'a EvaluationInput) -> CandidateScorer<'a> {
         Box::new(|user, _, items| {
-            Ok(full_ranking::scores(measure.kernel, self.dim, &self.items, self.users.row(self.dim, user)?, items)?)
+            Ok(full_ranking::scores(evaluation.kernel, self.dim, &self.items, self.users.row(self.dim, user)?, items)?)
         })
     }
 }
 
-/// Ranks by a published version of `family`.
+/// Loads a published version of `algorithm` for the comparison with a new model.
 pub(crate) fn load_published(
-    family: &dyn VectorAlgorithm,
+    algorithm: &dyn VectorAlgorithm,
     stored: StoredModelParts,
-    measure: &EvaluationInput,
+    evaluation: &EvaluationInput,
 ) -> Result<(EvaluationInput, Arc<dyn EvaluationRanker>), TrainError> {
     let parts: Vec<VectorPart> =
         stored.parts.into_iter().map(|bytes| VectorPart::decode(&bytes)).collect::<Result<_, _>>()?;
     let (keys, positives) = PartItem::unzip(parts.iter().flat_map(|part| &part.items));
-    let measure = measure.with_items(&keys, positives);
-    let ranking = VectorRanker::from_parts(&family.load_parameters(&stored.global)?.encoder, parts, &measure)?;
-    Ok((measure, Arc::new(ranking)))
+    let evaluation = evaluation.with_items(&keys, positives);
+    let ranker = VectorRanker::from_parts(&algorithm.load_parameters(&stored.global)?.encoder, parts, &evaluation)?;
+    Ok((evaluation, Arc::new(ranker)))
 }
 
 impl VectorRanker {
-    /// The rows of a version's parts, with the vectors of the users that are compared.
+    /// Concatenates the item rows of a version's parts, and folds in the users that are compared.
     pub(crate) fn from_parts(
-        fold: &UserEncoder,
+        encoder: &UserEncoder,
         parts: Vec<VectorPart>,
-        measure: &EvaluationInput,
+        evaluation: &EvaluationInput,
     ) -> Result<VectorRanker, TrainError> {
-        let (dim, side) = (fold.dim(), &measure.users.side);
+        let dim = encoder.dim();
+        let side = &evaluation.users.side;
         let items: Vec<f32> = parts.into_iter().flat_map(|part| part.vectors).collect();
-        let solve = |user: usize| {
-            let (touched, confidences) = side.adjacency.row(user);
-            let row = |(touched, confidence): (&u32, &f32)| {
-                let at = measure.item_number(*touched)? as usize * dim;
-                Some((items.get(at..at + dim)?, *confidence))
-            };
-            let history: Vec<(&[f32], f32)> = touched.iter().zip(confidences).filter_map(row).collect();
-            Ok::<_, docent_model::ModelError>((user, fold.solve(&history, &[])?.vector().to_vec()))
-        };
-        let users = side.virtual_workers.iter().flat_map(|(_, range)| measure.compared_users(range.clone())).collect();
-        let solved = parallel::map(measure.threads, users, solve).into_iter().collect::<Result<_, _>>()?;
+        let users =
+            side.virtual_workers.iter().flat_map(|(_, range)| evaluation.compared_users(range.clone())).collect();
+        let solved = parallel::map(evaluation.threads, users, |user: usize| {
+            let (referenced, confidences) = side.adjacency.row(user);
+            let mut history = Vec::with_capacity(referenced.len());
+            for (item, confidence) in referenced.iter().zip(confidences) {
+                if let Some(number) = evaluation.item_number(*item)
+                    && let Some(row) = items.chunks_exact(dim).nth(number as usize)
+                {
+                    history.push((row, *confidence));
+                }
+            }
+            Ok::<_, docent_model::ModelError>((user, encoder.solve(&history, &[])?.vector().to_vec()))
+        });
+        let solved = solved.into_iter().collect::<Result<_, _>>()?;
         Ok(VectorRanker { dim, users: UserRows::Subset(solved), items })
     }
 }

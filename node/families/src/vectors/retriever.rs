@@ -1,11 +1,12 @@
-//! The rows of one shard's items under a model version with vectors: those that were trained, and first vectors of items that came later.
+//! Vector retrieval on one item shard, over trained vectors and the cold-start vectors of newer items.
 //!
-//! A first vector is a function of the version and of the item as it is now. It follows every change of the item, so replicas that applied the same
-//! log have the same rows, whenever they staged the version.
+//! A cold-start vector depends only on the model version and the item's current metadata, and is recomputed whenever
+//! the item changes. Replicas that applied the same log therefore hold the same vectors, no matter when they loaded the
+//! version.
 
 use super::VectorParameters;
 use crate::part;
-use docent_index::{Exclusions, ItemIndex, ScoredItem};
+use docent_index::{Exclusions, ItemIndex, ScoredItem, VectorQuery};
 use docent_placement::hash::fingerprint;
 use docent_proto::internal::query::EncodedQuery;
 use docent_serving::algorithm::{
@@ -17,12 +18,12 @@ use docent_types::{Error, ErrorKind, Result, SlotRange};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Changed items that an index always carries along.
+/// The number of changed items below which an index is never rebuilt.
 const MIN_CHANGES_FOR_REBUILD: usize = 4_096;
 
-/// Gives rows to items that were not trained.
+/// Derives vectors for items that the model was not trained on.
 pub(crate) trait ColdStartVectors: std::fmt::Debug + Send + Sync {
-    /// `None` if the version can tell nothing from the item's metadata.
+    /// Returns `None` if the item's metadata is not enough to derive a vector.
     fn cold_start_vector(&self, item: &Item) -> Option<Vec<f32>>;
 }
 
@@ -32,19 +33,20 @@ impl ColdStartVectors for VectorParameters {
     }
 }
 
-/// A version's rows in a shard.
+/// The vector index of one model version on one shard.
 #[derive(Debug)]
 pub(crate) struct VectorRetriever {
     vectors: Arc<VectorParameters>,
     cold_start: Arc<dyn ColdStartVectors>,
     index: ItemIndex,
-    /// Items that the index was built with and that were not trained.
+    /// The items that had a cold-start vector when the index was built.
     untrained_items: BTreeSet<String>,
 }
 
 impl VectorRetriever {
-    /// Rows of the parts' items within the shard's slots, and of the other items that there are. No search reads those of items that are taken down or
-    /// deleted, but histories do.
+    /// Builds an index of the trained items in the shard's slots, and of newer items with a known category.
+    ///
+    /// Items that are taken down or deleted keep their rows. Searches skip them, but fold-in still reads them.
     pub(crate) fn build(
         vectors: &Arc<VectorParameters>,
         parts: &[part::VectorPart],
@@ -53,70 +55,90 @@ impl VectorRetriever {
         VectorRetriever::with_cold_start(vectors, vectors.clone(), parts, items)
     }
 
-    /// The same with other first vectors than the means of categories.
+    /// Builds an index like [`Self::build`], with another source of cold-start vectors than the category means.
     pub(crate) fn with_cold_start(
         vectors: &Arc<VectorParameters>,
-        first: Arc<dyn ColdStartVectors>,
+        cold_start: Arc<dyn ColdStartVectors>,
         parts: &[part::VectorPart],
         items: &ShardItems<'_>,
     ) -> Result<VectorRetriever> {
         let mut trained = trained_rows(parts, items.slots)?;
-        let (mut shown, mut hidden, mut later) = (Vec::new(), Vec::new(), BTreeSet::new());
+        let mut visible = Vec::new();
+        let mut hidden = Vec::new();
+        let mut untrained_items = BTreeSet::new();
         (items.for_each_item)(&mut |state| {
             let id = state.item.item_id.as_str();
-            let row = trained.remove(id).or_else(|| {
-                let first = first.cold_start_vector(&state.item)?;
-                later.insert(id.to_owned());
-                Some(first)
-            });
-            let side = if state.is_taken_down { &mut hidden } else { &mut shown };
-            side.extend(row.map(|row| (id.to_owned(), row)));
+            let row = if let Some(row) = trained.remove(id) {
+                row
+            } else if let Some(row) = cold_start.cold_start_vector(&state.item) {
+                untrained_items.insert(id.to_owned());
+                row
+            } else {
+                return;
+            };
+            let list = if state.is_taken_down { &mut hidden } else { &mut visible };
+            list.push((id.to_owned(), row));
         })?;
+        // The remaining trained items have been deleted from the shard.
         hidden.extend(trained);
-        let index = ItemIndex::build(items.engine, items.settings, vectors.means.all.len(), shown)
+
+        let index = ItemIndex::build(items.engine, items.settings, vectors.means.all.len(), visible)
             .map_err(index_build_error)?;
-        if let Some(refused) = index.fallback_reason() {
-            tracing::warn!(%refused, "faiss was not taken; the exact engine answers");
+        if let Some(error) = index.fallback_reason() {
+            tracing::warn!(%error, "cannot use faiss; falling back to the exact search engine");
         }
         let index = index.with_fingerprints(fingerprint).with_hidden(hidden).map_err(index_build_error)?;
-        Ok(VectorRetriever { vectors: vectors.clone(), cold_start: first, index, untrained_items: later })
+        Ok(VectorRetriever { vectors: vectors.clone(), cold_start, index, untrained_items })
     }
 
-    /// The `k` items whose rows are nearest to each of some vectors; none for an empty one.
+    /// Returns the top `k` items by inner product for each of `vectors`. An empty vector gets an empty list.
     pub(crate) fn nearest(
         &self,
         vectors: &[&[f32]],
         excluded: &[Exclusions<'_>],
         k: usize,
     ) -> Vec<Result<Vec<ScoredItem>>> {
-        let asked = vectors.iter().zip(excluded).filter(|(vector, _)| !vector.is_empty());
-        let asked = asked.map(|(&vector, &exclude)| docent_index::VectorQuery { vector, exclusions: exclude });
-        let asked: Vec<docent_index::VectorQuery<'_>> = asked.collect();
-        // A vector that is refused is its own asker's fault.
-        let alone = |query: &docent_index::VectorQuery<'_>| {
-            let found = self.index.search(query.vector, k, query.exclusions);
-            found.map_err(|error| Error::invalid("vector", error.to_string()))
+        let queries: Vec<VectorQuery<'_>> = vectors
+            .iter()
+            .zip(excluded)
+            .filter(|(vector, _)| !vector.is_empty())
+            .map(|(&vector, &exclusions)| VectorQuery { vector, exclusions })
+            .collect();
+        let results: Vec<Result<Vec<ScoredItem>>> = match self.index.search_batch(&queries, k) {
+            Ok(lists) => lists.into_iter().map(Ok).collect(),
+            // Retry one by one, so that an invalid vector fails only its own query.
+            Err(_) => queries.iter().map(|query| self.search_one(query, k)).collect(),
         };
-        let found: Vec<Result<Vec<ScoredItem>>> = match self.index.search_batch(&asked, k) {
-            Ok(found) => found.into_iter().map(Ok).collect(),
-            Err(_) => asked.iter().map(alone).collect(),
-        };
-        let mut found = found.into_iter();
-        let of =
-            |vector: &&[f32]| if vector.is_empty() { None } else { found.next() }.unwrap_or_else(|| Ok(Vec::new()));
-        vectors.iter().map(of).collect()
+
+        let mut results = results.into_iter();
+        vectors
+            .iter()
+            .map(|vector| {
+                let result = if vector.is_empty() { None } else { results.next() };
+                result.unwrap_or_else(|| Ok(Vec::new()))
+            })
+            .collect()
     }
 
-    /// A row as a query; `bias` is how much the others' biases count, where the version has any.
-    pub(crate) fn alike(&self, id: &str, bias: f32) -> Option<Vec<f32>> {
+    fn search_one(&self, query: &VectorQuery<'_>, k: usize) -> Result<Vec<ScoredItem>> {
+        self.index
+            .search(query.vector, k, query.exclusions)
+            .map_err(|error| Error::invalid("vector", error.to_string()))
+    }
+
+    /// Returns an item's row for use as a query. If rows end in a popularity bias, the query weights the other
+    /// items' biases by `bias_weight`.
+    pub(crate) fn row_as_query(&self, id: &str, bias_weight: f32) -> Option<Vec<f32>> {
         let mut row = self.index.row(id)?;
-        if let Some(last) = row.last_mut().filter(|_| self.vectors.encoder.has_bias()) {
-            *last = bias;
+        if self.vectors.encoder.has_bias()
+            && let Some(last) = row.last_mut()
+        {
+            *last = bias_weight;
         }
         Some(row)
     }
 
-    /// The row of an item, taken down or not.
+    /// Returns an item's row, even if the item is hidden.
     pub(crate) fn row(&self, id: &str) -> Option<Vec<f32>> {
         self.index.row(id)
     }
@@ -127,22 +149,22 @@ impl VectorRetriever {
 }
 
 impl Retriever for VectorRetriever {
-    fn search(&self, searches: &[RetrievalRequest<'_>], n: usize) -> Vec<Result<Vec<ScoredItem>>> {
+    fn search(&self, searches: &[RetrievalRequest<'_>], limit: usize) -> Vec<Result<Vec<ScoredItem>>> {
         let ids = excluded_item_ids(searches);
         let vectors: Vec<Result<Vec<f32>>> = searches.iter().map(|search| search.query.decode()).collect();
-        let readable: Vec<&[f32]> =
+        let query_vectors: Vec<&[f32]> =
             vectors.iter().map(|vector| vector.as_ref().map_or(&[][..], |vector| &vector[..])).collect();
-        let near = self.nearest(&readable, &to_index_exclusions(searches, &ids), n);
-        vectors.into_iter().zip(near).map(|(vector, near)| vector.and(near)).collect()
+        let results = self.nearest(&query_vectors, &to_index_exclusions(searches, &ids), limit);
+        vectors.into_iter().zip(results).map(|(decoded, result)| decoded.and(result)).collect()
     }
 
     /// Uses only the item's direction, so that popularity does not count as similarity.
     fn similar_items_query(&self, id: &str) -> Option<EncodedQuery> {
-        self.alike(id, 0.0).map(|row| EncodedQuery::new(&row))
+        self.row_as_query(id, 0.0).map(|row| EncodedQuery::new(&row))
     }
 
-    fn item_payloads(&self, ids: &[&str], kept: &ItemPayloadKind) -> Result<Vec<Option<Vec<f32>>>> {
-        match kept {
+    fn item_payloads(&self, ids: &[&str], kind: &ItemPayloadKind) -> Result<Vec<Option<Vec<f32>>>> {
+        match kind {
             ItemPayloadKind::Row => Ok(ids.iter().map(|id| self.index.row(id)).collect()),
             ItemPayloadKind::Weights(_) | ItemPayloadKind::Content => Err(unsupported_payload_error()),
         }
@@ -170,21 +192,21 @@ impl Retriever for VectorRetriever {
         self.index.iter().map(|(id, _)| id.to_string()).collect()
     }
 
-    /// Brings the row of an item that was not trained in line with what the item is now.
+    /// Recomputes the cold-start vector of an untrained item from its current metadata.
     fn upsert_item(&self, item: &Item) {
         let id = item.item_id.as_str();
         if self.is_trained(id) {
             return;
         }
-        let (row, first) = (self.index.row(id), self.cold_start.cold_start_vector(item));
-        match first {
-            Some(first) if row.as_ref() != Some(&first) => {
-                if let Err(error) = self.index.upsert(id, &first) {
-                    // The item is still found by popularity; the next version has a row for it.
-                    tracing::warn!(%error, "a new item has no place in the index");
+        let current = self.index.row(id);
+        match self.cold_start.cold_start_vector(item) {
+            Some(vector) if current.as_ref() != Some(&vector) => {
+                if let Err(error) = self.index.upsert(id, &vector) {
+                    // The item can still be retrieved by popularity, and the next version will train a row for it.
+                    tracing::warn!(%error, "cannot add a new item to the vector index");
                 }
             }
-            None if row.is_some() => self.index.delete(id),
+            None if current.is_some() => self.index.delete(id),
             _ => {}
         }
     }
@@ -205,16 +227,16 @@ impl Retriever for VectorRetriever {
     }
 }
 
-/// The rows of the parts' items within `slots`.
+/// Returns the rows of the parts' items that lie in `slots`.
 fn trained_rows(parts: &[part::VectorPart], slots: SlotRange) -> Result<BTreeMap<String, Vec<f32>>> {
     let mut rows: BTreeMap<String, Vec<f32>> = BTreeMap::new();
     for part in parts {
-        for (at, row) in part.items.iter().enumerate() {
+        for (index, item) in part.items.iter().enumerate() {
             let vector = part
-                .vector(at)
+                .vector(index)
                 .ok_or_else(|| Error::new(ErrorKind::Corrupt, "a model part has a row without values"))?;
-            if (slots.first..slots.end).contains(&row.slot) {
-                rows.insert(row.id.to_string(), vector.to_vec());
+            if (slots.first..slots.end).contains(&item.slot) {
+                rows.insert(item.id.to_string(), vector.to_vec());
             }
         }
     }
@@ -249,7 +271,7 @@ mod tests {
     }
 
     fn parts(trained: u32) -> Vec<PartBytes> {
-        let row = |at| PartItem { slot: 5, id: format!("i{at:05}").into(), positives: 1 };
+        let row = |number| PartItem { slot: 5, id: format!("i{number:05}").into(), positives: 1 };
         let items = (0..trained).map(row).collect();
         let part = part::VectorPart { dim: 2, slots: (0, 64), items, vectors: vec![0.25; trained as usize * 2] };
         vec![PartBytes { name: "one".to_owned(), bytes: part.encode().unwrap() }]
@@ -272,7 +294,7 @@ mod tests {
         ModelIndex::build(version, parts(trained), &items).unwrap()
     }
 
-    fn found(index: &ModelIndex) -> Vec<String> {
+    fn top_items(index: &ModelIndex) -> Vec<String> {
         let search = RetrievalRequest {
             query: &EncodedQuery::new(&vec![1.0f32, 0.1]),
             exclude: &[],
@@ -287,7 +309,8 @@ mod tests {
         index.item_payloads(&[ItemId::new(id).unwrap()], &ItemPayloadKind::Row).unwrap().remove(0)
     }
 
-    /// F3: a replica that staged the version before an item's categories changed ranked it 50th, one that was restarted later 7th.
+    /// Regression test: a replica that loaded the version before an item's categories changed once ranked the item
+    /// differently from a replica that restarted later.
     #[test]
     fn replicas_rank_a_new_item_alike_whenever_they_were_started() {
         let version = version();
@@ -299,7 +322,7 @@ mod tests {
             let now = state("new", categories, is_taken_down);
             replica.upsert_item(&now);
             let restarted = index(&*version, 2, &[trained(), vec![now]].concat());
-            assert_eq!(found(&replica), found(&restarted), "{categories:?}");
+            assert_eq!(top_items(&replica), top_items(&restarted), "{categories:?}");
             let rows = [&replica, &restarted].map(|index| row(index, "new"));
             assert_eq!(rows[0], rows[1], "in histories, {categories:?}");
         }
@@ -308,16 +331,16 @@ mod tests {
             docent_shard::ApplyEffects { items_deleted: vec![ItemId::new("new").unwrap()], ..Default::default() };
         replica.apply_effects(&deleted);
         assert_eq!(row(&replica, "new"), None, "a replica that starts now never heard of it");
-        assert_eq!(found(&replica), found(&index(&*version, 2, &trained())));
+        assert_eq!(top_items(&replica), top_items(&index(&*version, 2, &trained())));
     }
 
-    /// D4: the index was built again every two seconds for ever.
+    /// Regression test: such an index was once rebuilt every two seconds, indefinitely.
     #[test]
     fn an_index_is_rebuilt_once_after_most_of_its_items_were_taken_down_or_deleted() {
         const ITEMS: u32 = 12_000;
         let version = version();
-        let id = |at: u32| format!("i{at:05}");
-        let mut states: Vec<_> = (0..ITEMS).map(|at| state(&id(at), &[], false)).collect();
+        let id = |number: u32| format!("i{number:05}");
+        let mut states: Vec<_> = (0..ITEMS).map(|number| state(&id(number), &[], false)).collect();
         let old = index(&*version, ITEMS, &states);
         assert!(!old.retriever().needs_rebuild() && old.retriever().len() == 12_000);
         for state in &mut states[..6_000] {
@@ -335,9 +358,9 @@ mod tests {
     }
 
     #[test]
-    fn searches_find_together_what_each_finds_alone_and_one_that_is_refused_refuses_no_other() {
+    fn batched_searches_match_single_searches_and_an_invalid_query_fails_alone() {
         let states: Vec<ItemState> =
-            (0..40).map(|at| state(&format!("n{at}"), &[["film", "song"][at % 2]], false)).collect();
+            (0..40).map(|number| state(&format!("n{number}"), &[["film", "song"][number % 2]], false)).collect();
         let index = index(&*version(), 20, &states);
         let exclude = [ItemId::new("n39").unwrap(), ItemId::new("n6").unwrap()];
         let vectors = [vec![1.0f32, 0.0], vec![-1.0, 2.0], vec![0.5, f32::NAN], vec![0.0, 1.0]]

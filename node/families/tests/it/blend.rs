@@ -123,7 +123,7 @@ async fn phases_of_a_blend_out_of_turn_are_refused_with_a_reason() {
         panic!("not linked")
     };
     let mut items = vec![0; 64];
-    counted.into_iter().for_each(|(vworker, count)| items[usize::from(vworker)] = count);
+    counted.into_iter().for_each(|(virtual_worker, count)| items[usize::from(virtual_worker)] = count);
     let candidates = blend::BlendRequest::ScoreCandidates { items, users_max: 0 }.to_request(key);
     for early in [candidates, blend::BlendRequest::PublishParts.to_request(key)] {
         let refused = worker.handle(early).await;

@@ -221,9 +221,10 @@ impl DatasetView {
 }
 
 impl UserInput for DatasetView {
-    fn users(&self, vworker: u16, items: &mut ItemInterner) -> Result<Vec<UserHistory>, TrainError> {
+    fn users(&self, virtual_worker: u16, items: &mut ItemInterner) -> Result<Vec<UserHistory>, TrainError> {
         self.states.whole.fetch_add(1, Ordering::Relaxed);
-        let mut users: Vec<_> = self.data().users.iter().filter(|user| user.slot / 64 == vworker).cloned().collect();
+        let mut users: Vec<_> =
+            self.data().users.iter().filter(|user| user.slot / 64 == virtual_worker).cloned().collect();
         if self.reversed {
             users.reverse();
         }
@@ -264,11 +265,11 @@ impl UserInput for DatasetView {
         Ok(self.until.len() as u64)
     }
 
-    fn changed_users(&self, vworker: u16, since: u64) -> Result<Option<Vec<Arc<str>>>, TrainError> {
+    fn changed_users(&self, virtual_worker: u16, since: u64) -> Result<Option<Vec<Arc<str>>>, TrainError> {
         let (before, now) = (&self.until[since as usize - 1].users, &self.data().users);
         let ids = |users: &[TestUser], others: &[TestUser]| -> BTreeSet<Arc<str>> {
             let others: BTreeMap<_, _> = others.iter().map(|user| (&user.id, user)).collect();
-            let own = users.iter().filter(|user| user.slot / 64 == vworker);
+            let own = users.iter().filter(|user| user.slot / 64 == virtual_worker);
             own.filter(|user| others.get(&user.id) != Some(user)).map(|user| user.id.clone()).collect()
         };
         Ok(Some(ids(before, now).union(&ids(now, before)).cloned().collect()))
@@ -276,12 +277,12 @@ impl UserInput for DatasetView {
 }
 
 impl ItemInput for DatasetView {
-    fn items(&self, vworker: u16) -> Result<Vec<ItemInfo>, TrainError> {
-        Ok(self.data().items.iter().filter(|item| item.slot / 64 == vworker).cloned().collect())
+    fn items(&self, virtual_worker: u16) -> Result<Vec<ItemInfo>, TrainError> {
+        Ok(self.data().items.iter().filter(|item| item.slot / 64 == virtual_worker).cloned().collect())
     }
 
-    fn visit_items(&self, vworker: u16, visit: &mut dyn FnMut(&Item)) -> Result<(), TrainError> {
-        self.items(vworker)?.iter().for_each(|info| visit(&metadata(info)));
+    fn visit_items(&self, virtual_worker: u16, visit: &mut dyn FnMut(&Item)) -> Result<(), TrainError> {
+        self.items(virtual_worker)?.iter().for_each(|info| visit(&metadata(info)));
         Ok(())
     }
 
@@ -526,8 +527,8 @@ pub(crate) fn blob(key: SessionKey, blob: impl Into<BlobId>, offset: u64) -> Rea
 
 /// Virtual workers dealt out to `nodes` in some order that depends on `deal`.
 pub(crate) fn hosts(nodes: u64, deal: u64) -> WorkerAssignment {
-    let node = |vworker: u64, salt: u64| {
-        let hash = blake3::hash(&[vworker, deal, salt].map(u64::to_le_bytes).concat());
+    let node = |virtual_worker: u64, salt: u64| {
+        let hash = blake3::hash(&[virtual_worker, deal, salt].map(u64::to_le_bytes).concat());
         1 + u64::from(hash.as_bytes()[0]) % nodes
     };
     WorkerAssignment { users: (0..64).map(|w| node(w, 0)).collect(), items: (0..64).map(|w| node(w, 1)).collect() }

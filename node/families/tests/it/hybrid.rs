@@ -62,10 +62,11 @@ async fn train_and_listen(data: &Arc<TestDataset>) -> (TrainingFixture, JobResul
     let (network, replayed) = (cluster.network.clone(), heard.clone());
     let cluster = cluster.gated(Box::new(move |node, request| {
         let (network, heard) = (network.clone(), heard.clone());
-        let vworkers = if matches!(phase(request), Some(HybridRequest::FitRanker)) { 64 } else { 0 };
+        let virtual_workers = if matches!(phase(request), Some(HybridRequest::FitRanker)) { 64 } else { 0 };
         Box::pin(async move {
-            for vworker in 0..vworkers {
-                let request = blob(SessionKey { job: 5, job_epoch: 1, run: 2 }, HybridBlob::Examples(vworker), 0);
+            for virtual_worker in 0..virtual_workers {
+                let request =
+                    blob(SessionKey { job: 5, job_epoch: 1, run: 2 }, HybridBlob::Examples(virtual_worker), 0);
                 let pages: Vec<_> =
                     network.read(node, request, Duration::MAX).await.unwrap().pages.try_collect().await.unwrap();
                 heard.lock().unwrap().extend(postcard::from_bytes::<Vec<ReplayedUser>>(&pages.concat()).unwrap());

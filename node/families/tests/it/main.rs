@@ -238,14 +238,20 @@ async fn requests_out_of_turn_or_out_of_range_are_refused_with_a_reason() {
     assert_eq!(worker.handle(TrainRequest::Open(open)).await, Ok(TrainResponse::Done));
 
     let gramian = bytes::Bytes::from(vec![0; 78 * 8]);
-    let step = ials::IalsRequest::Step { side: MatrixSide::Users, step: 0, gramian, others: 30.0 }.to_request(key);
+    let step =
+        ials::IalsRequest::Step { side: MatrixSide::Users, step: 0, gramian, fixed_side_weight: 30.0 }.to_request(key);
     assert!(matches!(worker.handle(step).await, Err(TrainError::OutOfOrder { .. })));
     assert!(matches!(worker.handle(TrainRequest::Publish(key)).await, Err(TrainError::OutOfOrder { .. })));
     worker.handle(TrainRequest::Load(key)).await.unwrap();
     worker.handle(TrainRequest::Shuffle(key)).await.unwrap();
     let step = |bytes: usize| {
-        ials::IalsRequest::Step { side: MatrixSide::Users, step: 0, gramian: vec![0; bytes].into(), others: 30.0 }
-            .to_request(key)
+        ials::IalsRequest::Step {
+            side: MatrixSide::Users,
+            step: 0,
+            gramian: vec![0; bytes].into(),
+            fixed_side_weight: 30.0,
+        }
+        .to_request(key)
     };
     assert!(worker.handle(step(8)).await.is_err(), "a Gramian of another dimension");
     worker.handle(step(78 * 8)).await.unwrap();
@@ -260,7 +266,7 @@ async fn requests_out_of_turn_or_out_of_range_are_refused_with_a_reason() {
         (BlobId::ExposureCounts, 0),
         (counting::GraphBlob::Fingerprints.into(), u64::MAX),
         // An iALS job has no neighbours.
-        (counting::GraphBlob::Pairs { vworker: 0 }.into(), 0),
+        (counting::GraphBlob::Pairs { virtual_worker: 0 }.into(), 0),
         (counting::GraphBlob::Neighbours.into(), 0),
         (counting::GraphBlob::Weights { reader: 1 }.into(), 0),
     ] {

@@ -1,4 +1,5 @@
-//! Compiles faiss's HNSW index, and no other part of faiss, from the sources that the `faiss-sys` package ships (decision 0046).
+//! Compiles faiss's HNSW index, and no other part of faiss, from the sources that the `faiss-sys` package ships
+//! (decision 0046).
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo::rerun-if-changed=build.rs");
@@ -36,7 +37,8 @@ mod faiss {
             build.flag("-march=x86-64-v3");
         }
         build.try_compile("docent_faiss")?;
-        // For faiss's calls of OpenMP locks. Without `-fopenmp` it starts no threads, so the same rows give the same graph.
+        // faiss calls OpenMP's lock functions. Without `-fopenmp` it starts no threads, so the same rows give the same
+        // graph.
         println!("cargo::rustc-link-lib=gomp");
         Ok(())
     }

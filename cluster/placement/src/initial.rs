@@ -1,4 +1,5 @@
-//! The first placement of a cluster: equal slot ranges, replicas on distinct nodes and, where there are enough, distinct zones.
+//! The initial placement of a cluster: equal slot ranges, with replicas on distinct nodes and, if there are enough, in
+//! distinct zones.
 
 use docent_types::metadata::{ReplicaPlacement, ShardPlacement};
 use docent_types::{Keyspace, NodeId, ReplicaId, SLOTS, ShardId, SlotRange};

@@ -1,4 +1,5 @@
-//! Prints median search times of the exact kernels and of HNSW, side by side: `cargo run --release -p docent-index --example index-bench`.
+//! Compares the median search times of the exact kernels and of HNSW. Run it with
+//! `cargo run --release -p docent-index --example index-bench`.
 //!
 //! The rows are clustered, and their norms fall off as popularity does. Times are wall-clock, so use an idle machine.
 //! Pass `quick` to skip HNSW at 100,000 rows, whose build takes about half a minute.

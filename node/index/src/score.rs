@@ -6,20 +6,21 @@
 //! score(q, v) = (((+0.0 + q[0]*v[0]) + q[1]*v[1]) + ...) + q[dim-1]*v[dim-1]
 //! ```
 //!
-//! in f32, components ascending, each product rounded and then each sum rounded (IEEE 754 round to nearest, ties to even;
-//! never a fused multiply-add, which not every processor has). Rust never contracts `a * b + c`, so any code that adds in
-//! this order gives the same bits; [`crate::exact`] scores several *items* side by side and keeps the order within each.
+//! in `f32`, in ascending order of components. Each product and each sum is rounded separately (IEEE 754, ties to
+//! even), without fused multiply-adds, which not every processor has. Rust never fuses `a * b + c`, so any code that
+//! adds in this order gives the same bits. [`crate::exact`] scores several *items* at once and keeps the order within
+//! each.
 //!
-//! With components bounded by [`MAX_COMPONENT`] a score is always finite, and a sum that starts at +0.0 is never -0.0: scores
-//! are totally ordered by `<`, and equal scores have equal bits.
+//! With components bounded by [`MAX_COMPONENT`] a score is always finite, and a sum that starts at +0.0 is never -0.0.
+//! Scores are therefore totally ordered by `<`, and equal scores have equal bits.
 
 use crate::error::IndexError;
 
 /// The largest dimension of an index.
 pub const MAX_DIM: usize = 4096;
 
-/// The largest magnitude of a vector component: 2^50. Then a score stays below 2^12 * 2^100 = 2^112, far from f32's 2^128.
-/// Trained factors are around 1.
+/// The largest magnitude of a vector component, 2^50. A score then stays below 2^12 * 2^100 = 2^112, far from the `f32`
+/// limit of 2^128. Trained factors are around 1.
 pub const MAX_COMPONENT: f32 = (1u64 << 50) as f32;
 
 /// Returns the inner product in the documented order. Every engine must match it bit for bit.

@@ -8,7 +8,10 @@ pub const MAX_DIM: u16 = 512;
 /// The hyperparameters of iALS, in the formulation of Rendle, Krichene, Zhang, Koren, "Revisiting the Performance of
 /// iALS on Item Recommendation Benchmarks" (RecSys 2022), eq. 1-4, which builds on Hu, Koren, Volinsky (ICDM 2008):
 ///
-/// `L = sum_{(u,i) in S} c_ui (1 - x_u.y_i)^2 + alpha0 sum_{all u,i} (x_u.y_i)^2 + sum_u reg_u |x_u|^2 + sum_i reg_i |y_i|^2`
+/// ```text
+/// L = sum_{(u,i) in S} c_ui (1 - x_u.y_i)^2 + alpha0 sum_{all u,i} (x_u.y_i)^2
+///     + sum_u reg_u |x_u|^2 + sum_i reg_i |y_i|^2
+/// ```
 ///
 /// The unobserved weight alpha0 counts for *all* pairs, observed ones included, so the weight of an observed pair is
 /// `c_ui + alpha0` and its optimum lies at `c/(c + alpha0)`. A row solves

@@ -64,10 +64,10 @@ pub(super) struct FaissGraph {
 
 // SAFETY: the index is owned by this struct alone and has no thread affinity.
 unsafe impl Send for FaissGraph {}
-// SAFETY: after `build` nothing mutates the index. `search` is `const` in C++ and keeps its working set (visited table, heaps, distance
-// computer) on its own stack and heap: IndexHNSW.cpp `hnsw_search`, HNSW.cpp `HNSW::search`. The one thing that concurrent searches share
-// is the global counter block `hnsw_stats`, to which each adds at its end without a lock; a lost addition changes a statistic that neither
-// faiss nor we read to decide anything. faiss documents concurrent CPU searches as supported.
+// SAFETY: Nothing mutates the index after `build`. faiss documents concurrent CPU searches as supported: `search` is
+// `const` and keeps its working set (visited table, heaps, distance computer) per call; see `hnsw_search` in
+// IndexHNSW.cpp and `HNSW::search` in HNSW.cpp. Searches share only the global counters `hnsw_stats`, which they update
+// without a lock. Neither faiss nor this crate bases any decision on them.
 unsafe impl Sync for FaissGraph {}
 
 impl FaissGraph {
@@ -83,7 +83,8 @@ impl FaissGraph {
         let ef_construction = settings.ef_construction as c_int;
         let ef_search = settings.ef_search as c_int;
         let mut message = ExceptionMessage::EMPTY;
-        // SAFETY: `rows` holds at least `len * dim` floats, which the shim copies; it keeps no pointer. `len` fits faiss's i32 node ids.
+        // SAFETY: `rows` holds at least `len * dim` floats, which the shim copies without keeping the pointer. `len`
+        // fits faiss's i32 node ids.
         let index =
             unsafe { docent_hnsw_build(rows.as_ptr(), len, dim_c, m, ef_construction, ef_search, &mut message) };
         let index = NonNull::new(index).ok_or_else(|| message.to_error("build"))?;
@@ -101,8 +102,9 @@ impl FaissGraph {
         let filter = if allowed.count() == self.len { ptr::null() } else { words.as_ptr().cast::<u8>() };
         let mut labels = vec![-1i64; count];
         let mut message = ExceptionMessage::EMPTY;
-        // SAFETY: the index is live for `&self`. The shim reads `dim` floats of `query` (checked above) and, unless `filter` is null, at
-        // most the bytes of `words`. It writes `count` labels, which the buffer holds, and keeps no pointer.
+        // SAFETY: The index lives as long as `self`. The shim reads `dim` floats of `query` (checked above) and, unless
+        // `filter` is null, at most the bytes of `words`. It writes `count` labels, which the buffer holds, and keeps
+        // no pointer.
         let has_succeeded = unsafe {
             docent_hnsw_search(
                 self.index.as_ptr(),

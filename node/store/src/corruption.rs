@@ -32,7 +32,7 @@ pub(crate) fn write_marker(dir: &Path, kind: CorruptionKind, reason: &str) {
     let path = marker_path(dir, kind);
     let written = fs::write(&path, reason).and_then(|()| fs::File::open(&path)?.sync_all());
     if let Err(error) = written {
-        tracing::warn!(dir = %dir.display(), %error, "cannot note that the store has failed; its next use may fail again");
+        tracing::warn!(dir = %dir.display(), %error, "cannot write the corruption marker of the state store; its next use may fail again");
     }
 }
 
@@ -63,7 +63,7 @@ fn io_error(dir: &Path, action: &str, error: &std::io::Error) -> StoreError {
 
 /// Deletes a corrupt store. The markers are removed last, so that after a crash the next start repeats the deletion.
 pub(crate) fn remove_corrupt_store(dir: &Path, reason: &str) -> Result<()> {
-    tracing::error!(dir = %dir.display(), reason, "the state store was damaged: it is removed and rebuilt from snapshots and logs");
+    tracing::error!(dir = %dir.display(), reason, "the state store was corrupt: it is removed and rebuilt from snapshots and logs");
     metrics::counter!("docent_store_rebuilds_total").increment(1);
     let to_store_error = |error: std::io::Error| io_error(dir, "remove the corrupt files of", &error);
     if dir.exists() {

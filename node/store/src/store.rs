@@ -95,7 +95,7 @@ impl StateStore {
         let store = StateStore::open_unverified(dir, options)?;
         if let Some(reason) = suspicion {
             let records = store.verify_and_count_records()?;
-            tracing::warn!(dir = %dir.display(), reason, records, "the state store failed in its last life and is sound");
+            tracing::warn!(dir = %dir.display(), reason, records, "the state store failed before the restart but is intact");
             corruption::remove_marker(dir, CorruptionKind::Suspected)?;
         }
         Ok(store)

@@ -63,10 +63,10 @@ const EXPECTED_LOG_LINES: &[(&str, LogLineCause)] = &[
     ("state was not flushed; it is rebuilt from the journal", DISK_FAULTS),
     ("could not write the cluster metadata file", DISK_FAULTS),
     ("the state store has failed; the next start", CORRUPTION_FAULTS),
-    ("the state store failed in its last life and is sound", CORRUPTION_FAULTS),
-    ("cannot note that the store has failed", CORRUPTION_FAULTS),
+    ("the state store failed before the restart but is intact", CORRUPTION_FAULTS),
+    ("cannot write the corruption marker of the state store", CORRUPTION_FAULTS),
     (
-        "the state store was damaged: it is removed and rebuilt from snapshots and logs",
+        "the state store was corrupt: it is removed and rebuilt from snapshots and logs",
         LogLineCause::Kinds(&[
             FaultKind::BitRot,
             FaultKind::SyncError,

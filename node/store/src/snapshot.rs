@@ -8,10 +8,7 @@ use crate::error::{Result, StoreError};
 use crate::view::ShardView;
 use bytes::Bytes;
 use docent_shard::WriteBatch;
-use docent_shard::key::{RecordKind, parse};
-use docent_shard::record::{UserRecord, encode};
 use docent_types::codec::FORMAT_VERSION;
-use docent_types::sabotage::{Bug, is_active};
 use std::ops::ControlFlow;
 
 const HEADER_BYTES: usize = 6;
@@ -62,9 +59,6 @@ impl StoreSnapshot {
                 has_more = true;
                 return ControlFlow::Break(());
             }
-            if is_dropped_by_planted_bug(key, value) {
-                return ControlFlow::Continue(());
-            }
             // The casts are lossless, because the limits of docent-types keep keys to a few kilobytes and values to a
             // few megabytes.
             chunk.extend_from_slice(&(key.len() as u16).to_le_bytes());
@@ -88,13 +82,6 @@ impl StoreSnapshot {
     pub fn chunks(mut self, max_bytes: usize) -> impl Iterator<Item = Result<Bytes>> + Send {
         std::iter::from_fn(move || self.next_chunk(max_bytes).transpose())
     }
-}
-
-/// Whether a planted bug leaves the record out.
-fn is_dropped_by_planted_bug(key: &[u8], value: &[u8]) -> bool {
-    let is_of = |kind: RecordKind| parse(key).is_some_and(|parts| parts.kind == kind);
-    is_active(Bug::SnapshotSkipsBlocks) && is_of(RecordKind::Blocks)
-        || is_active(Bug::DedupeLostInSnapshot) && is_of(RecordKind::User) && value == encode(&UserRecord::default())
 }
 
 /// Decodes and validates a stream of chunks.

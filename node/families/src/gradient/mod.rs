@@ -54,19 +54,19 @@ docent_types::settings! {
         batch: u32 = integer(64, 1 << 24), Fixed("65536");
         /// Negatives sampled per step; a quarter of the batch works well
         negatives: u32 = integer(16, 65_536), Fixed("16384");
-        /// Divisor of scores
+        /// Softmax temperature, by which scores are divided
         temperature: f32 = number(0.02, 1.0), Fixed("0.08");
-        /// Number of parts that a history is split into
+        /// Number of folds that a history is split into; each is predicted from the others
         folds: u16 = integer(2, 64), Fixed("2");
         /// Initial step size for vectors; decays to 0 over the job
         learning_rate: f32 = positive(10.0), Fixed("2");
-        /// Exponent of an item's positives in the distribution of negatives
+        /// Samples negatives in proportion to their number of likes to this power
         popularity_exponent: f32 = number(0.0, 2.0), Fixed("1");
-        /// Share of the negatives that are drawn uniformly
+        /// Fraction of the negatives that are sampled uniformly
         uniform_share: f32 = number(0.01, 1.0), Fixed("0.5");
-        /// Exponent of an item's positives in its bias, which takes one of the 512 dimensions
+        /// Adds a popularity prior of an item's likes to this power; it takes one of the 512 dimensions
         popularity_bias: f32 = number(0.0, 2.0), Fixed("0");
-        /// Objective: an item against all negatives at once (softmax), or against each by itself (bpr)
+        /// Loss function: sampled softmax over all negatives (softmax), or pairwise ranking (bpr)
         loss: String = choice(&["softmax", "bpr"]), Fixed("softmax");
         /// Steps that nodes may drift apart; a step reads vectors that many steps old. Not supported with towers
         staleness: u32 = integer(0, 16), Fixed("0");

@@ -40,25 +40,26 @@ use worker::{COUNT_ROUNDS, NeighbourWorker, PairCounting};
 docent_types::settings! {
     /// Defaults were chosen on held-out training data of six data sets (decision 0039).
     struct GraphOptions {
-        /// Exponent of a user's positives
+        /// Down-weights active users: each counts with their number of likes to the minus this power
         user_exponent: f32 = number(0.0, 2.0), Fixed("0.3");
-        /// Exponent of the positives of an item in the history
+        /// Down-weights popular items in the history: weights are divided by their likes to this power
         source_exponent: f32 = number(0.0, 2.0), Fixed("0.6");
-        /// Exponent of the positives of a recommended item
+        /// Down-weights popular recommended items: weights are divided by their likes to this power
         target_exponent: f32 = number(0.0, 2.0), Fixed("0");
-        /// Power to which each weight is raised
+        /// Power to which each edge weight is raised; above 1 favors the strongest neighbours
         power: f32 = positive(4.0), Fixed("1.8");
-        /// Strongest neighbours kept per item
+        /// Number of strongest neighbours kept per item
         neighbours: u32 = integer(1, 10_000), Fixed("200");
-        /// Exponent of the sum of the weights of an item in the history
+        /// Divides the outgoing weights of a history item by their sum to this power
         source_mass_exponent: f32 = number(0.0, 2.0), Fixed("0.7");
-        /// Exponent of the sum of the weights of a recommended item
+        /// Divides the incoming weights of a recommended item by their sum to this power
         target_mass_exponent: f32 = number(0.0, 2.0), Fixed("0.4");
         /// Power of a user's inverse frequency: users with few likes count for more. TF-IDF and BM25 use 2
         idf_power: f32 = number(0.0, 8.0), Fixed("0");
-        /// Base of the items' exponents: positives, the weights of their users (0.5 is then a cosine), or their length as in BM25
+        /// What source_exponent and target_exponent apply to: an item's positives, the summed weights of its users
+        /// (0.5 then gives a cosine), or its length as in BM25
         item_norm: String = choice(&["positives", "weights", "length"]), Fixed("positives");
-        /// Share of an item's length in its norm: k1 b / (k1 + 1) of BM25
+        /// Weight of an item's length in its norm; k1 b / (k1 + 1) in BM25
         length_share: Option<f32> = number(0.0, 1.0), Unset("0.75 where item_norm is length");
     }
 }

@@ -58,15 +58,15 @@ use std::sync::Arc;
 docent_types::settings! {
     /// The settings of graph and iALS apply too.
     struct HybridOptions {
-        /// Number of a user's next likes that the ranker aims at; 1 for the very next item
+        /// Number of a user's next likes that the ranker learns to predict; 1 for next-item prediction
         horizon: u16 = integer(1, 1_000), Fixed("20");
-        /// Trees of the ranker, kept only if they beat its linear weights
+        /// Number of boosted trees in the ranker; they are used only if they beat its linear weights
         trees: u16 = integer(0, 500), Fixed("40");
-        /// Days of the windows in which items' trends are counted
+        /// Length in days of the windows in which item trends are counted
         trend_days: u16 = integer(1, 366), Fixed("28");
-        /// Position bias: a like of the item at position p (from 1) teaches the ranker p to this power times as much, at most 10
+        /// Position bias: a like at list position p (from 1) is weighted by p to this power, at most by 10
         position_bias: f64 = number(0.0, position_bias::MAX_BIAS), Fixed("0.5");
-        /// Estimate the position bias instead, if 100 or more stored answers with a click can be used
+        /// Estimate the position bias instead, if at least 100 stored recommendations with a click are usable
         estimate_position_bias: bool = flag(), Fixed("true");
         /// Learn from the hour and weekday (UTC) of events; lists then change with the time of the request
         time_context: bool = flag(), Fixed("false");

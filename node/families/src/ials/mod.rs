@@ -43,13 +43,13 @@ docent_types::settings! {
     /// Weighting by popularity was better on three of four datasets (decision 0017), and 16-bit rows were no worse on
     /// any (decision 0028).
     struct IalsOptions {
-        /// Weight of an unobserved pair
+        /// Weight of an unobserved user-item pair in the loss (alpha0 in iALS)
         unobserved_weight: f32 = positive(1.0), FromData("15 times the share of all pairs that are positives", data_defaults::unobserved_weight);
-        /// Regularisation
+        /// Strength of the L2 regularization
         regularization: f32 = positive(1_000.0), FromData("0.003 to 0.06, higher when users and items have fewer positives", data_defaults::regularization);
-        /// Frequency scaling exponent of the regularisation
+        /// Exponent by which the regularization grows with a user's or item's frequency
         frequency_scaling: f32 = number(0.0, 1.0), Fixed("1");
-        /// Exponent of an item's positives in the weight of its unobserved pairs
+        /// Weights an item's unobserved pairs by its number of likes to this power
         popularity_exponent: f32 = number(0.0, 1.0), Fixed("0.25");
         /// Precision of vectors between half passes and between nodes; f32 sends twice the bytes
         row_precision: String = choice(&["bf16", "f32"]), Fixed("bf16");
@@ -59,8 +59,8 @@ docent_types::settings! {
 docent_types::settings! {
     /// These settings do not apply in a blend, whose vector model has no version of its own to start from.
     struct WarmStartOptions {
-        /// Warm-start passes from the live version, if it has the same family and dimensions. The evaluated model
-        /// still trains from scratch, because the live version has seen the held-out data
+        /// Epochs to train from the live version, if it has the same algorithm and dimensions. The evaluated
+        /// model still trains from scratch, because the live version has seen the held-out data
         warm_epochs: Option<u16> = integer(0, 1_000), Unset("none");
         /// Version to warm-start from: staged, live or previously live
         warm_from: Option<u64> = integer(1, u64::MAX), Unset("the live one");

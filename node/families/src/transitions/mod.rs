@@ -29,7 +29,7 @@ use std::sync::{Arc, OnceLock};
 docent_types::settings! {
     /// Defaults were chosen on the last training item of each user of amazon-grocery and ml-latest-small.
     struct TransitionsOptions {
-        /// Steps after an item that count as following it
+        /// Maximum distance, in likes, at which one item counts as following another
         window: u16 = integer(1, 100), Fixed("10");
         /// Weight of each further step after an item, relative to the one before
         decay: f64 = positive(1.0), Fixed("0.8");
@@ -37,11 +37,11 @@ docent_types::settings! {
         backward: f64 = number(0.0, 1.0), Fixed("0.5");
         /// Weight of each older item of a history, relative to the next newer one; the newest 20 count
         recency: f32 = positive(1.0), Fixed("0.6");
-        /// Exponent of the positives of an item in the history
+        /// Down-weights popular items in the history: weights are divided by their likes to this power
         source_exponent: f32 = number(0.0, 2.0), Fixed("0.6");
-        /// Exponent of the positives of a recommended item
+        /// Down-weights popular recommended items: weights are divided by their likes to this power
         target_exponent: f32 = number(0.0, 2.0), Fixed("0");
-        /// Strongest neighbours kept per item
+        /// Number of strongest neighbours kept per item
         neighbours: u32 = integer(1, 10_000), Fixed("200");
     }
 }

@@ -28,7 +28,7 @@ docent_types::settings! {
     pub(crate) struct VectorOptions {
         /// Dimensions of the vectors
         dim: u16 = integer(1, 512), Fixed("64");
-        /// Passes over the data
+        /// Number of passes over the training data
         epochs: u16 = integer(1, 1_000), Fixed("10");
     }
 }

@@ -1,7 +1,7 @@
-//! Blends: two models and popularity, weighed on what is held out.
+//! Blends of two models and popularity, with weights that are fitted on the holdout.
 use crate::{
-    fixture::{TestDataset, TrainingFixture, blend_plan, changed, hosts, open},
-    hashes, measured,
+    fixture::{TestDataset, TrainingFixture, blend_plan, open, random_assignment, with_settings},
+    hashes, with_evaluation,
 };
 use docent_families::{
     blend::{self, BlendGlobal},
@@ -21,29 +21,30 @@ fn global(outcome: &docent_train::JobResult) -> BlendGlobal {
 }
 
 #[tokio::test]
-async fn the_same_blend_comes_out_whatever_the_hosts() {
+async fn a_blend_is_the_same_for_every_worker_assignment() {
     let data = TestDataset::planted(400, 120);
     let one = TrainingFixture::healthy(1, &data).run(blend_plan(WorkerAssignment::single_node(1))).await.unwrap();
     assert_eq!(one.parts.len(), 65);
-    for (nodes, deal) in [(2, 0), (3, 1), (4, 0), (5, 1)] {
-        let many = TrainingFixture::healthy(nodes, &data).run(blend_plan(hosts(nodes, deal))).await.unwrap();
-        assert_eq!(hashes(&one), hashes(&many), "{nodes} nodes, deal {deal}");
+    for (nodes, seed) in [(2, 0), (3, 1), (4, 0), (5, 1)] {
+        let many =
+            TrainingFixture::healthy(nodes, &data).run(blend_plan(random_assignment(nodes, seed))).await.unwrap();
+        assert_eq!(hashes(&one), hashes(&many), "{nodes} nodes, deal {seed}");
         assert_eq!((&one.global, &one.reports), (&many.global, &many.reports));
     }
 }
 
 #[tokio::test]
-async fn a_blend_has_the_parts_of_its_models_and_weights_that_were_earned() {
+async fn a_blend_contains_the_parts_of_its_models_and_beats_the_graph_filter() {
     let data = TestDataset::planted(400, 120);
     let cluster = TrainingFixture::healthy(3, &data);
-    // A filter of so few neighbours has something to gain.
-    let plan = changed(blend_plan(hosts(3, 0)), "neighbours=2");
+    // With so few neighbours, the graph filter leaves room for the other channels.
+    let plan = with_settings(blend_plan(random_assignment(3, 0)), "neighbours=2");
     let blended = cluster.run(plan.clone()).await.unwrap();
     let JobPlan { settings, .. } = plan;
     let alone = |name: &str, epoch| {
         let mut settings = settings.clone();
         settings.algorithm.name = name.into();
-        cluster.run(JobPlan { settings, job_epoch: epoch, job: 9, ..blend_plan(hosts(3, 0)) })
+        cluster.run(JobPlan { settings, job_epoch: epoch, job: 9, ..blend_plan(random_assignment(3, 0)) })
     };
     let graph = alone("graph", 1).await.unwrap();
     let other = alone("ials", 2).await.unwrap();
@@ -58,18 +59,18 @@ async fn a_blend_has_the_parts_of_its_models_and_weights_that_were_earned() {
     let [first, ..] = &global.blend.channels[..] else { panic!("no channels") };
     assert_eq!(first.weights, ChannelWeights { base: 1.0, slope: 0.0 });
     assert!(first.unit > 0.0 && first.is_sum);
-    // What it is measured by is the blend: with weights for the graph alone it would be the graph's figures.
+    // The reports must be those of the blend, not of the graph filter alone.
     assert_eq!(blended.reports.len(), graph.reports.len());
     let is_moved = global.blend.channels[1..].iter().any(|channel| channel.weights != ChannelWeights::default());
-    let (of_blend, of_graph) = (blended.reports[1].means.ndcg, graph.reports[1].means.ndcg);
-    assert!(is_moved && of_blend > of_graph, "{of_blend} after {of_graph}, {:?}", global.blend);
+    let (blend_ndcg, graph_ndcg) = (blended.reports[1].means.ndcg, graph.reports[1].means.ndcg);
+    assert!(is_moved && blend_ndcg > graph_ndcg, "{blend_ndcg} after {graph_ndcg}, {:?}", global.blend);
 }
 
 #[tokio::test]
-async fn without_a_last_training_the_measured_models_are_published() {
+async fn without_retraining_the_evaluated_models_are_published() {
     let data = TestDataset::planted(200, 60);
     let cluster = TrainingFixture::healthy(3, &data);
-    let outcome = cluster.run(measured(blend_plan(hosts(3, 0)), false)).await.unwrap();
+    let outcome = cluster.run(with_evaluation(blend_plan(random_assignment(3, 0)), false)).await.unwrap();
     assert!(outcome.counts.held_out > 0 && outcome.parts.len() == 65);
     let stored = cluster.parts.lock().unwrap();
     let part = part::BlendPart::decode(&stored[&outcome.parts[0].blake3]).unwrap();
@@ -77,20 +78,20 @@ async fn without_a_last_training_the_measured_models_are_published() {
 }
 
 #[tokio::test]
-async fn a_blend_without_anything_held_out_or_of_graphs_alone_is_refused() {
+async fn a_blend_without_a_holdout_or_of_two_graph_filters_is_rejected() {
     let data = TestDataset::planted(50, 30);
     let cluster = TrainingFixture::healthy(1, &data);
     let plan = blend_plan(WorkerAssignment::single_node(1));
     let nothing = JobSettings { evaluation: None, ..plan.settings.clone() };
-    let graphs = changed(plan.clone(), "blend_with=graph").settings;
+    let graphs = with_settings(plan.clone(), "blend_with=graph").settings;
     for settings in [nothing, graphs] {
-        let refused = cluster.run(JobPlan { settings, ..plan.clone() }).await;
-        assert!(matches!(refused, Err(TrainError::Invalid(_))), "{refused:?}");
+        let rejected = cluster.run(JobPlan { settings, ..plan.clone() }).await;
+        assert!(matches!(rejected, Err(TrainError::Invalid(_))), "{rejected:?}");
     }
 }
 
 #[tokio::test]
-async fn a_blend_tells_its_phases_and_ends_when_it_is_cancelled() {
+async fn a_blend_reports_its_phases_and_stops_when_it_is_cancelled() {
     let data = TestDataset::planted(200, 60);
     let cluster = TrainingFixture::healthy(2, &data);
     let (phases, cancel) = (Mutex::new(Vec::new()), CancellationToken::new());
@@ -100,16 +101,16 @@ async fn a_blend_tells_its_phases_and_ends_when_it_is_cancelled() {
             cancel.cancel();
         }
     };
-    let outcome = cluster.run_until(blend_plan(hosts(2, 0)), progress, cancel.clone()).await;
+    let outcome = cluster.run_until(blend_plan(random_assignment(2, 0)), progress, cancel.clone()).await;
     assert!(matches!(outcome, Err(TrainError::Cancelled)), "{outcome:?}");
     let phases = phases.lock().unwrap();
     let weigh = phases.iter().position(|(phase, _)| *phase == TrainingPhase::Weigh).unwrap();
     assert!(phases[..weigh].iter().filter(|(phase, _)| *phase == TrainingPhase::Load).count() == 2);
-    assert!(phases.iter().all(|(_, is_measuring)| *is_measuring));
+    assert!(phases.iter().all(|(_, is_evaluation)| *is_evaluation));
 }
 
 #[tokio::test]
-async fn phases_of_a_blend_out_of_turn_are_refused_with_a_reason() {
+async fn blend_phases_out_of_order_are_rejected() {
     let data = TestDataset::planted(50, 30);
     let cluster = TrainingFixture::healthy(1, &data);
     let worker = cluster.worker(1);
@@ -120,14 +121,14 @@ async fn phases_of_a_blend_out_of_turn_are_refused_with_a_reason() {
     worker.handle(TrainRequest::Load(key)).await.unwrap();
     let TrainResponse::Shuffled { items: counted, .. } = worker.handle(TrainRequest::Shuffle(key)).await.unwrap()
     else {
-        panic!("not linked")
+        panic!("unexpected response to the shuffle")
     };
     let mut items = vec![0; 64];
     counted.into_iter().for_each(|(virtual_worker, count)| items[usize::from(virtual_worker)] = count);
     let candidates = blend::BlendRequest::ScoreCandidates { items, users_max: 0 }.to_request(key);
     for early in [candidates, blend::BlendRequest::PublishParts.to_request(key)] {
-        let refused = worker.handle(early).await;
-        assert!(matches!(refused, Err(TrainError::OutOfOrder { .. })), "{refused:?}");
+        let rejected = worker.handle(early).await;
+        assert!(matches!(rejected, Err(TrainError::OutOfOrder { .. })), "{rejected:?}");
     }
     let blend = docent_model::blend::Blend { channels: Vec::new() };
     assert!(
@@ -138,9 +139,10 @@ async fn phases_of_a_blend_out_of_turn_are_refused_with_a_reason() {
     );
 }
 
-/// F5: of twelve splits of such data six had a weight for popularity or the other model, and figures that it was chosen for.
+/// Regression test: weights that were validated on the users that they were fitted on once moved for half of such
+/// datasets.
 #[tokio::test]
-async fn a_blend_of_data_without_structure_keeps_its_first_weights_and_is_measured_by_those() {
+async fn a_blend_of_random_data_keeps_its_initial_weights() {
     let mut spurious = 0;
     for seed in 0..24 {
         let cluster = TrainingFixture::healthy(1, &TestDataset::random(300, 300, seed));
@@ -150,6 +152,6 @@ async fn a_blend_of_data_without_structure_keeps_its_first_weights_and_is_measur
         let first = [1.0, 1.0, 0.0].map(|base| ChannelWeights { base, slope: 0.0 });
         spurious += usize::from(weights != first);
     }
-    // One in forty is a matter of luck. Weights judged on the users that chose them moved in six of these.
+    // About one in forty moves by chance. Without cross-validation, six of these did.
     assert!(spurious <= 2, "{spurious} of 24");
 }

@@ -1,7 +1,9 @@
-//! Attempts that end in the middle, and those that go on from what they left.
+//! Attempts that fail midway, and later attempts that resume from their checkpoints.
 use crate::{
-    fixture::{PLANS, TestDataset, TrainingFixture, blend_plan, hosts, hybrid_plan, kept, phase},
-    hashes, measured,
+    fixture::{
+        PLANS, TestDataset, TrainingFixture, blend_plan, hybrid_plan, phase, random_assignment, with_checkpoints,
+    },
+    hashes, with_evaluation,
 };
 use docent_families::{gradient, graph, ials};
 use docent_train::{JobPlan, JobResult, TrainError, TrainRequest, WorkerAssignment, message::SessionKey};
@@ -10,7 +12,7 @@ use std::sync::{
     atomic::{AtomicU64, Ordering},
 };
 
-/// Whether a request computes something that a checkpoint saves; equal for all hosts of a step.
+/// Returns the session and step number of a request that runs a training step.
 fn step(request: &TrainRequest) -> Option<(SessionKey, u32)> {
     let TrainRequest::Algorithm { key, .. } = request else { return None };
     match (phase(request), phase(request), phase(request)) {
@@ -24,10 +26,11 @@ fn step(request: &TrainRequest) -> Option<(SessionKey, u32)> {
     }
 }
 
-/// A cluster of three whose third node dies when `dies` says so, and the steps that were asked for.
+/// The training steps that were requested, in order.
 type Steps = Arc<Mutex<Vec<(SessionKey, u32)>>>;
 
-fn mortal(
+/// Returns a cluster of three nodes, whose third dies at the first step for which `dies` is true, and its request log.
+fn cluster_with_failing_node(
     data: &Arc<TestDataset>,
     dies: impl Fn(SessionKey, u32) -> bool + Send + Sync + 'static,
 ) -> (TrainingFixture, Steps) {
@@ -44,42 +47,46 @@ fn mortal(
 }
 
 fn first_step(steps: &Steps, epoch: u64, run: u8) -> Option<u32> {
-    let of_run = |(key, _): &&(SessionKey, u32)| (key.job_epoch, key.run) == (epoch, run);
-    steps.lock().unwrap().iter().find(of_run).map(|(_, at)| *at)
+    let is_in_run = |(key, _): &&(SessionKey, u32)| (key.job_epoch, key.run) == (epoch, run);
+    steps.lock().unwrap().iter().find(is_in_run).map(|(_, at)| *at)
 }
 
-/// Steps of an epoch of these plans.
+/// The number of steps per epoch in these plans.
 const STEPS: u32 = 12;
 
-/// A step in the middle of a plan's job, and the one that another attempt goes on from: hosts that are apart meet when an epoch is over.
+/// Returns a step in the middle of a job, and the step from which a later attempt resumes. With staleness, checkpoints
+/// are saved only between epochs.
 fn middle(plan: &JobPlan, at: u32) -> (u32, u32) {
     if plan.settings.algorithm.get("staleness").unwrap_or(0u32) == 0 { (at, at) } else { (at * STEPS + at, at * STEPS) }
 }
 
 #[tokio::test]
-async fn another_attempt_goes_on_where_the_first_was_when_a_host_died() {
+async fn a_new_attempt_resumes_at_the_step_where_a_worker_died() {
     let data = TestDataset::planted(150, 60);
     for plan in PLANS {
         let expected = TrainingFixture::healthy(1, &data).run(plan(WorkerAssignment::single_node(1))).await.unwrap();
         for at in [1, 4] {
-            let (at, kept_at) = middle(&plan(WorkerAssignment::single_node(1)), at);
-            let (cluster, steps) = mortal(&data, move |_, step| step == at);
-            let failed = cluster.run(kept(plan(hosts(3, 0)), 3)).await;
+            let (at, resumed_step) = middle(&plan(WorkerAssignment::single_node(1)), at);
+            let (cluster, steps) = cluster_with_failing_node(&data, move |_, step| step == at);
+            let failed = cluster.run(with_checkpoints(plan(random_assignment(3, 0)), 3)).await;
             assert!(matches!(failed, Err(TrainError::Peer { node: 3, .. })), "{failed:?}");
-            let outcome = cluster.run(JobPlan { job_epoch: 2, ..kept(plan(hosts(2, 0)), 2) }).await.unwrap();
-            same(&expected, &outcome);
-            assert_eq!(first_step(&steps, 2, 1), Some(kept_at), "what was done is done");
+            let outcome = cluster
+                .run(JobPlan { job_epoch: 2, ..with_checkpoints(plan(random_assignment(2, 0)), 2) })
+                .await
+                .unwrap();
+            assert_same_result(&expected, &outcome);
+            assert_eq!(first_step(&steps, 2, 1), Some(resumed_step), "what was done is done");
             for node in 1..=3 {
                 cluster.worker(node).evict_finished_jobs(|_| true);
-                assert!(cluster.kept[&node].len() > 0 || node == 3);
+                assert!(cluster.checkpoint_stores[&node].len() > 0 || node == 3);
                 cluster.worker(node).evict_finished_jobs(|job| job != 5);
-                assert_eq!(cluster.kept[&node].len(), 0, "a job that is over leaves nothing");
+                assert_eq!(cluster.checkpoint_stores[&node].len(), 0, "a job that is over leaves nothing");
             }
         }
     }
 }
 
-fn same(expected: &JobResult, outcome: &JobResult) {
+fn assert_same_result(expected: &JobResult, outcome: &JobResult) {
     assert_eq!(hashes(expected), hashes(outcome));
     assert_eq!(expected.global, outcome.global);
     assert_eq!(expected.losses, outcome.losses);
@@ -89,50 +96,61 @@ fn same(expected: &JobResult, outcome: &JobResult) {
 }
 
 #[tokio::test]
-async fn what_was_measured_is_not_measured_again() {
+async fn a_finished_evaluation_is_not_repeated() {
     let data = TestDataset::planted(200, 60);
     for plan in PLANS {
-        let whole = |hosts| measured(plan(hosts), true);
-        let expected = TrainingFixture::healthy(1, &data).run(whole(WorkerAssignment::single_node(1))).await.unwrap();
+        let evaluated_plan = |assignment| with_evaluation(plan(assignment), true);
+        let expected =
+            TrainingFixture::healthy(1, &data).run(evaluated_plan(WorkerAssignment::single_node(1))).await.unwrap();
         for (run, at) in [(0, 3), (1, 0), (1, 3)] {
-            let (at, kept_at) = middle(&plan(WorkerAssignment::single_node(1)), at);
-            let (cluster, steps) = mortal(&data, move |key, step| key.run == run && step == at);
-            assert!(cluster.run(kept(whole(hosts(3, 0)), 3)).await.is_err());
-            let outcome = cluster.run(JobPlan { job_epoch: 2, ..kept(whole(hosts(2, 0)), 2) }).await.unwrap();
-            same(&expected, &outcome);
-            assert_eq!(first_step(&steps, 2, 0), (run == 0).then_some(kept_at));
-            assert_eq!(first_step(&steps, 2, 1), Some(if run == 0 { 0 } else { kept_at }));
+            let (at, resumed_step) = middle(&plan(WorkerAssignment::single_node(1)), at);
+            let (cluster, steps) = cluster_with_failing_node(&data, move |key, step| key.run == run && step == at);
+            assert!(cluster.run(with_checkpoints(evaluated_plan(random_assignment(3, 0)), 3)).await.is_err());
+            let outcome = cluster
+                .run(JobPlan { job_epoch: 2, ..with_checkpoints(evaluated_plan(random_assignment(2, 0)), 2) })
+                .await
+                .unwrap();
+            assert_same_result(&expected, &outcome);
+            assert_eq!(first_step(&steps, 2, 0), (run == 0).then_some(resumed_step));
+            assert_eq!(first_step(&steps, 2, 1), Some(if run == 0 { 0 } else { resumed_step }));
         }
     }
 }
 
 #[tokio::test]
-async fn a_hybrid_has_the_same_bytes_whether_a_host_dies_before_or_after_the_ranker() {
+async fn a_hybrid_has_the_same_bytes_whether_a_worker_dies_before_or_after_the_ranker() {
     let data = TestDataset::planted(600, 120).cyclic();
     let expected = TrainingFixture::healthy(1, &data).run(hybrid_plan(WorkerAssignment::single_node(1))).await.unwrap();
     assert_eq!(expected.metrics["ranker.on"], 1.0);
     // Runs 0 to 2 come before the ranker is learned, and runs 3 to 5 after it.
     for dies_in in [0, 2, 4] {
-        let (cluster, steps) = mortal(&data, move |key, step| (key.run, step) == (dies_in, 2));
-        assert!(cluster.run(kept(hybrid_plan(hosts(3, 0)), 3)).await.is_err());
-        let outcome = cluster.run(JobPlan { job_epoch: 2, ..kept(hybrid_plan(hosts(2, 0)), 2) }).await.unwrap();
-        same(&expected, &outcome);
+        let (cluster, steps) = cluster_with_failing_node(&data, move |key, step| (key.run, step) == (dies_in, 2));
+        assert!(cluster.run(with_checkpoints(hybrid_plan(random_assignment(3, 0)), 3)).await.is_err());
+        let outcome = cluster
+            .run(JobPlan { job_epoch: 2, ..with_checkpoints(hybrid_plan(random_assignment(2, 0)), 2) })
+            .await
+            .unwrap();
+        assert_same_result(&expected, &outcome);
         assert_eq!(first_step(&steps, 2, dies_in), Some(2));
         assert_eq!(first_step(&steps, 2, 0).is_some(), dies_in < 3, "the ranker is learned once");
     }
 }
 
 #[tokio::test]
-async fn a_blend_goes_on_with_the_model_that_was_under_way() {
+async fn a_blend_resumes_the_model_that_was_in_progress() {
     let data = TestDataset::planted(200, 60);
     let expected = TrainingFixture::healthy(1, &data).run(blend_plan(WorkerAssignment::single_node(1))).await.unwrap();
     for (dies_in, at) in [(0, 3), (1, 2), (2, 0), (2, 3), (3, 0), (3, 2)] {
-        let (cluster, steps) = mortal(&data, move |key, step| (key.run, step) == (dies_in, at));
-        assert!(cluster.run(kept(blend_plan(hosts(3, 0)), 3)).await.is_err());
-        let outcome = cluster.run(JobPlan { job_epoch: 2, ..kept(blend_plan(hosts(2, 0)), 2) }).await.unwrap();
-        same(&expected, &outcome);
+        let (cluster, steps) = cluster_with_failing_node(&data, move |key, step| (key.run, step) == (dies_in, at));
+        assert!(cluster.run(with_checkpoints(blend_plan(random_assignment(3, 0)), 3)).await.is_err());
+        let outcome = cluster
+            .run(JobPlan { job_epoch: 2, ..with_checkpoints(blend_plan(random_assignment(2, 0)), 2) })
+            .await
+            .unwrap();
+        assert_same_result(&expected, &outcome);
         for run in 0..4 {
-            // Its own, from where it was; the filter beside it and all that comes after, from the start; nothing that is measured and weighed.
+            // The interrupted run resumes. Other runs start from scratch, except evaluation runs whose weights were
+            // already fitted.
             let is_done = run < 2 && dies_in >= 2;
             let first = if run == dies_in { at } else { 0 };
             assert_eq!(first_step(&steps, 2, run), (!is_done).then_some(first), "run {run}, dead in {dies_in}");
@@ -141,54 +159,67 @@ async fn a_blend_goes_on_with_the_model_that_was_under_way() {
 }
 
 #[tokio::test]
-async fn states_of_another_input_and_states_that_are_gone_are_not_gone_on_from() {
+async fn checkpoints_of_another_input_and_lost_checkpoints_are_not_resumed() {
     let data = TestDataset::planted(150, 60);
     for plan in PLANS {
         let expected = TrainingFixture::healthy(1, &data).run(plan(WorkerAssignment::single_node(1))).await.unwrap();
-        let (cluster, steps) = mortal(&data, |_, step| step == 3);
-        assert!(cluster.run(kept(plan(hosts(3, 0)), 3)).await.is_err());
-        let mut other = JobPlan { job_epoch: 2, ..kept(plan(hosts(2, 0)), 2) };
+        let (cluster, steps) = cluster_with_failing_node(&data, |_, step| step == 3);
+        assert!(cluster.run(with_checkpoints(plan(random_assignment(3, 0)), 3)).await.is_err());
+        let mut other = JobPlan { job_epoch: 2, ..with_checkpoints(plan(random_assignment(2, 0)), 2) };
         if let Some(checkpoints) = &mut other.checkpoints {
             checkpoints.input_hash = [8; 32];
         }
-        same(&expected, &cluster.run(other).await.unwrap());
+        assert_same_result(&expected, &cluster.run(other).await.unwrap());
         assert_eq!(first_step(&steps, 2, 1), Some(0), "another input");
 
-        let (cluster, steps) = mortal(&data, |_, step| step == 3);
-        assert!(cluster.run(kept(plan(hosts(3, 0)), 3)).await.is_err());
+        let (cluster, steps) = cluster_with_failing_node(&data, |_, step| step == 3);
+        assert!(cluster.run(with_checkpoints(plan(random_assignment(3, 0)), 3)).await.is_err());
         cluster.worker(1).evict_finished_jobs(|_| false);
-        same(&expected, &cluster.run(JobPlan { job_epoch: 2, ..kept(plan(hosts(2, 0)), 2) }).await.unwrap());
+        assert_same_result(
+            &expected,
+            &cluster.run(JobPlan { job_epoch: 2, ..with_checkpoints(plan(random_assignment(2, 0)), 2) }).await.unwrap(),
+        );
         assert_eq!(first_step(&steps, 2, 1), Some(0), "a node that forgot");
 
-        // The list is there and the bytes are not: found out while they are read.
-        let (cluster, steps) = mortal(&data, |_, step| step == 3);
-        assert!(cluster.run(kept(plan(hosts(3, 0)), 3)).await.is_err());
-        cluster.kept[&1].forget();
-        same(&expected, &cluster.run(JobPlan { job_epoch: 2, ..kept(plan(hosts(2, 0)), 2) }).await.unwrap());
+        // The checkpoint is listed but its bytes are gone, which only the restore notices.
+        let (cluster, steps) = cluster_with_failing_node(&data, |_, step| step == 3);
+        assert!(cluster.run(with_checkpoints(plan(random_assignment(3, 0)), 3)).await.is_err());
+        cluster.checkpoint_stores[&1].forget();
+        assert_same_result(
+            &expected,
+            &cluster.run(JobPlan { job_epoch: 2, ..with_checkpoints(plan(random_assignment(2, 0)), 2) }).await.unwrap(),
+        );
         assert_eq!(first_step(&steps, 2, 1), Some(0), "a disk that lost it");
     }
 }
 
 #[tokio::test]
-async fn figures_of_an_evaluation_outlive_the_states_beside_them() {
+async fn evaluation_results_survive_the_loss_of_checkpoint_states() {
     let data = TestDataset::planted(150, 60);
     for plan in PLANS {
-        let whole = |hosts| measured(plan(hosts), true);
-        let expected = TrainingFixture::healthy(1, &data).run(whole(WorkerAssignment::single_node(1))).await.unwrap();
-        let (cluster, steps) = mortal(&data, |key, step| key.run == 1 && step == 3);
-        assert!(cluster.run(kept(whole(hosts(3, 0)), 3)).await.is_err());
-        cluster.kept[&1].forget();
-        same(&expected, &cluster.run(JobPlan { job_epoch: 2, ..kept(whole(hosts(2, 0)), 2) }).await.unwrap());
+        let evaluated_plan = |assignment| with_evaluation(plan(assignment), true);
+        let expected =
+            TrainingFixture::healthy(1, &data).run(evaluated_plan(WorkerAssignment::single_node(1))).await.unwrap();
+        let (cluster, steps) = cluster_with_failing_node(&data, |key, step| key.run == 1 && step == 3);
+        assert!(cluster.run(with_checkpoints(evaluated_plan(random_assignment(3, 0)), 3)).await.is_err());
+        cluster.checkpoint_stores[&1].forget();
+        assert_same_result(
+            &expected,
+            &cluster
+                .run(JobPlan { job_epoch: 2, ..with_checkpoints(evaluated_plan(random_assignment(2, 0)), 2) })
+                .await
+                .unwrap(),
+        );
         assert_eq!((first_step(&steps, 2, 0), first_step(&steps, 2, 1)), (None, Some(0)));
     }
 }
 
 #[tokio::test]
-async fn requests_that_come_twice_change_nothing() {
+async fn duplicate_requests_change_nothing() {
     let data = TestDataset::planted(150, 60);
     for plan in PLANS {
         let expected = TrainingFixture::healthy(1, &data).run(plan(WorkerAssignment::single_node(1))).await.unwrap();
         let cluster = TrainingFixture::healthy(3, &data).doubling();
-        same(&expected, &cluster.run(kept(plan(hosts(3, 0)), 3)).await.unwrap());
+        assert_same_result(&expected, &cluster.run(with_checkpoints(plan(random_assignment(3, 0)), 3)).await.unwrap());
     }
 }

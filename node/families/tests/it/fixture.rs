@@ -1,4 +1,4 @@
-//! Workers in one process, a transport that encodes every message, and a small planted data set.
+//! An in-process cluster of workers, a transport that encodes every message, and a small synthetic dataset.
 mod plans;
 
 pub(crate) use plans::*;
@@ -68,7 +68,7 @@ impl TestUser {
     }
 }
 
-/// The device on which an item is liked.
+/// Returns the device on which an item is always liked.
 pub(crate) fn device(item: &str) -> &'static str {
     ["phone", "desk", "car"][usize::from(slot(item) % 3)]
 }
@@ -92,7 +92,7 @@ impl TestDataset {
         self.items.iter().map(metadata)
     }
 
-    /// The same with each user's likes in the order of a cycle through the items, all at different times.
+    /// Returns a copy in which each user's likes follow a cycle through the items, at distinct times.
     pub(crate) fn cyclic(&self) -> Arc<Self> {
         let mut data = self.clone();
         for user in &mut data.users {
@@ -107,7 +107,7 @@ impl TestDataset {
         Self::clustered(users, items, CLUSTERS, 0)
     }
 
-    /// Users who like anything: there is nothing to learn.
+    /// Returns a dataset in which users like random items, so there is nothing to learn.
     pub(crate) fn random(users: u32, items: u32, seed: u32) -> Arc<Self> {
         Self::clustered(users, items, 1, 1 + seed)
     }
@@ -135,20 +135,22 @@ impl TestDataset {
         Arc::new(Self { users: (0..users).map(history).collect(), items: (0..items).map(info).collect() })
     }
 
-    /// Without the positives of items with fewer than `least`, and without users that have no others.
-    pub(crate) fn admitted(&self, least: u32) -> Arc<Self> {
+    /// Returns a copy without the items that have fewer than `min_positives`, and without users who have no other
+    /// items.
+    pub(crate) fn with_min_positives(&self, min_positives: u32) -> Arc<Self> {
         let mut positives: BTreeMap<Arc<str>, u32> = BTreeMap::new();
         let all = self.users.iter().flat_map(|user| &user.positives);
         all.for_each(|(id, ..)| *positives.entry(id.clone()).or_default() += 1);
         let of_user = |user: &TestUser| {
             let mut user = user.clone();
-            user.positives.retain(|(id, ..)| positives[id] >= least);
+            user.positives.retain(|(id, ..)| positives[id] >= min_positives);
             (!user.positives.is_empty()).then_some(user)
         };
         Arc::new(Self { users: self.users.iter().filter_map(of_user).collect(), items: self.items.clone() })
     }
 
-    /// The first users without the positives of later items, and without their newest one.
+    /// Returns an earlier state of the dataset: the first `users` users and `items` items, without each user's newest
+    /// positive.
     pub(crate) fn before(&self, users: usize, items: usize) -> Arc<Self> {
         let known = &self.items[..items.min(self.items.len())];
         let of_user = |user: &TestUser| {
@@ -166,7 +168,7 @@ impl TestDataset {
 #[derive(Default)]
 pub(crate) struct DatasetHistory {
     states: Mutex<Vec<Arc<TestDataset>>>,
-    pub(crate) whole: AtomicUsize,
+    pub(crate) full_scans: AtomicUsize,
     /// The schema revision.
     pub(crate) schema: AtomicU64,
 }
@@ -177,10 +179,10 @@ impl DatasetHistory {
     }
 }
 
-/// The whole data, as the node `reversed` would read it from its store: in another order.
+/// The dataset as one node reads it. If `reversed`, users and positives come in the opposite order.
 struct DatasetView {
     states: Arc<DatasetHistory>,
-    /// The last of these is read.
+    /// All states of the dataset so far. The last one is read.
     until: Vec<Arc<TestDataset>>,
     reversed: bool,
 }
@@ -199,7 +201,7 @@ impl DatasetView {
             Ok(Positive { item, confidence: *confidence, last_ts_ms: *last_ts_ms, first_log_index: since })
         };
         let positives = user.positives.iter().map(positive).collect::<Result<_, TrainError>>()?;
-        let situation = |(id, ..): &(Arc<str>, f32, i64)| {
+        let context = |(id, ..): &(Arc<str>, f32, i64)| {
             (
                 fingerprint(id),
                 EncodedContext {
@@ -208,11 +210,11 @@ impl DatasetView {
                 },
             )
         };
-        let circumstances = UserSideFeatures {
+        let side_features = UserSideFeatures {
             attribute_features: user.attributes(),
-            contexts: user.positives.iter().map(situation).collect(),
+            contexts: user.positives.iter().map(context).collect(),
         };
-        Ok(UserHistory { slot: user.slot, id: user.id, positives, side_features: Some(Arc::new(circumstances)) })
+        Ok(UserHistory { slot: user.slot, id: user.id, positives, side_features: Some(Arc::new(side_features)) })
     }
 
     fn data(&self) -> &TestDataset {
@@ -222,7 +224,7 @@ impl DatasetView {
 
 impl UserInput for DatasetView {
     fn users(&self, virtual_worker: u16, items: &mut ItemInterner) -> Result<Vec<UserHistory>, TrainError> {
-        self.states.whole.fetch_add(1, Ordering::Relaxed);
+        self.states.full_scans.fetch_add(1, Ordering::Relaxed);
         let mut users: Vec<_> =
             self.data().users.iter().filter(|user| user.slot / 64 == virtual_worker).cloned().collect();
         if self.reversed {
@@ -236,7 +238,7 @@ impl UserInput for DatasetView {
         user.map(|user| self.history(user, items)).transpose()
     }
 
-    /// Each like was a click in an answer of five items, made at the same moment.
+    /// Pretends that each like was a click in a recommendation of five items with the same timestamp.
     fn clicked_recommendations(&self, _: u16, id: &str) -> Result<Vec<ClickedRecommendation>, TrainError> {
         let user = self.data().users.iter().find(|user| *user.id == *id).unwrap();
         let clicked = |(liked, _, timestamp_ms): &(Arc<str>, f32, i64)| {
@@ -245,14 +247,14 @@ impl UserInput for DatasetView {
             ids.insert(at, liked);
             let shown = |(position, id)| Impression { item_id: ItemId::new(id).unwrap(), position, probability: None };
             let (items, timestamp_ms) = ((1..).zip(ids).map(shown).collect(), *timestamp_ms);
-            let answer = StoredRecommendation {
+            let response = StoredRecommendation {
                 recommendation_id: String::new(),
                 timestamp_ms,
                 version: 1,
                 scenario: None,
                 items,
             };
-            ClickedRecommendation { recommendation: answer, items: [at].into() }
+            ClickedRecommendation { recommendation: response, items: [at].into() }
         };
         Ok(user.positives.iter().rev().map(clicked).collect())
     }
@@ -359,16 +361,16 @@ impl CheckpointStore for InMemoryCheckpointStore {
     fn get(&self, hash: &[u8; 32]) -> Result<Vec<u8>, TrainError> {
         self.0.lock().unwrap().get(hash).cloned().ok_or_else(|| TrainError::Sink("nothing is kept".into()))
     }
-    fn retain(&self, is_kept: &dyn Fn(&[u8; 32]) -> bool) -> Result<(), TrainError> {
-        self.0.lock().unwrap().retain(|hash, _| is_kept(hash));
+    fn retain(&self, should_retain: &dyn Fn(&[u8; 32]) -> bool) -> Result<(), TrainError> {
+        self.0.lock().unwrap().retain(|hash, _| should_retain(hash));
         Ok(())
     }
 }
 
-/// Called with every message before it is delivered; true loses its answer.
+/// Called with every request before it is delivered. Returning true drops the response.
 pub(crate) type LosesAnswer = Box<dyn Fn(u64, &TrainRequest) -> bool + Send + Sync>;
 
-/// Called with every stream that is opened; true breaks it in the middle.
+/// Called for every stream that is opened. Returning true breaks the stream midway.
 pub(crate) type Breaks = Box<dyn Fn() -> bool + Send + Sync>;
 
 /// Awaited before a message is delivered.
@@ -379,7 +381,7 @@ pub(crate) struct FakeTransport {
     loses_answer: LosesAnswer,
     gate: OnceLock<Gate>,
     breaks: OnceLock<Breaks>,
-    /// Every request comes twice, the second time once the first is answered.
+    /// If set, every request is delivered a second time after its first response.
     doubles: AtomicBool,
 }
 
@@ -393,14 +395,14 @@ impl WorkerTransport for FakeTransport {
             let bytes = postcard::to_stdvec(&request).unwrap();
             let deliver =
                 async || self.workers.get().unwrap()[&node].handle(postcard::from_bytes(&bytes).unwrap()).await;
-            let answer = deliver().await?;
+            let response = deliver().await?;
             if self.doubles.load(Ordering::Relaxed) {
-                assert_eq!(deliver().await.as_ref(), Ok(&answer), "{request:?}");
+                assert_eq!(deliver().await.as_ref(), Ok(&response), "{request:?}");
             }
             if lost {
                 return Err(TrainError::Peer { node, reason: "the answer was lost".into() });
             }
-            Ok(postcard::from_bytes(&postcard::to_stdvec(&answer).unwrap()).unwrap())
+            Ok(postcard::from_bytes(&postcard::to_stdvec(&response).unwrap()).unwrap())
         })
     }
 
@@ -421,7 +423,7 @@ impl WorkerTransport for FakeTransport {
             if breaks {
                 all.truncate(all.len() * 2 / 3);
             }
-            // Cut where no row ends.
+            // Use a page size at which rows are split.
             let pieces: Vec<_> = all.chunks(1_001).map(|piece| Ok(Bytes::copy_from_slice(piece))).collect();
             Ok(BlobStream { size_bytes: bytes, pages: stream::iter(pieces.into_iter().chain(broken)).boxed() })
         })
@@ -432,7 +434,7 @@ pub(crate) struct TrainingFixture {
     pub(crate) states: Arc<DatasetHistory>,
     pub(crate) network: Arc<FakeTransport>,
     pub(crate) parts: Arc<Mutex<BTreeMap<[u8; 32], Vec<u8>>>>,
-    pub(crate) kept: BTreeMap<u64, Arc<InMemoryCheckpointStore>>,
+    pub(crate) checkpoint_stores: BTreeMap<u64, Arc<InMemoryCheckpointStore>>,
 }
 
 impl TrainingFixture {
@@ -440,7 +442,7 @@ impl TrainingFixture {
         let (workers, gate, breaks) = (OnceLock::new(), OnceLock::new(), OnceLock::new());
         let network = Arc::new(FakeTransport { workers, loses_answer, gate, breaks, doubles: AtomicBool::new(false) });
         let parts: Arc<Mutex<BTreeMap<_, _>>> = Arc::default();
-        let kept: BTreeMap<u64, Arc<InMemoryCheckpointStore>> =
+        let checkpoint_stores: BTreeMap<u64, Arc<InMemoryCheckpointStore>> =
             (1..=nodes).map(|node| (node, Arc::default())).collect();
         let states: Arc<DatasetHistory> = Arc::default();
         states.push(data);
@@ -460,7 +462,7 @@ impl TrainingFixture {
                 sessions_max: 2,
                 history_cache_bytes_max: 1 << 23,
             };
-            let checkpoints = kept[&node].clone();
+            let checkpoints = checkpoint_stores[&node].clone();
             let parts = WorkerDependencies {
                 algorithms: trainables(),
                 inputs: store.clone(),
@@ -473,7 +475,7 @@ impl TrainingFixture {
             (node, Arc::new(TrainingWorker::new(options, parts).unwrap()))
         };
         let _ = network.workers.set((1..=nodes).map(worker).collect());
-        Self { states, network, parts, kept }
+        Self { states, network, parts, checkpoint_stores }
     }
 
     pub(crate) fn healthy(nodes: u64, data: &Arc<TestDataset>) -> Self {
@@ -525,10 +527,10 @@ pub(crate) fn blob(key: SessionKey, blob: impl Into<BlobId>, offset: u64) -> Rea
     ReadBlobRequest { source: ReadSource::Blob { key, blob: blob.into() }, offset }
 }
 
-/// Virtual workers dealt out to `nodes` in some order that depends on `deal`.
-pub(crate) fn hosts(nodes: u64, deal: u64) -> WorkerAssignment {
+/// Assigns the virtual workers to `nodes` nodes pseudo-randomly, depending on `seed`.
+pub(crate) fn random_assignment(nodes: u64, seed: u64) -> WorkerAssignment {
     let node = |virtual_worker: u64, salt: u64| {
-        let hash = blake3::hash(&[virtual_worker, deal, salt].map(u64::to_le_bytes).concat());
+        let hash = blake3::hash(&[virtual_worker, seed, salt].map(u64::to_le_bytes).concat());
         1 + u64::from(hash.as_bytes()[0]) % nodes
     };
     WorkerAssignment { users: (0..64).map(|w| node(w, 0)).collect(), items: (0..64).map(|w| node(w, 1)).collect() }
@@ -544,15 +546,15 @@ pub(crate) const ALGORITHMS: &[&dyn Algorithm] = &[
     &TransitionsAlgorithm,
 ];
 
-pub(crate) fn families() -> AlgorithmRegistry {
-    ALGORITHMS.iter().map(|family| *family as _).collect()
+pub(crate) fn algorithm_registry() -> AlgorithmRegistry {
+    ALGORITHMS.iter().map(|algorithm| *algorithm as _).collect()
 }
 
 fn trainables() -> TrainableAlgorithms {
-    ALGORITHMS.iter().map(|family| *family as _).collect()
+    ALGORITHMS.iter().map(|algorithm| *algorithm as _).collect()
 }
 
-/// Settings from `key=value key=value`; of two equal keys the later counts.
+/// Parses settings of the form `key=value key=value`. If a key is repeated, the later value wins.
 pub(crate) fn given(text: &str) -> RawSettings {
     let value = |text: &str| {
         let number = text.parse().map(SettingValue::Integer).or(text.parse().map(SettingValue::Number));
@@ -562,13 +564,13 @@ pub(crate) fn given(text: &str) -> RawSettings {
     RawSettings(pairs.map(|(key, text)| (key.to_owned(), value(text))).collect())
 }
 
-/// A plan with other settings of its family, unchecked.
-pub(crate) fn changed(mut plan: JobPlan, settings: &str) -> JobPlan {
+/// Overrides some of a plan's algorithm settings, without validating them.
+pub(crate) fn with_settings(mut plan: JobPlan, settings: &str) -> JobPlan {
     plan.settings.algorithm.values.extend(given(settings).0);
     plan
 }
 
-/// A request as a family's phase.
+/// Decodes the algorithm phase in a request, if it is an `M`.
 pub(crate) fn phase<M: AlgorithmMessage>(request: &TrainRequest) -> Option<M> {
     let TrainRequest::Algorithm { phase, .. } = request else { return None };
     phase.decode().ok()

@@ -1,5 +1,8 @@
-//! The hybrid: the same bytes on any hosts, a ranker only where it is proven, and one path for features.
-use crate::fixture::{TestDataset, TestUser, TrainingFixture, blob, changed, device, hosts, hybrid_plan, phase};
+//! The hybrid is deterministic, uses its fitted ranker only if that is significantly better, and has no
+//! training-serving skew.
+use crate::fixture::{
+    TestDataset, TestUser, TrainingFixture, blob, device, hybrid_plan, phase, random_assignment, with_settings,
+};
 use crate::hashes;
 use docent_families::hybrid::{HybridAlgorithm, HybridBlob, HybridRequest, ReplayedUser};
 use docent_index::{IndexSettings, SearchEngineKind};
@@ -13,35 +16,36 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 #[tokio::test]
-async fn ranker_and_trees_have_the_same_bytes_on_one_and_on_three_hosts() {
+async fn ranker_and_trees_have_the_same_bytes_on_one_and_on_three_workers() {
     let data = TestDataset::planted(1_500, 240).cyclic();
     let one = TrainingFixture::healthy(1, &data).run(hybrid_plan(WorkerAssignment::single_node(1))).await.unwrap();
     assert_eq!([one.metrics["ranker.on"], one.metrics["ranker.trees"]], [1.0, 40.0], "{:?}", one.metrics);
     assert!(one.metrics["ranker.answers"] > 1_000.0 && one.metrics["ranker.position_bias"] < 0.2, "{:?}", one.metrics);
     let positives: usize = data.users.iter().map(|user| user.positives.len()).sum();
     assert_eq!(one.counts.positives, positives as u64, "newcomers are in the published model");
-    let many = TrainingFixture::healthy(3, &data).doubling().run(hybrid_plan(hosts(3, 1))).await.unwrap();
+    let many = TrainingFixture::healthy(3, &data).doubling().run(hybrid_plan(random_assignment(3, 1))).await.unwrap();
     assert_eq!((hashes(&one), &one.metrics, &one.reports), (hashes(&many), &many.metrics, &many.reports));
 }
 
 #[tokio::test]
-async fn the_ranker_stays_off_where_too_few_users_could_prove_it() {
-    let mut plan = hybrid_plan(hosts(2, 0));
+async fn the_fitted_ranker_is_not_used_with_too_few_users() {
+    let mut plan = hybrid_plan(random_assignment(2, 0));
     plan.settings.item_selection = ItemSelection { min_positives: 2, ..ItemSelection::default() };
     let outcome = TrainingFixture::healthy(2, &TestDataset::planted(25, 60).cyclic()).run(plan).await.unwrap();
     assert_eq!([outcome.metrics["ranker.on"], outcome.metrics["ranker.trees"]], [0.0, 0.0]);
 }
 
-/// Serving is told only the past of each moment, on four shards, so a feature that leaked the future would differ.
+/// Serving, on four shards, gets only the history before each replay point, so a feature that leaked the future would
+/// differ.
 #[tokio::test]
 async fn training_saw_the_features_that_serving_gives_at_the_same_moment() {
     let data = TestDataset::planted(400, 120).cyclic();
-    let (cluster, outcome, replayed) = train_and_listen(&data).await;
+    let (cluster, outcome, replayed) = train_and_capture_examples(&data).await;
     let model = HybridAlgorithm.load(&outcome.global).unwrap();
     let shards = [0, 1, 2, 3].map(|shard| index(&*model, &cluster, &outcome, &data, shard));
     let mut served = BTreeSet::new();
-    for (user, moment) in data.users.iter().flat_map(|user| (0..user.positives.len()).map(move |at| (user, at))) {
-        served.extend([false, true].map(|has_context| features(&*model, &shards, user, moment, has_context)));
+    for (user, replay_point) in data.users.iter().flat_map(|user| (0..user.positives.len()).map(move |at| (user, at))) {
+        served.extend([false, true].map(|has_context| features(&*model, &shards, user, replay_point, has_context)));
     }
     let mut examples = replayed.iter().flat_map(|user| &user.examples);
     assert!(examples.all(|example| example.hits[0].1 == 4.0), "every like was in the fourth position");
@@ -56,12 +60,12 @@ async fn training_saw_the_features_that_serving_gives_at_the_same_moment() {
     }
 }
 
-/// Publishes the measured model, and reads the examples when the lead is about to.
-async fn train_and_listen(data: &Arc<TestDataset>) -> (TrainingFixture, JobResult, Vec<ReplayedUser>) {
-    let (cluster, heard) = (TrainingFixture::healthy(1, data), Arc::new(Mutex::new(Vec::new())));
-    let (network, replayed) = (cluster.network.clone(), heard.clone());
+/// Trains and publishes the evaluated model, and captures the examples just before the chief worker pulls them.
+async fn train_and_capture_examples(data: &Arc<TestDataset>) -> (TrainingFixture, JobResult, Vec<ReplayedUser>) {
+    let (cluster, captured) = (TrainingFixture::healthy(1, data), Arc::new(Mutex::new(Vec::new())));
+    let (network, replayed) = (cluster.network.clone(), captured.clone());
     let cluster = cluster.gated(Box::new(move |node, request| {
-        let (network, heard) = (network.clone(), heard.clone());
+        let (network, captured) = (network.clone(), captured.clone());
         let virtual_workers = if matches!(phase(request), Some(HybridRequest::FitRanker)) { 64 } else { 0 };
         Box::pin(async move {
             for virtual_worker in 0..virtual_workers {
@@ -69,11 +73,11 @@ async fn train_and_listen(data: &Arc<TestDataset>) -> (TrainingFixture, JobResul
                     blob(SessionKey { job: 5, job_epoch: 1, run: 2 }, HybridBlob::Examples(virtual_worker), 0);
                 let pages: Vec<_> =
                     network.read(node, request, Duration::MAX).await.unwrap().pages.try_collect().await.unwrap();
-                heard.lock().unwrap().extend(postcard::from_bytes::<Vec<ReplayedUser>>(&pages.concat()).unwrap());
+                captured.lock().unwrap().extend(postcard::from_bytes::<Vec<ReplayedUser>>(&pages.concat()).unwrap());
             }
         })
     }));
-    let mut plan = changed(hybrid_plan(WorkerAssignment::single_node(1)), "trees=0");
+    let mut plan = with_settings(hybrid_plan(WorkerAssignment::single_node(1)), "trees=0");
     plan.settings.evaluation.as_mut().unwrap().retrain = false;
     let outcome = cluster.run(plan).await.unwrap();
     (cluster, outcome, std::mem::take(&mut *replayed.lock().unwrap()))
@@ -107,19 +111,20 @@ fn index(
         .unwrap()
 }
 
-/// The bits of the features of a user's next like.
+/// Returns the bit patterns of the features that serving computes for a user's next like.
 fn features(
     model: &dyn ServingModel,
     shards: &[Box<dyn Retriever>],
     user: &TestUser,
-    moment: usize,
+    replay_point: usize,
     has_context: bool,
 ) -> Vec<u32> {
     let shard = |id: &str| &shards[usize::from(crate::slot(id) / 1_024)];
-    let opinion = |(id, confidence, last_ms)| Interaction { item_id: ItemId::new(id).unwrap(), confidence, last_ms };
-    let mut liked: Vec<Interaction> = user.positives[..moment].iter().cloned().map(opinion).collect();
+    let interaction =
+        |(id, confidence, last_ms)| Interaction { item_id: ItemId::new(id).unwrap(), confidence, last_ms };
+    let mut liked: Vec<Interaction> = user.positives[..replay_point].iter().cloned().map(interaction).collect();
     liked.sort_by(|a, b| a.item_id.cmp(&b.item_id));
-    let said = UserFeedback { liked, disliked: Vec::new(), attribute_features: user.attributes() };
+    let feedback = UserFeedback { liked, disliked: Vec::new(), attribute_features: user.attributes() };
     let row = |id: ItemId| {
         shard(id.as_str())
             .item_payloads(&[id.as_str()], &model.row_payload_kind())
@@ -128,9 +133,9 @@ fn features(
             .map(|row| (id, row))
     };
     let mut query =
-        model.build_query(&said, &model.required_rows(&said).into_iter().filter_map(row).collect()).unwrap();
-    let (next, _, now_ms) = &user.positives[moment];
-    // An empty value switches the clock's off.
+        model.build_query(&feedback, &model.required_rows(&feedback).into_iter().filter_map(row).collect()).unwrap();
+    let (next, _, now_ms) = &user.positives[replay_point];
+    // Empty values suppress the hour and weekday that would be derived from the clock.
     let context = if has_context { vec![("device", device(next))] } else { vec![("hour", ""), ("weekday", "")] };
     let context: RequestContext = context.into_iter().map(|(key, value)| (key.into(), value.into())).collect();
     model.apply_context(&mut query, &context, *now_ms).unwrap();

@@ -1,16 +1,16 @@
-//! Whole jobs over several workers in one process.
+//! End-to-end training jobs on several workers in one process.
 #![allow(clippy::unwrap_used, reason = "a test's helper fails by panicking")]
-mod admit;
 mod blend;
 mod checkpoints;
+mod dataset_size;
 mod fixture;
-mod histories;
+mod history_cache;
 mod hybrid;
-mod incumbent;
+mod item_selection;
+mod live_comparison;
 mod settings;
-mod size;
 mod tower;
-mod warm;
+mod warm_start;
 
 use docent_families::{
     gradient::{self, SamplingMassesResponse, StepPosition},
@@ -25,8 +25,8 @@ use docent_train::{
     plan::TrainingPhase,
 };
 use fixture::{
-    CLUSTERS, PLANS, TestDataset, TrainingFixture, blob, changed, graph_plan, hosts, open, phase, plan, rounded_plan,
-    slot, softmax_plan, stale_plan,
+    CLUSTERS, PLANS, TestDataset, TrainingFixture, blob, graph_plan, open, phase, plan, random_assignment,
+    rounded_plan, slot, softmax_plan, stale_plan, with_settings,
 };
 use futures::future::BoxFuture;
 use std::{
@@ -43,23 +43,23 @@ fn hashes(outcome: &JobResult) -> Vec<[u8; 32]> {
     outcome.parts.iter().map(|part| part.blake3).collect()
 }
 
-fn measured(plan: JobPlan, retrain: bool) -> JobPlan {
-    let evaluate =
+fn with_evaluation(plan: JobPlan, retrain: bool) -> JobPlan {
+    let evaluation =
         EvaluationSettings { hold_out: HoldoutStrategy::Newest(0.25), cutoffs: vec![5, 10], users_max: 0, retrain };
-    JobPlan { settings: JobSettings { evaluation: Some(evaluate), ..plan.settings }, ..plan }
+    JobPlan { settings: JobSettings { evaluation: Some(evaluation), ..plan.settings }, ..plan }
 }
 
 #[tokio::test]
-async fn the_same_parts_come_out_whatever_the_hosts() {
+async fn the_parts_are_the_same_for_every_worker_assignment() {
     let data = TestDataset::planted(400, 120);
     for plan in PLANS {
         let one = TrainingFixture::healthy(1, &data).run(plan(WorkerAssignment::single_node(1))).await.unwrap();
         assert_eq!(one.parts.len(), 65);
         assert_eq!(one.bytes_pulled, 0, "a single host needs no network");
         assert_eq!(one.counts.users, 400);
-        for (nodes, deal) in [(2, 0), (3, 1), (5, 1)] {
-            let many = TrainingFixture::healthy(nodes, &data).run(plan(hosts(nodes, deal))).await.unwrap();
-            assert_eq!(hashes(&one), hashes(&many), "{nodes} nodes, deal {deal}");
+        for (nodes, seed) in [(2, 0), (3, 1), (5, 1)] {
+            let many = TrainingFixture::healthy(nodes, &data).run(plan(random_assignment(nodes, seed))).await.unwrap();
+            assert_eq!(hashes(&one), hashes(&many), "{nodes} nodes, deal {seed}");
             assert_eq!(one.losses, many.losses);
             assert_eq!(one.global, many.global);
             assert!(many.bytes_pulled > 0);
@@ -70,21 +70,22 @@ async fn the_same_parts_come_out_whatever_the_hosts() {
 #[tokio::test]
 async fn rounded_rows_take_half_the_bytes_for_almost_the_same_objective() {
     let data = TestDataset::planted(400, 120);
-    let of = async |rows| {
-        let plan = changed(plan(hosts(3, 0)), &format!("dim=16 row_precision={rows}"));
+    let run_with = async |rows| {
+        let plan = with_settings(plan(random_assignment(3, 0)), &format!("dim=16 row_precision={rows}"));
         TrainingFixture::healthy(3, &data).run(plan).await.unwrap()
     };
-    let (whole, rounded): (JobResult, JobResult) = (of("f32").await, of("bf16").await);
+    let (whole, rounded): (JobResult, JobResult) = (run_with("f32").await, run_with("bf16").await);
     assert!(rounded.bytes_pulled * 10 < whole.bytes_pulled * 7, "{} {}", rounded.bytes_pulled, whole.bytes_pulled);
     assert_ne!(hashes(&whole), hashes(&rounded));
     assert!((rounded.losses[4] / whole.losses[4] - 1.0).abs() < 0.01, "{:?} {:?}", rounded.losses, whole.losses);
 }
 
 #[tokio::test]
-async fn hosts_get_as_many_steps_apart_as_they_may_and_the_model_is_the_same() {
+async fn workers_drift_apart_up_to_the_staleness_and_the_model_is_the_same() {
     let data = TestDataset::planted(400, 120);
     let expected = TrainingFixture::healthy(1, &data).run(stale_plan(WorkerAssignment::single_node(1))).await.unwrap();
-    // The second host begins a step when the first one has begun the last that it may be ahead with: else it waits for ever.
+    // The second worker starts a step only once the first is as far ahead as the staleness allows. If the driver did
+    // not allow that lead, the job would hang.
     let begun = Arc::new(watch::Sender::new(0));
     let gate = move |node: u64, request: &TrainRequest| -> BoxFuture<'static, ()> {
         let Some(gradient::GradientRequest::ComputeGradients { at }) = phase(request) else {
@@ -100,11 +101,15 @@ async fn hosts_get_as_many_steps_apart_as_they_may_and_the_model_is_the_same() {
             }
         })
     };
-    let apart = TrainingFixture::healthy(2, &data).gated(Box::new(gate)).run(stale_plan(hosts(2, 0))).await.unwrap();
+    let apart = TrainingFixture::healthy(2, &data)
+        .gated(Box::new(gate))
+        .run(stale_plan(random_assignment(2, 0)))
+        .await
+        .unwrap();
     assert_eq!(hashes(&apart), hashes(&expected));
-    let together = TrainingFixture::healthy(2, &data).run(softmax_plan(hosts(2, 0))).await.unwrap();
+    let together = TrainingFixture::healthy(2, &data).run(softmax_plan(random_assignment(2, 0))).await.unwrap();
     assert_ne!(hashes(&together), hashes(&expected), "older rows make another model");
-    // Of planted clusters, one that is as good.
+    // On this dataset the stale model is just as good.
     let (stale, fresh) = (expected.losses[5], together.losses[5]);
     assert!((stale / fresh - 1.0).abs() < 0.05, "{stale} {fresh}");
 }
@@ -121,56 +126,60 @@ async fn another_seed_gives_other_parts() {
 }
 
 #[tokio::test]
-async fn the_loss_falls_with_every_pass() {
+async fn the_loss_falls_with_every_epoch() {
     let data = TestDataset::planted(300, 90);
-    let outcome = TrainingFixture::healthy(2, &data).run(plan(hosts(2, 3))).await.unwrap();
+    let outcome = TrainingFixture::healthy(2, &data).run(plan(random_assignment(2, 3))).await.unwrap();
     assert_eq!(outcome.losses.len(), 5);
     assert!(outcome.losses.windows(2).all(|pair| pair[1] < pair[0]), "{:?}", outcome.losses);
 }
 
 #[tokio::test]
-async fn measuring_gives_equal_metrics_on_any_hosts_and_leaves_the_model_alone() {
+async fn evaluation_is_deterministic_and_does_not_change_the_published_model() {
     for plan in PLANS {
-        measuring(plan).await;
+        check_evaluation(plan).await;
     }
 }
 
-async fn measuring(plan: fn(WorkerAssignment) -> JobPlan) {
+async fn check_evaluation(plan: fn(WorkerAssignment) -> JobPlan) {
     let data = TestDataset::planted(400, 120);
     let plain = TrainingFixture::healthy(1, &data).run(plan(WorkerAssignment::single_node(1))).await.unwrap();
-    let one =
-        TrainingFixture::healthy(1, &data).run(measured(plan(WorkerAssignment::single_node(1)), true)).await.unwrap();
-    let three = TrainingFixture::healthy(3, &data).run(measured(plan(hosts(3, 2)), true)).await.unwrap();
+    let one = TrainingFixture::healthy(1, &data)
+        .run(with_evaluation(plan(WorkerAssignment::single_node(1)), true))
+        .await
+        .unwrap();
+    let three =
+        TrainingFixture::healthy(3, &data).run(with_evaluation(plan(random_assignment(3, 2)), true)).await.unwrap();
     assert_eq!(one.reports, three.reports);
     assert_eq!(hashes(&plain), hashes(&one), "measuring first must not change what is published");
     assert_eq!(hashes(&plain), hashes(&three));
     let report = &one.reports[1];
     assert_eq!(report.cutoff, 10);
     let metrics = report.means;
-    // 20 items of the own cluster out of 120: chance is about .1, the planted structure gives about half.
+    // A cluster has 20 of the 120 items. Random lists have a recall of about 0.1, and the right cluster about 0.5.
     assert!(metrics.users > 300.0 && metrics.recall > 0.4, "{metrics:?}");
     assert!(report.low.recall < metrics.recall && metrics.recall < report.high.recall, "{report:?}");
-    let of_classes: f64 = report.by_user.iter().map(|class| class.users).sum();
-    assert_eq!(of_classes, metrics.users);
-    // 300 lists of ten over 120 items that are liked alike: every item is in some list, and none in very many.
+    let bucketed_users: f64 = report.by_user.iter().map(|class| class.users).sum();
+    assert_eq!(bucketed_users, metrics.users);
+    // With 300 lists of ten over 120 equally popular items, nearly every item is in some list and none is in many.
     assert!(report.coverage > 0.9 && report.gini < 0.5, "{report:?}");
     assert!((3.0..9.0).contains(&report.novelty), "{report:?}");
 
-    let measured_only = TrainingFixture::healthy(2, &data).run(measured(plan(hosts(2, 1)), false)).await.unwrap();
+    let measured_only =
+        TrainingFixture::healthy(2, &data).run(with_evaluation(plan(random_assignment(2, 1)), false)).await.unwrap();
     assert_eq!(measured_only.reports, one.reports);
     assert!(measured_only.counts.held_out > 0);
     assert_ne!(hashes(&plain), hashes(&measured_only));
 }
 
 #[tokio::test]
-async fn answers_lost_and_streams_broken_on_the_way_change_nothing() {
+async fn lost_responses_and_broken_streams_change_nothing() {
     let data = TestDataset::planted(150, 60);
     for plan in PLANS {
-        let quiet = TrainingFixture::healthy(3, &data).run(plan(hosts(3, 0))).await.unwrap();
+        let quiet = TrainingFixture::healthy(3, &data).run(plan(random_assignment(3, 0))).await.unwrap();
         let calls = Arc::new(AtomicU64::new(0));
         let (counter, lost) = (calls.clone(), Mutex::new(BTreeMap::<_, u32>::new()));
-        // Every sixth answer is lost after the worker did what it was asked, but of no message more than two: whoever
-        // gets none at all gives up.
+        // Every sixth response is dropped after the worker has handled the request, but at most twice per request, so
+        // that the retries succeed.
         let is_lost = move |node: u64, request: &TrainRequest| {
             let is_sixth = counter.fetch_add(1, Ordering::Relaxed) % 6 == 5;
             let mut lost = lost.lock().unwrap();
@@ -183,14 +192,14 @@ async fn answers_lost_and_streams_broken_on_the_way_change_nothing() {
         let counter = streams.clone();
         let breaks = move || counter.fetch_add(1, Ordering::Relaxed) % 3 == 2;
         let cluster = TrainingFixture::new(3, &data, Box::new(is_lost)).breaking(Box::new(breaks));
-        let outcome = cluster.run(plan(hosts(3, 0))).await.unwrap();
+        let outcome = cluster.run(plan(random_assignment(3, 0))).await.unwrap();
         assert_eq!(hashes(&quiet), hashes(&outcome));
         assert!(calls.load(Ordering::Relaxed) > 30 && streams.load(Ordering::Relaxed) > 30);
     }
 }
 
 #[tokio::test]
-async fn a_peer_that_never_answers_fails_the_job_and_a_new_epoch_on_other_hosts_gives_the_same_bytes() {
+async fn an_unresponsive_worker_fails_the_job_and_a_new_attempt_gives_the_same_bytes() {
     let data = TestDataset::planted(150, 60);
     for plan in PLANS {
         let expected = TrainingFixture::healthy(1, &data).run(plan(WorkerAssignment::single_node(1))).await.unwrap();
@@ -203,15 +212,15 @@ async fn a_peer_that_never_answers_fails_the_job_and_a_new_epoch_on_other_hosts_
             node == 3 && is_late(request) || matches!(request, TrainRequest::Close(_))
         };
         let cluster = TrainingFixture::new(3, &data, Box::new(is_dead));
-        let failed = cluster.run(plan(hosts(3, 0))).await;
+        let failed = cluster.run(plan(random_assignment(3, 0))).await;
         assert!(matches!(failed, Err(TrainError::Peer { node: 3, .. })), "{failed:?}");
-        let again = cluster.run(JobPlan { job_epoch: 2, ..plan(hosts(2, 0)) }).await.unwrap();
+        let again = cluster.run(JobPlan { job_epoch: 2, ..plan(random_assignment(2, 0)) }).await.unwrap();
         assert_eq!(hashes(&expected), hashes(&again));
     }
 }
 
 #[tokio::test]
-async fn a_zombie_of_an_older_epoch_is_refused() {
+async fn a_driver_of_an_older_epoch_is_rejected() {
     let data = TestDataset::planted(50, 30);
     let cluster = TrainingFixture::healthy(1, &data);
     cluster.run(JobPlan { job_epoch: 3, ..plan(WorkerAssignment::single_node(1)) }).await.unwrap();
@@ -225,7 +234,7 @@ async fn a_zombie_of_an_older_epoch_is_refused() {
 }
 
 #[tokio::test]
-async fn requests_out_of_turn_or_out_of_range_are_refused_with_a_reason() {
+async fn requests_out_of_order_or_out_of_range_are_rejected() {
     let data = TestDataset::planted(50, 30);
     let cluster = TrainingFixture::healthy(1, &data);
     let worker = cluster.worker(1);
@@ -277,7 +286,7 @@ async fn requests_out_of_turn_or_out_of_range_are_refused_with_a_reason() {
 }
 
 #[tokio::test]
-async fn counting_out_of_turn_is_refused_with_a_reason() {
+async fn counting_out_of_order_is_rejected() {
     let data = TestDataset::planted(50, 30);
     let cluster = TrainingFixture::healthy(1, &data);
     let worker = cluster.worker(1);
@@ -304,7 +313,7 @@ async fn counting_out_of_turn_is_refused_with_a_reason() {
 }
 
 #[tokio::test]
-async fn steps_out_of_turn_or_out_of_range_are_refused_with_a_reason() {
+async fn gradient_steps_out_of_order_or_out_of_range_are_rejected() {
     let data = TestDataset::planted(50, 30);
     let cluster = TrainingFixture::healthy(1, &data);
     let worker = cluster.worker(1);
@@ -322,12 +331,12 @@ async fn steps_out_of_turn_or_out_of_range_are_refused_with_a_reason() {
     assert!(matches!(worker.handle(gradients(at(0))).await, Err(TrainError::OutOfOrder { .. })), "locate comes first");
     worker.handle(TrainRequest::LocateItems { key, items }).await.unwrap();
     assert!(matches!(worker.handle(gradients(at(0))).await, Err(TrainError::OutOfOrder { .. })), "prepare comes first");
-    let TrainResponse::Algorithm(answer) =
+    let TrainResponse::Algorithm(response) =
         worker.handle(gradient::GradientRequest::ComputeSamplingMasses.to_request(key)).await.unwrap()
     else {
         panic!()
     };
-    let SamplingMassesResponse(masses) = answer.decode().unwrap();
+    let SamplingMassesResponse(masses) = response.decode().unwrap();
     let masses: Vec<[f64; 2]> = masses.into_iter().map(|(_, mass)| mass).collect();
     for wrong in [vec![[1.0; 2]; 3], vec![[f64::NAN; 2]; 64], vec![[0.0; 2]; 64]] {
         assert!(
@@ -347,7 +356,7 @@ async fn steps_out_of_turn_or_out_of_range_are_refused_with_a_reason() {
     assert_eq!(worker.handle(gradients(at(0))).await, Ok(computed), "nor computed again");
     worker.handle(gradients(at(1))).await.unwrap();
     assert!(worker.handle(gradients(at(0))).await.is_err(), "a step back");
-    let rows = |places| blob(key, gradient::GradientBlob::Rows { at: at(1), row_indexes: places }, 0);
+    let rows = |row_indexes| blob(key, gradient::GradientBlob::Rows { at: at(1), row_indexes }, 0);
     assert!(worker.read(rows(vec![u32::MAX])).await.is_err());
     assert_eq!(worker.read(rows(vec![0, 1])).await.unwrap().size_bytes, 2 * 12 * 4);
     let later = StepPosition { epoch: 1, ..at(0) };
@@ -372,7 +381,7 @@ async fn a_cancelled_job_stops_and_frees_its_sessions() {
             cancel.cancel();
         }
     };
-    let failed = cluster.run_until(plan(hosts(2, 0)), progress, cancel.clone()).await;
+    let failed = cluster.run_until(plan(random_assignment(2, 0)), progress, cancel.clone()).await;
     assert_eq!(failed.unwrap_err(), TrainError::Cancelled);
     assert_eq!(
         *seen.lock().unwrap(),
@@ -389,7 +398,7 @@ async fn a_cancelled_job_stops_and_frees_its_sessions() {
 async fn published_parts_hold_the_model() {
     let data = TestDataset::planted(300, 90);
     let cluster = TrainingFixture::healthy(3, &data);
-    let outcome = cluster.run(plan(hosts(3, 0))).await.unwrap();
+    let outcome = cluster.run(plan(random_assignment(3, 0))).await.unwrap();
     let global = ials::IalsGlobal::decode(&outcome.global).unwrap();
     let stored = cluster.parts.lock().unwrap();
     let (mut rows, mut gramians) = (Vec::new(), Vec::new());
@@ -420,7 +429,7 @@ async fn published_parts_hold_the_model() {
         assert_eq!((&category.name, category.items), (&name, items));
         assert!(category.mean.iter().zip(&mean).all(|(a, b)| (a - b).abs() < 1e-6));
     }
-    // A reader can fold a user in with nothing but the parts.
+    // The published parts are enough to fold in a user.
     let fold =
         FoldInSolver::new(global.settings, TrainingKernel::detect(), &global.item_gramian, global.items).unwrap();
     assert!(fold.solve(&[(&rows[..12], 1.0)], &[]).unwrap().vector().iter().any(|value| *value != 0.0));
@@ -430,7 +439,7 @@ async fn published_parts_hold_the_model() {
 async fn a_published_gramian_weighs_popular_items_more() {
     let data = TestDataset::planted(300, 90);
     let cluster = TrainingFixture::healthy(3, &data);
-    let plan = rounded_plan(hosts(3, 0));
+    let plan = rounded_plan(random_assignment(3, 0));
     let exponent = plan.settings.algorithm.get("popularity_exponent").unwrap();
     let outcome = cluster.run(plan).await.unwrap();
     let global = ials::IalsGlobal::decode(&outcome.global).unwrap();
@@ -441,8 +450,8 @@ async fn a_published_gramian_weighs_popular_items_more() {
         for (item, row) in part.items.iter().zip(part.vectors.chunks(12)) {
             let liked = data.users.iter().flat_map(|user| &user.positives).filter(|(id, ..)| *id == item.id).count();
             let weight = (liked as f64 / mean).powf(exponent);
-            let of_item = gramian::compute_packed(TrainingKernel::detect(), 12, row);
-            expected.iter_mut().zip(of_item).for_each(|(sum, value)| *sum += weight * value);
+            let item_gramian = gramian::compute_packed(TrainingKernel::detect(), 12, row);
+            expected.iter_mut().zip(item_gramian).for_each(|(sum, value)| *sum += weight * value);
         }
     }
     let close = |(a, b): (&f64, &f64)| (a - b).abs() < 1e-5;
@@ -453,7 +462,7 @@ async fn a_published_gramian_weighs_popular_items_more() {
 async fn published_neighbours_are_those_of_the_formula() {
     let data = TestDataset::planted(300, 90);
     let cluster = TrainingFixture::healthy(3, &data);
-    let plan = graph_plan(hosts(3, 0));
+    let plan = graph_plan(random_assignment(3, 0));
     let settings = graph::GraphFilterSettings {
         neighbours: 15,
         source_mass_exponent: 0.5,
@@ -478,13 +487,13 @@ async fn published_neighbours_are_those_of_the_formula() {
     }
     let by_item = users.transposed(keys.len());
     let positives: Vec<u32> = (0..keys.len()).map(|item| by_item.row(item).0.len() as u32).collect();
-    let units: Vec<u64> =
+    let user_weights: Vec<u64> =
         (0..users.row_count()).map(|user| settings.user_pair_weight(users.row(user).0.len(), keys.len())).collect();
     let (mut counter, weights) =
         (graph::CooccurrenceCounter::new(keys.len()), graph::EdgeWeighting::new(&settings, &positives, &[]));
     let mut by_source = AdjacencyMatrix::new();
     for source in 0..keys.len() {
-        let sums = counter.count(source as u32, by_item.row(source).0, &users, &units);
+        let sums = counter.count(source as u32, by_item.row(source).0, &users, &user_weights);
         by_source.push_row(weights.neighbours(source as u32, &sums));
     }
     let balanced = graph::normalize_targets(&settings, &by_source, keys.len());
@@ -492,8 +501,10 @@ async fn published_neighbours_are_those_of_the_formula() {
     let mut expected = BTreeMap::new();
     for (source, (_, id)) in keys.iter().enumerate() {
         let (targets, weights) = balanced.row(source);
-        let print = docent_placement::hash::fingerprint(id);
-        expected.extend(targets.iter().zip(weights).map(|(target, w)| ((print, keys[*target as usize].clone()), *w)));
+        let source_fingerprint = docent_placement::hash::fingerprint(id);
+        expected.extend(
+            targets.iter().zip(weights).map(|(target, w)| ((source_fingerprint, keys[*target as usize].clone()), *w)),
+        );
     }
 
     let stored = cluster.parts.lock().unwrap();

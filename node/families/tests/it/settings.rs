@@ -1,15 +1,17 @@
-//! The families' tables of settings, and their global parts.
-use crate::fixture::{ALGORITHMS, PLANS, TestDataset, TrainingFixture, blend_plan, families, given, hybrid_plan};
+//! The algorithms' settings and global parts.
+use crate::fixture::{
+    ALGORITHMS, PLANS, TestDataset, TrainingFixture, algorithm_registry, blend_plan, given, hybrid_plan,
+};
 use docent_train::WorkerAssignment;
 use docent_types::codec;
 use docent_types::training::{DatasetSize, RawSettings, TrainSettings};
 use proptest::prelude::*;
 
 fn settings(text: &str) -> TrainSettings {
-    families().parse_settings(given(text)).unwrap()
+    algorithm_registry().parse_settings(given(text)).unwrap()
 }
 
-const REFUSED: &[(&str, &str)] = &[
+const REJECTED: &[(&str, &str)] = &[
     ("dim", "dim=0"),
     ("epochs", "epochs=0"),
     ("unobserved_weight", "unobserved_weight=NaN"),
@@ -75,31 +77,35 @@ const REFUSED: &[(&str, &str)] = &[
 ];
 
 #[test]
-fn settings_outside_their_ranges_are_refused_by_name() {
-    for (field, text) in REFUSED {
-        assert_eq!(families().parse_settings(given(text)).unwrap_err().field.as_deref(), Some(*field), "{text}");
+fn invalid_settings_are_rejected_with_their_key() {
+    for (field, text) in REJECTED {
+        assert_eq!(
+            algorithm_registry().parse_settings(given(text)).unwrap_err().field.as_deref(),
+            Some(*field),
+            "{text}"
+        );
     }
 }
 
 #[test]
-fn the_first_family_that_suits_is_the_default() {
+fn the_first_suitable_algorithm_is_the_default() {
     let names = ["", "blend_with=ials", "holdout=0", "warm_epochs=2"].map(|text| settings(text).algorithm.title);
     assert_eq!(names, ["hybrid", "blend of graph and ials", "ials", "ials"]);
 }
 
-/// One flag parses the key for all of them.
+/// A single command-line flag parses the key for all algorithms.
 #[test]
-fn a_key_has_one_type_in_all_families() {
-    let keys = families().keys();
-    for row in ALGORITHMS.iter().flat_map(|family| family.tables()).copied().flatten() {
+fn a_key_has_one_type_in_all_algorithms() {
+    let keys = algorithm_registry().keys();
+    for row in ALGORITHMS.iter().flat_map(|algorithm| algorithm.tables()).copied().flatten() {
         let (first, ..) = keys.iter().find(|(first, ..)| first.key == row.key).unwrap();
         assert_eq!(first.range.parse("1"), row.range.parse("1"), "{}", row.key);
     }
 }
 
 #[test]
-fn what_is_given_comes_back_flat_and_from_its_bytes() {
-    let plain = ALGORITHMS.iter().map(|family| settings(&format!("algorithm={}", family.name())));
+fn settings_round_trip_through_raw_settings_and_their_encoding() {
+    let plain = ALGORITHMS.iter().map(|algorithm| settings(&format!("algorithm={}", algorithm.name())));
     let others = [
         "algorithm=graph split=random seed=7 idf_power=2 item_norm=length",
         "warm_epochs=2 warm_from=7 min_positives=5 items_max=1000 row_precision=f32",
@@ -108,23 +114,25 @@ fn what_is_given_comes_back_flat_and_from_its_bytes() {
         "blend_with=tower user_hidden=32",
     ];
     for settings in plain.chain(others.map(settings)) {
-        assert_eq!(families().parse_settings(RawSettings::from(&settings)).unwrap(), settings);
+        assert_eq!(algorithm_registry().parse_settings(RawSettings::from(&settings)).unwrap(), settings);
         assert_eq!(codec::decode::<TrainSettings>("settings", &codec::encode(&settings)).unwrap(), settings);
     }
 }
 
-/// The unobserved weight and the regularisation, which a job must take.
+/// Returns the unobserved weight and the regularization for a dataset of this size, and checks that they are valid.
 fn fitted(text: &str, [users, items, positives]: [u64; 3]) -> [f64; 2] {
-    let mut settings = families().resolve_algorithm(settings(text), false).unwrap();
+    let mut settings = algorithm_registry().resolve_algorithm(settings(text), false).unwrap();
     assert!(settings.algorithm.is_unresolved());
-    families().resolve_data_dependent(&mut settings.algorithm, DatasetSize { users, items, positives }).unwrap();
+    algorithm_registry()
+        .resolve_data_dependent(&mut settings.algorithm, DatasetSize { users, items, positives })
+        .unwrap();
     assert!(!settings.algorithm.is_unresolved());
-    families().parse_settings((&settings).into()).unwrap();
+    algorithm_registry().parse_settings((&settings).into()).unwrap();
     ["unobserved_weight", "regularization"].map(|key| settings.algorithm.get(key).unwrap())
 }
 
 #[test]
-fn what_is_given_is_obeyed_and_the_rest_follows_data_of_any_size() {
+fn explicit_settings_are_kept_and_the_others_are_derived_from_the_dataset_size() {
     // gowalla, ml-latest-small, foursquare-nyc.
     assert_eq!(fitted("", [29_858, 40_980, 728_432]), [0.00893, 0.003]);
     assert_eq!(fitted("", [610, 8_200, 80_000]), [0.24, 0.003]);
@@ -136,31 +144,31 @@ fn what_is_given_is_obeyed_and_the_rest_follows_data_of_any_size() {
 }
 
 #[test]
-fn ids_alone_get_the_blend_unless_the_hybrid_was_asked_for() {
-    for (given, is_ids_alone, family) in [
+fn id_only_data_gets_the_blend_unless_the_hybrid_was_requested() {
+    for (given, is_id_only, algorithm) in [
         ("dim=8 refit=false", true, "blend"),
         ("dim=8", false, "hybrid"),
         ("dim=8 algorithm=hybrid", true, "hybrid"),
         ("dim=8 trees=40", true, "hybrid"),
     ] {
-        let chosen = families().resolve_algorithm(settings(given), is_ids_alone).unwrap();
-        let named = settings(&format!("{given} algorithm={family}"));
+        let chosen = algorithm_registry().resolve_algorithm(settings(given), is_id_only).unwrap();
+        let named = settings(&format!("{given} algorithm={algorithm}"));
         assert_eq!(RawSettings::from(&chosen), RawSettings::from(&named), "{given}");
         assert!(!chosen.algorithm.is_provisional);
     }
 }
 
 #[tokio::test]
-async fn a_global_part_is_read_by_its_own_family_alone_and_only_whole() {
+async fn a_global_part_loads_only_in_its_own_algorithm_and_only_if_complete() {
     for plan in
         PLANS.into_iter().chain([blend_plan as _, hybrid_plan as _]).map(|plan| plan(WorkerAssignment::single_node(1)))
     {
         let name = plan.settings.algorithm.name.clone();
         let global = TrainingFixture::healthy(1, &TestDataset::planted(60, 30)).run(plan).await.unwrap().global;
-        for family in ALGORITHMS {
-            assert_eq!(family.load(&global).is_ok(), family.name() == name, "{name} as {}", family.name());
-            // A graph filter's later settings are optional; the hash of the part tells whether they were cut off.
-            let read = (0..global.len()).filter(|end| family.load(&global[..*end]).is_ok()).count();
+        for algorithm in ALGORITHMS {
+            assert_eq!(algorithm.load(&global).is_ok(), algorithm.name() == name, "{name} as {}", algorithm.name());
+            // A graph filter's trailing settings are optional, so only the part's hash detects that they were cut off.
+            let read = (0..global.len()).filter(|end| algorithm.load(&global[..*end]).is_ok()).count();
             assert!(read <= if name == "graph" { 2 } else { 0 }, "{name}");
         }
     }
@@ -169,9 +177,9 @@ async fn a_global_part_is_read_by_its_own_family_alone_and_only_whole() {
 proptest! {
     #[test]
     fn no_bytes_make_a_reader_panic(code in 0u8..8, noise in prop::collection::vec(any::<u8>(), 0..300)) {
-        for family in ALGORITHMS {
-            let _ = family.load(&noise);
-            let _ = family.load(&[b"DOCM", &[1, 1, code, 0][..], &noise].concat());
+        for algorithm in ALGORITHMS {
+            let _ = algorithm.load(&noise);
+            let _ = algorithm.load(&[b"DOCM", &[1, 1, code, 0][..], &noise].concat());
         }
     }
 }

@@ -1,6 +1,6 @@
-//! The additions of two towers to sampled softmax: dense weights, features, and parts from which a reader computes user
+//! What two towers add to sampled softmax: dense weights, item features, and parts from which serving computes user
 //! vectors.
-use crate::fixture::{CLUSTERS, TestDataset, TrainingFixture, biased_plan, blob, hosts, open, tower_plan};
+use crate::fixture::{CLUSTERS, TestDataset, TrainingFixture, biased_plan, blob, open, random_assignment, tower_plan};
 use docent_families::{
     gradient::{self, FeatureCountsResponse, GradientBlob, SoftmaxGlobal, StepPosition, TowerGlobal},
     part::{self, GlobalPart},
@@ -33,7 +33,7 @@ fn packed(weights: &[f32]) -> bytes::Bytes {
 }
 
 #[tokio::test]
-async fn dense_weights_and_features_out_of_turn_or_range_are_refused_with_a_reason() {
+async fn dense_weights_and_features_out_of_order_or_out_of_range_are_rejected() {
     let data = TestDataset::planted(50, 30);
     let cluster = TrainingFixture::healthy(1, &data);
     let worker = cluster.worker(1);
@@ -48,17 +48,17 @@ async fn dense_weights_and_features_out_of_turn_or_range_are_refused_with_a_reas
             worker.handle(gradient::GradientRequest::CountFeatures.to_request(key)).await,
             Err(TrainError::OutOfOrder { .. })
         ),
-        "link comes first"
+        "the shuffle comes first"
     );
     worker.handle(TrainRequest::Shuffle(key)).await.unwrap();
     let choose = |names: Vec<Arc<str>>| gradient::GradientRequest::SetFeatures { names }.to_request(key);
     assert!(matches!(worker.handle(choose(vec![])).await, Err(TrainError::OutOfOrder { .. })), "a survey comes first");
-    let TrainResponse::Algorithm(answer) =
+    let TrainResponse::Algorithm(response) =
         worker.handle(gradient::GradientRequest::CountFeatures.to_request(key)).await.unwrap()
     else {
         panic!()
     };
-    let FeatureCountsResponse(names) = answer.decode().unwrap();
+    let FeatureCountsResponse(names) = response.decode().unwrap();
     assert_eq!(names.len(), CLUSTERS as usize);
     let names: Vec<Arc<str>> = names.into_iter().map(|(name, _)| name).collect();
     let backwards = names.iter().rev().cloned().collect();
@@ -91,41 +91,41 @@ async fn dense_weights_and_features_out_of_turn_or_range_are_refused_with_a_reas
 }
 
 #[tokio::test]
-async fn a_reader_makes_users_of_the_published_parts() {
+async fn user_vectors_can_be_computed_from_the_published_parts() {
     let data = TestDataset::planted(300, 90);
     let cluster = TrainingFixture::healthy(3, &data);
-    let plan = tower_plan(hosts(3, 0));
+    let plan = tower_plan(random_assignment(3, 0));
     let settings = towers();
     let outcome = cluster.run(plan).await.unwrap();
     let global = TowerGlobal::decode(&outcome.global).unwrap();
     let names: Vec<Arc<str>> = (0..CLUSTERS).map(|cluster| format!("cluster-{cluster}").into()).collect();
     assert_eq!(global.features, names);
-    let (dense, first) = (global.dense().unwrap(), DenseWeights::initial(&settings, names.len()).unwrap());
-    assert!(dense.users != first.users && dense.items != first.items && dense.features != first.features);
+    let (dense, initial) = (global.dense().unwrap(), DenseWeights::initial(&settings, names.len()).unwrap());
+    assert!(dense.users != initial.users && dense.items != initial.items && dense.features != initial.features);
     let stored = cluster.parts.lock().unwrap();
-    let mut of_cluster = vec![Vec::new(); CLUSTERS as usize];
+    let mut vectors_by_cluster = vec![Vec::new(); CLUSTERS as usize];
     for info in &outcome.parts[..64] {
         let part = part::VectorPart::decode(&stored[&info.blake3]).unwrap();
         for (at, item) in part.items.iter().enumerate() {
             let number: u32 = item.id.trim_start_matches("item-").parse().unwrap();
-            of_cluster[(number % CLUSTERS) as usize].push(part.vector(at).unwrap().to_vec());
+            vectors_by_cluster[(number % CLUSTERS) as usize].push(part.vector(at).unwrap().to_vec());
         }
     }
     let tower = dense.user_tower(&settings).unwrap();
-    assert!(of_cluster.iter().flatten().all(|vector| (dot(vector, vector) - 1.0).abs() < 1e-5));
-    // Who likes items of one cluster is told the others of it.
-    let history: Vec<(&[f32], f32)> = of_cluster[0][..3].iter().map(|vector| (&vector[..], 1.0)).collect();
+    assert!(vectors_by_cluster.iter().flatten().all(|vector| (dot(vector, vector) - 1.0).abs() < 1e-5));
+    // A user who likes some items of a cluster scores its other items highly.
+    let history: Vec<(&[f32], f32)> = vectors_by_cluster[0][..3].iter().map(|vector| (&vector[..], 1.0)).collect();
     let user = user::vector(TrainingKernel::detect(), tower.as_ref(), 12, &history).unwrap();
     let mean = |items: &[Vec<f32>]| items.iter().map(|item| dot(&user, item)).sum::<f32>() / items.len() as f32;
-    assert!(mean(&of_cluster[0][3..]) > mean(&of_cluster[1]) + 0.2);
+    assert!(mean(&vectors_by_cluster[0][3..]) > mean(&vectors_by_cluster[1]) + 0.2);
 }
 
-/// `docent_model` has the loss with odds; here is what a reader takes.
+/// `docent_model` tests the loss with priors. This tests the published rows.
 #[tokio::test]
-async fn published_rows_have_the_bias_that_their_odds_make_behind_the_vector() {
+async fn published_rows_end_in_their_popularity_bias() {
     let data = TestDataset::planted(300, 90);
     let cluster = TrainingFixture::healthy(3, &data);
-    let plan = biased_plan(hosts(3, 0));
+    let plan = biased_plan(random_assignment(3, 0));
     let (settings, exponent) = (towers().base, 0.5);
     let outcome = cluster.run(plan).await.unwrap();
     let global = SoftmaxGlobal::decode(&outcome.global).unwrap();

@@ -1,4 +1,5 @@
-//! Values of attributes and of events' contexts as JSON has them. Docent keeps text: `9.5`, `true`, `red|blue`, `52.5,13.4`.
+//! Parses the values of attributes and of event contexts. JSON values of any scalar or list type are stored as text:
+//! `9.5`, `true`, `red|blue`, `52.5,13.4`.
 
 use docent_types::limits::{MAX_TEXT_BYTES, MAX_VECTOR_BYTES};
 use serde::de::{Error, MapAccess, SeqAccess, Visitor};
@@ -9,10 +10,10 @@ use utoipa::openapi::schema::{AnyOfBuilder, ArrayBuilder, ObjectBuilder, Type};
 use utoipa::openapi::{RefOr, Schema};
 use utoipa::{PartialSchema, ToSchema};
 
-/// Schema of a value that [`texts`] reads.
+/// The schema of a value that [`texts`] parses.
 pub(crate) enum AttributeValue {}
 
-/// Schema of a value that [`changes`] reads.
+/// The schema of a value that [`changes`] parses.
 pub(crate) enum AttributeChange {}
 
 fn value_schemas() -> AnyOfBuilder {
@@ -28,7 +29,8 @@ fn value_schemas() -> AnyOfBuilder {
 impl PartialSchema for AttributeValue {
     fn schema() -> RefOr<Schema> {
         let description = "A string of at most 2,048 bytes, a number, true or false, or a list of strings or of \
-                           numbers (38,400 bytes for an item's). It is stored and returned as text: `9.5`, `true`, `red|blue`, `52.5,13.4`.";
+                           numbers. An item's list of numbers may take 38,400 bytes as text. The value is stored and \
+                           returned as text: `9.5`, `true`, `red|blue`, `52.5,13.4`.";
         value_schemas().description(Some(description)).into()
     }
 }
@@ -44,12 +46,12 @@ impl ToSchema for AttributeValue {}
 
 impl ToSchema for AttributeChange {}
 
-/// Values by name.
+/// Parses a map from attribute names to values.
 pub(crate) fn texts<'de, D: Deserializer<'de>>(deserializer: D) -> Result<BTreeMap<String, String>, D::Error> {
     deserializer.deserialize_map(AttributesVisitor(|value: AttributeText| value.0))
 }
 
-/// Values by name; `null` removes one.
+/// Parses a map from attribute names to new values, where `null` removes the attribute.
 pub(crate) fn changes<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<BTreeMap<String, Option<String>>, D::Error> {
@@ -82,7 +84,7 @@ fn number_text(number: f64) -> String {
     if is_short { number.to_string() } else { format!("{number:e}") }
 }
 
-/// One value, or several as one text.
+/// An attribute value as it is stored. Lists of strings are joined with `|`, and lists of numbers with `,`.
 struct AttributeText(String);
 
 impl<'de> Deserialize<'de> for AttributeText {
@@ -125,7 +127,8 @@ impl<'de> Visitor<'de> for AttributeTextVisitor {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut entries: A) -> Result<AttributeText, A::Error> {
-        let (mut joined, mut are_texts) = (String::new(), None);
+        let mut joined = String::new();
+        let mut is_list_of_texts = None;
         while let Some(entry) = entries.next_element::<ListEntry>()? {
             let (text, is_text) = match entry {
                 ListEntry::Number(text) => (text, false),
@@ -134,17 +137,17 @@ impl<'de> Visitor<'de> for AttributeTextVisitor {
                 }
                 ListEntry::Text(text) => (text, true),
             };
-            match are_texts.replace(is_text) {
+            match is_list_of_texts.replace(is_text) {
                 None => {}
-                Some(before) if before != is_text => {
+                Some(was_text) if was_text != is_text => {
                     return Err(A::Error::custom("a list must contain strings or numbers, not both"));
                 }
                 Some(_) => joined.push(if is_text { '|' } else { ',' }),
             }
             joined.push_str(&text);
-            let bytes_max = if is_text { MAX_TEXT_BYTES } else { MAX_VECTOR_BYTES };
-            if joined.len() > bytes_max {
-                return Err(A::Error::custom(format!("the list is longer than {bytes_max} bytes as text")));
+            let max_bytes = if is_text { MAX_TEXT_BYTES } else { MAX_VECTOR_BYTES };
+            if joined.len() > max_bytes {
+                return Err(A::Error::custom(format!("the list is longer than {max_bytes} bytes as text")));
             }
         }
         joined.shrink_to_fit();
@@ -195,11 +198,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn json_has_one_text_and_an_odd_list_is_refused() {
+    fn json_values_become_canonical_text_and_mixed_lists_are_rejected() {
         let text = |json: &str| {
             serde_json::from_str::<AttributeText>(json).map(|text| text.0).map_err(|error| error.to_string())
         };
-        for (json, kept) in [
+        for (json, expected) in [
             ("\"a|b\"", "a|b"),
             ("9.50", "9.5"),
             ("-3", "-3"),
@@ -212,7 +215,7 @@ mod tests {
             ("[52.5, 13]", "52.5,13"),
             ("[]", ""),
         ] {
-            assert_eq!(text(json).as_deref(), Ok(kept));
+            assert_eq!(text(json).as_deref(), Ok(expected));
         }
         for wrong in ["null", "{\"a\": 1}", "[1, \"a\"]", "[[1]]", "[\"a|b\"]"] {
             assert!(text(wrong).is_err(), "{wrong}");

@@ -1,60 +1,58 @@
-//! State of the cluster: members, shards, replicas on their way, problems; and changes of the placement.
+//! The state of the cluster (members, shards, replica moves, health problems) and changes of the placement.
 
-use crate::document::OpenApi;
-use crate::endpoint::Endpoint;
 use crate::external_schemas;
 use docent_types::health::{self, HealthProblemKind};
 use docent_types::metadata;
 use docent_types::placement::{MoveCause, NodeState, PlacementChange, PlannedMove};
-use docent_types::{ErrorKind, NodeId, Result};
+use docent_types::{NodeId, Result};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// State of the cluster as one node knows it.
+/// The state of the cluster, as the responding node knows it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Cluster {
-    /// Id of the cluster, 32 hexadecimal digits; `null` before its birth.
+    /// Id of the cluster, 32 hexadecimal digits; `null` until the cluster is bootstrapped.
     pub cluster_id: Option<String>,
-    /// Id of the node that answers.
+    /// Id of the responding node.
     pub node: u64,
-    /// Whether that node is ready, as `/readyz` says, and every shard takes writes.
+    /// Whether that node is ready, as `/readyz` reports, and every shard accepts writes.
     pub is_ready: bool,
-    /// Version of the live model; 0 while none is.
+    /// Version of the live model, or 0 if no model is live.
     pub live_version: u64,
-    /// Replicas of each shard.
+    /// Number of replicas of each shard.
     pub replication: u8,
-    /// Index of the catalog; never falls.
+    /// Log index of the cluster metadata that the node has seen. It never decreases.
     pub metadata_index: u64,
-    /// Format of records and of messages between members.
+    /// Format version of stored records and of messages between members.
     pub format: u32,
     pub coordinators: Vec<Member>,
     pub nodes: Vec<Member>,
     pub shards: Vec<Shard>,
-    /// Problems that need a person, the worst first.
+    /// Problems that need an operator's attention, most severe first.
     pub problems: Vec<HealthProblem>,
 }
 
-/// Problem that needs a person.
+/// A problem that needs an operator's attention.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct HealthProblem {
     /// Kind of the problem.
     #[schema(value_type = external_schemas::HealthProblemKind)]
     pub kind: HealthProblemKind,
-    /// Shard concerned, such as `users/3`.
+    /// The affected shard, such as `users/3`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub shard: Option<String>,
-    /// Id of the member concerned.
+    /// Id of the affected member.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub member: Option<u64>,
-    /// Explanation, and what comes of it.
+    /// Description of the problem and its consequences.
     pub message: String,
 }
 
 impl From<health::HealthProblem> for HealthProblem {
     fn from(problem: health::HealthProblem) -> HealthProblem {
-        let health::HealthProblem { kind: trouble, shard, member, message } = problem;
+        let health::HealthProblem { kind, shard, member, message } = problem;
         HealthProblem {
-            kind: trouble,
+            kind,
             shard: shard.map(|shard| shard.to_string()),
             member: member.map(|member| member.0),
             message,
@@ -62,21 +60,21 @@ impl From<health::HealthProblem> for HealthProblem {
     }
 }
 
-/// Coordinator or node.
+/// A coordinator or a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Member {
-    /// Id; never reused.
+    /// Id of the member. Ids are never reused.
     pub id: u64,
     /// Address for other members, `host:port`.
     pub internal_addr: String,
-    /// Address for clients, `host:port`, of a node.
+    /// Address for clients, `host:port`. Only nodes have one.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub query_addr: String,
-    /// Failure zone. Replicas of a shard spread over zones.
+    /// Failure zone. The replicas of a shard are spread across zones.
     pub zone: String,
-    /// Whether the coordinators heard of it lately.
+    /// Whether the coordinators have recently received a heartbeat from it.
     pub is_alive: bool,
-    /// Part in the placement, of a node.
+    /// Whether replicas may be placed on it. Only nodes have a state.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<external_schemas::NodeState>)]
     pub state: Option<NodeState>,
@@ -95,27 +93,27 @@ impl From<&metadata::ClusterMember> for Member {
     }
 }
 
-/// Shard: a range of the 4,096 slots of users or of items.
+/// A shard, which owns a range of the 4,096 user slots or item slots.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Shard {
     /// Name, such as `users/3` or `items/0`.
     pub id: String,
     /// First slot that the shard owns.
     pub slot_first: u16,
-    /// Slot after the last one.
+    /// End of the shard's slot range, exclusive.
     pub slot_end: u16,
     /// Ids of the nodes with a replica.
     pub nodes: Vec<u64>,
-    /// Id of the node that leads it; `null` while unknown.
+    /// Id of the leader's node, or `null` if it is unknown.
     pub leader: Option<u64>,
-    /// Replica on its way.
+    /// The replica move that is in progress, if any.
     #[serde(rename = "move", skip_serializing_if = "Option::is_none")]
     pub active_move: Option<ReplicaMove>,
     pub replicas: Vec<Replica>,
 }
 
 impl Shard {
-    /// A shard of the catalog, with its leader where that is known.
+    /// Describes a shard from its placement in the cluster metadata and its leader, if known.
     pub fn new(shard: &metadata::ShardPlacement, leader: Option<NodeId>) -> Shard {
         let replica = |replica: &metadata::ReplicaPlacement| Replica { id: replica.id.0, node: replica.node.0 };
         Shard {
@@ -130,27 +128,27 @@ impl Shard {
     }
 }
 
-/// Replica of a shard.
+/// A replica of a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Replica {
-    /// Id; never reused.
+    /// Id of the replica. Ids are never reused.
     pub id: u64,
-    /// Id of its node.
+    /// Id of the node that hosts it.
     pub node: u64,
 }
 
-/// Move of a replica, under way or planned.
+/// A planned or running move of a replica.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ReplicaMove {
     /// Shard, such as `users/3`.
     pub shard: String,
-    /// Id of the node that gives the replica; `null` where the shard only grows.
+    /// Id of the source node, or `null` if the shard only gains a replica.
     pub from: Option<u64>,
-    /// Id of the node that gets it.
+    /// Id of the target node.
     pub to: u64,
     #[schema(value_type = external_schemas::MoveCause)]
     pub cause: MoveCause,
-    /// Whether it was given up: the new replica is removed again.
+    /// Whether the move was cancelled, in which case the new replica is being removed again.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_cancelled: bool,
 }
@@ -168,33 +166,34 @@ impl From<PlannedMove> for ReplicaMove {
 }
 
 fn active_move(shard: &metadata::ShardPlacement) -> Option<ReplicaMove> {
-    let change = shard.active_move?;
-    let from = shard.replicas.iter().find(|replica| Some(replica.id) == change.old);
+    let replica_move = shard.active_move?;
+    let old_replica = shard.replicas.iter().find(|replica| Some(replica.id) == replica_move.old);
     Some(ReplicaMove {
         shard: shard.id.to_string(),
-        from: from.map(|from| from.node.0),
-        to: change.new.node.0,
-        cause: change.cause,
-        is_cancelled: change.is_cancelled,
+        from: old_replica.map(|old_replica| old_replica.node.0),
+        to: replica_move.new.node.0,
+        cause: replica_move.cause,
+        is_cancelled: replica_move.is_cancelled,
     })
 }
 
-/// Moves that a change of the placement leads to.
+/// The replica moves that a change of the placement causes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ChangePlacementResponse {
     pub moves: Vec<ReplicaMove>,
-    /// Whether it is a plan alone, and nothing was changed.
+    /// Whether this is only a preview and nothing was changed.
     pub dry_run: bool,
 }
 
 /// Body of `POST /v1/placement`. `drain`, `resume` and `remove` take `node`; `move` takes `shard`, `from` and `to`; `cancel` takes
 /// `shard`.
-// One level of fields: serde refuses no unknown one where it flattens, and `{"dryrun": true}` would drain the node.
+// The fields are deliberately flat. With `flatten`, serde would accept unknown fields, and the misspelled `{"dryrun":
+// true}` would really drain the node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ChangePlacementRequest {
-    /// Action: `drain` gives a node's replicas and leaderships away, `resume` takes a draining node back, `remove` forgets a node
-    /// that will not come back, `move` moves a replica, `cancel` gives up a shard's move.
+    /// `drain` moves all replicas and leaderships off a node. `resume` cancels a drain. `remove` removes a node that
+    /// will not return. `move` moves one replica. `cancel` cancels a shard's move.
     pub action: String,
     /// Id of the node.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -202,13 +201,13 @@ pub struct ChangePlacementRequest {
     /// Shard, such as `users/3`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub shard: Option<String>,
-    /// Id of the node that gives the replica.
+    /// Id of the source node.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub from: Option<u64>,
-    /// Id of the node that gets it.
+    /// Id of the target node.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub to: Option<u64>,
-    /// Only tells the moves that it would lead to. Default: false.
+    /// Returns the resulting moves without starting them. Default: false.
     #[serde(default)]
     pub dry_run: bool,
 }
@@ -217,7 +216,7 @@ impl ChangePlacementRequest {
     /// Converts the request to a [`PlacementChange`].
     ///
     /// # Errors
-    /// `Invalid` for an unknown action, or one with other fields than it takes.
+    /// `Invalid` for an unknown action, or if the fields do not match the action.
     pub fn into_change(self) -> Result<PlacementChange> {
         let ChangePlacementRequest { action, node, shard, from, to, .. } = self;
         let shard = shard.map(|shard| shard.parse()).transpose()?;
@@ -235,23 +234,4 @@ impl ChangePlacementRequest {
             }
         })
     }
-}
-
-pub(crate) fn endpoints() -> Vec<Endpoint> {
-    vec![
-        Endpoint::get("/v1/cluster", "get_cluster", "Read the state of the cluster")
-            .json_response::<Cluster>("The state, as this node knows it"),
-        Endpoint::post("/v1/placement", "change_placement", "Drain, resume or remove a node, or move a replica")
-            .body::<ChangePlacementRequest>()
-            .json_response::<ChangePlacementResponse>("The resulting moves")
-            .error_response(ErrorKind::NotFound, "There is no such node or shard")
-            .error_response(ErrorKind::Conflict, "The current placement does not allow it"),
-        Endpoint::get("/v1/openapi.json", "get_openapi", "Read this document").json_response::<OpenApi>("The document"),
-        Endpoint::get("/healthz", "get_health", "Check whether the process is running").text_response(200, "It runs"),
-        Endpoint::get("/readyz", "get_readiness", "Check whether the node can serve all requests")
-            .text_response(200, "The node is ready, and another node may be stopped")
-            .text_response(503, "The node is not ready or is draining; the body says why"),
-        Endpoint::get("/metrics", "get_metrics", "Read the metrics")
-            .text_response(200, "Metrics in the Prometheus text format"),
-    ]
 }

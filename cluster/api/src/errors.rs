@@ -1,4 +1,4 @@
-//! Errors: one shape for all of them, and the HTTP status of each kind.
+//! The JSON body that all errors share, and the HTTP status of each error kind.
 
 use docent_types::ErrorKind;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -7,8 +7,9 @@ use utoipa::openapi::schema::{ObjectBuilder, Type};
 use utoipa::openapi::{RefOr, Schema};
 use utoipa::{PartialSchema, ToSchema};
 
-/// Body of every answer that is no success.
+/// The body of every error response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[schema(examples(json!({"error": {"kind": "not_found", "message": "there is no such item", "field": "item_id"}})))]
 pub struct ErrorResponse {
     pub error: ErrorDetail,
 }
@@ -20,12 +21,12 @@ pub struct ErrorDetail {
     #[serde(serialize_with = "write_kind", deserialize_with = "read_kind")]
     #[schema(value_type = ErrorKindSchema)]
     pub kind: ErrorKind,
-    /// Explanation for a person.
+    /// Human-readable explanation.
     pub message: String,
-    /// Path of the field at fault, such as `events[3].user_id`.
+    /// Path of the offending field, such as `events[3].user_id`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub field: Option<String>,
-    /// Milliseconds to wait before the same request.
+    /// Milliseconds to wait before retrying the request.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retry_after_ms: Option<u32>,
 }
@@ -45,7 +46,7 @@ fn read_kind<'de, D: Deserializer<'de>>(deserializer: D) -> Result<ErrorKind, D:
     String::deserialize(deserializer).map(|name| ErrorKind::from_name(&name))
 }
 
-/// HTTP status of a kind.
+/// Returns the HTTP status code for an error kind.
 pub fn http_status(kind: ErrorKind) -> u16 {
     match kind {
         ErrorKind::Invalid => 400,
@@ -60,7 +61,7 @@ pub fn http_status(kind: ErrorKind) -> u16 {
     }
 }
 
-/// Kinds with what a client can do about each.
+/// Every error kind, with advice for the client.
 const KINDS: [(ErrorKind, &str); 13] = [
     (
         ErrorKind::Invalid,
@@ -78,10 +79,10 @@ const KINDS: [(ErrorKind, &str); 13] = [
     (ErrorKind::DeadlineExceeded, "The request timed out; a read is safe to retry."),
     (ErrorKind::Unknown, "The outcome of a write is unknown; retry it, keeping the same `event_id` for each event."),
     (ErrorKind::Corrupt, "Stored bytes failed their checksum."),
-    (ErrorKind::Internal, "A defect."),
+    (ErrorKind::Internal, "A bug in Docent."),
 ];
 
-/// Description of all errors, for the document.
+/// Renders the table of error kinds for the OpenAPI document.
 pub(crate) fn description() -> String {
     let mut text =
         "An error. `Retry-After` has `retry_after_ms` in whole seconds.\n\n| status | kind | |\n|---|---|---|\n"
@@ -93,13 +94,13 @@ pub(crate) fn description() -> String {
     text
 }
 
-/// Schema of a kind's name.
+/// The schema of an error kind's name.
 enum ErrorKindSchema {}
 
 impl PartialSchema for ErrorKindSchema {
     fn schema() -> RefOr<Schema> {
         let names = KINDS.map(|(kind, _)| kind.name());
-        let description = "What a client can do about an error; the response `Refused` describes each.";
+        let description = "The category of an error. The response `Error` describes how to react to each.";
         ObjectBuilder::new().schema_type(Type::String).enum_values(Some(names)).description(Some(description)).into()
     }
 }
@@ -113,7 +114,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn every_kind_is_described_and_survives_its_json() {
+    fn every_kind_is_described_and_round_trips_through_json() {
         let names: BTreeSet<&str> = KINDS.iter().map(|(kind, _)| kind.name()).collect();
         assert_eq!(names.len(), serde_names::for_type::<ErrorKind>().len());
         for (kind, _) in KINDS {

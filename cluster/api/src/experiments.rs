@@ -1,10 +1,8 @@
-//! Experiments: splits, stored recommendations and their outcomes.
+//! Experiments: traffic splits, stored recommendations and their outcomes.
 
-use crate::empty::Empty;
-use crate::endpoint::Endpoint;
+use docent_types::outcomes;
 use docent_types::recommendation_store::{self, RecommendationWithEvents};
 use docent_types::schema::recommendation_store as store_schema;
-use docent_types::{ErrorKind, outcomes};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -14,7 +12,7 @@ use utoipa::ToSchema;
 pub struct SetSplitRequest {
     /// A staged version, or the previous live one.
     pub version: u64,
-    /// Its share of the users, 1 to 99. The others get the live version.
+    /// Percentage of the users who get this version, 1 to 99. The others get the live version.
     pub percent: u32,
 }
 
@@ -22,9 +20,10 @@ pub struct SetSplitRequest {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RecommendationStoreSettings {
-    /// Days for which answers are kept, 1 to 366.
+    /// Days for which recommendations are kept, 1 to 366.
     pub keep_days: u32,
-    /// Impressions without a positive event after which an item steps back: at most 100, or 0 for never. Default: 10.
+    /// Number of impressions without a positive event after which an item is demoted: at most 100, or 0 to never
+    /// demote. Default: 10.
     pub fatigue: Option<u32>,
     /// Event types that count as purchases. Default: `buy`, `checkout`, `order`, `purchase`, `rent`, `transaction`.
     #[serde(default, deserialize_with = "crate::list::optional")]
@@ -32,32 +31,29 @@ pub struct RecommendationStoreSettings {
 }
 
 impl From<store_schema::RecommendationStoreSettings> for RecommendationStoreSettings {
-    fn from(
-        store_schema::RecommendationStoreSettings { keep_days, fatigue, purchases }: store_schema::RecommendationStoreSettings,
-    ) -> RecommendationStoreSettings {
+    fn from(settings: store_schema::RecommendationStoreSettings) -> RecommendationStoreSettings {
+        let store_schema::RecommendationStoreSettings { keep_days, fatigue, purchases } = settings;
         RecommendationStoreSettings { keep_days, fatigue: Some(fatigue), purchases: Some(purchases) }
     }
 }
 
 impl From<RecommendationStoreSettings> for store_schema::RecommendationStoreSettings {
-    fn from(
-        RecommendationStoreSettings { keep_days, fatigue, purchases }: RecommendationStoreSettings,
-    ) -> store_schema::RecommendationStoreSettings {
-        store_schema::RecommendationStoreSettings::new(keep_days, fatigue, purchases)
+    fn from(settings: RecommendationStoreSettings) -> store_schema::RecommendationStoreSettings {
+        store_schema::RecommendationStoreSettings::new(settings.keep_days, settings.fatigue, settings.purchases)
     }
 }
 
-/// A user's stored answers.
+/// A user's stored recommendations.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct RecommendationHistory {
-    /// Answers, newest first.
+    /// Recommendations, newest first.
     pub recommendations: Vec<StoredRecommendation>,
 }
 
-/// An answer that a user got.
+/// A list of items that was recommended to a user.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct StoredRecommendation {
-    /// Id of the answer.
+    /// The `recommendation_id` of the response.
     pub recommendation_id: String,
     /// Time of the query, in milliseconds since 1970.
     pub timestamp_ms: i64,
@@ -69,16 +65,16 @@ pub struct StoredRecommendation {
     pub items: Vec<Impression>,
 }
 
-/// An item of a stored answer.
+/// One item of a stored recommendation.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Impression {
     /// Id of the item.
     pub item_id: String,
     /// Position from 1, counted across pages.
     pub position: u32,
-    /// Probability that the answer gave for the item, if any.
+    /// The item's probability in the response, if exploration was on.
     pub probability: Option<f32>,
-    /// The first 10 events that name this answer and item.
+    /// The first 10 events that name this recommendation and item.
     pub events: Vec<AttributedEvent>,
 }
 
@@ -96,32 +92,35 @@ pub struct AttributedEvent {
     pub timestamp_ms: i64,
 }
 
-impl From<RecommendationWithEvents> for StoredRecommendation {
-    fn from(
-        RecommendationWithEvents { recommendation: answer, attributed_events: reactions }: RecommendationWithEvents,
-    ) -> StoredRecommendation {
-        let recommendation_store::StoredRecommendation { recommendation_id, timestamp_ms, version, scenario, items } =
-            answer;
-        let event = |recommendation_store::AttributedEvent { event_id, event_type, value, timestamp_ms }| {
-            AttributedEvent { event_id: event_id.into(), event_type, value, timestamp_ms }
-        };
-        let item = |(item, events): (recommendation_store::Impression, Vec<recommendation_store::AttributedEvent>)| {
-            Impression {
-                item_id: item.item_id.into(),
-                position: item.position,
-                probability: item.probability,
-                events: events.into_iter().map(event).collect(),
-            }
-        };
-        let items = items.into_iter().zip(reactions).map(item).collect();
-        StoredRecommendation { recommendation_id, timestamp_ms, version, scenario, items }
+impl From<recommendation_store::AttributedEvent> for AttributedEvent {
+    fn from(event: recommendation_store::AttributedEvent) -> AttributedEvent {
+        let recommendation_store::AttributedEvent { event_id, event_type, value, timestamp_ms } = event;
+        AttributedEvent { event_id: event_id.into(), event_type, value, timestamp_ms }
     }
 }
 
-/// Clicks and purchases that followed the stored answers.
+impl From<RecommendationWithEvents> for StoredRecommendation {
+    fn from(stored: RecommendationWithEvents) -> StoredRecommendation {
+        let recommendation_store::StoredRecommendation { recommendation_id, timestamp_ms, version, scenario, items } =
+            stored.recommendation;
+        let mut impressions = Vec::with_capacity(items.len());
+        for (item, events) in items.into_iter().zip(stored.attributed_events) {
+            impressions.push(Impression {
+                item_id: item.item_id.into(),
+                position: item.position,
+                probability: item.probability,
+                events: events.into_iter().map(Into::into).collect(),
+            });
+        }
+        StoredRecommendation { recommendation_id, timestamp_ms, version, scenario, items: impressions }
+    }
+}
+
+/// Clicks and purchases that are attributed to stored recommendations.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Outcomes {
-    /// Start of the retention, or the last change of the current split if that is later; milliseconds since 1970.
+    /// Start of the measured period, in milliseconds since 1970: the start of the retention period, or the last change
+    /// of the current split if that is later.
     pub since_ms: i64,
     /// Figures by version and scenario.
     pub groups: Vec<OutcomeGroup>,
@@ -136,58 +135,43 @@ pub struct OutcomeGroup {
     pub scenario: Option<String>,
     /// Number of users.
     pub users: u64,
-    /// Number of items in their answers.
+    /// Number of items that were recommended to these users.
     pub impressions: u64,
-    /// Shown items that got any positive event.
+    /// Impressions that were followed by any positive event.
     pub clicks: Rate,
-    /// Shown items that were bought.
+    /// Impressions that were followed by a purchase.
     pub purchases: Rate,
 }
 
-/// A share of the shown items.
+/// A fraction of the impressions, with its confidence interval.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Rate {
-    /// Number of items.
+    /// Number of impressions with this outcome.
     pub count: u64,
-    /// Their share, 0 to 1.
+    /// Their fraction of all impressions, 0 to 1.
     pub rate: f64,
-    /// Lower end of the 95 % interval.
+    /// Lower end of the 95 % confidence interval.
     pub low: f64,
-    /// Upper end of the 95 % interval.
+    /// Upper end of the 95 % confidence interval.
     pub high: f64,
 }
 
-impl From<(i64, outcomes::OutcomesByGroup)> for Outcomes {
-    fn from((since_ms, groups): (i64, outcomes::OutcomesByGroup)) -> Outcomes {
-        let rate = |outcomes::RateEstimate { count, rate, low, high }| Rate { count, rate, low, high };
-        let group = |((version, scenario), sums): (outcomes::OutcomeGroupKey, outcomes::OutcomeSums)| {
-            let (clicks, purchases) = (rate(sums.clicks()), rate(sums.purchases()));
-            OutcomeGroup { version, scenario, users: sums.users, impressions: sums.impressions, clicks, purchases }
-        };
-        Outcomes { since_ms, groups: groups.into_iter().map(group).collect() }
+impl From<outcomes::RateEstimate> for Rate {
+    fn from(outcomes::RateEstimate { count, rate, low, high }: outcomes::RateEstimate) -> Rate {
+        Rate { count, rate, low, high }
     }
 }
 
-pub(crate) fn endpoints() -> Vec<Endpoint> {
-    vec![
-        Endpoint::put("/v1/split", "put_split", "Give a version a share of the users")
-            .description("The same users get it each time. A change of the live version ends the split.")
-            .body::<SetSplitRequest>()
-            .json_response::<Empty>("The split is in effect; `GET /v1/models` shows it")
-            .error_response(ErrorKind::NotFound, "There is no such version")
-            .error_response(ErrorKind::Conflict, "The version is not staged, or none is live"),
-        Endpoint::delete("/v1/split", "delete_split", "End the split")
-            .json_response::<Empty>("All users get the live version"),
-        Endpoint::get(
-            "/v1/users/{id}/recommendations/history",
-            "get_recommendation_history",
-            "List a user's stored answers",
-        )
-        .query::<u32>("n", "Number of answers, 1 to 100. Default: 20")
-        .json_response::<RecommendationHistory>("The answers, with the events that followed")
-        .error_response(ErrorKind::Conflict, "The recommendation store is off"),
-        Endpoint::get("/v1/outcomes", "get_outcomes", "Count clicks and purchases per shown item")
-            .json_response::<Outcomes>("The figures by model version and scenario")
-            .error_response(ErrorKind::Conflict, "The recommendation store is off"),
-    ]
+impl From<(i64, outcomes::OutcomesByGroup)> for Outcomes {
+    fn from((since_ms, sums_by_group): (i64, outcomes::OutcomesByGroup)) -> Outcomes {
+        let groups = sums_by_group.into_iter().map(|((version, scenario), sums)| OutcomeGroup {
+            version,
+            scenario,
+            users: sums.users,
+            impressions: sums.impressions,
+            clicks: sums.clicks().into(),
+            purchases: sums.purchases().into(),
+        });
+        Outcomes { since_ms, groups: groups.collect() }
+    }
 }

@@ -1,5 +1,7 @@
-//! Schemas of JSON that `docent-types` reads and writes itself: enumerations, training settings, event types. It does not know
-//! utoipa. Names come from its serde types, so a new variant is here by itself; descriptions are ours.
+//! OpenAPI schemas for JSON types that `docent-types` defines: enumerations, training settings and event types.
+//!
+//! That crate does not depend on utoipa. The names of variants are read from its serde implementations, so a new
+//! variant appears here automatically. Only the descriptions are written by hand.
 
 use crate::serde_names;
 use docent_types::training::{ALGORITHM_KEY, AlgorithmRegistry, COMMON_SETTINGS, SettingRange};
@@ -32,16 +34,16 @@ macro_rules! enumerations {
 enumerations! {
     /// Origin of an item: the live model, popularity, similarity to another item, or a pin.
     ItemSource: query::ItemSource;
-    /// Reason that an item is or is not in a list; the first that applies.
+    /// Why an item is or is not in a list. The first reason that applies is given.
     ExplainVerdict: query::ExplainVerdict;
     /// Whether rows are of users or of items.
     Keyspace: shard::Keyspace;
-    /// Stage of a model's life. Replicas fetch a `validated` one; a `staged` one can be activated; answers use the `live` one; a
-    /// `retired` one was live.
+    /// Lifecycle stage of a model. Replicas fetch a `validated` model, a `staged` one can be activated, the `live`
+    /// one serves recommendations, and a `retired` one was live earlier.
     ModelState: metadata::ModelState;
-    /// State of a job. A `queued` one waits for the job before it.
+    /// State of a job. A `queued` job waits for the job before it.
     JobState: metadata::JobState;
-    /// Part of a node in the placement. A `draining` one gives its replicas away; a `removed` one will not come back.
+    /// State of a node. Replicas are being moved off a `draining` node, and a `removed` one will not return.
     NodeState: placement::NodeState;
     /// Cause of a move: an operator's command, a lost replica, a draining node, or the balance between nodes.
     MoveCause: placement::MoveCause;
@@ -61,45 +63,50 @@ enum FieldKind {
 
 type FieldSpec = (&'static str, FieldKind, &'static str);
 
-/// An object of optional fields that knows no others.
+/// Builds the schema of an object whose fields are all optional and which allows no other fields.
 fn object(fields: &[FieldSpec]) -> ObjectBuilder {
-    let none = AdditionalProperties::FreeForm(false);
-    let object = ObjectBuilder::new().schema_type(Type::Object).additional_properties(Some(none));
-    fields.iter().fold(object, |object, (name, kind, description)| {
+    let no_other_fields = AdditionalProperties::FreeForm(false);
+    let mut object = ObjectBuilder::new().schema_type(Type::Object).additional_properties(Some(no_other_fields));
+    for (name, kind, description) in fields {
         let schema_type = match kind {
             FieldKind::Number => Type::Number,
             FieldKind::Flag => Type::Boolean,
         };
-        let field = ObjectBuilder::new().schema_type(schema_type).description(Some(*description));
-        object.property(*name, field)
-    })
+        object = object.property(*name, ObjectBuilder::new().schema_type(schema_type).description(Some(*description)));
+    }
+    object
 }
 
 /// Schema of `docent_types::training::RawSettings`.
 pub(crate) enum TrainSettings {}
 
 impl TrainSettings {
-    /// With the keys of `families`.
-    pub(crate) fn schema_for_algorithms(families: &AlgorithmRegistry) -> RefOr<Schema> {
-        let field = |range: SettingRange, help: String| {
-            let schema_type = match range {
-                SettingRange::Flag => Type::Boolean,
-                SettingRange::Integer { .. } => Type::Integer,
-                SettingRange::Number { .. } | SettingRange::Positive { .. } => Type::Number,
-                SettingRange::Choice(_) => Type::String,
-            };
-            ObjectBuilder::new().schema_type(schema_type).description(Some(help))
-        };
-        let shared = COMMON_SETTINGS.iter().map(|row| (row, row.to_string()));
-        let own = families.keys().into_iter().map(|(row, owners, help)| (row, format!("{owners}: {help}")));
-        let first = object(&[]).property(ALGORITHM_KEY, field(SettingRange::Choice(&[]), families.help()));
-        let all = shared.chain(own).fold(first, |all, (row, help)| all.property(row.key, field(row.range, help)));
-        all.description(Some("Training settings. All are optional; a setting of a different algorithm is rejected."))
-            .into()
+    /// Builds the schema with the common settings and those of every algorithm in `algorithms`.
+    pub(crate) fn schema_for_algorithms(algorithms: &AlgorithmRegistry) -> RefOr<Schema> {
+        let mut schema =
+            object(&[]).property(ALGORITHM_KEY, setting_schema(SettingRange::Choice(&[]), algorithms.help()));
+        for setting in COMMON_SETTINGS.iter() {
+            schema = schema.property(setting.key, setting_schema(setting.range, setting.to_string()));
+        }
+        for (setting, owners, help) in algorithms.keys() {
+            schema = schema.property(setting.key, setting_schema(setting.range, format!("{owners}: {help}")));
+        }
+        let description = "Training settings. All are optional; a setting of a different algorithm is rejected.";
+        schema.description(Some(description)).into()
     }
 }
 
-/// The shared keys; the document puts [`TrainSettings::of`] in their place.
+fn setting_schema(range: SettingRange, help: String) -> ObjectBuilder {
+    let schema_type = match range {
+        SettingRange::Flag => Type::Boolean,
+        SettingRange::Integer { .. } => Type::Integer,
+        SettingRange::Number { .. } | SettingRange::Positive { .. } => Type::Number,
+        SettingRange::Choice(_) => Type::String,
+    };
+    ObjectBuilder::new().schema_type(schema_type).description(Some(help))
+}
+
+/// Has only the common settings. The document replaces it with [`TrainSettings::schema_for_algorithms`].
 impl PartialSchema for TrainSettings {
     fn schema() -> RefOr<Schema> {
         TrainSettings::schema_for_algorithms(&AlgorithmRegistry::from_iter([]))
@@ -108,7 +115,7 @@ impl PartialSchema for TrainSettings {
 
 impl ToSchema for TrainSettings {}
 
-/// Schema of `docent_types::schema::form::EventTypeSpec`.
+/// Schema of `docent_types::schema::spec::EventTypeSpec`.
 pub(crate) enum EventType {}
 
 const EVENT_TYPE: [FieldSpec; 4] = [
@@ -161,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_are_those_that_are_read() {
+    fn the_event_type_schema_has_the_fields_that_are_parsed() {
         compare::<EventTypeSpec>(EventType::schema());
     }
 

@@ -1,29 +1,28 @@
-//! The register of imports.
+//! The list of past imports.
 
-use crate::endpoint::Endpoint;
 use docent_types::import;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// Import of files by `docent import`.
+/// One run of `docent import`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Import {
-    /// Number, from 1. `docent imports undo NUMBER` undoes it.
+    /// Number of the import, counted from 1. `docent imports undo NUMBER` reverts it.
     pub number: u32,
     /// The command and its files.
     pub source: String,
-    /// Milliseconds since 1970 when it began, by the clock of the machine that imported.
+    /// Start time in milliseconds since 1970, by the clock of the importing machine.
     pub started_ms: i64,
-    /// Milliseconds since 1970 when it ended; absent while it runs, and for ever where it broke off.
+    /// End time in milliseconds since 1970. Absent if the import is still running or was interrupted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub finished_ms: Option<i64>,
-    /// Number of events and items that were kept.
+    /// Number of events and items that were stored.
     pub accepted: u64,
-    /// Number of events that were there before.
+    /// Number of events that were already stored.
     pub duplicate: u64,
-    /// Number of events and items that were refused.
+    /// Number of events and items that were rejected.
     pub rejected: u64,
-    /// Milliseconds since 1970 when it was undone.
+    /// Time at which the import was undone, in milliseconds since 1970.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub undone_ms: Option<i64>,
 }
@@ -36,16 +35,9 @@ impl From<import::ImportEntry> for Import {
     }
 }
 
-/// The newest imports.
+/// The most recent imports.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ListImportsResponse {
     /// Imports by number, at most 100.
     pub imports: Vec<Import>,
-}
-
-pub(crate) fn endpoints() -> Vec<Endpoint> {
-    vec![
-        Endpoint::get("/v1/imports", "get_imports", "List the newest imports")
-            .json_response::<ListImportsResponse>("The imports"),
-    ]
 }

@@ -1,22 +1,26 @@
-//! Items: metadata and take-down.
+//! Items and changes to their metadata.
 
 use crate::attributes::{self, AttributeChange, AttributeValue};
-use crate::empty::Empty;
-use crate::endpoint::Endpoint;
 use crate::path::check_matches_path;
 use crate::time::{self, Timestamp};
 use crate::{list, read_only};
-use docent_types::{Error, ErrorKind, ItemId, Result};
+use docent_types::{Error, ItemId, Result};
 use serde::{Deserialize, Deserializer, Serialize};
 use std::collections::BTreeMap;
 use utoipa::ToSchema;
 
-/// An item. `GET` answers with all that is known. `PUT` replaces the metadata; what it says of `is_taken_down` and `events` is
-/// passed over.
+/// An item. `GET` returns all stored fields. `PUT` replaces the metadata, and ignores `is_taken_down` and `events`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
+#[schema(examples(json!({
+    "item_id": "i7",
+    "title": "Heat",
+    "categories": ["crime", "thriller"],
+    "published": "1995-12-15T00:00:00Z",
+    "attributes": {"price": 9.5, "in_stock": true}
+})))]
 pub struct Item {
-    /// Id of the item, 1 to 256 bytes. Needed in a batch; else it may be left out or must be that of the path.
+    /// Id of the item, 1 to 256 bytes. Required in a batch. Otherwise it is optional and must match the path.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub item_id: Option<String>,
     /// Title, at most 2,048 bytes.
@@ -29,48 +33,48 @@ pub struct Item {
     /// Description, at most 16,384 bytes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub description: Option<String>,
-    /// Time of publication; may lie before 1970. Answers have RFC 3339 text.
+    /// Time of publication, which may be before 1970. Responses give it in RFC 3339 format.
     #[serde(skip_serializing_if = "Option::is_none", serialize_with = "time::text")]
     pub published: Option<Timestamp>,
-    /// Time from which on the item is recommended. Default: `published`.
+    /// Time from which the item may be recommended. Default: `published`.
     #[serde(skip_serializing_if = "Option::is_none", serialize_with = "time::text")]
     pub available_from: Option<Timestamp>,
-    /// Time from which on the item is recommended no more. Default: never.
+    /// Time from which the item is no longer recommended. Default: never.
     #[serde(skip_serializing_if = "Option::is_none", serialize_with = "time::text")]
     pub expires_at: Option<Timestamp>,
     /// Attributes, such as the price: at most 64 names of 1 to 64 bytes.
     #[serde(default, deserialize_with = "attributes::texts")]
     #[schema(value_type = BTreeMap<String, AttributeValue>)]
     pub attributes: BTreeMap<String, String>,
-    /// Whether the item is taken down: it is recommended to nobody until it is restored.
+    /// Whether the item is taken down, which hides it from all recommendations until it is restored.
     #[serde(default, deserialize_with = "read_only::flag", skip_serializing_if = "Option::is_none")]
     pub is_taken_down: Option<bool>,
-    /// Number of kept events with the item, as last counted.
+    /// Number of stored events for the item, as last counted.
     #[serde(default, deserialize_with = "read_only::number", skip_serializing_if = "Option::is_none")]
     pub events: Option<u64>,
 }
 
 impl Item {
-    /// The item under its own id.
+    /// Converts an entry of a batch, which carries its own id.
     ///
     /// # Errors
-    /// `Invalid` where `item_id` is missing or no id.
+    /// `Invalid` if `item_id` is missing or malformed.
     pub fn into_item(mut self) -> Result<docent_types::item::Item> {
         let id = self.item_id.take().ok_or_else(|| Error::invalid("item_id", "item_id is missing"))?;
-        self.into_item_with_id(ItemId::new(id)?)
+        Ok(self.into_item_with_id(ItemId::new(id)?))
     }
 
-    /// The item of a path.
+    /// Converts the body of a request whose path has the item's `id`.
     ///
     /// # Errors
-    /// `Invalid` for another `item_id`, or where `id` is none.
+    /// `Invalid` if `item_id` differs from `id`, or if `id` is malformed.
     pub fn into_item_for_path(self, id: &str) -> Result<docent_types::item::Item> {
         check_matches_path("item_id", self.item_id.as_deref(), id)?;
-        self.into_item_with_id(ItemId::new(id)?)
+        Ok(self.into_item_with_id(ItemId::new(id)?))
     }
 
-    fn into_item_with_id(self, item_id: ItemId) -> Result<docent_types::item::Item> {
-        Ok(docent_types::item::Item {
+    fn into_item_with_id(self, item_id: ItemId) -> docent_types::item::Item {
+        docent_types::item::Item {
             item_id,
             title: self.title,
             categories: self.categories,
@@ -79,13 +83,13 @@ impl Item {
             available_from_ms: self.available_from.map(|time| time.0),
             expires_ms: self.expires_at.map(|time| time.0),
             attributes: self.attributes,
-        })
+        }
     }
 }
 
 impl From<docent_types::item::Item> for Item {
     fn from(item: docent_types::item::Item) -> Item {
-        // A time that has no text is left out rather than refused: it is metadata.
+        // A time outside the range of RFC 3339 is omitted, so that it cannot make the whole item unreadable.
         let [published, available_from, expires_at] = [item.published_ms, item.available_from_ms, item.expires_ms]
             .map(|ms| ms.and_then(Timestamp::from_ms_checked));
         Item {
@@ -119,18 +123,19 @@ pub struct PutItemsRequest {
     pub items: Vec<Item>,
 }
 
-/// Change of an item. What it does not name stays as it is, `null` removes.
+/// A partial update of an item. Omitted fields stay unchanged, and `null` removes a field.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
+#[schema(examples(json!({"attributes": {"price": 7.5, "stock": null}, "expires_at": "2027-01-31T00:00:00Z"})))]
 pub struct ItemChange {
-    /// Id of the item. Needed in a batch; else it may be left out or must be that of the path.
+    /// Id of the item. Required in a batch. Otherwise it is optional and must match the path.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub item_id: Option<String>,
     /// New title.
     #[serde(default, deserialize_with = "given", skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
     pub title: Option<Option<String>>,
-    /// New categories: all of them.
+    /// New categories, which replace all previous ones.
     #[serde(default, deserialize_with = "list::change", skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<Vec<String>>)]
     pub categories: Option<Option<Vec<String>>>,
@@ -142,11 +147,11 @@ pub struct ItemChange {
     #[serde(default, deserialize_with = "given", skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<Timestamp>)]
     pub published: Option<Option<Timestamp>>,
-    /// New time from which on the item is recommended.
+    /// New time from which the item may be recommended.
     #[serde(default, deserialize_with = "given", skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<Timestamp>)]
     pub available_from: Option<Option<Timestamp>>,
-    /// New time from which on the item is recommended no more.
+    /// New time from which the item is no longer recommended.
     #[serde(default, deserialize_with = "given", skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<Timestamp>)]
     pub expires_at: Option<Option<Timestamp>>,
@@ -156,32 +161,32 @@ pub struct ItemChange {
     pub attributes: BTreeMap<String, Option<String>>,
 }
 
-/// Tells a `null` from what is not there.
+/// Parses a field that is present, so that `null` (`Some(None)`) can be distinguished from an omitted field (`None`).
 fn given<'de, T: Deserialize<'de>, D: Deserializer<'de>>(value: D) -> Result<Option<T>, D::Error> {
     T::deserialize(value).map(Some)
 }
 
 impl ItemChange {
-    /// The change of the item that it names itself.
+    /// Converts an entry of a batch, which carries its own id.
     ///
     /// # Errors
-    /// `Invalid` where `item_id` is missing or no id.
+    /// `Invalid` if `item_id` is missing or malformed.
     pub fn into_change(mut self) -> Result<(ItemId, docent_types::item::ItemChange)> {
         let id = self.item_id.take().ok_or_else(|| Error::invalid("item_id", "item_id is missing"))?;
         Ok((ItemId::new(id)?, self.into_domain()))
     }
 
-    /// The change of the item of a path.
+    /// Converts the body of a request whose path has the item's `id`.
     ///
     /// # Errors
-    /// `Invalid` for another `item_id`, or where `id` is none.
+    /// `Invalid` if `item_id` differs from `id`, or if `id` is malformed.
     pub fn into_change_for_path(self, id: &str) -> Result<(ItemId, docent_types::item::ItemChange)> {
         check_matches_path("item_id", self.item_id.as_deref(), id)?;
         Ok((ItemId::new(id)?, self.into_domain()))
     }
 
     fn into_domain(self) -> docent_types::item::ItemChange {
-        let time = |given: Option<Option<Timestamp>>| given.map(|time| time.map(|time| time.0));
+        let time = |change: Option<Option<Timestamp>>| change.map(|time| time.map(|time| time.0));
         docent_types::item::ItemChange {
             title: self.title,
             categories: self.categories.map(Option::unwrap_or_default),
@@ -204,49 +209,9 @@ pub struct ChangeItemsRequest {
     pub items: Vec<ItemChange>,
 }
 
-/// Items that a batch of changes did not find.
+/// The result of changing several items.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ChangeItemsResponse {
-    /// Ids of the items.
+    /// Ids of the items that do not exist and were skipped.
     pub missing: Vec<String>,
-}
-
-pub(crate) fn endpoints() -> Vec<Endpoint> {
-    const UNKNOWN: &str = "There is no such item";
-    let batch = |endpoint: Endpoint| endpoint.body::<PutItemsRequest>().json_response::<Empty>("All items are stored");
-    vec![
-        batch(Endpoint::put("/v1/items", "put_items", "Write the metadata of several items")),
-        batch(Endpoint::post("/v1/items", "post_items", "The same as `PUT`")),
-        Endpoint::patch("/v1/items", "patch_items", "Change parts of several items")
-            .body::<ChangeItemsRequest>()
-            .json_response::<ChangeItemsResponse>("The changes are stored, except for items that do not exist"),
-        Endpoint::get("/v1/items/{id}", "get_item", "Read an item")
-            .json_response_with_etag::<Item>("The item")
-            .error_response(ErrorKind::NotFound, UNKNOWN),
-        Endpoint::put("/v1/items/{id}", "put_item", "Write the metadata of an item")
-            .description(
-                "A new item can be recommended within a second. A deleted item is restored with its event count.",
-            )
-            .body::<Item>()
-            .json_response::<Empty>("The item is stored")
-            .with_if_match(),
-        Endpoint::patch("/v1/items/{id}", "patch_item", "Change parts of an item")
-            .description("Concurrent changes are all applied.")
-            .body::<ItemChange>()
-            .json_response::<Empty>("The change is stored")
-            .with_if_match()
-            .error_response(ErrorKind::NotFound, UNKNOWN),
-        Endpoint::delete("/v1/items/{id}", "delete_item", "Delete an item")
-            .description("Only a `PUT` brings it back; events, imports and models do not.")
-            .json_response::<Empty>("The item is gone")
-            .with_if_match()
-            .error_response(ErrorKind::NotFound, UNKNOWN),
-        Endpoint::post("/v1/items/{id}:take-down", "take_down_item", "Take an item down")
-            .description("Once this call returns, no node recommends the item. Metadata and events are kept.")
-            .json_response::<Empty>("The item is taken down")
-            .error_response(ErrorKind::NotFound, UNKNOWN),
-        Endpoint::post("/v1/items/{id}:restore", "restore_item", "Restore an item that was taken down")
-            .json_response::<Empty>("The item can be recommended again")
-            .error_response(ErrorKind::NotFound, UNKNOWN),
-    ]
 }

@@ -1,21 +1,19 @@
 //! Request and response bodies for training jobs.
 
-use crate::endpoint::Endpoint;
 use crate::external_schemas;
-use docent_types::ErrorKind;
 use docent_types::metadata::{self, JobState};
 use docent_types::training::RawSettings;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// All jobs that are kept.
+/// The training jobs that the cluster retains.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct ListJobsResponse {
     /// Jobs, in the order in which they were queued.
     pub jobs: Vec<Job>,
 }
 
-/// Training job with its settings and state.
+/// A training job with its settings and state.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Job {
     pub id: u64,
@@ -23,7 +21,7 @@ pub struct Job {
     pub state: JobState,
     #[schema(value_type = external_schemas::TrainSettings)]
     pub settings: RawSettings,
-    /// Number of the current attempt; a node that fails costs one.
+    /// Number of the current attempt. A job starts a new attempt when one of its nodes fails.
     pub attempt: u64,
     /// Id of the node that drives the attempt.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -31,20 +29,20 @@ pub struct Job {
     /// Progress of the attempt.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub progress: Option<JobProgress>,
-    /// What the job is waiting for, such as another job or a busy processor. Only the list of jobs has it.
+    /// What the job is waiting for, such as another job or a busy processor. Present only in the list of jobs.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub waiting_reason: Option<String>,
     /// Error of the last failed attempt.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
-    /// Version of the model that it made.
+    /// Version of the model that the job produced.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub version: Option<u64>,
-    /// Milliseconds since 1970 when it was queued.
+    /// Time at which the job was queued, in milliseconds since 1970.
     pub created_ms: i64,
-    /// Revision of the schema by which it reads events.
+    /// Revision of the schema with which the job interprets events.
     pub schema_revision: u64,
-    /// Course of one of the latest ten jobs: the last progress of each phase and epoch, oldest first.
+    /// The final progress of each phase and epoch, oldest first. Present only for the latest ten jobs.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub progress_history: Vec<ProgressSample>,
 }
@@ -58,7 +56,7 @@ pub struct JobProgress {
     pub epoch: u32,
     /// Number of epochs.
     pub epochs: u32,
-    /// Value of the objective, where it is known.
+    /// Value of the training objective, if known.
     pub loss: Option<f64>,
     /// Seconds since the attempt began.
     pub seconds: f64,
@@ -81,7 +79,7 @@ pub struct ProgressSample {
     pub epoch: u32,
     /// Number of epochs.
     pub epochs: u32,
-    /// Value of the objective, where it is known.
+    /// Value of the training objective, if known.
     pub loss: Option<f64>,
     /// Seconds since the attempt began.
     pub seconds: f64,
@@ -89,15 +87,15 @@ pub struct ProgressSample {
     pub bytes: u64,
     /// Seconds that nodes waited for the slowest one so far, summed over nodes.
     pub waited_seconds: f64,
-    /// Number of nodes at work.
+    /// Number of nodes that work on the job.
     pub workers: u32,
 }
 
 impl From<metadata::ProgressSample> for ProgressSample {
-    fn from(step: metadata::ProgressSample) -> ProgressSample {
-        let metadata::ProgressSample { progress, waited_seconds, workers: hosts } = step;
+    fn from(sample: metadata::ProgressSample) -> ProgressSample {
+        let metadata::ProgressSample { progress, waited_seconds, workers } = sample;
         let metadata::JobProgress { phase, epoch, epochs, loss, seconds, bytes } = progress;
-        ProgressSample { phase, epoch, epochs, loss, seconds, bytes, waited_seconds, workers: hosts }
+        ProgressSample { phase, epoch, epochs, loss, seconds, bytes, waited_seconds, workers }
     }
 }
 
@@ -118,21 +116,4 @@ impl From<metadata::TrainingJob> for Job {
             progress_history: Vec::new(),
         }
     }
-}
-
-pub(crate) fn endpoints() -> Vec<Endpoint> {
-    vec![
-        Endpoint::get("/v1/jobs", "get_jobs", "List the training jobs").json_response::<ListJobsResponse>("The jobs"),
-        Endpoint::post("/v1/jobs", "start_training", "Queue a training job")
-            .description(
-                "`{}` trains a hybrid with settings derived from the data, or a blend if the data has only ids.",
-            )
-            .body::<external_schemas::TrainSettings>()
-            .json_response::<Job>("The queued job")
-            .error_response(ErrorKind::Conflict, "The current state of the cluster does not allow it"),
-        Endpoint::post("/v1/jobs/{job}:cancel", "cancel_job", "Cancel a training job")
-            .json_response::<Job>("The cancelled job")
-            .error_response(ErrorKind::NotFound, "There is no such job")
-            .error_response(ErrorKind::Conflict, "It is over"),
-    ]
 }

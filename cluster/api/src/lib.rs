@@ -1,28 +1,29 @@
-//! The HTTP interface as types: what `/v1` reads and writes in JSON, and the OpenAPI document made from it.
+//! Docent's public API as data: the table of operations, and the JSON types of the HTTP routes under `/v1`.
 //!
-//! One type serves both directions: what `GET` answers, `PUT` takes. Fields that only answers fill say so. The gateway adds
-//! extractors and handlers; nothing here knows a server. Comments on types and fields are the document's descriptions.
+//! The same type serves in both directions, so `PUT` accepts what `GET` returns. Doc comments on types and fields
+//! become the descriptions in the OpenAPI document, so they are written for API users. This crate knows no server; the
+//! gateway adds extractors and handlers.
 //!
-//! | module | owns |
+//! | module | contents |
 //! |---|---|
-//! | [`events`], [`users`], [`items`] | data |
-//! | [`imports`] | the register of imports |
-//! | [`answers`] | queries, recommendations |
-//! | [`steering`] | boosts, pins, caps, scenarios |
-//! | [`schema`] | what events mean |
+//! | [`operations`] | the table of operations: routes, gRPC methods, permissions |
+//! | [`events`], [`users`], [`items`], [`imports`] | stored data |
+//! | [`recommendations`] | recommendation requests and responses |
+//! | [`rules`] | business rules and scenarios |
+//! | [`schema`] | event types and attribute types |
 //! | [`jobs`], [`schedules`], [`studies`], [`models`] | training |
+//! | [`experiments`] | traffic splits, stored recommendations, outcomes |
 //! | [`cluster`] | members, shards, placement |
-//! | [`errors`] | the shape of errors, statuses |
-//! | `document`, `endpoint` | the OpenAPI document |
-//! | `foreign`, `names` | schemas of JSON that `docent-types` owns |
-//! | [`experiments`] | splits, stored recommendations, outcomes |
-//! | `attributes`, `list`, `path`, `time`, `told` | strict reading of fields |
+//! | [`errors`] | the error body and HTTP statuses |
+//! | `route` | the description of one HTTP route |
+//! | `document`, `reference` | the OpenAPI document and `docs/api.md` |
+//! | `external_schemas`, `serde_names` | schemas for JSON types that `docent-types` defines |
+//! | `attributes`, `list`, `path`, `read_only`, `time` | strict, bounded parsing of fields |
 
 mod attributes;
 pub mod cluster;
 mod document;
 mod empty;
-mod endpoint;
 pub mod errors;
 pub mod events;
 pub mod experiments;
@@ -32,9 +33,12 @@ pub mod items;
 pub mod jobs;
 mod list;
 pub mod models;
+pub mod operations;
 mod path;
 mod read_only;
 pub mod recommendations;
+mod reference;
+mod route;
 pub mod rules;
 pub mod schedules;
 pub mod schema;
@@ -45,4 +49,5 @@ pub mod users;
 
 pub use document::document;
 pub use empty::Empty;
+pub use reference::reference_page;
 pub use time::Timestamp;

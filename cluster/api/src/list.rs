@@ -1,4 +1,6 @@
-//! Lists of a request's body, read no further than any may be long: an entry takes many times its JSON in memory.
+//! Parses lists in request bodies with a length limit.
+//!
+//! A decoded entry takes many times the size of its JSON, so parsing stops as soon as a list is too long.
 
 use docent_types::limits::MAX_BATCH_SIZE;
 use serde::de::{Error, SeqAccess, Visitor};
@@ -6,19 +8,19 @@ use serde::{Deserialize, Deserializer};
 use std::fmt;
 use std::marker::PhantomData;
 
-/// Reads a list of at most [`MAX_BATCH_SIZE`] entries.
+/// Parses a list of at most [`MAX_BATCH_SIZE`] entries.
 pub(crate) fn bounded<'de, T: Deserialize<'de>, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<T>, D::Error> {
     deserializer.deserialize_seq(ListVisitor(PhantomData))
 }
 
-/// As [`bounded`], of a list that may be left out or `null`.
+/// Parses a bounded list that may be omitted or `null`.
 pub(crate) fn optional<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Option<Vec<T>>, D::Error> {
     Ok(Option::<BoundedList<T>>::deserialize(deserializer)?.map(|list| list.0))
 }
 
-/// As [`optional`], of a change: `Some(None)` is a `null`.
+/// Parses a bounded list in a partial update, where `Some(None)` represents `null`.
 pub(crate) fn change<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Option<Option<Vec<T>>>, D::Error> {
@@ -61,7 +63,7 @@ mod tests {
     use docent_types::limits::MAX_BATCH_SIZE;
 
     #[test]
-    fn no_list_is_read_further_than_any_may_be_long() {
+    fn lists_longer_than_a_batch_are_rejected() {
         let list = |entries: usize| format!("[{}]", vec![r#""a""#; entries].join(","));
         for entries in [MAX_BATCH_SIZE, MAX_BATCH_SIZE + 1] {
             let blocks = serde_json::from_str::<User>(&format!(r#"{{"blocks":{}}}"#, list(entries)));

@@ -1,27 +1,26 @@
-//! Models: the registry of versions, and which one is live.
+//! Model versions and their activation.
 
-use crate::endpoint::Endpoint;
 use crate::external_schemas;
+use docent_types::Keyspace;
 use docent_types::metadata::{self, ModelState};
 use docent_types::training::RawSettings;
-use docent_types::{ErrorKind, Keyspace};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use utoipa::ToSchema;
 
-/// All model versions that are kept.
+/// The model versions that the cluster retains.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct ListModelsResponse {
-    /// Versions, in their order.
+    /// Models, ordered by version.
     pub models: Vec<Model>,
 }
 
-/// Model version produced by a training job.
+/// A model version that a training job produced.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Model {
-    /// Version; rises by one with each model.
+    /// Version number, which increases by one with each model.
     pub version: u64,
-    /// Stage of its life.
+    /// Lifecycle stage.
     #[schema(value_type = external_schemas::ModelState)]
     pub state: ModelState,
     /// Id of the job that trained it.
@@ -29,13 +28,13 @@ pub struct Model {
     /// Settings that it was trained with.
     #[schema(value_type = external_schemas::TrainSettings)]
     pub settings: RawSettings,
-    /// Measures, such as `ndcg@20`, and counts.
+    /// Quality metrics, such as `ndcg@20`, and dataset counts.
     pub metrics: BTreeMap<String, f64>,
-    /// Milliseconds since 1970 when it was registered.
+    /// Time at which it was registered, in milliseconds since 1970.
     pub created_ms: i64,
-    /// Files with its rows, by slots.
+    /// Files with the user and item rows, by slot range.
     pub parts: Vec<ModelPart>,
-    /// File with what belongs to no slot.
+    /// File with the parameters that all shards share.
     pub global: ModelPart,
     /// Version that was live when it was registered.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -46,7 +45,7 @@ pub struct Model {
     /// Summary of the comparison with baselines and the live version.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub comparison: Option<String>,
-    /// Share of the users that it gets during a split.
+    /// Percentage of the users who get this version during a traffic split.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub split_percent: Option<u32>,
     /// Reason for the failure, if the version failed.
@@ -74,7 +73,7 @@ impl From<metadata::RegisteredModel> for Model {
     }
 }
 
-/// File of a model.
+/// One file of a model.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ModelPart {
     /// Keyspace of the part's rows.
@@ -82,7 +81,7 @@ pub struct ModelPart {
     pub keyspace: Keyspace,
     /// First slot that the part covers.
     pub slot_first: u16,
-    /// Slot after the last one.
+    /// End of the part's slot range, exclusive.
     pub slot_end: u16,
     /// BLAKE3 hash of the file, 64 hexadecimal digits.
     pub hash: String,
@@ -109,30 +108,15 @@ pub struct ActivateModelResponse {
     pub version: u64,
     /// Number of activations, rollbacks and changes of the split so far.
     pub epoch: u64,
-    /// Version that was live before: the one that a rollback returns to.
+    /// The previously live version, to which a rollback returns.
     pub previous: Option<u64>,
-    /// Versions up to this one do not become live by themselves any more.
+    /// Only versions above this one are activated automatically.
     pub auto_activate_above: u64,
 }
 
 impl From<metadata::ModelActivation> for ActivateModelResponse {
     fn from(activation: metadata::ModelActivation) -> ActivateModelResponse {
-        let metadata::ModelActivation { version, epoch, previous, auto_activate_above: settled } = activation;
-        ActivateModelResponse { version, epoch, previous, auto_activate_above: settled }
+        let metadata::ModelActivation { version, epoch, previous, auto_activate_above } = activation;
+        ActivateModelResponse { version, epoch, previous, auto_activate_above }
     }
-}
-
-pub(crate) fn endpoints() -> Vec<Endpoint> {
-    vec![
-        Endpoint::get("/v1/models", "get_models", "List the model versions")
-            .json_response::<ListModelsResponse>("The versions"),
-        Endpoint::post("/v1/models/{version}:activate", "activate_model", "Make a version live")
-            .query::<bool>("force", "Activate even if it is worse than the live version. Default: false")
-            .json_response::<ActivateModelResponse>("It is live, on all nodes at once")
-            .error_response(ErrorKind::NotFound, "There is no such version")
-            .error_response(ErrorKind::Conflict, "It is not staged yet, or worse than the live version"),
-        Endpoint::post("/v1/models:rollback", "roll_back_model", "Roll back to the previous live version")
-            .json_response::<ActivateModelResponse>("It is live, on all nodes at once")
-            .error_response(ErrorKind::Conflict, "There is no previous version"),
-    ]
 }

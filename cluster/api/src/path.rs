@@ -1,9 +1,11 @@
-//! Ids that a request has both in its path and in its body.
+//! Checks ids that a request has both in its path and in its body.
 
 use docent_types::{Error, Result};
 
-/// Refuses another id in a body than in the path: one of them is a mistake.
-pub(crate) fn check_matches_path(field: &str, given: Option<&str>, path: &str) -> Result<()> {
-    let is_same = given.is_none_or(|given| given == path);
-    is_same.then_some(()).ok_or_else(|| Error::invalid(field, format!("{field} does not match the path")))
+/// Rejects an id in the body that differs from the id in the path, because one of the two must be a mistake.
+pub(crate) fn check_matches_path(field: &str, body_id: Option<&str>, path_id: &str) -> Result<()> {
+    if body_id.is_some_and(|body_id| body_id != path_id) {
+        return Err(Error::invalid(field, format!("{field} does not match the path")));
+    }
+    Ok(())
 }

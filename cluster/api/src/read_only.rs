@@ -1,12 +1,14 @@
-//! Fields that only answers fill, such as a count of events. A client may send them back with the rest of an object: in a
-//! request they decide nothing, so a value of the wrong kind is passed over instead of refused.
+//! Parses read-only fields, such as a user's event count.
+//!
+//! A client may send these fields back with the rest of an object. They have no effect in a request, so a value of the
+//! wrong type is ignored rather than rejected.
 
 use docent_types::limits::MAX_BATCH_SIZE;
 use serde::de::{IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use std::fmt;
 
-/// Reads a whole number.
+/// Parses a non-negative integer. Any other value gives `None`.
 pub(crate) fn number<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u64>, D::Error> {
     Ok(match ReadOnlyValue::deserialize(deserializer)? {
         ReadOnlyValue::Number(number) => Some(number),
@@ -14,7 +16,7 @@ pub(crate) fn number<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Optio
     })
 }
 
-/// Reads true or false.
+/// Parses a boolean. Any other value gives `None`.
 pub(crate) fn flag<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<bool>, D::Error> {
     Ok(match ReadOnlyValue::deserialize(deserializer)? {
         ReadOnlyValue::Flag(flag) => Some(flag),
@@ -22,7 +24,7 @@ pub(crate) fn flag<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<
     })
 }
 
-/// Reads a text.
+/// Parses a string. Any other value gives `None`.
 pub(crate) fn text<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<String>, D::Error> {
     Ok(match ReadOnlyValue::deserialize(deserializer)? {
         ReadOnlyValue::Text(text) => Some(text),
@@ -30,7 +32,7 @@ pub(crate) fn text<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<
     })
 }
 
-/// Reads the texts of a list, at most [`MAX_BATCH_SIZE`].
+/// Parses the first [`MAX_BATCH_SIZE`] strings of a list. Any other value gives an empty list.
 pub(crate) fn texts<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
     Ok(match ReadOnlyValue::deserialize(deserializer)? {
         ReadOnlyValue::Texts(texts) => texts,
@@ -108,7 +110,7 @@ mod tests {
     use crate::users::User;
 
     #[test]
-    fn what_answers_tell_is_read_and_never_refused() {
+    fn read_only_fields_are_parsed_but_never_rejected() {
         let user: User =
             serde_json::from_str(r#"{"events": 3, "merged_into": "ann", "merged": ["v1", "v2"]}"#).unwrap();
         assert_eq!((user.events, user.merged_into.as_deref(), user.merged.len()), (Some(3), Some("ann"), 2));

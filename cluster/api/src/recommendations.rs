@@ -1,15 +1,14 @@
-//! Queries and their answers: recommendations, similar items, popular items.
+//! Requests and responses for recommendations, similar items and popular items.
 
 use crate::attributes::{self, AttributeValue};
-use crate::endpoint::Endpoint;
 use crate::errors::ErrorDetail;
 use crate::external_schemas;
 use crate::items::Item;
 use crate::list;
 use crate::rules::{Boost, Cap, Pin};
 use crate::time::Timestamp;
+use docent_types::ItemId;
 use docent_types::query::{self, ExplainVerdict, ItemSource};
-use docent_types::{ErrorKind, ItemId};
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -18,24 +17,31 @@ use utoipa::ToSchema;
 /// Body of `POST /v1/recommend`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
+#[schema(examples(
+    json!({"user_id": "ann", "n": 5, "filter": "price < 20 and in_stock", "explain": true}),
+    json!({"item_ids": ["i7", "i9"], "caps": [{"by": "category", "max": 2}]})
+))]
 pub struct RecommendRequest {
     /// Id of the user. A user without usable history gets popular items. Optional with `item_ids` or `events`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub user_id: Option<String>,
-    /// Basket to recommend to in place of the user's history: at most 200 ids, oldest first.
+    /// A basket to recommend for, instead of the user's history: at most 200 item ids, oldest first.
     #[serde(default, deserialize_with = "list::optional", skip_serializing_if = "Option::is_none")]
+    #[schema(max_items = 200)]
     pub item_ids: Option<Vec<String>>,
-    /// Session to recommend to, instead of `item_ids`: at most 200 events, oldest first. They are not stored.
+    /// A session to recommend for, instead of `item_ids`: at most 200 events, oldest first. They are not stored.
     #[serde(default, deserialize_with = "list::optional", skip_serializing_if = "Option::is_none")]
+    #[schema(max_items = 200)]
     pub events: Option<Vec<BasketEvent>>,
     /// Ids of the only items to rank, at most 1,000. `n` then defaults to their number.
     #[serde(default, deserialize_with = "list::optional", skip_serializing_if = "Option::is_none")]
+    #[schema(max_items = 1000)]
     pub candidates: Option<Vec<String>>,
-    /// Circumstances of the request, with the keys that events have in their `context`. `place` is a latitude and a longitude.
+    /// Context of the request, with the same keys that events have. `place` is a latitude and a longitude.
     #[serde(default, deserialize_with = "attributes::texts", skip_serializing_if = "BTreeMap::is_empty")]
     #[schema(value_type = BTreeMap<String, AttributeValue>)]
     pub context: BTreeMap<String, String>,
-    /// Name of a scenario. Its filter holds as well as `filter`; its other settings are defaults.
+    /// Name of a scenario. Its filter applies in addition to `filter`, and its other rules are defaults.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub scenario: Option<String>,
     /// Expression that every item must satisfy, such as `price < 20 and in_stock`; at most 4,096 bytes.
@@ -43,23 +49,26 @@ pub struct RecommendRequest {
     pub filter: Option<String>,
     /// Factors for the scores of some items; at most 6.
     #[serde(default, deserialize_with = "list::optional", skip_serializing_if = "Option::is_none")]
+    #[schema(max_items = 6)]
     pub boost: Option<Vec<Boost>>,
     /// Items in fixed positions; at most 50.
     #[serde(default, deserialize_with = "list::optional", skip_serializing_if = "Option::is_none")]
+    #[schema(max_items = 50)]
     pub pins: Option<Vec<Pin>>,
     /// Limits on items that share a value; at most 4.
     #[serde(default, deserialize_with = "list::optional", skip_serializing_if = "Option::is_none")]
+    #[schema(max_items = 4)]
     pub caps: Option<Vec<Cap>>,
-    /// Prefers items unlike those above them in the page; 0 to 1. Default: 0.
+    /// Prefers items that differ from those above them in the page; 0 to 1. Default: 0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub diversity: Option<f64>,
-    /// Share of positions that are drawn at random from the best candidates; 0 to 1. Default: 0.
+    /// Fraction of positions that are drawn at random from the best candidates; 0 to 1. Default: 0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub exploration: Option<f64>,
-    /// Prefers items that are unlike the history and less popular; 0 to 1. Default: 0.
+    /// Prefers items that differ from the history and are less popular; 0 to 1. Default: 0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub serendipity: Option<f64>,
-    /// Item attribute that holds user ids: users do not get the items that name them.
+    /// Name of an item attribute that holds user ids. Items whose attribute names the user are excluded.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub exclude_own: Option<String>,
     /// Allows items that earlier events would hide. Default: false, but true with `candidates`.
@@ -68,63 +77,81 @@ pub struct RecommendRequest {
     /// Fills a short list with popular items that pass the same rules. Default: true for recommendations only.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backfill: Option<bool>,
-    /// The `cursor` of the page before.
+    /// The `cursor` of the previous page.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cursor: Option<String>,
     /// Number of items, 1 to 1,000. Default: 10.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(minimum = 1, maximum = 1000)]
     pub n: Option<u32>,
     /// Ids of items to leave out, at most 10,000.
     #[serde(default, deserialize_with = "list::bounded", skip_serializing_if = "Vec::is_empty")]
     #[schema(max_items = 10000)]
     pub exclude_ids: Vec<String>,
-    /// Adds the reasons of each item: the items of the user's history that contributed most.
+    /// Adds the reasons for each item: the items of the user's history that contributed most to its score.
     #[serde(default)]
     pub explain: bool,
     /// Adds the milliseconds that each stage took.
     #[serde(default)]
     pub profile: bool,
-    /// Milliseconds until the client gives up, at most 60,000. Default: that of the node's settings, 2,000.
+    /// Time limit in milliseconds, at most 60,000. The node caps it at `gateway.deadline_ms_max` (30,000 unless
+    /// configured). Default: `gateway.deadline_ms_default` (2,000).
     #[serde(default)]
     pub deadline_ms: u32,
-    /// The `session` of an earlier answer: this one is at least as fresh.
+    /// The `session` of an earlier response. This response is then at least as fresh.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub session: Option<String>,
-    /// Reserved: refused as `unsupported` until it works.
+    /// Reserved for future use, and rejected as `unsupported`.
     #[serde(skip_serializing)]
     #[schema(ignore)]
     pub min_coverage: Option<IgnoredAny>,
 }
 
 impl RecommendRequest {
-    /// The reserved field that is set, if any.
+    /// Returns the name of the reserved field that the request sets, if any.
     pub fn reserved_field(&self) -> Option<&'static str> {
         self.min_coverage.map(|_| "min_coverage")
     }
 }
 
-/// Answer to a query.
+/// A page of recommended items.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+#[schema(examples(json!({
+    "recommendation_id": "5f0c1e7a9b3d4c68a2e1f07d6b8c9a34",
+    "items": [{
+        "id": "i12",
+        "score": 0.75,
+        "source": "model",
+        "reasons": [{"item_id": "i7", "title": "Heat", "contribution": 0.5}],
+        "item": {"item_id": "i12", "title": "Collateral", "categories": ["crime"], "attributes": {}}
+    }],
+    "model": {"version": 3},
+    "coverage": {"asked": 4, "answered": 4, "items": 9724, "degraded": []},
+    "session": "opaque-token",
+    "took_ms": 2.5,
+    "backfilled": 0,
+    "warnings": []
+})))]
 pub struct RecommendResponse {
-    /// Name of the answer. Events that follow from it carry it as their `recommendation_id`.
+    /// Id of this response. Events that result from it should carry it as their `recommendation_id`.
     pub recommendation_id: String,
-    /// Items, the best first.
+    /// Items, best first.
     pub items: Vec<RecommendedItem>,
-    /// Model of the answer.
+    /// The model that ranked the items.
     pub model: ModelRef,
-    /// Part of the catalogue that was searched.
+    /// How much of the catalog was searched.
     pub coverage: Coverage,
     /// Token for the next query's `session`.
     pub session: String,
-    /// Milliseconds on the node.
+    /// Time that the node took, in milliseconds.
     pub took_ms: f32,
-    /// Time by stage; absent unless asked for.
+    /// Time spent in each stage. Present only if the request set `profile`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub profile: Vec<StageTime>,
-    /// Scenario that steered it.
+    /// The scenario that was applied.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub scenario: Option<ScenarioRef>,
-    /// Token for the next page; absent at the end.
+    /// Token for the next page. Absent on the last page.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cursor: Option<String>,
     /// Number of popular items added because the ranking had too few.
@@ -142,72 +169,72 @@ pub struct StageTime {
     pub ms: f32,
 }
 
-/// Item of an answer.
+/// A recommended item.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct RecommendedItem {
     /// Id of the item.
     pub id: String,
-    /// Score; comparable within the answer.
+    /// Score, which is comparable only within one response.
     pub score: f32,
     /// Origin of the item.
     #[schema(value_type = external_schemas::ItemSource)]
     pub source: ItemSource,
-    /// Reasons, the strongest first; empty unless asked for.
+    /// Reasons, strongest first. Empty unless the request set `explain`.
     pub reasons: Vec<Reason>,
     /// With `exploration`: the probability of this item in this position, given the items above it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub probability: Option<f32>,
-    /// Metadata, where its shard answered in time.
+    /// The item's metadata, if its shard responded in time.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub item: Option<Item>,
 }
 
-/// Part of an item of the user's history in a recommendation.
+/// The contribution of an item in the user's history to a recommended item's score.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Reason {
-    /// Id of the history's item.
+    /// Id of the item in the history.
     pub item_id: String,
-    /// Title of it, where known.
+    /// Title of that item, if known.
     pub title: Option<String>,
-    /// Share of the score, in the score's unit.
+    /// The part of the score that is due to that item, in the score's unit.
     pub contribution: f32,
 }
 
-/// Model version of an answer.
+/// The model version that served a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ModelRef {
-    /// Version; 0 while no model is live.
+    /// Version number, or 0 if no model is live.
     pub version: u64,
 }
 
-/// Part of the catalogue that was searched for an answer.
+/// How much of the catalog was searched for a response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Coverage {
-    /// Number of item shards that were asked.
+    /// Number of item shards that were queried.
     pub asked: u32,
-    /// Number of item shards that answered.
+    /// Number of item shards that responded.
     pub answered: u32,
-    /// Number of items that these hold for the query.
+    /// Number of items that the responding shards hold for the query.
     pub items: u64,
-    /// Missing or stale inputs; empty for a complete answer.
+    /// Missing or stale inputs. Empty for a complete response.
     pub degraded: Vec<Degradation>,
 }
 
-/// Something that an answer lacks.
+/// An input of a response that was missing or stale.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Degradation {
     /// Kind of degradation.
     pub kind: DegradationKind,
     /// Shard, such as `items/3`.
     pub shard: String,
-    /// Node that answered with old data.
+    /// Id of the node that responded with stale data.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub node: Option<u64>,
 }
 
-/// Kind of degradation. `missing_shard`: a shard did not answer in time, so its items are missing. `user_state`: the
-/// user's history was unavailable, so the answer is not personalized. `stale_items`: a shard's items may lack the last
-/// few seconds of changes.
+/// Kind of degradation. `missing_shard`: a shard did not respond in time, so its items are missing. `user_state`: the
+/// user's history was unavailable, so the response is not personalized. `stale_items`: a shard's items may lack the
+/// last few seconds of changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum DegradationKind {
@@ -216,17 +243,17 @@ pub enum DegradationKind {
     StaleItems,
 }
 
-/// Event of an anonymous session.
+/// An event of an anonymous session.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct BasketEvent {
     /// Id of the item.
     #[schema(value_type = String)]
     pub item_id: ItemId,
-    /// Type, read by the schema. Default: a like that hides the item, as in `item_ids`.
+    /// Event type, whose meaning the schema defines. Default: a like that hides the item, as in `item_ids`.
     #[serde(rename = "type", skip_serializing_if = "Option::is_none")]
     pub event_type: Option<String>,
-    /// Stars of a rating, price of a purchase, seconds of a view.
+    /// A number that qualifies the event, such as a rating, a price or the seconds watched.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub value: Option<f32>,
     /// Time of the event. Default: just now, in the order given.
@@ -234,7 +261,7 @@ pub struct BasketEvent {
     pub timestamp: Option<Timestamp>,
 }
 
-/// Revision of a scenario.
+/// The name and revision of a scenario.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct ScenarioRef {
     pub name: String,
@@ -245,16 +272,16 @@ pub struct ScenarioRef {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RecommendBatchRequest {
-    /// At most 100, for at most 10,000 items in all.
+    /// At most 100 requests, which may ask for at most 10,000 items in total.
     #[serde(deserialize_with = "list::bounded")]
     #[schema(max_items = 100)]
     pub queries: Vec<RecommendRequest>,
 }
 
-/// Results of a batch, all by one model version.
+/// The results of a batch, all computed from one state of the cluster metadata.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct RecommendBatchResponse {
-    /// In the order of the queries.
+    /// Results in the order of the requests.
     pub results: Vec<RecommendResult>,
 }
 
@@ -267,7 +294,7 @@ pub struct RecommendResult {
     pub error: Option<ErrorDetail>,
 }
 
-/// Fate of one item in a user's list.
+/// Why an item is or is not in a user's list.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Explanation {
     #[schema(value_type = external_schemas::ExplainVerdict)]
@@ -277,7 +304,8 @@ pub struct Explanation {
     /// Part of the filter that the item fails, as it was written.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub clause: Option<String>,
-    /// From 1: its position if it is in the list, else its place by score, if that is among the first 1,000.
+    /// Counted from 1: the item's position if it is in the list, and otherwise its rank by score if that is among the
+    /// first 1,000.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rank: Option<u32>,
     /// Score, source and reasons; absent if it was ruled out before scoring.
@@ -290,14 +318,14 @@ pub struct Explanation {
     pub coverage: Coverage,
 }
 
-/// Input of the ranker, for one query and one item.
+/// One input of the ranker for a request and an item.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Feature {
     /// One of the names in docs/recommending.md.
     pub name: String,
     /// Value that the ranker read.
     pub value: f32,
-    /// Part of the score before boosts; the parts add up to that score.
+    /// The feature's contribution to the score before boosts. The contributions add up to that score.
     pub contribution: f32,
 }
 
@@ -310,7 +338,7 @@ impl From<BasketEvent> for query::BasketEvent {
 impl From<docent_types::Result<query::RecommendResponse>> for RecommendResult {
     fn from(result: docent_types::Result<query::RecommendResponse>) -> RecommendResult {
         match result {
-            Ok(answer) => RecommendResult { answer: Some(answer.into()), error: None },
+            Ok(response) => RecommendResult { answer: Some(response.into()), error: None },
             Err(error) => RecommendResult { answer: None, error: Some(error.into()) },
         }
     }
@@ -319,9 +347,12 @@ impl From<docent_types::Result<query::RecommendResponse>> for RecommendResult {
 impl From<query::ItemExplanation> for Explanation {
     fn from(explanation: query::ItemExplanation) -> Explanation {
         let query::ItemExplanation { verdict, message, clause, rank, scored, features, model, coverage } = explanation;
-        let feature = |query::FeatureContribution { name, value, contribution }| Feature { name, value, contribution };
-        let features = features.into_iter().map(feature).collect();
-        let (scored, model) = (scored.map(Into::into), ModelRef { version: model.version });
+        let features = features
+            .into_iter()
+            .map(|query::FeatureContribution { name, value, contribution }| Feature { name, value, contribution })
+            .collect();
+        let scored = scored.map(Into::into);
+        let model = ModelRef { version: model.version };
         Explanation { verdict, message, clause, rank, scored, features, model, coverage: coverage.into() }
     }
 }
@@ -333,101 +364,53 @@ impl From<query::Coverage> for Coverage {
 }
 
 impl From<query::Degradation> for Degradation {
-    fn from(degraded: query::Degradation) -> Degradation {
-        let (what, shard, node) = match degraded {
+    fn from(degradation: query::Degradation) -> Degradation {
+        let (kind, shard, node) = match degradation {
             query::Degradation::MissingShard { shard } => (DegradationKind::MissingShard, shard, None),
             query::Degradation::UserState { shard } => (DegradationKind::UserState, shard, None),
             query::Degradation::StaleItems { shard, node } => (DegradationKind::StaleItems, shard, Some(node.0)),
         };
-        Degradation { kind: what, shard: shard.to_string(), node }
+        Degradation { kind, shard: shard.to_string(), node }
+    }
+}
+
+impl From<query::RecommendationReason> for Reason {
+    fn from(reason: query::RecommendationReason) -> Reason {
+        Reason { item_id: reason.item_id.into(), title: reason.title, contribution: reason.contribution }
     }
 }
 
 impl From<query::RecommendedItem> for RecommendedItem {
     fn from(item: query::RecommendedItem) -> RecommendedItem {
-        let reason = |reason: query::RecommendationReason| Reason {
-            item_id: reason.item_id.into(),
-            title: reason.title,
-            contribution: reason.contribution,
-        };
         RecommendedItem {
             id: item.item_id.into(),
             score: item.score,
             source: item.source,
             probability: item.probability,
-            reasons: item.reasons.into_iter().map(reason).collect(),
+            reasons: item.reasons.into_iter().map(Into::into).collect(),
             item: item.item.map(Into::into),
         }
     }
 }
 
 impl From<query::RecommendResponse> for RecommendResponse {
-    fn from(answer: query::RecommendResponse) -> RecommendResponse {
+    fn from(response: query::RecommendResponse) -> RecommendResponse {
         RecommendResponse {
-            recommendation_id: answer.recommendation_id,
-            items: answer.items.into_iter().map(Into::into).collect(),
-            model: ModelRef { version: answer.model.version },
-            coverage: answer.coverage.into(),
-            session: answer.session,
-            took_ms: answer.took_ms,
-            profile: answer.profile.into_iter().map(|(stage, ms)| StageTime { stage: stage.to_owned(), ms }).collect(),
-            scenario: answer.scenario.map(|(name, revision)| ScenarioRef { name, revision }),
-            cursor: answer.cursor,
-            backfilled: answer.backfilled,
-            warnings: answer.warnings,
+            recommendation_id: response.recommendation_id,
+            items: response.items.into_iter().map(Into::into).collect(),
+            model: ModelRef { version: response.model.version },
+            coverage: response.coverage.into(),
+            session: response.session,
+            took_ms: response.took_ms,
+            profile: response
+                .profile
+                .into_iter()
+                .map(|(stage, ms)| StageTime { stage: stage.to_owned(), ms })
+                .collect(),
+            scenario: response.scenario.map(|(name, revision)| ScenarioRef { name, revision }),
+            cursor: response.cursor,
+            backfilled: response.backfilled,
+            warnings: response.warnings,
         }
     }
-}
-
-pub(crate) fn endpoints() -> Vec<Endpoint> {
-    let query = |endpoint: Endpoint| {
-        endpoint
-            .query::<u32>("n", "Number of items, 1 to 1,000. Default: 10")
-            .query::<Vec<String>>("exclude_ids", "Id of an item to exclude; can be repeated up to 10,000 times")
-            .query::<String>(
-                "scenario",
-                "Name of a scenario: its filter also applies, and its other settings act as defaults",
-            )
-            .query::<String>("filter", "Expression that every item must satisfy, such as `price < 20 and in_stock`")
-            .query::<f64>("diversity", "Prefers items unlike those above them in the page; 0 to 1")
-            .query::<f64>("exploration", "Share of positions that are drawn at random from the best candidates; 0 to 1")
-            .query::<f64>("serendipity", "Prefers items that are unlike the history and less popular; 0 to 1")
-            .query::<String>("cursor", "`cursor` from the previous page")
-            .query::<bool>("backfill", "Fills a short list with popular items. Default: true for recommendations only")
-            .query::<u32>("deadline_ms", "Milliseconds until the client gives up, at most 60,000. Default: 2,000")
-            .json_response::<RecommendResponse>("As many items as asked for, unless fewer are allowed")
-    };
-    let personal = |endpoint: Endpoint| {
-        query(endpoint)
-            .query::<bool>("include_seen", "Allows items that the user's events would hide. Default: false")
-            .query::<String>("exclude_own", "Item attribute that holds user ids: leaves out the user's own items")
-            .query::<String>("context.place", "Latitude and longitude. Any other key of the context is `context.KEY`")
-            .query::<bool>("explain", "Adds the reasons for each item. Default: false")
-            .query::<bool>("profile", "Adds the milliseconds that each stage took. Default: false")
-            .query::<String>("session", "`session` of an earlier answer: this one is at least as fresh")
-            .error_response(ErrorKind::Unsupported, "A reserved parameter is set")
-    };
-    vec![
-        Endpoint::post("/v1/recommend", "recommend", "Recommend items to a user or a basket, or rank a list")
-            .body::<RecommendRequest>()
-            .json_response::<RecommendResponse>("As many items as asked for, unless fewer are allowed")
-            .error_response(ErrorKind::Unsupported, "A reserved field is set"),
-        personal(Endpoint::get("/v1/users/{id}/recommendations", "get_recommendations", "Recommend items to a user")),
-        Endpoint::post("/v1/recommend:batch", "recommend_batch", "Answer several queries in one call")
-            .body::<RecommendBatchRequest>()
-            .json_response::<RecommendBatchResponse>("An answer or an error for each query"),
-        personal(Endpoint::get("/v1/explain/{user}/{item}", "explain", "Explain why an item is or is not in a list"))
-            .json_response::<Explanation>("The outcome for the item in the list that these parameters produce")
-            .error_response(ErrorKind::NotFound, "There is no such item or scenario"),
-        query(Endpoint::get("/v1/items/{id}/similar", "get_similar_items", "List the items most similar to an item"))
-            .error_response(ErrorKind::NotFound, "There is no such item"),
-        query(Endpoint::get("/v1/onboarding", "get_onboarding_items", "List items to ask a new user about"))
-            .query::<String>("user_id", "Id of the user; items that the user has answered are left out"),
-        query(Endpoint::get("/v1/popular", "get_popular_items", "List the most popular items"))
-            .query::<String>(
-                "window",
-                "Time window in days or weeks: `7d`, `2w`. Default: all time, favouring recent events",
-            )
-            .query::<String>("category", "Category of the items. Default: any"),
-    ]
 }

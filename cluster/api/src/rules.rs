@@ -1,45 +1,55 @@
-//! Steering: boosts, pins, caps, and scenarios that store them under a name.
+//! Business rules (boosts, pins and caps) and the scenarios that store them under a name.
 
-use crate::endpoint::Endpoint;
-use crate::{Empty, list};
+use crate::list;
+use docent_types::ItemId;
 use docent_types::rules::{self, BusinessRules};
-use docent_types::{ErrorKind, ItemId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use utoipa::ToSchema;
 
-/// Steering for one place in a product. A query adds its own filter to this one, and may replace any other setting.
+/// The business rules for one placement in a product, such as the home page. A request's filter applies in addition to
+/// the scenario's, and its other rules override the scenario's.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
+#[schema(examples(json!({
+    "n": 12,
+    "filter": "in_stock",
+    "boost": [{"filter": "price < 20", "factor": 1.5}],
+    "pins": [{"item_id": "i7", "position": 1}]
+})))]
 pub struct Scenario {
-    /// Revision; each change raises it. Ignored in requests.
+    /// Revision, which increases with each change. Ignored in requests.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub revision: Option<u64>,
     /// Number of items, 1 to 1,000.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(minimum = 1, maximum = 1000)]
     pub n: Option<u32>,
     /// Expression that every item must satisfy, such as `price < 20 and in_stock`; at most 4,096 bytes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub filter: Option<String>,
     /// Factors for the scores of some items; at most 6.
     #[serde(default, deserialize_with = "list::optional", skip_serializing_if = "Option::is_none")]
+    #[schema(max_items = 6)]
     pub boost: Option<Vec<Boost>>,
     /// Items in fixed positions; at most 50.
     #[serde(default, deserialize_with = "list::optional", skip_serializing_if = "Option::is_none")]
+    #[schema(max_items = 50)]
     pub pins: Option<Vec<Pin>>,
     /// Limits on items that share a value; at most 4.
     #[serde(default, deserialize_with = "list::optional", skip_serializing_if = "Option::is_none")]
+    #[schema(max_items = 4)]
     pub caps: Option<Vec<Cap>>,
-    /// Prefers items unlike those above them in the page; 0 to 1. Default: 0.
+    /// Prefers items that differ from those above them in the page; 0 to 1. Default: 0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub diversity: Option<f64>,
-    /// Share of positions that are drawn at random from the best candidates; 0 to 1. Default: 0.
+    /// Fraction of positions that are drawn at random from the best candidates; 0 to 1. Default: 0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub exploration: Option<f64>,
-    /// Prefers items that are unlike the history and less popular; 0 to 1. Default: 0.
+    /// Prefers items that differ from the history and are less popular; 0 to 1. Default: 0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub serendipity: Option<f64>,
-    /// Item attribute that holds user ids: users do not get the items that name them.
+    /// Name of an item attribute that holds user ids. Items whose attribute names the user are excluded.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub exclude_own: Option<String>,
     /// Allows items that earlier events would hide. Default: false, but true with `candidates`.
@@ -50,36 +60,36 @@ pub struct Scenario {
     pub backfill: Option<bool>,
 }
 
-/// Factor for the scores of the items that a filter allows. Factors of several boosts multiply.
+/// Multiplies the scores of the items that match a filter. The factors of several boosts multiply.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Boost {
     /// Expression in the language of `filter`.
     pub filter: String,
-    /// 0.001 to 1,000. Above 1 moves items up, below 1 down; a negative score is divided by it.
+    /// 0.001 to 1,000. A factor above 1 promotes items and one below 1 demotes them. A negative score is divided by it.
     pub factor: f64,
 }
 
-/// Item in a fixed position. It is left out, with a warning, wherever any other item would be.
+/// Places an item in a fixed position. An item that may not be recommended is omitted with a warning.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Pin {
     /// Id of the item.
     #[schema(value_type = String)]
     pub item_id: ItemId,
-    /// 1 to 1,000, counted across pages.
+    /// Position from 1 to 1,000, counted across pages.
     pub position: u32,
 }
 
-/// Limit on the items that share a value.
+/// Limits the number of items that have the same value of an attribute.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Cap {
     /// An attribute, or `category`. Items without a value are not limited.
     pub by: String,
-    /// Items for each value, 1 to 1,000.
+    /// Maximum number of items for each value, 1 to 1,000.
     pub max: u32,
-    /// The first 1 to 100 positions, counted across pages. Default: each page by itself.
+    /// Applies the cap to this many first positions, 1 to 100, counted across pages. Default: to each page separately.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub within: Option<u32>,
 }
@@ -87,7 +97,7 @@ pub struct Cap {
 /// All scenarios.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct ListScenariosResponse {
-    /// By name, at most 100.
+    /// Scenarios by name, at most 100.
     pub scenarios: BTreeMap<String, Scenario>,
 }
 
@@ -163,23 +173,4 @@ impl From<rules::Scenario> for Scenario {
             backfill,
         }
     }
-}
-
-pub(crate) fn endpoints() -> Vec<Endpoint> {
-    let (path, unknown) = ("/v1/scenarios/{name}", "There is no such scenario");
-    vec![
-        Endpoint::get("/v1/scenarios", "list_scenarios", "List the scenarios")
-            .json_response::<ListScenariosResponse>("All scenarios"),
-        Endpoint::get(path, "get_scenario", "Read a scenario")
-            .json_response::<Scenario>("The scenario")
-            .error_response(ErrorKind::NotFound, unknown),
-        Endpoint::put(path, "put_scenario", "Create or replace a scenario")
-            .description("Each answer follows exactly one revision, and names it.")
-            .body::<Scenario>()
-            .json_response::<Scenario>("The scenario with its revision")
-            .error_response(ErrorKind::Conflict, "There are 100 scenarios already"),
-        Endpoint::delete(path, "delete_scenario", "Remove a scenario")
-            .json_response::<Empty>("It is removed")
-            .error_response(ErrorKind::NotFound, unknown),
-    ]
 }

@@ -1,19 +1,19 @@
-//! Names that serde knows of a type: the variants of an enumeration, the fields of a struct. So a schema of a type of
-//! `docent-types` needs no list of its own.
+//! Reads the names of an enumeration's variants or a struct's fields from its `Deserialize` implementation, so that the
+//! schemas of types from `docent-types` need not repeat them.
 
 use serde::de::{self, Deserialize, Deserializer, Visitor};
 use serde::forward_to_deserialize_any;
 use std::fmt::{self, Display};
 
-/// The variants or fields of `T`, as JSON has them; none of a type that has neither.
+/// Returns the JSON names of the variants or fields of `T`, or nothing if `T` is neither an enumeration nor a struct.
 pub(crate) fn for_type<T: for<'de> Deserialize<'de>>() -> &'static [&'static str] {
     T::deserialize(NameProbe).err().map_or(&[], |CapturedNames(names)| names)
 }
 
-/// Holds no data. A type that wants to read itself from here says its names first.
+/// A deserializer without data. A derived `Deserialize` passes it the type's names before reading anything.
 struct NameProbe;
 
-/// The names, as the error that ends the attempt.
+/// Carries the names out of the deserializer as the error that ends deserialization.
 #[derive(Debug)]
 struct CapturedNames(&'static [&'static str]);
 

@@ -1,11 +1,9 @@
-//! Studies: searches for the best settings of a model.
+//! Studies, which search for the best hyperparameters of a model.
 
-use crate::empty::Empty;
-use crate::endpoint::Endpoint;
 use crate::external_schemas;
 use docent_types::study::{self, SearchDimension, SearchRange, StudyState};
 use docent_types::training::RawSettings;
-use docent_types::{Error, ErrorKind, Result};
+use docent_types::{Error, Result};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use utoipa::ToSchema;
@@ -14,21 +12,21 @@ use utoipa::ToSchema;
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct StartStudyRequest {
-    /// Settings that are not searched, and those of the first trial.
+    /// The fixed settings, and the values of the searched settings in the first trial.
     #[serde(default)]
     #[schema(value_type = external_schemas::TrainSettings)]
     pub settings: RawSettings,
-    /// Settings to search, by name: 1 to 16 numbers.
+    /// The search range of each searched setting, by name: 1 to 16 numeric settings.
     pub space: BTreeMap<String, SearchRangeSpec>,
     /// Number of trials, 1 to 100. Default: 20.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub trials: Option<u32>,
-    /// Measure to make as large as possible: `ndcg`, `recall`, `hr`, `mrr` or `map`, each `@10` or `@20`. Default: `ndcg@20`.
+    /// Metric to maximize: `ndcg`, `recall`, `hr`, `mrr` or `map`, each `@10` or `@20`. Default: `ndcg@20`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub metric: Option<String>,
 }
 
-/// Values of a setting that a study searches: `low` and `high`, or `one_of`.
+/// The values that a study tries for one setting: either `low` and `high`, or `one_of`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SearchRangeSpec {
@@ -38,19 +36,19 @@ pub struct SearchRangeSpec {
     /// Upper bound of the search range.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub high: Option<f64>,
-    /// Searches by the logarithm; `low` is above 0 then. Default: false.
+    /// Samples on a logarithmic scale, which requires `low` to be above 0. Default: false.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub log: Option<bool>,
-    /// Choice of values, at most 32.
+    /// The values to choose from, at most 32.
     #[serde(default, deserialize_with = "crate::list::optional", skip_serializing_if = "Option::is_none")]
     pub one_of: Option<Vec<f64>>,
 }
 
 impl SearchRangeSpec {
-    /// The dimension of a study that searches `setting` here.
+    /// Converts the range into the search dimension for `setting`.
     ///
     /// # Errors
-    /// `Invalid` unless it is either a range or a choice.
+    /// `Invalid` unless the fields describe either an interval or a choice of values.
     pub fn into_dimension(self, setting: String) -> Result<SearchDimension> {
         let values = match (self.low.zip(self.high), self.one_of) {
             (Some((low, high)), None) => SearchRange::Between { low, high, is_log: self.log.unwrap_or(false) },
@@ -79,41 +77,41 @@ impl From<&SearchRange> for SearchRangeSpec {
     }
 }
 
-/// Hyperparameter search and its trials.
+/// A hyperparameter search and its trials.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Study {
     pub name: String,
-    /// Settings that are not searched, and those of the first trial.
+    /// The fixed settings, and the values of the searched settings in the first trial.
     #[schema(value_type = external_schemas::TrainSettings)]
     pub settings: RawSettings,
     /// Settings that are searched, by name.
     pub space: BTreeMap<String, SearchRangeSpec>,
-    /// Number of trials in all.
+    /// Total number of trials.
     pub trials: u32,
-    /// Measure that is to be as large as possible.
+    /// The metric to maximize.
     pub metric: String,
-    /// Trials so far, in their order.
+    /// The trials started so far, in order.
     pub trial_results: Vec<Trial>,
-    /// Id of the job that trains with the best settings in the end.
+    /// Id of the final job, which trains with the best settings.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub best_job: Option<u64>,
-    /// Whether nothing more will come of it.
+    /// Whether the study has finished.
     pub is_finished: bool,
-    /// Milliseconds since 1970 when it was started.
+    /// Start time in milliseconds since 1970.
     pub created_ms: i64,
 }
 
-/// Trial of a study.
+/// One trial of a study.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Trial {
     /// Id of its job.
     pub job: u64,
-    /// Values of the settings that are searched; empty of the first trial, which has the settings as they were given.
+    /// Values of the searched settings. Empty for the first trial, which uses the settings as given.
     pub values: BTreeMap<String, f64>,
-    /// Value of the study's measure.
+    /// The trial's value of the study's metric.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub score: Option<f64>,
-    /// Whether its job is over.
+    /// Whether its job has finished.
     pub is_finished: bool,
 }
 
@@ -125,44 +123,28 @@ pub struct ListStudiesResponse {
 }
 
 impl From<StudyState> for Study {
-    fn from(studied: StudyState) -> Study {
-        let is_over = studied.is_finished();
-        let StudyState { study, trials, best_job, created_ms } = studied;
-        let names = || study.space.iter().map(|dimension| dimension.setting.clone());
-        let tried = |trial: study::StudyTrial| Trial {
-            job: trial.job,
-            values: names().zip(trial.values).collect(),
-            score: trial.score,
-            is_finished: trial.is_finished,
-        };
+    fn from(state: StudyState) -> Study {
+        let is_finished = state.is_finished();
+        let StudyState { study, trials, best_job, created_ms } = state;
+
+        let mut trial_results = Vec::with_capacity(trials.len());
+        for study::StudyTrial { job, values, score, is_finished } in trials {
+            let setting_names = study.space.iter().map(|dimension| dimension.setting.clone());
+            trial_results.push(Trial { job, values: setting_names.zip(values).collect(), score, is_finished });
+        }
+        let space =
+            study.space.iter().map(|dimension| (dimension.setting.clone(), (&dimension.values).into())).collect();
+
         Study {
-            trial_results: trials.into_iter().map(tried).collect(),
-            space: names().zip(study.space.iter().map(|dimension| (&dimension.values).into())).collect(),
             name: study.name,
             settings: (&study.settings).into(),
+            space,
             trials: study.trials,
             metric: study.metric,
+            trial_results,
             best_job,
-            is_finished: is_over,
+            is_finished,
             created_ms,
         }
     }
-}
-
-pub(crate) fn endpoints() -> Vec<Endpoint> {
-    vec![
-        Endpoint::get("/v1/studies", "get_studies", "List the studies")
-            .json_response::<ListStudiesResponse>("The studies"),
-        Endpoint::put("/v1/studies/{name}", "start_study", "Start a study")
-            .description(
-                "Runs the trials one at a time, then trains with the best settings. At most 20 studies can exist.",
-            )
-            .body::<StartStudyRequest>()
-            .json_response::<Study>("The study")
-            .error_response(ErrorKind::Conflict, "A different study has this name, or there are already 20"),
-        Endpoint::delete("/v1/studies/{name}", "delete_study", "Remove a study")
-            .description("Cancels its trial.")
-            .json_response::<Empty>("It is gone")
-            .error_response(ErrorKind::NotFound, "There is no such study"),
-    ]
 }

@@ -7,22 +7,22 @@ use utoipa::openapi::schema::{AnyOfBuilder, KnownFormat, ObjectBuilder, SchemaFo
 use utoipa::openapi::{RefOr, Schema};
 use utoipa::{PartialSchema, ToSchema};
 
-/// Milliseconds since 1970. Read from a number of them or from RFC 3339 text, written as the number.
+/// A time in milliseconds since 1970. It is parsed from a number or an RFC 3339 string, and serialized as a number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(transparent)]
 pub struct Timestamp(pub i64);
 
 impl Timestamp {
-    /// The time, where RFC 3339 can name it: in the years -9999 to 9999.
+    /// Returns the timestamp if it can be formatted as RFC 3339, which covers the years -9999 to 9999 here.
     pub(crate) fn from_ms_checked(ms: i64) -> Option<Timestamp> {
         jiff::Timestamp::from_millisecond(ms).ok().map(|_| Timestamp(ms))
     }
 }
 
-/// Writes a time as RFC 3339 text; one that has no such text as milliseconds.
+/// Serializes a time as an RFC 3339 string, or as milliseconds if it is outside that format's range.
 pub(crate) fn text<S: Serializer>(time: &Option<Timestamp>, serializer: S) -> Result<S::Ok, S::Error> {
     match time.map(|time| jiff::Timestamp::from_millisecond(time.0)) {
-        Some(Ok(named)) => serializer.collect_str(&named),
+        Some(Ok(timestamp)) => serializer.collect_str(&timestamp),
         _ => time.serialize(serializer),
     }
 }
@@ -47,7 +47,7 @@ impl Visitor<'_> for TimestampVisitor {
     }
 
     fn visit_u64<E: Error>(self, ms: u64) -> Result<Timestamp, E> {
-        // Beyond i64 is the far future, which validation refuses by name.
+        // Saturating makes validation reject the value as too far in the future, with the name of the field.
         Ok(Timestamp(i64::try_from(ms).unwrap_or(i64::MAX)))
     }
 

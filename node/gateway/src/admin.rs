@@ -1,4 +1,16 @@
 //! Operations that manage the cluster, its models and its configuration.
+//!
+//! Reads are served from this node's copy of the cluster metadata. Changes go to the coordinators, and then wait
+//! briefly until that copy reflects them, so that a client reads its own writes.
+//!
+//! | module | responsibility |
+//! |---|---|
+//! | [`cluster`] | cluster status, readiness, placement, and the activation of models |
+//! | [`training`] | jobs, schedules and studies |
+//! | [`schema`], [`scenarios`] | the schema, and stored business rules |
+//! | [`backup`] | backup and restore of entire shards |
+//! | [`verify`] | comparison of a shard's replicas by digest |
+//! | [`recovery`] | recovery of shards that have lost their quorum |
 
 pub mod backup;
 pub mod cluster;

@@ -1,4 +1,16 @@
 //! Reads and writes of events, users and items.
+//!
+//! | module | responsibility |
+//! |---|---|
+//! | [`events`], [`warnings`] | ingestion of events, and warnings about those that carry no signal |
+//! | [`users`], [`items`] | profiles, consent and erasure; item metadata, take-down and deletion |
+//! | [`conditional_write`] | writes that apply only to a given revision |
+//! | [`merge`] | merges of visitors into accounts, and writes under aliases |
+//! | [`imports`], [`export`], [`snapshot`] | bulk transfers, and consistent snapshots of all user shards |
+//! | [`recommendation_store`], [`outcomes`] | stored recommendations, and their click and purchase rates |
+//! | `known_items` | a cache of the items that need no stub |
+//! | `repeated_ids` | combines the entries of a batch that name the same user |
+//! | `freshness` | measures the time until a write affects recommendations |
 
 pub mod conditional_write;
 pub mod events;

@@ -1,4 +1,4 @@
-//! The handle: what every request shares, and the one gate that each passes.
+//! The [`Gateway`] handle: the state that all requests share, and the admission control that every request passes.
 
 use crate::data::freshness::FreshnessSamplers;
 use crate::data::known_items::KnownItems;
@@ -13,27 +13,48 @@ use crate::settings::GatewaySettings;
 use crate::transport::health::GatewayServingState;
 use crate::transport::memory_budget::MemoryBudget;
 use bytes::Bytes;
+use docent_api::operations::Operation;
 use docent_proto::internal::coordinator;
 use docent_runtime::{Clock, Deadline, RecentAlerts};
 use docent_types::metadata::ClusterMetadata;
 use docent_types::training::AlgorithmRegistry;
 use docent_types::{Error, ErrorKind, NodeId, Result, ShardId, TenantId};
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use std::future::Future;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit, watch};
 
-/// Initial estimate of an item's size. It is deliberately high, or hundreds of large answers could start at once.
+/// Initial estimate of an item's size in a response. It is deliberately high, because with a low estimate hundreds of
+/// large responses could be started at once.
 const INITIAL_ITEM_BYTES_ESTIMATE: usize = 64 << 10;
 
-/// Items of a list that is made at once, whatever others ask for.
+/// Lists of up to this many items are cheap enough to be computed without waiting for a permit.
 const MAX_SHORT_LIST_ITEMS: u32 = 64;
 
-/// The seam to the coordinator's leader. The implementation finds the leader within the deadline.
+/// Sends requests to the leader of the coordinators.
+///
+/// A node implements this over the network, and tests implement it in memory.
+///
+/// ```
+/// use docent_gateway::CoordinatorClient;
+/// use docent_proto::internal::coordinator::{CoordinatorRequest, CoordinatorResponse};
+/// use docent_runtime::Deadline;
+/// use docent_types::{Error, ErrorKind, Result};
+/// use futures::future::BoxFuture;
+///
+/// struct NoCoordinators;
+///
+/// impl CoordinatorClient for NoCoordinators {
+///     fn call(&self, _: CoordinatorRequest, _: Deadline) -> BoxFuture<'static, Result<CoordinatorResponse>> {
+///         Box::pin(async { Err(Error::new(ErrorKind::Unavailable, "no coordinator is reachable")) })
+///     }
+/// }
+/// ```
 pub trait CoordinatorClient: Send + Sync + 'static {
-    /// One request, one answer.
+    /// Finds the leader, sends it `request` and returns its response, all within `deadline`.
     fn call(
         &self,
         request: coordinator::CoordinatorRequest,
@@ -41,7 +62,7 @@ pub trait CoordinatorClient: Send + Sync + 'static {
     ) -> BoxFuture<'static, Result<coordinator::CoordinatorResponse>>;
 }
 
-/// Any node's query port, below its protocols. Clones share everything.
+/// The operations of a node's query port, independent of HTTP and gRPC. Clones are cheap and share all state.
 #[derive(Clone)]
 pub struct Gateway {
     pub(crate) inner: Arc<GatewayInner>,
@@ -51,7 +72,7 @@ pub struct Gateway {
 pub(crate) struct GatewayInner {
     pub(crate) settings: Arc<GatewaySettings>,
     pub(crate) algorithms: AlgorithmRegistry,
-    /// The OpenAPI document as JSON, made when it is first asked for.
+    /// The OpenAPI document as JSON, built on first use.
     pub(crate) openapi_document: OnceLock<Bytes>,
     pub(crate) router: ShardRouter,
     pub(crate) coordinators: Arc<dyn CoordinatorClient>,
@@ -62,7 +83,7 @@ pub(crate) struct GatewayInner {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) memory_budget: MemoryBudget,
     pub(crate) recent_alerts: RecentAlerts,
-    /// Average size of an item in an answer, used to estimate the next answers.
+    /// Average size of an item in recent responses, used to reserve memory for the next ones.
     pub(crate) item_bytes_estimate: AtomicUsize,
     pub(crate) serving_state: watch::Sender<GatewayServingState>,
     query_permits: Semaphore,
@@ -80,30 +101,29 @@ impl std::fmt::Debug for Gateway {
 }
 
 impl Gateway {
-    /// The gateway of node `me`.
+    /// Creates the gateway of node `local_node_id`. It acts for the [anonymous](Principal::anonymous) caller.
     pub fn new(
-        (settings, families): (GatewaySettings, AlgorithmRegistry),
-        me: NodeId,
-        caller: Arc<dyn docent_rpc::PeerClient>,
-        catalog: watch::Receiver<Arc<ClusterMetadata>>,
+        (settings, algorithms): (GatewaySettings, AlgorithmRegistry),
+        local_node_id: NodeId,
+        peer_client: Arc<dyn docent_rpc::PeerClient>,
+        cluster_metadata: watch::Receiver<Arc<ClusterMetadata>>,
         coordinators: Arc<dyn CoordinatorClient>,
         clock: Arc<dyn Clock>,
-        hits: RecentAlerts,
+        recent_alerts: RecentAlerts,
     ) -> Gateway {
         let settings = Arc::new(settings);
-        let (leaders, health) = (LeaderCache::default(), PeerHealth::default());
-        let shared = GatewayInner {
+        let inner = GatewayInner {
             router: ShardRouter {
-                peer_client: caller,
-                local_node_id: me,
-                cluster_metadata: catalog,
+                peer_client,
+                local_node_id,
+                cluster_metadata,
                 clock: clock.clone(),
                 settings: settings.clone(),
-                leaders,
-                peer_health: health,
+                leaders: LeaderCache::default(),
+                peer_health: PeerHealth::default(),
             },
             coordinators,
-            algorithms: families,
+            algorithms,
             openapi_document: OnceLock::new(),
             id_generator: IdGenerator::new(&*clock),
             known_items: KnownItems::new(settings.known_items_max),
@@ -114,9 +134,9 @@ impl Gateway {
                 settings.memory_bytes_max,
                 Duration::from_millis(settings.stall_timeout_ms),
                 settings.retry_after_ms,
-                hits.clone(),
+                recent_alerts.clone(),
             ),
-            recent_alerts: hits,
+            recent_alerts,
             item_bytes_estimate: AtomicUsize::new(INITIAL_ITEM_BYTES_ESTIMATE),
             serving_state: watch::Sender::default(),
             query_permits: new_semaphore(settings.in_flight_max),
@@ -127,38 +147,38 @@ impl Gateway {
             local_not_ready_reason: Mutex::default(),
             settings,
         };
-        Gateway { inner: Arc::new(shared), principal: Arc::new(Principal::anonymous()) }
+        Gateway { inner: Arc::new(inner), principal: Arc::new(Principal::anonymous()) }
     }
 
-    /// The same gateway, acting for another caller.
+    /// Returns a handle to the same gateway that acts for `principal`.
     #[must_use]
-    pub fn with_principal(&self, caller: Principal) -> Gateway {
-        Gateway { inner: self.inner.clone(), principal: Arc::new(caller) }
+    pub fn with_principal(&self, principal: Principal) -> Gateway {
+        Gateway { inner: self.inner.clone(), principal: Arc::new(principal) }
     }
 
-    /// Notes the leader of a shard, learnt outside of requests (a hosted replica's raft status).
+    /// Records a shard's leader that was learned outside of any request, from the Raft status of a local replica.
     pub fn record_leader(&self, shard: ShardId, leader: NodeId) {
         self.inner.router.leaders.confirm(shard, leader, false);
     }
 
-    /// From now on the node says that it is not ready; requests are still answered.
+    /// Makes the node report that it is not ready from now on. It continues to serve requests.
     pub fn drain(&self) {
         self.inner.is_draining.store(true, Ordering::Relaxed);
         self.refresh_health();
     }
 
     /// Records a human-readable reason why the node itself is not ready yet.
-    pub fn set_local_not_ready_reason(&self, lack: Option<String>) {
-        *self.inner.local_not_ready_reason.lock().unwrap_or_else(PoisonError::into_inner) = lack;
+    pub fn set_local_not_ready_reason(&self, reason: Option<String>) {
+        *self.inner.local_not_ready_reason.lock() = reason;
         self.refresh_health();
     }
 
-    /// The reason last passed to [`Gateway::note_lack`].
+    /// Returns the reason last passed to [`Gateway::set_local_not_ready_reason`].
     pub fn local_not_ready_reason(&self) -> Option<String> {
-        self.inner.local_not_ready_reason.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.inner.local_not_ready_reason.lock().clone()
     }
 
-    /// Whether [`Gateway::drain`] was called.
+    /// Returns whether [`Gateway::drain`] was called.
     pub fn is_draining(&self) -> bool {
         self.inner.is_draining.load(Ordering::Relaxed)
     }
@@ -175,30 +195,46 @@ impl Gateway {
         &self.inner.settings
     }
 
-    /// A client's deadline, 0 for the default.
+    /// Returns the deadline of a query from the client's `deadline_ms`, where 0 selects the default.
     pub(crate) fn query_deadline(&self, deadline_ms: u32) -> Deadline {
-        let ms = if deadline_ms == 0 { self.settings().deadline_ms_default } else { u64::from(deadline_ms) };
-        Deadline::after(Duration::from_millis(ms.min(self.settings().deadline_ms_max)))
+        let timeout_ms = if deadline_ms == 0 { self.settings().deadline_ms_default } else { u64::from(deadline_ms) };
+        Deadline::after(Duration::from_millis(timeout_ms.min(self.settings().deadline_ms_max)))
     }
 
     pub(crate) fn write_deadline(&self) -> Deadline {
         Deadline::after(Duration::from_millis(self.settings().write_deadline_ms))
     }
 
-    /// Every query passes here: refused at once when too many are at work, counted and timed under `method`.
-    pub(crate) async fn admit_query<T>(
-        &self,
-        method: &'static str,
-        work: impl Future<Output = Result<T>>,
-    ) -> Result<T> {
-        self.principal.require_permission(Permission::Read)?;
-        self.admit_with_permits(&self.inner.query_permits, "gateway.in_flight_max", method, work).await
-    }
-
-    /// The turn to make a list of `n` items; a short one needs none. Whoever asks for long lists over many connections would have all processors else.
+    /// Runs `work` as `operation`, if the caller has the operation's permission and the node has capacity. Records the
+    /// request metrics under the operation's name.
+    ///
+    /// Writes have their own concurrency limit. Otherwise writes that wait for a lost quorum until their deadline would
+    /// shut out queries, which need no quorum.
     ///
     /// # Errors
-    /// `DeadlineExceeded` where too many others are asked for.
+    /// `Unauthenticated` without the permission, `Overloaded` at the concurrency limit, or the error of `work`.
+    pub(crate) async fn admit<T>(&self, operation: Operation, work: impl Future<Output = Result<T>>) -> Result<T> {
+        self.principal.authorize(operation)?;
+        let (permits, limit_setting) = match operation.permission() {
+            Some(Permission::Write) => (&self.inner.write_permits, "gateway.writes_in_flight_max"),
+            _ => (&self.inner.query_permits, "gateway.in_flight_max"),
+        };
+
+        let started_at = self.inner.clock.monotonic();
+        let result = match permits.try_acquire() {
+            Ok(_permit) => work.await,
+            Err(_) => Err(self.overloaded_error(limit_setting)),
+        };
+        self.record_request_metrics(operation, started_at, result.as_ref().err());
+        result
+    }
+
+    /// Waits for a permit to compute a list of `n` items. Short lists need none.
+    ///
+    /// Without this limit, one client that requests long lists over many connections could occupy all processors.
+    ///
+    /// # Errors
+    /// `DeadlineExceeded` if no permit becomes free in time.
     pub(crate) async fn acquire_long_list_permit(
         &self,
         n: u32,
@@ -207,52 +243,30 @@ impl Gateway {
         if n <= MAX_SHORT_LIST_ITEMS {
             return Ok(None);
         }
-        let closed = |_| Error::new(ErrorKind::Unavailable, "this node is stopping");
-        let turn = async { self.inner.long_list_permits.acquire().await.map(Some).map_err(closed) };
-        deadline.run_with_timeout("waiting for other lists of more than 64 items", turn).await
-    }
-
-    /// Like [`Gateway::admit`] for a write. Writes have permits of their own: those that wait for a lost quorum until their deadline
-    /// must not shut out the queries, which go on without one.
-    pub(crate) async fn admit_write<T>(
-        &self,
-        method: &'static str,
-        work: impl Future<Output = Result<T>>,
-    ) -> Result<T> {
-        self.principal.require_permission(Permission::Write)?;
-        self.admit_with_permits(&self.inner.write_permits, "gateway.writes_in_flight_max", method, work).await
-    }
-
-    async fn admit_with_permits<T>(
-        &self,
-        permits: &Semaphore,
-        setting: &'static str,
-        method: &'static str,
-        work: impl Future<Output = Result<T>>,
-    ) -> Result<T> {
-        let started = self.inner.clock.monotonic();
-        let outcome = match permits.try_acquire() {
-            Ok(_permit) => work.await,
-            Err(_) => Err(self.overloaded_error(setting)),
+        let acquire = async {
+            match self.inner.long_list_permits.acquire().await {
+                Ok(permit) => Ok(Some(permit)),
+                Err(_) => Err(Error::new(ErrorKind::Unavailable, "this node is stopping")),
+            }
         };
-        self.record_request_metrics(method, started, outcome.as_ref().err());
-        outcome
+        deadline.run_with_timeout("waiting for other lists of more than 64 items", acquire).await
     }
 
-    /// Like [`Gateway::admit`] for a stream: the permit is held as long as the stream lives.
+    /// Admits an operation that returns a stream, like [`Gateway::admit`]. The caller must keep the returned permit
+    /// for as long as the stream lives.
     pub(crate) async fn admit_export<T>(
         &self,
-        method: &'static str,
+        operation: Operation,
         open: impl Future<Output = Result<T>>,
     ) -> Result<(T, OwnedSemaphorePermit)> {
-        self.principal.require_permission(Permission::Export)?;
-        let started = self.inner.clock.monotonic();
-        let outcome = match self.inner.export_permits.clone().try_acquire_owned() {
+        self.principal.authorize(operation)?;
+        let started_at = self.inner.clock.monotonic();
+        let result = match self.inner.export_permits.clone().try_acquire_owned() {
             Ok(permit) => open.await.map(|opened| (opened, permit)),
             Err(_) => Err(self.overloaded_error("gateway.exports_max")),
         };
-        self.record_request_metrics(method, started, outcome.as_ref().err());
-        outcome
+        self.record_request_metrics(operation, started_at, result.as_ref().err());
+        result
     }
 
     fn overloaded_error(&self, setting: &'static str) -> Error {
@@ -265,16 +279,17 @@ impl Gateway {
         )
     }
 
-    fn record_request_metrics(&self, method: &'static str, started: Duration, error: Option<&Error>) {
+    fn record_request_metrics(&self, operation: Operation, started_at: Duration, error: Option<&Error>) {
+        let method = operation.name();
         let code = error.map_or("ok", |error| error.kind.name());
-        let seconds = self.inner.clock.monotonic().saturating_sub(started).as_secs_f64();
+        let seconds = self.inner.clock.monotonic().saturating_sub(started_at).as_secs_f64();
         crate::transport::request_count::count_request(method, code);
         metrics::histogram!("docent_request_seconds", "method" => method).record(seconds);
         if let Some(error) = error
             && matches!(error.kind, ErrorKind::Internal | ErrorKind::Corrupt)
         {
-            // Messages of these kinds are ours and name no user.
-            tracing::warn!(method, %error, "a request failed by a defect");
+            // These messages never contain user data, so they are safe to log.
+            tracing::warn!(method, %error, "request failed with an internal error");
         }
     }
 }

@@ -1,9 +1,11 @@
-//! Names that the gateway makes: event ids, recommendation ids. Unique without coordination, and not to be guessed in passing.
+//! Generates event ids, recommendation ids and idempotency keys.
+//!
+//! The ids are unique without coordination between nodes. They are hard to guess, but not cryptographically secure.
 
 use docent_runtime::{Clock, entropy};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Makes 128-bit ids from a seed drawn at start and a counter.
+/// Generates 128-bit ids from a random seed and a counter.
 #[derive(Debug)]
 pub(crate) struct IdGenerator {
     seed: u128,
@@ -11,21 +13,22 @@ pub(crate) struct IdGenerator {
 }
 
 impl IdGenerator {
-    /// Draws the seed from the operating system; a machine without a generator falls back to its clock.
+    /// Draws the seed from the operating system, or from the clock if no entropy is available.
     pub(crate) fn new(clock: &dyn Clock) -> IdGenerator {
         let seed = entropy::u128().unwrap_or_else(|_| (clock.now_ms() as u128) << 64 | clock.monotonic().as_nanos());
         IdGenerator { seed, counter: AtomicU64::new(0) }
     }
 
-    /// 32 hexadecimal digits, never the same twice.
+    /// Returns a new id of 32 hexadecimal digits.
     pub(crate) fn next_id(&self) -> String {
         let count = self.counter.fetch_add(1, Ordering::Relaxed);
-        let (high, low) = ((self.seed >> 64) as u64, self.seed as u64);
-        // The low half is a bijection of the counter: no two ids of one process are equal.
+        let high = (self.seed >> 64) as u64;
+        let low = self.seed as u64;
+        // The low half is a bijection of the counter, so one process never generates the same id twice.
         format!("{:016x}{:016x}", splitmix64(high ^ splitmix64(count)), splitmix64(low.wrapping_add(count)))
     }
 
-    /// A number to break ties with.
+    /// Returns a new pseudo-random number, for idempotency keys and for breaking ties.
     pub(crate) fn next_u64(&self) -> u64 {
         splitmix64(self.seed as u64 ^ self.counter.fetch_add(1, Ordering::Relaxed))
     }
@@ -46,7 +49,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn no_id_comes_twice() {
+    fn ids_are_unique_across_generators() {
         let (a, b) = (IdGenerator::new(&SystemClock::default()), IdGenerator::new(&SystemClock::default()));
         let ids: BTreeSet<String> = (0..1_000).flat_map(|_| [a.next_id(), b.next_id()]).collect();
         assert_eq!(ids.len(), 2_000);

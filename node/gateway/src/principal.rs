@@ -1,37 +1,34 @@
-//! The caller of a request. Every method of a [`Gateway`](crate::Gateway) acts for the caller of its handle.
+//! The caller of a request. Every method of a [`Gateway`](crate::Gateway) acts for the principal of its handle.
 
+use docent_api::operations::Operation;
+pub use docent_api::operations::Permission;
 use docent_types::{Error, ErrorKind, Result, TenantId};
 
-/// A client as the gateway knows it.
+/// The identity and permissions of a caller.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Principal {
     /// The tenant whose users and items it reads and writes.
     pub tenant: TenantId,
-    /// Its name in refusals; a program's or an operator's, never a user id.
+    /// The name by which errors refer to the caller. It names a program or an operator, never a user.
     pub subject: String,
     pub permissions: Vec<Permission>,
 }
 
-/// A class of requests.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Permission {
-    /// Queries, single objects, and the state of the cluster.
-    Read,
-    /// Permission to make any change.
-    Write,
-    /// Whole shards: exports, backups and their comparison.
-    Export,
-}
-
 impl Principal {
-    /// Every client until there is access control: all rights in the default tenant.
+    /// Returns the principal that every client has until there is access control: all permissions in the default tenant.
     pub fn anonymous() -> Principal {
-        let rights = vec![Permission::Read, Permission::Write, Permission::Export];
-        Principal { tenant: TenantId::default(), subject: "anonymous".to_owned(), permissions: rights }
+        let permissions = vec![Permission::Read, Permission::Write, Permission::Export];
+        Principal { tenant: TenantId::default(), subject: "anonymous".to_owned(), permissions }
     }
 
-    pub(crate) fn require_permission(&self, right: Permission) -> Result<()> {
-        let refused = || Error::new(ErrorKind::Unauthenticated, format!("{} lacks the right {right:?}", self.subject));
-        self.permissions.contains(&right).then_some(()).ok_or_else(refused)
+    /// Checks that the caller has the permission that the table of operations requires for `operation`.
+    pub(crate) fn authorize(&self, operation: Operation) -> Result<()> {
+        if let Some(permission) = operation.permission()
+            && !self.permissions.contains(&permission)
+        {
+            let message = format!("{} lacks the permission {permission:?}", self.subject);
+            return Err(Error::new(ErrorKind::Unauthenticated, message));
+        }
+        Ok(())
     }
 }

@@ -36,6 +36,7 @@ mod subject;
 
 use crate::gateway::Gateway;
 use crate::routing::metadata_view::MetadataView;
+use docent_api::operations::Operation;
 use docent_runtime::Deadline;
 use docent_runtime::threads::block_in_place_if;
 use docent_types::metadata::ClusterMetadata;
@@ -78,18 +79,18 @@ impl Gateway {
     /// `Invalid` naming the field; `NotFound` for an unknown scenario or item; `Unavailable` when no item shard answered at
     /// all. Anything less is told in the coverage.
     pub async fn recommend(&self, request: RecommendRequest) -> Result<RecommendResponse> {
-        let method = match request.subject {
-            QuerySubject::User(_) | QuerySubject::Basket(..) => "recommend",
-            QuerySubject::Similar(_) => "similar",
-            QuerySubject::Popular(_) => "popular",
-            QuerySubject::Onboarding(_) => "onboarding",
+        let operation = match request.subject {
+            QuerySubject::User(_) | QuerySubject::Basket(..) => Operation::Recommend,
+            QuerySubject::Similar(_) => Operation::Similar,
+            QuerySubject::Popular(_) => Operation::Popular,
+            QuerySubject::Onboarding(_) => Operation::Onboarding,
         };
         let work = async {
             let draft = self.new_query_context(&request, ResponseDetail::Full).await?;
             let _turn = self.acquire_long_list_permit(draft.page_size, draft.deadline).await?;
             self.execute_query(draft).await
         };
-        self.admit_query(method, work).await.inspect(|answer| record_coverage_metrics(&answer.coverage))
+        self.admit(operation, work).await.inspect(|answer| record_coverage_metrics(&answer.coverage))
     }
 
     /// Answers several queries from one catalog. One that could not be read keeps its place and its error.
@@ -137,7 +138,7 @@ impl Gateway {
                 futures::stream::iter(work).buffer_unordered(BATCH_CONCURRENCY).collect().await;
             Ok(answers.into_values().collect())
         };
-        let answers: Vec<Result<RecommendResponse>> = self.admit_query("recommend_batch", work).await?;
+        let answers: Vec<Result<RecommendResponse>> = self.admit(Operation::RecommendBatch, work).await?;
         answers.iter().flatten().for_each(|answer| record_coverage_metrics(&answer.coverage));
         Ok(answers)
     }

@@ -1,4 +1,10 @@
 //! Finds the replicas that serve a request, and calls them.
+//!
+//! | module | responsibility |
+//! |---|---|
+//! | [`metadata_view`] | one request's view of the cluster metadata: shards, replicas and model version |
+//! | [`router`] | calls to a shard's leader, and scatter-gather reads with retries and hedging |
+//! | [`batch`] | splits large writes into Raft proposals of a bounded size |
 
 pub(crate) mod batch;
 pub(crate) mod metadata_view;

@@ -4,63 +4,70 @@ use docent_types::limits::MAX_REQUEST_BYTES;
 use docent_types::{Error, Result};
 use serde::{Deserialize, Serialize};
 
-/// A request of the largest size, its decoded form, and as much for others.
+/// Enough memory for one request of the maximum size and its decoded form, and as much again for other requests.
 const MIN_MEMORY_BYTES: usize = 4 * MAX_REQUEST_BYTES;
 
-/// Numbers of a gateway. Units are in the keys.
+/// The gateway's limits and timeouts. Each key ends with its unit.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct GatewaySettings {
     /// A query's deadline when the client sets none.
     pub deadline_ms_default: u64,
-    /// The longest deadline of a query, whatever the client sets: while a shard has no leader, each waits as long and holds a place.
+    /// Upper bound on the deadline that a client may set. While a shard has no leader, each query waits this long and
+    /// counts towards `in_flight_max`.
     pub deadline_ms_max: u64,
     /// Maximum time a write waits for its commit; long enough to span an election.
     pub write_deadline_ms: u64,
     /// Maximum total duration of an export.
     pub export_deadline_ms: u64,
-    /// Queries at work at once; one more is refused with a retry hint.
+    /// Maximum number of concurrent queries. Further queries are rejected with a retry hint.
     pub in_flight_max: usize,
-    /// Lists of more than 64 items that are made at once; more wait for their turn, so that short ones do not wait for them. 0: one for every two
-    /// processors, and two at least.
+    /// Maximum number of lists of more than 64 items that are computed concurrently. Further long lists wait, so that
+    /// they do not delay short ones. 0 means one for every two processors, and at least two.
     pub large_queries_in_flight_max: usize,
-    /// Writes at work at once, counted apart from queries; one more is refused with a retry hint.
+    /// Maximum number of concurrent writes, counted separately from queries. Further writes are rejected with a retry
+    /// hint.
     pub writes_in_flight_max: usize,
-    /// Exports at work at once.
+    /// Maximum number of concurrent exports.
     pub exports_max: usize,
-    /// The retry hint of a refused request.
+    /// The delay that a rejected client is asked to wait before retrying.
     pub retry_after_ms: u32,
-    /// Calls that one request makes in a row, without a pause, to find a shard's leader; within its deadline it pauses and goes on.
+    /// Maximum number of consecutive calls, without a pause, that a request makes to find a shard's leader. The count
+    /// restarts after each backoff.
     pub leader_attempts_max: u32,
-    /// After this, a slow read is asked of another replica too, within a budget of 5 % of the calls.
+    /// Delay after which a slow read is also sent to another replica. Such hedges are limited to 5 % of all calls.
     pub hedge_after_ms: u64,
-    /// After this, it is asked of another replica whatever the budget, and the slow node is avoided for a while.
+    /// Delay after which a read is hedged regardless of that limit, and the slow node is marked as suspect.
     pub force_hedge_after_ms: u64,
     /// Period during which a slow or unreachable node is tried last.
     pub suspect_ms: u64,
-    /// After this much time a replica that cannot be reached refuses to show its items by itself: a take-down waits no longer for it.
-    /// At least the nodes' `serving.refuse_after_ms`, or an acknowledged take-down could still be shown.
+    /// How long a take-down waits for an unreachable replica. By then the replica has stopped serving its items. This
+    /// must be at least the nodes' `serving.refuse_after_ms`, or an item could be recommended after its take-down was
+    /// acknowledged.
     pub staleness_ms_max: u64,
-    /// Items remembered as existing or deleted, so that their events need no stub; each takes 9 to 18 bytes.
+    /// Number of item ids that are cached as existing or deleted, so that their events need not create a stub. Each
+    /// takes 9 to 18 bytes.
     pub known_items_max: usize,
-    /// Reasons of each item of an explained answer.
+    /// Number of reasons that are given for each item when a request sets `explain`.
     pub reasons_per_item: u32,
-    /// Users answered at once by an export of recommendations.
+    /// Number of users whose recommendations an export computes concurrently.
     pub export_concurrency: usize,
-    /// Connections of clients, fewer where the limit of open files is low; with one more, that which is idle for longest is closed.
+    /// Maximum number of client connections, reduced if the limit on open files is low. When it is exceeded, the
+    /// connection that has been idle longest is closed.
     pub connections_max: usize,
-    /// Bytes of all requests and answers that are being received, worked on and sent. Beyond, who keeps the server waiting is cut off, then requests are
-    /// refused with a retry hint.
+    /// Memory budget for all requests and responses in flight. When it is exhausted, stalled clients are disconnected
+    /// first, and then requests are rejected with a retry hint.
     pub memory_bytes_max: usize,
     /// Timeout for the first request on a new connection.
     pub first_request_timeout_ms: u64,
     /// Timeout for a connection without requests.
     pub idle_timeout_ms: u64,
-    /// Maximum time a client may stall while sending a body or reading an answer.
+    /// Maximum time a client may stall while sending a body or reading a response.
     pub stall_timeout_ms: u64,
-    /// Names by which clients call a loopback port, besides addresses and `localhost`: those that a proxy on this machine hands on.
+    /// Host names that a loopback port accepts in addition to IP addresses and `localhost`, such as those that a proxy
+    /// on the same machine forwards.
     pub allowed_hosts: Vec<String>,
-    /// Origins whose pages may ask for recommendations, such as `https://shop.example`.
+    /// Origins whose pages may request recommendations, such as `https://shop.example`.
     pub cors_origins: Vec<String>,
 }
 
@@ -96,10 +103,11 @@ impl Default for GatewaySettings {
 }
 
 impl GatewaySettings {
-    /// Checks what serde cannot. `refuse_after_ms` is the node's `serving.refuse_after_ms`, the same on every node.
+    /// Checks the constraints that serde cannot. `refuse_after_ms` is `serving.refuse_after_ms`, which is the same on
+    /// every node.
     ///
     /// # Errors
-    /// `Invalid` naming the key.
+    /// `Invalid`, naming the offending key.
     pub fn validate(&self, refuse_after_ms: u64) -> Result<()> {
         if self.staleness_ms_max < refuse_after_ms {
             let message = format!(
@@ -123,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_take_down_never_waits_less_than_a_replica_shows_its_items() {
+    fn a_take_down_waits_at_least_as_long_as_a_stale_replica_serves() {
         let settings = GatewaySettings { staleness_ms_max: 6_000, ..GatewaySettings::default() };
         assert!(settings.validate(6_000).is_ok());
         let error = settings.validate(6_001).unwrap_err();

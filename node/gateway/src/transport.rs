@@ -1,15 +1,29 @@
-//! The query port: HTTP and gRPC, and the limits on what a client may cost.
+//! The query port: HTTP and gRPC, and the limits on the resources that a client can take.
+//!
+//! A request passes through the modules in roughly this order:
+//!
+//! | module | responsibility |
+//! |---|---|
+//! | [`service`] | accepts connections, and combines both protocols in one router |
+//! | `request_count` | counts requests, including malformed ones |
+//! | `connection_handler`, `memory_budget` | charge request and response bytes to a shared memory budget |
+//! | `large_body_queue` | makes large uploads take turns |
+//! | `gzip` | decompresses requests and compresses responses |
+//! | [`origin`], `cors` | reject cross-site requests, except for queries from configured origins |
+//! | [`decoded_size`] | reserves the memory of a request before it is decoded |
+//! | `http`, `grpc` | decode a request, call the gateway and encode the response |
+//! | `health`, `reflection` | the standard gRPC services |
 
 pub(crate) mod connection_handler;
 pub(crate) mod cors;
 pub mod decoded_size;
-pub(crate) mod grpc;
-pub(crate) mod gzip;
+mod grpc;
+mod gzip;
 pub(crate) mod health;
 pub(crate) mod http;
-pub(crate) mod large_body_queue;
+mod large_body_queue;
 pub(crate) mod memory_budget;
 pub mod origin;
-pub(crate) mod reflection;
+mod reflection;
 pub(crate) mod request_count;
 pub mod service;

@@ -1,8 +1,9 @@
-//! The cluster and models: read from the catalog that every node watches, changed through the coordinator.
+//! The status and readiness of the cluster, changes of the placement, and the activation of model versions.
 
 use crate::gateway::Gateway;
 use crate::routing::router::RetryPolicy;
-use docent_proto::internal::coordinator::{CoordinatorRequest as Ask, CoordinatorResponse as Told};
+use docent_api::operations::Operation;
+use docent_proto::internal::coordinator::{CoordinatorRequest, CoordinatorResponse};
 use docent_proto::internal::shard::ShardRequest;
 use docent_runtime::Deadline;
 use docent_types::command::ItemCommand;
@@ -18,19 +19,19 @@ use std::time::Duration;
 /// The cluster as one node sees it.
 #[derive(Clone, Debug)]
 pub struct ClusterStatus {
-    /// The catalog as that node knows it.
+    /// The node's copy of the cluster metadata.
     pub cluster_metadata: Arc<ClusterMetadata>,
-    /// The node that answers.
+    /// The responding node.
     pub node_id: NodeId,
-    /// Leaders that it knows.
+    /// The shard leaders that the node knows.
     pub leaders: BTreeMap<ShardId, NodeId>,
-    /// Whether this node is ready, as `/readyz` says, and every shard takes writes.
+    /// Whether this node is ready, as `/readyz` reports, and every shard accepts writes.
     pub is_ready: bool,
     /// Problems that need an operator's attention, most severe first.
     pub problems: Vec<HealthProblem>,
 }
 
-/// A model version with what speaks for and against it.
+/// A model version with its evaluation against the live version.
 #[derive(Clone, Debug)]
 pub struct ModelListing {
     pub model: RegisteredModel,
@@ -38,7 +39,7 @@ pub struct ModelListing {
     pub held_back_reason: Option<String>,
     /// The result of comparing this version with the previously live one.
     pub live_comparison: Option<String>,
-    /// Its share of the users during a split.
+    /// The percentage of users that it serves during a traffic split.
     pub split_percent: Option<u32>,
 }
 
@@ -46,37 +47,42 @@ pub struct ModelListing {
 const LEADER_PROBE_TIMEOUT: Duration = Duration::from_millis(1_000);
 /// Timeout for fetching the list of problems from the coordinators.
 const PROBLEMS_FETCH_TIMEOUT: Duration = Duration::from_millis(1_000);
-/// Maximum wait for a change to reach this node's catalog, so that the next read reflects it.
+/// Maximum wait for a change to reach this node's copy of the cluster metadata, so that the next read reflects it.
 pub(crate) const METADATA_PROPAGATION_TIMEOUT: Duration = Duration::from_millis(2_000);
 
 impl Gateway {
-    /// The cluster as this node sees it.
+    /// Returns the cluster as this node sees it.
     ///
     /// # Errors
-    /// None so far; `Overloaded` when too many requests are at work.
+    /// `Overloaded` if too many requests are in flight.
     pub async fn cluster_status(&self) -> Result<ClusterStatus> {
         let work = async {
-            let (unready, problems) = tokio::join!(self.not_ready_reason(), self.fetch_health_problems());
-            let is_ready =
-                unready.is_none() && !problems.iter().any(|problem| problem.kind == HealthProblemKind::NoWrites);
-            let catalog = self.inner.router.cluster_metadata.borrow().clone();
+            let (not_ready_reason, problems) = tokio::join!(self.not_ready_reason(), self.fetch_health_problems());
+            let is_ready = not_ready_reason.is_none()
+                && !problems.iter().any(|problem| problem.kind == HealthProblemKind::NoWrites);
+            let cluster_metadata = self.inner.router.cluster_metadata.borrow().clone();
             let mut leaders = self.inner.router.leaders.all();
-            leaders.retain(|shard, _| catalog.shards.contains_key(shard));
+            leaders.retain(|shard, _| cluster_metadata.shards.contains_key(shard));
             Ok(ClusterStatus {
                 is_ready,
-                cluster_metadata: catalog,
+                cluster_metadata,
                 node_id: self.inner.router.local_node_id,
                 leaders,
                 problems,
             })
         };
-        self.admit_query("get_cluster", work).await
+        self.admit(Operation::GetCluster, work).await
     }
 
     /// Fetches the current problems from the coordinators.
     async fn fetch_health_problems(&self) -> Vec<HealthProblem> {
-        match self.inner.coordinators.call(Ask::ListProblems, Deadline::after(PROBLEMS_FETCH_TIMEOUT)).await {
-            Ok(Told::Problems(problems)) => problems,
+        match self
+            .inner
+            .coordinators
+            .call(CoordinatorRequest::ListProblems, Deadline::after(PROBLEMS_FETCH_TIMEOUT))
+            .await
+        {
+            Ok(CoordinatorResponse::Problems(problems)) => problems,
             _ => {
                 let message = "the coordinators have no reachable leader: nothing is repaired, trained or activated";
                 vec![HealthProblem {
@@ -89,30 +95,34 @@ impl Gateway {
         }
     }
 
-    /// The reason this node should get no requests, or `None` if it is ready. A ready node is not draining, its
+    /// Returns why this node should get no requests, or `None` if it is ready. A ready node is not draining, its
     /// replicas take part in their groups, and it knows a leader for every shard.
     pub async fn not_ready_reason(&self) -> Option<String> {
         if self.is_draining() {
             return Some("draining".to_owned());
         }
-        if let Some(lack) = self.local_not_ready_reason() {
-            return Some(format!("not ready: {lack}"));
+        if let Some(reason) = self.local_not_ready_reason() {
+            return Some(format!("not ready: {reason}"));
         }
-        (!self.discover_all_leaders().await).then(|| "not ready: some shard has no leader yet".to_owned())
+        if !self.discover_all_leaders().await {
+            return Some("not ready: some shard has no leader yet".to_owned());
+        }
+        None
     }
 
-    /// Looks for leaders that are not known; `true` once all are.
+    /// Searches for all unknown leaders, and returns whether every shard has one.
     async fn discover_all_leaders(&self) -> bool {
         let Ok(view) = self.metadata_view() else { return false };
-        let mut known = self.inner.router.leaders.all();
-        // One on a dead node leads no more, even if nobody has asked it since.
-        known.retain(|_, leader| view.cluster_metadata.nodes.get(leader).is_some_and(|node| node.is_alive));
-        let unknown = view.cluster_metadata.shards.keys().filter(|shard| !known.contains_key(shard));
-        let looks = unknown.map(|shard| self.find_leader(*shard));
-        join_all(looks).await.into_iter().all(|outcome| outcome.is_ok())
+        let mut leaders = self.inner.router.leaders.all();
+        // A cached leader on a node that is down is stale, even if no call has failed yet.
+        leaders.retain(|_, leader| view.is_alive(*leader));
+        let leaderless_shards = view.cluster_metadata.shards.keys().filter(|shard| !leaders.contains_key(shard));
+        let results = join_all(leaderless_shards.map(|shard| self.find_leader(*shard))).await;
+        results.iter().all(Result::is_ok)
     }
 
-    /// Asks something that only a leader answers. Item shards have no such read: an empty write does.
+    /// Fills the leader cache by sending a request that only a leader serves. Item shards have no such read, so they
+    /// get an empty write.
     async fn find_leader(&self, shard: ShardId) -> Result<()> {
         let tenant = self.tenant();
         let request = match shard.keyspace {
@@ -121,78 +131,80 @@ impl Gateway {
                 ShardRequest::WriteItems { shard, command: ItemCommand::CreateStubs { tenant, item_ids: Vec::new() } }
             }
         };
-        self.inner
-            .router
-            .call_leader(shard, &request, RetryPolicy::Deduplicated, Deadline::after(LEADER_PROBE_TIMEOUT))
-            .await
-            .map(|_| ())
+        let deadline = Deadline::after(LEADER_PROBE_TIMEOUT);
+        self.inner.router.call_leader(shard, &request, RetryPolicy::Deduplicated, deadline).await?;
+        Ok(())
     }
 
-    /// All models, by version, each with what speaks for and against it.
+    /// Lists all models in order of version.
     ///
     /// # Errors
-    /// `Overloaded` when too many requests are at work.
+    /// `Overloaded` if too many requests are in flight.
     pub async fn list_models(&self) -> Result<Vec<ModelListing>> {
         let work = async {
-            let catalog = self.inner.router.cluster_metadata.borrow().clone();
-            let listed = |model: &RegisteredModel| ModelListing {
-                held_back_reason: catalog.held_back_reason(model),
-                live_comparison: catalog.describe_comparison(model),
-                split_percent: catalog.split_percent(model.version),
+            let metadata = self.inner.router.cluster_metadata.borrow().clone();
+            let listings = metadata.models.values().map(|model| ModelListing {
+                held_back_reason: metadata.held_back_reason(model),
+                live_comparison: metadata.describe_comparison(model),
+                split_percent: metadata.split_percent(model.version),
                 model: model.clone(),
-            };
-            Ok(catalog.models.values().map(listed).collect())
+            });
+            Ok(listings.collect())
         };
-        self.admit_query("list_models", work).await
+        self.admit(Operation::ListModels, work).await
     }
 
-    /// Makes a staged or retired version live; one that is worse than the live one only by force.
+    /// Makes a staged or retired version live.
     ///
     /// # Errors
-    /// `Conflict` when it is worse; the coordinator's: `NotFound`, `Conflict` when it is not staged, `Unavailable`.
+    /// `Conflict` if the version is not staged, or is worse than the live one and `is_forced` is false. `NotFound` for
+    /// an unknown version; `Unavailable` if the coordinators have no leader.
     pub async fn activate_model(&self, version: u64, is_forced: bool) -> Result<ModelActivation> {
         let work = async {
-            let catalog = self.inner.router.cluster_metadata.borrow().clone();
-            let worse = catalog.models.get(&version).and_then(|model| catalog.worse_than_live_reason(model));
-            if let Some(why) = worse.filter(|_| !is_forced) {
-                let message = format!("version {version} is not made live: {why}; use force to activate it anyway");
+            let metadata = self.inner.router.cluster_metadata.borrow().clone();
+            if !is_forced
+                && let Some(model) = metadata.models.get(&version)
+                && let Some(reason) = metadata.worse_than_live_reason(model)
+            {
+                let message = format!("version {version} is not made live: {reason}; use force to activate it anyway");
                 return Err(Error::new(ErrorKind::Conflict, message));
             }
-            self.change_live_version(Ask::Activate(version)).await
+            self.change_live_version(CoordinatorRequest::Activate(version)).await
         };
-        self.admit_write("activate_model", work).await
+        self.admit(Operation::ActivateModel, work).await
     }
 
     /// Makes the previous version live.
     ///
     /// # Errors
-    /// The coordinator's: `Conflict` when there is none.
+    /// `Conflict` if there is no previous version.
     pub async fn rollback_model(&self) -> Result<ModelActivation> {
-        self.admit_write("rollback_model", self.change_live_version(Ask::Rollback)).await
+        self.admit(Operation::RollbackModel, self.change_live_version(CoordinatorRequest::Rollback)).await
     }
 
-    /// Gives a version a share of the users, replacing any earlier split.
+    /// Assigns `percent` of the users to `version`, replacing any earlier traffic split.
     ///
     /// # Errors
-    /// The coordinator's: `Invalid`, `NotFound`, `Conflict` when the version is not staged or none is live.
+    /// `Invalid` unless `percent` is 1 to 99; `NotFound` for an unknown version; `Conflict` if the version is not
+    /// staged or no version is live.
     pub async fn set_split(&self, version: u64, percent: u32) -> Result<()> {
         let split = TrafficSplit { version, percent, since_ms: self.inner.clock.now_ms() };
-        self.admit_write("set_split", self.change_cluster_metadata(Ask::SetSplit(Some(split)))).await
+        self.admit(Operation::SetSplit, self.change_cluster_metadata(CoordinatorRequest::SetSplit(Some(split)))).await
     }
 
     /// Returns all users to the live version.
     ///
     /// # Errors
-    /// `Unavailable` without a coordinator.
+    /// `Unavailable` if the coordinators have no leader.
     pub async fn end_split(&self) -> Result<()> {
-        self.admit_write("end_split", self.change_cluster_metadata(Ask::SetSplit(None))).await
+        self.admit(Operation::EndSplit, self.change_cluster_metadata(CoordinatorRequest::SetSplit(None))).await
     }
 
-    async fn change_live_version(&self, ask: Ask) -> Result<ModelActivation> {
-        match self.inner.coordinators.call(ask, self.write_deadline()).await? {
-            Told::Activated(activation) => {
-                self.wait_for_metadata(METADATA_PROPAGATION_TIMEOUT, |catalog| {
-                    catalog.live.is_some_and(|live| live.epoch >= activation.epoch)
+    async fn change_live_version(&self, request: CoordinatorRequest) -> Result<ModelActivation> {
+        match self.inner.coordinators.call(request, self.write_deadline()).await? {
+            CoordinatorResponse::Activated(activation) => {
+                self.wait_for_metadata(METADATA_PROPAGATION_TIMEOUT, |metadata| {
+                    metadata.live.is_some_and(|live| live.epoch >= activation.epoch)
                 })
                 .await;
                 Ok(activation)
@@ -201,34 +213,41 @@ impl Gateway {
         }
     }
 
-    /// Changes where replicas live, or with `is_dry_run` only tells the moves that it would lead to.
+    /// Changes the placement of replicas and returns the resulting moves. A dry run only returns them.
     ///
     /// # Errors
-    /// The coordinator's: `NotFound`, `Conflict` with what has to be done first.
+    /// `NotFound` for an unknown node or shard; `Conflict`, which says what has to be done first.
     pub async fn change_placement(&self, change: PlacementChange, is_dry_run: bool) -> Result<Vec<PlannedMove>> {
         let work = async {
-            match self
-                .inner
-                .coordinators
-                .call(Ask::ChangePlacement { change, is_dry_run }, self.write_deadline())
-                .await?
-            {
-                Told::Moves(moves) => Ok(moves),
+            let request = CoordinatorRequest::ChangePlacement { change, is_dry_run };
+            match self.inner.coordinators.call(request, self.write_deadline()).await? {
+                CoordinatorResponse::Moves(moves) => Ok(moves),
                 _ => Err(unexpected_coordinator_response()),
             }
         };
-        self.admit_write("change_placement", work).await
+        self.admit(Operation::ChangePlacement, work).await
     }
 
-    /// Waits until this node's catalog satisfies `is_there`, at most `within`.
+    /// Sends a change to the coordinators, and waits until this node's copy of the cluster metadata reflects it.
+    pub(crate) async fn change_cluster_metadata(&self, request: CoordinatorRequest) -> Result<()> {
+        match self.inner.coordinators.call(request, self.write_deadline()).await? {
+            CoordinatorResponse::MetadataIndex(index) => {
+                self.wait_for_metadata(METADATA_PROPAGATION_TIMEOUT, |metadata| metadata.index >= index).await;
+                Ok(())
+            }
+            _ => Err(unexpected_coordinator_response()),
+        }
+    }
+
+    /// Waits until this node's copy of the cluster metadata satisfies `condition`. Returns false after `timeout`.
     pub(crate) async fn wait_for_metadata(
         &self,
-        within: Duration,
-        is_there: impl Fn(&ClusterMetadata) -> bool,
+        timeout: Duration,
+        condition: impl Fn(&ClusterMetadata) -> bool,
     ) -> bool {
-        let mut catalog = self.inner.router.cluster_metadata.clone();
-        let seen = tokio::time::timeout(within, catalog.wait_for(|catalog| is_there(catalog))).await;
-        matches!(seen, Ok(Ok(_)))
+        let mut updates = self.inner.router.cluster_metadata.clone();
+        let result = tokio::time::timeout(timeout, updates.wait_for(|metadata| condition(metadata))).await;
+        matches!(result, Ok(Ok(_)))
     }
 }
 

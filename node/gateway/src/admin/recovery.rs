@@ -1,7 +1,7 @@
-//! Inspection and recovery of shards that lost their majority.
+//! Inspects and recovers shards that have lost their quorum.
 
 use crate::gateway::Gateway;
-use crate::principal::Permission;
+use docent_api::operations::Operation;
 use docent_proto::internal::ServiceId;
 use docent_proto::internal::shard::{ReplicaLog, ShardRequest, ShardResponse};
 use docent_runtime::Deadline;
@@ -12,60 +12,56 @@ use std::time::Duration;
 /// Timeout for one replica to report the end of its log.
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A replica of the catalog, with what it says of its log.
+/// The state of one replica's Raft log.
 #[derive(Clone, Debug)]
 pub struct ReplicaLogStatus {
-    /// Of which shard.
     pub shard: ShardId,
-    /// On which node.
     pub node: NodeId,
-    /// Its log, or why it is not known.
+    /// The log's term and indexes, or the reason why the replica did not report them.
     pub log: Result<ReplicaLog>,
 }
 
 impl Gateway {
-    /// Asks every replica of the catalog where its log ends.
+    /// Asks every replica where its log ends, so that an operator can choose the one to recover from.
     ///
     /// # Errors
     /// `Unavailable` while there are no shards.
     pub async fn inspect_replicas(&self) -> Result<Vec<ReplicaLogStatus>> {
-        self.principal.require_permission(Permission::Read)?;
+        self.principal.authorize(Operation::InspectReplicas)?;
         let view = self.metadata_view()?;
         let replicas = view
             .cluster_metadata
             .shards
             .values()
             .flat_map(|shard| shard.replicas.iter().map(|replica| (shard.id, replica.node)));
-        let looks = replicas.map(|(shard, node)| async move {
-            let log =
-                match self.call_node(node, &ShardRequest::ReplicaLog { shard }, Deadline::after(INSPECT_TIMEOUT)).await
-                {
-                    Ok(ShardResponse::ReplicaLog(log)) => Ok(log),
-                    Ok(_) => Err(unexpected_node_response()),
-                    Err(error) => Err(error),
-                };
+        let inspections = replicas.map(|(shard, node)| async move {
+            let log = self.fetch_replica_log(shard, node, Deadline::after(INSPECT_TIMEOUT)).await;
             ReplicaLogStatus { shard, node, log }
         });
-        Ok(join_all(looks).await)
+        Ok(join_all(inspections).await)
     }
 
-    /// Makes the replica of `shard` on `node`, whose log must end at `last`, the shard's only one. Gives the log index from which on it
-    /// is alone: what the others had committed beyond `last` is gone.
+    /// Makes the replica on `node` the only replica of `shard`, and returns the log index from which that applies.
+    ///
+    /// The replica's log must end at `last_index`. Any later entries that the other replicas had committed are
+    /// lost.
     ///
     /// # Errors
-    /// `Conflict` where the shard has a living majority or the log ends elsewhere; the node's.
-    pub async fn recover_shard(&self, shard: ShardId, node: NodeId, last: u64) -> Result<u64> {
-        self.principal.require_permission(Permission::Write)?;
+    /// `Conflict` if the shard still has a quorum or the log ends elsewhere; any error from calling the node.
+    pub async fn recover_shard(&self, shard: ShardId, node: NodeId, last_index: u64) -> Result<u64> {
+        self.principal.authorize(Operation::RecoverShard)?;
         let deadline = self.write_deadline();
-        let log = match self.call_node(node, &ShardRequest::ReplicaLog { shard }, deadline).await? {
-            ShardResponse::ReplicaLog(log) => log,
-            _ => return Err(unexpected_node_response()),
-        };
-        match self
-            .call_node(node, &ShardRequest::Recover { shard, replica: log.replica, last_index: last }, deadline)
-            .await?
-        {
+        let log = self.fetch_replica_log(shard, node, deadline).await?;
+        let request = ShardRequest::Recover { shard, replica: log.replica, last_index };
+        match self.call_node(node, &request, deadline).await? {
             ShardResponse::Recovered(index) => Ok(index),
+            _ => Err(unexpected_node_response()),
+        }
+    }
+
+    async fn fetch_replica_log(&self, shard: ShardId, node: NodeId, deadline: Deadline) -> Result<ReplicaLog> {
+        match self.call_node(node, &ShardRequest::ReplicaLog { shard }, deadline).await? {
+            ShardResponse::ReplicaLog(log) => Ok(log),
             _ => Err(unexpected_node_response()),
         }
     }

@@ -1,7 +1,8 @@
-//! Scenarios: read from the catalog, checked here, changed through the coordinator.
+//! Reads, validates and changes scenarios, which are business rules stored under a name.
 
 use crate::gateway::Gateway;
-use docent_proto::internal::coordinator::CoordinatorRequest as Ask;
+use docent_api::operations::Operation;
+use docent_proto::internal::coordinator::CoordinatorRequest;
 use docent_steering::grammar::ParseContext;
 use docent_steering::rules::CompiledRules;
 use docent_types::metadata::ClusterMetadata;
@@ -11,44 +12,46 @@ use docent_types::schema::AttributeTypes;
 use docent_types::{Error, ErrorKind, Result};
 use std::collections::BTreeMap;
 
-/// A scenario by name.
-pub(crate) fn find_scenario<'a>(catalog: &'a ClusterMetadata, name: &str) -> Result<&'a Scenario> {
-    let unknown = || {
-        Error::new(ErrorKind::NotFound, format!("there is no scenario {name:.64}; `docent scenario show` lists them"))
+/// Returns the scenario called `name`, or a `NotFound` error for the field `scenario`.
+pub(crate) fn find_scenario<'a>(metadata: &'a ClusterMetadata, name: &str) -> Result<&'a Scenario> {
+    let Some(scenario) = metadata.scenarios.get(name) else {
+        let message = format!("there is no scenario {name:.64}; `docent scenario show` lists them");
+        return Err(Error::new(ErrorKind::NotFound, message).with_field_prefix("scenario"));
     };
-    catalog.scenarios.get(name).map(|scenario| &**scenario).ok_or_else(|| unknown().with_field_prefix("scenario"))
+    Ok(scenario)
 }
 
 impl Gateway {
-    /// All scenarios, by name.
+    /// Returns all scenarios by name.
     ///
     /// # Errors
-    /// `Overloaded` when too many requests are at work.
+    /// `Overloaded` if too many requests are in flight.
     pub async fn list_scenarios(&self) -> Result<BTreeMap<String, Scenario>> {
-        self.admit_query("list_scenarios", async { Ok(self.current_scenarios()) }).await
+        self.admit(Operation::ListScenarios, async { Ok(self.current_scenarios()) }).await
     }
 
-    /// One scenario.
+    /// Returns the scenario called `name`.
     ///
     /// # Errors
-    /// `NotFound`.
+    /// `NotFound` if there is no such scenario.
     pub async fn get_scenario(&self, name: &str) -> Result<Scenario> {
-        self.admit_query("get_scenario", async {
-            find_scenario(&self.metadata_view()?.cluster_metadata, name).cloned()
-        })
-        .await
+        let work = async { find_scenario(&self.metadata_view()?.cluster_metadata, name).cloned() };
+        self.admit(Operation::GetScenario, work).await
     }
 
     fn current_scenarios(&self) -> BTreeMap<String, Scenario> {
-        let catalog = self.inner.router.cluster_metadata.borrow().clone();
-        catalog.scenarios.iter().map(|(name, scenario)| (name.clone(), Scenario::clone(scenario))).collect()
+        let metadata = self.inner.router.cluster_metadata.borrow().clone();
+        metadata.scenarios.iter().map(|(name, scenario)| (name.clone(), Scenario::clone(scenario))).collect()
     }
 
-    /// Makes all changes or none, and gives the scenarios as they are then. A restore skips the check against the schema,
-    /// which may have changed after the scenario was written.
+    /// Applies all `changes` atomically, and returns the resulting scenarios.
+    ///
+    /// With `is_restore`, filters are not checked against the schema, which may have changed since the scenario was
+    /// written.
     ///
     /// # Errors
-    /// `Invalid` naming scenario and field; `NotFound` for the removal of an unknown one; `Conflict` for too many.
+    /// `Invalid`, naming the scenario and field; `NotFound` when removing an unknown scenario; `Conflict` if there
+    /// would be too many.
     pub async fn change_scenarios(
         &self,
         changes: ScenarioChanges,
@@ -58,19 +61,20 @@ impl Gateway {
             if changes.len() > MAX_SCENARIOS {
                 return Err(Error::invalid("scenarios", format!("a cluster has at most {MAX_SCENARIOS} scenarios")));
             }
-            let (schema, none) = (self.current_schema(), AttributeTypes::new());
-            let context =
-                ParseContext { attribute_types: if is_restore { &none } else { &schema.attributes.items }, now_ms: 0 };
-            for (name, steering) in &changes {
+            let schema = self.current_schema();
+            let no_types = AttributeTypes::new();
+            let attribute_types = if is_restore { &no_types } else { &schema.attributes.items };
+            let context = ParseContext { attribute_types, now_ms: 0 };
+            for (name, rules) in &changes {
                 check_name(name)?;
-                if let Some(steering) = steering {
-                    CompiledRules::new(steering, &BusinessRules::default(), context)
+                if let Some(rules) = rules {
+                    CompiledRules::new(rules, &BusinessRules::default(), context)
                         .map_err(|error| error.with_field_prefix(name))?;
                 }
             }
-            self.change_cluster_metadata(Ask::ChangeScenarios(changes)).await?;
+            self.change_cluster_metadata(CoordinatorRequest::ChangeScenarios(changes)).await?;
             Ok(self.current_scenarios())
         };
-        self.admit_write("change_scenarios", work).await
+        self.admit(Operation::ChangeScenarios, work).await
     }
 }

@@ -1,15 +1,16 @@
-//! Training: jobs, what queues them by itself, and searches for settings. Read from the catalog, changed through the coordinator.
+//! Lists, starts and removes training jobs, schedules and studies.
 
 use crate::admin::cluster::{METADATA_PROPAGATION_TIMEOUT, unexpected_coordinator_response};
 use crate::gateway::Gateway;
-use docent_proto::internal::coordinator::{CoordinatorRequest as Ask, CoordinatorResponse as Told};
+use docent_api::operations::Operation;
+use docent_proto::internal::coordinator::{CoordinatorRequest, CoordinatorResponse};
 use docent_types::metadata::{JobState, ProgressSample, TrainingJob};
 use docent_types::schedule::{ScheduleState, TrainingSchedule, check_name};
 use docent_types::study::{Study, StudyState};
 use docent_types::training::RawSettings;
 use docent_types::{Error, ErrorKind, Result};
 
-/// A job as clients list it.
+/// A training job with its progress.
 #[derive(Clone, Debug)]
 pub struct JobStatus {
     pub job: TrainingJob,
@@ -20,50 +21,50 @@ pub struct JobStatus {
 }
 
 impl Gateway {
-    /// All jobs, by id, the latest with their course.
+    /// Lists all jobs in order of id.
     ///
     /// # Errors
-    /// `Overloaded` when too many requests are at work.
+    /// `Overloaded` if too many requests are in flight.
     pub async fn list_jobs(&self) -> Result<Vec<JobStatus>> {
         let work = async {
-            let catalog = self.inner.router.cluster_metadata.borrow().clone();
-            let statuses = catalog.jobs.values().map(|job| JobStatus {
+            let metadata = self.inner.router.cluster_metadata.borrow().clone();
+            let statuses = metadata.jobs.values().map(|job| JobStatus {
                 job: job.clone(),
-                progress_history: catalog.progress_history.get(&job.id).cloned().unwrap_or_default(),
-                waiting_reason: catalog.waiting_reason(job),
+                progress_history: metadata.progress_history.get(&job.id).cloned().unwrap_or_default(),
+                waiting_reason: metadata.waiting_reason(job),
             });
             Ok(statuses.collect())
         };
-        self.admit_query("list_jobs", work).await
+        self.admit(Operation::ListJobs, work).await
     }
 
     /// Queues a training job.
     ///
     /// # Errors
-    /// `Invalid` naming the setting; the coordinator's.
-    pub async fn start_training(&self, given: RawSettings) -> Result<TrainingJob> {
+    /// `Invalid`, naming the setting; any error from the coordinators.
+    pub async fn start_training(&self, raw_settings: RawSettings) -> Result<TrainingJob> {
         let work = async {
-            let settings = self.inner.algorithms.parse_settings(given)?;
-            self.change_job(Ask::StartTraining(settings)).await
+            let settings = self.inner.algorithms.parse_settings(raw_settings)?;
+            self.change_job(CoordinatorRequest::StartTraining(settings)).await
         };
-        self.admit_write("start_training", work).await
+        self.admit(Operation::StartTraining, work).await
     }
 
-    /// Ends a job.
+    /// Cancels a job.
     ///
     /// # Errors
-    /// The coordinator's: `NotFound`, `Conflict` when it has ended already.
+    /// `NotFound` for an unknown job; `Conflict` if it has already finished.
     pub async fn cancel_job(&self, job: u64) -> Result<TrainingJob> {
-        self.admit_write("cancel_job", self.change_job(Ask::CancelJob(job))).await
+        self.admit(Operation::CancelJob, self.change_job(CoordinatorRequest::CancelJob(job))).await
     }
 
-    async fn change_job(&self, ask: Ask) -> Result<TrainingJob> {
-        match self.inner.coordinators.call(ask, self.write_deadline()).await? {
-            Told::Job(job) => {
-                // A queued job may run already when it is seen; an ended one stays as it is.
-                let is_seen = |seen: &TrainingJob| job.state == JobState::Queued || seen.state == job.state;
-                self.wait_for_metadata(METADATA_PROPAGATION_TIMEOUT, |catalog| {
-                    catalog.jobs.get(&job.id).is_some_and(is_seen)
+    async fn change_job(&self, request: CoordinatorRequest) -> Result<TrainingJob> {
+        match self.inner.coordinators.call(request, self.write_deadline()).await? {
+            CoordinatorResponse::Job(job) => {
+                // A newly queued job may already be running when this node sees it. A cancelled job stays cancelled.
+                let is_seen = |local_job: &TrainingJob| job.state == JobState::Queued || local_job.state == job.state;
+                self.wait_for_metadata(METADATA_PROPAGATION_TIMEOUT, |metadata| {
+                    metadata.jobs.get(&job.id).is_some_and(is_seen)
                 })
                 .await;
                 Ok(*job)
@@ -72,91 +73,79 @@ impl Gateway {
         }
     }
 
-    /// All schedules, by name.
+    /// Lists all schedules in order of name.
     ///
     /// # Errors
-    /// `Overloaded` when too many requests are at work.
+    /// `Overloaded` if too many requests are in flight.
     pub async fn list_schedules(&self) -> Result<Vec<ScheduleState>> {
         let work = async { Ok(self.inner.router.cluster_metadata.borrow().schedules.values().cloned().collect()) };
-        self.admit_query("list_schedules", work).await
+        self.admit(Operation::ListSchedules, work).await
     }
 
-    /// Lets training begin by itself from now on. A schedule of the same name is replaced and goes on counting from its last job.
+    /// Creates or replaces a training schedule. A replaced schedule continues to count from its last job.
     ///
     /// # Errors
-    /// `Invalid` naming the field; the coordinator's: `Conflict` where
-    /// there are too many.
+    /// `Invalid`, naming the field; `Conflict` if there are too many schedules.
     pub async fn set_schedule(&self, schedule: TrainingSchedule) -> Result<ScheduleState> {
         let work = async {
             schedule.validate()?;
             let name = schedule.name.clone();
-            self.change_cluster_metadata(Ask::SetSchedule(schedule)).await?;
-            let set = self.inner.router.cluster_metadata.borrow().schedules.get(&name).cloned();
-            set.ok_or_else(|| {
+            self.change_cluster_metadata(CoordinatorRequest::SetSchedule(schedule)).await?;
+            let state = self.inner.router.cluster_metadata.borrow().schedules.get(&name).cloned();
+            state.ok_or_else(|| {
                 Error::new(ErrorKind::Unavailable, "the schedule is set, but this node has not seen it yet")
             })
         };
-        self.admit_write("set_schedule", work).await
+        self.admit(Operation::SetSchedule, work).await
     }
 
-    /// Ends a schedule; jobs that it has queued go on.
+    /// Removes a schedule. Jobs that it has queued are not affected.
     ///
     /// # Errors
-    /// `NotFound`.
+    /// `NotFound` if there is no such schedule.
     pub async fn remove_schedule(&self, name: String) -> Result<()> {
         let work = async {
             check_name(&name)?;
-            self.change_cluster_metadata(Ask::RemoveSchedule(name)).await
+            self.change_cluster_metadata(CoordinatorRequest::RemoveSchedule(name)).await
         };
-        self.admit_write("remove_schedule", work).await
+        self.admit(Operation::RemoveSchedule, work).await
     }
 
-    /// All studies, by name.
+    /// Lists all studies in order of name.
     ///
     /// # Errors
-    /// `Overloaded` when too many requests are at work.
+    /// `Overloaded` if too many requests are in flight.
     pub async fn list_studies(&self) -> Result<Vec<StudyState>> {
         let work = async { Ok(self.inner.router.cluster_metadata.borrow().studies.values().cloned().collect()) };
-        self.admit_query("list_studies", work).await
+        self.admit(Operation::ListStudies, work).await
     }
 
-    /// Begins a search for settings.
+    /// Starts a hyperparameter search.
     ///
     /// # Errors
-    /// `Invalid` naming the field; the coordinator's: `Conflict` where
-    /// there is another one of that name, or too many.
+    /// `Invalid`, naming the field; `Conflict` if a different study has that name, or if there are too many.
     pub async fn start_study(&self, study: Study) -> Result<StudyState> {
         let work = async {
             self.inner.algorithms.check_study(&study)?;
             let name = study.name.clone();
-            self.change_cluster_metadata(Ask::SetStudy(study)).await?;
-            let set = self.inner.router.cluster_metadata.borrow().studies.get(&name).cloned();
-            set.ok_or_else(|| {
+            self.change_cluster_metadata(CoordinatorRequest::SetStudy(study)).await?;
+            let state = self.inner.router.cluster_metadata.borrow().studies.get(&name).cloned();
+            state.ok_or_else(|| {
                 Error::new(ErrorKind::Unavailable, "the study has started, but this node has not seen it yet")
             })
         };
-        self.admit_write("start_study", work).await
+        self.admit(Operation::StartStudy, work).await
     }
 
-    /// Forgets a study and ends its trial; the job with its best settings goes on.
+    /// Removes a study and cancels its running trial. The final job with its best settings is not affected.
     ///
     /// # Errors
-    /// `NotFound`.
+    /// `NotFound` if there is no such study.
     pub async fn remove_study(&self, name: String) -> Result<()> {
         let work = async {
             check_name(&name)?;
-            self.change_cluster_metadata(Ask::RemoveStudy(name)).await
+            self.change_cluster_metadata(CoordinatorRequest::RemoveStudy(name)).await
         };
-        self.admit_write("remove_study", work).await
-    }
-
-    pub(crate) async fn change_cluster_metadata(&self, ask: Ask) -> Result<()> {
-        match self.inner.coordinators.call(ask, self.write_deadline()).await? {
-            Told::MetadataIndex(index) => {
-                self.wait_for_metadata(METADATA_PROPAGATION_TIMEOUT, |catalog| catalog.index >= index).await;
-                Ok(())
-            }
-            _ => Err(unexpected_coordinator_response()),
-        }
+        self.admit(Operation::RemoveStudy, work).await
     }
 }

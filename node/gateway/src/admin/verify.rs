@@ -1,13 +1,17 @@
-//! Comparing the replicas of a shard: one `Digest` command through its log, then the digest that each replica took at that index.
+//! Verifies that the replicas of a shard have identical state.
+//!
+//! A `Digest` command goes through the shard's log, so every replica hashes its state at the same log index. The
+//! gateway then fetches and compares those digests.
 
 use crate::gateway::Gateway;
-use crate::routing::router::RetryPolicy;
+use crate::routing::router::{RetryPolicy, unexpected_shard_response};
+use docent_api::operations::Operation;
 use docent_proto::internal::ServiceId;
 use docent_proto::internal::shard::{ShardRequest, ShardResponse, StateDigest};
 use docent_runtime::Deadline;
 use docent_types::command::{ItemCommand, UserCommand};
 use docent_types::metadata::ReplicaPlacement;
-use docent_types::{Error, ErrorKind, Keyspace, Result, ShardId, codec};
+use docent_types::{Error, Keyspace, Result, ShardId, codec};
 use futures::future::join_all;
 use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt};
@@ -15,79 +19,89 @@ use std::time::Duration;
 
 /// Default timeout for verifying one shard.
 const DEFAULT_VERIFY_TIMEOUT: Duration = Duration::from_secs(60);
-/// Shards compared at once: each replica reads one at a time anyway.
+/// Number of shards that are verified concurrently. More would not help, because a node hashes one replica at a time.
 const MAX_CONCURRENT_SHARDS: usize = 2;
 
 /// The state digests of a shard's replicas at one log index.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ShardVerification {
     pub shard: ShardId,
-    /// The log index.
+    /// The log index at which the digests were computed.
     pub log_index: u64,
-    /// Every replica of the catalog, each with its digest or why there is none.
+    /// Every replica of the shard, with its digest or the reason why it has none.
     pub replicas: Vec<(ReplicaPlacement, Result<StateDigest>)>,
 }
 
-/// Replicas that have another state than most: what is to be quarantined.
+/// Replicas whose state differs from the majority's, and which should be quarantined.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Divergence {
     pub shard: ShardId,
-    /// At which log index.
+    /// The log index at which the states differ.
     pub log_index: u64,
-    /// The digest shared by a majority of the replicas in the catalog. If `None`, there is no telling which replica is
-    /// right.
+    /// The digest that a majority of the shard's replicas share. If `None`, it is unknown which replica is correct.
     pub majority: Option<StateDigest>,
     /// Replicas outside the majority.
     pub replicas: Vec<ReplicaPlacement>,
 }
 
 impl ShardVerification {
-    /// The digest that more than half of the catalog's replicas have.
+    /// Returns the digest that more than half of the shard's replicas have.
     pub fn majority_digest(&self) -> Option<StateDigest> {
-        let taken: Vec<StateDigest> =
-            self.replicas.iter().filter_map(|(_, digest)| digest.as_ref().ok().copied()).collect();
-        let votes = |digest: &StateDigest| taken.iter().filter(|other| *other == digest).count();
-        taken.iter().find(|digest| votes(digest) * 2 > self.replicas.len()).copied()
+        let is_majority = |digest: &&StateDigest| {
+            let votes = self.reported_digests().filter(|other| other == digest).count();
+            votes * 2 > self.replicas.len()
+        };
+        self.reported_digests().find(is_majority).copied()
     }
 
-    /// Whether every replica answered, and all the same.
+    /// Returns whether every replica reported a digest and all digests are equal.
     pub fn is_consistent(&self) -> bool {
         let mut digests = self.replicas.iter().map(|(_, digest)| digest.as_ref().ok());
         let first = digests.next().flatten();
         first.is_some() && digests.all(|digest| digest == first)
     }
 
-    /// Finds the diverging replicas; `None` if all that answered agree.
+    /// Returns the diverging replicas, or `None` if all reported digests are equal. Without a majority, every replica
+    /// that reported a digest is listed.
     pub fn divergence(&self) -> Option<Divergence> {
-        let majority = self.majority_digest();
-        let mut answered = self.replicas.iter().filter_map(|(_, digest)| digest.as_ref().ok());
-        let first = answered.next()?;
-        if answered.all(|digest| digest == first) {
+        let first = self.reported_digests().next()?;
+        if self.reported_digests().all(|digest| digest == first) {
             return None;
         }
-        let differs = |digest: &StateDigest| majority.is_none_or(|majority| majority != *digest);
-        let replicas = self.replicas.iter().filter(|(_, digest)| digest.as_ref().is_ok_and(differs));
-        let replicas = replicas.map(|(replica, _)| *replica).collect();
+
+        let majority = self.majority_digest();
+        let mut replicas = Vec::new();
+        for (replica, digest) in &self.replicas {
+            if digest.as_ref().is_ok_and(|digest| Some(*digest) != majority) {
+                replicas.push(*replica);
+            }
+        }
         Some(Divergence { shard: self.shard, log_index: self.log_index, majority, replicas })
     }
 
-    /// Whether some replica gave no digest.
+    fn reported_digests(&self) -> impl Iterator<Item = &StateDigest> {
+        self.replicas.iter().filter_map(|(_, digest)| digest.as_ref().ok())
+    }
+
+    /// Returns whether any replica failed to report a digest.
     pub fn has_missing_digests(&self) -> bool {
         self.replicas.iter().any(|(_, digest)| digest.is_err())
     }
 }
 
 impl Gateway {
-    /// Compares the replicas of `shards`, of all where none is named; a verdict a shard as it comes.
+    /// Verifies `shards`, or all shards if the list is empty, and streams one result for each. `deadline_ms` applies to
+    /// each shard, and 0 selects the default.
     ///
     /// # Errors
-    /// `Invalid` for a shard that is not there; `Overloaded`. In the stream: as [`Gateway::verify_shard`].
+    /// `Invalid` for an unknown shard; `Overloaded` if too many exports are running. Each result in the stream can fail
+    /// like [`Gateway::verify_shard`].
     pub async fn verify_shards(
         &self,
         shards: Vec<ShardId>,
         deadline_ms: u32,
     ) -> Result<BoxStream<'static, (ShardId, Result<ShardVerification>)>> {
-        let within = if deadline_ms == 0 { DEFAULT_VERIFY_TIMEOUT } else { Duration::from_millis(deadline_ms.into()) };
+        let timeout = if deadline_ms == 0 { DEFAULT_VERIFY_TIMEOUT } else { Duration::from_millis(deadline_ms.into()) };
         let open = async {
             let view = self.metadata_view()?;
             if let Some(unknown) = shards.iter().find(|shard| !view.cluster_metadata.shards.contains_key(*shard)) {
@@ -95,44 +109,44 @@ impl Gateway {
             }
             Ok(if shards.is_empty() { view.cluster_metadata.shards.keys().copied().collect() } else { shards })
         };
-        let (shards, permit) = self.admit_export("verify_shards", open).await?;
+        let (shards, permit) = self.admit_export(Operation::VerifyShards, open).await?;
         let gateway = self.clone();
-        let verdicts = futures::stream::iter(shards).map(move |shard| {
+        let verifications = futures::stream::iter(shards).map(move |shard| {
             let gateway = gateway.clone();
-            async move { (shard, gateway.verify_shard(shard, Deadline::after(within)).await) }.boxed()
+            async move { (shard, gateway.verify_shard(shard, Deadline::after(timeout)).await) }.boxed()
         });
-        let held = verdicts.buffered(MAX_CONCURRENT_SHARDS).map(move |verdict| {
-            let _held = &permit;
-            verdict
+        let stream = verifications.buffered(MAX_CONCURRENT_SHARDS).map(move |verification| {
+            let _permit = &permit;
+            verification
         });
-        Ok(held.boxed())
+        Ok(stream.boxed())
     }
 
-    /// Compares the replicas of one shard. What disagrees is logged and counted, whoever asks.
+    /// Verifies one shard. A divergence is always logged and counted in the metrics.
     ///
     /// # Errors
-    /// `Unavailable` where the shard has no leader.
+    /// `Unavailable` if the shard has no leader.
     pub async fn verify_shard(&self, shard: ShardId, deadline: Deadline) -> Result<ShardVerification> {
-        let mut verdict = self.compare_replicas(shard, deadline).await?;
-        if verdict.has_missing_digests() && verdict.divergence().is_none() && !deadline.has_passed() {
-            // A replica that passed the index by a snapshot has the next one.
-            verdict = self.compare_replicas(shard, deadline).await?;
+        let mut verification = self.compare_replicas(shard, deadline).await?;
+        if verification.has_missing_digests() && verification.divergence().is_none() && !deadline.has_passed() {
+            // A replica that skipped the index by installing a Raft snapshot has no digest, but will compute the next.
+            verification = self.compare_replicas(shard, deadline).await?;
         }
-        let outcome = match (verdict.divergence(), verdict.is_consistent()) {
+        let outcome = match (verification.divergence(), verification.is_consistent()) {
             (Some(_), _) => "divergent",
             (None, true) => "consistent",
             (None, false) => "incomplete",
         };
         metrics::counter!("docent_digest_comparisons_total", "outcome" => outcome).increment(1);
-        if let Some(found) = verdict.divergence() {
-            let nodes: Vec<u64> = found.replicas.iter().map(|replica| replica.node.0).collect();
+        if let Some(divergence) = verification.divergence() {
+            let nodes: Vec<u64> = divergence.replicas.iter().map(|replica| replica.node.0).collect();
             tracing::error!(
-                shard = %shard, index = found.log_index, ?nodes, has_majority = found.majority.is_some(),
+                shard = %shard, index = divergence.log_index, ?nodes, has_majority = divergence.majority.is_some(),
                 "replicas have different states at the same log index: drain the named nodes' replicas of this shard and let them \
                  be rebuilt"
             );
         }
-        Ok(verdict)
+        Ok(verification)
     }
 
     async fn compare_replicas(&self, shard: ShardId, deadline: Deadline) -> Result<ShardVerification> {
@@ -140,8 +154,8 @@ impl Gateway {
             Keyspace::Users => ShardRequest::WriteUsers { shard, command: UserCommand::Digest },
             Keyspace::Items => ShardRequest::WriteItems { shard, command: ItemCommand::Digest },
         };
-        let finding = deadline.at_most(Duration::from_millis(self.settings().write_deadline_ms));
-        let index = match self.inner.router.call_leader(shard, &request, RetryPolicy::Read, finding).await? {
+        let proposal_deadline = deadline.at_most(Duration::from_millis(self.settings().write_deadline_ms));
+        let index = match self.inner.router.call_leader(shard, &request, RetryPolicy::Read, proposal_deadline).await? {
             ShardResponse::WroteUsers { position, .. } | ShardResponse::WroteItems { position, .. } => position.index,
             _ => return Err(unexpected_shard_response(shard)),
         };
@@ -152,11 +166,11 @@ impl Gateway {
             .get(&shard)
             .map(|shard| shard.replicas.clone())
             .unwrap_or_default();
-        let asks = replicas.into_iter().map(|replica| async move {
+        let fetches = replicas.into_iter().map(|replica| async move {
             let digest = self.fetch_digest(shard, replica, index, deadline).await;
             (replica, digest)
         });
-        Ok(ShardVerification { shard, log_index: index, replicas: join_all(asks).await })
+        Ok(ShardVerification { shard, log_index: index, replicas: join_all(fetches).await })
     }
 
     async fn fetch_digest(
@@ -168,25 +182,21 @@ impl Gateway {
     ) -> Result<StateDigest> {
         let body = codec::encode(&ShardRequest::Digest { shard, index });
         let call = self.inner.router.peer_client.call(replica.node, ServiceId::Shard, body, deadline);
-        let answer = deadline.run_with_timeout("the digest of a replica", call).await?;
-        match codec::decode::<ShardResponse>("the shard's answer", &answer)? {
+        let response = deadline.run_with_timeout("the digest of a replica", call).await?;
+        match codec::decode::<ShardResponse>("the shard's answer", &response)? {
             ShardResponse::Digest(digest) => Ok(digest),
             _ => Err(unexpected_shard_response(shard)),
         }
     }
 }
 
-pub(crate) fn unexpected_shard_response(shard: ShardId) -> Error {
-    Error::new(ErrorKind::Internal, format!("shard {shard} sent an unexpected response"))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use docent_types::{NodeId, ReplicaId};
+    use docent_types::{ErrorKind, NodeId, ReplicaId};
 
-    fn digest(of: u8) -> Result<StateDigest> {
-        Ok(StateDigest { records: 1, content: [of; 32], state: [of; 32] })
+    fn digest(byte: u8) -> Result<StateDigest> {
+        Ok(StateDigest { records: 1, content: [byte; 32], state: [byte; 32] })
     }
 
     fn verdict(digests: Vec<Result<StateDigest>>) -> ShardVerification {
@@ -215,7 +225,7 @@ mod tests {
         assert_eq!(nodes(&tie), Some((false, vec![1, 3])), "nobody can say who is right");
         let nobody = verdict(vec![unreachable_replica(), unreachable_replica()]);
         assert_eq!((nobody.is_consistent(), nodes(&nobody)), (false, None));
-        // The state as it is stored counts, not the content alone.
+        // A difference in the stored representation counts, even if the logical content is equal.
         let mut state_only = verdict(vec![digest(1), digest(1), digest(1)]);
         if let (_, Ok(third)) = &mut state_only.replicas[2] {
             third.state = [9; 32];

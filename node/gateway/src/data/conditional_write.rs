@@ -1,9 +1,10 @@
-//! Writes that count only while their object is as the client saw it.
+//! Conditional writes, which apply only if the user or item still has the revision that the client read.
 
 use crate::admin::schema::assigned_attributes;
 use crate::data::items::no_such_item;
 use crate::data::users::no_such_user;
 use crate::gateway::Gateway;
+use docent_api::operations::Operation;
 use docent_placement::hash::user_revision;
 use docent_types::command::{ItemCommand, ItemOutcome, UserCommand, revision_mismatch_error};
 use docent_types::item::{Item, ItemChange};
@@ -15,51 +16,54 @@ use std::collections::{BTreeMap, BTreeSet};
 /// A write to one item.
 #[derive(Clone, Debug, PartialEq)]
 pub enum ItemWrite {
-    /// It has this metadata.
+    /// Replaces the item's metadata.
     Put(Item),
-    /// Parts of its metadata change.
+    /// Changes some fields of the item's metadata.
     Change(ItemChange),
-    /// It is deleted.
+    /// Deletes the item.
     Delete,
 }
 
 /// The desired state of a user.
 #[derive(Clone, Debug, PartialEq)]
 pub struct DesiredUserState {
-    /// All of them.
+    /// The complete set of attributes.
     pub attributes: BTreeMap<String, String>,
-    /// `None` leaves it.
+    /// `None` leaves the consent unchanged.
     pub consent: Option<Consent>,
-    /// All of them; `None` leaves them.
+    /// The complete block list, or `None` to leave it unchanged.
     pub blocks: Option<Vec<ItemId>>,
 }
 
 impl DesiredUserState {
     /// Computes the change that brings `user` to this state.
     fn into_change(self, user: User) -> UserChange {
-        let gone = user.attributes.into_keys().map(|name| (name, None));
-        let new = self.attributes.into_iter().map(|(name, value)| (name, Some(value)));
+        let removals = user.attributes.into_keys().map(|name| (name, None));
+        let assignments = self.attributes.into_iter().map(|(name, value)| (name, Some(value)));
         let blocks = self.blocks.unwrap_or_else(|| user.blocks.clone());
-        let kept: BTreeSet<ItemId> = blocks.iter().cloned().collect();
+        let retained_blocks: BTreeSet<ItemId> = blocks.iter().cloned().collect();
         UserChange {
-            // Of two entries under one name the later stays.
-            attributes: gone.chain(new).collect(),
+            // An assignment overrides the removal of the same name, because later entries win.
+            attributes: removals.chain(assignments).collect(),
             collect: self.consent.map(|consent| consent.collect),
             recommend: self.consent.map(|consent| consent.recommend),
             train: self.consent.map(|consent| consent.train),
-            unblock: user.blocks.into_iter().filter(|item| !kept.contains(item)).collect(),
+            unblock: user.blocks.into_iter().filter(|item| !retained_blocks.contains(item)).collect(),
             block: blocks,
         }
     }
 }
 
 impl Gateway {
-    /// Writes an item if it still has this revision ([`docent_placement::hash::revision_of_item`]). When a deletion returns, that holds on every node.
+    /// Writes an item if it still has `revision` (see [`docent_placement::hash::item_revision`]). Once a deletion
+    /// returns, no node recommends the item.
     ///
     /// # Errors
-    /// `Conflict` at the field [`docent_types::command::IF_MATCH`] where it has another one: nothing was done then. `NotFound`, `Invalid`; the shard's.
+    /// `Conflict` for the field [`docent_types::command::IF_MATCH`] if the revision differs, in which case nothing was
+    /// changed. Also `NotFound`, `Invalid`, or any error from the shard.
     pub async fn write_item_if_revision(&self, item_id: ItemId, write: ItemWrite, revision: u64) -> Result<()> {
-        let (tenant, schema) = (self.tenant(), self.current_schema());
+        let tenant = self.tenant();
+        let schema = self.current_schema();
         let command = match write {
             ItemWrite::Put(item) => {
                 item.validate()?;
@@ -67,13 +71,12 @@ impl Gateway {
                 ItemCommand::Put { tenant: tenant.clone(), items: vec![item] }
             }
             ItemWrite::Change(change) => {
-                let new = assigned_attributes(&change.attributes);
-                check_attributes(&schema.attributes.items, new)?;
+                check_attributes(&schema.attributes.items, assigned_attributes(&change.attributes))?;
                 ItemCommand::Change { tenant: tenant.clone(), changes: vec![(item_id.clone(), change)] }
             }
             ItemWrite::Delete => ItemCommand::Delete { tenant: tenant.clone(), item_id: item_id.clone() },
         };
-        let hides = matches!(command, ItemCommand::Delete { .. });
+        let is_deletion = matches!(command, ItemCommand::Delete { .. });
         let shard = self.metadata_view()?.item_shard(&tenant, &item_id)?;
         let command = ItemCommand::IfRevision {
             tenant,
@@ -82,32 +85,32 @@ impl Gateway {
             command: Box::new(command),
         };
         let work = async {
-            if hides {
+            if is_deletion {
                 return self.write_and_wait_for_replicas(&item_id, command).await;
             }
-            match self.write_items_idempotently(shard, command, self.write_deadline()).await?.1 {
+            match self.write_items_idempotently(shard, command, self.write_deadline()).await?.outcome {
                 ItemOutcome::Rejected(_, error) => Err(error),
                 ItemOutcome::NotFound | ItemOutcome::Skipped(_) => Err(no_such_item()),
                 _ => Ok(()),
             }
         };
-        self.admit_write("write_item_if", work).await
+        self.admit(Operation::WriteItemIfRevision, work).await
     }
 
-    /// Changes a user who still has this revision ([`revision_of_user`]).
+    /// Changes a user who still has `revision` (see [`user_revision`]).
     ///
     /// # Errors
-    /// As [`Gateway::write_item_if`].
+    /// The same as [`Gateway::write_item_if_revision`].
     pub async fn change_user_if_revision(&self, user_id: UserId, change: UserChange, revision: u64) -> Result<()> {
         change.validate()?;
         self.write_user_if_revision(user_id, change, revision).await
     }
 
-    /// The shard checks what comes out. `change` alone may have more than a user can: what goes and what comes.
+    /// Writes the change without validating its size. A replacement lists both the old and the new attributes, so it
+    /// can exceed the limits of a user. The shard validates the resulting user instead.
     async fn write_user_if_revision(&self, user_id: UserId, change: UserChange, revision: u64) -> Result<()> {
-        let new = assigned_attributes(&change.attributes);
-        check_attributes(&self.current_schema().attributes.users, new)?;
-        let guarded_change = |target: &UserId| {
+        check_attributes(&self.current_schema().attributes.users, assigned_attributes(&change.attributes))?;
+        let command_for = |target: &UserId| {
             if *target != user_id {
                 let message = "a conditional write is not possible under an alias; use the account that \
                                GET /v1/users/{id} names as merged_into";
@@ -122,22 +125,23 @@ impl Gateway {
                 command: Box::new(change),
             })
         };
-        self.admit_write("change_user_if", self.write_person(&user_id, guarded_change)).await
+        self.admit(Operation::ChangeUserIfRevision, self.write_person(&user_id, command_for)).await
     }
 
-    /// Makes a user who still has this revision what is wanted.
+    /// Replaces a user who still has `revision` with the desired state.
     ///
     /// # Errors
-    /// As [`Gateway::write_item_if`].
-    pub async fn put_user_if_revision(&self, user_id: UserId, wanted: DesiredUserState, revision: u64) -> Result<()> {
+    /// The same as [`Gateway::write_item_if_revision`].
+    pub async fn put_user_if_revision(&self, user_id: UserId, desired: DesiredUserState, revision: u64) -> Result<()> {
         let user = self.read_user_at_revision(&user_id, revision).await?;
-        self.write_user_if_revision(user_id, wanted.into_change(user), revision).await
+        self.write_user_if_revision(user_id, desired.into_change(user), revision).await
     }
 
-    /// Erases a user who still has this revision. What is said in the moment between is erased as well.
+    /// Erases a user who still has `revision`. The check and the erasure are separate steps, so a change made between
+    /// them is erased too.
     ///
     /// # Errors
-    /// As [`Gateway::write_item_if`].
+    /// The same as [`Gateway::write_item_if_revision`].
     pub async fn delete_user_if_revision(&self, user_id: UserId, revision: u64) -> Result<()> {
         self.read_user_at_revision(&user_id, revision).await?;
         self.delete_user(user_id).await
@@ -154,7 +158,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_wanted_takes_away_what_is_not() {
+    fn replacing_a_user_removes_omitted_attributes_and_blocks() {
         let map = |pairs: &[(&str, &str)]| pairs.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect();
         let item = |id: &str| ItemId::new(id).unwrap();
         let user = User {

@@ -1,8 +1,10 @@
-//! Everything out, as streams: each shard's leader is read to its end, one shard after the other. An error ends the stream: what was
-//! sent before it is a part, and never looks like the whole.
+//! Exports stored data as streams of pages, reading the shards one after the other from their leaders.
+//!
+//! An error ends the stream, so a client can never mistake a partial export for a complete one.
 
 use crate::data::snapshot::UserSnapshot;
 use crate::gateway::Gateway;
+use docent_api::operations::Operation;
 use docent_proto::internal::shard::{ExportKind, ExportPage, SnapshotStep};
 use docent_runtime::Deadline;
 use docent_types::event::Event;
@@ -11,7 +13,7 @@ use docent_types::merge::ErasureMark;
 use docent_types::query::{Degradation, ItemSource, QuerySubject, RecommendRequest, RecommendResponse};
 use docent_types::user::User;
 use docent_types::{Error, ErrorKind, ItemId, Keyspace, Result, ShardId, UserId, codec};
-use futures::stream::BoxStream;
+use futures::stream::{BoxStream, TryChunksError};
 use futures::{StreamExt, TryStreamExt};
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,77 +25,76 @@ pub type PageStream<T> = BoxStream<'static, Result<T>>;
 /// The state of the user shards that an export reads. Item shards are always read as they are now.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ExportReadPoint {
-    /// Each shard as it is when its turn comes. A visitor who is merged meanwhile may be missed or seen twice.
+    /// Each shard as it is when the export reaches it. A visitor who is merged meanwhile may be missed or seen twice.
     Latest,
     /// A snapshot that the export takes for itself.
     OwnSnapshot,
-    /// A snapshot that the caller has taken, so that several exports fit together.
+    /// A snapshot that the caller has taken, so that several exports are consistent with each other.
     Snapshot(UserSnapshot),
 }
 
-/// Rows of one version.
+/// A page of user or item vectors from one model version.
 #[derive(Clone, Debug, PartialEq)]
 pub struct VectorPage {
     pub version: u64,
-    /// Ids and their rows, all of one length.
+    /// Ids with their vectors, which all have the same dimension.
     pub vectors: Vec<(String, Vec<f32>)>,
 }
 
-/// The best items of some users.
+/// A page of users with their top recommendations.
 #[derive(Clone, Debug, PartialEq)]
 pub struct RecommendationPage {
-    /// The version that chose them.
+    /// The model version that ranked the items.
     pub version: u64,
-    /// Best first.
+    /// Each user's items, best first.
     pub users: Vec<(UserId, Vec<ItemId>)>,
 }
 
-/// Users of one page of recommendations.
+/// Number of users in one page of recommendations.
 const USERS_PER_PAGE: usize = 256;
-/// An answer inside an export may take this long: nobody waits for it in person.
+/// Deadline for one user's recommendations in an export. It is generous, because no end user is waiting.
 const RECOMMEND_DEADLINE_MS: u32 = 30_000;
 
 impl Gateway {
-    /// Every kept event, or those of one import.
+    /// Streams all stored events, or only those of one `import`.
     ///
     /// # Errors
-    /// `Overloaded` when too many exports are at work; in the stream, the shard's.
-    pub async fn export_events(&self, import: Option<u32>, at: ExportReadPoint) -> Result<PageStream<Vec<Event>>> {
-        let pages = self.export_keyspace("export_events", Keyspace::Users, ExportKind::Events { import }, at).await?;
-        Ok(pages
-            .and_then(|page| {
-                std::future::ready(if let ExportPage::Events(events) = page {
-                    Ok(events)
-                } else {
-                    Err(unexpected_page_error())
-                })
-            })
-            .boxed())
+    /// `Overloaded` if too many exports are running. Errors from the shards appear in the stream.
+    pub async fn export_events(
+        &self,
+        import: Option<u32>,
+        read_point: ExportReadPoint,
+    ) -> Result<PageStream<Vec<Event>>> {
+        let kind = ExportKind::Events { import };
+        let pages = self.export_keyspace(Operation::ExportEvents, Keyspace::Users, kind, read_point).await?;
+        let events = pages.map(|page| match page? {
+            ExportPage::Events(events) => Ok(events),
+            _ => Err(unexpected_page_error()),
+        });
+        Ok(events.boxed())
     }
 
-    /// Every user, with consent and blocks.
+    /// Streams all users with their consent and blocks.
     ///
     /// # Errors
-    /// As [`Gateway::export_events`].
-    pub async fn export_users(&self, at: ExportReadPoint) -> Result<PageStream<Vec<User>>> {
-        let pages = self.export_keyspace("export_users", Keyspace::Users, ExportKind::Users, at).await?;
-        Ok(pages
-            .and_then(|page| {
-                std::future::ready(if let ExportPage::Users(users) = page {
-                    Ok(users)
-                } else {
-                    Err(unexpected_page_error())
-                })
-            })
-            .boxed())
+    /// The same as [`Gateway::export_events`].
+    pub async fn export_users(&self, read_point: ExportReadPoint) -> Result<PageStream<Vec<User>>> {
+        let pages =
+            self.export_keyspace(Operation::ExportUsers, Keyspace::Users, ExportKind::Users, read_point).await?;
+        let users = pages.map(|page| match page? {
+            ExportPage::Users(users) => Ok(users),
+            _ => Err(unexpected_page_error()),
+        });
+        Ok(users.boxed())
     }
 
-    /// The marks of all erased users, including those that were imported.
+    /// Streams the tombstones of all erased users, including those imported from other clusters.
     ///
     /// # Errors
-    /// As [`Gateway::export_events`].
-    pub async fn export_erasures(&self, at: ExportReadPoint) -> Result<PageStream<Vec<ErasureMark>>> {
-        let pages = self.export_keyspace("export_erasures", Keyspace::Users, ExportKind::Erasures, at).await?;
+    /// The same as [`Gateway::export_events`].
+    pub async fn export_erasures(&self, read_point: ExportReadPoint) -> Result<PageStream<Vec<ErasureMark>>> {
+        let pages =
+            self.export_keyspace(Operation::ExportErasures, Keyspace::Users, ExportKind::Erasures, read_point).await?;
         let marks = pages.map(|page| match page? {
             ExportPage::Erasures(marks) => Ok(marks),
             _ => Err(unexpected_page_error()),
@@ -101,68 +102,67 @@ impl Gateway {
         Ok(marks.boxed())
     }
 
-    /// Streams all items in pages.
+    /// Streams all items.
     ///
     /// # Errors
-    /// As [`Gateway::export_events`].
+    /// The same as [`Gateway::export_events`].
     pub async fn export_items(&self) -> Result<PageStream<Vec<ItemState>>> {
-        let pages =
-            self.export_keyspace("export_items", Keyspace::Items, ExportKind::Items, ExportReadPoint::Latest).await?;
-        Ok(pages
-            .and_then(|page| {
-                std::future::ready(if let ExportPage::Items(items) = page {
-                    Ok(items)
-                } else {
-                    Err(unexpected_page_error())
-                })
-            })
-            .boxed())
+        let pages = self
+            .export_keyspace(Operation::ExportItems, Keyspace::Items, ExportKind::Items, ExportReadPoint::Latest)
+            .await?;
+        let items = pages.map(|page| match page? {
+            ExportPage::Items(items) => Ok(items),
+            _ => Err(unexpected_page_error()),
+        });
+        Ok(items.boxed())
     }
 
-    /// Rows of a keyspace in a version; 0 means the live one.
+    /// Streams the user or item vectors of a model `version`, where 0 selects the live version.
     ///
     /// # Errors
-    /// `NotFound` where no model is live; else as [`Gateway::export_events`].
+    /// `NotFound` if no model is live; otherwise the same as [`Gateway::export_events`].
     pub async fn export_vectors(&self, keyspace: Keyspace, version: u64) -> Result<PageStream<VectorPage>> {
         let version = if version == 0 { self.live_version()? } else { version };
-        let pages = self
-            .export_keyspace("export_vectors", keyspace, ExportKind::Vectors { version }, ExportReadPoint::Latest)
-            .await?;
-        let page = move |page| {
-            std::future::ready(match page {
-                ExportPage::Vectors(vectors) => Ok(VectorPage { version, vectors }),
-                _ => Err(unexpected_page_error()),
-            })
-        };
-        Ok(pages.and_then(page).boxed())
+        let kind = ExportKind::Vectors { version };
+        let pages = self.export_keyspace(Operation::ExportVectors, keyspace, kind, ExportReadPoint::Latest).await?;
+        let vectors = pages.map(move |page| match page? {
+            ExportPage::Vectors(vectors) => Ok(VectorPage { version, vectors }),
+            _ => Err(unexpected_page_error()),
+        });
+        Ok(vectors.boxed())
     }
 
-    /// The best `n` items of every user that the live model knows, by shard and user id. Users whom it does not know, or who opted
-    /// out, are left out.
+    /// Streams the top `n` items of every user, ordered by shard and user id. Users who are unknown to the live model
+    /// or have opted out are skipped.
     ///
     /// # Errors
-    /// `NotFound` where no model is live. In the stream: `Unavailable` for an answer that is less than whole, `Conflict` when another
-    /// version went live meanwhile.
+    /// `NotFound` if no model is live. The stream ends with `Unavailable` if a recommendation is degraded, and with
+    /// `Conflict` if another version goes live during the export.
     pub async fn export_recommendations(&self, n: u32) -> Result<PageStream<RecommendationPage>> {
         let version = self.live_version()?;
-        let pages = self
-            .export_keyspace("export_recommendations", Keyspace::Users, ExportKind::UserIds, ExportReadPoint::Latest)
-            .await?;
-        let users = pages.map_ok(|page| match page {
-            ExportPage::UserIds(users) => futures::stream::iter(users.into_iter().map(Ok)).boxed(),
+        let operation = Operation::ExportRecommendations;
+        let id_pages =
+            self.export_keyspace(operation, Keyspace::Users, ExportKind::UserIds, ExportReadPoint::Latest).await?;
+        let user_ids = id_pages.map_ok(|page| match page {
+            ExportPage::UserIds(user_ids) => futures::stream::iter(user_ids.into_iter().map(Ok)).boxed(),
             _ => futures::stream::iter([Err(unexpected_page_error())]).boxed(),
         });
+
         let gateway = self.clone();
-        let answers = users.try_flatten().map(move |user| {
+        let requests = user_ids.try_flatten().map(move |user_id| {
             let gateway = gateway.clone();
-            async move { gateway.recommend_for_export(user?, n, version).await }
+            async move { gateway.recommend_for_export(user_id?, n, version).await }
         });
-        let answers = answers.buffered(self.settings().export_concurrency.clamp(1, 256));
-        let known = answers.try_filter_map(|answer| std::future::ready(Ok(answer)));
-        let pages = known.try_chunks(USERS_PER_PAGE).map_err(|chunk| chunk.1);
-        Ok(pages.map_ok(move |users| RecommendationPage { version, users }).boxed())
+        let pages = requests
+            .buffered(self.settings().export_concurrency.clamp(1, 256))
+            .try_filter_map(|user_with_items| std::future::ready(Ok(user_with_items)))
+            .try_chunks(USERS_PER_PAGE)
+            .map_err(|TryChunksError(_partial_page, error)| error)
+            .map_ok(move |users| RecommendationPage { version, users });
+        Ok(pages.boxed())
     }
 
+    /// Returns a user's top items, or `None` if none of them came from the model.
     async fn recommend_for_export(
         &self,
         user_id: UserId,
@@ -170,18 +170,18 @@ impl Gateway {
         version: u64,
     ) -> Result<Option<(UserId, Vec<ItemId>)>> {
         let request = RecommendRequest::new(QuerySubject::User(user_id.clone())).with_page_size(n);
-        let answer = self.recommend_ids(&RecommendRequest { deadline_ms: RECOMMEND_DEADLINE_MS, ..request }).await?;
-        if answer.model.version != version {
+        let response = self.recommend_ids(&RecommendRequest { deadline_ms: RECOMMEND_DEADLINE_MS, ..request }).await?;
+        if response.model.version != version {
             let message = format!(
                 "version {} went live during the export of version {version}; export again",
-                answer.model.version
+                response.model.version
             );
             return Err(Error::new(ErrorKind::Conflict, message));
         }
-        check_complete(&answer)?;
-        let is_known = answer.items.iter().any(|item| item.source == ItemSource::Model);
-        let ids = answer.items.into_iter().map(|item| item.item_id).collect();
-        Ok(is_known.then_some((user_id, ids)))
+        check_complete(&response)?;
+        let is_personalized = response.items.iter().any(|item| item.source == ItemSource::Model);
+        let ids = response.items.into_iter().map(|item| item.item_id).collect();
+        Ok(is_personalized.then_some((user_id, ids)))
     }
 
     fn live_version(&self) -> Result<u64> {
@@ -191,27 +191,28 @@ impl Gateway {
         }
     }
 
-    /// The pages of every shard of a keyspace, in the shards' order.
+    /// Streams the pages of every shard of a keyspace, in shard order.
     async fn export_keyspace(
         &self,
-        method: &'static str,
+        operation: Operation,
         keyspace: Keyspace,
-        what: ExportKind,
-        at: ExportReadPoint,
+        kind: ExportKind,
+        read_point: ExportReadPoint,
     ) -> Result<PageStream<ExportPage>> {
         let deadline = Deadline::after(Duration::from_millis(self.settings().export_deadline_ms));
-        let needs_own_snapshot = at == ExportReadPoint::OwnSnapshot;
+        let needs_own_snapshot = read_point == ExportReadPoint::OwnSnapshot;
         let open = async {
             let shards = self.metadata_view()?.shards(keyspace);
-            let snapshot = match at {
+            let snapshot = match read_point {
                 ExportReadPoint::Latest => None,
                 ExportReadPoint::OwnSnapshot => Some(self.take_snapshot().await?),
                 ExportReadPoint::Snapshot(snapshot) => Some(snapshot),
             };
             Ok((shards, snapshot.map(Arc::new)))
         };
-        let ((shards, snapshot), permit) = self.admit_export(method, open).await?;
+        let ((shards, snapshot), permit) = self.admit_export(operation, open).await?;
 
+        // This last, empty stream releases the snapshot once all shards have been read.
         let own_snapshot_id = snapshot.as_ref().filter(|_| needs_own_snapshot).map(|snapshot| snapshot.id);
         let gateway = self.clone();
         let release = futures::stream::once(async move {
@@ -222,33 +223,31 @@ impl Gateway {
         });
         let gateway = self.clone();
         let shard_streams = futures::stream::iter(shards)
-            .then(move |shard| gateway.clone().export_shard(shard, what, snapshot.clone(), deadline));
+            .then(move |shard| gateway.clone().export_shard(shard, kind, snapshot.clone(), deadline));
         Ok(attach_permit(permit, shard_streams.chain(release).try_flatten().boxed()))
     }
 
     async fn export_shard(
         self,
         shard: ShardId,
-        what: ExportKind,
+        kind: ExportKind,
         snapshot: Option<Arc<UserSnapshot>>,
         deadline: Deadline,
     ) -> Result<PageStream<ExportPage>> {
-        let opening = deadline.at_most(Duration::from_millis(self.settings().write_deadline_ms));
-        let chunks = self.open_export(shard, what, snapshot.as_deref(), opening).await?;
+        let open_deadline = deadline.at_most(Duration::from_millis(self.settings().write_deadline_ms));
+        let chunks = self.open_export(shard, kind, snapshot.as_deref(), open_deadline).await?;
         let pages =
             chunks.and_then(|bytes| std::future::ready(codec::decode::<ExportPage>("a page of an export", &bytes)));
-        // A stream that stalls is ours to bound.
-        let stall = Duration::from_millis(self.settings().write_deadline_ms);
+        // The transport does not time out a stream that stalls, so each page gets its own timeout. The state becomes
+        // `None` after an error, which ends the stream.
+        let page_timeout = Duration::from_millis(self.settings().write_deadline_ms);
         let bounded = futures::stream::unfold(Some(pages.boxed()), move |pages| async move {
             let mut pages = pages?;
-            match deadline
-                .at_most(stall)
-                .run_with_timeout("the next page of an export", async { Ok(pages.next().await) })
-                .await
+            match deadline.at_most(page_timeout).run_with_timeout("the next page of an export", pages.try_next()).await
             {
                 Ok(None) => None,
-                Ok(Some(Ok(page))) => Some((Ok(page), Some(pages))),
-                Ok(Some(Err(error))) | Err(error) => {
+                Ok(Some(page)) => Some((Ok(page), Some(pages))),
+                Err(error) => {
                     let message = format!("the export of shard {shard} was interrupted: {}", error.message);
                     Some((Err(Error { message, ..error }), None))
                 }
@@ -262,21 +261,21 @@ impl Gateway {
 fn attach_permit<T: Send + 'static>(permit: OwnedSemaphorePermit, pages: PageStream<T>) -> PageStream<T> {
     pages
         .map(move |page| {
-            let _held = &permit;
+            let _permit = &permit;
             page
         })
         .boxed()
 }
 
-/// An export must not pass off a partial answer as a whole one.
-fn check_complete(answer: &RecommendResponse) -> Result<()> {
-    let lacks = answer.coverage.degraded.iter().find(|degraded| !matches!(degraded, Degradation::StaleItems { .. }));
-    lacks.map_or(Ok(()), |degraded| {
-        Err(Error::new(
-            ErrorKind::Unavailable,
-            format!("the export stopped at an incomplete answer ({degraded:?}); export again"),
-        ))
-    })
+/// Rejects a response that lacks a shard or the user's history. Slightly stale items are acceptable.
+fn check_complete(response: &RecommendResponse) -> Result<()> {
+    for degradation in &response.coverage.degraded {
+        if !matches!(degradation, Degradation::StaleItems { .. }) {
+            let message = format!("the export stopped at a degraded recommendation ({degradation:?}); export again");
+            return Err(Error::new(ErrorKind::Unavailable, message));
+        }
+    }
+    Ok(())
 }
 
 fn unexpected_page_error() -> Error {

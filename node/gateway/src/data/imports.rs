@@ -1,12 +1,14 @@
-//! Imports: their register, which is read from the catalog and written through the coordinator; their partial updates
-//! of items and users; and undoing their changes to items.
+//! Supports `docent import`: the list of imports, partial updates of items and users, and undoing an import's changes
+//! to items.
 
 use crate::admin::cluster::{METADATA_PROPAGATION_TIMEOUT, unexpected_coordinator_response};
+use crate::data::items::WrittenItems;
 use crate::data::merge::protocol::{self, CONCURRENT_OPERATIONS};
-use crate::data::users;
 use crate::gateway::Gateway;
 use crate::routing::batch;
-use docent_proto::internal::coordinator::{CoordinatorRequest as Ask, CoordinatorResponse as Told};
+use crate::routing::router::unexpected_shard_response;
+use docent_api::operations::Operation;
+use docent_proto::internal::coordinator::{CoordinatorRequest, CoordinatorResponse};
 use docent_types::command::{ItemCommand, ItemOutcome, UserCommand, UserOutcome};
 use docent_types::import::{
     ImportEntry, ItemUpdate, RejectedUpdate, UndoProgress, UpdateOptions, UpdateOutcome, UserUpdate,
@@ -17,36 +19,43 @@ use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 
 impl Gateway {
-    /// The newest imports, by number.
+    /// Lists the most recent imports in order of number.
     ///
     /// # Errors
-    /// `Overloaded` when too many requests are at work.
+    /// `Overloaded` if too many requests are in flight.
     pub async fn list_imports(&self) -> Result<Vec<ImportEntry>> {
         let work = async { Ok(self.inner.router.cluster_metadata.borrow().imports.values().cloned().collect()) };
-        self.admit_query("list_imports", work).await
+        self.admit(Operation::ListImports, work).await
     }
 
-    /// Enters an import; number 0 asks for the next one. Gives the entry with its number.
+    /// Creates or updates the entry of an import, and returns it with its number. An entry with the number 0 gets the
+    /// next free number.
     ///
     /// # Errors
-    /// `Invalid`, naming the field; `Unknown` where a new one may have been entered.
+    /// `Invalid`, naming the field; `Unknown` if a new entry may have been created.
     pub async fn record_import(&self, import: ImportEntry) -> Result<ImportEntry> {
         let work = async {
             import.validate()?;
-            let asked = self.inner.coordinators.call(Ask::RecordImport(import.clone()), self.write_deadline()).await?;
-            let Told::ImportNumber(number) = asked else { return Err(unexpected_coordinator_response()) };
+            let response = self
+                .inner
+                .coordinators
+                .call(CoordinatorRequest::RecordImport(import.clone()), self.write_deadline())
+                .await?;
+            let CoordinatorResponse::ImportNumber(number) = response else {
+                return Err(unexpected_coordinator_response());
+            };
             let import = ImportEntry { number, ..import };
-            self.wait_for_metadata(METADATA_PROPAGATION_TIMEOUT, |catalog| {
-                catalog.imports.get(&number) == Some(&import)
+            self.wait_for_metadata(METADATA_PROPAGATION_TIMEOUT, |metadata| {
+                metadata.imports.get(&number) == Some(&import)
             })
             .await;
             Ok(import)
         };
-        self.admit_write("record_import", work).await
+        self.admit(Operation::RecordImport, work).await
     }
 
-    /// Creates items or changes the fields that the updates mention. Items that an update takes down are shown by no
-    /// node when this returns. With an `import` number, [`Gateway::undo_item_import`] can revert the changes.
+    /// Creates items or changes the fields that the updates mention. Once this returns, no node recommends an item that
+    /// an update took down. With an `import` number, [`Gateway::undo_item_import`] can revert the changes.
     ///
     /// # Errors
     /// The error of the first shard that failed. Other updates may have been applied; sending all again is safe.
@@ -61,22 +70,23 @@ impl Gateway {
             let view = &self.metadata_view()?;
             let tenant = &self.tenant();
             let deadline = self.write_deadline();
-            let shard_of = |update: &ItemUpdate| view.item_shard(tenant, &update.item_id);
+            let shard_for = |update: &ItemUpdate| view.item_shard(tenant, &update.item_id);
             let write = |shard, updates: Vec<ItemUpdate>| async move {
                 let has_take_down = updates.iter().any(|update| update.take_down);
                 let command = ItemCommand::ImportUpdates { tenant: tenant.clone(), updates, options, import };
-                let (position, outcome, holders) = self.write_items_idempotently(shard, command, deadline).await?;
+                let WrittenItems { position, outcome, holders } =
+                    self.write_items_idempotently(shard, command, deadline).await?;
                 let ItemOutcome::Updated(outcome) = outcome else {
-                    return Err(users::unexpected_shard_response(shard));
+                    return Err(unexpected_shard_response(shard));
                 };
                 if has_take_down {
                     self.wait_for_all_replicas(view, position, holders, deadline).await?;
                 }
                 Ok(outcome)
             };
-            write_by_shard(updates, shard_of, write).await
+            write_by_shard(updates, shard_for, write).await
         };
-        self.admit_write("import_item_updates", work).await
+        self.admit(Operation::ImportItemUpdates, work).await
     }
 
     /// Creates users or changes the attributes that the updates mention. No opt-out or block is lifted.
@@ -92,20 +102,20 @@ impl Gateway {
             let view = self.metadata_view()?;
             let tenant = &self.tenant();
             let deadline = self.write_deadline();
-            let shard_of = |update: &UserUpdate| view.user_shard(tenant, &update.user.user_id);
+            let shard_for = |update: &UserUpdate| view.user_shard(tenant, &update.user.user_id);
             let write = |shard, updates| async move {
                 let command = UserCommand::ImportUpdates { tenant: tenant.clone(), updates, options };
                 match self.write_user_shard(shard, command, deadline).await? {
                     UserOutcome::Updated(outcome) => Ok(outcome),
-                    _ => Err(users::unexpected_shard_response(shard)),
+                    _ => Err(unexpected_shard_response(shard)),
                 }
             };
-            let mut outcome = write_by_shard(updates.clone(), shard_of, write).await?;
+            let mut outcome = write_by_shard(updates.clone(), shard_for, write).await?;
             self.forward_user_updates(&updates, options, &mut outcome).await?;
             self.link_imported_aliases(&updates, &mut outcome).await?;
             Ok(outcome)
         };
-        self.admit_write("import_user_updates", work).await
+        self.admit(Operation::ImportUserUpdates, work).await
     }
 
     /// Applies the redirected updates to their accounts, and moves those that fail to the other lists of `outcome`.
@@ -117,7 +127,7 @@ impl Gateway {
     ) -> Result<()> {
         let mut remaining = std::mem::take(&mut outcome.redirected);
         while !remaining.is_empty() {
-            // Two lines of one user never go at the same time, so that the later one has the last word.
+            // Two updates of one user are never sent concurrently, so that the later one wins.
             let mut user_ids = BTreeSet::new();
             let distinct =
                 remaining.iter().take_while(|index| user_ids.insert(&updates[**index as usize].user.user_id));
@@ -130,12 +140,12 @@ impl Gateway {
                 match result {
                     UserOutcome::Rejected(error) => outcome.rejected.push(RejectedUpdate { index, error }),
                     // The merge was refused or the link has ended, so the id's own shard applied the update.
-                    UserOutcome::Updated(own) => {
-                        outcome.skipped.extend(own.skipped.iter().map(|_| index));
-                        outcome
-                            .rejected
-                            .extend(own.rejected.into_iter().map(|rejected| RejectedUpdate { index, ..rejected }));
-                        outcome.removals += own.removals;
+                    UserOutcome::Updated(own_outcome) => {
+                        outcome.skipped.extend(own_outcome.skipped.iter().map(|_| index));
+                        outcome.rejected.extend(
+                            own_outcome.rejected.into_iter().map(|rejected| RejectedUpdate { index, ..rejected }),
+                        );
+                        outcome.removals += own_outcome.removals;
                     }
                     _ => {}
                 }
@@ -153,7 +163,7 @@ impl Gateway {
         let shards = self.user_shards(self.write_deadline());
         Ok(protocol::write_to_person(&shards, &update.user.user_id, import).await?.outcome)
     }
-
+    /// Merges the imported users that name an account. Those whose merge is rejected are added to `outcome.skipped`.
     /// Merges the imported users that name an account, and adds those whose merge is refused to the left-out ones.
     async fn link_imported_aliases(&self, updates: &[UserUpdate], outcome: &mut UpdateOutcome) -> Result<()> {
         let mut not_applied: BTreeSet<u32> = outcome.rejected.iter().map(|rejected| rejected.index).collect();
@@ -174,11 +184,11 @@ impl Gateway {
         Ok(())
     }
 
-    /// Runs one step of undoing an import's changes to items. Start at slot 0, and go on at the returned slot until
-    /// that is [`SLOTS`]. A step can be repeated safely. Items that it deletes are shown by no node when it returns.
+    /// Runs one step of undoing an import's changes to items. Start at slot 0, and continue at the returned slot until
+    /// that is [`SLOTS`]. A step is safe to retry. Once it returns, no node recommends the items that it deleted.
     ///
     /// # Errors
-    /// `Invalid` for a slot that does not exist; the shard's.
+    /// `Invalid` for a slot that does not exist; any error from the shard.
     pub async fn undo_item_import(&self, import: u32, first_slot: u32, is_dry_run: bool) -> Result<UndoProgress> {
         let work = async {
             let view = self.metadata_view()?;
@@ -188,38 +198,40 @@ impl Gateway {
             let slots = SlotRange { first, end: shard.slots.end };
             let command = ItemCommand::UndoImport { tenant: self.tenant(), import, slots, is_dry_run };
             let deadline = self.write_deadline();
-            let (position, outcome, holders) = self.write_items_idempotently(shard.id, command, deadline).await?;
-            let ItemOutcome::Undone(progress) = outcome else { return Err(users::unexpected_shard_response(shard.id)) };
+            let WrittenItems { position, outcome, holders } =
+                self.write_items_idempotently(shard.id, command, deadline).await?;
+            let ItemOutcome::Undone(progress) = outcome else { return Err(unexpected_shard_response(shard.id)) };
             if progress.deleted > 0 && !is_dry_run {
                 self.wait_for_all_replicas(&view, position, holders, deadline).await?;
             }
             Ok(progress)
         };
-        self.admit_write("undo_item_import", work).await
+        self.admit(Operation::UndoItemImport, work).await
     }
 }
 
-/// One shard's share of a batch.
+/// The updates of a batch that belong to one shard.
 struct ShardUpdates<T> {
     updates: Vec<T>,
     /// The index of each update in the whole batch.
     indexes: Vec<u32>,
 }
 
-/// Writes each shard's updates in order, all shards at once. The outcome's indexes refer to `updates`.
+/// Writes to all shards concurrently, keeping the order within each shard. The outcome's indexes refer to `updates`.
 async fn write_by_shard<T: Clone + Serialize, F: Future<Output = Result<UpdateOutcome>>>(
     updates: Vec<T>,
-    shard_of: impl Fn(&T) -> Result<ShardId>,
+    shard_for: impl Fn(&T) -> Result<ShardId>,
     write: impl Fn(ShardId, Vec<T>) -> F,
 ) -> Result<UpdateOutcome> {
-    let mut shares: BTreeMap<ShardId, ShardUpdates<T>> = BTreeMap::new();
+    let mut updates_by_shard: BTreeMap<ShardId, ShardUpdates<T>> = BTreeMap::new();
     for (index, update) in (0..).zip(updates) {
-        let shard = shard_of(&update)?;
-        let share = shares.entry(shard).or_insert_with(|| ShardUpdates { updates: Vec::new(), indexes: Vec::new() });
-        share.updates.push(update);
-        share.indexes.push(index);
+        let shard = shard_for(&update)?;
+        let shard_updates =
+            updates_by_shard.entry(shard).or_insert_with(|| ShardUpdates { updates: Vec::new(), indexes: Vec::new() });
+        shard_updates.updates.push(update);
+        shard_updates.indexes.push(index);
     }
-    let writes = shares.into_iter().map(|(shard, share)| write_shard(shard, share, &write));
+    let writes = updates_by_shard.into_iter().map(|(shard, shard_updates)| write_shard(shard, shard_updates, &write));
     let mut total = UpdateOutcome::default();
     for outcome in join_all(writes).await {
         let outcome = outcome?;
@@ -233,30 +245,31 @@ async fn write_by_shard<T: Clone + Serialize, F: Future<Output = Result<UpdateOu
 
 async fn write_shard<T: Clone + Serialize, F: Future<Output = Result<UpdateOutcome>>>(
     shard: ShardId,
-    share: ShardUpdates<T>,
+    shard_updates: ShardUpdates<T>,
     write: &impl Fn(ShardId, Vec<T>) -> F,
 ) -> Result<UpdateOutcome> {
     let mut total = UpdateOutcome::default();
-    let mut remaining = share.indexes.as_slice();
-    for mut updates in batch::split_into_proposals(share.updates) {
+    let mut remaining = shard_updates.indexes.as_slice();
+    for mut updates in batch::split_into_proposals(shard_updates.updates) {
         while !updates.is_empty() {
             let mut outcome = write(shard, updates.clone()).await?;
-            // A shard that has read too many bytes stops, and marks the first update that it has not looked at.
-            let stop = outcome.rejected.pop_if(|last| last.error.kind == ErrorKind::Overloaded);
-            let done = stop.map_or(updates.len(), |stop| stop.index as usize);
-            if !(1..=updates.len()).contains(&done) {
-                return Err(users::unexpected_shard_response(shard));
+            // A shard stops early if it has read too many bytes, and marks the first unprocessed update as
+            // `Overloaded`.
+            let first_unprocessed = outcome.rejected.pop_if(|last| last.error.kind == ErrorKind::Overloaded);
+            let processed_count =
+                first_unprocessed.map_or(updates.len(), |first_unprocessed| first_unprocessed.index as usize);
+            if !(1..=updates.len()).contains(&processed_count) {
+                return Err(unexpected_shard_response(shard));
             }
             total.skipped.extend(batch::select_by_index(remaining, &outcome.skipped));
             total.redirected.extend(batch::select_by_index(remaining, &outcome.redirected));
             for rejected in outcome.rejected {
-                let index =
-                    *remaining.get(rejected.index as usize).ok_or_else(|| users::unexpected_shard_response(shard))?;
+                let index = *remaining.get(rejected.index as usize).ok_or_else(|| unexpected_shard_response(shard))?;
                 total.rejected.push(RejectedUpdate { index, error: rejected.error });
             }
             total.removals += outcome.removals;
-            updates.drain(..done);
-            remaining = &remaining[done..];
+            updates.drain(..processed_count);
+            remaining = &remaining[processed_count..];
         }
     }
     Ok(total)

@@ -1,13 +1,16 @@
-//! Items: metadata, take-down, deletion, and reading them back.
+//! Writes, reads, takes down and deletes items.
+//!
+//! Any replica of an item shard serves queries. A write that hides an item therefore returns only when every replica
+//! has applied it or has stopped serving.
 
 use crate::admin::schema::assigned_attributes;
-use crate::data::users::unexpected_shard_response;
 use crate::gateway::Gateway;
 use crate::recommend::hydrate;
 use crate::routing::batch;
 use crate::routing::metadata_view::MetadataView;
-use crate::routing::router::RetryPolicy;
 use crate::routing::router::scatter::ScatterRequest;
+use crate::routing::router::{RetryPolicy, unexpected_shard_response};
+use docent_api::operations::Operation;
 use docent_proto::internal::ServiceId;
 use docent_proto::internal::shard::{ItemReadRequest, PopularityCountsChunk, ReadKind, ShardRequest, ShardResponse};
 use docent_runtime::Deadline;
@@ -20,10 +23,19 @@ use futures::future::join_all;
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
-/// Between two looks at how far the replicas are; a heartbeat carries the commit to them at the latest after 250 ms.
+/// Interval between polls of a replica's applied index. A follower learns of a commit with the next heartbeat, within
+/// 250 ms.
 const APPLIED_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The question for one item's metadata.
+/// A committed write to an item shard.
+pub(crate) struct WrittenItems {
+    pub(crate) position: LogPosition,
+    pub(crate) outcome: ItemOutcome,
+    /// The nodes that, according to the shard's leader, may serve its items.
+    pub(crate) holders: Vec<NodeId>,
+}
+
+/// Builds the request for one item's metadata.
 fn item_metadata_request(tenant: TenantId, shard: ShardId, item_id: &ItemId) -> ShardRequest {
     ShardRequest::ReadItems(ItemReadRequest {
         tenant,
@@ -33,141 +45,173 @@ fn item_metadata_request(tenant: TenantId, shard: ShardId, item_id: &ItemId) -> 
 }
 
 impl Gateway {
-    /// Creates items or replaces their metadata; deleted ones come back. All are checked before the first is written.
+    /// Creates items or replaces their metadata. Deleted items are recreated. The whole batch is validated before
+    /// anything is written.
     ///
     /// # Errors
-    /// The first shard's that failed; items of other shards, and the first ones of that shard, may be stored then. Putting all again is
-    /// safe.
+    /// `Invalid`, naming the item; otherwise the error of the first shard that failed. Other items may have been
+    /// stored, and it is safe to retry the whole batch.
     pub async fn put_items(&self, items: Vec<Item>) -> Result<()> {
-        self.admit_write("put_items", self.put_items_admitted(items)).await
-    }
-
-    async fn put_items_admitted(&self, items: Vec<Item>) -> Result<()> {
-        batch::check_size("items", items.len())?;
-        let (view, tenant, deadline) = (self.metadata_view()?, self.tenant(), self.write_deadline());
-        for (i, item) in items.iter().enumerate() {
-            let is_right = || check_attributes(&view.cluster_metadata.schema.attributes.items, &item.attributes);
-            item.validate()
-                .and_then(|()| is_right())
-                .map_err(|error| error.with_field_prefix(&format!("items[{i}]")))?;
-        }
-        let groups = view.group_by_item_shard(&tenant, items, |item| &item.item_id)?;
-        let writes = groups.into_iter().map(|(shard, items)| {
-            let tenant = tenant.clone();
-            async move {
-                // One after the other: of two items under one id the last is to stay.
-                for items in batch::split_into_proposals(items) {
-                    let ids: Vec<ItemId> = items.iter().map(|item| item.item_id.clone()).collect();
-                    let command = ItemCommand::Put { tenant: tenant.clone(), items };
-                    let (position, _, holders) = self.write_items_idempotently(shard, command, deadline).await?;
-                    self.inner.freshness.items.offer((position, holders));
-                    self.inner.known_items.insert(&ids);
-                }
-                Ok(())
+        let work = async {
+            batch::check_size("items", items.len())?;
+            let view = self.metadata_view()?;
+            let deadline = self.write_deadline();
+            let attribute_types = &view.cluster_metadata.schema.attributes.items;
+            for (index, item) in items.iter().enumerate() {
+                item.validate()
+                    .and_then(|()| check_attributes(attribute_types, &item.attributes))
+                    .map_err(|error| error.with_field_prefix(&format!("items[{index}]")))?;
             }
-        });
-        join_all(writes).await.into_iter().collect()
+
+            let items_by_shard = view.group_by_item_shard(&self.tenant(), items, |item| &item.item_id)?;
+            let writes =
+                items_by_shard.into_iter().map(|(shard, items)| self.put_items_in_shard(shard, items, deadline));
+            join_all(writes).await.into_iter().collect()
+        };
+        self.admit(Operation::PutItems, work).await
     }
 
-    /// Changes parts of items' metadata and leaves the rest, whoever else changes them at the same moment. Returns those that are not there.
+    async fn put_items_in_shard(&self, shard: ShardId, items: Vec<Item>, deadline: Deadline) -> Result<()> {
+        // The proposals are sent sequentially, so that the last of two items with the same id wins.
+        for items in batch::split_into_proposals(items) {
+            let item_ids: Vec<ItemId> = items.iter().map(|item| item.item_id.clone()).collect();
+            let command = ItemCommand::Put { tenant: self.tenant(), items };
+            let written = self.write_items_idempotently(shard, command, deadline).await?;
+            self.inner.freshness.items.offer((written.position, written.holders));
+            self.inner.known_items.insert(&item_ids);
+        }
+        Ok(())
+    }
+
+    /// Changes the given fields of items, preserving concurrent changes to other fields. Returns the ids of the items
+    /// that do not exist.
     ///
     /// # Errors
-    /// `Invalid` where an item would not be valid: nothing of its shard is changed then, unless the batch is so
-    /// large that it is written in parts. The first shard's that failed; items of others may be changed.
+    /// `Invalid` if an item would become invalid. Its shard is then unchanged, unless the batch was large enough to be
+    /// written in several proposals. Otherwise the error of the first shard that failed. Items on other shards may have
+    /// been changed.
     pub async fn change_items(&self, changes: Vec<(ItemId, ItemChange)>) -> Result<Vec<ItemId>> {
         let work = async {
             batch::check_size("items", changes.len())?;
-            let (view, tenant, deadline) = (self.metadata_view()?, self.tenant(), self.write_deadline());
-            for (i, (_, change)) in changes.iter().enumerate() {
-                let new = assigned_attributes(&change.attributes);
-                check_attributes(&view.cluster_metadata.schema.attributes.items, new)
-                    .map_err(|error| error.with_field_prefix(&format!("items[{i}]")))?;
+            let view = self.metadata_view()?;
+            let deadline = self.write_deadline();
+            let attribute_types = &view.cluster_metadata.schema.attributes.items;
+            for (index, (_, change)) in changes.iter().enumerate() {
+                check_attributes(attribute_types, assigned_attributes(&change.attributes))
+                    .map_err(|error| error.with_field_prefix(&format!("items[{index}]")))?;
             }
-            let groups = view.group_by_item_shard(&tenant, changes, |(item_id, _)| item_id)?;
-            let writes = groups.into_iter().map(|(shard, changes)| {
-                let tenant = tenant.clone();
-                async move {
-                    let mut missing = Vec::new();
-                    let mut parts = VecDeque::from(batch::split_into_proposals(changes));
-                    while let Some(changes) = parts.pop_front() {
-                        let ids: Vec<ItemId> = changes.iter().map(|(item_id, _)| item_id.clone()).collect();
-                        let command = ItemCommand::Change { tenant: tenant.clone(), changes: changes.clone() };
-                        match self.write_items_idempotently(shard, command, deadline).await?.1 {
-                            ItemOutcome::Skipped(places) => {
-                                missing.extend(places.iter().filter_map(|place| ids.get(*place as usize).cloned()));
-                            }
-                            // Only the changes before this place fit into one write, and nothing was applied.
-                            ItemOutcome::Rejected(place @ 1.., error) if error.kind == ErrorKind::Overloaded => {
-                                for part in changes.chunks(place as usize).rev() {
-                                    parts.push_front(part.to_vec());
-                                }
-                            }
-                            ItemOutcome::Rejected(place, error) => {
-                                let whose = ids.get(place as usize).map(ItemId::as_str).unwrap_or_default();
-                                return Err(Error { message: format!("item {whose}: {}", error.message), ..error });
-                            }
-                            _ => {}
-                        }
-                    }
-                    Ok(missing)
-                }
-            });
-            let missing: Result<Vec<Vec<ItemId>>> = join_all(writes).await.into_iter().collect();
-            Ok(missing?.concat())
+
+            let changes_by_shard = view.group_by_item_shard(&self.tenant(), changes, |(item_id, _)| item_id)?;
+            let writes = changes_by_shard
+                .into_iter()
+                .map(|(shard, changes)| self.change_items_in_shard(shard, changes, deadline));
+            let mut missing = Vec::new();
+            for result in join_all(writes).await {
+                missing.extend(result?);
+            }
+            Ok(missing)
         };
-        self.admit_write("change_items", work).await
+        self.admit(Operation::ChangeItems, work).await
     }
 
-    /// Takes in items of an export: what is taken down there or here is shown by no node when this returns. Returns those that were left out,
-    /// because they were deleted here and `restore_deleted` is not set. Attributes are kept as they are: they may be older than what the schema says.
+    /// Changes the items of one shard, and returns the ids of those that do not exist.
+    async fn change_items_in_shard(
+        &self,
+        shard: ShardId,
+        changes: Vec<(ItemId, ItemChange)>,
+        deadline: Deadline,
+    ) -> Result<Vec<ItemId>> {
+        let mut missing = Vec::new();
+        let mut proposals = VecDeque::from(batch::split_into_proposals(changes));
+        while let Some(changes) = proposals.pop_front() {
+            let item_ids: Vec<ItemId> = changes.iter().map(|(item_id, _)| item_id.clone()).collect();
+            let command = ItemCommand::Change { tenant: self.tenant(), changes: changes.clone() };
+            match self.write_items_idempotently(shard, command, deadline).await?.outcome {
+                ItemOutcome::Skipped(indexes) => missing.extend(batch::select_by_index(&item_ids, &indexes)),
+                // The changed items were too large for one write, and nothing was applied. Retry in smaller chunks.
+                ItemOutcome::Rejected(fitting_count @ 1.., error) if error.kind == ErrorKind::Overloaded => {
+                    for chunk in changes.chunks(fitting_count as usize).rev() {
+                        proposals.push_front(chunk.to_vec());
+                    }
+                }
+                ItemOutcome::Rejected(index, error) => {
+                    let item_id = item_ids.get(index as usize).map(ItemId::as_str).unwrap_or_default();
+                    return Err(Error { message: format!("item {item_id}: {}", error.message), ..error });
+                }
+                _ => {}
+            }
+        }
+        Ok(missing)
+    }
+
+    /// Imports the items of an export. Returns the ids of those that were skipped, because they were deleted in this
+    /// cluster and `restore_deleted` is false.
+    ///
+    /// An item that is taken down in either cluster stays taken down. Attributes are not checked against the schema,
+    /// because they may predate it.
     ///
     /// # Errors
-    /// As [`Gateway::put_items`]; `Unknown` where a replica had not applied a take-down in time: import all again.
+    /// The same as [`Gateway::put_items`], or `Unknown` if a replica did not apply a take-down in time. It is safe to
+    /// retry the whole batch.
     pub async fn import_items(&self, items: Vec<ItemState>, restore_deleted: bool) -> Result<Vec<ItemId>> {
         let work = async {
             batch::check_size("items", items.len())?;
-            let (view, tenant, deadline) = (self.metadata_view()?, self.tenant(), self.write_deadline());
-            for (i, state) in items.iter().enumerate() {
-                state.item.validate().map_err(|error| error.with_field_prefix(&format!("items[{i}]")))?;
+            let view = self.metadata_view()?;
+            let deadline = self.write_deadline();
+            for (index, state) in items.iter().enumerate() {
+                state.item.validate().map_err(|error| error.with_field_prefix(&format!("items[{index}]")))?;
             }
-            let groups = view.group_by_item_shard(&tenant, items, |state| &state.item.item_id)?;
-            let writes = groups.into_iter().map(|(shard, items)| {
-                let (tenant, view) = (tenant.clone(), &view);
-                async move {
-                    let mut left_out = Vec::new();
-                    for items in batch::split_into_proposals(items) {
-                        let ids: Vec<ItemId> = items.iter().map(|state| state.item.item_id.clone()).collect();
-                        let hides = items.iter().any(|state| state.is_taken_down);
-                        let command = ItemCommand::Import { tenant: tenant.clone(), items, restore_deleted };
-                        let (position, outcome, holders) =
-                            self.write_items_idempotently(shard, command, deadline).await?;
-                        if let ItemOutcome::Skipped(places) = outcome {
-                            left_out.extend(batch::select_by_index(&ids, &places));
-                        }
-                        if hides {
-                            self.wait_for_all_replicas(view, position, holders, deadline).await?;
-                        }
-                        self.inner.known_items.insert(&ids);
-                    }
-                    Ok(left_out)
-                }
-            });
-            let left_out: Result<Vec<Vec<ItemId>>> = join_all(writes).await.into_iter().collect();
-            Ok(left_out?.concat())
+
+            let items_by_shard = view.group_by_item_shard(&self.tenant(), items, |state| &state.item.item_id)?;
+            let writes = items_by_shard
+                .into_iter()
+                .map(|(shard, items)| self.import_items_into_shard(&view, shard, items, restore_deleted, deadline));
+            let mut skipped = Vec::new();
+            for result in join_all(writes).await {
+                skipped.extend(result?);
+            }
+            Ok(skipped)
         };
-        self.admit_write("import_items", work).await
+        self.admit(Operation::ImportItems, work).await
     }
 
-    /// An item, from the presumed leader of its shard (so that a client sees its own writes) or, without it, from any replica.
+    /// Imports the items of one shard, and returns the ids of those that were skipped.
+    async fn import_items_into_shard(
+        &self,
+        view: &MetadataView,
+        shard: ShardId,
+        items: Vec<ItemState>,
+        restore_deleted: bool,
+        deadline: Deadline,
+    ) -> Result<Vec<ItemId>> {
+        let mut skipped = Vec::new();
+        for items in batch::split_into_proposals(items) {
+            let item_ids: Vec<ItemId> = items.iter().map(|state| state.item.item_id.clone()).collect();
+            let has_take_down = items.iter().any(|state| state.is_taken_down);
+            let command = ItemCommand::Import { tenant: self.tenant(), items, restore_deleted };
+            let written = self.write_items_idempotently(shard, command, deadline).await?;
+            if let ItemOutcome::Skipped(indexes) = written.outcome {
+                skipped.extend(batch::select_by_index(&item_ids, &indexes));
+            }
+            if has_take_down {
+                self.wait_for_all_replicas(view, written.position, written.holders, deadline).await?;
+            }
+            self.inner.known_items.insert(&item_ids);
+        }
+        Ok(skipped)
+    }
+
+    /// Reads an item. It prefers the presumed leader of the shard, so that a client sees its own writes, and falls back
+    /// to any replica.
     ///
     /// # Errors
-    /// `NotFound`; `Unavailable` when no replica answered.
+    /// `NotFound` if there is no such item; `Unavailable` if no replica responded.
     pub async fn get_item(&self, item_id: ItemId) -> Result<ItemState> {
         let work = async {
             let view = self.metadata_view()?;
             self.find_item(&view, &item_id, self.query_deadline(0)).await
         };
-        self.admit_query("get_item", work).await
+        self.admit(Operation::GetItem, work).await
     }
 
     pub(crate) async fn find_item(
@@ -179,24 +223,25 @@ impl Gateway {
         let tenant = self.tenant();
         let shard = view.item_shard(&tenant, item_id)?;
         let leader = self.inner.router.leaders.get(shard);
-        let question = ScatterRequest {
+        let request = ScatterRequest {
             shards: vec![shard],
             build_request: &|_| item_metadata_request(tenant.clone(), shard, item_id),
             extract_results: hydrate::extract_item_states,
             is_preferred: &|_, node| Some(node) == leader,
         };
-        let first =
-            self.inner.router.scatter_gather(view, &question, self.inner.id_generator.next_u64(), deadline).await;
-        let found = match (first.by_shard.get(&shard), first.missing.get(&shard)) {
-            (Some(part), _) => part.value.first().cloned().flatten(),
+        let results =
+            self.inner.router.scatter_gather(view, &request, self.inner.id_generator.next_u64(), deadline).await;
+        let found = match (results.by_shard.get(&shard), results.missing.get(&shard)) {
+            (Some(result), _) => result.value.first().cloned().flatten(),
             (None, error) => {
-                let silent = || Error::new(ErrorKind::Unavailable, format!("no replica of shard {shard} answered"));
-                return Err(error.cloned().unwrap_or_else(silent));
+                let no_response =
+                    || Error::new(ErrorKind::Unavailable, format!("no replica of shard {shard} answered"));
+                return Err(error.cloned().unwrap_or_else(no_response));
             }
         };
         match found {
             Some(state) => Ok(state),
-            // A follower may be a moment behind: what one lacks another may have.
+            // The replica may be a lagging follower, so ask all replicas before reporting that the item is missing.
             None => self.find_item_on_any_replica(view, shard, item_id, deadline).await.ok_or_else(no_such_item),
         }
     }
@@ -210,65 +255,68 @@ impl Gateway {
     ) -> Option<ItemState> {
         let request = item_metadata_request(self.tenant(), shard, item_id);
         let body = codec::encode(&request);
-        let within = deadline.at_most(Duration::from_millis(self.settings().force_hedge_after_ms));
+        let call_deadline = deadline.at_most(Duration::from_millis(self.settings().force_hedge_after_ms));
         let calls = view.replica_nodes(shard).into_iter().map(|node| {
-            let call = self.inner.router.peer_client.call(node, ServiceId::Shard, body.clone(), within);
+            let call = self.inner.router.peer_client.call(node, ServiceId::Shard, body.clone(), call_deadline);
             async move {
-                within
+                call_deadline
                     .run_with_timeout("the item", call)
                     .await
                     .and_then(|bytes| codec::decode::<ShardResponse>("the shard's answer", &bytes))
             }
         });
-        let answers = join_all(calls).await.into_iter().flatten();
-        answers
-            .filter_map(hydrate::extract_item_states)
-            .flatten()
-            .filter_map(|(_, items)| items.ok())
-            .flatten()
-            .flatten()
-            .next()
+        for response in join_all(calls).await.into_iter().flatten() {
+            for (_shard, states) in hydrate::extract_item_states(response).unwrap_or_default() {
+                if let Some(state) = states.unwrap_or_default().into_iter().flatten().next() {
+                    return Some(state);
+                }
+            }
+        }
+        None
     }
 
-    /// Removes an item. When this returns, no node shows it, and only [`Gateway::put_items`] brings it back.
+    /// Deletes an item. Once this returns, no node recommends it, and only [`Gateway::put_items`] recreates it.
     ///
     /// # Errors
-    /// `NotFound`, also where it was deleted before; no node shows it then either. `Unknown` where it is removed, but a replica that answers had
-    /// not applied that in time: repeat it, or wait.
+    /// `NotFound` if the item does not exist or was already deleted; the guarantee holds in that case too. `Unknown` if
+    /// the deletion is committed but a reachable replica did not apply it in time. Retry, or wait.
     pub async fn delete_item(&self, item_id: ItemId) -> Result<()> {
         let command = ItemCommand::Delete { tenant: self.tenant(), item_id: item_id.clone() };
-        self.admit_write("delete_item", self.write_and_wait_for_replicas(&item_id, command)).await
+        self.admit(Operation::DeleteItem, self.write_and_wait_for_replicas(&item_id, command)).await
     }
 
-    /// Takes an item down, or shows it again. When this returns, that holds on every node.
+    /// Takes an item down or restores it. Once this returns, the change applies on every node.
     ///
     /// # Errors
-    /// `NotFound`; `Unknown` where it is committed, but a replica that answers had not applied it in time: repeat it.
+    /// `NotFound` if there is no such item. `Unknown` if the change is committed but a reachable replica did not apply
+    /// it in time, in which case the client should retry.
     pub async fn set_taken_down(&self, item_id: ItemId, is_taken_down: bool) -> Result<()> {
         let command = ItemCommand::SetTakenDown { tenant: self.tenant(), item_id: item_id.clone(), is_taken_down };
-        self.admit_write("take_down_item", self.write_and_wait_for_replicas(&item_id, command)).await
+        self.admit(Operation::TakeDownItem, self.write_and_wait_for_replicas(&item_id, command)).await
     }
 
-    /// Commits, then waits as [`Gateway::wait_everywhere`].
+    /// Commits a command for one item, and then calls [`Gateway::wait_for_all_replicas`].
     pub(crate) async fn write_and_wait_for_replicas(&self, item_id: &ItemId, command: ItemCommand) -> Result<()> {
         let view = self.metadata_view()?;
         let shard = view.item_shard(&self.tenant(), item_id)?;
         let deadline = self.write_deadline();
-        let guarded = if let ItemCommand::IfRevision { command, .. } = &command { command } else { &command };
-        let is_deletion = matches!(guarded, ItemCommand::Delete { .. });
-        let (position, outcome, holders) = self.write_items_idempotently(shard, command, deadline).await?;
+        let inner_command = if let ItemCommand::IfRevision { command, .. } = &command { command } else { &command };
+        let is_deletion = matches!(inner_command, ItemCommand::Delete { .. });
+        let WrittenItems { position, outcome, holders } =
+            self.write_items_idempotently(shard, command, deadline).await?;
         if let ItemOutcome::Rejected(_, error) = outcome {
             return Err(error);
         }
         let is_absent = outcome == ItemOutcome::NotFound;
-        // A deletion that is repeated may have been unknown, and a replica may show the item still.
+        // This may be the retry of a deletion with an unknown outcome, so a replica may still serve the item.
         if !is_absent || is_deletion {
             self.wait_for_all_replicas(&view, position, holders, deadline).await?;
         }
         if is_absent { Err(no_such_item()) } else { Ok(()) }
     }
 
-    /// Until every replica has applied `position`; those that cannot be reached refuse to show anything by themselves soon.
+    /// Waits until every replica has either applied `position` or been unreachable for so long that it has stopped
+    /// serving.
     pub(crate) async fn wait_for_all_replicas(
         &self,
         view: &MetadataView,
@@ -279,44 +327,46 @@ impl Gateway {
         if is_active(Bug::TakeDownAckedEarly) {
             return Ok(());
         }
-        let silence = self.staleness_deadline();
-        // A late commit leaves no less time than an unreachable replica takes.
-        let deadline = deadline.max(silence);
-        // Some gateways still ask by an older map, and others by a newer one than this.
+        let stale_at = self.staleness_deadline();
+        // Even after a slow commit, there must be enough time for an unreachable replica to stop serving.
+        let deadline = deadline.max(stale_at);
+        // During a replica move, other gateways may route by an older or newer placement than `view`.
         let nodes: BTreeSet<NodeId> = view.replica_nodes(position.shard).into_iter().chain(holders).collect();
-        let waits = nodes.into_iter().map(|node| self.wait_until_applied(node, position, silence, deadline));
+        let waits = nodes.into_iter().map(|node| self.wait_until_applied(node, position, stale_at, deadline));
         join_all(waits).await.into_iter().collect()
     }
 
-    /// A replica that says nothing from now until then shows nothing any more.
+    /// Returns the time at which a replica that stays unreachable from now on will have stopped serving.
     fn staleness_deadline(&self) -> Deadline {
         Deadline::after(Duration::from_millis(self.settings().staleness_ms_max))
     }
 
-    /// Until `node` has applied `position`. One that cannot be reached or refuses is waited for until `silence` is over. One that answers
-    /// that it is behind hears from its leader and may show the item still: it is waited for until `deadline`, and a silence counts from its
-    /// last answer.
+    /// Polls `node` until it has applied `position`.
+    ///
+    /// A node that is unreachable or returns errors is waited for until `stale_at`. A node that reports that it is
+    /// lagging is still in contact with its leader and may still serve the item, so each such report moves `stale_at`
+    /// forward.
     ///
     /// # Errors
-    /// `Unknown` when `deadline` is over and the replica may show the item still.
+    /// `Unknown` if `deadline` passes while the replica may still serve the item.
     async fn wait_until_applied(
         &self,
         node: NodeId,
         position: LogPosition,
-        mut silence: Deadline,
+        mut stale_at: Deadline,
         deadline: Deadline,
     ) -> Result<()> {
         loop {
-            let is_last = deadline.has_passed();
+            let is_last_poll = deadline.has_passed();
             match self.fetch_applied_index(node, position.shard, deadline).await {
                 Ok(index) if index >= position.index => return Ok(()),
-                Ok(_) => silence = self.staleness_deadline(),
-                // Its replica is gone; one that comes anew begins with what its leader has.
+                Ok(_) => stale_at = self.staleness_deadline(),
+                // The node no longer has the replica. A new replica would start from its leader's state.
                 Err(ErrorKind::WrongShard) => return Ok(()),
-                Err(_) if silence.has_passed() => return Ok(()),
+                Err(_) if stale_at.has_passed() => return Ok(()),
                 Err(_) => {}
             }
-            if is_last {
+            if is_last_poll {
                 let shard = position.shard;
                 let message =
                     format!("node {node} has not applied the write to shard {shard} yet and may show the item");
@@ -326,7 +376,7 @@ impl Gateway {
         }
     }
 
-    /// The index that `node` has applied of `shard`; what kind of error it is if it cannot be reached or refuses.
+    /// Fetches the log index up to which `node` has applied `shard`, or returns the kind of the error.
     async fn fetch_applied_index(
         &self,
         node: NodeId,
@@ -334,58 +384,49 @@ impl Gateway {
         deadline: Deadline,
     ) -> std::result::Result<u64, ErrorKind> {
         let body = codec::encode(&ShardRequest::GetAppliedIndexes { shards: vec![shard] });
-        let within = deadline.at_most(Duration::from_millis(self.settings().force_hedge_after_ms));
-        let call = self.inner.router.peer_client.call(node, ServiceId::Shard, body, within);
-        let answer = within.run_with_timeout("the applied index", call).await.map_err(|error| error.kind)?;
-        match codec::decode::<ShardResponse>("the shard's answer", &answer).map_err(|error| error.kind)? {
+        let call_deadline = deadline.at_most(Duration::from_millis(self.settings().force_hedge_after_ms));
+        let call = self.inner.router.peer_client.call(node, ServiceId::Shard, body, call_deadline);
+        let response = call_deadline.run_with_timeout("the applied index", call).await.map_err(|error| error.kind)?;
+        match codec::decode::<ShardResponse>("the shard's answer", &response).map_err(|error| error.kind)? {
             ShardResponse::AppliedIndexes(shards) => {
-                let found = shards.into_iter().find(|(answered, _)| *answered == shard);
+                let found = shards.into_iter().find(|(reported_shard, _)| *reported_shard == shard);
                 found.map_or(Err(ErrorKind::Internal), |(_, applied)| applied.map_err(|error| error.kind))
             }
             _ => Err(ErrorKind::Internal),
         }
     }
 
-    /// Fetches the popularity tallies of a user shard that differ from `known`, which holds a digest for each virtual
-    /// worker of items.
+    /// Fetches a user shard's popularity counts. `known_digests` has a digest for each virtual worker of items, and
+    /// only the chunks whose digest differs are returned.
     ///
     /// # Errors
-    /// `Unavailable` where the shard has no leader; `DeadlineExceeded` while it is counting.
+    /// `Unavailable` if the shard has no leader; `DeadlineExceeded` while it is still counting.
     pub async fn fetch_popularity_counts(
         &self,
         shard: ShardId,
-        known: Vec<(u16, u64)>,
+        known_digests: Vec<(u16, u64)>,
         deadline: Deadline,
     ) -> Result<Vec<PopularityCountsChunk>> {
-        let request = ShardRequest::GetPopularityCounts { shard, known_digests: known };
+        let request = ShardRequest::GetPopularityCounts { shard, known_digests };
         match self.inner.router.call_leader(shard, &request, RetryPolicy::Read, deadline).await? {
-            ShardResponse::PopularityCounts(parts) => Ok(parts),
+            ShardResponse::PopularityCounts(chunks) => Ok(chunks),
             _ => Err(unexpected_shard_response(shard)),
         }
     }
 
-    /// Numbered, so that the next leader can be asked when this one gives no answer.
+    /// Commits a command under a new idempotency key, so that it can be retried on the next leader if this one does not
+    /// respond.
     pub(crate) async fn write_items_idempotently(
         &self,
         shard: ShardId,
         command: ItemCommand,
         deadline: Deadline,
-    ) -> Result<(LogPosition, ItemOutcome, Vec<NodeId>)> {
-        let command =
-            ItemCommand::Idempotent { idempotency_key: self.inner.id_generator.next_u64(), command: Box::new(command) };
-        self.write_items(shard, command, deadline).await
-    }
-
-    /// A command that does nothing when it comes again.
-    async fn write_items(
-        &self,
-        shard: ShardId,
-        command: ItemCommand,
-        deadline: Deadline,
-    ) -> Result<(LogPosition, ItemOutcome, Vec<NodeId>)> {
+    ) -> Result<WrittenItems> {
+        let idempotency_key = self.inner.id_generator.next_u64();
+        let command = ItemCommand::Idempotent { idempotency_key, command: Box::new(command) };
         let request = ShardRequest::WriteItems { shard, command };
         match self.inner.router.call_leader(shard, &request, RetryPolicy::Deduplicated, deadline).await? {
-            ShardResponse::WroteItems { position, outcome, holders } => Ok((position, outcome, holders)),
+            ShardResponse::WroteItems { position, outcome, holders } => Ok(WrittenItems { position, outcome, holders }),
             _ => Err(unexpected_shard_response(shard)),
         }
     }

@@ -1,17 +1,19 @@
-//! Items that need no stub, because they exist or were deleted: both last, so this never grows stale. Bounded in number; forgetting only
-//! costs a repeated command, which is a read on every replica, so a catalogue should fit.
+//! A bounded cache of the items that need no stub, because they exist or were deleted.
+//!
+//! An item never leaves those two states, so entries never become stale. An evicted entry only costs a redundant
+//! command, but every replica performs a read for that, so the cache should be large enough for the whole catalog.
 
 use docent_types::ItemId;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::hash_map::DefaultHasher;
 use std::collections::{BTreeSet, HashSet};
 use std::hash::{BuildHasherDefault, Hash, Hasher};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// 64-bit hashes of ids: 9 to 18 bytes each, where the ids themselves take a hundred. A new item that is taken for a known one, with a
-/// million of them once in 10^13, gets its stub with its first count.
+/// Holds 64-bit hashes, which take 9 to 18 bytes each, instead of ids, which take about a hundred. With a million
+/// entries, a new item collides once in 10^13. It then gets its stub later, when its events are first counted.
 type IdHashSet = HashSet<u64, BuildHasherDefault<DefaultHasher>>;
 
-/// Two generations: when the young one is full it replaces the other.
+/// A set of item ids in two generations. When the young generation is full, it replaces the old one.
 #[derive(Debug)]
 pub(crate) struct KnownItems {
     max_ids: usize,
@@ -31,12 +33,12 @@ fn hash_item_id(id: &ItemId) -> u64 {
 }
 
 impl KnownItems {
-    /// Remembers at most `ids_max` ids.
-    pub(crate) fn new(ids_max: usize) -> KnownItems {
-        KnownItems { max_ids: ids_max, state: Mutex::default() }
+    /// Creates a cache of at most `max_ids` ids.
+    pub(crate) fn new(max_ids: usize) -> KnownItems {
+        KnownItems { max_ids, state: Mutex::default() }
     }
 
-    /// Those of `ids` that are not known, each once, in order.
+    /// Returns those of `ids` that are not in the cache.
     pub(crate) fn filter_unknown<'a>(&self, ids: impl Iterator<Item = &'a ItemId>) -> BTreeSet<ItemId> {
         let state = self.lock();
         let is_known = |id: &ItemId| {
@@ -46,7 +48,7 @@ impl KnownItems {
         ids.filter(|id| !is_known(id)).cloned().collect()
     }
 
-    /// These need no stub.
+    /// Records that these items need no stub.
     pub(crate) fn insert<'a>(&self, ids: impl IntoIterator<Item = &'a ItemId>) {
         let mut state = self.lock();
         for id in ids {
@@ -58,7 +60,7 @@ impl KnownItems {
     }
 
     fn lock(&self) -> MutexGuard<'_, KnownItemGenerations> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 
@@ -71,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn as_many_as_allowed_are_known_and_the_newest_stay() {
+    fn the_cache_is_bounded_and_retains_the_newest_ids() {
         let known = KnownItems::new(10);
         let all = ids(0..100);
         known.insert(&all);

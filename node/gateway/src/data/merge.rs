@@ -4,9 +4,10 @@
 mod model_check;
 pub(crate) mod protocol;
 
-use crate::data::users::{EventsPage, unexpected_shard_response};
+use crate::data::users::EventsPage;
 use crate::gateway::Gateway;
-use crate::routing::router::RetryPolicy;
+use crate::routing::router::{RetryPolicy, unexpected_shard_response};
+use docent_api::operations::Operation;
 use docent_proto::internal::shard::{ShardRequest, ShardResponse, SnapshotStep};
 use docent_runtime::Deadline;
 use docent_types::command::{UserCommand, UserOutcome};
@@ -14,14 +15,14 @@ use docent_types::merge::{MergeActivity, MergeCounts, MergeLink, MergeState};
 use docent_types::{Error, EventId, Keyspace, Result, ShardId, TenantId, UserId};
 use protocol::UserShards;
 
-/// Events that are copied in one log entry. A page also ends at 1 MiB.
+/// Maximum number of events that are copied in one log entry. A page is also limited to 1 MiB.
 const COPY_PAGE_EVENTS: u32 = 2_000;
 
 /// The cluster's user shards, for one request.
 pub(crate) struct ClusterUserShards<'a> {
     gateway: &'a Gateway,
-    /// Covers all steps. A gateway that was suspended must not send a step that rests on what it read long ago,
-    /// because shards remember their decisions only for a limited number of log entries.
+    /// Applies to all steps together. A gateway that was suspended must not send a step that is based on what it read
+    /// long ago, because shards remember their decisions only for a limited number of log entries.
     deadline: Deadline,
 }
 
@@ -39,13 +40,13 @@ impl Gateway {
             }
             protocol::merge(&self.user_shards(self.write_deadline()), &visitor, &account).await
         };
-        self.admit_write("merge_user", work).await
+        self.admit(Operation::MergeUser, work).await
     }
 
     /// Finishes a merge or an erasure that its gateway left half done. The leader of the id's shard calls this.
     ///
     /// # Errors
-    /// The shards'. What was done stays done, so the call can be repeated.
+    /// Any error from the shards. Completed steps stay in effect, so the call can be retried.
     pub async fn finish_pending_merge(&self, user_id: &UserId) -> Result<()> {
         protocol::finish_pending(&self.user_shards(self.write_deadline()), user_id).await
     }
@@ -60,8 +61,13 @@ impl ClusterUserShards<'_> {
         self.gateway.metadata_view()?.user_shard(&self.tenant(), user_id)
     }
 
-    async fn call_leader(&self, shard: ShardId, request: ShardRequest, repeat: RetryPolicy) -> Result<ShardResponse> {
-        self.gateway.inner.router.call_leader(shard, &request, repeat, self.deadline).await
+    async fn call_leader(
+        &self,
+        shard: ShardId,
+        request: ShardRequest,
+        retry_policy: RetryPolicy,
+    ) -> Result<ShardResponse> {
+        self.gateway.inner.router.call_leader(shard, &request, retry_policy, self.deadline).await
     }
 }
 
@@ -78,9 +84,9 @@ impl UserShards for ClusterUserShards<'_> {
         self.gateway.inner.id_generator.next_u64()
     }
 
-    async fn write(&self, user_id: &UserId, number: u64, command: UserCommand) -> Result<UserOutcome> {
+    async fn write(&self, user_id: &UserId, idempotency_key: u64, command: UserCommand) -> Result<UserOutcome> {
         let shard = self.shard_for_user(user_id)?;
-        let command = UserCommand::Idempotent { idempotency_key: number, command: Box::new(command) };
+        let command = UserCommand::Idempotent { idempotency_key, command: Box::new(command) };
         match self.call_leader(shard, ShardRequest::WriteUsers { shard, command }, RetryPolicy::Deduplicated).await? {
             ShardResponse::WroteUsers { outcome, .. } => Ok(outcome),
             _ => Err(unexpected_shard_response(shard)),

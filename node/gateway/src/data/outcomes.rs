@@ -1,9 +1,9 @@
-//! Clicks and purchases per shown item: the sum over all user shards, for clients and as gauges.
+//! Sums the clicks and purchases per impression over all user shards, for clients and for the metrics.
 
 use crate::data::recommendation_store::store_disabled_error;
-use crate::data::users::unexpected_shard_response;
 use crate::gateway::Gateway;
-use crate::routing::router::RetryPolicy;
+use crate::routing::router::{RetryPolicy, unexpected_shard_response};
+use docent_api::operations::Operation;
 use docent_proto::internal::shard::{ShardRequest, ShardResponse};
 use docent_types::outcomes::{OutcomeGroupKey, OutcomeSums, OutcomesByGroup};
 use docent_types::{Keyspace, Result};
@@ -14,18 +14,20 @@ use std::time::Duration;
 const PUBLISH_INTERVAL: Duration = Duration::from_secs(10);
 
 impl Gateway {
-    /// The start of the measured period in milliseconds since 1970, and its outcomes. During a split the period starts
-    /// with the split, so that both versions are measured over the same time.
+    /// Returns the start of the measured period in milliseconds since 1970, and the outcomes since then. During a
+    /// traffic split the period starts with the split, so that both versions are measured over the same time.
     ///
     /// # Errors
-    /// `Conflict` if the store is off; the error of any user shard, as a partial sum would mislead.
+    /// `Conflict` if the recommendation store is off. An error from any user shard fails the call, because a partial
+    /// sum would be misleading.
     pub async fn outcomes(&self) -> Result<(i64, OutcomesByGroup)> {
-        self.admit_query("get_outcomes", self.count_outcomes()).await
+        self.admit(Operation::GetOutcomes, self.count_outcomes()).await
     }
 
     async fn count_outcomes(&self) -> Result<(i64, OutcomesByGroup)> {
         let horizon_ms = self.retention_horizon_ms().ok_or_else(store_disabled_error)?;
-        let (view, deadline) = (self.metadata_view()?, self.write_deadline());
+        let view = self.metadata_view()?;
+        let deadline = self.write_deadline();
         let since_ms = view.cluster_metadata.split.map_or(0, |split| split.since_ms);
         let counts = view.shards(Keyspace::Users).into_iter().map(|shard| async move {
             let request = ShardRequest::Outcomes { shard, tenant: self.tenant(), since_ms };
@@ -45,19 +47,22 @@ impl Gateway {
     pub async fn publish_outcomes(self) -> Result<()> {
         let mut published = OutcomesByGroup::new();
         loop {
-            tokio::time::sleep(PUBLISH_INTERVAL).await; // the interval
+            tokio::time::sleep(PUBLISH_INTERVAL).await; // The gauges are refreshed periodically.
             let outcomes = match self.count_outcomes().await {
                 Ok((_, outcomes)) => outcomes,
                 Err(_) if self.retention_horizon_ms().is_none() => OutcomesByGroup::new(),
                 Err(error) => {
-                    tracing::debug!(%error, "the gauges of outcomes keep their values");
+                    tracing::debug!(%error, "could not count outcomes; the gauges keep their previous values");
                     continue;
                 }
             };
-            // A gauge cannot be removed.
-            let gone = published.keys().filter(|group| !outcomes.contains_key(group));
-            gone.for_each(|group| publish_gauges(group, &OutcomeSums::default()));
-            outcomes.iter().for_each(|(group, sums)| publish_gauges(group, sums));
+            // A gauge cannot be removed, so the gauges of a group that no longer exists are set to zero.
+            for group in published.keys().filter(|group| !outcomes.contains_key(group)) {
+                publish_gauges(group, &OutcomeSums::default());
+            }
+            for (group, sums) in &outcomes {
+                publish_gauges(group, sums);
+            }
             published = outcomes;
         }
     }

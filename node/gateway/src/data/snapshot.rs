@@ -6,7 +6,7 @@
 
 use crate::data::merge::protocol::{self, UserShards};
 use crate::gateway::Gateway;
-use crate::principal::Permission;
+use docent_api::operations::Operation;
 use docent_proto::internal::ServiceId;
 use docent_proto::internal::shard::{ExportKind, ExportShardRequest, ShardSnapshot, SnapshotStep};
 use docent_rpc::peer_client::ChunkStream;
@@ -16,9 +16,9 @@ use futures::{StreamExt, TryStreamExt};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The time for telling a shard something that it would otherwise do by itself a little later.
+/// Timeout for releasing a snapshot or resuming merges. It is short, because a shard does both automatically later.
 const CLEAN_UP_TIMEOUT: Duration = Duration::from_millis(500);
-/// The time for finding a moment between merges for a training job. It spans several elections.
+/// Timeout for finding a moment between merges for a training job. It spans several elections.
 const TRAINING_SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A handle to the pinned state of all user shards. Any gateway can read with it.
@@ -35,25 +35,25 @@ impl Gateway {
     /// # Errors
     /// `Overloaded` when too many exports are running; `Unavailable` if a user shard has no leader.
     pub async fn create_snapshot(&self) -> Result<UserSnapshot> {
-        let (snapshot, _permit) = self.admit_export("create_snapshot", self.take_snapshot()).await?;
+        let (snapshot, _permit) = self.admit_export(Operation::CreateSnapshot, self.take_snapshot()).await?;
         Ok(snapshot)
     }
 
-    /// Frees the disk space and memory that a snapshot holds. Shards that do not answer free theirs when it expires.
+    /// Frees the disk space and memory that a snapshot holds. Shards that do not respond free theirs when it expires.
     ///
     /// # Errors
-    /// `Unauthenticated` without the right to export.
+    /// `Unauthenticated` without the permission to export.
     pub async fn release_snapshot(&self, snapshot_id: u64) -> Result<()> {
-        self.principal.require_permission(Permission::Export)?;
+        self.principal.authorize(Operation::ReleaseSnapshot)?;
         self.clean_up_snapshot(snapshot_id, SnapshotStep::Release).await;
         Ok(())
     }
 
-    /// Runs `capture`, which pins the shards in a way of its own, at a time when no merge or erasure is half done.
-    /// It is run again if a merge came in between.
+    /// Runs `capture` at a time when no merge or erasure is half done. Training uses this to pin its own snapshot.
+    /// `capture` is run again if a merge interferes.
     ///
     /// # Errors
-    /// Those of `capture`; `Unavailable` if a user shard has no leader.
+    /// Any error of `capture`; `Unavailable` if a user shard has no leader.
     pub async fn between_merges<T, Capture: Future<Output = Result<T>>>(
         &self,
         capture: impl Fn() -> Capture,
@@ -96,7 +96,7 @@ impl Gateway {
     pub(crate) async fn open_export(
         &self,
         shard: ShardId,
-        what: ExportKind,
+        kind: ExportKind,
         snapshot: Option<&UserSnapshot>,
         deadline: Deadline,
     ) -> Result<ChunkStream> {
@@ -108,9 +108,9 @@ impl Gateway {
             }
             _ => None,
         };
-        let body = codec::encode(&ExportShardRequest { shard, tenant: self.tenant(), kind: what, snapshot });
-        let route = &self.inner.router;
-        let leader_error = match route.stream_from_leader(shard, ServiceId::Export, body.clone(), deadline).await {
+        let body = codec::encode(&ExportShardRequest { shard, tenant: self.tenant(), kind, snapshot });
+        let router = &self.inner.router;
+        let leader_error = match router.stream_from_leader(shard, ServiceId::Export, body.clone(), deadline).await {
             Err(error) if error.kind == ErrorKind::NotFound && snapshot.is_some() => error,
             result => return result,
         };
@@ -120,7 +120,7 @@ impl Gateway {
         for node in &replicas {
             let timeout = deadline.at_most(deadline.remaining() / 2);
             let open = async {
-                let mut chunks = route.peer_client.fetch(*node, ServiceId::Export, body.clone(), timeout).await?;
+                let mut chunks = router.peer_client.fetch(*node, ServiceId::Export, body.clone(), timeout).await?;
                 let first = chunks.try_next().await?;
                 Ok(futures::stream::iter(first.map(Ok)).chain(chunks).boxed())
             };

@@ -1,12 +1,15 @@
-//! Users: profiles, consent, blocks, erasure. All of a person's data is in one shard, so every write is one log entry.
-//! A write under an alias is forwarded to its account.
+//! Reads and writes users: profiles, consent, blocks, events and erasure.
+//!
+//! All of a person's data is in one shard, so every write is one log entry. A write under an alias is forwarded to its
+//! account.
 
 use crate::admin::schema::assigned_attributes;
 use crate::data::merge::protocol::{self, CONCURRENT_OPERATIONS};
 use crate::data::repeated_ids;
 use crate::gateway::Gateway;
 use crate::routing::batch;
-use crate::routing::router::RetryPolicy;
+use crate::routing::router::{RetryPolicy, unexpected_shard_response};
+use docent_api::operations::Operation;
 use docent_proto::internal::shard::{ShardRequest, ShardResponse};
 use docent_runtime::Deadline;
 use docent_types::command::{EventSelector, UserCommand, UserOutcome};
@@ -19,35 +22,37 @@ use docent_types::{Error, ErrorKind, EventId, ItemId, Keyspace, Result, ShardId,
 use futures::future::{join_all, try_join_all};
 use std::collections::BTreeMap;
 
-/// Events, and the id from which the next page goes on, where there is one.
+/// A page of events, and the id after which the next page starts, if there is one.
 pub(crate) type EventsPage = (Vec<Event>, Option<EventId>);
 
-/// Merges that one batch of imported users runs at a time.
+/// Number of merges that one batch of imported users runs concurrently.
 const MAX_CONCURRENT_IMPORTED_MERGES: usize = 128;
 
 impl Gateway {
-    /// Creates users or replaces their attributes. All are checked before the first is written.
+    /// Creates users or replaces their attributes. The whole batch is validated before anything is written.
     ///
     /// # Errors
-    /// The first shard's that failed; users of other shards, and the first ones of that shard, may be stored then. Putting all again is
-    /// safe.
+    /// `Invalid`, naming the user; otherwise the error of the first shard that failed. Other users may have been
+    /// stored, and it is safe to retry the whole batch.
     pub async fn put_users(&self, profiles: Vec<UserProfile>) -> Result<()> {
-        self.admit_write("put_users", self.put_users_admitted(profiles)).await
+        self.admit(Operation::PutUsers, self.put_users_admitted(profiles)).await
     }
 
     async fn put_users_admitted(&self, profiles: Vec<UserProfile>) -> Result<()> {
         batch::check_size("users", profiles.len())?;
-        let (view, tenant, deadline) = (self.metadata_view()?, self.tenant(), self.write_deadline());
-        let mut groups: BTreeMap<ShardId, Vec<UserProfile>> = BTreeMap::new();
-        for (i, profile) in profiles.into_iter().enumerate() {
-            let is_right = || check_attributes(&view.cluster_metadata.schema.attributes.users, &profile.attributes);
+        let view = self.metadata_view()?;
+        let tenant = self.tenant();
+        let deadline = self.write_deadline();
+        let attribute_types = &view.cluster_metadata.schema.attributes.users;
+        let mut users_by_shard: BTreeMap<ShardId, Vec<UserProfile>> = BTreeMap::new();
+        for (index, profile) in profiles.into_iter().enumerate() {
             profile
                 .validate()
-                .and_then(|()| is_right())
-                .map_err(|error| error.with_field_prefix(&format!("users[{i}]")))?;
-            groups.entry(view.user_shard(&tenant, &profile.user_id)?).or_default().push(profile);
+                .and_then(|()| check_attributes(attribute_types, &profile.attributes))
+                .map_err(|error| error.with_field_prefix(&format!("users[{index}]")))?;
+            users_by_shard.entry(view.user_shard(&tenant, &profile.user_id)?).or_default().push(profile);
         }
-        let writes = groups.into_iter().map(|(shard, profiles)| self.put_profiles(shard, profiles, deadline));
+        let writes = users_by_shard.into_iter().map(|(shard, profiles)| self.put_profiles(shard, profiles, deadline));
         join_all(writes).await.into_iter().collect()
     }
 
@@ -72,46 +77,49 @@ impl Gateway {
         self.write_person(&profile.user_id, put).await
     }
 
-    /// Imports users. Whatever a user refuses there or here is refused from now on. A user with `merged_into` is merged
-    /// into that account, and `merged` is ignored, because it follows from that.
+    /// Imports users. Opt-outs and blocks from both clusters apply afterwards. A user with `merged_into` is merged into
+    /// that account; `merged` is ignored, because it follows from that.
     ///
-    /// Returns the users that were left out: those who were erased here, unless `restore_deleted` is set, and those
-    /// whose merge was refused.
+    /// Returns the users that were skipped: those who were erased in this cluster, unless `restore_deleted` is set, and
+    /// those whose merge was rejected.
     ///
     /// # Errors
-    /// As [`Gateway::put_users`].
+    /// The same as [`Gateway::put_users`].
     pub async fn import_users(&self, users: Vec<User>, restore_deleted: bool) -> Result<Vec<UserId>> {
         let work = async {
             batch::check_size("users", users.len())?;
-            let (view, tenant, deadline) = (self.metadata_view()?, self.tenant(), self.write_deadline());
+            let view = self.metadata_view()?;
+            let tenant = self.tenant();
+            let deadline = self.write_deadline();
             let batch_ids: &Vec<UserId> = &users.iter().map(|user| user.user_id.clone()).collect();
-            let mut groups: BTreeMap<ShardId, Vec<User>> = BTreeMap::new();
+            let mut users_by_shard: BTreeMap<ShardId, Vec<User>> = BTreeMap::new();
             let mut accounts_by_alias = BTreeMap::new();
-            for (i, user) in users.into_iter().enumerate() {
-                user.validate().map_err(|error| error.with_field_prefix(&format!("users[{i}]")))?;
+            for (index, user) in users.into_iter().enumerate() {
+                user.validate().map_err(|error| error.with_field_prefix(&format!("users[{index}]")))?;
                 if let Some(account) = &user.merged_into {
                     accounts_by_alias.insert(user.user_id.clone(), account.clone());
                 }
-                groups.entry(view.user_shard(&tenant, &user.user_id)?).or_default().push(user);
+                users_by_shard.entry(view.user_shard(&tenant, &user.user_id)?).or_default().push(user);
             }
 
-            let writes = groups
+            let writes = users_by_shard
                 .into_iter()
                 .map(|(shard, users)| self.import_users_into_shard(shard, users, batch_ids, restore_deleted, deadline));
-            let mut left_out = Vec::new();
+            let mut skipped = Vec::new();
             for result in join_all(writes).await {
-                left_out.extend(result?);
+                skipped.extend(result?);
             }
-            for user_id in &left_out {
+            for user_id in &skipped {
                 accounts_by_alias.remove(user_id);
             }
-            left_out.extend(self.import_links(accounts_by_alias).await?);
-            Ok(left_out)
+            skipped.extend(self.import_links(accounts_by_alias).await?);
+            Ok(skipped)
         };
-        self.admit_write("import_users", work).await
+        self.admit(Operation::ImportUsers, work).await
     }
 
-    /// Imports the users of one shard and returns those that were left out. `batch_ids` are those of the whole request.
+    /// Imports the users of one shard and returns those that were skipped. `batch_ids` are the ids of the whole
+    /// request.
     async fn import_users_into_shard(
         &self,
         shard: ShardId,
@@ -120,7 +128,7 @@ impl Gateway {
         restore_deleted: bool,
         deadline: Deadline,
     ) -> Result<Vec<UserId>> {
-        let mut left_out = Vec::new();
+        let mut skipped = Vec::new();
         for users in batch::split_into_proposals(repeated_ids::combined_users(users)) {
             let command = UserCommand::ImportUsers { tenant: self.tenant(), users: users.clone(), restore_deleted };
             let (erased, redirected) = match self.write_user_shard(shard, command, deadline).await? {
@@ -131,16 +139,16 @@ impl Gateway {
                 }
                 _ => continue,
             };
-            left_out.extend(batch::select_by_index(&users, &erased).into_iter().map(|user| user.user_id));
+            skipped.extend(batch::select_by_index(&users, &erased).into_iter().map(|user| user.user_id));
             for users in batch::select_by_index(&users, &redirected).chunks(CONCURRENT_OPERATIONS) {
                 let imports = users.iter().map(|user| self.import_redirected_user(user, restore_deleted));
-                left_out.extend(try_join_all(imports).await?.into_iter().flatten());
+                skipped.extend(try_join_all(imports).await?.into_iter().flatten());
             }
         }
-        Ok(left_out)
+        Ok(skipped)
     }
 
-    /// Imports a user whose id is an alias here. Returns the id if the user was left out.
+    /// Imports a user whose id is an alias in this cluster. Returns the id if the user was skipped.
     async fn import_redirected_user(&self, user: &User, restore_deleted: bool) -> Result<Option<UserId>> {
         let import = |target: &UserId| {
             let users = vec![User { user_id: target.clone(), ..user.clone() }];
@@ -150,18 +158,18 @@ impl Gateway {
         Ok((write.outcome != UserOutcome::Done).then(|| user.user_id.clone()))
     }
 
-    /// Merges imported aliases into their accounts. Returns the aliases whose merge was refused.
+    /// Merges imported aliases into their accounts. Returns the aliases whose merge was rejected.
     pub(crate) async fn import_links(&self, accounts_by_alias: BTreeMap<UserId, UserId>) -> Result<Vec<UserId>> {
         let links: Vec<_> = accounts_by_alias.into_iter().filter(|(alias, account)| alias != account).collect();
-        let mut refused = Vec::new();
+        let mut rejected = Vec::new();
         for links in links.chunks(MAX_CONCURRENT_IMPORTED_MERGES) {
             let merges = links.iter().map(|(alias, account)| self.import_link(alias, account));
-            refused.extend(try_join_all(merges).await?.into_iter().flatten());
+            rejected.extend(try_join_all(merges).await?.into_iter().flatten());
         }
-        Ok(refused)
+        Ok(rejected)
     }
 
-    /// Merges an imported alias into its account. Returns the alias if the merge was refused.
+    /// Merges an imported alias into its account. Returns the alias if the merge was rejected.
     async fn import_link(&self, alias: &UserId, account: &UserId) -> Result<Option<UserId>> {
         match protocol::merge(&self.user_shards(self.write_deadline()), alias, account).await {
             Ok(_) => Ok(None),
@@ -170,22 +178,22 @@ impl Gateway {
         }
     }
 
-    /// Makes the erasures of another cluster hold here, for ids that this cluster does not know yet.
+    /// Applies another cluster's erasures to the ids that this cluster does not know yet.
     ///
     /// # Errors
-    /// `Invalid` for more than 10,000 marks or a time in the future; the shards'. Importing all again is safe.
+    /// `Invalid` for more than 10,000 marks or a time in the future; any error from the shards. It is safe to retry.
     pub async fn import_erasures(&self, marks: Vec<ErasureMark>) -> Result<()> {
         let work = async {
             batch::check_size("erasures", marks.len())?;
             let now_ms = self.inner.clock.now_ms();
-            for (i, mark) in marks.iter().enumerate() {
+            for (index, mark) in marks.iter().enumerate() {
                 validate_timestamp(mark.erased_ms, now_ms)
-                    .map_err(|error| error.with_field_prefix(&format!("erasures[{i}]")))?;
+                    .map_err(|error| error.with_field_prefix(&format!("erasures[{index}]")))?;
             }
             let shards = self.metadata_view()?.shards(Keyspace::Users);
             let deadline = self.write_deadline();
             for marks in batch::split_into_proposals(marks) {
-                // A mark has no id, so it is not known which shard will need it.
+                // A mark holds only a hash of the id, so its shard is unknown and every shard gets it.
                 let command = UserCommand::ImportErasures { tenant: self.tenant(), marks };
                 let writes = shards.iter().map(|shard| self.write_user_shard(*shard, command.clone(), deadline));
                 for outcome in try_join_all(writes).await? {
@@ -196,20 +204,22 @@ impl Gateway {
             }
             Ok(())
         };
-        self.admit_write("import_erasures", work).await
+        self.admit(Operation::ImportErasures, work).await
     }
 
     /// Reads a user. For an alias, the attributes, consent and blocks are those of its account.
     ///
     /// # Errors
-    /// `NotFound`.
+    /// `NotFound` if there is no such user.
     pub async fn get_user(&self, user_id: UserId) -> Result<User> {
         let work = async { self.read_person(&user_id, self.query_deadline(0)).await?.ok_or_else(no_such_user) };
-        self.admit_query("get_user", work).await
+        self.admit(Operation::GetUser, work).await
     }
 
+    /// Reads the record that is stored under `user_id`, without following an alias.
     pub(crate) async fn read_user(&self, user_id: &UserId, deadline: Deadline) -> Result<Option<User>> {
-        let (view, tenant) = (self.metadata_view()?, self.tenant());
+        let view = self.metadata_view()?;
+        let tenant = self.tenant();
         let shard = view.user_shard(&tenant, user_id)?;
         let request = ShardRequest::GetUser { shard, tenant, user_id: user_id.clone() };
         match self.inner.router.call_leader(shard, &request, RetryPolicy::Read, deadline).await? {
@@ -234,11 +244,11 @@ impl Gateway {
         }
     }
 
-    /// A page of a user's kept events, by their ids, after `after`; with the id from which the next page goes on, where there is one. Of one who was
-    /// merged into another, that one's.
+    /// Returns up to `n` of a user's events in order of id, starting after `after`. For an alias, it returns the
+    /// account's events. An unknown user has none.
     ///
     /// # Errors
-    /// `Invalid` for more than 10,000; the shard's. Somebody unknown has no events.
+    /// `Invalid` unless `n` is 1 to 10,000; any error from the shard.
     pub async fn list_user_events(&self, user_id: UserId, after: Option<EventId>, n: u32) -> Result<EventsPage> {
         let work = async {
             if !(1..=MAX_BATCH_SIZE as u32).contains(&n) {
@@ -253,10 +263,10 @@ impl Gateway {
             }
             Ok((events, next))
         };
-        self.admit_query("user_events", work).await
+        self.admit(Operation::ListUserEvents, work).await
     }
 
-    /// A page of the events under one id.
+    /// Reads a page of the events that are stored under `user_id`, without following an alias.
     pub(crate) async fn read_events(
         &self,
         user_id: &UserId,
@@ -264,7 +274,8 @@ impl Gateway {
         n: u32,
         deadline: Deadline,
     ) -> Result<EventsPage> {
-        let (view, tenant) = (self.metadata_view()?, self.tenant());
+        let view = self.metadata_view()?;
+        let tenant = self.tenant();
         let shard = view.user_shard(&tenant, user_id)?;
         let request = ShardRequest::UserEvents { shard, tenant, user_id: user_id.clone(), after, n };
         match self.inner.router.call_leader(shard, &request, RetryPolicy::Read, deadline).await? {
@@ -273,12 +284,14 @@ impl Gateway {
         }
     }
 
-    /// Takes events of a user back: they are gone from the next answer, from counts and from the next training. Gives how many there were.
+    /// Deletes events of a user and returns their number. They no longer affect recommendations, counts or later
+    /// training jobs.
     ///
     /// # Errors
-    /// `NotFound` where there is none; the shard's.
+    /// `NotFound` if no event matches; any error from the shard.
     pub async fn delete_events(&self, user_id: UserId, events: EventSelector) -> Result<u64> {
-        let take_back = |target: &UserId| {
+        let command_for = |target: &UserId| {
+            // A visitor's events have different ids in the account.
             let events = match &events {
                 EventSelector::Ids(ids) if *target != user_id => EventSelector::Ids(
                     ids.iter().map(|id| protocol::moved_event_id(&user_id, id)).collect::<Result<_>>()?,
@@ -289,42 +302,42 @@ impl Gateway {
         };
         let work = async {
             let shards = self.user_shards(self.write_deadline());
-            match protocol::write_to_person(&shards, &user_id, take_back).await?.outcome {
+            match protocol::write_to_person(&shards, &user_id, command_for).await?.outcome {
                 UserOutcome::Deleted(0) => Err(Error::new(ErrorKind::NotFound, "the user has no such event")),
                 UserOutcome::Deleted(count) => Ok(count),
-                _ => Err(Error::new(ErrorKind::Internal, "a shard did not say how many events it took back")),
+                _ => Err(Error::new(ErrorKind::Internal, "a shard did not report how many events it deleted")),
             }
         };
-        self.admit_write("delete_user_events", work).await
+        self.admit(Operation::DeleteUserEvents, work).await
     }
 
-    /// Erases a person under all of their ids, given any one of them. Earlier events are refused from then on.
+    /// Erases a person under all of their ids, given any one of them. Earlier events are rejected from then on.
     ///
     /// # Errors
-    /// `NotFound` where nothing is kept; events from before are refused all the same.
+    /// `NotFound` if nothing was stored. Earlier events are rejected in that case too.
     pub async fn delete_user(&self, user_id: UserId) -> Result<()> {
         let work = async {
             let shards = self.user_shards(self.write_deadline());
             let was_known = protocol::erase_person(&shards, &user_id, self.inner.clock.now_ms()).await?;
             if was_known { Ok(()) } else { Err(no_such_user()) }
         };
-        self.admit_write("delete_user", work).await
+        self.admit(Operation::DeleteUser, work).await
     }
 
     /// Sets all three flags. Under an alias, only the opt-outs are applied to the account.
     ///
     /// # Errors
-    /// The shard's.
+    /// Any error from the shard.
     pub async fn set_consent(&self, user_id: UserId, consent: Consent) -> Result<()> {
         let set =
             |target: &UserId| Ok(UserCommand::SetConsent { tenant: self.tenant(), user_id: target.clone(), consent });
-        self.admit_write("set_consent", self.write_person(&user_id, set)).await
+        self.admit(Operation::SetConsent, self.write_person(&user_id, set)).await
     }
 
     /// Replaces the block list. Under an alias, the items are added to the account's list.
     ///
     /// # Errors
-    /// `Invalid` for more than 10,000 items; the shard's.
+    /// `Invalid` for more than 10,000 items; any error from the shard.
     pub async fn set_blocks(&self, user_id: UserId, mut blocks: Vec<ItemId>) -> Result<()> {
         let work = async {
             validate_blocks(&blocks)?;
@@ -335,24 +348,24 @@ impl Gateway {
             };
             self.write_person(&user_id, set).await
         };
-        self.admit_write("set_blocks", work).await
+        self.admit(Operation::SetBlocks, work).await
     }
 
-    /// Changes parts of a user and leaves the rest, whoever else changes it at the same moment.
+    /// Changes the given fields of a user, preserving concurrent changes to other fields.
     ///
     /// # Errors
-    /// `Invalid`, also where the user would have too many attributes or blocked items; the shard's.
+    /// `Invalid` if the change is malformed or would give the user too many attributes or blocks; any error from the
+    /// shard.
     pub async fn change_user(&self, user_id: UserId, change: UserChange) -> Result<()> {
         let work = async {
             change.validate()?;
-            let new = assigned_attributes(&change.attributes);
-            check_attributes(&self.current_schema().attributes.users, new)?;
+            check_attributes(&self.current_schema().attributes.users, assigned_attributes(&change.attributes))?;
             let apply = |target: &UserId| {
                 Ok(UserCommand::Change { tenant: self.tenant(), user_id: target.clone(), change: change.clone() })
             };
             self.write_person(&user_id, apply).await
         };
-        self.admit_write("change_user", work).await
+        self.admit(Operation::ChangeUser, work).await
     }
 
     /// Writes to a user, or to the account if the id is an alias. `command_for` builds the command for either id.
@@ -369,13 +382,14 @@ impl Gateway {
         }
     }
 
+    /// Commits a command under a new idempotency key, so that it can be retried on the next leader if this one does not
+    /// respond.
     pub(crate) async fn write_user_shard(
         &self,
         shard: ShardId,
         command: UserCommand,
         deadline: Deadline,
     ) -> Result<UserOutcome> {
-        // Numbered, so that the next leader can be asked when this one gives no answer.
         let command =
             UserCommand::Idempotent { idempotency_key: self.inner.id_generator.next_u64(), command: Box::new(command) };
         let request = ShardRequest::WriteUsers { shard, command };
@@ -386,21 +400,18 @@ impl Gateway {
     }
 }
 
-/// Renumbers the field `users[place]...` of a shard's error, from the shard's command to the client's batch.
+/// Rewrites the index in an error's field `users[i]...`, from the position in the shard's command to the position in
+/// the client's batch.
 fn reindex_error_to_batch(error: Error, command_ids: &[UserId], batch_ids: &[UserId]) -> Error {
     let field = error.field.as_deref().and_then(|field| {
-        let (place, rest) = field.strip_prefix("users[")?.split_once(']')?;
-        let user_id = command_ids.get(place.parse::<usize>().ok()?)?;
+        let (command_index, rest) = field.strip_prefix("users[")?.split_once(']')?;
+        let user_id = command_ids.get(command_index.parse::<usize>().ok()?)?;
         Some(format!("users[{}]{rest}", batch_ids.iter().rposition(|id| id == user_id)?))
     });
     Error { field, ..error }
 }
 
-/// The id is not repeated: errors end in logs.
+/// Returns the error for an unknown user. It omits the id, because errors end up in logs.
 pub(crate) fn no_such_user() -> Error {
     Error { field: Some("user_id".to_owned()), ..Error::new(ErrorKind::NotFound, "there is no such user") }
-}
-
-pub(crate) fn unexpected_shard_response(shard: ShardId) -> Error {
-    Error::new(ErrorKind::Internal, format!("shard {shard} sent an unexpected response"))
 }

@@ -6,17 +6,17 @@ use docent_types::schema::Schema;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// One thing about the events of one type.
+/// A warning about the events of one type in a batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EventWarning {
     pub event_type: String,
-    /// Events of the batch that it is about.
+    /// The number of affected events.
     pub event_count: u64,
-    /// For a person: what it is, and what to do.
+    /// A human-readable description of the problem and its remedy.
     pub message: String,
 }
 
-/// Warnings of one answer: each event of a batch may have a type of its own.
+/// Maximum number of warnings in one response. Without it, each event of a batch could cause its own warning.
 const MAX_WARNINGS: usize = 50;
 
 /// A reason why an event carries less signal than its client may expect.
@@ -28,60 +28,74 @@ enum EventWarningKind {
     TimestampInSeconds,
 }
 
-/// The first time, in ms since 1970, that is not taken for one in seconds: in March 1973.
+/// Timestamps before this one, in March 1973, were probably given in seconds instead of milliseconds.
 const MIN_PLAUSIBLE_TIMESTAMP_MS: i64 = 100_000_000_000;
 
-/// Events with a doubt, by their places in the batch.
-#[derive(Debug, Default)]
-pub(crate) struct FlaggedEvents(Vec<(usize, Arc<str>, EventWarningKind)>);
+struct FlaggedEvent {
+    batch_index: usize,
+    event_type: Arc<str>,
+    kind: EventWarningKind,
+}
+
+/// The events of a batch that deserve a warning if they are stored.
+pub(crate) struct FlaggedEvents(Vec<FlaggedEvent>);
 
 impl FlaggedEvents {
-    /// Looks at the events of a batch.
+    /// Checks the events, which are paired with their indexes in the batch, against the schema.
     pub(crate) fn from_events(schema: &Schema, events: &[(usize, Event)]) -> FlaggedEvents {
-        let doubt = |event: &Event| match (schema.types.get(&*event.event_type), event.value) {
-            (None, _) => Some(EventWarningKind::UndeclaredType),
-            (Some(declared), None) if declared.is_conditional() => Some(EventWarningKind::MissingValue),
-            (Some(declared), Some(value)) if declared.scale.is_some_and(|scale| !scale.contains(value)) => {
-                Some(EventWarningKind::OutsideScale)
+        let mut flagged = Vec::new();
+        for (batch_index, event) in events {
+            if let Some(kind) = check_event(schema, event) {
+                flagged.push(FlaggedEvent { batch_index: *batch_index, event_type: event.event_type.clone(), kind });
             }
-            _ if (1..MIN_PLAUSIBLE_TIMESTAMP_MS).contains(&event.timestamp_ms) => {
-                Some(EventWarningKind::TimestampInSeconds)
-            }
-            _ => None,
-        };
-        let doubted =
-            events.iter().filter_map(|(place, event)| Some((*place, event.event_type.clone(), doubt(event)?)));
-        FlaggedEvents(doubted.collect())
-    }
-
-    /// Types that the schema does not declare.
-    pub(crate) fn undeclared_types(&self) -> impl Iterator<Item = &str> {
-        self.0.iter().filter(|(.., doubt)| *doubt == EventWarningKind::UndeclaredType).map(|(_, name, _)| &**name)
-    }
-
-    /// One warning for each type and doubt, about the events that are kept by now.
-    pub(crate) fn to_warnings(&self, schema: &Schema, results: &[EventResult]) -> Vec<EventWarning> {
-        let is_kept = |place: usize| {
-            results
-                .get(place)
-                .is_some_and(|result| matches!(result.outcome, IngestOutcome::Accepted | IngestOutcome::Duplicate))
-        };
-        let mut events: BTreeMap<(&str, EventWarningKind), u64> = BTreeMap::new();
-        for (_, name, doubt) in self.0.iter().filter(|(place, ..)| is_kept(*place)) {
-            *events.entry((&**name, *doubt)).or_default() += 1;
         }
-        let warning = |((name, doubt), events): ((&str, EventWarningKind), u64)| EventWarning {
-            event_type: name.to_owned(),
-            event_count: events,
-            message: warning_message(schema, name, doubt),
-        };
-        events.into_iter().take(MAX_WARNINGS).map(warning).collect()
+        FlaggedEvents(flagged)
+    }
+
+    /// Returns the type of each event whose type the schema does not declare.
+    pub(crate) fn undeclared_types(&self) -> impl Iterator<Item = &str> {
+        self.0.iter().filter(|event| event.kind == EventWarningKind::UndeclaredType).map(|event| &*event.event_type)
+    }
+
+    /// Returns one warning for each event type and kind of problem, counting only the events that are now stored.
+    pub(crate) fn to_warnings(&self, schema: &Schema, results: &[EventResult]) -> Vec<EventWarning> {
+        let mut counts: BTreeMap<(&str, EventWarningKind), u64> = BTreeMap::new();
+        for event in &self.0 {
+            let outcome = results.get(event.batch_index).map(|result| &result.outcome);
+            if matches!(outcome, Some(IngestOutcome::Accepted | IngestOutcome::Duplicate)) {
+                *counts.entry((&*event.event_type, event.kind)).or_default() += 1;
+            }
+        }
+
+        let warnings = counts.into_iter().take(MAX_WARNINGS).map(|((event_type, kind), event_count)| EventWarning {
+            event_type: event_type.to_owned(),
+            event_count,
+            message: warning_message(schema, event_type, kind),
+        });
+        warnings.collect()
     }
 }
 
-fn warning_message(schema: &Schema, name: &str, doubt: EventWarningKind) -> String {
+/// Returns the first problem of an event, if it has any.
+fn check_event(schema: &Schema, event: &Event) -> Option<EventWarningKind> {
+    let Some(event_type) = schema.types.get(&*event.event_type) else {
+        return Some(EventWarningKind::UndeclaredType);
+    };
+    match event.value {
+        None if event_type.is_conditional() => Some(EventWarningKind::MissingValue),
+        Some(value) if event_type.scale.is_some_and(|scale| !scale.contains(value)) => {
+            Some(EventWarningKind::OutsideScale)
+        }
+        _ if (1..MIN_PLAUSIBLE_TIMESTAMP_MS).contains(&event.timestamp_ms) => {
+            Some(EventWarningKind::TimestampInSeconds)
+        }
+        _ => None,
+    }
+}
+
+fn warning_message(schema: &Schema, name: &str, kind: EventWarningKind) -> String {
     let scale = schema.types.get(name).and_then(|declared| declared.scale);
-    match (doubt, scale) {
+    match (kind, scale) {
         (EventWarningKind::UndeclaredType, _) => format!(
             "the type {name:?} is not declared: its events are kept, but have no effect; declare it with `docent schema apply`"
         ),

@@ -4,6 +4,7 @@ use super::query_context::QueryContext;
 use super::scan::{ExcludedItems, ScanRequest};
 use super::{ResponseDetail, partial_deadline};
 use crate::gateway::Gateway;
+use docent_api::operations::Operation;
 use docent_placement::hash::fingerprint;
 use docent_proto::internal::shard::{ItemReadRequest, ReadKind, RetrievalSource, ShardRequest, ShardResponse};
 use docent_steering::filter::{ItemFilter, ScanFilter};
@@ -42,7 +43,7 @@ impl Gateway {
             explanation.features = features.unwrap_or_default();
             Ok(ItemExplanation { coverage: draft.coverage.finish(), ..explanation })
         };
-        self.admit_query("explain", work).await
+        self.admit(Operation::Explain, work).await
     }
 
     /// The inputs of the item's score, whether or not it is eligible.

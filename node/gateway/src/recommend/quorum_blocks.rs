@@ -4,9 +4,9 @@
 //! meets every majority cannot, so the union of their answers has it.
 
 use crate::data::merge::protocol::{MAX_REDIRECTS, too_many_redirects};
-use crate::data::users::unexpected_shard_response;
 use crate::gateway::Gateway;
 use crate::routing::metadata_view::MetadataView;
+use crate::routing::router::unexpected_shard_response;
 use docent_proto::internal::ServiceId;
 use docent_proto::internal::shard::{ReplicaBlocks, ShardRequest, ShardResponse};
 use docent_runtime::Deadline;

@@ -3,11 +3,11 @@
 use super::query_context::{CandidateChannel, QueryContext, ResolvedUser};
 use super::{ResponseDetail, basket, hydrate, partial_deadline};
 use crate::data::merge::protocol::{MAX_REDIRECTS, too_many_redirects};
-use crate::data::users::unexpected_shard_response;
 use crate::gateway::Gateway;
 use crate::routing::metadata_view::MetadataView;
 use crate::routing::router::RetryPolicy;
 use crate::routing::router::scatter::{PerShardResults, ScatterRequest};
+use crate::routing::router::unexpected_shard_response;
 use docent_proto::internal::query::EncodedQuery;
 use docent_proto::internal::shard::{
     FoldInRequest, FoldInResponse, ItemReadRequest, ReadKind, RetrievalSource, ShardRequest, ShardResponse, UserState,

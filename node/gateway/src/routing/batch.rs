@@ -1,47 +1,57 @@
-//! Pure: a shard's share of a batch as proposals of a bounded size. Raft refuses a proposal above its `payload_bytes_max` (4 MiB), and a
-//! valid request may hold 8 MiB for one shard.
+//! Splits one shard's portion of a batch into Raft proposals of a bounded size.
+//!
+//! Raft rejects a proposal above its `payload_bytes_max` (4 MiB), but a valid request may hold 8 MiB for one shard.
 
 use docent_types::{Error, Result, codec, limits};
 use serde::Serialize;
 
-/// Bytes of one encoded proposal: half of what raft takes, so that one does not fill its queues.
+/// Maximum size of an encoded proposal. It is half of Raft's limit, so that one proposal cannot fill Raft's queues.
 pub(crate) const MAX_PROPOSAL_BYTES: usize = 2 << 20;
-/// Bytes of a command besides its values: version, tags, tenant, lengths and clocks take less than 128.
+/// Allowance for the rest of a command. Its version, tags, tenant, lengths and timestamps take less than 128 bytes.
 const COMMAND_OVERHEAD_BYTES: usize = 1 << 10;
 
-/// Refuses a batch of more than [`limits::MAX_BATCH_SIZE`] `things`.
-pub(crate) fn check_size(things: &str, count: usize) -> Result<()> {
-    match count > limits::MAX_BATCH_SIZE {
-        true => {
-            Err(Error::invalid(things, format!("{count} {things} in one batch; at most {}", limits::MAX_BATCH_SIZE)))
-        }
-        false => Ok(()),
+/// Rejects a batch of more than [`limits::MAX_BATCH_SIZE`] entries. `field` is the name of the list, such as `events`.
+pub(crate) fn check_size(field: &str, count: usize) -> Result<()> {
+    if count > limits::MAX_BATCH_SIZE {
+        let message = format!("{count} {field} in one batch; at most {}", limits::MAX_BATCH_SIZE);
+        return Err(Error::invalid(field, message));
     }
+    Ok(())
 }
 
-/// `values` in order, in parts that each fit one proposal. A value that alone is larger (none that passed validation) is a part by itself.
+/// Splits `values` into chunks that each fit into one proposal, keeping their order.
+///
+/// A value that is too large by itself gets a chunk of its own. No value that has passed validation is that large.
 pub(crate) fn split_into_proposals<T: Serialize>(values: Vec<T>) -> Vec<Vec<T>> {
-    let bytes_max = MAX_PROPOSAL_BYTES - COMMAND_OVERHEAD_BYTES;
-    if values.len() <= limits::MAX_BATCH_SIZE && codec::encoded_len(&values) <= bytes_max {
-        return if values.is_empty() { Vec::new() } else { vec![values] };
+    let max_bytes = MAX_PROPOSAL_BYTES - COMMAND_OVERHEAD_BYTES;
+    if values.is_empty() {
+        return Vec::new();
     }
-    let (mut parts, mut part, mut part_bytes) = (Vec::new(), Vec::new(), 0);
+    if values.len() <= limits::MAX_BATCH_SIZE && codec::encoded_len(&values) <= max_bytes {
+        return vec![values];
+    }
+
+    let mut chunks = Vec::new();
+    let mut chunk = Vec::new();
+    let mut chunk_bytes = 0;
     for value in values {
-        let bytes = codec::encoded_len(&value);
-        if !part.is_empty() && (part_bytes + bytes > bytes_max || part.len() == limits::MAX_BATCH_SIZE) {
-            parts.push(std::mem::take(&mut part));
-            part_bytes = 0;
+        let value_bytes = codec::encoded_len(&value);
+        let is_full = chunk_bytes + value_bytes > max_bytes || chunk.len() == limits::MAX_BATCH_SIZE;
+        if is_full && !chunk.is_empty() {
+            chunks.push(std::mem::take(&mut chunk));
+            chunk_bytes = 0;
         }
-        part_bytes += bytes;
-        part.push(value);
+        chunk_bytes += value_bytes;
+        chunk.push(value);
     }
-    parts.push(part);
-    parts
+    chunks.push(chunk);
+    chunks
 }
 
-/// The ids at some places of a command.
-pub(crate) fn select_by_index<T: Clone>(ids: &[T], places: &[u32]) -> Vec<T> {
-    places.iter().filter_map(|place| ids.get(*place as usize).cloned()).collect()
+/// Returns the `values` at `indexes`, by which a shard's outcome refers to the entries of its command. Indexes that are
+/// out of range are ignored.
+pub(crate) fn select_by_index<T: Clone>(values: &[T], indexes: &[u32]) -> Vec<T> {
+    indexes.iter().filter_map(|index| values.get(*index as usize).cloned()).collect()
 }
 
 #[cfg(test)]
@@ -65,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn small_batches_stay_whole_and_empty_ones_are_nothing() {
+    fn a_small_batch_is_one_proposal_and_an_empty_batch_is_none() {
         assert_eq!(split_into_proposals(vec![1, 2, 3]), [[1, 2, 3]]);
         assert!(split_into_proposals(Vec::<u32>::new()).is_empty());
         assert_eq!(

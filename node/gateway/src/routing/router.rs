@@ -1,10 +1,11 @@
-//! Finding who answers: the leader of a shard ([`ShardRouter::leader`]), or any replica of many shards ([`scatter`]).
+//! Routes requests to the leader of one shard ([`ShardRouter::call_leader`]), or to any replica of each of many shards
+//! ([`ShardRouter::scatter_gather`]).
 //!
-//! | module | owns |
+//! | module | responsibility |
 //! |---|---|
-//! | [`leaders`] | which replica leads, as far as is known |
-//! | [`health`] | load, suspicion, the hedging budget |
-//! | [`scatter`] | reads of many shards with retries and hedges |
+//! | [`leader_cache`] | the presumed leader of each shard |
+//! | [`peer_health`] | the load of other nodes, suspect nodes, and the hedging budget |
+//! | [`scatter`] | reads of many shards, with retries and hedging |
 
 pub(crate) mod leader_cache;
 pub(crate) mod peer_health;
@@ -32,22 +33,23 @@ use tokio::sync::watch;
 /// The retry policy for a request whose outcome is unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RetryPolicy {
-    /// A read: ask again anywhere.
+    /// A read, which can always be retried.
     Read,
-    /// A write that the state machine recognises when it comes twice: events by their id, others by their number.
+    /// A write that the state machine deduplicates: events by their id, and other commands by their idempotency key.
     Deduplicated,
     /// A write without either, as a planted bug makes it: a late first copy could undo a newer write, so the client is told that the outcome is
     /// unknown.
     Never,
 }
 
-/// The first wait when every replica was asked in vain; doubles up to [`MAX_BACKOFF`].
+/// The first backoff after all replicas have been tried without success. It doubles up to [`MAX_BACKOFF`].
 const INITIAL_BACKOFF: Duration = Duration::from_millis(10);
-/// An election takes about a second: five looks at it are enough.
+/// An election takes about a second, so this polls about five times during one.
 const MAX_BACKOFF: Duration = Duration::from_millis(200);
-/// A search that another one does the asking for looks again by itself after this.
+/// While another request is searching for the leader, a request waits this long for that result before trying again
+/// itself.
 const MAX_LEADER_LOOKUP_WAIT: Duration = Duration::from_millis(500);
-/// A try is not cut shorter than this.
+/// Minimum timeout of one attempt, unless the request's deadline is earlier.
 const MIN_ATTEMPT_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Routes requests to nodes.
@@ -67,37 +69,40 @@ struct LeaderSearch {
     retry_policy: RetryPolicy,
     failure_count: usize,
     backoff: Duration,
-    /// Some try may have been carried out.
+    /// Whether an earlier attempt may have been applied.
     is_outcome_unknown: bool,
     last_error: Option<Error>,
-    /// Hints followed in this round.
+    /// The leader hints that were followed in this round. A round tries each replica once.
     followed_hints: BTreeSet<NodeId>,
 }
 
 impl ShardRouter {
-    /// The catalog as this node knows it.
+    /// Returns a view of this node's current copy of the cluster metadata.
     pub(crate) fn metadata_view(&self) -> Result<MetadataView> {
         MetadataView::new(self.cluster_metadata.borrow().clone())
     }
 
-    /// Asks the leader of `shard`, searching for it within the deadline and the settings' number of tries.
+    /// Sends `request` to the leader of `shard`, searching for the leader until the deadline if necessary.
     ///
     /// # Errors
-    /// The leader's own; `Unavailable` when no leader was found (nothing was done); `Unknown` when a write may have been carried out.
+    /// The leader's own error; `Unavailable` if no leader was found, in which case nothing was applied; `Unknown` if a
+    /// write may have been applied; `DeadlineExceeded` if a read timed out.
     pub(crate) async fn call_leader(
         &self,
         shard: ShardId,
         request: &ShardRequest,
-        repeat: RetryPolicy,
+        retry_policy: RetryPolicy,
         deadline: Deadline,
     ) -> Result<ShardResponse> {
         let body = codec::encode(request);
-        let ask = |to: NodeId, within: Deadline| self.peer_client.call(to, ServiceId::Shard, body.clone(), within);
-        let bytes = self.call_with_leader_search(shard, repeat, deadline, ask).await?;
+        let call = |node: NodeId, attempt_deadline: Deadline| {
+            self.peer_client.call(node, ServiceId::Shard, body.clone(), attempt_deadline)
+        };
+        let bytes = self.call_with_leader_search(shard, retry_policy, deadline, call).await?;
         codec::decode("the shard's answer", &bytes)
     }
 
-    /// Opens a stream at the leader of `shard`; failures before its first chunk are tried elsewhere.
+    /// Opens a stream from the leader of `shard`. A failure before the first chunk is retried like a read.
     pub(crate) async fn stream_from_leader(
         &self,
         shard: ShardId,
@@ -105,8 +110,8 @@ impl ShardRouter {
         body: Bytes,
         deadline: Deadline,
     ) -> Result<ChunkStream> {
-        let ask = |to: NodeId, within: Deadline| -> BoxFuture<'static, Result<ChunkStream>> {
-            let opening = self.peer_client.fetch(to, service, body.clone(), within);
+        let call = |node: NodeId, attempt_deadline: Deadline| -> BoxFuture<'static, Result<ChunkStream>> {
+            let opening = self.peer_client.fetch(node, service, body.clone(), attempt_deadline);
             Box::pin(async move {
                 let mut chunks = opening.await?;
                 match chunks.next().await {
@@ -116,76 +121,82 @@ impl ShardRouter {
                 }
             })
         };
-        self.call_with_leader_search(shard, RetryPolicy::Read, deadline, ask).await
+        self.call_with_leader_search(shard, RetryPolicy::Read, deadline, call).await
     }
 
+    /// Runs `call` against the presumed leader, and then against other replicas, until one of them is the leader.
     async fn call_with_leader_search<T>(
         &self,
         shard: ShardId,
-        repeat: RetryPolicy,
+        retry_policy: RetryPolicy,
         deadline: Deadline,
-        ask: impl Fn(NodeId, Deadline) -> BoxFuture<'static, Result<T>>,
+        call: impl Fn(NodeId, Deadline) -> BoxFuture<'static, Result<T>>,
     ) -> Result<T> {
         let mut search = LeaderSearch {
             shard,
-            retry_policy: repeat,
+            retry_policy,
             failure_count: 0,
             backoff: INITIAL_BACKOFF,
             is_outcome_unknown: false,
             last_error: None,
             followed_hints: BTreeSet::new(),
         };
-        let mut scout = None;
-        let mut seen = self.leaders.leader_discovery_count(shard);
-        // An election takes as long as it takes: tries are only counted where nothing was waited for in between.
-        let mut tries = 0;
-        while tries < self.settings.leader_attempts_max && !deadline.has_passed() {
-            tries += 1;
+        let mut lookup_permit = None;
+        let mut discovery_count = self.leaders.leader_discovery_count(shard);
+        let mut attempts = 0;
+        while attempts < self.settings.leader_attempts_max && !deadline.has_passed() {
+            attempts += 1;
             let replicas = self.replicas_by_health(shard);
             let Some(target) = self.next_target(&search, &replicas) else {
                 return Err(Error::new(
                     ErrorKind::Unavailable,
-                    format!("shard {shard} is not placed in this node's catalog yet"),
+                    format!("shard {shard} is not in this node's copy of the cluster metadata yet"),
                 ));
             };
-            let within = match repeat {
+
+            // One attempt gets a third of the remaining time, so that a hanging node leaves time to try the others.
+            let attempt_deadline = match retry_policy {
                 RetryPolicy::Never => deadline,
                 RetryPolicy::Read | RetryPolicy::Deduplicated => {
                     deadline.at_most((deadline.remaining() / 3).max(MIN_ATTEMPT_TIMEOUT))
                 }
             };
-            let call = self.peer_health.start_call(target);
-            let outcome = within.run_with_timeout("the shard's answer", ask(target, within)).await;
-            drop(call);
-            match outcome {
-                Ok(answer) => {
+            let in_flight = self.peer_health.start_call(target);
+            let result = attempt_deadline.run_with_timeout("the shard's answer", call(target, attempt_deadline)).await;
+            drop(in_flight);
+            let error = match result {
+                Ok(response) => {
                     self.peer_health.clear_suspicion(target);
                     self.leaders.confirm(shard, target, search.failure_count > 0);
-                    return Ok(answer);
+                    return Ok(response);
                 }
-                Err(error) => {
-                    let is_overload = error.kind == ErrorKind::Overloaded;
-                    let mut wait = self.handle_failure(&mut search, target, replicas.len(), error)?;
-                    if wait.is_zero() {
-                        continue;
-                    }
-                    if !is_overload {
-                        scout = scout.or_else(|| self.leaders.try_acquire_lookup_permit(shard));
-                        wait = if scout.is_some() { wait } else { MAX_LEADER_LOOKUP_WAIT };
-                    }
-                    tokio::select! {
-                        () = tokio::time::sleep(wait.min(deadline.remaining())) => {} // the next round
-                        () = self.leaders.wait_for_discovery(shard, seen), if !is_overload => {}
-                    }
-                    seen = self.leaders.leader_discovery_count(shard);
-                    tries = if is_overload { tries } else { 0 };
-                }
+                Err(error) => error,
+            };
+
+            let is_overloaded = error.kind == ErrorKind::Overloaded;
+            let mut wait = self.handle_failure(&mut search, target, replicas.len(), error)?;
+            if wait.is_zero() {
+                continue;
             }
+            if !is_overloaded {
+                // Only one request for each shard polls the replicas. The others wait for it to find the leader.
+                lookup_permit = lookup_permit.or_else(|| self.leaders.try_acquire_lookup_permit(shard));
+                if lookup_permit.is_none() {
+                    wait = MAX_LEADER_LOOKUP_WAIT;
+                }
+                // An election can take any time, so only the deadline limits attempts that have a backoff between them.
+                attempts = 0;
+            }
+            tokio::select! {
+                () = tokio::time::sleep(wait.min(deadline.remaining())) => {} // The backoff has elapsed.
+                () = self.leaders.wait_for_discovery(shard, discovery_count), if !is_overloaded => {}
+            }
+            discovery_count = self.leaders.leader_discovery_count(shard);
         }
         Err(search.final_error())
     }
 
-    /// Replicas by the catalog, those presumed dead or late last.
+    /// Returns the shard's replicas, with suspect nodes and nodes that are down last.
     fn replicas_by_health(&self, shard: ShardId) -> Vec<NodeId> {
         let Ok(view) = self.metadata_view() else { return Vec::new() };
         let now = self.clock.monotonic();
@@ -194,24 +205,25 @@ impl ShardRouter {
         replicas
     }
 
-    /// The presumed leader, else the replicas in turn. A replica that has just moved leads before this node's catalog shows it.
+    /// Returns the presumed leader, or else the next replica in turn. The presumed leader need not be among `replicas`,
+    /// because a replica that has just moved can lead before this node's metadata lists it.
     fn next_target(&self, search: &LeaderSearch, replicas: &[NodeId]) -> Option<NodeId> {
-        let known = self.leaders.get(search.shard);
-        known.or_else(|| replicas.get(search.failure_count % replicas.len().max(1)).copied())
+        let presumed_leader = self.leaders.get(search.shard);
+        presumed_leader.or_else(|| replicas.get(search.failure_count % replicas.len().max(1)).copied())
     }
 
-    /// Digests a failed try: how long to wait before the next, or the error to give up with.
+    /// Records a failed attempt. Returns how long to wait before the next attempt, or the error with which to give up.
     fn handle_failure(
         &self,
         search: &mut LeaderSearch,
         target: NodeId,
-        replicas: usize,
+        replica_count: usize,
         error: Error,
     ) -> Result<Duration> {
         match error.kind {
             ErrorKind::NotLeader | ErrorKind::WrongShard => {
                 self.leaders.invalidate(search.shard, target);
-                // Two deposed replicas may each hint at the other: a hint is followed once a round.
+                // Two deposed replicas may each name the other as leader, so a hint is followed only once in a round.
                 if let Some(hint) = error.hint.filter(|hint| *hint != target)
                     && search.followed_hints.insert(hint)
                 {
@@ -226,7 +238,7 @@ impl ShardRouter {
                 search.last_error = Some(error);
                 return Ok(wait);
             }
-            // The leader speaks for the whole shard.
+            // A retry hint comes from the leader and applies to the whole shard, so other replicas would not help.
             ErrorKind::Unavailable if error.retry_after_ms.is_some() => return Err(error),
             ErrorKind::Unavailable => {
                 self.leaders.invalidate(search.shard, target);
@@ -246,10 +258,10 @@ impl ShardRouter {
             _ => return Err(error),
         }
         search.last_error = Some(error);
-        Ok(search.next_wait(replicas))
+        Ok(search.next_wait(replica_count))
     }
 
-    /// Asks `node` last for a while.
+    /// Makes `node` the last choice for `gateway.suspect_ms`.
     pub(crate) fn mark_suspect(&self, node: NodeId) {
         if node != self.local_node_id {
             self.peer_health
@@ -259,10 +271,11 @@ impl ShardRouter {
 }
 
 impl LeaderSearch {
-    /// No wait while there are replicas not asked in this round.
-    fn next_wait(&mut self, replicas: usize) -> Duration {
+    /// Counts a failure and returns the wait before the next attempt, which is zero until every replica has been tried
+    /// in this round.
+    fn next_wait(&mut self, replica_count: usize) -> Duration {
         self.failure_count += 1;
-        if !self.failure_count.is_multiple_of(replicas.max(1)) {
+        if !self.failure_count.is_multiple_of(replica_count.max(1)) {
             return Duration::ZERO;
         }
         self.followed_hints.clear();
@@ -271,11 +284,12 @@ impl LeaderSearch {
         wait
     }
 
-    /// The error once time or tries are used up.
+    /// Returns the error for a search that has run out of time or attempts.
     fn final_error(&mut self) -> Error {
         let shard = self.shard;
-        let last = self.last_error.take();
-        let detail = last.as_ref().map_or_else(|| "the deadline had passed".to_owned(), |error| error.message.clone());
+        let last_error = self.last_error.take();
+        let detail =
+            last_error.as_ref().map_or_else(|| "the deadline had passed".to_owned(), |error| error.message.clone());
         match (self.is_outcome_unknown, self.retry_policy) {
             (true, RetryPolicy::Read) => {
                 Error::new(ErrorKind::DeadlineExceeded, format!("shard {shard} gave no answer in time: {detail}"))
@@ -284,7 +298,7 @@ impl LeaderSearch {
                 let message = format!("shard {shard} did not confirm the write in time and may have kept it: {detail}");
                 Error::new(ErrorKind::Unknown, message)
             }
-            (false, _) => match last {
+            (false, _) => match last_error {
                 Some(error) if error.kind == ErrorKind::Overloaded => error,
                 _ => Error::new(
                     ErrorKind::Unavailable,
@@ -293,4 +307,9 @@ impl LeaderSearch {
             },
         }
     }
+}
+
+/// Returns the error for a response of a different type than the request calls for.
+pub(crate) fn unexpected_shard_response(shard: ShardId) -> Error {
+    Error::new(ErrorKind::Internal, format!("shard {shard} sent an unexpected response"))
 }

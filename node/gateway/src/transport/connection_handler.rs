@@ -1,4 +1,4 @@
-//! A request on its way in and its answer on its way out, counted in [`MemoryBudget`] as they pass.
+//! Serves the requests of one connection, and charges their bodies and responses to the [`MemoryBudget`].
 
 use crate::transport::gzip::ResponseCompression;
 use crate::transport::http::error::HttpError;
@@ -20,7 +20,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use tonic::Status;
 use tower::ServiceExt;
 
-/// Size above which a body counts as large and is [`BodyQueueTicket`].
+/// Once a body exceeds this size, the rest of it is read through the [`LargeBodyQueue`].
 const LARGE_BODY_BYTES: usize = 128 << 10;
 
 /// Fixed memory overhead of a request, excluding its headers and body.
@@ -28,7 +28,10 @@ const REQUEST_OVERHEAD_BYTES: usize = 4 << 10;
 /// Memory overhead of a header, excluding its text.
 const HEADER_OVERHEAD_BYTES: usize = 128;
 
-/// Marks an answer that waits for news without end. Waiting is not work: otherwise subscribers could fill the port, and none would make room for a new client.
+/// Marks a response that streams updates indefinitely, such as a health watch.
+///
+/// A connection that only waits for such updates counts as idle. Otherwise subscribers could fill the port, and none of
+/// them could be evicted for a new client.
 #[derive(Clone)]
 pub(crate) struct SubscriptionMarker;
 
@@ -42,77 +45,84 @@ pub(crate) struct ConnectionHandler {
 }
 
 impl ConnectionHandler {
-    /// One request, one answer.
+    /// Serves one request.
     pub(crate) async fn serve(self, request: Request<Incoming>) -> Response<Body> {
-        let ConnectionHandler { routes, memory_budget: memory, connection, large_body_queue: queue } = self;
-        let turn = Arc::new(RequestResources {
-            reservation: memory.reserve_for_request_body(&connection),
+        let ConnectionHandler { routes, memory_budget, connection, large_body_queue } = self;
+        let resources = Arc::new(RequestResources {
+            reservation: memory_budget.reserve_for_request_body(&connection),
             busy_guard: OnceLock::new(),
             overdraft: OnceLock::new(),
         });
         connection.touch();
-        // One without a body asks for something, be it whether the process lives.
+
+        // Requests without a body are exempt, so that health checks succeed even when the budget is exhausted.
         if !request.body().is_end_stream()
-            && let Err(error) = turn.reservation.grow(estimate_header_bytes(request.headers()))
+            && let Err(error) = resources.reservation.grow(estimate_header_bytes(request.headers()))
         {
-            return match is_grpc(request.headers()) {
-                true => to_status(error).into_http(),
-                false => HttpError::from(error).into_response(),
-            };
+            if is_grpc(request.headers()) {
+                return to_status(error).into_http();
+            }
+            return HttpError::from(error).into_response();
         }
+
         let mut request = request.map(|body| {
-            let arriving = MeteredRequestBody {
+            let metered_body = MeteredRequestBody {
                 body,
                 received_bytes: 0,
                 is_rejected: false,
-                queue_ticket: BodyQueueTicket::new(queue),
+                queue_ticket: BodyQueueTicket::new(large_body_queue),
                 connection: connection.clone(),
-                resources: turn.clone(),
+                resources: resources.clone(),
             };
-            arriving.mark_received_if(arriving.body.is_end_stream());
-            Body::new(arriving)
+            if metered_body.body.is_end_stream() {
+                metered_body.mark_received();
+            }
+            Body::new(metered_body)
         });
-        let coding = ResponseCompression::negotiate(&mut request, &turn);
-        request.extensions_mut().insert(turn.clone());
-        let kept = ResponseReservation::for_request(&turn.reservation);
-        let Ok(response) = kept.scope(routes.oneshot(request)).await;
-        let response = coding.apply(response).await;
-        drop(turn);
-        kept.mark_response_ready(&memory, response.body().size_hint().lower() as usize, &connection);
+        let compression = ResponseCompression::negotiate(&mut request, &resources);
+        request.extensions_mut().insert(resources.clone());
+
+        let reservation = ResponseReservation::for_request(&resources.reservation);
+        let Ok(response) = reservation.scope(routes.oneshot(request)).await;
+        let response = compression.apply(response).await;
+        drop(resources);
+
+        reservation.mark_response_ready(&memory_budget, response.body().size_hint().lower() as usize, &connection);
         let is_subscription = response.extensions().get::<SubscriptionMarker>().is_some();
         response.map(|body| {
             Body::new(MeteredResponseBody {
                 body,
-                memory_budget: memory,
+                memory_budget,
                 connection,
                 busy_guard: None,
-                reservation: kept,
+                reservation,
                 is_subscription,
             })
         })
     }
 }
 
-/// HTTP/2 may begin many requests on a connection and end none.
+/// Estimates the memory of a request without its body. It must be charged too, because an HTTP/2 client can start
+/// many requests on one connection and finish none.
 fn estimate_header_bytes(headers: &HeaderMap) -> usize {
-    let texts = headers.iter().map(|(name, value)| HEADER_OVERHEAD_BYTES + name.as_str().len() + value.len());
-    REQUEST_OVERHEAD_BYTES + texts.sum::<usize>()
+    let header_sizes = headers.iter().map(|(name, value)| HEADER_OVERHEAD_BYTES + name.as_str().len() + value.len());
+    REQUEST_OVERHEAD_BYTES + header_sizes.sum::<usize>()
 }
 
-/// Resources that a request holds until it is answered.
+/// The resources that a request holds until its response is ready.
 pub(crate) struct RequestResources {
     pub(crate) reservation: MemoryReservation,
-    /// Once everything has come.
+    /// Protects the connection from eviction. It is set once the whole body has arrived.
     busy_guard: OnceLock<BusyGuard>,
-    /// Set if the decoded request is not counted in `held`, for lack of room.
+    /// Set if the decoded request did not fit into the budget and is not counted in `reservation`.
     overdraft: OnceLock<OwnedSemaphorePermit>,
 }
 
 impl RequestResources {
-    /// Waits until the body may be decoded into about `bytes`, which are then held until the request is answered.
+    /// Waits until the body may be decoded into about `bytes` bytes, which stay reserved until the response is ready.
     ///
     /// # Errors
-    /// `Overloaded` if that takes too long.
+    /// `Overloaded` after waiting for `gateway.stall_timeout_ms`.
     pub(crate) async fn reserve_for_decoding(&self, bytes: usize) -> docent_types::Result<()> {
         if let Some(permit) = self.reservation.grow_for_decoding(bytes).await? {
             self.overdraft.get_or_init(|| permit);
@@ -121,11 +131,11 @@ impl RequestResources {
     }
 }
 
-/// A body that is counted as it comes.
+/// A request body whose bytes are charged to the memory budget as they arrive.
 struct MeteredRequestBody {
     body: Incoming,
     received_bytes: usize,
-    /// For want of memory: what still comes is dropped.
+    /// Whether the budget was exhausted, after which the rest of the body is no longer charged.
     is_rejected: bool,
     queue_ticket: BodyQueueTicket,
     connection: ConnectionHandle,
@@ -133,10 +143,10 @@ struct MeteredRequestBody {
 }
 
 impl MeteredRequestBody {
-    /// From the end of the body on the server has its turn.
-    fn mark_received_if(&self, is_over: bool) {
-        if is_over && self.resources.busy_guard.get().is_none() {
-            let _first = self.resources.busy_guard.set(self.connection.mark_busy());
+    /// Records that the whole body has arrived. From now on the client is waiting for the server, and is not stalled.
+    fn mark_received(&self) {
+        if self.resources.busy_guard.get().is_none() {
+            let _already_set = self.resources.busy_guard.set(self.connection.mark_busy());
             self.resources.reservation.mark_body_received();
         }
     }
@@ -150,17 +160,18 @@ impl HttpBody for MeteredRequestBody {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
-        // Over when this returns: the client, or whoever wants the bytes, may take long.
-        let _turn =
+        // The permit is released when this call returns, so a slow client or handler never blocks other uploads.
+        let _permit =
             if self.received_bytes < LARGE_BODY_BYTES { None } else { ready!(self.queue_ticket.poll_permit(context)) };
         let Some(frame) = ready!(Pin::new(&mut self.body).poll_frame(context)) else {
-            self.mark_received_if(true);
+            self.mark_received();
             return Poll::Ready(None);
         };
         let frame = frame?;
         self.connection.touch();
         let bytes = frame.data_ref().map_or(0, Bytes::len);
-        // What lies beyond is read and dropped, so that the client comes to read the refusal.
+        // Bytes beyond the size limit are not charged. The handler reads and discards them, so that a client that is
+        // still sending gets to read the error.
         if self.received_bytes <= MAX_REQUEST_BYTES
             && !self.is_rejected
             && let Err(error) = self.resources.reservation.grow(bytes)
@@ -170,7 +181,9 @@ impl HttpBody for MeteredRequestBody {
             return Poll::Ready(Some(Err(to_status(error).into())));
         }
         self.received_bytes = self.received_bytes.saturating_add(bytes);
-        self.mark_received_if(self.body.is_end_stream());
+        if self.body.is_end_stream() {
+            self.mark_received();
+        }
         Poll::Ready(Some(Ok(frame)))
     }
 
@@ -189,19 +202,19 @@ pub(crate) fn extract_rejection(error: axum::Error) -> Option<docent_types::Erro
     Some(docent_proto::convert::error::from_status(&status))
 }
 
-/// An answer whose bytes are counted until they are written.
+/// A response body whose bytes are charged to the memory budget until they are written to the socket.
 struct MeteredResponseBody {
     body: Body,
     memory_budget: MemoryBudget,
     connection: ConnectionHandle,
-    /// While the next bytes are being made.
+    /// Protects the connection from eviction while the server is producing the next frame.
     busy_guard: Option<BusyGuard>,
-    /// Until the first bytes are there.
+    /// The memory reserved for computing the response, which is released at the first frame.
     reservation: ResponseReservation,
     is_subscription: bool,
 }
 
-/// Bytes, and what frees their room with them.
+/// Bytes whose reservation is released when they are dropped.
 struct ReservedBytes {
     bytes: Bytes,
     _reservation: MemoryReservation,
@@ -228,11 +241,11 @@ impl HttpBody for MeteredResponseBody {
         let frame = ready!(polled);
         self.busy_guard = None;
         self.reservation = ResponseReservation::default();
-        let counted = |bytes: Bytes| {
-            let _held = self.memory_budget.reserve_for_response_body(bytes.len(), &self.connection);
-            Bytes::from_owner(ReservedBytes { bytes, _reservation: _held })
+        let attach_reservation = |bytes: Bytes| {
+            let reservation = self.memory_budget.reserve_for_response_body(bytes.len(), &self.connection);
+            Bytes::from_owner(ReservedBytes { bytes, _reservation: reservation })
         };
-        Poll::Ready(frame.map(|frame| frame.map(|frame| frame.map_data(counted))))
+        Poll::Ready(frame).map_ok(|frame| frame.map_data(attach_reservation))
     }
 
     fn is_end_stream(&self) -> bool {

@@ -25,7 +25,7 @@ const STRING_BYTES: usize = 32;
 const ENTRY_BYTES: usize = 40;
 /// A struct such as an event or a query, or the first node of a map.
 const OBJECT_BYTES: usize = 512;
-/// What a number gains in a list of `f64`.
+/// The extra bytes that a number takes in a list of `f64`, compared with its text.
 const COMMA_BYTES: usize = 6;
 /// The decoder's error may quote one string in full, with up to six bytes for each of its own, and is copied once.
 const QUOTED_STRING_FACTOR: usize = 12;
@@ -35,7 +35,7 @@ const EXPONENT_BYTES: usize = 12;
 /// The largest decoded gRPC request. 10,000 items with 64 attributes and 64 categories each take about 90 MiB. JSON
 /// needs no such limit, because its lists are cut off while they are read.
 const MAX_GRPC_DECODED_BYTES: usize = 128 << 20;
-/// Walking a longer message takes long enough for other requests to notice.
+/// Messages above this size are scanned off the async threads, because scanning them would delay other requests.
 const LONG_MESSAGE_BYTES: usize = 256 << 10;
 
 /// Estimates the bytes that a JSON body takes once it is decoded, in one pass and without allocating.
@@ -74,13 +74,13 @@ fn string_length(text: &[u8]) -> usize {
 /// Middleware that holds back a call of `docent.v1` until there is memory to decode its request.
 pub(crate) async fn reserve_for_grpc(request: Request, next: Next) -> Response {
     let layout = RequestLayout::for_method(request.uri().path());
-    let (Some(layout), Some(turn)) = (layout, request.extensions().get::<Arc<RequestResources>>().cloned()) else {
+    let (Some(layout), Some(resources)) = (layout, request.extensions().get::<Arc<RequestResources>>().cloned()) else {
         return next.run(request).await;
     };
     let (head, body) = request.into_parts();
     let body = match read_messages(body).await {
         Ok(messages) => {
-            if let Err(error) = reserve_for_messages(&turn, layout, &messages).await {
+            if let Err(error) = reserve_for_messages(&resources, layout, &messages).await {
                 return to_status(error).into_http();
             }
             Body::from(messages.freeze())
@@ -92,24 +92,24 @@ pub(crate) async fn reserve_for_grpc(request: Request, next: Next) -> Response {
 }
 
 /// Reads a body to its end: no method takes a stream. Reading stops early at a message that is announced as too large,
-/// which the gRPC library then refuses.
+/// which the gRPC library then rejects.
 async fn read_messages(body: Body) -> Result<BytesMut, axum::Error> {
-    let bytes_max = PREFIX_BYTES + MAX_REQUEST_BYTES;
+    let max_bytes = PREFIX_BYTES + MAX_REQUEST_BYTES;
     let mut chunks = body.into_data_stream();
     let mut messages = BytesMut::new();
     while let Some(chunk) = chunks.next().await {
         messages.extend_from_slice(&chunk?);
-        if message_bytes(&messages).is_some_and(|announced| announced > bytes_max) {
+        if message_bytes(&messages).is_some_and(|announced| announced > max_bytes) {
             break;
         }
-        if messages.len() > bytes_max {
+        if messages.len() > max_bytes {
             return Err(axum::Error::new(to_status(Error::invalid("message", "this method takes one message"))));
         }
     }
     Ok(messages)
 }
 
-async fn reserve_for_messages(turn: &RequestResources, layout: RequestLayout, mut messages: &[u8]) -> Result<()> {
+async fn reserve_for_messages(resources: &RequestResources, layout: RequestLayout, mut messages: &[u8]) -> Result<()> {
     // The gRPC library decodes and drops any message after the first, so those count too.
     let decoded_bytes = block_in_place_if(messages.len() > LONG_MESSAGE_BYTES, || {
         let mut bytes = 0;
@@ -125,7 +125,7 @@ async fn reserve_for_messages(turn: &RequestResources, layout: RequestLayout, mu
         );
         return Err(Error::invalid("message", message));
     }
-    turn.reserve_for_decoding(decoded_bytes).await
+    resources.reserve_for_decoding(decoded_bytes).await
 }
 
 #[cfg(test)]

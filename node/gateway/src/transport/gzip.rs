@@ -1,4 +1,7 @@
-//! gzip for both protocols. A request is bounded and counted as it is decompressed; an answer is compressed only if it is large.
+//! gzip compression for HTTP and gRPC.
+//!
+//! Requests are size-limited and charged to the memory budget while they are decompressed. Responses are compressed
+//! only if they are large.
 
 pub(crate) mod messages;
 
@@ -19,14 +22,16 @@ use flate2::write::GzEncoder;
 use std::io::{Read, Write};
 use std::sync::Arc;
 
-/// Smaller answers, a usual list of ten items among them, go as they are: most HTTP clients offer gzip unasked, and it would save two packets at most.
+/// Smaller responses, including a typical list of ten items, are not compressed. Most HTTP clients offer gzip by
+/// default, and it would save at most two packets.
 const MIN_COMPRESSED_RESPONSE_BYTES: usize = 4 << 10;
-/// Bytes that are decompressed before they are counted. Work on more than this leaves the threads that serve everybody.
+/// Bytes that are decompressed between two charges to the budget. Work on more than this is moved off the async
+/// threads.
 const CHUNK_BYTES: usize = 64 << 10;
 
 const GZIP: HeaderValue = HeaderValue::from_static("gzip");
 
-/// The compression that a client has asked for.
+/// The compression that a client has requested for its response.
 #[derive(Clone, Copy)]
 pub(crate) enum ResponseCompression {
     Identity,
@@ -34,24 +39,24 @@ pub(crate) enum ResponseCompression {
     HttpBody,
     /// gRPC: each message.
     GrpcMessages,
-    /// gRPC with another algorithm, which tonic refuses.
+    /// gRPC with another algorithm, which tonic rejects.
     Unsupported,
 }
 
 impl ResponseCompression {
     /// Reads the client's choice, and arranges for a compressed request to be decompressed when a handler reads it.
-    pub(crate) fn negotiate(request: &mut Request, turn: &Arc<RequestResources>) -> ResponseCompression {
-        let inflater = || RequestDecompressor { resources: turn.clone(), bytes_left: MAX_REQUEST_BYTES };
+    pub(crate) fn negotiate(request: &mut Request, resources: &Arc<RequestResources>) -> ResponseCompression {
+        let new_decompressor = || RequestDecompressor { resources: resources.clone(), bytes_left: MAX_REQUEST_BYTES };
         if is_grpc(request.headers()) {
-            return messages::negotiate(request, inflater);
+            return messages::negotiate(request, new_decompressor);
         }
         if request.headers().contains_key(CONTENT_ENCODING) {
-            request.extensions_mut().insert(inflater());
+            request.extensions_mut().insert(new_decompressor());
         }
         if accepts_gzip(request.headers()) { ResponseCompression::HttpBody } else { ResponseCompression::Identity }
     }
 
-    /// Compresses the answer if that pays.
+    /// Compresses the response if the client accepts that and the response is large enough.
     pub(crate) async fn apply(self, response: Response) -> Response {
         match self {
             ResponseCompression::HttpBody if is_worth_compressing(&response) => Box::pin(compress_body(response)).await,
@@ -64,14 +69,14 @@ impl ResponseCompression {
 
 fn accepts_gzip(headers: &HeaderMap) -> bool {
     let lists = headers.get_all(ACCEPT_ENCODING).into_iter().filter_map(|list| list.to_str().ok());
-    lists.flat_map(|list| list.split(',')).any(|offer| {
-        let (name, weight) = offer.split_once(';').unwrap_or((offer, ""));
+    lists.flat_map(|list| list.split(',')).any(|coding| {
+        let (name, weight) = coding.split_once(';').unwrap_or((coding, ""));
         let is_declined = weight.split_once('=').is_some_and(|(_, weight)| weight.trim().parse() == Ok(0.0_f32));
         name.trim().eq_ignore_ascii_case("gzip") && !is_declined
     })
 }
 
-/// An `ETag` stands for exact bytes, so an answer that has one keeps them.
+/// Returns whether the response is large and has no `ETag`, which identifies the exact uncompressed bytes.
 fn is_worth_compressing(response: &Response) -> bool {
     let is_large =
         response.body().size_hint().exact().is_some_and(|bytes| bytes >= MIN_COMPRESSED_RESPONSE_BYTES as u64);
@@ -81,7 +86,7 @@ fn is_worth_compressing(response: &Response) -> bool {
 async fn compress_body(response: Response) -> Response {
     let (mut head, body) = response.into_parts();
     let Ok(plain) = axum::body::to_bytes(body, usize::MAX).await else {
-        return HttpError::from(Error::new(ErrorKind::Internal, "the answer broke off")).into_response();
+        return HttpError::from(Error::new(ErrorKind::Internal, "the response body was interrupted")).into_response();
     };
     head.headers.remove(CONTENT_LENGTH);
     head.headers.insert(CONTENT_ENCODING, GZIP);
@@ -100,12 +105,12 @@ fn gzip_compress(plain: &[u8]) -> Vec<u8> {
 #[derive(Clone)]
 pub(crate) struct RequestDecompressor {
     resources: Arc<RequestResources>,
-    /// Shared by all messages of a gRPC call.
+    /// The remaining size limit, which all messages of a gRPC call share.
     bytes_left: usize,
 }
 
 impl RequestDecompressor {
-    /// The inflater that the body of an HTTP request needs, if any.
+    /// Returns the decompressor for an HTTP request's body, or `None` if the body is not compressed.
     ///
     /// # Errors
     /// 415 for any encoding but gzip.
@@ -121,11 +126,16 @@ impl RequestDecompressor {
         }
     }
 
+    /// Decompresses a request body or one gRPC message.
+    ///
     /// # Errors
-    /// `Invalid` for broken gzip and beyond [`MAX_REQUEST_BYTES`]; `Overloaded` when the budget has no room.
-    pub(crate) fn decompress(&mut self, packed: &[u8]) -> Result<Vec<u8>, HttpError> {
-        let (mut decoder, mut plain) = (MultiGzDecoder::new(packed), Vec::new());
-        let mut has_more = block_in_place_if(packed.len() > CHUNK_BYTES, || self.read_chunk(&mut decoder, &mut plain))?;
+    /// `Invalid` for malformed gzip or more than [`MAX_REQUEST_BYTES`]; `Overloaded` if the budget is exhausted.
+    pub(crate) fn decompress(&mut self, compressed: &[u8]) -> Result<Vec<u8>, HttpError> {
+        let mut decoder = MultiGzDecoder::new(compressed);
+        let mut plain = Vec::new();
+        // A small input can expand enormously, so whether to leave the async threads is decided again after one chunk.
+        let mut has_more =
+            block_in_place_if(compressed.len() > CHUNK_BYTES, || self.read_chunk(&mut decoder, &mut plain))?;
         block_in_place_if(has_more, || {
             while has_more {
                 has_more = self.read_chunk(&mut decoder, &mut plain)?;
@@ -135,7 +145,7 @@ impl RequestDecompressor {
         Ok(plain)
     }
 
-    /// Appends a piece to `plain`; `true` if another may follow.
+    /// Appends one decompressed chunk to `plain`, and returns whether more may follow.
     fn read_chunk(&mut self, decoder: impl Read, plain: &mut Vec<u8>) -> Result<bool, HttpError> {
         let read = decoder.take(CHUNK_BYTES as u64).read_to_end(plain);
         let bytes = read.map_err(|error| Error::invalid("body", format!("the body is not valid gzip: {error}")))?;

@@ -1,7 +1,7 @@
-//! `grpc.health.v1`: tells clients that balance over the nodes whether to use this one.
+//! The `grpc.health.v1` service, which tells load-balancing clients whether to use this node.
 //!
-//! Unlike `/readyz`, it does not ask whether every shard has a leader right now. During an election all nodes would say no at once, and a channel without
-//! a healthy node fails every call.
+//! Unlike `/readyz`, it does not require every shard to have a leader. During an election all nodes would report
+//! unhealthy at once, and a gRPC channel without a healthy node fails every call.
 
 use crate::gateway::Gateway;
 use crate::transport::connection_handler::SubscriptionMarker;
@@ -17,34 +17,42 @@ use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_server::{Health, HealthServer};
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 
-/// Watches at once for each of `connections_max`; a channel opens one.
+/// Concurrent watches are limited to this many times `connections_max`. A gRPC channel normally opens one.
 const WATCHES_PER_CONNECTION: usize = 2;
-/// A request holds a service's name.
+/// A request contains only the name of a service.
 const MAX_HEALTH_REQUEST_BYTES: usize = 4 << 10;
 
-/// The node's state as watches follow it.
+/// The node's health, as published to watches.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum GatewayServingState {
     #[default]
     NotServing,
     Serving,
-    /// Final: the port is closing, and open-ended streams end.
+    /// The port is closing, and open-ended streams must end. This state is final.
     Stopped,
 }
 
 impl Gateway {
-    /// Wakes the watches if the node's health has changed. Changes of the catalog are seen at the node's next [`Gateway::note_lack`].
+    /// Recomputes the node's health, and wakes the watches if it has changed.
+    ///
+    /// A change of the cluster metadata takes effect at the node's next call of
+    /// [`Gateway::set_local_not_ready_reason`].
     pub(crate) fn refresh_health(&self) {
-        self.inner.serving_state.send_if_modified(|phase| {
-            let now = if self.is_serving() { GatewayServingState::Serving } else { GatewayServingState::NotServing };
-            *phase != GatewayServingState::Stopped && std::mem::replace(phase, now) != now
+        self.inner.serving_state.send_if_modified(|state| {
+            let new_state =
+                if self.is_serving() { GatewayServingState::Serving } else { GatewayServingState::NotServing };
+            if *state == GatewayServingState::Stopped || *state == new_state {
+                return false;
+            }
+            *state = new_state;
+            true
         });
     }
 
     fn is_serving(&self) -> bool {
         let Ok(view) = self.metadata_view() else { return false };
-        let own = view.cluster_metadata.nodes.get(&self.inner.router.local_node_id);
-        own.is_none_or(|node| node.state == NodeState::Active)
+        let local_node = view.cluster_metadata.nodes.get(&self.inner.router.local_node_id);
+        local_node.is_none_or(|node| node.state == NodeState::Active)
             && !self.is_draining()
             && self.local_not_ready_reason().is_none()
     }
@@ -68,26 +76,30 @@ impl Health for HealthService {
 
     type WatchStream = BoxStream<'static, Result<HealthCheckResponse, Status>>;
     async fn watch(&self, request: Request<HealthCheckRequest>) -> Result<Response<Self::WatchStream>, Status> {
-        let (phase, settings) = (&self.0.inner.serving_state, self.0.settings());
-        if phase.receiver_count() >= settings.connections_max.saturating_mul(WATCHES_PER_CONNECTION) {
+        let serving_state = &self.0.inner.serving_state;
+        let settings = self.0.settings();
+        if serving_state.receiver_count() >= settings.connections_max.saturating_mul(WATCHES_PER_CONNECTION) {
             let message = "this node has too many health watches (two for each of gateway.connections_max)";
             return Err(to_status(Error::overloaded(message, settings.retry_after_ms)));
         }
-        let watch =
-            HealthWatch { states: phase.subscribe(), is_known: is_known_service(request.get_ref()), last_sent: None };
+        let watch = HealthWatch {
+            states: serving_state.subscribe(),
+            is_known: is_known_service(request.get_ref()),
+            last_sent: None,
+        };
         let mut response = Response::new(stream::try_unfold(watch, HealthWatch::next).boxed());
         response.extensions_mut().insert(SubscriptionMarker);
         Ok(response)
     }
 }
 
-/// The empty name stands for the whole server.
+/// Returns whether the request names Docent's service, or the whole server by an empty name.
 fn is_known_service(request: &HealthCheckRequest) -> bool {
     request.service.is_empty() || request.service == SERVICE_NAME
 }
 
-fn health_response(phase: GatewayServingState, is_known: bool) -> HealthCheckResponse {
-    let status = match phase {
+fn health_response(state: GatewayServingState, is_known: bool) -> HealthCheckResponse {
+    let status = match state {
         _ if !is_known => ServingStatus::ServiceUnknown,
         GatewayServingState::Serving => ServingStatus::Serving,
         GatewayServingState::NotServing | GatewayServingState::Stopped => ServingStatus::NotServing,
@@ -105,12 +117,12 @@ impl HealthWatch {
     /// Waits for a status other than the last one sent.
     async fn next(mut self) -> Result<Option<(HealthCheckResponse, HealthWatch)>, Status> {
         loop {
-            let phase = *self.states.borrow_and_update();
-            let report = health_response(phase, self.is_known);
-            if self.last_sent.replace(report) != Some(report) {
-                return Ok(Some((report, self)));
+            let state = *self.states.borrow_and_update();
+            let response = health_response(state, self.is_known);
+            if self.last_sent.replace(response) != Some(response) {
+                return Ok(Some((response, self)));
             }
-            if phase == GatewayServingState::Stopped || self.states.changed().await.is_err() {
+            if state == GatewayServingState::Stopped || self.states.changed().await.is_err() {
                 return Err(Status::unavailable("this node is stopping"));
             }
         }

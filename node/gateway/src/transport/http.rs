@@ -1,16 +1,16 @@
-//! HTTP/JSON under `/v1`: decode, call the gateway, encode. What is read and written are the types of `docent-api`.
+//! The HTTP/JSON API. Each handler decodes a request into the types of `docent-api`, calls the gateway and encodes the
+//! result.
 //!
-//! | module | owns |
+//! The router is built from the table in [`docent_api::operations`]. This module only assigns a handler to each route.
+//!
+//! | module | responsibility |
 //! |---|---|
-//! | [`body`] | request bodies: limits, strict JSON |
-//! | [`problem`] | errors as JSON with their status |
-//! | [`query`] | query strings |
-//! | [`json`] | the gateway's answers as types of `docent-api` |
-//! | [`data`] | handlers of events, users, items |
-//! | [`ask`] | handlers of queries |
-//! | [`admin`] | handlers of cluster, models, jobs, health |
-//! | `experiments` | handlers of splits, stored recommendations, outcomes |
-//! | [`schema`], [`scenario`], [`schedule`], [`study`] | handlers of these |
+//! | `body`, `query`, `preconditions` | extractors for strict JSON bodies, query strings and `If-Match` |
+//! | `error`, `json` | conversion of errors and results into responses |
+//! | `data` | handlers for events, users and items |
+//! | `recommend` | handlers for recommendations |
+//! | `admin` | handlers for the cluster, models, jobs, imports and health |
+//! | `experiments`, `scenario`, `schedule`, `schema`, `study` | handlers for those resources |
 
 mod admin;
 pub(crate) mod body;
@@ -31,16 +31,17 @@ use crate::transport::origin::is_grpc;
 use axum::Router;
 use axum::extract::Request;
 use axum::extract::rejection::PathRejection;
-use axum::handler::Handler;
 use axum::http::StatusCode;
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodFilter, MethodRouter, on};
+use docent_api::operations::{HttpMethod, Route};
 use docent_types::{Error, ErrorKind};
 use error::HttpError;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Gives the process's metrics in Prometheus' text form.
+/// Renders the process's metrics in the Prometheus text format.
 pub type RenderMetrics = Arc<dyn Fn() -> String + Send + Sync>;
 
 /// State shared by the handlers.
@@ -53,104 +54,124 @@ struct HttpState {
 type JsonResult<T> = Result<axum::Json<T>, HttpError>;
 type PathSegment<T = String> = Result<axum::extract::Path<T>, PathRejection>;
 
-const GET: MethodFilter = MethodFilter::GET;
-const PUT: MethodFilter = MethodFilter::PUT;
-const POST: MethodFilter = MethodFilter::POST;
-const PATCH: MethodFilter = MethodFilter::PATCH;
-const DELETE: MethodFilter = MethodFilter::DELETE;
-
-/// A method of a path, and its handler.
-type HttpRoute = (MethodFilter, &'static str, MethodRouter<HttpState>);
-
-fn route<H: Handler<T, HttpState>, T: 'static>(method: MethodFilter, path: &'static str, handler: H) -> HttpRoute {
-    (method, path, on(method, handler))
-}
-
-/// Routes whose handlers read a query string.
-fn routes_with_query_string() -> Vec<HttpRoute> {
-    vec![
-        route(GET, "/v1/users/{id}/recommendations", recommend::recommendations),
-        route(GET, "/v1/users/{id}/recommendations/history", experiments::history),
-        route(GET, "/v1/users/{id}/events", data::get_events),
-        route(DELETE, "/v1/users/{id}/events", data::delete_events_of_item),
-        route(GET, "/v1/items/{id}/similar", recommend::similar),
-        route(GET, "/v1/popular", recommend::popular),
-        route(GET, "/v1/onboarding", recommend::onboarding),
-        route(GET, "/v1/explain/{user}/{item}", recommend::explain),
-        route(POST, "/v1/models/{version}", admin::model_action),
-        route(GET, "/healthz", admin::healthz),
-        route(GET, "/readyz", admin::readyz),
-        route(GET, "/metrics", admin::metrics),
-    ]
-}
-
-/// All others. `?dry_run=true` where nobody looks would be a real run, so a query string is refused.
-fn routes_without_query_string() -> Vec<HttpRoute> {
-    vec![
-        route(POST, "/v1/events", data::post_events),
-        route(PUT, "/v1/users", data::put_users),
-        route(POST, "/v1/users", data::put_users),
-        route(PUT, "/v1/users/{id}", data::put_user),
-        route(PATCH, "/v1/users/{id}", data::patch_user),
-        route(GET, "/v1/users/{id}", data::get_user),
-        route(DELETE, "/v1/users/{id}", data::delete_user),
-        route(POST, "/v1/users/{id}/merge", data::merge_user),
-        route(PUT, "/v1/users/{id}/consent", data::put_consent),
-        route(GET, "/v1/users/{id}/consent", data::get_consent),
-        route(PUT, "/v1/users/{id}/blocks", data::put_blocks),
-        route(GET, "/v1/users/{id}/blocks", data::get_blocks),
-        route(DELETE, "/v1/users/{id}/events/{event_id}", data::delete_event),
-        route(PUT, "/v1/items", data::put_items),
-        route(POST, "/v1/items", data::put_items),
-        route(PATCH, "/v1/items", data::patch_items),
-        route(PUT, "/v1/items/{id}", data::put_item),
-        route(PATCH, "/v1/items/{id}", data::patch_item),
-        route(GET, "/v1/items/{id}", data::get_item),
-        route(DELETE, "/v1/items/{id}", data::delete_item),
-        route(POST, "/v1/items/{id}", data::item_action),
-        route(POST, "/v1/recommend", recommend::recommend),
-        route(POST, "/v1/recommend:batch", recommend::recommend_batch),
-        route(GET, "/v1/scenarios", scenario::list),
-        route(GET, "/v1/scenarios/{name}", scenario::get),
-        route(PUT, "/v1/scenarios/{name}", scenario::set),
-        route(DELETE, "/v1/scenarios/{name}", scenario::remove),
-        route(GET, "/v1/cluster", admin::cluster),
-        route(POST, "/v1/placement", admin::change_placement),
-        route(GET, "/v1/models", admin::models),
-        route(POST, "/v1/models:rollback", admin::rollback),
-        route(PUT, "/v1/split", experiments::set_split),
-        route(DELETE, "/v1/split", experiments::end_split),
-        route(GET, "/v1/outcomes", experiments::outcomes),
-        route(GET, "/v1/jobs", admin::jobs),
-        route(POST, "/v1/jobs", admin::start_training),
-        route(POST, "/v1/jobs/{job}", admin::job_action),
-        route(GET, "/v1/imports", admin::imports),
-        route(GET, "/v1/schedules", schedule::list),
-        route(PUT, "/v1/schedules/{name}", schedule::set),
-        route(DELETE, "/v1/schedules/{name}", schedule::remove),
-        route(GET, "/v1/schema", schema::get),
-        route(PUT, "/v1/schema", schema::put),
-        route(GET, "/v1/studies", study::list),
-        route(PUT, "/v1/studies/{name}", study::start),
-        route(DELETE, "/v1/studies/{name}", study::remove),
-        route(GET, "/v1/openapi.json", admin::openapi),
-    ]
-}
-
+/// Builds the router for all routes in the table of operations.
 pub(crate) fn router(gateway: Gateway, render_metrics: RenderMetrics) -> Router {
-    let of = |routes: Vec<HttpRoute>| {
-        routes.into_iter().fold(Router::new(), |router, (_, path, methods)| router.route(path, methods))
-    };
-    of(routes_without_query_string())
-        .route_layer(middleware::from_fn(reject_query_string))
-        .merge(of(routes_with_query_string()))
-        .route_layer(middleware::from_fn(preconditions::reject_unsupported_if_match))
+    let mut router = Router::new();
+    let mut registered = BTreeSet::new();
+    for route in Route::ALL {
+        let spec = route.spec();
+        let path = path_without_action(spec.path);
+        // Actions on the same object, such as `:take-down` and `:restore`, share one handler.
+        if !registered.insert((spec.method, path)) {
+            continue;
+        }
+
+        let mut service = handler(*route, method_filter(spec.method));
+        if !spec.accepts_query_string() {
+            service = service.route_layer(middleware::from_fn(reject_query_string));
+        }
+        if !spec.accepts_if_match {
+            service = service.route_layer(middleware::from_fn(preconditions::reject_if_match));
+        }
+        router = router.route(path, service);
+    }
+    router
         .fallback(not_found)
         .method_not_allowed_fallback(method_not_allowed)
         .with_state(HttpState { gateway, render_metrics })
 }
 
-/// Refuses a query string where none is read.
+/// Returns the handler of a route.
+fn handler(route: Route, method: MethodFilter) -> MethodRouter<HttpState> {
+    match route {
+        Route::PostEvents => on(method, data::post_events),
+        Route::GetUserEvents => on(method, data::get_events),
+        Route::DeleteItemEvents => on(method, data::delete_events_of_item),
+        Route::DeleteEvent => on(method, data::delete_event),
+
+        Route::PutUsers | Route::PostUsers => on(method, data::put_users),
+        Route::PutUser => on(method, data::put_user),
+        Route::GetUser => on(method, data::get_user),
+        Route::PatchUser => on(method, data::patch_user),
+        Route::DeleteUser => on(method, data::delete_user),
+        Route::MergeUser => on(method, data::merge_user),
+        Route::GetConsent => on(method, data::get_consent),
+        Route::PutConsent => on(method, data::put_consent),
+        Route::GetBlocks => on(method, data::get_blocks),
+        Route::PutBlocks => on(method, data::put_blocks),
+
+        Route::PutItems | Route::PostItems => on(method, data::put_items),
+        Route::PutItem => on(method, data::put_item),
+        Route::PatchItems => on(method, data::patch_items),
+        Route::PatchItem => on(method, data::patch_item),
+        Route::GetItem => on(method, data::get_item),
+        Route::DeleteItem => on(method, data::delete_item),
+        Route::TakeDownItem | Route::RestoreItem => on(method, data::item_action),
+
+        Route::Recommend => on(method, recommend::recommend),
+        Route::RecommendBatch => on(method, recommend::recommend_batch),
+        Route::GetRecommendations => on(method, recommend::recommendations),
+        Route::Explain => on(method, recommend::explain),
+        Route::GetSimilarItems => on(method, recommend::similar),
+        Route::GetOnboardingItems => on(method, recommend::onboarding),
+        Route::GetPopularItems => on(method, recommend::popular),
+
+        Route::ListScenarios => on(method, scenario::list),
+        Route::GetScenario => on(method, scenario::get),
+        Route::PutScenario => on(method, scenario::set),
+        Route::DeleteScenario => on(method, scenario::remove),
+        Route::GetSchema => on(method, schema::get),
+        Route::PutSchema => on(method, schema::put),
+
+        Route::GetJobs => on(method, admin::jobs),
+        Route::StartTraining => on(method, admin::start_training),
+        Route::CancelJob => on(method, admin::cancel_job),
+        Route::GetSchedules => on(method, schedule::list),
+        Route::PutSchedule => on(method, schedule::set),
+        Route::DeleteSchedule => on(method, schedule::remove),
+        Route::GetStudies => on(method, study::list),
+        Route::StartStudy => on(method, study::start),
+        Route::DeleteStudy => on(method, study::remove),
+
+        Route::GetModels => on(method, admin::models),
+        Route::ActivateModel => on(method, admin::activate_model),
+        Route::RollbackModel => on(method, admin::rollback),
+        Route::PutSplit => on(method, experiments::set_split),
+        Route::DeleteSplit => on(method, experiments::end_split),
+        Route::GetRecommendationHistory => on(method, experiments::history),
+        Route::GetOutcomes => on(method, experiments::outcomes),
+
+        Route::GetImports => on(method, admin::imports),
+        Route::GetCluster => on(method, admin::cluster),
+        Route::ChangePlacement => on(method, admin::change_placement),
+        Route::GetOpenApi => on(method, admin::openapi),
+        Route::GetHealth => on(method, admin::healthz),
+        Route::GetReadiness => on(method, admin::readyz),
+        Route::GetMetrics => on(method, admin::metrics),
+    }
+}
+
+fn method_filter(method: HttpMethod) -> MethodFilter {
+    match method {
+        HttpMethod::Get => MethodFilter::GET,
+        HttpMethod::Put => MethodFilter::PUT,
+        HttpMethod::Post => MethodFilter::POST,
+        HttpMethod::Patch => MethodFilter::PATCH,
+        HttpMethod::Delete => MethodFilter::DELETE,
+    }
+}
+
+/// Removes an action that follows a parameter, as in `/v1/items/{id}:restore`.
+///
+/// In axum a parameter extends to the end of its segment, so the handler receives `i7:restore` and splits it.
+fn path_without_action(path: &str) -> &str {
+    match path.rsplit_once(':') {
+        Some((object_path, _action)) if object_path.ends_with('}') => object_path,
+        _ => path,
+    }
+}
+
+/// Middleware for routes without query parameters. Ignoring `?dry_run=true`, for example, would perform a real write.
 async fn reject_query_string(request: Request, next: Next) -> Result<Response, HttpError> {
     match request.uri().query().filter(|query| !query.is_empty()) {
         None => Ok(next.run(request).await),
@@ -161,7 +182,7 @@ async fn reject_query_string(request: Request, next: Next) -> Result<Response, H
     }
 }
 
-/// A path segment's text, percent-decoded.
+/// Returns the percent-decoded value of the path's parameters.
 fn decode_segment<T>(segment: PathSegment<T>) -> Result<T, HttpError> {
     match segment {
         Ok(axum::extract::Path(text)) => Ok(text),
@@ -169,7 +190,7 @@ fn decode_segment<T>(segment: PathSegment<T>) -> Result<T, HttpError> {
     }
 }
 
-/// Both protocols share the port, and each wants its own kind of no.
+/// Responds to an unknown path in the protocol of the request, since HTTP and gRPC share the port.
 async fn not_found(request: Request) -> Response {
     if is_grpc(request.headers()) {
         return tonic::Status::unimplemented("docent.v1.Docent has no such method").into_http::<axum::body::Body>();
@@ -180,44 +201,4 @@ async fn not_found(request: Request) -> Response {
 async fn method_not_allowed() -> HttpError {
     let error = Error::invalid("method", "this path does not take this method");
     HttpError::with_status(error, StatusCode::METHOD_NOT_ALLOWED)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use std::collections::BTreeSet;
-
-    const METHODS: [(&str, MethodFilter); 5] =
-        [("get", GET), ("put", PUT), ("post", POST), ("patch", PATCH), ("delete", DELETE)];
-
-    fn names(routes: Vec<HttpRoute>) -> BTreeSet<(&'static str, String)> {
-        let name = |method| METHODS.iter().find(|(_, known)| *known == method).unwrap().0;
-        routes.into_iter().map(|(method, path, _)| (name(method), path.to_owned())).collect()
-    }
-
-    /// The router has no place for what follows a parameter: `/v1/items/{id}:restore` is a `POST` of `/v1/items/{id}`.
-    fn without_action(path: &str) -> String {
-        match path.rsplit_once(':') {
-            Some((object, _)) if object.ends_with('}') => object.to_owned(),
-            _ => path.to_owned(),
-        }
-    }
-
-    #[test]
-    fn the_document_has_every_route_and_no_other() {
-        let document = serde_json::to_value(docent_api::document(&[].into_iter().collect())).unwrap();
-        let (mut asking_there, mut plain_there) = (BTreeSet::new(), BTreeSet::new());
-        for (path, operations) in document["paths"].as_object().unwrap() {
-            for (name, operation) in operations.as_object().unwrap() {
-                let (method, _) = METHODS.iter().find(|(known, _)| known == name).unwrap();
-                let parameters = operation["parameters"].as_array().into_iter().flatten();
-                // Probes may say whatever they like.
-                let is_asking = !path.starts_with("/v1/") || parameters.clone().any(|one| one["in"] == "query");
-                let there = if is_asking { &mut asking_there } else { &mut plain_there };
-                there.insert((*method, without_action(path)));
-            }
-        }
-        assert_eq!(names(routes_without_query_string()), plain_there);
-        assert_eq!(names(routes_with_query_string()), asking_there);
-    }
 }

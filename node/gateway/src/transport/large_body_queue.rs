@@ -1,5 +1,7 @@
-//! Large bodies are read one after the other, a piece of each at a time: however many clients send at once, a small request finds one of them before it
-//! on the threads that serve everybody, not all.
+//! Makes large request bodies take turns, one chunk at a time.
+//!
+//! However many clients upload at once, only one large body at a time occupies the async threads, so small requests are
+//! not starved.
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -7,7 +9,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore};
 
-/// For all clients of a port.
+/// The queue that all connections of a port share.
 #[derive(Clone, Debug)]
 pub(crate) struct LargeBodyQueue(Arc<Semaphore>);
 
@@ -17,7 +19,7 @@ impl Default for LargeBodyQueue {
     }
 }
 
-/// One body's place in it, first come first served.
+/// One body's place in the queue, which is served first in, first out.
 pub(crate) struct BodyQueueTicket {
     queue: LargeBodyQueue,
     pending_permit: Option<BoxFuture<'static, Result<OwnedSemaphorePermit, AcquireError>>>,
@@ -28,14 +30,14 @@ impl BodyQueueTicket {
         BodyQueueTicket { queue, pending_permit: None }
     }
 
-    /// The next turn, which lasts until what is given here is dropped: before anything else is waited for.
+    /// Polls for the permit to read the next chunk. The caller must drop it before waiting for anything else.
     pub(crate) fn poll_permit(&mut self, context: &mut Context<'_>) -> Poll<Option<OwnedSemaphorePermit>> {
-        let waits = self.pending_permit.get_or_insert_with(|| self.queue.0.clone().acquire_owned().boxed());
-        let turn = waits.poll_unpin(context);
-        if turn.is_ready() {
+        let acquire = self.pending_permit.get_or_insert_with(|| self.queue.0.clone().acquire_owned().boxed());
+        let permit = acquire.poll_unpin(context);
+        if permit.is_ready() {
             self.pending_permit = None;
         }
-        turn.map(Result::ok)
+        permit.map(Result::ok)
     }
 }
 
@@ -45,7 +47,7 @@ mod tests {
     use std::future::poll_fn;
 
     #[tokio::test]
-    async fn who_had_a_turn_comes_after_all_who_wait() {
+    async fn a_body_that_had_its_turn_queues_behind_all_waiting_bodies() {
         let queue = LargeBodyQueue::default();
         let [mut a, mut b, mut c] = [0; 3].map(|_| BodyQueueTicket::new(queue.clone()));
         let first = poll_fn(|context| a.poll_permit(context)).await;

@@ -1,23 +1,28 @@
-//! One budget of bytes for all bodies and answers of clients: from the first byte that comes until the operating system has taken the last one that goes.
+//! One memory budget for all request bodies and responses, from the first byte that is received until the operating
+//! system has accepted the last byte of the response.
 //!
-//! What is held while a client is waited for, an unfinished body or an answer that is not read, gives way: its connection is cut when its time is over,
-//! or earlier when others need the room. Small requests find room where large ones are refused.
+//! Memory that is held while the server waits for a client, for an unfinished body or an unread response, can be
+//! reclaimed. The client is disconnected when its stall timeout expires, or earlier if other requests need the memory.
+//! Part of the budget is reserved for small requests, so they succeed when large ones are rejected.
 
 use docent_runtime::{ConnectionHandle, Deadline, RecentAlerts};
 use docent_types::{Error, Result};
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
-/// A request that holds at most this is small. A quarter of the budget is for small ones alone.
+/// A request that holds at most this many bytes is small. A quarter of the budget is reserved for small requests.
 const SMALL_REQUEST_BYTES: usize = 256 << 10;
-/// An answer is small up to this part of the budget: the usual ones never wait for bodies that others send.
+/// A response is small if it needs at most the budget divided by this. Typical responses are small, so they never wait
+/// for other clients' uploads.
 const SMALL_RESPONSE_BUDGET_DIVISOR: usize = 64;
-/// Answers that wait for room at once: each holds a place among the queries at work, which must not all be taken by that.
+/// Maximum number of responses that wait for memory. Each counts towards `gateway.in_flight_max`, which they must not
+/// use up.
 const MAX_WAITERS: usize = 32;
-/// Clients that are waited for keep their room for so long, whoever needs it: an honest one on a fast line is done by then.
+/// A client is never evicted for memory within this period. A well-behaved client on a fast link is done by then.
 const GRACE_PERIOD: Duration = Duration::from_secs(1);
 /// Minimum average rate, in bytes per second, at which a client must send or receive after its grace period.
 const MIN_CLIENT_BYTES_PER_SECOND: usize = 64 << 10;
@@ -27,10 +32,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A decoded request of at most this size never waits for memory.
 const SMALL_DECODED_BYTES: usize = 64 << 10;
 
-/// The id of no entry.
+/// An id that no reservation has. Real ids start at 1.
 const NO_RESERVATION_ID: u64 = 0;
 
-/// The budget. Clones share it.
+/// The memory budget of a query port. Clones share it.
 #[derive(Clone)]
 pub(crate) struct MemoryBudget(Arc<MemoryBudgetInner>);
 
@@ -42,7 +47,7 @@ struct MemoryBudgetInner {
     table: Mutex<ReservationTable>,
     freed: Notify,
     waiter_permits: Semaphore,
-    /// One permit, for the one request at a time that may be decoded although the budget has no room for it.
+    /// A single permit, which lets one request at a time be decoded although it does not fit into the budget.
     overdraft: Arc<Semaphore>,
 }
 
@@ -60,18 +65,20 @@ struct ReservationEntry {
     client: Option<ConnectionHandle>,
 }
 
-/// Bytes that are held until this is dropped.
+/// Bytes of the budget that are reserved until this is dropped.
 pub(crate) struct MemoryReservation {
     budget: MemoryBudget,
     id: u64,
 }
 
-/// Memory reserved for the data behind one answer. It is held until the answer itself is counted, or many answers could
-/// be built before the first is read.
+/// The memory that was reserved for computing one response.
+///
+/// It is held until the encoded response is charged in its place. Otherwise many responses could be built before the
+/// first is read.
 #[derive(Clone, Default)]
 pub(crate) struct ResponseReservation {
     reservations: Arc<Mutex<Vec<MemoryReservation>>>,
-    /// The ledger entry of the request's body.
+    /// The id of the reservation for the request's body.
     body_id: u64,
 }
 
@@ -80,85 +87,96 @@ tokio::task_local! {
 }
 
 impl ResponseReservation {
-    /// Starts with nothing kept, for the request whose body is counted in `body`.
+    /// Creates an empty set of reservations for the request whose body is charged to `body`.
     pub(crate) fn for_request(body: &MemoryReservation) -> ResponseReservation {
         ResponseReservation { reservations: Arc::default(), body_id: body.id }
     }
 
     fn reservations(&self) -> MutexGuard<'_, Vec<MemoryReservation>> {
-        self.reservations.lock().unwrap_or_else(PoisonError::into_inner)
+        self.reservations.lock()
     }
 
-    /// Answers a request; what it [keeps](Held::keep) is held as long as this.
+    /// Runs a request. Reservations on which it calls [`MemoryReservation::hold_until_response_is_sent`] are added to
+    /// `self`.
     pub(crate) async fn scope<T>(&self, request: impl Future<Output = T>) -> T {
         RESPONSE_RESERVATION.scope(self.clone(), request).await
     }
 
-    /// The answer is there, of `bytes` if that is known: from now on it is `client` who is waited for, be it to take the first of them.
-    pub(crate) fn mark_response_ready(&self, memory: &MemoryBudget, bytes: usize, client: &ConnectionHandle) {
-        let mut kept = self.reservations();
+    /// Records that the response is ready, so that from now on the server is waiting for `client` to read it.
+    ///
+    /// `bytes` is the response's size, or 0 if that is unknown. A known size replaces the earlier reservations.
+    pub(crate) fn mark_response_ready(&self, budget: &MemoryBudget, bytes: usize, client: &ConnectionHandle) {
+        let mut reservations = self.reservations();
         if bytes > 0 {
-            kept.clear();
-            kept.push(memory.reserve_for_response_body(bytes, client));
+            reservations.clear();
+            reservations.push(budget.reserve_for_response_body(bytes, client));
         }
-        kept.iter().for_each(|held| held.mark_waiting_for_client(client));
+        for reservation in reservations.iter() {
+            reservation.mark_waiting_for_client(client);
+        }
     }
 }
 
 impl MemoryBudget {
-    /// At most `bytes_max`; a client may keep the server waiting for `patience`.
-    pub(crate) fn new(bytes_max: usize, patience: Duration, retry_after_ms: u32, hits: RecentAlerts) -> MemoryBudget {
-        let (ledger, freed, waiting) = (Mutex::default(), Notify::new(), Semaphore::new(MAX_WAITERS));
-        let overdraft = Arc::new(Semaphore::new(1));
+    /// Creates a budget of `max_bytes`, in which a client may stall for at most `stall_timeout`.
+    pub(crate) fn new(
+        max_bytes: usize,
+        stall_timeout: Duration,
+        retry_after_ms: u32,
+        recent_alerts: RecentAlerts,
+    ) -> MemoryBudget {
         MemoryBudget(Arc::new(MemoryBudgetInner {
-            max_bytes: bytes_max,
-            stall_timeout: patience,
+            max_bytes,
+            stall_timeout,
             retry_after_ms,
-            recent_alerts: hits,
-            table: ledger,
-            freed,
-            waiter_permits: waiting,
-            overdraft,
+            recent_alerts,
+            table: Mutex::default(),
+            freed: Notify::new(),
+            waiter_permits: Semaphore::new(MAX_WAITERS),
+            overdraft: Arc::new(Semaphore::new(1)),
         }))
     }
 
     fn lock_table(&self) -> MutexGuard<'_, ReservationTable> {
-        self.0.table.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.table.lock()
     }
 
     fn insert_reservation(&self, bytes: usize, client: Option<ConnectionHandle>) -> MemoryReservation {
-        let mut ledger = self.lock_table();
-        ledger.last_id += 1;
-        ledger.used_bytes += bytes;
-        let id = ledger.last_id;
-        ledger.entries.insert(id, ReservationEntry { bytes, since: Instant::now(), client });
+        let mut table = self.lock_table();
+        table.last_id += 1;
+        table.used_bytes += bytes;
+        let id = table.last_id;
+        table.entries.insert(id, ReservationEntry { bytes, since: Instant::now(), client });
         MemoryReservation { budget: self.clone(), id }
     }
 
-    /// A body that `client` begins to send: nothing yet.
+    /// Creates an empty reservation for a body that `client` is starting to send.
     pub(crate) fn reserve_for_request_body(&self, client: &ConnectionHandle) -> MemoryReservation {
         self.insert_reservation(0, Some(client.clone()))
     }
 
-    /// An answer of `bytes` that `client` has to read. It exists already: who reads nothing makes room for it, but it is never refused.
+    /// Charges `bytes` of a response that `client` has yet to read. The bytes already exist, so this never fails, but
+    /// it may evict stalled clients.
     pub(crate) fn reserve_for_response_body(&self, bytes: usize, client: &ConnectionHandle) -> MemoryReservation {
         self.lock_table().evict_until_fits(bytes, self.0.max_bytes, NO_RESERVATION_ID);
         self.insert_reservation(bytes, Some(client.clone()))
     }
 
-    /// Room for `bytes` that the server is about to make, or as much as one request may have. A request never waits
-    /// for memory that it holds itself.
+    /// Waits until `bytes` can be reserved for data that the server is about to produce.
+    ///
+    /// The reservation is reduced to what one request can attain, so a request never waits for memory that it holds
+    /// itself.
     ///
     /// # Errors
-    /// `Overloaded` when there is none before the deadline, or too many wait for some; `Invalid` when the request
-    /// holds all that it may have already.
+    /// `Overloaded` if the deadline passes or too many requests are waiting; `Invalid` if the request already holds all
+    /// that it may have.
     pub(crate) async fn reserve(&self, bytes: usize, deadline: Deadline) -> Result<MemoryReservation> {
         let is_small = bytes <= self.0.max_bytes / SMALL_RESPONSE_BUDGET_DIVISOR;
-        let bytes_max = self.limit_for_size(if is_small { 0 } else { usize::MAX });
-        let mut bytes = bytes.min(bytes_max);
-        let mut waiting = None;
-        while !self.lock_table().evict_until_fits(bytes, bytes_max, NO_RESERVATION_ID) {
-            let attainable = bytes_max.saturating_sub(self.held_by_current_request());
+        let max_bytes = self.limit_for_size(if is_small { 0 } else { usize::MAX });
+        let mut bytes = bytes.min(max_bytes);
+        let mut waiter_permit = None;
+        while !self.lock_table().evict_until_fits(bytes, max_bytes, NO_RESERVATION_ID) {
+            let attainable = max_bytes.saturating_sub(self.held_by_current_request());
             if attainable == 0 {
                 self.0.recent_alerts.record_limit_reached("gateway.memory_bytes_max");
                 let message = "the answer is larger than this node's memory limit allows (gateway.memory_bytes_max); \
@@ -169,27 +187,28 @@ impl MemoryBudget {
                 bytes = attainable;
                 continue;
             }
-            if waiting.is_none() {
-                waiting = Some(self.0.waiter_permits.try_acquire().map_err(|_| self.exhausted_error())?);
+            if waiter_permit.is_none() {
+                waiter_permit = Some(self.0.waiter_permits.try_acquire().map_err(|_| self.exhausted_error())?);
             }
             if deadline.has_passed() {
                 return Err(self.exhausted_error());
             }
-            let _look = tokio::time::timeout(POLL_INTERVAL.min(deadline.remaining()), self.0.freed.notified()).await;
+            let _timed_out =
+                tokio::time::timeout(POLL_INTERVAL.min(deadline.remaining()), self.0.freed.notified()).await;
         }
         Ok(self.insert_reservation(bytes, None))
     }
 
-    /// The bytes that the request of this task holds until it is answered.
+    /// Returns the bytes that the current task's request holds until its response is sent.
     fn held_by_current_request(&self) -> usize {
-        let Ok(kept) = RESPONSE_RESERVATION.try_with(ResponseReservation::clone) else { return 0 };
-        let mut ids: Vec<u64> = kept.reservations().iter().map(|held| held.id).collect();
-        ids.push(kept.body_id);
-        let ledger = self.lock_table();
-        ids.iter().filter_map(|id| ledger.entries.get(id)).map(|entry| entry.bytes).sum()
+        let Ok(response) = RESPONSE_RESERVATION.try_with(ResponseReservation::clone) else { return 0 };
+        let mut ids: Vec<u64> = response.reservations().iter().map(|reservation| reservation.id).collect();
+        ids.push(response.body_id);
+        let table = self.lock_table();
+        ids.iter().filter_map(|id| table.entries.get(id)).map(|entry| entry.bytes).sum()
     }
 
-    /// The limit on total memory use that applies to a request of size `bytes`.
+    /// Returns the limit on total memory use that applies to a request of size `bytes`.
     fn limit_for_size(&self, bytes: usize) -> usize {
         if bytes <= SMALL_REQUEST_BYTES { self.0.max_bytes } else { self.0.max_bytes / 4 * 3 }
     }
@@ -201,38 +220,51 @@ impl MemoryBudget {
         Error::overloaded(message, self.0.retry_after_ms)
     }
 
-    /// Cuts the clients that have kept the server waiting for too long.
+    /// Disconnects the clients that have kept the server waiting for too long.
     pub(crate) fn evict_stalled_clients(&self) {
-        let patience = self.0.stall_timeout;
-        let mut ledger = self.lock_table();
-        let is_over = |entry: &ReservationEntry| {
-            let Some(client) = &entry.client else { return false };
-            let waited = entry.since.elapsed();
-            let is_still = waited.min(client.last_io().elapsed()) >= patience;
-            is_still || waited >= patience + Duration::from_secs((entry.bytes / MIN_CLIENT_BYTES_PER_SECOND) as u64)
-        };
-        let over: Vec<u64> = ledger.entries.iter().filter(|(_, entry)| is_over(entry)).map(|(id, _)| *id).collect();
-        over.into_iter().for_each(|id| ledger.evict(id, "slow"));
-        metrics::gauge!("docent_gateway_memory_bytes").set(ledger.used_bytes as f64);
+        let mut table = self.lock_table();
+        let stalled_ids: Vec<u64> = table
+            .entries
+            .iter()
+            .filter(|(_, entry)| entry.is_stalled(self.0.stall_timeout))
+            .map(|(id, _)| *id)
+            .collect();
+        for id in stalled_ids {
+            table.evict(id, "slow");
+        }
+        metrics::gauge!("docent_gateway_memory_bytes").set(table.used_bytes as f64);
+    }
+}
+
+impl ReservationEntry {
+    /// Returns whether the client has been silent for `stall_timeout`, or transfers more slowly than the minimum rate.
+    fn is_stalled(&self, stall_timeout: Duration) -> bool {
+        let Some(client) = &self.client else { return false };
+        let waited = self.since.elapsed();
+        let is_silent = waited.min(client.last_io().elapsed()) >= stall_timeout;
+        let allowed_transfer_time = Duration::from_secs((self.bytes / MIN_CLIENT_BYTES_PER_SECOND) as u64);
+        is_silent || waited >= stall_timeout + allowed_transfer_time
+    }
+
+    /// Returns whether the memory is held for a client that has used up its grace period.
+    fn is_evictable(&self) -> bool {
+        self.client.is_some() && self.bytes > 0 && self.since.elapsed() >= GRACE_PERIOD
     }
 }
 
 impl ReservationTable {
-    /// Whether `bytes` more fit into `bytes_max`, after those were cut that hold most and keep the server waiting: others than the entry `own`.
-    fn evict_until_fits(&mut self, bytes: usize, bytes_max: usize, own: u64) -> bool {
-        while self.used_bytes.saturating_add(bytes) > bytes_max {
-            let is_waited_for = |entry: &ReservationEntry| {
-                entry.client.is_some() && entry.bytes > 0 && entry.since.elapsed() >= GRACE_PERIOD
-            };
-            let waited_for = self.entries.iter().filter(|(id, entry)| **id != own && is_waited_for(entry));
-            let Some((id, _)) = waited_for.max_by_key(|(_, entry)| entry.bytes) else { return false };
-            let id = *id;
-            self.evict(id, "memory");
+    /// Evicts the largest evictable reservations, other than `own_id`, until `bytes` more fit within `max_bytes`.
+    /// Returns whether they fit.
+    fn evict_until_fits(&mut self, bytes: usize, max_bytes: usize, own_id: u64) -> bool {
+        while self.used_bytes.saturating_add(bytes) > max_bytes {
+            let evictable = self.entries.iter().filter(|(id, entry)| **id != own_id && entry.is_evictable());
+            let Some((&largest_id, _)) = evictable.max_by_key(|(_, entry)| entry.bytes) else { return false };
+            self.evict(largest_id, "memory");
         }
         true
     }
 
-    /// Its bytes count as free at once: they go with the connection.
+    /// Closes a reservation's connection. Its bytes count as free immediately, because closing will drop them.
     fn evict(&mut self, id: u64, reason: &'static str) {
         let Some(entry) = self.entries.remove(&id) else { return };
         self.used_bytes -= entry.bytes;
@@ -242,17 +274,17 @@ impl ReservationTable {
         }
     }
 }
-
 impl MemoryReservation {
-    /// Holds on until the answer to the request of this task is counted; without a client, until now.
+    /// Keeps the reservation until the current request's response has been charged in its place. Outside a client's
+    /// request, it is released immediately.
     pub(crate) fn hold_until_response_is_sent(self) {
-        let _alone = RESPONSE_RESERVATION.try_with(|kept| kept.reservations().push(self));
+        let _outside_of_request = RESPONSE_RESERVATION.try_with(|response| response.reservations().push(self));
     }
 
-    /// Holds `bytes` more.
+    /// Reserves `bytes` more.
     ///
     /// # Errors
-    /// `Overloaded`: there is no room.
+    /// `Overloaded` if they do not fit into the budget.
     pub(crate) fn grow(&self, bytes: usize) -> Result<()> {
         if self.try_grow(bytes, usize::MAX) { Ok(()) } else { Err(self.budget.exhausted_error()) }
     }
@@ -260,9 +292,9 @@ impl MemoryReservation {
     /// Waits until a body that has arrived may be decoded into about `bytes`.
     ///
     /// Decoded requests fill at most half of the budget, so that further bodies can arrive. Beyond that, one request at
-    /// a time gets the returned permit instead of room, and must hold it until it is answered. Without this overdraft
-    /// the waiting bodies could fill the budget and wait for each other, and a request larger than the budget would
-    /// never be served.
+    /// a time gets the returned permit instead of a reservation, and must hold it until its response is ready. Without
+    /// this overdraft the waiting bodies could fill the budget and wait for each other, and a request larger than the
+    /// budget would never be served.
     ///
     /// # Errors
     /// `Overloaded` after waiting for `gateway.stall_timeout_ms`.
@@ -271,14 +303,14 @@ impl MemoryReservation {
             self.try_grow(bytes, usize::MAX);
             return Ok(None);
         }
-        let shared = &self.budget.0;
-        let deadline = Deadline::after(shared.stall_timeout);
-        let mut overdraft = std::pin::pin!(shared.overdraft.clone().acquire_owned());
-        while !self.try_grow(bytes, shared.max_bytes / 2) {
+        let budget = &self.budget.0;
+        let deadline = Deadline::after(budget.stall_timeout);
+        let mut overdraft = std::pin::pin!(budget.overdraft.clone().acquire_owned());
+        while !self.try_grow(bytes, budget.max_bytes / 2) {
             tokio::select! {
                 biased;
                 permit = &mut overdraft => return Ok(permit.ok()),
-                _ = tokio::time::timeout(POLL_INTERVAL, shared.freed.notified()) => {}
+                _ = tokio::time::timeout(POLL_INTERVAL, budget.freed.notified()) => {}
             }
             if deadline.has_passed() {
                 return Err(self.budget.exhausted_error());
@@ -287,51 +319,53 @@ impl MemoryReservation {
         Ok(None)
     }
 
-    /// Holds `bytes` more if there is room. Unless the request is small, the total must also stay within `used_max`.
-    fn try_grow(&self, bytes: usize, used_max: usize) -> bool {
-        let mut ledger = self.budget.lock_table();
-        let total = bytes + ledger.entries.get(&self.id).map_or(0, |entry| entry.bytes);
+    /// Reserves `bytes` more and returns true if they fit. Unless the request is small, total use must also stay within
+    /// `max_used_bytes`.
+    fn try_grow(&self, bytes: usize, max_used_bytes: usize) -> bool {
+        let mut table = self.budget.lock_table();
+        let total = bytes + table.entries.get(&self.id).map_or(0, |entry| entry.bytes);
         let mut limit = self.budget.limit_for_size(total);
         if total > SMALL_REQUEST_BYTES {
-            limit = limit.min(used_max);
+            limit = limit.min(max_used_bytes);
         }
-        // No client is cut off for a request that would not fit anyway.
-        if total > limit || !ledger.evict_until_fits(bytes, limit, self.id) {
+        // No client is evicted for a request that would not fit anyway.
+        if total > limit || !table.evict_until_fits(bytes, limit, self.id) {
             return false;
         }
-        // One that was cut meanwhile goes with its connection.
-        if let Some(entry) = ledger.entries.get_mut(&self.id) {
+        // The entry is missing if this client was evicted meanwhile. Its memory is then freed with its connection.
+        if let Some(entry) = table.entries.get_mut(&self.id) {
             entry.bytes += bytes;
-            ledger.used_bytes += bytes;
+            table.used_bytes += bytes;
         }
         true
     }
 
-    /// Gives back what is held beyond `bytes`.
+    /// Releases whatever is reserved beyond `bytes`.
     pub(crate) fn shrink_to(&self, bytes: usize) {
-        let mut ledger = self.budget.lock_table();
-        let Some(entry) = ledger.entries.get_mut(&self.id) else { return };
+        let mut table = self.budget.lock_table();
+        let Some(entry) = table.entries.get_mut(&self.id) else { return };
         let excess = entry.bytes.saturating_sub(bytes);
         entry.bytes -= excess;
-        ledger.used_bytes -= excess;
-        drop(ledger);
+        table.used_bytes -= excess;
+        drop(table);
         self.budget.0.freed.notify_one();
     }
 
-    /// Holds nothing any more, while the client is waited for still.
+    /// Releases all bytes but keeps the entry, so that the client's stall timeout still applies.
     pub(crate) fn release(&self) {
-        let mut ledger = self.budget.lock_table();
-        let held = ledger.entries.get_mut(&self.id).map_or(0, |entry| std::mem::take(&mut entry.bytes));
-        ledger.used_bytes -= held;
+        let mut table = self.budget.lock_table();
+        let released_bytes = table.entries.get_mut(&self.id).map_or(0, |entry| std::mem::take(&mut entry.bytes));
+        table.used_bytes -= released_bytes;
     }
 
     fn mark_waiting_for_client(&self, client: &ConnectionHandle) {
         if let Some(entry) = self.budget.lock_table().entries.get_mut(&self.id) {
-            (entry.client, entry.since) = (Some(client.clone()), Instant::now());
+            entry.client = Some(client.clone());
+            entry.since = Instant::now();
         }
     }
 
-    /// The client has sent everything: from now on the server is waited for.
+    /// Records that the client has sent its whole body, after which it can no longer be evicted as stalled.
     pub(crate) fn mark_body_received(&self) {
         if let Some(entry) = self.budget.lock_table().entries.get_mut(&self.id) {
             entry.client = None;
@@ -341,10 +375,10 @@ impl MemoryReservation {
 
 impl Drop for MemoryReservation {
     fn drop(&mut self) {
-        let mut ledger = self.budget.lock_table();
-        if let Some(entry) = ledger.entries.remove(&self.id) {
-            ledger.used_bytes -= entry.bytes;
-            drop(ledger);
+        let mut table = self.budget.lock_table();
+        if let Some(entry) = table.entries.remove(&self.id) {
+            table.used_bytes -= entry.bytes;
+            drop(table);
             self.budget.0.freed.notify_one();
         }
     }
@@ -377,7 +411,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_answer_that_nobody_reads_makes_room_for_others() {
+    async fn an_unread_response_is_evicted_for_other_requests() {
         let (memory, client) = (memory(), connection().await);
         let unread = memory.reserve_for_response_body(3 << 20, &client);
         let body = memory.reserve_for_request_body(&client);
@@ -392,22 +426,24 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_answer_that_nobody_begins_to_read_is_counted_from_when_it_is_made() {
+    async fn a_response_is_charged_even_before_the_client_reads_any_of_it() {
         let (memory, client) = (memory(), connection().await);
-        let soon = Deadline::after(LONG);
+        let deadline = Deadline::after(LONG);
         let (known, unknown) = (ResponseReservation::default(), ResponseReservation::default());
-        for kept in [&known, &unknown] {
-            kept.scope(async { memory.reserve(1 << 20, soon).await.unwrap().hold_until_response_is_sent() }).await;
+        for reservation in [&known, &unknown] {
+            reservation
+                .scope(async { memory.reserve(1 << 20, deadline).await.unwrap().hold_until_response_is_sent() })
+                .await;
         }
         known.mark_response_ready(&memory, 1 << 19, &client);
         unknown.mark_response_ready(&memory, 0, &client);
         assert_eq!(memory.lock_table().used_bytes, (1 << 20) + (1 << 19));
         tokio::time::advance(GRACE_PERIOD).await;
-        assert!(memory.reserve(3 << 20, soon).await.is_ok(), "both made room");
+        assert!(memory.reserve(3 << 20, deadline).await.is_ok(), "both made room");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn half_a_body_is_not_waited_for_for_ever() {
+    async fn a_client_that_stalls_in_its_body_is_evicted() {
         let (memory, client) =
             (MemoryBudget::new(4 << 20, Duration::from_secs(10), 100, RecentAlerts::default()), connection().await);
         let (half, whole) = (memory.reserve_for_request_body(&client), memory.reserve_for_request_body(&client));
@@ -456,26 +492,26 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_made_waits_for_room() {
-        let (memory, soon) = (memory(), Deadline::after(LONG));
-        let first = memory.reserve(usize::MAX, soon).await.unwrap();
+    async fn a_large_response_waits_for_memory_while_small_ones_proceed() {
+        let (memory, deadline) = (memory(), Deadline::after(LONG));
+        let first = memory.reserve(usize::MAX, deadline).await.unwrap();
         let none = memory.reserve(1 << 20, Deadline::after(Duration::ZERO)).await;
         assert_eq!(none.err().unwrap().kind, ErrorKind::Overloaded);
         assert!(
-            memory.reserve((4 << 20) / SMALL_RESPONSE_BUDGET_DIVISOR, soon).await.is_ok(),
+            memory.reserve((4 << 20) / SMALL_RESPONSE_BUDGET_DIVISOR, deadline).await.is_ok(),
             "a usual answer has room still"
         );
-        let (second, ()) = tokio::join!(memory.reserve(1 << 20, soon), async { drop(first) });
+        let (second, ()) = tokio::join!(memory.reserve(1 << 20, deadline), async { drop(first) });
         assert!(second.is_ok());
     }
 
     #[tokio::test(start_paused = true)]
-    async fn many_that_wait_for_room_do_not_take_every_place() {
-        let (memory, soon) = (memory(), Deadline::after(LONG));
-        let _all = memory.reserve(usize::MAX, soon).await.unwrap();
-        let mut waits: Vec<_> = (0..=MAX_WAITERS).map(|_| Box::pin(memory.reserve(1 << 20, soon))).collect();
-        let refused = waits.iter_mut().filter_map(|wait| wait.as_mut().now_or_never());
-        let refused: Vec<ErrorKind> = refused.map(|outcome| outcome.err().unwrap().kind).collect();
-        assert_eq!(refused, [ErrorKind::Overloaded], "the one beyond");
+    async fn the_number_of_responses_that_wait_for_memory_is_bounded() {
+        let (memory, deadline) = (memory(), Deadline::after(LONG));
+        let _all = memory.reserve(usize::MAX, deadline).await.unwrap();
+        let mut waits: Vec<_> = (0..=MAX_WAITERS).map(|_| Box::pin(memory.reserve(1 << 20, deadline))).collect();
+        let rejections = waits.iter_mut().filter_map(|wait| wait.as_mut().now_or_never());
+        let rejections: Vec<ErrorKind> = rejections.map(|outcome| outcome.err().unwrap().kind).collect();
+        assert_eq!(rejections, [ErrorKind::Overloaded], "the one beyond");
     }
 }

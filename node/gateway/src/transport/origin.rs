@@ -1,11 +1,17 @@
-//! Pages on the web must not use a browser to write here: everything listens without a password, and a browser on the same machine reaches a loopback port.
+//! Protects the query port from cross-site requests.
 //!
-//! - A browser says where a request comes from: `EventFileContext` is in every cross-site request that is not a `GET`, and newer ones add `Sec-Fetch-MemberSandbox`.
-//! - Forms of browsers too old for that can send three content types. `text/plain` and `multipart/form-data` are refused; the third cannot carry JSON, as
-//!   forms escape its braces, and is what `curl -d` says when it is not told otherwise.
-//! - A page whose name was made to point to this machine (DNS rebinding) counts as our own for the browser. It calls us by that name.
+//! The port requires no credentials, and a browser on the same machine can reach even a loopback port. Without these
+//! checks, any web page could write through that browser.
+//!
+//! - Browsers identify cross-site requests. They send `Origin` with every one that is not a `GET`, and newer browsers
+//!   also send `Sec-Fetch-Site`.
+//! - Forms in browsers too old for that can send three content types. `text/plain` and `multipart/form-data` are
+//!   rejected. URL-encoded forms are allowed, because they cannot carry JSON (the braces are escaped) and are the
+//!   default of `curl -d`.
+//! - With DNS rebinding, an attacker's host name points to this machine, and the browser treats its pages as
+//!   same-origin. Such requests are recognized by their `Host` header.
 
-use crate::transport::cors;
+use crate::transport::cors::{self, CorsPolicy};
 use crate::transport::http::error::HttpError;
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, Method, StatusCode, header};
@@ -16,75 +22,102 @@ use docent_runtime::net::is_local_host_name;
 use docent_types::{Error, ErrorKind};
 use std::sync::Arc;
 
-/// By which names clients may call.
+/// The host names by which clients may address the port.
 #[derive(Clone, Debug)]
 pub enum AllowedHosts {
-    /// The port is for this machine alone: an address, `localhost`, and these.
+    /// The port listens on loopback. It accepts IP addresses, `localhost` and the listed names.
     Local(Arc<[String]>),
-    /// Others reach the port too, by whatever name.
+    /// The port is reachable from other machines, under any name.
     Any,
 }
 
-/// Lets through what no foreign page can have sent, and the queries of pages of `origins`.
-pub(crate) async fn check_origin(
-    State((hosts, origins)): State<(AllowedHosts, Option<Arc<[String]>>)>,
-    request: Request,
-    next: Next,
-) -> Response {
-    let allowed = origins.as_ref().and_then(|origins| cors::allowed_origin(origins, &request));
-    let mut response = match rejection_for(&hosts, &request, allowed.is_some()) {
-        None if allowed.is_some() && request.method() == Method::OPTIONS => cors::preflight_response(),
+impl AllowedHosts {
+    /// Returns whether `host`, which may include a port, is allowed.
+    fn allows(&self, host: &str) -> bool {
+        let AllowedHosts::Local(extra_names) = self else { return true };
+        let name_without_port = host.rsplit_once(':').map(|(name, _)| name);
+        is_local_host_name(host)
+            || extra_names.iter().any(|name| name == host || Some(name.as_str()) == name_without_port)
+    }
+}
+
+/// The configuration of [`check_origin`].
+#[derive(Clone, Debug)]
+pub(crate) struct OriginPolicy {
+    pub(crate) hosts: AllowedHosts,
+    /// `None` if CORS is off.
+    pub(crate) cors: Option<Arc<CorsPolicy>>,
+}
+
+/// Middleware that rejects requests that a foreign page may have sent, unless the CORS policy allows them.
+pub(crate) async fn check_origin(State(policy): State<OriginPolicy>, request: Request, next: Next) -> Response {
+    let allowed_origin = policy.cors.as_ref().and_then(|cors| cors.allowed_origin(&request));
+    let mut response = match rejection_for(&policy.hosts, &request, allowed_origin.is_some()) {
+        None if allowed_origin.is_some() && request.method() == Method::OPTIONS => cors::preflight_response(),
         None => next.run(request).await,
         Some((error, _)) if is_grpc(request.headers()) => to_status(error).into_http(),
         Some((error, status)) => HttpError::with_status(error, status).into_response(),
     };
-    if origins.is_some() && !is_grpc(response.headers()) {
-        cors::add_response_headers(response.headers_mut(), allowed);
+    if policy.cors.is_some() && !is_grpc(response.headers()) {
+        cors::add_response_headers(response.headers_mut(), allowed_origin);
     }
     response
 }
 
-/// Whether a request or an answer is gRPC's.
+/// Returns whether the headers belong to a gRPC request or response.
 pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
     headers.get(header::CONTENT_TYPE).is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
 }
 
+/// Returns the error and HTTP status with which to reject the request, or `None` if it may proceed.
 fn rejection_for<B>(
     hosts: &AllowedHosts,
     request: &axum::http::Request<B>,
-    is_allowed_page: bool,
+    is_allowed_by_cors: bool,
 ) -> Option<(Error, StatusCode)> {
-    let text = |name: &str| request.headers().get(name).map(|value| value.to_str().unwrap_or("?"));
-    let host = request.uri().authority().map(|authority| authority.as_str()).or_else(|| text("host"));
-    if let (AllowedHosts::Local(more), Some(host)) = (hosts, host)
-        && !is_local_host_name(host)
-        && !more.iter().any(|known| host == known || host.rsplit_once(':').is_some_and(|(name, _)| name == known))
-    {
-        let message = "this port is for clients on its own machine, and was called by a foreign name; call 127.0.0.1, or add the name to gateway.allowed_hosts";
-        return Some((
-            Error { field: Some("host".to_owned()), ..Error::new(ErrorKind::Unauthenticated, message) },
-            StatusCode::MISDIRECTED_REQUEST,
-        ));
+    let headers = request.headers();
+    let host = request.uri().authority().map(|authority| authority.as_str()).or_else(|| header_text(headers, "host"));
+    if host.is_some_and(|host| !hosts.allows(host)) {
+        let message = "this port serves only clients on its own machine, but was addressed by another host name; \
+               use 127.0.0.1, or add the name to gateway.allowed_hosts";
+        return Some((forbidden("host", message), StatusCode::MISDIRECTED_REQUEST));
     }
     if matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS) {
         return None;
     }
-    let is_own_page = |origin: &str| origin.split_once("://").is_some_and(|(_, from)| Some(from) == host);
-    let is_foreign = text("origin").is_some_and(|origin| !is_own_page(origin))
-        || text("sec-fetch-site").is_some_and(|site| site != "same-origin" && site != "none");
-    if is_foreign && !is_allowed_page {
-        let message = "pages of other sites may only ask for recommendations, and only if gateway.cors_origins names them; let your own server make the call";
-        return Some((
-            Error { field: Some("origin".to_owned()), ..Error::new(ErrorKind::Unauthenticated, message) },
-            StatusCode::FORBIDDEN,
-        ));
+
+    if is_cross_site(headers, host) && !is_allowed_by_cors {
+        let message = "cross-site requests may only ask for recommendations, and only from the origins in \
+               gateway.cors_origins; make this call from your own server";
+        return Some((forbidden("origin", message), StatusCode::FORBIDDEN));
     }
-    let content_type = text("content-type").unwrap_or_default().to_ascii_lowercase();
-    let is_of_a_form = ["text/plain", "multipart/form-data"].iter().any(|form| content_type.starts_with(form));
-    is_of_a_form.then(|| {
+
+    let content_type = header_text(headers, "content-type").unwrap_or_default().to_ascii_lowercase();
+    if content_type.starts_with("text/plain") || content_type.starts_with("multipart/form-data") {
         let message = "bodies are JSON: send content-type: application/json";
-        (Error::invalid("content-type", message), StatusCode::UNSUPPORTED_MEDIA_TYPE)
-    })
+        return Some((Error::invalid("content-type", message), StatusCode::UNSUPPORTED_MEDIA_TYPE));
+    }
+    None
+}
+
+/// Returns whether a browser has marked the request as coming from a page that `host` did not serve.
+fn is_cross_site(headers: &HeaderMap, host: Option<&str>) -> bool {
+    if let Some(origin) = header_text(headers, "origin") {
+        let is_same_origin = origin.split_once("://").is_some_and(|(_, origin_host)| Some(origin_host) == host);
+        if !is_same_origin {
+            return true;
+        }
+    }
+    header_text(headers, "sec-fetch-site").is_some_and(|site| site != "same-origin" && site != "none")
+}
+
+/// Returns a header's value. One that is not text becomes `?`, so that it still counts as present.
+fn header_text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+    headers.get(name).map(|value| value.to_str().unwrap_or("?"))
+}
+
+fn forbidden(header_name: &str, message: &str) -> Error {
+    Error { field: Some(header_name.to_owned()), ..Error::new(ErrorKind::Unauthenticated, message) }
 }
 
 #[cfg(test)]
@@ -103,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_on_the_web_cannot_write() {
+    fn cross_site_writes_and_rebound_host_names_are_rejected() {
         let host = ("host", "127.0.0.1:7501");
         let cases: &[(&str, &Headers, u16)] = &[
             ("POST", &[host, ("content-type", "text/plain"), ("origin", "https://evil.example")], 403),
@@ -122,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn clients_that_are_no_pages_need_no_headers() {
+    fn clients_other_than_browsers_need_no_special_headers() {
         let host = ("host", "localhost:7501");
         let cases: &[(&str, &Headers)] = &[
             ("POST", &[]),

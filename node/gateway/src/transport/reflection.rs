@@ -1,4 +1,4 @@
-//! gRPC server reflection, `v1` and `v1alpha`, for `grpcurl` and its kin.
+//! gRPC server reflection (`v1` and `v1alpha`), for tools such as `grpcurl`.
 
 use crate::gateway::Gateway;
 use crate::transport::health::GatewayServingState;
@@ -17,9 +17,9 @@ use tonic::service::Routes;
 use tonic_reflection::pb::{v1, v1alpha};
 use tonic_reflection::server::Builder;
 
-/// Streams at once: the library buffers two descriptors for each, outside the memory budget.
+/// Maximum number of concurrent streams. The library buffers two descriptors for each, outside the memory budget.
 const MAX_STREAMS: usize = 64;
-/// A request holds the name of a symbol or a file.
+/// A request contains only the name of a symbol or a file.
 const MAX_REFLECTION_REQUEST_BYTES: usize = 4 << 10;
 
 const DESCRIPTORS: [&[u8]; 4] = [
@@ -29,13 +29,17 @@ const DESCRIPTORS: [&[u8]; 4] = [
     v1alpha::FILE_DESCRIPTOR_SET,
 ];
 
+fn reflection_builder() -> Builder<'static> {
+    let mut builder = Builder::configure().include_reflection_service(false);
+    for descriptors in DESCRIPTORS {
+        builder = builder.register_encoded_file_descriptor_set(descriptors);
+    }
+    builder
+}
+
 pub(crate) fn router(gateway: Gateway) -> Router {
-    let builder = || {
-        let empty = Builder::configure().include_reflection_service(false);
-        DESCRIPTORS.into_iter().fold(empty, Builder::register_encoded_file_descriptor_set)
-    };
-    let v1 = builder().build_v1().expect("the descriptors are a compiler's output");
-    let v1alpha = builder().build_v1alpha().expect("the descriptors are a compiler's output");
+    let v1 = reflection_builder().build_v1().expect("generated descriptors are valid");
+    let v1alpha = reflection_builder().build_v1alpha().expect("generated descriptors are valid");
     Routes::from(Router::new())
         .add_service(v1.max_decoding_message_size(MAX_REFLECTION_REQUEST_BYTES))
         .add_service(v1alpha.max_decoding_message_size(MAX_REFLECTION_REQUEST_BYTES))
@@ -43,8 +47,10 @@ pub(crate) fn router(gateway: Gateway) -> Router {
         .route_layer(middleware::from_fn_with_state((gateway, Arc::new(Semaphore::new(MAX_STREAMS))), limit_streams))
 }
 
-/// Ends a stream that its client leaves open, as tools do. It would hold up a shutdown, and after `stall_timeout_ms` count as an unfinished body, for which the
-/// whole connection is cut.
+/// Middleware that limits the number and the lifetime of reflection streams.
+///
+/// Tools often leave their stream open. That would block a shutdown, and after `stall_timeout_ms` it would count as a
+/// stalled request body, which closes the whole connection.
 async fn limit_streams(
     State((gateway, streams)): State<(Gateway, Arc<Semaphore>)>,
     request: Request,
@@ -55,10 +61,10 @@ async fn limit_streams(
         return to_status(Error::overloaded(message, gateway.settings().retry_after_ms)).into_http();
     };
     let lifetime = Duration::from_millis(gateway.settings().stall_timeout_ms / 2);
-    let mut phases = gateway.inner.serving_state.subscribe();
+    let mut serving_state = gateway.inner.serving_state.subscribe();
     let end = async move {
-        let _either =
-            tokio::time::timeout(lifetime, phases.wait_for(|phase| *phase == GatewayServingState::Stopped)).await;
+        let stopped = serving_state.wait_for(|state| *state == GatewayServingState::Stopped);
+        let _timed_out_or_stopped = tokio::time::timeout(lifetime, stopped).await;
         drop(permit);
     };
     next.run(request.map(|body| Body::from_stream(body.into_data_stream().take_until(end)))).await

@@ -1,4 +1,4 @@
-//! Counts every request in `docent_requests_total`, including those that are refused before they reach an operation.
+//! Counts every request in `docent_requests_total`, including those that are rejected before they reach an operation.
 //!
 //! An operation counts itself under its own name. A request that fails earlier, because its path, headers or body cannot
 //! be read, is counted here under the method `unparsed`. The path is never a label, because clients choose it freely.
@@ -18,7 +18,7 @@ tokio::task_local! {
 /// Counts a request of an operation. `code` is `ok` or the name of an error's kind.
 pub(crate) fn count_request(method: &'static str, code: &'static str) {
     metrics::counter!("docent_requests_total", "method" => method, "code" => code).increment(1);
-    // The node's own calls have no client's request around them.
+    // Calls that the node makes itself run outside any client request, so the task-local may be unset.
     let _outside_of_request = IS_COUNTED.try_with(|is_counted| is_counted.set(true));
 }
 
@@ -27,7 +27,7 @@ pub(crate) fn count_unparsed(kind: ErrorKind) {
     count_request(UNPARSED_METHOD, kind.name());
 }
 
-/// Serves a request, and counts it if it was refused without being counted.
+/// Serves a request, and counts it if it was rejected before an operation counted it.
 pub(crate) async fn serve_and_count_rejections(serve: impl Future<Output = Response>) -> Response {
     let counted = async {
         let response = serve.await;

@@ -1,14 +1,15 @@
-//! The one query port: gRPC and HTTP/JSON over one router, and what a client may cost.
+//! Serves gRPC and HTTP/JSON on one port, and sets the limits of client connections.
 
 use crate::gateway::Gateway;
 use crate::settings::GatewaySettings;
 use crate::transport::connection_handler::ConnectionHandler;
+use crate::transport::cors::CorsPolicy;
 use crate::transport::decoded_size;
 use crate::transport::grpc::{GrpcService, add_error_kind};
 use crate::transport::health::{self, GatewayServingState};
 use crate::transport::http::{self, RenderMetrics};
 use crate::transport::large_body_queue::LargeBodyQueue;
-use crate::transport::origin::{self, AllowedHosts};
+use crate::transport::origin::{self, AllowedHosts, OriginPolicy};
 use crate::transport::reflection;
 use crate::transport::request_count;
 use axum::middleware;
@@ -23,40 +24,39 @@ use std::sync::Arc;
 use std::time::Duration;
 use tonic::service::Routes;
 
-/// An answer may be larger than any request: an export's page holds what a shard sent.
+/// Responses may be larger than requests, because a page of an export holds whatever a shard sent.
 const MAX_RESPONSE_BYTES: usize = 64 << 20;
-/// Bytes of a request's head: 64 KiB of path and query, and as many of headers.
+/// Maximum size of a request's head: 64 KiB for the path and query string, and as much for the headers.
 const MAX_HEADER_BYTES: usize = 128 << 10;
-/// Bytes that an HTTP/2 client may send ahead on one connection.
+/// HTTP/2 flow-control window of a connection, in bytes.
 const CONNECTION_WINDOW: u32 = 1 << 20;
-/// As [`CONNECTION_WINDOW`], of one request.
+/// HTTP/2 flow-control window of one request, in bytes.
 const STREAM_WINDOW: u32 = 256 << 10;
-/// Requests at once on one connection.
+/// Maximum number of concurrent requests on one connection.
 const MAX_CONCURRENT_STREAMS: u32 = 128;
-/// Bytes of one answer that HTTP/2 takes before the client does.
+/// Bytes of one response that HTTP/2 buffers while the client is not reading.
 const MAX_SEND_BUFFER_BYTES: usize = 256 << 10;
-/// An HTTP/2 connection is asked after so much silence whether it lives, and has as long to answer.
+/// Interval between HTTP/2 pings on a quiet connection, and the timeout for their acknowledgement.
 const KEEPALIVE: Duration = Duration::from_secs(20);
 /// Interval between checks for stalled clients.
 const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Routes of both protocols. `render_metrics` gives the text of `/metrics`.
+/// Builds the router for both protocols. `render_metrics` produces the body of `/metrics`.
 pub fn service(gateway: Gateway, render_metrics: RenderMetrics, hosts: AllowedHosts) -> axum::Router {
-    let grpc = DocentServer::new(GrpcService(gateway.clone()))
+    let grpc = DocentServer::new(GrpcService { gateway: gateway.clone() })
         .max_decoding_message_size(MAX_REQUEST_BYTES)
         .max_encoding_message_size(MAX_RESPONSE_BYTES);
-    let origins = &gateway.settings().cors_origins;
-    let origins = (!origins.is_empty()).then(|| Arc::<[String]>::from(origins.clone()));
+    let origin_policy = OriginPolicy { hosts, cors: CorsPolicy::new(&gateway.settings().cors_origins).map(Arc::new) };
     Routes::from(http::router(gateway.clone(), render_metrics).merge(reflection::router(gateway.clone())))
         .add_service(grpc)
         .add_service(health::service(gateway))
         .into_axum_router()
         .layer(middleware::from_fn(decoded_size::reserve_for_grpc))
         .layer(middleware::map_response(add_error_kind))
-        .layer(middleware::from_fn_with_state((hosts, origins), origin::check_origin))
+        .layer(middleware::from_fn_with_state(origin_policy, origin::check_origin))
 }
 
-/// Connection limits for a query port with room for `connections_max` clients.
+/// Returns the limits of a query port that can afford at most `connections_max` connections.
 pub fn connection_limits(settings: &GatewaySettings, connections_max: usize) -> ConnectionLimits {
     ConnectionLimits {
         max_client_connections: settings.connections_max.min(connections_max),
@@ -65,38 +65,48 @@ pub fn connection_limits(settings: &GatewaySettings, connections_max: usize) -> 
     }
 }
 
-/// Serves both protocols on `port` until the supervisor cancels. Requests at work are answered first.
+/// Serves both protocols on `port` until the supervisor is cancelled. Requests in flight are then completed.
 pub fn serve(gateway: Gateway, render_metrics: RenderMetrics, mut port: LimitedListener, supervisor: &Supervisor) {
-    let memory = gateway.inner.memory_budget.clone();
-    let is_local = port.local_addr().is_ok_and(|addr| addr.ip().is_loopback());
-    let hosts =
-        if is_local { AllowedHosts::Local(gateway.settings().allowed_hosts.clone().into()) } else { AllowedHosts::Any };
+    let memory_budget = gateway.inner.memory_budget.clone();
+    let is_loopback = port.local_addr().is_ok_and(|addr| addr.ip().is_loopback());
+    let hosts = if is_loopback {
+        AllowedHosts::Local(gateway.settings().allowed_hosts.clone().into())
+    } else {
+        AllowedHosts::Any
+    };
     let http = connection_builder(&gateway.inner.settings);
-    let (phase, process) = (gateway.inner.serving_state.clone(), supervisor.clone());
+
+    // Health watches and reflection streams never end by themselves, and would block a graceful shutdown.
+    let serving_state = gateway.inner.serving_state.clone();
+    let shutdown = supervisor.clone();
     supervisor.spawn("health", OnExit::Fatal, async move {
-        process.cancelled().await;
-        phase.send_replace(GatewayServingState::Stopped);
+        shutdown.cancelled().await;
+        serving_state.send_replace(GatewayServingState::Stopped);
         Ok(())
     });
-    let (routes, queue) = (service(gateway, render_metrics, hosts), LargeBodyQueue::default());
-    let (clients, swept) = (supervisor.clone(), memory.clone());
+
+    let routes = service(gateway, render_metrics, hosts);
+    let large_body_queue = LargeBodyQueue::default();
+    let client_supervisor = supervisor.clone();
+    let client_budget = memory_budget.clone();
     supervisor.spawn_cancellable("query server", OnExit::Fatal, async move {
         loop {
             let socket = port.accept().await;
-            let connection = socket.connection().clone();
-            let exchange = ConnectionHandler {
+            let handler = ConnectionHandler {
                 routes: routes.clone(),
-                memory_budget: memory.clone(),
-                connection,
-                large_body_queue: queue.clone(),
+                memory_budget: client_budget.clone(),
+                connection: socket.connection().clone(),
+                large_body_queue: large_body_queue.clone(),
             };
-            clients.spawn("client", OnExit::Log, serve_connection(http.clone(), socket, exchange, clients.clone()));
+            let connection = serve_connection(http.clone(), socket, handler, client_supervisor.clone());
+            client_supervisor.spawn("client", OnExit::Log, connection);
         }
     });
+
     supervisor.spawn_cancellable("slow clients", OnExit::Fatal, async move {
         loop {
-            tokio::time::sleep(STALL_CHECK_INTERVAL).await; // time limits of clients
-            swept.evict_stalled_clients();
+            tokio::time::sleep(STALL_CHECK_INTERVAL).await; // A stall causes no event, so it has to be polled for.
+            memory_budget.evict_stalled_clients();
         }
     });
 }
@@ -105,7 +115,7 @@ fn connection_builder(settings: &GatewaySettings) -> Builder<TokioExecutor> {
     let mut http = Builder::new(TokioExecutor::new());
     http.http1()
         .timer(TokioTimer::new())
-        // Counts from the end of the last request too, so it cannot be shorter than what is idle.
+        // This timer starts at the end of the previous request, so it must not be shorter than the idle timeout.
         .header_read_timeout(Duration::from_millis(settings.idle_timeout_ms))
         .max_buf_size(MAX_HEADER_BYTES);
     http.http2()
@@ -120,31 +130,31 @@ fn connection_builder(settings: &GatewaySettings) -> Builder<TokioExecutor> {
     http
 }
 
-/// One connection until its client or the process ends it.
+/// Serves one connection until the client closes it or the process shuts down.
 async fn serve_connection(
     http: Builder<TokioExecutor>,
     socket: EvictableSocket,
-    exchange: ConnectionHandler,
+    handler: ConnectionHandler,
     supervisor: Supervisor,
 ) -> docent_types::Result<()> {
     let service = hyper::service::service_fn(move |request| {
-        let exchange = exchange.clone();
-        async { Ok::<_, Infallible>(request_count::serve_and_count_rejections(exchange.serve(request)).await) }
+        let handler = handler.clone();
+        async { Ok::<_, Infallible>(request_count::serve_and_count_rejections(handler.serve(request)).await) }
     });
-    let mut served = std::pin::pin!(http.serve_connection(TokioIo::new(socket), service));
-    let ended = tokio::select! {
-        ended = served.as_mut() => ended,
+    let mut connection = std::pin::pin!(http.serve_connection(TokioIo::new(socket), service));
+    let result = tokio::select! {
+        result = connection.as_mut() => result,
         () = supervisor.cancelled() => {
-            served.as_mut().graceful_shutdown();
-            served.await
+            connection.as_mut().graceful_shutdown();
+            connection.await
         }
     };
-    if let Err(error) = ended {
-        // The library answers a request whose head it cannot parse by itself.
+    if let Err(error) = result {
+        // hyper responds to a request with a malformed head by itself, so no handler has counted it.
         if error.downcast_ref::<hyper::Error>().is_some_and(hyper::Error::is_parse) {
             request_count::count_unparsed(docent_types::ErrorKind::Invalid);
         }
-        tracing::trace!(%error, "a client's connection broke");
+        tracing::trace!(%error, "client connection failed");
     }
     Ok(())
 }

@@ -18,11 +18,11 @@ use docent_types::{Error, ErrorKind, EventId, Result, ShardId, TenantId, UserId}
 use futures::future::{join_all, try_join_all};
 use std::collections::BTreeMap;
 
-/// How often a request follows an id that is merged or erased while the request is under way.
+/// Maximum number of times that a request follows an id that is merged or erased while the request is in flight.
 pub(crate) const MAX_REDIRECTS: usize = 6;
-/// How many independent merges or erasures one request works on at a time.
+/// Number of independent merges or erasures that one request works on concurrently.
 pub(crate) const CONCURRENT_OPERATIONS: usize = 16;
-/// How often a snapshot is tried. With merges paused, a try fails only if one was already on its way into a log.
+/// Maximum attempts at a snapshot. With merges paused, an attempt fails only if a merge step was already proposed.
 const MAX_SNAPSHOT_ATTEMPTS: usize = 20;
 /// The prefix of the ids that a visitor's events have in the account.
 const MOVED_EVENT_PREFIX: &str = "merged:";
@@ -36,8 +36,8 @@ pub(crate) trait UserShards {
     /// Returns a number that no other merge or write has.
     fn unique_number(&self) -> u64;
 
-    /// Applies a command on the shard of `user_id`. A second write with the same number has the outcome of the first.
-    async fn write(&self, user_id: &UserId, number: u64, command: UserCommand) -> Result<UserOutcome>;
+    /// Applies a command on the shard of `user_id`. A second write with the same key returns the first one's outcome.
+    async fn write(&self, user_id: &UserId, idempotency_key: u64, command: UserCommand) -> Result<UserOutcome>;
 
     async fn merge_state(&self, user_id: &UserId) -> Result<MergeState>;
 
@@ -53,7 +53,7 @@ pub(crate) trait UserShards {
 /// Merges `visitor` into `account`. Repeating a merge that is done succeeds and counts nothing.
 ///
 /// # Errors
-/// `Conflict` or `Overloaded` if the merge is refused, which leaves no trace. `Unknown` if it may still take effect.
+/// `Conflict` or `Overloaded` if the merge is rejected, which leaves no trace. `Unknown` if it may still take effect.
 pub(crate) async fn merge(shards: &impl UserShards, visitor: &UserId, account: &UserId) -> Result<MergeCounts> {
     for _ in 0..MAX_REDIRECTS {
         let link = MergeLink { visitor: visitor.clone(), account: account.clone(), merge_id: shards.unique_number() };
@@ -66,7 +66,7 @@ pub(crate) async fn merge(shards: &impl UserShards, visitor: &UserId, account: &
         match resolve_alias(shards, visitor).await? {
             Some(existing) if existing.account == *account => return Ok(MergeCounts::default()),
             Some(_) => return Err(Error::new(ErrorKind::Conflict, "the visitor is already an alias of another user")),
-            // The other merge was refused, so this one can begin.
+            // The other merge was rejected, so this one can start.
             None => {}
         }
     }
@@ -77,7 +77,7 @@ async fn complete_own_merge(shards: &impl UserShards, link: &MergeLink) -> Resul
     let state = shards.merge_state(&link.visitor).await.map_err(merge_interrupted)?;
     let profile = match state.visitor {
         Some(VisitorState::Frozen { link: frozen, profile }) if frozen == *link => Some(profile),
-        // Another caller has already ended this merge. The account's shard still knows how.
+        // Another caller has already ended this merge. The account's shard still remembers the outcome.
         _ => None,
     };
     match complete_merge(shards, link, profile).await.map_err(merge_interrupted)? {
@@ -91,11 +91,12 @@ enum MergeResult {
     Rejected(Error),
 }
 
-/// Takes a merge from the frozen visitor to its end.
+/// Completes a merge whose visitor is frozen: the account accepts the visitor, the data is copied, and the visitor
+/// becomes an alias.
 async fn complete_merge(shards: &impl UserShards, link: &MergeLink, profile: Option<User>) -> Result<MergeResult> {
-    let adopt =
+    let accept_visitor =
         UserCommand::Merge { tenant: shards.tenant(), link: link.clone(), step: MergeStep::AcceptVisitor { profile } };
-    if let UserOutcome::Rejected(error) = shards.write(&link.account, link.merge_id, adopt).await? {
+    if let UserOutcome::Rejected(error) = shards.write(&link.account, link.merge_id, accept_visitor).await? {
         send_step(shards, link, MergeStep::Abort).await?;
         return Ok(MergeResult::Rejected(error));
     }
@@ -257,6 +258,7 @@ pub(crate) async fn between_merges<T, Capture: Future<Output = Result<T>>>(
     Err(Error::new(ErrorKind::Unavailable, "could not read all shards at a moment between merges; try again"))
 }
 
+/// Sends a snapshot step to all user shards concurrently, and returns their merge activity.
 pub(crate) async fn on_all_shards(
     shards: &impl UserShards,
     snapshot_id: u64,
@@ -311,7 +313,7 @@ fn erasure_interrupted(cause: Error) -> Error {
     Error::new(ErrorKind::Unknown, message)
 }
 
-/// The error of a request that had no effect itself, because it could not get past somebody else's merge or erasure.
+/// Returns the error for a request that had no effect, because it was blocked by another caller's merge or erasure.
 pub(crate) fn waiting_for_merge(cause: Error) -> Error {
     Error::new(
         ErrorKind::Unavailable,

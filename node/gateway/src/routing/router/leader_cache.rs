@@ -1,25 +1,26 @@
-//! A cache of each shard's leader, filled from answers and hints and invalidated on failures.
+//! A cache of each shard's leader, filled from responses and hints and invalidated on failures.
 
 use docent_types::{NodeId, ShardId};
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::sync::watch;
 
-/// A cache of leaders. Always a guess: the group itself is the truth.
+/// The presumed leader of each shard. Any entry may be stale.
 #[derive(Debug)]
 pub(crate) struct LeaderCache {
     entries: Mutex<BTreeMap<ShardId, LeaderCacheEntry>>,
-    /// Wakes searches when a leader has answered, or a local replica has heard of one.
+    /// Wakes waiting searches when the leader of any shard is discovered.
     confirmed: watch::Sender<()>,
 }
 
 #[derive(Debug, Default)]
 struct LeaderCacheEntry {
     leader: Option<NodeId>,
-    /// The last confirmed leader. `news` counts the times a leader was discovered.
+    /// The last leader that was confirmed rather than merely hinted at.
     confirmed: Option<NodeId>,
+    /// The number of times that a leader was discovered. Waiting searches watch it for changes.
     discovery_count: u64,
-    /// Whether a search asks around for it; the others wait for what that one finds.
+    /// Whether a search holds the [`LeaderLookupPermit`] for this shard.
     is_lookup_in_progress: bool,
 }
 
@@ -29,7 +30,8 @@ impl Default for LeaderCache {
     }
 }
 
-/// The right to ask around for a shard's leader.
+/// The exclusive right to poll a shard's replicas for its leader, which keeps many waiting requests from flooding them
+/// during an election.
 #[derive(Debug)]
 pub(crate) struct LeaderLookupPermit<'a> {
     leaders: &'a LeaderCache,
@@ -43,63 +45,70 @@ impl Drop for LeaderLookupPermit<'_> {
 }
 
 impl LeaderCache {
-    /// The presumed leader.
+    /// Returns the presumed leader.
     pub(crate) fn get(&self, shard: ShardId) -> Option<NodeId> {
-        self.lock().get(&shard).and_then(|known| known.leader)
+        self.lock().get(&shard).and_then(|entry| entry.leader)
     }
 
-    /// Notes a leader by hearsay.
+    /// Records a leader that another replica has named.
     pub(crate) fn record_hint(&self, shard: ShardId, leader: NodeId) {
         self.lock().entry(shard).or_default().leader = Some(leader);
     }
 
-    /// Notes a leader for certain: it answered after a search (`is_found`), or a local replica follows it.
-    pub(crate) fn confirm(&self, shard: ShardId, leader: NodeId, is_found: bool) {
-        let is_news = {
-            let mut known = self.lock();
-            let known = known.entry(shard).or_default();
-            let is_news = is_found || known.confirmed != Some(leader);
-            (known.leader, known.confirmed) = (Some(leader), Some(leader));
-            known.discovery_count += u64::from(is_news);
-            is_news
-        };
-        if is_news {
+    /// Records a leader that has responded or that a local replica follows, and wakes the waiting searches if it is
+    /// new.
+    ///
+    /// `was_searched_for` also wakes them if the leader is unchanged, because it was unreachable in between.
+    pub(crate) fn confirm(&self, shard: ShardId, leader: NodeId, was_searched_for: bool) {
+        let mut entries = self.lock();
+        let entry = entries.entry(shard).or_default();
+        let is_discovery = was_searched_for || entry.confirmed != Some(leader);
+        entry.leader = Some(leader);
+        entry.confirmed = Some(leader);
+        entry.discovery_count += u64::from(is_discovery);
+        drop(entries);
+
+        if is_discovery {
             self.confirmed.send_replace(());
         }
     }
 
-    /// Number of times a leader of `shard` was discovered.
+    /// Returns the number of times that a leader of `shard` was discovered.
     pub(crate) fn leader_discovery_count(&self, shard: ShardId) -> u64 {
-        self.lock().get(&shard).map_or(0, |known| known.discovery_count)
+        self.lock().get(&shard).map_or(0, |entry| entry.discovery_count)
     }
 
-    /// Ends when there are more news than `seen`.
-    pub(crate) async fn wait_for_discovery(&self, shard: ShardId, seen: u64) {
+    /// Waits until the shard's discovery count exceeds `previous_count`.
+    pub(crate) async fn wait_for_discovery(&self, shard: ShardId, previous_count: u64) {
         let mut confirmed = self.confirmed.subscribe();
-        while self.leader_discovery_count(shard) <= seen && confirmed.changed().await.is_ok() {}
+        while self.leader_discovery_count(shard) <= previous_count && confirmed.changed().await.is_ok() {}
     }
 
-    /// The right to ask around for the leader of `shard`, if nobody has it.
+    /// Returns the permit to search for the leader of `shard`, unless another search holds it.
     pub(crate) fn try_acquire_lookup_permit(&self, shard: ShardId) -> Option<LeaderLookupPermit<'_>> {
-        let was_scouted = std::mem::replace(&mut self.lock().entry(shard).or_default().is_lookup_in_progress, true);
-        // Made only where it is given: dropped, it says that nobody asks around any more.
-        (!was_scouted).then(|| LeaderLookupPermit { leaders: self, shard })
+        let mut entries = self.lock();
+        let entry = entries.entry(shard).or_default();
+        if entry.is_lookup_in_progress {
+            return None;
+        }
+        entry.is_lookup_in_progress = true;
+        Some(LeaderLookupPermit { leaders: self, shard })
     }
 
-    /// Forgets `node` as the leader; another that was learnt meanwhile stays.
+    /// Removes `node` as the shard's leader. A different leader that was recorded meanwhile is retained.
     pub(crate) fn invalidate(&self, shard: ShardId, node: NodeId) {
-        if let Some(known) = self.lock().get_mut(&shard) {
-            known.leader = known.leader.filter(|leader| *leader != node);
+        if let Some(entry) = self.lock().get_mut(&shard) {
+            entry.leader = entry.leader.filter(|leader| *leader != node);
         }
     }
 
-    /// All that is known.
+    /// Returns all presumed leaders.
     pub(crate) fn all(&self) -> BTreeMap<ShardId, NodeId> {
-        self.lock().iter().filter_map(|(shard, known)| Some((*shard, known.leader?))).collect()
+        self.lock().iter().filter_map(|(shard, entry)| Some((*shard, entry.leader?))).collect()
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<ShardId, LeaderCacheEntry>> {
-        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
+        self.entries.lock()
     }
 }
 
@@ -109,7 +118,7 @@ mod tests {
     use docent_types::Keyspace;
 
     #[test]
-    fn forgetting_a_deposed_leader_keeps_its_successor() {
+    fn invalidating_a_deposed_leader_retains_its_successor() {
         let shard = ShardId { keyspace: Keyspace::Users, index: 0 };
         let leaders = LeaderCache::default();
         leaders.record_hint(shard, NodeId(1));
@@ -121,7 +130,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_search_wakes_when_a_leader_is_certain_and_not_by_hearsay() {
+    async fn a_waiting_search_is_woken_by_a_confirmed_leader_but_not_by_a_hint() {
         let shard = ShardId { keyspace: Keyspace::Users, index: 0 };
         let leaders = LeaderCache::default();
         leaders.confirm(shard, NodeId(1), false);
@@ -137,12 +146,12 @@ mod tests {
     }
 
     #[test]
-    fn one_search_a_shard_asks_around() {
+    fn only_one_search_holds_the_lookup_permit_of_a_shard() {
         let shard = ShardId { keyspace: Keyspace::Users, index: 0 };
         let leaders = LeaderCache::default();
-        let scout = leaders.try_acquire_lookup_permit(shard);
-        assert!(scout.is_some() && leaders.try_acquire_lookup_permit(shard).is_none());
-        drop(scout);
+        let permit = leaders.try_acquire_lookup_permit(shard);
+        assert!(permit.is_some() && leaders.try_acquire_lookup_permit(shard).is_none());
+        drop(permit);
         assert!(leaders.try_acquire_lookup_permit(shard).is_some());
     }
 }

@@ -1,16 +1,16 @@
 //! Peer health as seen from this node: requests in flight, slow peers, and the remaining hedge budget.
 
 use docent_types::NodeId;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// A hedge costs one token, a call earns a twentieth: hedges stay within 5 % of the calls.
+/// Each call earns this many tokens and a hedge costs one, which limits hedges to 5 % of the calls.
 const HEDGE_TOKENS_PER_CALL: f64 = 0.05;
-/// Tokens that a quiet time can save up.
+/// Maximum number of saved tokens, which limits a burst of hedges.
 const MAX_HEDGE_TOKENS: f64 = 10.0;
 
-/// Observations of the other nodes.
+/// This node's observations of the other nodes.
 #[derive(Debug, Default)]
 pub(crate) struct PeerHealth {
     state: Mutex<PeerHealthState>,
@@ -32,40 +32,42 @@ impl PeerHealth {
         InFlightGuard { health: self, node }
     }
 
-    /// Calls in flight to each node.
+    /// Returns the number of calls in flight to each node.
     pub(crate) fn in_flight_counts(&self) -> BTreeMap<NodeId, u32> {
         self.lock().in_flight.clone()
     }
 
-    /// `node` was late or unreachable: it is asked last until `until` (monotonic).
+    /// Marks a slow or unreachable node as suspect until the monotonic time `until`.
     pub(crate) fn mark_suspect(&self, node: NodeId, until: Duration) {
         self.lock().suspect_until.insert(node, until);
     }
 
-    /// Clears the suspicion of `node` after it has answered.
+    /// Clears the suspicion of `node` after it has responded.
     pub(crate) fn clear_suspicion(&self, node: NodeId) {
         self.lock().suspect_until.remove(&node);
     }
 
-    /// Whether `node` is under suspicion at `now`.
+    /// Returns whether `node` is suspect at the monotonic time `now`.
     pub(crate) fn is_suspect(&self, node: NodeId, now: Duration) -> bool {
         self.lock().suspect_until.get(&node).is_some_and(|until| *until > now)
     }
 
-    /// Takes the token for a hedge, if there is one.
+    /// Spends one token on a hedge, or returns false if the budget is exhausted.
     pub(crate) fn try_take_hedge_token(&self) -> bool {
         let mut state = self.lock();
-        let may = state.hedge_tokens >= 1.0;
-        state.hedge_tokens -= if may { 1.0 } else { 0.0 };
-        may
+        if state.hedge_tokens < 1.0 {
+            return false;
+        }
+        state.hedge_tokens -= 1.0;
+        true
     }
 
     fn lock(&self) -> MutexGuard<'_, PeerHealthState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 
-/// A counted call.
+/// Counts a call as in flight until it is dropped.
 #[derive(Debug)]
 pub(crate) struct InFlightGuard<'a> {
     health: &'a PeerHealth,
@@ -100,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn suspicion_ends_with_time_or_with_an_answer() {
+    fn suspicion_ends_after_its_timeout_or_with_a_response() {
         let (health, node) = (PeerHealth::default(), NodeId(1));
         health.mark_suspect(node, Duration::from_secs(2));
         assert!(health.is_suspect(node, Duration::from_secs(1)));

@@ -1,6 +1,8 @@
-//! Reads of many shards, any replica each: one call a node, failed parts asked of other replicas, slow ones hedged.
+//! Scatter-gather reads, in which any replica may respond for a shard.
 //!
-//! A part that nobody answers within the deadline is in [`ScatterResults::missing`]; it is the caller's to say so.
+//! Each node gets one call that covers all shards assigned to it. A shard that fails is retried on another replica, and
+//! a slow call is hedged. Shards without a result by the deadline are listed in [`ScatterResults::missing`], and the
+//! caller decides how to report them.
 
 use super::ShardRouter;
 use crate::recommend::plan;
@@ -16,47 +18,48 @@ use futures::{FutureExt, StreamExt};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// Decoding more than this takes long enough for others to notice.
+/// Larger responses are decoded off the async threads, because decoding them would delay other requests.
 const MAX_INLINE_DECODE_BYTES: usize = 256 << 10;
 
-/// One shard's part of an answer, with who gave it.
+/// One shard's result, with the node that returned it.
 #[derive(Clone, Debug)]
 pub(crate) struct ShardResult<T> {
     pub(crate) node: NodeId,
     pub(crate) value: T,
 }
 
-/// The answers and errors of a scatter, by shard.
+/// The results and errors of a scatter, by shard.
 #[derive(Clone, Debug)]
 pub(crate) struct ScatterResults<T> {
     pub(crate) by_shard: BTreeMap<ShardId, ShardResult<T>>,
     pub(crate) missing: BTreeMap<ShardId, Error>,
 }
 
-/// An answer by shard, as it is on the wire.
+/// The results for several shards in one node's response.
 pub(crate) type PerShardResults<T> = Vec<(ShardId, Result<T>)>;
 
-/// A question to many shards.
+/// A read that addresses many shards.
 pub(crate) struct ScatterRequest<'a, T> {
     pub(crate) shards: Vec<ShardId>,
-    /// The request that covers some of them.
+    /// Builds the request for the shards that are assigned to one node.
     pub(crate) build_request: &'a (dyn Fn(&[ShardId]) -> ShardRequest + Sync),
-    /// Takes the parts out of an answer; `None` if it is an answer to something else.
+    /// Extracts the shards' results from a response, or returns `None` if the response has the wrong type.
     pub(crate) extract_results: fn(ShardResponse) -> Option<PerShardResults<T>>,
-    /// Replicas to ask before others (which hold the version).
+    /// Selects the replicas to try first, such as those that have loaded the model version.
     pub(crate) is_preferred: &'a (dyn Fn(ShardId, NodeId) -> bool + Sync),
 }
 
+/// Something that a scatter reacts to. `call` is an index into [`ScatterState::calls`].
 enum ScatterEvent {
     Responded {
         call: usize,
         outcome: Result<bytes::Bytes>,
     },
-    /// Worth a hedge, if the budget allows.
+    /// The call has taken `hedge_after_ms`, and is hedged if the budget allows.
     Slow {
         call: usize,
     },
-    /// Too late to wait any longer.
+    /// The call has taken `force_hedge_after_ms`, and is hedged regardless of the budget.
     Late {
         call: usize,
     },
@@ -67,11 +70,11 @@ struct ScatterCall {
     node: NodeId,
     shards: Vec<ShardId>,
     is_in_flight: bool,
-    /// Other replicas were asked already.
+    /// Whether the call's shards have already been sent to other replicas.
     is_hedged: bool,
 }
 
-/// One question under way.
+/// The state of one scatter in progress.
 struct ScatterState<'a, 'q, T> {
     router: &'a ShardRouter,
     view: &'a MetadataView,
@@ -89,30 +92,31 @@ struct ScatterState<'a, 'q, T> {
 }
 
 impl ShardRouter {
-    /// Asks `question` of enough nodes to cover its shards.
+    /// Sends `request` to enough nodes to cover its shards, and gathers the results. `salt` breaks ties between equally
+    /// good replicas.
     pub(crate) async fn scatter_gather<T>(
         &self,
         view: &MetadataView,
-        question: &ScatterRequest<'_, T>,
+        request: &ScatterRequest<'_, T>,
         salt: u64,
         deadline: Deadline,
     ) -> ScatterResults<T> {
         let mut scatter = ScatterState {
             router: self,
             view,
-            request: question,
+            request,
             deadline,
             salt,
             calls: Vec::new(),
             in_flight: Vec::new(),
             running: FuturesUnordered::new(),
             attempted: BTreeSet::new(),
-            pending: question.shards.iter().copied().collect(),
+            pending: request.shards.iter().copied().collect(),
             errors: BTreeMap::new(),
             results: BTreeMap::new(),
         };
-        // Calls first: where this node answers at once, no timer is ever set.
-        scatter.send_calls(question.shards.clone());
+        // The calls are queued first, so no timer is ever registered if the local node responds immediately.
+        scatter.send_calls(request.shards.clone());
         scatter.schedule_event(deadline.remaining(), ScatterEvent::DeadlinePassed);
         while !scatter.pending.is_empty()
             && scatter.calls.iter().any(|call| call.is_in_flight)
@@ -131,25 +135,27 @@ impl<T> ScatterState<'_, '_, T> {
         self.running.push(tokio::time::sleep(wait).map(|()| event).boxed());
     }
 
-    /// Replicas of the shard that were not asked, the most promising class of them.
+    /// Returns the best replicas of a shard among those not tried yet. Healthy ones rank first, and then preferred
+    /// ones.
     fn candidate_replicas(&self, shard: ShardId) -> Vec<NodeId> {
         let now = self.router.clock.monotonic();
-        let class = |node: NodeId| {
-            let is_doubtful = !self.view.is_alive(node) || self.router.peer_health.is_suspect(node, now);
-            (is_doubtful && node != self.router.local_node_id, !(self.request.is_preferred)(shard, node))
+        let rank = |node: NodeId| {
+            let is_unhealthy = !self.view.is_alive(node) || self.router.peer_health.is_suspect(node, now);
+            (is_unhealthy && node != self.router.local_node_id, !(self.request.is_preferred)(shard, node))
         };
-        let replicas = self.view.replica_nodes(shard);
-        let untried = || replicas.iter().copied().filter(|node| !self.attempted.contains(&(shard, *node)));
-        let best = untried().map(class).min();
-        untried().filter(|node| Some(class(*node)) == best).collect()
+        let mut replicas = self.view.replica_nodes(shard);
+        replicas.retain(|node| !self.attempted.contains(&(shard, *node)));
+        let best_rank = replicas.iter().map(|node| rank(*node)).min();
+        replicas.retain(|node| Some(rank(*node)) == best_rank);
+        replicas
     }
 
-    /// Asks for `shards` wherever there is somebody left to ask.
+    /// Sends calls for those of `shards` that still have an untried replica.
     fn send_calls(&mut self, shards: Vec<ShardId>) {
-        let wanted: BTreeMap<ShardId, Vec<NodeId>> =
+        let candidates: BTreeMap<ShardId, Vec<NodeId>> =
             shards.into_iter().map(|shard| (shard, self.candidate_replicas(shard))).collect();
         for (node, shards) in plan::assign_shards_to_nodes(
-            &wanted,
+            &candidates,
             self.router.local_node_id,
             &self.router.peer_health.in_flight_counts(),
             self.salt,
@@ -159,8 +165,8 @@ impl<T> ScatterState<'_, '_, T> {
             let call = self.calls.len();
             self.attempted.extend(shards.iter().map(|shard| (*shard, node)));
             self.in_flight.push(Some(self.router.peer_health.start_call(node)));
-            let answer = self.router.peer_client.call(node, ServiceId::Shard, body, self.deadline);
-            self.running.push(answer.map(move |outcome| ScatterEvent::Responded { call, outcome }).boxed());
+            let response = self.router.peer_client.call(node, ServiceId::Shard, body, self.deadline);
+            self.running.push(response.map(move |outcome| ScatterEvent::Responded { call, outcome }).boxed());
             self.schedule_event(
                 Duration::from_millis(self.router.settings.hedge_after_ms),
                 ScatterEvent::Slow { call },
@@ -173,18 +179,12 @@ impl<T> ScatterState<'_, '_, T> {
         }
     }
 
-    /// Returns whether to go on.
+    /// Handles one event, and returns false if the deadline has passed.
     fn handle_event(&mut self, event: ScatterEvent) -> bool {
         match event {
             ScatterEvent::Responded { call, outcome } => self.handle_response(call, outcome),
             ScatterEvent::Slow { call } => {
-                // A hedge that nobody could answer would waste the budget.
-                let is_worth = self.calls[call].is_in_flight
-                    && self.calls[call]
-                        .shards
-                        .iter()
-                        .any(|shard| self.pending.contains(shard) && !self.candidate_replicas(*shard).is_empty());
-                if is_worth && self.router.peer_health.try_take_hedge_token() {
+                if self.can_hedge(call) && self.router.peer_health.try_take_hedge_token() {
                     metrics::counter!("docent_hedges_total").increment(1);
                     self.hedge(call);
                 }
@@ -199,32 +199,47 @@ impl<T> ScatterState<'_, '_, T> {
         true
     }
 
+    /// Returns whether a hedge could help a call: it is in flight, and one of its pending shards has an untried
+    /// replica.
+    fn can_hedge(&self, call: usize) -> bool {
+        let call = &self.calls[call];
+        call.is_in_flight
+            && call
+                .shards
+                .iter()
+                .any(|shard| self.pending.contains(shard) && !self.candidate_replicas(*shard).is_empty())
+    }
+
+    /// Sends a call's pending shards to other replicas, unless that was already done.
     fn hedge(&mut self, call: usize) {
-        if !std::mem::replace(&mut self.calls[call].is_hedged, true) {
-            let shards = self.calls[call].shards.iter().copied().filter(|shard| self.pending.contains(shard)).collect();
-            self.send_calls(shards);
+        if self.calls[call].is_hedged {
+            return;
         }
+        self.calls[call].is_hedged = true;
+        let shards = self.calls[call].shards.iter().copied().filter(|shard| self.pending.contains(shard)).collect();
+        self.send_calls(shards);
     }
 
     fn handle_response(&mut self, call: usize, outcome: Result<bytes::Bytes>) {
         self.calls[call].is_in_flight = false;
         self.in_flight[call] = None;
         let node = self.calls[call].node;
-        let parts = outcome.and_then(|bytes| {
+        let shard_results = outcome.and_then(|bytes| {
             let response: ShardResponse = block_in_place_if(bytes.len() > MAX_INLINE_DECODE_BYTES, || {
                 codec::decode("the shards' answer", &bytes)
             })?;
             (self.request.extract_results)(response)
                 .ok_or_else(|| Error::new(ErrorKind::Internal, "a shard sent an unexpected response"))
         });
-        match parts {
-            Ok(parts) => {
+        match shard_results {
+            Ok(shard_results) => {
                 self.router.peer_health.clear_suspicion(node);
-                for (shard, part) in parts {
-                    match part {
+                for (shard, result) in shard_results {
+                    match result {
                         Ok(value) if self.pending.remove(&shard) => {
-                            drop(self.results.insert(shard, ShardResult { node, value }))
+                            self.results.insert(shard, ShardResult { node, value });
                         }
+                        // A hedged call has already provided this shard's result.
                         Ok(_) => {}
                         Err(error) => self.record_error(shard, node, error),
                     }
@@ -239,17 +254,19 @@ impl<T> ScatterState<'_, '_, T> {
                 }
             }
         }
-        // What this call left open, and no hedge asks for already.
-        if !self.calls[call].is_hedged {
-            self.hedge(call);
+
+        // Retry the shards that this call left pending, except those that a hedge is already fetching.
+        if self.calls[call].is_hedged {
+            let shards = self.calls[call].shards.iter().copied();
+            let unserved = shards.filter(|shard| self.pending.contains(shard) && !self.is_in_flight(*shard)).collect();
+            self.send_calls(unserved);
         } else {
-            let idle = |shard: &&ShardId| {
-                let is_asked = self.calls.iter().any(|call| call.is_in_flight && call.shards.contains(shard));
-                self.pending.contains(shard) && !is_asked
-            };
-            let left = self.calls[call].shards.iter().filter(idle).copied().collect();
-            self.send_calls(left);
+            self.hedge(call);
         }
+    }
+
+    fn is_in_flight(&self, shard: ShardId) -> bool {
+        self.calls.iter().any(|call| call.is_in_flight && call.shards.contains(&shard))
     }
 
     fn record_error(&mut self, shard: ShardId, node: NodeId, error: Error) {
@@ -257,20 +274,23 @@ impl<T> ScatterState<'_, '_, T> {
     }
 
     fn finish(mut self) -> ScatterResults<T> {
-        let mut error = |shard| combine_replica_errors(shard, self.errors.remove(&shard).unwrap_or_default());
-        let missing = self.pending.iter().map(|shard| (*shard, error(*shard))).collect();
+        let mut missing = BTreeMap::new();
+        for shard in self.pending {
+            let errors = self.errors.remove(&shard).unwrap_or_default();
+            missing.insert(shard, combine_replica_errors(shard, errors));
+        }
         ScatterResults { by_shard: self.results, missing }
     }
 }
 
 /// Combines the errors of the replicas of `shard` into one, which takes the kind of the last.
-fn combine_replica_errors(shard: ShardId, said: Vec<(NodeId, Error)>) -> Error {
-    let reasons: Vec<String> = said.iter().map(|(node, error)| format!("node {node}: {}", error.message)).collect();
-    match said.into_iter().next_back() {
+fn combine_replica_errors(shard: ShardId, errors: Vec<(NodeId, Error)>) -> Error {
+    let reasons: Vec<String> = errors.iter().map(|(node, error)| format!("node {node}: {}", error.message)).collect();
+    match errors.into_iter().next_back() {
         None => Error::new(ErrorKind::DeadlineExceeded, format!("no replica of shard {shard} answered in time")),
-        Some((_, last)) => {
+        Some((_, last_error)) => {
             let message = format!("no replica of shard {shard} answered: {}", reasons.join("; "));
-            Error { message, ..last }
+            Error { message, ..last_error }
         }
     }
 }

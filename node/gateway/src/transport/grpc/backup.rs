@@ -1,4 +1,4 @@
-//! Comparison of replicas, backup and restore over gRPC: decode, call the gateway, encode.
+//! The gRPC methods for replica verification, snapshots, backup and restore.
 
 use super::{GrpcResult, GrpcStream, to_grpc_response};
 use crate::admin::backup::{ShardRestoreStep, ShardStatePage, placement_key_fingerprint};
@@ -26,9 +26,9 @@ pub(super) async fn verify_shards(
 ) -> GrpcResult<GrpcStream<v1::ShardVerification>> {
     let shards =
         request.shards.iter().map(|shard| parse_shard_id(shard)).collect::<Result<Vec<_>>>().map_err(to_status)?;
-    let verdicts = gateway.verify_shards(shards, request.deadline_ms).await;
-    to_grpc_response(verdicts, |verdicts| {
-        verdicts.map(|(shard, outcome)| Ok(encode_verification(shard, outcome))).boxed()
+    let verifications = gateway.verify_shards(shards, request.deadline_ms).await;
+    to_grpc_response(verifications, |verifications| {
+        verifications.map(|(shard, outcome)| Ok(encode_verification(shard, outcome))).boxed()
     })
 }
 
@@ -39,33 +39,39 @@ fn encode_verification(shard: ShardId, outcome: Result<ShardVerification>) -> v1
             error: Some(error.into()),
             ..v1::ShardVerification::default()
         },
-        Ok(verdict) => {
-            let wrong = verdict.divergence().map(|found| found.replicas).unwrap_or_default();
-            let agrees = verdict.is_consistent();
-            let replicas =
-                verdict.replicas.into_iter().map(|(of, digest)| encode_replica_digest(of, digest, wrong.contains(&of)));
-            let replicas = replicas.collect();
+        Ok(verification) => {
+            let divergent = verification.divergence().map(|divergence| divergence.replicas).unwrap_or_default();
+            let is_consistent = verification.is_consistent();
+            let replicas = verification
+                .replicas
+                .into_iter()
+                .map(|(replica, digest)| encode_replica_digest(replica, digest, divergent.contains(&replica)))
+                .collect();
             v1::ShardVerification {
                 shard: shard.to_string(),
-                index: verdict.log_index,
+                index: verification.log_index,
                 replicas,
-                is_consistent: agrees,
+                is_consistent,
                 error: None,
             }
         }
     }
 }
 
-fn encode_replica_digest(of: ReplicaPlacement, digest: Result<StateDigest>, differs: bool) -> v1::ReplicaDigest {
-    let named =
-        v1::ReplicaDigest { node: of.node.0, replica: of.id.0, is_divergent: differs, ..v1::ReplicaDigest::default() };
+fn encode_replica_digest(
+    replica: ReplicaPlacement,
+    digest: Result<StateDigest>,
+    is_divergent: bool,
+) -> v1::ReplicaDigest {
+    let base =
+        v1::ReplicaDigest { node: replica.node.0, replica: replica.id.0, is_divergent, ..v1::ReplicaDigest::default() };
     match digest {
-        Err(error) => v1::ReplicaDigest { error: Some(error.into()), ..named },
+        Err(error) => v1::ReplicaDigest { error: Some(error.into()), ..base },
         Ok(digest) => v1::ReplicaDigest {
             records: digest.records,
             content: to_hex(&digest.content),
             state: to_hex(&digest.state),
-            ..named
+            ..base
         },
     }
 }
@@ -74,17 +80,19 @@ pub(super) async fn describe_placement(
     gateway: &Gateway,
     request: v1::DescribePlacementRequest,
 ) -> GrpcResult<v1::Placement> {
-    to_grpc_response(gateway.describe_placement().await, |catalog| encode_placement(&catalog, request.with_key))
+    to_grpc_response(gateway.describe_placement().await, |cluster_metadata| {
+        encode_placement(&cluster_metadata, request.with_key)
+    })
 }
 
-fn encode_placement(catalog: &ClusterMetadata, with_key: bool) -> v1::Placement {
-    let key = catalog.cluster.as_ref().map(|cluster| cluster.placement_key);
+fn encode_placement(cluster_metadata: &ClusterMetadata, with_key: bool) -> v1::Placement {
+    let key = cluster_metadata.cluster.as_ref().map(|cluster| cluster.placement_key);
     v1::Placement {
-        cluster_id: catalog.cluster.as_ref().map(|cluster| cluster.id.to_string()).unwrap_or_default(),
+        cluster_id: cluster_metadata.cluster.as_ref().map(|cluster| cluster.id.to_string()).unwrap_or_default(),
         placement_key: key.filter(|_| with_key).map(|key| to_hex(&key)).unwrap_or_default(),
         placement_key_fingerprint: key.map(|key| to_hex(&placement_key_fingerprint(&key))).unwrap_or_default(),
-        shards: catalog.shards.values().map(|shard| metadata::shard_to_proto(shard, None)).collect(),
-        live_model: catalog.live_model().map(Into::into),
+        shards: cluster_metadata.shards.values().map(|shard| metadata::shard_to_proto(shard, None)).collect(),
+        live_model: cluster_metadata.live_model().map(Into::into),
     }
 }
 
@@ -95,7 +103,7 @@ pub(super) async fn create_snapshot(gateway: &Gateway) -> GrpcResult<v1::Snapsho
     })
 }
 
-/// An export reads the snapshot that its request names, or takes one.
+/// Decodes the state that an export reads: the snapshot that the request names, or else a new one.
 pub(super) fn decode_read_point(snapshot: Option<v1::Snapshot>) -> Result<ExportReadPoint, Status> {
     Ok(decode_user_snapshot(snapshot)?.map_or(ExportReadPoint::OwnSnapshot, ExportReadPoint::Snapshot))
 }
@@ -105,8 +113,8 @@ fn decode_user_snapshot(snapshot: Option<v1::Snapshot>) -> Result<Option<UserSna
     let Some(snapshot) = snapshot else { return Ok(None) };
     let mut merge_versions = std::collections::BTreeMap::new();
     for (shard, version) in snapshot.merge_versions {
-        merge_versions
-            .insert(parse_shard_id(&shard).map_err(|error| to_status(error.with_field_prefix("snapshot")))?, version);
+        let shard = parse_shard_id(&shard).map_err(|error| to_status(error.with_field_prefix("snapshot")))?;
+        merge_versions.insert(shard, version);
     }
     Ok(Some(UserSnapshot { id: snapshot.id, merge_versions }))
 }
@@ -155,34 +163,31 @@ pub(super) async fn restore_shard(
 }
 
 fn decode_fixed_bytes<const N: usize>(field: &str, bytes: &[u8]) -> Result<[u8; N], Status> {
-    let wrong = |_| to_status(Error::invalid(field, format!("{field} must have {N} bytes")));
-    bytes.try_into().map_err(wrong)
+    bytes.try_into().map_err(|_| to_status(Error::invalid(field, format!("{field} must have {N} bytes"))))
 }
 
 fn decode_restore_step(request: v1::RestoreShardRequest) -> Result<ShardRestoreStep, Status> {
-    let (backup, seq): (BackupId, u64) = (decode_fixed_bytes("backup", &request.backup)?, request.seq);
-    Ok(match request.end {
-        None => ShardRestoreStep::Chunk(RestoreChunk { backup, chunk_number: seq, records: request.records.into() }),
-        Some(end) => {
-            let content = decode_fixed_bytes("end.content", &end.content)?;
-            ShardRestoreStep::End(RestoreEnd {
-                backup,
-                chunk_count: seq,
-                max_sequence: end.max_sequence,
-                record_count: end.records,
-                content_digest: content,
-            })
-        }
-    })
+    let backup: BackupId = decode_fixed_bytes("backup", &request.backup)?;
+    let Some(end) = request.end else {
+        let chunk = RestoreChunk { backup, chunk_number: request.seq, records: request.records.into() };
+        return Ok(ShardRestoreStep::Chunk(chunk));
+    };
+    Ok(ShardRestoreStep::End(RestoreEnd {
+        backup,
+        chunk_count: request.seq,
+        max_sequence: end.max_sequence,
+        record_count: end.records,
+        content_digest: decode_fixed_bytes("end.content", &end.content)?,
+    }))
 }
 
-fn encode_restore_status(standing: RestoreStatus) -> v1::RestoreStatus {
-    let (name, backup, next) = match standing {
+fn encode_restore_status(status: RestoreStatus) -> v1::RestoreStatus {
+    let (name, backup, next_seq) = match status {
         RestoreStatus::Empty => ("empty", None, 0),
-        RestoreStatus::Restoring(backup, next) => ("restoring", Some(backup), next),
+        RestoreStatus::Restoring(backup, next_seq) => ("restoring", Some(backup), next_seq),
         RestoreStatus::Restored(backup) => ("restored", Some(backup), 0),
         RestoreStatus::Live => ("live", None, 0),
     };
     let backup = backup.map(|backup| backup.to_vec()).unwrap_or_default();
-    v1::RestoreStatus { state: name.to_owned(), backup: backup.into(), next_seq: next }
+    v1::RestoreStatus { state: name.to_owned(), backup: backup.into(), next_seq }
 }

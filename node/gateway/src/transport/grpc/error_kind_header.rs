@@ -1,4 +1,5 @@
-//! Errors that the gRPC library makes by itself (a message too large, a method that does not exist, bytes that do not decode) get the same headers as ours.
+//! Adds Docent's error-kind header to the errors that tonic generates itself, such as for an oversized message, an
+//! unknown method or undecodable bytes.
 
 use crate::transport::origin::is_grpc;
 use axum::body::{Body, Bytes, HttpBody};
@@ -10,7 +11,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use tonic::{Code, Status};
 
-/// Names the kind of an error where only its code is told: in the headers, or behind the answer.
+/// Middleware that derives a missing error kind from the gRPC status code, in both headers and trailers.
 pub(crate) async fn add_error_kind(mut response: Response) -> Response {
     if !is_grpc(response.headers()) {
         return response;
@@ -29,6 +30,7 @@ fn insert_error_kind_if_missing(headers: &mut HeaderMap) {
     }
 }
 
+/// A response body that adds the error kind to its trailers.
 struct ErrorKindTrailerBody(Body);
 
 impl HttpBody for ErrorKindTrailerBody {

@@ -1,10 +1,11 @@
-//! gzip in gRPC, message by message. tonic's own would decompress outside the memory budget, and compress answers of any size for every client that
-//! accepts gzip, as most do.
+//! gzip compression of individual gRPC messages.
+//!
+//! tonic's built-in compression is not used. It would decompress outside the memory budget, and would compress
+//! responses of any size for every client that accepts gzip, which most do.
 
 use super::{
     GZIP, MIN_COMPRESSED_RESPONSE_BYTES, RequestDecompressor, ResponseCompression, body_too_large_error, gzip_compress,
 };
-use crate::transport::http::error::HttpError;
 use axum::BoxError;
 use axum::body::{Body, BodyDataStream, Bytes, HttpBody};
 use axum::extract::Request;
@@ -21,19 +22,22 @@ use std::task::{Context, Poll};
 static ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
 static ACCEPT_ENCODING: HeaderName = HeaderName::from_static("grpc-accept-encoding");
 
-/// A message begins with a flag and its length, big-endian.
+/// Each message starts with a one-byte compression flag and its length as a big-endian `u32`.
 pub(crate) const PREFIX_BYTES: usize = 5;
 const UNCOMPRESSED: u8 = 0;
 const COMPRESSED: u8 = 1;
 
-/// A call is answered in the encoding that it came in.
-pub(super) fn negotiate(request: &mut Request, inflater: impl FnOnce() -> RequestDecompressor) -> ResponseCompression {
+/// Installs decompression for a compressed call, and selects the same encoding for its response.
+pub(super) fn negotiate(
+    request: &mut Request,
+    new_decompressor: impl FnOnce() -> RequestDecompressor,
+) -> ResponseCompression {
     match request.headers().get(&ENCODING).map(|name| name.as_bytes()) {
         None | Some(b"identity") => ResponseCompression::Identity,
         Some(b"gzip") => {
             request.headers_mut().remove(&ENCODING);
             let chunks = std::mem::take(request.body_mut()).into_data_stream();
-            let reader = GrpcMessageReader { chunks, buffer: BytesMut::new(), decompressor: inflater() };
+            let reader = GrpcMessageReader { chunks, buffer: BytesMut::new(), decompressor: new_decompressor() };
             *request.body_mut() = Body::from_stream(futures::stream::try_unfold(reader, GrpcMessageReader::next));
             ResponseCompression::GrpcMessages
         }
@@ -51,7 +55,7 @@ pub(super) fn compress(mut response: Response) -> Response {
     offer_gzip(response).map(|body| Body::new(CompressedGrpcBody(body)))
 }
 
-/// The length of the first message with its prefix, once the prefix is complete.
+/// Returns the length of the first message including its prefix, or `None` if the prefix is incomplete.
 pub(crate) fn message_bytes(bytes: &[u8]) -> Option<usize> {
     let [_flag, length @ ..] = *bytes.first_chunk::<PREFIX_BYTES>()?;
     Some(PREFIX_BYTES + u32::from_be_bytes(length) as usize)
@@ -71,12 +75,12 @@ struct GrpcMessageReader {
 }
 
 impl GrpcMessageReader {
+    /// Reads and decompresses the next message. It takes and returns `self`, as `try_unfold` requires.
     async fn next(mut self) -> Result<Option<(Bytes, GrpcMessageReader)>, BoxError> {
-        let refused = |problem: HttpError| to_status(problem.into());
         let message = loop {
             match message_bytes(&self.buffer) {
                 Some(bytes) if bytes > PREFIX_BYTES + MAX_REQUEST_BYTES => {
-                    return Err(refused(body_too_large_error()).into());
+                    return Err(to_status(body_too_large_error().into()).into());
                 }
                 Some(bytes) if bytes <= self.buffer.len() => break self.buffer.split_to(bytes),
                 _ => {}
@@ -87,18 +91,18 @@ impl GrpcMessageReader {
                 None => return Err(tonic::Status::invalid_argument("the message broke off").into()),
             }
         };
-        let plain = match message[0] {
-            COMPRESSED => {
-                with_prefix(UNCOMPRESSED, self.decompressor.decompress(&message[PREFIX_BYTES..]).map_err(refused)?)
-                    .into()
-            }
-            _ => message.freeze(),
+        let plain = if message[0] == COMPRESSED {
+            let payload =
+                self.decompressor.decompress(&message[PREFIX_BYTES..]).map_err(|error| to_status(error.into()))?;
+            with_prefix(UNCOMPRESSED, payload).into()
+        } else {
+            message.freeze()
         };
         Ok(Some((plain, self)))
     }
 }
 
-/// An answer whose large messages are compressed.
+/// A response body that compresses its large messages.
 struct CompressedGrpcBody(Body);
 
 impl HttpBody for CompressedGrpcBody {
@@ -121,15 +125,21 @@ fn compress_large_messages(frame: Bytes) -> Bytes {
     if frame.len() < MIN_COMPRESSED_RESPONSE_BYTES {
         return frame;
     }
-    let (mut rest, mut sent) = (&frame[..], Vec::new());
-    while !rest.is_empty() {
-        let message = message_bytes(rest).and_then(|bytes| rest.split_off(..bytes));
+    let mut remaining = &frame[..];
+    let mut output = Vec::new();
+    while !remaining.is_empty() {
+        let message = message_bytes(remaining).and_then(|length| remaining.split_off(..length));
         let message = message.expect("tonic's frames hold whole messages");
         let payload = &message[PREFIX_BYTES..];
-        let packed =
-            (payload.len() >= MIN_COMPRESSED_RESPONSE_BYTES).then(|| with_prefix(COMPRESSED, gzip_compress(payload)));
-        // Vectors grow rather than shrink.
-        sent.extend_from_slice(packed.as_deref().filter(|packed| packed.len() < message.len()).unwrap_or(message));
+        if payload.len() >= MIN_COMPRESSED_RESPONSE_BYTES {
+            let compressed = with_prefix(COMPRESSED, gzip_compress(payload));
+            // Some payloads, such as embedding vectors, grow when they are compressed.
+            if compressed.len() < message.len() {
+                output.extend_from_slice(&compressed);
+                continue;
+            }
+        }
+        output.extend_from_slice(message);
     }
-    sent.into()
+    output.into()
 }

@@ -1,4 +1,4 @@
-//! Handlers of cluster, models, jobs, imports, health and metrics, and of the OpenAPI document.
+//! Handlers for the cluster, models, jobs, imports, health, metrics and the OpenAPI document.
 
 use super::body::{EmptyBody, StrictJson};
 use super::error::HttpError;
@@ -30,22 +30,21 @@ pub(super) async fn change_placement(
 }
 
 pub(super) async fn models(State(app): State<HttpState>) -> JsonResult<ListModelsResponse> {
-    Ok(axum::Json(ListModelsResponse {
-        models: app.gateway.list_models().await?.into_iter().map(Into::into).collect(),
-    }))
+    let models = app.gateway.list_models().await?;
+    Ok(axum::Json(ListModelsResponse { models: models.into_iter().map(Into::into).collect() }))
 }
 
 pub(super) async fn jobs(State(app): State<HttpState>) -> JsonResult<ListJobsResponse> {
-    Ok(axum::Json(ListJobsResponse { jobs: app.gateway.list_jobs().await?.into_iter().map(Into::into).collect() }))
+    let jobs = app.gateway.list_jobs().await?;
+    Ok(axum::Json(ListJobsResponse { jobs: jobs.into_iter().map(Into::into).collect() }))
 }
 
 pub(super) async fn imports(State(app): State<HttpState>) -> JsonResult<ListImportsResponse> {
-    Ok(axum::Json(ListImportsResponse {
-        imports: app.gateway.list_imports().await?.into_iter().map(Into::into).collect(),
-    }))
+    let imports = app.gateway.list_imports().await?;
+    Ok(axum::Json(ListImportsResponse { imports: imports.into_iter().map(Into::into).collect() }))
 }
 
-/// The number before `action` in a path segment.
+/// Parses the number in a path segment such as `7:activate`. `field` names the number in errors.
 fn parse_id_before_action(path: PathSegment, field: &str, action: &str) -> Result<u64, HttpError> {
     let text = decode_segment(path)?;
     let number = text.strip_suffix(action).and_then(|number| number.parse().ok());
@@ -53,16 +52,15 @@ fn parse_id_before_action(path: PathSegment, field: &str, action: &str) -> Resul
         .ok_or_else(|| HttpError::from(Error::invalid(field, format!("the path must end with a number and {action}"))))
 }
 
-/// The query of `POST /v1/models/{version}:activate`.
+/// The query parameters of `POST /v1/models/{version}:activate`.
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct ActivateParams {
-    /// Also where the version is worse than the live one.
+    /// Activates the version even if it is worse than the live one.
     force: bool,
 }
 
-/// `POST /v1/models/{version}:activate`.
-pub(super) async fn model_action(
+pub(super) async fn activate_model(
     State(app): State<HttpState>,
     path: PathSegment,
     query: Result<Query<ActivateParams>, QueryRejection>,
@@ -70,9 +68,8 @@ pub(super) async fn model_action(
 ) -> JsonResult<ActivateModelResponse> {
     let Query(ActivateParams { force }) =
         query.map_err(|_| Error::invalid("query", "the only parameter is force, true or false"))?;
-    Ok(axum::Json(
-        app.gateway.activate_model(parse_id_before_action(path, "version", ":activate")?, force).await?.into(),
-    ))
+    let version = parse_id_before_action(path, "version", ":activate")?;
+    Ok(axum::Json(app.gateway.activate_model(version, force).await?.into()))
 }
 
 pub(super) async fn rollback(State(app): State<HttpState>, _: EmptyBody) -> JsonResult<ActivateModelResponse> {
@@ -81,34 +78,34 @@ pub(super) async fn rollback(State(app): State<HttpState>, _: EmptyBody) -> Json
 
 pub(super) async fn start_training(
     State(app): State<HttpState>,
-    StrictJson(given): StrictJson<RawSettings>,
+    StrictJson(settings): StrictJson<RawSettings>,
 ) -> JsonResult<Job> {
-    Ok(axum::Json(app.gateway.start_training(given).await?.into()))
+    Ok(axum::Json(app.gateway.start_training(settings).await?.into()))
 }
 
-/// `POST /v1/jobs/{job}:cancel`.
-pub(super) async fn job_action(State(app): State<HttpState>, path: PathSegment, _: EmptyBody) -> JsonResult<Job> {
-    Ok(axum::Json(app.gateway.cancel_job(parse_id_before_action(path, "job", ":cancel")?).await?.into()))
+pub(super) async fn cancel_job(State(app): State<HttpState>, path: PathSegment, _: EmptyBody) -> JsonResult<Job> {
+    let job_id = parse_id_before_action(path, "job", ":cancel")?;
+    Ok(axum::Json(app.gateway.cancel_job(job_id).await?.into()))
 }
 
-/// The OpenAPI document: the same on every node, and long.
+/// Serves the OpenAPI document. It is large, so it is built once and off the async threads.
 pub(super) async fn openapi(State(app): State<HttpState>) -> Response {
-    let shared = &app.gateway.inner;
-    let make = || docent_api::document(&shared.algorithms).to_json().expect("a document is JSON").into();
-    let document = block_in_place_if(true, || shared.openapi_document.get_or_init(make).clone());
+    let inner = &app.gateway.inner;
+    let build = || docent_api::document(&inner.algorithms).to_json().expect("the document is serializable").into();
+    let document = block_in_place_if(true, || inner.openapi_document.get_or_init(build).clone());
     ([(header::CONTENT_TYPE, "application/json")], document).into_response()
 }
 
-/// The process runs.
+/// Reports that the process is running.
 pub(super) async fn healthz() -> &'static str {
     "ok\n"
 }
 
-/// The node can answer everything, and the next one may be stopped.
+/// Reports whether the node can serve all requests, so that a rolling restart may stop the next node.
 pub(super) async fn readyz(State(app): State<HttpState>) -> (StatusCode, String) {
     match app.gateway.not_ready_reason().await {
         None => (StatusCode::OK, "ready\n".to_owned()),
-        Some(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")),
+        Some(reason) => (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")),
     }
 }
 

@@ -1,4 +1,4 @@
-//! Request bodies: at most 8 MiB, strict JSON (no unknown field), and errors that name field, line and column.
+//! Extractors for request bodies. A body is strict JSON of at most 8 MiB, and errors name the field, line and column.
 
 use super::error::HttpError;
 use crate::transport::connection_handler::{RequestResources, extract_rejection};
@@ -16,30 +16,31 @@ use serde::de::DeserializeOwned;
 use std::error::Error as _;
 use std::sync::Arc;
 
-/// A request's body, decoded.
+/// Extracts a JSON body, after decompressing it and reserving the memory for its decoded form.
 pub(crate) struct StrictJson<T>(pub(crate) T);
 
 impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for StrictJson<T> {
     type Rejection = HttpError;
 
     async fn from_request(request: Request, _state: &S) -> Result<StrictJson<T>, HttpError> {
-        let inflater = RequestDecompressor::for_request(&request);
-        let turn = request.extensions().get::<Arc<RequestResources>>().cloned();
-        // Read even if it is refused, so that a client that is still sending gets the answer.
+        let decompressor = RequestDecompressor::for_request(&request);
+        let resources = request.extensions().get::<Arc<RequestResources>>().cloned();
+        // The body is read even if its encoding is rejected, so that a client that is still sending gets the error.
         let mut body = read_body(request.into_body()).await?;
-        if let Some(mut inflater) = inflater? {
-            body = inflater.decompress(&body)?;
+        if let Some(mut decompressor) = decompressor? {
+            body = decompressor.decompress(&body)?;
         }
         let is_long = body.len() > MAX_INLINE_DECODE_BYTES;
-        if let Some(turn) = turn {
+        if let Some(resources) = resources {
             let decoded_bytes = block_in_place_if(is_long, || decoded_size::estimate_json(&body));
-            turn.reserve_for_decoding(decoded_bytes).await?;
+            resources.reserve_for_decoding(decoded_bytes).await?;
         }
         Ok(StrictJson(block_in_place_if(is_long, || parse(&body))?))
     }
 }
 
-/// The body of a request that takes none: nothing, or `{}`. A field there was meant to change something.
+/// Extracts the body of a request that takes none. It accepts no body or `{}`, and rejects any field, because the
+/// client would expect that field to have an effect.
 pub(crate) struct EmptyBody;
 
 impl<S: Send + Sync> FromRequest<S> for EmptyBody {
@@ -54,49 +55,55 @@ impl<S: Send + Sync> FromRequest<S> for EmptyBody {
     }
 }
 
-/// Decoding more than this takes long enough for others to notice.
+/// Larger bodies are decoded off the async threads, because decoding them would delay other requests.
 const MAX_INLINE_DECODE_BYTES: usize = 256 << 10;
-/// From here on a body is believed to become as long as it says.
+/// Once this many bytes have arrived, the announced length is trusted and allocated at once.
 const PREALLOCATE_AFTER_BYTES: usize = 1 << 20;
-/// Bytes that are read and dropped after a refusal, so that a client that is still sending comes to read the answer.
+/// Bytes that are read and discarded after a rejection, so that a client that is still sending gets to read the error.
 const MAX_DISCARDED_BYTES: usize = 4 * MAX_REQUEST_BYTES;
 
-/// The whole body.
+/// Reads a whole body into memory.
+///
+/// # Errors
+/// 413 if the body exceeds [`MAX_REQUEST_BYTES`], `Overloaded` if the memory budget is exhausted, and `Invalid` if the
+/// body is truncated.
 async fn read_body(body: Body) -> Result<Vec<u8>, HttpError> {
-    let announced = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX).min(MAX_REQUEST_BYTES);
-    let (mut bytes, mut length, mut refused) = (Vec::new(), 0usize, None);
+    let announced_bytes = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX).min(MAX_REQUEST_BYTES);
+    let mut bytes = Vec::new();
+    let mut received_bytes = 0usize;
+    let mut rejection = None;
     let mut chunks = body.into_data_stream();
     while let Some(chunk) = chunks.next().await {
         let chunk = match chunk {
             Ok(chunk) => chunk,
             Err(error) => {
-                let refusal =
-                    extract_rejection(error).ok_or_else(|| Error::invalid("body", "the body was cut short"))?;
-                refused = Some(HttpError::from(refusal));
+                let error = extract_rejection(error).ok_or_else(|| Error::invalid("body", "the body was cut short"))?;
+                rejection = Some(HttpError::from(error));
                 continue;
             }
         };
-        length = length.saturating_add(chunk.len());
-        if length > MAX_REQUEST_BYTES {
+
+        received_bytes = received_bytes.saturating_add(chunk.len());
+        if received_bytes > MAX_REQUEST_BYTES && rejection.is_none() {
             let message = format!("the body has more than {MAX_REQUEST_BYTES} bytes; send smaller batches");
-            let too_large = || HttpError::with_status(Error::invalid("body", message), StatusCode::PAYLOAD_TOO_LARGE);
-            refused = refused.or_else(|| Some(too_large()));
+            rejection = Some(HttpError::with_status(Error::invalid("body", message), StatusCode::PAYLOAD_TOO_LARGE));
         }
-        match refused {
-            None => {
-                // A buffer that grows is there twice while it is copied. Who has sent a little only may never send more.
-                if bytes.len() >= PREALLOCATE_AFTER_BYTES && bytes.capacity() < announced {
-                    bytes.reserve_exact(announced - bytes.len());
-                }
-                bytes.extend_from_slice(&chunk);
+
+        if rejection.is_some() {
+            bytes = Vec::new();
+        } else {
+            // Growing a buffer briefly needs twice its size, so it is allocated in full. That is deferred, because a client could
+            // announce a large body and never send it.
+            if bytes.len() >= PREALLOCATE_AFTER_BYTES && bytes.capacity() < announced_bytes {
+                bytes.reserve_exact(announced_bytes - bytes.len());
             }
-            Some(_) => bytes = Vec::new(),
+            bytes.extend_from_slice(&chunk);
         }
-        if length > MAX_DISCARDED_BYTES {
+        if received_bytes > MAX_DISCARDED_BYTES {
             break;
         }
     }
-    refused.map_or(Ok(bytes), Err)
+    rejection.map_or(Ok(bytes), Err)
 }
 
 /// Decodes a request body as strict JSON.
@@ -111,19 +118,27 @@ pub fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {
             format!("the body is not UTF-8: line {line}, byte {}", error.valid_up_to()),
         ));
     }
-    axum::Json::from_bytes(bytes).map(|axum::Json(value)| value).map_err(|rejection| {
-        // The source says `path.to[3].field: what is wrong at line 1 column 2`, or no path where the JSON itself is broken.
-        let text = rejection.source().map_or_else(|| rejection.body_text(), ToString::to_string);
-        let text = truncate_middle(text);
-        let named = text.split_once(": ").filter(|(path, _)| !path.contains(' '));
-        match (named, unknown_field(&text)) {
-            (Some((path, message)), unknown) => {
-                Error::invalid(unknown.map_or(path.to_owned(), |field| join_field_path(path, field)), message)
-            }
-            (None, Some(field)) => Error::invalid(field.to_owned(), text),
-            (None, None) => Error::invalid(missing_field(&text).unwrap_or("body").to_owned(), text),
+    match axum::Json::from_bytes(bytes) {
+        Ok(axum::Json(value)) => Ok(value),
+        Err(rejection) => {
+            let text = rejection.source().map_or_else(|| rejection.body_text(), ToString::to_string);
+            Err(to_field_error(truncate_middle(text)))
         }
-    })
+    }
+}
+
+/// Converts the decoder's message into an error that names the field.
+///
+/// The message has the form `path.to[3].field: problem at line 1 column 2`. It has no path if the JSON is malformed
+/// or the problem is at the top level.
+fn to_field_error(text: String) -> Error {
+    let path_and_message = text.split_once(": ").filter(|(path, _)| !path.contains(' '));
+    match (path_and_message, unknown_field(&text)) {
+        (Some((path, message)), Some(field)) => Error::invalid(join_field_path(path, field), message),
+        (Some((path, message)), None) => Error::invalid(path, message),
+        (None, Some(field)) => Error::invalid(field.to_owned(), text),
+        (None, None) => Error::invalid(missing_field(&text).unwrap_or("body").to_owned(), text),
+    }
 }
 
 /// Cuts the middle out of an error that quotes a long key or value. Its start has the path, and its end the position.
@@ -137,7 +152,7 @@ fn truncate_middle(text: String) -> String {
     format!("{start}...{end}")
 }
 
-/// serde's path of an unknown field ends with it, or with its parent: the field's own path either way.
+/// Returns the full path of an unknown field. serde's path ends either with the field itself or with its parent.
 fn join_field_path(path: &str, field: &str) -> String {
     if path == field || path.ends_with(&format!(".{field}")) { path.to_owned() } else { format!("{path}.{field}") }
 }
@@ -161,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_does_not_send_a_long_value_back() {
+    fn an_error_does_not_echo_a_long_value() {
         let body = format!(r#"{{"events":"{}"}}"#, "\u{7f}".repeat(100_000));
         let error = parse::<IngestEventsRequest>(body.as_bytes()).map(|_| ()).unwrap_err();
         assert_eq!(error.field.as_deref(), Some("events"));
@@ -169,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn broken_bodies_are_refused_by_field_and_line() {
+    fn errors_name_the_field_and_the_line() {
         assert_eq!(
             field_of(r#"{"events":[{"user_id":"u","item_id":"i"},{"user_id":5,"item_id":"i"}]}"#),
             "events[1].user_id"

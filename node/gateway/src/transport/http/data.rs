@@ -1,4 +1,4 @@
-//! Handlers of events, users and items.
+//! Handlers for events, users and items.
 
 use super::body::{EmptyBody, StrictJson};
 use super::error::HttpError;
@@ -8,7 +8,6 @@ use super::{HttpState, JsonResult, PathSegment, decode_segment};
 use crate::data::conditional_write::{DesiredUserState, ItemWrite};
 use crate::data::events::EventInput;
 use axum::extract::State;
-use axum::extract::rejection::PathRejection;
 use axum::http::HeaderName;
 use docent_api::Empty;
 use docent_api::events::{
@@ -26,11 +25,11 @@ use docent_types::{Error, ErrorKind, EventId, ItemId, UserId};
 /// The response to a write that returns no data.
 type EmptyResult = JsonResult<Empty>;
 
-/// Events of a page where the client does not say.
+/// Number of events in a page if the request has no `n`.
 const DEFAULT_EVENTS_PAGE_SIZE: u32 = 100;
 const EMPTY_RESPONSE: EmptyResult = Ok(axum::Json(Empty {}));
 
-/// An object with its `ETag`.
+/// A JSON response with an `ETag` header.
 type JsonWithEtag<T> = Result<([(HeaderName, String); 1], axum::Json<T>), HttpError>;
 
 fn parse_user_id(path: PathSegment) -> Result<UserId, HttpError> {
@@ -41,21 +40,23 @@ fn parse_item_id(path: PathSegment) -> Result<ItemId, HttpError> {
     Ok(ItemId::new(decode_segment(path)?)?)
 }
 
-/// The error of a batch of one, whose client sent no list.
+/// Removes `items[0].` from an error's field. A single item is written as a batch of one, but the client sent no list.
 fn strip_batch_index(error: Error) -> Error {
     let field = error.field.map(|field| field.strip_prefix("items[0].").unwrap_or(&field).to_owned());
     Error { field, ..error }
 }
 
-/// Converts every element; the error names its place.
+/// Converts every element of the list `field`. An error names the index of the offending element.
 fn convert_list<T, U>(
     field: &str,
     values: Vec<T>,
     convert: impl Fn(T) -> Result<U, Error>,
 ) -> Result<Vec<U>, HttpError> {
-    let one =
-        |(i, value)| convert(value).map_err(|error| HttpError::from(error.with_field_prefix(&format!("{field}[{i}]"))));
-    values.into_iter().enumerate().map(one).collect()
+    let mut converted = Vec::with_capacity(values.len());
+    for (index, value) in values.into_iter().enumerate() {
+        converted.push(convert(value).map_err(|error| error.with_field_prefix(&format!("{field}[{index}]")))?);
+    }
+    Ok(converted)
 }
 
 impl From<Event> for EventInput {
@@ -71,7 +72,7 @@ impl From<Event> for EventInput {
             recommendation_id: event.recommendation_id,
             position: event.position,
             context: event.context,
-            // The number of another cluster's import would be taken for one of this.
+            // An import number in the body may come from another cluster, and would be mistaken for a local import.
             import: None,
         }
     }
@@ -81,18 +82,18 @@ pub(super) async fn post_events(
     State(app): State<HttpState>,
     StrictJson(body): StrictJson<IngestEventsRequest>,
 ) -> JsonResult<IngestEventsResponse> {
-    let ingested = app.gateway.ingest_events(body.events.into_iter().map(Into::into).collect(), body.replace).await?;
-    Ok(axum::Json(ingested.into()))
+    let response = app.gateway.ingest_events(body.events.into_iter().map(Into::into).collect(), body.replace).await?;
+    Ok(axum::Json(response.into()))
 }
 
 pub(super) async fn put_users(
     State(app): State<HttpState>,
     StrictJson(body): StrictJson<PutUsersRequest>,
 ) -> EmptyResult {
-    let profile = |user: docent_api::users::Profile| {
+    let profiles = convert_list("users", body.users, |user| {
         Ok(UserProfile { user_id: UserId::new(user.user_id)?, attributes: user.attributes })
-    };
-    app.gateway.put_users(convert_list("users", body.users, profile)?).await?;
+    })?;
+    app.gateway.put_users(profiles).await?;
     EMPTY_RESPONSE
 }
 
@@ -109,11 +110,12 @@ pub(super) async fn put_user(
     check_attributes(&app.gateway.current_schema().attributes.users, &profile.attributes)?;
     let blocks = body.blocks.map(|blocks| parse_item_ids("blocks", blocks)).transpose()?;
     if let Some(revision) = revision {
-        let wanted = DesiredUserState { attributes: profile.attributes, consent: body.consent.map(Into::into), blocks };
-        app.gateway.put_user_if_revision(user_id, wanted, revision).await.map_err(preconditions::to_http_error)?;
+        let desired =
+            DesiredUserState { attributes: profile.attributes, consent: body.consent.map(Into::into), blocks };
+        app.gateway.put_user_if_revision(user_id, desired, revision).await.map_err(preconditions::to_http_error)?;
         return EMPTY_RESPONSE;
     }
-    // What the user refuses first: it holds whatever becomes of the rest.
+    // Opt-outs and blocks are written first, so that they apply even if a later write fails.
     if let Some(consent) = body.consent {
         app.gateway.set_consent(user_id.clone(), consent.into()).await?;
     }
@@ -124,7 +126,7 @@ pub(super) async fn put_user(
     EMPTY_RESPONSE
 }
 
-/// A change of a user, with checked ids.
+/// Converts a change of a user, validating its item ids.
 fn to_user_change(change: UserChange) -> Result<user::UserChange, Error> {
     let UserChange { attributes, consent, block, unblock } = change;
     Ok(user::UserChange {
@@ -143,7 +145,8 @@ pub(super) async fn patch_user(
     IfMatch(revision): IfMatch,
     StrictJson(body): StrictJson<UserChange>,
 ) -> EmptyResult {
-    let (user_id, change) = (parse_user_id(path)?, to_user_change(body)?);
+    let user_id = parse_user_id(path)?;
+    let change = to_user_change(body)?;
     match revision {
         Some(revision) => app
             .gateway
@@ -179,25 +182,25 @@ pub(super) async fn delete_user(
 pub(super) async fn get_events(
     State(app): State<HttpState>,
     path: PathSegment,
-    page: UserEventsParams,
+    params: UserEventsParams,
 ) -> JsonResult<ListUserEventsResponse> {
-    if page.item_id.is_some() {
+    if params.item_id.is_some() {
         return Err(Error::invalid("item_id", "item_id is for DELETE; this path takes n and after").into());
     }
-    let after = page.after.map(EventId::new).transpose()?;
+    let after = params.after.map(EventId::new).transpose()?;
     let (events, next) =
-        app.gateway.list_user_events(parse_user_id(path)?, after, page.n.unwrap_or(DEFAULT_EVENTS_PAGE_SIZE)).await?;
+        app.gateway.list_user_events(parse_user_id(path)?, after, params.n.unwrap_or(DEFAULT_EVENTS_PAGE_SIZE)).await?;
     let events = events.into_iter().map(Into::into).collect();
     Ok(axum::Json(ListUserEventsResponse { events, next: next.map(Into::into) }))
 }
 
-/// `DELETE /v1/users/{id}/events?item_id=...`. Without an item it is refused: everything of a user is erased by its own request.
+/// Deletes a user's events for one item. `item_id` is required, so that omitting it cannot delete all events.
 pub(super) async fn delete_events_of_item(
     State(app): State<HttpState>,
     path: PathSegment,
-    page: UserEventsParams,
+    params: UserEventsParams,
 ) -> JsonResult<DeleteEventsResponse> {
-    let (Some(item_id), None, None) = (page.item_id, page.n, page.after) else {
+    let (Some(item_id), None, None) = (params.item_id, params.n, params.after) else {
         return Err(Error::invalid("item_id", "specify the item with ?item_id=ID and no other parameters").into());
     };
     let events = app.gateway.delete_events(parse_user_id(path)?, EventSelector::Item(ItemId::new(item_id)?)).await?;
@@ -206,13 +209,12 @@ pub(super) async fn delete_events_of_item(
 
 pub(super) async fn delete_event(
     State(app): State<HttpState>,
-    path: Result<axum::extract::Path<(String, String)>, PathRejection>,
+    path: PathSegment<(String, String)>,
     _: EmptyBody,
 ) -> JsonResult<DeleteEventsResponse> {
-    let encoding = |_| HttpError::from(Error::invalid("path", "the path is not percent-encoded UTF-8"));
-    let axum::extract::Path((user_id, event_id)) = path.map_err(encoding)?;
-    let events = EventSelector::Ids(vec![EventId::new(event_id)?]);
-    let events = app.gateway.delete_events(UserId::new(user_id)?, events).await?;
+    let (user_id, event_id) = decode_segment(path)?;
+    let selector = EventSelector::Ids(vec![EventId::new(event_id)?]);
+    let events = app.gateway.delete_events(UserId::new(user_id)?, selector).await?;
     Ok(axum::Json(DeleteEventsResponse { events }))
 }
 
@@ -302,10 +304,10 @@ pub(super) async fn patch_item(
         return write_item_conditionally(&app, item_id, ItemWrite::Change(change), revision).await;
     }
     let missing = app.gateway.change_items(vec![(item_id, change)]).await.map_err(strip_batch_index)?;
-    match missing.is_empty() {
-        true => EMPTY_RESPONSE,
-        false => Err(Error::new(ErrorKind::NotFound, "there is no such item").into()),
+    if !missing.is_empty() {
+        return Err(Error::new(ErrorKind::NotFound, "there is no such item").into());
     }
+    EMPTY_RESPONSE
 }
 
 pub(super) async fn get_item(State(app): State<HttpState>, path: PathSegment) -> JsonWithEtag<Item> {
@@ -327,7 +329,8 @@ pub(super) async fn delete_item(
     EMPTY_RESPONSE
 }
 
-/// `POST /v1/items/{id}:take-down` and `:restore`. Only the last suffix is the action: an id may contain colons.
+/// Serves `POST /v1/items/{id}:take-down` and `:restore`. Only the last suffix is the action, because an id may contain
+/// colons.
 pub(super) async fn item_action(State(app): State<HttpState>, path: PathSegment, _: EmptyBody) -> EmptyResult {
     let text = decode_segment(path)?;
     let (id, is_taken_down) = match (text.strip_suffix(":take-down"), text.strip_suffix(":restore")) {

@@ -1,24 +1,24 @@
-//! Errors as `{error:{kind, message, field?, retry_after_ms?}}` under the status of their kind.
+//! Converts errors into HTTP responses with a JSON body.
 
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use docent_api::errors::{self, ErrorResponse};
 use docent_types::{Error, ErrorKind};
 
-/// An error on its way to a client.
+/// An error with the HTTP status that it will be sent with.
 #[derive(Debug)]
 pub(crate) struct HttpError {
     error: Error,
     status: StatusCode,
 }
 
-/// The HTTP status of a kind.
+/// Returns the default HTTP status of an error kind.
 fn status_for_kind(kind: ErrorKind) -> StatusCode {
     StatusCode::from_u16(errors::http_status(kind)).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR)
 }
 
 impl HttpError {
-    /// An error whose status HTTP knows better than its kind.
+    /// Creates an error with a more specific status than that of its kind, such as 413 for `Invalid`.
     pub(crate) fn with_status(error: Error, status: StatusCode) -> HttpError {
         HttpError { error, status }
     }
@@ -31,8 +31,8 @@ impl From<Error> for HttpError {
 }
 
 impl From<HttpError> for Error {
-    fn from(problem: HttpError) -> Error {
-        problem.error
+    fn from(http_error: HttpError) -> Error {
+        http_error.error
     }
 }
 
@@ -41,9 +41,10 @@ impl IntoResponse for HttpError {
         let retry_after_ms = self.error.retry_after_ms;
         let kind = self.error.kind;
         let mut response = (self.status, axum::Json(ErrorResponse { error: self.error.into() })).into_response();
+        // The request counter reads the kind from the extensions.
         response.extensions_mut().insert(kind);
         if let Some(ms) = retry_after_ms {
-            // The header counts whole seconds.
+            // `Retry-After` is in whole seconds.
             response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from(ms.div_ceil(1_000)));
         }
         response

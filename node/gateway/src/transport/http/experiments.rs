@@ -1,4 +1,4 @@
-//! Handlers of splits, stored recommendations and outcomes.
+//! Handlers for traffic splits, stored recommendations and outcomes.
 
 use super::body::{EmptyBody, StrictJson};
 use super::{HttpState, JsonResult, PathSegment, decode_segment};
@@ -22,7 +22,7 @@ pub(super) async fn end_split(State(app): State<HttpState>, _: EmptyBody) -> Jso
     Ok(axum::Json(Empty {}))
 }
 
-/// The query string of a history.
+/// The query parameters of a user's recommendation history.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct HistoryParams {
@@ -36,8 +36,8 @@ pub(super) async fn history(
 ) -> JsonResult<RecommendationHistory> {
     let Query(HistoryParams { n }) =
         query.map_err(|_| Error::invalid("query", "the only parameter is n, a whole number"))?;
-    let answers = app.gateway.recommendation_history(UserId::new(decode_segment(path)?)?, n).await?;
-    Ok(axum::Json(RecommendationHistory { recommendations: answers.into_iter().map(Into::into).collect() }))
+    let history = app.gateway.recommendation_history(UserId::new(decode_segment(path)?)?, n).await?;
+    Ok(axum::Json(RecommendationHistory { recommendations: history.into_iter().map(Into::into).collect() }))
 }
 
 pub(super) async fn outcomes(State(app): State<HttpState>) -> JsonResult<Outcomes> {

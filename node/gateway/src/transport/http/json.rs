@@ -1,9 +1,10 @@
-//! Answers of the gateway as JSON.
+//! Converts the gateway's results into the JSON types of `docent-api`.
 
 use crate::admin::cluster::{ClusterStatus, ModelListing};
 use crate::admin::schema;
 use crate::admin::training::JobStatus;
 use crate::data::events::{self, IngestResponse};
+use crate::data::warnings;
 use docent_api::cluster::{Cluster, Shard};
 use docent_api::events::{EventResult, EventWarning, IngestEventsResponse, IngestOutcome};
 use docent_api::jobs::Job;
@@ -25,51 +26,57 @@ impl From<&events::IngestOutcome> for IngestOutcome {
     }
 }
 
-impl From<IngestResponse> for IngestEventsResponse {
-    fn from(IngestResponse { results, warnings }: IngestResponse) -> IngestEventsResponse {
-        let result = |result: events::EventResult| EventResult {
+impl From<events::EventResult> for EventResult {
+    fn from(result: events::EventResult) -> EventResult {
+        EventResult {
             outcome: (&result.outcome).into(),
             log_position: result.log_position.map(format_log_position),
             error: result.outcome.error().cloned().map(Into::into),
-        };
-        let warning = |warning: crate::data::warnings::EventWarning| EventWarning {
-            event_type: warning.event_type,
-            events: warning.event_count,
-            message: warning.message,
-        };
+        }
+    }
+}
+
+impl From<warnings::EventWarning> for EventWarning {
+    fn from(warning: warnings::EventWarning) -> EventWarning {
+        EventWarning { event_type: warning.event_type, events: warning.event_count, message: warning.message }
+    }
+}
+
+impl From<IngestResponse> for IngestEventsResponse {
+    fn from(response: IngestResponse) -> IngestEventsResponse {
         IngestEventsResponse {
-            results: results.into_iter().map(result).collect(),
-            warnings: warnings.into_iter().map(warning).collect(),
+            results: response.results.into_iter().map(Into::into).collect(),
+            warnings: response.warnings.into_iter().map(Into::into).collect(),
         }
     }
 }
 
 impl From<schema::SchemaChangeResult> for SchemaChange {
-    fn from(schema::SchemaChangeResult { revision, changes, effect }: schema::SchemaChangeResult) -> SchemaChange {
-        let dry_run = effect.is_some();
-        let effect = effect.map(|schema::SchemaChangeEffect { events, users, is_complete }| SchemaEffect {
-            events,
-            users,
-            is_complete,
+    fn from(result: schema::SchemaChangeResult) -> SchemaChange {
+        let effect = result.effect.map(|effect| SchemaEffect {
+            events: effect.events,
+            users: effect.users,
+            is_complete: effect.is_complete,
         });
-        SchemaChange { revision, changes, dry_run, effect }
+        // Only a dry run measures the effect.
+        SchemaChange { revision: result.revision, changes: result.changes, dry_run: effect.is_some(), effect }
     }
 }
 
 impl From<ClusterStatus> for Cluster {
     fn from(status: ClusterStatus) -> Cluster {
-        let catalog = &status.cluster_metadata;
-        let shards = catalog.shards.values();
+        let metadata = &status.cluster_metadata;
+        let shards = metadata.shards.values();
         Cluster {
-            cluster_id: catalog.cluster.as_ref().map(|cluster| cluster.id.to_string()),
+            cluster_id: metadata.cluster.as_ref().map(|cluster| cluster.id.to_string()),
             node: status.node_id.0,
             is_ready: status.is_ready,
-            live_version: catalog.live.map_or(0, |live| live.version),
-            replication: catalog.cluster.as_ref().map_or(0, |cluster| cluster.replication),
-            metadata_index: catalog.index,
+            live_version: metadata.live.map_or(0, |live| live.version),
+            replication: metadata.cluster.as_ref().map_or(0, |cluster| cluster.replication),
+            metadata_index: metadata.index,
             format: codec::FORMAT_VERSION.into(),
-            coordinators: catalog.coordinators.values().map(Into::into).collect(),
-            nodes: catalog.nodes.values().map(Into::into).collect(),
+            coordinators: metadata.coordinators.values().map(Into::into).collect(),
+            nodes: metadata.nodes.values().map(Into::into).collect(),
             shards: shards.map(|shard| Shard::new(shard, status.leaders.get(&shard.id).copied())).collect(),
             problems: status.problems.into_iter().map(Into::into).collect(),
         }
@@ -77,15 +84,18 @@ impl From<ClusterStatus> for Cluster {
 }
 
 impl From<ModelListing> for Model {
-    fn from(
-        ModelListing { model, held_back_reason: held_back, live_comparison: compared, split_percent }: ModelListing,
-    ) -> Model {
-        Model { held_back, comparison: compared, split_percent, ..model.into() }
+    fn from(listing: ModelListing) -> Model {
+        Model {
+            held_back: listing.held_back_reason,
+            comparison: listing.live_comparison,
+            split_percent: listing.split_percent,
+            ..listing.model.into()
+        }
     }
 }
 
 impl From<JobStatus> for Job {
-    fn from(JobStatus { job, progress_history: course, waiting_reason: waiting }: JobStatus) -> Job {
-        Job { progress_history: course.into_iter().map(Into::into).collect(), waiting_reason: waiting, ..job.into() }
+    fn from(JobStatus { job, progress_history, waiting_reason }: JobStatus) -> Job {
+        Job { progress_history: progress_history.into_iter().map(Into::into).collect(), waiting_reason, ..job.into() }
     }
 }

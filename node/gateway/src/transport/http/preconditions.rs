@@ -1,19 +1,16 @@
-//! `ETag` and `IfRevision-Match`: a client changes an object only while it is as it saw it.
+//! `ETag` and `If-Match`, with which a client changes an object only if it is unchanged since the client read it.
 
 use super::error::HttpError;
-use axum::extract::{FromRequestParts, MatchedPath, Request};
+use axum::extract::{FromRequestParts, Request};
+use axum::http::StatusCode;
 use axum::http::header::{ETAG, HeaderName, IF_MATCH};
 use axum::http::request::Parts;
-use axum::http::{Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::Response;
 use docent_types::Error;
 use docent_types::command::IF_MATCH as IF_MATCH_FIELD;
 
-/// Paths of objects with an `ETag`.
-const CONDITIONAL_PATHS: [&str; 2] = ["/v1/users/{id}", "/v1/items/{id}"];
-
-/// The revision that an object must still have; `None` where that is all the same.
+/// The revision from the `If-Match` header, or `None` for an unconditional write.
 pub(super) struct IfMatch(pub(super) Option<u64>);
 
 impl<S: Send + Sync> FromRequestParts<S> for IfMatch {
@@ -21,20 +18,31 @@ impl<S: Send + Sync> FromRequestParts<S> for IfMatch {
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<IfMatch, HttpError> {
         let Some(header) = parts.headers.get(IF_MATCH) else { return Ok(IfMatch(None)) };
-        let tag = header.to_str().ok().and_then(|text| text.trim().strip_prefix('"')?.strip_suffix('"'));
-        let revision = tag.filter(|tag| tag.len() == 16).and_then(|tag| u64::from_str_radix(tag, 16).ok());
-        let unknown =
-            || Error::invalid(IF_MATCH_FIELD, "If-Match must be the ETag from a GET response, including its quotes");
-        Ok(IfMatch(Some(revision.ok_or_else(unknown)?)))
+        match header.to_str().ok().and_then(parse_etag) {
+            Some(revision) => Ok(IfMatch(Some(revision))),
+            None => {
+                let message = "If-Match must be the ETag from a GET response, including its quotes";
+                Err(Error::invalid(IF_MATCH_FIELD, message).into())
+            }
+        }
     }
 }
 
-/// The header of an answer to `GET`.
+/// Parses an `ETag` that [`etag`] produced: 16 hexadecimal digits in quotes.
+fn parse_etag(text: &str) -> Option<u64> {
+    let digits = text.trim().strip_prefix('"')?.strip_suffix('"')?;
+    if digits.len() != 16 {
+        return None;
+    }
+    u64::from_str_radix(digits, 16).ok()
+}
+
+/// Returns the `ETag` header for an object's revision.
 pub(super) fn etag(revision: u64) -> [(HeaderName, String); 1] {
     [(ETAG, format!("\"{revision:016x}\""))]
 }
 
-/// The error of a guarded write.
+/// Converts the error of a conditional write. A revision mismatch gets the status 412.
 pub(super) fn to_http_error(error: Error) -> HttpError {
     match error.field.as_deref() {
         Some(IF_MATCH_FIELD) => HttpError::with_status(error, StatusCode::PRECONDITION_FAILED),
@@ -42,13 +50,11 @@ pub(super) fn to_http_error(error: Error) -> HttpError {
     }
 }
 
-/// Refuses `IfRevision-Match` where nobody heeds it: what is sent would be written all the same.
-pub(super) async fn reject_unsupported_if_match(request: Request, next: Next) -> Result<Response, HttpError> {
-    let path = request.extensions().get::<MatchedPath>().map(MatchedPath::as_str);
-    let is_write = [Method::PUT, Method::PATCH, Method::DELETE].contains(request.method());
-    let is_heeded = is_write && path.is_some_and(|path| CONDITIONAL_PATHS.contains(&path));
-    match request.headers().contains_key(IF_MATCH) && !is_heeded {
-        true => Err(Error::invalid(IF_MATCH_FIELD, "If-Match is for PUT, PATCH and DELETE of one user or item").into()),
-        false => Ok(next.run(request).await),
+/// Middleware for routes without conditional writes. Ignoring `If-Match` would make the write unconditional.
+pub(super) async fn reject_if_match(request: Request, next: Next) -> Result<Response, HttpError> {
+    if request.headers().contains_key(IF_MATCH) {
+        let message = "If-Match is for PUT, PATCH and DELETE of one user or item";
+        return Err(Error::invalid(IF_MATCH_FIELD, message).into());
     }
+    Ok(next.run(request).await)
 }

@@ -1,4 +1,8 @@
-//! Query strings: every parameter is known and given once, except `exclude_ids`, which repeats.
+//! Strict parsing of query strings. Unknown parameters are rejected, and only `exclude_ids` may be repeated.
+//!
+//! axum splits and decodes the pairs, but they are not deserialized into structs with serde. Its form deserializers do
+//! not report which parameter is invalid, cannot collect `context.KEY` alongside typed fields, and either reject
+//! repeated parameters or treat `user_id=` as absent.
 
 use super::error::HttpError;
 use axum::extract::{FromRequestParts, Query};
@@ -9,7 +13,7 @@ use docent_types::query::{PopularityScope, QuerySubject, RecommendRequest};
 use docent_types::rules::BusinessRules;
 use docent_types::{Error, Result};
 
-/// The parameters of a query.
+/// The query parameters of a recommendation request.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct RecommendParams {
     rules: BusinessRules,
@@ -29,14 +33,12 @@ pub(crate) struct RecommendParams {
 impl<S: Send + Sync> FromRequestParts<S> for RecommendParams {
     type Rejection = HttpError;
 
-    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<RecommendParams, HttpError> {
-        let bad = |_| HttpError::from(Error::invalid("query", "the query string cannot be decoded"));
-        let Query(pairs) = Query::<Vec<(String, String)>>::from_request_parts(parts, state).await.map_err(bad)?;
-        Ok(RecommendParams::parse(pairs)?)
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<RecommendParams, HttpError> {
+        Ok(RecommendParams::parse(decode_pairs(parts)?)?)
     }
 }
 
-/// The parameters of a user's events.
+/// The query parameters for listing or deleting a user's events.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct UserEventsParams {
     pub(crate) n: Option<u32>,
@@ -47,31 +49,43 @@ pub(crate) struct UserEventsParams {
 impl<S: Send + Sync> FromRequestParts<S> for UserEventsParams {
     type Rejection = HttpError;
 
-    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<UserEventsParams, HttpError> {
-        let bad = |_| HttpError::from(Error::invalid("query", "the query string cannot be decoded"));
-        let Query(pairs) = Query::<Vec<(String, String)>>::from_request_parts(parts, state).await.map_err(bad)?;
-        let mut page = UserEventsParams::default();
-        for (name, value) in pairs {
-            if value.contains('\u{fffd}') {
-                return Err(Error::invalid(name, "the value is not UTF-8").into());
-            }
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<UserEventsParams, HttpError> {
+        let mut params = UserEventsParams::default();
+        for (name, value) in decode_pairs(parts)? {
+            check_utf8(&name, &value)?;
             match name.as_str() {
-                "n" => parse_once(&mut page.n, &name, &value)?,
-                "after" => parse_once(&mut page.after, &name, &value)?,
-                "item_id" => parse_once(&mut page.item_id, &name, &value)?,
+                "n" => parse_once(&mut params.n, &name, &value)?,
+                "after" => parse_once(&mut params.after, &name, &value)?,
+                "item_id" => parse_once(&mut params.item_id, &name, &value)?,
                 _ => return Err(Error::invalid(name, "unknown parameter; known: n, after, item_id").into()),
             }
         }
-        Ok(page)
+        Ok(params)
     }
 }
 
-fn parse_once<T: std::str::FromStr>(slot: &mut Option<T>, name: &str, text: &str) -> Result<()> {
-    if slot.is_some() {
+/// Returns the percent-decoded names and values of the query string, in order.
+fn decode_pairs(parts: &Parts) -> Result<Vec<(String, String)>> {
+    let Query(pairs) =
+        Query::try_from_uri(&parts.uri).map_err(|_| Error::invalid("query", "the query string cannot be decoded"))?;
+    Ok(pairs)
+}
+
+/// Rejects a value in which the decoder has replaced invalid UTF-8, because it could be mistaken for another id.
+fn check_utf8(name: &str, value: &str) -> Result<()> {
+    if value.contains(char::REPLACEMENT_CHARACTER) {
+        return Err(Error::invalid(name, "the value is not UTF-8"));
+    }
+    Ok(())
+}
+
+/// Parses `text` into `field`, and rejects the parameter if `field` is already set.
+fn parse_once<T: std::str::FromStr>(field: &mut Option<T>, name: &str, text: &str) -> Result<()> {
+    if field.is_some() {
         return Err(Error::invalid(name, format!("{name} is given twice")));
     }
-    let value = text.parse().map_err(|_| Error::invalid(name, format!("{name} has a value of the wrong kind")))?;
-    *slot = Some(value);
+    let value = text.parse().map_err(|_| Error::invalid(name, format!("{name} has a value of the wrong type")))?;
+    *field = Some(value);
     Ok(())
 }
 
@@ -79,10 +93,7 @@ impl RecommendParams {
     fn parse(pairs: Vec<(String, String)>) -> Result<RecommendParams> {
         let mut params = RecommendParams::default();
         for (name, value) in pairs {
-            // The decoder puts this where the bytes were not UTF-8; better refused than taken for another id.
-            if value.contains('\u{fffd}') {
-                return Err(Error::invalid(name, "the value is not UTF-8"));
-            }
+            check_utf8(&name, &value)?;
             if let Some(key) = name.strip_prefix("context.") {
                 if params.context.insert(key.to_owned(), value).is_some() {
                     return Err(Error::invalid(&name, format!("{name} is given twice")));
@@ -127,7 +138,7 @@ impl RecommendParams {
         Ok(params)
     }
 
-    /// Among what popular items are looked for.
+    /// Returns the time window and category to which popular items are restricted.
     pub(crate) fn popularity_scope(&self) -> Result<PopularityScope> {
         Ok(PopularityScope {
             window_days: self.window.as_deref().map(query::parse_window).transpose()?,
@@ -135,24 +146,24 @@ impl RecommendParams {
         })
     }
 
-    /// The request about a subject; refuses the parameters of other subjects.
+    /// Builds the request for `subject`, and rejects parameters that apply only to other subjects.
     pub(crate) fn into_request(self, subject: QuerySubject) -> Result<RecommendRequest> {
-        let popular = (matches!(subject, QuerySubject::Popular(_)), "popular items");
-        let personal = (matches!(subject, QuerySubject::User(_)), "recommendations to a user");
-        for (name, is_given, (fits, purpose)) in [
-            ("window", self.window.is_some(), popular),
-            ("category", self.category.is_some(), popular),
-            ("explain", self.explain.is_some(), personal),
-            ("context", !self.context.is_empty(), personal),
-            ("profile", self.profile.is_some(), personal),
-            ("user_id", self.user_id.is_some(), (matches!(subject, QuerySubject::Onboarding(_)), "onboarding")),
-            ("session", self.session.is_some(), personal),
-            ("include_seen", self.rules.include_seen.is_some(), personal),
-            ("exclude_own", self.rules.exclude_own.is_some(), personal),
-        ] {
-            if is_given && !fits {
-                return Err(Error::invalid(name, format!("{name} is for {purpose}")));
-            }
+        if !matches!(subject, QuerySubject::Popular(_)) {
+            reject_given("popular items", &[("window", self.window.is_some()), ("category", self.category.is_some())])?;
+        }
+        if !matches!(subject, QuerySubject::User(_)) {
+            let user_parameters = [
+                ("explain", self.explain.is_some()),
+                ("context", !self.context.is_empty()),
+                ("profile", self.profile.is_some()),
+                ("session", self.session.is_some()),
+                ("include_seen", self.rules.include_seen.is_some()),
+                ("exclude_own", self.rules.exclude_own.is_some()),
+            ];
+            reject_given("recommendations to a user", &user_parameters)?;
+        }
+        if !matches!(subject, QuerySubject::Onboarding(_)) {
+            reject_given("onboarding", &[("user_id", self.user_id.is_some())])?;
         }
         Ok(RecommendRequest {
             subject,
@@ -167,5 +178,13 @@ impl RecommendParams {
             deadline_ms: query::validate_deadline_ms(self.deadline_ms.unwrap_or(0))?,
             session: self.session,
         })
+    }
+}
+
+/// Rejects the first of `parameters` that was given. Each is a name and whether the request has it.
+fn reject_given(purpose: &str, parameters: &[(&str, bool)]) -> Result<()> {
+    match parameters.iter().find(|(_, is_given)| *is_given) {
+        Some((name, _)) => Err(Error::invalid(*name, format!("{name} is for {purpose}"))),
+        None => Ok(()),
     }
 }

@@ -1,4 +1,4 @@
-//! Handlers of queries.
+//! Handlers for recommendations, similar items, popular items and explanations.
 
 use super::body::StrictJson;
 use super::error::HttpError;
@@ -13,12 +13,12 @@ use docent_runtime::threads::block_in_place_if;
 use docent_types::query::{QuerySubject, RecommendRequest, RecommendResponse};
 use docent_types::{ItemId, UserId};
 
-/// With more items than this, writing an answer takes long enough for others to notice.
+/// Responses with more items are encoded off the async threads, because encoding them would delay other requests.
 const MAX_INLINE_ENCODED_ITEMS: usize = 64;
 
-fn to_json_response(answer: RecommendResponse) -> Response {
-    block_in_place_if(answer.items.len() > MAX_INLINE_ENCODED_ITEMS, || {
-        axum::Json(recommendations::RecommendResponse::from(answer)).into_response()
+fn to_json_response(response: RecommendResponse) -> Response {
+    block_in_place_if(response.items.len() > MAX_INLINE_ENCODED_ITEMS, || {
+        axum::Json(recommendations::RecommendResponse::from(response)).into_response()
     })
 }
 
@@ -26,46 +26,30 @@ fn to_recommend_request(body: recommendations::RecommendRequest) -> docent_types
     if let Some(field) = body.reserved_field() {
         return Err(query::reserved_field_error(field));
     }
-    let recommendations::RecommendRequest {
-        n,
-        filter,
-        boost,
-        pins,
-        caps,
-        diversity,
-        exploration,
-        serendipity,
-        exclude_own,
-        include_seen,
-        backfill,
-        ..
-    } = body;
-    let ids = |field, ids: Option<Vec<String>>| ids.map(|ids| parse_item_ids(field, ids)).transpose();
+    let rules = Scenario {
+        revision: None,
+        n: body.n,
+        filter: body.filter,
+        boost: body.boost,
+        pins: body.pins,
+        caps: body.caps,
+        diversity: body.diversity,
+        exploration: body.exploration,
+        serendipity: body.serendipity,
+        exclude_own: body.exclude_own,
+        include_seen: body.include_seen,
+        backfill: body.backfill,
+    };
+    let user_id = body.user_id.map(UserId::new).transpose()?;
+    let item_ids = body.item_ids.map(|ids| parse_item_ids("item_ids", ids)).transpose()?;
     let events = body.events.map(|events| events.into_iter().map(Into::into).collect());
+
     Ok(RecommendRequest {
-        subject: QuerySubject::from_request_fields(
-            body.user_id.map(UserId::new).transpose()?,
-            ids("item_ids", body.item_ids)?,
-            events,
-        )?,
+        subject: QuerySubject::from_request_fields(user_id, item_ids, events)?,
         scenario: body.scenario,
-        rules: Scenario {
-            revision: None,
-            n,
-            filter,
-            boost,
-            pins,
-            caps,
-            diversity,
-            exploration,
-            serendipity,
-            exclude_own,
-            include_seen,
-            backfill,
-        }
-        .into(),
+        rules: rules.into(),
         context: body.context,
-        candidates: ids("candidates", body.candidates)?,
+        candidates: body.candidates.map(|ids| parse_item_ids("candidates", ids)).transpose()?,
         exclude_ids: query::parse_exclude_ids(body.exclude_ids)?,
         cursor: body.cursor,
         explain: body.explain,
@@ -87,9 +71,9 @@ pub(super) async fn recommend_batch(
     StrictJson(body): StrictJson<recommendations::RecommendBatchRequest>,
 ) -> Result<Response, HttpError> {
     let results = app.gateway.recommend_batch(body.queries.into_iter().map(to_recommend_request).collect()).await?;
-    let items: usize = results.iter().flatten().map(|answer| answer.items.len()).sum();
+    let item_count: usize = results.iter().flatten().map(|response| response.items.len()).sum();
     let results = results.into_iter().map(Into::into);
-    Ok(block_in_place_if(items > MAX_INLINE_ENCODED_ITEMS, || {
+    Ok(block_in_place_if(item_count > MAX_INLINE_ENCODED_ITEMS, || {
         axum::Json(recommendations::RecommendBatchResponse { results: results.collect() }).into_response()
     }))
 }

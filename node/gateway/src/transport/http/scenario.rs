@@ -1,4 +1,4 @@
-//! Handlers of scenarios.
+//! Handlers for scenarios.
 
 use super::body::{EmptyBody, StrictJson};
 use super::{HttpState, JsonResult, PathSegment, decode_segment};
@@ -8,7 +8,8 @@ use docent_api::rules::{ListScenariosResponse, Scenario};
 use docent_types::{Error, ErrorKind};
 
 pub(super) async fn list(State(app): State<HttpState>) -> JsonResult<ListScenariosResponse> {
-    let scenarios = app.gateway.list_scenarios().await?.into_iter().map(|(name, one)| (name, one.into())).collect();
+    let scenarios =
+        app.gateway.list_scenarios().await?.into_iter().map(|(name, scenario)| (name, scenario.into())).collect();
     Ok(axum::Json(ListScenariosResponse { scenarios }))
 }
 
@@ -22,9 +23,10 @@ pub(super) async fn set(
     StrictJson(body): StrictJson<Scenario>,
 ) -> JsonResult<Scenario> {
     let name = decode_segment(name)?;
-    let mut all = app.gateway.change_scenarios([(name.clone(), Some(body.into()))].into(), false).await?;
-    let unseen = || Error::new(ErrorKind::Unavailable, "the scenario is set, but this node has not seen it yet");
-    Ok(axum::Json(all.remove(&name).ok_or_else(unseen)?.into()))
+    let mut scenarios = app.gateway.change_scenarios([(name.clone(), Some(body.into()))].into(), false).await?;
+    let not_propagated =
+        || Error::new(ErrorKind::Unavailable, "the scenario is set, but this node has not seen it yet");
+    Ok(axum::Json(scenarios.remove(&name).ok_or_else(not_propagated)?.into()))
 }
 
 pub(super) async fn remove(State(app): State<HttpState>, name: PathSegment, _: EmptyBody) -> JsonResult<Empty> {

@@ -1,4 +1,4 @@
-//! Handlers of schedules: training that begins by itself.
+//! Handlers for training schedules.
 
 use super::body::{EmptyBody, StrictJson};
 use super::{HttpState, JsonResult, PathSegment, decode_segment};

@@ -1,4 +1,4 @@
-//! Handlers of the schema.
+//! Handlers for the schema.
 
 use super::body::StrictJson;
 use super::{HttpState, JsonResult};

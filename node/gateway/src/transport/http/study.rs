@@ -1,4 +1,4 @@
-//! Handlers of studies: searches for settings.
+//! Handlers for studies, which search for hyperparameters.
 
 use super::body::{EmptyBody, StrictJson};
 use super::{HttpState, JsonResult, PathSegment, decode_segment};

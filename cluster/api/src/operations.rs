@@ -1,0 +1,168 @@
+//! The public API as one table of operations.
+//!
+//! An [`Operation`] is something that a client can ask a node to do. It has a name, requires a [`Permission`], and is
+//! reached through any number of gRPC methods and HTTP [`Route`]s. The table is in `operations/table.rs`, and the
+//! following are derived from it:
+//!
+//! - the gateway's HTTP router, and which routes accept a query string or `If-Match`;
+//! - the permission check and the `method` label of the request metrics;
+//! - the routes that browsers may call across origins (CORS);
+//! - the OpenAPI document ([`document`](crate::document())) and `docs/api.md` ([`reference_page`](crate::reference_page)).
+//!
+//! To add an operation, add its entry to the table. The compiler then asks for a handler for each new route, and tests
+//! fail until every gRPC method is listed and `docs/api.md` is regenerated.
+//!
+//! ```
+//! use docent_api::operations::{Operation, Permission, Route};
+//!
+//! assert_eq!(Route::PostEvents.spec().path, "/v1/events");
+//! assert_eq!(Route::PostEvents.operation(), Operation::IngestEvents);
+//! assert_eq!(Operation::IngestEvents.permission(), Some(Permission::Write));
+//! ```
+
+mod table;
+
+pub use crate::route::{HttpMethod, RouteSpec};
+pub(crate) use table::GROUPS;
+pub use table::{Operation, Route};
+
+/// A class of operations that a caller may be allowed to use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Permission {
+    /// Request recommendations, and read single objects and the state of the cluster.
+    Read,
+    /// Change anything.
+    Write,
+    /// Read entire shards: exports, backups and replica verification.
+    Export,
+}
+
+/// Related operations: a tag of the OpenAPI document and a section of the reference page.
+pub(crate) struct OperationGroup {
+    pub(crate) tag: &'static str,
+    pub(crate) description: &'static str,
+    pub(crate) operations: &'static [Operation],
+}
+
+/// Generates [`Operation`], [`Route`] and `GROUPS` from the table.
+macro_rules! operations {
+    ($(
+        group $tag:literal, $group_description:literal {$(
+            $(#[doc = $doc:literal])+
+            $operation:ident {
+                name: $name:literal,
+                permission: $permission:expr,
+                rpcs: [$($rpc:literal),*],
+                $($route:ident: $route_spec:expr,)*
+            }
+        )+}
+    )+) => {
+        /// Something that a client can ask a node to do, over either protocol.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum Operation {
+            $($($(#[doc = $doc])+ $operation,)+)+
+        }
+
+        /// One HTTP method on one path. Every route belongs to one [`Operation`].
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum Route {
+            $($($($route,)*)+)+
+        }
+
+        pub(crate) const GROUPS: &[OperationGroup] = &[
+            $(OperationGroup { tag: $tag, description: $group_description, operations: &[$(Operation::$operation),+] }),+
+        ];
+
+        impl Operation {
+            /// All operations, in the order of the table.
+            pub const ALL: &[Operation] = &[$($(Operation::$operation,)+)+];
+
+            /// Returns the operation's unique name, which is the `method` label of the request metrics.
+            pub const fn name(self) -> &'static str {
+                match self {
+                    $($(Operation::$operation => $name,)+)+
+                }
+            }
+
+            /// Returns the permission that a caller needs, or `None` if anybody may call the operation.
+            pub const fn permission(self) -> Option<Permission> {
+                match self {
+                    $($(Operation::$operation => $permission,)+)+
+                }
+            }
+
+            /// Returns the names of the methods of the gRPC service `docent.v1.Docent` that perform the operation.
+            pub const fn rpcs(self) -> &'static [&'static str] {
+                match self {
+                    $($(Operation::$operation => &[$($rpc),*],)+)+
+                }
+            }
+
+            /// Returns the HTTP routes that perform the operation.
+            pub const fn routes(self) -> &'static [Route] {
+                match self {
+                    $($(Operation::$operation => &[$(Route::$route),*],)+)+
+                }
+            }
+
+            /// Returns the operation's doc comment as one line.
+            pub(crate) fn description(self) -> &'static str {
+                match self {
+                    $($(Operation::$operation => concat!($($doc),+).trim_start(),)+)+
+                }
+            }
+        }
+
+        impl Route {
+            /// All routes, in the order of the table.
+            pub const ALL: &[Route] = &[$($($(Route::$route,)*)+)+];
+
+            /// Returns the operation that the route performs.
+            pub const fn operation(self) -> Operation {
+                match self {
+                    $($($(Route::$route => Operation::$operation,)*)+)+
+                }
+            }
+
+            /// Builds the route's description. This allocates, so call it at startup rather than for each request.
+            pub fn spec(self) -> RouteSpec {
+                match self {
+                    $($($(Route::$route => $route_spec,)*)+)+
+                }
+            }
+        }
+    };
+}
+use operations;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::collections::BTreeSet;
+
+    #[test]
+    fn names_ids_and_paths_are_unique() {
+        let mut names = BTreeSet::new();
+        for operation in Operation::ALL {
+            assert!(names.insert(operation.name()), "{operation:?} repeats a name");
+        }
+
+        let mut ids = BTreeSet::new();
+        let mut request_lines = BTreeSet::new();
+        for route in Route::ALL {
+            let spec = route.spec();
+            assert!(ids.insert(spec.id), "{route:?} repeats an id");
+            assert!(request_lines.insert((spec.method, spec.path)), "{route:?} repeats a method and path");
+            assert!(!spec.summary.is_empty(), "{route:?} has no summary");
+        }
+    }
+
+    #[test]
+    fn browsers_can_only_read() {
+        for route in Route::ALL {
+            if route.spec().is_open_to_browsers {
+                assert_eq!(route.operation().permission(), Some(Permission::Read), "{route:?}");
+            }
+        }
+    }
+}

@@ -1,0 +1,795 @@
+//! The table of operations. [`crate::operations`] explains what is derived from it.
+//!
+//! An entry lists an operation's name, permission and gRPC methods, followed by its HTTP routes. Its doc comment and
+//! the texts of its routes are published in the OpenAPI document and in `docs/api.md`.
+
+use super::Permission::{Export, Read, Write};
+use super::{HttpMethod, OperationGroup, Permission, RouteSpec, operations};
+use crate::cluster::{ChangePlacementRequest, ChangePlacementResponse, Cluster};
+use crate::document::OpenApi;
+use crate::empty::Empty;
+use crate::events::{DeleteEventsResponse, IngestEventsRequest, IngestEventsResponse, ListUserEventsResponse};
+use crate::experiments::{Outcomes, RecommendationHistory, SetSplitRequest};
+use crate::external_schemas::TrainSettings;
+use crate::imports::ListImportsResponse;
+use crate::items::{ChangeItemsRequest, ChangeItemsResponse, Item, ItemChange, PutItemsRequest};
+use crate::jobs::{Job, ListJobsResponse};
+use crate::models::{ActivateModelResponse, ListModelsResponse};
+use crate::recommendations::{
+    Explanation, RecommendBatchRequest, RecommendBatchResponse, RecommendRequest, RecommendResponse,
+};
+use crate::rules::{ListScenariosResponse, Scenario};
+use crate::schedules::{ListSchedulesResponse, Schedule, SetScheduleRequest};
+use crate::schema::{Schema, SchemaChange};
+use crate::studies::{ListStudiesResponse, StartStudyRequest, Study};
+use crate::users::{BlockList, Consent, MergeUserRequest, MergeUserResponse, PutUsersRequest, User, UserChange};
+use docent_types::ErrorKind::{Conflict, NotFound, Unsupported};
+
+const NO_SUCH_USER: &str = "There is no such user";
+const NO_SUCH_ITEM: &str = "There is no such item";
+const NO_SUCH_EVENT: &str = "The user has no such event";
+const NO_SUCH_SCENARIO: &str = "There is no such scenario";
+const NO_SUCH_VERSION: &str = "There is no such model version";
+const STORE_IS_OFF: &str = "The recommendation store is off";
+const PAGE_OF_ITEMS: &str = "The requested number of items, or all eligible items if there are fewer";
+
+operations! {
+    group "events", "Interactions of users with items" {
+        /// Stores a batch of events.
+        IngestEvents {
+            name: "ingest_events",
+            permission: Some(Write),
+            rpcs: ["IngestEvents"],
+            PostEvents: post("/v1/events", "post_events")
+                .summary("Send events")
+                .description(
+                    "Each event has its own result, and the status is 200 even if some or all are rejected. If all of \
+                     them fail with the same overload or outage, the response has that error's status and nothing was \
+                     stored. An accepted event is reflected in its user's next recommendations, on any node.",
+                )
+                .body::<IngestEventsRequest>()
+                .returns::<IngestEventsResponse>("A result for each event"),
+        }
+        /// Lists a user's events in order of id.
+        ListUserEvents {
+            name: "user_events",
+            permission: Some(Read),
+            rpcs: ["ListUserEvents"],
+            GetUserEvents: get("/v1/users/{id}/events", "get_user_events")
+                .summary("List a user's events")
+                .query::<u32>("n", "Events per page, 1 to 10,000. Default: 100")
+                .query::<String>("after", "`next` from the previous page")
+                .returns::<ListUserEventsResponse>("A page of events; an unknown user has none"),
+        }
+        /// Deletes events, which then no longer affect recommendations, counts or later training jobs.
+        DeleteUserEvents {
+            name: "delete_user_events",
+            permission: Some(Write),
+            rpcs: ["DeleteUserEvents"],
+            DeleteItemEvents: delete("/v1/users/{id}/events", "delete_item_events")
+                .summary("Delete a user's events for one item")
+                .required_query::<String>("item_id", "Id of the item")
+                .returns::<DeleteEventsResponse>("The number of deleted events")
+                .error(NotFound, NO_SUCH_EVENT),
+            DeleteEvent: delete("/v1/users/{id}/events/{event_id}", "delete_event")
+                .summary("Delete one event")
+                .description("The event no longer affects recommendations, counts or later training jobs.")
+                .returns::<DeleteEventsResponse>("The number of deleted events, which is 1")
+                .error(NotFound, NO_SUCH_EVENT),
+        }
+    }
+
+    group "users", "Attributes, consent and blocked items of users" {
+        /// Creates users or replaces their attributes.
+        PutUsers {
+            name: "put_users",
+            permission: Some(Write),
+            rpcs: ["PutUsers"],
+            PutUsers: put("/v1/users", "put_users")
+                .summary("Write the attributes of several users")
+                .body::<PutUsersRequest>()
+                .returns::<Empty>("All profiles are stored"),
+            PostUsers: post("/v1/users", "post_users")
+                .summary("The same as `PUT`")
+                .body::<PutUsersRequest>()
+                .returns::<Empty>("All profiles are stored"),
+            PutUser: put("/v1/users/{id}", "put_user")
+                .summary("Write a user")
+                .body::<User>()
+                .returns::<Empty>("The user is stored")
+                .with_if_match(),
+        }
+        /// Reads a user's attributes, consent and blocked items.
+        GetUser {
+            name: "get_user",
+            permission: Some(Read),
+            rpcs: ["GetUser"],
+            GetUser: get("/v1/users/{id}", "get_user")
+                .summary("Read a user")
+                .returns::<User>("The user")
+                .with_etag()
+                .error(NotFound, NO_SUCH_USER),
+            GetConsent: get("/v1/users/{id}/consent", "get_consent")
+                .summary("Read a user's consent")
+                .returns::<Consent>("The consent")
+                .error(NotFound, NO_SUCH_USER),
+            GetBlocks: get("/v1/users/{id}/blocks", "get_blocks")
+                .summary("Read a user's blocked items")
+                .returns::<BlockList>("The blocked items")
+                .error(NotFound, NO_SUCH_USER),
+        }
+        /// Changes some fields of a user.
+        ChangeUser {
+            name: "change_user",
+            permission: Some(Write),
+            rpcs: ["ChangeUser"],
+            PatchUser: patch("/v1/users/{id}", "patch_user")
+                .summary("Change some fields of a user")
+                .description("Concurrent changes are all applied.")
+                .body::<UserChange>()
+                .returns::<Empty>("The change is stored")
+                .with_if_match(),
+        }
+        /// Performs a `PUT` or `PATCH` of one user that has an `If-Match` header.
+        ChangeUserIfRevision {
+            name: "change_user_if",
+            permission: Some(Write),
+            rpcs: [],
+        }
+        /// Erases a person under all of their ids.
+        DeleteUser {
+            name: "delete_user",
+            permission: Some(Write),
+            rpcs: ["DeleteUser"],
+            DeleteUser: delete("/v1/users/{id}", "delete_user")
+                .summary("Erase a user")
+                .description(
+                    "Removes the attributes, blocks and events of the person under all of their ids, given any one of \
+                     them. Events dated before the erasure are rejected.",
+                )
+                .returns::<Empty>("The user is erased")
+                .with_if_match()
+                .error(NotFound, NO_SUCH_USER),
+        }
+        /// Merges an anonymous visitor into a user's account.
+        MergeUser {
+            name: "merge_user",
+            permission: Some(Write),
+            rpcs: ["MergeUser"],
+            MergeUser: post("/v1/users/{id}/merge", "merge_user")
+                .summary("Merge a visitor into a user")
+                .description(
+                    "Moves the visitor's events, blocks and opt-outs to the user, with any attributes that the user \
+                     lacks. The visitor's id becomes an alias of the user. A merge cannot be undone. Retry after an \
+                     error.",
+                )
+                .body::<MergeUserRequest>()
+                .returns::<MergeUserResponse>("The number of moved events")
+                .error(
+                    Conflict,
+                    "Nothing was changed: one of the two is an alias, the visitor has aliases, or the user would \
+                     exceed a limit",
+                ),
+        }
+        /// Sets a user's consent flags.
+        SetConsent {
+            name: "set_consent",
+            permission: Some(Write),
+            rpcs: ["SetConsent"],
+            PutConsent: put("/v1/users/{id}/consent", "put_consent")
+                .summary("Write a user's consent")
+                .description("Once this call returns, every node respects the user's opt-outs.")
+                .body::<Consent>()
+                .returns::<Empty>("The consent is stored"),
+        }
+        /// Replaces the list of items that are never recommended to a user.
+        SetBlocks {
+            name: "set_blocks",
+            permission: Some(Write),
+            rpcs: ["SetBlocks"],
+            PutBlocks: put("/v1/users/{id}/blocks", "put_blocks")
+                .summary("Replace a user's blocked items")
+                .body::<BlockList>()
+                .returns::<Empty>("The list is stored"),
+        }
+    }
+
+    group "items", "The catalog: item metadata, deletion and take-down" {
+        /// Creates items or replaces their metadata.
+        PutItems {
+            name: "put_items",
+            permission: Some(Write),
+            rpcs: ["PutItems"],
+            PutItems: put("/v1/items", "put_items")
+                .summary("Write the metadata of several items")
+                .body::<PutItemsRequest>()
+                .returns::<Empty>("All items are stored"),
+            PostItems: post("/v1/items", "post_items")
+                .summary("The same as `PUT`")
+                .body::<PutItemsRequest>()
+                .returns::<Empty>("All items are stored"),
+            PutItem: put("/v1/items/{id}", "put_item")
+                .summary("Write the metadata of an item")
+                .description(
+                    "A new item can be recommended within a second. A deleted item is restored with its event count.",
+                )
+                .body::<Item>()
+                .returns::<Empty>("The item is stored")
+                .with_if_match(),
+        }
+        /// Changes some fields of existing items.
+        ChangeItems {
+            name: "change_items",
+            permission: Some(Write),
+            rpcs: [],
+            PatchItems: patch("/v1/items", "patch_items")
+                .summary("Change some fields of several items")
+                .body::<ChangeItemsRequest>()
+                .returns::<ChangeItemsResponse>("The changes are stored, except for items that do not exist"),
+            PatchItem: patch("/v1/items/{id}", "patch_item")
+                .summary("Change some fields of an item")
+                .description("Concurrent changes are all applied.")
+                .body::<ItemChange>()
+                .returns::<Empty>("The change is stored")
+                .with_if_match()
+                .error(NotFound, NO_SUCH_ITEM),
+        }
+        /// Performs a `PUT`, `PATCH` or `DELETE` of one item that has an `If-Match` header.
+        WriteItemIfRevision {
+            name: "write_item_if",
+            permission: Some(Write),
+            rpcs: [],
+        }
+        /// Reads an item's metadata and status.
+        GetItem {
+            name: "get_item",
+            permission: Some(Read),
+            rpcs: ["GetItem"],
+            GetItem: get("/v1/items/{id}", "get_item")
+                .summary("Read an item")
+                .returns::<Item>("The item")
+                .with_etag()
+                .error(NotFound, NO_SUCH_ITEM),
+        }
+        /// Deletes an item.
+        DeleteItem {
+            name: "delete_item",
+            permission: Some(Write),
+            rpcs: ["DeleteItem"],
+            DeleteItem: delete("/v1/items/{id}", "delete_item")
+                .summary("Delete an item")
+                .description("Only a `PUT` recreates the item; events, imports and models do not.")
+                .returns::<Empty>("The item is deleted")
+                .with_if_match()
+                .error(NotFound, NO_SUCH_ITEM),
+        }
+        /// Hides an item from all recommendations, or makes it visible again.
+        TakeDownItem {
+            name: "take_down_item",
+            permission: Some(Write),
+            rpcs: ["TakeDownItem"],
+            TakeDownItem: post("/v1/items/{id}:take-down", "take_down_item")
+                .summary("Take an item down")
+                .description("Once this call returns, no node recommends the item. Metadata and events are kept.")
+                .returns::<Empty>("The item is taken down")
+                .error(NotFound, NO_SUCH_ITEM),
+            RestoreItem: post("/v1/items/{id}:restore", "restore_item")
+                .summary("Restore an item that was taken down")
+                .returns::<Empty>("The item can be recommended again")
+                .error(NotFound, NO_SUCH_ITEM),
+        }
+    }
+
+    group "recommendations", "Personalized recommendations, similar items and popular items" {
+        /// Recommends items for a user, a basket or a session, or ranks a given list.
+        Recommend {
+            name: "recommend",
+            permission: Some(Read),
+            rpcs: ["Recommend"],
+            Recommend: post("/v1/recommend", "recommend")
+                .summary("Recommend items to a user or a basket, or rank a list")
+                .open_to_browsers()
+                .body::<RecommendRequest>()
+                .returns::<RecommendResponse>(PAGE_OF_ITEMS)
+                .error(Unsupported, "A reserved field is set"),
+            GetRecommendations: get("/v1/users/{id}/recommendations", "get_recommendations")
+                .summary("Recommend items to a user")
+                .open_to_browsers()
+                .with_list_parameters()
+                .with_user_parameters()
+                .returns::<RecommendResponse>(PAGE_OF_ITEMS),
+        }
+        /// Serves several recommendation requests in one call.
+        RecommendBatch {
+            name: "recommend_batch",
+            permission: Some(Read),
+            rpcs: ["RecommendBatch"],
+            RecommendBatch: post("/v1/recommend:batch", "recommend_batch")
+                .summary("Send several recommendation requests in one call")
+                .open_to_browsers()
+                .body::<RecommendBatchRequest>()
+                .returns::<RecommendBatchResponse>("A response or an error for each request"),
+        }
+        /// Explains why an item is or is not recommended to a user.
+        Explain {
+            name: "explain",
+            permission: Some(Read),
+            rpcs: ["Explain"],
+            Explain: get("/v1/explain/{user}/{item}", "explain")
+                .summary("Explain why an item is or is not in a list")
+                .open_to_browsers()
+                .with_list_parameters()
+                .with_user_parameters()
+                .returns::<Explanation>("The outcome for the item in the list that these parameters produce")
+                .error(NotFound, "There is no such item or scenario"),
+        }
+        /// Lists the items that are most similar to an item.
+        Similar {
+            name: "similar",
+            permission: Some(Read),
+            rpcs: ["Similar"],
+            GetSimilarItems: get("/v1/items/{id}/similar", "get_similar_items")
+                .summary("List the items most similar to an item")
+                .open_to_browsers()
+                .with_list_parameters()
+                .returns::<RecommendResponse>(PAGE_OF_ITEMS)
+                .error(NotFound, NO_SUCH_ITEM),
+        }
+        /// Lists items to ask a new user about.
+        Onboarding {
+            name: "onboarding",
+            permission: Some(Read),
+            rpcs: ["Onboarding"],
+            GetOnboardingItems: get("/v1/onboarding", "get_onboarding_items")
+                .summary("List items to ask a new user about")
+                .open_to_browsers()
+                .with_list_parameters()
+                .query::<String>("user_id", "Id of the user; items that the user has already rated are left out")
+                .returns::<RecommendResponse>(PAGE_OF_ITEMS),
+        }
+        /// Lists the most popular items.
+        Popular {
+            name: "popular",
+            permission: Some(Read),
+            rpcs: ["Popular"],
+            GetPopularItems: get("/v1/popular", "get_popular_items")
+                .summary("List the most popular items")
+                .open_to_browsers()
+                .with_list_parameters()
+                .query::<String>(
+                    "window",
+                    "Time window in days or weeks, such as `7d` or `2w`; at most 3,660 days. Default: all time, \
+                     favouring recent events",
+                )
+                .query::<String>("category", "Category of the items. Default: any")
+                .returns::<RecommendResponse>(PAGE_OF_ITEMS),
+        }
+    }
+
+    group "scenarios", "Business rules that are stored under a name" {
+        /// Lists all scenarios.
+        ListScenarios {
+            name: "list_scenarios",
+            permission: Some(Read),
+            rpcs: ["ListScenarios"],
+            ListScenarios: get("/v1/scenarios", "list_scenarios")
+                .summary("List the scenarios")
+                .returns::<ListScenariosResponse>("All scenarios"),
+        }
+        /// Reads one scenario.
+        GetScenario {
+            name: "get_scenario",
+            permission: Some(Read),
+            rpcs: [],
+            GetScenario: get("/v1/scenarios/{name}", "get_scenario")
+                .summary("Read a scenario")
+                .returns::<Scenario>("The scenario")
+                .error(NotFound, NO_SUCH_SCENARIO),
+        }
+        /// Creates, replaces or removes scenarios.
+        ChangeScenarios {
+            name: "change_scenarios",
+            permission: Some(Write),
+            rpcs: ["ChangeScenarios"],
+            PutScenario: put("/v1/scenarios/{name}", "put_scenario")
+                .summary("Create or replace a scenario")
+                .description("Each recommendation follows exactly one revision of its scenario, and names it.")
+                .body::<Scenario>()
+                .returns::<Scenario>("The scenario with its revision")
+                .error(Conflict, "There are already 100 scenarios"),
+            DeleteScenario: delete("/v1/scenarios/{name}", "delete_scenario")
+                .summary("Remove a scenario")
+                .returns::<Empty>("The scenario is removed")
+                .error(NotFound, NO_SUCH_SCENARIO),
+        }
+    }
+
+    group "schema", "The meaning of event types, and the types of attributes" {
+        /// Reads the schema.
+        GetSchema {
+            name: "get_schema",
+            permission: Some(Read),
+            rpcs: ["GetSchema"],
+            GetSchema: get("/v1/schema", "get_schema").summary("Read the schema").returns::<Schema>("The schema"),
+        }
+        /// Replaces the schema.
+        ApplySchema {
+            name: "apply_schema",
+            permission: Some(Write),
+            rpcs: ["ApplySchema"],
+            PutSchema: put("/v1/schema", "put_schema")
+                .summary("Replace the schema")
+                .description(
+                    "Applies to all events, including older ones, starting with the next recommendation and the next \
+                     training job.",
+                )
+                .body::<Schema>()
+                .returns::<SchemaChange>("The changes")
+                .error(Conflict, "The schema revision does not match"),
+        }
+        /// Previews a schema change that has `dry_run` set. Counting the affected events runs `export_events`, so it
+        /// also needs that operation's permission.
+        ApplySchemaDryRun {
+            name: "apply_schema_dry_run",
+            permission: Some(Read),
+            rpcs: [],
+        }
+    }
+
+    group "jobs", "Training jobs" {
+        /// Lists the training jobs with their progress.
+        ListJobs {
+            name: "list_jobs",
+            permission: Some(Read),
+            rpcs: ["ListJobs"],
+            GetJobs: get("/v1/jobs", "get_jobs")
+                .summary("List the training jobs")
+                .returns::<ListJobsResponse>("The jobs"),
+        }
+        /// Queues a training job.
+        StartTraining {
+            name: "start_training",
+            permission: Some(Write),
+            rpcs: ["StartTraining"],
+            StartTraining: post("/v1/jobs", "start_training")
+                .summary("Queue a training job")
+                .description(
+                    "`{}` trains a hybrid with settings derived from the data, or a blend if the data has only ids.",
+                )
+                .body::<TrainSettings>()
+                .returns::<Job>("The queued job")
+                .error(Conflict, "The current state of the cluster does not allow it"),
+        }
+        /// Cancels a queued or running job.
+        CancelJob {
+            name: "cancel_job",
+            permission: Some(Write),
+            rpcs: ["CancelJob"],
+            CancelJob: post("/v1/jobs/{job}:cancel", "cancel_job")
+                .summary("Cancel a training job")
+                .returns::<Job>("The cancelled job")
+                .error(NotFound, "There is no such job")
+                .error(Conflict, "The job has already finished"),
+        }
+    }
+
+    group "schedules", "Recurring training" {
+        /// Lists the training schedules.
+        ListSchedules {
+            name: "list_schedules",
+            permission: Some(Read),
+            rpcs: ["ListSchedules"],
+            GetSchedules: get("/v1/schedules", "get_schedules")
+                .summary("List the schedules")
+                .returns::<ListSchedulesResponse>("The schedules"),
+        }
+        /// Creates or replaces a training schedule.
+        SetSchedule {
+            name: "set_schedule",
+            permission: Some(Write),
+            rpcs: ["SetSchedule"],
+            PutSchedule: put("/v1/schedules/{name}", "put_schedule")
+                .summary("Create or replace a schedule")
+                .description(
+                    "An existing schedule keeps its last job and counts from that job. At most 100 schedules can exist.",
+                )
+                .body::<SetScheduleRequest>()
+                .returns::<Schedule>("The schedule"),
+        }
+        /// Removes a training schedule.
+        RemoveSchedule {
+            name: "remove_schedule",
+            permission: Some(Write),
+            rpcs: ["RemoveSchedule"],
+            DeleteSchedule: delete("/v1/schedules/{name}", "delete_schedule")
+                .summary("Remove a schedule")
+                .returns::<Empty>("The schedule queues no more jobs")
+                .error(NotFound, "There is no such schedule"),
+        }
+    }
+
+    group "studies", "Hyperparameter searches" {
+        /// Lists the studies with their trials.
+        ListStudies {
+            name: "list_studies",
+            permission: Some(Read),
+            rpcs: ["ListStudies"],
+            GetStudies: get("/v1/studies", "get_studies")
+                .summary("List the studies")
+                .returns::<ListStudiesResponse>("The studies"),
+        }
+        /// Starts a hyperparameter search.
+        StartStudy {
+            name: "start_study",
+            permission: Some(Write),
+            rpcs: ["StartStudy"],
+            StartStudy: put("/v1/studies/{name}", "start_study")
+                .summary("Start a study")
+                .description(
+                    "Runs the trials one at a time, then trains with the best settings. At most 20 studies can exist.",
+                )
+                .body::<StartStudyRequest>()
+                .returns::<Study>("The study")
+                .error(Conflict, "A different study has this name, or there are already 20"),
+        }
+        /// Removes a study and cancels its running trial.
+        RemoveStudy {
+            name: "remove_study",
+            permission: Some(Write),
+            rpcs: ["RemoveStudy"],
+            DeleteStudy: delete("/v1/studies/{name}", "delete_study")
+                .summary("Remove a study")
+                .description("Also cancels the study's running trial.")
+                .returns::<Empty>("The study is removed")
+                .error(NotFound, "There is no such study"),
+        }
+    }
+
+    group "models", "Model versions and their activation" {
+        /// Lists the model versions with their metrics.
+        ListModels {
+            name: "list_models",
+            permission: Some(Read),
+            rpcs: ["ListModels"],
+            GetModels: get("/v1/models", "get_models")
+                .summary("List the model versions")
+                .returns::<ListModelsResponse>("The versions"),
+        }
+        /// Makes a model version live.
+        ActivateModel {
+            name: "activate_model",
+            permission: Some(Write),
+            rpcs: ["ActivateModel"],
+            ActivateModel: post("/v1/models/{version}:activate", "activate_model")
+                .summary("Make a version live")
+                .query::<bool>("force", "Activate the version even if it is worse than the live one. Default: false")
+                .returns::<ActivateModelResponse>("The version is live on all nodes")
+                .error(NotFound, NO_SUCH_VERSION)
+                .error(Conflict, "The version is not staged yet, or is worse than the live one"),
+        }
+        /// Makes the previously live version live again.
+        RollbackModel {
+            name: "rollback_model",
+            permission: Some(Write),
+            rpcs: ["RollbackModel"],
+            RollbackModel: post("/v1/models:rollback", "roll_back_model")
+                .summary("Roll back to the previous live version")
+                .returns::<ActivateModelResponse>("The previous version is live on all nodes")
+                .error(Conflict, "There is no previous version"),
+        }
+    }
+
+    group "experiments", "Traffic splits, stored recommendations and their outcomes" {
+        /// Serves a percentage of the users with a version other than the live one.
+        SetSplit {
+            name: "set_split",
+            permission: Some(Write),
+            rpcs: ["SetSplit"],
+            PutSplit: put("/v1/split", "put_split")
+                .summary("Assign a percentage of the users to a version")
+                .description("A user always gets the same version. Changing the live version ends the split.")
+                .body::<SetSplitRequest>()
+                .returns::<Empty>("The split is in effect; `GET /v1/models` shows it")
+                .error(NotFound, NO_SUCH_VERSION)
+                .error(Conflict, "The version is not staged, or no version is live"),
+        }
+        /// Ends the traffic split.
+        EndSplit {
+            name: "end_split",
+            permission: Some(Write),
+            rpcs: ["EndSplit"],
+            DeleteSplit: delete("/v1/split", "delete_split")
+                .summary("End the split")
+                .returns::<Empty>("All users get the live version"),
+        }
+        /// Lists the recommendations that a user received, with the events attributed to them.
+        GetRecommendationHistory {
+            name: "recommendation_history",
+            permission: Some(Read),
+            rpcs: ["GetRecommendationHistory"],
+            GetRecommendationHistory: get("/v1/users/{id}/recommendations/history", "get_recommendation_history")
+                .summary("List a user's stored recommendations")
+                .query::<u32>("n", "Number of recommendations, 1 to 100. Default: 20")
+                .returns::<RecommendationHistory>("The recommendations with their attributed events")
+                .error(Conflict, STORE_IS_OFF),
+        }
+        /// Reports click and purchase rates by model version and scenario.
+        GetOutcomes {
+            name: "get_outcomes",
+            permission: Some(Read),
+            rpcs: ["GetOutcomes"],
+            GetOutcomes: get("/v1/outcomes", "get_outcomes")
+                .summary("Read clicks and purchases per impression")
+                .returns::<Outcomes>("The rates by model version and scenario")
+                .error(Conflict, STORE_IS_OFF),
+        }
+    }
+
+    group "imports", "Bulk imports of files and of exports from other clusters" {
+        /// Lists the most recent imports.
+        ListImports {
+            name: "list_imports",
+            permission: Some(Read),
+            rpcs: ["ListImports"],
+            GetImports: get("/v1/imports", "get_imports")
+                .summary("List the most recent imports")
+                .returns::<ListImportsResponse>("The imports"),
+        }
+        /// Records the start, the end or the undoing of an import.
+        RecordImport { name: "record_import", permission: Some(Write), rpcs: ["RecordImport"], }
+        /// Stores exported events.
+        ImportEvents { name: "import_events", permission: Some(Write), rpcs: ["ImportEvents"], }
+        /// Stores exported users with their consent, blocks and aliases.
+        ImportUsers { name: "import_users", permission: Some(Write), rpcs: ["ImportUsers"], }
+        /// Stores exported items with their take-down status.
+        ImportItems { name: "import_items", permission: Some(Write), rpcs: ["ImportItems"], }
+        /// Applies the erasures of another cluster.
+        ImportErasures { name: "import_erasures", permission: Some(Write), rpcs: ["ImportErasures"], }
+        /// Creates items or changes the given fields.
+        ImportItemUpdates { name: "import_item_updates", permission: Some(Write), rpcs: ["ImportItemUpdates"], }
+        /// Creates users or changes the given attributes.
+        ImportUserUpdates { name: "import_user_updates", permission: Some(Write), rpcs: ["ImportUserUpdates"], }
+        /// Reverts an import's changes to items.
+        UndoItemImport { name: "undo_item_import", permission: Some(Write), rpcs: ["UndoItemImport"], }
+    }
+
+    group "exports", "Streams of all stored data, backups and restores" {
+        /// Pins a consistent state of all user shards for exports and backups.
+        CreateSnapshot { name: "create_snapshot", permission: Some(Export), rpcs: ["CreateSnapshot"], }
+        /// Releases a snapshot.
+        ReleaseSnapshot { name: "release_snapshot", permission: Some(Export), rpcs: ["ReleaseSnapshot"], }
+        /// Streams all events, or those of one import.
+        ExportEvents { name: "export_events", permission: Some(Export), rpcs: ["ExportEvents"], }
+        /// Streams all users.
+        ExportUsers { name: "export_users", permission: Some(Export), rpcs: ["ExportUsers"], }
+        /// Streams all items.
+        ExportItems { name: "export_items", permission: Some(Export), rpcs: ["ExportItems"], }
+        /// Streams the tombstones of erased users.
+        ExportErasures { name: "export_erasures", permission: Some(Export), rpcs: ["ExportErasures"], }
+        /// Streams the user or item vectors of a model version.
+        ExportVectors { name: "export_vectors", permission: Some(Export), rpcs: ["ExportVectors"], }
+        /// Streams the top items of every user that the live model knows.
+        ExportRecommendations {
+            name: "export_recommendations",
+            permission: Some(Export),
+            rpcs: ["ExportRecommendations"],
+        }
+        /// Describes the shards and the placement key, which a backup records.
+        DescribePlacement { name: "describe_placement", permission: Some(Read), rpcs: ["DescribePlacement"], }
+        /// Streams the complete state of one shard.
+        BackupShard { name: "backup_shard", permission: Some(Export), rpcs: ["BackupShard"], }
+        /// Reports how far the restore of a shard has progressed.
+        GetRestoreStatus { name: "get_restore_status", permission: Some(Read), rpcs: ["GetRestoreStatus"], }
+        /// Writes one chunk of a backup into an empty shard.
+        RestoreShard { name: "restore_shard", permission: Some(Write), rpcs: ["RestoreShard"], }
+    }
+
+    group "cluster", "Members, shards and health" {
+        /// Reads the members, shards and health problems of the cluster.
+        GetCluster {
+            name: "get_cluster",
+            permission: Some(Read),
+            rpcs: ["GetCluster"],
+            GetCluster: get("/v1/cluster", "get_cluster")
+                .summary("Read the state of the cluster")
+                .returns::<Cluster>("The state, as this node knows it"),
+        }
+        /// Drains, resumes or removes a node, or moves a replica.
+        ChangePlacement {
+            name: "change_placement",
+            permission: Some(Write),
+            rpcs: ["ChangePlacement"],
+            ChangePlacement: post("/v1/placement", "change_placement")
+                .summary("Drain, resume or remove a node, or move a replica")
+                .body::<ChangePlacementRequest>()
+                .returns::<ChangePlacementResponse>("The resulting moves")
+                .error(NotFound, "There is no such node or shard")
+                .error(Conflict, "The current placement does not allow it"),
+        }
+        /// Compares the state digests of each shard's replicas.
+        VerifyShards { name: "verify_shards", permission: Some(Export), rpcs: ["VerifyShards"], }
+        /// Reports where the log of each replica ends.
+        InspectReplicas { name: "inspect_replicas", permission: Some(Read), rpcs: ["InspectReplicas"], }
+        /// Restarts a shard that has lost its quorum from one surviving replica.
+        RecoverShard { name: "recover_shard", permission: Some(Write), rpcs: ["RecoverShard"], }
+        /// Returns the OpenAPI document.
+        GetOpenApi {
+            name: "get_openapi",
+            permission: None,
+            rpcs: [],
+            GetOpenApi: get("/v1/openapi.json", "get_openapi")
+                .summary("Read the OpenAPI document")
+                .returns::<OpenApi>("The document"),
+        }
+        /// Serves liveness and readiness probes, and the metrics.
+        Monitor {
+            name: "monitor",
+            permission: None,
+            rpcs: [],
+            GetHealth: get("/healthz", "get_health")
+                .summary("Check whether the process is running")
+                .returns_text(200, "The process is running"),
+            GetReadiness: get("/readyz", "get_readiness")
+                .summary("Check whether the node can serve all requests")
+                .returns_text(200, "The node is ready, and another node may be stopped")
+                .returns_text(503, "The node is not ready or is draining; the body says why"),
+            GetMetrics: get("/metrics", "get_metrics")
+                .summary("Read the metrics")
+                .returns_text(200, "Metrics in the Prometheus text format"),
+        }
+    }
+}
+
+impl RouteSpec {
+    /// Adds the query parameters that every list of items accepts.
+    fn with_list_parameters(self) -> RouteSpec {
+        self.query::<u32>("n", "Number of items, 1 to 1,000. Default: 10")
+            .query::<Vec<String>>("exclude_ids", "Id of an item to exclude; can be repeated up to 10,000 times")
+            .query::<String>(
+                "scenario",
+                "Name of a scenario. Its filter also applies, and its other rules are defaults",
+            )
+            .query::<String>("filter", "Expression that every item must satisfy, such as `price < 20 and in_stock`")
+            .query::<f64>("diversity", "Prefers items that differ from those above them in the page; 0 to 1")
+            .query::<f64>("exploration", "Fraction of positions drawn at random from the best candidates; 0 to 1")
+            .query::<f64>("serendipity", "Prefers items that differ from the history and are less popular; 0 to 1")
+            .query::<String>("cursor", "`cursor` from the previous page")
+            .query::<bool>("backfill", "Fills a short list with popular items. Default: true for recommendations only")
+            .query::<u32>(
+                "deadline_ms",
+                "Time limit in milliseconds, at most 60,000. The node caps it at `gateway.deadline_ms_max` (30,000 \
+                 unless configured). Default: 2,000",
+            )
+    }
+
+    /// Adds the query parameters that apply only to recommendations for a user.
+    fn with_user_parameters(self) -> RouteSpec {
+        self.query::<bool>("include_seen", "Allows items that the user's events would hide. Default: false")
+            .query::<String>("exclude_own", "Item attribute that holds user ids; excludes the user's own items")
+            .query::<String>("context.place", "Latitude and longitude. Any other key of the context is `context.KEY`")
+            .query::<bool>("explain", "Adds the reasons for each item. Default: false")
+            .query::<bool>("profile", "Adds the milliseconds that each stage took. Default: false")
+            .query::<String>("session", "`session` of an earlier response; this response is then at least as fresh")
+            .error(Unsupported, "A reserved parameter is set")
+    }
+}
+
+fn get(path: &'static str, id: &'static str) -> RouteSpec {
+    RouteSpec::new(HttpMethod::Get, path, id)
+}
+
+fn put(path: &'static str, id: &'static str) -> RouteSpec {
+    RouteSpec::new(HttpMethod::Put, path, id)
+}
+
+fn post(path: &'static str, id: &'static str) -> RouteSpec {
+    RouteSpec::new(HttpMethod::Post, path, id)
+}
+
+fn patch(path: &'static str, id: &'static str) -> RouteSpec {
+    RouteSpec::new(HttpMethod::Patch, path, id)
+}
+
+fn delete(path: &'static str, id: &'static str) -> RouteSpec {
+    RouteSpec::new(HttpMethod::Delete, path, id)
+}

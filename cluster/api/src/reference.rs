@@ -1,0 +1,97 @@
+//! Renders the reference page `docs/api.md` from the table of operations.
+
+use crate::operations::{GROUPS, Operation, Permission};
+use crate::route::{ResponseBody, RouteSpec};
+
+const INTRODUCTION: &str = "\
+# API operations
+
+<!-- Generated from cluster/api/src/operations/table.rs. After changing the table, run:
+     DOCENT_UPDATE_DOCS=1 cargo test -p docent-api the_reference_page_is_up_to_date -->
+
+Every node serves these operations on its query port. An operation's name is the `method` label of the request metrics.
+The JSON types are described by the OpenAPI document at `/v1/openapi.json`, and the gRPC methods by
+[`docent.v1`](../proto/docent/v1/docent.proto). See the [reference](reference.md) for limits and errors.
+
+Routes marked CORS may be called by pages from the origins in `gateway.cors_origins`. There is no access control yet, so
+every client has all permissions.
+";
+
+/// Renders all operations and their routes as Markdown.
+pub fn reference_page() -> String {
+    let mut page = INTRODUCTION.to_owned();
+    for group in GROUPS {
+        page += &format!("\n## {}\n\n", group.description);
+        page += "| operation | permission | gRPC | description |\n|---|---|---|---|\n";
+        for operation in group.operations {
+            page += &operation_row(*operation);
+        }
+
+        let mut route_rows = String::new();
+        for operation in group.operations {
+            for route in operation.routes() {
+                route_rows += &route_row(*operation, &route.spec());
+            }
+        }
+        if !route_rows.is_empty() {
+            page += "\n| HTTP route | operation | parameters | body | response | notes |\n|---|---|---|---|---|---|\n";
+            page += &route_rows;
+        }
+    }
+    page
+}
+
+fn operation_row(operation: Operation) -> String {
+    let permission = match operation.permission() {
+        Some(Permission::Read) => "read",
+        Some(Permission::Write) => "write",
+        Some(Permission::Export) => "export",
+        None => "none",
+    };
+    let rpcs = code_list(operation.rpcs().iter().copied());
+    format!("| `{}` | {permission} | {rpcs} | {} |\n", operation.name(), operation.description())
+}
+
+fn route_row(operation: Operation, route: &RouteSpec) -> String {
+    let parameters = code_list(route.query_parameters.iter().map(|parameter| parameter.name));
+    let body = code_list(route.request_body.iter().map(|body_type| &*body_type.name));
+    let success = route.responses.iter().find(|response| response.status == 200);
+    let response = match success.map(|response| &response.body) {
+        Some(ResponseBody::Json(body_type)) => format!("`{}`", body_type.name),
+        _ => "text".to_owned(),
+    };
+
+    let mut notes = vec![route.summary];
+    if route.accepts_if_match {
+        notes.push("accepts `If-Match`");
+    }
+    if route.is_open_to_browsers {
+        notes.push("CORS");
+    }
+    let notes = notes.join("; ");
+
+    let method = route.method.as_str();
+    format!("| `{method} {}` | `{}` | {parameters} | {body} | {response} | {notes} |\n", route.path, operation.name())
+}
+
+/// Formats names as a comma-separated list of code spans.
+fn code_list<'a>(names: impl Iterator<Item = &'a str>) -> String {
+    let spans: Vec<String> = names.map(|name| format!("`{name}`")).collect();
+    spans.join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_reference_page_is_up_to_date() {
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/api.md");
+        let page = reference_page();
+        if std::env::var("DOCENT_UPDATE_DOCS").is_ok_and(|value| value == "1") {
+            std::fs::write(path, &page).unwrap();
+        }
+        let committed_page = std::fs::read_to_string(path).unwrap_or_default();
+        assert!(committed_page == page, "docs/api.md is stale; run this test with DOCENT_UPDATE_DOCS=1 to rewrite it");
+    }
+}

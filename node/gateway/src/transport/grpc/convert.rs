@@ -1,0 +1,159 @@
+//! Conversions between the gateway's own types and the messages of `docent.v1`.
+//!
+//! Conversions of the types in `docent-types` are in [`docent_proto::convert`].
+
+use crate::admin::cluster::{ClusterStatus, ModelListing};
+use crate::admin::recovery::ReplicaLogStatus;
+use crate::admin::schema::SchemaChangeResult;
+use crate::data::events::{EventInput, EventResult, IngestResponse};
+use crate::data::export::{RecommendationPage, VectorPage};
+use docent_proto::convert::error::to_status;
+use docent_proto::convert::{absent_if_empty, format_log_position, metadata};
+use docent_proto::v1;
+use docent_types::health::HealthProblem;
+use docent_types::{Error, ItemId, UserId, codec};
+use tonic::Status;
+
+pub(super) fn parse_user_id(text: String) -> Result<UserId, Status> {
+    UserId::new(text).map_err(to_status)
+}
+
+pub(super) fn parse_item_id(text: String) -> Result<ItemId, Status> {
+    ItemId::new(text).map_err(to_status)
+}
+
+/// Converts every element of the list `field`. An error names the index of the offending element.
+pub(super) fn decode_list<T, U: TryFrom<T, Error = Error>>(field: &str, values: Vec<T>) -> Result<Vec<U>, Status> {
+    let mut decoded = Vec::with_capacity(values.len());
+    for (index, value) in values.into_iter().enumerate() {
+        decoded.push(
+            U::try_from(value).map_err(|error| to_status(error.with_field_prefix(&format!("{field}[{index}]"))))?,
+        );
+    }
+    Ok(decoded)
+}
+
+/// Converts every element of a list whose conversion cannot fail.
+pub(super) fn encode_list<T: Into<U>, U>(values: Vec<T>) -> Vec<U> {
+    values.into_iter().map(Into::into).collect()
+}
+
+pub(super) fn decode_event(event: v1::Event) -> EventInput {
+    EventInput {
+        event_id: absent_if_empty(event.event_id),
+        user_id: event.user_id,
+        item_id: event.item_id,
+        event_type: absent_if_empty(event.r#type),
+        value: event.value,
+        timestamp_ms: event.timestamp_ms,
+        session_id: absent_if_empty(event.session_id),
+        recommendation_id: absent_if_empty(event.recommendation_id),
+        position: event.position,
+        context: event.context,
+        import: (event.import != 0).then_some(event.import),
+    }
+}
+
+fn encode_event_result(result: EventResult) -> v1::EventResult {
+    v1::EventResult {
+        outcome: result.outcome.name().to_owned(),
+        log_position: result.log_position.map(format_log_position).unwrap_or_default(),
+        error: result.outcome.error().cloned().map(Into::into),
+    }
+}
+
+pub(super) fn encode_ingest_response(response: IngestResponse) -> v1::IngestEventsResponse {
+    let warnings = response.warnings.into_iter().map(|warning| v1::EventWarning {
+        r#type: warning.event_type,
+        events: warning.event_count,
+        message: warning.message,
+    });
+    v1::IngestEventsResponse {
+        results: response.results.into_iter().map(encode_event_result).collect(),
+        warnings: warnings.collect(),
+    }
+}
+
+pub(super) fn encode_replica_log_status(replica: ReplicaLogStatus) -> v1::ReplicaLogStatus {
+    let base = v1::ReplicaLogStatus { shard: replica.shard.to_string(), node: replica.node.0, ..Default::default() };
+    match replica.log {
+        Ok(log) => v1::ReplicaLogStatus {
+            replica: log.replica.0,
+            term: log.term,
+            last_index: log.last_index,
+            last_term: log.last_term,
+            commit_index: log.commit_index,
+            ..base
+        },
+        Err(error) => v1::ReplicaLogStatus { error: error.message, ..base },
+    }
+}
+
+pub(super) fn encode_cluster_status(status: &ClusterStatus) -> v1::Cluster {
+    let cluster_metadata = &status.cluster_metadata;
+    v1::Cluster {
+        cluster_id: cluster_metadata.cluster.as_ref().map(|cluster| cluster.id.to_string()).unwrap_or_default(),
+        coordinators: cluster_metadata.coordinators.values().map(Into::into).collect(),
+        nodes: cluster_metadata.nodes.values().map(Into::into).collect(),
+        shards: cluster_metadata
+            .shards
+            .values()
+            .map(|shard| metadata::shard_to_proto(shard, status.leaders.get(&shard.id).copied()))
+            .collect(),
+        metadata_index: cluster_metadata.index,
+        node: status.node_id.0,
+        is_ready: status.is_ready,
+        live_version: cluster_metadata.live.map_or(0, |live| live.version),
+        replication: cluster_metadata.cluster.as_ref().map_or(0, |cluster| cluster.replication.into()),
+        format: codec::FORMAT_VERSION.into(),
+        problems: status.problems.iter().map(encode_health_problem).collect(),
+    }
+}
+
+fn encode_health_problem(problem: &HealthProblem) -> v1::HealthProblem {
+    v1::HealthProblem {
+        kind: problem.kind.name().to_owned(),
+        shard: problem.shard.map(|shard| shard.to_string()).unwrap_or_default(),
+        member: problem.member.map_or(0, |member| member.0),
+        message: problem.message.clone(),
+    }
+}
+
+pub(super) fn encode_model(listing: ModelListing) -> v1::Model {
+    v1::Model {
+        held_back: listing.held_back_reason.unwrap_or_default(),
+        comparison: listing.live_comparison.unwrap_or_default(),
+        split_percent: listing.split_percent,
+        ..(&listing.model).into()
+    }
+}
+
+pub(super) fn encode_schema_change(result: SchemaChangeResult) -> v1::SchemaChange {
+    let effect = result.effect.map(|effect| v1::SchemaEffect {
+        events: effect.events,
+        users: effect.users,
+        is_complete: effect.is_complete,
+    });
+    v1::SchemaChange { revision: result.revision, changes: result.changes, effect }
+}
+
+pub(super) fn encode_vector_page(page: VectorPage) -> v1::VectorPage {
+    v1::VectorPage {
+        version: page.version,
+        dim: page.vectors.first().map_or(0, |(_, row)| row.len() as u32),
+        vectors: page.vectors.into_iter().map(|(id, row)| v1::Vector { id, values: encode_row(&row) }).collect(),
+    }
+}
+
+/// Encodes a vector as consecutive little-endian `f32` values.
+fn encode_row(row: &[f32]) -> bytes::Bytes {
+    row.iter().flat_map(|value| value.to_le_bytes()).collect::<Vec<u8>>().into()
+}
+
+pub(super) fn encode_recommendation_page(page: RecommendationPage) -> v1::RecommendationPage {
+    let users = page.users.into_iter().map(|(user_id, item_ids)| v1::UserRecommendations {
+        user_id: user_id.into(),
+        item_ids: encode_list(item_ids),
+    });
+    v1::RecommendationPage { version: page.version, users: users.collect() }
+}

@@ -134,8 +134,8 @@ async fn train_model(
 struct FittedWeights {
     /// The blend to publish.
     blend: Blend,
-    /// For each half of the users, the blend that was fitted on the other half. The evaluation uses these, so that no user
-    /// is scored with weights that were fitted on that user.
+    /// For each half of the users, the blend that was fitted on the other half. The evaluation uses these, so that no
+    /// user is scored with weights that were fitted on that user.
     cross_fitted: [Blend; 2],
 }
 

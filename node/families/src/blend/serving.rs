@@ -100,7 +100,7 @@ impl BlendModel {
     }
 }
 
-/// A blend's searchable items of one shard.
+/// The indexes of a blend's two models on one shard.
 #[derive(Debug)]
 struct BlendIndex {
     blend: Arc<Blend>,

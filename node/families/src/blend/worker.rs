@@ -95,7 +95,8 @@ impl BlendJobState {
         else {
             return Err(TrainError::out_of_order("to publish a blend", "the parts of both models are needed"));
         };
-        let (neighbours, rows) = (part::NeighbourPart::decode(&neighbours)?, part::VectorPart::decode(&rows)?);
+        let neighbours = part::NeighbourPart::decode(&neighbours)?;
+        let rows = part::VectorPart::decode(&rows)?;
         part::BlendPart { neighbours, rows }.encode().map_err(part::PartFormatError::into_diverged)
     }
 }

@@ -86,7 +86,7 @@ async fn run_gradient_steps(
         wait_until(progress, |progress| progress.applied.iter().all(|applied| *applied >= required)).await?;
         result.waited += job.now().saturating_sub(wait_started_at);
 
-        let request = GradientRequest::ComputeGradients { at: position }.to_request(key);
+        let request = GradientRequest::ComputeGradients { position }.to_request(key);
         let TrainResponse::Summed { sums, bytes_pulled } = job.call_worker(node, &request).await? else {
             return Err(unexpected_response(node));
         };
@@ -110,7 +110,7 @@ async fn run_apply_steps(
     let mut total_bytes = 0;
     for position in steps {
         wait_until(progress, |progress| progress.computed.iter().all(|computed| *computed > position.step)).await?;
-        let request = GradientRequest::ApplyGradients { at: position }.to_request(key);
+        let request = GradientRequest::ApplyGradients { position }.to_request(key);
         let TrainResponse::Exchanged { bytes_pulled } = job.call_worker(node, &request).await? else {
             return Err(unexpected_response(node));
         };

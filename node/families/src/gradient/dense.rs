@@ -29,8 +29,8 @@ impl DenseOptimizer {
     ) -> Result<DenseOptimizer, TrainError> {
         let features = select_features(job, key).await?;
         let initial = tower::DenseWeights::initial(&settings, features.len())?;
-        let (users, items) =
-            (AdamOptimizer::new(initial.users), AdamOptimizer::new([initial.items, initial.features].concat()));
+        let users = AdamOptimizer::new(initial.users);
+        let items = AdamOptimizer::new([initial.items, initial.features].concat());
         Ok(DenseOptimizer { settings, features, users, items })
     }
 
@@ -47,12 +47,9 @@ impl DenseOptimizer {
         position: StepPosition,
     ) -> Result<(), TrainError> {
         let weights = wire::pack_floats(&self.values());
-        job.broadcast(
-            &job.plan.assignment.nodes(),
-            &GradientRequest::SetDenseWeights { at: position, weights }.to_request(key),
-        )
-        .await
-        .map(drop)
+        let request = GradientRequest::SetDenseWeights { position, weights }.to_request(key);
+        job.broadcast(&job.plan.assignment.nodes(), &request).await?;
+        Ok(())
     }
 
     /// Runs one synchronous step and updates the dense weights. Returns the sums of loss and example weight.
@@ -63,18 +60,10 @@ impl DenseOptimizer {
         position: StepPosition,
     ) -> Result<[f64; 2], TrainError> {
         self.broadcast_weights(job, key, position).await?;
-        let user_sums = job
-            .broadcast_and_sum(
-                &job.plan.assignment.user_nodes(),
-                &GradientRequest::ComputeGradients { at: position }.to_request(key),
-            )
-            .await?;
-        let item_sums = job
-            .broadcast_and_sum(
-                &job.plan.assignment.item_nodes(),
-                &GradientRequest::ApplyGradients { at: position }.to_request(key),
-            )
-            .await?;
+        let compute = GradientRequest::ComputeGradients { position }.to_request(key);
+        let user_sums = job.broadcast_and_sum(&job.plan.assignment.user_nodes(), &compute).await?;
+        let apply = GradientRequest::ApplyGradients { position }.to_request(key);
+        let item_sums = job.broadcast_and_sum(&job.plan.assignment.item_nodes(), &apply).await?;
         let [loss, weight, user_sums @ ..] = &user_sums[..] else {
             return Err(TrainError::Internal("the loss sums have an unexpected length".into()));
         };
@@ -89,10 +78,11 @@ impl DenseOptimizer {
 async fn select_features(job: &JobContext<'_>, key: SessionKey) -> Result<Vec<Arc<str>>, TrainError> {
     let owners = job.plan.assignment.item_nodes();
     let mut counts = BTreeMap::<Arc<str>, u64>::new();
-    for (_, FeatureCountsResponse(names)) in
-        job.broadcast_and_decode(&owners, &GradientRequest::CountFeatures.to_request(key)).await?
-    {
-        names.into_iter().for_each(|(name, count)| *counts.entry(name).or_default() += count);
+    let responses = job.broadcast_and_decode(&owners, &GradientRequest::CountFeatures.to_request(key)).await?;
+    for (_, FeatureCountsResponse(owner_counts)) in responses {
+        for (name, count) in owner_counts {
+            *counts.entry(name).or_default() += count;
+        }
     }
     let mut by_frequency: Vec<(Arc<str>, u64)> = counts.into_iter().collect();
     by_frequency.sort_by(|a, b| b.1.cmp(&a.1).then_with(|| a.0.cmp(&b.0)));

@@ -179,9 +179,9 @@ async fn run_step(
     input: &ShuffledInput,
     position: StepPosition,
 ) -> Result<[f64; 2], TrainError> {
-    let gradients = GradientRequest::ComputeGradients { at: position }.to_request(input.key);
+    let gradients = GradientRequest::ComputeGradients { position }.to_request(input.key);
     let sums = job.broadcast_and_sum(&job.plan.assignment.user_nodes(), &gradients).await?;
-    let apply = GradientRequest::ApplyGradients { at: position }.to_request(input.key);
+    let apply = GradientRequest::ApplyGradients { position }.to_request(input.key);
     job.exchange(&job.plan.assignment.item_nodes(), &apply).await?;
     loss_and_weight(&sums)
 }

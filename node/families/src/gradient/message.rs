@@ -48,10 +48,10 @@ pub enum GradientRequest {
     },
     /// Computes the gradients of this worker's mini-batch. The response is `Summed`: the loss, the example weight, and
     /// then the gradient of the user tower, if any.
-    ComputeGradients { at: StepPosition },
+    ComputeGradients { position: StepPosition },
     /// Pulls all user workers' gradients for this owner's rows and applies them. The response is `Exchanged` or, with
     /// towers, `Summed` with the gradient of the item side's dense weights.
-    ApplyGradients { at: StepPosition },
+    ApplyGradients { position: StepPosition },
     /// Counts the features of this owner's items. The response is [`FeatureCountsResponse`].
     CountFeatures,
     /// Tells this owner which features have an embedding. Other features are ignored. The response is `Done`.
@@ -62,7 +62,7 @@ pub enum GradientRequest {
     /// Sets the dense weights for a step. The final weights are sent for the step after the last. The response is
     /// `Done`.
     SetDenseWeights {
-        at: StepPosition,
+        position: StepPosition,
         /// Packed `f32` values in the layout of `docent_model::tower::DenseWeights::to_vec`.
         #[serde(with = "docent_train::packed")]
         weights: Bytes,
@@ -81,18 +81,18 @@ impl AlgorithmMessage for GradientRequest {
 /// The rows and gradients that workers pull from each other.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum GradientBlob {
-    /// Served by an owner: the requested rows, at the version that step `at` reads.
+    /// Served by an owner: the requested rows, at the version that the step at `position` reads.
     Rows {
-        at: StepPosition,
+        position: StepPosition,
         /// Ascending indexes into the owner's rows.
         #[serde(with = "super::ascending")]
         row_indexes: Vec<u32>,
     },
     /// Served by an owner: the negatives that it samples for a step, with their rows.
-    Negatives { at: StepPosition },
+    Negatives { position: StepPosition },
     /// Served by a user worker: a step's gradients for the items of `reader`.
     Push {
-        at: StepPosition,
+        position: StepPosition,
         /// The node id of the owner that pulls the gradients.
         reader: u64,
     },

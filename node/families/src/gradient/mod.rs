@@ -8,7 +8,7 @@
 //! 1. **Pull.** Each user worker fetches the rows of the items in its mini-batch, and the step's shared negatives.
 //! 2. **Compute.** It computes the gradients of those rows and holds them as its *push*.
 //! 3. **Apply.** Each owner fetches its share of every push, sums the shares in the fixed reduction tree, and updates
-//!   its rows with Adagrad.
+//!    its rows with Adagrad.
 //!
 //! The towers' dense weights are small. The driver optimizes them and broadcasts them before each step.
 mod ascending;

@@ -196,7 +196,7 @@ impl GradientWorker {
             }
             Ok(OwnerRows { node, row_indexes: row_indexes.clone(), chunks })
         }));
-        let negative_pulls = self.session.pull_from_owners(GradientBlob::Negatives { at: position });
+        let negative_pulls = self.session.pull_from_owners(GradientBlob::Negatives { position });
         let (rows, negative_blobs) = try_join(history_pulls, negative_pulls).await?;
 
         let mut negatives = Vec::with_capacity(negative_blobs.len());
@@ -222,7 +222,7 @@ impl GradientWorker {
         if node == self.session.node() {
             return Ok(vec![self.rows_at(position, row_indexes.to_vec())?.into_bytes()?]);
         }
-        let blob = GradientBlob::Rows { at: position, row_indexes: row_indexes.to_vec() };
+        let blob = GradientBlob::Rows { position, row_indexes: row_indexes.to_vec() };
         let mut chunks = Vec::new();
         self.session
             .fetch_chunks(node, row_bytes, blob, |_, _, chunk| {

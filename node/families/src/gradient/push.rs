@@ -22,7 +22,7 @@ use std::{ops::Range, sync::Arc};
 
 /// The gradients that a user worker computed in one step.
 pub(super) struct OutgoingPush {
-    pub(super) at: StepPosition,
+    pub(super) position: StepPosition,
     /// The ascending global numbers of the step's items. All other item lists here are indexes into this one.
     items: Vec<u32>,
     /// In ascending order.
@@ -71,7 +71,7 @@ impl OutgoingPush {
                 negatives: rows_as_bytes(Arc::new(value.negatives)),
             }
         });
-        Self { at: position, items, negatives: negatives.items().to_vec(), roots: roots.collect() }
+        Self { position, items, negatives: negatives.items().to_vec(), roots: roots.collect() }
     }
 
     /// Returns the share of the push that belongs to one owner.

@@ -73,10 +73,11 @@ impl GradientWorker {
     /// Counts this owner's items by feature.
     pub(super) async fn count_features(&self) -> Result<TrainResponse, TrainError> {
         self.tower_settings()?;
-        let (items, input) = (self.session.items()?, self.session.item_input()?);
+        let items = self.session.items()?;
+        let input = self.session.item_input()?;
         let work = move || -> Result<_, TrainError> {
-            let (mut features_by_item, mut counts) =
-                (Vec::with_capacity(items.items.len()), BTreeMap::<Arc<str>, u64>::new());
+            let mut features_by_item = Vec::with_capacity(items.items.len());
+            let mut counts = BTreeMap::<Arc<str>, u64>::new();
             for (virtual_worker, range) in &items.virtual_workers {
                 let features = item_features(input.items(*virtual_worker)?, &items.items[range.clone()]);
                 for (name, count) in most_frequent_features(&features) {
@@ -95,7 +96,7 @@ impl GradientWorker {
     pub(super) fn set_features(&self, names: &[Arc<str>]) -> Result<TrainResponse, TrainError> {
         self.tower_settings()?;
         if names.len() > MAX_FEATURES || names.windows(2).any(|pair| pair[0] >= pair[1]) {
-            return Err(TrainError::Invalid("features must be sorted, and not too many".into()));
+            return Err(TrainError::Invalid(format!("there must be at most {MAX_FEATURES} features, in sorted order")));
         }
         let mut state = self.state.lock();
         let features_by_item = state
@@ -123,7 +124,8 @@ impl GradientWorker {
         // A worker that owns no items has not received the features and does not need them.
         let bags = self.state.lock().tower.bags.clone();
         let table = self.table();
-        let (kernel, threads) = (self.session.kernel(), self.session.threads());
+        let kernel = self.session.kernel();
+        let threads = self.session.threads();
         let work = move || -> Result<StepTowers, TrainError> {
             let weights: Vec<f32> = wire::unpack_floats(&weights);
             let tower_weight_count = DenseWeights::initial(&settings, 0)?.to_vec().len();
@@ -161,8 +163,13 @@ impl GradientWorker {
         let Some(current) = self.towers(position)? else { return Ok(None) };
         let bags = self.state.lock().tower.bags.clone();
         let bags = bags.ok_or_else(|| TrainError::out_of_order("for a step", "features are chosen first"))?;
-        let (kernel, threads) = (self.session.kernel(), self.session.threads());
-        Ok(Some(BackwardPass { current, bags, items: self.session.items()?, kernel, threads }))
+        Ok(Some(BackwardPass {
+            current,
+            bags,
+            items: self.session.items()?,
+            kernel: self.session.kernel(),
+            threads: self.session.threads(),
+        }))
     }
 
     /// Returns the user tower of the trained model, if it has one.

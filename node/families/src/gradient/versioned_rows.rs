@@ -6,7 +6,7 @@ use docent_model::{
 use docent_train::TrainError;
 use std::collections::VecDeque;
 
-/// A step number and the tower outputs that other hosts read instead of the rows.
+/// A step number and the tower outputs that other workers read instead of the rows.
 pub(super) type TowerOutputs = (u32, Vec<f32>);
 
 /// An owner's rows and their version.
@@ -151,7 +151,7 @@ mod tests {
                 }
                 let view = versioned.view_at(2, version).unwrap();
                 for (row_index, row) in (0..).zip(rows.chunks_exact(2)) {
-                    prop_assert_eq!(view.row(row_index), Some(row), "place {} at {}", row_index, version);
+                    prop_assert_eq!(view.row(row_index), Some(row), "row {} at version {}", row_index, version);
                 }
                 prop_assert_eq!(view.row(6), None);
             }

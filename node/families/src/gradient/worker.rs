@@ -203,11 +203,11 @@ impl WorkerTrainer for GradientWorker {
             GradientRequest::ComputePriors { items } => self.compute_priors(&ItemNumbering::new(&items)?).await,
             GradientRequest::ComputeSamplingMasses => self.compute_sampling_masses(),
             GradientRequest::PrepareSampler { masses } => self.prepare_sampler(&masses),
-            GradientRequest::ComputeGradients { at } => self.compute_gradients(at).await,
-            GradientRequest::ApplyGradients { at } => self.apply_gradients(at).await,
+            GradientRequest::ComputeGradients { position } => self.compute_gradients(position).await,
+            GradientRequest::ApplyGradients { position } => self.apply_gradients(position).await,
             GradientRequest::CountFeatures => self.count_features().await,
             GradientRequest::SetFeatures { names } => self.set_features(&names),
-            GradientRequest::SetDenseWeights { at, weights } => self.set_dense_weights(at, weights).await,
+            GradientRequest::SetDenseWeights { position, weights } => self.set_dense_weights(position, weights).await,
         }
     }
 
@@ -337,7 +337,7 @@ impl GradientWorker {
                 position.step, position.steps
             )));
         }
-        let newest = self.state.lock().pushed.back().map(|pushed| pushed.at.version());
+        let newest = self.state.lock().pushed.back().map(|pushed| pushed.position.version());
         if newest.is_some_and(|newest| newest >= position.version()) {
             return Err(TrainError::out_of_order("for gradients", "this step or a later one is already computed"));
         }
@@ -483,7 +483,7 @@ impl GradientWorker {
         dim: usize,
     ) -> Result<(u64, PushDecoder, Vec<Bytes>), TrainError> {
         let mut decoder = PushDecoder::default();
-        let blob = GradientBlob::Push { at: position, reader: self.session.node() };
+        let blob = GradientBlob::Push { position, reader: self.session.node() };
         if node == self.session.node() {
             return Ok((node, decoder, self.blob_content(blob).await?.into_chunks()?));
         }
@@ -504,14 +504,14 @@ impl GradientWorker {
     async fn blob_content(&self, blob: GradientBlob) -> Result<BlobContent, TrainError> {
         let dim = self.dim();
         match blob {
-            GradientBlob::Negatives { at } => {
+            GradientBlob::Negatives { position } => {
                 let sampler = self.sampler()?;
                 let table = self.table()?;
                 let staleness = self.run.staleness;
                 let work = move || {
                     let versioned = table.read();
-                    let rows = versioned.view_at(dim, at.read_version(staleness))?;
-                    let items: NegativesHeader = sampler.sample(at);
+                    let rows = versioned.view_at(dim, position.read_version(staleness))?;
+                    let items: NegativesHeader = sampler.sample(position);
                     let mut blob = wire::blob_with_header(&items, items.len() * dim * 4)?;
                     for row in items.iter().filter_map(|(row_index, _)| rows.row(*row_index)) {
                         wire::push_floats(row, &mut blob);
@@ -523,14 +523,14 @@ impl GradientWorker {
             GradientBlob::Push { reader, .. } if !self.session.request.assignment.items.contains(&reader) => {
                 Err(unknown_worker(reader))
             }
-            GradientBlob::Push { at, reader } => {
-                let pushed = self.state.lock().pushed.iter().find(|pushed| pushed.at == at).cloned();
+            GradientBlob::Push { position, reader } => {
+                let pushed = self.state.lock().pushed.iter().find(|pushed| pushed.position == position).cloned();
                 let pushed =
                     pushed.ok_or_else(|| TrainError::out_of_order("for gradients", "this step is not computed yet"))?;
                 let owners = self.session.item_owners()?;
                 self.session.compute(move || pushed.content_for_owner(&owners, reader)).await?
             }
-            GradientBlob::Rows { at, row_indexes } => self.rows_at(at, row_indexes),
+            GradientBlob::Rows { position, row_indexes } => self.rows_at(position, row_indexes),
             GradientBlob::TrainedRows => self.serve_trained(),
         }
     }

@@ -1,10 +1,10 @@
 //! The worker's side of training a neighbourhood model.
 //!
 //! 1. **Count.** For one item virtual worker at a time, its owner asks every user worker for the co-occurrence counts
-//!   of its source items. The owner sums them, converts them to weights and keeps the strongest neighbours of each
-//!   source. Counts are computed on demand, so no worker ever holds more than one virtual worker's pairs.
+//!    of its source items. The owner sums them, converts them to weights and keeps the strongest neighbours of each
+//!    source. Counts are computed on demand, so no worker ever holds more than one virtual worker's pairs.
 //! 2. **Publish.** Owners exchange the edges so that each has those that point *to* its items. An item shard can then
-//!   score its own items for any history.
+//!    score its own items for any history.
 //!
 //! Items are identified by their global [`ItemNumbering`]. Counts are fixed-point integers, so their sums do not depend
 //! on the order of the workers.

@@ -148,9 +148,11 @@ impl HybridQuery {
     pub(super) fn new(version: &HybridParameters, feedback: &UserFeedback, rows: &RowsByItem) -> Result<HybridQuery> {
         let dim = version.vectors.encoder.dim();
         let liked = LikedItem::from_feedback(feedback, rows, dim);
-        let all: Vec<_> = liked.iter().take(MAX_PROFILE_ITEMS).map(|like| (&like.content.terms, 1.0)).collect();
-        let last = liked.iter().take(MAX_PROFILE_ITEMS).map(|like| (&like.content.terms, like.recency[LAST]));
-        let last: Vec<_> = last.take_while(|(_, weight)| *weight > 0.0).collect();
+
+        let profile_items = liked.iter().take(MAX_PROFILE_ITEMS);
+        let all_terms: Vec<_> = profile_items.clone().map(|like| (&like.content.terms, 1.0)).collect();
+        let weighted_terms = profile_items.map(|like| (&like.content.terms, like.recency[LAST]));
+        let last_terms: Vec<_> = weighted_terms.take_while(|(_, weight)| *weight > 0.0).collect();
         let times = liked.iter().map(|like| feedback.liked[like.index].last_ms);
         let last_ms = times.clone().next().unwrap_or(i64::MAX);
         let mut ages_ms = times.map(|ms| last_ms.saturating_sub(ms));
@@ -160,7 +162,10 @@ impl HybridQuery {
             recent: [LAST, RECENT].map(|span| recent_fingerprints(&liked, span)),
             vector: version.vectors.user_vector(feedback, &ContentPayload::rows(rows, dim))?.unwrap_or_default(),
             recent_directions: [LAST, RECENT].map(|span| recent_direction(&liked, span, dim)),
-            profiles: [content_profile(&all, MAX_PROFILE_TERMS[0]), content_profile(&last, MAX_PROFILE_TERMS[1])],
+            profiles: [
+                content_profile(&all_terms, MAX_PROFILE_TERMS[0]),
+                content_profile(&last_terms, MAX_PROFILE_TERMS[1]),
+            ],
             history_locations: liked.iter().filter_map(|like| like.content.location).take(MAX_LOCATIONS).collect(),
             session_len: ages_ms.clone().take_while(|ms| *ms < HOUR_MS).count() as u32,
             gap_minutes: ages_ms.nth(1).unwrap_or(0) as f32 / 60_000.0,

@@ -157,13 +157,17 @@ impl<'a> TimelineView<'a> {
         if past.is_empty() || !trained.iter().all(|like| is_past(&like)) {
             return Ok(None);
         }
-        let (mut numbers, mut positions, mut hits) = (Vec::new(), Vec::new(), Vec::new());
+        let mut numbers = Vec::new();
+        let mut positions = Vec::new();
+        let mut hits = Vec::new();
         for (offset, shown) in recommendation.items.iter().enumerate() {
             let Some(number) = index.number(shown.item_id.as_str()) else { continue };
             // A click whose event was deleted is no longer a like.
             let is_hit = items.contains(&offset)
                 && held_out.iter().any(|like| self.timelines.item_id(like) == shown.item_id.as_str());
-            hits.extend(is_hit.then_some((numbers.len() as u32, shown.position as f32)));
+            if is_hit {
+                hits.push((numbers.len() as u32, shown.position as f32));
+            }
             numbers.push(number);
             positions.push(shown.position);
         }
@@ -171,21 +175,25 @@ impl<'a> TimelineView<'a> {
             return Ok(None);
         }
         let query = self.build_query(index, &past, recommendation.timestamp_ms)?;
-        let (candidates, relevant_count) = (index.compute_features(&query, &numbers), hits.len() as u32);
+        let candidates = index.compute_features(&query, &numbers);
+        let relevant_count = hits.len() as u32;
         Ok(Some(LoggedExample {
             example: RankingExample { history_len: query.history_len, candidates, hits, relevant_count },
             positions,
         }))
     }
 
+    /// Replays the user at up to `replay_points` points, spread evenly over the held-out likes.
     fn replay(
         self,
         index: &HybridIndex,
         replay_points: usize,
         options: &HybridOptions,
     ) -> Result<ReplayedUser, TrainError> {
-        let (UserTimeline { trained, held_out, .. }, has_clock) = (self.timeline, index.version.vocabulary.has_clock);
-        let (mut likes, mut replayed) = ([&trained[..], held_out].concat(), ReplayedUser::default());
+        let UserTimeline { trained, held_out, .. } = self.timeline;
+        let has_clock = index.version.vocabulary.has_clock;
+        let mut likes = [&trained[..], held_out].concat();
+        let mut replayed = ReplayedUser::default();
         // Break ties in time by fingerprint, so that the order of ids is not mistaken for a sequence.
         likes[trained.len()..].sort_by_cached_key(|positive| (positive.last_ts_ms, self.item_fingerprint(positive)));
         let mut replay_points: Vec<usize> = match trained.len() {
@@ -211,8 +219,8 @@ impl<'a> TimelineView<'a> {
             }
         };
         for (past, future) in replay_points.into_iter().map(|offset| likes.split_at(offset)) {
-            let (mut query, next) =
-                (self.build_query(index, past, future[0].last_ts_ms)?, &future[..horizon.min(future.len())]);
+            let mut query = self.build_query(index, past, future[0].last_ts_ms)?;
+            let next = &future[..horizon.min(future.len())];
             let candidates = self.candidates(index, &query, past, 0)?;
             if !trained.is_empty() && past.len() == trained.len() {
                 let whole = example(&query, &candidates, future);
@@ -257,19 +265,22 @@ fn read_logged_examples(
 ) -> Result<BTreeMap<usize, Vec<LoggedExample>>, TrainError> {
     let mut rows: Vec<usize> = rows.filter(|row| !side.timelines.users[*row].held_out.is_empty()).collect();
     rows.sort_by_key(|row| side.user_hashes[*row]);
-    let (mut candidates, mut count) = (BTreeMap::new(), 0);
+    let mut examples_by_row = BTreeMap::new();
+    let mut count = 0;
     for row in rows.into_iter().take(MAX_LOGGED_USERS) {
         let user = TimelineView::new(side, row);
         let recommendations = input.clicked_recommendations(virtual_worker, &user.timeline.id)?;
         let usable = recommendations.iter().filter_map(|clicked| user.logged_example(index, clicked).transpose());
         let usable: Vec<LoggedExample> = usable.take(MAX_REPLAY_POINTS_PER_USER).collect::<Result<_, _>>()?;
         count += usable.len();
-        candidates.extend((!usable.is_empty()).then_some((row, usable)));
+        if !usable.is_empty() {
+            examples_by_row.insert(row, usable);
+        }
         if count >= REPLAY_POINTS_PER_VIRTUAL_WORKER {
             break;
         }
     }
-    Ok(candidates)
+    Ok(examples_by_row)
 }
 
 /// Replays a virtual worker's evaluated users, cold-start users and stored recommendations.
@@ -279,7 +290,8 @@ pub(super) fn replay_virtual_worker(
     (virtual_worker, rows): (u16, Range<usize>),
     options: &HybridOptions,
 ) -> Result<Vec<ReplayedUser>, TrainError> {
-    let (side, (mut users, _)) = (&evaluation.users.side, evaluation.evaluated_users(rows.clone())?);
+    let side = &evaluation.users.side;
+    let (mut users, _) = evaluation.evaluated_users(rows.clone())?;
     let replay_points = (REPLAY_POINTS_PER_VIRTUAL_WORKER / users.len().max(1)).clamp(1, MAX_REPLAY_POINTS_PER_USER);
     users.extend(rows.clone().filter(|row| side.timelines.users[*row].trained.is_empty()));
     let mut logged = read_logged_examples(index, (side, input), (virtual_worker, rows))?;
@@ -287,7 +299,8 @@ pub(super) fn replay_virtual_worker(
         users.into_iter().map(|row| (row, replay_points, logged.remove(&row).unwrap_or_default())).collect();
     users.extend(logged.into_iter().map(|(row, logged)| (row, 0, logged)));
     let replay = |(row, replay_points, logged): (usize, usize, Vec<LoggedExample>)| {
-        let (half, is_logged_only) = (cross_fit_fold(side.user_hashes[row]), replay_points == 0);
+        let half = cross_fit_fold(side.user_hashes[row]);
+        let is_logged_only = replay_points == 0;
         Ok(ReplayedUser {
             half,
             logged,
@@ -305,8 +318,8 @@ pub(super) fn count_context_likes(side: &UserSide, options: &HybridOptions) -> C
         let mut budget = MAX_CONTEXT_LIKES;
         for user in rows.clone().map(|row| TimelineView::new(side, row)) {
             let context_likes = user.timeline.trained.iter().rev().flat_map(|positive| {
-                let (features, item_fingerprint) =
-                    (user.encoded_context(positive, options.time_context).features, user.item_fingerprint(positive));
+                let features = user.encoded_context(positive, options.time_context).features;
+                let item_fingerprint = user.item_fingerprint(positive);
                 let window = user.timeline.has_order().then(|| trend_window(positive.last_ts_ms, options.trend_days));
                 features
                     .into_iter()

@@ -6,9 +6,9 @@
 //! User rows live on the user workers and item rows on the item owners. Each epoch has two *half passes*:
 //!
 //! 1. The driver broadcasts the item Gramian. Each user worker pulls the rows of its referenced items, updates its user
-//!   rows, and returns its share of the user Gramian.
+//!    rows, and returns its share of the user Gramian.
 //! 2. The driver broadcasts the user Gramian. Each owner pulls the rows of the users that reference its items, updates
-//!   its item rows, and returns its share of the item Gramian.
+//!    its item rows, and returns its share of the item Gramian.
 //!
 //! The Gramian accounts for all unobserved pairs, so a worker only needs the rows that its positives refer to. Only the
 //! item rows and the item Gramian are published. Serving recomputes a user's row from them by fold-in.

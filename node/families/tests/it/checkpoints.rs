@@ -20,8 +20,11 @@ fn step(request: &TrainRequest) -> Option<(SessionKey, u32)> {
         (_, Some(graph::GraphRequest::Count { round, .. }), _) => Some((*key, u32::from(round))),
         (
             ..,
-            Some(gradient::GradientRequest::ComputeGradients { at } | gradient::GradientRequest::ApplyGradients { at }),
-        ) => Some((*key, at.version())),
+            Some(
+                gradient::GradientRequest::ComputeGradients { position }
+                | gradient::GradientRequest::ApplyGradients { position },
+            ),
+        ) => Some((*key, position.version())),
         _ => None,
     }
 }

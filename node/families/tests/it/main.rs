@@ -88,14 +88,14 @@ async fn workers_drift_apart_up_to_the_staleness_and_the_model_is_the_same() {
     // not allow that lead, the job would hang.
     let begun = Arc::new(watch::Sender::new(0));
     let gate = move |node: u64, request: &TrainRequest| -> BoxFuture<'static, ()> {
-        let Some(gradient::GradientRequest::ComputeGradients { at }) = phase(request) else {
+        let Some(gradient::GradientRequest::ComputeGradients { position }) = phase(request) else {
             return Box::pin(async {});
         };
-        let ahead = at.version() + (at.steps - 1 - at.step).min(2);
+        let ahead = position.version() + (position.steps - 1 - position.step).min(2);
         let begun = begun.clone();
         Box::pin(async move {
             if node == 1 {
-                begun.send_modify(|begun| *begun = at.version());
+                begun.send_modify(|begun| *begun = position.version());
             } else {
                 begun.subscribe().wait_for(|begun| *begun >= ahead).await.unwrap();
             }
@@ -206,7 +206,7 @@ async fn an_unresponsive_worker_fails_the_job_and_a_new_attempt_gives_the_same_b
         let is_late = |request: &TrainRequest| {
             matches!(phase(request), Some(ials::IalsRequest::Step { step: 2, .. }))
                 || matches!(phase(request), Some(counting::GraphRequest::Count { round: 4, .. }))
-                || matches!(phase(request), Some(gradient::GradientRequest::ApplyGradients { at }) if at.version() >= 7)
+                || matches!(phase(request), Some(gradient::GradientRequest::ApplyGradients { position }) if position.version() >= 7)
         };
         let is_dead = move |node: u64, request: &TrainRequest| {
             node == 3 && is_late(request) || matches!(request, TrainRequest::Close(_))
@@ -326,11 +326,17 @@ async fn gradient_steps_out_of_order_or_out_of_range_are_rejected() {
         panic!()
     };
     let items: Vec<u32> = items.into_iter().map(|(_, count)| count).collect();
-    let at = |step| StepPosition { epoch: 0, step, steps: 2 };
-    let gradients = |at| gradient::GradientRequest::ComputeGradients { at }.to_request(key);
-    assert!(matches!(worker.handle(gradients(at(0))).await, Err(TrainError::OutOfOrder { .. })), "locate comes first");
+    let position = |step| StepPosition { epoch: 0, step, steps: 2 };
+    let gradients = |position| gradient::GradientRequest::ComputeGradients { position }.to_request(key);
+    assert!(
+        matches!(worker.handle(gradients(position(0))).await, Err(TrainError::OutOfOrder { .. })),
+        "locate comes first"
+    );
     worker.handle(TrainRequest::LocateItems { key, items }).await.unwrap();
-    assert!(matches!(worker.handle(gradients(at(0))).await, Err(TrainError::OutOfOrder { .. })), "prepare comes first");
+    assert!(
+        matches!(worker.handle(gradients(position(0))).await, Err(TrainError::OutOfOrder { .. })),
+        "prepare comes first"
+    );
     let TrainResponse::Algorithm(response) =
         worker.handle(gradient::GradientRequest::ComputeSamplingMasses.to_request(key)).await.unwrap()
     else {
@@ -344,26 +350,26 @@ async fn gradient_steps_out_of_order_or_out_of_range_are_rejected() {
         );
     }
     worker.handle(gradient::GradientRequest::PrepareSampler { masses }.to_request(key)).await.unwrap();
-    let apply = |at| gradient::GradientRequest::ApplyGradients { at }.to_request(key);
-    assert!(worker.handle(apply(at(0))).await.is_err(), "its gradients come first");
-    for wrong in [at(2), StepPosition { steps: u32::MAX, ..at(0) }, at(1)] {
+    let apply = |position| gradient::GradientRequest::ApplyGradients { position }.to_request(key);
+    assert!(worker.handle(apply(position(0))).await.is_err(), "its gradients come first");
+    for wrong in [position(2), StepPosition { steps: u32::MAX, ..position(0) }, position(1)] {
         assert!(worker.handle(gradients(wrong)).await.is_err(), "{wrong:?}");
     }
-    let computed = worker.handle(gradients(at(0))).await.unwrap();
-    assert!(worker.handle(apply(at(1))).await.is_err(), "a step ahead");
-    let applied = worker.handle(apply(at(0))).await.unwrap();
-    assert_eq!(worker.handle(apply(at(0))).await, Ok(applied), "asked again, it is not applied again");
-    assert_eq!(worker.handle(gradients(at(0))).await, Ok(computed), "nor computed again");
-    worker.handle(gradients(at(1))).await.unwrap();
-    assert!(worker.handle(gradients(at(0))).await.is_err(), "a step back");
-    let rows = |row_indexes| blob(key, gradient::GradientBlob::Rows { at: at(1), row_indexes }, 0);
+    let computed = worker.handle(gradients(position(0))).await.unwrap();
+    assert!(worker.handle(apply(position(1))).await.is_err(), "a step ahead");
+    let applied = worker.handle(apply(position(0))).await.unwrap();
+    assert_eq!(worker.handle(apply(position(0))).await, Ok(applied), "asked again, it is not applied again");
+    assert_eq!(worker.handle(gradients(position(0))).await, Ok(computed), "nor computed again");
+    worker.handle(gradients(position(1))).await.unwrap();
+    assert!(worker.handle(gradients(position(0))).await.is_err(), "a step back");
+    let rows = |row_indexes| blob(key, gradient::GradientBlob::Rows { position: position(1), row_indexes }, 0);
     assert!(worker.read(rows(vec![u32::MAX])).await.is_err());
     assert_eq!(worker.read(rows(vec![0, 1])).await.unwrap().size_bytes, 2 * 12 * 4);
-    let later = StepPosition { epoch: 1, ..at(0) };
+    let later = StepPosition { epoch: 1, ..position(0) };
     for blob in [
-        gradient::GradientBlob::Push { at: at(0), reader: 1 },
-        gradient::GradientBlob::Push { at: at(1), reader: 7 },
-        gradient::GradientBlob::Negatives { at: later },
+        gradient::GradientBlob::Push { position: position(0), reader: 1 },
+        gradient::GradientBlob::Push { position: position(1), reader: 7 },
+        gradient::GradientBlob::Negatives { position: later },
     ] {
         assert!(worker.read(self::blob(key, blob.clone(), 0)).await.is_err(), "{blob:?}");
     }

@@ -67,25 +67,31 @@ async fn dense_weights_and_features_out_of_order_or_out_of_range_are_rejected() 
         assert!(matches!(worker.handle(choose(wrong)).await, Err(TrainError::Invalid(_))));
     }
     worker.handle(choose(names.clone())).await.unwrap();
-    let at = |step| StepPosition { epoch: 0, step, steps: 2 };
+    let position = |step| StepPosition { epoch: 0, step, steps: 2 };
     assert!(
         matches!(worker.read(blob(key, GradientBlob::TrainedRows, 0)).await, Err(TrainError::OutOfOrder { .. })),
         "rows are not what is read"
     );
     let weights = DenseWeights::initial(&tower, names.len()).unwrap().to_vec();
-    let dense = |at, weights: &[f32]| {
-        gradient::GradientRequest::SetDenseWeights { at, weights: packed(weights) }.to_request(key)
+    let dense = |position, weights: &[f32]| {
+        gradient::GradientRequest::SetDenseWeights { position, weights: packed(weights) }.to_request(key)
     };
     let one_less = DenseWeights::initial(&tower, names.len() - 1).unwrap().to_vec();
     let not_finite = vec![f32::NAN; weights.len()];
     for wrong in [&[][..], &weights[1..], &one_less, &not_finite] {
-        assert!(worker.handle(dense(at(0), wrong)).await.is_err(), "{} weights", wrong.len());
+        assert!(worker.handle(dense(position(0), wrong)).await.is_err(), "{} weights", wrong.len());
     }
-    assert!(matches!(worker.handle(dense(at(1), &weights)).await, Err(TrainError::OutOfOrder { .. })), "a step ahead");
-    worker.handle(dense(at(0), &weights)).await.unwrap();
+    assert!(
+        matches!(worker.handle(dense(position(1), &weights)).await, Err(TrainError::OutOfOrder { .. })),
+        "a step ahead"
+    );
+    worker.handle(dense(position(0), &weights)).await.unwrap();
     worker.read(blob(key, GradientBlob::TrainedRows, 0)).await.unwrap();
     assert!(
-        worker.handle(gradient::GradientRequest::ApplyGradients { at: at(0) }.to_request(key)).await.is_err(),
+        worker
+            .handle(gradient::GradientRequest::ApplyGradients { position: position(0) }.to_request(key))
+            .await
+            .is_err(),
         "its gradients come first"
     );
 }

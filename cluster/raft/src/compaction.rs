@@ -70,7 +70,9 @@ impl LogCompactor {
 
         let new_entries =
             entry_count_through(progress.applied_index).saturating_sub(entry_count_through(progress.snapshot_index));
-        let new_bytes = self.applied_bytes.load(Ordering::Relaxed) - self.bytes_at_snapshot.load(Ordering::Relaxed);
+        // A snapshot that is taken between the two loads can make the second value the larger one.
+        let applied_bytes = self.applied_bytes.load(Ordering::Relaxed);
+        let new_bytes = applied_bytes.saturating_sub(self.bytes_at_snapshot.load(Ordering::Relaxed));
         new_entries > 0 && (new_entries >= self.options.snapshot_entries || new_bytes >= self.options.snapshot_bytes)
     }
 

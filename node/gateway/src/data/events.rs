@@ -17,7 +17,6 @@ use docent_runtime::Deadline;
 use docent_types::command::{ItemCommand, UserCommand, UserOutcome};
 use docent_types::event::{Event, EventOutcome};
 use docent_types::merge::MergeLink;
-use docent_types::sabotage::{Bug, is_active};
 use docent_types::{Error, ErrorKind, EventId, ItemId, LogPosition, Result, ShardId, TenantId, UserId};
 use futures::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
@@ -589,22 +588,7 @@ impl Gateway {
 
     /// Sends one proposal of events. It is safe to retry, because shards deduplicate events by id.
     async fn write_events(&self, shard: ShardId, request: &ShardRequest, deadline: Deadline) -> Result<ShardResponse> {
-        let renewed =
-            is_active(Bug::UnknownRetriedWithNewId).then(|| with_new_event_ids(request, &self.inner.id_generator));
-        let Some(renewed) = renewed else {
-            return self.inner.router.call_leader(shard, request, RetryPolicy::Deduplicated, deadline).await;
-        };
-        match self
-            .inner
-            .router
-            .call_leader(shard, request, RetryPolicy::Never, deadline.at_most(deadline.remaining() / 2))
-            .await
-        {
-            Err(error) if error.kind == ErrorKind::Unknown => {
-                self.inner.router.call_leader(shard, &renewed, RetryPolicy::Deduplicated, deadline).await
-            }
-            outcome => outcome,
-        }
+        self.inner.router.call_leader(shard, request, RetryPolicy::Deduplicated, deadline).await
     }
 }
 
@@ -639,17 +623,6 @@ fn proposed_events(request: &ShardRequest) -> &[Event] {
         | UserCommand::ImportEvents { events, .. } => events,
         _ => &[],
     }
-}
-
-/// The same events under new ids, for [`Bug::UnknownRetriedWithNewId`].
-fn with_new_event_ids(request: &ShardRequest, ids: &IdGenerator) -> ShardRequest {
-    let mut renewed = request.clone();
-    if let ShardRequest::WriteUsers { command: UserCommand::Append { events, .. }, .. } = &mut renewed {
-        events
-            .iter_mut()
-            .for_each(|event| event.event_id = EventId::new(ids.next_id()).unwrap_or(event.event_id.clone()));
-    }
-    renewed
 }
 
 /// Returns an error for the whole request if every event met the same overload or missing leader, so that the client

@@ -16,7 +16,6 @@ use docent_proto::internal::shard::{ItemReadRequest, PopularityCountsChunk, Read
 use docent_runtime::Deadline;
 use docent_types::command::{ItemCommand, ItemOutcome};
 use docent_types::item::{Item, ItemChange, ItemState};
-use docent_types::sabotage::{Bug, is_active};
 use docent_types::schema::check_attributes;
 use docent_types::{Error, ErrorKind, ItemId, LogPosition, NodeId, Result, ShardId, TenantId, codec};
 use futures::future::join_all;
@@ -324,9 +323,6 @@ impl Gateway {
         holders: Vec<NodeId>,
         deadline: Deadline,
     ) -> Result<()> {
-        if is_active(Bug::TakeDownAckedEarly) {
-            return Ok(());
-        }
         let stale_at = self.staleness_deadline();
         // Even after a slow commit, there must be enough time for an unreachable replica to stop serving.
         let deadline = deadline.max(stale_at);

@@ -37,9 +37,6 @@ pub(crate) enum RetryPolicy {
     Read,
     /// A write that the state machine deduplicates: events by their id, and other commands by their idempotency key.
     Deduplicated,
-    /// A write without either, as a planted bug makes it: a late first copy could undo a newer write, so the client is told that the outcome is
-    /// unknown.
-    Never,
 }
 
 /// The first backoff after all replicas have been tried without success. It doubles up to [`MAX_BACKOFF`].
@@ -155,12 +152,7 @@ impl ShardRouter {
             };
 
             // One attempt gets a third of the remaining time, so that a hanging node leaves time to try the others.
-            let attempt_deadline = match retry_policy {
-                RetryPolicy::Never => deadline,
-                RetryPolicy::Read | RetryPolicy::Deduplicated => {
-                    deadline.at_most((deadline.remaining() / 3).max(MIN_ATTEMPT_TIMEOUT))
-                }
-            };
+            let attempt_deadline = deadline.at_most((deadline.remaining() / 3).max(MIN_ATTEMPT_TIMEOUT));
             let in_flight = self.peer_health.start_call(target);
             let result = attempt_deadline.run_with_timeout("the shard's answer", call(target, attempt_deadline)).await;
             drop(in_flight);
@@ -250,10 +242,6 @@ impl ShardRouter {
                     self.mark_suspect(target);
                 }
                 search.is_outcome_unknown = true;
-                if search.retry_policy == RetryPolicy::Never {
-                    search.last_error = Some(error);
-                    return Err(search.final_error());
-                }
             }
             _ => return Err(error),
         }

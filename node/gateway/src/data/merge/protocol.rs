@@ -12,7 +12,6 @@ use docent_types::event::Event;
 use docent_types::merge::{
     MergeActivity, MergeCounts, MergeLink, MergeState, MergeStep, PendingAliasErasure, VisitorState,
 };
-use docent_types::sabotage::{Bug, is_active};
 use docent_types::user::User;
 use docent_types::{Error, ErrorKind, EventId, Result, ShardId, TenantId, UserId};
 use futures::future::{join_all, try_join_all};
@@ -242,7 +241,7 @@ pub(crate) async fn between_merges<T, Capture: Future<Output = Result<T>>>(
     for _ in 0..MAX_SNAPSHOT_ATTEMPTS {
         let before = on_all_shards(shards, snapshot_id, SnapshotStep::PauseMerges).await?;
         let pending: Vec<&UserId> = before.values().flat_map(|activity| &activity.pending).map(|(_, id)| id).collect();
-        if !pending.is_empty() && !is_active(Bug::SnapshotIgnoresMerges) {
+        if !pending.is_empty() {
             for user_ids in pending.chunks(CONCURRENT_OPERATIONS) {
                 try_join_all(user_ids.iter().map(|user_id| finish_pending(shards, user_id))).await?;
             }
@@ -250,7 +249,7 @@ pub(crate) async fn between_merges<T, Capture: Future<Output = Result<T>>>(
         }
         let captured = capture().await?;
         let after = on_all_shards(shards, snapshot_id, SnapshotStep::ReadActivity).await?;
-        if after == before || is_active(Bug::SnapshotIgnoresMerges) {
+        if after == before {
             let versions = after.into_iter().map(|(shard, activity)| (shard, activity.version)).collect();
             return Ok((captured, versions));
         }

@@ -1,4 +1,4 @@
-//! Clients on real connections: slow, greedy, or somebody's browser.
+//! Slow clients, oversized requests and cross-site requests, on real connections.
 
 use crate::world::*;
 use docent_gateway::GatewaySettings;
@@ -59,7 +59,7 @@ async fn half_a_request_is_not_waited_for_for_ever() {
 }
 
 #[tokio::test]
-async fn a_body_for_which_there_is_no_memory_is_refused_with_a_hint_and_small_ones_go_on() {
+async fn a_body_beyond_the_memory_budget_is_rejected_while_small_ones_succeed() {
     let settings = GatewaySettings { memory_bytes_max: 1 << 20, ..GatewaySettings::default() };
     let (_supervisor, addr) = serve(settings).await;
     let head = "POST /v1/events HTTP/1.1\r\nhost: localhost";
@@ -79,7 +79,7 @@ async fn curl_may_write_to_the_loopback_port_and_a_page_on_the_web_may_not() {
     assert!(
         send_request(&addr, "GET /v1/cluster HTTP/1.1\r\nhost: evil.example", "").await.starts_with("HTTP/1.1 421")
     );
-    // One that asks for nothing more does not hold the end up.
+    // An idle connection must not delay the shutdown.
     let _idle = send(&addr, "").await;
     assert!(supervisor.shutdown(Duration::from_secs(30)).await);
 }

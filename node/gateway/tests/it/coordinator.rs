@@ -1,4 +1,4 @@
-//! A coordinator that knows one version.
+//! A fake coordinator that knows one model version.
 
 use crate::world::{FakeCluster, VERSION};
 use docent_gateway::CoordinatorClient;

@@ -1,4 +1,4 @@
-//! The OpenAPI document against real answers. Every answer that a test of this crate gets over HTTP is compared with it.
+//! Validates every HTTP response that a test of this crate receives against the OpenAPI document.
 
 use crate::http::send;
 use crate::world::*;
@@ -16,7 +16,7 @@ static DOCUMENT: LazyLock<Value> =
     LazyLock::new(|| serde_json::to_value(docent_api::document(&crate::world::fake_algorithms())).unwrap());
 
 /// Whether a request's path is one of `template`, such as `/v1/items/{id}:restore`.
-fn is_of(template: &str, path: &str) -> bool {
+fn matches_template(template: &str, path: &str) -> bool {
     let (template, path): (Vec<&str>, Vec<&str>) = (template.split('/').collect(), path.split('/').collect());
     let is_same = |(wanted, given): (&&str, &&str)| match wanted.split_once('}') {
         Some((_, action)) => given.ends_with(action),
@@ -32,13 +32,13 @@ fn resolved(value: &Value) -> &Value {
     }
 }
 
-/// Panics where an answer is not as the document says. Paths and methods that there are not have nothing to say.
+/// Panics if a response does not match the document. Responses to unknown paths and methods are not checked.
 pub(crate) fn check(method: &str, path: &str, status: u16, answer: &Value) {
     let path = path.split('?').next().unwrap();
     let method = method.to_lowercase();
     let mut operations = DOCUMENT["paths"].as_object().unwrap().iter().filter_map(|(template, methods)| {
         let operation = methods.get(&method)?;
-        is_of(template, path).then_some(operation)
+        matches_template(template, path).then_some(operation)
     });
     let Some(operation) = operations.next() else { return };
     let responses = &operation["responses"];
@@ -61,7 +61,7 @@ fn kind(value: &Value) -> &'static str {
     }
 }
 
-/// Checks what our schemas use of JSON Schema. A field that a schema does not name is a mistake.
+/// Validates a value with the subset of JSON Schema that the document uses. Undeclared fields are errors.
 fn fits(schema: &Value, value: &Value, at: &str) -> Result<(), String> {
     let schema = resolved(schema);
     if let Some(options) = schema["oneOf"].as_array().or(schema["anyOf"].as_array()) {
@@ -98,7 +98,7 @@ fn fits(schema: &Value, value: &Value, at: &str) -> Result<(), String> {
 }
 
 #[tokio::test]
-async fn the_document_is_served_and_a_strange_answer_is_noticed() {
+async fn the_document_is_served_and_the_validator_detects_mismatches() {
     let gateway = FakeCluster::new().gateway();
     let (status, document) = send(&gateway, "GET", "/v1/openapi.json", "").await;
     assert_eq!((status.as_u16(), &document), (200, &*DOCUMENT));
@@ -132,7 +132,7 @@ fn job() -> TrainingJob {
 }
 
 #[tokio::test]
-async fn training_and_moves_are_answered_as_documented() {
+async fn responses_about_training_and_moves_match_the_document() {
     let fake = FakeCluster::new();
     {
         let catalog = &mut fake.state().catalog;

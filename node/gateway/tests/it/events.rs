@@ -1,4 +1,4 @@
-//! Events in: order, outcomes, stubs, one proposal a shard.
+//! Ingestion of events: their order and outcomes, stubs for new items, and the number of proposals.
 
 use crate::world::*;
 use docent_gateway::data::events::{EventInput, EventResult};
@@ -56,7 +56,7 @@ async fn a_bad_event_rejects_only_itself_and_results_keep_the_order() {
 }
 
 #[tokio::test]
-async fn a_full_batch_is_one_proposal_a_shard_and_known_items_need_no_second_stub() {
+async fn a_full_batch_takes_one_proposal_per_shard_and_known_items_get_no_second_stub() {
     let fake = FakeCluster::new();
     let gateway = fake.gateway();
     let batch = || (0..10_000).map(|i| draft(&format!("u{i}"), &format!("i{}", i % 90), "e")).collect::<Vec<_>>();
@@ -86,7 +86,7 @@ async fn a_full_batch_is_one_proposal_a_shard_and_known_items_need_no_second_stu
 }
 
 #[tokio::test]
-async fn a_batch_over_the_limit_is_refused_as_a_whole() {
+async fn a_batch_over_the_limit_is_rejected_entirely() {
     let fake = FakeCluster::new();
     let error = fake.gateway().ingest_events(vec![draft("u", "i", "e"); 10_001], false).await.unwrap_err();
     assert_eq!((error.kind, error.field.as_deref()), (ErrorKind::Invalid, Some("events")));
@@ -94,7 +94,7 @@ async fn a_batch_over_the_limit_is_refused_as_a_whole() {
 }
 
 #[tokio::test]
-async fn an_append_whose_answer_is_lost_is_repeated_because_events_are_recognised() {
+async fn an_append_whose_response_is_lost_is_retried_and_deduplicated() {
     let fake = FakeCluster::new();
     fake.state().lose_answer.insert(shard_for_id(Keyspace::Users, "ann"));
     let results = fake.gateway().ingest_events(vec![draft("ann", "i1", "a")], false).await.unwrap().results;
@@ -110,7 +110,7 @@ fn two_users() -> (String, String) {
 }
 
 #[tokio::test]
-async fn one_shards_trouble_leaves_the_others_events_alone() {
+async fn a_failing_shard_does_not_affect_the_events_of_other_shards() {
     let fake = FakeCluster::new();
     let (a, b) = two_users();
     let shard = shard_for_id(Keyspace::Users, &a);
@@ -133,7 +133,7 @@ async fn an_append_to_a_hanging_shard_ends_as_unknown() {
 }
 
 #[tokio::test]
-async fn when_every_event_meets_back_pressure_the_request_does() {
+async fn the_request_fails_as_overloaded_if_every_event_does() {
     let fake = FakeCluster::new();
     let shards: Vec<ShardId> = fake.state().catalog.shards_in_keyspace(Keyspace::Users).map(|shard| shard.id).collect();
     fake.state().refuse_writes = shards.into_iter().map(|shard| (shard, Error::overloaded("full", 70))).collect();
@@ -143,7 +143,7 @@ async fn when_every_event_meets_back_pressure_the_request_does() {
 }
 
 #[tokio::test]
-async fn an_event_is_kept_though_nobody_can_make_its_item_now() {
+async fn an_event_is_stored_even_if_its_stub_cannot_be_created() {
     let fake = FakeCluster::new();
     let shard = shard_for_id(Keyspace::Items, "new item");
     fake.state().leaders.remove(&shard);
@@ -162,7 +162,7 @@ async fn an_event_is_kept_though_nobody_can_make_its_item_now() {
 }
 
 #[tokio::test]
-async fn an_event_that_is_not_kept_leaves_no_item_behind() {
+async fn an_event_that_is_not_stored_creates_no_stub() {
     let fake = FakeCluster::new();
     let (gateway, of) = (fake.gateway(), |item: &str| draft("ann", item, "a"));
     gateway.ingest_events(vec![of("i1")], false).await.unwrap();
@@ -191,7 +191,7 @@ async fn an_erased_user_does_not_come_back_with_old_events() {
 }
 
 #[tokio::test]
-async fn a_share_too_large_for_one_proposal_goes_in_several_and_results_keep_the_order() {
+async fn events_too_large_for_one_proposal_are_split_and_results_keep_their_order() {
     let fake = FakeCluster::new();
     let context = || (0..5).map(|i| (format!("k{i}"), "v".repeat(2_000))).collect();
     let large = |i: u32| EventInput { context: context(), ..draft("ann", "i1", &format!("e{}", i % 599)) };

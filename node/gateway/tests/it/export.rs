@@ -1,4 +1,4 @@
-//! Exports: whole or broken off, never a part that looks whole.
+//! An export is either complete or ends with an error.
 
 use crate::world::*;
 use docent_gateway::data::events::EventInput;
@@ -6,7 +6,7 @@ use docent_types::*;
 use futures::TryStreamExt;
 
 #[tokio::test]
-async fn every_item_and_every_row_comes_out_once() {
+async fn every_item_and_vector_is_exported_once() {
     let gateway = FakeCluster::new().gateway();
     let pages: Vec<_> = gateway.export_items().await.unwrap().try_collect().await.unwrap();
     assert_eq!((pages.len(), pages.iter().map(Vec::len).sum::<usize>()), (4, 60));
@@ -31,7 +31,7 @@ async fn recommendations_are_those_of_the_query_port() {
 }
 
 #[tokio::test]
-async fn an_export_of_recommendations_breaks_off_where_a_shard_is_missing() {
+async fn an_export_of_recommendations_fails_if_a_shard_is_missing() {
     let fake = FakeCluster::new();
     fake.state().silent_shards.insert(shard_for_id(Keyspace::Items, "i0"));
     let pages = fake.gateway().export_recommendations(5).await.unwrap().try_collect::<Vec<_>>().await;
@@ -47,7 +47,7 @@ async fn without_a_live_model_there_are_no_recommendations_to_export() {
 }
 
 #[tokio::test]
-async fn more_exports_than_allowed_are_refused_until_one_ends() {
+async fn exports_beyond_the_limit_are_rejected_until_one_ends() {
     let gateway = FakeCluster::new().gateway_with(docent_gateway::GatewaySettings { exports_max: 1, ..settings() });
     let first = gateway.export_items().await.unwrap();
     assert_eq!(gateway.export_items().await.err().unwrap().kind, ErrorKind::Overloaded);

@@ -1,4 +1,4 @@
-//! HTTP/JSON through the port's router: what bad input gets, and the shape of good answers.
+//! HTTP/JSON through the port's router: the errors for invalid input, and the shape of responses.
 
 use crate::world::*;
 use axum::body::Body;
@@ -10,7 +10,7 @@ use serde_json::Value;
 use std::sync::Arc;
 use tower::ServiceExt;
 
-/// Sends a request. The answer is as the document says, or the test fails.
+/// Sends a request, and fails the test if the response does not match the OpenAPI document.
 pub(crate) async fn send(gateway: &Gateway, method: &str, path: &str, body: impl Into<Body>) -> (StatusCode, Value) {
     let router = docent_gateway::service(gateway.clone(), Arc::new(|| "docent_up 1\n".to_owned()), AllowedHosts::Any);
     let request = Request::builder().method(method).uri(path).body(body.into()).unwrap();
@@ -138,7 +138,7 @@ async fn a_body_that_is_not_utf_8_or_too_large_is_refused() {
 }
 
 #[tokio::test]
-async fn events_profiles_and_items_go_in_and_come_back() {
+async fn events_profiles_and_items_can_be_written_and_read_back() {
     let fake = FakeCluster::new();
     let gateway = fake.gateway();
     let body = r#"{"events":[
@@ -169,7 +169,7 @@ async fn events_profiles_and_items_go_in_and_come_back() {
 }
 
 #[tokio::test]
-async fn what_comes_to_nothing_is_told_once_a_type_with_the_number_of_its_events() {
+async fn events_without_signal_get_one_warning_per_type_with_their_count() {
     let gateway = FakeCluster::new().gateway();
     let body = r#"{"events":[
         {"user_id":"ann","item_id":"i1","type":"sniff"},
@@ -190,7 +190,7 @@ async fn what_comes_to_nothing_is_told_once_a_type_with_the_number_of_its_events
 }
 
 #[tokio::test]
-async fn an_answer_tells_model_coverage_and_reasons() {
+async fn a_response_reports_model_coverage_and_reasons() {
     let gateway = FakeCluster::new().gateway();
     let (status, answer) =
         send(&gateway, "GET", "/v1/users/ann/recommendations?n=3&explain=true&exclude_ids=i4&exclude_ids=i9", "").await;

@@ -1,4 +1,4 @@
-//! Take-downs: acknowledged only when no replica can show the item any more.
+//! Writes of items. A take-down is acknowledged only when no replica can serve the item any more.
 
 use crate::world::*;
 use docent_gateway::data::events::EventInput;
@@ -26,7 +26,7 @@ async fn a_take_down_asks_every_replica_whether_it_has_applied_it() {
 }
 
 #[tokio::test]
-async fn a_take_down_waits_for_a_replica_that_answers_that_it_lags_however_long_ago_the_commit_was() {
+async fn a_take_down_waits_for_a_reachable_lagging_replica_beyond_the_staleness_limit() {
     let fake = FakeCluster::new();
     let lagging = fake.state().catalog.shards[&shard_for_id(Keyspace::Items, "i1")].replicas[1].node;
     fake.state().lagging.insert(lagging);
@@ -54,7 +54,7 @@ async fn a_take_down_is_not_acknowledged_while_a_replica_may_show_the_item() {
 }
 
 #[tokio::test]
-async fn a_take_down_does_not_wait_for_ever_for_a_dead_or_a_refusing_replica() {
+async fn a_take_down_stops_waiting_for_a_replica_that_is_down_or_not_serving() {
     let fake = FakeCluster::new();
     let replicas = fake.state().catalog.shards[&shard_for_id(Keyspace::Items, "i1")].replicas.clone();
     fake.state().down.insert(replicas[1].node);
@@ -74,7 +74,7 @@ async fn an_imported_take_down_is_not_acknowledged_while_a_replica_may_show_the_
 }
 
 #[tokio::test]
-async fn a_batch_too_large_for_one_proposal_goes_in_several() {
+async fn a_batch_too_large_for_one_proposal_is_split() {
     let fake = FakeCluster::new();
     let home = shard_for_id(Keyspace::Items, "i1");
     let large = |i: u32| {
@@ -98,7 +98,7 @@ async fn a_batch_too_large_for_one_proposal_goes_in_several() {
 }
 
 #[tokio::test]
-async fn taking_down_or_deleting_what_is_not_there_is_not_found() {
+async fn taking_down_or_deleting_an_unknown_item_is_not_found() {
     let gateway = FakeCluster::new().gateway();
     assert_eq!(gateway.set_taken_down(item_id("nothing"), true).await.unwrap_err().kind, ErrorKind::NotFound);
     assert_eq!(gateway.delete_item(item_id("nothing")).await.unwrap_err().kind, ErrorKind::NotFound);
@@ -121,7 +121,7 @@ async fn a_late_event_does_not_bring_a_deleted_item_back() {
 async fn a_deleted_item_is_neither_shown_nor_named_as_a_reason_though_the_model_has_it() {
     let fake = FakeCluster::new();
     let gateway = fake.gateway();
-    // Reasons are i1 and i2 in this world; i6 is popular.
+    // Reasons are i1 and i2 in the fake cluster; i6 is popular.
     for id in ["i1", "i6"] {
         gateway.delete_item(item_id(id)).await.unwrap();
     }
@@ -149,7 +149,7 @@ async fn an_import_leaves_deleted_items_out_and_names_them() {
 }
 
 #[tokio::test]
-async fn an_item_that_an_export_has_events_of_alone_was_deleted_there_and_stays_so_here() {
+async fn an_imported_item_with_events_but_no_record_stays_deleted() {
     let fake = FakeCluster::new();
     let gateway = fake.gateway();
     let event = || EventInput { user_id: "ann".to_owned(), item_id: "gone there".to_owned(), ..EventInput::default() };

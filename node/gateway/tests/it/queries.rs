@@ -1,4 +1,4 @@
-//! The contents of answers: exactness, exclusions, fallbacks, coverage, reasons, sessions.
+//! The contents of responses: exactness, exclusions, fallbacks, coverage, reasons, sessions.
 
 use crate::world::*;
 use docent_proto::internal::shard::{RetrievalSource, SearchRequest, ShardRequest};
@@ -54,7 +54,7 @@ async fn the_merged_top_k_equals_brute_force_ties_included() {
 }
 
 #[tokio::test]
-async fn exactly_n_items_come_back_while_as_many_are_allowed() {
+async fn exactly_n_items_are_returned_if_enough_are_eligible() {
     let fake = FakeCluster::new();
     // Half of the items have no row: only popularity can find them.
     fake.state()
@@ -74,7 +74,7 @@ async fn exactly_n_items_come_back_while_as_many_are_allowed() {
 }
 
 #[tokio::test]
-async fn unknown_users_and_those_who_opted_out_get_what_is_popular_without_their_blocks() {
+async fn unknown_and_opted_out_users_get_popular_items_except_blocked_ones() {
     let fake = FakeCluster::new();
     {
         let mut world = fake.state();
@@ -93,7 +93,7 @@ async fn unknown_users_and_those_who_opted_out_get_what_is_popular_without_their
 }
 
 #[tokio::test]
-async fn without_a_leader_of_the_users_shard_the_answer_is_popular_and_says_so() {
+async fn a_leaderless_user_shard_gives_popular_items_and_a_degradation() {
     let fake = FakeCluster::new();
     let shard = shard_for_id(Keyspace::Users, "ann");
     fake.state().leaders.remove(&shard);
@@ -104,7 +104,7 @@ async fn without_a_leader_of_the_users_shard_the_answer_is_popular_and_says_so()
 }
 
 #[tokio::test]
-async fn a_shard_that_nobody_answers_for_is_told_with_the_true_share_of_items() {
+async fn an_unreachable_item_shard_is_reported_in_the_coverage() {
     let fake = FakeCluster::new();
     let shard = shard_for_id(Keyspace::Items, "i0");
     fake.state().silent_shards.insert(shard);
@@ -117,7 +117,7 @@ async fn a_shard_that_nobody_answers_for_is_told_with_the_true_share_of_items() 
 }
 
 #[tokio::test]
-async fn no_answer_of_any_item_shard_is_an_error_and_a_stale_one_is_flagged() {
+async fn a_query_fails_if_no_item_shard_responds_and_a_stale_shard_is_flagged() {
     let fake = FakeCluster::new();
     let shards: Vec<ShardId> = fake.state().catalog.shards_in_keyspace(Keyspace::Items).map(|shard| shard.id).collect();
     fake.state().stale.extend([shards[1]]);
@@ -188,7 +188,7 @@ async fn similar_items_leave_out_the_item_itself_and_unknown_items_are_not_found
 }
 
 #[tokio::test]
-async fn of_whom_a_model_can_say_nothing_gets_what_is_popular() {
+async fn a_user_whom_the_model_cannot_score_gets_popular_items() {
     let fake = FakeCluster::new();
     fake.state().users.get_mut(&user_id("ann")).unwrap().query = None;
     let new = fake.gateway().recommend(request_for_user("ann", 5)).await.unwrap();
@@ -203,7 +203,7 @@ async fn popular_items_are_merged_by_count() {
 }
 
 #[tokio::test]
-async fn a_session_token_is_taken_back_and_any_other_refused() {
+async fn an_issued_session_token_is_accepted_and_any_other_is_rejected() {
     let gateway = FakeCluster::new().gateway();
     let answer = gateway.recommend(request_for_user("ann", 1)).await.unwrap();
     let with = |session: &str| RecommendRequest { session: Some(session.to_owned()), ..request_for_user("ann", 1) };
@@ -213,7 +213,7 @@ async fn a_session_token_is_taken_back_and_any_other_refused() {
 }
 
 #[tokio::test]
-async fn a_query_not_made_in_time_leaves_consent_seen_and_blocks_in_force_and_is_told() {
+async fn a_user_query_that_times_out_is_reported_and_exclusions_still_apply() {
     let fake = FakeCluster::new();
     {
         let mut world = fake.state();
@@ -228,7 +228,7 @@ async fn a_query_not_made_in_time_leaves_consent_seen_and_blocks_in_force_and_is
 }
 
 #[tokio::test]
-async fn what_is_taken_down_between_scan_and_metadata_leaves_no_gap() {
+async fn an_item_taken_down_between_scan_and_hydration_leaves_no_gap() {
     let fake = FakeCluster::new();
     let best = brute(&fake, [1.0, 0.5], &[], 5);
     for item in &best[..4] {

@@ -74,7 +74,7 @@ async fn an_opt_out_whose_answer_is_lost_is_asked_for_again_and_counts_once() {
 }
 
 #[tokio::test]
-async fn a_write_of_items_whose_answer_is_lost_is_asked_for_again_and_counts_once() {
+async fn an_item_write_whose_response_is_lost_is_retried_and_applied_once() {
     let fake = FakeCluster::new();
     let (gateway, id) = (fake.gateway(), item_id("i1"));
     let shard = shard_for_id(Keyspace::Items, "i1");
@@ -106,7 +106,7 @@ async fn back_pressure_reaches_the_client_with_a_hint() {
 }
 
 #[tokio::test]
-async fn what_the_leader_says_for_the_whole_shard_ends_the_search() {
+async fn an_error_with_a_retry_hint_from_the_leader_ends_the_search() {
     let fake = FakeCluster::new();
     fake.state().refuse_writes.insert(home(), Error::unavailable_for("the shard is being restored", 700));
     let error = fake.gateway().set_consent(user_id("ann"), Consent::default()).await.unwrap_err();
@@ -115,7 +115,7 @@ async fn what_the_leader_says_for_the_whole_shard_ends_the_search() {
 }
 
 #[tokio::test]
-async fn a_shard_that_nobody_answers_for_names_what_each_replica_said() {
+async fn the_error_for_an_unreachable_shard_lists_each_replicas_error() {
     let fake = FakeCluster::new();
     let shard = shard_for_id(Keyspace::Items, "i1");
     let replicas = replicas(&fake, shard);
@@ -130,7 +130,7 @@ async fn a_shard_that_nobody_answers_for_names_what_each_replica_said() {
 }
 
 #[tokio::test]
-async fn with_one_node_dead_every_query_is_whole() {
+async fn with_one_node_down_every_query_has_full_coverage() {
     let fake = FakeCluster::new();
     fake.state().down.insert(NodeId(2));
     let homes: Vec<ShardId> = fake.state().catalog.shards.keys().copied().collect();
@@ -161,7 +161,7 @@ async fn a_hanging_node_is_replaced_within_the_deadline() {
 }
 
 #[tokio::test]
-async fn a_replica_without_the_version_is_not_the_last_word() {
+async fn a_query_tries_other_replicas_if_one_lacks_the_version() {
     let fake = FakeCluster::new();
     let shard = shard_for_id(Keyspace::Items, "i0");
     let replicas = replicas(&fake, shard);
@@ -194,7 +194,7 @@ async fn stuck_writes_shut_out_other_writes_but_no_query() {
 }
 
 #[tokio::test]
-async fn a_request_goes_to_its_callers_tenant_and_no_further_than_its_rights() {
+async fn a_request_uses_its_callers_tenant_and_permissions() {
     let (fake, tenant) = (FakeCluster::new(), TenantId::new("shop").unwrap());
     let reader =
         Principal { tenant: tenant.clone(), subject: "front page".to_owned(), permissions: vec![Permission::Read] };

@@ -221,7 +221,7 @@ async fn decompressed_bytes_count_in_the_memory_budget_until_the_answer() {
 }
 
 #[tokio::test]
-async fn health_follows_the_node_and_open_streams_do_not_hold_up_its_end() {
+async fn health_follows_the_node_and_open_streams_do_not_block_shutdown() {
     let node =
         GatewayFixture::start(&FakeCluster::new(), GatewaySettings { stall_timeout_ms: 600_000, ..settings() }).await;
     let (mut watch, mut unknown) = (node.watch("").await.unwrap(), node.watch("other").await.unwrap());
@@ -269,7 +269,7 @@ async fn a_watch_outlasts_the_idle_limits_even_beside_an_open_reflection_stream(
 }
 
 #[tokio::test]
-async fn watches_are_bounded_and_make_room_in_a_full_port() {
+async fn health_watches_are_bounded_and_evicted_when_the_port_is_full() {
     let node = GatewayFixture::start(&FakeCluster::new(), GatewaySettings { connections_max: 2, ..settings() }).await;
     let mut watches = futures::future::try_join_all([""; 4].map(|name| node.watch(name))).await.unwrap();
     assert_eq!(node.watch("").await.err(), Some(Code::ResourceExhausted));
@@ -328,7 +328,7 @@ async fn from_page(node: &GatewayFixture, origin: &str, line: &str) -> [Response
 }
 
 #[tokio::test]
-async fn a_page_of_a_named_origin_may_ask_and_read_errors() {
+async fn an_allowed_origin_can_query_and_read_errors() {
     let node = GatewayFixture::start(&FakeCluster::new(), with_origin(SHOP)).await;
     let calls =
         [("POST /v1/recommend", 200), ("GET /v1/users/ann/recommendations?n=3", 200), ("GET /v1/popular?n=0", 400)];
@@ -378,7 +378,7 @@ async fn cors_opens_no_write_no_administration_and_nothing_to_other_origins() {
 }
 
 #[test]
-fn origins_are_named_exactly() {
+fn only_exact_origins_can_be_configured() {
     for origin in [SHOP, "http://localhost:3000", "http://[::1]:3000"] {
         with_origin(origin).validate(0).unwrap();
     }

@@ -1,4 +1,4 @@
-//! Comparing replicas: every one of the catalog is asked, and who differs or is silent is named.
+//! Replica verification asks every replica, and names those that diverge or are unreachable.
 
 use crate::world::*;
 use docent_runtime::Deadline;
@@ -21,11 +21,11 @@ async fn a_healthy_cluster_agrees_on_every_shard() {
 }
 
 #[tokio::test]
-async fn a_replica_that_differs_and_one_that_is_down_are_told_apart() {
+async fn a_divergent_replica_is_distinguished_from_an_unreachable_one() {
     let fake = FakeCluster::new();
     let shard = shard_for_id(Keyspace::Users, "ann");
     let replicas = fake.state().catalog.shards[&shard].replicas.clone();
-    // Not the leader: it takes the command.
+    // The leader must stay up, because it proposes the digest command.
     fake.state().diverged.insert(replicas[1].node);
     let verdict = fake.gateway().verify_shard(shard, minute()).await.unwrap();
     let found = verdict.divergence().unwrap();
@@ -42,7 +42,7 @@ async fn a_replica_that_differs_and_one_that_is_down_are_told_apart() {
 }
 
 #[tokio::test]
-async fn an_unknown_shard_is_refused_by_name() {
+async fn an_unknown_shard_is_rejected_by_name() {
     let unknown = ShardId { keyspace: Keyspace::Users, index: 99 };
     let error = fake_error(FakeCluster::new().gateway().verify_shards(vec![unknown], 0).await);
     assert!(error.message.contains("users/99"), "{error}");

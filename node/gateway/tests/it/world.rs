@@ -1,4 +1,4 @@
-//! A fake cluster: item and user shards in memory behind the `PeerClient` seam, with faults by node and by shard.
+//! A fake cluster: item and user shards in memory behind the `PeerClient` trait, with faults by node and by shard.
 
 mod layout;
 
@@ -39,7 +39,7 @@ pub(crate) const VERSION: u64 = 3;
 /// Half of the size that Raft accepts.
 pub(crate) const MAX_PROPOSAL_BYTES: usize = 2 << 20;
 
-/// An item of the fake catalogue.
+/// An item of the fake catalog.
 #[derive(Clone, Debug)]
 pub(crate) struct FakeItem {
     pub(crate) state: ItemState,
@@ -59,27 +59,27 @@ pub(crate) struct FakeClusterState {
     pub(crate) silent_shards: BTreeSet<ShardId>,
     pub(crate) stale: BTreeSet<ShardId>,
     pub(crate) things: BTreeMap<ItemId, FakeItem>,
-    /// Deleted items, which the live model has still.
+    /// Deleted items, which the live model still contains.
     pub(crate) deleted: BTreeMap<ItemId, FakeItem>,
     /// The erasure time of each erased user.
     pub(crate) erased: BTreeMap<UserId, i64>,
     pub(crate) users: BTreeMap<UserId, UserState>,
-    /// Kept events: by user and event id.
+    /// Stored events by user and event id.
     pub(crate) kept: BTreeSet<(UserId, EventId)>,
     pub(crate) refuse_writes: BTreeMap<ShardId, Error>,
-    /// The next write to these shards is carried out, but its answer is lost.
+    /// The next write to these shards is applied, but its response is lost.
     pub(crate) lose_answer: BTreeSet<ShardId>,
-    /// Outcomes of deduplicated writes, by their number.
+    /// Outcomes of deduplicated writes, by idempotency key.
     pub(crate) written: BTreeMap<u64, UserOutcome>,
-    /// As `written`, of items.
+    /// The same as `written`, for item shards.
     pub(crate) written_items: BTreeMap<u64, ItemOutcome>,
-    /// Scans and popularity show what is taken down or deleted: they were asked of replicas that had not applied it.
+    /// Makes scans and popularity return hidden items, like a replica that has not applied a take-down or deletion.
     pub(crate) is_scan_behind: bool,
     /// Replicas that do not serve the shards that they are asked about.
     pub(crate) refusing: BTreeSet<NodeId>,
     /// Replicas that lag behind every write.
     pub(crate) lagging: BTreeSet<NodeId>,
-    /// Replicas whose state is not the others'.
+    /// Replicas whose state diverges from that of the others.
     pub(crate) diverged: BTreeSet<NodeId>,
     pub(crate) log: Vec<(NodeId, ShardRequest)>,
     pub(crate) index: u64,
@@ -153,7 +153,7 @@ fn request_for_subject(subject: QuerySubject, n: u32) -> RecommendRequest {
     RecommendRequest { deadline_ms: 1_000, ..RecommendRequest::new(subject).with_page_size(n) }
 }
 
-/// Quick settings; the deadlines are far above what an answering fake needs.
+/// Returns settings with short timeouts, which are still far above what a responding fake needs.
 pub(crate) fn settings() -> GatewaySettings {
     GatewaySettings {
         hedge_after_ms: 20,
@@ -166,7 +166,7 @@ pub(crate) fn settings() -> GatewaySettings {
 }
 
 impl FakeCluster {
-    /// A cluster where everybody answers, with 60 items and the user `ann`.
+    /// Creates a cluster in which every node responds, with 60 items and the user `ann`.
     pub(crate) fn new() -> FakeCluster {
         let catalog = fake_cluster_metadata();
         let leaders = catalog.shards.values().map(|shard| (shard.id, shard.replicas[0].node)).collect();
@@ -191,7 +191,7 @@ impl FakeCluster {
     }
 
     pub(crate) fn gateway_with(&self, settings: GatewaySettings) -> Gateway {
-        // The sender is gone: the catalog stays what it is now.
+        // The sender is dropped, so the gateway keeps the cluster metadata as it is now.
         let (_, catalog) = watch::channel(Arc::new(self.state().catalog.clone()));
         let caller = Arc::new(self.clone());
         Gateway::new(
@@ -205,7 +205,7 @@ impl FakeCluster {
         )
     }
 
-    /// The requests that `pick` picks, with who got them.
+    /// Returns the requests that `pick` selects, each with the node that received it.
     pub(crate) fn requests<T>(&self, pick: impl Fn(&ShardRequest) -> Option<T>) -> Vec<(NodeId, T)> {
         self.state().log.iter().filter_map(|(node, request)| pick(request).map(|picked| (*node, picked))).collect()
     }

@@ -1,4 +1,4 @@
-//! The fake cluster's catalog.
+//! The metadata of the fake cluster.
 
 use super::{PLACEMENT_KEY, VERSION};
 use docent_placement::initial::{CandidateNode, place_shards};

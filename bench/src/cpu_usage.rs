@@ -1,7 +1,7 @@
 //! Measures a cluster's CPU time by process, and the machine's unrelated load.
 
 use anyhow::{Context, Result};
-use docent_chaos::test_cluster::{MemberProcess, TestCluster, cpu_seconds};
+use docent_chaos::test_cluster::{TestCluster, cpu_seconds};
 
 /// The CPU time that each process has used since it started.
 #[derive(Clone, Debug, PartialEq)]
@@ -13,10 +13,11 @@ pub(crate) struct CpuUsage {
 impl CpuUsage {
     /// Reads the current CPU time of every process. Fails if a member is not running.
     pub(crate) fn measure(cluster: &TestCluster) -> Result<CpuUsage> {
-        let members = cluster.coordinators.iter().chain(&cluster.nodes);
-        let of_member =
-            |member: &MemberProcess| Ok((member.name.clone(), cpu_seconds(member.pid().context("not running")?)?));
-        let mut seconds = members.map(of_member).collect::<Result<Vec<_>>>()?;
+        let mut seconds = Vec::new();
+        for member in cluster.coordinators.iter().chain(&cluster.nodes) {
+            let pid = member.pid().with_context(|| format!("{} is not running", member.name))?;
+            seconds.push((member.name.clone(), cpu_seconds(pid)?));
+        }
         seconds.push(("client".to_owned(), exited_children_cpu_seconds()?));
         Ok(CpuUsage { seconds })
     }
@@ -60,11 +61,18 @@ pub(crate) fn load_average() -> String {
 
 /// Returns the median, or NaN for an empty slice. For an even count it is the mean of the two middle values, because
 /// picking either one would bias the result.
-pub(crate) fn median(figures: &[f64]) -> f64 {
-    let mut sorted = figures.to_vec();
+pub(crate) fn median(values: &[f64]) -> f64 {
+    let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);
-    let middle = |at: usize| sorted.get(at).copied().unwrap_or(f64::NAN);
-    (middle(sorted.len().saturating_sub(1) / 2) + middle(sorted.len() / 2)) / 2.0
+    let value_at = |index: usize| sorted.get(index).copied().unwrap_or(f64::NAN);
+    (value_at(sorted.len().saturating_sub(1) / 2) + value_at(sorted.len() / 2)) / 2.0
+}
+
+/// Returns the minimum and the maximum of non-negative values.
+pub(crate) fn min_and_max(values: &[f64]) -> (f64, f64) {
+    let min = values.iter().copied().fold(f64::INFINITY, f64::min);
+    let max = values.iter().copied().fold(0.0, f64::max);
+    (min, max)
 }
 
 #[cfg(test)]

@@ -55,69 +55,60 @@ impl DatasetSplit {
     /// converted files are written to `dir`.
     pub(crate) fn from_name(dir: &Path, name: &str) -> Result<DatasetSplit> {
         if KNOWN_DATASETS.contains(&name) {
-            let at = dataset_dir::require_path(name)?;
+            let source_dir = dataset_dir::require_path(name)?;
             return match name {
-                "citeulike" => DatasetSplit::citeulike(&at, dir),
-                "ml-latest-small" => DatasetSplit::movielens(&at, dir),
-                _ => DatasetSplit::from_directory(&at, name),
+                "citeulike" => DatasetSplit::citeulike(&source_dir, dir),
+                "ml-latest-small" => DatasetSplit::movielens(&source_dir, dir),
+                _ => DatasetSplit::from_directory(&source_dir, name),
             };
         }
-        let at = Path::new(name);
-        ensure!(at.is_dir(), "{name} is neither one of {} nor a directory", KNOWN_DATASETS.join(", "));
-        DatasetSplit::from_directory(at, name)
+        let source_dir = Path::new(name);
+        ensure!(source_dir.is_dir(), "{name} is neither one of {} nor a directory", KNOWN_DATASETS.join(", "));
+        DatasetSplit::from_directory(source_dir, name)
     }
 
     /// Returns the split stored in a directory's `train.txt` and `test.txt`.
-    fn from_directory(at: &Path, name: &str) -> Result<DatasetSplit> {
-        let train = at.join("train.txt");
-        let test = at.join("test.txt");
-        ensure!(train.is_file() && test.is_file(), "{} has no train.txt and test.txt", at.display());
-        let import = vec!["adjacency".to_owned(), path_to_string(&train)?];
+    fn from_directory(source_dir: &Path, name: &str) -> Result<DatasetSplit> {
+        let train = source_dir.join("train.txt");
+        let test = source_dir.join("test.txt");
+        ensure!(train.is_file() && test.is_file(), "{} has no train.txt and test.txt", source_dir.display());
+        let import_args = vec!["adjacency".to_owned(), path_to_string(&train)?];
         Ok(DatasetSplit {
             name: name.to_owned(),
             train,
             test,
-            import_args: import,
+            import_args,
             holdout_split: "random",
             is_gowalla: name == "gowalla",
         })
     }
 
     /// Converts CiteULike's warm-item split, in which the publishers divided the user-item pairs at random.
-    fn citeulike(at: &Path, dir: &Path) -> Result<DatasetSplit> {
-        let pairs = |name: &str| -> Result<ItemLists> {
-            let path = at.join(name);
-            let mut lists = ItemLists::new();
-            for line in std::fs::read_to_string(&path).with_context(|| path.display().to_string())?.lines().skip(1) {
-                let (user, item) = line.split_once(',').with_context(|| format!("{}: {line}", path.display()))?;
-                lists.entry(user.to_owned()).or_default().push(item.trim().to_owned());
-            }
-            Ok(lists)
-        };
-        item_lists::write(&dir.join("train.txt"), &pairs("warm_emb.csv")?)?;
-        item_lists::write(&dir.join("test.txt"), &pairs("warm_test.csv")?)?;
+    fn citeulike(source_dir: &Path, dir: &Path) -> Result<DatasetSplit> {
+        item_lists::write(&dir.join("train.txt"), &read_csv_pairs(&source_dir.join("warm_emb.csv"))?)?;
+        item_lists::write(&dir.join("test.txt"), &read_csv_pairs(&source_dir.join("warm_test.csv"))?)?;
         Ok(DatasetSplit { is_gowalla: false, ..DatasetSplit::from_directory(dir, "citeulike, warm items")? })
     }
 
     /// Splits MovieLens by time. The oldest 80 % of the ratings are the training set. The test set holds the later
     /// ratings of 3.5 or more by users who occur in the training set.
-    fn movielens(at: &Path, dir: &Path) -> Result<DatasetSplit> {
-        let path = at.join("ratings.csv");
-        let text_of = std::fs::read_to_string(&path).with_context(|| path.display().to_string())?;
+    fn movielens(source_dir: &Path, dir: &Path) -> Result<DatasetSplit> {
+        let path = source_dir.join("ratings.csv");
+        let text = std::fs::read_to_string(&path).with_context(|| path.display().to_string())?;
         let mut ratings = Vec::new();
-        for line in text_of.lines().skip(1) {
+        for line in text.lines().skip(1) {
             let fields: Vec<&str> = line.trim().split(',').collect();
             let [user, item, value, time] = fields[..] else { bail!("{}: {line}", path.display()) };
             ratings.push((time.parse::<i64>()?, user.to_owned(), item.to_owned(), value.parse::<f64>()?));
         }
         let mut times: Vec<i64> = ratings.iter().map(|rating| rating.0).collect();
         times.sort_unstable();
-        let parted = times[(times.len() as f64 * TRAIN_FRACTION) as usize];
+        let cutoff_time = times[(times.len() as f64 * TRAIN_FRACTION) as usize];
         let mut train = ItemLists::new();
         let mut test = ItemLists::new();
         let mut events = "user_id,item_id,timestamp,value\n".to_owned();
         for (time, user, item, value) in &ratings {
-            if *time < parted {
+            if *time < cutoff_time {
                 writeln!(events, "{user},{item},{time},{value}")?;
                 train.entry(user.clone()).or_default().push(item.clone());
             } else if *value >= 3.5 {
@@ -130,9 +121,9 @@ impl DatasetSplit {
         item_lists::write(&dir.join("test.txt"), &test)?;
         let file = dir.join("ratings.csv");
         std::fs::write(&file, events)?;
-        let import = ["csv", &path_to_string(&file)?, "--type", "rating"].map(str::to_owned).to_vec();
+        let import_args = ["csv", &path_to_string(&file)?, "--type", "rating"].map(str::to_owned).to_vec();
         let name = "ml-latest-small, later ratings of 3.5 and more".to_owned();
-        Ok(DatasetSplit { name, import_args: import, holdout_split: "time", ..DatasetSplit::from_directory(dir, "")? })
+        Ok(DatasetSplit { name, import_args, holdout_split: "time", ..DatasetSplit::from_directory(dir, "")? })
     }
 
     /// Generates a dataset in `dir` and holds out the last fifth of each user's items.
@@ -155,9 +146,9 @@ impl DatasetSplit {
         }
         let train = out.join("train.txt");
         let test = out.join("test.txt");
-        let (kept, held_out) = item_lists::hold_out(lists);
-        item_lists::write(&train, &kept)?;
-        item_lists::write(&test, &held_out)?;
+        let (train_lists, test_lists) = item_lists::hold_out(lists);
+        item_lists::write(&train, &train_lists)?;
+        item_lists::write(&test, &test_lists)?;
         DatasetSplit::from_directory(&out, "generated (3,000 users, 2,000 items)")
     }
 
@@ -169,6 +160,17 @@ impl DatasetSplit {
     }
 }
 
+/// Reads a CSV file of `user,item` lines that follow a header.
+fn read_csv_pairs(path: &Path) -> Result<ItemLists> {
+    let text = std::fs::read_to_string(path).with_context(|| path.display().to_string())?;
+    let mut lists = ItemLists::new();
+    for line in text.lines().skip(1) {
+        let (user, item) = line.split_once(',').with_context(|| format!("{}: {line}", path.display()))?;
+        lists.entry(user.to_owned()).or_default().push(item.trim().to_owned());
+    }
+    Ok(lists)
+}
+
 fn path_to_string(path: &Path) -> Result<String> {
     Ok(path.to_str().context("path is not UTF-8")?.to_owned())
 }
@@ -178,7 +180,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_protocol_here_gives_users_that_are_known_and_items_that_they_have_not_seen() {
+    fn no_split_has_a_training_item_in_the_same_users_test_set() {
         for name in KNOWN_DATASETS.into_iter().filter(|name| dataset_dir::find_path(name).is_some()) {
             let dir = tempfile::tempdir().unwrap();
             let split = DatasetSplit::from_name(dir.path(), name).unwrap();

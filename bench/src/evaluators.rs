@@ -59,9 +59,9 @@ pub(crate) fn evaluate_with_docent(predicted: &Path, train: &Path, test: &Path, 
         let truth: BTreeSet<&String> = truth.iter().collect();
         ensure!(list.iter().collect::<BTreeSet<_>>().len() == list.len(), "user {user} is recommended an item twice");
         let repeated = list.iter().find(|item| seen.contains(item));
-        ensure!(repeated.is_none(), "user {user} is recommended {repeated:?} of the training part");
-        sums =
-            sums.plus(RankingMetrics::from_hits(list.iter().take(k).map(|item| truth.contains(item)), truth.len(), k));
+        ensure!(repeated.is_none(), "user {user} is recommended the training item {repeated:?}");
+        let hits = list.iter().take(k).map(|item| truth.contains(item));
+        sums = sums.plus(RankingMetrics::from_hits(hits, truth.len(), k));
     }
     let means = sums.means();
     let RankingMetrics { recall, ndcg, hit_rate, mrr, map, .. } = means;
@@ -81,16 +81,16 @@ pub(crate) fn evaluate_with_reference(
     command.arg(script).arg("--pred").arg(predicted).arg("--test").arg(test).arg("--train").arg(train);
     let output = command.args(["--k", &k.to_string(), "--items", &items.to_string()]).output().context("python3")?;
     ensure!(output.status.success(), "evaluate.py: {}", String::from_utf8_lossy(&output.stderr));
-    let said: Value = serde_json::from_slice(&output.stdout)?;
-    let figure =
-        |name: &str| said["metrics"][format!("@{k}")][name].as_f64().with_context(|| format!("no {name}: {said}"));
+    let report: Value = serde_json::from_slice(&output.stdout)?;
+    let metric =
+        |name: &str| report["metrics"][format!("@{k}")][name].as_f64().with_context(|| format!("no {name}: {report}"));
     Ok(Some(EvaluatorMetrics {
-        users: said["users_evaluated"].as_u64().context("no users_evaluated")?,
-        recall: figure("recall")?,
-        ndcg: figure("ndcg")?,
-        hit_rate: figure("hr")?,
-        mrr: figure("mrr")?,
-        map: figure("map")?,
+        users: report["users_evaluated"].as_u64().context("no users_evaluated")?,
+        recall: metric("recall")?,
+        ndcg: metric("ndcg")?,
+        hit_rate: metric("hr")?,
+        mrr: metric("mrr")?,
+        map: metric("map")?,
     }))
 }
 
@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_judges_agree_and_refuse_the_same() {
+    fn both_evaluators_agree_and_reject_the_same_lists() {
         let dir = tempfile::tempdir().unwrap();
         let file = |name: &str, text: &str| {
             let path = dir.path().join(name);
@@ -109,10 +109,10 @@ mod tests {
         let train = file("train", "a x y\nb x\n");
         let test = file("test", "a p q r\nb q\nc z\n");
         let good = file("good", "a\tp z q\nb\tw q\n");
-        let figures = evaluate_with_docent(&good, &train, &test, 3).unwrap();
-        assert_eq!((figures.users, figures.recall), (3, (2.0 / 3.0 + 1.0) / 3.0));
-        if let Some(independent) = evaluate_with_reference(&good, &train, &test, 3, 9).unwrap() {
-            assert!(figures.approx_eq(&independent), "{figures:?} {independent:?}");
+        let metrics = evaluate_with_docent(&good, &train, &test, 3).unwrap();
+        assert_eq!((metrics.users, metrics.recall), (3, (2.0 / 3.0 + 1.0) / 3.0));
+        if let Some(reference) = evaluate_with_reference(&good, &train, &test, 3, 9).unwrap() {
+            assert!(metrics.approx_eq(&reference), "{metrics:?} {reference:?}");
         }
         for bad in ["a\tp p\n", "a\tx p\n"] {
             let bad = file("bad", bad);

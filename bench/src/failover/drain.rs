@@ -12,7 +12,7 @@ use docent_chaos::leaders;
 use docent_chaos::percentiles::Percentiles;
 use docent_chaos::test_cluster::TestCluster;
 use docent_chaos::traffic;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -23,9 +23,10 @@ const WRITE_PAUSE: Duration = Duration::from_millis(20);
 /// The pause between polls of a node's gauges. A leaderless period is overestimated by at most two such pauses plus two
 /// response times.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// The margins around a leadership transfer, in seconds: before the old leader was last seen, and after the new one was
-/// first seen.
-const TRANSFER_WINDOW_MARGINS_S: (f64, f64) = (0.25, 0.75);
+/// How many seconds before the old leader was last seen a write gap is still attributed to the transfer.
+const MARGIN_BEFORE_TRANSFER_S: f64 = 0.25;
+/// How many seconds after the new leader was first seen a write gap is still attributed to the transfer.
+const MARGIN_AFTER_TRANSFER_S: f64 = 0.75;
 /// How long to wait for the replicas to be rebalanced.
 const REBALANCE_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -43,6 +44,13 @@ struct LeaderObservation {
     from: f64,
     until: f64,
     term: u64,
+}
+
+/// The period in which the leader of one term was certainly observed.
+#[derive(Clone, Copy, Debug)]
+struct TermSpan {
+    first_seen_s: f64,
+    last_seen_s: f64,
 }
 
 /// One leadership transfer of a shard.
@@ -67,8 +75,10 @@ pub(crate) struct DrainRound {
     pub(crate) led_shard_count: usize,
     /// The number of replicas that were moved off the node.
     pub(crate) moved_replica_count: u64,
-    /// Seconds taken by `docent nodes drain --wait`, and seconds taken by the rebalancing afterwards.
-    pub(crate) durations_s: (f64, f64),
+    /// Seconds taken by `docent nodes drain --wait`.
+    pub(crate) drain_s: f64,
+    /// Seconds taken by the rebalancing after the node was resumed.
+    pub(crate) rebalance_s: f64,
 }
 
 /// Collects observations from the writers and the gauges.
@@ -93,17 +103,13 @@ pub(crate) struct DrainResults {
     pub(crate) acked_write_count: usize,
 }
 
-fn lock_ignoring_poison<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock()
-}
-
 impl DrainMonitor {
     /// Writes to every given shard and polls every node's gauges until [`DrainMonitor::stop`] is called.
-    pub(crate) fn run(&self, gateways: &GatewayPool, homes: &BTreeMap<String, Vec<usize>>) {
+    pub(crate) fn run(&self, gateways: &GatewayPool, users_by_shard: &BTreeMap<String, Vec<usize>>) {
         let began = Instant::now();
         std::thread::scope(|scope| {
-            for (place, (shard, users)) in homes.iter().enumerate() {
-                scope.spawn(move || self.run_writer(gateways, (place, shard), users, began));
+            for (writer_index, (shard, users)) in users_by_shard.iter().enumerate() {
+                scope.spawn(move || self.run_writer(gateways, writer_index, shard, users, began));
             }
             for gateway in gateways.alive() {
                 scope.spawn(move || self.poll_leaders(&gateway.addr, began));
@@ -117,24 +123,26 @@ impl DrainMonitor {
     }
 
     /// Writes one event at a time, rotating through the gateways. Each event has a unique id and is not retried.
-    fn run_writer(&self, gateways: &GatewayPool, (place, shard): (usize, &str), users: &[usize], began: Instant) {
-        let mut number = place;
+    fn run_writer(&self, gateways: &GatewayPool, writer_index: usize, shard: &str, users: &[usize], began: Instant) {
+        let mut number = writer_index;
         while !self.is_stopped.load(Ordering::SeqCst) {
             number += 1;
-            let event = traffic::event(&format!("probe-{place}-{number}"), users[number % users.len()], number % 100);
-            let sent = began.elapsed().as_secs_f64();
+            let event_id = format!("probe-{writer_index}-{number}");
+            let event = traffic::event(&event_id, users[number % users.len()], number % 100);
+
+            let sent_s = began.elapsed().as_secs_f64();
             let Ok(gateway) = gateways.pick(number) else { return };
             let outcome = gateway.client.ingest(std::slice::from_ref(&event));
-            let is_acked = lock_ignoring_poison(&self.acked_events)
-                .record_batch(&[event], outcome.as_ref().ok().map(Vec::as_slice));
-            let now = began.elapsed().as_secs_f64();
+            let is_acked = self.acked_events.lock().record_batch(&[event], outcome.as_deref().ok());
+            let now_s = began.elapsed().as_secs_f64();
+
             if is_acked {
-                lock_ignoring_poison(&self.timelines).entry(shard.to_owned()).or_default().acks.push((now, now - sent))
+                self.timelines.lock().entry(shard.to_owned()).or_default().acks.push((now_s, now_s - sent_s));
             } else {
-                lock_ignoring_poison(&self.failed_writes)
-                    .push(format!("{shard} through node {}: {outcome:?}", gateway.index + 1))
+                let failure = format!("{shard} through node {}: {outcome:?}", gateway.index + 1);
+                self.failed_writes.lock().push(failure);
             }
-            std::thread::sleep(WRITE_PAUSE); // a writer's pace
+            std::thread::sleep(WRITE_PAUSE);
         }
     }
 
@@ -144,59 +152,63 @@ impl DrainMonitor {
             let from = began.elapsed().as_secs_f64();
             if let Ok(replicas) = leaders::fetch_replica_gauges(&client) {
                 let until = began.elapsed().as_secs_f64();
-                let mut tracks = lock_ignoring_poison(&self.timelines);
+                let mut timelines = self.timelines.lock();
                 for (group, replica) in replicas.iter().filter(|(_, replica)| replica.is_leader) {
                     let observation = LeaderObservation { from, until, term: replica.term };
-                    tracks.entry(leaders::shard_name(*group)).or_default().leader_observations.push(observation);
+                    timelines.entry(leaders::shard_name(*group)).or_default().leader_observations.push(observation);
                 }
             }
-            std::thread::sleep(POLL_INTERVAL); // between looks at another process
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 
     /// Returns the measurements and the record of acknowledged events.
     pub(crate) fn into_results(self) -> (DrainResults, AckedEvents) {
-        let tracks = self.timelines.into_inner();
-        let mut violations = DrainResults {
+        let timelines = self.timelines.into_inner();
+        let mut results = DrainResults {
             failed_writes: self.failed_writes.into_inner(),
-            acked_write_count: tracks.values().map(|track| track.acks.len()).sum(),
+            acked_write_count: timelines.values().map(|timeline| timeline.acks.len()).sum(),
             ..DrainResults::default()
         };
-        let mut calm = Vec::new();
-        for (shard, track) in &tracks {
-            let hand_overs = track.transfers(shard);
-            calm.extend(track.baseline_gaps(&hand_overs));
-            violations.transfers.extend(hand_overs);
+        let mut baseline_gaps = Vec::new();
+        for (shard, timeline) in &timelines {
+            let transfers = timeline.transfers(shard);
+            baseline_gaps.extend(timeline.baseline_gaps(&transfers));
+            results.transfers.extend(transfers);
         }
-        violations.baseline_gaps = Percentiles::new(calm);
-        (violations, self.acked_events.into_inner())
+        results.baseline_gaps = Percentiles::new(baseline_gaps);
+        (results, self.acked_events.into_inner())
     }
 }
 
 impl ShardTimeline {
     fn transfers(&self, shard: &str) -> Vec<ObservedTransfer> {
-        let mut terms: BTreeMap<u64, (f64, f64)> = BTreeMap::new();
-        for LeaderObservation { from, until, term } in &self.leader_observations {
-            let (first, last) = terms.entry(*term).or_insert((*until, *from));
-            (*first, *last) = (first.min(*until), last.max(*from));
+        let mut spans_by_term: BTreeMap<u64, TermSpan> = BTreeMap::new();
+        for &LeaderObservation { from, until, term } in &self.leader_observations {
+            let span = spans_by_term.entry(term).or_insert(TermSpan { first_seen_s: until, last_seen_s: from });
+            span.first_seen_s = span.first_seen_s.min(until);
+            span.last_seen_s = span.last_seen_s.max(from);
         }
-        let spans: Vec<(f64, f64)> = terms.into_values().collect();
-        let hand_over = |pair: &[(f64, f64)]| {
-            let (_, last) = pair[0];
-            let (first, _) = pair[1];
-            let window = (last.min(first) - TRANSFER_WINDOW_MARGINS_S.0, first + TRANSFER_WINDOW_MARGINS_S.1);
-            ObservedTransfer {
+
+        let spans: Vec<TermSpan> = spans_by_term.into_values().collect();
+        let mut transfers = Vec::new();
+        for pair in spans.windows(2) {
+            let old_leader_s = pair[0].last_seen_s;
+            let new_leader_s = pair[1].first_seen_s;
+            let window_start_s = old_leader_s.min(new_leader_s) - MARGIN_BEFORE_TRANSFER_S;
+            let window_end_s = new_leader_s + MARGIN_AFTER_TRANSFER_S;
+            transfers.push(ObservedTransfer {
                 shard: shard.to_owned(),
-                at_s: first,
-                leaderless_s: (first - last).max(0.0),
-                write_gap_s: self.longest_ack_gap(window),
-            }
-        };
-        spans.windows(2).map(hand_over).collect()
+                at_s: new_leader_s,
+                leaderless_s: (new_leader_s - old_leader_s).max(0.0),
+                write_gap_s: self.longest_ack_gap(window_start_s, window_end_s),
+            });
+        }
+        transfers
     }
 
     /// Returns the longest gap between consecutive acknowledgements that overlaps the given time window.
-    fn longest_ack_gap(&self, (from, until): (f64, f64)) -> Option<f64> {
+    fn longest_ack_gap(&self, from: f64, until: f64) -> Option<f64> {
         let pairs = self.acks.windows(2).map(|pair| (pair[0].0, pair[1].0));
         let gaps =
             pairs.filter(|(before, after)| *after > from && *before < until).map(|(before, after)| after - before);
@@ -204,13 +216,16 @@ impl ShardTimeline {
     }
 
     /// Returns the longest gap between acknowledgements for each second that is not close to a transfer.
-    fn baseline_gaps(&self, hand_overs: &[ObservedTransfer]) -> Vec<f64> {
-        let end = self.acks.last().map_or(0.0, |(at, _)| *at) as u64;
-        let is_calm = |second: &u64| hand_overs.iter().all(|hand_over| (hand_over.at_s - *second as f64).abs() > 3.0);
-        (2..end)
-            .filter(is_calm)
-            .filter_map(|second| self.longest_ack_gap((second as f64, second as f64 + 1.0)))
-            .collect()
+    fn baseline_gaps(&self, transfers: &[ObservedTransfer]) -> Vec<f64> {
+        let last_second = self.acks.last().map_or(0.0, |(acked_s, _)| *acked_s) as u64;
+        let mut gaps = Vec::new();
+        for second in 2..last_second {
+            let start_s = second as f64;
+            if transfers.iter().all(|transfer| (transfer.at_s - start_s).abs() > 3.0) {
+                gaps.extend(self.longest_ack_gap(start_s, start_s + 1.0));
+            }
+        }
+        gaps
     }
 }
 
@@ -224,22 +239,20 @@ impl DrainDrill<'_> {
     /// Uses the CLI to drain the node that leads the most shards, resumes it, and waits until the cluster is balanced.
     pub(crate) fn run_round(&self) -> Result<DrainRound> {
         let state = self.cluster_status()?;
-        let (node, led) = node_leading_most_shards(&state).context("no node leads")?;
-        let moved = replicas_on(&state, node);
+        let (node, led_shard_count) = node_leading_most_shards(&state).context("no node leads a shard")?;
+        let moved_replica_count = replicas_on(&state, node);
+
         let began = Instant::now();
-        let id = node.to_string();
-        self.cluster.run_cli(&["nodes", "drain", &id, "--wait", "--wait-timeout", "300"])?;
-        let drained = began.elapsed().as_secs_f64();
-        let left = replicas_on(&self.cluster_status()?, node);
-        ensure!(left == 0, "node {node} was drained and has {left} replicas");
-        self.cluster.run_cli(&["nodes", "resume", &id])?;
+        let node_id = node.to_string();
+        self.cluster.run_cli(&["nodes", "drain", &node_id, "--wait", "--wait-timeout", "300"])?;
+        let drain_s = began.elapsed().as_secs_f64();
+        let remaining = replicas_on(&self.cluster_status()?, node);
+        ensure!(remaining == 0, "node {node} still hosts {remaining} of its replicas after the drain");
+
+        self.cluster.run_cli(&["nodes", "resume", &node_id])?;
         self.wait_until_balanced()?;
-        Ok(DrainRound {
-            node,
-            led_shard_count: led,
-            moved_replica_count: moved,
-            durations_s: (drained, began.elapsed().as_secs_f64() - drained),
-        })
+        let rebalance_s = began.elapsed().as_secs_f64() - drain_s;
+        Ok(DrainRound { node, led_shard_count, moved_replica_count, drain_s, rebalance_s })
     }
 
     fn cluster_status(&self) -> Result<Value> {
@@ -261,8 +274,11 @@ impl DrainDrill<'_> {
             if spread <= 1 && !is_moving {
                 return Ok(());
             }
-            ensure!(start.elapsed() < REBALANCE_TIMEOUT, "the load is not even after {REBALANCE_TIMEOUT:?}: {loads:?}");
-            std::thread::sleep(Duration::from_millis(200)); // between polls of another process
+            ensure!(
+                start.elapsed() < REBALANCE_TIMEOUT,
+                "replicas are unbalanced after {REBALANCE_TIMEOUT:?}: {loads:?}"
+            );
+            std::thread::sleep(Duration::from_millis(200));
         }
     }
 }
@@ -272,8 +288,8 @@ fn shards(state: &Value) -> impl Iterator<Item = &Value> {
 }
 
 fn replicas_on(state: &Value, node: u64) -> u64 {
-    let has = |shard: &&Value| shard["nodes"].as_array().is_some_and(|nodes| nodes.iter().any(|n| *n == node));
-    shards(state).filter(has).count() as u64
+    let is_hosted = |shard: &&Value| shard["nodes"].as_array().is_some_and(|nodes| nodes.iter().any(|n| *n == node));
+    shards(state).filter(is_hosted).count() as u64
 }
 
 fn node_leading_most_shards(state: &Value) -> Option<(u64, usize)> {
@@ -290,44 +306,40 @@ impl DrainResults {
     /// `bound` is the allowed p99 time without a leader, in seconds. It is checked both against the gauges and against
     /// how much longer than usual a shard's writer had to wait.
     pub(crate) fn print_and_check(&self, bound: f64) -> Vec<String> {
-        let unled = Percentiles::new(self.transfers.iter().map(|hand_over| hand_over.leaderless_s));
-        let unwritten = Percentiles::new(self.transfers.iter().filter_map(|hand_over| hand_over.write_gap_s));
-        println!("\n{} times a shard got another leader; seconds:", self.transfers.len());
-        println!("  no leader seen in any node's gauges    {unled}");
-        println!("  between two acked writes of the shard  {unwritten}");
-        println!("  ... in seconds without a hand-over     {}", self.baseline_gaps);
+        let leaderless = Percentiles::new(self.transfers.iter().map(|transfer| transfer.leaderless_s));
+        let write_gaps = Percentiles::new(self.transfers.iter().filter_map(|transfer| transfer.write_gap_s));
+        println!("\n{} leadership transfers; seconds:", self.transfers.len());
+        println!("  no leader seen in any node's gauges    {leaderless}");
+        println!("  between two acked writes of the shard  {write_gaps}");
+        println!("  ... when no transfer is in progress    {}", self.baseline_gaps);
+
         let mut slowest: Vec<&ObservedTransfer> = self.transfers.iter().collect();
         slowest.sort_by(|a, b| {
             b.write_gap_s.unwrap_or(b.leaderless_s).total_cmp(&a.write_gap_s.unwrap_or(a.leaderless_s))
         });
-        for ObservedTransfer { shard, at_s: at, leaderless_s: unled, write_gap_s: unwritten } in slowest.iter().take(3)
-        {
-            println!(
-                "  slowest: {shard} at {at:.1} s: {unled:.3} s unled, {:.3} s unwritten",
-                unwritten.unwrap_or(f64::NAN)
-            );
+        for ObservedTransfer { shard, at_s, leaderless_s, write_gap_s } in slowest.iter().take(3) {
+            let write_gap_s = write_gap_s.unwrap_or(f64::NAN);
+            println!("  slowest: {shard} at {at_s:.1} s: leaderless {leaderless_s:.3} s, write gap {write_gap_s:.3} s");
         }
-        println!(
-            "writers of the shards: {} acked, {} refused or unknown",
-            self.acked_write_count,
-            self.failed_writes.len()
-        );
+        println!("probe writes: {} acked, {} rejected or unknown", self.acked_write_count, self.failed_writes.len());
+
         let mut problems = Vec::new();
         if self.transfers.is_empty() {
-            problems.push("no shard was handed over".to_owned());
+            problems.push("no leadership transfer was observed".to_owned());
         }
-        if let Some(refused) = self.failed_writes.first() {
-            problems.push(format!("{} writes of the writers failed, such as {refused}", self.failed_writes.len()));
+        if let Some(failure) = self.failed_writes.first() {
+            problems.push(format!("{} probe writes failed, such as {failure}", self.failed_writes.len()));
         }
-        if unled.quantile(0.99) > bound {
-            problems.push(format!("p99 without a leader is {:.3} s, over {bound:.3} s", unled.quantile(0.99)));
+        let leaderless_p99 = leaderless.quantile(0.99);
+        if leaderless_p99 > bound {
+            problems.push(format!("p99 without a leader is {leaderless_p99:.3} s; the limit is {bound:.3} s"));
         }
         // On a busy machine writers stall even without a transfer, so that delay is not blamed on transfers.
-        let usual = self.baseline_gaps.quantile(0.99);
-        if unwritten.quantile(0.99) > bound + usual {
+        let baseline_p99 = self.baseline_gaps.quantile(0.99);
+        let gap_p99 = write_gaps.quantile(0.99);
+        if gap_p99 > bound + baseline_p99 {
             problems.push(format!(
-                "p99 without an acked write is {:.3} s, more than {bound:.3} s over the {usual:.3} s without a hand-over",
-                unwritten.quantile(0.99)
+                "p99 write gap is {gap_p99:.3} s, more than {bound:.3} s above the baseline of {baseline_p99:.3} s"
             ));
         }
         problems
@@ -340,22 +352,29 @@ mod tests {
 
     #[test]
     fn the_time_without_a_leader_lies_between_two_terms() {
-        let seen = |from: f64, term| LeaderObservation { from, until: from + 0.01, term };
+        let observation = |from: f64, term| LeaderObservation { from, until: from + 0.01, term };
         let acks = [0.0, 0.5, 0.9, 1.3, 1.4].map(|at| (at, 0.01)).to_vec();
-        let track =
-            ShardTimeline { acks, leader_observations: vec![seen(0.1, 1), seen(1.2, 2), seen(1.0, 1), seen(1.3, 2)] };
-        let hand_overs = track.transfers("users/0");
-        assert_eq!(hand_overs.len(), 1);
+        let timeline = ShardTimeline {
+            acks,
+            leader_observations: vec![
+                observation(0.1, 1),
+                observation(1.2, 2),
+                observation(1.0, 1),
+                observation(1.3, 2),
+            ],
+        };
+        let transfers = timeline.transfers("users/0");
+        assert_eq!(transfers.len(), 1);
         assert!(
-            (hand_overs[0].leaderless_s - 0.21).abs() < 1e-9 && (hand_overs[0].write_gap_s.unwrap() - 0.4).abs() < 1e-9
+            (transfers[0].leaderless_s - 0.21).abs() < 1e-9 && (transfers[0].write_gap_s.unwrap() - 0.4).abs() < 1e-9
         );
         // The old leader is still observed after the new one, so the shard was never leaderless.
-        let both = ShardTimeline {
-            leader_observations: vec![seen(1.0, 1), seen(1.2, 2), seen(1.4, 1)],
+        let overlapping = ShardTimeline {
+            leader_observations: vec![observation(1.0, 1), observation(1.2, 2), observation(1.4, 1)],
             ..ShardTimeline::default()
         };
-        assert_eq!(both.transfers("users/0")[0].leaderless_s, 0.0);
-        assert_eq!(both.transfers("users/0")[0].write_gap_s, None);
+        assert_eq!(overlapping.transfers("users/0")[0].leaderless_s, 0.0);
+        assert_eq!(overlapping.transfers("users/0")[0].write_gap_s, None);
     }
 
     #[test]

@@ -78,12 +78,12 @@ impl OpenraftTimers {
 
     /// Returns the detection time: the lease, plus the random timeout, plus the wait for the next tick.
     pub(crate) fn detection(&self) -> DetectionTime {
-        let drawn = f64::from(self.election_max - self.election_min);
-        let at = |point: u32| {
+        let random_range = f64::from(self.election_max - self.election_min);
+        let detection_ms = |point: u32| {
             let (share, phase) = lattice_point(point);
-            f64::from(self.election_max + self.election_min) + drawn * share + f64::from(self.tick) * phase
+            f64::from(self.election_max + self.election_min) + random_range * share + f64::from(self.tick) * phase
         };
-        DetectionTime { single_follower: Percentiles::new((0..POINTS).map(at)) }
+        DetectionTime { single_follower: Percentiles::new((0..POINTS).map(detection_ms)) }
     }
 }
 
@@ -91,21 +91,21 @@ impl EtcdTimers {
     /// Returns the detection time: a random number of ticks, of which the first has a random phase.
     pub(crate) fn detection(&self) -> DetectionTime {
         let ticks = f64::from(self.election_ticks);
-        let at = |point: u32| {
+        let detection_ms = |point: u32| {
             let (share, phase) = lattice_point(point);
             f64::from(self.heartbeat) * ((ticks * (1.0 + share)).floor() - phase)
         };
-        DetectionTime { single_follower: Percentiles::new((0..POINTS).map(at)) }
+        DetectionTime { single_follower: Percentiles::new((0..POINTS).map(detection_ms)) }
     }
 
     /// Returns the timers whose median detection time is closest to that of `other`.
     pub(crate) fn matching_detection_time(other: &DetectionTime, heartbeat: u32) -> EtcdTimers {
-        let aim = other.first_of_two(0.5);
-        let with = |election_ticks: u32| EtcdTimers { heartbeat, election_ticks };
+        let target_ms = other.first_of_two(0.5);
+        let with_ticks = |election_ticks: u32| EtcdTimers { heartbeat, election_ticks };
         // etcd requires an election timeout of at least five ticks and at most 50 s.
-        let far = |timers: &EtcdTimers| (timers.detection().first_of_two(0.5) - aim).abs();
+        let error_ms = |timers: &EtcdTimers| (timers.detection().first_of_two(0.5) - target_ms).abs();
         let ticks = 5..=(50_000 / heartbeat).min(400);
-        ticks.map(with).min_by(|a, b| far(a).total_cmp(&far(b))).unwrap_or(with(5))
+        ticks.map(with_ticks).min_by(|a, b| error_ms(a).total_cmp(&error_ms(b))).unwrap_or(with_ticks(5))
     }
 
     /// Returns the election timeout in milliseconds.
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn openraft_waits_for_the_lease_and_then_for_the_drawn_time_out() {
+    fn openraft_waits_for_the_lease_and_then_for_the_random_timeout() {
         let exact = OpenraftTimers { tick: 0, ..DOCENT_TIMERS }.detection();
         // Two draws from 750..1500: the smaller has mean 1000 and median 750 + 750 (1 - sqrt(1/2)).
         assert!(is_near(exact.first_of_two_mean(), 2_500.0), "{}", exact.describe());
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn etcd_is_set_to_find_a_dead_leader_as_late_as_ours() {
+    fn etcd_timers_match_docents_detection_time() {
         let ours = DOCENT_TIMERS.detection();
         let gap = |heartbeat| {
             let etcd = EtcdTimers::matching_detection_time(&ours, heartbeat);

@@ -44,10 +44,12 @@ impl EtcdCluster {
         let mut reservations = PortReservations::default();
         let ports = reservations.reserve_many(6)?;
         let peers = ports.iter().step_by(2).enumerate();
-        let all = peers.map(|(i, port)| format!("m{i}=http://127.0.0.1:{port}")).collect::<Vec<_>>().join(",");
+        let initial_cluster =
+            peers.map(|(i, port)| format!("m{i}=http://127.0.0.1:{port}")).collect::<Vec<_>>().join(",");
         let members = ports.chunks(2).enumerate().map(|(i, ports)| {
             let name = format!("m{i}");
-            let (peer, client) = (format!("http://127.0.0.1:{}", ports[0]), format!("http://127.0.0.1:{}", ports[1]));
+            let peer = format!("http://127.0.0.1:{}", ports[0]);
+            let client = format!("http://127.0.0.1:{}", ports[1]);
             let flags = [
                 ("name", name.clone()),
                 ("data-dir", dir.path().join(&name).display().to_string()),
@@ -55,7 +57,7 @@ impl EtcdCluster {
                 ("initial-advertise-peer-urls", peer),
                 ("listen-client-urls", client.clone()),
                 ("advertise-client-urls", client),
-                ("initial-cluster", all.clone()),
+                ("initial-cluster", initial_cluster.clone()),
                 ("initial-cluster-state", "new".to_owned()),
                 ("heartbeat-interval", timers.heartbeat.to_string()),
                 ("election-timeout", timers.election_ms().to_string()),
@@ -71,14 +73,14 @@ impl EtcdCluster {
     }
 
     /// Waits until every member acknowledges a write.
-    pub(crate) fn wait_ready(&self, within: Duration) -> Result<()> {
+    pub(crate) fn wait_ready(&self, timeout: Duration) -> Result<()> {
         let start = Instant::now();
         for member in &self.members {
             while !put_probe_key(&NodeClient::new(&member.client_addr)) {
                 let tail = std::fs::read_to_string(&member.log).unwrap_or_default();
                 let tail = &tail[tail.len().saturating_sub(2_000)..];
-                ensure!(start.elapsed() < within, "etcd's {} is not ready after {within:?}:\n{tail}", member.name);
-                std::thread::sleep(Duration::from_millis(50)); // between polls of another process
+                ensure!(start.elapsed() < timeout, "etcd's {} is not ready after {timeout:?}:\n{tail}", member.name);
+                std::thread::sleep(Duration::from_millis(50));
             }
         }
         Ok(())
@@ -89,11 +91,8 @@ impl EtcdCluster {
     /// # Errors
     /// Fails if no member reports that it is the leader.
     pub(crate) fn leader(&self) -> Result<usize> {
-        let leads = |member: &EtcdMember| {
-            let (_, said) = NodeClient::new(&member.client_addr).post("/v3/maintenance/status", &json!({})).ok()?;
-            Some(said["leader"].as_str()? == said["header"]["member_id"].as_str()?)
-        };
-        self.members.iter().position(|member| leads(member) == Some(true)).context("no etcd member leads")
+        let leader = self.members.iter().position(|member| member.is_leader() == Some(true));
+        leader.context("no etcd member is the leader")
     }
 
     /// Returns the client addresses of all members except the one at index `dead`.
@@ -123,10 +122,16 @@ impl EtcdCluster {
 pub(crate) fn put_probe_key(client: &NodeClient) -> bool {
     // etcd's JSON gateway requires base64. These values decode to "probe" and "v".
     let body = json!({ "key": "cHJvYmU=", "value": "dg==" });
-    client.post("/v3/kv/put", &body).is_ok_and(|(status, said)| status == 200 && said["header"].is_object())
+    client.post("/v3/kv/put", &body).is_ok_and(|(status, response)| status == 200 && response["header"].is_object())
 }
 
 impl EtcdMember {
+    /// Returns whether this member reports itself as the leader, or `None` if it gives no valid response.
+    fn is_leader(&self) -> Option<bool> {
+        let (_, status) = NodeClient::new(&self.client_addr).post("/v3/maintenance/status", &json!({})).ok()?;
+        Some(status["leader"].as_str()? == status["header"]["member_id"].as_str()?)
+    }
+
     fn start(&mut self) -> Result<()> {
         let log = File::options().create(true).append(true).open(&self.log)?;
         // As with Docent's members, the kernel kills etcd when this process exits, even if it crashes.

@@ -80,7 +80,7 @@ pub(crate) fn time_to_first_success(since: Instant, mut attempt: impl FnMut(usiz
         if since.elapsed() > MAX_OUTAGE {
             break;
         }
-        std::thread::sleep(PROBE_PAUSE); // a client's pause before it tries again
+        std::thread::sleep(PROBE_PAUSE);
     }
     None
 }
@@ -100,15 +100,23 @@ pub(crate) struct FailoverDrill<'a> {
 impl FailoverDrill<'_> {
     /// Kills the node that leads the most shards, measures the outages, restarts it, and waits until it has caught up.
     pub(crate) fn run_round(&mut self, number: usize) -> Result<FailoverRound> {
-        let views = self.replicas_by_node()?;
-        let (victim, view) =
-            views.iter().enumerate().max_by_key(|(_, view)| leaders::led_groups(view).len()).context("no nodes")?;
-        let led = leaders::led_groups(view);
-        let ours: Vec<u64> = led.iter().copied().filter(|group| group >> 16 == 1).collect();
-        ensure!(!ours.is_empty(), "no node leads a user shard: {views:?}");
-        let survivors: Vec<String> =
-            self.gateways.alive().iter().filter(|g| g.index != victim).map(|g| g.addr.clone()).collect();
-        let terms: BTreeMap<u64, u64> = ours.iter().map(|group| (*group, view[group].term)).collect();
+        let gauges_by_node = self.replicas_by_node()?;
+        let (victim, gauges) = gauges_by_node
+            .iter()
+            .enumerate()
+            .max_by_key(|(_, gauges)| leaders::led_groups(gauges).len())
+            .context("no nodes")?;
+        let led_groups = leaders::led_groups(gauges);
+        let user_groups: Vec<u64> = led_groups.iter().copied().filter(|group| group >> 16 == 1).collect();
+        ensure!(!user_groups.is_empty(), "no node leads a user shard: {gauges_by_node:?}");
+        let survivors: Vec<String> = self
+            .gateways
+            .alive()
+            .iter()
+            .filter(|gateway| gateway.index != victim)
+            .map(|gateway| gateway.addr.clone())
+            .collect();
+        let terms: BTreeMap<u64, u64> = user_groups.iter().map(|group| (*group, gauges[group].term)).collect();
 
         self.gateways.mark_down(victim);
         let killed = Instant::now();
@@ -119,11 +127,11 @@ impl FailoverDrill<'_> {
         self.cluster.nodes[victim].start()?;
         self.wait_until_rejoined(victim, &survivors)?;
         self.gateways.mark_up(victim, &self.cluster.nodes[victim].query_addr);
-        let name = self.cluster.nodes[victim].name.clone();
+        let killed_node = self.cluster.nodes[victim].name.clone();
         Ok(FailoverRound {
-            killed_node: name,
+            killed_node,
             outages,
-            led_shard_count: led.len(),
+            led_shard_count: led_groups.len(),
             rejoin_s: started.elapsed().as_secs_f64(),
         })
     }
@@ -139,60 +147,57 @@ impl FailoverDrill<'_> {
         survivors: &[String],
         terms: &BTreeMap<u64, u64>,
     ) -> Result<Vec<ShardOutage>> {
-        let found: Mutex<BTreeMap<u64, ElectionTimes>> = Mutex::default();
-        let ledgers: Mutex<AckedEvents> = Mutex::default();
-        let outages = std::thread::scope(|scope| -> Result<Vec<ShardOutage>> {
-            for (place, addr) in survivors.iter().enumerate() {
-                let found = &found;
-                scope.spawn(move || poll_elections((place, addr), killed, terms, found));
+        let elections: Mutex<BTreeMap<u64, ElectionTimes>> = Mutex::default();
+        let acked_events: Mutex<AckedEvents> = Mutex::default();
+        let mut outages = std::thread::scope(|scope| -> Result<Vec<ShardOutage>> {
+            let elections = &elections;
+            let acked_events = &acked_events;
+            // The threads that poll the gauges exit on their own once every group has a leader.
+            for (survivor_index, addr) in survivors.iter().enumerate() {
+                scope.spawn(move || poll_elections(survivor_index, addr, killed, terms, elections));
             }
-            let mut probes = Vec::new();
+
+            // Probe every shard through every survivor, with one thread for writes and one for queries.
+            let mut probes_by_shard = Vec::new();
             for group in terms.keys() {
                 let shard = leaders::shard_name(*group);
-                let users =
-                    self.users_by_shard.get(&shard).with_context(|| format!("no user of {shard} is known"))?.as_slice();
-                let through = |addr: &String, place: usize| {
-                    let client = NodeClient::with_timeout(addr, PROBE_TIMEOUT);
-                    let ledgers = &ledgers;
-                    let prefix = format!("probe-{number}-{group}-{place}");
-                    let asking = client.clone();
-                    let write = scope.spawn(move || time_to_first_ack(&client, &prefix, users, killed, ledgers));
-                    let ask = scope.spawn(move || {
-                        time_to_first_success(killed, |i| gets_personalized_response(&asking, users[i % users.len()]))
-                    });
-                    (write, ask)
-                };
-                let threads: Vec<_> = survivors.iter().enumerate().map(|(place, addr)| through(addr, place)).collect();
-                probes.push(threads);
+                let users = self.users_by_shard.get(&shard).with_context(|| format!("no user of {shard} is known"))?;
+                let mut probes = Vec::new();
+                for (survivor_index, addr) in survivors.iter().enumerate() {
+                    let write_client = NodeClient::with_timeout(addr, PROBE_TIMEOUT);
+                    let query_client = write_client.clone();
+                    let prefix = format!("probe-{number}-{group}-{survivor_index}");
+                    let write_probe =
+                        scope.spawn(move || time_to_first_ack(&write_client, &prefix, users, killed, acked_events));
+                    let query_probe = scope.spawn(move || time_to_first_personalized(&query_client, users, killed));
+                    probes.push((write_probe, query_probe));
+                }
+                probes_by_shard.push(probes);
             }
+
             let mut outages = Vec::new();
-            for threads in probes {
+            for probes in probes_by_shard {
                 let mut outage = ShardOutage::default();
-                for (write, ask) in threads {
-                    outage.first_ack_s.push(write.join().ok().flatten());
-                    outage.first_personalized_s.push(ask.join().ok().flatten());
+                for (write_probe, query_probe) in probes {
+                    outage.first_ack_s.push(write_probe.join().ok().flatten());
+                    outage.first_personalized_s.push(query_probe.join().ok().flatten());
                 }
                 outages.push(outage);
             }
-            // The threads that poll the gauges exit on their own once every group has a leader.
             Ok(outages)
         })?;
-        self.traffic.acked_events().merge(ledgers.into_inner());
-        let found = found.into_inner();
-        let seen = |group: &u64| found.get(group).copied().unwrap_or_default();
-        Ok(terms
-            .keys()
-            .zip(outages)
-            .map(|(group, outage)| {
-                let ElectionTimes { campaigned_s: stood, elected: led } = seen(group);
-                ShardOutage {
-                    campaigned_s: stood,
-                    elected_s: led.map(|(at, _)| at),
-                    leader_index: led.map(|(_, place)| place),
-                    ..outage
-                }
-            })
-            .collect())
+        self.traffic.acked_events().merge(acked_events.into_inner());
+
+        let elections = elections.into_inner();
+        for (group, outage) in terms.keys().zip(&mut outages) {
+            let election = elections.get(group).copied().unwrap_or_default();
+            outage.campaigned_s = election.campaigned_s;
+            if let Some((elected_s, leader_index)) = election.elected {
+                outage.elected_s = Some(elected_s);
+                outage.leader_index = Some(leader_index);
+            }
+        }
+        Ok(outages)
     }
 
     fn wait_until_rejoined(&self, victim: usize, survivors: &[String]) -> Result<()> {
@@ -214,7 +219,7 @@ impl FailoverDrill<'_> {
                 node.name,
                 node.log_tail(30)
             );
-            std::thread::sleep(Duration::from_millis(100)); // between polls of another process
+            std::thread::sleep(Duration::from_millis(100));
         }
         Ok(())
     }
@@ -223,31 +228,32 @@ impl FailoverDrill<'_> {
 /// Polls one survivor until every group has a leader, recording when it first reports a higher term and when it first
 /// reports being the leader.
 fn poll_elections(
-    (place, addr): (usize, &str),
+    survivor_index: usize,
+    addr: &str,
     killed: Instant,
     terms: &BTreeMap<u64, u64>,
-    found: &Mutex<BTreeMap<u64, ElectionTimes>>,
+    elections: &Mutex<BTreeMap<u64, ElectionTimes>>,
 ) {
     let client = NodeClient::with_timeout(addr, Duration::from_secs(2));
     while killed.elapsed() < MAX_OUTAGE {
         if let Ok(replicas) = leaders::fetch_replica_gauges(&client) {
             let now = killed.elapsed().as_secs_f64();
-            let mut found = found.lock();
+            let mut elections = elections.lock();
             for (group, term) in terms {
                 let Some(replica) = replicas.get(group) else { continue };
-                let seen = found.entry(*group).or_default();
+                let election = elections.entry(*group).or_default();
                 if replica.term > *term {
-                    seen.campaigned_s.get_or_insert(now);
+                    election.campaigned_s.get_or_insert(now);
                 }
                 if replica.is_leader {
-                    seen.elected.get_or_insert((now, place));
+                    election.elected.get_or_insert((now, survivor_index));
                 }
             }
-            if terms.keys().all(|group| found.get(group).is_some_and(|seen| seen.elected.is_some())) {
+            if terms.keys().all(|group| elections.get(group).is_some_and(|election| election.elected.is_some())) {
                 return;
             }
         }
-        std::thread::sleep(POLL_INTERVAL); // between looks at another process
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
@@ -257,15 +263,20 @@ fn time_to_first_ack(
     prefix: &str,
     users: &[usize],
     killed: Instant,
-    ledgers: &Mutex<AckedEvents>,
+    all_acked_events: &Mutex<AckedEvents>,
 ) -> Option<f64> {
-    let mut ledger = AckedEvents::default();
-    let acked = time_to_first_success(killed, |i| {
-        let event = traffic::event(&format!("{prefix}-{i}"), users[i % users.len()], i % 100);
-        ledger.send(client, &[event]).is_ok()
+    let mut acked_events = AckedEvents::default();
+    let first_ack_s = time_to_first_success(killed, |attempt| {
+        let event = traffic::event(&format!("{prefix}-{attempt}"), users[attempt % users.len()], attempt % 100);
+        acked_events.send(client, &[event]).is_ok()
     });
-    ledgers.lock().merge(ledger);
-    acked
+    all_acked_events.lock().merge(acked_events);
+    first_ack_s
+}
+
+/// Sends queries until a response is personalized, and returns the seconds elapsed since the kill.
+fn time_to_first_personalized(client: &NodeClient, users: &[usize], killed: Instant) -> Option<f64> {
+    time_to_first_success(killed, |attempt| gets_personalized_response(client, users[attempt % users.len()]))
 }
 
 fn gets_personalized_response(client: &NodeClient, user: usize) -> bool {

@@ -39,7 +39,7 @@ pub(crate) struct FailoverArgs {
     rounds: Option<usize>,
     /// With --drain: the longest allowed p99 time that a shard is without a leader
     #[arg(long, default_value_t = 200, requires = "drain")]
-    unled_max_ms: u32,
+    leaderless_max_ms: u32,
     /// Events per second
     #[arg(long, default_value_t = 1_000.0)]
     events: f64,
@@ -78,7 +78,7 @@ type EtcdOutages = Vec<Option<f64>>;
 pub(crate) fn run_command(args: FailoverArgs) -> Result<()> {
     ensure!(
         args.rounds() > 0 && args.batch > 0 && args.etcd_heartbeat_ms > 0 && args.etcd_kills > 0,
-        "rounds, batch, heartbeat and kills must be above 0"
+        "--rounds, --batch, --etcd-heartbeat-ms and --etcd-kills must be above 0"
     );
     if args.drain { run_drain_benchmark(&args) } else { run_failover_benchmark(&args) }
 }
@@ -88,15 +88,14 @@ impl FailoverArgs {
         self.rounds.unwrap_or(if self.drain { 5 } else { 30 })
     }
 
-    fn load(&self) -> TrafficSpec {
-        let FailoverArgs { events, batch, queries, users, items, .. } = *self;
+    fn traffic_spec(&self) -> TrafficSpec {
         TrafficSpec {
-            events_per_s: events,
-            batch_size: batch,
-            queries_per_s: queries,
+            events_per_s: self.events,
+            batch_size: self.batch,
+            queries_per_s: self.queries,
             page_size: 10,
-            user_count: users,
-            item_count: items,
+            user_count: self.users,
+            item_count: self.items,
         }
     }
 }
@@ -109,9 +108,11 @@ fn finish(mut cluster: TestCluster, traffic: &TrafficGenerator<'_>, mut problems
         Ok(()) => println!("audit: {} acked events, each exported exactly once", traffic.acked_events().acked_count()),
         Err(error) => problems.push(format!("audit: {error:#}")),
     }
-    let complaints = cluster.logged_problems();
-    complaints.iter().take(10).for_each(|line| println!("in a log: {line}"));
-    println!("{} lines of WARN, ERROR or panic in the logs; load average {}", complaints.len(), load_average());
+    let log_problems = cluster.logged_problems();
+    for line in log_problems.iter().take(10) {
+        println!("in a log: {line}");
+    }
+    println!("{} lines of WARN, ERROR or panic in the logs; load average {}", log_problems.len(), load_average());
     if !problems.is_empty() {
         bail!("{}", problems.join("; "));
     }
@@ -120,44 +121,45 @@ fn finish(mut cluster: TestCluster, traffic: &TrafficGenerator<'_>, mut problems
 
 fn run_drain_benchmark(args: &FailoverArgs) -> Result<()> {
     println!(
-        "three coordinators, four nodes, RF 3, 8 user and 4 item shards; {} events/s in batches of {} and {} queries/s through all nodes, and a writer a user shard",
+        "three coordinators, four nodes, RF 3, 8 user and 4 item shards; {} events/s in batches of {} and {} queries/s through all nodes, and one probe writer per user shard",
         args.events, args.batch, args.queries
     );
-    let test_cluster = TestCluster::start(&TestClusterOptions { nodes: 4, ..TestClusterOptions::default() })?;
-    let gateways = GatewayPool::new(&test_cluster.addresses());
-    let traffic = TrafficGenerator::new("load", &gateways, args.load());
-    let homes = traffic.seed_histories(&test_cluster.client(0), 8)?;
-    test_cluster.run_cli(&["train", "--wait", "--dim", "16", "--epochs", "3", "--holdout", "0"])?;
-    let watch = DrainMonitor::default();
+    let cluster = TestCluster::start(&TestClusterOptions { nodes: 4, ..TestClusterOptions::default() })?;
+    let gateways = GatewayPool::new(&cluster.addresses());
+    let traffic = TrafficGenerator::new("load", &gateways, args.traffic_spec());
+    let users_by_shard = traffic.seed_histories(&cluster.client(0), 8)?;
+    cluster.run_cli(&["train", "--wait", "--dim", "16", "--epochs", "3", "--holdout", "0"])?;
+    let monitor = DrainMonitor::default();
     let report = std::thread::scope(|scope| {
-        let running = scope.spawn(|| traffic.run());
-        let watching = scope.spawn(|| watch.run(&gateways, &homes));
-        let outcome = run_drain_rounds(args, &drain::DrainDrill { cluster: &test_cluster });
+        let traffic_thread = scope.spawn(|| traffic.run());
+        let monitor_thread = scope.spawn(|| monitor.run(&gateways, &users_by_shard));
+        let outcome = run_drain_rounds(args, &drain::DrainDrill { cluster: &cluster });
         traffic.stop();
-        watch.stop();
-        let report = running.join().map_err(|_| anyhow!("the load panicked")).flatten();
-        watching.join().map_err(|_| anyhow!("a writer panicked"))?;
+        monitor.stop();
+        let report = traffic_thread.join().map_err(|_| anyhow!("the load panicked")).flatten();
+        monitor_thread.join().map_err(|_| anyhow!("a writer panicked"))?;
         outcome.and(report)
     })?;
-    let (violations, ledger) = watch.into_results();
-    traffic.acked_events().merge(ledger);
-    let mut problems = violations.print_and_check(f64::from(args.unled_max_ms) / 1e3);
+    let (results, acked_events) = monitor.into_results();
+    traffic.acked_events().merge(acked_events);
+    let mut problems = results.print_and_check(f64::from(args.leaderless_max_ms) / 1e3);
     report.print();
     problems.extend(report.violations());
-    if let Some(refused) = report.failed_attempts.first() {
-        problems.push(format!("{} first tries of writes failed, such as {refused}", report.failed_attempts.len()));
+    if let Some(failure) = report.failed_attempts.first() {
+        problems
+            .push(format!("{} writes failed on the first attempt, such as {failure}", report.failed_attempts.len()));
     }
-    finish(test_cluster, &traffic, problems)
+    finish(cluster, &traffic, problems)
 }
 
 fn run_drain_rounds(args: &FailoverArgs, drill: &drain::DrainDrill<'_>) -> Result<()> {
     drill.wait_until_balanced()?;
     for number in 1..=args.rounds() {
-        std::thread::sleep(Duration::from_millis(args.settle_ms)); // a cluster at rest under load: what is measured
+        std::thread::sleep(Duration::from_millis(args.settle_ms)); // Each round starts from a steady state.
         let round = drill.run_round().with_context(|| format!("round {number}"))?;
         println!(
-            "{number:>3}: node {} led {} shards and gave {} replicas away in {:.1} s; even again after {:.1} s",
-            round.node, round.led_shard_count, round.moved_replica_count, round.durations_s.0, round.durations_s.1
+            "{number:>3}: node {} led {} shards; moved {} replicas in {:.1} s; rebalanced in {:.1} s",
+            round.node, round.led_shard_count, round.moved_replica_count, round.drain_s, round.rebalance_s
         );
     }
     Ok(())
@@ -167,36 +169,41 @@ fn run_failover_benchmark(args: &FailoverArgs) -> Result<()> {
     let etcd_timers =
         election_timers::EtcdTimers::matching_detection_time(&DOCENT_TIMERS.detection(), args.etcd_heartbeat_ms);
     print_setup(args, etcd_timers)?;
-    let mut lab = TestCluster::start(&TestClusterOptions {
+    let mut cluster = TestCluster::start(&TestClusterOptions {
         node_settings: DOCENT_TIMERS.settings(),
         ..TestClusterOptions::default()
     })?;
     let mut etcd = (!args.without_etcd).then(|| EtcdCluster::start(etcd_timers)).transpose()?;
-    let gateways = GatewayPool::new(&lab.addresses());
-    let traffic = TrafficGenerator::new("load", &gateways, args.load());
-    let homes = traffic.seed_histories(&lab.client(0), 8)?;
-    lab.run_cli(&["train", "--wait", "--dim", "16", "--epochs", "3", "--holdout", "0"])?;
+    let gateways = GatewayPool::new(&cluster.addresses());
+    let traffic = TrafficGenerator::new("load", &gateways, args.traffic_spec());
+    let users_by_shard = traffic.seed_histories(&cluster.client(0), 8)?;
+    cluster.run_cli(&["train", "--wait", "--dim", "16", "--epochs", "3", "--holdout", "0"])?;
 
-    let (rounds, yardstick, report) = std::thread::scope(|scope| {
-        let running = scope.spawn(|| traffic.run());
-        let drill = FailoverDrill { cluster: &mut lab, gateways: &gateways, traffic: &traffic, users_by_shard: &homes };
+    let (rounds, etcd_outages, report) = std::thread::scope(|scope| {
+        let traffic_thread = scope.spawn(|| traffic.run());
+        let drill = FailoverDrill {
+            cluster: &mut cluster,
+            gateways: &gateways,
+            traffic: &traffic,
+            users_by_shard: &users_by_shard,
+        };
         let outcome = run_failover_rounds(args, drill, &mut etcd);
         traffic.stop();
-        let report = running.join().map_err(|_| anyhow!("the load panicked")).flatten();
-        outcome.and_then(|(rounds, yardstick)| Ok((rounds, yardstick, report?)))
+        let report = traffic_thread.join().map_err(|_| anyhow!("the load panicked")).flatten();
+        outcome.and_then(|(rounds, etcd_outages)| Ok((rounds, etcd_outages, report?)))
     })?;
-    let problems = print_and_check(&rounds, &yardstick, &report);
-    finish(lab, &traffic, problems)
+    let problems = print_and_check(&rounds, &etcd_outages, &report);
+    finish(cluster, &traffic, problems)
 }
 
 fn print_setup(args: &FailoverArgs, etcd_timers: election_timers::EtcdTimers) -> Result<()> {
     println!(
-        "three coordinators, three nodes, RF 3, 8 user and 4 item shards; {} events/s in batches of {} and {} queries/s through the living nodes",
+        "three coordinators, three nodes, RF 3, 8 user and 4 item shards; {} events/s in batches of {} and {} queries/s through the nodes that are alive",
         args.events, args.batch, args.queries
     );
-    println!("time to find a dead leader, from its last word:");
+    println!("time to detect a dead leader, from its last message:");
     println!(
-        "  docent: heartbeat {} ms, max {} + random({}..{}) ms, looked at each {} ms: {}",
+        "  docent: heartbeat {} ms, max {} + random({}..{}) ms, checked every {} ms: {}",
         DOCENT_TIMERS.heartbeat,
         DOCENT_TIMERS.election_max,
         DOCENT_TIMERS.election_min,
@@ -224,19 +231,20 @@ fn run_failover_rounds(
     etcd: &mut Option<EtcdCluster>,
 ) -> Result<(Vec<FailoverRound>, EtcdOutages)> {
     let mut rounds = Vec::new();
-    let mut yardstick = Vec::new();
+    let mut etcd_outages = Vec::new();
     for number in 1..=args.rounds() {
-        std::thread::sleep(Duration::from_millis(args.settle_ms)); // a cluster at rest under load: what is measured
+        std::thread::sleep(Duration::from_millis(args.settle_ms)); // Each round starts from a steady state.
         let round = drill.run_round(number).with_context(|| format!("round {number}"))?;
-        let of = |pick: fn(&ShardOutage) -> Option<f64>| Percentiles::new(round.outages.iter().filter_map(pick));
+        let percentiles =
+            |pick: fn(&ShardOutage) -> Option<f64>| Percentiles::new(round.outages.iter().filter_map(pick));
         print!(
-            "{number:>3}: {} led {} shards; median of {} user shards: led {:.3} s, write {:.3} s, personal {:.3} s; back after {:.1} s",
+            "{number:>3}: {} led {} shards; median of {} user shards: elected {:.3} s, write {:.3} s, personalized {:.3} s; rejoined after {:.1} s",
             round.killed_node,
             round.led_shard_count,
             round.outages.len(),
-            of(|outage| outage.elected_s).p50(),
-            of(|outage| earliest_time(&outage.first_ack_s)).p50(),
-            of(|outage| earliest_time(&outage.first_personalized_s)).p50(),
+            percentiles(|outage| outage.elected_s).p50(),
+            percentiles(|outage| earliest_time(&outage.first_ack_s)).p50(),
+            percentiles(|outage| earliest_time(&outage.first_personalized_s)).p50(),
             round.rejoin_s,
         );
         rounds.push(round);
@@ -244,11 +252,11 @@ fn run_failover_rounds(
             let outages = (0..args.etcd_kills).map(|_| etcd_round(etcd, args.settle_ms));
             let outages: EtcdOutages = outages.collect::<Result<_>>()?;
             print!("; etcd: write {:.3} s", Percentiles::new(outages.iter().flatten().copied()).p50());
-            yardstick.extend(outages);
+            etcd_outages.extend(outages);
         }
         println!();
     }
-    Ok((rounds, yardstick))
+    Ok((rounds, etcd_outages))
 }
 
 /// Kills and restarts etcd's leader while etcd receives about as many writes as one Docent shard. Returns the write
@@ -262,10 +270,10 @@ fn etcd_round(etcd: &mut EtcdCluster, settle_ms: u64) -> Result<Option<f64>> {
                 addresses.iter().map(|addr| NodeClient::with_timeout(addr, PROBE_TIMEOUT)).collect();
             for client in clients.iter().cycle().take_while(|_| !is_finished.load(Ordering::SeqCst)) {
                 etcd::put_probe_key(client);
-                std::thread::sleep(Duration::from_millis(80)); // 12 writes a second, as a shard of ours gets
+                std::thread::sleep(Duration::from_millis(80)); // A Docent shard also gets about 12 writes per second.
             }
         });
-        std::thread::sleep(Duration::from_millis(settle_ms)); // under these writes, as ours is under its own
+        std::thread::sleep(Duration::from_millis(settle_ms)); // Like Docent, etcd is killed in a steady state.
         let outcome = kill_etcd_leader(etcd);
         is_finished.store(true, Ordering::SeqCst);
         outcome
@@ -291,79 +299,104 @@ fn kill_etcd_leader(etcd: &mut EtcdCluster) -> Result<Option<f64>> {
     Ok(earliest_time(&times.into_inner()))
 }
 
-/// Prints the measurements and returns the violations.
-fn print_and_check(rounds: &[FailoverRound], yardstick: &EtcdOutages, report: &TrafficReport) -> Vec<String> {
-    let outages: Vec<&ShardOutage> = rounds.iter().flat_map(|round| &round.outages).collect();
-    let of =
-        |pick: &dyn Fn(&ShardOutage) -> Option<f64>| Percentiles::new(outages.iter().filter_map(|outage| pick(outage)));
-    let written = of(&|o| earliest_time(&o.first_ack_s));
-    let personal = of(&|o| earliest_time(&o.first_personalized_s));
-    println!(
-        "\n{} rounds, {} times a user shard lost its leader; seconds from the SIGKILL:",
-        rounds.len(),
-        outages.len()
-    );
-    println!("  until a survivor stood for election    {}", of(&|o| o.campaigned_s));
-    println!("  until a survivor led                   {}", of(&|o| o.elected_s));
-    println!("  until the first acked write            {written}");
-    println!("  ... through the slower gateway         {}", of(&|o| latest_time(&o.first_ack_s)));
-    println!("  until the first personal answer        {personal}");
-    println!("  ... through the slower gateway         {}", of(&|o| latest_time(&o.first_personalized_s)));
-    println!("of these, seconds:");
-    println!("  from standing to leading               {}", of(&|o| Some(o.elected_s? - o.campaigned_s?)));
-    let after = |times: fn(&ShardOutage) -> &Vec<Option<f64>>, at_leader: bool| {
-        let each = move |o: &&ShardOutage| -> Vec<f64> {
-            let places = times(o).iter().enumerate().filter(|(place, _)| (o.leader_index == Some(*place)) == at_leader);
-            places.filter_map(|(_, time)| Some((*time)? - o.elected_s?)).collect()
-        };
-        Percentiles::new(outages.iter().flat_map(each))
-    };
-    println!("  from leading to an ack: leader's node  {}", after(|o| &o.first_ack_s, true));
-    println!("  ... through the other node             {}", after(|o| &o.first_ack_s, false));
-    println!("  to a personal answer: leader's node    {}", after(|o| &o.first_personalized_s, true));
-    println!("  ... through the other node             {}", after(|o| &o.first_personalized_s, false));
-    println!(
-        "until the killed node was ready again and caught up, seconds: {}",
-        Percentiles::new(rounds.iter().map(|r| r.rejoin_s))
-    );
-    let etcd = Percentiles::new(yardstick.iter().flatten().copied());
-    if !yardstick.is_empty() {
-        println!("etcd, until the first acknowledged write {etcd}");
-    }
-    report.print();
-    find_violations(&outages, (&written, &personal, &etcd), yardstick, report)
+/// Returns the distribution of one duration over the outages that have it.
+fn outage_percentiles(outages: &[&ShardOutage], seconds: impl Fn(&ShardOutage) -> Option<f64>) -> Percentiles {
+    Percentiles::new(outages.iter().copied().filter_map(seconds))
 }
 
-fn find_violations(
-    outages: &[&ShardOutage],
-    spreads: (&Percentiles, &Percentiles, &Percentiles),
-    yardstick: &EtcdOutages,
-    report: &TrafficReport,
-) -> Vec<String> {
-    let (written, personal, etcd) = spreads;
+/// The seconds from an election until a probe first succeeded, by the gateway that the probe used.
+struct DelaysAfterElection {
+    through_leader: Percentiles,
+    through_follower: Percentiles,
+}
+
+impl DelaysAfterElection {
+    fn new(outages: &[&ShardOutage], probe_times: fn(&ShardOutage) -> &[Option<f64>]) -> DelaysAfterElection {
+        let mut through_leader = Vec::new();
+        let mut through_follower = Vec::new();
+        for outage in outages {
+            let Some(elected_s) = outage.elected_s else { continue };
+            for (survivor_index, success_s) in probe_times(outage).iter().enumerate() {
+                let Some(success_s) = success_s else { continue };
+                if outage.leader_index == Some(survivor_index) {
+                    through_leader.push(success_s - elected_s);
+                } else {
+                    through_follower.push(success_s - elected_s);
+                }
+            }
+        }
+        DelaysAfterElection {
+            through_leader: Percentiles::new(through_leader),
+            through_follower: Percentiles::new(through_follower),
+        }
+    }
+}
+
+/// Prints the measurements and returns the violations.
+fn print_and_check(rounds: &[FailoverRound], etcd_outages: &EtcdOutages, report: &TrafficReport) -> Vec<String> {
+    let outages: Vec<&ShardOutage> = rounds.iter().flat_map(|round| &round.outages).collect();
+    let campaigned = outage_percentiles(&outages, |outage| outage.campaigned_s);
+    let elected = outage_percentiles(&outages, |outage| outage.elected_s);
+    let first_write = outage_percentiles(&outages, |outage| earliest_time(&outage.first_ack_s));
+    let slower_write = outage_percentiles(&outages, |outage| latest_time(&outage.first_ack_s));
+    let first_query = outage_percentiles(&outages, |outage| earliest_time(&outage.first_personalized_s));
+    let slower_query = outage_percentiles(&outages, |outage| latest_time(&outage.first_personalized_s));
+    println!("\n{} rounds, {} user shard outages; seconds from the SIGKILL:", rounds.len(), outages.len());
+    println!("  until a survivor started an election   {campaigned}");
+    println!("  until a survivor became the leader     {elected}");
+    println!("  until the first acked write            {first_write}");
+    println!("  ... through the slower gateway         {slower_write}");
+    println!("  until the first personalized response  {first_query}");
+    println!("  ... through the slower gateway         {slower_query}");
+
+    let election = outage_percentiles(&outages, |outage| Some(outage.elected_s? - outage.campaigned_s?));
+    let write_delays = DelaysAfterElection::new(&outages, |outage| &outage.first_ack_s);
+    let query_delays = DelaysAfterElection::new(&outages, |outage| &outage.first_personalized_s);
+    println!("breakdown, in seconds:");
+    println!("  duration of the election               {election}");
+    println!("  election to ack, through the leader    {}", write_delays.through_leader);
+    println!("  ... through the other node             {}", write_delays.through_follower);
+    println!("  election to response, through leader   {}", query_delays.through_leader);
+    println!("  ... through the other node             {}", query_delays.through_follower);
+
+    let rejoin = Percentiles::new(rounds.iter().map(|round| round.rejoin_s));
+    println!("until the killed node was ready again and caught up, seconds: {rejoin}");
+    let etcd_write = Percentiles::new(etcd_outages.iter().flatten().copied());
+    if !etcd_outages.is_empty() {
+        println!("etcd, until the first acknowledged write {etcd_write}");
+    }
+    report.print();
+
     let mut problems = report.violations();
-    let endless = outages
+    problems.extend(unfinished_outages(&outages, etcd_outages));
+    if !etcd_outages.is_empty() {
+        let etcd_s = etcd_write.p50();
+        let write_s = first_write.p50();
+        let query_s = first_query.p50();
+        if write_s > etcd_s {
+            problems.push(format!("Docent's p50 write outage, {write_s:.3} s, is longer than etcd's, {etcd_s:.3} s"));
+        }
+        if query_s > etcd_s {
+            println!("Docent's p50 personalization outage, {query_s:.3} s, exceeds etcd's write outage, {etcd_s:.3} s");
+        }
+    }
+    problems
+}
+
+/// Returns a violation for each of the two systems that had an outage that never ended.
+fn unfinished_outages(outages: &[&ShardOutage], etcd_outages: &EtcdOutages) -> Vec<String> {
+    let mut problems = Vec::new();
+    let unfinished: Vec<_> = outages
         .iter()
-        .filter(|o| latest_time(&o.first_ack_s).is_none() || latest_time(&o.first_personalized_s).is_none());
-    if let Some(outage) = endless.clone().next() {
-        problems.push(format!("{} outages did not end in 30 s, such as {outage:?}", endless.count()));
+        .filter(|outage| {
+            latest_time(&outage.first_ack_s).is_none() || latest_time(&outage.first_personalized_s).is_none()
+        })
+        .collect();
+    if let Some(outage) = unfinished.first() {
+        problems.push(format!("{} outages did not end in 30 s, such as {outage:?}", unfinished.len()));
     }
-    if yardstick.iter().any(Option::is_none) {
+    if etcd_outages.iter().any(Option::is_none) {
         problems.push("an outage of etcd did not end in 30 s".to_owned());
-    }
-    if !yardstick.is_empty() && written.p50() > etcd.p50() {
-        problems.push(format!(
-            "our p50 write outage, {:.3} s, is longer than etcd's, {:.3} s",
-            written.p50(),
-            etcd.p50()
-        ));
-    }
-    if !yardstick.is_empty() && personal.p50() > etcd.p50() {
-        println!(
-            "our p50 without personal answers, {:.3} s, is longer than etcd's write outage, {:.3} s",
-            personal.p50(),
-            etcd.p50()
-        );
     }
     problems
 }

@@ -27,11 +27,11 @@ pub(crate) fn foursquare(args: &QualityArgs, report: &mut QualityReport) -> Resu
         event.context.extend(place.map(|place| ("place", place.to_owned())));
     }
     let seen = datasets::items_by_user(&train);
-    let mut since = ItemsByUser::new();
+    let mut visited_in_test = ItemsByUser::new();
     let mut cases = Vec::new();
     for event in test.iter().filter(|event| !user_has_item(&seen, event.user, event.item)) {
         // Test check-ins are never imported, so the request has to exclude their venues explicitly.
-        let visited = since.entry(event.user).or_default();
+        let visited = visited_in_test.entry(event.user).or_default();
         let excluded: Vec<String> = visited.iter().map(u32::to_string).collect();
         if visited.insert(event.item) {
             cases.push((event, json!({ "n": K, "exclude_ids": excluded })));
@@ -40,13 +40,13 @@ pub(crate) fn foursquare(args: &QualityArgs, report: &mut QualityReport) -> Resu
     cases.sort_by_cached_key(|(event, _)| seeded_random("sample", (event.user, event.item)));
     cases.truncate(CHECK_INS);
     let cluster = start_and_train_hybrid(args, &train, &venues, "--time-context true")?;
-    let with = score(&cluster, &cases, CorpusEvent::context_with_clock)?;
-    let time =
+    let with_context = score(&cluster, &cases, CorpusEvent::context_with_clock)?;
+    let time_only =
         score(&cluster, &cases, |event| CorpusEvent { context: Vec::new(), ..event.clone() }.context_with_clock())?;
     let without = score(&cluster, &cases, |_| json!({ "hour": "", "weekday": "" }))?;
-    report.print_title(&format!("4. Context, {} first visits", cases.len()), with.len());
-    compare(report, ("time and place", &with), &without, QualityRequirement::ClearlyWin);
-    compare(report, ("time only", &time), &without, QualityRequirement::Unconstrained);
+    report.print_title(&format!("4. Context, {} first visits", cases.len()), with_context.len());
+    compare(report, ("time and place", &with_context), &without, QualityRequirement::ClearlyWin);
+    compare(report, ("time only", &time_only), &without, QualityRequirement::Unconstrained);
     Ok(())
 }
 
@@ -56,20 +56,20 @@ pub(crate) fn frappe(args: &QualityArgs, report: &mut QualityReport) -> Result<(
     let (train, test) = datasets::frappe(args.validation)?;
     let cluster = start_and_train_hybrid(args, &train, &CorpusMetadata::default(), "")?;
     let seen = datasets::items_by_user(&train);
-    for (rows, include_seen, must) in [
+    for (rows, include_seen, requirement) in [
         ("rows with a new app", false, QualityRequirement::Unconstrained),
         ("rows, known apps included", true, QualityRequirement::ClearlyWin),
     ] {
         let events = test.iter().filter(|event| include_seen || !user_has_item(&seen, event.user, event.item));
         let cases: Vec<_> = events.map(|event| (event, json!({ "n": K, "include_seen": include_seen }))).collect();
-        let with = score(&cluster, &cases, CorpusEvent::context)?;
-        let placeless = score(&cluster, &cases, |event| {
+        let with_context = score(&cluster, &cases, CorpusEvent::context)?;
+        let without_location = score(&cluster, &cases, |event| {
             event.context.iter().filter(|(key, _)| !["country", "city"].contains(key)).cloned().collect()
         })?;
         let without = score(&cluster, &cases, |_| json!({}))?;
-        report.print_title(&format!("4. Context, {} {rows}", cases.len()), with.len());
-        compare(report, ("all context", &with), &without, must);
-        compare(report, ("no country, city", &placeless), &without, QualityRequirement::Unconstrained);
+        report.print_title(&format!("4. Context, {} {rows}", cases.len()), with_context.len());
+        compare(report, ("all context", &with_context), &without, requirement);
+        compare(report, ("no country, city", &without_location), &without, QualityRequirement::Unconstrained);
     }
     Ok(())
 }
@@ -80,11 +80,13 @@ fn score(
     cases: &[ContextCase<'_>],
     context: impl Fn(&CorpusEvent) -> Value,
 ) -> Result<ScoresByUser> {
-    let request = |(event, mut request): ContextCase<'_>| {
+    let mut requests = Vec::new();
+    for (event, request) in cases {
+        let mut request = request.clone();
         request["context"] = context(event);
-        (event.user, request)
-    };
-    let lists = cluster.recommend_all(&cases.iter().cloned().map(request).collect::<Vec<_>>())?;
+        requests.push((event.user, request));
+    }
+    let lists = cluster.recommend_all(&requests)?;
     let mut sums = ScoresByUser::new();
     for ((event, _), list) in cases.iter().zip(lists) {
         let sum = sums.entry(event.user).or_default();
@@ -93,7 +95,12 @@ fn score(
     Ok(sums.into_iter().map(|(user, sum)| (user, sum.means())).collect())
 }
 
-fn compare(report: &mut QualityReport, with: (&str, &ScoresByUser), without: &ScoresByUser, must: QualityRequirement) {
+fn compare(
+    report: &mut QualityReport,
+    with: (&str, &ScoresByUser),
+    without: &ScoresByUser,
+    requirement: QualityRequirement,
+) {
     report.compare(HR_10, with, ("without", without), QualityRequirement::Unconstrained);
-    report.compare(NDCG_10, with, ("without", without), must);
+    report.compare(NDCG_10, with, ("without", without), requirement);
 }

@@ -23,8 +23,8 @@ const MAX_ATTRIBUTE_BYTES: usize = 2_048;
 pub(crate) type TrainTestEvents = (Vec<CorpusEvent>, Vec<CorpusEvent>);
 
 /// Parses each line of a file, except the header of a CSV file.
-pub(crate) fn parse_lines<T>(set: &str, file: &str, parse: impl Fn(&str) -> Option<T>) -> Result<Vec<T>> {
-    let name = format!("{set}/{file}");
+pub(crate) fn parse_lines<T>(dataset: &str, file: &str, parse: impl Fn(&str) -> Option<T>) -> Result<Vec<T>> {
+    let name = format!("{dataset}/{file}");
     let path = dataset_dir::require_path(&name)?;
     let text = std::fs::read_to_string(path).context(name.clone())?;
     let lines = text.lines().skip(usize::from(file.ends_with(".csv")));
@@ -42,8 +42,8 @@ pub(crate) fn untimed_event(user: u32, item: u32) -> CorpusEvent {
 }
 
 /// Reads lines of a user and one or more items.
-pub(crate) fn read_pairs(set: &str, file: &str) -> Result<Vec<CorpusEvent>> {
-    let lines = parse_lines(set, file, parse_numbers)?.into_iter();
+pub(crate) fn read_pairs(dataset: &str, file: &str) -> Result<Vec<CorpusEvent>> {
+    let lines = parse_lines(dataset, file, parse_numbers)?.into_iter();
     Ok(lines.flat_map(|(user, items)| items.into_iter().map(move |item| untimed_event(user, item))).collect())
 }
 
@@ -91,12 +91,12 @@ pub(crate) fn break_ties(events: &mut [CorpusEvent]) {
 /// validation, the training events are split again in the same way.
 pub(crate) fn split_histories(
     events: &[CorpusEvent],
-    kept: fn(usize) -> usize,
+    train_length: fn(usize) -> usize,
     is_validation: bool,
 ) -> TrainTestEvents {
     let (train, test): (Vec<&[CorpusEvent]>, Vec<&[CorpusEvent]>) =
-        histories(events).map(|all| all.split_at(kept(all.len()))).unzip();
-    if is_validation { split_histories(&train.concat(), kept, false) } else { (train.concat(), test.concat()) }
+        histories(events).map(|history| history.split_at(train_length(history.len()))).unzip();
+    if is_validation { split_histories(&train.concat(), train_length, false) } else { (train.concat(), test.concat()) }
 }
 
 /// Holds out one in `parts` events at random.
@@ -152,17 +152,25 @@ pub(crate) fn groceries() -> Result<CorpusMetadata> {
 
 /// Reads the published Foursquare split. For validation, the training set is split again in the same proportion.
 pub(crate) fn foursquare(is_validation: bool) -> Result<TrainTestEvents> {
-    let read = |part: &str| {
-        let mut events = read_pairs(FOURSQUARE, &format!("{part}.txt"))?;
-        let times = parse_lines(FOURSQUARE, &format!("time_{part}.txt"), parse_numbers)?;
-        let times: Vec<u32> = times.into_iter().flat_map(|(_, times)| times).collect();
-        ensure!(times.len() == events.len(), "{part}.txt and time_{part}.txt differ in length");
-        events.iter_mut().zip(times).for_each(|(event, time)| event.time_ms = i64::from(time) * 1_000);
-        break_ties(&mut events);
-        Ok(events)
-    };
-    let train = read("train")?;
-    Ok(if is_validation { split_histories(&train, |length| length * 7 / 10, false) } else { (train, read("test")?) })
+    let train = read_check_ins("train")?;
+    if is_validation {
+        return Ok(split_histories(&train, |length| length * 7 / 10, false));
+    }
+    Ok((train, read_check_ins("test")?))
+}
+
+/// Reads Foursquare's `train` or `test` check-ins, whose timestamps are in a separate file.
+fn read_check_ins(part: &str) -> Result<Vec<CorpusEvent>> {
+    let mut events = read_pairs(FOURSQUARE, &format!("{part}.txt"))?;
+    let times_by_user = parse_lines(FOURSQUARE, &format!("time_{part}.txt"), parse_numbers)?;
+    let times: Vec<u32> = times_by_user.into_iter().flat_map(|(_, times)| times).collect();
+    ensure!(times.len() == events.len(), "{part}.txt and time_{part}.txt differ in length");
+
+    for (event, time_s) in events.iter_mut().zip(times) {
+        event.time_ms = i64::from(time_s) * 1_000;
+    }
+    break_ties(&mut events);
+    Ok(events)
 }
 
 pub(crate) fn venues() -> Result<CorpusMetadata> {
@@ -199,8 +207,8 @@ pub(crate) fn frappe(is_validation: bool) -> Result<TrainTestEvents> {
     })?;
     // With equal timestamps, a user's rows for the same app could be mistaken for duplicates.
     break_ties(&mut events);
-    let parts = hold_out(events, 5, "test");
-    Ok(if is_validation { hold_out(parts.0, 5, "validation") } else { parts })
+    let (train, test) = hold_out(events, 5, "test");
+    Ok(if is_validation { hold_out(train, 5, "validation") } else { (train, test) })
 }
 
 #[cfg(test)]
@@ -222,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn tags_are_cut_between_tags() {
+    fn long_tag_lists_are_truncated_at_a_tag_boundary() {
         assert_eq!(join_tags(std::iter::repeat_n("ab", 1_000)).len(), MAX_ATTRIBUTE_BYTES);
         assert_eq!(join_tags(["", "a", "", "b"].into_iter()), "a|b");
     }

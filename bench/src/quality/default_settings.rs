@@ -9,14 +9,14 @@ use docent_chaos::corpus::{CorpusEvent, CorpusMetadata};
 
 /// Evaluates the default model on MovieLens, training on each user's oldest 80 % of ratings.
 pub(crate) fn movielens(args: &QualityArgs, report: &mut QualityReport) -> Result<()> {
-    let mut trial =
+    let mut experiment =
         QualityExperiment::start(args, datasets::movielens(args.validation)?, &CorpusMetadata::default(), "", 10)?;
-    let ours = trial.score_live_version()?;
-    let popularity = trial.score_baseline("popularity")?;
-    let blend = trial.score_baseline("blend")?;
-    report.print_title("3. Plain `docent train`", ours.len());
-    report.compare(NDCG_10, ("hybrid", &ours), ("popularity", &popularity), QualityRequirement::Unconstrained);
-    report.compare(NDCG_10, ("hybrid", &ours), ("blend", &blend), QualityRequirement::Reach(0.130, 0.135));
+    let scores = experiment.score_live_version()?;
+    let popularity = experiment.score_baseline("popularity")?;
+    let blend = experiment.score_baseline("blend")?;
+    report.print_title("3. Plain `docent train`", scores.len());
+    report.compare(NDCG_10, ("hybrid", &scores), ("popularity", &popularity), QualityRequirement::Unconstrained);
+    report.compare(NDCG_10, ("hybrid", &scores), ("blend", &blend), QualityRequirement::Reach(0.130, 0.135));
     Ok(())
 }
 
@@ -37,22 +37,22 @@ pub(crate) fn foursquare(args: &QualityArgs, report: &mut QualityReport) -> Resu
 
 pub(crate) fn gowalla(args: &QualityArgs, report: &mut QualityReport) -> Result<()> {
     let train = datasets::read_pairs(GOWALLA, "train.txt")?;
-    let parts = if args.validation {
+    let split = if args.validation {
         datasets::hold_out(train, 10, "validation")
     } else {
         (train, datasets::read_pairs(GOWALLA, "test.txt")?)
     };
-    measure_id_only(args, report, parts)
+    measure_id_only(args, report, split)
 }
 
 fn measure_id_only(args: &QualityArgs, report: &mut QualityReport, (train, test): TrainTestEvents) -> Result<()> {
-    let mut trial =
+    let mut experiment =
         QualityExperiment::start(args, (datasets::without_repeats(train), test), &CorpusMetadata::default(), "", 20)?;
-    let ours = trial.score_live_version()?;
-    let blend = trial.score_baseline("blend")?;
-    report.print_title("9. Ids alone", ours.len());
+    let scores = experiment.score_live_version()?;
+    let blend = experiment.score_baseline("blend")?;
+    report.print_title("9. Ids alone", scores.len());
     for metric in [RECALL_20, NDCG_20] {
-        report.compare(metric, ("default", &ours), ("blend", &blend), QualityRequirement::NotClearlyLose);
+        report.compare(metric, ("default", &scores), ("blend", &blend), QualityRequirement::NotClearlyLose);
     }
     Ok(())
 }

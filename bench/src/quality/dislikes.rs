@@ -49,45 +49,62 @@ pub(crate) fn measure() -> Result<()> {
     put_rating_schema(&client, DISLIKES_BELOW)?;
     cluster.run_cli(&["import", "csv", path_str(&file)?, "--type", "rating"])?;
     println!(
-        "ml-latest-small: NDCG@{K} of later likes, {} users, and how many of {K} are like something disliked",
+        "ml-latest-small: NDCG@{K} of later likes, {} users, and how many of the top {K} resemble a disliked item",
         ratings.test_likes.len()
     );
     println!(
-        "  {:<8} {:>8} {:>8}   {:<28} {:>8} {:>8}",
-        "family", "without", "with", "difference (95 %)", "without", "with"
+        "  {:<9} {:>7} {:>8}   {:<28} {:>8} {:>8}",
+        "algorithm", "without", "with", "difference (95 %)", "without", "with"
     );
     for algorithm in ["ials", "graph", "blend"] {
         cluster.run_cli(&["train", "--algorithm", algorithm, "--wait", "--force"])?;
         let near = items_near_dislikes(&client, &ratings)?;
-        let answers = |below: f64| -> Result<(Vec<f64>, f64)> {
-            put_rating_schema(&client, below)?;
-            let out = cluster.dir().join(format!("{algorithm}-{below}"));
-            cluster.run_cli(&["export", "recommendations", "-n", &DEPTH.to_string(), "--out", path_str(&out)?])?;
-            let mut lists = item_lists::read(&out)?;
-            for (user, list) in &mut lists {
-                list.retain(|item| !ratings.rated.get(user).is_some_and(|rated| rated.contains(item)));
-            }
-            Ok((ndcg(&lists, &ratings.test_likes), mean_near_dislikes(&lists, &near)))
-        };
-        let (without, near_without) = answers(SCALE.0)?;
-        let (with, near_with) = answers(DISLIKES_BELOW)?;
-        let mean = |all: &[f64]| all.iter().sum::<f64>() / all.len() as f64;
-        let differences: Vec<f64> = with.iter().zip(&without).map(|(with, without)| with - without).collect();
+        let without = export_lists(&cluster, &ratings, algorithm, SCALE.0)?;
+        let with = export_lists(&cluster, &ratings, algorithm, DISLIKES_BELOW)?;
+
+        let ndcg_without = ndcg(&without, &ratings.test_likes);
+        let ndcg_with = ndcg(&with, &ratings.test_likes);
+        let differences: Vec<f64> = ndcg_with.iter().zip(&ndcg_without).map(|(with, without)| with - without).collect();
         let (low, high) = bootstrap_interval(&differences);
         let difference = format!("{:+.4} ({low:+.4} to {high:+.4})", mean(&differences));
         println!(
-            "  {algorithm:<8} {:>8.4} {:>8.4}   {difference:<28} {near_without:>8.3} {near_with:>8.3}",
-            mean(&without),
-            mean(&with)
+            "  {algorithm:<8} {:>8.4} {:>8.4}   {difference:<28} {:>8.3} {:>8.3}",
+            mean(&ndcg_without),
+            mean(&ndcg_with),
+            mean_near_dislikes(&without, &near),
+            mean_near_dislikes(&with, &near)
         );
     }
     Ok(())
 }
 
+/// Sets the dislike threshold and exports every user's recommendations, leaving out the items that the user has
+/// rated.
+fn export_lists(
+    cluster: &TestCluster,
+    ratings: &RatingsSplit,
+    algorithm: &str,
+    dislikes_below: f64,
+) -> Result<ItemLists> {
+    put_rating_schema(&cluster.client(0), dislikes_below)?;
+    let out = cluster.dir().join(format!("{algorithm}-{dislikes_below}"));
+    cluster.run_cli(&["export", "recommendations", "-n", &DEPTH.to_string(), "--out", path_str(&out)?])?;
+
+    let mut lists = item_lists::read(&out)?;
+    for (user, list) in &mut lists {
+        list.retain(|item| !ratings.rated.get(user).is_some_and(|rated| rated.contains(item)));
+    }
+    Ok(lists)
+}
+
+fn mean(values: &[f64]) -> f64 {
+    values.iter().sum::<f64>() / values.len() as f64
+}
+
 fn read_ratings() -> Result<RatingsSplit> {
-    let at = dataset_dir::require_path("ml-latest-small")?;
+    let source_dir = dataset_dir::require_path("ml-latest-small")?;
     let mut users: BTreeMap<String, Vec<(i64, String, f64)>> = BTreeMap::new();
-    for line in std::fs::read_to_string(at.join("ratings.csv"))?.lines().skip(1) {
+    for line in std::fs::read_to_string(source_dir.join("ratings.csv"))?.lines().skip(1) {
         let [user, item, value, time]: [&str; 4] =
             line.trim().split(',').collect::<Vec<_>>().try_into().ok().with_context(|| line.to_owned())?;
         users.entry(user.to_owned()).or_default().push((time.parse()?, item.to_owned(), value.parse()?));
@@ -96,67 +113,83 @@ fn read_ratings() -> Result<RatingsSplit> {
         RatingsSplit { events: "user_id,item_id,timestamp,value\n".to_owned(), ..RatingsSplit::default() };
     for (user, mut rated) in users {
         rated.sort_by(|a, b| a.0.cmp(&b.0).then_with(|| a.1.cmp(&b.1)));
-        let known = (rated.len() as f64 * TRAIN_FRACTION) as usize;
-        for (place, (time, item, value)) in rated.into_iter().enumerate() {
+        let train_count = (rated.len() as f64 * TRAIN_FRACTION) as usize;
+        for (index, (time, item, value)) in rated.into_iter().enumerate() {
             let is_like = value >= LIKES_FROM;
-            let into = match (place < known, is_like) {
-                (true, true) => &mut ratings.liked,
-                (true, false) if value < DISLIKES_BELOW => &mut ratings.disliked,
-                (false, true) => &mut ratings.test_likes,
-                _ => &mut NamedItemSets::new(),
-            };
-            into.entry(user.clone()).or_default().insert(item.clone());
-            if place < known {
-                ratings.rated.entry(user.clone()).or_default().insert(item.clone());
-                writeln!(ratings.events, "{user},{item},{time},{value}")?;
+            if index >= train_count {
+                if is_like {
+                    ratings.test_likes.entry(user.clone()).or_default().insert(item);
+                }
+                continue;
             }
+
+            writeln!(ratings.events, "{user},{item},{time},{value}")?;
+            if is_like {
+                ratings.liked.entry(user.clone()).or_default().insert(item.clone());
+            } else if value < DISLIKES_BELOW {
+                ratings.disliked.entry(user.clone()).or_default().insert(item.clone());
+            }
+            ratings.rated.entry(user.clone()).or_default().insert(item);
         }
     }
     Ok(ratings)
 }
 
-fn put_rating_schema(client: &NodeClient, below: f64) -> Result<()> {
-    let rating = json!({ "meaning": "positive", "scale": [SCALE.0, SCALE.1], "likes_from": LIKES_FROM, "dislikes_below": below, "hides": "always" });
-    let (status, said) = client.put("/v1/schema", &json!({ "types": { "rating": rating } }))?;
-    anyhow::ensure!(status == 200, "{said}");
+fn put_rating_schema(client: &NodeClient, dislikes_below: f64) -> Result<()> {
+    let rating = json!({ "meaning": "positive", "scale": [SCALE.0, SCALE.1], "likes_from": LIKES_FROM, "dislikes_below": dislikes_below, "hides": "always" });
+    let (status, body) = client.put("/v1/schema", &json!({ "types": { "rating": rating } }))?;
+    anyhow::ensure!(status == 200, "{body}");
     Ok(())
 }
 
 /// Returns, for each user, the items that are similar to a disliked item and not similar to any liked item.
 fn items_near_dislikes(client: &NodeClient, ratings: &RatingsSplit) -> Result<NamedItemSets> {
-    let mut like: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
+    let mut neighbours: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
     for item in ratings.liked.values().chain(ratings.disliked.values()).flatten() {
-        if !like.contains_key(item.as_str()) {
+        if !neighbours.contains_key(item.as_str()) {
             let (_, response) = client.get(&format!("/v1/items/{item}/similar?n={K}"))?;
             let items = response["items"].as_array().into_iter().flatten();
             let similar = items.filter(|item| item["source"] == "similar").filter_map(|item| item["id"].as_str());
-            like.insert(item, similar.map(str::to_owned).collect());
+            neighbours.insert(item, similar.map(str::to_owned).collect());
         }
     }
-    let of = |sets: &NamedItemSets, user: &str| -> BTreeSet<String> {
-        sets.get(user).into_iter().flatten().filter_map(|item| like.get(item.as_str())).flatten().cloned().collect()
+    let neighbours_of = |sets: &NamedItemSets, user: &str| -> BTreeSet<String> {
+        sets.get(user)
+            .into_iter()
+            .flatten()
+            .filter_map(|item| neighbours.get(item.as_str()))
+            .flatten()
+            .cloned()
+            .collect()
     };
-    let near =
-        ratings.disliked.keys().map(|user| (user.clone(), &of(&ratings.disliked, user) - &of(&ratings.liked, user)));
+    let near = ratings
+        .disliked
+        .keys()
+        .map(|user| (user.clone(), &neighbours_of(&ratings.disliked, user) - &neighbours_of(&ratings.liked, user)));
     Ok(near.collect())
 }
 
-fn ndcg(lists: &ItemLists, later: &NamedItemSets) -> Vec<f64> {
+/// Returns the NDCG@`K` of each user who has test likes.
+fn ndcg(lists: &ItemLists, test_likes: &NamedItemSets) -> Vec<f64> {
     let gain = |rank: usize| 1.0 / (rank as f64 + 2.0).log2();
-    let of = |(user, liked): (&String, &BTreeSet<String>)| {
-        let list = lists.get(user).into_iter().flatten().take(K).enumerate();
-        let found: f64 = list.filter(|(_, item)| liked.contains(*item)).map(|(rank, _)| gain(rank)).sum();
-        found / (0..K.min(liked.len())).map(gain).sum::<f64>()
-    };
-    later.iter().map(of).collect()
+    let mut scores = Vec::new();
+    for (user, liked) in test_likes {
+        let top_items = lists.get(user).into_iter().flatten().take(K).enumerate();
+        let dcg: f64 = top_items.filter(|(_, item)| liked.contains(*item)).map(|(rank, _)| gain(rank)).sum();
+        let ideal_dcg: f64 = (0..K.min(liked.len())).map(gain).sum();
+        scores.push(dcg / ideal_dcg);
+    }
+    scores
 }
 
 /// Returns the mean number of a user's top `K` items that are in `near`.
 fn mean_near_dislikes(lists: &ItemLists, near: &NamedItemSets) -> f64 {
-    let of = |(user, near): (&String, &BTreeSet<String>)| {
-        lists.get(user).into_iter().flatten().take(K).filter(|item| near.contains(*item)).count()
-    };
-    near.iter().map(of).sum::<usize>() as f64 / near.len() as f64
+    let mut total = 0;
+    for (user, near_items) in near {
+        let top_items = lists.get(user).into_iter().flatten().take(K);
+        total += top_items.filter(|item| near_items.contains(*item)).count();
+    }
+    total as f64 / near.len() as f64
 }
 
 /// Returns a 95 % bootstrap confidence interval for the mean, using a fixed seed.

@@ -21,7 +21,8 @@ pub(crate) fn start_and_train_hybrid(
 ) -> Result<CorpusCluster> {
     let mut cluster = CorpusCluster::load(TestCluster::start(&TestClusterOptions::default())?, events, metadata)?;
     let is_overridden = args.train_args.split([' ', '=']).any(|word| flag.split(' ').next() == Some(word));
-    train(args, &mut cluster, &format!("{} {}", if is_overridden { "" } else { flag }, args.train_args))?;
+    let default_flag = if is_overridden { "" } else { flag };
+    train(args, &mut cluster, &format!("{default_flag} {}", args.train_args))?;
     Ok(cluster)
 }
 
@@ -29,7 +30,9 @@ fn train(args: &QualityArgs, cluster: &mut CorpusCluster, flags: &str) -> Result
     let trained = cluster.train(flags)?;
     println!("  {} in {:.1} s: docent train --wait --force {}", trained.algorithm, trained.seconds, flags.trim());
     if args.verbose {
-        trained.output.lines().for_each(|line| println!("    | {line}"));
+        for line in trained.output.lines() {
+            println!("    | {line}");
+        }
     }
     Ok(())
 }
@@ -70,12 +73,12 @@ impl<'a> QualityExperiment<'a> {
     /// trains another one.
     pub(crate) fn start(
         args: &'a QualityArgs,
-        parts: TrainTestEvents,
+        split: TrainTestEvents,
         metadata: &CorpusMetadata,
         flag: &str,
         k: usize,
     ) -> Result<Self> {
-        let (train, mut test) = parts;
+        let (train, mut test) = split;
         let seen = items_by_user(&train);
         test.retain(|event| !user_has_item(&seen, event.user, event.item));
         let mut truth: Vec<_> = items_by_user(&test).into_iter().collect();
@@ -96,8 +99,9 @@ impl<'a> QualityExperiment<'a> {
 
     /// Scores the lists that the live version returns with default request options.
     pub(crate) fn score_live_version(&self) -> Result<ScoresByUser> {
-        let is_most = self.ground_truth.len() * 2 > self.seen.len();
-        let mut lists = if is_most { self.cluster.export_recommendations(self.k)? } else { RankingsByUser::new() };
+        let needs_most_users = self.ground_truth.len() * 2 > self.seen.len();
+        let mut lists =
+            if needs_most_users { self.cluster.export_recommendations(self.k)? } else { RankingsByUser::new() };
         // An export omits users who would get only popular items, so those are queried directly.
         let mut missing = self.ground_truth.clone();
         missing.retain(|user, _| !lists.contains_key(user));
@@ -119,12 +123,8 @@ impl<'a> QualityExperiment<'a> {
     /// Scores `popularity`, or the named algorithm with its default settings. Each algorithm is trained only once.
     pub(crate) fn score_baseline(&mut self, name: &'static str) -> Result<ScoresByUser> {
         if name == "popularity" {
-            return Ok(score_ranking(
-                &self.cluster.fetch_list("popular", MAX_LIST_LENGTH)?,
-                &self.seen,
-                &self.ground_truth,
-                self.k,
-            ));
+            let popular = self.cluster.fetch_list("popular", MAX_LIST_LENGTH)?;
+            return Ok(score_ranking(&popular, &self.seen, &self.ground_truth, self.k));
         }
         if !self.baselines.contains_key(name) {
             // A blend learns its weights on the held-out part.

@@ -11,12 +11,14 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 /// The training flags of each algorithm. Few epochs suffice, because comparing bytes does not need a good model.
-const ALGORITHMS: [(&str, &str); 5] = [
+const ALGORITHMS: [(&str, &str); 7] = [
     ("ials", "--algorithm ials --dim 64 --epochs 3 --holdout 0"),
     ("graph", "--algorithm graph --neighbours 100 --holdout 0"),
     ("softmax", "--algorithm softmax --dim 32 --epochs 1 --holdout 0"),
     ("tower", "--algorithm tower --dim 32 --epochs 1 --holdout 0"),
     ("blend", "--algorithm blend --blend-with ials --dim 32 --epochs 2"),
+    ("transitions", "--algorithm transitions --holdout 0"),
+    ("hybrid", "--algorithm hybrid --dim 32 --epochs 2"),
 ];
 
 /// The hashes for one algorithm on one dataset.
@@ -33,40 +35,41 @@ type HashesByDataset = BTreeMap<String, BTreeMap<String, ModelHashes>>;
 /// Trains every algorithm on every dataset. Compares the hashes with those in `file`, or creates the file if it does
 /// not exist.
 pub(crate) fn run(file: &Path, names: &[String]) -> Result<()> {
-    let mut found = HashesByDataset::new();
+    let mut computed = HashesByDataset::new();
     for name in names {
         let cluster = TestCluster::start(&TestClusterOptions::default())?;
         let split = DatasetSplit::from_name(cluster.dir(), name)?;
         import(&cluster, &split)?;
-        let of_data = found.entry(name.clone()).or_default();
+        let dataset_hashes = computed.entry(name.clone()).or_default();
         for (algorithm, flags) in ALGORITHMS {
-            let bytes = train_and_hash(&cluster, flags).with_context(|| format!("{algorithm} on {name}"))?;
-            println!("  {algorithm:<8} top {K} {}", &bytes.top[..16]);
-            of_data.insert(algorithm.to_owned(), bytes);
+            let hashes = train_and_hash(&cluster, flags).with_context(|| format!("{algorithm} on {name}"))?;
+            println!("  {algorithm:<8} top {K} {}", &hashes.top[..16]);
+            dataset_hashes.insert(algorithm.to_owned(), hashes);
         }
     }
     if !file.exists() {
-        std::fs::write(file, serde_json::to_string_pretty(&found)?)?;
+        std::fs::write(file, serde_json::to_string_pretty(&computed)?)?;
         println!("written to {}; run this again after the change", file.display());
         return Ok(());
     }
-    let before: HashesByDataset =
+    let recorded: HashesByDataset =
         serde_json::from_str(&std::fs::read_to_string(file)?).with_context(|| file.display().to_string())?;
     let mut problems = Vec::new();
-    for (name, algorithms) in &found {
-        for (algorithm, bytes) in algorithms {
-            let before = before.get(name).and_then(|algorithms| algorithms.get(algorithm));
-            let before = before.with_context(|| format!("{} has nothing of {algorithm} on {name}", file.display()))?;
-            let what = match (before.parts == bytes.parts, before.top == bytes.top) {
-                (true, true) => continue,
-                (true, false) => "the same model gives other lists",
-                (false, _) => "the model has other bytes",
-            };
-            problems.push(format!("{algorithm} on {name}: {what}"));
+    for (name, algorithms) in &computed {
+        for (algorithm, hashes) in algorithms {
+            let expected = recorded.get(name).and_then(|algorithms| algorithms.get(algorithm));
+            let expected =
+                expected.with_context(|| format!("{} has no hashes for {algorithm} on {name}", file.display()))?;
+            if expected.parts != hashes.parts {
+                problems.push(format!("{algorithm} on {name}: the model's bytes changed"));
+            } else if expected.top != hashes.top {
+                problems
+                    .push(format!("{algorithm} on {name}: the model is identical, but its recommendations changed"));
+            }
         }
     }
     ensure!(problems.is_empty(), "{}", problems.join("; "));
-    println!("everything has the bytes of {}", file.display());
+    println!("all hashes match {}", file.display());
     Ok(())
 }
 

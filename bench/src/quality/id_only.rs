@@ -23,20 +23,21 @@ pub(crate) const K: usize = 20;
 pub(crate) fn run_section(args: &QualityArgs) -> Result<()> {
     ensure!(!args.seeds.is_empty(), "name at least one seed");
     let mut models = Vec::new();
-    for algorithm in &args.families {
+    for algorithm in &args.algorithms {
         match algorithm.as_str() {
             "ials" => models.extend(args.dims.iter().map(|dim| ModelSearchSpec::ials(*dim))),
             "graph" => models.push(ModelSearchSpec::graph()),
             "softmax" => models.extend(args.dims.iter().map(|dim| ModelSearchSpec::softmax(*dim))),
             "tower" => models.extend(args.dims.iter().map(|dim| ModelSearchSpec::tower(*dim))),
             "blend" => models.extend(args.dims.iter().map(|dim| ModelSearchSpec::blend(*dim))),
-            other => bail!("unknown family {other:?}; known: ials, graph, softmax, tower, blend"),
+            other => bail!("unknown algorithm {other:?}; expected ials, graph, softmax, tower or blend"),
         }
     }
-    let known = || {
-        KNOWN_DATASETS.iter().filter(|name| dataset_dir::find_path(name).is_some()).map(ToString::to_string).collect()
-    };
-    let names: Vec<String> = if args.data.is_empty() { known() } else { args.data.clone() };
+    let mut names = args.data.clone();
+    if names.is_empty() {
+        let available = KNOWN_DATASETS.iter().filter(|name| dataset_dir::find_path(name).is_some());
+        names.extend(available.map(ToString::to_string));
+    }
     if let Some(file) = &args.record {
         ensure!(!names.is_empty(), "no data set was found; set DOCENT_DATASETS or pass --data");
         return golden_hashes::run(file, &names);
@@ -68,27 +69,29 @@ fn measure(
     println!("{}: {items} items; three coordinators, three nodes, RF 3; load average {}", split.name, load_average());
     import(&cluster, &split)?;
     println!(
-        "  family         seed train_s export_s   Recall@{K} evaluate.py     NDCG@{K} evaluate.py       HR@{K}    MRR@{K}  equal"
+        "  algorithm      seed train_s export_s   Recall@{K} evaluate.py     NDCG@{K} evaluate.py       HR@{K}    MRR@{K}  equal"
     );
-    let mut found = SearchCache::new();
+    let mut search_cache = SearchCache::new();
     for model in models {
-        let chosen = model.choose_flags(&cluster, split.holdout_split, args.search || !split.is_gowalla, &mut found)?;
-        println!("  docent train --wait --force {}", format_flags(&chosen));
+        let flags =
+            model.choose_flags(&cluster, split.holdout_split, args.search || !split.is_gowalla, &mut search_cache)?;
+        println!("  docent train --wait --force {}", format_flags(&flags));
         let seeds = if model.is_random { &args.seeds[..] } else { &args.seeds[..1] };
-        let runs =
-            seeds.iter().map(|&seed| train_and_evaluate(&cluster, &split, items, model, &chosen, seed, problems));
+        let runs = seeds.iter().map(|&seed| train_and_evaluate(&cluster, &split, items, model, &flags, seed, problems));
         let runs: Vec<EvaluatorMetrics> = runs.collect::<Result<_>>()?;
-        let mean = |of: fn(&EvaluatorMetrics) -> f64| runs.iter().map(of).sum::<f64>() / runs.len() as f64;
+        let mean = |metric: fn(&EvaluatorMetrics) -> f64| runs.iter().map(metric).sum::<f64>() / runs.len() as f64;
         let recall = mean(|run| run.recall);
         let ndcg = mean(|run| run.ndcg);
         println!("  {:<14} mean of {}: Recall@{K} {recall:.6}, NDCG@{K} {ndcg:.6}", model.name, runs.len());
-        if let Some((least, least_ndcg)) = model.min_gowalla_metrics.filter(|_| split.is_gowalla)
-            && (recall < least || ndcg < least_ndcg)
+        if let Some((min_recall, min_ndcg)) = model.min_gowalla_metrics.filter(|_| split.is_gowalla)
+            && (recall < min_recall || ndcg < min_ndcg)
         {
-            problems.push(format!("{}: {recall:.6} / {ndcg:.6} is below {least} / {least_ndcg}", model.name));
+            problems.push(format!("{}: {recall:.6} / {ndcg:.6} is below {min_recall} / {min_ndcg}", model.name));
         }
     }
-    cluster.logged_problems().iter().for_each(|line| println!("in a log: {line}"));
+    for line in cluster.logged_problems() {
+        println!("in a log: {line}");
+    }
     Ok(())
 }
 
@@ -96,10 +99,11 @@ pub(crate) fn import(cluster: &TestCluster, split: &DatasetSplit) -> Result<()> 
     let start = Instant::now();
     let mut command = vec!["--output", "json", "import"];
     command.extend(split.import_args.iter().map(String::as_str));
-    let said: Value = serde_json::from_str(&cluster.run_cli(&command)?)?;
+    let report: Value = serde_json::from_str(&cluster.run_cli(&command)?)?;
     // A batch is resent if its response was lost. Its events are then stored but reported as duplicates.
-    let told = |outcome: &str| said["sources"][0][outcome].as_u64().with_context(|| format!("no {outcome} in {said}"));
-    let events = told("accepted")? + told("duplicate")?;
+    let count =
+        |outcome: &str| report["sources"][0][outcome].as_u64().with_context(|| format!("no {outcome} in {report}"));
+    let events = count("accepted")? + count("duplicate")?;
     let seconds = start.elapsed().as_secs_f64();
     println!("  docent import {}: {events} events in {seconds:.1} s", split.import_args.join(" "));
     Ok(())
@@ -112,28 +116,28 @@ fn train_and_evaluate(
     split: &DatasetSplit,
     items: usize,
     model: &ModelSearchSpec,
-    chosen: &TrainFlags,
+    flags: &TrainFlags,
     seed: u64,
     problems: &mut Vec<String>,
 ) -> Result<EvaluatorMetrics> {
     let start = Instant::now();
     let seed = seed.to_string();
     let mut command = vec!["train", "--wait", "--force", "--seed", &seed];
-    command.extend(chosen.iter().flat_map(|(flag, value)| [*flag, value.as_str()]));
+    command.extend(flags.iter().flat_map(|(flag, value)| [*flag, value.as_str()]));
     cluster.run_cli(&command)?;
-    let trained = start.elapsed().as_secs_f64();
+    let train_s = start.elapsed().as_secs_f64();
     let start = Instant::now();
     let predicted = cluster.dir().join("predicted");
     cluster.run_cli(&["export", "recommendations", "-n", &K.to_string(), "--out", path_str(&predicted)?])?;
-    let exported = start.elapsed().as_secs_f64();
+    let export_s = start.elapsed().as_secs_f64();
     let ours = evaluators::evaluate_with_docent(&predicted, &split.train, &split.test, K)?;
-    let judge = evaluators::evaluate_with_reference(&predicted, &split.train, &split.test, K, items)?;
-    let (theirs, verdict) = match &judge {
-        Some(judge) => (*judge, if ours.approx_eq(judge) { "yes" } else { "NO" }),
-        None => (EvaluatorMetrics { recall: f64::NAN, ndcg: f64::NAN, ..ours }, "no judge here"),
+    let reference = evaluators::evaluate_with_reference(&predicted, &split.train, &split.test, K, items)?;
+    let (theirs, verdict) = match &reference {
+        Some(reference) => (*reference, if ours.approx_eq(reference) { "yes" } else { "NO" }),
+        None => (EvaluatorMetrics { recall: f64::NAN, ndcg: f64::NAN, ..ours }, "no reference evaluator"),
     };
     println!(
-        "  {name:<14} {seed:>4} {trained:>7.1} {exported:>8.1}    {:>8.6}    {:>8.6}    {:>8.6}    {:>8.6}    {:>8.6} {:>9.6}  {verdict}",
+        "  {name:<14} {seed:>4} {train_s:>7.1} {export_s:>8.1}    {:>8.6}    {:>8.6}    {:>8.6}    {:>8.6}    {:>8.6} {:>9.6}  {verdict}",
         ours.recall,
         theirs.recall,
         ours.ndcg,
@@ -143,7 +147,7 @@ fn train_and_evaluate(
         name = model.name,
     );
     if verdict == "NO" {
-        problems.push(format!("{} seed {seed}: ours {ours:?}, evaluate.py's {judge:?}", model.name));
+        problems.push(format!("{} seed {seed}: ours {ours:?}, evaluate.py's {reference:?}", model.name));
     }
     Ok(ours)
 }

@@ -1,5 +1,5 @@
-//! `make quality`: measures recommendation quality on three-node clusters, following each dataset's evaluation
-//! protocol.
+//! `docent-bench quality` (`make quality`): measures recommendation quality on three-node clusters, following each
+//! dataset's evaluation protocol.
 //!
 //! Each metric is reported with its 95 % confidence interval and a baseline from the same run. A missed requirement
 //! fails the run, but only after all sections have finished.
@@ -34,8 +34,8 @@ enum QualitySection {
     Plain,
     Context,
     Ranker,
-    NewPeople,
-    Dials,
+    NewUsers,
+    Rerank,
     IdsPlain,
     Ids,
 }
@@ -51,10 +51,10 @@ const STEPS: [(&[QualitySection], &str, SectionFn); 13] = [
     (&[QualitySection::Plain], MOVIELENS, default_settings::movielens),
     (&[QualitySection::Context], FOURSQUARE, context::foursquare),
     (&[QualitySection::Context], FRAPPE, context::frappe),
-    (&[QualitySection::Ranker, QualitySection::Dials], MOVIELENS, ranker::movielens),
-    (&[QualitySection::NewPeople], MOVIELENS, new_users::movielens),
-    (&[QualitySection::NewPeople], FOURSQUARE, new_users::foursquare),
-    (&[QualitySection::NewPeople], FRAPPE, new_users::frappe),
+    (&[QualitySection::Ranker, QualitySection::Rerank], MOVIELENS, ranker::movielens),
+    (&[QualitySection::NewUsers], MOVIELENS, new_users::movielens),
+    (&[QualitySection::NewUsers], FOURSQUARE, new_users::foursquare),
+    (&[QualitySection::NewUsers], FRAPPE, new_users::frappe),
     (&[QualitySection::IdsPlain], CITEULIKE, default_settings::citeulike),
     (&[QualitySection::IdsPlain], FOURSQUARE, default_settings::foursquare),
     (&[QualitySection::IdsPlain], GOWALLA, default_settings::gowalla),
@@ -76,13 +76,13 @@ pub(crate) struct QualityArgs {
     #[arg(long)]
     verbose: bool,
     /// Score a fixed sample of this many users, which is faster but widens the intervals. Does not apply to context,
-    /// new-people and ids
+    /// new-users and ids
     #[arg(long, value_parser = clap::value_parser!(u32).range(2..))]
     users: Option<u32>,
-    /// For new-people: how many of the five user folds to evaluate
+    /// For new-users: how many of the five user folds to evaluate
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=5))]
     folds: u32,
-    /// For dials: write a chart of the results to this file
+    /// For rerank: write a chart of the results to this file
     #[arg(long, value_name = "FILE.svg")]
     chart: Option<PathBuf>,
     /// Names of public datasets, or directories with train.txt and test.txt (lines of `user item item ...`) [default:
@@ -91,7 +91,7 @@ pub(crate) struct QualityArgs {
     data: Vec<String>,
     /// For ids: the algorithms to train, out of ials, graph, softmax, tower and blend
     #[arg(long, value_delimiter = ',', default_value = "ials,graph,softmax,tower,blend")]
-    families: Vec<String>,
+    algorithms: Vec<String>,
     /// Embedding dimensions for iALS, sampled softmax, two-tower models and blends
     #[arg(long, value_delimiter = ',', default_value = "256")]
     dims: Vec<u32>,
@@ -129,9 +129,9 @@ pub(crate) fn run_command(args: QualityArgs) -> Result<()> {
     }
     ensure!(
         !(args.validation && args.only.contains(&QualitySection::Ids)),
-        "--validation: section ids reads test parts"
+        "--validation cannot be combined with the section ids, which reads the test sets"
     );
-    ensure!(args.chart.is_none() || args.includes_section(QualitySection::Dials), "--chart needs the section dials");
+    ensure!(args.chart.is_none() || args.includes_section(QualitySection::Rerank), "--chart needs the section rerank");
     for name in &args.data {
         let is_known = STEPS.iter().any(|(_, known, _)| known == name);
         ensure!(is_known || Path::new(name).is_dir(), "--data {name}: neither a known data set nor a directory");
@@ -156,6 +156,6 @@ pub(crate) fn run_command(args: QualityArgs) -> Result<()> {
         report.run_step("ids", |_| id_only::run_section(&args));
         has_run = true;
     }
-    ensure!(has_run, "nothing was measured: none of these sections has one of these data sets");
+    ensure!(has_run, "nothing was measured: none of the selected sections uses any of the selected datasets");
     report.finish()
 }

@@ -1,4 +1,4 @@
-//! Section `new-people`: evaluates cold-start users. Each fold excludes a different fifth of the users from training,
+//! Section `new-users`: evaluates cold-start users. Each fold excludes a different fifth of the users from training,
 //! and the scores of all folds are pooled.
 
 use crate::quality::QualityArgs;
@@ -34,18 +34,20 @@ pub(crate) fn frappe(args: &QualityArgs, report: &mut QualityReport) -> Result<(
         metadata.users.entry(event.user).or_insert_with(user);
         event.context.clear();
     }
-    let [mut with, mut without, mut popularity] = <[ScoresByUser; 3]>::default();
+    let mut with_country = ScoresByUser::new();
+    let mut without_country = ScoresByUser::new();
+    let mut popularity = ScoresByUser::new();
     for (train, unseen) in (0..args.folds).map(|fold| folds.split(fold)) {
         let cluster = start_and_train_hybrid(args, &train, &metadata, "")?;
         let truth = datasets::items_by_user(&unseen);
         popularity.extend(score_ranking(&cluster.fetch_list("popular", K)?, &ItemsByUser::new(), &truth, K));
-        without.extend(score(&recommend_for_users(&cluster, &truth, |_| json!({ "n": K }))?, &truth, K));
+        without_country.extend(score(&recommend_for_users(&cluster, &truth, |_| json!({ "n": K }))?, &truth, K));
         cluster.put_entities("user", &metadata.users, &truth.keys().copied().collect())?;
-        with.extend(score(&recommend_for_users(&cluster, &truth, |_| json!({ "n": K }))?, &truth, K));
+        with_country.extend(score(&recommend_for_users(&cluster, &truth, |_| json!({ "n": K }))?, &truth, K));
     }
-    report.print_title("6. New people, 0 known items", with.len());
-    report.compare(NDCG_10, ("country", &with), ("no attribute", &without), QualityRequirement::Win);
-    report.compare(NDCG_10, ("country", &with), ("popularity", &popularity), QualityRequirement::Unconstrained);
+    report.print_title("6. New users, 0 known items", with_country.len());
+    report.compare(NDCG_10, ("country", &with_country), ("no attribute", &without_country), QualityRequirement::Win);
+    report.compare(NDCG_10, ("country", &with_country), ("popularity", &popularity), QualityRequirement::Unconstrained);
     Ok(())
 }
 
@@ -74,42 +76,40 @@ fn assign_folds(args: &QualityArgs, (mut events, later): TrainTestEvents) -> Use
 }
 
 fn measure(args: &QualityArgs, report: &mut QualityReport, folds: &UserFolds, metadata: &CorpusMetadata) -> Result<()> {
-    let mut by_known = KNOWN_ITEM_COUNTS.map(|_| ScoresByUser::new());
+    let mut scores_by_history_length = KNOWN_ITEM_COUNTS.map(|_| ScoresByUser::new());
     let mut popularity = ScoresByUser::new();
-    let mut by_questions = <[ScoresByUser; 2]>::default();
-    for (train, unseen) in (0..args.folds).map(|fold| folds.split(fold)) {
+    let mut scores_by_question_set = <[ScoresByUser; 2]>::default();
+    for (train, held_out) in (0..args.folds).map(|fold| folds.split(fold)) {
         let cluster = start_and_train_hybrid(args, &train, metadata, "")?;
-        let unseen = datasets::without_repeats(unseen);
+        let held_out = datasets::without_repeats(held_out);
         // Fetch these lists before the held-out users' events can affect them.
         let popular = cluster.fetch_list("popular", MAX_LIST_LENGTH)?;
         let questions = [cluster.fetch_list("onboarding", QUESTIONS)?, cluster.fetch_list("popular", QUESTIONS)?];
-        let (first, later) = datasets::split_histories(&unseen, |length| length.min(MAX_KNOWN_ITEMS), false);
+        let (first, later) = datasets::split_histories(&held_out, |length| length.min(MAX_KNOWN_ITEMS), false);
         let excluded = datasets::items_by_user(&first);
         let truth = datasets::items_by_user(&later);
         popularity.extend(score_ranking(&popular, &excluded, &truth, K));
-        let mut sent = 0;
-        for (known, scores) in KNOWN_ITEM_COUNTS.into_iter().zip(&mut by_known) {
-            let events = datasets::histories(&first).flat_map(|history| history.iter().take(known).skip(sent));
+        let mut imported_length = 0;
+        for (history_length, scores) in KNOWN_ITEM_COUNTS.into_iter().zip(&mut scores_by_history_length) {
+            let events = datasets::histories(&first)
+                .flat_map(|history| history.iter().take(history_length).skip(imported_length));
             cluster.import_events(&events.cloned().collect::<Vec<_>>())?;
-            sent = known;
-            scores.extend(score(
-                &recommend_for_users(&cluster, &truth, |user| request_excluding(&excluded[&user]))?,
-                &truth,
-                K,
-            ));
+            imported_length = history_length;
+            let lists = recommend_for_users(&cluster, &truth, |user| request_excluding(&excluded[&user]))?;
+            scores.extend(score(&lists, &truth, K));
         }
-        onboard(&cluster, &unseen, &questions, &mut by_questions)?;
+        onboard(&cluster, &held_out, &questions, &mut scores_by_question_set)?;
     }
-    report.print_title("6. New people", popularity.len());
-    for (known, scores) in KNOWN_ITEM_COUNTS.iter().zip(&by_known) {
+    report.print_title("6. New users", popularity.len());
+    for (history_length, scores) in KNOWN_ITEM_COUNTS.iter().zip(&scores_by_history_length) {
         report.compare(
             NDCG_10,
-            (&format!("{known} known"), scores),
+            (&format!("{history_length} known"), scores),
             ("popularity", &popularity),
             QualityRequirement::NotLose,
         );
     }
-    let [onboarding, popular] = &by_questions;
+    let [onboarding, popular] = &scores_by_question_set;
     report.print_title("6. Five questions", onboarding.len());
     report.compare(NDCG_10, ("onboarding", onboarding), ("five popular", popular), QualityRequirement::Win);
     Ok(())
@@ -119,20 +119,22 @@ fn measure(args: &QualityArgs, report: &mut QualityReport, folds: &UserFolds, me
 /// question sets are excluded from the ground truth and from all lists.
 fn onboard(
     cluster: &CorpusCluster,
-    unseen: &[CorpusEvent],
+    held_out: &[CorpusEvent],
     questions: &[Vec<u32>; 2],
     scores: &mut [ScoresByUser; 2],
 ) -> Result<()> {
-    let asked: BTreeSet<u32> = questions.iter().flatten().copied().collect();
-    let rest: Vec<CorpusEvent> = unseen.iter().filter(|event| !asked.contains(&event.item)).cloned().collect();
+    let offered_items: BTreeSet<u32> = questions.iter().flatten().copied().collect();
+    let rest: Vec<CorpusEvent> =
+        held_out.iter().filter(|event| !offered_items.contains(&event.item)).cloned().collect();
     let truth = datasets::items_by_user(&rest);
-    for ((questions, scores), alias) in questions.iter().zip(scores).zip(ALIAS_OFFSETS) {
+    for ((questions, scores), alias_offset) in questions.iter().zip(scores).zip(ALIAS_OFFSETS) {
         ensure!(questions.len() == QUESTIONS, "{} questions instead of {QUESTIONS}", questions.len());
-        let likes = unseen.iter().filter(|event| questions.contains(&event.item));
+        let likes = held_out.iter().filter(|event| questions.contains(&event.item));
         cluster.import_events(
-            &likes.map(|event| CorpusEvent { user: event.user + alias, ..event.clone() }).collect::<Vec<_>>(),
+            &likes.map(|event| CorpusEvent { user: event.user + alias_offset, ..event.clone() }).collect::<Vec<_>>(),
         )?;
-        let requests: Vec<_> = truth.keys().map(|user| (user + alias, request_excluding(&asked))).collect();
+        let requests: Vec<_> =
+            truth.keys().map(|user| (user + alias_offset, request_excluding(&offered_items))).collect();
         scores.extend(score(&truth.keys().copied().zip(cluster.recommend_all(&requests)?).collect(), &truth, K));
     }
     Ok(())

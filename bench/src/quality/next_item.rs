@@ -8,30 +8,31 @@ use anyhow::Result;
 use docent_chaos::corpus::{CorpusEvent, CorpusMetadata};
 
 pub(crate) fn movielens(args: &QualityArgs, report: &mut QualityReport) -> Result<()> {
-    let mut trial = start(args, datasets::ratings()?, &datasets::movies()?)?;
-    let ours = trial.score_live_version()?;
+    let mut experiment = start(args, datasets::ratings()?, &datasets::movies()?)?;
+    let hybrid = experiment.score_live_version()?;
     compare(
         report,
-        &mut trial,
-        &ours,
+        &mut experiment,
+        &hybrid,
         [QualityRequirement::Reach(0.121, 0.130), QualityRequirement::Reach(0.066, 0.072)],
     )
 }
 
 /// Evaluates next-item prediction on Amazon groceries, and runs the section `ranker` on the same cluster.
 pub(crate) fn amazon(args: &QualityArgs, report: &mut QualityReport) -> Result<()> {
-    let mut trial = start(args, datasets::read_timed_events(AMAZON, "interactions.csv")?, &datasets::groceries()?)?;
-    let ours = trial.score_live_version()?;
+    let mut experiment =
+        start(args, datasets::read_timed_events(AMAZON, "interactions.csv")?, &datasets::groceries()?)?;
+    let hybrid = experiment.score_live_version()?;
     if args.includes_section(QualitySection::Next) {
         compare(
             report,
-            &mut trial,
-            &ours,
+            &mut experiment,
+            &hybrid,
             [QualityRequirement::Reach(0.104, 0.115), QualityRequirement::Reach(0.063, 0.070)],
         )?;
     }
     if args.includes_section(QualitySection::Ranker) {
-        ranker::compare(report, &mut trial, &ours)?;
+        ranker::compare(report, &mut experiment, &hybrid)?;
     }
     Ok(())
 }
@@ -44,7 +45,7 @@ fn start<'a>(
 ) -> Result<QualityExperiment<'a>> {
     let events = datasets::without_repeats(events);
     let mut events: Vec<CorpusEvent> =
-        datasets::histories(&events).filter(|all| all.len() >= 3).flatten().cloned().collect();
+        datasets::histories(&events).filter(|history| history.len() >= 3).flatten().cloned().collect();
     datasets::break_ties(&mut events);
     QualityExperiment::start(
         args,
@@ -57,14 +58,14 @@ fn start<'a>(
 
 fn compare(
     report: &mut QualityReport,
-    trial: &mut QualityExperiment<'_>,
-    ours: &ScoresByUser,
-    musts: [QualityRequirement; 2],
+    experiment: &mut QualityExperiment<'_>,
+    hybrid: &ScoresByUser,
+    requirements: [QualityRequirement; 2],
 ) -> Result<()> {
-    let baseline = trial.score_baseline("transitions")?;
-    report.print_title("2. Next item", ours.len());
-    for (metric, must) in [HR_10, NDCG_10].into_iter().zip(musts) {
-        report.compare(metric, ("hybrid", ours), ("transitions", &baseline), must);
+    let baseline = experiment.score_baseline("transitions")?;
+    report.print_title("2. Next item", hybrid.len());
+    for (metric, requirement) in [HR_10, NDCG_10].into_iter().zip(requirements) {
+        report.compare(metric, ("hybrid", hybrid), ("transitions", &baseline), requirement);
     }
     Ok(())
 }

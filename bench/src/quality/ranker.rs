@@ -5,39 +5,40 @@ use crate::quality::scoring::{MeanEstimate, NDCG_10, QualityReport, QualityRequi
 use crate::quality::{QualityArgs, QualitySection, datasets, rerank};
 use anyhow::Result;
 
-/// Evaluates the ranker on MovieLens with titles and genres, and runs the section `dials` on the same cluster.
+/// Evaluates the ranker on MovieLens with titles and genres, and runs the section `rerank` on the same cluster.
 pub(crate) fn movielens(args: &QualityArgs, report: &mut QualityReport) -> Result<()> {
     let movies = datasets::movies()?;
-    let mut trial = QualityExperiment::start(args, datasets::movielens(args.validation)?, &movies, "", 10)?;
-    let ours = trial.score_live_version()?;
+    let mut experiment = QualityExperiment::start(args, datasets::movielens(args.validation)?, &movies, "", 10)?;
+    let hybrid = experiment.score_live_version()?;
     // Re-ranking is measured first, while the hybrid model is live. Its error is returned last, so that the ranker's
     // results are still printed.
-    let dialled = if args.includes_section(QualitySection::Dials) {
-        rerank::measure(args, report, &trial, &movies)
+    let rerank_result = if args.includes_section(QualitySection::Rerank) {
+        rerank::measure(args, report, &experiment, &movies)
     } else {
         Ok(())
     };
     if args.includes_section(QualitySection::Ranker) {
-        compare(report, &mut trial, &ours)?;
+        compare(report, &mut experiment, &hybrid)?;
     }
-    dialled
+    rerank_result
 }
 
 pub(crate) fn compare(
     report: &mut QualityReport,
-    trial: &mut QualityExperiment<'_>,
-    ours: &ScoresByUser,
+    experiment: &mut QualityExperiment<'_>,
+    hybrid: &ScoresByUser,
 ) -> Result<()> {
     let channels = ["popularity", "transitions", "graph", "ials"].into_iter();
-    let channels = channels.map(|name| Ok((name, trial.score_baseline(name)?))).collect::<Result<Vec<_>>>()?;
-    let blend = trial.score_baseline("blend")?;
+    let channels = channels.map(|name| Ok((name, experiment.score_baseline(name)?))).collect::<Result<Vec<_>>>()?;
+    let blend = experiment.score_baseline("blend")?;
     let ndcg = |scores| MeanEstimate::for_metric(NDCG_10, scores).mean;
     let best = channels.iter().map(|(_, scores)| ndcg(scores)).fold(0.0, f64::max);
-    report.print_title("5. Ranker, against the best channel and the blend", ours.len());
+    report.print_title("5. Ranker, against the best channel and the blend", hybrid.len());
     for (name, scores) in &channels {
-        let must = if ndcg(scores) < best { QualityRequirement::Unconstrained } else { QualityRequirement::ClearlyWin };
-        report.compare(NDCG_10, ("hybrid", ours), (*name, scores), must);
+        let requirement =
+            if ndcg(scores) < best { QualityRequirement::Unconstrained } else { QualityRequirement::ClearlyWin };
+        report.compare(NDCG_10, ("hybrid", hybrid), (*name, scores), requirement);
     }
-    report.compare(NDCG_10, ("hybrid", ours), ("blend", &blend), QualityRequirement::ClearlyWin);
+    report.compare(NDCG_10, ("hybrid", hybrid), ("blend", &blend), QualityRequirement::ClearlyWin);
     Ok(())
 }

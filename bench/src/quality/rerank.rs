@@ -1,5 +1,5 @@
-//! Section `dials`: measures how much accuracy each re-ranking option costs and how much it improves its target metric.
-//! None of the metrics uses the model's vectors.
+//! Section `rerank`: measures how much accuracy each re-ranking option costs and how much it improves its target
+//! metric. None of the metrics uses the model's vectors.
 
 use crate::quality::QualityArgs;
 use crate::quality::experiment::{QualityExperiment, recommend_for_users};
@@ -21,52 +21,69 @@ const RERANK_OPTIONS: [(&str, &str, ListMetricFn); 3] = [
     ("serendipity", "unexpectedness", ItemAudiences::unexpectedness),
 ];
 
-/// NDCG and the option's target metric, at each strength.
-type TradeoffCurves = [Vec<MeanEstimate>; 2];
+/// The measurements of one re-ranking option, with one point for each of [`STRENGTHS`].
+#[derive(Default)]
+struct TradeoffCurves {
+    ndcg: Vec<MeanEstimate>,
+    /// The metric that the option is meant to raise.
+    target: Vec<MeanEstimate>,
+}
 
 pub(crate) fn measure(
     args: &QualityArgs,
     report: &mut QualityReport,
-    trial: &QualityExperiment<'_>,
+    experiment: &QualityExperiment<'_>,
     movies: &CorpusMetadata,
 ) -> Result<()> {
-    let lists_at = |dial: &str, setting: f64| {
-        recommend_for_users(&trial.cluster, &trial.ground_truth, |_| json!({ "n": 10, dial: setting }))
-    };
-    let plain = lists_at("diversity", 0.0)?;
-    let audiences = ItemAudiences::new(&trial.seen, plain.clone());
-    let baseline = trial.score(&plain)?;
-    let genres = |list: &Vec<u32>| {
-        let genres = list.iter().filter_map(|item| movies.items.get(item)?["categories"].as_array()).flatten();
-        genres.map(|genre| genre.as_str()).collect::<BTreeSet<_>>().len() as f64
-    };
-    let mut all = <[TradeoffCurves; 3]>::default();
+    let default_lists = recommend_with_option(experiment, "diversity", 0.0)?;
+    let audiences = ItemAudiences::new(&experiment.seen, default_lists.clone());
+    let baseline = experiment.score(&default_lists)?;
+
+    let mut curves_by_option = <[TradeoffCurves; 3]>::default();
     let mut rows = Vec::new();
-    for ((dial, name, measure), [ndcgs, owns]) in RERANK_OPTIONS.into_iter().zip(&mut all) {
-        for setting in STRENGTHS {
-            let lists = if setting == 0.0 { plain.clone() } else { lists_at(dial, setting)? };
-            let scores = trial.score(&lists)?;
-            let own = measure(&audiences, &lists);
+    for ((option, metric_name, metric), curves) in RERANK_OPTIONS.into_iter().zip(&mut curves_by_option) {
+        for strength in STRENGTHS {
+            let lists = if strength == 0.0 {
+                default_lists.clone()
+            } else {
+                recommend_with_option(experiment, option, strength)?
+            };
+            let scores = experiment.score(&lists)?;
+            let target = metric(&audiences, &lists);
             let ndcg = MeanEstimate::for_metric(NDCG_10, &scores);
             let change = MeanEstimate::paired_difference(NDCG_10, &scores, &baseline);
-            let MeanEstimate { mean, margin } = MeanEstimate::from_values(lists.values().map(genres));
+            let genre_counts = lists.values().map(|list| count_genres(movies, list) as f64);
+            let MeanEstimate { mean, margin } = MeanEstimate::from_values(genre_counts);
             rows.push(format!(
-                "| `{dial}` | {setting} | {ndcg} | {change:+} | {name} {own} | {mean:.1} ±{margin:.1} |"
+                "| `{option}` | {strength} | {ndcg} | {change:+} | {metric_name} {target} | {mean:.1} ±{margin:.1} |"
             ));
-            ndcgs.push(ndcg);
-            owns.push(own);
+            curves.ndcg.push(ndcg);
+            curves.target.push(target);
         }
     }
-    report.print_title("7. Dials", baseline.len());
-    println!("\n| dial | at | NDCG@10 | change | its measure | genres per list |\n|---|---|---|---|---|---|");
+
+    report.print_title("7. Re-ranking", baseline.len());
+    println!("\n| option | value | NDCG@10 | change | target metric | genres per list |\n|---|---|---|---|---|---|");
     println!("{}\n", rows.join("\n"));
-    for ((dial, name, _), [_, owns]) in RERANK_OPTIONS.iter().zip(&all) {
-        report.record_verdict(
-            &format!("{name} must rise at each step of {dial}"),
-            owns.is_sorted_by(|a, b| a.mean < b.mean),
-        );
+    for ((option, metric_name, _), curves) in RERANK_OPTIONS.iter().zip(&curves_by_option) {
+        let is_rising = curves.target.is_sorted_by(|a, b| a.mean < b.mean);
+        report.record_verdict(&format!("{metric_name} must rise at each step of {option}"), is_rising);
     }
-    args.chart.iter().try_for_each(|file| draw_chart(file, &all).with_context(|| format!("--chart {}", file.display())))
+    if let Some(file) = &args.chart {
+        draw_chart(file, &curves_by_option).with_context(|| format!("--chart {}", file.display()))?;
+    }
+    Ok(())
+}
+
+/// Returns each test user's top 10 items with one re-ranking option set.
+fn recommend_with_option(experiment: &QualityExperiment<'_>, option: &str, strength: f64) -> Result<RankingsByUser> {
+    recommend_for_users(&experiment.cluster, &experiment.ground_truth, |_| json!({ "n": 10, option: strength }))
+}
+
+/// Counts the distinct genres of the movies in a list.
+fn count_genres(movies: &CorpusMetadata, list: &[u32]) -> usize {
+    let genres = list.iter().filter_map(|item| movies.items.get(item)?["categories"].as_array()).flatten();
+    genres.map(|genre| genre.as_str()).collect::<BTreeSet<_>>().len()
 }
 
 /// The training users of each item.
@@ -79,7 +96,7 @@ struct ItemAudiences {
 }
 
 impl ItemAudiences {
-    fn new(seen: &ItemsByUser, plain: RankingsByUser) -> ItemAudiences {
+    fn new(seen: &ItemsByUser, default_lists: RankingsByUser) -> ItemAudiences {
         let mut by_item = BTreeMap::new();
         for (user, items) in seen.values().enumerate() {
             for item in items {
@@ -88,20 +105,23 @@ impl ItemAudiences {
                 *count += 1.0;
             }
         }
-        ItemAudiences { seen: seen.clone(), default_lists: plain, by_item }
+        ItemAudiences { seen: seen.clone(), default_lists, by_item }
     }
 
     /// Returns the mean cosine distance over all pairs of distinct items, one from `list` and one from `others`.
     fn distance<'a>(&self, list: &[u32], others: impl IntoIterator<Item = &'a u32>) -> f64 {
         let list: Vec<_> = list.iter().filter_map(|item| self.by_item.get_key_value(item)).collect();
-        let others = others.into_iter().filter_map(|item| self.by_item.get_key_value(item));
-        let distances = others.flat_map(|(other, (theirs, their_count))| {
-            list.iter().filter(move |(item, _)| *item != other).map(move |(_, (bits, count))| {
-                let both: u32 = bits.iter().zip(theirs).map(|(a, b)| (a & b).count_ones()).sum();
-                1.0 - f64::from(both) / (count * their_count).sqrt()
-            })
-        });
-        MeanEstimate::from_values(distances).mean
+        let mut distances = Vec::new();
+        for other in others {
+            let Some((other_users, other_count)) = self.by_item.get(other) else { continue };
+            for &(item, (users, count)) in &list {
+                if item != other {
+                    let shared_count: u32 = users.iter().zip(other_users).map(|(a, b)| (a & b).count_ones()).sum();
+                    distances.push(1.0 - f64::from(shared_count) / (count * other_count).sqrt());
+                }
+            }
+        }
+        MeanEstimate::from_values(distances.into_iter()).mean
     }
 
     fn intra_list_distance(&self, lists: &RankingsByUser) -> MeanEstimate {
@@ -126,31 +146,36 @@ impl ItemAudiences {
 
 /// Draws one column per option, with NDCG on a shared scale above and the option's target metric below. Error bars show
 /// 95 % confidence intervals.
-fn draw_chart(file: &Path, all: &[TradeoffCurves; 3]) -> Result<()> {
-    const INKS: [RGBColor; 2] = [RGBColor(0, 114, 178), RGBColor(213, 94, 0)];
-    let top = |curve: &[MeanEstimate]| curve.iter().map(|point| point.mean + point.margin).fold(0.01, f64::max) * 1.1;
-    let ndcg_top = all.iter().map(|[ndcgs, _]| top(ndcgs)).fold(0.0, f64::max);
+fn draw_chart(file: &Path, curves_by_option: &[TradeoffCurves; 3]) -> Result<()> {
+    const ROW_COLORS: [RGBColor; 2] = [RGBColor(0, 114, 178), RGBColor(213, 94, 0)];
+    let ndcg_top = curves_by_option.iter().map(|curves| axis_top(&curves.ndcg)).fold(0.0, f64::max);
     let area = SVGBackend::new(file, (960, 520)).into_drawing_area();
     area.fill(&WHITE)?;
-    for (at, panel) in area.split_evenly((2, 3)).iter().enumerate() {
-        let row = at / 3;
-        let column = at % 3;
-        let (dial, name, _) = RERANK_OPTIONS[column];
-        let curve = &all[column][row];
-        let color = INKS[row];
-        let (label, top) = if row == 0 { (NDCG_10.0, ndcg_top) } else { (name, top(curve)) };
+    for (panel_index, panel) in area.split_evenly((2, 3)).iter().enumerate() {
+        let row = panel_index / 3;
+        let column = panel_index % 3;
+        let (option, metric_name, _) = RERANK_OPTIONS[column];
+        let curves = &curves_by_option[column];
+        let curve = if row == 0 { &curves.ndcg } else { &curves.target };
+        let color = ROW_COLORS[row];
+        let (label, top) = if row == 0 { (NDCG_10.0, ndcg_top) } else { (metric_name, axis_top(curve)) };
         let mut builder = ChartBuilder::on(panel);
         builder.margin(12).x_label_area_size(40).y_label_area_size(56);
         let mut chart = builder.build_cartesian_2d(-0.05_f64..1.05, 0.0..top)?;
         let mut mesh = chart.configure_mesh();
         mesh.disable_x_mesh().max_light_lines(0).x_labels(3).y_labels(6).label_style(("sans-serif", 15));
-        mesh.x_desc(dial).y_desc(label).draw()?;
+        mesh.x_desc(option).y_desc(label).draw()?;
         let points = || STRENGTHS.into_iter().zip(curve);
         chart.draw_series(LineSeries::new(points().map(|(x, y)| (x, y.mean)), color.stroke_width(2)).point_size(2))?;
         let bars = points().map(|(x, y)| PathElement::new([(x, y.mean - y.margin), (x, y.mean + y.margin)], color));
         chart.draw_series(bars)?;
     }
     Ok(area.present()?)
+}
+
+/// Returns an upper end for the y axis that leaves a margin above the highest error bar.
+fn axis_top(curve: &[MeanEstimate]) -> f64 {
+    curve.iter().map(|point| point.mean + point.margin).fold(0.01, f64::max) * 1.1
 }
 
 #[cfg(test)]

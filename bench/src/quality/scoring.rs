@@ -21,11 +21,12 @@ pub(crate) const NDCG_20: NamedMetric = ("NDCG@20", |metrics| metrics.ndcg);
 
 /// Scores every user of `truth`; a missing list has no hits.
 pub(crate) fn score(lists: &RankingsByUser, truth: &ItemsByUser, k: usize) -> ScoresByUser {
-    let of = |(user, truth): (&u32, &BTreeSet<u32>)| {
-        let hits = lists.get(user).into_iter().flatten().map(|item| truth.contains(item));
-        (*user, RankingMetrics::from_hits(hits, truth.len(), k))
-    };
-    truth.iter().map(of).collect()
+    let mut scores = ScoresByUser::new();
+    for (user, test_items) in truth {
+        let hits = lists.get(user).into_iter().flatten().map(|item| test_items.contains(item));
+        scores.insert(*user, RankingMetrics::from_hits(hits, test_items.len(), k));
+    }
+    scores
 }
 
 /// A mean and the half-width of its 95 % confidence interval, using the normal approximation.
@@ -82,10 +83,13 @@ pub(crate) enum QualityRequirement {
 
 impl QualityRequirement {
     /// Returns a description of the requirement and whether it is met, or `None` if there is no requirement.
-    fn check(self, level: MeanEstimate, MeanEstimate { mean, margin }: MeanEstimate) -> Option<(String, bool)> {
+    fn check(self, level: MeanEstimate, difference: MeanEstimate) -> Option<(String, bool)> {
+        let MeanEstimate { mean, margin } = difference;
         Some(match self {
             QualityRequirement::Unconstrained => return None,
-            QualityRequirement::Reach(must, aim) => (format!("must {must:.3}, aim {aim:.3}"), level.mean >= must),
+            QualityRequirement::Reach(required, target) => {
+                (format!("required {required:.3}, target {target:.3}"), level.mean >= required)
+            }
             QualityRequirement::NotClearlyLose => ("interval must reach 0".to_owned(), mean + margin >= 0.0),
             QualityRequirement::NotLose => ("must not be below".to_owned(), mean >= 0.0),
             QualityRequirement::Win => ("must be above".to_owned(), mean > 0.0),
@@ -109,12 +113,12 @@ impl QualityReport {
     }
 
     /// Runs a measurement on one dataset. An error counts as a missed requirement.
-    pub(crate) fn run_step(&mut self, data: &'static str, measure: impl FnOnce(&mut QualityReport) -> Result<()>) {
-        self.dataset = data;
-        println!("\n== {data}{}", if self.is_validation { " (validation)" } else { "" });
+    pub(crate) fn run_step(&mut self, dataset: &'static str, measure: impl FnOnce(&mut QualityReport) -> Result<()>) {
+        self.dataset = dataset;
+        println!("\n== {dataset}{}", if self.is_validation { " (validation)" } else { "" });
         if let Err(error) = measure(self) {
             println!("  FAILED: {error:#}");
-            self.misses.push(format!("{data}: {error:#}"));
+            self.misses.push(format!("{dataset}: {error:#}"));
         }
     }
 
@@ -129,14 +133,19 @@ impl QualityReport {
         metric: NamedMetric,
         ours: (&str, &ScoresByUser),
         baseline: (&str, &ScoresByUser),
-        must: QualityRequirement,
+        requirement: QualityRequirement,
     ) {
-        let [level, base] = [ours.1, baseline.1].map(|scores| MeanEstimate::for_metric(metric, scores));
-        let difference = MeanEstimate::paired_difference(metric, ours.1, baseline.1);
-        let line = format!("{:<9} {:<16} {level}   {:<12} {base}   {difference:+}", metric.0, ours.0, baseline.0);
-        let applies = !(self.is_validation && matches!(must, QualityRequirement::Reach(..)));
-        match must.check(level, difference).filter(|_| applies) {
-            Some((requirement, is_met)) => self.record_verdict(&format!("{line}   {requirement}"), is_met),
+        let (name, scores) = ours;
+        let (baseline_name, baseline_scores) = baseline;
+        let level = MeanEstimate::for_metric(metric, scores);
+        let baseline_level = MeanEstimate::for_metric(metric, baseline_scores);
+        let difference = MeanEstimate::paired_difference(metric, scores, baseline_scores);
+        let line =
+            format!("{:<9} {name:<16} {level}   {baseline_name:<12} {baseline_level}   {difference:+}", metric.0);
+
+        let applies = !(self.is_validation && matches!(requirement, QualityRequirement::Reach(..)));
+        match requirement.check(level, difference).filter(|_| applies) {
+            Some((description, is_met)) => self.record_verdict(&format!("{line}   {description}"), is_met),
             None => println!("  {line}"),
         }
     }
@@ -164,14 +173,14 @@ mod tests {
         let hits = |users: u32| score(&(0..users).map(|user| (user, vec![1, 7])).collect(), &truth, 10);
         let gain = MeanEstimate::paired_difference(HR_10, &hits(3), &hits(2));
         assert_eq!(format!("{gain:+}"), "+0.2500 ±0.4900");
-        for (must, is_met) in [
+        for (requirement, is_met) in [
             (QualityRequirement::Win, true),
             (QualityRequirement::ClearlyWin, false),
             (QualityRequirement::Reach(0.8, 0.9), false),
         ] {
             let mut report = QualityReport::new(false);
-            report.compare(HR_10, ("ours", &hits(3)), ("theirs", &hits(2)), must);
-            assert_eq!(report.finish().is_ok(), is_met, "{must:?}");
+            report.compare(HR_10, ("ours", &hits(3)), ("theirs", &hits(2)), requirement);
+            assert_eq!(report.finish().is_ok(), is_met, "{requirement:?}");
         }
     }
 }

@@ -194,17 +194,17 @@ impl ModelSearchSpec {
         &self,
         cluster: &TestCluster,
         split: &str,
-        searches: bool,
-        found: &mut SearchCache,
+        should_search: bool,
+        cache: &mut SearchCache,
     ) -> Result<TrainFlags> {
-        let held_out = if self.needs_holdout {
+        let holdout_flags = if self.needs_holdout {
             vec![("--holdout", "0.1".to_owned()), ("--split", split.to_owned())]
         } else {
             vec![("--holdout", "0".to_owned())]
         };
         let mut flags: TrainFlags = self.with_dim(self.dim);
-        flags.extend(held_out);
-        flags.extend(self.settings(cluster, split, searches, found)?);
+        flags.extend(holdout_flags);
+        flags.extend(self.settings(cluster, split, should_search, cache)?);
         Ok(flags)
     }
 
@@ -216,40 +216,43 @@ impl ModelSearchSpec {
         &self,
         cluster: &TestCluster,
         split: &str,
-        searches: bool,
-        found: &mut SearchCache,
+        should_search: bool,
+        cache: &mut SearchCache,
     ) -> Result<TrainFlags> {
         let mut settings = TrainFlags::new();
         for model in &self.inherits_from {
-            settings.extend(model.settings(cluster, split, searches, found)?);
+            settings.extend(model.settings(cluster, split, should_search, cache)?);
         }
-        let own = match found.get(&self.algorithm) {
-            _ if !searches || self.search_space.is_empty() => self.gowalla_flags.clone(),
-            Some(known) => known.clone(),
-            None => self.search(cluster, split, &settings)?,
+        let own = if !should_search || self.search_space.is_empty() {
+            self.gowalla_flags.clone()
+        } else if let Some(cached) = cache.get(&self.algorithm) {
+            cached.clone()
+        } else {
+            self.search(cluster, split, &settings)?
         };
-        if searches {
-            found.insert(self.algorithm.clone(), own.clone());
+        if should_search {
+            cache.insert(self.algorithm.clone(), own.clone());
         }
         settings.extend(own);
         Ok(settings)
     }
 
     /// Searches this model's own settings while the inherited ones stay fixed.
-    fn search(&self, cluster: &TestCluster, split: &str, taken: &TrainFlags) -> Result<TrainFlags> {
-        let fixed: TrainFlags = self.with_dim(self.search_dim).into_iter().chain(taken.iter().cloned()).collect();
-        let mut tried = BTreeMap::new();
+    fn search(&self, cluster: &TestCluster, split: &str, inherited: &TrainFlags) -> Result<TrainFlags> {
+        let fixed: TrainFlags = self.with_dim(self.search_dim).into_iter().chain(inherited.iter().cloned()).collect();
+        let mut ndcg_by_flags = BTreeMap::new();
         let mut best = initial_flags(&self.search_space);
-        let mut figure = evaluate_flags(cluster, split, &fixed, &best, &mut tried)?;
+        let mut best_ndcg = evaluate_flags(cluster, split, &fixed, &best, &mut ndcg_by_flags)?;
         for _ in 0..SWEEPS {
             let before = best.clone();
-            for (at, (_, values)) in self.search_space.iter().enumerate() {
+            for (flag_index, (_, values)) in self.search_space.iter().enumerate() {
                 for value in *values {
-                    let mut other = best.clone();
-                    other[at].1 = (*value).to_owned();
-                    let measured = evaluate_flags(cluster, split, &fixed, &other, &mut tried)?;
-                    if measured > figure {
-                        (best, figure) = (other, measured);
+                    let mut candidate = best.clone();
+                    candidate[flag_index].1 = (*value).to_owned();
+                    let measured = evaluate_flags(cluster, split, &fixed, &candidate, &mut ndcg_by_flags)?;
+                    if measured > best_ndcg {
+                        best = candidate;
+                        best_ndcg = measured;
                     }
                 }
             }
@@ -257,7 +260,11 @@ impl ModelSearchSpec {
                 break;
             }
         }
-        println!("    chosen of {} held out: {} (NDCG@20 {figure:.4})", tried.len(), format_flags(&best));
+        println!(
+            "    best of {} trials: {} (holdout NDCG@20 {best_ndcg:.4})",
+            ndcg_by_flags.len(),
+            format_flags(&best)
+        );
         Ok(best)
     }
 }
@@ -273,19 +280,19 @@ fn evaluate_flags(
     split: &str,
     fixed: &TrainFlags,
     flags: &TrainFlags,
-    tried: &mut BTreeMap<String, f64>,
+    ndcg_by_flags: &mut BTreeMap<String, f64>,
 ) -> Result<f64> {
-    if let Some(known) = tried.get(&format_flags(flags)) {
-        return Ok(*known);
+    if let Some(cached) = ndcg_by_flags.get(&format_flags(flags)) {
+        return Ok(*cached);
     }
     let mut command = vec!["--output", "json", "evaluate", "--split", split, "--seed", SEED];
     command.extend(fixed.iter().chain(flags).flat_map(|(flag, value)| [*flag, value.as_str()]));
-    let said: Value = serde_json::from_str(&cluster.run_cli(&command)?)?;
-    let figure = |name: &str| said["metrics"][name].as_f64().with_context(|| format!("no {name}: {said}"));
-    let recall = figure("recall@20")?;
-    let ndcg = figure("ndcg@20")?;
+    let report: Value = serde_json::from_str(&cluster.run_cli(&command)?)?;
+    let metric = |name: &str| report["metrics"][name].as_f64().with_context(|| format!("no {name}: {report}"));
+    let recall = metric("recall@20")?;
+    let ndcg = metric("ndcg@20")?;
     println!("    held out: Recall@20 {recall:.4} NDCG@20 {ndcg:.4}  {}", format_flags(flags));
-    tried.insert(format_flags(flags), ndcg);
+    ndcg_by_flags.insert(format_flags(flags), ndcg);
     Ok(ndcg)
 }
 

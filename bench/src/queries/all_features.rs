@@ -38,80 +38,104 @@ pub(crate) fn run(args: &QueryBenchArgs, dir: &Path) -> Result<()> {
     let split = DatasetSplit::gowalla_or_generated(dir, args.generated)?;
     println!("8. Everything on; {} with synthetic metadata; three nodes a cluster, RF 3", split.name);
     let (events, metadata) = synthesize(&item_lists::read(&split.train)?);
-    let trained = |test_cluster, flags: &str| {
-        let mut cluster = CorpusCluster::load(test_cluster, &events, &metadata)?;
-        jobs::wait_until_idle(&cluster.cluster)?;
-        let trained = cluster.train(flags)?;
-        println!("  {} in {:.1} s: docent train --wait --force {flags}", trained.algorithm, trained.seconds);
-        trained.output.lines().filter(|line| !line.starts_with(' ')).for_each(|line| println!("    | {line}"));
-        jobs::wait_until_idle(&cluster.cluster).map(|()| cluster)
-    };
-    let flags = format!("--time-context true {}", args.train_args.as_deref().unwrap_or_default());
-    let hybrid = trained(TestCluster::start(&TestClusterOptions::default())?, &flags)?;
-    let ials = trained(hybrid.cluster.start_another(&TestClusterOptions::default())?, "--algorithm ials --holdout 0")?;
+    let hybrid_flags = format!("--time-context true {}", args.train_args.as_deref().unwrap_or_default());
+    let options = TestClusterOptions::default();
+    let hybrid = load_and_train(TestCluster::start(&options)?, &events, &metadata, &hybrid_flags)?;
+    let ials =
+        load_and_train(hybrid.cluster.start_another(&options)?, &events, &metadata, "--algorithm ials --holdout 0")?;
+
     let users = metadata.users.len();
-    let ratio =
-        compare_cpu(args, &ials, &hybrid, users)?.max(compare_cpu(args, &ials, &hybrid, CACHED_USERS.min(users))?);
-    drop(ials); // it would take CPU time from the other cluster
-    let ask = query_sender(&hybrid, users);
-    let open = open_loop(args.rate, Duration::from_secs(args.query_seconds), |_| ask(ALL_FEATURES))?;
+    let all_users_ratio = compare_cpu(args, &ials, &hybrid, users)?;
+    let cached_users_ratio = compare_cpu(args, &ials, &hybrid, CACHED_USERS.min(users))?;
+    let ratio = all_users_ratio.max(cached_users_ratio);
+
+    // Stop the iALS cluster, whose CPU usage would distort the latency measurement.
+    drop(ials);
+    let send_query = query_sender(&hybrid, users);
+    let load = open_loop(args.rate, Duration::from_secs(args.query_seconds), |_| send_query(ALL_FEATURES))?;
     println!(
         "everything at {}/s: p50 {:.1} ms (aim 10), p99 {:.1} ms (aim 40); {} failed; load average {}",
         args.rate,
-        open.percentile_ms(0.5),
-        open.percentile_ms(0.99),
-        open.failures.len(),
+        load.percentile_ms(0.5),
+        load.percentile_ms(0.99),
+        load.failures.len(),
         load_average()
     );
-    ensure!(open.failures.is_empty(), "a query failed: {}", open.failures[0]);
-    ensure!(ratio <= MAX_COST_RATIO, "a query costs {ratio:.2} times one of plain ials, not within {MAX_COST_RATIO}");
+    ensure!(load.failures.is_empty(), "a query failed: {}", load.failures[0]);
+    ensure!(
+        ratio <= MAX_COST_RATIO,
+        "a query costs {ratio:.2} times as much as with iALS; the limit is {MAX_COST_RATIO}"
+    );
     Ok(())
+}
+
+/// Imports the data, trains a model with the given flags, and waits until the cluster is idle.
+fn load_and_train(
+    cluster: TestCluster,
+    events: &[CorpusEvent],
+    metadata: &CorpusMetadata,
+    flags: &str,
+) -> Result<CorpusCluster> {
+    let mut corpus = CorpusCluster::load(cluster, events, metadata)?;
+    jobs::wait_until_idle(&corpus.cluster)?;
+
+    let trained = corpus.train(flags)?;
+    println!("  {} in {:.1} s: docent train --wait --force {flags}", trained.algorithm, trained.seconds);
+    for line in trained.output.lines().filter(|line| !line.starts_with(' ')) {
+        println!("    | {line}");
+    }
+    jobs::wait_until_idle(&corpus.cluster)?;
+    Ok(corpus)
 }
 
 /// Prints the cost of each kind of query; returns the highest median ratio.
 fn compare_cpu(args: &QueryBenchArgs, ials: &CorpusCluster, hybrid: &CorpusCluster, users: usize) -> Result<f64> {
-    let ask_ials = query_sender(ials, users);
-    let ask_hybrid = query_sender(hybrid, users);
+    let query_ials = query_sender(ials, users);
+    let query_hybrid = query_sender(hybrid, users);
     let cases = [
-        ("plain ials", ials, &ask_ials, PLAIN),
-        ("hybrid alone", hybrid, &ask_hybrid, PLAIN),
-        ("context and dials", hybrid, &ask_hybrid, ALL_FEATURES),
+        ("plain ials", ials, &query_ials, PLAIN),
+        ("hybrid alone", hybrid, &query_hybrid, PLAIN),
+        ("context, rerank", hybrid, &query_hybrid, ALL_FEATURES),
     ];
-    for (_, _, ask, request) in cases {
-        (0..CACHED_USERS).try_for_each(|_| ask(request))?;
+    // Warm up the nodes' caches.
+    for (_, _, send_query, request) in cases {
+        for _ in 0..CACHED_USERS {
+            send_query(request)?;
+        }
     }
-    let round = |_| {
-        cases
-            .iter()
-            .map(|(_, of, ask, request)| {
-                compare_builds::measure_cpu_ms(&of.cluster, SAMPLE_DURATION, |_| ask(*request))
-            })
-            .collect()
-    };
-    let rounds: Vec<Vec<f64>> = (0..args.repeats).map(round).collect::<Result<_>>()?;
-    println!("CPU-ms of all members a query, {users} users in turn; {} rounds, medians (least to most)", args.repeats);
-    let mut highest = 0.0;
-    for (at, (name, ..)) in cases.iter().enumerate() {
-        let cost = median(&rounds.iter().map(|round| round[at]).collect::<Vec<_>>());
-        let spread = Percentiles::new(rounds.iter().map(|round| round[at] / round[0]));
+
+    let mut rounds = Vec::new();
+    for _ in 0..args.repeats {
+        let mut costs = Vec::new();
+        for (_, corpus, send_query, request) in cases {
+            costs.push(compare_builds::measure_cpu_ms(&corpus.cluster, SAMPLE_DURATION, |_| send_query(request))?);
+        }
+        rounds.push(costs);
+    }
+
+    println!("CPU-ms per query over all members, {users} users; {} rounds, medians (min to max)", args.repeats);
+    let mut highest_ratio = 0.0;
+    for (case_index, (name, ..)) in cases.iter().enumerate() {
+        let cost = median(&rounds.iter().map(|round| round[case_index]).collect::<Vec<_>>());
+        let spread = Percentiles::new(rounds.iter().map(|round| round[case_index] / round[0]));
         let ratio = spread.p50();
-        let least = spread.quantile(0.0);
-        let most = spread.quantile(1.0);
-        println!("  {name:<18} {cost:>6.2}   ratio {ratio:.2} ({least:.2} to {most:.2})");
-        highest = ratio.max(highest);
+        let min = spread.quantile(0.0);
+        let max = spread.quantile(1.0);
+        println!("  {name:<18} {cost:>6.2}   ratio {ratio:.2} ({min:.2} to {max:.2})");
+        highest_ratio = ratio.max(highest_ratio);
     }
-    println!("  must be at most {MAX_COST_RATIO}: {}", if highest <= MAX_COST_RATIO { "ok" } else { "MISSED" });
-    Ok(highest)
+    println!("  must be at most {MAX_COST_RATIO}: {}", if highest_ratio <= MAX_COST_RATIO { "ok" } else { "MISSED" });
+    Ok(highest_ratio)
 }
 
 /// Returns a function that sends one query, rotating through the nodes and the users. It fails if the response is
 /// short, degraded or not personalized.
 fn query_sender(cluster: &CorpusCluster, users: usize) -> impl Fn(RequestFactory) -> Result<()> + Sync {
     /// The request counter. It is shared so that a new client does not start with users who are already cached.
-    static ASKED: AtomicUsize = AtomicUsize::new(0);
+    static REQUEST_COUNT: AtomicUsize = AtomicUsize::new(0);
     let nodes = [0, 1, 2].map(|node| cluster.cluster.client(node));
     move |request| {
-        let number = ASKED.fetch_add(1, Ordering::Relaxed);
+        let number = REQUEST_COUNT.fetch_add(1, Ordering::Relaxed);
         let mut request = request(number);
         request["user_id"] = json!((number * 7_919 % users).to_string());
         // Use a long deadline so that a slow response appears in the percentiles instead of failing.
@@ -119,7 +143,7 @@ fn query_sender(cluster: &CorpusCluster, users: usize) -> impl Fn(RequestFactory
         let response = nodes[number % nodes.len()].recommend_with(request)?;
         ensure!(
             cluster.validated_items(&response)?.len() == 10 && response["backfilled"] != 10,
-            "short or not personal: {response}"
+            "the response is short or not personalized: {response}"
         );
         Ok(())
     }
@@ -138,29 +162,33 @@ fn synthesize(lists: &item_lists::ItemLists) -> (Vec<CorpusEvent>, CorpusMetadat
             events.push(event(user, *numbers.entry(item).or_insert(next)));
         }
     }
-    let item = |item: u32| {
-        // Combining two random numbers favors low word ids, which imitates skewed word frequencies.
-        let word = |at: u32| {
-            format!("word{}", seeded_random("word", (item, at)) % (1 + seeded_random("rarity", (item, at)) % 10_000))
-        };
-        let title = [0, 1, 2, 3, 4].map(word).join(" ");
-        let categories = [
-            format!("kind{}", seeded_random("kind", item) % 200),
-            format!("group{}", seeded_random("group", item) % 12),
-        ];
-        let attributes = json!({ "price": seeded_random("price", item) % 200, "place": random_location(seeded_random("venue", item)) });
-        (item, json!({ "title": title, "categories": categories, "attributes": attributes }))
-    };
-    let user = |user| {
-        (user, json!({ "attributes": { "country": format!("country{}", seeded_random("country", user) % 30) } }))
-    };
     let metadata = CorpusMetadata {
-        items: (0..numbers.len() as u32).map(item).collect(),
-        users: (0..lists.len() as u32).map(user).collect(),
+        items: (0..numbers.len() as u32).map(|item| (item, synthetic_item(item))).collect(),
+        users: (0..lists.len() as u32).map(|user| (user, synthetic_user(user))).collect(),
         item_attributes: &[("price", "number"), ("place", "place")],
         user_attributes: &[("country", "text")],
     };
     (events, metadata)
+}
+
+/// Returns an item with a random five-word title, two categories, a price and a location.
+fn synthetic_item(item: u32) -> Value {
+    let mut words = Vec::new();
+    for position in 0..5_u32 {
+        // Combining two random numbers favors low word ids, which imitates skewed word frequencies.
+        let vocabulary_size = 1 + seeded_random("rarity", (item, position)) % 10_000;
+        words.push(format!("word{}", seeded_random("word", (item, position)) % vocabulary_size));
+    }
+    let categories =
+        [format!("kind{}", seeded_random("kind", item) % 200), format!("group{}", seeded_random("group", item) % 12)];
+    let price = seeded_random("price", item) % 200;
+    let place = random_location(seeded_random("venue", item));
+    json!({ "title": words.join(" "), "categories": categories, "attributes": { "price": price, "place": place } })
+}
+
+fn synthetic_user(user: u32) -> Value {
+    let country = format!("country{}", seeded_random("country", user) % 30);
+    json!({ "attributes": { "country": country } })
 }
 
 fn event(user: u32, item: u32) -> CorpusEvent {

@@ -1,4 +1,4 @@
-//! `--catalogue`: compares the cost of ingesting an event across catalog sizes.
+//! `--catalog`: compares the cost of ingesting an event across catalog sizes.
 //!
 //! Each cluster imports the same number of generated events from the same number of users, with the same popularity
 //! distribution. All items are imported and the cluster is idle before the first event arrives. The result is the
@@ -29,26 +29,26 @@ pub(crate) struct GeneratedCatalog {
 
 /// Imports each dataset into a new cluster, interleaving the catalog sizes across rounds.
 pub(crate) fn run(args: &QueryBenchArgs, dir: &Path) -> Result<()> {
-    let backends =
-        args.catalogue.iter().map(|items| GeneratedCatalog::generate(dir, *items)).collect::<Result<Vec<_>>>()?;
+    let catalogs =
+        args.catalog.iter().map(|items| GeneratedCatalog::generate(dir, *items)).collect::<Result<Vec<_>>>()?;
     println!("{EVENTS} events of {USERS} users; three coordinators, three nodes, RF 3; CPU-us of all six per event");
     let mut rounds = Vec::new();
     for round in 1..=args.repeats {
-        let costs = backends.iter().map(GeneratedCatalog::measure_import).collect::<Result<Vec<f64>>>()?;
-        let shown: Vec<String> = costs.iter().map(|cost| format!("{cost:.1}")).collect();
-        println!("  {round}: {}; load average {}", shown.join(", "), load_average());
+        let costs = catalogs.iter().map(GeneratedCatalog::measure_import).collect::<Result<Vec<f64>>>()?;
+        let formatted: Vec<String> = costs.iter().map(|cost| format!("{cost:.1}")).collect();
+        println!("  {round}: {}; load average {}", formatted.join(", "), load_average());
         rounds.push(costs);
     }
     let mut problems = Vec::new();
-    for (at, GeneratedCatalog { items, .. }) in backends.iter().enumerate() {
-        let costs = Percentiles::new(rounds.iter().map(|round| round[at]));
-        let ratio = median(&rounds.iter().map(|round| round[at] / round[0]).collect::<Vec<_>>());
-        let least = costs.quantile(0.0);
-        let most = costs.quantile(1.0);
-        println!("{items:>9} items: median {:.1} ({least:.1} to {most:.1}), {ratio:.2} times", costs.p50());
+    for (index, GeneratedCatalog { items, .. }) in catalogs.iter().enumerate() {
+        let costs = Percentiles::new(rounds.iter().map(|round| round[index]));
+        let ratio = median(&rounds.iter().map(|round| round[index] / round[0]).collect::<Vec<_>>());
+        let min = costs.quantile(0.0);
+        let max = costs.quantile(1.0);
+        println!("{items:>9} items: median {:.1} ({min:.1} to {max:.1}), {ratio:.2} times", costs.p50());
         if ratio > MAX_COST_RATIO {
             problems.push(format!(
-                "with {items} items an event costs {ratio:.2} times as much, not within {MAX_COST_RATIO}"
+                "with {items} items an event costs {ratio:.2} times as much; the limit is {MAX_COST_RATIO}"
             ));
         }
     }
@@ -70,11 +70,13 @@ impl GeneratedCatalog {
     fn measure_import(&self) -> Result<f64> {
         let cluster = TestCluster::start(&TestClusterOptions::default())?;
         cluster.run_cli(&["import", "items", self.dir.join("items.jsonl").to_str().context("path is not UTF-8")?])?;
-        std::thread::sleep(COMPACTION_WAIT); // nobody tells when compaction after the items is over, and it is not the events' cost
+        // Compacting the items is not part of the events' cost, and nothing signals when it has finished.
+        std::thread::sleep(COMPACTION_WAIT);
         jobs::wait_until_idle(&cluster)?;
         let before = CpuUsage::measure(&cluster)?;
         let events = import_events(&cluster, "jsonl", &self.dir.join("events.jsonl"))?;
-        std::thread::sleep(COMPACTION_WAIT); // a measured span of time: nobody tells when compaction and the last counts are over
+        // The compaction and the popularity counts that follow the import are part of its cost.
+        std::thread::sleep(COMPACTION_WAIT);
         jobs::wait_until_idle(&cluster)?;
         Ok(CpuUsage::measure(&cluster)?.since(&before).member_seconds() / events * 1e6)
     }

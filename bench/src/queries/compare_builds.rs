@@ -13,8 +13,10 @@ use docent_chaos::jobs;
 use docent_chaos::load::{open_loop, send_on_schedule};
 use docent_chaos::percentiles::Percentiles;
 use docent_chaos::test_cluster::{self, TestCluster, TestClusterOptions};
-use std::path::Path;
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 /// The models to compare, with their `docent train` flags. Few epochs suffice: query cost does not depend on model
@@ -30,8 +32,6 @@ const CLIENTS: usize = 2;
 /// Duration of each kind of load on one cluster before switching to the other.
 const SAMPLE_DURATION: Duration = Duration::from_secs(5);
 
-type SampleMetric = fn(&QueryCostSample) -> f64;
-
 /// The measurements of one cluster in one round.
 struct QueryCostSample {
     cpu_ms: f64,
@@ -39,41 +39,40 @@ struct QueryCostSample {
 }
 
 pub(crate) fn run(args: &QueryBenchArgs, other: &Path, dir: &Path) -> Result<()> {
-    ensure!(other.is_file(), "--against {}: there is no such program", other.display());
+    ensure!(other.is_file(), "--against {}: no such file", other.display());
     let names = MODELS.map(|(name, _)| name);
     let unknown = args.models.iter().find(|model| !names.contains(&model.as_str()));
-    ensure!(unknown.is_none(), "--models {}: must be of {}", args.models.join(","), names.join(","));
+    ensure!(unknown.is_none(), "--models {}: the known models are {}", args.models.join(","), names.join(","));
     let ours = TestCluster::start(&TestClusterOptions::default())?;
     let theirs =
         ours.start_another(&TestClusterOptions { binary: Some(other.to_owned()), ..TestClusterOptions::default() })?;
-    let labs = [(&theirs, other.to_owned()), (&ours, test_cluster::docent_binary()?)];
-    let users = import_dataset(args, dir, &labs)?;
-    println!(
-        "CPU-ms of all members a query, and ms that 99 % wait at most at {}/s; {} rounds, medians",
-        args.rate, args.repeats
-    );
-    println!("             {:>24}   {:>24}   ratio of CPU (least to most)   of p99", other.display(), "this build");
-    for (name, flags) in
-        MODELS.iter().filter(|(name, _)| args.models.is_empty() || args.models.iter().any(|wanted| wanted == name))
-    {
-        for (cluster, program) in &labs {
+    let builds = [(&theirs, other.to_owned()), (&ours, test_cluster::docent_binary()?)];
+    let users = import_dataset(args, dir, &builds)?;
+    println!("CPU-ms per query over all members, and p99 latency at {}/s; {} rounds, medians", args.rate, args.repeats);
+    println!("             {:>24}   {:>24}   ratio of CPU (min to max)   of p99", other.display(), "this build");
+    for (name, flags) in MODELS {
+        if !args.models.is_empty() && !args.models.iter().any(|selected| selected == name) {
+            continue;
+        }
+        for (cluster, program) in &builds {
             let mut train = vec!["train", "--wait", "--force", "--seed", "1"];
             train.extend(flags.split(' '));
             run_cli(cluster, program, &train)?;
             jobs::wait_until_idle(cluster)?;
         }
-        let mut rounds: Vec<[QueryCostSample; 2]> = Vec::new();
+        let mut their_samples = Vec::new();
+        let mut our_samples = Vec::new();
         for round in 0..args.repeats {
-            let [a, b] = labs.each_ref().map(|(cluster, _)| *cluster);
-            rounds.push(match round % 2 {
-                0 => [measure_sample(args, a, &users)?, measure_sample(args, b, &users)?],
-                _ => {
-                    let last = measure_sample(args, b, &users)?;
-                    [measure_sample(args, a, &users)?, last]
-                }
-            });
+            // Alternate the order, so that neither build always runs first.
+            if round.is_multiple_of(2) {
+                their_samples.push(measure_sample(args, &theirs, &users)?);
+                our_samples.push(measure_sample(args, &ours, &users)?);
+            } else {
+                our_samples.push(measure_sample(args, &ours, &users)?);
+                their_samples.push(measure_sample(args, &theirs, &users)?);
+            }
         }
-        print_comparison(name, &rounds);
+        print_comparison(name, &their_samples, &our_samples);
     }
     println!("load average {}", load_average());
     Ok(())
@@ -83,25 +82,31 @@ pub(crate) fn run(args: &QueryBenchArgs, other: &Path, dir: &Path) -> Result<()>
 pub(crate) fn import_dataset(
     args: &QueryBenchArgs,
     dir: &Path,
-    labs: &[(&TestCluster, std::path::PathBuf)],
+    builds: &[(&TestCluster, PathBuf)],
 ) -> Result<Vec<String>> {
     let Some(items) = args.items else {
         let split = DatasetSplit::gowalla_or_generated(dir, args.generated)?;
         println!("{}; three coordinators and three nodes a cluster, RF 3", split.name);
         let file = split.train.to_str().context("path is not UTF-8")?;
-        labs.iter().try_for_each(|(cluster, program)| run_cli(cluster, program, &["import", "adjacency", file]))?;
+        for (cluster, program) in builds {
+            run_cli(cluster, program, &["import", "adjacency", file])?;
+        }
         return Ok(item_lists::read(&split.train)?.into_keys().collect());
     };
     println!("{items} generated items; three coordinators and three nodes a cluster, RF 3");
     let out = GeneratedCatalog::generate(dir, items)?.dir.display().to_string();
-    for (cluster, program) in labs {
+    for (cluster, program) in builds {
         run_cli(cluster, program, &["import", "items", &format!("{out}/items.jsonl")])?;
         run_cli(cluster, program, &["import", "jsonl", &format!("{out}/events.jsonl")])?;
     }
     let events = std::fs::read_to_string(format!("{out}/events.jsonl"))?;
-    let user =
-        |line: &str| serde_json::from_str::<serde_json::Value>(line).ok()?["user_id"].as_str().map(str::to_owned);
-    Ok(events.lines().filter_map(user).collect::<std::collections::BTreeSet<_>>().into_iter().collect())
+    let users: BTreeSet<String> = events.lines().filter_map(parse_user_id).collect();
+    Ok(users.into_iter().collect())
+}
+
+fn parse_user_id(event_json: &str) -> Option<String> {
+    let event: serde_json::Value = serde_json::from_str(event_json).ok()?;
+    event["user_id"].as_str().map(str::to_owned)
 }
 
 /// Runs a build's own CLI against its cluster, because the CLI of another build may be incompatible with its API.
@@ -118,52 +123,56 @@ fn run_cli(cluster: &TestCluster, program: &Path, arguments: &[&str]) -> Result<
 
 fn measure_sample(args: &QueryBenchArgs, cluster: &TestCluster, users: &[String]) -> Result<QueryCostSample> {
     let clients: Vec<_> = (0..cluster.nodes.len()).map(|node| cluster.client(node)).collect();
-    let ask =
+    let send_query =
         |number: usize| query_and_validate(&clients[number % clients.len()], &users[number * 7_919 % users.len()]);
-    let cpu_ms = measure_cpu_ms(cluster, SAMPLE_DURATION, ask)?;
-    let open = open_loop(args.rate, SAMPLE_DURATION, ask)?;
-    let failure = open.failures.first();
+    let cpu_ms = measure_cpu_ms(cluster, SAMPLE_DURATION, send_query)?;
+    let load = open_loop(args.rate, SAMPLE_DURATION, send_query)?;
+    let failure = load.failures.first();
     ensure!(failure.is_none(), "a query failed: {}", failure.map_or("", String::as_str));
-    Ok(QueryCostSample { cpu_ms, p99_ms: open.percentile_ms(0.99) })
+    Ok(QueryCostSample { cpu_ms, p99_ms: load.percentile_ms(0.99) })
 }
 
 /// Returns the CPU milliseconds per query, summed over all members, under closed-loop load.
 pub(crate) fn measure_cpu_ms(
     cluster: &TestCluster,
-    span: Duration,
-    ask: impl Fn(usize) -> Result<()> + Sync,
+    duration: Duration,
+    send_query: impl Fn(usize) -> Result<()> + Sync,
 ) -> Result<f64> {
     let before = CpuUsage::measure(cluster)?;
-    let end = Instant::now() + span;
-    let next = std::sync::atomic::AtomicUsize::new(0);
-    let due = || {
+    let end = Instant::now() + duration;
+    let next_number = AtomicUsize::new(0);
+    let next_request = || {
         let now = Instant::now();
-        (now < end).then(|| (next.fetch_add(1, std::sync::atomic::Ordering::Relaxed), now))
+        (now < end).then(|| (next_number.fetch_add(1, Ordering::Relaxed), now))
     };
-    let closed = send_on_schedule(CLIENTS, due, ask)?;
-    let spent = CpuUsage::measure(cluster)?.since(&before).member_seconds();
-    ensure!(closed.failures.is_empty(), "a query failed: {}", closed.failures[0]);
-    Ok(spent / closed.latencies.len() as f64 * 1e3)
+    let load = send_on_schedule(CLIENTS, next_request, send_query)?;
+    let cpu_seconds = CpuUsage::measure(cluster)?.since(&before).member_seconds();
+    ensure!(load.failures.is_empty(), "a query failed: {}", load.failures[0]);
+    Ok(cpu_seconds / load.latencies.len() as f64 * 1e3)
 }
 
-fn print_comparison(name: &str, rounds: &[[QueryCostSample; 2]]) {
-    let middle = |figure: fn(&QueryCostSample) -> f64, side: usize| {
-        median(&rounds.iter().map(|round| figure(&round[side])).collect::<Vec<_>>())
-    };
-    let ratios = |figure: fn(&QueryCostSample) -> f64| {
-        rounds.iter().map(move |[theirs, ours]| figure(ours) / figure(theirs)).collect::<Vec<_>>()
-    };
-    let (cpu, p99): (SampleMetric, SampleMetric) = (|turn| turn.cpu_ms, |turn| turn.p99_ms);
-    let spread = Percentiles::new(ratios(cpu));
+/// Prints the medians of both builds, and the median of their ratios within each round.
+fn print_comparison(name: &str, theirs: &[QueryCostSample], ours: &[QueryCostSample]) {
+    let mut cpu_ratios = Vec::new();
+    let mut p99_ratios = Vec::new();
+    for (their_sample, our_sample) in theirs.iter().zip(ours) {
+        cpu_ratios.push(our_sample.cpu_ms / their_sample.cpu_ms);
+        p99_ratios.push(our_sample.p99_ms / their_sample.p99_ms);
+    }
+    let cpu_spread = Percentiles::new(cpu_ratios.iter().copied());
     println!(
-        "{name:<12} {:>12.2} ms {:>6.1} ms   {:>12.2} ms {:>6.1} ms   {:.2} ({:.2} to {:.2})   {:.2}",
-        middle(cpu, 0),
-        middle(p99, 0),
-        middle(cpu, 1),
-        middle(p99, 1),
-        median(&ratios(cpu)),
-        spread.quantile(0.0),
-        spread.quantile(1.0),
-        median(&ratios(p99)),
+        "{name:<12} {}   {}   {:.2} ({:.2} to {:.2})   {:.2}",
+        format_medians(theirs),
+        format_medians(ours),
+        median(&cpu_ratios),
+        cpu_spread.quantile(0.0),
+        cpu_spread.quantile(1.0),
+        median(&p99_ratios),
     );
+}
+
+fn format_medians(samples: &[QueryCostSample]) -> String {
+    let cpu_ms: Vec<f64> = samples.iter().map(|sample| sample.cpu_ms).collect();
+    let p99_ms: Vec<f64> = samples.iter().map(|sample| sample.p99_ms).collect();
+    format!("{:>12.2} ms {:>6.1} ms", median(&cpu_ms), median(&p99_ms))
 }

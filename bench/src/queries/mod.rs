@@ -1,11 +1,12 @@
-//! `make bench`: measures the import, idle and query cost of a three-node cluster, and prints the commands it ran.
+//! `docent-bench queries` (`make bench`): measures the import, idle and query cost of a three-node cluster, and prints
+//! the commands it ran.
 //!
 //! The run fails if it misses an acceptance threshold: 100 us of CPU per event, 15 % of a core when idle, and no failed
 //! queries. These flags select other benchmarks instead:
 //!
-//! - `--catalogue` compares the cost of an event across catalog sizes.
+//! - `--catalog` compares the cost of an event across catalog sizes.
 //! - `--against` compares the cost of a query with another build.
-//! - `--steering` measures the overhead of filters, boosts and caps.
+//! - `--rules` measures the overhead of filters, boosts and caps.
 //! - `--everything` measures the overhead of the hybrid model, context and re-ranking.
 
 mod all_features;
@@ -51,20 +52,20 @@ pub(crate) struct QueryBenchArgs {
     generated: bool,
     /// Only compare the cost of an event across these catalog sizes, relative to the first, such as 41000,1000000
     #[arg(long, value_delimiter = ',', value_name = "ITEMS,...", conflicts_with = "generated")]
-    catalogue: Vec<u64>,
+    catalog: Vec<u64>,
     /// Only compare the cost of a query between this build and another docent binary
-    #[arg(long, value_name = "PROGRAM", group = "queries", conflicts_with = "catalogue")]
+    #[arg(long, value_name = "PROGRAM", group = "queries", conflicts_with = "catalog")]
     against: Option<PathBuf>,
     /// Only compare the CPU time of queries with filters, boosts and caps with that of plain queries
-    #[arg(long, group = "queries", conflicts_with = "catalogue")]
-    steering: bool,
+    #[arg(long, group = "queries", conflicts_with = "catalog")]
+    rules: bool,
     /// Only compare the hybrid model, using context and all re-ranking options, with plain ials
-    #[arg(long, conflicts_with_all = ["catalogue", "queries"])]
+    #[arg(long, conflicts_with_all = ["catalog", "queries"])]
     everything: bool,
     /// With --everything: additional flags for training the hybrid model
     #[arg(long, requires = "everything", allow_hyphen_values = true, value_name = "FLAGS")]
     train_args: Option<String>,
-    /// With --against or --steering: use generated data with this many items
+    /// With --against or --rules: use generated data with this many items
     #[arg(long, requires = "queries")]
     items: Option<u64>,
     /// With --against: the models to compare, out of "ials 64", "ials 256", "graph" and "blend" [default: all]
@@ -74,15 +75,15 @@ pub(crate) struct QueryBenchArgs {
 
 /// Runs the benchmark and prints its figures.
 pub(crate) fn run_command(args: QueryBenchArgs) -> Result<()> {
-    ensure!(args.repeats > 0, "--repeats 0: there must be an import to measure");
+    ensure!(args.repeats > 0, "--repeats must be above 0");
     let dir = tempfile::Builder::new().prefix("docent-bench-").tempdir()?;
-    if !args.catalogue.is_empty() {
+    if !args.catalog.is_empty() {
         return catalog_size::run(&args, dir.path());
     }
     if args.everything {
         return all_features::run(&args, dir.path());
     }
-    if args.steering {
+    if args.rules {
         return business_rules::run(&args, dir.path());
     }
     if let Some(other) = &args.against {
@@ -94,7 +95,9 @@ pub(crate) fn run_command(args: QueryBenchArgs) -> Result<()> {
     let cluster = measure_imports(&args, &split, &mut problems)?;
     measure_idle(&args, &cluster, &mut problems)?;
     measure_queries(&args, &cluster, &split, &mut problems)?;
-    cluster.logged_problems().iter().for_each(|line| println!("in a log: {line}"));
+    for line in cluster.logged_problems() {
+        println!("in a log: {line}");
+    }
     if !problems.is_empty() {
         bail!("{}", problems.join("; "));
     }
@@ -106,14 +109,14 @@ fn measure_imports(args: &QueryBenchArgs, split: &DatasetSplit, problems: &mut V
     println!("\nimport: docent import adjacency {}", split.train.display());
     let mut rates = Vec::new();
     let mut costs = Vec::new();
-    let mut last = None;
+    let mut last_cluster = None;
     for repeat in 1..=args.repeats {
-        drop(last.take()); // one lab at a time
+        drop(last_cluster.take()); // Two running clusters would compete for the CPU.
         let cluster = TestCluster::start(&TestClusterOptions::default())?;
         let (rate, cost) = measure_import(&cluster, split, repeat)?;
         rates.push(rate);
         costs.push(cost);
-        last = Some(cluster);
+        last_cluster = Some(cluster);
     }
     let cost = median(&costs);
     println!(
@@ -123,7 +126,7 @@ fn measure_imports(args: &QueryBenchArgs, split: &DatasetSplit, problems: &mut V
     if split.is_gowalla && cost > MAX_EVENT_CPU_US {
         problems.push(format!("an event costs {cost:.1} us of CPU, more than {MAX_EVENT_CPU_US}"));
     }
-    last.context("no import was made")
+    last_cluster.context("no import was made")
 }
 
 /// Measures one import. Returns events per second, and CPU microseconds per event including the background work.
@@ -131,44 +134,45 @@ fn measure_import(cluster: &TestCluster, split: &DatasetSplit, repeat: usize) ->
     let before = CpuUsage::measure(cluster)?;
     let start = Instant::now();
     let events = import_events(cluster, "adjacency", &split.train)?;
-    let took = start.elapsed().as_secs_f64();
-    let spent = CpuUsage::measure(cluster)?.since(&before);
-    std::thread::sleep(COMPACTION_WAIT); // a measured span of time: what is done in it is the cost of the import
-    let settled = CpuUsage::measure(cluster)?.since(&before);
+    let elapsed_s = start.elapsed().as_secs_f64();
+    let usage = CpuUsage::measure(cluster)?.since(&before);
+    std::thread::sleep(COMPACTION_WAIT);
+    let usage_with_compaction = CpuUsage::measure(cluster)?.since(&before);
     let per_event = |cost: &CpuUsage| cost.total_seconds() / events * 1e6;
     println!(
-        "  {repeat}: {events} events in {took:.1} s: {:.0} events/s; {:.1} CPU-us per event, {:.1} with {} s after it; load average {}",
-        events / took,
-        per_event(&spent),
-        per_event(&settled),
+        "  {repeat}: {events} events in {elapsed_s:.1} s: {:.0} events/s; {:.1} CPU-us per event, {:.1} with {} s after it; load average {}",
+        events / elapsed_s,
+        per_event(&usage),
+        per_event(&usage_with_compaction),
         COMPACTION_WAIT.as_secs(),
         load_average(),
     );
-    println!("     CPU seconds: {}", spent.format_by_process());
-    Ok((events / took, per_event(&settled)))
+    println!("     CPU seconds: {}", usage.format_by_process());
+    Ok((events / elapsed_s, per_event(&usage_with_compaction)))
 }
 
 /// Imports the events in a file and returns how many of them are stored.
-fn import_events(cluster: &TestCluster, form: &str, file: &Path) -> Result<f64> {
+fn import_events(cluster: &TestCluster, file_format: &str, file: &Path) -> Result<f64> {
     let file = file.to_str().context("path is not UTF-8")?;
-    let said: Value = serde_json::from_str(&cluster.run_cli(&["--output", "json", "import", form, file])?)?;
+    let report: Value = serde_json::from_str(&cluster.run_cli(&["--output", "json", "import", file_format, file])?)?;
     // A batch is resent if its response was lost. Its events are then stored but reported as duplicates.
-    let told = |outcome: &str| said["sources"][0][outcome].as_u64().with_context(|| format!("no {outcome} in {said}"));
-    Ok((told("accepted")? + told("duplicate")?) as f64)
+    let count =
+        |outcome: &str| report["sources"][0][outcome].as_u64().with_context(|| format!("no {outcome} in {report}"));
+    Ok((count("accepted")? + count("duplicate")?) as f64)
 }
 
 fn measure_idle(args: &QueryBenchArgs, cluster: &TestCluster, problems: &mut Vec<String>) -> Result<()> {
-    println!("\nidle: utime + stime of all six processes over {} s in which nothing is asked", args.idle_seconds);
+    println!("\nidle: utime + stime of all six processes over {} s without requests", args.idle_seconds);
     let before = CpuUsage::measure(cluster)?;
     let start = Instant::now();
-    std::thread::sleep(Duration::from_secs(args.idle_seconds)); // the measured interval
-    let spent = CpuUsage::measure(cluster)?.since(&before);
-    let took = start.elapsed().as_secs_f64();
-    let percent = spent.member_seconds() / took * 100.0;
+    std::thread::sleep(Duration::from_secs(args.idle_seconds));
+    let usage = CpuUsage::measure(cluster)?.since(&before);
+    let elapsed_s = start.elapsed().as_secs_f64();
+    let percent = usage.member_seconds() / elapsed_s * 100.0;
     println!("  {percent:.1} % of one core (under {MAX_IDLE_PERCENT}); load average {}", load_average());
-    println!("     CPU seconds: {}", spent.format_by_process());
+    println!("     CPU seconds: {}", usage.format_by_process());
     if percent >= MAX_IDLE_PERCENT {
-        problems.push(format!("the idle cluster takes {percent:.1} % of a core, not under {MAX_IDLE_PERCENT}"));
+        problems.push(format!("the idle cluster uses {percent:.1} % of a core; the limit is {MAX_IDLE_PERCENT} %"));
     }
     Ok(())
 }
@@ -181,8 +185,8 @@ fn measure_queries(
 ) -> Result<()> {
     let start = Instant::now();
     cluster.run_cli(&["train", "--wait", "--dim", "64", "--epochs", "4", "--holdout", "0", "--seed", "1"])?;
-    let trained = start.elapsed().as_secs_f64();
-    println!("\nqueries: docent train --wait --dim 64 --epochs 4 --holdout 0 --seed 1 ({trained:.1} s), then");
+    let train_s = start.elapsed().as_secs_f64();
+    println!("\nqueries: docent train --wait --dim 64 --epochs 4 --holdout 0 --seed 1 ({train_s:.1} s), then");
     println!(
         "  POST /v1/recommend {{\"user_id\": U, \"n\": 10}} at {}/s on a fixed schedule, {} s a node, users in turn",
         args.rate, args.query_seconds
@@ -191,17 +195,18 @@ fn measure_queries(
     for (index, node) in cluster.nodes.iter().enumerate() {
         let client = cluster.client(index);
         let before = CpuUsage::measure(cluster)?;
-        let ask = |number: usize| query_and_validate(&client, &users[(number * 7_919 + index * 101) % users.len()]);
-        let outcome = open_loop(args.rate, Duration::from_secs(args.query_seconds), ask)?;
-        let asked = outcome.latencies.len() + outcome.failures.len();
+        let send_query =
+            |number: usize| query_and_validate(&client, &users[(number * 7_919 + index * 101) % users.len()]);
+        let outcome = open_loop(args.rate, Duration::from_secs(args.query_seconds), send_query)?;
+        let query_count = outcome.latencies.len() + outcome.failures.len();
         println!(
-            "  {}: p50 {:.1} ms, p99 {:.1} ms, max {:.1} ms; {} of {asked} failed; {:.2} CPU-ms a query in the cluster; driver late by at most {:.1} ms; load average {}",
+            "  {}: p50 {:.1} ms, p99 {:.1} ms, max {:.1} ms; {} of {query_count} failed; {:.2} CPU-ms a query in the cluster; driver late by at most {:.1} ms; load average {}",
             node.name,
             outcome.percentile_ms(0.5),
             outcome.percentile_ms(0.99),
             outcome.percentile_ms(1.0),
             outcome.failures.len(),
-            CpuUsage::measure(cluster)?.since(&before).member_seconds() / asked as f64 * 1e3,
+            CpuUsage::measure(cluster)?.since(&before).member_seconds() / query_count as f64 * 1e3,
             outcome.max_send_delay.as_secs_f64() * 1e3,
             load_average(),
         );
@@ -222,6 +227,6 @@ fn query_and_validate(client: &NodeClient, user: &str) -> Result<()> {
     let items = response["items"].as_array().map_or(0, Vec::len);
     ensure!(items == 10, "{items} of 10 items");
     ensure!(response["coverage"]["asked"] == response["coverage"]["answered"], "partial: {}", response["coverage"]);
-    ensure!(response["items"][0]["source"] != "popular", "not personal: {response}");
+    ensure!(response["items"][0]["source"] != "popular", "the response is not personalized: {response}");
     Ok(())
 }

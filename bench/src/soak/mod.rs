@@ -1,5 +1,5 @@
-//! `make soak`: tracks every member's resource usage under a steady load of events, queries with stored
-//! recommendations, merges and training of the default model.
+//! `docent-bench soak` (`make soak`): tracks every member's resource usage under a steady load of events, queries with
+//! stored recommendations, merges and training of the default model.
 //!
 //! The run fails if memory, file descriptors or disk usage per event grow without leveling off, if a node uses more
 //! memory than the reference documentation promises, if a query or a merge fails, or if an acknowledged event is lost.
@@ -86,7 +86,7 @@ pub(crate) fn run_command(args: SoakArgs) -> Result<()> {
     ensure!(status == 200, "the recommendation store cannot be turned on: {body}");
     traffic.seed_histories(&cluster.client(0), 10)?;
     println!(
-        "{} minutes: {} events/s, {} queries/s, {} merges/s, a training job each {} minutes; load average {}",
+        "{} minutes: {} events/s, {} queries/s, {} merges/s, a training job every {} minutes; load average {}",
         args.minutes,
         args.events,
         args.queries,
@@ -94,19 +94,19 @@ pub(crate) fn run_command(args: SoakArgs) -> Result<()> {
         args.train_every,
         load_average()
     );
-    let (report, visits, record) = std::thread::scope(|scope| {
+    let (report, visits, usage_history) = std::thread::scope(|scope| {
         let clients = scope.spawn(|| traffic.run());
         let visits = scope.spawn(|| visitors.run(args.merges));
-        let (end, ended) = sync_channel::<()>(0);
-        let trainings = scope.spawn(|| train_periodically(&cluster, &args, ended));
-        let record = sample_usage(&cluster, &traffic, &args, end);
+        let (stop_sender, stop_receiver) = sync_channel::<()>(0);
+        let trainings = scope.spawn(|| train_periodically(&cluster, &args, stop_receiver));
+        let usage_history = sample_usage(&cluster, &traffic, &args, stop_sender);
         traffic.stop();
         visitors.stop();
         let visits = visits.join().map_err(|_| anyhow!("the visitors panicked"))??;
         let report = clients.join().map_err(|_| anyhow!("the clients panicked"))??;
         let jobs = trainings.join().map_err(|_| anyhow!("the trainer panicked"))??;
         println!("{jobs} training jobs");
-        anyhow::Ok((report, visits, record?))
+        anyhow::Ok((report, visits, usage_history?))
     })?;
     report.print();
     println!(
@@ -116,15 +116,17 @@ pub(crate) fn run_command(args: SoakArgs) -> Result<()> {
         visits.percentile_ms(0.5),
         visits.percentile_ms(0.99),
     );
-    let figures = record.charts();
-    std::fs::write(&args.out, resource_usage::render_page(&figures)?)
+    let charts = usage_history.charts();
+    std::fs::write(&args.out, resource_usage::render_page(&charts)?)
         .with_context(|| format!("cannot write {}", args.out.display()))?;
     let mut problems = report.violations();
     problems.extend(visits.failures.first().map(|failure| format!("a visit failed: {failure}")));
     problems.extend(check_store_and_model(&cluster)?);
-    figures.iter().for_each(|figure| problems.extend(print_and_check_growth(figure)));
-    problems.extend(figures[0].limit_violations(args.memory_max));
-    println!("drawn in {}", args.out.display());
+    for chart in &charts {
+        problems.extend(print_and_check_growth(chart));
+    }
+    problems.extend(charts[0].limit_violations(args.memory_max));
+    println!("charts written to {}", args.out.display());
     cluster.wait_ready(Duration::from_secs(90))?;
     traffic.acked_events().audit_with_prefix(&cluster, "soak")?;
     visitors.audit(&cluster)?;
@@ -143,10 +145,10 @@ fn check_store_and_model(test_cluster: &TestCluster) -> Result<Vec<String>> {
     }
     let (_, cluster) = test_cluster.client(0).get("/v1/cluster")?;
     let live_version = cluster["live_version"].as_u64().unwrap_or(0);
-    println!("{stored} answers were stored; model version {live_version} is live");
+    println!("{stored} recommendations were stored; model version {live_version} is live");
     let mut violations = Vec::new();
     if stored == 0.0 {
-        violations.push("no answer was stored".to_owned());
+        violations.push("no recommendation was stored".to_owned());
     }
     if live_version == 0 {
         violations.push("no model went live".to_owned());
@@ -159,46 +161,54 @@ fn sample_usage(
     cluster: &TestCluster,
     traffic: &TrafficGenerator<'_>,
     args: &SoakArgs,
-    _end: SyncSender<()>,
+    _stop_sender: SyncSender<()>,
 ) -> Result<UsageHistory> {
     let start = Instant::now();
     let length = Duration::from_secs_f64(args.minutes * 60.0);
-    let mut record = UsageHistory::default();
+    let mut usage_history = UsageHistory::default();
     while start.elapsed() < length {
         let events = traffic.acked_events().acked_count() as u64;
-        record.sample(cluster, start.elapsed().as_secs_f64(), events)?;
-        std::thread::sleep((length / 180).min(Duration::from_secs(10))); // between two looks
+        usage_history.sample(cluster, start.elapsed().as_secs_f64(), events)?;
+        std::thread::sleep((length / 180).min(Duration::from_secs(10)));
     }
-    Ok(record)
+    Ok(usage_history)
 }
 
 /// Starts training jobs at regular intervals until the channel closes, and returns how many ran.
-fn train_periodically(cluster: &TestCluster, args: &SoakArgs, ended: std::sync::mpsc::Receiver<()>) -> Result<usize> {
+fn train_periodically(
+    cluster: &TestCluster,
+    args: &SoakArgs,
+    stop_receiver: std::sync::mpsc::Receiver<()>,
+) -> Result<usize> {
     let client = cluster.client(0);
-    let every = Duration::from_secs_f64(args.train_every * 60.0);
-    let mut done = 0;
+    let interval = Duration::from_secs_f64(args.train_every * 60.0);
+    let mut job_count = 0;
     loop {
         let start = Instant::now();
         let id = jobs::start(&client, &json!({}))?;
         let job = jobs::wait_for_success(&client, id, JOB_TIMEOUT)?;
         println!("job {id} trained {} in {:.0} s", job["settings"]["algorithm"], start.elapsed().as_secs_f64());
-        done += 1;
-        if ended.recv_timeout(every.saturating_sub(start.elapsed())) != Err(RecvTimeoutError::Timeout) {
-            return Ok(done);
+        job_count += 1;
+        if stop_receiver.recv_timeout(interval.saturating_sub(start.elapsed())) != Err(RecvTimeoutError::Timeout) {
+            return Ok(job_count);
         }
     }
 }
 
 /// Prints each member's trend for one metric, and returns a violation for each that does not level off.
-fn print_and_check_growth(figure: &ResourceChart) -> Vec<String> {
-    println!("\n{}: medians of four windows after the first third", figure.name);
-    let of_member = |(member, curve): &(String, resource_usage::TimeSeries)| {
+fn print_and_check_growth(chart: &ResourceChart) -> Vec<String> {
+    println!("\n{}: medians of four windows after the first third", chart.name);
+    let mut violations = Vec::new();
+    for (member, curve) in &chart.curves {
         let Some(trend) = GrowthTrend::from_series(curve) else {
-            return Some(format!("{member}: too few looks to judge its {}", figure.name));
+            violations.push(format!("{member}: too few samples to compute a trend of {}", chart.name));
+            continue;
         };
-        let medians = trend.medians.map(|median| format!("{median:>8.1}"));
-        println!("  {member:<14}{}", medians.join(""));
-        trend.is_unbounded().then(|| format!("{member}: {} grows without a ceiling: {}", figure.name, medians.join("")))
-    };
-    figure.curves.iter().filter_map(of_member).collect()
+        let medians = trend.medians.map(|median| format!("{median:>8.1}")).join("");
+        println!("  {member:<14}{medians}");
+        if trend.is_unbounded() {
+            violations.push(format!("{member}: {} keeps growing: {medians}", chart.name));
+        }
+    }
+    violations
 }

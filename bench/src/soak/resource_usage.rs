@@ -38,7 +38,7 @@ impl ResourceUsage {
     /// # Errors
     /// Fails if the member is not running or `/proc` cannot be read.
     pub(crate) fn sample(member: &MemberProcess) -> Result<ResourceUsage> {
-        let pid = member.pid().with_context(|| format!("{} does not run", member.name))?;
+        let pid = member.pid().with_context(|| format!("{} is not running", member.name))?;
         let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
         let anonymous = status.lines().find_map(|line| line.strip_prefix("RssAnon:")?.split_whitespace().next());
         let kib: f64 = anonymous.context("/proc has no RssAnon")?.parse()?;
@@ -55,12 +55,12 @@ impl ResourceUsage {
 fn allocated_bytes(path: &Path) -> u64 {
     use std::os::unix::fs::MetadataExt;
     let Ok(entries) = std::fs::read_dir(path) else { return 0 };
-    let of_entry = |entry: std::fs::DirEntry| match entry.metadata() {
-        Ok(metadata) if metadata.is_dir() => allocated_bytes(&entry.path()),
-        Ok(metadata) => metadata.blocks() * 512,
-        Err(_) => 0,
-    };
-    entries.flatten().map(of_entry).sum()
+    let mut total = 0;
+    for entry in entries.flatten() {
+        let Ok(metadata) = entry.metadata() else { continue };
+        total += if metadata.is_dir() { allocated_bytes(&entry.path()) } else { metadata.blocks() * 512 };
+    }
+    total
 }
 
 /// One metric of one process over time, as pairs of seconds since the start and value.
@@ -78,11 +78,14 @@ pub(crate) struct ResourceChart {
 impl ResourceChart {
     /// Returns a violation for each member whose value ever exceeded `bound`.
     pub(crate) fn limit_violations(&self, bound: f64) -> Vec<String> {
-        let most = |curve: &TimeSeries| curve.iter().map(|(_, value)| *value).fold(0.0, f64::max);
-        let most = self.curves.iter().map(|(member, curve)| (member, most(curve)));
-        most.filter(|(_, most)| *most > bound)
-            .map(|(member, most)| format!("{member}: {} reached {most:.0}; at most {bound:.0} are promised", self.name))
-            .collect()
+        let mut violations = Vec::new();
+        for (member, curve) in &self.curves {
+            let peak = curve.iter().map(|(_, value)| *value).fold(0.0, f64::max);
+            if peak > bound {
+                violations.push(format!("{member}: {} reached {peak:.0}; the limit is {bound:.0}", self.name));
+            }
+        }
+        violations
     }
 }
 
@@ -116,19 +119,27 @@ impl UsageHistory {
     /// Returns one chart per metric. Disk usage is shown per event, because it is expected to grow with the number of
     /// stored events. The other metrics are absolute.
     pub(crate) fn charts(&self) -> Vec<ResourceChart> {
-        let figure = |name, value: fn(&ResourceUsage, u64) -> f64| {
-            let members = self.samples.first().map(|look| look.members.as_slice()).unwrap_or_default();
-            let point =
-                |look: &UsageSample, place: usize| Some((look.at_s, value(&look.members.get(place)?.1, look.events)));
-            let curve = |place: usize| self.samples.iter().filter_map(|look| point(look, place)).collect();
-            let curves = members.iter().enumerate().map(|(place, (name, _))| (name.clone(), curve(place))).collect();
-            ResourceChart { name, curves }
-        };
         vec![
-            figure("resident memory, MiB", |usage, _| usage.memory_mib),
-            figure("open descriptors", |usage, _| usage.descriptors),
-            figure("disk, KiB an event", |usage, events| usage.disk_mib * 1024.0 / events.max(1) as f64),
+            self.chart("resident memory, MiB", |usage, _| usage.memory_mib),
+            self.chart("open descriptors", |usage, _| usage.descriptors),
+            self.chart("disk, KiB per event", |usage, events| usage.disk_mib * 1024.0 / events.max(1) as f64),
         ]
+    }
+
+    /// Builds one chart. `metric` computes a value from a member's usage and the number of events at that time.
+    fn chart(&self, name: &'static str, metric: fn(&ResourceUsage, u64) -> f64) -> ResourceChart {
+        let members = self.samples.first().map(|sample| sample.members.as_slice()).unwrap_or_default();
+        let mut curves = Vec::new();
+        for (index, (member, _)) in members.iter().enumerate() {
+            let mut curve = TimeSeries::new();
+            for sample in &self.samples {
+                if let Some((_, usage)) = sample.members.get(index) {
+                    curve.push((sample.at_s, metric(usage, sample.events)));
+                }
+            }
+            curves.push((member.clone(), curve));
+        }
+        ResourceChart { name, curves }
     }
 }
 
@@ -142,17 +153,23 @@ pub(crate) struct GrowthTrend {
 impl GrowthTrend {
     /// Computes the trend of a series. Returns `None` if any window has fewer than three points.
     pub(crate) fn from_series(curve: &TimeSeries) -> Option<GrowthTrend> {
-        let first = curve.first()?.0;
-        let last = curve.last()?.0;
-        let from = first + (last - first) * WARM_UP_FRACTION;
-        let length = (last - from) / 4.0;
-        let median = |window: usize| {
-            let low = from + length * window as f64;
-            let high = from + length * (window + 1) as f64;
-            let inside: Vec<f64> = curve.iter().filter(|(at, _)| (low..=high).contains(at)).map(|(_, v)| *v).collect();
-            (inside.len() >= 3).then(|| crate::cpu_usage::median(&inside))
-        };
-        Some(GrowthTrend { medians: [median(0)?, median(1)?, median(2)?, median(3)?] })
+        let (first_s, _) = *curve.first()?;
+        let (last_s, _) = *curve.last()?;
+        let warm_up_end_s = first_s + (last_s - first_s) * WARM_UP_FRACTION;
+        let window_s = (last_s - warm_up_end_s) / 4.0;
+
+        let mut medians = [0.0; 4];
+        for (index, median) in medians.iter_mut().enumerate() {
+            let start_s = warm_up_end_s + window_s * index as f64;
+            let end_s = warm_up_end_s + window_s * (index + 1) as f64;
+            let points = curve.iter().filter(|(at_s, _)| (start_s..=end_s).contains(at_s));
+            let values: Vec<f64> = points.map(|(_, value)| *value).collect();
+            if values.len() < 3 {
+                return None;
+            }
+            *median = crate::cpu_usage::median(&values);
+        }
+        Some(GrowthTrend { medians })
     }
 
     /// Returns true if the series grew in every window, by more than noise in total, and is not leveling off.
@@ -174,7 +191,7 @@ pub(crate) fn render_page(figures: &[ResourceChart]) -> Result<String> {
         html lang="en" {
             head { meta charset="utf-8"; title { "Docent: soak" } style { "body{font-family:sans-serif;margin:2rem}" } }
             body {
-                h1 { "What every member keeps under steady load" }
+                h1 { "Resource usage of each member under steady load" }
                 @for (figure, drawing) in &drawings {
                     h2 { (figure.name) }
                     p { @for ((name, _), ink) in figure.curves.iter().zip(COLORS.iter().cycle()) {
@@ -189,26 +206,32 @@ pub(crate) fn render_page(figures: &[ResourceChart]) -> Result<String> {
 }
 
 fn draw(figure: &ResourceChart) -> Result<String> {
-    let told = |error: String| anyhow!("a chart cannot be drawn: {error}");
-    let mut text = String::new();
+    let draw_error = |error: String| anyhow!("a chart cannot be drawn: {error}");
+    let mut svg = String::new();
     let points = || figure.curves.iter().flat_map(|(_, curve)| curve);
-    let (seconds, top) = points().fold((1.0_f64, 0.0_f64), |(x, y), point| (x.max(point.0), y.max(point.1)));
+    let seconds = points().map(|(at_s, _)| *at_s).fold(1.0, f64::max);
+    let top = points().map(|(_, value)| *value).fold(0.0, f64::max);
     {
-        let area = SVGBackend::with_string(&mut text, CHART_SIZE).into_drawing_area();
+        let area = SVGBackend::with_string(&mut svg, CHART_SIZE).into_drawing_area();
         let mut builder = ChartBuilder::on(&area);
         builder.margin(8).x_label_area_size(24).y_label_area_size(72);
         let mut chart = builder
             .build_cartesian_2d(0.0..seconds / 60.0, 0.0..top * 1.1 + 0.1)
-            .map_err(|error| told(error.to_string()))?;
+            .map_err(|error| draw_error(error.to_string()))?;
         let minutes = |value: &f64| format!("{value:.0} min");
-        chart.configure_mesh().disable_x_mesh().x_label_formatter(&minutes).draw().map_err(|e| told(e.to_string()))?;
+        chart
+            .configure_mesh()
+            .disable_x_mesh()
+            .x_label_formatter(&minutes)
+            .draw()
+            .map_err(|error| draw_error(error.to_string()))?;
         for ((_, curve), color) in figure.curves.iter().zip(COLORS.iter().cycle()) {
             let line = LineSeries::new(curve.iter().map(|(at, value)| (at / 60.0, *value)), color.stroke_width(2));
-            chart.draw_series(line).map_err(|error| told(error.to_string()))?;
+            chart.draw_series(line).map_err(|error| draw_error(error.to_string()))?;
         }
-        area.present().map_err(|error| told(error.to_string()))?;
+        area.present().map_err(|error| draw_error(error.to_string()))?;
     }
-    Ok(text)
+    Ok(svg)
 }
 
 #[cfg(test)]
@@ -220,28 +243,28 @@ mod tests {
     }
 
     #[test]
-    fn a_leak_has_no_ceiling_and_a_cache_that_fills_has_one() {
-        let verdict = |value: fn(f64) -> f64| GrowthTrend::from_series(&curve(value)).unwrap().is_unbounded();
-        assert!(verdict(|t| 300.0 + 200.0 * t), "a leak");
-        assert!(verdict(|t| 300.0 * 2.0_f64.powf(t)), "one that gets worse");
-        assert!(!verdict(|t| 300.0 + 400.0 * (1.0 - (-6.0 * t).exp())), "a cache that fills");
-        assert!(!verdict(|t| 300.0 + 50.0 * (t * 40.0).sin()), "a buffer that is emptied now and then");
-        assert!(!verdict(|t| 300.0 + 10.0 * t), "noise");
+    fn a_leak_is_unbounded_and_a_filling_cache_is_not() {
+        let is_unbounded = |value: fn(f64) -> f64| GrowthTrend::from_series(&curve(value)).unwrap().is_unbounded();
+        assert!(is_unbounded(|t| 300.0 + 200.0 * t), "a leak");
+        assert!(is_unbounded(|t| 300.0 * 2.0_f64.powf(t)), "one that gets worse");
+        assert!(!is_unbounded(|t| 300.0 + 400.0 * (1.0 - (-6.0 * t).exp())), "a cache that fills");
+        assert!(!is_unbounded(|t| 300.0 + 50.0 * (t * 40.0).sin()), "a buffer that is emptied now and then");
+        assert!(!is_unbounded(|t| 300.0 + 10.0 * t), "noise");
         assert_eq!(GrowthTrend::from_series(&vec![(0.0, 1.0)]), None);
     }
 
     #[test]
-    fn disk_is_told_by_the_event_and_drawn_with_its_members() {
+    fn charts_show_disk_usage_per_event_and_name_their_members() {
         let usage = |mib: f64| ResourceUsage { memory_mib: 100.0, descriptors: 50.0, disk_mib: mib };
         let members = |at: u64| vec![("node-1".to_owned(), usage(at as f64))];
-        let look = |at: u64| UsageSample { at_s: at as f64, events: at * 1_024, members: members(at) };
-        let record = UsageHistory { samples: (1..=20).map(look).collect() };
-        let figures = record.charts();
-        assert_eq!(figures[0].limit_violations(100.0), Vec::<String>::new());
-        let above = figures[0].limit_violations(99.0);
-        assert_eq!(above, ["node-1: resident memory, MiB reached 100; at most 99 are promised"]);
-        assert!(figures[2].curves[0].1.iter().all(|(_, value)| (value - 1.0).abs() < 1e-9));
-        let page = render_page(&figures).unwrap();
+        let sample = |at: u64| UsageSample { at_s: at as f64, events: at * 1_024, members: members(at) };
+        let history = UsageHistory { samples: (1..=20).map(sample).collect() };
+        let charts = history.charts();
+        assert_eq!(charts[0].limit_violations(100.0), Vec::<String>::new());
+        let above = charts[0].limit_violations(99.0);
+        assert_eq!(above, ["node-1: resident memory, MiB reached 100; the limit is 99"]);
+        assert!(charts[2].curves[0].1.iter().all(|(_, value)| (value - 1.0).abs() < 1e-9));
+        let page = render_page(&charts).unwrap();
         assert!(page.contains("node-1") && page.matches("<svg").count() == 3);
     }
 }

@@ -1,5 +1,5 @@
-//! A steady load of anonymous visitors who browse, get recommendations and then log in, which merges them into a user of
-//! [`docent_chaos::traffic`].
+//! A steady load of anonymous visitors who browse, get recommendations and then log in, which merges them into a
+//! user of [`docent_chaos::traffic`].
 
 use anyhow::{Context, Result, ensure};
 use docent_chaos::acked_events::AckedEvents;
@@ -86,8 +86,8 @@ impl<'a> VisitorLoad<'a> {
 
     fn send(&self, gateway: usize, events: &[Value]) -> Result<()> {
         let outcomes = self.gateways.pick(gateway)?.client.ingest(events);
-        let mut ledger = self.acked_events.lock();
-        let are_acked = ledger.record_batch(events, outcomes.as_deref().ok());
+        let mut acked_events = self.acked_events.lock();
+        let are_acked = acked_events.record_batch(events, outcomes.as_deref().ok());
         ensure!(are_acked, "a visitor's events were not acknowledged: {outcomes:?}");
         Ok(())
     }
@@ -108,14 +108,14 @@ impl<'a> VisitorLoad<'a> {
             }
             exported.push(json!({ "event_id": sent_as }));
         }
-        let ledger = self.acked_events.lock();
-        violations.extend(ledger.violations(exported.into_iter()));
+        let acked_events = self.acked_events.lock();
+        violations.extend(acked_events.violations(exported.into_iter()));
         let first = &violations[..violations.len().min(10)];
         ensure!(
             violations.is_empty(),
             "{} of the visitors' {} events: {first:#?}",
             violations.len(),
-            ledger.acked_count()
+            acked_events.acked_count()
         );
         Ok(())
     }

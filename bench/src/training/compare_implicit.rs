@@ -9,7 +9,7 @@
 //! covers only `fit` on an in-memory matrix. The first job after a restart has to read all users and is reported
 //! separately.
 
-use crate::cpu_usage::{load_average, median};
+use crate::cpu_usage::{load_average, median, min_and_max};
 use crate::datasets::DatasetSplit;
 use crate::evaluators::{self, EvaluatorMetrics};
 use crate::training::{THREADS, TrainingBenchArgs, matrix_products, path_str};
@@ -24,23 +24,31 @@ use std::process::Command;
 /// The top-k cut-off of the evaluation protocol.
 const K: usize = 20;
 
-/// One system's timings and quality over all repeats.
+/// The timings and quality of one training run.
+struct RunSample {
+    seconds: f64,
+    /// The part of `seconds` that was spent in the epochs.
+    epoch_seconds: f64,
+    /// The end times of the run's phases; empty for implicit.
+    progress_history: String,
+    metrics: EvaluatorMetrics,
+}
+
+/// One system's timings and quality over all repeats, with one list for each field of [`RunSample`].
 #[derive(Default)]
 struct RunSamples {
     seconds: Vec<f64>,
-    /// The seconds that each run spent in its epochs.
     epoch_seconds: Vec<f64>,
-    /// The end times of each run's phases; empty for implicit.
     progress_histories: Vec<String>,
     metrics: Vec<EvaluatorMetrics>,
 }
 
 impl RunSamples {
-    fn push(&mut self, (seconds, passes, course, figures): (f64, f64, String, EvaluatorMetrics)) {
-        self.seconds.push(seconds);
-        self.epoch_seconds.push(passes);
-        self.progress_histories.push(course);
-        self.metrics.push(figures);
+    fn push(&mut self, sample: RunSample) {
+        self.seconds.push(sample.seconds);
+        self.epoch_seconds.push(sample.epoch_seconds);
+        self.progress_histories.push(sample.progress_history);
+        self.metrics.push(sample.metrics);
     }
 
     /// Returns the phase times of the run with the median duration. For an even count, it picks the slower of the two.
@@ -50,13 +58,12 @@ impl RunSamples {
         order.get(order.len() / 2).map_or("", |run| &self.progress_histories[*run])
     }
 
-    fn mean(&self, of: fn(&EvaluatorMetrics) -> f64) -> f64 {
-        self.metrics.iter().map(of).sum::<f64>() / self.metrics.len() as f64
+    fn mean(&self, metric: fn(&EvaluatorMetrics) -> f64) -> f64 {
+        self.metrics.iter().map(metric).sum::<f64>() / self.metrics.len() as f64
     }
 
     fn print_row(&self, name: &str, dim: u32) {
-        let (low, high) =
-            self.seconds.iter().fold((f64::INFINITY, 0.0f64), |(low, high), s| (low.min(*s), high.max(*s)));
+        let (low, high) = min_and_max(&self.seconds);
         let recall = self.mean(|run| run.recall);
         let ndcg = self.mean(|run| run.ndcg);
         println!(
@@ -69,7 +76,7 @@ impl RunSamples {
 
 /// Runs the comparison on one node and then on three.
 pub(crate) fn run(args: &TrainingBenchArgs, split: &DatasetSplit) -> Result<()> {
-    println!("   d  system                      seconds (least to most)  passes  Recall@{K}    NDCG@{K}");
+    println!("   d  system                      seconds (min to max)     epochs  Recall@{K}    NDCG@{K}");
     for nodes in [1, 3] {
         let mut cluster = TestCluster::start(&TestClusterOptions {
             nodes,
@@ -87,14 +94,16 @@ pub(crate) fn run(args: &TrainingBenchArgs, split: &DatasetSplit) -> Result<()> 
         if nodes == 1 {
             matrix_products::run(args, &cluster)?;
         }
-        cluster.logged_problems().iter().for_each(|line| println!("in a log: {line}"));
+        for line in cluster.logged_problems() {
+            println!("in a log: {line}");
+        }
     }
     Ok(())
 }
 
 /// Alternates between Docent and `implicit`, and prints their results and the ratio of their times.
 fn compare(args: &TrainingBenchArgs, cluster: &TestCluster, split: &DatasetSplit, dim: u32) -> Result<()> {
-    let (first, first_job) = train(args, cluster, dim, 0)?;
+    let (first_job_s, first_job) = train(args, cluster, dim, 0)?;
     let mut ours = RunSamples::default();
     let mut theirs = RunSamples::default();
     for seed in 1..=args.repeats {
@@ -106,30 +115,26 @@ fn compare(args: &TrainingBenchArgs, cluster: &TestCluster, split: &DatasetSplit
         }
     }
     let nodes = cluster.nodes.len();
-    ours.print_row(
-        &format!(
-            "docent, {nodes} node{}, {} epochs",
-            if nodes == 1 { "" } else { "s" },
-            TunedIals::for_dim(dim).epochs
-        ),
-        dim,
-    );
+    let plural = if nodes == 1 { "" } else { "s" };
+    let epochs = TunedIals::for_dim(dim).epochs;
+    ours.print_row(&format!("docent, {nodes} node{plural}, {epochs} epochs"), dim);
     println!("      phases of its median round ended at (s): {}", ours.median_progress_history());
     println!(
-        "      its first job after a start, which reads everybody: {first:.2} s; phases ended at {}",
+        "      first job after a restart, which reads all users: {first_job_s:.2} s; phases ended at {}",
         jobs::format_progress_history(&first_job)
     );
     if !args.without_implicit {
-        theirs.print_row(&format!("implicit 0.7.3, {} iter.", TunedIals::for_dim(dim).epochs), dim);
-        let ratio =
-            |of: &[f64]| median(&theirs.seconds.iter().zip(of).map(|(theirs, ours)| theirs / ours).collect::<Vec<_>>());
+        theirs.print_row(&format!("implicit 0.7.3, {epochs} iter."), dim);
+        let ratio = |docent_seconds: &[f64]| {
+            median(&theirs.seconds.iter().zip(docent_seconds).map(|(theirs, ours)| theirs / ours).collect::<Vec<_>>())
+        };
         println!(
-            "      implicit / docent, round by round: {:.2} of the job, {:.2} of its passes (medians); load average {}",
+            "      implicit / docent, round by round: {:.2} of the job, {:.2} of its epochs (medians); load average {}",
             ratio(&ours.seconds),
             ratio(&ours.epoch_seconds),
             load_average()
         );
-        println!("      implicit's median / docent's first job: {:.2}", median(&theirs.seconds) / first);
+        println!("      implicit's median / docent's first job: {:.2}", median(&theirs.seconds) / first_job_s);
     }
     Ok(())
 }
@@ -140,40 +145,33 @@ fn train(args: &TrainingBenchArgs, cluster: &TestCluster, dim: u32, seed: u64) -
     let mut command = vec!["--output", "json", "train", "--wait", "--holdout", "0"];
     command.extend(["--row-precision", &args.row_precision]);
     command.extend(settings.iter().map(String::as_str));
-    let said: Value = serde_json::from_str(&cluster.run_cli(&command)?)?;
-    let seconds = said["job"]["progress"]["seconds"].as_f64().with_context(|| format!("no seconds: {said}"))?;
-    let id = said["job"]["id"].as_u64().with_context(|| format!("no id: {said}"))?;
+    let report: Value = serde_json::from_str(&cluster.run_cli(&command)?)?;
+    let seconds = report["job"]["progress"]["seconds"].as_f64().with_context(|| format!("no seconds: {report}"))?;
+    let id = report["job"]["id"].as_u64().with_context(|| format!("no id: {report}"))?;
     Ok((seconds, jobs::fetch_job(&cluster.client(0), id)?))
 }
 
-/// Trains and evaluates with Docent. Returns the seconds of the job and of its epochs, the phase times, and the
-/// metrics.
+/// Trains a model with Docent and evaluates its exported recommendations.
 fn measure_docent(
     args: &TrainingBenchArgs,
     cluster: &TestCluster,
     split: &DatasetSplit,
     dim: u32,
     seed: u64,
-) -> Result<(f64, f64, String, EvaluatorMetrics)> {
+) -> Result<RunSample> {
     let (seconds, job) = train(args, cluster, dim, seed)?;
-    let (_, passes) = jobs::epoch_durations(&job)?;
+    let (_, epoch_durations) = jobs::epoch_durations(&job)?;
     let out = cluster.dir().join(format!("docent-{dim}-{seed}"));
     cluster.run_cli(&["export", "recommendations", "-n", &K.to_string(), "--out", path_str(&out)?])?;
-    Ok((
+    Ok(RunSample {
         seconds,
-        passes.iter().sum(),
-        jobs::format_progress_history(&job),
-        evaluators::evaluate_with_docent(&out, &split.train, &split.test, K)?,
-    ))
+        epoch_seconds: epoch_durations.iter().sum(),
+        progress_history: jobs::format_progress_history(&job),
+        metrics: evaluators::evaluate_with_docent(&out, &split.train, &split.test, K)?,
+    })
 }
 
-fn measure_implicit(
-    installed: &Path,
-    dir: &Path,
-    split: &DatasetSplit,
-    dim: u32,
-    seed: u64,
-) -> Result<(f64, f64, String, EvaluatorMetrics)> {
+fn measure_implicit(installed: &Path, dir: &Path, split: &DatasetSplit, dim: u32, seed: u64) -> Result<RunSample> {
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/baselines/implicit_als.py");
     let out = dir.join(format!("implicit-{dim}-{seed}"));
     let TunedImplicit { alpha, regularization } = TunedImplicit::for_dim(dim);
@@ -191,7 +189,8 @@ fn measure_implicit(
     command.args(["--alpha", &alpha.to_string(), "--regularization", &regularization.to_string()]);
     let output = command.output().context("python3")?;
     ensure!(output.status.success(), "implicit: {}", String::from_utf8_lossy(&output.stderr));
-    let said: Value = serde_json::from_slice(&output.stdout)?;
-    let seconds = said["seconds"].as_f64().with_context(|| format!("no seconds: {said}"))?;
-    Ok((seconds, seconds, String::new(), evaluators::evaluate_with_docent(&out, &split.train, &split.test, K)?))
+    let report: Value = serde_json::from_slice(&output.stdout)?;
+    let seconds = report["seconds"].as_f64().with_context(|| format!("no seconds: {report}"))?;
+    let metrics = evaluators::evaluate_with_docent(&out, &split.train, &split.test, K)?;
+    Ok(RunSample { seconds, epoch_seconds: seconds, progress_history: String::new(), metrics })
 }

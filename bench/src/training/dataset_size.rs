@@ -20,22 +20,22 @@ const JOB_TIMEOUT: Duration = Duration::from_secs(3_600);
 pub(crate) fn run(args: &TrainingBenchArgs) -> Result<()> {
     let &[dim] = args.dims.as_slice() else { bail!("--size takes one dimension: --dims 64") };
     println!(
-        "{USERS} users, {ITEMS} items; d = {dim}, {EPOCHS} passes; three nodes, RF 1; load average {}",
+        "{USERS} users, {ITEMS} items; d = {dim}, {EPOCHS} epochs; three nodes, RF 1; load average {}",
         load_average()
     );
     println!(
-        "     events  import s  positives  load+link s  s/pass (each)             s/pass/M events  most MiB of a node"
+        "     events  import s  positives      setup s  s/epoch (each)           s/epoch/M events  peak MiB of a node"
     );
-    let mut each: Vec<(f64, f64)> = Vec::new();
+    let mut measurements: Vec<(f64, f64)> = Vec::new();
     for &millions in &args.millions {
-        let (events, per_pass) = measure_size(dim, millions)?;
-        each.push((events, per_pass));
+        let (events, epoch_s) = measure_size(dim, millions)?;
+        measurements.push((events, epoch_s));
     }
-    if let [(few, short), .., (many, long)] = each.as_slice() {
+    if let [(first_events, first_epoch_s), .., (last_events, last_epoch_s)] = measurements.as_slice() {
         println!(
-            "{:.1} times the events take {:.2} times as long a pass; load average {}",
-            many / few,
-            long / short,
+            "{:.1} times the events take {:.2} times as long per epoch; load average {}",
+            last_events / first_events,
+            last_epoch_s / first_epoch_s,
             load_average()
         );
     }
@@ -62,17 +62,20 @@ fn measure_size(dim: u32, millions: u32) -> Result<(f64, f64)> {
     });
     let id = jobs::start(&cluster.client(0), &settings)?;
     let job = jobs::wait_for_success(&cluster.client(0), id, JOB_TIMEOUT)?;
-    let (linked, passes) = jobs::epoch_durations(&job)?;
-    let per_pass = passes.iter().sum::<f64>() / f64::from(EPOCHS);
-    let peak = cluster.nodes.iter().map(peak_mib).try_fold(0.0, |most, peak| peak.map(|peak| f64::max(most, peak)))?;
+    let (setup_s, epoch_durations) = jobs::epoch_durations(&job)?;
+    let epoch_s = epoch_durations.iter().sum::<f64>() / f64::from(EPOCHS);
+    let mut peak = 0.0;
+    for node in &cluster.nodes {
+        peak = f64::max(peak, peak_mib(node)?);
+    }
     let positives = positive_count(&cluster, job["version"].as_u64().unwrap_or(0))?;
-    let shown: Vec<String> = passes.iter().map(|pass| format!("{pass:.1}")).collect();
+    let formatted: Vec<String> = epoch_durations.iter().map(|seconds| format!("{seconds:.1}")).collect();
     println!(
-        "{millions:>9} M  {import_s:>8.0}  {positives:>9.0}  {linked:>11.1}  {per_pass:>6.2} ({:<15})  {:>15.3}  {peak:>15.0}",
-        shown.join(", "),
-        per_pass / f64::from(millions),
+        "{millions:>9} M  {import_s:>8.0}  {positives:>9.0}  {setup_s:>11.1}  {epoch_s:>6.2} ({:<15})  {:>15.3}  {peak:>15.0}",
+        formatted.join(", "),
+        epoch_s / f64::from(millions),
     );
-    Ok((f64::from(millions), per_pass))
+    Ok((f64::from(millions), epoch_s))
 }
 
 fn positive_count(cluster: &TestCluster, version: u64) -> Result<f64> {

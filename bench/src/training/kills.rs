@@ -1,7 +1,7 @@
 //! Measures the CPU time that a killed node costs a job, relative to an undisturbed run. Also checks that the model is
 //! identical after kills, with every trainer request duplicated, and on one, two and four nodes.
 
-use crate::cpu_usage::{load_average, median};
+use crate::cpu_usage::{load_average, median, min_and_max};
 use crate::datasets::DatasetSplit;
 use crate::training::{THREADS, TrainingBenchArgs, path_str};
 use anyhow::{Context, Result, bail};
@@ -35,7 +35,7 @@ impl JobFault {
         match self {
             JobFault::FaultFree => "undisturbed".to_owned(),
             JobFault::Kill { share, driver } => {
-                format!("{} killed at {:.0} %", if driver { "driver" } else { "host" }, share * 100.0)
+                format!("{} killed at {:.0} %", if driver { "driver" } else { "worker" }, share * 100.0)
             }
             JobFault::RestartCoordinators => "coordinators killed in turn".to_owned(),
         }
@@ -71,7 +71,7 @@ const CASES: [ClusterCase; 5] = [
             JobFault::RestartCoordinators,
         ],
     },
-    ClusterCase { name: "3, all twice", nodes: 3, should_duplicate_requests: true, faults: &[JobFault::FaultFree] },
+    ClusterCase { name: "3, duplicate", nodes: 3, should_duplicate_requests: true, faults: &[JobFault::FaultFree] },
     ClusterCase { name: "1 node", nodes: 1, should_duplicate_requests: false, faults: &[JobFault::FaultFree] },
     ClusterCase { name: "2 nodes", nodes: 2, should_duplicate_requests: false, faults: &[JobFault::FaultFree] },
     ClusterCase { name: "4 nodes", nodes: 4, should_duplicate_requests: false, faults: &[JobFault::FaultFree] },
@@ -83,9 +83,9 @@ pub(crate) fn run(args: &TrainingBenchArgs, split: &DatasetSplit) -> Result<()> 
     println!(
         "three coordinators, three replicas where there are as many nodes; a checkpoint every {checkpoints} ms at most"
     );
-    println!("CPU time beside the undisturbed run of the same round of three nodes: median (least to most)");
+    println!("CPU time relative to the undisturbed three-node run of the same round: median (min to max)");
     println!(
-        "cluster       family                     event                        CPU s  ratio                 attempts  parts"
+        "cluster       algorithm                  event                        CPU s  ratio                 attempts  parts"
     );
     let algorithms = [
         json!({ "dim": 128, "epochs": 30 }),
@@ -97,28 +97,35 @@ pub(crate) fn run(args: &TrainingBenchArgs, split: &DatasetSplit) -> Result<()> 
         .into_iter()
         .filter(|algorithm| args.includes_algorithm(algorithm_name(&algorithm["algorithm"])))
         .collect();
-    let mut clean: BTreeMap<usize, Vec<JobMeasurement>> = BTreeMap::new();
+    let mut baselines: BTreeMap<usize, Vec<JobMeasurement>> = BTreeMap::new();
     let mut problems = Vec::new();
-    for backend in &CASES {
-        let mut lab = TestCluster::start(&TestClusterOptions {
-            nodes: backend.nodes,
-            replication: if backend.nodes < 3 { 1 } else { 3 },
-            should_duplicate_requests: backend.should_duplicate_requests,
+    for case in &CASES {
+        let mut cluster = TestCluster::start(&TestClusterOptions {
+            nodes: case.nodes,
+            replication: if case.nodes < 3 { 1 } else { 3 },
+            should_duplicate_requests: case.should_duplicate_requests,
             node_settings: format!("[train]\nthreads = {THREADS}\ncheckpoint_interval_ms = {checkpoints}\n"),
             ..TestClusterOptions::default()
         })?;
-        lab.run_cli(&["import", "adjacency", path_str(&split.train)?])?;
+        cluster.run_cli(&["import", "adjacency", path_str(&split.train)?])?;
         // One round is enough on the clusters where only the model parts are compared.
-        let rounds = if backend.is_compared() { args.repeats } else { 1 };
-        for (at, algorithm) in algorithms.iter().enumerate() {
-            let round = |_| {
-                backend.faults.iter().map(|event| measure_job(&mut lab, algorithm, *event)).collect::<Result<Vec<_>>>()
-            };
-            let rounds = (0..rounds).map(round).collect::<Result<Vec<_>>>()?;
-            let clean = clean.entry(at).or_insert_with(|| rounds.iter().map(|round| round[0].clone()).collect());
-            for (at, event) in backend.faults.iter().enumerate() {
-                let runs: Vec<&JobMeasurement> = rounds.iter().map(|round| &round[at]).collect();
-                problems.extend(print_and_check(backend, algorithm, *event, &runs, clean));
+        let round_count = if case.is_compared() { args.repeats } else { 1 };
+        for (algorithm_index, algorithm) in algorithms.iter().enumerate() {
+            let mut rounds = Vec::new();
+            for _ in 0..round_count {
+                let mut round = Vec::new();
+                for fault in case.faults {
+                    round.push(measure_job(&mut cluster, algorithm, *fault)?);
+                }
+                rounds.push(round);
+            }
+
+            let baseline = baselines
+                .entry(algorithm_index)
+                .or_insert_with(|| rounds.iter().map(|round| round[0].clone()).collect());
+            for (fault_index, fault) in case.faults.iter().enumerate() {
+                let runs: Vec<&JobMeasurement> = rounds.iter().map(|round| &round[fault_index]).collect();
+                problems.extend(print_and_check(case, algorithm, *fault, &runs, baseline));
             }
         }
         println!("      load average {}", load_average());
@@ -131,37 +138,37 @@ pub(crate) fn run(args: &TrainingBenchArgs, split: &DatasetSplit) -> Result<()> 
 
 /// Prints a job's CPU time relative to the undisturbed run of the same round, and returns the violations.
 fn print_and_check(
-    backend: &ClusterCase,
+    case: &ClusterCase,
     algorithm: &Value,
-    event: JobFault,
+    fault: JobFault,
     runs: &[&JobMeasurement],
-    clean: &[JobMeasurement],
+    baseline: &[JobMeasurement],
 ) -> Vec<String> {
-    let each: Vec<f64> = runs.iter().zip(clean).map(|(run, clean)| run.cpu_seconds / clean.cpu_seconds).collect();
-    let (low, high) =
-        each.iter().fold((f64::INFINITY, 0.0f64), |(low, high), ratio| (low.min(*ratio), high.max(*ratio)));
-    let ratio = median(&each);
-    let is_same = runs.iter().all(|run| run.part_hashes == clean[0].part_hashes);
+    let ratios: Vec<f64> =
+        runs.iter().zip(baseline).map(|(run, baseline)| run.cpu_seconds / baseline.cpu_seconds).collect();
+    let (low, high) = min_and_max(&ratios);
+    let ratio = median(&ratios);
+    let is_same = runs.iter().all(|run| run.part_hashes == baseline[0].part_hashes);
     let name =
         format!("{} d={} epochs={}", algorithm_name(&algorithm["algorithm"]), algorithm["dim"], algorithm["epochs"]);
     println!(
         "{:<12}  {name:<25}  {:<27}  {:>5.1}  {ratio:>5.2} ({low:.2} to {high:.2})  {:>8}  {}",
-        backend.name,
-        event.name(),
+        case.name,
+        fault.name(),
         median(&runs.iter().map(|run| run.cpu_seconds).collect::<Vec<_>>()),
         runs.iter().map(|run| run.attempts).max().unwrap_or(0),
         if is_same { "equal" } else { "DIFFER" },
     );
-    let what = format!("{}, {name}, {}", backend.name, event.name());
+    let label = format!("{}, {name}, {}", case.name, fault.name());
     let mut problems = Vec::new();
     if !is_same {
-        problems.push(format!("{what}: other parts"));
+        problems.push(format!("{label}: the model parts differ from the baseline's"));
     }
-    if backend.should_duplicate_requests && runs.iter().any(|run| run.duplicated_requests == 0) {
-        problems.push(format!("{what}: nothing came twice"));
+    if case.should_duplicate_requests && runs.iter().any(|run| run.duplicated_requests == 0) {
+        problems.push(format!("{label}: no request was duplicated"));
     }
-    if backend.is_compared() && ratio > MAX_CPU_RATIO {
-        problems.push(format!("{what}: {ratio:.2} times the CPU time, more than {MAX_CPU_RATIO}"));
+    if case.is_compared() && ratio > MAX_CPU_RATIO {
+        problems.push(format!("{label}: {ratio:.2} times the CPU time, more than {MAX_CPU_RATIO}"));
     }
     problems
 }
@@ -179,26 +186,27 @@ struct JobMeasurement {
     part_hashes: Vec<(u64, String)>,
 }
 
-fn measure_job(cluster: &mut TestCluster, algorithm: &Value, event: JobFault) -> Result<JobMeasurement> {
+fn measure_job(cluster: &mut TestCluster, algorithm: &Value, fault: JobFault) -> Result<JobMeasurement> {
     jobs::wait_until_idle(cluster)?;
     let mut settings = algorithm.clone();
     settings["holdout"] = json!(0.0);
     settings["activate"] = json!(false);
     let before = jobs::node_cpu_seconds(cluster)?;
-    let repeated = duplicated_requests(cluster);
+    let duplicated_before = duplicated_requests(cluster);
     let id = jobs::start(&cluster.client(0), &settings)?;
     // A node's CPU time has to be read before it is killed.
-    let mut spent = 0.0;
+    let mut victim_cpu_seconds = 0.0;
     let mut killed = None;
-    match event {
+    match fault {
         JobFault::FaultFree => {}
         JobFault::Kill { share, driver } => {
             let running = jobs::wait_until(&cluster.client(0), id, "that far", JOB_TIMEOUT, |job| {
                 jobs::has_reached_fraction(job, share)
             })?;
-            let led = jobs::node_index(cluster, &cluster.client(0), running["driver"].as_u64().context("no driver")?)?;
-            let victim = if driver { led } else { (led + 1) % cluster.nodes.len() };
-            spent = jobs::node_cpu_seconds(cluster)?[victim] - before[victim];
+            let driver_index =
+                jobs::node_index(cluster, &cluster.client(0), running["driver"].as_u64().context("no driver")?)?;
+            let victim = if driver { driver_index } else { (driver_index + 1) % cluster.nodes.len() };
+            victim_cpu_seconds = jobs::node_cpu_seconds(cluster)?[victim] - before[victim];
             cluster.nodes[victim].kill()?;
             killed = Some(victim);
         }
@@ -206,28 +214,28 @@ fn measure_job(cluster: &mut TestCluster, algorithm: &Value, event: JobFault) ->
             jobs::wait_until(&cluster.client(0), id, "that far", JOB_TIMEOUT, |job| {
                 jobs::has_reached_fraction(job, 0.5)
             })?;
-            for at in 0..cluster.coordinators.len() {
-                cluster.coordinators[at].kill()?;
-                cluster.coordinators[at].start()?;
+            for index in 0..cluster.coordinators.len() {
+                cluster.coordinators[index].kill()?;
+                cluster.coordinators[index].start()?;
             }
         }
     }
     let client = cluster.client(killed.map_or(0, |victim| (victim + 1) % cluster.nodes.len()));
-    let ended = jobs::wait_for_success(&client, id, JOB_TIMEOUT)?;
-    let parts = jobs::part_hashes(&client, ended["version"].as_u64().context("no version")?)?;
+    let finished_job = jobs::wait_for_success(&client, id, JOB_TIMEOUT)?;
+    let part_hashes = jobs::part_hashes(&client, finished_job["version"].as_u64().context("no version")?)?;
     let after = jobs::node_cpu_seconds(cluster)?;
-    let survivors = (0..cluster.nodes.len()).filter(|place| Some(*place) != killed);
-    let cpu = spent + survivors.map(|place| after[place] - before[place]).sum::<f64>();
+    let survivors = (0..cluster.nodes.len()).filter(|index| Some(*index) != killed);
+    let cpu_seconds = victim_cpu_seconds + survivors.map(|index| after[index] - before[index]).sum::<f64>();
     if let Some(victim) = killed {
         cluster.nodes[victim].start()?;
         cluster.wait_ready(JOB_TIMEOUT)?;
     }
-    let attempts = ended["attempt"].as_u64().unwrap_or(0);
+    let attempts = finished_job["attempt"].as_u64().unwrap_or(0);
     Ok(JobMeasurement {
-        cpu_seconds: cpu,
+        cpu_seconds,
         attempts,
-        duplicated_requests: duplicated_requests(cluster) - repeated,
-        part_hashes: parts,
+        duplicated_requests: duplicated_requests(cluster) - duplicated_before,
+        part_hashes,
     })
 }
 

@@ -43,8 +43,12 @@ const ALGORITHMS: [(&str, &str); 6] = [
 ];
 
 /// Returns the ids of the single account or of the many accounts.
-fn accounts(is_one: bool) -> Vec<String> {
-    if is_one { vec!["anonymous".to_owned()] } else { (0..ACCOUNTS).map(|at| format!("spread-{at}")).collect() }
+fn accounts(is_single_account: bool) -> Vec<String> {
+    if is_single_account {
+        vec!["anonymous".to_owned()]
+    } else {
+        (0..ACCOUNTS).map(|index| format!("spread-{index}")).collect()
+    }
 }
 
 pub(crate) fn run(args: &TrainingBenchArgs, split: &DatasetSplit) -> Result<()> {
@@ -53,16 +57,19 @@ pub(crate) fn run(args: &TrainingBenchArgs, split: &DatasetSplit) -> Result<()> 
     cluster.run_cli(&["import", "adjacency", path_str(&split.train)?])?;
     let lists = item_lists::read(&split.train)?;
     let items: BTreeSet<String> = lists.values().flatten().cloned().collect();
-    let (items, users): (Vec<String>, Vec<String>) = (items.into_iter().collect(), lists.into_keys().collect());
-    for is_one in [false, true] {
-        let file = cluster.dir().join(format!("{is_one}.csv"));
-        write_events(&file, &accounts(is_one), &items)?;
+    let items: Vec<String> = items.into_iter().collect();
+    let users: Vec<String> = lists.into_keys().collect();
+    for is_single_account in [false, true] {
+        let file = cluster.dir().join(format!("{is_single_account}.csv"));
+        write_events(&file, &accounts(is_single_account), &items)?;
         cluster.run_cli(&["import", "csv", path_str(&file)?, "--type", "view"])?;
     }
     println!("{EVENTS} events on {} items: of one account, and over {ACCOUNTS}", items.len());
     let mut problems = measure_training(args, &cluster)?;
     problems.extend(measure_queries(args, &cluster, &users)?);
-    cluster.logged_problems().iter().for_each(|line| println!("in a log: {line}"));
+    for line in cluster.logged_problems() {
+        println!("in a log: {line}");
+    }
     if !problems.is_empty() {
         bail!("{}", problems.join("; "));
     }
@@ -81,10 +88,10 @@ fn write_events(file: &Path, accounts: &[String], items: &[String]) -> Result<()
 }
 
 /// Sets the accounts' consent so that only one of the two variants is used for training.
-fn set_training_consent(client: &NodeClient, is_one: bool) -> Result<()> {
+fn set_training_consent(client: &NodeClient, is_single_account: bool) -> Result<()> {
     for side in [true, false] {
         for account in accounts(side) {
-            let consent = json!({ "collect": true, "recommend": true, "train": side == is_one });
+            let consent = json!({ "collect": true, "recommend": true, "train": side == is_single_account });
             let (status, body) = client.put(&format!("/v1/users/{account}/consent"), &consent)?;
             ensure!(status == 200, "{status}: {body}");
         }
@@ -94,19 +101,20 @@ fn set_training_consent(client: &NodeClient, is_one: bool) -> Result<()> {
 
 /// Prints the medians over all rounds, and returns a violation if their ratio is too high. Each pair holds the value
 /// for the spread events, then the value for the single account.
-fn print_and_check(what: &str, pairs: &[[f64; 2]], unit: &str) -> Option<String> {
-    let side = |at: usize| median(&pairs.iter().map(|pair| pair[at]).collect::<Vec<_>>());
+fn print_and_check(label: &str, pairs: &[[f64; 2]], unit: &str) -> Option<String> {
+    let side = |index: usize| median(&pairs.iter().map(|pair| pair[index]).collect::<Vec<_>>());
     let mut ratios: Vec<f64> = pairs.iter().map(|[spread, one]| one / spread).collect();
     ratios.sort_by(f64::total_cmp);
     let ratio = median(&ratios);
     println!(
-        "{what:<22} spread {:>8.2} {unit}   one account {:>8.2} {unit}   ratio {ratio:.2} ({:.2} to {:.2})",
+        "{label:<22} spread {:>8.2} {unit}   one account {:>8.2} {unit}   ratio {ratio:.2} ({:.2} to {:.2})",
         side(0),
         side(1),
         ratios.first().unwrap_or(&f64::NAN),
         ratios.last().unwrap_or(&f64::NAN),
     );
-    (ratio > MAX_SLOWDOWN_RATIO).then(|| format!("{what}: {ratio:.2} times, not within {MAX_SLOWDOWN_RATIO}"))
+    (ratio > MAX_SLOWDOWN_RATIO)
+        .then(|| format!("{label}: {ratio:.2} times as slow; the limit is {MAX_SLOWDOWN_RATIO}"))
 }
 
 /// Compares the jobs of every algorithm by wall-clock time and by CPU time, which is less sensitive to other load on
@@ -116,30 +124,31 @@ fn measure_training(args: &TrainingBenchArgs, cluster: &TestCluster) -> Result<V
     let algorithms: Vec<_> =
         ALGORITHMS.into_iter().filter(|(algorithm, _)| args.includes_algorithm(algorithm)).collect();
     let mut seconds = vec![Vec::new(); algorithms.len()];
-    let mut processors = vec![Vec::new(); algorithms.len()];
+    let mut cpu_seconds = vec![Vec::new(); algorithms.len()];
     for round in 0..args.repeats as usize {
-        seconds.iter_mut().chain(&mut processors).for_each(|rounds| rounds.push([0.0; 2]));
-        for is_one in [false, true] {
-            set_training_consent(&client, is_one)?;
-            for (at, (_, settings)) in algorithms.iter().enumerate() {
+        for rounds in seconds.iter_mut().chain(&mut cpu_seconds) {
+            rounds.push([0.0; 2]);
+        }
+        for is_single_account in [false, true] {
+            set_training_consent(&client, is_single_account)?;
+            for (index, (_, settings)) in algorithms.iter().enumerate() {
                 jobs::wait_until_idle(cluster)?;
                 let mut settings: Value = serde_json::from_str(settings)?;
                 settings["activate"] = false.into();
                 let before: f64 = jobs::node_cpu_seconds(cluster)?.iter().sum();
                 let job = jobs::wait_for_success(&client, jobs::start(&client, &settings)?, JOB_TIMEOUT)?;
-                let spent = jobs::node_cpu_seconds(cluster)?.iter().sum::<f64>() - before;
-                let took = job["progress"]["seconds"].as_f64().context("a job without seconds")?;
-                for (rounds, figure) in [(&mut seconds[at], took), (&mut processors[at], spent)] {
-                    rounds[round][usize::from(is_one)] = figure;
-                }
+                let job_cpu_seconds = jobs::node_cpu_seconds(cluster)?.iter().sum::<f64>() - before;
+                let job_seconds = job["progress"]["seconds"].as_f64().context("a job without seconds")?;
+                seconds[index][round][usize::from(is_single_account)] = job_seconds;
+                cpu_seconds[index][round][usize::from(is_single_account)] = job_cpu_seconds;
             }
         }
     }
     println!("{} rounds, medians; load average {}", args.repeats, load_average());
     let mut problems = Vec::new();
-    for ((algorithm, _), (seconds, processors)) in algorithms.iter().zip(seconds.iter().zip(&processors)) {
+    for ((algorithm, _), (seconds, cpu_seconds)) in algorithms.iter().zip(seconds.iter().zip(&cpu_seconds)) {
         problems.extend(print_and_check(algorithm, seconds, "s"));
-        problems.extend(print_and_check(&format!("{algorithm}, CPU"), processors, "s"));
+        problems.extend(print_and_check(&format!("{algorithm}, CPU"), cpu_seconds, "s"));
     }
     Ok(problems)
 }
@@ -150,22 +159,23 @@ fn measure_queries(args: &TrainingBenchArgs, cluster: &TestCluster, users: &[Str
     let mut problems = Vec::new();
     for algorithm in ["ials", "graph"] {
         cluster.run_cli(&["train", "--algorithm", algorithm, "--wait", "--force", "--holdout", "0"])?;
-        let mut middles = Vec::new();
-        let mut tails = Vec::new();
+        let mut p50_pairs = Vec::new();
+        let mut p99_pairs = Vec::new();
         for _ in 0..args.repeats {
-            let mut pair = [[0.0; 2]; 2];
-            for is_one in [false, true] {
+            let mut p50_pair = [0.0; 2];
+            let mut p99_pair = [0.0; 2];
+            for is_single_account in [false, true] {
                 jobs::wait_until_idle(cluster)?;
-                let outcome = query_with_account_load(args, cluster, users, &accounts(is_one))?;
+                let outcome = query_with_account_load(args, cluster, users, &accounts(is_single_account))?;
                 ensure!(outcome.failures.is_empty(), "queries failed, such as {}", outcome.failures[0]);
-                let percentile = |share| outcome.percentile_ms(share);
-                (pair[0][usize::from(is_one)], pair[1][usize::from(is_one)]) = (percentile(0.5), percentile(0.99));
+                p50_pair[usize::from(is_single_account)] = outcome.percentile_ms(0.5);
+                p99_pair[usize::from(is_single_account)] = outcome.percentile_ms(0.99);
             }
-            middles.push(pair[0]);
-            tails.push(pair[1]);
+            p50_pairs.push(p50_pair);
+            p99_pairs.push(p99_pair);
         }
-        problems.extend(print_and_check(&format!("others, {algorithm}, p50"), &middles, "ms"));
-        problems.extend(print_and_check(&format!("others, {algorithm}, p99"), &tails, "ms"));
+        problems.extend(print_and_check(&format!("others, {algorithm}, p50"), &p50_pairs, "ms"));
+        problems.extend(print_and_check(&format!("others, {algorithm}, p99"), &p99_pairs, "ms"));
     }
     Ok(problems)
 }
@@ -178,7 +188,7 @@ fn query_with_account_load(
     accounts: &[String],
 ) -> Result<LoadResult> {
     let clients: Vec<NodeClient> = (0..cluster.nodes.len()).map(|node| cluster.client(node)).collect();
-    let ask = |user: &str, number: usize| {
+    let send_query = |user: &str, number: usize| {
         let response = clients[number % clients.len()].recommend_with(json!({ "user_id": user, "n": 10 }))?;
         ensure!(response["coverage"]["degraded"].as_array().is_none_or(Vec::is_empty), "{}", response["coverage"]);
         Ok(())
@@ -186,15 +196,16 @@ fn query_with_account_load(
     let is_finished = AtomicBool::new(false);
     let start = Instant::now();
     std::thread::scope(|scope| {
-        let is_wanted = |_: usize| !is_finished.load(Ordering::Relaxed);
-        let visit = |number: usize| ask(&accounts[number * 7 % accounts.len()], number);
-        let visits = scope.spawn(move || open_loop_while(ACCOUNT_QUERIES_PER_S, 16, is_wanted, visit));
-        let within = |_: usize| start.elapsed() < Duration::from_secs(args.seconds);
-        let outcome =
-            open_loop_while(args.rate, 64, within, |number| ask(&users[number * 7_919 % users.len()], number));
+        let is_running = |_: usize| !is_finished.load(Ordering::Relaxed);
+        let query_account = |number: usize| send_query(&accounts[number * 7 % accounts.len()], number);
+        let account_load = scope.spawn(move || open_loop_while(ACCOUNT_QUERIES_PER_S, 16, is_running, query_account));
+        let has_time_left = |_: usize| start.elapsed() < Duration::from_secs(args.seconds);
+        let outcome = open_loop_while(args.rate, 64, has_time_left, |number| {
+            send_query(&users[number * 7_919 % users.len()], number)
+        });
         is_finished.store(true, Ordering::Relaxed);
-        let visits = visits.join().map_err(|_| anyhow::anyhow!("a client panicked"))??;
-        ensure!(visits.failures.is_empty(), "an account's query failed: {}", visits.failures[0]);
+        let account_load = account_load.join().map_err(|_| anyhow::anyhow!("a client panicked"))??;
+        ensure!(account_load.failures.is_empty(), "an account's query failed: {}", account_load.failures[0]);
         outcome
     })
 }

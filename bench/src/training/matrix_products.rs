@@ -4,7 +4,7 @@
 //! before and after, which is the median for its fastest matrix shape. The ratio to OpenBLAS's best single run, which
 //! reflects a quiet moment on the machine, is also reported.
 
-use crate::cpu_usage::{load_average, median};
+use crate::cpu_usage::{load_average, median, min_and_max};
 use crate::training::{THREADS, TrainingBenchArgs};
 use anyhow::{Context, Result, ensure};
 use docent_chaos::test_cluster::TestCluster;
@@ -22,11 +22,11 @@ struct OpenblasRates {
 /// Measures one epoch per round for each dimension, on a single-node cluster.
 pub(crate) fn run(args: &TrainingBenchArgs, cluster: &TestCluster) -> Result<()> {
     if args.without_implicit {
-        println!("      OpenBLAS comes with implicit: gradient steps are not measured");
+        println!("      skipping gradient steps: they are compared with the OpenBLAS that is installed with implicit");
         return Ok(());
     }
     println!(
-        "   d  sampled softmax, GFLOP/s of gradient steps  of what OpenBLAS sustains (least to most)  of its best"
+        "   d  sampled softmax, GFLOP/s of gradient steps  of what OpenBLAS sustains (min to max)     of its best"
     );
     for dim in &args.dims {
         let mut rates = Vec::new();
@@ -41,7 +41,7 @@ pub(crate) fn run(args: &TrainingBenchArgs, cluster: &TestCluster) -> Result<()>
             of_best.push(ours / before.best.max(after.best));
         }
         let share = median(&shares);
-        let (low, high) = shares.iter().fold((f64::INFINITY, 0.0f64), |(low, high), s| (low.min(*s), high.max(*s)));
+        let (low, high) = min_and_max(&shares);
         println!(
             "{dim:>4}  {:>42.1}  {share:>24.2} ({low:.2} to {high:.2})  {:>11.2}{}; load average {}",
             median(&rates),
@@ -59,7 +59,8 @@ fn measure_epoch(cluster: &TestCluster, dim: u32) -> Result<f64> {
     let command = ["train", "--wait", "--no-activate", "--holdout", "0", "--algorithm", "softmax", "--epochs", "1"];
     cluster.run_cli(&[&command[..], &["--dim", &dim.to_string()]].concat())?;
     let after = gradient_step_totals(cluster)?;
-    let [sum, count] = [after[0] - before[0], after[1] - before[1]];
+    let sum = after[0] - before[0];
+    let count = after[1] - before[1];
     ensure!(count > 0.0, "no gradient step was measured");
     Ok(sum / count)
 }

@@ -1,5 +1,5 @@
-//! `make bench-training`: compares iALS training time on one and three local nodes with ALS from PyPI's `implicit`, and
-//! the matrix products of sampled softmax with OpenBLAS.
+//! `docent-bench training` (`make bench-training`): compares iALS training time on one and three local nodes with ALS
+//! from PyPI's `implicit`, and the matrix products of sampled softmax with OpenBLAS.
 //!
 //! These flags select other benchmarks instead:
 //!
@@ -69,7 +69,7 @@ pub(crate) struct TrainingBenchArgs {
     /// Algorithms to measure: ials or softmax with --scaling, also graph or tower with --kills, and also blend or
     /// hybrid with --long [default: all]
     #[arg(long, value_delimiter = ',')]
-    families: Vec<String>,
+    algorithms: Vec<String>,
     /// With --kills: minimum interval between checkpoints, in milliseconds
     #[arg(long, default_value_t = 2_000, requires = "kills")]
     checkpoint_ms: u64,
@@ -93,15 +93,15 @@ pub(crate) struct TrainingBenchArgs {
 impl TrainingBenchArgs {
     /// Returns true if the algorithm was selected for measurement.
     fn includes_algorithm(&self, algorithm: &str) -> bool {
-        self.families.is_empty() || self.families.iter().any(|asked| asked == algorithm)
+        self.algorithms.is_empty() || self.algorithms.iter().any(|selected| selected == algorithm)
     }
 }
 
 /// Runs the benchmark and prints its figures.
 pub(crate) fn run_command(args: TrainingBenchArgs) -> Result<()> {
     ensure!(
-        args.families.is_empty() || args.kills || args.scaling || args.long,
-        "--families goes with --kills, --long or --scaling"
+        args.algorithms.is_empty() || args.kills || args.scaling || args.long,
+        "--algorithms goes with --kills, --long or --scaling"
     );
     ensure!(args.repeats > 0 && !args.dims.is_empty(), "name at least one repeat and one dimension");
     if let Some(movielens) = &args.busy {
@@ -114,12 +114,16 @@ pub(crate) fn run_command(args: TrainingBenchArgs) -> Result<()> {
     let split = DatasetSplit::gowalla_or_generated(dir.path(), args.generated)?;
     let threads = if args.scaling { scaling::THREADS_PER_NODE } else { THREADS };
     println!("{}; {} rounds; threads of a node: {threads}; load average {}", split.name, args.repeats, load_average());
-    match (args.live, args.scaling) {
-        (true, _) => query_latency::run(&args, &split),
-        (_, true) => scaling::run(&args, &split),
-        _ if args.kills => kills::run(&args, &split),
-        _ if args.long => long_history::run(&args, &split),
-        _ => compare_implicit::run(&args, &split),
+    if args.live {
+        query_latency::run(&args, &split)
+    } else if args.scaling {
+        scaling::run(&args, &split)
+    } else if args.kills {
+        kills::run(&args, &split)
+    } else if args.long {
+        long_history::run(&args, &split)
+    } else {
+        compare_implicit::run(&args, &split)
     }
 }
 

@@ -25,7 +25,9 @@ pub(crate) fn run(args: &TrainingBenchArgs, split: &DatasetSplit) -> Result<()> 
     for niceness in &args.niceness {
         println!("\n[train] niceness = {niceness}");
         problems = measure_cluster(args, split, *niceness)?;
-        problems.iter().for_each(|problems| println!("{problems}"));
+        for problem in &problems {
+            println!("{problem}");
+        }
     }
     if !problems.is_empty() {
         bail!("{}", problems.join("; "));
@@ -48,12 +50,14 @@ fn measure_cluster(args: &TrainingBenchArgs, split: &DatasetSplit, niceness: u8)
         for round in 1..=args.repeats {
             jobs::wait_until_idle(&cluster)?;
             let idle = measure_queries(args, &cluster, &users)?;
-            let before = highest_terms(&cluster)?;
-            let (job, first) = start_job(&cluster, dim)?;
+            let terms_before = highest_terms(&cluster)?;
+            let (job, first_epoch) = start_job(&cluster, dim)?;
             let busy = measure_queries(args, &cluster, &users)?;
-            let epochs = cancel_job(&cluster, job)? - first;
-            let elections: u64 =
-                highest_terms(&cluster)?.iter().map(|(group, term)| term - before.get(group).unwrap_or(term)).sum();
+            let epochs = cancel_job(&cluster, job)? - first_epoch;
+            let elections: u64 = highest_terms(&cluster)?
+                .iter()
+                .map(|(group, term)| term - terms_before.get(group).unwrap_or(term))
+                .sum();
             let ratio = busy.percentile_ms(0.99) / idle.percentile_ms(0.99);
             println!(
                 "{dim:>4}  {round:>5}  {:>9.1} ms {:>5.1} ms  {:>9.1} ms {:>5.1} ms  {ratio:>13.2}  {epochs:>6}  {elections:>9}",
@@ -83,7 +87,9 @@ fn measure_cluster(args: &TrainingBenchArgs, split: &DatasetSplit, niceness: u8)
             ));
         }
     }
-    cluster.logged_problems().iter().for_each(|line| println!("in a log: {line}"));
+    for line in cluster.logged_problems() {
+        println!("in a log: {line}");
+    }
     Ok(problems)
 }
 
@@ -102,16 +108,16 @@ fn measure_queries(args: &TrainingBenchArgs, cluster: &TestCluster, users: &[Str
 fn start_job(cluster: &TestCluster, dim: u32) -> Result<(u64, u64)> {
     let settings = json!({ "dim": dim, "epochs": 1000, "holdout": 0.0, "activate": false });
     let (status, body) = cluster.client(0).post("/v1/jobs", &settings)?;
-    ensure!(status == 200, "the job was not taken: {status} {body}");
-    let job = body["id"].as_u64().context("a job without a number")?;
+    ensure!(status == 200, "cannot start the job: {status} {body}");
+    let job = body["id"].as_u64().context("the response has no job id")?;
     let start = Instant::now();
     loop {
         let epoch = current_epoch(cluster, job)?;
         if epoch > 0 {
             return Ok((job, epoch));
         }
-        ensure!(start.elapsed() < Duration::from_secs(120), "job {job} does not get under way");
-        std::thread::sleep(Duration::from_millis(50)); // between polls of another process
+        ensure!(start.elapsed() < Duration::from_secs(120), "job {job} completed no epoch in 120 s");
+        std::thread::sleep(Duration::from_millis(50));
     }
 }
 
@@ -129,7 +135,7 @@ fn current_epoch(cluster: &TestCluster, job: u64) -> Result<u64> {
     let job: &Value = found.with_context(|| format!("no job {job}: {body}"))?;
     ensure!(
         job["error"].is_null() && (job["state"] == "running" || job["state"] == "queued"),
-        "it does not run: {job}"
+        "the job is no longer running: {job}"
     );
     Ok(job["progress"]["epoch"].as_u64().unwrap_or(0))
 }

@@ -15,7 +15,7 @@
 //! The job reports this data as `bytes_exchanged`. Any further traffic on the interfaces is framing, acknowledgements
 //! and heartbeats.
 
-use crate::cpu_usage::{CpuUsage, load_average, median};
+use crate::cpu_usage::{CpuUsage, load_average, median, min_and_max};
 use crate::datasets::DatasetSplit;
 use crate::training::{TrainingBenchArgs, path_str};
 use crate::tuned_settings::TunedIals;
@@ -61,21 +61,22 @@ pub(crate) fn run(args: &TrainingBenchArgs, split: &DatasetSplit) -> Result<()> 
     let algorithms: Vec<&AlgorithmCase> =
         algorithms.iter().filter(|algorithm| args.includes_algorithm(algorithm.name)).collect();
     ensure!(!algorithms.is_empty(), "--scaling measures ials and softmax");
-    let mut labs: Vec<TestCluster> = Vec::new();
+    let mut clusters: Vec<TestCluster> = Vec::new();
     for &nodes in &args.nodes {
-        labs.push(start_cluster(labs.first(), nodes, split)?);
+        clusters.push(start_cluster(clusters.first(), nodes, split)?);
     }
     println!("RF 1, one coordinator; medians of {} rounds in turn, E(n) round by round", args.repeats);
-    println!("family       d  nodes  CPU-us/sample  E(n) (least to most)  bytes/sample  least  ratio  peak MiB a node");
+    println!("algorithm    d  nodes  CPU-us/sample  E(n) (min to max)     bytes/sample    min  ratio  peak MiB a node");
     let mut problems = Vec::new();
     for algorithm in algorithms {
         for &dim in &args.dims {
-            let round = |seed| {
-                labs.iter().map(|cluster| measure_job(cluster, algorithm, dim, seed)).collect::<Result<Vec<_>>>()
-            };
-            let rounds = (1..=args.repeats).map(round).collect::<Result<Vec<_>>>()?;
-            for (at, cluster) in labs.iter().enumerate() {
-                problems.extend(print_and_check(algorithm, dim, cluster.nodes.len(), &rounds, at));
+            let mut rounds = Vec::new();
+            for seed in 1..=args.repeats {
+                let costs = clusters.iter().map(|cluster| measure_job(cluster, algorithm, dim, seed));
+                rounds.push(costs.collect::<Result<Vec<_>>>()?);
+            }
+            for (cluster_index, cluster) in clusters.iter().enumerate() {
+                problems.extend(print_and_check(algorithm, dim, cluster.nodes.len(), &rounds, cluster_index));
             }
             println!("      load average {}", load_average());
         }
@@ -87,18 +88,21 @@ pub(crate) fn run(args: &TrainingBenchArgs, split: &DatasetSplit) -> Result<()> 
 }
 
 /// Starts a cluster, imports the training data, and waits until the nodes are idle.
-fn start_cluster(beside: Option<&TestCluster>, nodes: usize, split: &DatasetSplit) -> Result<TestCluster> {
-    let ground = FaultFacilities { network: true, ..FaultFacilities::default() };
+fn start_cluster(first_cluster: Option<&TestCluster>, nodes: usize, split: &DatasetSplit) -> Result<TestCluster> {
+    let facilities = FaultFacilities { network: true, ..FaultFacilities::default() };
     let node_settings = format!("[train]\nthreads = {THREADS_PER_NODE}\n");
     let options = TestClusterOptions {
         nodes,
         coordinators: 1,
         replication: 1,
-        facilities: ground,
+        facilities,
         node_settings,
         ..TestClusterOptions::default()
     };
-    let cluster = beside.map_or_else(|| TestCluster::start(&options), |first| first.start_another(&options))?;
+    let cluster = match first_cluster {
+        Some(first) => first.start_another(&options)?,
+        None => TestCluster::start(&options)?,
+    };
     cluster.run_cli(&["import", "adjacency", path_str(&split.train)?])?;
     jobs::wait_until_idle(&cluster)?;
     Ok(cluster)
@@ -110,25 +114,27 @@ fn print_and_check(
     dim: u32,
     nodes: usize,
     rounds: &[Vec<CostPerSample>],
-    at: usize,
+    cluster_index: usize,
 ) -> Vec<String> {
-    let middle = |of: fn(&CostPerSample) -> f64| median(&rounds.iter().map(|round| of(&round[at])).collect::<Vec<_>>());
-    let each: Vec<f64> = rounds.iter().map(|round| round[0].cpu_us / round[at].cpu_us).collect();
-    let (low, high) = each.iter().fold((f64::INFINITY, 0.0f64), |(low, high), e| (low.min(*e), high.max(*e)));
-    let efficiency = median(&each);
+    let median_of = |metric: fn(&CostPerSample) -> f64| {
+        median(&rounds.iter().map(|round| metric(&round[cluster_index])).collect::<Vec<_>>())
+    };
+    let efficiencies: Vec<f64> = rounds.iter().map(|round| round[0].cpu_us / round[cluster_index].cpu_us).collect();
+    let (low, high) = min_and_max(&efficiencies);
+    let efficiency = median(&efficiencies);
     // One node needs no network.
-    let ratio = if nodes == 1 { 1.0 } else { middle(|spent| spent.bytes / spent.min_bytes) };
+    let ratio = if nodes == 1 { 1.0 } else { median_of(|cost| cost.bytes / cost.min_bytes) };
     println!(
         "{:<12} {dim:>3}  {nodes:>5}  {:>13.3}  {efficiency:>4.2} ({low:.2} to {high:.2})    {:>12.1}  {:>5.1}  {ratio:>5.3}  {:>15.0}",
         algorithm.title(),
-        middle(|spent| spent.cpu_us),
-        middle(|spent| spent.bytes),
-        middle(|spent| spent.min_bytes),
-        middle(|spent| spent.peak_mib),
+        median_of(|cost| cost.cpu_us),
+        median_of(|cost| cost.bytes),
+        median_of(|cost| cost.min_bytes),
+        median_of(|cost| cost.peak_mib),
     );
     let mut problems = Vec::new();
     if ratio > MAX_BYTES_RATIO {
-        let bytes = format!("{ratio:.3} times the least bytes, more than {MAX_BYTES_RATIO}");
+        let bytes = format!("{ratio:.3} times the minimum bytes, more than {MAX_BYTES_RATIO}");
         problems.push(format!("{} d={dim} on {nodes} nodes: {bytes}", algorithm.title()));
     }
     if nodes == 4 && efficiency < MIN_EFFICIENCY {
@@ -161,33 +167,39 @@ fn measure_job(cluster: &TestCluster, algorithm: &AlgorithmCase, dim: u32, seed:
     command.extend(settings.iter().map(String::as_str));
     let cost = CpuUsage::measure(cluster)?;
     let sent = bytes_sent(cluster)?;
-    let said: Value = serde_json::from_str(&cluster.run_cli(&command)?)?;
+    let report: Value = serde_json::from_str(&cluster.run_cli(&command)?)?;
     let cost = CpuUsage::measure(cluster)?.since(&cost);
     let sent = self::bytes_sent(cluster)? - sent;
-    let figure = |name: &str| said["model"]["metrics"][name].as_f64().with_context(|| format!("no {name}: {said}"));
-    let samples = figure("positives")? * f64::from(algorithm.epochs);
-    ensure!(samples > 0.0, "nothing was trained on: {said}");
+    let metric = |name: &str| report["model"]["metrics"][name].as_f64().with_context(|| format!("no {name}: {report}"));
+    let samples = metric("positives")? * f64::from(algorithm.epochs);
+    ensure!(samples > 0.0, "nothing was trained on: {report}");
     jobs::wait_until_idle(cluster)?;
     Ok(CostPerSample {
         cpu_us: cost.member_seconds() * 1e6 / samples,
         bytes: sent as f64 / samples,
-        min_bytes: figure("bytes_exchanged")? / samples,
+        min_bytes: metric("bytes_exchanged")? / samples,
         peak_mib: cluster.nodes.iter().map(peak_mib).sum::<Result<f64>>()? / cluster.nodes.len() as f64,
     })
 }
 
 /// Returns the bytes sent on the nodes' network interfaces, excluding loopback.
 fn bytes_sent(cluster: &TestCluster) -> Result<u64> {
-    let of_node = |node: &MemberProcess| -> Result<u64> {
-        let path = format!("/proc/{}/net/dev", node.pid().context("not running")?);
-        let text = std::fs::read_to_string(&path).with_context(|| path.clone())?;
-        let lines = text.lines().filter_map(|line| line.split_once(':')).filter(|(name, _)| name.trim() != "lo");
+    cluster.nodes.iter().map(bytes_sent_by_node).sum()
+}
+
+fn bytes_sent_by_node(node: &MemberProcess) -> Result<u64> {
+    let path = format!("/proc/{}/net/dev", node.pid().context("not running")?);
+    let text = std::fs::read_to_string(&path).with_context(|| path.clone())?;
+    let mut total = 0;
+    for (interface, columns) in text.lines().filter_map(|line| line.split_once(':')) {
+        if interface.trim() == "lo" {
+            continue;
+        }
         // The bytes sent come after eight columns of receive statistics.
-        let sent =
-            lines.map(|(_, columns)| columns.split_whitespace().nth(8).and_then(|bytes| bytes.parse::<u64>().ok()));
-        sent.sum::<Option<u64>>().with_context(|| format!("{path} is laid out otherwise"))
-    };
-    cluster.nodes.iter().map(of_node).sum()
+        let sent = columns.split_whitespace().nth(8).and_then(|bytes| bytes.parse::<u64>().ok());
+        total += sent.with_context(|| format!("{path} has an unexpected format"))?;
+    }
+    Ok(total)
 }
 
 /// Returns the peak resident memory of the node's process, in MiB.

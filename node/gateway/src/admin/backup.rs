@@ -118,7 +118,7 @@ impl Gateway {
                 ShardRestoreStep::Chunk(chunk) if chunk.records.len() > MAX_RESTORE_CHUNK_BYTES => {
                     return Err(Error::invalid(
                         "records",
-                        format!("a part has at most {MAX_RESTORE_CHUNK_BYTES} bytes"),
+                        format!("a chunk has at most {MAX_RESTORE_CHUNK_BYTES} bytes"),
                     ));
                 }
                 ShardRestoreStep::Chunk(chunk) => chunk.backup,
@@ -187,17 +187,17 @@ fn to_restore_status(shard: ShardId, backup: BackupId, outcome: RestoreOutcome) 
             "is being restored from another backup: finish that one, or start a new, empty cluster".to_owned(),
         ),
         RestoreOutcome::OutOfOrder(next) => {
-            reject(ErrorKind::Conflict, format!("expects part {next} of the backup next"))
+            reject(ErrorKind::Conflict, format!("expects chunk {next} of the backup next"))
         }
         RestoreOutcome::CorruptRecord(record_index) => reject(
             ErrorKind::Corrupt,
             format!(
-                "refused a part: its record {record_index} is damaged or does not belong to this shard under this placement key"
+                "rejected a chunk: its record {record_index} is corrupt or does not belong to this shard under this placement key"
             ),
         ),
         RestoreOutcome::WrongDigest => reject(
             ErrorKind::Corrupt,
-            "does not match the backup after receiving all its parts, and stays closed: start a new, empty cluster"
+            "does not match the backup after receiving all its chunks, and stays closed: start a new, empty cluster"
                 .to_owned(),
         ),
     }

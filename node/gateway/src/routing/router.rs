@@ -280,10 +280,10 @@ impl LeaderSearch {
             last_error.as_ref().map_or_else(|| "the deadline had passed".to_owned(), |error| error.message.clone());
         match (self.is_outcome_unknown, self.retry_policy) {
             (true, RetryPolicy::Read) => {
-                Error::new(ErrorKind::DeadlineExceeded, format!("shard {shard} gave no answer in time: {detail}"))
+                Error::new(ErrorKind::DeadlineExceeded, format!("read from shard {shard} timed out: {detail}"))
             }
             (true, _) => {
-                let message = format!("shard {shard} did not confirm the write in time and may have kept it: {detail}");
+                let message = format!("write to shard {shard} timed out; it may have been applied: {detail}");
                 Error::new(ErrorKind::Unknown, message)
             }
             (false, _) => match last_error {

@@ -179,7 +179,7 @@ impl MemoryBudget {
             let attainable = max_bytes.saturating_sub(self.held_by_current_request());
             if attainable == 0 {
                 self.0.recent_alerts.record_limit_reached("gateway.memory_bytes_max");
-                let message = "the answer is larger than this node's memory limit allows (gateway.memory_bytes_max); \
+                let message = "the response is larger than this node's memory limit allows (gateway.memory_bytes_max); \
                                ask for fewer items or send smaller batches";
                 return Err(Error::invalid("n", message));
             }
@@ -215,7 +215,7 @@ impl MemoryBudget {
 
     fn exhausted_error(&self) -> Error {
         self.0.recent_alerts.record_limit_reached("gateway.memory_bytes_max");
-        let message = "this node has reached its memory limit for requests and answers (gateway.memory_bytes_max); \
+        let message = "this node has reached its memory limit for requests and responses (gateway.memory_bytes_max); \
                        try again, ask another node or send smaller batches";
         Error::overloaded(message, self.0.retry_after_ms)
     }

@@ -296,7 +296,7 @@ pub(crate) fn too_many_redirects() -> Error {
 fn unexpected_outcome() -> Error {
     Error::new(
         ErrorKind::Internal,
-        "a shard answered a step of a merge or an erasure with the outcome of another command",
+        "a shard responded to a step of a merge or an erasure with the outcome of another command",
     )
 }
 

@@ -28,7 +28,8 @@ const VERSION: &str = if docent_types::sabotage::IS_BUILT_IN {
 #[command(
     name = "docent",
     version = VERSION,
-    after_help = "Exit codes: 0 success, 1 failed, 2 wrong usage, 3 cluster unreachable or not ready, 4 too many rejected lines."
+    after_help = "Exit codes: 0 success, 1 failed, 2 wrong usage, 3 cluster unreachable or not ready, \
+                  4 too many rejected lines."
 )]
 pub struct Cli {
     #[command(flatten)]

@@ -19,7 +19,8 @@ pub async fn describe(cluster: &ClusterClient, schema: &SchemaSpec) -> Result<Ve
             ));
         } else if let Some(percent) = model.split_percent {
             omissions.push(format!(
-            "the traffic split that gave version {version} to {percent} % of the users is not included; train and split again"
+                "the traffic split that gave version {version} to {percent} % of the users is not included; \
+             train and split again"
             ));
         } else if model.state == "staged" {
             omissions.push(format!("model version {version} was staged and is not included"));

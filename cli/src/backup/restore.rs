@@ -117,8 +117,8 @@ async fn check_target(cluster: &ClusterClient, manifest: &BackupManifest) -> Res
     let target = cluster
         .call_idempotent(GrpcClient::describe_placement, v1::DescribePlacementRequest { with_key: false })
         .await?;
-    let hint = "start a new cluster with what `docent backup show DIR --settings` prints in its coordinators' settings, or a local \
-                  one with `docent up --from-backup DIR`";
+    let hint = "start a new cluster with the coordinator settings that `docent backup show DIR --settings` prints, \
+                or a local one with `docent up --from-backup DIR`";
     if target.placement_key_fingerprint != manifest.placement_key_fingerprint {
         return Err(CliError::failed("the cluster has another placement key than the backup").with_hint(hint));
     }

@@ -143,13 +143,14 @@ async fn run_demo_steps(args: &DemoArgs, layout: &LocalClusterLayout, children: 
     recommend_from_every_node(&nodes, &user).await
 }
 
-/// Imports the MovieLens directory, or else a generated dataset. `node` is the address that `to` connects to.
-async fn import_data(args: &DemoArgs, to: &ClusterClient, node: &str) -> Result<()> {
-    let (to, mut report) = (&ImportTarget::new(to), ImportReport::new(0, None, false)?);
+/// Imports the MovieLens directory, or else a generated dataset. `node` is the address that `cluster` connects to.
+async fn import_data(args: &DemoArgs, cluster: &ClusterClient, node: &str) -> Result<()> {
+    let target = &ImportTarget::new(cluster);
+    let mut report = ImportReport::new(0, None, false)?;
     match &args.data {
         Some(dir) => {
             print_heading(&format!("Importing {} through {node}", dir.display()));
-            import::import_movielens(to, dir, PipelineOptions::default(), &mut report).await?;
+            import::import_movielens(target, dir, PipelineOptions::default(), &mut report).await?;
         }
         None => {
             let DatasetSizeFlags { users, items, events, .. } = args.size;
@@ -160,21 +161,22 @@ async fn import_data(args: &DemoArgs, to: &ClusterClient, node: &str) -> Result<
                 output::format_count(events)
             );
             print_heading(&format!("Importing a generated dataset through {node}: {size}"));
-            import::import_generated(to, args.size.build_dataset()?, PipelineOptions::default(), &mut report).await?;
+            import::import_generated(target, args.size.build_dataset()?, PipelineOptions::default(), &mut report)
+                .await?;
         }
     }
-    for part in report.sources() {
-        let counts = &part.counts;
-        let again = if counts.duplicate > 0 {
+    for source in report.sources() {
+        let counts = &source.counts;
+        let duplicates = if counts.duplicate > 0 {
             format!(", {} were there before", output::format_count(counts.duplicate))
         } else {
             String::new()
         };
-        let seconds = part.elapsed.as_secs_f64();
+        let seconds = source.elapsed.as_secs_f64();
         print_indented(&format!(
-            "{} {} in {seconds:.1} s, each on a majority of disks{again}",
+            "{} {} in {seconds:.1} s, each on a majority of disks{duplicates}",
             output::format_count(counts.accepted),
-            part.kind
+            source.kind
         ));
     }
     Ok(())

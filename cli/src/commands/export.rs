@@ -44,7 +44,7 @@ pub struct ExportArgs {
 
 #[derive(Debug, clap::Subcommand)]
 enum ExportCommand {
-    /// Export users, items, events, erasures, the schema, scenarios and schedules, one file each, for `docent import all`
+    /// Export users, items, events, erasures, the schema, scenarios and schedules for `docent import all`
     All,
     /// Export all stored events in the format that `docent import jsonl` (or csv) reads
     Events {

@@ -28,7 +28,8 @@ pub struct ShowFeaturesArgs {
     list: UserQueryFlags,
 }
 
-const NO_FEATURES_MESSAGE: &str = "no features: the live version has no ranker, or knows nothing of this user or item; plain `docent train` makes one";
+const NO_FEATURES_MESSAGE: &str = "no features: the live version has no ranker, or does not know this user or item; \
+                                   `docent train` with default settings trains a ranker";
 
 /// Runs a subcommand.
 pub async fn run(flags: &GlobalFlags, FeaturesCommand::Show(args): &FeaturesCommand) -> Result<()> {

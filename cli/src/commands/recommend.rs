@@ -40,11 +40,15 @@ pub struct PopularArgs {
     #[command(flatten)]
     list: QueryFlags,
     /// Count only likes from the last days or weeks, such as 7d or 2w
-    #[arg(long, value_parser = |text: &str| docent_proto::convert::query::parse_window(text).map_err(|error| error.message))]
+    #[arg(long, value_parser = parse_window_days)]
     window: Option<u32>,
     /// Only items of this category
     #[arg(long)]
     category: Option<String>,
+}
+
+fn parse_window_days(text: &str) -> Result<u32, String> {
+    docent_proto::convert::query::parse_window(text).map_err(|error| error.message)
 }
 
 /// Flags of `docent onboarding`.

@@ -53,7 +53,7 @@ async fn recover_shard(flags: &GlobalFlags, shard: String, node: u64, last_index
     } else {
         output::print_line(format!("shard {shard} continues on node {node} alone, from log index {}", response.index));
         output::print_line(
-            "remove the lost nodes with `docent nodes remove`; the shard regains its replicas as nodes become available",
+            "remove the lost nodes with `docent nodes remove`; the shard is then replicated to available nodes",
         );
     }
     Ok(())
@@ -122,12 +122,13 @@ fn print_lost_shards(shards: &BTreeMap<&str, Vec<&v1::ReplicaLogStatus>>) -> Res
     });
     output::print_table(&["shard", "replica", "state"], &[], rows);
     output::print_line(
-        "Start the unresponsive nodes first: their disks hold the acknowledged writes. Only if they are lost for good:\n",
+        "Start the unresponsive nodes first: their disks hold the acknowledged writes. If they are lost for good:\n",
     );
     for (shard, replicas) in shards {
         match most_up_to_date_replica(replicas) {
             Some(best) => {
-                let (node, last_index) = (best.node, best.last_index);
+                let node = best.node;
+                let last_index = best.last_index;
                 output::print_line(format!(
                     "  docent recover --shard {shard} --from {node} --last-index {last_index} --accept-loss"
                 ));

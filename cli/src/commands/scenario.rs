@@ -15,8 +15,8 @@ pub enum ScenarioCommand {
     Show,
     /// Create or replace the scenarios of a file, all at once; others stay as they are
     Apply {
-        /// A TOML file with a table for each scenario. Keys: n, filter, boost, pins, caps, diversity, exploration, serendipity,
-        /// exclude_own, include_seen, backfill
+        /// A TOML file with a table for each scenario. Keys: n, filter, boost, pins, caps, diversity, exploration,
+        /// serendipity, exclude_own, include_seen, backfill
         file: PathBuf,
     },
     /// Remove a scenario; queries that name it fail from then on

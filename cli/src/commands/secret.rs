@@ -18,7 +18,8 @@ pub enum SecretCommand {
 /// Subcommands of `docent token`.
 #[derive(Debug, clap::Subcommand)]
 pub enum TokenCommand {
-    /// Print a token that admits one node; keep it in a file of mode 0600 (`umask 077; docent token create ... > token`)
+    /// Print a token that admits one node; keep it in a file of mode 0600 (`umask 077; docent token create ... >
+    /// token`)
     Create {
         /// File that holds the cluster secret
         #[arg(long, value_name = "FILE")]

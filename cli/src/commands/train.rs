@@ -56,7 +56,8 @@ pub async fn run_train(flags: &GlobalFlags, args: &TrainArgs) -> Result<()> {
         let version = model.version;
         if !args.force {
             return Err(CliError::failed(format!(
-                "version {version} is {} and not live: {}; `docent models activate {version} --force` makes it live anyway",
+                "version {version} is {} and not live: {}; \
+                 `docent models activate {version} --force` makes it live anyway",
                 model.state, model.held_back
             )));
         }

@@ -69,8 +69,9 @@ pub async fn run(flags: &GlobalFlags, args: &UpArgs) -> Result<()> {
     let description = if layout.is_new { "a new cluster" } else { "the cluster" };
     output::print_note(format!("starting {description} in {}", layout.dir.display()));
     let mut children = MemberProcesses::start(&layout)?;
+    let timeout = Duration::from_secs(args.wait_timeout);
     let outcome = tokio::select! {
-        state = readiness::wait_until_ready(&layout, &mut children, Duration::from_secs(args.wait_timeout)) => Some(state),
+            state = readiness::wait_until_ready(&layout, &mut children, timeout) => Some(state),
         _ = signals.next() => None,
     };
     let outcome = match outcome {

@@ -54,8 +54,8 @@ pub async fn run(flags: &GlobalFlags, args: &VerifyArgs) -> Result<()> {
 
 /// Returns the majority's digest, or that of the first replica that responded if there is no majority.
 fn majority_digest(verdict: &v1::ShardVerification) -> Option<&v1::ReplicaDigest> {
-    let answered = || verdict.replicas.iter().filter(|replica| replica.error.is_none());
-    answered().find(|replica| !replica.is_divergent).or_else(|| answered().next())
+    let responding = || verdict.replicas.iter().filter(|replica| replica.error.is_none());
+    responding().find(|replica| !replica.is_divergent).or_else(|| responding().next())
 }
 
 fn error_message(error: Option<&v1::ErrorDetail>) -> Option<&str> {
@@ -85,11 +85,11 @@ fn verification_json(verdict: &v1::ShardVerification) -> Value {
 fn print_verifications(verdicts: &[v1::ShardVerification]) {
     let rows = verdicts.iter().map(|verdict| {
         let digest = majority_digest(verdict);
-        let answered = verdict.replicas.iter().filter(|replica| replica.error.is_none()).count();
+        let responding = verdict.replicas.iter().filter(|replica| replica.error.is_none()).count();
         vec![
             verdict.shard.clone(),
             verdict.index.to_string(),
-            format!("{answered} of {}", verdict.replicas.len()),
+            format!("{responding} of {}", verdict.replicas.len()),
             digest.map_or_else(String::new, |digest| output::format_count(digest.records)),
             digest.map_or_else(String::new, |digest| digest.content.chars().take(16).collect()),
             if verdict.is_consistent { "agree" } else { "DO NOT AGREE" }.to_owned(),

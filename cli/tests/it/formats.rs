@@ -1,4 +1,4 @@
-//! The guard of the format's number (decision 0012): a digest of every layout that is stored or sent between members.
+//! Guards the format version (decision 0012) with a digest of every layout that is stored or sent between members.
 
 use docent_coordinator::metadata::{CommandOutput, CoordinatorCommand, CoordinatorOutcome, CoordinatorState};
 use docent_families::graph::GraphQuery;
@@ -30,7 +30,7 @@ use serde_reflection::{Tracer, TracerConfig};
 /// The number, and the digest of its layouts.
 const KNOWN: (u8, &str) = (26, "169f5ed08d94713c");
 
-/// The layout of a type and of all that it holds.
+/// Describes the layout of a type and of all the types that it contains.
 fn layout<T: Deserialize<'static>>() -> String {
     // The shortest text that every id accepts.
     let config = TracerConfig::default()
@@ -38,7 +38,8 @@ fn layout<T: Deserialize<'static>>() -> String {
         .default_string_value("a".to_owned())
         .default_borrowed_str_value("a");
     let mut tracer = Tracer::new(config);
-    // Enums that others hold have to be traced before them; a new one that lacks here is named by the failure below.
+    // Nested enums must be traced before the types that contain them. If a new one is missing here, the panic below
+    // names it.
     macro_rules! inner {
         ($($inner:ty),+) => { $(tracer.trace_simple_type::<$inner>().expect(stringify!($inner));)+ };
     }
@@ -82,7 +83,7 @@ fn layout<T: Deserialize<'static>>() -> String {
 #[test]
 fn layouts_change_with_the_number() {
     let layouts = [
-        // The coordinators' log, its answers and its snapshots, which hold what everybody watches.
+        // The coordinators' commands, outcomes and snapshots. The snapshots include the cluster metadata.
         layout::<CoordinatorCommand>(),
         layout::<CoordinatorOutcome>(),
         layout::<CoordinatorState>(),
@@ -103,12 +104,13 @@ fn layouts_change_with_the_number() {
             docent_types::recommendation_store::RecommendationWithEvents,
             docent_types::outcomes::OutcomesByGroup,
         )>(),
-        // Messages. Of a shard's answers the parts alone: they hold several kinds of `Result`, which the tracer takes for one.
+        // Messages. A shard's responses are traced in parts, because the tracer confuses their different `Result`
+        // types.
         layout::<coordinator::CoordinatorRequest>(),
         layout::<coordinator::CoordinatorResponse>(),
         layout::<shard::ShardRequest>(),
         layout::<(User, shard::UserState, shard::ShardHits, ItemState, shard::ReplicaLog, shard::RestoreStatus)>(),
-        // What queries and questions are made of, which messages have as bytes.
+        // Types that messages carry as opaque bytes.
         layout::<(Vec<f32>, GraphQuery)>(),
         layout::<ItemPayloadKind>(),
         layout::<(ScanFilter, PageCursor, shard::FoldInResponse, shard::RerankFeatures)>(),
@@ -119,6 +121,7 @@ fn layouts_change_with_the_number() {
     assert_eq!(
         (FORMAT_VERSION, &digest[..16]),
         KNOWN,
-        "a stored or sent layout changed: raise VERSION in cluster/types/src/codec.rs, and put the number and the new digest here"
+        "a stored or sent layout changed: increase FORMAT_VERSION in cluster/types/src/codec.rs, and put the version \
+         and the new digest here"
     );
 }

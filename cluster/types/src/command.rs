@@ -116,7 +116,8 @@ pub enum UserCommand {
 }
 
 impl UserCommand {
-    /// Returns the command inside any [`UserCommand::Idempotent`], [`UserCommand::IfRevision`] and [`UserCommand::Forwarded`].
+    /// Returns the command inside any [`UserCommand::Idempotent`], [`UserCommand::IfRevision`] and
+    /// [`UserCommand::Forwarded`].
     pub fn innermost(&self) -> &UserCommand {
         match self {
             UserCommand::Idempotent { command, .. }

@@ -96,8 +96,8 @@ pub struct Error {
     pub message: String,
     /// The user-supplied field at fault, as a path (`events[3].user_id`).
     pub field: Option<String>,
-    /// Delay before retrying. Set with [`ErrorKind::Overloaded`], and with [`ErrorKind::Unavailable`] if trying another node
-    /// would not help.
+    /// The delay before retrying. It is set with [`ErrorKind::Overloaded`], and with [`ErrorKind::Unavailable`] if
+    /// trying another node would not help.
     pub retry_after_ms: Option<u32>,
     /// The node that leads or hosts the shard, with [`ErrorKind::NotLeader`] and [`ErrorKind::WrongShard`].
     pub hint: Option<crate::id::NodeId>,

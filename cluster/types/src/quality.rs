@@ -336,21 +336,21 @@ mod tests {
     /// Without the paired comparison, a pilot with 100 items would stay live forever, because later metrics are all
     /// lower.
     #[test]
-    fn a_version_of_a_grown_catalogue_goes_live_though_its_figure_is_lower_than_the_pilots() {
+    fn a_model_of_a_grown_catalog_goes_live_although_its_own_metric_is_lower() {
         let grown = |figures: Vec<(&'static str, f64)>| staged(&[&measured(0.07, 30_000.0)[..], &figures].concat());
         let better = grown(beside(0.21, 400.0));
         assert_eq!(catalog(0).held_back_reason(&better), None);
         assert!(
-            matches!(catalog(0).compare_with_live(&better), Some(QualityVerdict::NotWorse(why)) if why.contains("400 users"))
+            matches!(catalog(0).compare_with_live(&better), Some(QualityVerdict::NotWorse(reason)) if reason.contains("400 users"))
         );
         let unknown = catalog(0).compare_with_live(&grown(beside(0.0, 3.0)));
         assert!(
-            matches!(unknown, Some(QualityVerdict::Inconclusive(why)) if why.contains("1000 positives then and are 30000 now"))
+            matches!(unknown, Some(QualityVerdict::Inconclusive(reason)) if reason.contains("1000 positives then and are 30000 now"))
         );
         assert!(
             catalog(0)
                 .held_back_reason(&grown(beside(0.17, 400.0)))
-                .is_some_and(|why| why.contains("version 5 0.2000"))
+                .is_some_and(|reason| reason.contains("version 5 0.2000"))
         );
     }
 
@@ -361,7 +361,7 @@ mod tests {
         assert!(
             catalog
                 .worse_than_live_reason(&worse)
-                .is_some_and(|why| why.contains("0.1800") && why.contains("version 5"))
+                .is_some_and(|reason| reason.contains("0.1800") && reason.contains("version 5"))
         );
         assert_eq!(catalog.held_back_reason(&worse), catalog.worse_than_live_reason(&worse));
         assert_eq!(catalog.held_back_reason(&staged(&measured(0.195, 990.0))), None, "within the interval");
@@ -379,10 +379,13 @@ mod tests {
     fn a_version_that_cannot_be_compared_goes_live_and_is_told_with_the_reason() {
         let settings = TrainSettings { holdout: 0.2, ..TrainSettings::default() };
         let other = RegisteredModel { settings, ..staged(&measured(0.1, 1_000.0)) };
-        for (version, reason) in [(staged(&[]), "this one was not measured"), (other, "another share or split")] {
+        for (version, expected) in [(staged(&[]), "this one was not measured"), (other, "another share or split")] {
             assert_eq!(catalog(0).held_back_reason(&version), None);
-            let told = catalog(0).compare_with_live(&version);
-            assert!(matches!(&told, Some(QualityVerdict::Inconclusive(why)) if why.contains(reason)), "{told:?}");
+            let verdict = catalog(0).compare_with_live(&version);
+            assert!(
+                matches!(&verdict, Some(QualityVerdict::Inconclusive(reason)) if reason.contains(expected)),
+                "{verdict:?}"
+            );
         }
         // The verdict remains available after the version has gone live.
         let mut after = catalog(0);
@@ -398,8 +401,10 @@ mod tests {
             staged(&popularity.chain(measured(ours, 1_000.0)).collect::<Vec<_>>())
         };
         for catalog in [ClusterMetadata::default(), catalog(0)] {
-            let why = catalog.held_back_reason(&beside(0.15, 400.0));
-            assert!(why.is_some_and(|why| why.contains("0.1500") && why.contains("popular") && why.contains("400")));
+            let reason = catalog.held_back_reason(&beside(0.15, 400.0));
+            assert!(reason.is_some_and(|reason| reason.contains("0.1500")
+                && reason.contains("popular")
+                && reason.contains("400")));
         }
         assert_eq!(ClusterMetadata::default().held_back_reason(&beside(0.16, 400.0)), None);
         assert_eq!(ClusterMetadata::default().held_back_reason(&beside(0.1, 9.0)), None, "a few users prove nothing");
@@ -421,8 +426,12 @@ mod tests {
     #[test]
     fn a_version_never_replaces_a_newer_one_nor_what_was_chosen_by_hand_since() {
         let of = |version| model(version, ModelState::Staged, &[]);
-        assert!(catalog(0).held_back_reason(&of(4)).is_some_and(|why| why.contains("version 5, which is newer")));
-        assert!(catalog(8).held_back_reason(&of(8)).is_some_and(|why| why.contains("version 5 was made live by hand")));
+        assert!(catalog(0).held_back_reason(&of(4)).is_some_and(|reason| reason.contains("version 5, which is newer")));
+        assert!(
+            catalog(8)
+                .held_back_reason(&of(8))
+                .is_some_and(|reason| reason.contains("version 5 was made live by hand"))
+        );
         assert_eq!(catalog(8).held_back_reason(&of(9)), None, "trained since");
     }
 }

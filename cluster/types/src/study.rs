@@ -287,7 +287,7 @@ mod tests {
         }
     }
 
-    fn families() -> AlgorithmRegistry {
+    fn registry() -> AlgorithmRegistry {
         AlgorithmRegistry::from_iter([&FakeAlgorithm as _])
     }
 
@@ -298,7 +298,7 @@ mod tests {
         };
         Study {
             name: "s".into(),
-            settings: families().parse_settings(RawSettings::default()).unwrap(),
+            settings: registry().parse_settings(RawSettings::default()).unwrap(),
             space: vec![
                 between("regularization", 1e-4, 1e-1, true),
                 between("epochs", 2.0, 9.0, false),
@@ -311,8 +311,8 @@ mod tests {
 
     #[test]
     fn a_validation_error_names_its_field() {
-        let field = |study: Study| families().check_study(&study).unwrap_err().field.unwrap();
-        assert!(families().check_study(&study()).is_ok());
+        let field = |study: Study| registry().check_study(&study).unwrap_err().field.unwrap();
+        assert!(registry().check_study(&study()).is_ok());
         assert_eq!(field(Study { name: "S".into(), ..study() }), "name");
         assert_eq!(field(Study { trials: 0, ..study() }), "trials");
         assert_eq!(field(Study { trials: 101, ..study() }), "trials");
@@ -321,7 +321,7 @@ mod tests {
         let unmeasured = TrainSettings { holdout: 0.0, ..TrainSettings::default() };
         assert_eq!(field(Study { settings: unmeasured, ..study() }), "holdout");
         let warm =
-            families().parse_settings(RawSettings::default().with("warm_epochs", SettingValue::Integer(1))).unwrap();
+            registry().parse_settings(RawSettings::default().with("warm_epochs", SettingValue::Integer(1))).unwrap();
         assert_eq!(field(Study { settings: warm, ..study() }), "warm_epochs");
         let with = |setting: &str, values: SearchRange| Study {
             space: vec![SearchDimension { setting: setting.into(), values }],
@@ -329,7 +329,7 @@ mod tests {
         };
         let between = |low, high, is_log| SearchRange::Between { low, high, is_log };
         assert_eq!(field(with("dim", between(0.0, 9.0, false))), "dim", "an end out of the setting's range");
-        assert_eq!(field(with("batch", between(100.0, 900.0, false))), "batch", "of another family");
+        assert_eq!(field(with("batch", between(100.0, 900.0, false))), "batch", "of another algorithm");
         assert_eq!(field(with("algorithm", SearchRange::OneOf(vec![1.0]))), "algorithm");
         assert_eq!(field(with("warm_epochs", SearchRange::OneOf(vec![1.0]))), "warm_epochs");
         for values in [

@@ -172,9 +172,9 @@ mod tests {
             ("vector 3", "0.1,-2,3.5", "0.1,-2"),
             ("vector 1", "7", "inf"),
         ] {
-            let of: AttributeType = declared.parse().unwrap();
-            assert_eq!((of.to_string().as_str(), of.check(right)), (declared, Ok(())));
-            assert!(of.check(wrong).is_err(), "{declared}: {wrong}");
+            let attribute_type: AttributeType = declared.parse().unwrap();
+            assert_eq!((attribute_type.to_string().as_str(), attribute_type.check(right)), (declared, Ok(())));
+            assert!(attribute_type.check(wrong).is_err(), "{declared}: {wrong}");
         }
         assert!(["vector 0", "vector 1537", "vector", "int"].iter().all(|text| text.parse::<AttributeType>().is_err()));
     }

@@ -142,8 +142,8 @@ mod tests {
     use crate::schema::spec::{AttributeTypeSpec, SchemaSpec};
 
     /// Returns a schema with `count` identical features.
-    fn form(count: usize, of: &str, measure: &str, days: u32) -> SchemaSpec {
-        let feature = FeatureSpec { scope: of.into(), measure: measure.into(), days };
+    fn form(count: usize, scope: &str, measure: &str, days: u32) -> SchemaSpec {
+        let feature = FeatureSpec { scope: scope.into(), measure: measure.into(), days };
         let attributes = [("brand", AttributeType::Text), ("launch", AttributeType::Time)];
         SchemaSpec {
             item_attributes: attributes.map(|(name, kind)| (name.into(), AttributeTypeSpec(kind))).into(),
@@ -154,13 +154,13 @@ mod tests {
 
     #[test]
     fn a_feature_comes_back_as_written_and_a_change_is_told() {
-        for (of, measure) in
+        for (scope, measure) in
             [("item", "count"), ("user", "rate"), ("user x category", "recency"), ("user x brand", "rate")]
         {
-            let declared = form(1, of, measure, 7).into_schema().unwrap();
-            assert_eq!(SchemaSpec::from(&declared).features, form(1, of, measure, 7).features);
-            let told = Schema { features: WindowFeatures::new(), ..declared.clone() }.describe_changes(&declared);
-            assert_eq!(told, [format!("feature f0: new, {measure} of {of} in 7 days")]);
+            let declared = form(1, scope, measure, 7).into_schema().unwrap();
+            assert_eq!(SchemaSpec::from(&declared).features, form(1, scope, measure, 7).features);
+            let changes = Schema { features: WindowFeatures::new(), ..declared.clone() }.describe_changes(&declared);
+            assert_eq!(changes, [format!("feature f0: new, {measure} of {scope} in 7 days")]);
         }
     }
 

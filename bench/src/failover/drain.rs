@@ -380,7 +380,9 @@ mod tests {
     #[test]
     fn the_node_that_leads_most_is_found() {
         let state = serde_json::json!({ "shards": [
-            { "leader": 101, "nodes": [101, 102] }, { "leader": 102, "nodes": [102] }, { "leader": 102, "nodes": [102, 101] }
+            { "leader": 101, "nodes": [101, 102] },
+            { "leader": 102, "nodes": [102] },
+            { "leader": 102, "nodes": [102, 101] }
         ] });
         assert_eq!(node_leading_most_shards(&state), Some((102, 2)));
         assert_eq!((replicas_on(&state, 101), replicas_on(&state, 103)), (2, 0));

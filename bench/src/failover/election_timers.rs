@@ -79,11 +79,10 @@ impl OpenraftTimers {
     /// Returns the detection time: the lease, plus the random timeout, plus the wait for the next tick.
     pub(crate) fn detection(&self) -> DetectionTime {
         let random_range = f64::from(self.election_max - self.election_min);
-        let detection_ms = |point: u32| {
-            let (share, phase) = lattice_point(point);
+        let times_ms = (0..POINTS).map(lattice_point).map(|(share, phase)| {
             f64::from(self.election_max + self.election_min) + random_range * share + f64::from(self.tick) * phase
-        };
-        DetectionTime { single_follower: Percentiles::new((0..POINTS).map(detection_ms)) }
+        });
+        DetectionTime { single_follower: Percentiles::new(times_ms) }
     }
 }
 
@@ -91,11 +90,10 @@ impl EtcdTimers {
     /// Returns the detection time: a random number of ticks, of which the first has a random phase.
     pub(crate) fn detection(&self) -> DetectionTime {
         let ticks = f64::from(self.election_ticks);
-        let detection_ms = |point: u32| {
-            let (share, phase) = lattice_point(point);
-            f64::from(self.heartbeat) * ((ticks * (1.0 + share)).floor() - phase)
-        };
-        DetectionTime { single_follower: Percentiles::new((0..POINTS).map(detection_ms)) }
+        let times_ms = (0..POINTS)
+            .map(lattice_point)
+            .map(|(share, phase)| f64::from(self.heartbeat) * ((ticks * (1.0 + share)).floor() - phase));
+        DetectionTime { single_follower: Percentiles::new(times_ms) }
     }
 
     /// Returns the timers whose median detection time is closest to that of `other`.

@@ -46,7 +46,9 @@ impl EtcdCluster {
         let peers = ports.iter().step_by(2).enumerate();
         let initial_cluster =
             peers.map(|(i, port)| format!("m{i}=http://127.0.0.1:{port}")).collect::<Vec<_>>().join(",");
-        let members = ports.chunks(2).enumerate().map(|(i, ports)| {
+
+        let mut members = Vec::new();
+        for (i, ports) in ports.chunks(2).enumerate() {
             let name = format!("m{i}");
             let peer = format!("http://127.0.0.1:{}", ports[0]);
             let client = format!("http://127.0.0.1:{}", ports[1]);
@@ -64,10 +66,14 @@ impl EtcdCluster {
             ];
             let arguments = flags.iter().map(|(flag, value)| format!("--{flag}={value}")).collect();
             let log = dir.path().join(format!("{name}.log"));
-            EtcdMember { name, arguments, log, client_addr: format!("127.0.0.1:{}", ports[1]), child: None }
-        });
-        let mut etcd = EtcdCluster { members: members.collect(), _dir: dir, _ports: reservations };
-        etcd.members.iter_mut().try_for_each(EtcdMember::start)?;
+            let client_addr = format!("127.0.0.1:{}", ports[1]);
+            members.push(EtcdMember { name, arguments, log, client_addr, child: None });
+        }
+
+        let mut etcd = EtcdCluster { members, _dir: dir, _ports: reservations };
+        for member in &mut etcd.members {
+            member.start()?;
+        }
         etcd.wait_ready(Duration::from_secs(60))?;
         Ok(etcd)
     }

@@ -207,15 +207,11 @@ impl FailoverDrill<'_> {
             .map(|addr| leaders::fetch_replica_gauges(&NodeClient::new(addr)))
             .collect::<Result<_>>()?;
         let client = NodeClient::with_timeout(&self.cluster.nodes[victim].query_addr, Duration::from_secs(5));
-        let has_returned = || {
-            client.is_ready()
-                && leaders::fetch_replica_gauges(&client).is_ok_and(|own| leaders::has_caught_up(&own, &others))
-        };
-        while !has_returned() {
+        while !has_rejoined(&client, &others) {
             let node = &self.cluster.nodes[victim];
             ensure!(
                 start.elapsed() < REJOIN_TIMEOUT,
-                "{} is not back after {REJOIN_TIMEOUT:?}:\n{}",
+                "{} has not rejoined after {REJOIN_TIMEOUT:?}:\n{}",
                 node.name,
                 node.log_tail(30)
             );
@@ -223,6 +219,11 @@ impl FailoverDrill<'_> {
         }
         Ok(())
     }
+}
+
+/// Returns true if a restarted node is ready and its replicas have caught up with those of the other nodes.
+fn has_rejoined(client: &NodeClient, others: &[GaugesByGroup]) -> bool {
+    client.is_ready() && leaders::fetch_replica_gauges(client).is_ok_and(|own| leaders::has_caught_up(&own, others))
 }
 
 /// Polls one survivor until every group has a leader, recording when it first reports a higher term and when it first
@@ -289,7 +290,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_outage_without_an_end_is_not_forgotten() {
+    fn an_unfinished_outage_has_no_latest_time_and_probes_retry_until_success() {
         assert_eq!((earliest_time(&[None, Some(2.0), Some(1.0)]), latest_time(&[None, Some(2.0)])), (Some(1.0), None));
         assert_eq!((earliest_time(&[None]), latest_time(&[Some(1.0), Some(3.0)])), (None, Some(3.0)));
         let mut tries = 0;

@@ -235,16 +235,15 @@ fn run_failover_rounds(
     for number in 1..=args.rounds() {
         std::thread::sleep(Duration::from_millis(args.settle_ms)); // Each round starts from a steady state.
         let round = drill.run_round(number).with_context(|| format!("round {number}"))?;
-        let percentiles =
-            |pick: fn(&ShardOutage) -> Option<f64>| Percentiles::new(round.outages.iter().filter_map(pick));
+        let outages: Vec<&ShardOutage> = round.outages.iter().collect();
         print!(
             "{number:>3}: {} led {} shards; median of {} user shards: elected {:.3} s, write {:.3} s, personalized {:.3} s; rejoined after {:.1} s",
             round.killed_node,
             round.led_shard_count,
             round.outages.len(),
-            percentiles(|outage| outage.elected_s).p50(),
-            percentiles(|outage| earliest_time(&outage.first_ack_s)).p50(),
-            percentiles(|outage| earliest_time(&outage.first_personalized_s)).p50(),
+            outage_percentiles(&outages, |outage| outage.elected_s).p50(),
+            outage_percentiles(&outages, |outage| earliest_time(&outage.first_ack_s)).p50(),
+            outage_percentiles(&outages, |outage| earliest_time(&outage.first_personalized_s)).p50(),
             round.rejoin_s,
         );
         rounds.push(round);

@@ -136,7 +136,13 @@ fn read_ratings() -> Result<RatingsSplit> {
 }
 
 fn put_rating_schema(client: &NodeClient, dislikes_below: f64) -> Result<()> {
-    let rating = json!({ "meaning": "positive", "scale": [SCALE.0, SCALE.1], "likes_from": LIKES_FROM, "dislikes_below": dislikes_below, "hides": "always" });
+    let rating = json!({
+        "meaning": "positive",
+        "scale": [SCALE.0, SCALE.1],
+        "likes_from": LIKES_FROM,
+        "dislikes_below": dislikes_below,
+        "hides": "always",
+    });
     let (status, body) = client.put("/v1/schema", &json!({ "types": { "rating": rating } }))?;
     anyhow::ensure!(status == 200, "{body}");
     Ok(())
@@ -153,20 +159,17 @@ fn items_near_dislikes(client: &NodeClient, ratings: &RatingsSplit) -> Result<Na
             neighbours.insert(item, similar.map(str::to_owned).collect());
         }
     }
-    let neighbours_of = |sets: &NamedItemSets, user: &str| -> BTreeSet<String> {
-        sets.get(user)
-            .into_iter()
-            .flatten()
-            .filter_map(|item| neighbours.get(item.as_str()))
-            .flatten()
-            .cloned()
-            .collect()
-    };
-    let near = ratings
-        .disliked
-        .keys()
-        .map(|user| (user.clone(), &neighbours_of(&ratings.disliked, user) - &neighbours_of(&ratings.liked, user)));
-    Ok(near.collect())
+
+    let mut near = NamedItemSets::new();
+    for (user, disliked) in &ratings.disliked {
+        let mut items: BTreeSet<String> =
+            disliked.iter().flat_map(|item| &neighbours[item.as_str()]).cloned().collect();
+        for liked_item in ratings.liked.get(user).into_iter().flatten() {
+            items.retain(|item| !neighbours[liked_item.as_str()].contains(item));
+        }
+        near.insert(user.clone(), items);
+    }
+    Ok(near)
 }
 
 /// Returns the NDCG@`K` of each user who has test likes.
@@ -195,12 +198,16 @@ fn mean_near_dislikes(lists: &ItemLists, near: &NamedItemSets) -> f64 {
 /// Returns a 95 % bootstrap confidence interval for the mean, using a fixed seed.
 fn bootstrap_interval(values: &[f64]) -> (f64, f64) {
     let mut state = 7u64;
-    let mut draw = || {
-        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        values[(state >> 33) as usize % values.len()]
-    };
-    let mut means: Vec<f64> =
-        (0..RESAMPLES).map(|_| values.iter().map(|_| draw()).sum::<f64>() / values.len() as f64).collect();
+    let mut means = Vec::new();
+    for _ in 0..RESAMPLES {
+        let mut sum = 0.0;
+        for _ in values {
+            // A linear congruential generator draws one value with replacement.
+            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+            sum += values[(state >> 33) as usize % values.len()];
+        }
+        means.push(sum / values.len() as f64);
+    }
     means.sort_by(f64::total_cmp);
     (means[RESAMPLES / 40], means[RESAMPLES - 1 - RESAMPLES / 40])
 }

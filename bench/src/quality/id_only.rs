@@ -132,10 +132,13 @@ fn train_and_evaluate(
     let export_s = start.elapsed().as_secs_f64();
     let ours = evaluators::evaluate_with_docent(&predicted, &split.train, &split.test, K)?;
     let reference = evaluators::evaluate_with_reference(&predicted, &split.train, &split.test, K, items)?;
-    let (theirs, verdict) = match &reference {
-        Some(reference) => (*reference, if ours.approx_eq(reference) { "yes" } else { "NO" }),
-        None => (EvaluatorMetrics { recall: f64::NAN, ndcg: f64::NAN, ..ours }, "no reference evaluator"),
+    let evaluators_disagree = reference.is_some_and(|reference| !ours.approx_eq(&reference));
+    let verdict = match reference {
+        None => "no reference evaluator",
+        Some(_) if evaluators_disagree => "NO",
+        Some(_) => "yes",
     };
+    let theirs = reference.unwrap_or(EvaluatorMetrics { recall: f64::NAN, ndcg: f64::NAN, ..ours });
     println!(
         "  {name:<14} {seed:>4} {train_s:>7.1} {export_s:>8.1}    {:>8.6}    {:>8.6}    {:>8.6}    {:>8.6}    {:>8.6} {:>9.6}  {verdict}",
         ours.recall,
@@ -146,7 +149,7 @@ fn train_and_evaluate(
         ours.mrr,
         name = model.name,
     );
-    if verdict == "NO" {
+    if evaluators_disagree {
         problems.push(format!("{} seed {seed}: ours {ours:?}, evaluate.py's {reference:?}", model.name));
     }
     Ok(ours)

@@ -130,12 +130,13 @@ fn onboard(
     for ((questions, scores), alias_offset) in questions.iter().zip(scores).zip(ALIAS_OFFSETS) {
         ensure!(questions.len() == QUESTIONS, "{} questions instead of {QUESTIONS}", questions.len());
         let likes = held_out.iter().filter(|event| questions.contains(&event.item));
-        cluster.import_events(
-            &likes.map(|event| CorpusEvent { user: event.user + alias_offset, ..event.clone() }).collect::<Vec<_>>(),
-        )?;
+        let likes: Vec<_> =
+            likes.map(|event| CorpusEvent { user: event.user + alias_offset, ..event.clone() }).collect();
+        cluster.import_events(&likes)?;
         let requests: Vec<_> =
             truth.keys().map(|user| (user + alias_offset, request_excluding(&offered_items))).collect();
-        scores.extend(score(&truth.keys().copied().zip(cluster.recommend_all(&requests)?).collect(), &truth, K));
+        let lists = truth.keys().copied().zip(cluster.recommend_all(&requests)?).collect();
+        scores.extend(score(&lists, &truth, K));
     }
     Ok(())
 }

@@ -56,9 +56,11 @@ fn measure_size(dim: u32, millions: u32) -> Result<(f64, f64)> {
     cluster.run_cli(&import)?;
     let import_s = start.elapsed().as_secs_f64();
     jobs::wait_until_idle(&cluster)?;
+
+    let tuned = TunedIals::for_dim(dim);
     let settings = serde_json::json!({
         "dim": dim, "epochs": EPOCHS, "holdout": 0.0, "activate": false,
-        "regularization": TunedIals::for_dim(dim).regularization, "unobserved_weight": TunedIals::for_dim(dim).unobserved_weight,
+        "regularization": tuned.regularization, "unobserved_weight": tuned.unobserved_weight,
     });
     let id = jobs::start(&cluster.client(0), &settings)?;
     let job = jobs::wait_for_success(&cluster.client(0), id, JOB_TIMEOUT)?;

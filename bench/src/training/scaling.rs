@@ -165,11 +165,11 @@ fn measure_job(cluster: &TestCluster, algorithm: &AlgorithmCase, dim: u32, seed:
     let settings = algorithm.flags(dim, seed);
     let mut command = vec!["--output", "json", "train", "--wait", "--no-activate", "--holdout", "0"];
     command.extend(settings.iter().map(String::as_str));
-    let cost = CpuUsage::measure(cluster)?;
-    let sent = bytes_sent(cluster)?;
+    let cpu_before = CpuUsage::measure(cluster)?;
+    let sent_before = bytes_sent(cluster)?;
     let report: Value = serde_json::from_str(&cluster.run_cli(&command)?)?;
-    let cost = CpuUsage::measure(cluster)?.since(&cost);
-    let sent = self::bytes_sent(cluster)? - sent;
+    let cost = CpuUsage::measure(cluster)?.since(&cpu_before);
+    let sent = bytes_sent(cluster)? - sent_before;
     let metric = |name: &str| report["model"]["metrics"][name].as_f64().with_context(|| format!("no {name}: {report}"));
     let samples = metric("positives")? * f64::from(algorithm.epochs);
     ensure!(samples > 0.0, "nothing was trained on: {report}");

@@ -28,7 +28,8 @@ const EDGES: &[(&str, &[&str])] = &[
     ("docent-serving", &["types", "placement", "proto", "runtime", "shard", "index", "steering"]),
     ("docent-steering", &["types", "placement"]),
     ("docent-families", &["types", "placement", "proto", "shard", "index", "model", "serving", "train"]),
-    ("docent-gateway", &["types", "api", "placement", "runtime", "proto", "rpc", "steering"]),
+    ("docent-pipeline", &["types", "placement", "runtime", "proto", "steering"]),
+    ("docent-gateway", &["types", "api", "placement", "runtime", "proto", "rpc", "steering", "pipeline"]),
     (
         "docent-node",
         &[
@@ -278,6 +279,7 @@ fn training_serving_and_the_gateway_name_no_family_of_models() {
         "node/train/src/",
         "node/serving/src/",
         "node/steering/src/",
+        "node/pipeline/src/",
         "node/gateway/src/",
         "node/src/",
         "coordinator/src/",

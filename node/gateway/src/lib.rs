@@ -9,7 +9,7 @@
 //! | [`gateway`] | the [`Gateway`] handle, admission control, and the interface to the coordinators |
 //! | [`principal`] | the tenant and permissions of a caller |
 //! | [`data`] | reads and writes of events, users and items; merges, imports and exports |
-//! | [`recommend`] | recommendation requests |
+//! | [`recommend`] | the entry points of recommendation requests, which `docent-pipeline` runs |
 //! | [`admin`] | cluster state, models, training, schema, scenarios, backups and verification |
 //! | `routing` | finds leaders and replicas, with retries and hedging |
 //! | [`settings`] | the `[gateway]` table of a node's settings |
@@ -25,8 +25,8 @@ mod routing;
 pub mod settings;
 pub mod transport;
 
+pub use docent_pipeline::session::SessionToken;
 pub use gateway::{CoordinatorClient, Gateway};
-pub use recommend::session::SessionToken;
 pub use settings::GatewaySettings;
 pub use transport::http::RenderMetrics;
 pub use transport::http::body::parse as parse_json_body;

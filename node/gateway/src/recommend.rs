@@ -1,83 +1,45 @@
-//! Root side of a query: pin the catalog, learn what to look for, scan the item shards, fill the page.
+//! The entry points for recommendation requests: admission, batching and the choice of a metadata snapshot. The stages of
+//! a request are in `docent-pipeline`.
 //!
-//! | module | owns |
+//! | module | contents |
 //! |---|---|
-//! | [`draft`] | pure: a query's state, from its request to its answer |
-//! | [`subject`] | the search for a user, a basket or an item, and its reasons |
-//! | `basket` | pure: what the events of a basket mean |
-//! | `quorum_blocks` | a user's blocks while the shard has no leader |
-//! | [`fill`] | pins and rounds of candidates, until the page is full |
-//! | [`vary`] | a round under the dials, or of onboarding |
-//! | [`profile`] | the time of each stage |
-//! | [`why`] | the fate of one item |
-//! | [`plan`] | pure: which node is asked about which shards |
-//! | [`merge`] | pure: the exact top-n of ranked lists |
-//! | [`coverage`] | pure: what an answer saw and missed |
-//! | [`session`] | the session token |
-//! | [`scan`] | the scatter of scans |
-//! | `shown` | the record of an answer, and fatigue |
-//! | [`hydrate`] | metadata |
+//! | `backend` | the gateway's implementation of the pipeline's interface to the cluster |
+//! | `hydrate` | reads of item metadata within the memory budget |
+//! | `quorum_blocks` | reads of a user's blocks while the shard has no leader |
 
-mod basket;
-pub(crate) mod coverage;
-mod explain;
-mod fill;
+mod backend;
 pub(crate) mod hydrate;
-mod impressions;
-pub(crate) mod merge;
-pub(crate) mod plan;
-mod query_context;
 mod quorum_blocks;
-mod rerank;
-pub(crate) mod scan;
-pub(crate) mod session;
-mod stage_timer;
-mod subject;
 
 use crate::gateway::Gateway;
-use crate::routing::metadata_view::MetadataView;
+use backend::GatewayBackend;
 use docent_api::operations::Operation;
+use docent_pipeline::session::SessionToken;
+use docent_pipeline::{QueryContext, ResponseDetail};
 use docent_runtime::Deadline;
 use docent_runtime::threads::block_in_place_if;
 use docent_types::metadata::ClusterMetadata;
-use docent_types::query::{Coverage, QuerySubject, RecommendRequest, RecommendResponse};
-use docent_types::{Error, ErrorKind, Result, limits};
+use docent_types::query::{Coverage, ItemExplanation, QuerySubject, RecommendRequest, RecommendResponse};
+use docent_types::{Error, ErrorKind, ItemId, Result, UserId, limits};
 use futures::StreamExt;
-use query_context::QueryContext;
-use session::SessionToken;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// An answer's level of detail: exports need neither titles nor reasons.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum ResponseDetail {
-    IdsOnly,
-    Full,
-}
-
-/// A node that hears from the coordinators hears of an activation much sooner; one that does not should answer, not wait.
+/// The longest wait for a model activation that the client's session has seen. A node that is in contact with the
+/// coordinators learns of it much sooner, and one that is not should respond without it.
 const MAX_SESSION_WAIT: Duration = Duration::from_millis(500);
-/// Time for a scenario that was just created through another node to reach this one.
+/// The longest wait for a scenario that may just have been created through another node.
 const MAX_SCENARIO_WAIT: Duration = Duration::from_millis(200);
-/// Queries of a batch that are at work at a time.
+/// The number of requests of a batch that run concurrently.
 const BATCH_CONCURRENCY: usize = 8;
 
-/// Maximum time a query waits for the activation that its session has seen.
-fn session_wait(deadline: Deadline) -> Duration {
-    (deadline.remaining() / 4).min(MAX_SESSION_WAIT)
-}
-
-/// The share of what is left of a deadline that one step may use.
-fn partial_deadline(deadline: Deadline, percent: u32) -> Deadline {
-    deadline.at_most(deadline.remaining() * percent / 100)
-}
-
 impl Gateway {
-    /// The best items for a user or a basket, those most similar to an item, or the most popular.
+    /// Returns the best items for a user or a basket, the items most similar to an item, the most popular items, or
+    /// onboarding questions.
     ///
     /// # Errors
-    /// `Invalid` naming the field; `NotFound` for an unknown scenario or item; `Unavailable` when no item shard answered at
-    /// all. Anything less is told in the coverage.
+    /// `Invalid`, naming the field; `NotFound` for an unknown scenario or item; `Unavailable` if no item shard responds.
+    /// Lesser failures degrade the response, and its coverage reports them.
     pub async fn recommend(&self, request: RecommendRequest) -> Result<RecommendResponse> {
         let operation = match request.subject {
             QuerySubject::User(_) | QuerySubject::Basket(..) => Operation::Recommend,
@@ -86,128 +48,158 @@ impl Gateway {
             QuerySubject::Onboarding(_) => Operation::Onboarding,
         };
         let work = async {
-            let draft = self.new_query_context(&request, ResponseDetail::Full).await?;
-            let _turn = self.acquire_long_list_permit(draft.page_size, draft.deadline).await?;
-            self.execute_query(draft).await
+            let deadline = self.query_deadline(request.deadline_ms);
+            let backend = self.backend_for_requests(&[&request], deadline).await?;
+            let context = QueryContext::new(&backend, &request, ResponseDetail::Full, deadline)?;
+            let _permit = self.acquire_long_list_permit(context.page_size(), deadline).await?;
+            docent_pipeline::recommend(&context).await
         };
-        self.admit(operation, work).await.inspect(|answer| record_coverage_metrics(&answer.coverage))
+        let response = self.admit(operation, work).await?;
+        record_coverage_metrics(&response.coverage);
+        Ok(response)
     }
 
-    /// Answers several queries from one catalog. One that could not be read keeps its place and its error.
+    /// Serves several requests from one snapshot of the cluster metadata, and returns their results in the same order.
+    /// An entry that the transport could not decode is passed in as an error, and comes back as that error.
     ///
     /// # Errors
-    /// `Invalid` for more than 100 queries or 10,000 items.
+    /// `Invalid` for more than 100 requests, or for more than 10,000 items in total.
     pub async fn recommend_batch(
         &self,
         requests: Vec<Result<RecommendRequest>>,
     ) -> Result<Vec<Result<RecommendResponse>>> {
-        let at_most = |count: usize, what: &str, max: usize| {
-            let refusal = || Error::invalid("queries", format!("the batch has {count} {what}; at most {max}"));
-            (count <= max).then_some(()).ok_or_else(refusal)
-        };
         let work = async {
-            at_most(requests.len(), "queries", limits::MAX_BATCH_QUERIES)?;
-            let readable: Vec<&RecommendRequest> = requests.iter().flatten().collect();
-            let deadline = self.query_deadline(readable.iter().map(|request| request.deadline_ms).max().unwrap_or(0));
-            let view = self.metadata_view_for_requests(&readable, deadline).await?;
-            let drafts = requests.iter().map(|request| {
-                let request = request.as_ref().map_err(Error::clone)?;
-                if deadline.has_passed() {
-                    let message = "the deadline passed before this query was started; send smaller batches";
-                    return Err(Error::new(ErrorKind::DeadlineExceeded, message));
-                }
-                QueryContext::new(
-                    request,
-                    ResponseDetail::Full,
-                    view.clone(),
-                    self.query_deadline(request.deadline_ms),
-                    &*self.inner.clock,
-                )
+            check_batch_size(requests.len(), "queries", limits::MAX_BATCH_QUERIES)?;
+            let decoded: Vec<&RecommendRequest> = requests.iter().flatten().collect();
+            let longest_deadline_ms = decoded.iter().map(|request| request.deadline_ms).max().unwrap_or(0);
+            let deadline = self.query_deadline(longest_deadline_ms);
+            let backend = self.backend_for_requests(&decoded, deadline).await?;
+
+            // A request of a few bytes may name a scenario whose filters take a millisecond to compile.
+            let contexts: Vec<_> = block_in_place_if(requests.len() > BATCH_CONCURRENCY, || {
+                requests.iter().map(|request| self.batch_entry_context(&backend, request, deadline)).collect()
             });
-            // A query of a few bytes may name a scenario whose filters take a millisecond to compile.
-            let drafts: Vec<Result<QueryContext<'_>>> =
-                block_in_place_if(requests.len() > BATCH_CONCURRENCY, || drafts.collect());
-            let items: u32 = drafts.iter().flatten().map(|draft| draft.page_size).sum();
-            at_most(items as usize, "items", limits::MAX_BATCH_SIZE)?;
-            let _turn = self.acquire_long_list_permit(items, deadline).await?;
-            // Out of order, so that a query that waits for a leader does not hold up those behind it.
-            let numbered =
-                |(at, draft): (usize, Result<_>)| async move { (at, async { self.execute_query(draft?).await }.await) };
-            let work: Vec<_> = drafts.into_iter().enumerate().map(numbered).collect();
-            let answers: BTreeMap<_, _> =
-                futures::stream::iter(work).buffer_unordered(BATCH_CONCURRENCY).collect().await;
-            Ok(answers.into_values().collect())
+            let item_count: u32 = contexts.iter().flatten().map(QueryContext::page_size).sum();
+            check_batch_size(item_count as usize, "items", limits::MAX_BATCH_SIZE)?;
+            let _permit = self.acquire_long_list_permit(item_count, deadline).await?;
+
+            // Requests finish in any order, so that one that waits for a leader does not hold up those behind it.
+            let entries: Vec<_> =
+                contexts.into_iter().enumerate().map(|(index, context)| run_batch_entry(index, context)).collect();
+            let results: BTreeMap<_, _> =
+                futures::stream::iter(entries).buffer_unordered(BATCH_CONCURRENCY).collect().await;
+            Ok(results.into_values().collect())
         };
-        let answers: Vec<Result<RecommendResponse>> = self.admit(Operation::RecommendBatch, work).await?;
-        answers.iter().flatten().for_each(|answer| record_coverage_metrics(&answer.coverage));
-        Ok(answers)
+        let results: Vec<Result<RecommendResponse>> = self.admit(Operation::RecommendBatch, work).await?;
+        for response in results.iter().flatten() {
+            record_coverage_metrics(&response.coverage);
+        }
+        Ok(results)
     }
 
-    /// An answer without metadata, for a caller that was admitted already.
+    /// Explains why an item is in the list that a request gives, or why it is not.
+    ///
+    /// # Errors
+    /// Those of [`Gateway::recommend`]; `NotFound` for an unknown item.
+    pub async fn explain(&self, request: RecommendRequest, item_id: ItemId) -> Result<ItemExplanation> {
+        let work = async {
+            let deadline = self.query_deadline(request.deadline_ms);
+            let backend = self.backend_for_requests(&[&request], deadline).await?;
+            let context = QueryContext::new(&backend, &request, ResponseDetail::Full, deadline)?;
+            // Finding the item's rank may take a list of the greatest length.
+            let _permit = self.acquire_long_list_permit(limits::MAX_RESPONSE_ITEMS, deadline).await?;
+            docent_pipeline::explain_item(&context, &item_id).await
+        };
+        self.admit(Operation::Explain, work).await
+    }
+
+    /// Returns a list without item metadata, for an export that has passed admission already.
     pub(crate) async fn recommend_ids(&self, request: &RecommendRequest) -> Result<RecommendResponse> {
-        self.execute_query(self.new_query_context(request, ResponseDetail::IdsOnly).await?).await
-    }
-
-    async fn execute_query(&self, mut draft: QueryContext<'_>) -> Result<RecommendResponse> {
-        self.record_stage_time(&mut draft, "admission");
-        self.build_query(&mut draft).await?;
-        self.record_stage_time(&mut draft, "history");
-        let (mut items, cursor) = self.fill_page(&mut draft).await?.finish();
-        if items.is_empty() && !draft.is_exhausted && draft.request.cursor.is_some() {
-            // The same cursor again would send a client round in circles.
-            return Err(Error::new(
-                ErrorKind::Unavailable,
-                "the rest of the list could not be read in time; try again",
-            ));
-        }
-        if draft.request.explain {
-            self.add_reasons(&draft, &mut items).await;
-            self.record_stage_time(&mut draft, "reasons");
-        }
-        let id = self.inner.id_generator.next_id();
-        self.enqueue_recommendation(&mut draft, &id, &items);
-        Ok(draft.into_response(items, cursor, id, &*self.inner.clock))
-    }
-
-    async fn new_query_context<'r>(
-        &self,
-        request: &'r RecommendRequest,
-        detail: ResponseDetail,
-    ) -> Result<QueryContext<'r>> {
         let deadline = self.query_deadline(request.deadline_ms);
-        QueryContext::new(
-            request,
-            detail,
-            self.metadata_view_for_requests(&[request], deadline).await?,
-            deadline,
-            &*self.inner.clock,
-        )
+        let backend = self.backend_for_requests(&[request], deadline).await?;
+        let context = QueryContext::new(&backend, request, ResponseDetail::IdsOnly, deadline)?;
+        docent_pipeline::recommend(&context).await
     }
 
-    /// Pins the catalog, and with it the version, the scenarios and the map. A node that has not heard of a session's
-    /// activation waits for a while. It does not refuse to answer, because without a coordinator quorum it may never hear.
-    async fn metadata_view_for_requests(
+    /// Computes a user's list without returning or recording it. Fails unless every shard responds.
+    pub(crate) async fn run_probe_query(&self, user_id: UserId) -> Result<()> {
+        let request = RecommendRequest::new(QuerySubject::User(user_id));
+        let deadline = self.query_deadline(request.deadline_ms);
+        let backend = self.backend_for_requests(&[&request], deadline).await?;
+        let context = QueryContext::new(&backend, &request, ResponseDetail::Full, deadline)?;
+        docent_pipeline::probe(&context).await
+    }
+
+    fn batch_entry_context<'a, 'g>(
+        &self,
+        backend: &'a GatewayBackend<'g>,
+        request: &'a Result<RecommendRequest>,
+        batch_deadline: Deadline,
+    ) -> Result<QueryContext<'a, GatewayBackend<'g>>> {
+        let request = request.as_ref().map_err(Error::clone)?;
+        if batch_deadline.has_passed() {
+            let message = "the deadline passed before this query was started; send smaller batches";
+            return Err(Error::new(ErrorKind::DeadlineExceeded, message));
+        }
+        QueryContext::new(backend, request, ResponseDetail::Full, self.query_deadline(request.deadline_ms))
+    }
+
+    /// Takes the snapshot of the cluster metadata that fixes the requests' model version, scenarios and shard map.
+    ///
+    /// Waits briefly if this node has not yet learned of an activation or a scenario that a request refers to. It then
+    /// goes on regardless, because without a quorum of coordinators it may never learn of them.
+    async fn backend_for_requests(
         &self,
         requests: &[&RecommendRequest],
         deadline: Deadline,
-    ) -> Result<MetadataView> {
+    ) -> Result<GatewayBackend<'_>> {
         let view = self.metadata_view()?;
-        let sessions = requests.iter().filter_map(|request| SessionToken::parse(request.session.as_deref()).ok());
-        let epoch = sessions.map(|session| session.reset_if_foreign(&view).activation_epoch).max().unwrap_or(0);
-        let has_scenarios = |catalog: &ClusterMetadata| {
-            requests.iter().flat_map(|request| &request.scenario).all(|name| catalog.scenarios.contains_key(name))
-        };
-        if epoch > view.activation_epoch() {
-            self.wait_for_metadata(session_wait(deadline), |catalog| {
-                catalog.live.is_some_and(|live| live.epoch >= epoch)
-            })
-            .await;
+
+        let session_epoch = requests
+            .iter()
+            .filter_map(|request| SessionToken::parse(request.session.as_deref()).ok())
+            .map(|session| session.reset_if_foreign(&view.cluster_metadata).activation_epoch())
+            .max()
+            .unwrap_or(0);
+        if session_epoch > view.activation_epoch() {
+            let has_activation =
+                |metadata: &ClusterMetadata| metadata.live.is_some_and(|live| live.epoch >= session_epoch);
+            self.wait_for_metadata(session_wait(deadline), has_activation).await;
         }
+
+        let has_scenarios = |metadata: &ClusterMetadata| {
+            requests.iter().flat_map(|request| &request.scenario).all(|name| metadata.scenarios.contains_key(name))
+        };
         if !has_scenarios(&view.cluster_metadata) {
             self.wait_for_metadata(session_wait(deadline).min(MAX_SCENARIO_WAIT), has_scenarios).await;
         }
-        self.metadata_view()
+
+        Ok(GatewayBackend::new(self, self.metadata_view()?))
     }
+}
+
+/// Runs one request of a batch, and returns its result with its index.
+async fn run_batch_entry(
+    index: usize,
+    context: Result<QueryContext<'_, GatewayBackend<'_>>>,
+) -> (usize, Result<RecommendResponse>) {
+    let result = match context {
+        Ok(context) => docent_pipeline::recommend(&context).await,
+        Err(error) => Err(error),
+    };
+    (index, result)
+}
+
+fn check_batch_size(count: usize, unit: &str, max: usize) -> Result<()> {
+    if count > max {
+        return Err(Error::invalid("queries", format!("the batch has {count} {unit}; at most {max}")));
+    }
+    Ok(())
+}
+
+/// Returns how long a request may wait for the activation that its session has seen.
+fn session_wait(deadline: Deadline) -> Duration {
+    (deadline.remaining() / 4).min(MAX_SESSION_WAIT)
 }
 
 fn record_coverage_metrics(coverage: &Coverage) {
@@ -223,7 +215,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_session_from_a_newer_activation_holds_an_answer_up_for_a_moment_only() {
+    fn a_session_from_a_newer_activation_delays_a_response_only_briefly() {
         assert_eq!(session_wait(Deadline::after(Duration::from_secs(60))), MAX_SESSION_WAIT);
         assert!(session_wait(Deadline::after(Duration::from_millis(400))) <= Duration::from_millis(100));
     }

@@ -1,7 +1,7 @@
 //! The state that a client carries from page to page.
 //!
-//! It lists the items delivered so far. An offset or a last score would repeat items once the model changes, and state on
-//! a node would die with it.
+//! A cursor lists the items delivered so far. An offset or a last score would repeat items when the model changes, and
+//! state kept on a node would be lost with that node.
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -9,40 +9,49 @@ use docent_types::{Error, Result, codec};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// Characters of a cursor: over 5,000 items, and short enough for a query string.
+/// The longest token. It holds over 5,000 items, and still fits in a query string.
 const MAX_TOKEN_BYTES: usize = 56 << 10;
 
-/// A fingerprint as bytes: as a variable-length number it would take ten.
+/// A fingerprint as a byte array. Encoded as a variable-length integer, it would take up to ten bytes.
 pub(crate) type FingerprintBytes = [u8; 8];
 
-/// The default is the start of a list.
+/// A client's place in a paginated list. The default is the start of the list.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PageCursor {
+    /// The fingerprints of the items of earlier pages.
     pub(crate) delivered: Vec<FingerprintBytes>,
-    /// Items so far by cap and value, for caps that reach into the next page.
+    /// The number of items so far for each cap and value, for the caps that extend into the next page.
     pub(crate) cap_counts: BTreeMap<FingerprintBytes, u16>,
-    /// The scenario's revision on the page before; 0 for none.
+    /// The scenario's revision when the previous page was served, or 0 without a scenario.
     pub scenario_revision: u64,
 }
 
 impl PageCursor {
-    /// Reads a client's token.
+    /// Parses a client's token.
     ///
     /// # Errors
     /// `Invalid` for anything but a token of this format.
     pub fn parse(token: &str) -> Result<PageCursor> {
-        let bytes = (token.len() <= MAX_TOKEN_BYTES).then(|| URL_SAFE_NO_PAD.decode(token).ok()).flatten();
-        bytes.and_then(|bytes| codec::decode("cursor", &bytes).ok()).ok_or_else(|| {
+        Self::decode(token).ok_or_else(|| {
             Error::invalid("cursor", "cursor is not from an earlier answer; leave it out to get the first page")
         })
     }
 
-    /// The token; `None` once the list is too long to go on.
-    pub fn to_token(&self) -> Option<String> {
-        Some(URL_SAFE_NO_PAD.encode(codec::encode(self))).filter(|token| token.len() <= MAX_TOKEN_BYTES)
+    fn decode(token: &str) -> Option<PageCursor> {
+        if token.len() > MAX_TOKEN_BYTES {
+            return None;
+        }
+        let bytes = URL_SAFE_NO_PAD.decode(token).ok()?;
+        codec::decode("cursor", &bytes).ok()
     }
 
-    /// Fingerprints of the items of earlier pages.
+    /// Encodes the cursor as a URL-safe token. Returns `None` if the token would be too long, which ends the list.
+    pub fn to_token(&self) -> Option<String> {
+        let token = URL_SAFE_NO_PAD.encode(codec::encode(self));
+        (token.len() <= MAX_TOKEN_BYTES).then_some(token)
+    }
+
+    /// Returns the fingerprints of the items of earlier pages.
     pub fn delivered(&self) -> impl ExactSizeIterator<Item = u64> {
         self.delivered.iter().copied().map(u64::from_le_bytes)
     }
@@ -53,11 +62,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cursor_is_accepted_whole_or_not_at_all() {
-        let of = |items| PageCursor { delivered: vec![[7; 8]; items], ..PageCursor::default() };
-        let token = of(3).to_token().unwrap();
+    fn a_truncated_token_is_rejected_and_an_overlong_one_is_not_issued() {
+        let cursor_after = |items| PageCursor { delivered: vec![[7; 8]; items], ..PageCursor::default() };
+        let token = cursor_after(3).to_token().unwrap();
         assert!((0..token.len()).all(|end| PageCursor::parse(&token[..end]).is_err()));
-        assert_eq!(PageCursor::parse(&of(5_000).to_token().unwrap()), Ok(of(5_000)));
-        assert_eq!(of(5_400).to_token(), None);
+        assert_eq!(PageCursor::parse(&cursor_after(5_000).to_token().unwrap()), Ok(cursor_after(5_000)));
+        assert_eq!(cursor_after(5_400).to_token(), None);
     }
 }

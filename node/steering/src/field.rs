@@ -6,8 +6,9 @@ use docent_types::schema::AttributeTypes;
 use docent_types::schema::attribute::{self, AttributeType, TAG_SEPARATOR};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 
-/// Bytes of a quoted text in a filter: enough for any id.
+/// The longest quoted text in a filter, in bytes. It is long enough for any id.
 pub const MAX_LITERAL_BYTES: usize = MAX_ID_BYTES;
 
 /// A property of an item.
@@ -18,13 +19,13 @@ pub enum ItemField {
     Published,
     AvailableFrom,
     ExpiresAt,
-    /// The score in `popular`: people who like the item, older likes counting less.
+    /// The item's score in the `popular` list: the number of users who like it, with older likes counting less.
     Popularity,
     Attribute(String),
 }
 
 impl ItemField {
-    /// The built-in field of this name, or else the attribute. A name in backticks is always an attribute.
+    /// Returns the built-in field of this name, or else the attribute. A name in backticks is always an attribute.
     pub fn from_name(name: &str) -> ItemField {
         match name {
             "id" | "item_id" => ItemField::Id,
@@ -37,13 +38,13 @@ impl ItemField {
         }
     }
 
-    /// The fields that an item's metadata may have values for, its id aside.
+    /// Returns the fields for which an item's metadata may have values, except its id.
     pub fn all_for_item(item: &Item) -> impl Iterator<Item = ItemField> {
         let built_in = [ItemField::Category, ItemField::Published, ItemField::AvailableFrom, ItemField::ExpiresAt];
         built_in.into_iter().chain(item.attributes.keys().cloned().map(ItemField::Attribute))
     }
 
-    /// The type of each value; `None` for an attribute that the schema does not declare.
+    /// Returns the type of the field's values, or `None` for an attribute that the schema does not declare.
     pub fn value_type(&self, declared: &AttributeTypes) -> Option<AttributeType> {
         match self {
             ItemField::Id | ItemField::Category => Some(AttributeType::Text),
@@ -53,7 +54,7 @@ impl ItemField {
         }
     }
 
-    /// The item's values as text. Popularity is not metadata and has none.
+    /// Returns the item's values for this field as text. Popularity is not part of the metadata, and has none.
     pub fn text_values<'a>(&self, item: &'a Item) -> Vec<Cow<'a, str>> {
         let time = |ms: Option<i64>| ms.iter().map(|ms| ms.to_string().into()).collect();
         match self {
@@ -70,32 +71,34 @@ impl ItemField {
     }
 }
 
-/// Shards keep every value in memory. One byte more than a literal can have is enough to tell that it equals none.
+/// Shortens a value to bound the memory of shards, which keep every value. One byte more than the longest literal is
+/// enough to tell that it equals no literal. A list of tags is kept whole, because any of its entries may match.
 fn truncate_value(text: &str) -> &str {
     if text.contains(TAG_SEPARATOR) { text } else { &text[..text.ceil_char_boundary(MAX_LITERAL_BYTES + 1)] }
 }
 
-/// A field as the schema reads it.
+/// A field, and how the schema says to interpret its values.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct FieldOperand {
     pub field: ItemField,
-    /// Each text is a list of values: `red|blue`.
+    /// True if each text is a list of values, such as `red|blue`.
     pub is_tags: bool,
 }
 
 impl FieldOperand {
-    /// See [`ItemField::named`].
+    /// Resolves a name as [`ItemField::from_name`] does, and looks up its type in the schema.
     pub fn from_name(name: &str, declared: &AttributeTypes) -> FieldOperand {
         let field = ItemField::from_name(name);
         FieldOperand { is_tags: field.value_type(declared) == Some(AttributeType::Tags), field }
     }
 
-    /// The item's distinct values, each tag by itself. An empty text is no value.
-    pub fn values(&self, item: &Item) -> std::collections::BTreeSet<String> {
+    /// Returns the item's distinct values, with lists split into their tags. An empty text does not count as a value.
+    pub fn values(&self, item: &Item) -> BTreeSet<String> {
         let texts = self.field.text_values(item);
-        match self.is_tags {
-            true => texts.iter().flat_map(|text| split_tags(text)).map(str::to_owned).collect(),
-            false => texts.into_iter().filter(|text| !text.is_empty()).map(Cow::into_owned).collect(),
+        if self.is_tags {
+            texts.iter().flat_map(|text| split_tags(text)).map(str::to_owned).collect()
+        } else {
+            texts.into_iter().filter(|text| !text.is_empty()).map(Cow::into_owned).collect()
         }
     }
 }
@@ -105,7 +108,7 @@ pub fn split_tags(text: &str) -> impl Iterator<Item = &str> {
     text.split(TAG_SEPARATOR).map(str::trim).filter(|tag| !tag.is_empty())
 }
 
-/// The numeric reading of a text.
+/// The number, time or location that a text represents, if any.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum NumericValue {
     None,
@@ -116,17 +119,18 @@ pub enum NumericValue {
 }
 
 impl NumericValue {
-    /// Reads a text in the forms that the schema accepts.
+    /// Parses a text as a number, a location or a time, in the formats that the schema accepts.
     pub fn parse(text: &str) -> NumericValue {
         if text.starts_with(char::is_alphabetic) {
-            return NumericValue::None;
+            NumericValue::None
+        } else if let Some(number) = attribute::parse_number(text) {
+            NumericValue::Number(number)
+        } else if let Some(location) = attribute::parse_location(text) {
+            NumericValue::Location(location)
+        } else if let Some(time_ms) = attribute::parse_time_ms(text) {
+            NumericValue::Number(time_ms as f64)
+        } else {
+            NumericValue::None
         }
-        let place = || attribute::parse_location(text).map(NumericValue::Location);
-        let time = || attribute::parse_time_ms(text).map(|ms| NumericValue::Number(ms as f64));
-        attribute::parse_number(text)
-            .map(NumericValue::Number)
-            .or_else(place)
-            .or_else(time)
-            .unwrap_or(NumericValue::None)
     }
 }

@@ -1,5 +1,7 @@
-//! Filters and their meaning. A clause tests one value at a time, so a shard can evaluate any operator over its distinct
-//! values without knowing it: a new operator is a [`Predicate`] here and a line of the [grammar](crate::grammar).
+//! Compiled filters and their evaluation.
+//!
+//! A clause tests one value at a time, so a shard can evaluate any operator over its distinct values without knowing
+//! the operator. A new operator needs only a [`Predicate`] here and a rule in the [grammar](crate::grammar).
 
 use crate::field::{FieldOperand, ItemField, NumericValue, split_tags};
 use docent_types::ItemId;
@@ -9,7 +11,7 @@ use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::ops::{BitAnd, BitOr, Not};
 
-/// The IUGG's mean radius.
+/// The mean radius of the Earth, as defined by the IUGG.
 const EARTH_RADIUS_KM: f64 = 6_371.008_8;
 
 /// A condition on one value.
@@ -17,26 +19,26 @@ const EARTH_RADIUS_KM: f64 = 6_371.008_8;
 pub enum Predicate {
     Exists,
     TextIn(BTreeSet<String>),
-    /// The numbers ascend.
+    /// The numbers must be sorted in ascending order.
     NumberIn(Vec<f64>),
     Compare(ComparisonOperator, f64),
-    /// The great-circle distance from a latitude and longitude, compared with kilometres.
+    /// Compares the great-circle distance from a latitude and longitude with a number of kilometres.
     Distance([f64; 2], ComparisonOperator, f64),
     StartsWith(String),
 }
 
 impl Predicate {
-    fn matches(&self, text: &str, quantity: NumericValue) -> bool {
-        match (self, quantity) {
+    fn matches(&self, text: &str, numeric_value: NumericValue) -> bool {
+        match (self, numeric_value) {
             (Predicate::Exists, _) => true,
             (Predicate::TextIn(texts), _) => texts.contains(text),
             (Predicate::StartsWith(prefix), _) => text.starts_with(prefix),
             (Predicate::NumberIn(numbers), NumericValue::Number(number)) => {
                 numbers.get(numbers.partition_point(|other| *other < number)) == Some(&number)
             }
-            (Predicate::Compare(order, bound), NumericValue::Number(number)) => order.evaluate(number, *bound),
-            (Predicate::Distance(from, order, km), NumericValue::Location(to)) => {
-                order.evaluate(distance_km(*from, to), *km)
+            (Predicate::Compare(operator, bound), NumericValue::Number(number)) => operator.evaluate(number, *bound),
+            (Predicate::Distance(from, operator, km), NumericValue::Location(to)) => {
+                operator.evaluate(distance_km(*from, to), *km)
             }
             (Predicate::NumberIn(_) | Predicate::Compare(..) | Predicate::Distance(..), _) => false,
         }
@@ -63,14 +65,15 @@ impl ComparisonOperator {
     }
 }
 
-/// The haversine formula; within 0.5 % of the distance on the ellipsoid.
+/// Returns the distance between two points, each a latitude and longitude in degrees. The haversine formula that it
+/// uses is within 0.5 % of the distance on the ellipsoid.
 fn distance_km(from: [f64; 2], to: [f64; 2]) -> f64 {
     let haversine = |axis: usize| ((to[axis] - from[axis]).to_radians() / 2.0).sin().powi(2);
     let central = haversine(0) + from[0].to_radians().cos() * to[0].to_radians().cos() * haversine(1);
     2.0 * EARTH_RADIUS_KM * central.min(1.0).sqrt().asin()
 }
 
-/// True of an item if any of its values passes the test, and so false of an item without a value.
+/// A test of one field. An item passes if any of its values satisfies the predicate, so an item without a value fails.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct FilterClause {
     pub operand: FieldOperand,
@@ -78,11 +81,13 @@ pub struct FilterClause {
 }
 
 impl FilterClause {
-    /// Tests one of the field's [texts](Field::texts).
-    pub fn matches(&self, text: &str, quantity: NumericValue) -> bool {
-        match self.operand.is_tags {
-            true => split_tags(text).any(|tag| self.predicate.matches(tag, NumericValue::None)),
-            false => self.predicate.matches(text, quantity),
+    /// Tests one of the field's [values](ItemField::text_values). `numeric_value` must be [`NumericValue::parse`] of
+    /// `text`, which shards compute once and keep.
+    pub fn matches(&self, text: &str, numeric_value: NumericValue) -> bool {
+        if self.operand.is_tags {
+            split_tags(text).any(|tag| self.predicate.matches(tag, NumericValue::None))
+        } else {
+            self.predicate.matches(text, numeric_value)
         }
     }
 }
@@ -98,28 +103,28 @@ pub enum PostfixStep {
 
 /// A Boolean expression over clauses, combined with `&`, `|` and `!`. The default allows every item.
 ///
-/// It is flat, so that neither decoding nor evaluating it recurses.
+/// It is stored in postfix order, so that neither decoding nor evaluation recurses, however deeply it is nested.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct ItemFilter(Vec<PostfixStep>);
 
 impl ItemFilter {
-    /// A filter of one clause.
-    pub fn new(operand: FieldOperand, test: Predicate) -> ItemFilter {
-        ItemFilter(vec![PostfixStep::Clause(FilterClause { operand, predicate: test })])
+    /// Creates a filter with one clause.
+    pub fn new(operand: FieldOperand, predicate: Predicate) -> ItemFilter {
+        ItemFilter(vec![PostfixStep::Clause(FilterClause { operand, predicate })])
     }
 
-    /// Allows only these items.
+    /// Creates a filter that allows only these items.
     pub fn from_item_ids<'a>(ids: impl IntoIterator<Item = &'a ItemId>) -> ItemFilter {
         let ids = ids.into_iter().map(ToString::to_string).collect();
         ItemFilter::new(FieldOperand { field: ItemField::Id, is_tags: false }, Predicate::TextIn(ids))
     }
 
-    /// Whether it has no clause.
+    /// Returns true if the filter has no clause, and so allows every item.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// The field of each clause.
+    /// Returns the field of each clause.
     pub fn fields(&self) -> impl Iterator<Item = &ItemField> {
         self.0.iter().filter_map(|step| match step {
             PostfixStep::Clause(clause) => Some(&clause.operand.field),
@@ -127,46 +132,52 @@ impl ItemFilter {
         })
     }
 
-    /// Whether it needs more than an item's metadata.
+    /// Returns true if the filter reads popularity, so that an item's metadata is not enough to evaluate it.
     pub fn reads_popularity(&self) -> bool {
         self.fields().any(|field| *field == ItemField::Popularity)
     }
 
-    /// Evaluates it for one item (`bool`) or for many (a bitmap); `None` if it has no clause.
-    pub fn evaluate<T>(&self, mut of: impl FnMut(&FilterClause) -> T) -> Option<T>
+    /// Evaluates the filter for one item (`T` is `bool`) or for many (`T` is a bitmap). Returns `None` if it has no
+    /// clause.
+    pub fn evaluate<T>(&self, mut evaluate_clause: impl FnMut(&FilterClause) -> T) -> Option<T>
     where
         T: Not<Output = T> + BitAnd<Output = T> + BitOr<Output = T>,
     {
-        let Ok(value) = self.try_evaluate(|clause| Ok::<T, Infallible>(of(clause)));
+        let Ok(value) = self.try_evaluate(|clause| Ok::<T, Infallible>(evaluate_clause(clause)));
         value
     }
 
-    /// Like [`ItemFilter::evaluate`], but stops at the first clause for which `of` fails.
-    pub fn try_evaluate<T, E>(&self, mut of: impl FnMut(&FilterClause) -> Result<T, E>) -> Result<Option<T>, E>
+    /// Like [`ItemFilter::evaluate`], but stops at the first clause for which `evaluate_clause` fails.
+    pub fn try_evaluate<T, E>(
+        &self,
+        mut evaluate_clause: impl FnMut(&FilterClause) -> Result<T, E>,
+    ) -> Result<Option<T>, E>
     where
         T: Not<Output = T> + BitAnd<Output = T> + BitOr<Output = T>,
     {
         let mut stack: Vec<T> = Vec::new();
         for step in &self.0 {
             let value = match step {
-                PostfixStep::Clause(clause) => Some(of(clause)?),
+                PostfixStep::Clause(clause) => Some(evaluate_clause(clause)?),
                 PostfixStep::Not => stack.pop().map(T::not),
                 PostfixStep::And => stack.pop().zip(stack.pop()).map(|(right, left)| left & right),
                 PostfixStep::Or => stack.pop().zip(stack.pop()).map(|(right, left)| left | right),
             };
+            // A missing operand means that the filter is malformed. The operators of this type never build such a
+            // filter.
             let Some(value) = value else { return Ok(None) };
             stack.push(value);
         }
         Ok(stack.pop())
     }
 
-    /// Whether it allows an item of this popularity.
+    /// Returns true if the filter allows an item that has this metadata and popularity.
     pub fn allows(&self, item: &Item, popularity: f32) -> bool {
-        let holds = |clause: &FilterClause| match &clause.operand.field {
+        let verdict = self.evaluate(|clause| match &clause.operand.field {
             ItemField::Popularity => clause.matches("", NumericValue::Number(popularity.into())),
             field => field.text_values(item).iter().any(|text| clause.matches(text, NumericValue::parse(text))),
-        };
-        self.evaluate(holds).unwrap_or(true)
+        });
+        verdict.unwrap_or(true)
     }
 
     fn combine(mut self, other: ItemFilter, step: PostfixStep) -> ItemFilter {
@@ -179,10 +190,12 @@ impl BitAnd for ItemFilter {
     type Output = ItemFilter;
 
     fn bitand(self, other: ItemFilter) -> ItemFilter {
-        match (self.is_empty(), other.is_empty()) {
-            (true, _) => other,
-            (_, true) => self,
-            _ => self.combine(other, PostfixStep::And),
+        if self.is_empty() {
+            other
+        } else if other.is_empty() {
+            self
+        } else {
+            self.combine(other, PostfixStep::And)
         }
     }
 }
@@ -207,21 +220,21 @@ impl Not for ItemFilter {
     }
 }
 
-/// The part of steering that runs in a shard's scan.
+/// The business rules that run inside a shard's scan.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct ScanFilter {
     pub filter: ItemFilter,
-    /// Factors for the scores of the items that each filter allows.
+    /// Each boost's filter, and the factor for the scores of the items that it allows.
     pub boosts: Vec<(ItemFilter, f32)>,
 }
 
 impl ScanFilter {
-    /// The field of each clause, those of boosts included.
+    /// Returns the field of each clause, including the clauses of boosts.
     pub fn fields(&self) -> impl Iterator<Item = &ItemField> {
         self.filter.fields().chain(self.boosts.iter().flat_map(|(filter, _)| filter.fields()))
     }
 
-    /// The same boosts, among the items that `filter` allows too.
+    /// Returns a copy that allows only the items that also pass `filter`. The boosts stay the same.
     pub fn with_additional_filter(&self, filter: ItemFilter) -> ScanFilter {
         ScanFilter { filter: self.filter.clone() & filter, boosts: self.boosts.clone() }
     }
@@ -229,5 +242,6 @@ impl ScanFilter {
 
 /// Applies a boost. A negative score is divided, so that a factor above 1 never lowers an item.
 pub fn apply_boost(score: f32, factor: f32) -> f32 {
-    (if score < 0.0 { score / factor } else { score * factor }).clamp(f32::MIN, f32::MAX)
+    let boosted = if score < 0.0 { score / factor } else { score * factor };
+    boosted.clamp(f32::MIN, f32::MAX)
 }

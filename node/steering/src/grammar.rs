@@ -1,4 +1,4 @@
-//! The filter language, as `docs/steering.md` describes it.
+//! Parses the filter language that the guide to business rules describes.
 
 use crate::field::{FieldOperand, ItemField, MAX_LITERAL_BYTES};
 use crate::filter::{ComparisonOperator, ItemFilter, Predicate};
@@ -10,29 +10,29 @@ use docent_types::{Error, Result};
 use std::cell::{OnceCell, RefCell};
 use std::ops::{BitAnd, BitOr};
 
-/// Clauses of one filter: each may cost a shard a pass over its items.
+/// The most clauses in one filter. Each may cost a shard a pass over its items.
 pub const MAX_CLAUSES: usize = 32;
-/// Levels of parentheses and `not`: the parser recurses.
+/// The deepest nesting of parentheses and `not`. It bounds the recursion of the parser.
 const MAX_NESTING_DEPTH: usize = 32;
 
-/// The surroundings in which a filter is read.
+/// What the parser needs besides the text of a filter.
 #[derive(Clone, Copy, Debug)]
 pub struct ParseContext<'a> {
-    /// Types of the items' attributes.
+    /// The item attributes that the schema declares, with their types.
     pub attribute_types: &'a AttributeTypes,
     /// The value of `now`, in milliseconds since 1970.
     pub now_ms: i64,
 }
 
-/// An operand of a filter's outermost `and`: the unit in which an explanation names the reason.
+/// An operand of a filter's outermost `and`. An explanation names the first one that an item fails.
 #[derive(Clone, Debug, PartialEq)]
 pub struct FilterConjunct {
-    /// As it was written.
+    /// The conjunct as the client wrote it.
     pub text: String,
     pub filter: ItemFilter,
 }
 
-/// A filter that is well formed.
+/// A syntactically valid filter.
 #[derive(Debug)]
 pub struct ParsedFilter {
     pub conjuncts: Vec<FilterConjunct>,
@@ -42,7 +42,7 @@ pub struct ParsedFilter {
     pub comparisons: Vec<AttributeComparison>,
 }
 
-/// The filter that allows what all conjuncts allow.
+/// Returns the filter that allows an item if all conjuncts allow it.
 pub fn combine_conjuncts(conjuncts: &[FilterConjunct]) -> ItemFilter {
     conjuncts.iter().map(|conjunct| conjunct.filter.clone()).fold(ItemFilter::default(), BitAnd::bitand)
 }
@@ -52,31 +52,33 @@ pub fn combine_conjuncts(conjuncts: &[FilterConjunct]) -> ItemFilter {
 /// # Errors
 /// `Invalid` for the field `filter`, with the column (in characters, from 1) and what was expected there.
 pub fn parse(text: &str, context: ParseContext<'_>) -> Result<ParsedFilter> {
-    let reader = ParserState { text, context, type_mismatch: OnceCell::new(), comparisons: RefCell::default() };
-    let conjuncts = language::filter(text, &reader).map_err(|error| {
-        let rest: String = text[error.location.offset..].chars().take(16).collect();
-        let found = if rest.is_empty() { "the end".to_owned() } else { format!("`{rest}`") };
+    let state = ParserState { text, context, type_mismatch: OnceCell::new(), comparisons: RefCell::default() };
+    let conjuncts = language::filter(text, &state).map_err(|error| {
+        let excerpt: String = text[error.location.offset..].chars().take(16).collect();
+        let found = if excerpt.is_empty() { "the end".to_owned() } else { format!("`{excerpt}`") };
         let expected = error.expected.to_string().replace("EOF", "the end");
-        reader.error_at(error.location.offset, &format!("expected {expected}; found {found}"))
+        state.error_at(error.location.offset, &format!("expected {expected}; found {found}"))
     })?;
-    match conjuncts.iter().flat_map(|conjunct| conjunct.filter.fields()).count() {
-        ..=MAX_CLAUSES => Ok(ParsedFilter {
-            conjuncts,
-            type_mismatch: reader.type_mismatch.into_inner(),
-            comparisons: reader.comparisons.into_inner(),
-        }),
-        clauses => Err(Error::invalid(
-            "filter",
-            format!("the filter has {clauses} comparisons; at most {MAX_CLAUSES}, and `in [...]` counts as one"),
-        )),
+
+    let clause_count = conjuncts.iter().flat_map(|conjunct| conjunct.filter.fields()).count();
+    if clause_count > MAX_CLAUSES {
+        let message =
+            format!("the filter has {clause_count} comparisons; at most {MAX_CLAUSES}, and `in [...]` counts as one");
+        return Err(Error::invalid("filter", message));
     }
+    Ok(ParsedFilter {
+        conjuncts,
+        type_mismatch: state.type_mismatch.into_inner(),
+        comparisons: state.comparisons.into_inner(),
+    })
 }
 
-/// A field's name and its byte offset.
+/// A field's name and its byte offset in the filter's text.
 type FieldName<'a> = (&'a str, usize);
-/// A test and the type of value that it is meant for.
+/// The type of a literal, and the predicate that compares values with it.
 type TypedPredicate = (AttributeType, Predicate);
 
+/// What the grammar's actions collect on the side. They get only a shared reference, hence the cells.
 struct ParserState<'a> {
     text: &'a str,
     context: ParseContext<'a>,
@@ -85,23 +87,43 @@ struct ParserState<'a> {
 }
 
 impl ParserState<'_> {
-    fn build_clause(&self, (name, offset): FieldName<'_>, (wanted, test): TypedPredicate) -> ItemFilter {
-        let operand = FieldOperand::from_name(name, self.context.attribute_types);
-        let fits = |actual| actual == wanted || (actual, wanted) == (Tags, Text);
-        if let Some(actual) = operand.field.value_type(self.context.attribute_types).filter(|actual| !fits(*actual)) {
-            let message = format!("{name} has the type {actual}; use it as in {}", usage_example(name, actual));
+    /// Builds a clause, and records whether its literal contradicts the schema or must be checked against stored
+    /// values.
+    fn build_clause(&self, (name, offset): FieldName<'_>, (literal_type, predicate): TypedPredicate) -> ItemFilter {
+        let declared_types = self.context.attribute_types;
+        let operand = FieldOperand::from_name(name, declared_types);
+        if let Some(field_type) = operand.field.value_type(declared_types)
+            && !is_comparable(field_type, literal_type)
+        {
+            let message = format!("{name} has the type {field_type}; use it as in {}", usage_example(name, field_type));
             self.type_mismatch.get_or_init(|| self.error_at(offset, &message));
         }
-        // Any value can be compared as text. That surprises only where a list was not declared as tags.
+
+        // Any value can be compared as text. That is surprising only if the attribute holds lists and is not declared.
         if let ItemField::Attribute(attribute) = &operand.field
-            && (wanted != Text || !self.context.attribute_types.contains_key(attribute))
+            && (literal_type != Text || !declared_types.contains_key(attribute))
         {
-            let comparison = AttributeComparison { attribute: attribute.clone(), literal_type: wanted };
+            let comparison = AttributeComparison { attribute: attribute.clone(), literal_type };
             self.comparisons.borrow_mut().push(comparison);
         }
-        ItemFilter::new(operand, test)
+        ItemFilter::new(operand, predicate)
     }
 
+    /// Builds a conjunct whose text is the byte range `start..end` of the filter.
+    fn build_conjunct(&self, start: usize, end: usize, filter: ItemFilter) -> FilterConjunct {
+        FilterConjunct { text: self.text[start..end].trim_end().to_owned(), filter }
+    }
+
+    /// Joins the arms of an `or` into one conjunct. A single arm has no `or`, and keeps its own conjuncts.
+    fn build_disjunction(&self, start: usize, end: usize, mut arms: Vec<Vec<FilterConjunct>>) -> Vec<FilterConjunct> {
+        if arms.len() == 1 {
+            return arms.remove(0);
+        }
+        let filter = arms.iter().map(|arm| combine_conjuncts(arm)).reduce(BitOr::bitor).unwrap_or_default();
+        vec![self.build_conjunct(start, end, filter)]
+    }
+
+    /// Returns an error that names the column of a byte offset, and its line if the filter has several.
     fn error_at(&self, offset: usize, message: &str) -> Error {
         let lines = self.text[..offset].split('\n');
         let column = 1 + lines.clone().next_back().map_or(0, |line| line.chars().count());
@@ -110,8 +132,12 @@ impl ParserState<'_> {
     }
 }
 
-fn usage_example(name: &str, of: AttributeType) -> String {
-    match of {
+fn is_comparable(field_type: AttributeType, literal_type: AttributeType) -> bool {
+    field_type == literal_type || (field_type == Tags && literal_type == Text)
+}
+
+fn usage_example(name: &str, field_type: AttributeType) -> String {
+    match field_type {
         Text | Tags => format!("{name} == \"a\""),
         Number => format!("{name} < 20"),
         Time => format!("{name} >= \"2026-01-31\" or {name} > now - 7d"),
@@ -130,53 +156,53 @@ fn is_name_char(letter: char) -> bool {
 }
 
 peg::parser! {
-    grammar language(reader: &ParserState<'_>) for str {
-        pub(super) rule filter() -> Vec<FilterConjunct> = _ conjuncts:any(0) { conjuncts }
+    grammar language(state: &ParserState<'_>) for str {
+        pub(super) rule filter() -> Vec<FilterConjunct> = _ conjuncts:disjunction(0) { conjuncts }
 
-        rule any(depth: usize) -> Vec<FilterConjunct>
-            = from:position!() arms:((conjunct(depth) ++ word("and")) ++ word("or")) to:position!() {
-                <[_; 1]>::try_from(arms).map(|[only]| only).unwrap_or_else(|arms| {
-                    let filter = arms.iter().map(|arm| combine_conjuncts(arm)).reduce(BitOr::bitor).unwrap_or_default();
-                    vec![FilterConjunct { text: reader.text[from..to].trim_end().to_owned(), filter }]
-                })
+        rule disjunction(depth: usize) -> Vec<FilterConjunct>
+            = start:position!() arms:((conjunct(depth) ++ word("and")) ++ word("or")) end:position!() {
+                state.build_disjunction(start, end, arms)
             }
 
-        rule conjunct(depth: usize) -> FilterConjunct = from:position!() filter:term(depth) to:position!() {
-            FilterConjunct { text: reader.text[from..to].trim_end().to_owned(), filter }
-        }
+        rule conjunct(depth: usize) -> FilterConjunct
+            = start:position!() filter:term(depth) end:position!() { state.build_conjunct(start, end, filter) }
 
         rule term(depth: usize) -> ItemFilter
-            = word("not") shallow(depth) inner:term(depth + 1) { !inner }
-            / "(" _ shallow(depth) inner:any(depth + 1) ")" _ { combine_conjuncts(&inner) }
+            = word("not") check_depth(depth) inner:term(depth + 1) { !inner }
+            / "(" _ check_depth(depth) inner:disjunction(depth + 1) ")" _ { combine_conjuncts(&inner) }
             / clause()
 
-        rule shallow(depth: usize) = {? if depth < MAX_NESTING_DEPTH { Ok(()) } else { Err("at most 32 levels of nesting") } }
+        rule check_depth(depth: usize)
+            = {? if depth < MAX_NESTING_DEPTH { Ok(()) } else { Err("at most 32 levels of nesting") } }
 
         rule clause() -> ItemFilter
             = word("has") "(" _ name:name() ")" _ {
-                ItemFilter::new(FieldOperand::from_name(name.0, reader.context.attribute_types), Predicate::Exists)
+                ItemFilter::new(FieldOperand::from_name(name.0, state.context.attribute_types), Predicate::Exists)
             }
-            / word("distance") "(" _ name:name() "," _ from:place() ")" _ order:order() km:kilometres() {
-                reader.build_clause(name, (Place, Predicate::Distance(from, order, km)))
+            / word("distance") "(" _ name:name() "," _ from:place() ")" _ operator:operator() km:kilometres() {
+                state.build_clause(name, (Place, Predicate::Distance(from, operator, km)))
             }
-            / name:name() test:test() { reader.build_clause(name, test) }
-            / name:name() "!=" _ test:value() { !reader.build_clause(name, test) }
-            / name:name() word("not") word("in") test:list() { !reader.build_clause(name, test) }
+            / name:name() predicate:predicate() { state.build_clause(name, predicate) }
+            / name:name() "!=" _ predicate:value() { !state.build_clause(name, predicate) }
+            / name:name() word("not") word("in") predicate:list() { !state.build_clause(name, predicate) }
             // An empty list has no type. Programs write one when a shopper has ticked no box.
             / name() negated:$(word("not"))? word("in") "[" _ "]" _ {
                 if negated.is_some() { !ItemFilter::from_item_ids([]) } else { ItemFilter::from_item_ids([]) }
             }
-            / name:name() { reader.build_clause(name, flag_predicate(true)) }
+            / name:name() { state.build_clause(name, flag_predicate(true)) }
 
-        rule test() -> TypedPredicate
-            = "==" _ test:value() { test }
-            / word("in") test:list() { test }
+        rule predicate() -> TypedPredicate
+            = "==" _ predicate:value() { predicate }
+            / word("in") predicate:list() { predicate }
             / word("starts_with") prefix:text() { (Text, Predicate::StartsWith(prefix)) }
-            / order:order() bound:number() { (Number, Predicate::Compare(order, bound)) }
-            / order:order() ms:time() { (Time, Predicate::Compare(order, ms)) }
+            / operator:operator() bound:number() { (Number, Predicate::Compare(operator, bound)) }
+            / operator:operator() ms:time() { (Time, Predicate::Compare(operator, ms)) }
 
-        rule order() -> ComparisonOperator
-            = "<=" _ { ComparisonOperator::LessOrEqual } / "<" _ { ComparisonOperator::Less } / ">=" _ { ComparisonOperator::GreaterOrEqual } / ">" _ { ComparisonOperator::Greater }
+        rule operator() -> ComparisonOperator
+            = "<=" _ { ComparisonOperator::LessOrEqual }
+            / "<" _ { ComparisonOperator::Less }
+            / ">=" _ { ComparisonOperator::GreaterOrEqual }
+            / ">" _ { ComparisonOperator::Greater }
 
         rule value() -> TypedPredicate
             = text:text() { (Text, Predicate::TextIn([text].into())) }
@@ -194,7 +220,7 @@ peg::parser! {
 
         rule time() -> f64
             = word("now") shift:("+" _ ms:duration() { ms } / "-" _ ms:duration() { -ms })? {
-                reader.context.now_ms as f64 + shift.unwrap_or(0.0)
+                state.context.now_ms as f64 + shift.unwrap_or(0.0)
             }
             / quiet!{ text:text() {? parse_time_ms(&text).filter(|_| parse_number(&text).is_none()).map(|ms| ms as f64).ok_or("") } }
             / expected!("a quoted date or RFC 3339 time")
@@ -232,9 +258,9 @@ peg::parser! {
             }
             / expected!("a field")
 
-        rule word(wanted: &'static str)
-            = quiet!{ found:$([c if is_name_char(c)]+) _ {? found.eq_ignore_ascii_case(wanted).then_some(()).ok_or("") } }
-            / expected!(wanted)
+        rule word(keyword: &'static str)
+            = quiet!{ found:$([c if is_name_char(c)]+) _ {? found.eq_ignore_ascii_case(keyword).then_some(()).ok_or("") } }
+            / expected!(keyword)
 
         rule _ = quiet!{ [c if c.is_whitespace()]* }
     }

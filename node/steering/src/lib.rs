@@ -1,23 +1,22 @@
-//! Steering: a product team's say over the contents of a list. Pure; gateways and shards share it.
+//! Business rules: filters, boosts, pins and caps, with which a product team controls the contents of a list.
 //!
-//! | module | owns |
+//! The crate does no I/O. `docent-pipeline` uses it to compile a request's rules and to fill a page, and
+//! `docent-serving` to evaluate filters inside a shard's scan.
+//!
+//! | module | contents |
 //! |---|---|
 //! | [`field`] | the properties of an item that rules can name |
-//! | [`filter`] | filters and their meaning |
-//! | [`grammar`] | the filter language |
-//! | [`value_kinds`] | warnings of comparisons with values of another type |
-//! | [`rules`] | a query's steering merged with its scenario's, compiled |
-//! | [`page`] | positions: pins and caps |
-//! | [`variety`] | diversity, exploration, serendipity and onboarding: the choice for each position |
-//! | [`space`] | the similarity of items |
-//! | [`cursor`] | the state carried from page to page |
+//! | [`filter`] | compiled filters and their evaluation |
+//! | [`grammar`] | the parser of the filter language |
+//! | [`value_kinds`] | warnings about comparisons with values of another type |
+//! | [`rules`] | a request's rules, merged with its scenario's and compiled |
+//! | [`page`] | the filling of a page under pins and caps |
+//! | [`cursor`] | the state that a client carries from page to page |
 
 pub mod cursor;
 pub mod field;
 pub mod filter;
 pub mod grammar;
 pub mod page;
-pub mod rerank;
 pub mod rules;
-pub mod similarity;
 pub mod value_kinds;

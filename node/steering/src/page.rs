@@ -1,12 +1,12 @@
-//! Positions: each goes to its pinned item, or else to the best candidate that no cap holds back.
+//! Fills a page under pins and caps. Each position goes to its pinned item, or else to the best candidate that no cap
+//! holds back.
 //!
-//! Candidates come in batches. If one brand fills a batch, [`PageBuilder::open`] rules that brand out of the next, so the result
-//! is the one that a walk down the whole ranking would give.
+//! Candidates arrive in batches. If one brand fills a batch, [`PageBuilder::uncapped_filter`] excludes that brand from
+//! the next batch, so the result is the same as that of a walk down the whole ranking.
 
 use crate::cursor::{FingerprintBytes, PageCursor};
 use crate::field::FieldOperand;
 use crate::filter::{ItemFilter, Predicate};
-use crate::rerank::Reranker;
 use docent_placement::hash::fingerprint;
 use docent_types::item::Item;
 use docent_types::query::RecommendedItem;
@@ -14,91 +14,128 @@ use docent_types::rules::Cap;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::BitAnd;
 
-/// A page being filled. Positions count from 1 at the top of the first page.
+/// A page that is being filled. Positions count from 1 at the top of the first page.
 #[derive(Clone, Debug)]
 pub struct PageBuilder {
     previous_cursor: PageCursor,
     page_size: usize,
+    /// The pinned items that have not been placed yet, by position.
     pins: BTreeMap<usize, RecommendedItem>,
     cap_counters: Vec<CapCounter>,
     items: Vec<RecommendedItem>,
 }
 
-/// A cap and its use so far.
+/// A cap, and the number of items so far for each value of its field.
 #[derive(Clone, Debug)]
 struct CapCounter {
     operand: FieldOperand,
     cap: Cap,
-    /// The last position that it covers.
+    /// The last position that the cap covers.
     last_position: usize,
     counts: BTreeMap<FingerprintBytes, u16>,
-    /// Values known to be at their limit.
+    /// The values that are known to have reached the cap.
     exhausted_values: BTreeSet<String>,
 }
 
 impl CapCounter {
+    /// Returns the key under which a value is counted. It identifies the cap too, because a cursor holds the counts of
+    /// all caps in one map.
     fn counter_key(&self, value: &str) -> FingerprintBytes {
         fingerprint(&format!("{}\0{:?}\0{value}", self.cap.by, self.cap.within)).to_le_bytes()
     }
 
+    fn covers(&self, position: usize) -> bool {
+        position <= self.last_position
+    }
+
+    fn has_reached_cap(&self, key: &FingerprintBytes) -> bool {
+        self.counts.get(key).is_some_and(|count| u32::from(*count) >= self.cap.max)
+    }
+
+    /// Returns the first of the item's values that has reached the cap.
     fn exhausted_value(&self, item: &Item) -> Option<String> {
-        let count = |value: &String| self.counts.get(&self.counter_key(value)).copied().unwrap_or(0);
-        self.operand.values(item).into_iter().find(|value| u32::from(count(value)) >= self.cap.max)
+        self.operand.values(item).into_iter().find(|value| self.has_reached_cap(&self.counter_key(value)))
     }
 
     fn count_item(&mut self, item: &Item) {
         for value in self.operand.values(item) {
             let count = self.counts.entry(self.counter_key(&value)).or_default();
             *count = count.saturating_add(1);
-            self.exhausted_values.extend((u32::from(*count) >= self.cap.max).then_some(value));
+            if u32::from(*count) >= self.cap.max {
+                self.exhausted_values.insert(value);
+            }
         }
     }
 }
 
-/// The state of a page after a batch.
+/// A count that a candidate would increment.
+struct CapKey {
+    counter_index: usize,
+    key: FingerprintBytes,
+}
+
+/// The state of a page after a batch of candidates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FillProgress {
     Full,
     /// No candidate of the batch can take the next position.
     NeedsCandidates,
-    /// A cap has ended: items that were ruled out of the batch compete again.
+    /// The page has passed the last position of a cap. The items that the cap excluded from the batch are eligible
+    /// again, so a new batch is needed.
     CapExpired,
 }
 
+/// The candidate chosen for one position.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct Choice {
+    /// The candidate's index in the pool.
+    pub candidate: usize,
+    /// The probability of this choice given the items above it, or `None` if it was not random.
+    pub probability: Option<f32>,
+}
+
 impl PageBuilder {
-    /// A page of `n` items after `earlier`. Pinned items count towards caps, and no cap holds them back.
+    /// Starts a page of `page_size` items after those of `previous_cursor`. `pins` holds the pinned items by position.
+    /// They count towards caps, but no cap holds them back.
     pub fn new(
-        n: usize,
-        earlier: PageCursor,
+        page_size: usize,
+        previous_cursor: PageCursor,
         caps: &[(FieldOperand, Cap)],
         pins: BTreeMap<usize, RecommendedItem>,
     ) -> PageBuilder {
-        let offset = earlier.delivered.len();
-        let quota = |(operand, cap): &(FieldOperand, Cap)| {
-            let last = cap.within.map_or(offset + n, |within| within as usize);
-            let (operand, cap, counts) = (operand.clone(), cap.clone(), earlier.cap_counts.clone());
-            let mut quota = CapCounter { operand, cap, last_position: last, counts, exhausted_values: BTreeSet::new() };
-            // A cap that spans pages counted its pins on the first.
-            if offset == 0 || quota.cap.within.is_none() {
-                pins.range(..=last).filter_map(|(_, pin)| pin.item.as_ref()).for_each(|item| quota.count_item(item));
+        let offset = previous_cursor.delivered.len();
+        let mut cap_counters = Vec::with_capacity(caps.len());
+        for (operand, cap) in caps {
+            let last_position = cap.within.map_or(offset + page_size, |within| within as usize);
+            let mut counter = CapCounter {
+                operand: operand.clone(),
+                cap: cap.clone(),
+                last_position,
+                counts: previous_cursor.cap_counts.clone(),
+                exhausted_values: BTreeSet::new(),
+            };
+            // A cap that spans pages counts its pins on the first page only. The cursor carries those counts on.
+            if offset == 0 || cap.within.is_none() {
+                for item in pins.range(..=last_position).filter_map(|(_, pin)| pin.item.as_ref()) {
+                    counter.count_item(item);
+                }
             }
-            quota
-        };
-        let quotas = caps.iter().map(quota).collect();
-        PageBuilder { previous_cursor: earlier, page_size: n, pins, cap_counters: quotas, items: Vec::with_capacity(n) }
+            cap_counters.push(counter);
+        }
+        PageBuilder { previous_cursor, page_size, pins, cap_counters, items: Vec::with_capacity(page_size) }
     }
 
-    /// The items so far.
+    /// Returns the items placed so far.
     pub fn items(&self) -> &[RecommendedItem] {
         &self.items
     }
 
-    /// The items so far, for adding metadata.
+    /// Returns the items placed so far, so that the caller can add their metadata.
     pub fn items_mut(&mut self) -> &mut [RecommendedItem] {
         &mut self.items
     }
 
-    /// Positions still to fill.
+    /// Returns the number of positions that are still open.
     pub fn remaining_positions(&self) -> usize {
         self.page_size - self.items.len()
     }
@@ -107,124 +144,180 @@ impl PageBuilder {
         self.previous_cursor.delivered.len() + self.items.len() + 1
     }
 
+    /// Returns the caps that are known to exclude some value from the next position.
     fn binding_caps(&self) -> impl Iterator<Item = &CapCounter> {
         self.cap_counters
             .iter()
-            .filter(|quota| quota.last_position >= self.next_position() && !quota.exhausted_values.is_empty())
+            .filter(|counter| counter.covers(self.next_position()) && !counter.exhausted_values.is_empty())
     }
 
-    /// The filter for the next batch: it leaves out items known to be capped.
+    /// Returns the filter for retrieving the next batch. It rejects the items that a cap is known to hold back.
     pub fn uncapped_filter(&self) -> ItemFilter {
-        let others = |quota: &CapCounter| {
-            !ItemFilter::new(quota.operand.clone(), Predicate::TextIn(quota.exhausted_values.clone()))
-        };
-        self.binding_caps().map(others).fold(ItemFilter::default(), BitAnd::bitand)
+        self.binding_caps()
+            .map(|counter| {
+                !ItemFilter::new(counter.operand.clone(), Predicate::TextIn(counter.exhausted_values.clone()))
+            })
+            .fold(ItemFilter::default(), BitAnd::bitand)
     }
 
-    /// Fills positions from the best items that [`PageBuilder::open`] allowed, best first, none of them on the page or pinned.
+    /// Returns the last position for which the current [`PageBuilder::uncapped_filter`] is right.
+    fn last_position_of_filter(&self) -> usize {
+        self.binding_caps().map(|counter| counter.last_position).min().unwrap_or(usize::MAX)
+    }
+
+    /// Places the next pinned item if its position has been reached. Returns true if it did.
+    fn place_due_pin(&mut self) -> bool {
+        let position = self.next_position();
+        match self.pins.first_entry() {
+            Some(pin) if *pin.key() <= position => {
+                self.items.push(pin.remove());
+                true
+            }
+            _ => false,
+        }
+    }
+
+    /// Fills open positions from `batch` in its order.
+    ///
+    /// `batch` must hold the best items that pass [`PageBuilder::uncapped_filter`], best first, without those that are
+    /// pinned or on the page already. The items need metadata only if there are caps.
     pub fn fill_from_ranked(&mut self, batch: Vec<RecommendedItem>) -> FillProgress {
-        let good_until = self.binding_caps().map(|quota| quota.last_position).min().unwrap_or(usize::MAX);
-        let (mut batch, mut passed) = (VecDeque::from(batch), 0);
+        let last_valid_position = self.last_position_of_filter();
+        let mut batch = VecDeque::from(batch);
+        // The candidates before this index are held back by a cap.
+        let mut next_index = 0;
         while self.remaining_positions() > 0 {
             let position = self.next_position();
-            if self.cap_counters.iter().any(|quota| quota.last_position + 1 == position) {
-                passed = 0;
+            let has_cap_just_ended = self.cap_counters.iter().any(|counter| counter.last_position + 1 == position);
+            if has_cap_just_ended {
+                next_index = 0;
             }
-            if let Some(pin) = self.pins.first_entry().filter(|pin| *pin.key() <= position) {
-                self.items.push(pin.remove());
+            if self.place_due_pin() {
                 continue;
             }
-            if position > good_until {
+            if position > last_valid_position {
                 return FillProgress::CapExpired;
             }
-            passed +=
-                batch.range(passed..).take_while(|candidate| !self.try_count_towards_caps(candidate, position)).count();
-            let Some(admitted) = batch.remove(passed) else { return FillProgress::NeedsCandidates };
-            self.items.push(admitted);
+
+            while next_index < batch.len() && !self.try_count_towards_caps(&batch[next_index], position) {
+                next_index += 1;
+            }
+            let Some(candidate) = batch.remove(next_index) else { return FillProgress::NeedsCandidates };
+            self.items.push(candidate);
         }
         FillProgress::Full
     }
 
-    /// Like [`PageBuilder::offer`], but `chooser` picks among the candidates that no cap holds back. It must have been made for
-    /// this `pool`. Candidates need metadata only if there are caps.
-    pub fn fill_with_reranker(&mut self, mut chooser: Reranker<'_>, pool: &[RecommendedItem]) -> FillProgress {
-        let good_until = self.binding_caps().map(|quota| quota.last_position).min().unwrap_or(usize::MAX);
-        let keys: Vec<_> = pool.iter().map(|candidate| self.cap_keys(candidate)).collect();
-        let mut left: Vec<usize> = (0..pool.len()).collect();
+    /// Like [`PageBuilder::fill_from_ranked`], but `choose` picks the candidate for each position.
+    ///
+    /// `choose` gets the items of the page so far, and the ascending indices of the unused candidates in `pool` that no
+    /// cap holds back. It must return `None` if, and only if, there is no such candidate.
+    pub fn fill_by_choice(
+        &mut self,
+        pool: &[RecommendedItem],
+        mut choose: impl FnMut(&[RecommendedItem], &[usize]) -> Option<Choice>,
+    ) -> FillProgress {
+        let last_valid_position = self.last_position_of_filter();
+        let cap_keys: Vec<_> = pool.iter().map(|candidate| self.cap_keys(candidate)).collect();
+        let mut unused: Vec<usize> = (0..pool.len()).collect();
         while self.remaining_positions() > 0 {
-            let position = self.next_position();
-            if let Some(pin) = self.pins.first_entry().filter(|pin| *pin.key() <= position) {
-                self.items.push(pin.remove());
+            if self.place_due_pin() {
                 continue;
             }
-            if position > good_until {
+            let position = self.next_position();
+            if position > last_valid_position {
                 return FillProgress::CapExpired;
             }
-            let has_room = |(quota, key): &(usize, FingerprintBytes)| {
-                let CapCounter { last_position: last, counts, cap, .. } = &self.cap_counters[*quota];
-                *last < position || counts.get(key).is_none_or(|count| u32::from(*count) < cap.max)
+
+            let uncapped: Vec<usize> =
+                unused.iter().copied().filter(|index| !self.is_capped(&cap_keys[*index], position)).collect();
+            let Some(Choice { candidate, probability }) = choose(&self.items, &uncapped) else {
+                // This places nothing. It records the values that earlier pages used up, for the next batch's filter.
+                return self.fill_from_ranked(unused.into_iter().map(|index| pool[index].clone()).collect());
             };
-            let open: Vec<usize> = left.iter().copied().filter(|at| keys[*at].iter().all(has_room)).collect();
-            let Some((chosen, probability)) = chooser.choose_next(&self.items, &open) else {
-                // All are refused, which records the values that earlier pages used up.
-                return self.fill_from_ranked(left.into_iter().map(|at| pool[at].clone()).collect());
-            };
-            left.retain(|at| *at != chosen);
-            if self.try_count_towards_caps(&pool[chosen], position) {
-                self.items.push(RecommendedItem { probability, ..pool[chosen].clone() });
+            unused.retain(|index| *index != candidate);
+            if self.try_count_towards_caps(&pool[candidate], position) {
+                self.items.push(RecommendedItem { probability, ..pool[candidate].clone() });
             }
         }
         FillProgress::Full
     }
 
-    /// The counters that a candidate would raise, each with the index of its quota.
-    fn cap_keys(&self, candidate: &RecommendedItem) -> Vec<(usize, FingerprintBytes)> {
-        let of_quotas = self.cap_counters.iter().enumerate().flat_map(|(at, quota)| {
-            let values = candidate.item.iter().flat_map(|item| quota.operand.values(item));
-            values.map(move |value| (at, quota.counter_key(&value)))
-        });
-        of_quotas.collect()
+    /// Returns the counts that placing a candidate would increment.
+    fn cap_keys(&self, candidate: &RecommendedItem) -> Vec<CapKey> {
+        let Some(item) = &candidate.item else { return Vec::new() };
+        let mut keys = Vec::new();
+        for (counter_index, counter) in self.cap_counters.iter().enumerate() {
+            for value in counter.operand.values(item) {
+                keys.push(CapKey { counter_index, key: counter.counter_key(&value) });
+            }
+        }
+        keys
     }
 
-    /// Counts the candidate towards the caps, unless one holds it back.
+    /// Returns true if a cap keeps the candidate with these keys out of `position`.
+    fn is_capped(&self, cap_keys: &[CapKey], position: usize) -> bool {
+        cap_keys.iter().any(|cap_key| {
+            let counter = &self.cap_counters[cap_key.counter_index];
+            counter.covers(position) && counter.has_reached_cap(&cap_key.key)
+        })
+    }
+
+    /// Counts the candidate towards the caps and returns true, unless a cap keeps it out of `position`.
     fn try_count_towards_caps(&mut self, candidate: &RecommendedItem, position: usize) -> bool {
         let Some(item) = &candidate.item else { return self.cap_counters.is_empty() };
-        let covers = |quota: &&mut CapCounter| quota.last_position >= position;
-        for quota in self.cap_counters.iter_mut().filter(covers) {
-            if let Some(value) = quota.exhausted_value(item) {
-                quota.exhausted_values.insert(value);
+        for counter in &mut self.cap_counters {
+            if counter.covers(position)
+                && let Some(value) = counter.exhausted_value(item)
+            {
+                counter.exhausted_values.insert(value);
                 return false;
             }
         }
-        self.cap_counters.iter_mut().filter(covers).for_each(|quota| quota.count_item(item));
+        for counter in &mut self.cap_counters {
+            if counter.covers(position) {
+                counter.count_item(item);
+            }
+        }
         true
     }
 
-    /// The cap that has no room left for an item, and the value that used it up.
+    /// Returns the first cap that one of the item's values has reached, with that value.
     pub fn exhausted_cap(&self, item: &Item) -> Option<(&Cap, String)> {
-        self.cap_counters.iter().find_map(|quota| Some((&quota.cap, quota.exhausted_value(item)?)))
+        self.cap_counters.iter().find_map(|counter| Some((&counter.cap, counter.exhausted_value(item)?)))
     }
 
-    /// Ends a page that has run out of candidates, and gives the cap that holds the rest back, if any. One without `within`
-    /// starts afresh on the next page; otherwise the list ends here. Pinned items move up rather than be lost.
+    /// Ends a page that has run out of candidates, and returns the cap that holds the remaining items back, if any.
+    ///
+    /// A cap without `within` starts from zero on the next page, so the list continues there. Otherwise the list ends
+    /// here. Pinned items that would be lost move up into the open positions.
     pub fn close(&mut self) -> Option<Cap> {
-        let cap = self.binding_caps().map(|quota| quota.cap.clone()).min_by_key(|cap| cap.within);
-        let (goes_on, end) =
-            (cap.as_ref().is_some_and(|cap| cap.within.is_none()), self.next_position() + self.remaining_positions());
-        let due = std::mem::take(&mut self.pins).into_iter().filter(|(position, _)| !goes_on || *position < end);
-        self.items.extend(due.map(|(_, pin)| pin).take(self.remaining_positions()));
+        let cap = self.binding_caps().map(|counter| counter.cap.clone()).min_by_key(|cap| cap.within);
+        let continues_on_next_page = cap.as_ref().is_some_and(|cap| cap.within.is_none());
+        let next_page_start = self.next_position() + self.remaining_positions();
+        for (position, pin) in std::mem::take(&mut self.pins) {
+            let can_wait = continues_on_next_page && position >= next_page_start;
+            if !can_wait && self.remaining_positions() > 0 {
+                self.items.push(pin);
+            }
+        }
         cap
     }
 
-    /// The items, and the cursor of the next page.
+    /// Returns the page's items and the cursor of the next page.
     pub fn finish(self) -> (Vec<RecommendedItem>, PageCursor) {
-        let next = self.next_position();
+        let next_position = self.next_position();
         let mut cursor = PageCursor { cap_counts: BTreeMap::new(), ..self.previous_cursor };
         cursor.delivered.extend(self.items.iter().map(|item| fingerprint(item.item_id.as_str()).to_le_bytes()));
-        let spanning =
-            self.cap_counters.into_iter().filter(|quota| quota.cap.within.is_some() && quota.last_position >= next);
-        for (key, count) in spanning.flat_map(|quota| quota.counts) {
-            cursor.cap_counts.entry(key).and_modify(|known| *known = count.max(*known)).or_insert(count);
+        for counter in self.cap_counters {
+            if counter.cap.within.is_none() || !counter.covers(next_position) {
+                continue;
+            }
+            // Every counter began with a copy of all caps' counts, so the highest value for a key is the current one.
+            for (key, count) in counter.counts {
+                let carried_count = cursor.cap_counts.entry(key).or_default();
+                *carried_count = count.max(*carried_count);
+            }
         }
         (self.items, cursor)
     }
@@ -233,8 +326,6 @@ impl PageBuilder {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::rerank::{RerankGoal, RerankOptions};
-    use crate::similarity::ItemSimilarity;
     use docent_types::ItemId;
     use docent_types::query::ItemSource;
     use proptest::prelude::*;
@@ -248,7 +339,8 @@ mod tests {
         RecommendedItem { item_id, score: 0.0, source: ItemSource::Model, item, reasons: Vec::new(), probability: None }
     }
 
-    /// The definition: item 0 is pinned, and every other position looks at the whole ranking.
+    /// The reference implementation: item 0 is pinned, and every other position considers the whole ranking. Each cap
+    /// is `(max, within)`.
     fn walk(ranking: &[[u8; 2]], caps: [(usize, usize); 2], pin: usize) -> Vec<usize> {
         let mut list: Vec<usize> = Vec::new();
         loop {
@@ -281,13 +373,15 @@ mod tests {
                 let pins = (pin > list.len()).then(|| (pin, all[0].clone())).into_iter().collect();
                 let mut page = PageBuilder::new(n, cursor, &caps, pins);
                 loop {
-                    let left = all[1..].iter().filter(|one| !list.contains(*one) && !page.items().contains(one));
-                    let open = left.filter(|one| page.uncapped_filter().allows(one.item.as_ref().unwrap(), 0.0));
-                    let batch: Vec<_> = open.take(depth).cloned().collect();
+                    let unused = all[1..].iter().filter(|item| !list.contains(*item) && !page.items().contains(item));
+                    let uncapped = unused.filter(|item| page.uncapped_filter().allows(item.item.as_ref().unwrap(), 0.0));
+                    let batch: Vec<_> = uncapped.take(depth).cloned().collect();
                     let is_last = batch.len() < depth;
-                    let space = ItemSimilarity::default();
-                    let neutral = Reranker::new(RerankGoal::Diversify(RerankOptions::default()), &batch, batch.len(), &space, &[], 0);
-                    progress = if has_chooser { page.fill_with_reranker(neutral, &batch) } else { page.fill_from_ranked(batch) };
+                    progress = if has_chooser {
+                        page.fill_by_choice(&batch, |_, open| Some(Choice { candidate: *open.first()?, probability: None }))
+                    } else {
+                        page.fill_from_ranked(batch)
+                    };
                     if progress == FillProgress::Full || (progress == FillProgress::NeedsCandidates && is_last) {
                         break;
                     }
@@ -296,7 +390,7 @@ mod tests {
                 list.extend(items);
                 cursor = PageCursor::parse(&next.to_token().unwrap()).unwrap();
             }
-            let ranks: Vec<usize> = list.iter().map(|one| one.item_id.as_str().parse().unwrap()).collect();
+            let ranks: Vec<usize> = list.iter().map(|item| item.item_id.as_str().parse().unwrap()).collect();
             prop_assert_eq!(ranks, walk(&ranking, limits, pin));
         }
     }

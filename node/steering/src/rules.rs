@@ -1,85 +1,120 @@
-//! A query's steering merged with its scenario's, and compiled.
+//! Merges a request's business rules with its scenario's, and compiles them.
 //!
-//! Both filters hold, so that no query can bring back what a scenario rules out. Every other setting of the query replaces
-//! the scenario's.
+//! Both filters apply, so that no request can bring back an item that its scenario excludes. Every other setting of the
+//! request replaces the scenario's.
 
 use crate::field::{FieldOperand, ItemField};
 use crate::filter::ScanFilter;
 use crate::grammar::{FilterConjunct, ParseContext, combine_conjuncts, parse};
-use crate::rerank::RerankOptions;
 use crate::value_kinds::AttributeComparison;
 use docent_types::rules::{BusinessRules, Cap, Pin};
 use docent_types::{Error, Result};
 
-/// The steering of one query; see [`BusinessRules`] for the settings.
+/// The business rules of one request. [`BusinessRules`] describes the settings.
 #[derive(Clone, Debug, Default)]
 pub struct CompiledRules {
+    /// The page size, if the request or the scenario sets one.
     pub n: Option<u32>,
-    /// The parts of `selection.filter`, for explanations.
+    /// The operands of the filters' outermost `and`, so that an explanation can name the one that an item fails.
     pub conjuncts: Vec<FilterConjunct>,
+    /// The filter and the boosts that shards apply.
     pub scan_filter: ScanFilter,
     /// The comparisons of attributes in the filters and boosts, to be checked against the values that shards hold.
     pub comparisons: Vec<AttributeComparison>,
     pub pins: Vec<Pin>,
     pub caps: Vec<(FieldOperand, Cap)>,
-    pub rerank_options: RerankOptions,
     /// The attribute that names an item's owner.
     pub owner_attribute: Option<FieldOperand>,
     pub include_seen: Option<bool>,
     pub backfill: Option<bool>,
-    /// Comparisons of the scenario that a later change of the schema contradicts. They must not take a shop's lists down.
+    /// Warnings for the response. A scenario's filter that contradicts a later change of the schema gives a warning and
+    /// not an error, because a change of the schema must not break a shop's lists.
     pub warnings: Vec<String>,
 }
 
 impl CompiledRules {
-    /// Compiles a query's steering over the defaults of its scenario.
+    /// Compiles a request's rules, with its scenario's as defaults.
     ///
     /// # Errors
-    /// `Invalid`, naming the field: `boost[1].filter`.
-    pub fn new(query: &BusinessRules, scenario: &BusinessRules, context: ParseContext<'_>) -> Result<CompiledRules> {
-        query.validate()?;
+    /// `Invalid`, naming the field, such as `boost[1].filter`.
+    pub fn new(request: &BusinessRules, scenario: &BusinessRules, context: ParseContext<'_>) -> Result<CompiledRules> {
+        request.validate()?;
         let mut rules = CompiledRules {
-            n: query.n.or(scenario.n),
-            rerank_options: RerankOptions::new(query, scenario),
-            pins: query.pins.as_ref().or(scenario.pins.as_ref()).cloned().unwrap_or_default(),
-            include_seen: query.include_seen.or(scenario.include_seen),
-            backfill: query.backfill.or(scenario.backfill),
+            n: request.n.or(scenario.n),
+            pins: request.pins.as_ref().or(scenario.pins.as_ref()).cloned().unwrap_or_default(),
+            include_seen: request.include_seen.or(scenario.include_seen),
+            backfill: request.backfill.or(scenario.backfill),
             ..CompiledRules::default()
         };
-        let mut read = |text: &str, is_stored: bool| {
-            let parsed = parse(text, context)?;
-            match parsed.type_mismatch {
-                Some(error) if is_stored => rules.warnings.push(format!("a filter of the scenario, {}", error.message)),
-                Some(error) => return Err(error),
-                None => {}
-            }
-            rules.comparisons.extend(parsed.comparisons);
-            Ok(parsed.conjuncts)
-        };
-        for (text, is_stored) in [(&scenario.filter, true), (&query.filter, false)] {
-            if let Some(text) = text.as_ref().filter(|text| !text.trim().is_empty()) {
-                rules.conjuncts.extend(read(text, is_stored)?);
+
+        for (filter, origin) in [(&scenario.filter, RuleOrigin::Scenario), (&request.filter, RuleOrigin::Request)] {
+            if let Some(text) = filter
+                && !text.trim().is_empty()
+            {
+                let conjuncts = rules.parse_filter(text, origin, context)?;
+                rules.conjuncts.extend(conjuncts);
             }
         }
         rules.scan_filter.filter = combine_conjuncts(&rules.conjuncts);
-        for (i, boost) in query.boost.as_ref().or(scenario.boost.as_ref()).into_iter().flatten().enumerate() {
-            let conjuncts = read(&boost.filter, query.boost.is_none())
-                .map_err(|error| error.with_field_prefix(&format!("boost[{i}]")))?;
+
+        let (boosts, boost_origin) = match &request.boost {
+            Some(boosts) => (boosts.as_slice(), RuleOrigin::Request),
+            None => (scenario.boost.as_deref().unwrap_or_default(), RuleOrigin::Scenario),
+        };
+        for (index, boost) in boosts.iter().enumerate() {
+            let conjuncts = rules
+                .parse_filter(&boost.filter, boost_origin, context)
+                .map_err(|error| error.with_field_prefix(&format!("boost[{index}]")))?;
             rules.scan_filter.boosts.push((combine_conjuncts(&conjuncts), boost.factor as f32));
         }
-        let stored = |name: &str, field: String| match FieldOperand::from_name(name, context.attribute_types) {
-            FieldOperand { field: ItemField::Popularity, .. } => {
-                Err(Error::invalid(field, "popularity can only be filtered by"))
-            }
-            operand => Ok(operand),
-        };
-        for (i, cap) in query.caps.as_ref().or(scenario.caps.as_ref()).into_iter().flatten().enumerate() {
-            rules.caps.push((stored(&cap.by, format!("caps[{i}].by"))?, cap.clone()));
+
+        let caps = request.caps.as_deref().or(scenario.caps.as_deref()).unwrap_or_default();
+        for (index, cap) in caps.iter().enumerate() {
+            let operand = metadata_operand(&cap.by, &format!("caps[{index}].by"), context)?;
+            rules.caps.push((operand, cap.clone()));
         }
-        let owner = query.exclude_own.as_ref().or(scenario.exclude_own.as_ref());
-        rules.owner_attribute = owner.map(|name| stored(name, "exclude_own".to_owned())).transpose()?;
+
+        if let Some(name) = request.exclude_own.as_ref().or(scenario.exclude_own.as_ref()) {
+            rules.owner_attribute = Some(metadata_operand(name, "exclude_own", context)?);
+        }
         Ok(rules)
     }
+
+    /// Parses a filter and records its comparisons. A type mismatch is an error in a request and a warning in a
+    /// scenario.
+    fn parse_filter(
+        &mut self,
+        text: &str,
+        origin: RuleOrigin,
+        context: ParseContext<'_>,
+    ) -> Result<Vec<FilterConjunct>> {
+        let parsed = parse(text, context)?;
+        if let Some(error) = parsed.type_mismatch {
+            match origin {
+                RuleOrigin::Request => return Err(error),
+                RuleOrigin::Scenario => self.warnings.push(format!("a filter of the scenario, {}", error.message)),
+            }
+        }
+        self.comparisons.extend(parsed.comparisons);
+        Ok(parsed.conjuncts)
+    }
+}
+
+/// Where a rule was written.
+#[derive(Clone, Copy)]
+enum RuleOrigin {
+    Request,
+    Scenario,
+}
+
+/// Resolves the name of a field that is read from item metadata, which popularity is not part of. An error names
+/// `request_field`.
+fn metadata_operand(name: &str, request_field: &str, context: ParseContext<'_>) -> Result<FieldOperand> {
+    let operand = FieldOperand::from_name(name, context.attribute_types);
+    if operand.field == ItemField::Popularity {
+        return Err(Error::invalid(request_field, "popularity can only be filtered by"));
+    }
+    Ok(operand)
 }
 
 #[cfg(test)]
@@ -88,11 +123,11 @@ mod tests {
     use docent_types::schema::attribute::AttributeType;
 
     #[test]
-    fn a_type_that_changed_fails_a_query_but_only_warns_of_a_scenario() {
+    fn a_type_mismatch_is_an_error_in_a_request_and_a_warning_in_a_scenario() {
         let declared = [("price".to_owned(), AttributeType::Text)].into();
         let context = ParseContext { attribute_types: &declared, now_ms: 0 };
-        let (cheap, none) =
-            (BusinessRules { filter: Some("price < 5".into()), ..BusinessRules::default() }, BusinessRules::default());
+        let cheap = BusinessRules { filter: Some("price < 5".into()), ..BusinessRules::default() };
+        let none = BusinessRules::default();
         assert_eq!(CompiledRules::new(&cheap, &none, context).unwrap_err().field.as_deref(), Some("filter"));
         let rules = CompiledRules::new(&none, &cheap, context).unwrap();
         assert_eq!((rules.warnings.len(), rules.conjuncts.len()), (1, 1));

@@ -40,9 +40,9 @@ impl ValueKind {
         ValueKind::Text,
     ];
 
-    /// Classifies a text. `quantity` must be [`NumericValue::of`] the same text.
-    pub fn classify(text: &str, quantity: NumericValue) -> ValueKind {
-        match quantity {
+    /// Classifies a text. `numeric_value` must be [`NumericValue::parse`] of the same text.
+    pub fn classify(text: &str, numeric_value: NumericValue) -> ValueKind {
+        match numeric_value {
             NumericValue::Number(_) if attribute::parse_number(text).is_none() => ValueKind::Date,
             NumericValue::Number(number) if number.abs() < MIN_PLAUSIBLE_TIMESTAMP_MS => ValueKind::SmallNumber,
             NumericValue::Number(_) => ValueKind::LargeNumber,

@@ -12,8 +12,6 @@ use std::sync::Arc;
 pub(crate) struct MetadataView {
     pub(crate) cluster_metadata: Arc<ClusterMetadata>,
     hasher: SlotHasher,
-    /// The version of the traffic split, if the request's user is assigned to it.
-    assigned_version: Option<u64>,
 }
 
 impl MetadataView {
@@ -26,7 +24,7 @@ impl MetadataView {
                 return Err(Error::new(ErrorKind::Unavailable, message));
             }
         };
-        Ok(MetadataView { cluster_metadata, hasher, assigned_version: None })
+        Ok(MetadataView { cluster_metadata, hasher })
     }
 
     /// Returns the shard that owns a user.
@@ -78,18 +76,18 @@ impl MetadataView {
         self.cluster_metadata.nodes.get(&node).is_some_and(|member| member.is_alive)
     }
 
-    /// Assigns the user to the traffic split's version or to the live version.
+    /// Returns the version that serves a user: the traffic split's if the user falls into it, otherwise the live one.
     ///
     /// The hash includes the version, so each experiment draws different users. Raising the percentage only adds users.
-    pub(crate) fn assign_version(&mut self, tenant: &TenantId, user_id: &UserId) {
+    pub(crate) fn version_for_user(&self, tenant: &TenantId, user_id: &UserId) -> u64 {
         let bucket = |version: u64| self.hasher.erasure_hash(tenant, &format!("{version}\0{user_id}")) % 100;
         let split = self.cluster_metadata.split.filter(|split| bucket(split.version) < u64::from(split.percent));
-        self.assigned_version = split.map(|split| split.version);
+        split.map_or(self.model_version(), |split| split.version)
     }
 
-    /// Returns the version that serves the request: the assigned one, else the live one, or 0 if there is none.
+    /// Returns the live model version, or 0 if there is none.
     pub(crate) fn model_version(&self) -> u64 {
-        self.assigned_version.or(self.cluster_metadata.live.map(|live| live.version)).unwrap_or(0)
+        self.cluster_metadata.live.map_or(0, |live| live.version)
     }
 
     /// Returns the epoch of the current activation, or 0 if no model is live.

@@ -5,10 +5,12 @@
 //! |---|---|
 //! | [`leader_cache`] | the presumed leader of each shard |
 //! | [`peer_health`] | the load of other nodes, suspect nodes, and the hedging budget |
+//! | `plan` | the choice of a node for each shard of a scatter |
 //! | [`scatter`] | reads of many shards, with retries and hedging |
 
 pub(crate) mod leader_cache;
 pub(crate) mod peer_health;
+mod plan;
 pub(crate) mod scatter;
 
 use crate::routing::metadata_view::MetadataView;

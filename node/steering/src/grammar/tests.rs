@@ -1,4 +1,4 @@
-//! The language by example, and against arbitrary input.
+//! Tests the filter language with examples and with arbitrary input.
 
 use super::*;
 use docent_types::ItemId;
@@ -34,7 +34,7 @@ fn film() -> Item {
 }
 
 #[test]
-fn each_operator_allows_and_refuses() {
+fn each_operator_allows_matching_items_and_rejects_others() {
     for (allows, refuses) in [
         (r#"category in ["film", "series"] and price < 20 and not (language == "de")"#, "category not in ['drama']"),
         ("price == 9.5", "price != 9.5"),
@@ -63,7 +63,7 @@ fn each_operator_allows_and_refuses() {
 }
 
 #[test]
-fn an_error_names_its_column_and_the_way_out() {
+fn an_error_names_its_column_and_what_was_expected() {
     for (text, place, hint) in [
         ("", "column 1:", "a field"),
         ("price = 3", "column 7:", "\"==\""),
@@ -91,7 +91,7 @@ fn conjuncts_keep_their_wording() {
     assert_eq!(texts("a and b or c"), ["a and b or c"]);
 }
 
-/// Tokens of the language in any order, and any characters between them.
+/// A pattern for the language's tokens in any order, mixed with arbitrary characters.
 const SOUP: &str =
     r#"((and|or|not|in|has|distance|now|price|id|é|true|7d|km|1e9|\.5|==|!=|<=|'a'|[-+<>(),`'"\\\[\]\n]|\PC) ?){0,24}"#;
 

@@ -5,8 +5,8 @@
 //! caller decides how to report them.
 
 use super::ShardRouter;
-use crate::recommend::plan;
 use crate::routing::metadata_view::MetadataView;
+use crate::routing::router::plan;
 use docent_proto::internal::ServiceId;
 use docent_proto::internal::shard::{ShardRequest, ShardResponse};
 use docent_runtime::Deadline;

@@ -1,10 +1,10 @@
-//! Pure: the exact top-n of several ranked lists.
+//! Merges the shards' rankings into the exact top n.
 
 use docent_types::query::{ScoredItem, compare_by_rank};
 use std::cmp::{Ordering, Reverse};
 use std::collections::BinaryHeap;
 
-/// The head of one list.
+/// The best item of one list that has not been merged yet.
 struct ListHead {
     item: ScoredItem,
     list_index: usize,
@@ -27,27 +27,33 @@ impl Ord for ListHead {
     }
 }
 
-/// The best `n` of all lists by [`rank`], which is total: the result does not depend on how items were spread over lists. Lists that
-/// are not ranked (a defect elsewhere) are ranked first. `O((k + n) log k)` for `k` ranked lists.
-pub(crate) fn top_n(n: usize, lists: Vec<Vec<ScoredItem>>) -> Vec<ScoredItem> {
-    let ranked = lists.into_iter().map(|mut list| {
-        if !list.is_sorted_by(|a, b| compare_by_rank(a, b).is_le()) {
+/// Returns the best `n` items of all lists, in `O((k + n) log k)` for `k` sorted lists.
+///
+/// [`compare_by_rank`] is a total order, so the result does not depend on how the items are spread over shards. A list
+/// that is not sorted, which would be a bug in a shard, is sorted first.
+pub(super) fn top_n(n: usize, mut lists: Vec<Vec<ScoredItem>>) -> Vec<ScoredItem> {
+    for list in &mut lists {
+        if !list.is_sorted_by(|left, right| compare_by_rank(left, right).is_le()) {
             list.sort_by(compare_by_rank);
         }
-        list.into_iter()
-    });
-    let mut lists: Vec<_> = ranked.collect();
-    let mut heads: BinaryHeap<Reverse<ListHead>> = lists
-        .iter_mut()
-        .enumerate()
-        .filter_map(|(list, rest)| rest.next().map(|item| Reverse(ListHead { item, list_index: list })))
-        .collect();
+    }
+    let mut lists: Vec<_> = lists.into_iter().map(Vec::into_iter).collect();
+
+    let mut heads = BinaryHeap::with_capacity(lists.len());
+    for (list_index, list) in lists.iter_mut().enumerate() {
+        if let Some(item) = list.next() {
+            heads.push(Reverse(ListHead { item, list_index }));
+        }
+    }
+
     let mut merged = Vec::with_capacity(n.min(1_024));
     while merged.len() < n
-        && let Some(Reverse(ListHead { item, list_index: list })) = heads.pop()
+        && let Some(Reverse(ListHead { item, list_index })) = heads.pop()
     {
         merged.push(item);
-        heads.extend(lists[list].next().map(|item| Reverse(ListHead { item, list_index: list })));
+        if let Some(item) = lists[list_index].next() {
+            heads.push(Reverse(ListHead { item, list_index }));
+        }
     }
     merged
 }
@@ -59,7 +65,7 @@ mod tests {
     use proptest::prelude::*;
 
     proptest! {
-        /// Few distinct scores and ids of several lengths: ties everywhere.
+        /// There are only a few distinct scores, and ids of several lengths, so most comparisons are ties.
         #[test]
         fn the_merge_equals_brute_force_ties_included(
             items in proptest::collection::btree_map("[ab]{1,6}", (-3i8..3, 0usize..5), 0..60), n in 0usize..80, shuffled: bool

@@ -6,15 +6,15 @@ use docent_types::schema::Schema;
 use std::collections::BTreeMap;
 
 /// An event of a basket with its meaning and its time filled in.
-pub(super) struct BasketSignal<'a> {
-    pub(super) event: &'a BasketEvent,
+pub(crate) struct BasketSignal<'a> {
+    pub(crate) event: &'a BasketEvent,
     /// Positive for a like, negative for a dislike, otherwise 0.
-    pub(super) weight: f32,
-    pub(super) timestamp_ms: i64,
+    pub(crate) weight: f32,
+    pub(crate) timestamp_ms: i64,
 }
 
-/// Returns the signals of a basket, the last first. Events without a time are a second apart, and end now.
-pub(super) fn signals<'a>(
+/// Returns the signals of a basket, newest first. Events without a time are taken to be a second apart and to end now.
+pub(crate) fn signals<'a>(
     events: &'a [BasketEvent],
     schema: &Schema,
     now_ms: i64,
@@ -26,9 +26,9 @@ pub(super) fn signals<'a>(
     })
 }
 
-/// Returns the items that a basket keeps out of its answer: those without an event type and, unless `include_seen` is
-/// set, those that their events hide. A later like takes back the hiding by a dislike.
-pub(super) fn hidden_items(events: &[BasketEvent], schema: &Schema, now_ms: i64, include_seen: bool) -> Vec<ItemId> {
+/// Returns the items that a basket excludes from its response: those without an event type and, unless `include_seen`
+/// is set, those that their events hide. A later like undoes the hiding by a dislike.
+pub(crate) fn hidden_items(events: &[BasketEvent], schema: &Schema, now_ms: i64, include_seen: bool) -> Vec<ItemId> {
     let mut newest_like_ms: BTreeMap<&ItemId, i64> = BTreeMap::new();
     for like in signals(events, schema, now_ms).filter(|signal| signal.weight > 0.0) {
         let newest = newest_like_ms.entry(&like.event.item_id).or_insert(like.timestamp_ms);
@@ -48,6 +48,17 @@ pub(super) fn hidden_items(events: &[BasketEvent], schema: &Schema, now_ms: i64,
         }
     }
     hidden
+}
+
+/// Returns the items of a basket's last `limit` likes, newest first. An event without a type counts as a like.
+pub(crate) fn newest_likes(events: &[BasketEvent], schema: &Schema, limit: usize) -> Vec<ItemId> {
+    events
+        .iter()
+        .rev()
+        .filter(|event| event.event_type.as_ref().is_none_or(|name| schema.signal(name, event.value) > 0.0))
+        .take(limit)
+        .map(|event| event.item_id.clone())
+        .collect()
 }
 
 #[cfg(test)]

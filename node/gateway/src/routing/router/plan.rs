@@ -1,38 +1,46 @@
-//! Pure: which node is asked about which shards.
+//! Chooses which node serves which shards of a scatter.
 
 use docent_types::{NodeId, ShardId};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Assigns each shard to one of its candidates: to `me` where possible, the others to few nodes (greedily the one that covers most of what is
-/// left; ties go to the node with fewer calls in flight, then by `salt`). A shard without candidates is left out.
+/// Assigns each shard to one of its candidate nodes, using few nodes. A shard without candidates is left out.
+///
+/// The local node gets every shard that it can serve. The others are assigned by greedy set cover: the next node is the
+/// one that covers most of the remaining shards. Ties go to the node with fewer calls in flight, and then to a
+/// pseudo-random one that depends on `salt`.
 pub(crate) fn assign_shards_to_nodes(
-    wanted: &BTreeMap<ShardId, Vec<NodeId>>,
-    me: NodeId,
-    load: &BTreeMap<NodeId, u32>,
+    candidates_by_shard: &BTreeMap<ShardId, Vec<NodeId>>,
+    local_node_id: NodeId,
+    calls_in_flight: &BTreeMap<NodeId, u32>,
     salt: u64,
 ) -> BTreeMap<NodeId, Vec<ShardId>> {
     let mut plan: BTreeMap<NodeId, Vec<ShardId>> = BTreeMap::new();
-    let (mine, others): (Vec<_>, Vec<_>) = wanted.iter().partition(|(_, candidates)| candidates.contains(&me));
-    if !mine.is_empty() {
-        plan.insert(me, mine.into_iter().map(|(shard, _)| *shard).collect());
-    }
-    let mut left: BTreeMap<ShardId, &Vec<NodeId>> =
-        others.into_iter().map(|(shard, candidates)| (*shard, candidates)).collect();
-    loop {
-        let mut covers: BTreeMap<NodeId, Vec<ShardId>> = BTreeMap::new();
-        for (shard, candidates) in &left {
-            let distinct: BTreeSet<NodeId> = candidates.iter().copied().collect();
-            distinct.into_iter().for_each(|node| covers.entry(node).or_default().push(*shard));
+    let mut unassigned: BTreeMap<ShardId, &Vec<NodeId>> = BTreeMap::new();
+    for (shard, candidates) in candidates_by_shard {
+        if candidates.contains(&local_node_id) {
+            plan.entry(local_node_id).or_default().push(*shard);
+        } else {
+            unassigned.insert(*shard, candidates);
         }
-        let rank = |node: NodeId, count: usize| {
-            let calls = load.get(&node).copied().unwrap_or(0);
-            // Any odd multiplier spreads the ties; this one is the golden ratio's.
-            (std::cmp::Reverse(count), calls, (node.0 ^ salt).wrapping_mul(0x9e37_79b9_7f4a_7c15))
-        };
-        let Some((node, shards)) = covers.into_iter().min_by_key(|(node, shards)| rank(*node, shards.len())) else {
-            return plan;
-        };
-        left.retain(|shard, _| !shards.contains(shard));
+    }
+
+    loop {
+        let mut shards_by_node: BTreeMap<NodeId, Vec<ShardId>> = BTreeMap::new();
+        for (shard, candidates) in &unassigned {
+            let distinct_nodes: BTreeSet<NodeId> = candidates.iter().copied().collect();
+            for node in distinct_nodes {
+                shards_by_node.entry(node).or_default().push(*shard);
+            }
+        }
+
+        let best = shards_by_node.into_iter().min_by_key(|(node, shards)| {
+            let call_count = calls_in_flight.get(node).copied().unwrap_or(0);
+            // Any odd multiplier would spread the ties. This one is derived from the golden ratio.
+            let tie_breaker = (node.0 ^ salt).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+            (std::cmp::Reverse(shards.len()), call_count, tie_breaker)
+        });
+        let Some((node, shards)) = best else { return plan };
+        unassigned.retain(|shard, _| !shards.contains(shard));
         plan.insert(node, shards);
     }
 }
@@ -53,14 +61,14 @@ mod tests {
     }
 
     #[test]
-    fn what_this_node_holds_is_asked_of_itself() {
+    fn the_local_node_serves_every_shard_that_it_hosts() {
         let plan =
             assign_shards_to_nodes(&wanted(&[&[1, 2, 3], &[2, 3, 1], &[3, 1, 2]]), NodeId(2), &BTreeMap::new(), 7);
         assert_eq!(plan, BTreeMap::from([(NodeId(2), vec![shard(0), shard(1), shard(2)])]));
     }
 
     #[test]
-    fn a_gateway_without_replicas_asks_few_nodes() {
+    fn a_gateway_without_replicas_calls_few_nodes() {
         let plan = assign_shards_to_nodes(&wanted(&[&[1, 2], &[2, 3], &[2, 4]]), NodeId(9), &BTreeMap::new(), 7);
         assert_eq!(plan.keys().collect::<Vec<_>>(), [&NodeId(2)]);
     }

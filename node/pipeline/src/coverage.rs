@@ -1,13 +1,13 @@
-//! Pure: how much of the catalogue an answer saw. What did not answer is told, never hidden.
+//! Tracks how much of the catalog a response is based on, so that a missing or stale shard is always reported.
 
+use crate::backend::ShardReply;
 use docent_proto::internal::shard::ShardHits;
 use docent_steering::value_kinds::ValueKinds;
 use docent_types::query::{Coverage, Degradation};
-use docent_types::sabotage::{Bug, is_active};
 use docent_types::{NodeId, ShardId};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Collects what each asked shard said in each phase of a query.
+/// Collects the outcome for each shard over all scans of a request.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct CoverageTracker {
     queried_shards: BTreeSet<ShardId>,
@@ -15,19 +15,19 @@ pub(crate) struct CoverageTracker {
     item_counts: BTreeMap<ShardId, u64>,
     stale_replicas: BTreeMap<ShardId, NodeId>,
     failed_user_state_shard: Option<ShardId>,
-    /// Attributes that a rule names and no item of any shard has.
+    /// The attributes that a rule names and that no item of any shard has.
     pub(crate) absent_attributes: BTreeSet<String>,
     /// The kinds of values that any shard has for each attribute that a rule names.
     pub(crate) value_kinds: BTreeMap<String, ValueKinds>,
 }
 
 impl CoverageTracker {
-    /// A phase asks these shards.
+    /// Records that a scan was sent to these shards.
     pub(crate) fn record_queried(&mut self, shards: impl IntoIterator<Item = ShardId>) {
         self.queried_shards.extend(shards);
     }
 
-    /// A shard answered. Where two phases did, the one that saw more items counts.
+    /// Records a shard's response to a scan. Over several scans, the highest item count is kept.
     pub(crate) fn record_response(&mut self, shard: ShardId, node: NodeId, hits: &ShardHits) {
         let items = self.item_counts.entry(shard).or_default();
         *items = hits.items.max(*items);
@@ -39,34 +39,43 @@ impl CoverageTracker {
         }
     }
 
-    /// A shard did not answer a phase.
-    pub(crate) fn record_missing(&mut self, shard: ShardId) {
-        if !is_active(Bug::MergeIgnoresMissingShard) {
-            self.missing_shards.insert(shard);
+    /// Records the attributes that are absent from every shard. `replies` must include all item shards.
+    pub(crate) fn record_absent_attributes(&mut self, replies: &[ShardReply<ShardHits>]) {
+        let Some((first, others)) = replies.split_first() else { return };
+        for name in &first.value.missing_attributes {
+            if others.iter().all(|reply| reply.value.missing_attributes.contains(name)) {
+                self.absent_attributes.insert(name.clone());
+            }
         }
     }
 
-    /// The user's shard had no leader in time, or its leader could not solve the vector in time.
+    /// Records that a shard did not respond in time.
+    pub(crate) fn record_missing(&mut self, shard: ShardId) {
+        self.missing_shards.insert(shard);
+    }
+
+    /// Records that `shard` could not read the user's state, or could not fold in the user or the basket in time.
     pub(crate) fn record_missing_user_state(&mut self, shard: ShardId) {
         self.failed_user_state_shard = Some(shard);
     }
 
-    /// Whether the user's shard failed to do its part.
+    /// Returns true if the shard that failed to provide the user's state is a user shard. For a basket it is an item
+    /// shard.
     pub(crate) fn is_user_shard_missing(&self) -> bool {
         self.failed_user_state_shard.is_some_and(|shard| shard.keyspace == docent_types::Keyspace::Users)
     }
 
-    /// Whether no asked shard answered any phase.
+    /// Returns true if shards were scanned and none of them ever responded.
     pub(crate) fn has_no_responses(&self) -> bool {
         !self.queried_shards.is_empty() && self.item_counts.is_empty()
     }
 
-    /// Whether every shard answered every phase.
+    /// Returns true if every shard responded to every call.
     pub(crate) fn is_complete(&self) -> bool {
         self.missing_shards.is_empty() && self.failed_user_state_shard.is_none()
     }
 
-    /// Builds the answer's coverage. A shard counts as answered only if it answered every phase that asked it.
+    /// Builds the response's coverage. A shard counts as answered only if it responded to every scan.
     pub(crate) fn finish(self) -> Coverage {
         let missing = self.missing_shards.iter().map(|shard| Degradation::MissingShard { shard: *shard });
         let stale =
@@ -102,24 +111,24 @@ mod tests {
     }
 
     #[test]
-    fn a_shard_that_missed_one_phase_is_missing() {
-        let mut tally = CoverageTracker::default();
-        tally.record_queried([shard(0), shard(1), shard(2)]);
-        tally.record_response(shard(0), NodeId(1), &hits(10, false));
-        tally.record_response(shard(1), NodeId(2), &hits(5, true));
-        tally.record_missing(shard(2));
-        tally.record_response(shard(2), NodeId(3), &hits(7, false));
-        let coverage = tally.finish();
+    fn a_shard_that_missed_one_scan_is_missing() {
+        let mut tracker = CoverageTracker::default();
+        tracker.record_queried([shard(0), shard(1), shard(2)]);
+        tracker.record_response(shard(0), NodeId(1), &hits(10, false));
+        tracker.record_response(shard(1), NodeId(2), &hits(5, true));
+        tracker.record_missing(shard(2));
+        tracker.record_response(shard(2), NodeId(3), &hits(7, false));
+        let coverage = tracker.finish();
         assert_eq!((coverage.asked, coverage.answered, coverage.items), (3, 2, 22));
         let stale = Degradation::StaleItems { shard: shard(1), node: NodeId(2) };
         assert_eq!(coverage.degraded, [Degradation::MissingShard { shard: shard(2) }, stale]);
     }
 
     #[test]
-    fn no_answer_at_all_is_no_answer() {
-        let mut tally = CoverageTracker::default();
-        tally.record_queried([shard(0)]);
-        tally.record_missing(shard(0));
-        assert!(tally.has_no_responses());
+    fn a_request_to_which_no_shard_responded_is_detected() {
+        let mut tracker = CoverageTracker::default();
+        tracker.record_queried([shard(0)]);
+        tracker.record_missing(shard(0));
+        assert!(tracker.has_no_responses());
     }
 }

@@ -1,0 +1,132 @@
+//! Connects the recommendation pipeline to the gateway's router, memory budget and recommendation queue.
+
+use super::hydrate;
+use crate::admin::scenarios::find_scenario;
+use crate::data::recommendation_store::count_dropped;
+use crate::gateway::Gateway;
+use crate::routing::metadata_view::MetadataView;
+use crate::routing::router::RetryPolicy;
+use crate::routing::router::scatter::ScatterRequest;
+use crate::transport::memory_budget::MemoryReservation;
+use docent_pipeline::PipelineBackend;
+use docent_pipeline::backend::{FetchedItems, ReplicaRead, ShardReplies, ShardReply};
+use docent_proto::internal::shard::{ShardRequest, ShardResponse};
+use docent_runtime::{Clock, Deadline};
+use docent_types::item::ItemState;
+use docent_types::metadata::ClusterMetadata;
+use docent_types::query::RecommendedItem;
+use docent_types::recommendation_store::StoredRecommendation;
+use docent_types::rules::Scenario;
+use docent_types::{ItemId, Result, ShardId, TenantId, UserId};
+use std::collections::BTreeSet;
+
+/// A gateway with the snapshot of the cluster metadata for one request or batch.
+pub(super) struct GatewayBackend<'a> {
+    gateway: &'a Gateway,
+    view: MetadataView,
+    tenant: TenantId,
+}
+
+impl<'a> GatewayBackend<'a> {
+    pub(super) fn new(gateway: &'a Gateway, view: MetadataView) -> GatewayBackend<'a> {
+        GatewayBackend { gateway, view, tenant: gateway.tenant() }
+    }
+}
+
+impl PipelineBackend for GatewayBackend<'_> {
+    type Reservation = MemoryReservation;
+
+    fn tenant(&self) -> TenantId {
+        self.tenant.clone()
+    }
+
+    fn clock(&self) -> &dyn Clock {
+        &*self.gateway.inner.clock
+    }
+
+    fn reasons_per_item(&self) -> u32 {
+        self.gateway.settings().reasons_per_item
+    }
+
+    fn next_recommendation_id(&self) -> String {
+        self.gateway.inner.id_generator.next_id()
+    }
+
+    fn next_seed(&self) -> u64 {
+        self.gateway.inner.id_generator.next_u64()
+    }
+
+    fn metadata(&self) -> &ClusterMetadata {
+        &self.view.cluster_metadata
+    }
+
+    fn find_scenario(&self, name: &str) -> Result<&Scenario> {
+        find_scenario(&self.view.cluster_metadata, name)
+    }
+
+    fn user_shard(&self, user_id: &UserId) -> Result<ShardId> {
+        self.view.user_shard(&self.tenant, user_id)
+    }
+
+    fn item_shard(&self, item_id: &ItemId) -> Result<ShardId> {
+        self.view.item_shard(&self.tenant, item_id)
+    }
+
+    fn version_for_user(&self, user_id: &UserId) -> u64 {
+        self.view.version_for_user(&self.tenant, user_id)
+    }
+
+    async fn read_from_leader(
+        &self,
+        shard: ShardId,
+        request: &ShardRequest,
+        deadline: Deadline,
+    ) -> Result<ShardResponse> {
+        self.gateway.inner.router.call_leader(shard, request, RetryPolicy::Read, deadline).await
+    }
+
+    async fn read_from_replicas<T: Send>(&self, read: ReplicaRead<'_, T>, deadline: Deadline) -> ShardReplies<T> {
+        let ReplicaRead { shards, build_request, extract_results, model_version } = read;
+        let request = ScatterRequest {
+            shards,
+            build_request,
+            extract_results,
+            is_preferred: &|shard, node| model_version.is_none_or(|version| self.view.has_staged(version, shard, node)),
+        };
+        let results = self.gateway.inner.router.scatter_gather(&self.view, &request, self.next_seed(), deadline).await;
+        let replies = results
+            .by_shard
+            .into_iter()
+            .map(|(shard, result)| ShardReply { shard, node: result.node, value: result.value })
+            .collect();
+        ShardReplies { replies, missing: results.missing }
+    }
+
+    async fn read_blocks_from_quorum(&self, user_id: &UserId, deadline: Deadline) -> Result<BTreeSet<ItemId>> {
+        self.gateway.blocks_from_quorum(&self.view, user_id, deadline).await
+    }
+
+    fn find_item(&self, item_id: &ItemId, deadline: Deadline) -> impl Future<Output = Result<ItemState>> + Send {
+        self.gateway.find_item(&self.view, item_id, deadline)
+    }
+
+    fn fetch_items(
+        &self,
+        item_ids: &BTreeSet<ItemId>,
+        deadline: Deadline,
+    ) -> impl Future<Output = Result<FetchedItems<MemoryReservation>>> + Send {
+        hydrate::fetch_items(self.gateway, &self.view, item_ids, deadline)
+    }
+
+    fn retain_reservation(&self, reservation: MemoryReservation, items: &[RecommendedItem]) {
+        hydrate::retain_reservation_for(reservation, items);
+    }
+
+    fn enqueue_recommendation(&self, shard: ShardId, user_id: UserId, recommendation: StoredRecommendation) -> bool {
+        self.gateway.inner.recommendation_outbox.push((self.tenant(), shard), user_id, recommendation)
+    }
+
+    fn count_dropped_recommendation(&self, reason: &'static str) {
+        count_dropped(reason, 1);
+    }
+}

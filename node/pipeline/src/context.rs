@@ -1,0 +1,172 @@
+//! The immutable context of a request: everything that is known before the first shard is called.
+
+use crate::backend::PipelineBackend;
+use crate::rerankers::{self, RerankOptions, RerankRequirements};
+use crate::session::SessionToken;
+use docent_proto::convert::query::DEFAULT_PAGE_SIZE;
+use docent_runtime::Deadline;
+use docent_steering::cursor::PageCursor;
+use docent_steering::filter::ItemFilter;
+use docent_steering::grammar::ParseContext;
+use docent_steering::rules::CompiledRules;
+use docent_types::limits::MAX_RESPONSE_ITEMS;
+use docent_types::query::{QuerySubject, RecommendRequest};
+use docent_types::rules::{BusinessRules, Scenario};
+use docent_types::schema::Schema;
+use docent_types::{Error, Result};
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// How much a response says about each item.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ResponseDetail {
+    /// Ids and scores, for exports. Traffic splits, fatigue and the recommendation store do not apply.
+    IdsOnly,
+    /// Ids, scores and item metadata.
+    Full,
+}
+
+/// A validated request with its compiled business rules. Every stage reads it, and none changes it.
+pub struct QueryContext<'a, B> {
+    pub(crate) backend: &'a B,
+    pub(crate) request: &'a RecommendRequest,
+    pub(crate) detail: ResponseDetail,
+    pub(crate) deadline: Deadline,
+    /// The monotonic time at which the context was created.
+    pub(crate) started_at: Duration,
+    /// The wall-clock time of the request, in milliseconds since 1970.
+    pub(crate) now_ms: i64,
+    pub(crate) scenario: Option<&'a Scenario>,
+    /// The request's rules merged with the scenario's. The filter also limits a list to the request's `candidates`.
+    pub(crate) rules: CompiledRules,
+    pub(crate) page_size: u32,
+    /// The items and cap counts of earlier pages.
+    pub(crate) cursor: PageCursor,
+    pub(crate) session: SessionToken,
+    pub(crate) rerank_options: RerankOptions<'a>,
+    /// What the enabled re-rankers need, or `None` if the page is simply the top of the ranking.
+    pub(crate) rerank_requirements: Option<RerankRequirements>,
+}
+
+impl<'a, B: PipelineBackend> QueryContext<'a, B> {
+    /// Validates a request and compiles its business rules. Calls no shard.
+    ///
+    /// # Errors
+    /// `Invalid`, naming the field; `NotFound` for an unknown scenario.
+    pub fn new(
+        backend: &'a B,
+        request: &'a RecommendRequest,
+        detail: ResponseDetail,
+        deadline: Deadline,
+    ) -> Result<QueryContext<'a, B>> {
+        let started_at = backend.clock().monotonic();
+        let now_ms = backend.clock().now_ms();
+        let metadata = backend.metadata();
+
+        docent_types::context::validate(&request.context)?;
+        let scenario = request.scenario.as_ref().map(|name| backend.find_scenario(name)).transpose()?;
+        let mut rules = compile_rules(request, scenario, &metadata.schema, now_ms)?;
+
+        let scenario_revision = scenario.map_or(0, |scenario| scenario.revision);
+        let mut cursor = request.cursor.as_deref().map(PageCursor::parse).transpose()?.unwrap_or_default();
+        if request.cursor.is_some() && cursor.scenario_revision != scenario_revision {
+            rules.warnings.push("the scenario has changed since the previous page".to_owned());
+        }
+        cursor.scenario_revision = scenario_revision;
+
+        let session = SessionToken::parse(request.session.as_deref())?;
+        if session.is_foreign(metadata) {
+            let warning =
+                "the session is of another cluster, or from before a restore; go on with this answer's session";
+            rules.warnings.push(warning.to_owned());
+        }
+
+        let rerank_options = RerankOptions {
+            request: &request.rules,
+            scenario: scenario.map(|scenario| &scenario.rules),
+            is_onboarding: matches!(request.subject, QuerySubject::Onboarding(_)),
+        };
+        Ok(QueryContext {
+            backend,
+            request,
+            detail,
+            deadline,
+            started_at,
+            now_ms,
+            scenario,
+            page_size: rules.n.unwrap_or(DEFAULT_PAGE_SIZE),
+            rules,
+            cursor,
+            session: session.reset_if_foreign(metadata),
+            rerank_options,
+            rerank_requirements: rerankers::combined_requirements(rerank_options),
+        })
+    }
+
+    /// Returns the number of items that the page should have.
+    pub fn page_size(&self) -> u32 {
+        self.page_size
+    }
+
+    /// Returns a deadline for one step that allows it `percent` of the remaining time. The rest is kept for later
+    /// steps, so that one slow shard degrades the response and does not fail it.
+    pub(crate) fn partial_deadline(&self, percent: u32) -> Deadline {
+        self.deadline.at_most(self.deadline.remaining() * percent / 100)
+    }
+
+    pub(crate) fn schema(&self) -> &Schema {
+        &self.backend.metadata().schema
+    }
+
+    /// Returns the number of items on earlier pages.
+    pub(crate) fn page_offset(&self) -> usize {
+        self.cursor.delivered().len()
+    }
+
+    pub(crate) fn is_onboarding(&self) -> bool {
+        self.rerank_options.is_onboarding
+    }
+
+    /// Returns true if the response counts as a recommendation, so that fatigue applies and it may be stored. An export
+    /// is shown to no user, and the items of onboarding are questions.
+    pub(crate) fn is_recommendation(&self) -> bool {
+        self.detail == ResponseDetail::Full && !self.is_onboarding()
+    }
+
+    /// Returns true if a re-ranker compares candidates with the user's history.
+    pub(crate) fn needs_history_sample(&self) -> bool {
+        self.rerank_requirements.is_some_and(|requirements| requirements.needs_history)
+    }
+
+    /// Returns true if a re-ranker chooses at random.
+    pub(crate) fn is_randomized(&self) -> bool {
+        self.rerank_requirements.is_some_and(|requirements| requirements.is_randomized)
+    }
+}
+
+/// Merges the request's business rules with its scenario's, and turns a list of `candidates` into a filter.
+fn compile_rules(
+    request: &RecommendRequest,
+    scenario: Option<&Scenario>,
+    schema: &Schema,
+    now_ms: i64,
+) -> Result<CompiledRules> {
+    // `now` is rounded to whole seconds, so that shards can reuse the cached result of a filter that names it.
+    let parse_context = ParseContext { attribute_types: &schema.attributes.items, now_ms: now_ms - now_ms % 1_000 };
+    let no_rules = BusinessRules::default();
+    let scenario_rules = scenario.map_or(&no_rules, |scenario| &scenario.rules);
+    let mut rules = CompiledRules::new(&request.rules, scenario_rules, parse_context)?;
+
+    if let Some(candidates) = &request.candidates {
+        if candidates.len() > MAX_RESPONSE_ITEMS as usize {
+            let message = format!("candidates has {} entries; at most {MAX_RESPONSE_ITEMS}", candidates.len());
+            return Err(Error::invalid("candidates", message));
+        }
+        rules.scan_filter = rules.scan_filter.with_additional_filter(ItemFilter::from_item_ids(candidates));
+        // By default the client gets all of its candidates back in ranked order, even those that the user has seen.
+        let distinct_count = BTreeSet::from_iter(candidates).len() as u32;
+        rules.n = Some(request.rules.n.unwrap_or(distinct_count));
+        rules.include_seen.get_or_insert(true);
+    }
+    Ok(rules)
+}

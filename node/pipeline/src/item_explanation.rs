@@ -1,0 +1,296 @@
+//! Explains why one item is or is not in a list. It computes the list with the pipeline's own stages, so an explanation
+//! cannot disagree with a response.
+
+use crate::backend::{PipelineBackend, read_one_shard};
+use crate::context::QueryContext;
+use crate::exclusions::ExcludedItems;
+use crate::pipeline::fill_page;
+use crate::report::QueryReport;
+use crate::rerankers;
+use crate::stages::build_query::{PreparedQuery, build_query};
+use crate::stages::explain::add_reasons;
+use crate::stages::load_user::load_user;
+use crate::stages::retrieve::{ScanRequest, retrieve_candidates, scan_item_shards};
+use docent_placement::hash::fingerprint;
+use docent_proto::internal::shard::{ItemReadRequest, ReadKind, RetrievalSource, ShardRequest, ShardResponse};
+use docent_steering::filter::{ItemFilter, ScanFilter};
+use docent_steering::page::PageBuilder;
+use docent_types::item::{Item, ItemState};
+use docent_types::limits::MAX_RESPONSE_ITEMS;
+use docent_types::query::{
+    ExplainVerdict, FeatureContribution, ItemExplanation, ItemSource, ModelRef, PopularityScope, RecommendedItem,
+};
+use docent_types::{Error, ErrorKind, ItemId, Result};
+
+/// What became of the item.
+struct Finding {
+    verdict: ExplainVerdict,
+    message: String,
+    /// The filter clause that the item fails.
+    clause: Option<String>,
+    /// The item's position on the page, or else its rank by score. Both count from 1.
+    rank: Option<u32>,
+    scored: Option<RecommendedItem>,
+}
+
+impl Finding {
+    fn new(verdict: ExplainVerdict, message: impl Into<String>) -> Finding {
+        Finding { verdict, message: message.into(), clause: None, rank: None, scored: None }
+    }
+}
+
+/// Explains why an item is in the list that the request gives, or why it is not. Records nothing.
+///
+/// # Errors
+/// Those of [`recommend`](crate::recommend); `NotFound` for an unknown item; `Unavailable` if the user's blocks or the
+/// item's popularity are needed and cannot be read.
+pub async fn explain_item(
+    context: &QueryContext<'_, impl PipelineBackend>,
+    item_id: &ItemId,
+) -> Result<ItemExplanation> {
+    let mut report = QueryReport::new(context);
+    let state = context.backend.find_item(item_id, context.partial_deadline(40)).await?;
+    let user = load_user(context, &mut report).await?;
+    let query = build_query(context, user, &mut report).await?;
+    if !query.user.are_blocks_known() {
+        return Err(Error::new(ErrorKind::Unavailable, "the user's blocks could not be read; try again"));
+    }
+
+    let popularity = fetch_popularity_if_filtered(context, item_id, &mut report).await?;
+    let mut finding = match find_exclusion(context, &query, &state, popularity) {
+        Some(finding) => finding,
+        None => explain_eligible_item(context, &query, &state.item, &mut report).await?,
+    };
+    if finding.scored.is_some() {
+        finding.message.extend(rerank_note(context, item_id));
+    }
+    add_reasons(context, &query, finding.scored.as_mut_slice()).await;
+    let features = fetch_feature_contributions(context, &query, item_id).await.unwrap_or_else(|error| {
+        tracing::debug!(%error, "could not read an item's ranking features; the explanation has none");
+        Vec::new()
+    });
+
+    Ok(ItemExplanation {
+        verdict: finding.verdict,
+        message: finding.message,
+        clause: finding.clause,
+        rank: finding.rank,
+        scored: finding.scored,
+        features,
+        model: ModelRef { version: query.user.model_version },
+        coverage: report.coverage.finish(),
+    })
+}
+
+/// Returns the item's popularity if the request's filter reads it, and otherwise 0 without calling a shard.
+async fn fetch_popularity_if_filtered(
+    context: &QueryContext<'_, impl PipelineBackend>,
+    item_id: &ItemId,
+    report: &mut QueryReport,
+) -> Result<f32> {
+    if !context.rules.scan_filter.filter.reads_popularity() {
+        return Ok(0.0);
+    }
+    let scan = ScanRequest {
+        retrieval_source: &RetrievalSource::Popular(PopularityScope::default()),
+        limit: 1,
+        excluded: &ExcludedItems::default(),
+        scan_filter: &ScanFilter { filter: ItemFilter::from_item_ids([item_id]), boosts: Vec::new() },
+    };
+    let hits = scan_item_shards(context.backend, scan, &mut report.coverage, context.partial_deadline(40)).await;
+    match hits.first() {
+        Some(hit) => Ok(hit.score),
+        None if report.coverage.is_complete() => Ok(0.0),
+        None => Err(Error::new(ErrorKind::Unavailable, "the item's popularity could not be read; try again")),
+    }
+}
+
+/// Returns the first rule that makes the item ineligible, if any.
+fn find_exclusion(
+    context: &QueryContext<'_, impl PipelineBackend>,
+    query: &PreparedQuery,
+    state: &ItemState,
+    popularity: f32,
+) -> Option<Finding> {
+    let item = &state.item;
+    let item_id = &item.item_id;
+    let item_fingerprint = fingerprint(item_id.as_str());
+    let request = context.request;
+
+    let finding = if state.is_taken_down {
+        Finding::new(ExplainVerdict::TakenDown, "it is taken down")
+    } else if !item.is_available(context.now_ms) {
+        Finding::new(ExplainVerdict::Unavailable, "it is not available yet, or has expired")
+    } else if query.user.is_blocked(item_id) {
+        Finding::new(ExplainVerdict::Blocked, "the user has blocked it")
+    } else if request.exclude_ids.contains(item_id) {
+        Finding::new(ExplainVerdict::Excluded, "it is in exclude_ids")
+    } else if request.candidates.as_ref().is_some_and(|candidates| !candidates.contains(item_id)) {
+        Finding::new(ExplainVerdict::Excluded, "it is not a candidate")
+    } else if context.cursor.delivered().any(|delivered| delivered == item_fingerprint) {
+        Finding::new(ExplainVerdict::Excluded, "it was on an earlier page")
+    } else if query.excluded.contains(item_id) {
+        Finding::new(ExplainVerdict::Seen, "the user has already seen it; include_seen allows it")
+    } else if !query.user.exclude_own_filter.allows(item, popularity) {
+        Finding::new(ExplainVerdict::Own, "it is the user's own")
+    } else {
+        let failed = context.rules.conjuncts.iter().find(|conjunct| !conjunct.filter.allows(item, popularity))?;
+        let message = format!("it fails {}", failed.text);
+        Finding { clause: Some(failed.text.clone()), ..Finding::new(ExplainVerdict::Filtered, message) }
+    };
+    Some(finding)
+}
+
+/// Computes the page and looks for the item on it. If it is not there, looks for it further down the ranking.
+async fn explain_eligible_item(
+    context: &QueryContext<'_, impl PipelineBackend>,
+    query: &PreparedQuery,
+    item: &Item,
+    report: &mut QueryReport,
+) -> Result<Finding> {
+    let page = fill_page(context, query, report).await?.page;
+    if let Some((position, scored)) = find_with_rank(context, page.items(), &item.item_id) {
+        return Ok(explain_recommended_item(query, scored, position));
+    }
+
+    let ranking = retrieve_candidates(context, query, ItemFilter::default(), &[], MAX_RESPONSE_ITEMS, report).await?;
+    let (rank, scored) = match find_with_rank(context, &ranking, &item.item_id) {
+        Some((rank, scored)) => (Some(rank), Some(scored)),
+        None => {
+            // The item ranks below the longest list that a scan returns, so it is scored by itself.
+            let only_this_item = ItemFilter::from_item_ids([&item.item_id]);
+            (None, retrieve_candidates(context, query, only_this_item, &[], 1, report).await?.pop())
+        }
+    };
+    let finding = match &scored {
+        Some(scored) => explain_unselected_item(context, query, &page, item, scored, rank, report),
+        None => Finding::new(ExplainVerdict::Unscored, "the model has no score for it, and back-fill did not offer it"),
+    };
+    Ok(Finding { rank, scored, ..finding })
+}
+
+/// Finds an item in a list that follows the earlier pages. Returns its rank, which counts from 1 on the first page.
+fn find_with_rank(
+    context: &QueryContext<'_, impl PipelineBackend>,
+    items: &[RecommendedItem],
+    item_id: &ItemId,
+) -> Option<(u32, RecommendedItem)> {
+    let index = items.iter().position(|item| item.item_id == *item_id)?;
+    let rank = context.page_offset() + index + 1;
+    Some((rank as u32, items[index].clone()))
+}
+
+fn explain_recommended_item(query: &PreparedQuery, scored: RecommendedItem, position: u32) -> Finding {
+    let cause = match scored.source {
+        ItemSource::Pinned => "by a pin",
+        ItemSource::Popular => "by its popularity",
+        ItemSource::Model | ItemSource::Similar => "by the model's score",
+    };
+    let mut message = format!("it is in position {position}, {cause}");
+    if scored.source != ItemSource::Pinned
+        && let Some(fatigue) = fatigue_message(query, &scored.item_id)
+    {
+        message = format!("{message}; {fatigue}");
+    }
+    Finding { rank: Some(position), scored: Some(scored), ..Finding::new(ExplainVerdict::Recommended, message) }
+}
+
+/// Explains an item that is eligible and has a score, but is not on the page.
+fn explain_unselected_item(
+    context: &QueryContext<'_, impl PipelineBackend>,
+    query: &PreparedQuery,
+    page: &PageBuilder,
+    item: &Item,
+    scored: &RecommendedItem,
+    rank: Option<u32>,
+    report: &QueryReport,
+) -> Finding {
+    if let Some(pin) = context.rules.pins.iter().find(|pin| pin.item_id == item.item_id) {
+        let message = format!("it is pinned to position {}, on a later page", pin.position);
+        return Finding::new(ExplainVerdict::Outranked, message);
+    }
+    if let Some(message) = fatigue_message(query, &item.item_id) {
+        return Finding::new(ExplainVerdict::Fatigued, message);
+    }
+
+    // A cap is the cause only if the item would have been on the page without it.
+    let item_order = RetrievalOrder::new(scored, query, report);
+    let has_worse_item = page
+        .items()
+        .iter()
+        .any(|placed| placed.source != ItemSource::Pinned && RetrievalOrder::new(placed, query, report) > item_order);
+    let was_skipped = page.remaining_positions() > 0 || has_worse_item;
+    if was_skipped && let Some((cap, value)) = page.exhausted_cap(item) {
+        let message = format!("the list has reached its cap of {} for {} {value:?}", cap.max, cap.by);
+        return Finding::new(ExplainVerdict::Capped, message);
+    }
+
+    let rank = rank.map_or_else(|| format!("beyond {MAX_RESPONSE_ITEMS}"), |rank| rank.to_string());
+    let last_position = context.page_offset() + page.items().len();
+    let has_pins = page.items().iter().any(|placed| placed.source == ItemSource::Pinned);
+    let pins_note = if has_pins { ", pins included" } else { "" };
+    let message = format!("its rank by score is {rank}, and the page ends at position {last_position}{pins_note}");
+    Finding::new(ExplainVerdict::Outranked, message)
+}
+
+/// The order in which retrieval returns candidates. Fields are compared from the top, and the smaller value comes first.
+#[derive(PartialEq, PartialOrd)]
+struct RetrievalOrder<'a> {
+    is_fatigued: bool,
+    is_backfilled: bool,
+    negated_score: f32,
+    item_id: &'a ItemId,
+}
+
+impl<'a> RetrievalOrder<'a> {
+    fn new(item: &'a RecommendedItem, query: &PreparedQuery, report: &QueryReport) -> RetrievalOrder<'a> {
+        RetrievalOrder {
+            is_fatigued: query.user.fatigue_impressions(&item.item_id).is_some(),
+            is_backfilled: report.backfilled_items.contains(&item.item_id),
+            negated_score: -item.score,
+            item_id: &item.item_id,
+        }
+    }
+}
+
+fn fatigue_message(query: &PreparedQuery, item_id: &ItemId) -> Option<String> {
+    let impressions = query.user.fatigue_impressions(item_id)?;
+    Some(format!("it was shown {impressions} times without a positive event, so other items come first"))
+}
+
+/// Returns a note that the item's score was not the only criterion, if the item went through re-ranking.
+fn rerank_note(context: &QueryContext<'_, impl PipelineBackend>, item_id: &ItemId) -> Option<String> {
+    let names = rerankers::enabled_names(context.rerank_options);
+    let is_pinned = context.rules.pins.iter().any(|pin| pin.item_id == *item_id);
+    if names.is_empty() || is_pinned {
+        return None;
+    }
+    let randomness_note = if context.is_randomized() { ", and each request is a new draw" } else { "" };
+    Some(format!("; the page is chosen for {} too{randomness_note}", names.join(" and ")))
+}
+
+/// Returns the ranking features behind the item's score, whether or not the item is eligible. There are none unless a
+/// model ranks the list.
+async fn fetch_feature_contributions(
+    context: &QueryContext<'_, impl PipelineBackend>,
+    query: &PreparedQuery,
+    item_id: &ItemId,
+) -> Result<Vec<FeatureContribution>> {
+    let main_source = query.channels.first().map(|channel| channel.retrieval_source.clone());
+    let Some(RetrievalSource::Model { version, query: model_query }) = main_source else { return Ok(Vec::new()) };
+
+    let backend = context.backend;
+    let shard = backend.item_shard(item_id)?;
+    let request = ShardRequest::ReadItems(ItemReadRequest {
+        tenant: backend.tenant(),
+        kind: ReadKind::Features { version, query: model_query },
+        shards: vec![(shard, vec![item_id.clone()])],
+    });
+    let extract_results = |response| match response {
+        ShardResponse::Features(results) => Some(results),
+        _ => None,
+    };
+    let deadline = context.partial_deadline(60);
+    let features_by_item = read_one_shard(backend, shard, version, &request, extract_results, deadline).await?;
+    Ok(features_by_item.concat())
+}

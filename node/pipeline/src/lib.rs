@@ -1,0 +1,49 @@
+//! Runs a recommendation request as a list of stages. Start reading at [`recommend`].
+//!
+//! | stage | file in `stages/` | output |
+//! |---|---|---|
+//! | load the user | `load_user.rs` | consent, blocks, seen items, the model version and the user's model query |
+//! | build the query | `build_query.rs` | the candidate channels and the exclusions |
+//! | retrieve and rank | `retrieve.rs` | the best candidates of all item shards, ordered by score |
+//! | apply business rules | `business_rules.rs` | pinned items, fatigued items, and a page that respects the caps |
+//! | re-rank | `rerank.rs` | the candidate for each position, as chosen by the [`rerankers`] |
+//! | hydrate | `hydrate.rs` | item metadata |
+//! | explain | `explain.rs` | the history items that contributed most to each score |
+//! | record | `record.rs` | an entry in the queue of the recommendation store |
+//! | respond | `respond.rs` | the response with its cursor, session token, coverage and warnings |
+//!
+//! Ranking has no stage of its own. Each item shard filters, scores, boosts and ranks its items in one scan (see
+//! `docent-serving`), so that only its best candidates cross the network.
+//!
+//! A stage reads the immutable [`QueryContext`] and the outputs of earlier stages, and returns its own output. Warnings,
+//! shard coverage and timings go into a `QueryReport`. Each stage has a tracing span at debug level, without fields,
+//! so that no user id reaches a log. All access to the cluster goes through a [`PipelineBackend`].
+//!
+//! | module | contents |
+//! |---|---|
+//! | `pipeline` | the order of the stages |
+//! | `item_explanation` | why one item is or is not in a list |
+//! | [`rerankers`] | the re-ranking trait and the list of its implementations |
+//! | [`similarity`] | the similarity of items, for re-ranking |
+//! | [`backend`] | the interface to the cluster, which the gateway implements |
+//! | [`session`] | the session token |
+//! | `context`, `report`, `coverage` | a request's immutable inputs, and what is observed while it runs |
+//! | `basket`, `exclusions` | the meaning of a basket's events, and the items that a scan must skip |
+
+pub mod backend;
+mod basket;
+mod context;
+mod coverage;
+mod exclusions;
+mod item_explanation;
+mod pipeline;
+mod report;
+pub mod rerankers;
+pub mod session;
+pub mod similarity;
+mod stages;
+
+pub use backend::PipelineBackend;
+pub use context::{QueryContext, ResponseDetail};
+pub use item_explanation::explain_item;
+pub use pipeline::{probe, recommend};

@@ -1,0 +1,160 @@
+//! The order of the stages of a recommendation request.
+
+use crate::backend::PipelineBackend;
+use crate::context::QueryContext;
+use crate::report::QueryReport;
+use crate::stages::build_query::{self, PreparedQuery};
+use crate::stages::{business_rules, explain, hydrate, load_user, record, rerank, respond, retrieve};
+use docent_steering::cursor::PageCursor;
+use docent_steering::page::{FillProgress, PageBuilder};
+use docent_types::query::{RecommendResponse, RecommendedItem};
+use docent_types::{Error, ErrorKind, ItemId, Result};
+use std::collections::BTreeMap;
+
+/// The most fetch rounds for one page. Each round fills a position or finds a capped value, and most do both many times.
+const MAX_FETCH_ROUNDS: u32 = 128;
+
+/// Runs a request through all stages.
+///
+/// # Errors
+/// `NotFound` for items similar to an unknown item; `Unavailable` if no item shard responds, or if a later page cannot
+/// be read at all. Lesser failures degrade the response, and its coverage reports them.
+pub async fn recommend(context: &QueryContext<'_, impl PipelineBackend>) -> Result<RecommendResponse> {
+    let mut report = QueryReport::new(context);
+    report.record_stage_time(context, "admission");
+
+    let user = load_user::load_user(context, &mut report).await?;
+    let query = build_query::build_query(context, user, &mut report).await?;
+    report.record_stage_time(context, "history");
+
+    // Retrieval, business rules, re-ranking and hydration repeat until the page is full.
+    let mut page = fill_page(context, &query, &mut report).await?.finish(context)?;
+
+    if context.request.explain {
+        explain::add_reasons(context, &query, &mut page.items).await;
+        report.record_stage_time(context, "reasons");
+    }
+    let recommendation_id = record::record_recommendation(context, &query, &page.items, &mut report);
+    Ok(respond::build_response(context, &query, page, recommendation_id, report))
+}
+
+/// Computes a list and discards it without recording it, to find out whether it can be served in full.
+///
+/// # Errors
+/// Those of [`recommend`], and `Unavailable` if any shard is missing.
+pub async fn probe(context: &QueryContext<'_, impl PipelineBackend>) -> Result<()> {
+    let mut report = QueryReport::new(context);
+    let user = load_user::load_user(context, &mut report).await?;
+    let query = build_query::build_query(context, user, &mut report).await?;
+    fill_page(context, &query, &mut report).await?;
+    if !report.coverage.is_complete() {
+        return Err(Error::new(ErrorKind::Unavailable, "a shard did not answer"));
+    }
+    Ok(())
+}
+
+/// Fills a page with its pinned items and with rounds of candidates.
+///
+/// One round is nearly always enough. More are needed when caps hold candidates back, or when many candidates turn out
+/// to have been taken down since the scan.
+pub(crate) async fn fill_page<B: PipelineBackend>(
+    context: &QueryContext<'_, B>,
+    query: &PreparedQuery,
+    report: &mut QueryReport,
+) -> Result<FilledPage> {
+    if query.channels.is_empty() && !report.coverage.is_complete() {
+        let message = "the history could not be read and back-fill is off; try again";
+        return Err(Error::new(ErrorKind::Unavailable, message));
+    }
+    if !query.user.are_blocks_known() {
+        // Any item could be one that the user has blocked, so the page stays empty.
+        return Ok(FilledPage { page: business_rules::new_page(context, BTreeMap::new()), is_exhausted: false });
+    }
+
+    let fetch_deadline = context.partial_deadline(70);
+    let pins = business_rules::fetch_pinned_items(context, query, report).await?;
+    let pinned_count = pins.len();
+    let mut skipped_ids: Vec<ItemId> = pins.values().map(|pin| pin.item_id.clone()).collect();
+    let mut page = business_rules::new_page(context, pins);
+
+    for round in 0..MAX_FETCH_ROUNDS {
+        let is_first_round = round == 0;
+        if !is_first_round && fetch_deadline.has_passed() {
+            break;
+        }
+
+        // Retrieve and rank. The scans skip the items that a cap is known to hold back.
+        let limit = retrieve::candidate_limit(context, page.remaining_positions(), round);
+        let cap_filter = page.uncapped_filter();
+        let scans_all_items = is_first_round && cap_filter.is_empty();
+        let used_ids: Vec<ItemId> = skipped_ids.iter().chain(item_ids(page.items())).cloned().collect();
+        let mut candidates =
+            retrieve::retrieve_candidates(context, query, cap_filter, &used_ids, limit, report).await?;
+        let retrieved_count = candidates.len();
+        let is_last_batch = retrieved_count < limit as usize;
+
+        // Re-rank, hydrate, and place the candidates under the caps.
+        let placed_before = page.items().len();
+        let (progress, mut hydration) = match context.rerank_requirements {
+            // The future is boxed so that the future of a request without re-ranking stays small.
+            Some(requirements) => {
+                Box::pin(rerank::rerank(context, query, requirements, candidates, &mut page, report)).await?
+            }
+            None => {
+                let hydration = hydrate::hydrate_candidates(context, query, &mut candidates, report).await?;
+                (business_rules::place_in_rank_order(&mut page, candidates), hydration)
+            }
+        };
+        hydration.retain_memory_for(context, &page.items()[placed_before..]);
+        let dropped_count = hydration.dropped_ids.len();
+        skipped_ids.extend(hydration.dropped_ids);
+
+        match progress {
+            FillProgress::Full => {
+                let has_placed_all = retrieved_count + pinned_count <= context.page_size as usize + dropped_count;
+                let is_exhausted = scans_all_items && is_last_batch && has_placed_all && report.coverage.is_complete();
+                return Ok(FilledPage { page, is_exhausted });
+            }
+            FillProgress::NeedsCandidates if is_last_batch => {
+                return Ok(business_rules::close_short_page(context, page, report));
+            }
+            FillProgress::NeedsCandidates | FillProgress::CapExpired => {}
+        }
+    }
+
+    report.warn("the page is short because too many candidates were passed over; the cursor continues it");
+    Ok(FilledPage { page, is_exhausted: false })
+}
+
+/// The result of [`fill_page`].
+pub(crate) struct FilledPage {
+    pub(crate) page: PageBuilder,
+    /// True if no eligible item is left for a next page.
+    pub(crate) is_exhausted: bool,
+}
+
+/// The items of a response.
+pub(crate) struct FinishedPage {
+    pub(crate) items: Vec<RecommendedItem>,
+    /// The cursor of the next page, or `None` at the end of the list.
+    pub(crate) next_cursor: Option<PageCursor>,
+}
+
+impl FilledPage {
+    /// Takes the items and the next cursor out of the page.
+    ///
+    /// Fails if a later page is empty although the list has not ended. The client would get the cursor that it sent,
+    /// and might loop forever.
+    fn finish(self, context: &QueryContext<'_, impl PipelineBackend>) -> Result<FinishedPage> {
+        let (items, next_cursor) = self.page.finish();
+        if items.is_empty() && !self.is_exhausted && context.request.cursor.is_some() {
+            let message = "the rest of the list could not be read in time; try again";
+            return Err(Error::new(ErrorKind::Unavailable, message));
+        }
+        Ok(FinishedPage { items, next_cursor: (!self.is_exhausted).then_some(next_cursor) })
+    }
+}
+
+pub(crate) fn item_ids(items: &[RecommendedItem]) -> impl Iterator<Item = &ItemId> {
+    items.iter().map(|item| &item.item_id)
+}

@@ -1,0 +1,11 @@
+//! The stages of a recommendation request, one file each. `pipeline.rs` runs them in order.
+
+pub(crate) mod build_query;
+pub(crate) mod business_rules;
+pub(crate) mod explain;
+pub(crate) mod hydrate;
+pub(crate) mod load_user;
+pub(crate) mod record;
+pub(crate) mod rerank;
+pub(crate) mod respond;
+pub(crate) mod retrieve;

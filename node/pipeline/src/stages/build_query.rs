@@ -1,0 +1,263 @@
+//! Stage: turns the subject of a request (a user, a basket, an item or popularity) into candidate channels, and
+//! collects the items that retrieval must skip.
+
+use crate::backend::{PipelineBackend, read_one_shard};
+use crate::basket;
+use crate::context::QueryContext;
+use crate::exclusions::ExcludedItems;
+use crate::report::QueryReport;
+use crate::stages::load_user::{LoadedUser, MAX_HISTORY_SAMPLE, UserContext};
+use docent_proto::internal::query::EncodedQuery;
+use docent_proto::internal::shard::{
+    FoldInRequest, FoldInResponse, ItemReadRequest, ReadKind, RetrievalSource, ShardRequest, ShardResponse,
+};
+use docent_steering::filter::{ItemFilter, ScanFilter};
+use docent_types::query::{BasketEvent, ItemSource, PopularityScope, QuerySubject};
+use docent_types::{ItemId, Result};
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// The pause before a shard is called again after all of its replicas have failed.
+const RETRY_DELAY: Duration = Duration::from_millis(25);
+
+/// The output of this stage. It does not change between fetch rounds.
+pub(crate) struct PreparedQuery {
+    pub(crate) user: UserContext,
+    /// The rankings to draw candidates from. A channel is used only when those before it have run out.
+    pub(crate) channels: Vec<CandidateChannel>,
+    pub(crate) excluded: ExcludedItems,
+    /// The history items that re-rankers compare candidates with, newest first. Empty unless a re-ranker needs them.
+    pub(crate) history_sample: Vec<ItemId>,
+}
+
+/// A source of candidates.
+pub(crate) struct CandidateChannel {
+    /// What the item shards rank by.
+    pub(crate) retrieval_source: RetrievalSource,
+    /// How the response labels the channel's items.
+    pub(crate) item_source: ItemSource,
+    pub(crate) is_backfill: bool,
+}
+
+impl PreparedQuery {
+    /// Returns the filter and boosts for a scan: the request's rules, `exclude_own` and `additional_filter`.
+    pub(crate) fn scan_filter(
+        &self,
+        context: &QueryContext<'_, impl PipelineBackend>,
+        additional_filter: ItemFilter,
+    ) -> ScanFilter {
+        let ScanFilter { filter, boosts } = context.rules.scan_filter.clone();
+        ScanFilter { filter: filter & self.user.exclude_own_filter.clone() & additional_filter, boosts }
+    }
+}
+
+/// Builds the query. Calls an item shard if the subject is a basket or an item.
+#[tracing::instrument(level = "debug", skip_all)]
+pub(crate) async fn build_query(
+    context: &QueryContext<'_, impl PipelineBackend>,
+    loaded_user: LoadedUser,
+    report: &mut QueryReport,
+) -> Result<PreparedQuery> {
+    let backend = context.backend;
+    let request = context.request;
+    let LoadedUser { context: user, history } = loaded_user;
+    let version = user.model_version;
+
+    let mut excluded = ExcludedItems::default();
+    excluded.add(backend, request.exclude_ids.iter().cloned())?;
+    excluded.add(backend, user.blocks.as_deref().unwrap_or_default().iter().cloned())?;
+    excluded.add_fingerprints(context.cursor.delivered());
+    excluded.set_seen(history.seen);
+    if context.is_onboarding() {
+        // Onboarding never asks about an item twice.
+        excluded.add(backend, history.interactions.iter().map(|(item_id, _)| item_id.clone()))?;
+    }
+    let mut history_sample = sample_interactions(history.interactions, context.is_onboarding());
+
+    let model_source = |query| RetrievalSource::Model { version, query };
+    let (retrieval_source, item_source) = match &request.subject {
+        QuerySubject::User(_) => {
+            let model_query = history.model_query.filter(|_| history.can_personalize);
+            if model_query.is_some() {
+                warn_about_ignored_context(&history.ignored_context_keys, report);
+            }
+            (model_query.map(model_source), ItemSource::Model)
+        }
+        QuerySubject::Basket(events, _) => {
+            warn_about_undeclared_event_types(context, events, report);
+            let include_seen = context.rules.include_seen == Some(true);
+            excluded.add(backend, basket::hidden_items(events, context.schema(), context.now_ms, include_seen))?;
+
+            let mut model_query = None;
+            if history.can_personalize && !events.is_empty() {
+                if context.needs_history_sample() {
+                    history_sample = basket::newest_likes(events, context.schema(), MAX_HISTORY_SAMPLE);
+                }
+                model_query = basket_query(context, version, events, report).await?;
+            }
+            (model_query.map(model_source), ItemSource::Model)
+        }
+        QuerySubject::Similar(item_id) => {
+            excluded.add(backend, [item_id.clone()])?;
+            let model_query = similar_items_query(context, version, item_id).await?;
+            (model_query.map(model_source), ItemSource::Similar)
+        }
+        QuerySubject::Popular(scope) => (Some(RetrievalSource::Popular(scope.clone())), ItemSource::Popular),
+        QuerySubject::Onboarding(_) => (Some(all_items_source(&request.subject)), ItemSource::Popular),
+    };
+
+    let mut channels = Vec::new();
+    if let Some(retrieval_source) = retrieval_source {
+        channels.push(CandidateChannel { retrieval_source, item_source, is_backfill: false });
+    } else if !request.context.is_empty() {
+        report.warn("context had no effect: no model ranked this list");
+    }
+    // By default only the lists for users and baskets are backfilled.
+    if context.rules.backfill.unwrap_or(item_source == ItemSource::Model) {
+        let retrieval_source = all_items_source(&request.subject);
+        channels.push(CandidateChannel { retrieval_source, item_source: ItemSource::Popular, is_backfill: true });
+    }
+
+    if request.rules.exclude_own.is_some() && user.exclude_own_filter.is_empty() {
+        report.warn("exclude_own has no effect without a user");
+    }
+    Ok(PreparedQuery { user, channels, excluded, history_sample })
+}
+
+/// Returns the one ranking that contains every item that a list for `subject` may have: popularity without a time
+/// window.
+pub(crate) fn all_items_source(subject: &QuerySubject) -> RetrievalSource {
+    let category = if let QuerySubject::Popular(scope) = subject { scope.category.clone() } else { None };
+    RetrievalSource::Popular(PopularityScope { window_days: None, category })
+}
+
+/// Returns the items of the first [`MAX_HISTORY_SAMPLE`] likes, or of likes and dislikes alike.
+fn sample_interactions(interactions: Vec<(ItemId, bool)>, should_include_dislikes: bool) -> Vec<ItemId> {
+    interactions
+        .into_iter()
+        .filter(|(_, is_like)| *is_like || should_include_dislikes)
+        .take(MAX_HISTORY_SAMPLE)
+        .map(|(item_id, _)| item_id)
+        .collect()
+}
+
+fn warn_about_ignored_context(ignored_keys: &[String], report: &mut QueryReport) {
+    for key in ignored_keys {
+        report.warn(format!("context.{key} had no effect: the model has learned nothing about this value"));
+    }
+}
+
+fn warn_about_undeclared_event_types(
+    context: &QueryContext<'_, impl PipelineBackend>,
+    events: &[BasketEvent],
+    report: &mut QueryReport,
+) {
+    let event_types: BTreeSet<&String> = events.iter().flat_map(|event| &event.event_type).collect();
+    for name in event_types {
+        if !context.schema().types.contains_key(name) {
+            report.warn(format!("events of the type {name} were ignored: the schema does not declare it"));
+        }
+    }
+}
+
+/// Returns the model's query for a basket. If fold-in fails, reports that and returns `None`, which leaves the list to
+/// the backfill.
+async fn basket_query(
+    context: &QueryContext<'_, impl PipelineBackend>,
+    version: u64,
+    events: &[BasketEvent],
+    report: &mut QueryReport,
+) -> Result<Option<EncodedQuery>> {
+    let Some(first_event) = events.first() else { return Ok(None) };
+    match fold_in_basket(context, version, events, Vec::new()).await {
+        Ok(response) => {
+            if response.query.is_some() {
+                warn_about_ignored_context(&response.ignored_context_keys, report);
+            }
+            Ok(response.query)
+        }
+        Err(error) => {
+            report.coverage.record_missing_user_state(context.backend.item_shard(&first_event.item_id)?);
+            report.warn(format!("the basket was not used: {error}"));
+            Ok(None)
+        }
+    }
+}
+
+/// Asks the shard of a basket's first item to fold the basket into a model query. The response also names the basket
+/// items that contribute most to the score of each of `candidates`.
+pub(crate) async fn fold_in_basket(
+    context: &QueryContext<'_, impl PipelineBackend>,
+    version: u64,
+    events: &[BasketEvent],
+    candidates: Vec<ItemId>,
+) -> Result<FoldInResponse> {
+    let Some(first_event) = events.first() else { return Ok(FoldInResponse::default()) };
+    let backend = context.backend;
+    let shard = backend.item_shard(&first_event.item_id)?;
+    let signals = basket::signals(events, context.schema(), context.now_ms)
+        .map(|signal| (signal.event.item_id.clone(), signal.weight, signal.timestamp_ms))
+        .collect();
+    let basket = FoldInRequest {
+        tenant: backend.tenant(),
+        version,
+        signals,
+        context: context.request.context.clone(),
+        candidates,
+        reasons: backend.reasons_per_item(),
+    };
+    let request = ShardRequest::FoldIn { shard, basket };
+    let extract_results = |response| match response {
+        ShardResponse::FoldIn(results) => Some(results),
+        _ => None,
+    };
+    read_one_shard(backend, shard, version, &request, extract_results, context.partial_deadline(50)).await
+}
+
+/// Returns the model's query for items similar to `item_id`, or `None` if no model is live or the model lacks the item.
+///
+/// There is no partial response without the item's shard, so this retries for half of the remaining time. A shard with
+/// a single replica rejects calls for a moment when it restarts or is recovered.
+async fn similar_items_query(
+    context: &QueryContext<'_, impl PipelineBackend>,
+    version: u64,
+    item_id: &ItemId,
+) -> Result<Option<EncodedQuery>> {
+    let retry_deadline = context.partial_deadline(50);
+    loop {
+        match fetch_similar_items_query(context, version, item_id).await {
+            Err(error) if error.kind.is_retryable() && !retry_deadline.has_passed() => {
+                // This polls because nothing notifies a gateway when a replica serves again.
+                tokio::time::sleep(RETRY_DELAY).await;
+            }
+            result => return result,
+        }
+    }
+}
+
+async fn fetch_similar_items_query(
+    context: &QueryContext<'_, impl PipelineBackend>,
+    version: u64,
+    item_id: &ItemId,
+) -> Result<Option<EncodedQuery>> {
+    let backend = context.backend;
+    // An unknown item is an error, whereas an item that only the model lacks has an empty list.
+    backend.find_item(item_id, context.partial_deadline(40)).await?;
+    if version == 0 {
+        return Ok(None);
+    }
+
+    let shard = backend.item_shard(item_id)?;
+    let request = ShardRequest::ReadItems(ItemReadRequest {
+        tenant: backend.tenant(),
+        kind: ReadKind::SimilarItemsQuery { version },
+        shards: vec![(shard, vec![item_id.clone()])],
+    });
+    let extract_results = |response| match response {
+        ShardResponse::SimilarItemsQueries(results) => Some(results),
+        _ => None,
+    };
+    let deadline = context.partial_deadline(40);
+    let mut queries = read_one_shard(backend, shard, version, &request, extract_results, deadline).await?;
+    Ok(queries.pop().flatten())
+}

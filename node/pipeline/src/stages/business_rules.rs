@@ -1,0 +1,122 @@
+//! Stage: applies the business rules. Each rule acts at the point where it can be exact.
+//!
+//! | rule | where it acts |
+//! |---|---|
+//! | filters, boosts | inside the shards' scans, so that they see all items and not only the best |
+//! | fatigue | retrieval ranks the [`fatigued_items`] after all others |
+//! | pins | [`fetch_pinned_items`] runs before the first fetch round |
+//! | caps | the [`PageBuilder`] skips capped candidates, and narrows the scans of the next round |
+
+use crate::backend::PipelineBackend;
+use crate::context::QueryContext;
+use crate::pipeline::FilledPage;
+use crate::report::QueryReport;
+use crate::stages::build_query::{PreparedQuery, all_items_source};
+use crate::stages::hydrate;
+use crate::stages::retrieve::{ScanRequest, scan_item_shards, to_candidate};
+use docent_steering::filter::{ItemFilter, ScanFilter};
+use docent_steering::page::{FillProgress, PageBuilder};
+use docent_types::query::{ItemSource, RecommendedItem};
+use docent_types::{ItemId, Result};
+use std::collections::BTreeMap;
+
+/// Returns the items to demote because the user was shown them too often without a positive event.
+pub(crate) fn fatigued_items(context: &QueryContext<'_, impl PipelineBackend>, query: &PreparedQuery) -> Vec<ItemId> {
+    match &query.user.resolved {
+        Some(user) if context.is_recommendation() => user.fatigued_items.keys().cloned().collect(),
+        _ => Vec::new(),
+    }
+}
+
+/// Returns the eligible pinned items by their position, which counts from 1, and warns about the others.
+///
+/// Pinned items go through a scan like any candidate, so that no pin can override a block, a take-down or a filter.
+#[tracing::instrument(name = "pins", level = "debug", skip_all)]
+pub(crate) async fn fetch_pinned_items(
+    context: &QueryContext<'_, impl PipelineBackend>,
+    query: &PreparedQuery,
+    report: &mut QueryReport,
+) -> Result<BTreeMap<usize, RecommendedItem>> {
+    let pins = &context.rules.pins;
+    if pins.is_empty() {
+        return Ok(BTreeMap::new());
+    }
+
+    let only_pinned = ItemFilter::from_item_ids(pins.iter().map(|pin| &pin.item_id));
+    let scan_filter = ScanFilter { boosts: Vec::new(), ..query.scan_filter(context, only_pinned) };
+    let scan = ScanRequest {
+        retrieval_source: &all_items_source(&context.request.subject),
+        limit: pins.len() as u32,
+        excluded: &query.excluded,
+        scan_filter: &scan_filter,
+    };
+    let hits = scan_item_shards(context.backend, scan, &mut report.coverage, context.partial_deadline(40)).await;
+    report.record_stage_time(context, "retrieval");
+
+    // Where the other items report the probability of their choice, a pinned item reports certainty.
+    let probability = context.is_randomized().then_some(1.0);
+    let mut items: Vec<RecommendedItem> = hits
+        .into_iter()
+        .map(|hit| RecommendedItem { score: 0.0, probability, ..to_candidate(hit, ItemSource::Pinned) })
+        .collect();
+    let mut hydration = hydrate::hydrate(context, query, &mut items, context.partial_deadline(40), report).await?;
+    hydration.retain_memory_for(context, &items);
+
+    let mut items_by_position = BTreeMap::new();
+    for pin in pins {
+        let position = pin.position as usize;
+        if let Some(index) = items.iter().position(|item| item.item_id == pin.item_id) {
+            items_by_position.insert(position, items.swap_remove(index));
+        } else if position > context.page_offset() {
+            report.warn(format!("the pinned item {} was left out; `docent explain` tells why", pin.item_id));
+        }
+    }
+    Ok(items_by_position)
+}
+
+/// Starts an empty page that enforces the request's caps and reserves the positions of `pins`.
+pub(crate) fn new_page(
+    context: &QueryContext<'_, impl PipelineBackend>,
+    pins: BTreeMap<usize, RecommendedItem>,
+) -> PageBuilder {
+    PageBuilder::new(context.page_size as usize, context.cursor.clone(), &context.rules.caps, pins)
+}
+
+/// Gives each open position to its pinned item, or else to the best candidate that no cap holds back.
+#[tracing::instrument(name = "business_rules", level = "debug", skip_all)]
+pub(crate) fn place_in_rank_order(page: &mut PageBuilder, candidates: Vec<RecommendedItem>) -> FillProgress {
+    page.fill_from_ranked(candidates)
+}
+
+/// Ends a page that has run out of candidates, and warns why it is short.
+pub(crate) fn close_short_page(
+    context: &QueryContext<'_, impl PipelineBackend>,
+    mut page: PageBuilder,
+    report: &mut QueryReport,
+) -> FilledPage {
+    let binding_cap = page.close();
+    if page.remaining_positions() == 0 {
+        // Pinned items have moved up and filled the page.
+        return FilledPage { page, is_exhausted: false };
+    }
+
+    // A cap without `within` starts from zero on the next page, so the items that it held back can appear there.
+    let item_count = page.items().len();
+    let continues_on_next_page = item_count > 0 && binding_cap.as_ref().is_some_and(|cap| cap.within.is_none());
+    let is_exhausted = report.coverage.is_complete() && !continues_on_next_page;
+
+    let reason = if !report.coverage.is_complete() {
+        Some("a shard did not answer".to_owned())
+    } else if let Some(cap) = binding_cap {
+        Some(format!("no others are eligible under the cap by {}", cap.by))
+    } else if context.request.cursor.is_none() {
+        Some("no others are eligible".to_owned())
+    } else {
+        // The last of several pages is expected to be short.
+        None
+    };
+    if let Some(reason) = reason {
+        report.warn(format!("only {item_count} of {} items: {reason}", context.page_size));
+    }
+    FilledPage { page, is_exhausted }
+}

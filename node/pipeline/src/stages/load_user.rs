@@ -1,0 +1,230 @@
+//! Stage: reads the user's consent, blocks, seen items and model query from the leader of the user's shard.
+//!
+//! If the leader is unreachable, consent is unknown, so nothing personal is used and the coverage says so. Blocks must
+//! hold even then, and are read from a quorum of replicas.
+
+use crate::backend::{PipelineBackend, unexpected_response};
+use crate::context::{QueryContext, ResponseDetail};
+use crate::report::QueryReport;
+use docent_proto::internal::fingerprints::Fingerprints;
+use docent_proto::internal::query::EncodedQuery;
+use docent_proto::internal::shard::{ShardRequest, ShardResponse, UserState};
+use docent_steering::filter::{ItemFilter, Predicate};
+use docent_types::query::QuerySubject;
+use docent_types::{Error, ErrorKind, ItemId, LogPosition, Result, ShardId, UserId};
+use std::collections::BTreeMap;
+
+/// The most history items that re-rankers compare candidates with. Each costs the read of one model row.
+pub(crate) const MAX_HISTORY_SAMPLE: usize = 24;
+/// The most liked or disliked items that onboarding skips even though their events do not hide them.
+const MAX_ONBOARDING_INTERACTIONS: u32 = 1_000;
+/// The most reads of one user. Each merge of the user into an account costs one more.
+const MAX_USER_READS: usize = 6;
+
+/// What all later stages know about the user. A request without a user has one too.
+pub(crate) struct UserContext {
+    /// The model version that serves the request, or 0 if no model is live. A traffic split makes it depend on the user.
+    pub(crate) model_version: u64,
+    /// `None` if the request has no user, or if the user's state could not be read.
+    pub(crate) resolved: Option<ResolvedUser>,
+    /// The items that the user has blocked, sorted. `None` if they could not be read, in which case no item may be shown.
+    pub(crate) blocks: Option<Vec<ItemId>>,
+    /// Rejects the user's own items. Empty unless the request has a user and `exclude_own` applies.
+    pub(crate) exclude_own_filter: ItemFilter,
+}
+
+/// The user of a request, after following merges.
+pub(crate) struct ResolvedUser {
+    pub(crate) shard: ShardId,
+    pub(crate) id: UserId,
+    /// The log position at which the user's state was read.
+    pub(crate) log_position: LogPosition,
+    /// True if the user is known and consents to having recommendations stored.
+    pub(crate) should_store_recommendations: bool,
+    /// The items that were shown too often without a positive event, each with its number of impressions.
+    pub(crate) fatigued_items: BTreeMap<ItemId, u32>,
+}
+
+/// The part of a user's state from which the next stage builds the query.
+#[derive(Default)]
+pub(crate) struct UserHistory {
+    /// True if a model may rank the list: one is live, and the user, if any, consents and was read in full.
+    pub(crate) can_personalize: bool,
+    /// The model's query for the user, or `None` if the model knows nothing about the user.
+    pub(crate) model_query: Option<EncodedQuery>,
+    /// The keys of the request's context about whose values the model has learned nothing.
+    pub(crate) ignored_context_keys: Vec<String>,
+    /// The seen items to exclude, by item shard.
+    pub(crate) seen: Vec<(ShardId, Fingerprints)>,
+    /// The user's newest interactions: `true` for a like, `false` for a dislike. Empty unless a re-ranker needs them.
+    pub(crate) interactions: Vec<(ItemId, bool)>,
+}
+
+/// The output of this stage.
+pub(crate) struct LoadedUser {
+    pub(crate) context: UserContext,
+    pub(crate) history: UserHistory,
+}
+
+impl UserContext {
+    pub(crate) fn are_blocks_known(&self) -> bool {
+        self.blocks.is_some()
+    }
+
+    /// Returns true if the user has blocked the item, or if the blocks are unknown.
+    pub(crate) fn is_blocked(&self, item_id: &ItemId) -> bool {
+        self.blocks.as_ref().is_none_or(|blocks| blocks.binary_search(item_id).is_ok())
+    }
+
+    /// Returns the number of impressions of a fatigued item, or `None` if the item is not fatigued.
+    pub(crate) fn fatigue_impressions(&self, item_id: &ItemId) -> Option<u32> {
+        self.resolved.as_ref()?.fatigued_items.get(item_id).copied()
+    }
+}
+
+/// Loads the request's user. Calls no shard if the request has none.
+#[tracing::instrument(level = "debug", skip_all)]
+pub(crate) async fn load_user(
+    context: &QueryContext<'_, impl PipelineBackend>,
+    report: &mut QueryReport,
+) -> Result<LoadedUser> {
+    let user_id = match &context.request.subject {
+        QuerySubject::User(user_id) => Some(user_id),
+        QuerySubject::Basket(_, user_id) | QuerySubject::Onboarding(user_id) => user_id.as_ref(),
+        QuerySubject::Similar(_) | QuerySubject::Popular(_) => None,
+    };
+    let Some(user_id) = user_id else { return Ok(anonymous_user(context)) };
+
+    let mut route = route_user(context, user_id.clone())?;
+    let state = read_state_following_merges(context, &mut route).await;
+    let UserRoute { shard, user_id: resolved_id, model_version } = route;
+    let exclude_own_filter = exclude_own_filter(context, user_id, &resolved_id);
+
+    let state = match state {
+        Ok(state) => state,
+        Err(error) => {
+            tracing::debug!(%shard, %error, "could not read the user's state; the response is not personalized");
+            report.coverage.record_missing_user_state(shard);
+            let blocks = read_blocks_without_leader(context, user_id, report).await;
+            let user = UserContext { model_version, resolved: None, blocks, exclude_own_filter };
+            return Ok(LoadedUser { context: user, history: UserHistory::default() });
+        }
+    };
+    if state.has_fold_in_failed {
+        // Only the model query is missing. The seen and blocked items are known, and still apply.
+        report.coverage.record_missing_user_state(shard);
+    }
+
+    let resolved = ResolvedUser {
+        shard,
+        id: resolved_id,
+        log_position: state.position,
+        should_store_recommendations: state.is_known && state.consent.collect && state.consent.recommend,
+        fatigued_items: state.fatigued,
+    };
+    let should_exclude_seen = state.consent.recommend && context.rules.include_seen != Some(true);
+    let history = UserHistory {
+        can_personalize: state.consent.recommend && !state.has_fold_in_failed && model_version != 0,
+        model_query: state.query,
+        ignored_context_keys: state.ignored_context_keys,
+        seen: if should_exclude_seen { state.hidden } else { Vec::new() },
+        interactions: state.history_sample,
+    };
+    let user = UserContext { model_version, resolved: Some(resolved), blocks: Some(state.blocks), exclude_own_filter };
+    Ok(LoadedUser { context: user, history })
+}
+
+fn anonymous_user(context: &QueryContext<'_, impl PipelineBackend>) -> LoadedUser {
+    let model_version = live_version(context);
+    let user = UserContext {
+        model_version,
+        resolved: None,
+        blocks: Some(Vec::new()),
+        exclude_own_filter: ItemFilter::default(),
+    };
+    LoadedUser { context: user, history: UserHistory { can_personalize: model_version != 0, ..UserHistory::default() } }
+}
+
+/// Returns the live model version, or 0 if there is none.
+fn live_version(context: &QueryContext<'_, impl PipelineBackend>) -> u64 {
+    context.backend.metadata().live.map_or(0, |live| live.version)
+}
+
+/// A user id with the shard that stores it and the model version that serves it.
+struct UserRoute {
+    shard: ShardId,
+    user_id: UserId,
+    model_version: u64,
+}
+
+fn route_user(context: &QueryContext<'_, impl PipelineBackend>, user_id: UserId) -> Result<UserRoute> {
+    let shard = context.backend.user_shard(&user_id)?;
+    let model_version = match context.detail {
+        ResponseDetail::Full => context.backend.version_for_user(&user_id),
+        // An export ignores traffic splits, so that all of its lists come from one version.
+        ResponseDetail::IdsOnly => live_version(context),
+    };
+    Ok(UserRoute { shard, user_id, model_version })
+}
+
+/// Reads a user's state. If the user was merged into an account, moves `route` there and reads the account.
+async fn read_state_following_merges(
+    context: &QueryContext<'_, impl PipelineBackend>,
+    route: &mut UserRoute,
+) -> Result<UserState> {
+    let deadline = context.partial_deadline(50);
+    for _ in 0..MAX_USER_READS {
+        let request = ShardRequest::UserState {
+            shard: route.shard,
+            tenant: context.backend.tenant(),
+            user_id: route.user_id.clone(),
+            max_history_sample: required_interaction_count(context),
+            version: route.model_version,
+            schema_revision: context.schema().revision,
+            context: context.request.context.clone(),
+        };
+        let response = context.backend.read_from_leader(route.shard, &request, deadline).await?;
+        let ShardResponse::UserState(state) = response else { return Err(unexpected_response(route.shard)) };
+        match &state.merged_into {
+            Some(account_id) => *route = route_user(context, account_id.clone())?,
+            None => return Ok(state),
+        }
+    }
+    Err(Error::new(ErrorKind::Unavailable, "the user was merged or erased repeatedly during this request; try again"))
+}
+
+/// Returns the number of interactions to request from the user's shard.
+fn required_interaction_count(context: &QueryContext<'_, impl PipelineBackend>) -> u32 {
+    match context.request.subject {
+        QuerySubject::Onboarding(_) => MAX_ONBOARDING_INTERACTIONS,
+        QuerySubject::User(_) if context.needs_history_sample() => MAX_HISTORY_SAMPLE as u32,
+        _ => 0,
+    }
+}
+
+/// Builds the filter that rejects items whose owner attribute names the user, by either the requested or the merged id.
+fn exclude_own_filter(
+    context: &QueryContext<'_, impl PipelineBackend>,
+    requested_id: &UserId,
+    resolved_id: &UserId,
+) -> ItemFilter {
+    let Some(owner_attribute) = &context.rules.owner_attribute else { return ItemFilter::default() };
+    let is_owner = Predicate::TextIn([requested_id.to_string(), resolved_id.to_string()].into());
+    !ItemFilter::new(owner_attribute.clone(), is_owner)
+}
+
+/// Returns the user's blocks in sorted order, or `None` with a warning if too few replicas respond.
+async fn read_blocks_without_leader(
+    context: &QueryContext<'_, impl PipelineBackend>,
+    user_id: &UserId,
+    report: &mut QueryReport,
+) -> Option<Vec<ItemId>> {
+    match context.backend.read_blocks_from_quorum(user_id, context.partial_deadline(60)).await {
+        Ok(blocks) => Some(blocks.into_iter().collect()),
+        Err(error) => {
+            let cause = error.message;
+            report.warn(format!("the list is empty because the user's blocks could not be read: {cause}; try again"));
+            None
+        }
+    }
+}

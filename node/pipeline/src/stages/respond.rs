@@ -1,0 +1,70 @@
+//! Stage: assembles the response, and adds the warnings that can only be given once the page is complete.
+
+use crate::backend::PipelineBackend;
+use crate::context::QueryContext;
+use crate::pipeline::{FinishedPage, item_ids};
+use crate::report::QueryReport;
+use crate::stages::build_query::PreparedQuery;
+use docent_steering::cursor::PageCursor;
+use docent_steering::rules::CompiledRules;
+use docent_types::query::{ModelRef, RecommendResponse, RecommendedItem};
+use std::collections::BTreeSet;
+
+#[tracing::instrument(name = "respond", level = "debug", skip_all)]
+pub(crate) fn build_response(
+    context: &QueryContext<'_, impl PipelineBackend>,
+    query: &PreparedQuery,
+    page: FinishedPage,
+    recommendation_id: String,
+    mut report: QueryReport,
+) -> RecommendResponse {
+    let cursor = page.next_cursor.as_ref().and_then(PageCursor::to_token);
+    if page.next_cursor.is_some() && cursor.is_none() {
+        report.warn("the list is too long for another page; narrow it with a filter");
+    }
+    warn_about_ineffective_rules(&context.rules, &page.items, &mut report);
+
+    let backfilled_count = item_ids(&page.items).filter(|item_id| report.backfilled_items.contains(*item_id)).count();
+    let user_log_position = query.user.resolved.as_ref().map(|user| user.log_position);
+    let activation_epoch = context.backend.metadata().live.map_or(0, |live| live.epoch);
+    let session = context.session.advance(user_log_position, activation_epoch).encode();
+    let scenario_revision = context.scenario.map_or(0, |scenario| scenario.revision);
+    let elapsed = context.backend.clock().monotonic().saturating_sub(context.started_at);
+
+    RecommendResponse {
+        recommendation_id,
+        backfilled: backfilled_count as u32,
+        items: page.items,
+        model: ModelRef { version: query.user.model_version },
+        coverage: report.coverage.finish(),
+        session,
+        took_ms: elapsed.as_secs_f32() * 1_000.0,
+        profile: report.stage_times_ms,
+        scenario: context.request.scenario.clone().map(|name| (name, scenario_revision)),
+        cursor,
+        warnings: report.warnings,
+    }
+}
+
+/// Warns about rules that are valid but probably mistaken: those that name an attribute that no item has, compare values
+/// of different types, or cap by a value that no item of the page has.
+fn warn_about_ineffective_rules(rules: &CompiledRules, items: &[RecommendedItem], report: &mut QueryReport) {
+    for name in &report.coverage.absent_attributes {
+        report.warnings.push(format!("no item has the attribute {name}; is it misspelt?"));
+    }
+
+    let mut type_warnings = BTreeSet::new();
+    for comparison in &rules.comparisons {
+        if let Some(kinds) = report.coverage.value_kinds.get(&comparison.attribute) {
+            type_warnings.extend(comparison.warning(*kinds));
+        }
+    }
+    report.warnings.extend(type_warnings);
+
+    for (operand, cap) in &rules.caps {
+        let has_value = items.iter().flat_map(|item| &item.item).any(|item| !operand.values(item).is_empty());
+        if !items.is_empty() && !has_value {
+            report.warn(format!("no item of this page has a value for the cap by {}", cap.by));
+        }
+    }
+}

@@ -1,0 +1,194 @@
+//! Stage: retrieves and ranks candidates.
+//!
+//! Each item shard applies the filter and the boosts, scores its items with the model (including the model's ranker) or
+//! by popularity, and returns its best. This stage scatters those scans and merges the results into one ranking.
+
+mod merge;
+
+use crate::backend::{PipelineBackend, ReplicaRead};
+use crate::context::{QueryContext, ResponseDetail};
+use crate::coverage::CoverageTracker;
+use crate::exclusions::ExcludedItems;
+use crate::pipeline::item_ids;
+use crate::report::QueryReport;
+use crate::stages::build_query::PreparedQuery;
+use crate::stages::business_rules;
+use docent_proto::internal::query::EncodedQuery;
+use docent_proto::internal::shard::{RetrievalSource, SearchRequest, ShardRequest, ShardResponse};
+use docent_runtime::Deadline;
+use docent_steering::filter::{ItemFilter, ScanFilter};
+use docent_types::limits::MAX_RESPONSE_ITEMS;
+use docent_types::query::{ItemSource, RecommendedItem, ScoredItem};
+use docent_types::{Error, ErrorKind, ItemId, Keyspace, Result};
+
+/// Candidates to retrieve beyond the open positions, so that a few taken-down or capped items cost no further round.
+const EXTRA_CANDIDATES: usize = 8;
+
+/// Returns the number of candidates to retrieve in fetch round `round`, which counts from 0.
+pub(crate) fn candidate_limit(
+    context: &QueryContext<'_, impl PipelineBackend>,
+    open_positions: usize,
+    round: u32,
+) -> u32 {
+    match context.rerank_requirements {
+        Some(requirements) => requirements.pool_size(open_positions),
+        None => limit_without_reranking(open_positions, round, context.detail),
+    }
+}
+
+fn limit_without_reranking(open_positions: usize, round: u32, detail: ResponseDetail) -> u32 {
+    let extra_candidates = match detail {
+        ResponseDetail::Full => EXTRA_CANDIDATES << round.min(3),
+        // Only hydration drops candidates, and an export skips it.
+        ResponseDetail::IdsOnly => 0,
+    };
+    ((open_positions + extra_candidates) as u32).min(MAX_RESPONSE_ITEMS)
+}
+
+/// Returns the best `limit` eligible items that pass `filter` and are not among `skipped_ids`, best first.
+///
+/// Fatigued items come after all others. They are demoted and not removed, so they never make a list shorter.
+#[tracing::instrument(name = "retrieve", level = "debug", skip_all)]
+pub(crate) async fn retrieve_candidates(
+    context: &QueryContext<'_, impl PipelineBackend>,
+    query: &PreparedQuery,
+    filter: ItemFilter,
+    skipped_ids: &[ItemId],
+    limit: u32,
+    report: &mut QueryReport,
+) -> Result<Vec<RecommendedItem>> {
+    let fatigued_ids = business_rules::fatigued_items(context, query);
+    if fatigued_ids.is_empty() {
+        return scan_channels(context, query, filter, skipped_ids, limit, report).await;
+    }
+
+    let skipped_or_fatigued = [skipped_ids, &fatigued_ids].concat();
+    let mut candidates = scan_channels(context, query, filter.clone(), &skipped_or_fatigued, limit, report).await?;
+    let missing_count = limit.saturating_sub(candidates.len() as u32);
+    if missing_count > 0 {
+        let only_fatigued = filter & ItemFilter::from_item_ids(&fatigued_ids);
+        candidates.extend(scan_channels(context, query, only_fatigued, skipped_ids, missing_count, report).await?);
+    }
+    Ok(candidates)
+}
+
+/// Takes candidates from one channel after the other until there are `limit` of them.
+async fn scan_channels(
+    context: &QueryContext<'_, impl PipelineBackend>,
+    query: &PreparedQuery,
+    filter: ItemFilter,
+    skipped_ids: &[ItemId],
+    limit: u32,
+    report: &mut QueryReport,
+) -> Result<Vec<RecommendedItem>> {
+    let scan_filter = query.scan_filter(context, filter);
+    let mut candidates = Vec::new();
+    for channel in &query.channels {
+        let missing_count = limit - candidates.len() as u32;
+        if missing_count == 0 {
+            break;
+        }
+        let excluded = query.excluded.with_items(skipped_ids.iter().chain(item_ids(&candidates)));
+        let scan = ScanRequest {
+            retrieval_source: &channel.retrieval_source,
+            limit: missing_count,
+            excluded: &excluded,
+            scan_filter: &scan_filter,
+        };
+        // A model's scan leaves more time over, because the backfill may have to follow it.
+        let deadline = context.partial_deadline(if channel.item_source == ItemSource::Model { 70 } else { 80 });
+        let hits = scan_item_shards(context.backend, scan, &mut report.coverage, deadline).await;
+
+        if channel.is_backfill {
+            report.backfilled_items.extend(hits.iter().map(|hit| hit.item_id.clone()));
+        }
+        candidates.extend(hits.into_iter().map(|hit| to_candidate(hit, channel.item_source)));
+    }
+    report.record_stage_time(context, "retrieval");
+
+    if report.coverage.has_no_responses() {
+        let message = "no item shard answered in time; try again or ask another node";
+        return Err(Error::new(ErrorKind::Unavailable, message));
+    }
+    Ok(candidates)
+}
+
+pub(crate) fn to_candidate(hit: ScoredItem, source: ItemSource) -> RecommendedItem {
+    RecommendedItem {
+        item_id: hit.item_id,
+        score: hit.score,
+        source,
+        item: None,
+        reasons: Vec::new(),
+        probability: None,
+    }
+}
+
+/// One search of all item shards.
+#[derive(Clone, Copy)]
+pub(crate) struct ScanRequest<'a> {
+    pub(crate) retrieval_source: &'a RetrievalSource,
+    pub(crate) limit: u32,
+    pub(crate) excluded: &'a ExcludedItems,
+    pub(crate) scan_filter: &'a ScanFilter,
+}
+
+/// Scans all item shards and returns the best `scan.limit` items of those that respond, best first. Records in
+/// `coverage` which shards responded.
+pub(crate) async fn scan_item_shards(
+    backend: &impl PipelineBackend,
+    scan: ScanRequest<'_>,
+    coverage: &mut CoverageTracker,
+    deadline: Deadline,
+) -> Vec<ScoredItem> {
+    let has_filter_or_boosts = *scan.scan_filter != ScanFilter::default();
+    let encoded_filter = has_filter_or_boosts.then(|| EncodedQuery::new(scan.scan_filter));
+    let read = ReplicaRead {
+        shards: backend.metadata().shards_in_keyspace(Keyspace::Items).map(|shard| shard.id).collect(),
+        build_request: &|shards| {
+            ShardRequest::Search(SearchRequest {
+                tenant: backend.tenant(),
+                source: scan.retrieval_source.clone(),
+                // Any one shard may hold all of the best items, so each must return the full number.
+                n: scan.limit,
+                shards: shards.iter().map(|shard| scan.excluded.for_shard(*shard)).collect(),
+                scan_filter: encoded_filter.clone(),
+            })
+        },
+        extract_results: |response| match response {
+            ShardResponse::Hits(results) => Some(results),
+            _ => None,
+        },
+        model_version: match scan.retrieval_source {
+            RetrievalSource::Model { version, .. } => Some(*version),
+            RetrievalSource::Popular(_) => None,
+        },
+    };
+    coverage.record_queried(read.shards.iter().copied());
+    let results = backend.read_from_replicas(read, deadline).await;
+
+    for (shard, error) in &results.missing {
+        tracing::debug!(%shard, %error, "an item shard did not respond to a scan; its items are left out");
+        coverage.record_missing(*shard);
+    }
+    if results.missing.is_empty() {
+        coverage.record_absent_attributes(&results.replies);
+    }
+    let mut rankings = Vec::with_capacity(results.replies.len());
+    for reply in results.replies {
+        coverage.record_response(reply.shard, reply.node, &reply.value);
+        rankings.push(reply.value.hits);
+    }
+    merge::top_n(scan.limit as usize, rankings)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn extra_candidates_never_exceed_what_a_shard_returns() {
+        let limits = [1, 995, 1_000].map(|positions| limit_without_reranking(positions, 0, ResponseDetail::Full));
+        assert_eq!(limits, [9, 1_000, 1_000]);
+    }
+}

@@ -9,7 +9,6 @@
 //! | [`cli`], `help` | global flags, dispatch and the help page |
 //! | [`commands`] | one file for each command |
 //! | [`error`] | error messages, hints and exit codes |
-//! | [`client`] | the cluster client, from `docent-client` |
 //! | [`output`], `job_progress` | tables, JSON output and progress reports |
 //! | [`output_file`] | files that are either complete or absent |
 //! | `local_path`, `settings_file` | checks on the paths and small files that commands take |
@@ -24,7 +23,6 @@
 
 pub mod backup;
 pub mod cli;
-pub mod client;
 pub mod commands;
 pub mod erasures;
 pub mod error;

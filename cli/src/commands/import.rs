@@ -1,7 +1,6 @@
 //! `docent import all|dataset|movielens|csv|adjacency|jsonl|users|items|generated`.
 
 use crate::cli::GlobalFlags;
-use crate::client;
 use crate::commands::export;
 use crate::commands::generate::DatasetSizeFlags;
 use crate::error::{CliError, Result};
@@ -383,8 +382,7 @@ pub async fn run(global: &GlobalFlags, args: &ImportArgs) -> Result<()> {
         return Err(CliError::usage("--replace applies to items and users, not to events"));
     }
     if args.undo && matches!(args.source, ImportCommand::Items { .. }) {
-        let earlier =
-            ActiveImport::new(&cluster, &args.source.to_string()).find_earlier().await.map_err(client::to_cli_error)?;
+        let earlier = ActiveImport::new(&cluster, &args.source.to_string()).find_earlier().await?;
         let earlier = earlier.ok_or_else(|| {
             CliError::usage(format!("there is no import of \"{}\" left to undo", args.source))
                 .with_hint("find it with `docent imports list`, and run `docent imports undo NUMBER`")
@@ -693,7 +691,7 @@ async fn import_schema(target: &ImportTarget<'_>, file: &Path, report: &mut Impo
     let text = crate::settings_file::read(file)?;
     let spec = schema::parse(file, &text)?;
     if !target.is_dry_run {
-        let change = schema::apply(target.cluster, spec, false).await.map_err(client::to_cli_error)?;
+        let change = schema::apply(target.cluster, spec, false).await?;
         let types = output::pluralize(change.changes.len() as u64, "type");
         report.add_plan_notes(vec![format!("{}: applied the export's schema, which changed {types}", file.display())]);
     }

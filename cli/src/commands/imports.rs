@@ -1,7 +1,6 @@
 //! `docent imports list|undo`.
 
 use crate::cli::GlobalFlags;
-use crate::client;
 use crate::error::{CliError, Result};
 use crate::import::{registry, undo};
 use crate::output;
@@ -26,7 +25,7 @@ pub enum ImportsCommand {
 /// Runs the subcommand.
 pub async fn run(global: &GlobalFlags, command: &ImportsCommand) -> Result<()> {
     let cluster = global.cluster_client()?;
-    let imports = registry::list_imports(&cluster).await.map_err(client::to_cli_error)?;
+    let imports = registry::list_imports(&cluster).await?;
     match command {
         ImportsCommand::List if global.is_json() => {
             output::print_json(&json!({ "imports": imports.iter().map(import_json).collect::<Vec<_>>() }));

@@ -1,9 +1,9 @@
 //! Item and user attributes in an import: converts their values, reports their types before sending, and validates each
 //! line against the schema.
 
-use crate::client::{self, ClusterClient};
-use crate::error::Result;
+use crate::error::{CliError, Result};
 use crate::schema;
+use docent_client::ClusterClient;
 use docent_ingest::convert::AttributeConverter;
 use docent_ingest::preview::PreviewedSource;
 use docent_ingest::row::{EntityUpdate, ImportEntity, ImportSource};
@@ -35,7 +35,7 @@ pub async fn preview_attributes<T: ImportEntity, S: ImportSource<Record = Entity
             source.add_plan_note(&format!("attributes were not compared with the schema: {}", error.message));
             AttributeTypes::new()
         }
-        Err(error) => return Err(client::to_cli_error(error)),
+        Err(error) => return Err(CliError::from(error)),
     };
     let samples = values_by_name(source.preview_records().map(|update| &update.record));
     let mut converter =

@@ -1,8 +1,8 @@
 //! Previews how the cluster will interpret a source's events, by sampling the start of the source before sending any.
 
-use crate::client::ClusterClient;
 use crate::error::Result;
 use crate::{output, schema};
+use docent_client::ClusterClient;
 use docent_ingest::preview::PreviewedSource;
 use docent_ingest::row::ImportSource;
 use docent_proto::v1::Event;

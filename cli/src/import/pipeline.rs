@@ -232,7 +232,7 @@ async fn send_with_retries<T, D: BatchSender<T>>(
                 backoff = (backoff * 2).min(MAX_RETRY_DELAY);
                 continue;
             }
-            Err(error) => return Err(with_resume_hint(crate::client::to_cli_error(error))),
+            Err(error) => return Err(with_resume_hint(CliError::from(error))),
         };
         let sent_count = records.len();
         let mut unresolved = Vec::new();

@@ -1,10 +1,10 @@
 //! The client side of the cluster's import registry, and a source that reads back the events of one import.
 
-use crate::client::{CallRetryPolicy, ClusterClient, GrpcClient, to_cli_error};
 use crate::commands::export::next_page;
 use crate::error::Result;
 use crate::import::report::{ImportCounts, ImportReport};
 use crate::output;
+use docent_client::{CallRetryPolicy, ClusterClient, GrpcClient};
 use docent_ingest::IngestError;
 use docent_ingest::row::{ImportSource, SourceRow};
 use docent_proto::v1;
@@ -115,7 +115,7 @@ impl ImportedEventSource {
         let call = |mut client: GrpcClient| async move {
             client.export_events(v1::ExportEventsRequest { import: number, snapshot: None }).await
         };
-        let stream = cluster.call(CallRetryPolicy::Idempotent, call).await.map_err(to_cli_error)?;
+        let stream = cluster.call(CallRetryPolicy::Idempotent, call).await?;
         Ok(ImportedEventSource {
             name: format!("import {number}"),
             stream,

@@ -1,7 +1,7 @@
 //! Sends one batch to the cluster, and classifies the outcome of each record.
 
-use crate::client::{CallRetryPolicy, ClusterClient, GrpcClient};
 use crate::import::registry::ActiveImport;
+use docent_client::{CallRetryPolicy, ClusterClient, GrpcClient};
 use docent_ingest::row::{EntityUpdate, RejectReason};
 use docent_proto::v1;
 use docent_types::{Error, ErrorKind};

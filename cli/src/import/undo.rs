@@ -1,12 +1,12 @@
 //! Undoes an import by its number: removes its events, and reverts its changes to items.
 
-use crate::client::{self, CallRetryPolicy, ClusterClient, GrpcClient};
 use crate::error::{CliError, Result};
 use crate::import::pipeline::{self, PipelineOptions};
 use crate::import::registry::{self, ImportedEventSource};
 use crate::import::report::{ImportCounts, ImportReport, SourceSummary};
 use crate::import::sender::ImportTarget;
 use crate::output;
+use docent_client::{CallRetryPolicy, ClusterClient, GrpcClient};
 use docent_proto::v1;
 use docent_runtime::{Clock, SystemClock};
 use docent_types::import::UNDO_DEPTH;
@@ -81,7 +81,7 @@ async fn revert_items(cluster: &ClusterClient, import: u32, dry_run: bool) -> Re
         let request = v1::UndoItemImportRequest { import, first_slot, dry_run };
         let call = |mut client: GrpcClient| async move { client.undo_item_import(request).await };
         let step = cluster.call(CallRetryPolicy::Idempotent, call).await.map_err(|error| {
-            client::to_cli_error(error).with_hint("some items may not be reverted yet: run the command again")
+            CliError::from(error).with_hint("some items may not be reverted yet: run the command again")
         })?;
         total.reverted += step.reverted;
         total.deleted += step.deleted;

@@ -3,8 +3,7 @@
 //! They were chosen on a random 10 % holdout of the *training* pairs, without using the test set. The popularity
 //! exponent is the exception: decision 0017 explains how it was chosen and which results were known at the time.
 
-/// Settings for Docent's iALS. They were found by varying the arguments of this command:
-/// `cargo run --release -p docent-model --example gowalla -- dim=64 epochs=4 reg=0.004 alpha0=0.01 on=held-out`.
+/// Settings for Docent's iALS. Decision 0017 describes the search that found them.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct TunedIals {
     /// The number of epochs. Each one updates both the user and the item factors.
@@ -39,6 +38,7 @@ impl TunedIals {
     /// Returns the settings as flags for `docent train`.
     pub(crate) fn flags(&self, dim: u32, seed: u64) -> Vec<String> {
         let flags = [
+            ("--algorithm", "ials".to_owned()),
             ("--dim", dim.to_string()),
             ("--epochs", self.epochs.to_string()),
             ("--regularization", self.regularization.to_string()),

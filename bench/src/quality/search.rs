@@ -60,7 +60,7 @@ impl ModelSearchSpec {
             algorithm: format!("iALS d={dim}"),
             // Weighting all pairs equally matches the published results and is best at predicting later check-ins
             // (decision 0017).
-            fixed_flags: vec![("--popularity-exponent", "0".to_owned())],
+            fixed_flags: vec![("--algorithm", "ials".to_owned()), ("--popularity-exponent", "0".to_owned())],
             dim: Some(dim),
             search_dim: Some(dim),
             search_space: vec![

@@ -59,7 +59,7 @@ fn measure_size(dim: u32, millions: u32) -> Result<(f64, f64)> {
 
     let tuned = TunedIals::for_dim(dim);
     let settings = serde_json::json!({
-        "dim": dim, "epochs": EPOCHS, "holdout": 0.0, "activate": false,
+        "algorithm": "ials", "dim": dim, "epochs": EPOCHS, "holdout": 0.0, "activate": false,
         "regularization": tuned.regularization, "unobserved_weight": tuned.unobserved_weight,
     });
     let id = jobs::start(&cluster.client(0), &settings)?;

@@ -88,7 +88,7 @@ pub(crate) fn run(args: &TrainingBenchArgs, split: &DatasetSplit) -> Result<()> 
         "cluster       algorithm                  event                        CPU s  ratio                 attempts  parts"
     );
     let algorithms = [
-        json!({ "dim": 128, "epochs": 30 }),
+        json!({ "algorithm": "ials", "dim": 128, "epochs": 30 }),
         json!({ "algorithm": "graph", "neighbours": 1000 }),
         json!({ "algorithm": "softmax", "dim": 64, "epochs": 6 }),
         json!({ "algorithm": "tower", "dim": 64, "epochs": 6 }),

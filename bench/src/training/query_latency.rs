@@ -40,7 +40,7 @@ fn measure_cluster(args: &TrainingBenchArgs, split: &DatasetSplit, niceness: u8)
     let node_settings = format!("[train]\nthreads = {THREADS}\nniceness = {niceness}\n");
     let cluster = TestCluster::start(&TestClusterOptions { node_settings, ..TestClusterOptions::default() })?;
     cluster.run_cli(&["import", "adjacency", path_str(&split.train)?])?;
-    cluster.run_cli(&["train", "--wait", "--dim", "64", "--epochs", "4", "--holdout", "0"])?;
+    cluster.run_cli(&["train", "--wait", "--algorithm", "ials", "--dim", "64", "--epochs", "4", "--holdout", "0"])?;
     let users: Vec<String> = item_lists::read(&split.train)?.into_keys().collect();
     println!("three coordinators, three nodes, RF 3; {}/s through all nodes, {} s at a time", args.rate, args.seconds);
     println!("   d  round      idle p50      p99  training p50      p99   ratio of p99  epochs  elections");

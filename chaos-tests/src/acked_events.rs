@@ -16,13 +16,11 @@ pub struct AckedEvents {
 impl AckedEvents {
     /// Records the outcome of one event.
     pub fn record(&mut self, event_id: &str, outcome: &str) {
-        match outcome {
-            outcome if is_ack(outcome) => {
-                self.unknown.remove(event_id);
-                self.acked.insert(event_id.to_owned());
-            }
-            _ if self.acked.contains(event_id) => {}
-            _ => drop(self.unknown.insert(event_id.to_owned())),
+        if is_ack(outcome) {
+            self.unknown.remove(event_id);
+            self.acked.insert(event_id.to_owned());
+        } else if !self.acked.contains(event_id) {
+            self.unknown.insert(event_id.to_owned());
         }
     }
 
@@ -40,11 +38,13 @@ impl AckedEvents {
     /// Records the outcomes of a batch and returns whether every event was acknowledged. `outcomes` is `None` if the
     /// request failed.
     pub fn record_batch(&mut self, events: &[Value], outcomes: Option<&[String]>) -> bool {
-        let outcome = |place: usize| outcomes.and_then(|all| all.get(place)).map_or("unknown", String::as_str);
-        for (place, event) in events.iter().enumerate() {
-            self.record(event["event_id"].as_str().unwrap_or_default(), outcome(place));
+        let mut are_all_acked = true;
+        for (index, event) in events.iter().enumerate() {
+            let outcome = outcomes.and_then(|outcomes| outcomes.get(index)).map_or("unknown", String::as_str);
+            self.record(event["event_id"].as_str().unwrap_or_default(), outcome);
+            are_all_acked &= is_ack(outcome);
         }
-        (0..events.len()).all(|place| is_ack(outcome(place)))
+        are_all_acked
     }
 
     /// Compares this record with an export of all the cluster's events.
@@ -61,8 +61,8 @@ impl AckedEvents {
         });
         let violations = self.violations(events);
         ensure!(malformed == 0, "{malformed} lines of the export are not JSON");
-        let first = &violations[..violations.len().min(10)];
-        ensure!(violations.is_empty(), "{} of {} acked: {first:#?}", violations.len(), self.acked_count());
+        let first_violations = &violations[..violations.len().min(10)];
+        ensure!(violations.is_empty(), "{} of {} acked: {first_violations:#?}", violations.len(), self.acked_count());
         Ok(())
     }
 
@@ -71,13 +71,13 @@ impl AckedEvents {
     ///
     /// # Errors
     /// Fails in the same cases as [`AckedEvents::audit`].
-    pub fn audit_with_prefix(&self, cluster: &TestCluster, name: &str) -> Result<()> {
+    pub fn audit_with_prefix(&self, cluster: &TestCluster, prefix: &str) -> Result<()> {
         let exported = cluster.run_cli(&["export", "events"])?;
         let events = exported.lines().map(serde_json::from_str::<Value>).collect::<Result<Vec<_>, _>>()?;
-        let is_ours = |event: &Value| event["event_id"].as_str().is_some_and(|id| id.starts_with(name));
+        let is_ours = |event: &Value| event["event_id"].as_str().is_some_and(|id| id.starts_with(prefix));
         let violations = self.violations(events.into_iter().filter(is_ours));
-        let first = &violations[..violations.len().min(10)];
-        ensure!(violations.is_empty(), "{} of {} acked: {first:#?}", violations.len(), self.acked_count());
+        let first_violations = &violations[..violations.len().min(10)];
+        ensure!(violations.is_empty(), "{} of {} acked: {first_violations:#?}", violations.len(), self.acked_count());
         Ok(())
     }
 
@@ -100,9 +100,10 @@ impl AckedEvents {
             *counts.entry(event["event_id"].as_str().unwrap_or_default().to_owned()).or_default() += 1;
         }
         let lost = self.acked.iter().filter(|id| !counts.contains_key(*id)).map(|id| format!("lost: {id}"));
-        let doubled = counts.iter().filter(|(_, count)| **count > 1).map(|(id, count)| format!("{count} times: {id}"));
+        let duplicated =
+            counts.iter().filter(|(_, count)| **count > 1).map(|(id, count)| format!("{count} times: {id}"));
         let phantom = counts.keys().filter(|id| !self.acked.contains(*id) && !self.unknown.contains(*id));
-        lost.chain(doubled).chain(phantom.map(|id| format!("never sent: {id}"))).collect()
+        lost.chain(duplicated).chain(phantom.map(|id| format!("never sent: {id}"))).collect()
     }
 }
 
@@ -118,16 +119,16 @@ mod tests {
 
     #[test]
     fn every_kind_of_violation_is_found() {
-        let mut ledger = AckedEvents::default();
-        ledger.record("a", "accepted");
-        ledger.record("b", "accepted");
-        ledger.record("c", "unknown");
-        ledger.record("b", "duplicate");
+        let mut acked = AckedEvents::default();
+        acked.record("a", "accepted");
+        acked.record("b", "accepted");
+        acked.record("c", "unknown");
+        acked.record("b", "duplicate");
         let export = |ids: &[&str]| ids.iter().map(|id| json!({ "event_id": id })).collect::<Vec<_>>();
-        assert!(ledger.violations(export(&["a", "b"]).into_iter()).is_empty());
-        assert!(ledger.violations(export(&["a", "b", "c"]).into_iter()).is_empty());
-        assert_eq!(ledger.violations(export(&["a"]).into_iter()), ["lost: b"]);
-        assert_eq!(ledger.violations(export(&["a", "b", "b"]).into_iter()), ["2 times: b"]);
-        assert_eq!(ledger.violations(export(&["a", "b", "x"]).into_iter()), ["never sent: x"]);
+        assert!(acked.violations(export(&["a", "b"]).into_iter()).is_empty());
+        assert!(acked.violations(export(&["a", "b", "c"]).into_iter()).is_empty());
+        assert_eq!(acked.violations(export(&["a"]).into_iter()), ["lost: b"]);
+        assert_eq!(acked.violations(export(&["a", "b", "b"]).into_iter()), ["2 times: b"]);
+        assert_eq!(acked.violations(export(&["a", "b", "x"]).into_iter()), ["never sent: x"]);
     }
 }

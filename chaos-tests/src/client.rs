@@ -43,7 +43,7 @@ impl NodeClient {
     /// Fetches the Prometheus metrics page.
     pub fn metrics(&self) -> Result<String> {
         let (status, body) = self.get("/metrics")?;
-        ensure!(status == 200, "/metrics answered {status}");
+        ensure!(status == 200, "/metrics returned {status}");
         Ok(body.as_str().unwrap_or_default().to_owned())
     }
 
@@ -104,7 +104,7 @@ impl NodeClient {
     /// Sends a recommendation request with the given body. Fails on any status other than 200.
     pub fn recommend_with(&self, request: Value) -> Result<Value> {
         let (status, body) = self.post("/v1/recommend", &request)?;
-        ensure!(status == 200, "recommend answered {status}: {body}");
+        ensure!(status == 200, "recommend returned {status}: {body}");
         Ok(body)
     }
 
@@ -117,7 +117,7 @@ impl NodeClient {
     /// Sends events like [`NodeClient::ingest`], but returns each event's complete result.
     pub fn ingest_results(&self, events: &[Value]) -> Result<Vec<Value>> {
         let (status, body) = self.post("/v1/events", &json!({ "events": events }))?;
-        ensure!(status == 200, "events answered {status}: {body}");
+        ensure!(status == 200, "events returned {status}: {body}");
         Ok(body["results"].as_array().context("no results")?.clone())
     }
 }

@@ -33,11 +33,12 @@ impl CorpusEvent {
 
     /// Returns the context for a request made at the time of the event, including its UTC `hour` and `weekday`.
     pub fn context_with_clock(&self) -> Value {
-        const FROM_1970: [&str; 7] = ["thursday", "friday", "saturday", "sunday", "monday", "tuesday", "wednesday"];
+        const WEEKDAYS_FROM_EPOCH: [&str; 7] =
+            ["thursday", "friday", "saturday", "sunday", "monday", "tuesday", "wednesday"];
         let mut context = self.context();
         let hours = self.time_ms / 3_600_000;
         context["hour"] = json!((hours % 24).to_string());
-        context["weekday"] = json!(FROM_1970[(hours / 24).rem_euclid(7) as usize]);
+        context["weekday"] = json!(WEEKDAYS_FROM_EPOCH[(hours / 24).rem_euclid(7) as usize]);
         context
     }
 }
@@ -82,12 +83,12 @@ impl CorpusCluster {
     /// be recommended.
     pub fn load(test_cluster: TestCluster, events: &[CorpusEvent], metadata: &CorpusMetadata) -> Result<CorpusCluster> {
         let clients = (0..test_cluster.nodes.len()).map(|node| test_cluster.client(node)).collect();
-        let watched = events.iter().rev().step_by(50).take(200);
-        let mut uncounted: BTreeMap<u32, usize> = watched.map(|event| (event.item, 0)).collect();
+        let sampled_events = events.iter().rev().step_by(50).take(200);
+        let mut pending_event_counts: BTreeMap<u32, usize> = sampled_events.map(|event| (event.item, 0)).collect();
         for event in events {
-            uncounted.entry(event.item).and_modify(|count| *count += 1);
+            pending_event_counts.entry(event.item).and_modify(|count| *count += 1);
         }
-        let cluster = CorpusCluster { cluster: test_cluster, clients, version: 0, pending_event_counts: uncounted };
+        let cluster = CorpusCluster { cluster: test_cluster, clients, version: 0, pending_event_counts };
         let mut schema = success_body(cluster.clients[0].get("/v1/schema")?)?;
         schema["item_attributes"] = metadata.item_attributes.iter().copied().collect();
         schema["user_attributes"] = metadata.user_attributes.iter().copied().collect();
@@ -100,12 +101,12 @@ impl CorpusCluster {
 
     /// Uploads the entities in `ids` that have an entry in `bodies`. `kind` is `item` or `user`.
     pub fn put_entities(&self, kind: &str, bodies: &BTreeMap<u32, Value>, ids: &BTreeSet<u32>) -> Result<()> {
-        let named = |id: &u32| {
+        let body_with_id = |id: &u32| {
             let mut object = bodies.get(id)?.clone();
             object[format!("{kind}_id")] = json!(id.to_string());
             Some(object)
         };
-        for objects in ids.iter().filter_map(named).collect::<Vec<_>>().chunks(OBJECTS_PER_PUT) {
+        for objects in ids.iter().filter_map(body_with_id).collect::<Vec<_>>().chunks(OBJECTS_PER_PUT) {
             success_body(self.clients[0].put(&format!("/v1/{kind}s"), &json!({ format!("{kind}s"): objects }))?)?;
         }
         Ok(())
@@ -123,10 +124,11 @@ impl CorpusCluster {
             writeln!(file, r#""context":{}}}"#, event.context())?;
         }
         file.flush()?;
-        let said: Value =
+        let report: Value =
             serde_json::from_str(&self.cluster.run_cli(&["--output", "json", "import", "jsonl", &path])?)?;
-        let kept: u64 = ["accepted", "duplicate"].iter().filter_map(|key| said["sources"][0][key].as_u64()).sum();
-        ensure!(kept == events.len() as u64, "{kept} of {} events were kept: {said}", events.len());
+        let stored_count: u64 =
+            ["accepted", "duplicate"].iter().filter_map(|key| report["sources"][0][key].as_u64()).sum();
+        ensure!(stored_count == events.len() as u64, "{stored_count} of {} events were stored: {report}", events.len());
         Ok(())
     }
 
@@ -134,17 +136,17 @@ impl CorpusCluster {
     pub fn train(&mut self, flags: &str) -> Result<TrainingSummary> {
         let command: Vec<&str> = ["train", "--wait", "--force"].into_iter().chain(flags.split_whitespace()).collect();
         let start = Instant::now();
-        let ended = self.cluster.run_cli_unchecked(&command)?;
+        let process_output = self.cluster.run_cli_unchecked(&command)?;
         let seconds = start.elapsed().as_secs_f64();
-        let output = String::from_utf8([ended.stderr, ended.stdout].concat())?;
-        ensure!(ended.status.success(), "docent {}: {output}", command.join(" "));
-        let (version, family) = eventually(|| {
+        let output = String::from_utf8([process_output.stderr, process_output.stdout].concat())?;
+        ensure!(process_output.status.success(), "docent {}: {output}", command.join(" "));
+        let (version, algorithm) = eventually(|| {
             let listed = success_body(self.clients[0].get("/v1/models")?)?;
             let live = listed["models"].as_array().into_iter().flatten().find(|model| model["state"] == "live");
             let live = live.context("no version is live")?;
             let version = live["version"].as_u64().filter(|version| *version > self.version);
-            let family = live["settings"]["algorithm"].as_str().context("the live version has no algorithm")?;
-            Ok((version.context("the new version is not live")?, family.to_owned()))
+            let algorithm = live["settings"]["algorithm"].as_str().context("the live version has no algorithm")?;
+            Ok((version.context("the new version is not live")?, algorithm.to_owned()))
         })?;
         self.version = version;
         for (item, events) in std::mem::take(&mut self.pending_event_counts) {
@@ -163,7 +165,7 @@ impl CorpusCluster {
             ensure!(lists.len() == 1, "the nodes disagree on popularity");
             Ok(())
         })?;
-        Ok(TrainingSummary { algorithm: family, seconds, output })
+        Ok(TrainingSummary { algorithm, seconds, output })
     }
 
     /// Returns the first `n` items of the list `name`, which is `popular` or `onboarding`.
@@ -192,23 +194,34 @@ impl CorpusCluster {
     /// Sends `(user, request)` pairs from two threads and returns the lists in request order. Prints the first few
     /// distinct warnings.
     pub fn recommend_all(&self, requests: &[(u32, Value)]) -> Result<Vec<Vec<u32>>> {
-        let work = |requests: &[(u32, Value)], client: &NodeClient| {
-            let mut lists = Vec::new();
-            let mut warnings = BTreeSet::new();
-            for batch in requests.chunks(QUERIES_PER_BATCH) {
-                lists.extend(retry_briefly(|| self.recommend_batch(client, batch, &mut warnings))?);
-            }
-            anyhow::Ok((lists, warnings))
-        };
-        let (first, second) = requests.split_at(requests.len() / 2);
-        let (first, second) = std::thread::scope(|scope| {
-            let other = scope.spawn(|| work(second, &self.clients[self.clients.len() - 1]));
-            (work(first, &self.clients[0]), other.join())
+        let (first_half, second_half) = requests.split_at(requests.len() / 2);
+        let last_client = &self.clients[self.clients.len() - 1];
+        let (first_result, second_result) = std::thread::scope(|scope| {
+            let second_thread = scope.spawn(|| self.recommend_in_batches(last_client, second_half));
+            (self.recommend_in_batches(&self.clients[0], first_half), second_thread.join())
         });
-        let first = first?;
-        let second = second.map_err(|_| anyhow!("a client thread panicked"))??;
-        first.1.union(&second.1).take(3).for_each(|warning| println!("  an answer warns: {warning}"));
-        Ok([first.0, second.0].concat())
+        let (mut lists, warnings) = first_result?;
+        let (second_lists, second_warnings) = second_result.map_err(|_| anyhow!("a client thread panicked"))??;
+
+        for warning in warnings.union(&second_warnings).take(3) {
+            println!("  warning in a response: {warning}");
+        }
+        lists.extend(second_lists);
+        Ok(lists)
+    }
+
+    /// Sends the requests through one node. Returns the lists in request order, and the distinct warnings.
+    fn recommend_in_batches(
+        &self,
+        client: &NodeClient,
+        requests: &[(u32, Value)],
+    ) -> Result<(Vec<Vec<u32>>, BTreeSet<String>)> {
+        let mut lists = Vec::new();
+        let mut warnings = BTreeSet::new();
+        for batch in requests.chunks(QUERIES_PER_BATCH) {
+            lists.extend(retry_briefly(|| self.recommend_batch(client, batch, &mut warnings))?);
+        }
+        Ok((lists, warnings))
     }
 
     fn recommend_batch(
@@ -217,19 +230,23 @@ impl CorpusCluster {
         batch: &[(u32, Value)],
         warnings: &mut BTreeSet<String>,
     ) -> Result<Vec<Vec<u32>>> {
-        let query = |(user, mut request): (u32, Value)| {
-            request["user_id"] = json!(user.to_string());
-            request["deadline_ms"] = json!(DEADLINE_MS);
-            request
-        };
-        let queries: Vec<Value> = batch.iter().cloned().map(query).collect();
-        let said = success_body(client.post("/v1/recommend:batch", &json!({ "queries": queries }))?)?;
-        let list = |result: &Value| {
+        let mut queries = Vec::new();
+        for (user, request) in batch {
+            let mut query = request.clone();
+            query["user_id"] = json!(user.to_string());
+            query["deadline_ms"] = json!(DEADLINE_MS);
+            queries.push(query);
+        }
+        let body = success_body(client.post("/v1/recommend:batch", &json!({ "queries": queries }))?)?;
+
+        let mut lists = Vec::new();
+        for index in 0..batch.len() {
+            let result = &body["results"][index];
             let response = result.get("answer").with_context(|| format!("a query failed: {result}"))?;
             warnings.extend(response["warnings"].as_array().into_iter().flatten().map(Value::to_string));
-            self.validated_items(response)
-        };
-        (0..batch.len()).map(|at| &said["results"][at]).map(list).collect()
+            lists.push(self.validated_items(response)?);
+        }
+        Ok(lists)
     }
 
     /// Returns the items in a response. Fails if the response is degraded or is not from the latest trained version.
@@ -242,12 +259,14 @@ impl CorpusCluster {
 
 impl Drop for CorpusCluster {
     fn drop(&mut self) {
-        self.cluster.logged_problems().iter().for_each(|line| println!("  in a log: {line}"));
+        for line in self.cluster.logged_problems() {
+            println!("  in a log: {line}");
+        }
     }
 }
 
 fn undegraded_items(response: &Value) -> Result<Vec<u32>> {
-    ensure!(response["coverage"]["degraded"] == json!([]), "a degraded answer: {}", response["coverage"]);
+    ensure!(response["coverage"]["degraded"] == json!([]), "the response is degraded: {}", response["coverage"]);
     parse_item_ids(&client::item_ids(response))
 }
 
@@ -277,7 +296,7 @@ fn retry_until_timeout<T>(limit: Duration, mut attempt: impl FnMut() -> Result<T
         if outcome.is_ok() || start.elapsed() > limit {
             return outcome;
         }
-        std::thread::sleep(Duration::from_millis(100)); // between polls of another process
+        std::thread::sleep(Duration::from_millis(100));
     }
 }
 
@@ -286,7 +305,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_clock_of_an_event_is_utc() {
+    fn the_hour_and_weekday_of_an_event_are_in_utc() {
         // 2023-11-14T22:13:20Z
         let event =
             CorpusEvent { user: 0, item: 0, time_ms: 1_700_000_000_000, context: vec![("device", "tv".to_owned())] };

@@ -24,20 +24,20 @@ pub struct FailingSyncs {
 
 /// Returns the reason why sync failures cannot be injected on this machine, if there is one.
 pub fn tracing_unavailable_reason() -> Option<String> {
-    let mut subject = Command::new("sleep").arg("30").spawn().ok()?;
-    let tried = Command::new("strace")
-        .args(["-e", "trace=fsync", "-o", "/dev/null", "-p", &subject.id().to_string()])
+    let mut tracee = Command::new("sleep").arg("30").spawn().ok()?;
+    let spawned = Command::new("strace")
+        .args(["-e", "trace=fsync", "-o", "/dev/null", "-p", &tracee.id().to_string()])
         .stderr(Stdio::piped())
         .spawn();
-    let reason = match tried {
+    let reason = match spawned {
         Err(error) => Some(format!("strace does not start ({error}): install it")),
-        Ok(mut tracer) => match wait_until_attached(&mut tracer, subject.id()) {
+        Ok(mut tracer) => match wait_until_attached(&mut tracer, tracee.id()) {
             Ok(()) => None,
             Err(error) => Some(format!("strace may not trace here: {error:#}")),
         },
     };
     // An error is ignored, because the `sleep` process may already have exited.
-    let _gone = subject.kill().and_then(|()| subject.wait());
+    let _ignored = tracee.kill().and_then(|()| tracee.wait());
     reason
 }
 
@@ -49,8 +49,8 @@ fn wait_until_attached(tracer: &mut Child, pid: u32) -> Result<()> {
             bail!("strace ended with {status}");
         }
         let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
-        let traced = status.lines().find_map(|line| line.strip_prefix("TracerPid:")).map(str::trim);
-        if traced == Some(tracer.id().to_string().as_str()) {
+        let tracer_pid = status.lines().find_map(|line| line.strip_prefix("TracerPid:")).map(str::trim);
+        if tracer_pid == Some(tracer.id().to_string().as_str()) {
             return Ok(());
         }
         ensure!(start.elapsed() < Duration::from_secs(10), "strace did not attach");
@@ -71,15 +71,22 @@ impl FailingSyncs {
     /// Returns the file of each failed sync, in order. A file appears again if its sync was retried.
     pub fn failed_files(&self) -> Result<Vec<String>> {
         let text = fs::read_to_string(&self.trace)?;
-        let file = |line: &str| Some(line.split_once("sync(")?.1.split_once('<')?.1.split_once('>')?.0.to_owned());
-        Ok(text.lines().filter_map(file).collect())
+        Ok(text.lines().filter_map(synced_file).map(str::to_owned).collect())
     }
+}
+
+/// Extracts the path from a line of `strace -y`, such as `fsync(7</data/1.journal>) = -1 EIO`.
+fn synced_file(line: &str) -> Option<&str> {
+    let (_, arguments) = line.split_once("sync(")?;
+    let (_, rest) = arguments.split_once('<')?;
+    let (path, _) = rest.split_once('>')?;
+    Some(path)
 }
 
 impl Drop for FailingSyncs {
     fn drop(&mut self) {
         // `strace` exits together with the traced process, so it may already be gone.
-        let _gone = self.tracer.kill().and_then(|()| self.tracer.wait());
+        let _ignored = self.tracer.kill().and_then(|()| self.tracer.wait());
     }
 }
 
@@ -101,8 +108,8 @@ impl SmallDisk {
     /// Mounts a tmpfs of size `bytes` over `dir` and moves the directory's contents onto it. No process may use the
     /// directory during the call.
     pub fn mount_over(dir: &Path, bytes: u64) -> Result<SmallDisk> {
-        let before = dir.with_extension("before");
-        fs::rename(dir, &before)?;
+        let original_dir = dir.with_extension("before");
+        fs::rename(dir, &original_dir)?;
         fs::create_dir(dir)?;
         let size = format!("size={bytes},mode=0700");
         let mounted = run_tool(
@@ -111,13 +118,13 @@ impl SmallDisk {
         );
         if let Err(error) = mounted {
             fs::remove_dir(dir)?;
-            fs::rename(&before, dir)?;
+            fs::rename(&original_dir, dir)?;
             return Err(error);
         }
         let disk = SmallDisk { dir: dir.to_owned() };
-        let all = before.join(".");
-        run_tool("cp", &["-a".as_ref(), all.as_ref(), dir.as_ref()])?;
-        fs::remove_dir_all(&before)?;
+        let contents = original_dir.join(".");
+        run_tool("cp", &["-a".as_ref(), contents.as_ref(), dir.as_ref()])?;
+        fs::remove_dir_all(&original_dir)?;
         Ok(disk)
     }
 
@@ -127,14 +134,14 @@ impl SmallDisk {
         Ok(stat.blocks_available() * stat.fragment_size())
     }
 
-    /// Grows a filler file in small steps until only `left` bytes are free, as an unrelated process might.
-    pub fn fill_leaving(&self, left: u64) -> Result<()> {
+    /// Grows a filler file in small steps until only `free_bytes` are free, as an unrelated process might.
+    pub fn fill_leaving(&self, free_bytes: u64) -> Result<()> {
         let file = File::options().create(true).append(true).open(self.filler_path())?;
         let zeros = vec![0; 64 << 10];
         let mut length = file.metadata()?.len();
         loop {
-            let over = usize::try_from(self.free_bytes()?.saturating_sub(left))?.min(zeros.len());
-            match file.write_at(&zeros[..over], length) {
+            let write_bytes = usize::try_from(self.free_bytes()?.saturating_sub(free_bytes))?.min(zeros.len());
+            match file.write_at(&zeros[..write_bytes], length) {
                 Ok(0) => return Ok(()),
                 Ok(written) => length += written as u64,
                 Err(error) if error.kind() == std::io::ErrorKind::StorageFull => return Ok(()),
@@ -167,11 +174,11 @@ fn run_tool(name: &str, arguments: &[&std::ffi::OsStr]) -> Result<()> {
 }
 
 /// Waits until a member exits on its own, and returns its exit status.
-pub fn wait_for_exit(member: &mut MemberProcess, within: Duration) -> Result<ExitStatus> {
+pub fn wait_for_exit(member: &mut MemberProcess, timeout: Duration) -> Result<ExitStatus> {
     let pid = member.pid().context("not running")?;
     let start = Instant::now();
     while !is_zombie(pid)? {
-        ensure!(start.elapsed() < within, "{} still runs after {within:?}:\n{}", member.name, member.log_tail(20));
+        ensure!(start.elapsed() < timeout, "{} still runs after {timeout:?}:\n{}", member.name, member.log_tail(20));
         std::thread::sleep(POLL_INTERVAL);
     }
     // The process has already exited, so this call only collects its status.
@@ -185,17 +192,17 @@ fn is_zombie(pid: i32) -> Result<bool> {
 
 /// Returns the files under `dir` whose names end in `suffix`, sorted by path.
 pub fn files_with_suffix(dir: &Path, suffix: &str) -> Result<Vec<PathBuf>> {
-    let mut found = Vec::new();
+    let mut files = Vec::new();
     for entry in fs::read_dir(dir).with_context(|| format!("cannot list {}", dir.display()))? {
         let path = entry?.path();
         if path.is_dir() {
-            found.extend(files_with_suffix(&path, suffix)?);
+            files.extend(files_with_suffix(&path, suffix)?);
         } else if path.to_string_lossy().ends_with(suffix) {
-            found.push(path);
+            files.push(path);
         }
     }
-    found.sort();
-    Ok(found)
+    files.sort();
+    Ok(files)
 }
 
 /// Corrupts `count` bytes of a file, starting at `offset`, by flipping bits.
@@ -223,7 +230,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_are_flipped_and_found_where_they_are() {
+    fn files_can_be_found_measured_corrupted_and_truncated() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("a").join("x.part");
         fs::create_dir(dir.path().join("a")).unwrap();

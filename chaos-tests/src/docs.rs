@@ -23,25 +23,25 @@ pub fn workspace_root() -> PathBuf {
 /// Fails if the document cannot be read, or if a shell, Python or TOML block has no name and would go untested.
 pub fn code_blocks(document: &str) -> Result<Vec<CodeBlock>> {
     let text = std::fs::read_to_string(workspace_root().join(document))?;
-    let mut found = Vec::new();
-    let mut before = "";
+    let mut blocks = Vec::new();
+    let mut previous_line = "";
     let mut lines = text.lines();
     while let Some(line) = lines.next() {
         if let Some(language) = line.strip_prefix("```") {
             let text =
                 lines.by_ref().take_while(|line| *line != "```").fold(String::new(), |text, line| text + line + "\n");
-            let name = before.strip_prefix("<!-- test: ").and_then(|rest| rest.strip_suffix(" -->"));
+            let name = previous_line.strip_prefix("<!-- test: ").and_then(|rest| rest.strip_suffix(" -->"));
             match name {
-                Some(name) => found.push(CodeBlock { name: name.to_owned(), text }),
+                Some(name) => blocks.push(CodeBlock { name: name.to_owned(), text }),
                 None => ensure!(
                     !["sh", "bash", "python", "toml"].contains(&language),
                     "a {language} block of {document} has no name:\n{text}"
                 ),
             }
         }
-        before = line;
+        previous_line = line;
     }
-    Ok(found)
+    Ok(blocks)
 }
 
 /// Returns the text of the code block called `name`.

@@ -48,8 +48,8 @@ impl DrillBackend {
     /// # Errors
     /// Fails if no node responds, if the cluster id differs, or if the file and the cluster list different nodes.
     pub fn connect(cluster: &ClusterFile) -> Result<DrillBackend> {
-        let tool = match &cluster.tool {
-            Some(tool) => tool.clone(),
+        let cli_path = match &cluster.tool {
+            Some(cli_path) => cli_path.clone(),
             None => test_cluster::docent_binary().unwrap_or_else(|_| PathBuf::from("docent")),
         };
         let logs = cluster
@@ -63,7 +63,7 @@ impl DrillBackend {
             processes: cluster.members.iter().map(|member| DrillProcess::new(cluster, member)).collect(),
             gateways,
             logs: logs.collect(),
-            cli_path: tool,
+            cli_path,
             election_timeout_max_ms: cluster.election_timeout_max_ms,
             coordinator_leader: None,
             draining: BTreeSet::new(),
@@ -75,21 +75,25 @@ impl DrillBackend {
 
     /// Checks the cluster id and the list of nodes. With an incomplete list, the checkers would draw wrong conclusions.
     fn verify_cluster_matches(&self, cluster: &ClusterFile) -> Result<()> {
-        let view = self.topology()?;
-        if let Some(wanted) = &cluster.cluster_id {
-            let there = view.cluster_id.as_deref().unwrap_or("none");
-            ensure!(there == wanted, "the cluster at these addresses is {there}; the file's `cluster_id` is {wanted}");
+        let topology = self.topology()?;
+        if let Some(expected_id) = &cluster.cluster_id {
+            let actual_id = topology.cluster_id.as_deref().unwrap_or("none");
+            ensure!(
+                actual_id == expected_id,
+                "the cluster at these addresses is {actual_id}; the file's `cluster_id` is {expected_id}"
+            );
         }
-        let unnamed = view
+        let unlisted_node = topology
             .nodes
             .iter()
-            .find(|node| node.state != "removed" && view.member_for_node_id(node.id, &self.gateways).is_none());
-        if let Some(node) = unnamed {
+            .find(|node| node.state != "removed" && topology.member_for_node_id(node.id, &self.gateways).is_none());
+        if let Some(node) = unlisted_node {
             bail!("the cluster has node {} at {}, which the file does not list", node.id, node.query_addr);
         }
-        let stranger = self.gateways.iter().find(|(member, _)| view.node_id(*member, &self.gateways).is_none());
-        match stranger {
-            Some((member, addr)) => bail!("{member} at {addr} is no node of this cluster"),
+        let unknown_member =
+            self.gateways.iter().find(|(member, _)| topology.node_id(*member, &self.gateways).is_none());
+        match unknown_member {
+            Some((member, addr)) => bail!("{member} at {addr} is not a node of this cluster"),
             None => Ok(()),
         }
     }
@@ -115,40 +119,40 @@ impl DrillBackend {
         target: &FaultTarget,
         roles: &ClusterRoles,
         seed: u64,
-        act: fn(&mut DrillProcess) -> Result<String>,
+        action: fn(&mut DrillProcess) -> Result<String>,
     ) -> InjectionResult {
         let members = target.resolve(roles, seed);
         if members.is_empty() {
-            return InjectionResult::skipped(format!("nobody is {target} now"));
+            return InjectionResult::skipped(format!("no member currently matches {target}"));
         }
-        let mut told = Vec::new();
-        let mut done = BTreeSet::new();
+        let mut descriptions = Vec::new();
+        let mut affected = BTreeSet::new();
         for process in self.processes.iter_mut().filter(|process| members.contains(&process.member)) {
-            match act(process) {
-                Ok(what) => {
-                    told.push(what);
-                    done.insert(process.member);
+            match action(process) {
+                Ok(description) => {
+                    descriptions.push(description);
+                    affected.insert(process.member);
                 }
                 // A failed command may still have affected the process.
                 Err(error) => return InjectionResult::indeterminate(format!("{}: {error:#}", process.member)),
             }
         }
-        InjectionResult::injected(told.join(", "), done)
+        InjectionResult::injected(descriptions.join(", "), affected)
     }
 
     fn restart(&mut self, target: &FaultTarget, roles: &ClusterRoles, seed: u64) -> InjectionResult {
-        let applied = self.apply_to_processes(target, roles, seed, DrillProcess::restart);
-        if let InjectionResult::Installed { on, .. } = &applied {
+        let result = self.apply_to_processes(target, roles, seed, DrillProcess::restart);
+        if let InjectionResult::Installed { on, .. } = &result {
             self.restarts += on.len() as u64;
         }
-        applied
+        result
     }
 
     /// Sends a placement request and returns the response body. A rejected request changes nothing.
     fn request_placement(&self, body: &Value) -> Result<Value> {
         let (_, addr) = self.running_gateways().next().context("no node is up")?;
         let (status, response) = NodeClient::new(addr).post("/v1/placement", body)?;
-        ensure!(status == 200, "the cluster answered {status}: {}", response["error"]["message"]);
+        ensure!(status == 200, "the cluster returned {status}: {}", response["error"]["message"]);
         Ok(response)
     }
 
@@ -160,23 +164,24 @@ impl DrillBackend {
         seed: u64,
     ) -> InjectionResult {
         let nodes: Vec<MemberName> =
-            target.resolve(roles, seed).into_iter().filter(|one| one.role == MemberKind::Node).collect();
+            target.resolve(roles, seed).into_iter().filter(|member| member.role == MemberKind::Node).collect();
         if nodes.is_empty() {
-            return InjectionResult::skipped(format!("no node is {target} now"));
+            return InjectionResult::skipped(format!("no node currently matches {target}"));
         }
         for node in &nodes {
-            let id = self.topology().ok().and_then(|view| view.node_id(*node, &self.gateways));
-            let Some(id) = id else { return InjectionResult::skipped(format!("{node} is no node of the cluster")) };
+            let id = self.topology().ok().and_then(|topology| topology.node_id(*node, &self.gateways));
+            let Some(id) = id else { return InjectionResult::skipped(format!("{node} is not a node of the cluster")) };
             if let Err(error) = self.request_placement(&json!({ "action": action, "node": id })) {
                 return InjectionResult::indeterminate(format!("{action} {node}: {error:#}"));
             }
-            match action {
-                "drain" => drop(self.draining.insert(*node)),
-                _ => drop(self.draining.remove(node)),
+            if action == "drain" {
+                self.draining.insert(*node);
+            } else {
+                self.draining.remove(node);
             }
         }
         let names: Vec<String> = nodes.iter().map(MemberName::to_string).collect();
-        InjectionResult::injected(format!("{action} of {} ordered", names.join(", ")), nodes)
+        InjectionResult::injected(format!("requested {action} of {}", names.join(", ")), nodes)
     }
 
     fn move_shard(
@@ -187,20 +192,18 @@ impl DrillBackend {
         roles: &ClusterRoles,
         seed: u64,
     ) -> InjectionResult {
-        let one = |target: &FaultTarget| target.resolve(roles, seed).into_iter().next();
-        let (Some(from), Some(to)) = (one(from), one(to)) else {
-            return InjectionResult::skipped(format!("nobody is {from} or {to} now"));
+        let first_member = |target: &FaultTarget| target.resolve(roles, seed).into_iter().next();
+        let (Some(from), Some(to)) = (first_member(from), first_member(to)) else {
+            return InjectionResult::skipped(format!("no member currently matches {from} or {to}"));
         };
-        let ids = self
-            .topology()
-            .ok()
-            .and_then(|view| Some((view.node_id(from, &self.gateways)?, view.node_id(to, &self.gateways)?)));
-        let Some((from_id, to_id)) = ids else {
-            return InjectionResult::skipped(format!("{from} or {to} is no node of the cluster"));
+        let topology = self.topology().ok();
+        let node_id = |member: MemberName| topology.as_ref()?.node_id(member, &self.gateways);
+        let (Some(from_id), Some(to_id)) = (node_id(from), node_id(to)) else {
+            return InjectionResult::skipped(format!("{from} or {to} is not a node of the cluster"));
         };
-        match self
-            .request_placement(&json!({ "action": "move", "shard": shard.to_string(), "from": from_id, "to": to_id }))
-        {
+
+        let request = json!({ "action": "move", "shard": shard.to_string(), "from": from_id, "to": to_id });
+        match self.request_placement(&request) {
             Ok(_) => InjectionResult::injected(format!("{shard} moves from {from} to {to}"), [from, to]),
             Err(error) => InjectionResult::indeterminate(format!("{error:#}")),
         }
@@ -208,29 +211,41 @@ impl DrillBackend {
 
     fn heal(&mut self, target: &FaultTarget, layer: FaultLayer, roles: &ClusterRoles, seed: u64) -> InjectionResult {
         let members = target.resolve(roles, seed);
-        let mut told = Vec::new();
-        let mut failed = Vec::new();
-        let is_all = layer == FaultLayer::Everything;
-        for process in self.processes.iter_mut().filter(|process| members.contains(&process.member)) {
-            if is_all || layer == FaultLayer::Process {
+        let mut descriptions = Vec::new();
+        let mut failures = Vec::new();
+        if matches!(layer, FaultLayer::Process | FaultLayer::Everything) {
+            for process in self.processes.iter_mut().filter(|process| members.contains(&process.member)) {
                 match process.heal() {
-                    Ok(Some(what)) => told.push(what),
+                    Ok(Some(description)) => descriptions.push(description),
                     Ok(None) => {}
-                    Err(error) => failed.push(format!("{}: {error:#}", process.member)),
+                    Err(error) => failures.push(format!("{}: {error:#}", process.member)),
                 }
             }
         }
-        if is_all || layer == FaultLayer::Operator {
+        if matches!(layer, FaultLayer::Operator | FaultLayer::Everything) && !self.draining.is_disjoint(&members) {
             let draining: FaultTarget = self.draining.intersection(&members).copied().collect();
-            if !matches!(&draining, FaultTarget::Many(none) if none.is_empty()) {
-                let applied = self.apply_node_action("resume", &draining, roles, seed);
-                if applied.is_injected() { told.push(applied.to_string()) } else { failed.push(applied.to_string()) }
+            let result = self.apply_node_action("resume", &draining, roles, seed);
+            if result.is_injected() {
+                descriptions.push(result.to_string());
+            } else {
+                failures.push(result.to_string());
             }
         }
-        match failed.is_empty() {
-            true if told.is_empty() => InjectionResult::injected("nothing was broken", members),
-            true => InjectionResult::injected(told.join(", "), members),
-            false => InjectionResult::indeterminate(failed.join("; ")),
+
+        if !failures.is_empty() {
+            InjectionResult::indeterminate(failures.join("; "))
+        } else if descriptions.is_empty() {
+            InjectionResult::injected("nothing to heal", members)
+        } else {
+            InjectionResult::injected(descriptions.join(", "), members)
+        }
+    }
+
+    /// Fails unless the cluster file provides a way to perform `action` on every member.
+    fn require_for_all(&self, action: &str, is_supported: fn(&DrillProcess) -> bool) -> Result<(), String> {
+        match self.processes.iter().find(|process| !is_supported(process)) {
+            Some(process) => Err(format!("cannot {action} {}: add a command to the cluster file", process.member)),
+            None => Ok(()),
         }
     }
 }
@@ -241,30 +256,34 @@ impl FaultBackend for DrillBackend {
     }
 
     fn check_support(&self, kind: FaultKind) -> Result<(), String> {
-        let every =
-            |what: &str, can: fn(&DrillProcess) -> bool| match self.processes.iter().find(|process| !can(process)) {
-                Some(process) => Err(format!("the file has no way to {what} {}: give it a command", process.member)),
-                None => Ok(()),
-            };
         match kind {
-            FaultKind::Kill => every("kill", DrillProcess::can_kill).and(every("start", DrillProcess::can_start)),
-            FaultKind::Restart => every("stop", DrillProcess::can_stop).and(every("start", DrillProcess::can_start)),
-            FaultKind::Pause | FaultKind::Continue => every("pause and resume", DrillProcess::can_pause),
+            FaultKind::Kill => {
+                self.require_for_all("kill", DrillProcess::can_kill)?;
+                self.require_for_all("start", DrillProcess::can_start)
+            }
+            FaultKind::Restart => {
+                self.require_for_all("stop", DrillProcess::can_stop)?;
+                self.require_for_all("start", DrillProcess::can_start)
+            }
+            FaultKind::Pause | FaultKind::Continue => self.require_for_all("pause and resume", DrillProcess::can_pause),
             FaultKind::Drain | FaultKind::Resume | FaultKind::MoveShard | FaultKind::Heal => Ok(()),
             FaultKind::TransferLeader => {
-                Err("the cluster has no order for it; `drain` hands leaderships over".to_owned())
+                Err("the API cannot transfer leadership directly; use `drain` instead".to_owned())
             }
             FaultKind::Train | FaultKind::Activate | FaultKind::RollBack => {
                 Err("a drill does not change which model is live".to_owned())
             }
-            _ => Err("a drill can kill, pause, restart, drain and move; the lab can do this".to_owned()),
+            _ => Err("a drill can only kill, pause, restart, drain and move; use `--world lab` for this".to_owned()),
         }
     }
 
     fn cluster_roles(&mut self) -> ClusterRoles {
         match self.topology() {
-            Ok(view) => view.cluster_roles(&self.gateways, |member| self.is_up(member), self.coordinator_leader),
-            Err(_) => ClusterRoles::default(), // nobody tells: nobody plays a role
+            Ok(topology) => {
+                topology.cluster_roles(&self.gateways, |member| self.is_up(member), self.coordinator_leader)
+            }
+            // Without a topology no role is known, so faults that target a role are skipped.
+            Err(_) => ClusterRoles::default(),
         }
     }
 
@@ -288,20 +307,21 @@ impl FaultBackend for DrillBackend {
             Fault::MoveShard { shard, from, to } => self.move_shard(*shard, from, to, &roles, seed),
             Fault::Heal { on, layer } => {
                 // Use the members in the file, so that healing also works when no node can report the topology.
-                let everybody = self.processes.iter().map(|process| process.member).collect();
-                let on = if *on == FaultTarget::All { &everybody } else { on };
+                let all_members = self.processes.iter().map(|process| process.member).collect();
+                let on = if *on == FaultTarget::All { &all_members } else { on };
                 let roles = if roles.actors.is_empty() { self.members_without_roles() } else { roles };
                 self.heal(on, *layer, &roles, seed)
             }
-            other => InjectionResult::skipped(format!("a drill has no {}", other.kind())),
+            other => InjectionResult::skipped(format!("a drill cannot inject {}", other.kind())),
         }
     }
 }
 
 impl DrillBackend {
     fn members_without_roles(&self) -> ClusterRoles {
-        let actor = |process: &DrillProcess| docent_trial::target::MemberRole::idle(process.member, process.is_up());
-        ClusterRoles { actors: self.processes.iter().map(actor).collect(), ..ClusterRoles::default() }
+        let idle_role =
+            |process: &DrillProcess| docent_trial::target::MemberRole::idle(process.member, process.is_up());
+        ClusterRoles { actors: self.processes.iter().map(idle_role).collect(), ..ClusterRoles::default() }
     }
 }
 
@@ -311,19 +331,20 @@ impl ProcessBackend for DrillBackend {
     }
 
     fn observe(&mut self) -> Vec<Observation> {
-        let mut seen = Vec::new();
+        let mut observations = Vec::new();
         for (member, log) in &mut self.logs {
             for line in log.read_new_lines() {
                 if logs::announces_coordinator_leader(&line) {
                     self.coordinator_leader = Some(*member);
                 }
-                seen.extend(logs::parse_problem_line(*member, line));
+                observations.extend(logs::parse_problem_line(*member, line));
             }
         }
         if self.restarts > 0 {
-            seen.push(Observation::Seen { what: ObservationKind::Restarts, count: std::mem::take(&mut self.restarts) });
+            observations
+                .push(Observation::Seen { what: ObservationKind::Restarts, count: std::mem::take(&mut self.restarts) });
         }
-        seen
+        observations
     }
 
     fn cli_path(&self) -> PathBuf {
@@ -344,13 +365,14 @@ pub fn delete_drill_data(gateways: &[(MemberName, String)], workload: &Workload,
     let users = (0..workload.users).map(|user| ClientCall::EraseUser { user: format!("{prefix}u{user}") });
     let items = (0..workload.items).map(|item| ClientCall::DeleteItem { item: format!("{prefix}i{item}") });
     let clients: Vec<NodeClient> = gateways.iter().map(|(_, addr)| NodeClient::new(addr)).collect();
-    let is_gone =
+    let try_delete =
         |call: &ClientCall| clients.iter().any(|client| matches!(call::execute(client, call), CallOutcome::Ok(_)));
-    let left = users.chain(items).filter(|call| !is_gone(call)).count();
-    match left {
-        0 => format!("the users and items of the drill ({prefix}...) are removed from the cluster"),
-        left => format!(
-            "{left} users and items of the drill ({prefix}...) could not be removed: try again with the docent tool"
-        ),
+    let failed_count = users.chain(items).filter(|call| !try_delete(call)).count();
+    if failed_count == 0 {
+        format!("removed the drill's users and items ({prefix}...) from the cluster")
+    } else {
+        format!(
+            "could not remove {failed_count} of the drill's users and items ({prefix}...): delete them with the docent CLI"
+        )
     }
 }

@@ -53,8 +53,8 @@ impl GatewayPool {
     /// # Errors
     /// Fails if no node is alive.
     pub fn pick(&self, number: usize) -> Result<Arc<GatewayHandle>> {
-        let living = self.alive();
-        living.get(number % living.len().max(1)).cloned().context("no node is alive")
+        let alive = self.alive();
+        alive.get(number % alive.len().max(1)).cloned().context("no node is alive")
     }
 
     /// Returns all nodes that are not marked down.
@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_condemned_node_gets_no_requests_and_comes_back_as_another() {
+    fn a_node_marked_down_gets_no_requests_and_returns_with_a_new_handle() {
         let addrs: Vec<String> = (0..3).map(|i| format!("127.0.0.1:{i}")).collect();
         let gateways = GatewayPool::new(&addrs);
         let before = gateways.pick(1).unwrap();

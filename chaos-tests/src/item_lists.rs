@@ -11,12 +11,16 @@ pub type ItemLists = BTreeMap<String, Vec<String>>;
 /// Splits off the last fifth of each list and returns the training and test lists. Users with fewer than five items get
 /// no test list.
 pub fn hold_out(lists: ItemLists) -> (ItemLists, ItemLists) {
-    let split = |(user, mut items): (String, Vec<String>)| {
+    let mut training_lists = ItemLists::new();
+    let mut test_lists = ItemLists::new();
+    for (user, mut items) in lists {
         let held_out = items.split_off(items.len() - items.len() / 5);
-        ((user.clone(), items), (user, held_out))
-    };
-    let (kept, held_out): (ItemLists, ItemLists) = lists.into_iter().map(split).unzip();
-    (kept, held_out.into_iter().filter(|(_, items)| !items.is_empty()).collect())
+        if !held_out.is_empty() {
+            test_lists.insert(user.clone(), held_out);
+        }
+        training_lists.insert(user, items);
+    }
+    (training_lists, test_lists)
 }
 
 /// Writes one line per user: the user, then the items, separated by spaces.
@@ -35,8 +39,8 @@ pub fn read(path: &Path) -> Result<ItemLists> {
     for line in text.lines() {
         let mut words = line.split_whitespace().map(str::to_owned);
         let Some(user) = words.next() else { continue };
-        let before = lists.insert(user.clone(), words.collect());
-        ensure!(before.is_none(), "{}: user {user} has two lines", path.display());
+        let previous = lists.insert(user.clone(), words.collect());
+        ensure!(previous.is_none(), "{}: user {user} has two lines", path.display());
     }
     Ok(lists)
 }
@@ -49,8 +53,8 @@ mod tests {
     fn a_fifth_is_held_out_and_nothing_is_in_both() {
         let items = |n: usize| (0..n).map(|i| i.to_string()).collect::<Vec<_>>();
         let lists = ItemLists::from([("a".to_owned(), items(10)), ("b".to_owned(), items(4))]);
-        let (kept, held_out) = hold_out(lists);
-        assert_eq!((kept["a"].len(), kept["b"].len()), (8, 4));
+        let (training, held_out) = hold_out(lists);
+        assert_eq!((training["a"].len(), training["b"].len()), (8, 4));
         assert_eq!(held_out, ItemLists::from([("a".to_owned(), vec!["8".to_owned(), "9".to_owned()])]));
     }
 }

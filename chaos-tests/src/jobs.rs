@@ -24,46 +24,48 @@ pub fn fetch_job(client: &NodeClient, id: u64) -> Result<Value> {
 pub fn wait_until(
     client: &NodeClient,
     id: u64,
-    what: &str,
-    within: Duration,
-    mut is_there: impl FnMut(&Value) -> bool,
+    expected_state: &str,
+    timeout: Duration,
+    mut predicate: impl FnMut(&Value) -> bool,
 ) -> Result<Value> {
     let start = Instant::now();
     loop {
         let found = fetch_job(client, id);
-        if let Some(job) = found.as_ref().ok().filter(|job| is_there(job)) {
+        if let Some(job) = found.as_ref().ok().filter(|job| predicate(job)) {
             return Ok(job.clone());
         }
-        if start.elapsed() > within {
-            bail!("the job is not {what}: {found:?}");
+        if start.elapsed() > timeout {
+            bail!("the job is not {expected_state}: {found:?}");
         }
-        std::thread::sleep(Duration::from_millis(50)); // between polls of another process
+        std::thread::sleep(Duration::from_millis(50));
     }
 }
 
 /// Waits for a job to finish and returns it. Fails if the job did not succeed.
-pub fn wait_for_success(client: &NodeClient, id: u64, within: Duration) -> Result<Value> {
+pub fn wait_for_success(client: &NodeClient, id: u64, timeout: Duration) -> Result<Value> {
     let is_finished = |job: &Value| ["succeeded", "failed", "cancelled"].iter().any(|state| job["state"] == *state);
-    let job = wait_until(client, id, "over", within, is_finished)?;
+    let job = wait_until(client, id, "finished", timeout, is_finished)?;
     ensure!(job["state"] == "succeeded", "{job}");
     Ok(job)
 }
 
 /// Returns true if the job is running and has completed the given fraction of its epochs, and at least one.
-pub fn has_reached_fraction(job: &Value, share: f64) -> bool {
+pub fn has_reached_fraction(job: &Value, fraction: f64) -> bool {
     let count = |name: &str| job["progress"][name].as_f64().unwrap_or(0.0);
-    job["state"] == "running" && count("epoch") >= (count("epochs") * share).floor().max(1.0)
+    job["state"] == "running" && count("epoch") >= (count("epochs") * fraction).floor().max(1.0)
 }
 
 /// Returns when a finished job completed its shuffle, and how long each epoch of its last model took, in seconds.
 pub fn epoch_durations(job: &Value) -> Result<(f64, Vec<f64>)> {
-    let course = job["progress_history"].as_array().context("a job without a course")?;
+    let history = job["progress_history"].as_array().context("the job has no progress history")?;
     let seconds = |step: &Value| step["seconds"].as_f64().unwrap_or(0.0);
-    let linked = course.iter().rfind(|step| step["phase"] == "link").map(seconds);
-    let linked = linked.context("a job that was not linked")?;
-    let ends: Vec<f64> = course.iter().filter(|step| step["phase"] == "train").map(seconds).collect();
-    ensure!(ends.len() as u64 == job["settings"]["epochs"], "a course without its passes: {job}");
-    Ok((linked, std::iter::once(&linked).chain(&ends).zip(&ends).map(|(from, to)| to - from).collect()))
+    let shuffle_end_s = history.iter().rfind(|step| step["phase"] == "link").map(seconds);
+    let shuffle_end_s = shuffle_end_s.context("the job has no shuffle phase")?;
+    let epoch_ends_s: Vec<f64> = history.iter().filter(|step| step["phase"] == "train").map(seconds).collect();
+    ensure!(epoch_ends_s.len() as u64 == job["settings"]["epochs"], "the progress history lacks epochs: {job}");
+    let epoch_starts_s = std::iter::once(&shuffle_end_s).chain(&epoch_ends_s);
+    let durations = epoch_starts_s.zip(&epoch_ends_s).map(|(start, end)| end - start).collect();
+    Ok((shuffle_end_s, durations))
 }
 
 /// Formats the end time of each phase of a finished job on one line.
@@ -79,12 +81,14 @@ pub fn part_hashes(client: &NodeClient, version: u64) -> Result<Vec<(u64, String
     let models = body["models"].as_array().context("no models")?;
     let model = models.iter().find(|model| model["version"] == version);
     let model = model.with_context(|| format!("no version {version}: {body}"))?;
-    let part = |part: &Value| Some((part["slot_first"].as_u64()?, part["hash"].as_str()?.to_owned()));
-    let parts = model["parts"].as_array().context("no parts")?.iter();
-    let mut hashes: Vec<_> = parts.map(|p| part(p).context("a part without a hash")).collect::<Result<_>>()?;
+    let slot_and_hash = |part: &Value| Some((part["slot_first"].as_u64()?, part["hash"].as_str()?.to_owned()));
+    let mut hashes = Vec::new();
+    for part in model["parts"].as_array().context("no parts")? {
+        hashes.push(slot_and_hash(part).context("a part has no hash")?);
+    }
     hashes.sort();
     ensure!(hashes.len() >= 64, "{} parts", hashes.len());
-    hashes.push(part(&model["global"]).context("no global part")?);
+    hashes.push(slot_and_hash(&model["global"]).context("no global part")?);
     Ok(hashes)
 }
 
@@ -112,19 +116,22 @@ pub fn node_cpu_seconds(cluster: &TestCluster) -> Result<Vec<f64>> {
 /// would otherwise be attributed to the next measurement.
 pub fn wait_until_idle(cluster: &TestCluster) -> Result<()> {
     /// Length of one CPU usage sample.
-    const WINDOW: Duration = Duration::from_secs(2);
+    const SAMPLE_DURATION: Duration = Duration::from_secs(2);
     /// The nodes count as idle when together they use less than this fraction of one core.
-    const IDLE: f64 = 0.2;
+    const MAX_IDLE_CORES: f64 = 0.2;
     /// The timeout, which is far longer than the background work after importing 50 million events takes.
-    const GUARD: Duration = Duration::from_secs(1_200);
+    const IDLE_TIMEOUT: Duration = Duration::from_secs(1_200);
     let start = Instant::now();
     loop {
         let before: f64 = node_cpu_seconds(cluster)?.iter().sum();
-        std::thread::sleep(WINDOW); // a measured span of time
+        std::thread::sleep(SAMPLE_DURATION);
         let spent = node_cpu_seconds(cluster)?.iter().sum::<f64>() - before;
-        if spent < WINDOW.as_secs_f64() * IDLE {
+        if spent < SAMPLE_DURATION.as_secs_f64() * MAX_IDLE_CORES {
             return Ok(());
         }
-        ensure!(start.elapsed() < GUARD, "the nodes do not come to rest: {spent:.1} CPU seconds in {WINDOW:?}");
+        ensure!(
+            start.elapsed() < IDLE_TIMEOUT,
+            "the nodes are still busy: {spent:.1} CPU seconds in {SAMPLE_DURATION:?}"
+        );
     }
 }

@@ -41,19 +41,19 @@ fn parse_gauges(text: &str) -> GaugesByGroup {
 
 /// Returns the shard name for a Raft group id, such as `users/3` or `items/0`, as it appears in log positions.
 pub fn shard_name(group: u64) -> String {
-    let space = match group >> 16 {
+    let keyspace = match group >> 16 {
         1 => "users",
         2 => "items",
         _ => "other",
     };
-    format!("{space}/{}", group & 0xffff)
+    format!("{keyspace}/{}", group & 0xffff)
 }
 
 /// Parses a shard name into its Raft group id.
 fn group_number(shard: &str) -> Option<u64> {
-    let (space, index) = shard.split_once('/')?;
-    let space = ["users", "items"].iter().position(|known| *known == space)? as u64 + 1;
-    Some((space << 16) + index.parse::<u64>().ok()?)
+    let (keyspace, index) = shard.split_once('/')?;
+    let keyspace = ["users", "items"].iter().position(|name| *name == keyspace)? as u64 + 1;
+    Some((keyspace << 16) + index.parse::<u64>().ok()?)
 }
 
 /// Returns the Raft groups that a node leads.
@@ -63,10 +63,10 @@ pub fn led_groups(replicas: &GaugesByGroup) -> Vec<u64> {
 
 /// Returns true if, for every group in `others`, `replicas` has applied at least as many log entries.
 pub fn has_caught_up(replicas: &GaugesByGroup, others: &[GaugesByGroup]) -> bool {
-    let has = |group: &u64, other: &ReplicaGauges| {
-        replicas.get(group).is_some_and(|own| own.applied_index >= other.applied_index)
-    };
-    others.iter().all(|other| other.iter().all(|(group, other)| has(group, other)))
+    others
+        .iter()
+        .flatten()
+        .all(|(group, other)| replicas.get(group).is_some_and(|own| own.applied_index >= other.applied_index))
 }
 
 #[cfg(test)]
@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn gauges_of_replicas_are_read_and_others_are_not() {
+    fn replica_gauges_are_parsed_and_other_metrics_are_ignored() {
         let text = "# TYPE docent_raft_term gauge\ndocent_raft_term{shard=\"users/3\"} 4\ndocent_raft_is_leader{shard=\"users/3\"} 1\n\
                     docent_raft_applied_index{shard=\"items/0\"} 70\ndocent_raft_snapshots_total{shard=\"users/3\",what=\"built\"} 3\n";
         let replicas = parse_gauges(text);

@@ -4,24 +4,20 @@
 //! |---|---|
 //! | [`test_cluster`] | a local cluster of processes, each optionally with its own network, disk and clock |
 //! | [`client`] | an HTTP client for one node's query port |
-//! | [`shared_data`], [`datasets`], [`item_lists`] | public and generated datasets, and their train/test splits |
+//! | [`item_lists`] | per-user item lists and their train/test splits |
 //! | [`corpus`] | loading a dataset with its metadata into a cluster, training on it, and validated queries |
 //! | [`docs`] | extraction of the code blocks that tests run from the documentation |
 //! | [`acked_events`] | the test's own record of acknowledged events |
 //! | [`jobs`] | starting and polling training jobs |
-//! | [`evaluators`], [`tuned_settings`] | Docent's evaluator and the reference evaluator; tuned model settings |
-//! | [`load`], [`cpu_usage`], [`percentiles`] | open-loop load, CPU time per process, and percentiles |
-//! | [`soak`] | resource usage over time, and a check that it levels off |
+//! | [`load`], [`percentiles`] | open-loop load, and percentiles of its latencies |
 //! | [`gateway_pool`], [`traffic`] | the nodes available to clients, and event and query traffic through them |
-//! | [`visitors`] | a steady load of visitors who are merged into users |
-//! | [`leaders`], [`failover`], [`drain`] | shard leaders, and the outage that a node crash or a drain causes |
+//! | [`leaders`] | finding shard leaders from the nodes' metrics |
 //! | [`scenarios`], [`run`], [`workload`] | running a chaos scenario: phases, clients, history and verdicts |
 //! | [`report`] | the HTML report of a run |
 //! | [`drill`], [`logs`] | a fault backend for an operator's own cluster, and log tailing |
 //! | [`disk_faults`] | failing syncs, full file systems and corrupted files |
-//! | [`etcd`], [`election_timers`] | etcd as the failover baseline, with timers matched to Docent's |
 //! | [`mutation_test`] | a check that the tests catch every planted bug |
-#![allow(clippy::disallowed_methods, reason = "the lab drives and measures real processes in real time")]
+#![allow(clippy::disallowed_methods, reason = "the harness drives and measures real processes in real time")]
 
 pub mod acked_events;
 pub mod client;

@@ -22,15 +22,15 @@ pub struct LoadResult {
 
 impl LoadResult {
     /// Returns the latency at the given quantile (0 to 1), in milliseconds.
-    pub fn percentile_ms(&self, share: f64) -> f64 {
-        Percentiles::new(self.latencies.iter().map(|latency| latency.as_secs_f64() * 1e3)).quantile(share)
+    pub fn percentile_ms(&self, quantile: f64) -> f64 {
+        Percentiles::new(self.latencies.iter().map(|latency| latency.as_secs_f64() * 1e3)).quantile(quantile)
     }
 }
 
 /// Calls `send` with 0, 1, ... at `rate` calls per second for the given duration. Latency is measured from the time at
 /// which a request was scheduled.
-pub fn open_loop(rate: f64, time: Duration, send: impl Fn(usize) -> Result<()> + Sync) -> Result<LoadResult> {
-    let total = (rate * time.as_secs_f64()) as usize;
+pub fn open_loop(rate: f64, duration: Duration, send: impl Fn(usize) -> Result<()> + Sync) -> Result<LoadResult> {
+    let total = (rate * duration.as_secs_f64()) as usize;
     open_loop_while(rate, MAX_CONCURRENT_REQUESTS, |number| number < total, send)
 }
 
@@ -39,7 +39,7 @@ pub fn open_loop(rate: f64, time: Duration, send: impl Fn(usize) -> Result<()> +
 pub fn open_loop_while(
     rate: f64,
     workers: usize,
-    is_wanted: impl Fn(usize) -> bool + Sync,
+    should_send: impl Fn(usize) -> bool + Sync,
     send: impl Fn(usize) -> Result<()> + Sync,
 ) -> Result<LoadResult> {
     ensure!(rate > 0.0 && rate <= 100_000.0, "a rate of {rate}/s: must be above 0 and at most 100,000");
@@ -47,7 +47,7 @@ pub fn open_loop_while(
     let start = Instant::now() + Duration::from_millis(50);
     let due = || {
         let number = next.fetch_add(1, Ordering::Relaxed);
-        is_wanted(number).then(|| (number, start + Duration::from_secs_f64(number as f64 / rate)))
+        should_send(number).then(|| (number, start + Duration::from_secs_f64(number as f64 / rate)))
     };
     send_on_schedule(workers, due, send)
 }
@@ -60,30 +60,30 @@ pub fn send_on_schedule(
     send: impl Fn(usize) -> Result<()> + Sync,
 ) -> Result<LoadResult> {
     let work = || {
-        let mut mine = LoadResult::default();
+        let mut result = LoadResult::default();
         loop {
-            let Some((number, due)) = next() else { return mine };
-            std::thread::sleep(due.saturating_duration_since(Instant::now())); // until it is due: an open loop
-            mine.max_send_delay = mine.max_send_delay.max(due.elapsed());
+            let Some((number, due)) = next() else { return result };
+            std::thread::sleep(due.saturating_duration_since(Instant::now()));
+            result.max_send_delay = result.max_send_delay.max(due.elapsed());
             match send(number) {
-                Ok(()) => mine.latencies.push(due.elapsed()),
-                Err(error) => mine.failures.push(format!("{error:#}")),
+                Ok(()) => result.latencies.push(due.elapsed()),
+                Err(error) => result.failures.push(format!("{error:#}")),
             }
         }
     };
-    let parts: Vec<Option<LoadResult>> = std::thread::scope(|scope| {
+    let worker_results: Vec<Option<LoadResult>> = std::thread::scope(|scope| {
         let workers: Vec<_> = (0..workers).map(|_| scope.spawn(work)).collect();
         workers.into_iter().map(|worker| worker.join().ok()).collect()
     });
-    let mut all = LoadResult::default();
-    for part in parts {
-        let part = part.context("a worker of the load driver panicked")?;
-        all.latencies.extend(part.latencies);
-        all.failures.extend(part.failures);
-        all.max_send_delay = all.max_send_delay.max(part.max_send_delay);
+    let mut total = LoadResult::default();
+    for worker_result in worker_results {
+        let worker_result = worker_result.context("a worker of the load driver panicked")?;
+        total.latencies.extend(worker_result.latencies);
+        total.failures.extend(worker_result.failures);
+        total.max_send_delay = total.max_send_delay.max(worker_result.max_send_delay);
     }
-    all.latencies.sort_unstable();
-    Ok(all)
+    total.latencies.sort_unstable();
+    Ok(total)
 }
 
 #[cfg(test)]
@@ -92,7 +92,7 @@ mod tests {
     use anyhow::bail;
 
     #[test]
-    fn every_request_is_sent_once_and_failures_are_told() {
+    fn every_request_is_sent_once_and_failures_are_reported() {
         let sent = AtomicUsize::new(0);
         let outcome = open_loop(2_000.0, Duration::from_millis(100), |number| {
             sent.fetch_add(1, Ordering::Relaxed);

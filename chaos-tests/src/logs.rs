@@ -24,15 +24,17 @@ impl LogReader {
 
     /// Creates a reader that starts at the current end of the file, skipping lines from before this run.
     pub fn from_end(path: PathBuf) -> LogReader {
-        let read = std::fs::metadata(&path).map_or(0, |meta| meta.len());
-        LogReader { path, offset: read, partial_line: Vec::new() }
+        let offset = std::fs::metadata(&path).map_or(0, |meta| meta.len());
+        LogReader { path, offset, partial_line: Vec::new() }
     }
 
     /// Returns the complete lines written since the last call, or no lines if the file cannot be read.
     pub fn read_new_lines(&mut self) -> Vec<String> {
         let Ok(mut file) = File::open(&self.path) else { return Vec::new() };
         if file.metadata().is_ok_and(|meta| meta.len() < self.offset) {
-            (self.offset, self.partial_line) = (0, Vec::new()); // it was rotated
+            // The file has shrunk, so it was rotated.
+            self.offset = 0;
+            self.partial_line.clear();
         }
         let mut bytes = Vec::new();
         if file.seek(SeekFrom::Start(self.offset)).and_then(|_| file.read_to_end(&mut bytes)).is_err() {
@@ -41,8 +43,8 @@ impl LogReader {
         self.offset += bytes.len() as u64;
         self.partial_line.extend(bytes);
         let end = self.partial_line.iter().rposition(|byte| *byte == b'\n').map_or(0, |last| last + 1);
-        let whole: Vec<u8> = self.partial_line.drain(..end).collect();
-        String::from_utf8_lossy(&whole).lines().map(str::to_owned).collect()
+        let complete_lines: Vec<u8> = self.partial_line.drain(..end).collect();
+        String::from_utf8_lossy(&complete_lines).lines().map(str::to_owned).collect()
     }
 
     pub fn path(&self) -> &Path {
@@ -53,8 +55,8 @@ impl LogReader {
 /// Returns the last `lines` lines of a log, or an empty string if it cannot be read.
 pub fn tail(path: &Path, lines: usize) -> String {
     let text = std::fs::read_to_string(path).unwrap_or_default();
-    let all: Vec<&str> = text.lines().collect();
-    all[all.len().saturating_sub(lines)..].join("\n")
+    let all_lines: Vec<&str> = text.lines().collect();
+    all_lines[all_lines.len().saturating_sub(lines)..].join("\n")
 }
 
 /// Converts a warning, error or panic line into an observation. Returns `None` for any other line.
@@ -82,7 +84,7 @@ mod tests {
     use std::io::Write;
 
     #[test]
-    fn lines_are_read_once_and_whole_also_after_a_rotation() {
+    fn each_complete_line_is_read_once_even_after_a_rotation() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("log");
         let mut file = File::create(&path).unwrap();
@@ -96,10 +98,10 @@ mod tests {
     }
 
     #[test]
-    fn a_complaint_is_a_record_and_other_lines_are_not() {
-        let of = |line: &str| parse_problem_line(MemberName::node(1), line.to_owned());
-        assert!(matches!(of("t  WARN x: y"), Some(Observation::Log { level: LogLevel::Warn, .. })));
-        assert!(matches!(of("thread 'a' panicked at b"), Some(Observation::Log { level: LogLevel::Panic, .. })));
-        assert!(of("t  INFO x: y").is_none());
+    fn only_warnings_errors_and_panics_become_observations() {
+        let parse = |line: &str| parse_problem_line(MemberName::node(1), line.to_owned());
+        assert!(matches!(parse("t  WARN x: y"), Some(Observation::Log { level: LogLevel::Warn, .. })));
+        assert!(matches!(parse("thread 'a' panicked at b"), Some(Observation::Log { level: LogLevel::Panic, .. })));
+        assert!(parse("t  INFO x: y").is_none());
     }
 }

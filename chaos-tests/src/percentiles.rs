@@ -10,15 +10,15 @@ pub struct Percentiles {
 
 impl Percentiles {
     /// Creates a sample from values in any order.
-    pub fn new(figures: impl IntoIterator<Item = f64>) -> Percentiles {
-        let mut sorted: Vec<f64> = figures.into_iter().collect();
+    pub fn new(values: impl IntoIterator<Item = f64>) -> Percentiles {
+        let mut sorted: Vec<f64> = values.into_iter().collect();
         sorted.sort_by(f64::total_cmp);
         Percentiles { sorted }
     }
 
     /// Returns the given quantile (0 to 1) by the nearest-rank method, or NaN if the sample is empty.
-    pub fn quantile(&self, share: f64) -> f64 {
-        let rank = (share * self.sorted.len() as f64).ceil() as usize;
+    pub fn quantile(&self, fraction: f64) -> f64 {
+        let rank = (fraction * self.sorted.len() as f64).ceil() as usize;
         self.sorted.get(rank.saturating_sub(1).min(self.sorted.len().saturating_sub(1))).copied().unwrap_or(f64::NAN)
     }
 
@@ -50,10 +50,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn percentiles_are_figures_of_the_sample() {
-        let spread = Percentiles::new((1..=200).rev().map(f64::from));
+    fn percentiles_use_the_nearest_rank() {
+        let percentiles = Percentiles::new((1..=200).rev().map(f64::from));
         assert_eq!(
-            (spread.p50(), spread.quantile(0.99), spread.quantile(1.0), spread.mean()),
+            (percentiles.p50(), percentiles.quantile(0.99), percentiles.quantile(1.0), percentiles.mean()),
             (100.0, 198.0, 200.0, 100.5)
         );
         assert_eq!(Percentiles::new([7.0]).quantile(0.0), 7.0);

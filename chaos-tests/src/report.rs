@@ -24,10 +24,10 @@ use anyhow::Result;
 ///
 /// # Errors
 /// Fails if a chart cannot be drawn.
-pub fn render_page(trial: &ChaosRun) -> Result<String> {
-    let builder = chart_data::ChartData::from_run(trial);
-    let charts = chart::ReportCharts::draw(&builder)?;
-    Ok(page::render(trial, &builder, &charts).into_string())
+pub fn render_page(run: &ChaosRun) -> Result<String> {
+    let data = chart_data::ChartData::from_run(run);
+    let charts = chart::ReportCharts::draw(&data)?;
+    Ok(page::render(run, &data, &charts).into_string())
 }
 
 #[cfg(test)]

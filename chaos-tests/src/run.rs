@@ -25,7 +25,7 @@ pub mod topology;
 
 use crate::workload::WorkloadRunner;
 use anyhow::{Context, Result, bail, ensure};
-use docent_trial::check::{CheckResults, CheckerKind, run_checker};
+use docent_trial::check::{CheckResults, run_checker};
 use docent_trial::history::{HISTORY_FORMAT_VERSION, HistoryHeader, Observation};
 use docent_trial::{BackendKind, ChaosScenario, Fault, FaultLayer, FaultTarget, GroupName, History, RunPhase};
 use gateway_tracker::GatewayTracker;
@@ -81,25 +81,24 @@ pub struct ChaosRun {
 ///
 /// # Errors
 /// Fails without a verdict if the run could not be completed or was cancelled.
-pub fn run(stage: &mut dyn ProcessBackend, scenario: &ChaosScenario, options: &RunOptions<'_>) -> Result<ChaosRun> {
-    let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| record_history(stage, scenario, options)));
-    let (history, is_healed) = match outcome {
-        Ok(Ok(history)) => (Ok(history), true),
-        Ok(Err(error)) => (Err(error), false),
-        Err(_) => (Err(anyhow::anyhow!("the runner panicked")), false),
-    };
-    if !is_healed {
-        let healed = stage.inject(&Fault::Heal { on: FaultTarget::All, layer: FaultLayer::Everything }, options.seed);
-        eprintln!("the run has ended early; healing everything: {healed}");
+pub fn run(backend: &mut dyn ProcessBackend, scenario: &ChaosScenario, options: &RunOptions<'_>) -> Result<ChaosRun> {
+    let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| record_history(backend, scenario, options)));
+    let history = outcome.unwrap_or_else(|_| Err(anyhow::anyhow!("the runner panicked")));
+    if history.is_err() {
+        let heal_everything = Fault::Heal { on: FaultTarget::All, layer: FaultLayer::Everything };
+        let heal_result = backend.inject(&heal_everything, options.seed);
+        eprintln!("the run ended early; healing all faults: {heal_result}");
     }
-    let history = history.with_context(|| format!("scenario {} was not carried out", scenario.name))?;
+
+    let history = history.with_context(|| format!("scenario {} did not complete", scenario.name))?;
     Ok(check_recorded_run(scenario, history))
 }
 
 /// Runs the scenario's checkers on a recorded history and computes the run's metrics.
 pub fn check_recorded_run(scenario: &ChaosScenario, history: History) -> ChaosRun {
-    let verdict = |checker: &CheckerKind| (*checker, run_checker(*checker, &history, &scenario.expect));
-    let judgement = CheckResults { verdicts: scenario.expect.checkers.iter().map(verdict).collect() };
+    let checkers = scenario.expect.checkers.iter();
+    let verdicts = checkers.map(|&checker| (checker, run_checker(checker, &history, &scenario.expect))).collect();
+    let judgement = CheckResults { verdicts };
     ChaosRun {
         scenario: scenario.name.clone(),
         shows: scenario.shows.clone(),
@@ -113,82 +112,89 @@ pub fn check_recorded_run(scenario: &ChaosScenario, history: History) -> ChaosRu
 }
 
 fn record_history(
-    stage: &mut dyn ProcessBackend,
+    backend: &mut dyn ProcessBackend,
     scenario: &ChaosScenario,
     options: &RunOptions<'_>,
 ) -> Result<History> {
     let schedule = scenario.schedule(options.seed)?;
-    let gateways = stage.gateways();
-    let view = topology::fetch_from_any(gateways.iter().map(|(_, addr)| addr.as_str()))?;
-    let gates = Arc::new(GatewayTracker::new(&gateways));
-    let header = build_header(stage, scenario, options, &view, schedule.to_string());
-    let (tape, recorder) = history_writer::start_recording(header, gates.clone(), options.history)?;
-    let clients = WorkloadRunner::new(&tape, &gates, &scenario.workload, options.seed, options.prefix);
-    prepare(stage, scenario, &clients, &tape, &view)?;
+    let gateways = backend.gateways();
+    let topology_snapshot = topology::fetch_from_any(gateways.iter().map(|(_, addr)| addr.as_str()))?;
+    let gateway_tracker = Arc::new(GatewayTracker::new(&gateways));
+    let header = build_header(backend, scenario, options, &topology_snapshot, schedule.to_string());
+    let (history_writer, recorder) = history_writer::start_recording(header, gateway_tracker.clone(), options.history)?;
+    let clients =
+        WorkloadRunner::new(&history_writer, &gateway_tracker, &scenario.workload, options.seed, options.prefix);
+    prepare(backend, scenario, &clients, &history_writer, &topology_snapshot)?;
 
     let is_finished = AtomicBool::new(false);
-    let watch = ClusterMonitor { history_writer: &tape, gateway_tracker: &gates, is_stopped: &is_finished };
-    let mut run = PhaseRunner::new(stage, scenario, *options, &tape, &gates, &clients);
+    let monitor =
+        ClusterMonitor { history_writer: &history_writer, gateway_tracker: &gateway_tracker, is_stopped: &is_finished };
+    let mut phase_runner = PhaseRunner::new(backend, scenario, *options, &history_writer, &gateway_tracker, &clients);
     let outcome = std::thread::scope(|scope| {
-        watch.spawn(scope);
-        let load = scope.spawn(|| clients.run());
-        let outcome = run.run_phases(schedule);
+        monitor.spawn(scope);
+        let load_thread = scope.spawn(|| clients.run());
+        let phases_outcome = phase_runner.run_phases(schedule);
+
         clients.stop();
-        let load = load.join().map_err(|_| anyhow::anyhow!("the clients panicked"));
+        let load_outcome = load_thread.join().map_err(|_| anyhow::anyhow!("a workload client panicked"));
         is_finished.store(true, Ordering::SeqCst);
-        outcome.and(load.flatten())
+        phases_outcome.and(load_outcome.flatten())
     });
-    let outcome = outcome.and_then(|()| run.audit());
-    tape.close();
+    let outcome = outcome.and_then(|()| phase_runner.audit());
+
+    // Close the history before reporting an error, so that the history file of a failed run is complete.
+    history_writer.close();
     let history = recorder.into_history();
     outcome?;
-    ensure!(!options.is_cancelled.load(Ordering::SeqCst), "somebody ended it");
+    ensure!(!options.is_cancelled.load(Ordering::SeqCst), "the run was cancelled");
     history
 }
 
 fn build_header(
-    stage: &dyn ProcessBackend,
+    backend: &dyn ProcessBackend,
     scenario: &ChaosScenario,
     options: &RunOptions<'_>,
-    view: &ClusterTopology,
+    topology_snapshot: &ClusterTopology,
     schedule: String,
 ) -> HistoryHeader {
-    let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
-    let of = |is_wanted: fn(GroupName) -> bool| count(view.shards.iter().filter(|shard| is_wanted(shard.id)).count());
+    let to_u32 = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
+    let shards = &topology_snapshot.shards;
+    let user_shard_count = shards.iter().filter(|shard| matches!(shard.id, GroupName::Users(_))).count();
+    let item_shard_count = shards.iter().filter(|shard| matches!(shard.id, GroupName::Items(_))).count();
     HistoryHeader {
         format: HISTORY_FORMAT_VERSION,
-        world: stage.kind(),
+        world: backend.kind(),
         scenario: scenario.name.clone(),
         seed: options.seed,
         schedule,
-        nodes: count(view.nodes.len()),
-        coordinators: count(view.coordinators.len()),
-        replication: view.replication,
-        user_shards: of(|group| matches!(group, GroupName::Users(_))),
-        item_shards: of(|group| matches!(group, GroupName::Items(_))),
-        election_timeout_max_ms: stage.election_timeout_max_ms(),
+        nodes: to_u32(topology_snapshot.nodes.len()),
+        coordinators: to_u32(topology_snapshot.coordinators.len()),
+        replication: topology_snapshot.replication,
+        user_shards: to_u32(user_shard_count),
+        item_shards: to_u32(item_shard_count),
+        election_timeout_max_ms: backend.election_timeout_max_ms(),
     }
 }
 
 /// Writes the initial events of every user, then trains a model if the scenario needs one and none is live. A drill
 /// never trains, because that would change what an operator's cluster serves.
 fn prepare(
-    stage: &dyn ProcessBackend,
+    backend: &dyn ProcessBackend,
     scenario: &ChaosScenario,
     clients: &WorkloadRunner<'_>,
     history_writer: &HistoryWriter,
-    view: &ClusterTopology,
+    topology_snapshot: &ClusterTopology,
 ) -> Result<()> {
     clients.seed_events(SEED_EVENTS_PER_USER)?;
-    if !scenario.cluster.has_model || view.live_version > 0 {
+    if !scenario.cluster.has_model || topology_snapshot.live_version > 0 {
         return Ok(());
     }
-    match stage.kind() {
-        BackendKind::Drill => {
-            let text = "the cluster has no model, and a drill trains none: no answer is personal".to_owned();
-            history_writer.record_observation(Observation::Note { text });
-        }
-        _ => drop(audit::cli_stdout(stage, &["train", "--dim", "8", "--epochs", "3", "--holdout", "0", "--wait"])?),
+
+    if backend.kind() == BackendKind::Drill {
+        let text = "no model is live and a drill never trains one, so no response is personalized".to_owned();
+        history_writer.record_observation(Observation::Note { text });
+    } else {
+        audit::cli_stdout(backend, &["train", "--dim", "8", "--epochs", "3", "--holdout", "0", "--wait"])?;
     }
     Ok(())
 }
@@ -197,14 +203,14 @@ fn prepare(
 ///
 /// # Errors
 /// The error states how many are needed and how many exist.
-pub fn check_cluster_size(scenario: &ChaosScenario, view: &ClusterTopology) -> Result<()> {
-    let has = [
-        ("nodes", view.nodes.len(), scenario.cluster.nodes),
-        ("coordinators", view.coordinators.len(), scenario.cluster.coordinators),
+pub fn check_cluster_size(scenario: &ChaosScenario, topology_snapshot: &ClusterTopology) -> Result<()> {
+    let member_counts = [
+        ("nodes", topology_snapshot.nodes.len(), scenario.cluster.nodes),
+        ("coordinators", topology_snapshot.coordinators.len(), scenario.cluster.coordinators),
     ];
-    for (what, there_are, needed) in has {
-        if there_are < needed as usize {
-            bail!("scenario {} needs {needed} {what}, and the cluster has {there_are}", scenario.name);
+    for (member_kind, actual, needed) in member_counts {
+        if actual < needed as usize {
+            bail!("scenario {} needs {needed} {member_kind}, and the cluster has {actual}", scenario.name);
         }
     }
     Ok(())
@@ -213,10 +219,10 @@ pub fn check_cluster_size(scenario: &ChaosScenario, view: &ClusterTopology) -> R
 /// Returns a short description of a phase for progress output.
 pub fn describe_phase(phase: RunPhase) -> &'static str {
     match phase {
-        RunPhase::Baseline => "load alone",
-        RunPhase::Chaos => "the schedule, under load",
-        RunPhase::Heal => "everything is undone",
-        RunPhase::Converge => "load goes on until everything came back",
-        RunPhase::Audit => "everything is read and exported",
+        RunPhase::Baseline => "running the load without faults",
+        RunPhase::Chaos => "injecting faults under load",
+        RunPhase::Heal => "undoing all faults",
+        RunPhase::Converge => "waiting under load for the cluster to recover",
+        RunPhase::Audit => "reading and exporting the final state",
     }
 }

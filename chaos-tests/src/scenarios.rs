@@ -53,8 +53,8 @@ pub fn find(name_or_file: &str) -> Result<ChaosScenario> {
     }
     match docent_trial::matrix::find(name_or_file) {
         Some(row) => {
-            let reason = row.missing_feature.unwrap_or("nobody wrote it yet");
-            bail!("scenario {name_or_file} is missing ({reason}); `docent-chaos list` shows those that are there")
+            let reason = row.missing_feature.unwrap_or("not implemented yet");
+            bail!("scenario {name_or_file} is missing ({reason}); `docent-chaos list` shows the available ones")
         }
         None => bail!(
             "there is no scenario `{name_or_file}`, and no file of that name; `docent-chaos list` shows all names"
@@ -67,11 +67,11 @@ pub fn find(name_or_file: &str) -> Result<ChaosScenario> {
 /// # Errors
 /// Fails if a built-in scenario is invalid.
 pub fn available() -> Result<Vec<(String, BackendKind)>> {
-    let backends = |scenario: ChaosScenario| {
-        let ChaosScenario { name, worlds: backends, .. } = scenario;
-        backends.into_iter().map(move |backend| (name.clone(), backend))
-    };
-    Ok(all()?.into_iter().flat_map(backends).collect())
+    let mut available = Vec::new();
+    for scenario in all()? {
+        available.extend(scenario.worlds.iter().map(|backend| (scenario.name.clone(), *backend)));
+    }
+    Ok(available)
 }
 
 #[cfg(test)]
@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_scenario_file_is_a_scenario_and_names_are_unique() {
+    fn every_built_in_scenario_parses_and_has_a_unique_name() {
         let all = all().unwrap();
         assert!(all.windows(2).all(|pair| pair[0].name != pair[1].name));
         assert!(all.iter().any(|scenario| scenario.name == "leader-loss"));
@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_there_is_told_with_the_way_to_what_is() {
+    fn the_error_for_an_unknown_scenario_points_to_the_list_command() {
         let error = |name: &str| format!("{:#}", find(name).unwrap_err());
         assert!(error("no-such-thing").contains("docent-chaos list"));
         assert!(error("training-duplicate-push").contains("is missing (no scenario"));

@@ -55,15 +55,10 @@ pub struct TrafficReport {
 impl TrafficReport {
     /// Prints the report to standard output.
     pub fn print(&self) {
-        let TrafficReport {
-            queries,
-            events,
-            failed_attempts: refused,
-            interrupted: cut_off,
-            non_personalized: impersonal,
-        } = self;
+        let TrafficReport { queries, events, failed_attempts, interrupted, non_personalized } = self;
         println!(
-            "\nqueries: {} answered, {} failed through living nodes, {impersonal} not personal; p50 {:.1} ms, p99 {:.1} ms, max {:.1} ms",
+            "\nqueries: {} succeeded, {} failed on healthy nodes, {non_personalized} not personalized; \
+             p50 {:.1} ms, p99 {:.1} ms, max {:.1} ms",
             queries.latencies.len(),
             queries.failures.len(),
             queries.percentile_ms(0.5),
@@ -71,18 +66,20 @@ impl TrafficReport {
             queries.percentile_ms(1.0),
         );
         println!(
-            "events: {} batches acked, {} never; {} tries refused or unknown through living nodes and sent again; until acked p50 {:.1} ms, p99 {:.1} ms, max {:.1} ms",
+            "events: {} batches acked, {} never acked; {} attempts failed on healthy nodes and were retried; \
+             time to ack p50 {:.1} ms, p99 {:.1} ms, max {:.1} ms",
             events.latencies.len(),
             events.failures.len(),
-            refused.len(),
+            failed_attempts.len(),
             events.percentile_ms(0.5),
             events.percentile_ms(0.99),
             events.percentile_ms(1.0),
         );
-        refused.iter().take(3).for_each(|line| println!("  such as {line}"));
-        println!("{cut_off} requests met the end of their node; the driver was late by at most {:.1} ms", {
-            queries.max_send_delay.max(events.max_send_delay).as_secs_f64() * 1e3
-        });
+        for attempt in failed_attempts.iter().take(3) {
+            println!("  such as {attempt}");
+        }
+        let max_send_delay_ms = queries.max_send_delay.max(events.max_send_delay).as_secs_f64() * 1e3;
+        println!("{interrupted} requests failed on a stopping node; longest send delay {max_send_delay_ms:.1} ms");
     }
 
     /// Returns violations for queries that failed through alive nodes and for batches that were never acknowledged.
@@ -90,7 +87,7 @@ impl TrafficReport {
         let mut problems = Vec::new();
         if let Some(failure) = self.queries.failures.first() {
             let count = self.queries.failures.len();
-            problems.push(format!("{count} queries through living nodes failed, such as: {failure}"));
+            problems.push(format!("{count} queries failed on healthy nodes, such as: {failure}"));
         }
         if let Some(failure) = self.events.failures.first() {
             problems.push(format!("{} batches were never acked, such as: {failure}", self.events.failures.len()));
@@ -110,10 +107,6 @@ pub struct TrafficGenerator<'a> {
     interrupted: AtomicU64,
     non_personalized: AtomicU64,
     is_stopped: AtomicBool,
-}
-
-fn lock_ignoring_poison<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock()
 }
 
 /// Returns a `like` event with the given id.
@@ -144,7 +137,7 @@ impl<'a> TrafficGenerator<'a> {
 
     /// Locks and returns the record of the events acknowledged so far.
     pub fn acked_events(&self) -> MutexGuard<'_, AckedEvents> {
-        lock_ignoring_poison(&self.acked_events)
+        self.acked_events.lock()
     }
 
     /// Stops sending new requests.
@@ -152,50 +145,51 @@ impl<'a> TrafficGenerator<'a> {
         self.is_stopped.store(true, Ordering::SeqCst);
     }
 
-    /// Gives every user a history of `each` events, and returns the users grouped by shard name.
-    pub fn seed_histories(&self, client: &NodeClient, each: usize) -> Result<BTreeMap<String, Vec<usize>>> {
-        let mut homes: BTreeMap<String, Vec<usize>> = BTreeMap::new();
+    /// Gives every user a history of `events_per_user` events, and returns the users grouped by shard name.
+    pub fn seed_histories(&self, client: &NodeClient, events_per_user: usize) -> Result<BTreeMap<String, Vec<usize>>> {
+        let mut users_by_shard: BTreeMap<String, Vec<usize>> = BTreeMap::new();
         let users: Vec<usize> = (0..self.load.user_count).collect();
-        for part in users.chunks((1_000 / each.max(1)).max(1)) {
-            let of_user = |user: usize| {
-                (0..each).map(move |i| {
-                    event(&format!("{}-seed-{user}-{i}", self.name), user, self.item_for_user(user, i * i + user / 7))
-                })
-            };
-            let events: Vec<Value> = part.iter().flat_map(|user| of_user(*user)).collect();
+        for user_batch in users.chunks((1_000 / events_per_user.max(1)).max(1)) {
+            let mut events = Vec::new();
+            for &user in user_batch {
+                for i in 0..events_per_user {
+                    let item = self.item_for_user(user, i * i + user / 7);
+                    events.push(event(&format!("{}-seed-{user}-{i}", self.name), user, item));
+                }
+            }
             let results = client.ingest_results(&events)?;
             let outcome = |result: &Value| result["outcome"].as_str().unwrap_or_default().to_owned();
             let outcomes: Vec<String> = results.iter().map(outcome).collect();
             ensure!(
-                lock_ignoring_poison(&self.acked_events).record_batch(&events, Some(&outcomes)),
+                self.acked_events.lock().record_batch(&events, Some(&outcomes)),
                 "an event of the seed was not acked"
             );
-            for (user, result) in part.iter().zip(results.iter().step_by(each)) {
+            for (user, result) in user_batch.iter().zip(results.iter().step_by(events_per_user)) {
                 let position = result["log_position"].as_str().context("an acked event has no position")?;
                 let shard = position.split('@').next().unwrap_or(position);
-                homes.entry(shard.to_owned()).or_default().push(*user);
+                users_by_shard.entry(shard.to_owned()).or_default().push(*user);
             }
         }
-        Ok(homes)
+        Ok(users_by_shard)
     }
 
     /// Picks an item for a user. Users fall into ten groups with separate items, which gives a model something to
     /// learn.
     fn item_for_user(&self, user: usize, number: usize) -> usize {
-        const KINDS: usize = 10;
+        const TASTE_GROUPS: usize = 10;
         let number = number.wrapping_mul(2_654_435_761) >> 7;
-        (number / KINDS * KINDS + user % KINDS) % self.load.item_count
+        (number / TASTE_GROUPS * TASTE_GROUPS + user % TASTE_GROUPS) % self.load.item_count
     }
 
     /// Sends traffic until [`TrafficGenerator::stop`] is called.
     pub fn run(&self) -> Result<TrafficReport> {
-        let is_wanted = |_: usize| !self.is_stopped.load(Ordering::SeqCst);
-        let batches = self.load.events_per_s / self.load.batch_size as f64;
+        let should_send = |_: usize| !self.is_stopped.load(Ordering::SeqCst);
+        let batches_per_s = self.load.events_per_s / self.load.batch_size as f64;
         let (events, queries) = std::thread::scope(|scope| {
             let events = scope.spawn(|| {
-                open_loop_while(batches, MAX_CONCURRENT_REQUESTS, is_wanted, |number| self.write_batch(number))
+                open_loop_while(batches_per_s, MAX_CONCURRENT_REQUESTS, should_send, |number| self.write_batch(number))
             });
-            let queries = open_loop_while(self.load.queries_per_s, MAX_CONCURRENT_REQUESTS, is_wanted, |number| {
+            let queries = open_loop_while(self.load.queries_per_s, MAX_CONCURRENT_REQUESTS, should_send, |number| {
                 self.send_query(number)
             });
             (events.join(), queries)
@@ -203,7 +197,7 @@ impl<'a> TrafficGenerator<'a> {
         Ok(TrafficReport {
             queries: queries?,
             events: events.map_err(|_| anyhow!("the writers panicked"))??,
-            failed_attempts: lock_ignoring_poison(&self.failed_attempts).clone(),
+            failed_attempts: self.failed_attempts.lock().clone(),
             interrupted: self.interrupted.load(Ordering::Relaxed),
             non_personalized: self.non_personalized.load(Ordering::Relaxed),
         })
@@ -219,13 +213,12 @@ impl<'a> TrafficGenerator<'a> {
         for attempt in 0.. {
             let gateway = self.gateways.pick(number + attempt)?;
             let response = gateway.client.ingest(&events);
-            if lock_ignoring_poison(&self.acked_events).record_batch(&events, response.as_ref().ok().map(Vec::as_slice))
-            {
+            if self.acked_events.lock().record_batch(&events, response.as_ref().ok().map(Vec::as_slice)) {
                 break;
             }
             self.record_failed_attempt(&gateway, format!("{response:?}"));
             ensure!(start.elapsed() < RETRY_TIMEOUT, "a batch was not acked in {RETRY_TIMEOUT:?}, last: {response:?}");
-            std::thread::sleep(RETRY_PAUSE); // a client's pause before it tries again
+            std::thread::sleep(RETRY_PAUSE);
         }
         Ok(())
     }
@@ -234,7 +227,7 @@ impl<'a> TrafficGenerator<'a> {
         if gateway.is_marked_down() {
             self.interrupted.fetch_add(1, Ordering::Relaxed);
         } else {
-            lock_ignoring_poison(&self.failed_attempts).push(format!("node {}: {reason}", gateway.index + 1));
+            self.failed_attempts.lock().push(format!("node {}: {reason}", gateway.index + 1));
         }
     }
 
@@ -264,15 +257,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_without_the_users_state_is_not_personal() {
-        let answer = |what: &str| json!({ "coverage": { "degraded": [{ "kind": what, "shard": "users/1" }] } });
-        assert!(!is_personalized(&answer("user_state")));
-        assert!(is_personalized(&answer("stale_items")));
+    fn a_response_without_the_users_state_is_not_personalized() {
+        let degraded_response =
+            |kind: &str| json!({ "coverage": { "degraded": [{ "kind": kind, "shard": "users/1" }] } });
+        assert!(!is_personalized(&degraded_response("user_state")));
+        assert!(is_personalized(&degraded_response("stale_items")));
         assert!(is_personalized(&json!({ "coverage": { "degraded": [] } })));
     }
 
     #[test]
-    fn users_of_a_kind_share_their_items() {
+    fn a_user_only_gets_items_of_their_taste_group() {
         let gateways = GatewayPool::new(&[]);
         let load = TrafficSpec {
             events_per_s: 1.0,

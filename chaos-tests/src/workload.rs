@@ -19,7 +19,7 @@ use docent_trial::history::{CallOutcome, CallResponse, ClientCall, ClientOperati
 use docent_trial::workload::CRAWLER_USER_ID;
 use docent_trial::{GroupName, MemberName, Workload};
 use pacer::RequestPacer;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
@@ -64,22 +64,18 @@ pub struct WorkloadRunner<'a> {
     last_ack_us: Mutex<BTreeMap<GroupName, u64>>,
 }
 
-fn lock_ignoring_poison<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock()
-}
-
 impl<'a> WorkloadRunner<'a> {
     /// Creates a runner. No request is sent until one of its methods is called.
     pub fn new(
-        tape: &'a HistoryWriter,
-        gates: &'a GatewayTracker,
+        history_writer: &'a HistoryWriter,
+        gateway_tracker: &'a GatewayTracker,
         workload: &'a Workload,
         seed: u64,
         prefix: &str,
     ) -> WorkloadRunner<'a> {
         WorkloadRunner {
-            history_writer: tape,
-            gateway_tracker: gates,
+            history_writer,
+            gateway_tracker,
             workload,
             seed,
             prefix: prefix.to_owned(),
@@ -108,17 +104,18 @@ impl<'a> WorkloadRunner<'a> {
 
     /// Returns the time of each group's latest acknowledged event, in microseconds since the start of the run.
     pub fn last_ack_us(&self) -> BTreeMap<GroupName, u64> {
-        lock_ignoring_poison(&self.last_ack_us).clone()
+        self.last_ack_us.lock().clone()
     }
 
-    /// Writes `each` initial events per user, so that a model has data to train on and every item is known.
+    /// Writes `events_per_user` initial events per user, so that a model has data to train on and every item is known.
     ///
     /// # Errors
     /// Fails if a batch is not acknowledged within the retry timeout.
-    pub fn seed_events(&self, each: u32) -> Result<()> {
-        let crawled = self.workload.crawler.map_or(0, |crawler| crawler.items);
-        let of_people = (0..self.workload.users * each).map(|number| self.seed_event(number));
-        let calls: Vec<ClientCall> = of_people.chain((0..crawled).map(|number| self.crawler_event(number))).collect();
+    pub fn seed_events(&self, events_per_user: u32) -> Result<()> {
+        let crawled_item_count = self.workload.crawler.map_or(0, |crawler| crawler.items);
+        let user_events = (0..self.workload.users * events_per_user).map(|number| self.seed_event(number));
+        let calls: Vec<ClientCall> =
+            user_events.chain((0..crawled_item_count).map(|number| self.crawler_event(number))).collect();
         for (number, batch) in calls.chunks(SEED_BATCH_SIZE).enumerate() {
             let start = Instant::now();
             while !self.send(number, batch, None).iter().all(is_acked) {
@@ -126,7 +123,7 @@ impl<'a> WorkloadRunner<'a> {
                     start.elapsed() < RETRY_TIMEOUT,
                     "the first events were not acked in {RETRY_TIMEOUT:?}"
                 );
-                std::thread::sleep(RETRY_PAUSE); // a client's pause before it tries again
+                std::thread::sleep(RETRY_PAUSE);
             }
         }
         Ok(())
@@ -134,10 +131,10 @@ impl<'a> WorkloadRunner<'a> {
 
     /// Builds one initial event. Users and items fall into ten taste groups, and users like items of their own group.
     fn seed_event(&self, number: u32) -> ClientCall {
-        const KINDS: u32 = 10;
+        const TASTE_GROUPS: u32 = 10;
         let user = number % self.workload.users;
         let round = number / self.workload.users;
-        let item = (round.wrapping_mul(7) + user / KINDS) * KINDS + user % KINDS;
+        let item = (round.wrapping_mul(7) + user / TASTE_GROUPS) * TASTE_GROUPS + user % TASTE_GROUPS;
         self.with_prefix(ClientCall::Event {
             event_id: format!("sown-{number}"),
             user: format!("u{user}"),
@@ -176,23 +173,25 @@ impl<'a> WorkloadRunner<'a> {
                     |number| self.crawl(number),
                 )
             });
-            let growth = scope.spawn(|| self.add_new_items());
-            let slow = self.workload.slow_readers as usize;
-            let greedy = self.workload.greedy_readers as usize;
-            let swamp = |number| scope.spawn(move || self.flood_with_requests(number, number < slow));
-            let swamps: Vec<_> = (0..slow + greedy).map(swamp).collect();
-            let readers = load::send_on_schedule(
+            let new_item_writer = scope.spawn(|| self.add_new_items());
+            let slow_count = self.workload.slow_readers as usize;
+            let fast_count = self.workload.greedy_readers as usize;
+            let flooders: Vec<_> = (0..slow_count + fast_count)
+                .map(|number| scope.spawn(move || self.flood_with_requests(number, number < slow_count)))
+                .collect();
+            let read_result = load::send_on_schedule(
                 MAX_CONCURRENT_REQUESTS,
                 || self.read_pacer.wait_for_next(),
                 |number| self.read(number),
             );
-            let writers = writers.join().map_err(|_| anyhow!("the writers panicked"))?;
-            let crawlers = crawlers.join().map_err(|_| anyhow!("the crawlers panicked"))?;
-            let growth = growth.join().map_err(|_| anyhow!("whoever brings new items panicked"))?;
-            for reader in swamps {
-                reader.join().map_err(|_| anyhow!("a client that asks for too much panicked"))??;
+
+            let write_result = writers.join().map_err(|_| anyhow!("a writer thread panicked"))?;
+            let crawl_result = crawlers.join().map_err(|_| anyhow!("a crawler thread panicked"))?;
+            let new_items_result = new_item_writer.join().map_err(|_| anyhow!("the writer of new items panicked"))?;
+            for flooder in flooders {
+                flooder.join().map_err(|_| anyhow!("a flooding client panicked"))??;
             }
-            readers.and(writers).and(crawlers).map(drop).and(growth).context("the clients of the run")
+            read_result.and(write_result).and(crawl_result).and(new_items_result).context("the workload failed")
         })
     }
 
@@ -216,7 +215,7 @@ impl<'a> WorkloadRunner<'a> {
             {
                 break;
             }
-            std::thread::sleep(RETRY_PAUSE); // a client's pause before it tries again
+            std::thread::sleep(RETRY_PAUSE);
         }
         if self.workload.should_resend(self.seed, number as u64) {
             self.send_one(number + 1, &call);
@@ -280,45 +279,48 @@ impl<'a> WorkloadRunner<'a> {
     ///
     /// `through` selects a specific node in place of round-robin. A batch of several calls must contain only events.
     pub fn send(&self, number: usize, calls: &[ClientCall], through: Option<MemberName>) -> Vec<CallOutcome> {
-        let chosen = match through {
-            Some(member) => self.gateway_tracker.usable().into_iter().find(|(one, _)| *one == member),
+        let selected = match through {
+            Some(member) => self.gateway_tracker.usable().into_iter().find(|(name, _)| *name == member),
             None => self.gateway_tracker.pick(number).ok(),
         };
-        let Some((member, gateway)) = chosen else {
-            std::thread::sleep(RETRY_PAUSE); // nobody can be asked
+        let Some((member, gateway)) = selected else {
+            // No gateway is usable. Pause, so that callers that retry do not spin.
+            std::thread::sleep(RETRY_PAUSE);
             return Vec::new();
         };
-        let mut seat = self.acquire_client();
-        let calls: Vec<ClientCall> = calls.iter().map(|call| with_session(call, number, &seat)).collect();
+        let mut client = self.acquire_client();
+        let calls: Vec<ClientCall> = calls.iter().map(|call| with_session(call, number, &client)).collect();
         let called_us = self.history_writer.now_us();
         let outcomes = match calls.as_slice() {
             [call] => vec![call::execute(&gateway.client, call)],
             batch => call::send_events(&gateway.client, batch),
         };
         for (call, outcome) in calls.into_iter().zip(&outcomes) {
-            self.record_outcome(outcome, &mut seat);
-            self.history_writer.record_operation(seat.id, member, call, called_us, outcome.clone());
+            self.record_outcome(outcome, &mut client);
+            self.history_writer.record_operation(client.id, member, call, called_us, outcome.clone());
         }
-        lock_ignoring_poison(&self.idle_clients).push(seat);
+        self.idle_clients.lock().push(client);
         outcomes
     }
 
-    fn record_outcome(&self, outcome: &CallOutcome, seat: &mut WorkloadClient) {
+    fn record_outcome(&self, outcome: &CallOutcome, client: &mut WorkloadClient) {
         match outcome {
             CallOutcome::Ok(CallResponse::Event {
                 outcome: RecordedEventOutcome::Accepted,
                 position: Some(position),
             }) => {
-                lock_ignoring_poison(&self.last_ack_us).insert(position.group, self.history_writer.now_us());
+                self.last_ack_us.lock().insert(position.group, self.history_writer.now_us());
             }
-            CallOutcome::Ok(CallResponse::Listing(listing)) => seat.session.clone_from(&listing.session),
+            CallOutcome::Ok(CallResponse::Listing(recommendation)) => {
+                client.session.clone_from(&recommendation.session)
+            }
             _ => {}
         }
     }
 
     fn acquire_client(&self) -> WorkloadClient {
-        let free = lock_ignoring_poison(&self.idle_clients).pop();
-        free.unwrap_or_else(|| WorkloadClient {
+        let idle_client = self.idle_clients.lock().pop();
+        idle_client.unwrap_or_else(|| WorkloadClient {
             id: self.next_client_id.fetch_add(1, Ordering::Relaxed),
             session: None,
         })
@@ -329,26 +331,26 @@ impl<'a> WorkloadRunner<'a> {
         if self.prefix.is_empty() {
             return call;
         }
-        let put = |id: &mut String| id.insert_str(0, &self.prefix);
+        let add_prefix = |id: &mut String| id.insert_str(0, &self.prefix);
         match &mut call {
-            ClientCall::Event { event_id, user, item, .. } => [event_id, user, item].into_iter().for_each(put),
-            ClientCall::TakeBack { event_id, user } => [event_id, user].into_iter().for_each(put),
+            ClientCall::Event { event_id, user, item, .. } => [event_id, user, item].into_iter().for_each(add_prefix),
+            ClientCall::TakeBack { event_id, user } => [event_id, user].into_iter().for_each(add_prefix),
             ClientCall::SetBlocks { user, items } => {
-                put(user);
+                add_prefix(user);
                 *items = items.iter().map(|item| format!("{}{item}", self.prefix)).collect();
             }
             ClientCall::SetConsent { user, .. }
             | ClientCall::ReadConsent { user }
-            | ClientCall::ReadBlocks { user } => put(user),
+            | ClientCall::ReadBlocks { user } => add_prefix(user),
             ClientCall::PutUser { user, .. } | ClientCall::ReadUser { user } | ClientCall::EraseUser { user } => {
-                put(user)
+                add_prefix(user)
             }
-            ClientCall::Recommend { user, .. } => put(user),
+            ClientCall::Recommend { user, .. } => add_prefix(user),
             ClientCall::PutItem { item, .. } | ClientCall::ReadItem { item } | ClientCall::DeleteItem { item } => {
-                put(item)
+                add_prefix(item)
             }
             ClientCall::TakeDown { item } | ClientCall::Restore { item } | ClientCall::Similar { item, .. } => {
-                put(item)
+                add_prefix(item)
             }
             ClientCall::Popular { .. }
             | ClientCall::ReadCatalog {}
@@ -363,12 +365,12 @@ impl<'a> WorkloadRunner<'a> {
 }
 
 /// Adds the client's latest session token to every second recommendation request.
-fn with_session(call: &ClientCall, number: usize, seat: &WorkloadClient) -> ClientCall {
+fn with_session(call: &ClientCall, number: usize, client: &WorkloadClient) -> ClientCall {
     let mut call = call.clone();
     if let ClientCall::Recommend { session, .. } = &mut call
         && number.is_multiple_of(2)
     {
-        session.clone_from(&seat.session);
+        session.clone_from(&client.session);
     }
     call
 }
@@ -380,7 +382,8 @@ fn is_acked(outcome: &CallOutcome) -> bool {
 
 /// Returns true if the operation is a query that failed although its gateway was healthy.
 pub fn is_failed_query(operation: &ClientOperation) -> bool {
-    let is_failed = |error_response: &docent_trial::history::CallError| !error_response.is_of_gateway;
-    operation.call.is_query()
-        && matches!(&operation.outcome, CallOutcome::Rejected(error_response) | CallOutcome::Unknown(error_response) if is_failed(error_response))
+    match &operation.outcome {
+        CallOutcome::Ok(_) => false,
+        CallOutcome::Rejected(error) | CallOutcome::Unknown(error) => operation.call.is_query() && !error.is_of_gateway,
+    }
 }

@@ -56,23 +56,22 @@ fn main() -> Result<ExitCode> {
     // Let only the script handle Ctrl-C. When it exits, the cluster is shut down cleanly.
     SigSet::from(Signal::SIGINT).thread_block()?;
     let started = Instant::now();
-    let nodes = NODES;
-    println!("starting {NODES} coordinators and {NODES} nodes, each a process of its own");
+    println!("starting {NODES} coordinators and {NODES} nodes as separate processes");
     let test_cluster = TestCluster::start(&TestClusterOptions {
-        nodes,
+        nodes: NODES,
         coordinators: NODES,
         binary: args.binary.clone(),
         ..TestClusterOptions::default()
     })?;
     let dir = args.keep.clone().unwrap_or_else(|| test_cluster.dir().join("proof"));
     std::fs::create_dir_all(&dir)?;
-    let mut keeper = AuditCommandRunner { cluster: test_cluster, target: args.victim, job: None };
-    let is_seen = keeper.serve(&dir, args.short)?;
-    let is_green = is_seen && script("judge.py").arg(&dir).status().context("python3 judge.py")?.success();
-    drop(keeper);
+    let mut runner = AuditCommandRunner { cluster: test_cluster, target: args.victim, job: None };
+    let is_audit_complete = runner.serve(&dir, args.short)?;
+    let is_green = is_audit_complete && script("judge.py").arg(&dir).status().context("python3 judge.py")?.success();
+    drop(runner);
     if let Some(dir) = args.keep {
         println!(
-            "{0}: ledger, answers and exports; `python3 chaos-tests/proof/judge.py {0}` judges them again",
+            "the records are in {0}; check them again with `python3 chaos-tests/proof/judge.py {0}`",
             dir.display()
         );
     }
@@ -92,8 +91,8 @@ struct ScriptProcess(Child);
 impl Drop for ScriptProcess {
     fn drop(&mut self) {
         // Errors are ignored, because the process may already have exited.
-        let _gone = self.0.kill();
-        let _gone = self.0.wait();
+        let _ignored = self.0.kill();
+        let _ignored = self.0.wait();
     }
 }
 
@@ -106,19 +105,19 @@ impl AuditCommandRunner {
         if is_short {
             command.env("SHORT", "1");
         }
-        let mut running = ScriptProcess(command.spawn().context("python3 sceptic.py: is python3 installed?")?);
-        let mut responses = running.0.stdin.take().context("no pipe to the script")?;
-        let said = running.0.stdout.take().context("no pipe from the script")?;
-        for line in BufReader::new(said).lines() {
+        let mut audit_client = ScriptProcess(command.spawn().context("python3 sceptic.py: is python3 installed?")?);
+        let mut responses = audit_client.0.stdin.take().context("no pipe to the script")?;
+        let commands = audit_client.0.stdout.take().context("no pipe from the script")?;
+        for line in BufReader::new(commands).lines() {
             let line = line?;
-            let Some(order) = line.strip_prefix('!') else {
+            let Some(request) = line.strip_prefix('!') else {
                 println!("{line}");
                 continue;
             };
-            let done = self.execute(order).with_context(|| format!("{order}\n{}", self.cluster.log_tails(8)))?;
-            writeln!(responses, "{done}")?;
+            let reply = self.execute(request).with_context(|| format!("{request}\n{}", self.cluster.log_tails(8)))?;
+            writeln!(responses, "{reply}")?;
         }
-        let status = running.0.wait()?;
+        let status = audit_client.0.wait()?;
         if !status.success() {
             println!("RED: the script ended with {status}");
         }
@@ -126,48 +125,51 @@ impl AuditCommandRunner {
     }
 
     /// Executes one command from the audit client and returns the reply.
-    fn execute(&mut self, order: &str) -> Result<String> {
-        match order.split_whitespace().collect::<Vec<_>>()[..] {
+    fn execute(&mut self, request: &str) -> Result<String> {
+        match request.split_whitespace().collect::<Vec<_>>()[..] {
             ["choose", ..] => self.choose_target(),
             ["train", epochs] => self.train(epochs, true).map(|_| "done".to_owned()),
             ["begin", "training", epochs] => self.start_training(epochs),
             ["kill", name] => self.kill(name),
             ["replace", name] => self.replace(name),
             ["finish", "training"] => self.finish_training(),
-            _ => bail!("an unknown order: {order}"),
+            _ => bail!("unknown command from the audit client: {request}"),
         }
     }
 
     /// Returns the node that the user chose, or else the one that leads the most user shards, since those receive the
     /// events.
     fn choose_target(&self) -> Result<String> {
-        let led = |index: usize| {
-            leaders::fetch_replica_gauges(&self.cluster.client(index)).map(|own| leaders::led_groups(&own))
-        };
-        let led: Vec<Vec<u64>> = (0..NODES).map(led).collect::<Result<_>>()?;
-        let of_users =
-            |index: usize| led[index].iter().filter(|group| leaders::shard_name(**group).starts_with("users")).count();
-        let counts: Vec<usize> = (0..NODES).map(of_users).collect();
-        let most = (0..NODES).max_by_key(|index| (counts[*index], led[*index].len())).unwrap_or(0);
+        let mut user_shard_counts = Vec::new();
+        let mut shard_counts = Vec::new();
+        for index in 0..NODES {
+            let groups = leaders::led_groups(&leaders::fetch_replica_gauges(&self.cluster.client(index))?);
+            user_shard_counts
+                .push(groups.iter().filter(|group| leaders::shard_name(**group).starts_with("users")).count());
+            shard_counts.push(groups.len());
+        }
+        let busiest = (0..NODES).max_by_key(|&index| (user_shard_counts[index], shard_counts[index])).unwrap_or(0);
         let chosen = match self.target {
             Some(number) => usize::from(number) - 1,
-            None if std::io::stdin().is_terminal() => prompt_for_target(&counts).unwrap_or(most),
-            None => most,
+            None if std::io::stdin().is_terminal() => prompt_for_target(&user_shard_counts).unwrap_or(busiest),
+            None => busiest,
         };
         let name = self.cluster.nodes[chosen].name.clone();
         println!(
-            "{:11}{name} shall die: it leads {} of {} user shards",
+            "{:11}{name} will be killed: it leads {} of {} user shards",
             "",
-            counts[chosen],
-            counts.iter().sum::<usize>()
+            user_shard_counts[chosen],
+            user_shard_counts.iter().sum::<usize>()
         );
         Ok(name)
     }
 
-    fn train(&self, epochs: &str, waits: bool) -> Result<String> {
+    fn train(&self, epochs: &str, should_wait: bool) -> Result<String> {
         let mut arguments =
             vec!["train", "--dim", "16", "--epochs", epochs, "--holdout", "0", "--seed", "7", "--output", "json"];
-        arguments.extend(waits.then_some("--wait"));
+        if should_wait {
+            arguments.push("--wait");
+        }
         self.cluster.run_cli(&arguments)
     }
 
@@ -176,10 +178,10 @@ impl AuditCommandRunner {
         self.train(epochs, false)?;
         let newest = self.jobs()?.iter().filter_map(|job| job["id"].as_u64()).max().context("there is no job")?;
         self.job = Some(newest);
-        let enough = epochs.parse::<u64>()? / 20;
+        let min_epoch = epochs.parse::<u64>()? / 20;
         let epoch = |job: &Value| job["progress"]["epoch"].as_u64().unwrap_or(0);
-        let job = self.poll_until("the training's progress", |keeper| {
-            Ok(Some(keeper.job()?).filter(|job| epoch(job) >= enough))
+        let job = self.poll_until("the training's progress", |runner| {
+            Ok(Some(runner.job()?).filter(|job| epoch(job) >= min_epoch))
         })?;
         ensure!(job["state"] == "running", "the training ended too early: {job}");
         Ok(format!("epoch {} of {epochs}, led by node {}", epoch(&job), job["driver"]))
@@ -187,21 +189,21 @@ impl AuditCommandRunner {
 
     /// Waits until the model of the job is live on every node, and every shard has all its replicas.
     fn finish_training(&mut self) -> Result<String> {
-        let job = self.poll_until("the end of the training", |keeper| {
-            Ok(Some(keeper.job()?).filter(|job| job["state"] != "running" && job["state"] != "queued"))
+        let job = self.poll_until("the end of the training", |runner| {
+            Ok(Some(runner.job()?).filter(|job| job["state"] != "running" && job["state"] != "queued"))
         })?;
         ensure!(job["state"] == "succeeded", "the training failed: {job}");
         let version = job["version"].clone();
-        self.poll_until("the new model on every node, and every replica in its place", |keeper| {
-            let live = |index: usize| -> Result<bool> {
-                let models = keeper.get_list(index, "/v1/models", "models")?;
-                Ok(models.iter().any(|model| model["state"] == "live" && model["version"] == version))
-            };
-            let is_live =
-                keeper.alive_nodes().into_iter().map(live).collect::<Result<Vec<_>>>()?.into_iter().all(|is| is);
-            let shards = keeper.get_list(keeper.alive_nodes()[0], "/v1/cluster", "shards")?;
-            let is_at_rest = shards.iter().all(|shard| shard["move"].is_null());
-            Ok((is_live && is_at_rest).then_some(()))
+        self.poll_until("activating the new model and finishing all replica moves", |runner| {
+            let mut is_live_everywhere = true;
+            for index in runner.alive_nodes() {
+                let models = runner.get_list(index, "/v1/models", "models")?;
+                is_live_everywhere &=
+                    models.iter().any(|model| model["state"] == "live" && model["version"] == version);
+            }
+            let shards = runner.get_list(runner.alive_nodes()[0], "/v1/cluster", "shards")?;
+            let are_moves_finished = shards.iter().all(|shard| shard["move"].is_null());
+            Ok((is_live_everywhere && are_moves_finished).then_some(()))
         })?;
         self.cluster.wait_ready(WAIT_TIMEOUT)?;
         Ok(format!("training has finished in attempt {}, version {version} is live on every node", job["attempt"]))
@@ -222,15 +224,11 @@ impl AuditCommandRunner {
     /// new node's `name=address`.
     fn replace(&mut self, name: &str) -> Result<String> {
         let address = self.cluster.nodes[self.node_index(name)?].query_addr.clone();
-        let member = |keeper: &AuditCommandRunner| -> Result<Value> {
-            let nodes = keeper.get_list(keeper.alive_nodes()[0], "/v1/cluster", "nodes")?;
-            nodes
-                .into_iter()
-                .find(|node| node["query_addr"] == address.as_str())
-                .with_context(|| format!("{name} is no member"))
-        };
-        let dead = self.poll_until("the cluster's finding out", |keeper| {
-            Ok(Some(member(keeper)?).filter(|node| node["is_alive"] == false))
+        let dead = self.poll_until("marking the killed node as down", |runner| {
+            let nodes = runner.get_list(runner.alive_nodes()[0], "/v1/cluster", "nodes")?;
+            let node = nodes.into_iter().find(|node| node["query_addr"] == address.as_str());
+            let node = node.with_context(|| format!("{name} is not a member of the cluster"))?;
+            Ok((node["is_alive"] == false).then_some(node))
         })?;
         self.cluster.run_cli(&["nodes", "remove", &dead["id"].to_string()])?;
         self.cluster.add_node()?;
@@ -245,7 +243,7 @@ impl AuditCommandRunner {
     /// Fetches `path` from a node and returns the array under `key`.
     fn get_list(&self, index: usize, path: &str, key: &str) -> Result<Vec<Value>> {
         let (status, mut body) = self.cluster.client(index).get(path)?;
-        ensure!(status == 200, "{} answered {status} to {path}: {body}", self.cluster.nodes[index].name);
+        ensure!(status == 200, "{} returned {status} to {path}: {body}", self.cluster.nodes[index].name);
         match body[key].take() {
             Value::Array(list) => Ok(list),
             other => Err(anyhow!("{path} has no list of {key}: {other}")),
@@ -262,18 +260,18 @@ impl AuditCommandRunner {
     }
 
     /// Polls until the callback returns a value. Errors are retried too, because leaders may change in the meantime.
-    fn poll_until<T>(&self, what: &str, mut look: impl FnMut(&AuditCommandRunner) -> Result<Option<T>>) -> Result<T> {
+    fn poll_until<T>(&self, what: &str, mut poll: impl FnMut(&AuditCommandRunner) -> Result<Option<T>>) -> Result<T> {
         let start = Instant::now();
         loop {
-            let seen = look(self);
-            if let Ok(Some(found)) = seen {
+            let result = poll(self);
+            if let Ok(Some(found)) = result {
                 return Ok(found);
             }
             if start.elapsed() > WAIT_TIMEOUT {
-                return Err(seen.err().unwrap_or_else(|| anyhow!("waited in vain")))
+                return Err(result.err().unwrap_or_else(|| anyhow!("the condition was never met")))
                     .context(format!("{what} took more than {WAIT_TIMEOUT:?}"));
             }
-            std::thread::sleep(Duration::from_millis(50)); // between polls of another process
+            std::thread::sleep(Duration::from_millis(50));
         }
     }
 }
@@ -287,16 +285,16 @@ fn prompt_for_target(led: &[usize]) -> Option<usize> {
         .collect::<Vec<_>>()
         .join(", ");
     print!(
-        "           which node shall die? {list}; Enter or {} s for the one that leads most: ",
+        "           which node should be killed? {list}; press Enter or wait {} s for the one that leads most: ",
         CHOICE_TIMEOUT.as_secs()
     );
     std::io::stdout().flush().ok()?;
-    let (tell, told) = std::sync::mpsc::sync_channel(1);
+    let (sender, receiver) = std::sync::mpsc::sync_channel(1);
     std::thread::spawn(move || {
         let mut line = String::new();
         let read = std::io::stdin().lock().read_line(&mut line);
-        tell.send(read.ok().and_then(|_| line.trim().parse::<usize>().ok()))
+        sender.send(read.ok().and_then(|_| line.trim().parse::<usize>().ok()))
     });
-    let response = told.recv_timeout(CHOICE_TIMEOUT).inspect_err(|_| println!());
+    let response = receiver.recv_timeout(CHOICE_TIMEOUT).inspect_err(|_| println!());
     response.ok().flatten()?.checked_sub(1).filter(|index| *index < led.len())
 }

@@ -33,14 +33,14 @@ struct SabotageArgs {
 fn main() -> Result<ExitCode> {
     let args = SabotageArgs::parse();
     if let Some(name) = &args.probe {
-        let found = run_probe(name, &ProbeInput { binary: Some(args.binary), round: args.round })?;
-        println!("{}", serde_json::to_string(&found)?);
+        let violations = run_probe(name, &ProbeInput { binary: Some(args.binary), round: args.round })?;
+        println!("{}", serde_json::to_string(&violations)?);
         return Ok(ExitCode::SUCCESS);
     }
-    let table = runner::run(&args.binary, &args.bugs, !args.no_control)?;
-    println!("{table}");
+    let report = runner::run(&args.binary, &args.bugs, !args.no_control)?;
+    println!("{report}");
     if let Some(path) = &args.json {
-        std::fs::write(path, serde_json::to_string_pretty(&table)?)?;
+        std::fs::write(path, serde_json::to_string_pretty(&report)?)?;
     }
-    Ok(if table.has_passed() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if report.has_passed() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

@@ -107,14 +107,14 @@ impl ClusterFile {
         let cluster: ClusterFile = toml::from_str(text)?;
         ensure!(!cluster.members.is_empty(), "`members` is empty: list every member of the cluster");
         let mut names = BTreeSet::new();
-        for (place, member) in cluster.members.iter().enumerate() {
-            ensure!(names.insert(member.name), "`members[{place}].name`: {} is there twice", member.name);
+        for (index, member) in cluster.members.iter().enumerate() {
+            ensure!(names.insert(member.name), "`members[{index}].name`: {} is listed twice", member.name);
             match (member.name.role, &member.query) {
                 (MemberKind::Node, None) => {
-                    bail!("`members[{place}].query` is missing: where clients reach {}", member.name)
+                    bail!("`members[{index}].query` is missing: set it to the query address of {}", member.name)
                 }
                 (MemberKind::Coordinator, Some(_)) => {
-                    bail!("`members[{place}].query`: a coordinator has no query address")
+                    bail!("`members[{index}].query`: a coordinator has no query address")
                 }
                 _ => {}
             }
@@ -139,9 +139,9 @@ impl MemberEntry {
     pub fn pid(&self) -> Result<i32> {
         let path = self.pid_file.as_ref().with_context(|| format!("{} has no `pid_file`", self.name))?;
         let text = std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
-        let pid: i32 = text.trim().parse().with_context(|| format!("{} holds no process id", path.display()))?;
+        let pid: i32 = text.trim().parse().with_context(|| format!("{} contains no process id", path.display()))?;
         // Signalling 0 or a negative id would hit a whole process group, and 1 is the init process.
-        ensure!(pid > 1, "{} holds {pid}, which is no member's process", path.display());
+        ensure!(pid > 1, "{} contains {pid}, which cannot be the process id of a member", path.display());
         Ok(pid)
     }
 }
@@ -151,17 +151,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn commands_are_a_members_own_or_those_of_all() {
+    fn a_members_own_commands_override_the_defaults() {
         let text = "[commands]\nkill = \"ssh {host} kill {name}\"\nstart = \"run {name}\"\n\
                     [[members]]\nname = \"node-1\"\nhost = \"h1\"\nquery = \"h1:7501\"\ncommands = { start = \"mine\" }\n";
         let cluster = ClusterFile::parse(text).unwrap();
-        let of = |pick| cluster.command(&cluster.members[0], pick);
-        assert_eq!(of(|commands| &commands.kill).as_deref(), Some("ssh h1 kill node-1"));
-        assert_eq!((of(|commands| &commands.start).as_deref(), of(|commands| &commands.pause)), (Some("mine"), None));
+        let command_for = |pick| cluster.command(&cluster.members[0], pick);
+        assert_eq!(command_for(|commands| &commands.kill).as_deref(), Some("ssh h1 kill node-1"));
+        assert_eq!(
+            (command_for(|commands| &commands.start).as_deref(), command_for(|commands| &commands.pause)),
+            (Some("mine"), None)
+        );
     }
 
     #[test]
-    fn what_is_wrong_is_named() {
+    fn errors_name_the_invalid_key() {
         let error = |text: &str| format!("{:#}", ClusterFile::parse(text).unwrap_err());
         assert!(error("members = []").contains("`members` is empty"));
         assert!(error("[[members]]\nname = \"node-1\"\n").contains("`members[0].query` is missing"));

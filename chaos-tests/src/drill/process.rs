@@ -32,11 +32,11 @@ pub struct DrillProcess {
 
 impl DrillProcess {
     /// Creates the controller for a member, which is assumed to be running.
-    pub fn new(cluster: &ClusterFile, named: &MemberEntry) -> DrillProcess {
+    pub fn new(cluster: &ClusterFile, entry: &MemberEntry) -> DrillProcess {
         let timeout = Duration::from_millis(cluster.command_timeout_ms);
         DrillProcess {
-            member: named.name,
-            entry: named.clone(),
+            member: entry.name,
+            entry: entry.clone(),
             cluster: cluster.clone(),
             state: DrillProcessState::Running,
             timeout,
@@ -155,7 +155,8 @@ impl DrillProcess {
             None => {
                 let pid = self.entry.pid()?;
                 match kill(Pid::from_raw(pid), signal) {
-                    Err(Errno::ESRCH) if signal == Signal::SIGKILL => Ok(()), // it is gone already
+                    // The process has already exited, which is all that a kill has to achieve.
+                    Err(Errno::ESRCH) if signal == Signal::SIGKILL => Ok(()),
                     other => other.with_context(|| format!("{signal} to process {pid}")),
                 }
             }
@@ -166,8 +167,8 @@ impl DrillProcess {
     fn wait_for_exit(&self, pid: Option<i32>) -> Result<()> {
         let start = Instant::now();
         while pid.is_some_and(is_alive) {
-            ensure!(start.elapsed() < self.timeout, "it still runs after {:?}", self.timeout);
-            std::thread::sleep(POLL_INTERVAL); // between looks at another process
+            ensure!(start.elapsed() < self.timeout, "the process is still running after {:?}", self.timeout);
+            std::thread::sleep(POLL_INTERVAL);
         }
         Ok(())
     }
@@ -186,7 +187,7 @@ impl DrillProcess {
             .stdout(file.try_clone()?)
             .stderr(file.try_clone()?)
             .spawn()
-            .with_context(|| format!("`{command}` does not start"))?;
+            .with_context(|| format!("cannot start `{command}`"))?;
         let start = Instant::now();
         loop {
             if let Some(status) = child.try_wait()? {
@@ -195,9 +196,9 @@ impl DrillProcess {
             }
             if start.elapsed() > self.timeout {
                 child.kill().and_then(|()| child.wait())?;
-                bail!("`{command}` did not end in {:?}", self.timeout);
+                bail!("`{command}` timed out after {:?}", self.timeout);
             }
-            std::thread::sleep(POLL_INTERVAL); // between looks at another process
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 }

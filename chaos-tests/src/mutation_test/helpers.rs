@@ -37,20 +37,21 @@ pub(crate) fn like_event(id: &str, user: &str, item: &str) -> Value {
 /// Sends one event at a time to a node until `stop` is set, and returns the recorded outcomes.
 fn write_until(addr: &str, name: &str, thread: usize, stop: &AtomicBool) -> AckedEvents {
     let client = NodeClient::with_timeout(addr, WRITE_TIMEOUT);
-    let mut ledger = AckedEvents::default();
+    let mut acked = AckedEvents::default();
     for number in 0.. {
         if stop.load(Ordering::Relaxed) {
             break;
         }
-        let users = format!("u{}", (number * 7 + thread) % 60);
-        let events = [like_event(&format!("{name}-{thread}-{number}"), &users, &format!("i{}", number % 30))];
+        let user = format!("u{}", (number * 7 + thread) % 60);
+        let events = [like_event(&format!("{name}-{thread}-{number}"), &user, &format!("i{}", number % 30))];
         let response = client.ingest(&events);
-        ledger.record_batch(&events, response.as_ref().ok().map(Vec::as_slice));
+        acked.record_batch(&events, response.as_ref().ok().map(Vec::as_slice));
         if response.is_err() {
-            std::thread::sleep(POLL_INTERVAL); // a dead node refuses at once
+            // A dead node refuses connections immediately, so pause to avoid spinning.
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
-    ledger
+    acked
 }
 
 /// Runs `change` while `threads` clients, spread over all nodes, write events. Returns the outcomes of those writes.
@@ -63,59 +64,59 @@ pub(crate) fn with_write_load(
     let stop = AtomicBool::new(false);
     let addresses = cluster.addresses();
     std::thread::scope(|scope| {
-        let of = |thread: usize| {
-            let addr = addresses[thread % addresses.len()].clone();
+        let mut writers = Vec::new();
+        for (thread, addr) in addresses.iter().cycle().take(threads).enumerate() {
             let stop = &stop;
-            scope.spawn(move || write_until(&addr, name, thread, stop))
-        };
-        let running: Vec<_> = (0..threads).map(of).collect();
+            writers.push(scope.spawn(move || write_until(addr, name, thread, stop)));
+        }
         let outcome = change(cluster);
         stop.store(true, Ordering::Relaxed);
-        let mut all = AckedEvents::default();
-        for thread in running {
-            match thread.join() {
-                Ok(ledger) => all.merge(ledger),
+
+        let mut all_acked = AckedEvents::default();
+        for writer in writers {
+            match writer.join() {
+                Ok(acked) => all_acked.merge(acked),
                 Err(_) => bail!("a client panicked"),
             }
         }
-        outcome.map(|()| all)
+        outcome.map(|()| all_acked)
     })
+}
+
+/// Returns the number of shards that a node leads, or 0 if it does not respond.
+fn led_shard_count(cluster: &TestCluster, node: usize) -> usize {
+    leaders::fetch_replica_gauges(&cluster.client(node)).map_or(0, |gauges| leaders::led_groups(&gauges).len())
 }
 
 /// Returns the index of the running node that leads the most shards.
 pub(crate) fn node_leading_most_shards(cluster: &TestCluster) -> usize {
-    let led = |index: usize| {
-        leaders::fetch_replica_gauges(&cluster.client(index)).map_or(0, |all| leaders::led_groups(&all).len())
-    };
-    let living = (0..cluster.nodes.len()).filter(|index| cluster.nodes[*index].pid().is_some());
-    living.max_by_key(|index| led(*index)).unwrap_or(0)
+    let running_nodes = (0..cluster.nodes.len()).filter(|index| cluster.nodes[*index].pid().is_some());
+    running_nodes.max_by_key(|&index| led_shard_count(cluster, index)).unwrap_or(0)
 }
 
-/// Waits until the nodes other than `without` together lead `groups` shards.
+/// Waits until the nodes other than `excluded_node` together lead `group_count` shards.
 pub(crate) fn wait_for_other_leaders(
     cluster: &TestCluster,
-    without: usize,
-    groups: usize,
-    within: Duration,
+    excluded_node: usize,
+    group_count: usize,
+    timeout: Duration,
 ) -> Result<()> {
     let start = Instant::now();
     loop {
-        let led = |index: usize| {
-            leaders::fetch_replica_gauges(&cluster.client(index)).map_or(0, |all| leaders::led_groups(&all).len())
-        };
-        if (0..cluster.nodes.len()).filter(|index| *index != without).map(led).sum::<usize>() >= groups {
+        let other_nodes = (0..cluster.nodes.len()).filter(|index| *index != excluded_node);
+        if other_nodes.map(|index| led_shard_count(cluster, index)).sum::<usize>() >= group_count {
             return Ok(());
         }
-        ensure!(start.elapsed() < within, "the others did not elect leaders within {within:?}");
+        ensure!(start.elapsed() < timeout, "the other nodes did not elect leaders within {timeout:?}");
         std::thread::sleep(POLL_INTERVAL);
     }
 }
 
 /// Kills every process with SIGKILL, restarts them all, and waits until the cluster is ready.
-pub(crate) fn restart_all(cluster: &mut TestCluster, within: Duration) -> Result<()> {
+pub(crate) fn restart_all(cluster: &mut TestCluster, timeout: Duration) -> Result<()> {
     cluster.members().try_for_each(crate::test_cluster::MemberProcess::kill)?;
     cluster.members().try_for_each(crate::test_cluster::MemberProcess::start)?;
-    cluster.wait_ready(within)
+    cluster.wait_ready(timeout)
 }
 
 /// Pauses a node with SIGSTOP.
@@ -132,9 +133,28 @@ pub(crate) fn resume(cluster: &TestCluster, node: usize) -> Result<()> {
 pub(crate) fn seed_events(client: &NodeClient, events: &[Value]) -> Result<()> {
     for events in events.chunks(500) {
         let outcomes = client.ingest(events)?;
-        let odd = outcomes.iter().find(|outcome| *outcome != "accepted");
-        ensure!(odd.is_none(), "a first event is {odd:?}");
+        let unexpected = outcomes.iter().find(|outcome| *outcome != "accepted");
+        ensure!(unexpected.is_none(), "an initial event was not accepted: {unexpected:?}");
     }
+    Ok(())
+}
+
+/// Imports a generated dataset of the given size, always with the same seed.
+pub(crate) fn import_generated(cluster: &TestCluster, users: u32, items: u32, events: u32) -> Result<()> {
+    let command = format!("import generated --users {users} --items {items} --events {events} --seed 11");
+    run_command(cluster, &command)
+}
+
+/// Trains an iALS model and waits until it is live.
+pub(crate) fn train_ials(cluster: &TestCluster, dim: u32, epochs: u32, seed: u64) -> Result<()> {
+    let command = format!("train --algorithm ials --dim {dim} --epochs {epochs} --seed {seed} --wait --force");
+    run_command(cluster, &command)
+}
+
+/// Runs a CLI command whose arguments are separated by spaces.
+fn run_command(cluster: &TestCluster, command: &str) -> Result<()> {
+    let arguments: Vec<&str> = command.split(' ').collect();
+    cluster.run_cli(&arguments)?;
     Ok(())
 }
 
@@ -144,7 +164,7 @@ pub(crate) fn put_until_acked(client: &NodeClient, path: &str, body: &Value) -> 
     loop {
         match client.put(path, body)? {
             (200, _) => return Ok(()),
-            (status, body) => ensure!(start.elapsed() < WRITE_TIMEOUT * 2, "PUT {path} answered {status}: {body}"),
+            (status, body) => ensure!(start.elapsed() < WRITE_TIMEOUT * 2, "PUT {path} returned {status}: {body}"),
         }
         std::thread::sleep(POLL_INTERVAL);
     }

@@ -79,7 +79,7 @@ pub const PROBES: &[(&str, ProbeFn)] = &[
 /// # Errors
 /// Fails if no probe has this name.
 pub fn find_probe(name: &str) -> Result<ProbeFn> {
-    let found = PROBES.iter().find(|(known, _)| *known == name).map(|(_, probe)| *probe);
+    let found = PROBES.iter().find(|(candidate, _)| *candidate == name).map(|(_, probe)| *probe);
     found.with_context(|| format!("there is no probe {name:?}"))
 }
 
@@ -87,17 +87,22 @@ pub fn find_probe(name: &str) -> Result<ProbeFn> {
 ///
 /// # Errors
 /// Fails if the probe is unknown or was inconclusive.
-pub fn run_probe(name: &str, subject: &ProbeInput) -> ProbeResult {
-    find_probe(name)?(subject).or_else(|error| {
+pub fn run_probe(name: &str, input: &ProbeInput) -> ProbeResult {
+    find_probe(name)?(input).or_else(|error| {
         let text = format!("{error:#}");
-        let is_dead = ["ended by itself", "the cluster is not ready after"].iter().any(|known| text.contains(known));
-        if is_dead { Ok(vec![ProbeViolation::new(CheckerKind::Liveness, summarize_error(&text))]) } else { Err(error) }
+        let is_liveness_failure =
+            ["ended by itself", "the cluster is not ready after"].iter().any(|candidate| text.contains(candidate));
+        if is_liveness_failure {
+            Ok(vec![ProbeViolation::new(CheckerKind::Liveness, summarize_error(&text))])
+        } else {
+            Err(error)
+        }
     })
 }
 
 /// Shortens an error to its first line and the first later line with an ERROR or a panic.
 pub(crate) fn summarize_error(text: &str) -> String {
     let first = text.lines().next().unwrap_or_default();
-    let loud = text.lines().skip(1).find(|line| line.contains(" ERROR ") || line.contains("panicked"));
-    loud.map_or_else(|| first.to_owned(), |loud| format!("{first} {loud}"))
+    let problem_line = text.lines().skip(1).find(|line| line.contains(" ERROR ") || line.contains("panicked"));
+    problem_line.map_or_else(|| first.to_owned(), |problem_line| format!("{first} {problem_line}"))
 }

@@ -20,12 +20,12 @@ pub enum DetectionMethod {
 }
 
 impl fmt::Display for DetectionMethod {
-    fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            DetectionMethod::Sim => to.write_str("sim"),
-            DetectionMethod::Theme(name) => write!(to, "sim, theme {name}"),
-            DetectionMethod::Scenario(name) => write!(to, "lab, scenario {name}"),
-            DetectionMethod::Probe(name) => write!(to, "lab, probe {name}"),
+            DetectionMethod::Sim => formatter.write_str("sim"),
+            DetectionMethod::Theme(name) => write!(formatter, "sim, theme {name}"),
+            DetectionMethod::Scenario(name) => write!(formatter, "lab, scenario {name}"),
+            DetectionMethod::Probe(name) => write!(formatter, "lab, probe {name}"),
         }
     }
 }
@@ -49,20 +49,20 @@ pub struct DetectionPlan {
     pub checkers: &'static [CheckerKind],
 }
 
-const fn probe(name: &'static str, seeds: u64) -> DetectionAttempt {
-    DetectionAttempt { method: DetectionMethod::Probe(name), max_seeds: seeds }
+const fn probe(name: &'static str, max_seeds: u64) -> DetectionAttempt {
+    DetectionAttempt { method: DetectionMethod::Probe(name), max_seeds }
 }
 
-const fn scenario(name: &'static str, seeds: u64) -> DetectionAttempt {
-    DetectionAttempt { method: DetectionMethod::Scenario(name), max_seeds: seeds }
+const fn scenario(name: &'static str, max_seeds: u64) -> DetectionAttempt {
+    DetectionAttempt { method: DetectionMethod::Scenario(name), max_seeds }
 }
 
-const fn sim(seeds: u64) -> DetectionAttempt {
-    DetectionAttempt { method: DetectionMethod::Sim, max_seeds: seeds }
+const fn sim(max_seeds: u64) -> DetectionAttempt {
+    DetectionAttempt { method: DetectionMethod::Sim, max_seeds }
 }
 
-const fn theme(name: &'static str, seeds: u64) -> DetectionAttempt {
-    DetectionAttempt { method: DetectionMethod::Theme(name), max_seeds: seeds }
+const fn theme(name: &'static str, max_seeds: u64) -> DetectionAttempt {
+    DetectionAttempt { method: DetectionMethod::Theme(name), max_seeds }
 }
 
 /// One plan per planted bug.
@@ -142,20 +142,20 @@ mod tests {
     }
 
     #[test]
-    fn every_plan_names_probes_that_there_are_and_every_probe_owes_something() {
-        let mut owed = BTreeSet::new();
+    fn plans_use_only_existing_probes_and_every_probe_is_used() {
+        let mut used_probes = BTreeSet::new();
         for plan in PLANS {
             assert!(!plan.attempts.is_empty() && !plan.checkers.is_empty(), "{}", plan.bug);
             for attempt in plan.attempts {
                 assert!(attempt.max_seeds > 0, "{}", plan.bug);
                 if let DetectionMethod::Probe(name) = attempt.method {
                     assert!(super::super::find_probe(name).is_ok(), "{name}");
-                    owed.insert(name);
+                    used_probes.insert(name);
                 }
             }
         }
         let all: BTreeSet<&str> = super::super::PROBES.iter().map(|(name, _)| *name).collect();
-        assert_eq!(owed, all);
+        assert_eq!(used_probes, all);
         let bugs: BTreeSet<&str> = PLANS.iter().map(|plan| plan.bug).collect();
         assert_eq!(bugs.len(), PLANS.len());
     }

@@ -51,12 +51,12 @@ impl MutationReport {
 }
 
 impl fmt::Display for MutationReport {
-    fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let line = |to: &mut fmt::Formatter<'_>, cells: [&str; 6]| {
-            let [bug, caught, backend, checker, runs, seconds] = cells;
-            writeln!(to, "{bug:<30} {caught:<10} {backend:<32} {checker:<10} {runs:>4} {seconds:>7}")
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let write_row = |formatter: &mut fmt::Formatter<'_>, cells: [&str; 6]| {
+            let [bug, caught, method, checker, runs, seconds] = cells;
+            writeln!(formatter, "{bug:<30} {caught:<10} {method:<32} {checker:<10} {runs:>4} {seconds:>7}")
         };
-        line(to, ["bug", "", "world", "checker", "runs", "seconds"])?;
+        write_row(formatter, ["bug", "", "world", "checker", "runs", "seconds"])?;
         for row in &self.rows {
             let caught = match (row.bug.is_empty(), row.is_good) {
                 (false, true) => "caught",
@@ -68,9 +68,9 @@ impl fmt::Display for MutationReport {
             let checker = row.checker.map(|checker| checker.to_string()).unwrap_or_default();
             let runs = row.runs.to_string();
             let seconds = format!("{:.0}", row.seconds);
-            line(to, [bug, caught, &row.world, &checker, &runs, &seconds])?;
+            write_row(formatter, [bug, caught, &row.world, &checker, &runs, &seconds])?;
             if !row.is_good {
-                writeln!(to, "    {}", row.evidence)?;
+                writeln!(formatter, "    {}", row.evidence)?;
             }
         }
         Ok(())
@@ -93,9 +93,9 @@ pub fn run(binary: &Path, bugs: &[String], has_control: bool) -> Result<Mutation
     };
     let mut rows = Vec::new();
     if has_control {
-        let backends: BTreeSet<DetectionMethod> =
+        let methods: BTreeSet<DetectionMethod> =
             plans.iter().flat_map(|plan| plan.attempts).map(|attempt| attempt.method).collect();
-        rows.extend(backends.into_iter().map(|backend| print_result(run_control(binary, backend))));
+        rows.extend(methods.into_iter().map(|method| print_result(run_control(binary, method))));
     }
     rows.extend(plans.into_iter().map(|plan| print_result(search_for_bug(binary, plan))));
     Ok(MutationReport { rows })
@@ -109,8 +109,8 @@ fn unknown_bug_message(bug: &str) -> String {
 /// Prints a result as soon as it is known, because the whole suite takes a long time.
 fn print_result(row: MutationResult) -> MutationResult {
     let bug = if row.bug.is_empty() { "no bug" } else { &row.bug };
-    let how = if row.is_good { "as it has to be" } else { "NOT AS IT HAS TO BE" };
-    eprintln!("{bug}: {how}: {} after {} runs, {:.0} s: {}", row.world, row.runs, row.seconds, row.evidence);
+    let outcome = if row.is_good { "ok" } else { "FAILED" };
+    eprintln!("{bug}: {outcome}: {} after {} runs, {:.0} s: {}", row.world, row.runs, row.seconds, row.evidence);
     row
 }
 
@@ -124,24 +124,24 @@ fn check_binary(binary: &Path) -> Result<()> {
 }
 
 /// Runs a detection method without a bug, in which case it must find nothing.
-fn run_control(binary: &Path, backend: DetectionMethod) -> MutationResult {
+fn run_control(binary: &Path, method: DetectionMethod) -> MutationResult {
     let start = Instant::now();
-    let outcome = run_once(binary, None, backend, 1);
+    let outcome = run_once(binary, None, method, 1);
     let seconds = start.elapsed().as_secs_f64();
     let (is_good, evidence, checker) = match outcome {
-        Ok(found) => match found.into_iter().next() {
+        Ok(violations) => match violations.into_iter().next() {
             None => (true, "nothing".to_owned(), None),
             Some(first) => (false, first.what, Some(first.checker)),
         },
         Err(error) => (false, format!("{error:#}"), None),
     };
-    MutationResult { bug: String::new(), world: backend.to_string(), checker, evidence, runs: 1, seconds, is_good }
+    MutationResult { bug: String::new(), world: method.to_string(), checker, evidence, runs: 1, seconds, is_good }
 }
 
 fn search_for_bug(binary: &Path, plan: &DetectionPlan) -> MutationResult {
     let start = Instant::now();
     let mut runs = 0;
-    let mut seen = Vec::new();
+    let mut findings = Vec::new();
     for attempt in plan.attempts {
         for seed in 1..=attempt.max_seeds {
             runs += 1;
@@ -157,17 +157,17 @@ fn search_for_bug(binary: &Path, plan: &DetectionPlan) -> MutationResult {
                         is_good: true,
                     };
                 }
-                Ok(Err(others)) => seen.extend(others),
-                Err(error) => seen.push(format!("{}, seed {seed}: {error:#}", attempt.method)),
+                Ok(Err(others)) => findings.extend(others),
+                Err(error) => findings.push(format!("{}, seed {seed}: {error:#}", attempt.method)),
             }
         }
     }
-    let backends: Vec<String> = plan.attempts.iter().map(|attempt| attempt.method.to_string()).collect();
+    let methods: Vec<String> = plan.attempts.iter().map(|attempt| attempt.method.to_string()).collect();
     MutationResult {
         bug: plan.bug.to_owned(),
-        world: backends.join("; "),
+        world: methods.join("; "),
         checker: None,
-        evidence: if seen.is_empty() { "nothing was found".to_owned() } else { seen.join("; ") },
+        evidence: if findings.is_empty() { "nothing was found".to_owned() } else { findings.join("; ") },
         runs,
         seconds: start.elapsed().as_secs_f64(),
         is_good: false,
@@ -179,34 +179,36 @@ fn search_for_bug(binary: &Path, plan: &DetectionPlan) -> MutationResult {
 fn try_to_catch(
     binary: &Path,
     plan: &DetectionPlan,
-    backend: DetectionMethod,
+    method: DetectionMethod,
     seed: u64,
 ) -> Result<Result<ProbeViolation, Vec<String>>> {
-    let found = run_once(binary, Some(plan.bug), backend, seed)?;
-    let (ours, others): (Vec<_>, Vec<_>) =
-        found.into_iter().partition(|violation: &ProbeViolation| plan.checkers.contains(&violation.checker));
-    let told = |other: ProbeViolation| format!("{} (not whose business it is): {}", other.checker, other.what);
-    let mut told: Vec<String> = others.into_iter().map(told).collect();
-    if matches!(backend, DetectionMethod::Sim | DetectionMethod::Theme(_)) && !ours.is_empty() {
+    let violations = run_once(binary, Some(plan.bug), method, seed)?;
+    let (expected, others): (Vec<_>, Vec<_>) =
+        violations.into_iter().partition(|violation: &ProbeViolation| plan.checkers.contains(&violation.checker));
+    let mut findings: Vec<String> =
+        others.iter().map(|other| format!("{} (unexpected checker): {}", other.checker, other.what)).collect();
+    if matches!(method, DetectionMethod::Sim | DetectionMethod::Theme(_)) && !expected.is_empty() {
         // The control run covers only one seed, so check that this seed passes without the bug.
-        let anyway = run_once(binary, None, backend, seed)?;
-        if let Some(same) = anyway.into_iter().find(|anyway| ours.iter().any(|ours| ours.checker == anyway.checker)) {
-            told.push(format!("{} speaks up in seed {seed} without the bug too: {}", same.checker, same.what));
-            return Ok(Err(told));
+        let control = run_once(binary, None, method, seed)?;
+        if let Some(same) =
+            control.into_iter().find(|control| expected.iter().any(|expected| expected.checker == control.checker))
+        {
+            findings.push(format!("{} also fails seed {seed} without the bug: {}", same.checker, same.what));
+            return Ok(Err(findings));
         }
     }
-    Ok(ours.into_iter().next().ok_or(told))
+    Ok(expected.into_iter().next().ok_or(findings))
 }
 
 /// Executes one run in a child process and returns its violations.
-fn run_once(binary: &Path, bug: Option<&str>, backend: DetectionMethod, seed: u64) -> Result<Vec<ProbeViolation>> {
+fn run_once(binary: &Path, bug: Option<&str>, method: DetectionMethod, seed: u64) -> Result<Vec<ProbeViolation>> {
     let seed = seed.to_string();
-    let mut command = match backend {
+    let mut command = match method {
         DetectionMethod::Sim | DetectionMethod::Theme(_) => Command::new(binary.with_file_name("docent-sim")),
         DetectionMethod::Scenario(_) => Command::new(binary.with_file_name("docent-chaos")),
         DetectionMethod::Probe(_) => Command::new(std::env::current_exe()?),
     };
-    match backend {
+    match method {
         DetectionMethod::Sim => command.args(["run", "--report", "--seed", &seed]),
         DetectionMethod::Theme(name) => command.args(["run", "--report", "--theme", name, "--seed", &seed]),
         DetectionMethod::Scenario(name) => {
@@ -219,7 +221,7 @@ fn run_once(binary: &Path, bug: Option<&str>, backend: DetectionMethod, seed: u6
         command.env(BUG_ENV_VAR, bug);
     }
     let output = run_with_timeout(command, RUN_TIMEOUT)?;
-    let found = match backend {
+    let violations = match method {
         DetectionMethod::Probe(_) => output.status.success().then(|| Ok(serde_json::from_slice(&output.stdout)?)),
         DetectionMethod::Sim | DetectionMethod::Theme(_) => {
             let text = String::from_utf8_lossy(&output.stdout);
@@ -229,12 +231,16 @@ fn run_once(binary: &Path, bug: Option<&str>, backend: DetectionMethod, seed: u6
         }
         DetectionMethod::Scenario(_) => output.stdout.starts_with(b"{").then(|| violations_in_report(&output.stdout)),
     };
-    let Some(found) = found else {
+    let Some(violations) = violations else {
         let text = String::from_utf8_lossy(&output.stderr);
-        let from = text.lines().count().saturating_sub(8);
-        bail!("the run ended with {}: {}", output.status, text.lines().skip(from).collect::<Vec<_>>().join(" | "));
+        let skipped_lines = text.lines().count().saturating_sub(8);
+        bail!(
+            "the run ended with {}: {}",
+            output.status,
+            text.lines().skip(skipped_lines).collect::<Vec<_>>().join(" | ")
+        );
     };
-    found.context("the run's findings cannot be read")
+    violations.context("the run's findings cannot be read")
 }
 
 /// Extracts the violations from a report. A stuck run counts as a liveness violation.
@@ -250,8 +256,9 @@ fn violations_in_report(report: &[u8]) -> Result<Vec<ProbeViolation>> {
     let failed = report.judgement.verdicts.into_iter().filter_map(|(checker, verdict)| match verdict {
         CheckVerdict::Fail { evidence, .. } => {
             let first = evidence.into_iter().next();
-            let what = first.map_or_else(|| "fails".to_owned(), |first| format!("{}: {}", first.kind, first.what));
-            Some(ProbeViolation::new(checker, what))
+            let description =
+                first.map_or_else(|| "fails".to_owned(), |first| format!("{}: {}", first.kind, first.what));
+            Some(ProbeViolation::new(checker, description))
         }
         _ => None,
     });
@@ -262,19 +269,19 @@ fn violations_in_report(report: &[u8]) -> Result<Vec<ProbeViolation>> {
 fn run_with_timeout(mut command: Command, limit: Duration) -> Result<std::process::Output> {
     let child = command.spawn()?;
     let pid = nix::unistd::Pid::from_raw(i32::try_from(child.id())?);
-    let (ended, deadline) = std::sync::mpsc::sync_channel::<()>(1);
-    let guard = std::thread::spawn(move || {
-        let is_late = deadline.recv_timeout(limit) == Err(std::sync::mpsc::RecvTimeoutError::Timeout);
-        if is_late {
+    let (exit_sender, exit_receiver) = std::sync::mpsc::sync_channel::<()>(1);
+    let watchdog = std::thread::spawn(move || {
+        let has_timed_out = exit_receiver.recv_timeout(limit) == Err(std::sync::mpsc::RecvTimeoutError::Timeout);
+        if has_timed_out {
             // The child has not been reaped, so its id cannot have been reused. The error is ignored because it may
             // have just exited.
-            let _gone = nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGKILL);
+            let _ignored = nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGKILL);
         }
-        is_late
+        has_timed_out
     });
     let output = child.wait_with_output();
-    drop(ended);
-    let is_late = guard.join().unwrap_or(false);
-    ensure!(!is_late, "the run did not end within {limit:?}");
+    drop(exit_sender);
+    let has_timed_out = watchdog.join().unwrap_or(false);
+    ensure!(!has_timed_out, "the run did not end within {limit:?}");
     Ok(output?)
 }

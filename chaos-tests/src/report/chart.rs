@@ -65,9 +65,9 @@ impl ReportCharts {
     ///
     /// # Errors
     /// Fails if the plotting library returns an error.
-    pub(super) fn draw(builder: &ChartData) -> Result<ReportCharts> {
-        let curve = |color: RGBColor, of: fn(&ChartPoint) -> Option<f64>| CurveSpec { color, value: of };
-        let counted = [
+    pub(super) fn draw(data: &ChartData) -> Result<ReportCharts> {
+        let curve = |color: RGBColor, value: fn(&ChartPoint) -> Option<f64>| CurveSpec { color, value };
+        let query_rates = [
             curve(BLUE, |point| Some(point.answered)),
             curve(ORANGE, |point| Some(point.non_personalized)),
             curve(RED, |point| Some(point.failed)),
@@ -76,11 +76,11 @@ impl ReportCharts {
         let acked = [curve(BLUE, |point| Some(point.acked))];
         let latency = [curve(BLUE, |point| point.p50_ms), curve(ORANGE, |point| point.p99_ms)];
         Ok(ReportCharts {
-            timeline: render_timeline(builder)?,
-            queries: render_curves(builder, &counted, AxisScale::FromZero)?,
-            shares: render_curves(builder, &shares, AxisScale::Percent)?,
-            acked: render_curves(builder, &acked, AxisScale::FromZero)?,
-            latency: render_curves(builder, &latency, AxisScale::Milliseconds)?,
+            timeline: render_timeline(data)?,
+            queries: render_curves(data, &query_rates, AxisScale::FromZero)?,
+            shares: render_curves(data, &shares, AxisScale::Percent)?,
+            acked: render_curves(data, &acked, AxisScale::FromZero)?,
+            latency: render_curves(data, &latency, AxisScale::Milliseconds)?,
         })
     }
 }
@@ -95,7 +95,7 @@ enum AxisScale {
 
 /// Converts an error of `plotters`, whose type depends on the drawing backend.
 fn chart_error<E: std::fmt::Display>(error: E) -> anyhow::Error {
-    anyhow!("a chart cannot be drawn: {error}")
+    anyhow!("cannot draw a chart: {error}")
 }
 
 fn render_svg(height: u32, draw: impl FnOnce(&SvgArea<'_>) -> Result<()>) -> Result<SvgContent> {
@@ -127,11 +127,11 @@ where
 }
 
 /// Shades the periods in which any fault was active.
-fn shade_fault_windows<Y>(chart: &mut SvgChart<'_, '_, Y>, builder: &ChartData, low: f64, high: f64) -> Result<()>
+fn shade_fault_windows<Y>(chart: &mut SvgChart<'_, '_, Y>, data: &ChartData, low: f64, high: f64) -> Result<()>
 where
     Y: Ranged<ValueType = f64> + ValueFormatter<f64>,
 {
-    let mut times: Vec<(f64, f64)> = builder.bars.iter().map(|bar| (bar.from_s, bar_end_s(bar, builder))).collect();
+    let mut times: Vec<(f64, f64)> = data.bars.iter().map(|bar| (bar.from_s, bar_end_s(bar, data))).collect();
     times.sort_by(|a, b| a.0.total_cmp(&b.0));
     let mut merged: Vec<(f64, f64)> = Vec::new();
     for (from, until) in times {
@@ -145,28 +145,28 @@ where
 }
 
 /// Returns the time in seconds at which a bar is drawn to end. A minimum width keeps instantaneous faults visible.
-fn bar_end_s(bar: &FaultBar, builder: &ChartData) -> f64 {
-    bar.until_s.max(bar.from_s + builder.seconds * 0.004).min(builder.seconds)
+fn bar_end_s(bar: &FaultBar, data: &ChartData) -> f64 {
+    bar.until_s.max(bar.from_s + data.seconds * 0.004).min(data.seconds)
 }
 
-fn render_curves(story: &ChartData, curves: &[CurveSpec], scale: AxisScale) -> Result<SvgContent> {
-    let values = curves.iter().flat_map(|curve| story.points.iter().filter_map(curve.value));
+fn render_curves(data: &ChartData, curves: &[CurveSpec], scale: AxisScale) -> Result<SvgContent> {
+    let values = curves.iter().flat_map(|curve| data.points.iter().filter_map(curve.value));
     let top = values.clone().fold(0.0, f64::max);
     render_svg(CURVE_HEIGHT, |area| {
         let mut builder = ChartBuilder::on(area);
         builder.margin_top(8).margin_right(RIGHT_MARGIN).x_label_area_size(24).y_label_area_size(LEFT_MARGIN);
-        let time = 0.0..story.seconds;
+        let time = 0.0..data.seconds;
         match scale {
             AxisScale::Milliseconds => {
                 let low = values.clone().filter(|value| *value > 0.0).fold(1.0, f64::min).max(0.01);
                 let high = top.max(low * 10.0) * 1.2;
                 let mut chart = builder.build_cartesian_2d(time, (low..high).log_scale()).map_err(chart_error)?;
-                draw_curves(&mut chart, story, curves, (low, high), 4)
+                draw_curves(&mut chart, data, curves, (low, high), 4)
             }
             _ => {
                 let high = if matches!(scale, AxisScale::Percent) { 105.0 } else { (top * 1.1).max(1.0) };
                 let mut chart = builder.build_cartesian_2d(time, 0.0..high).map_err(chart_error)?;
-                draw_curves(&mut chart, story, curves, (0.0, high), 5)
+                draw_curves(&mut chart, data, curves, (0.0, high), 5)
             }
         }
     })
@@ -174,7 +174,7 @@ fn render_curves(story: &ChartData, curves: &[CurveSpec], scale: AxisScale) -> R
 
 fn draw_curves<Y>(
     chart: &mut SvgChart<'_, '_, Y>,
-    builder: &ChartData,
+    data: &ChartData,
     curves: &[CurveSpec],
     (low, high): (f64, f64),
     labels: usize,
@@ -182,13 +182,13 @@ fn draw_curves<Y>(
 where
     Y: Ranged<ValueType = f64> + ValueFormatter<f64>,
 {
-    shade_fault_windows(chart, builder, low, high)?;
+    shade_fault_windows(chart, data, low, high)?;
     draw_grid(chart, labels)?;
     for curve in curves {
         let points: Vec<(f64, Option<f64>)> =
-            builder.points.iter().map(|point| (point.at_s, (curve.value)(point))).collect();
-        for part in points.split(|(_, value)| value.is_none()) {
-            let line = part.iter().filter_map(|(at, value)| Some((*at, value.map(|value| value.max(low))?)));
+            data.points.iter().map(|point| (point.at_s, (curve.value)(point))).collect();
+        for segment in points.split(|(_, value)| value.is_none()) {
+            let line = segment.iter().filter_map(|(at_s, value)| Some((*at_s, value.map(|value| value.max(low))?)));
             chart.draw_series(LineSeries::new(line, curve.color.stroke_width(2))).map_err(chart_error)?;
         }
     }
@@ -197,43 +197,52 @@ where
 
 /// The timeline's layout, in lanes from the top: phases, members, leaders.
 struct TimelineLayout {
-    members: Vec<(String, usize, usize)>,
+    members: Vec<MemberRow>,
     lanes: usize,
 }
 
+/// The lanes of the timeline that belong to one member.
+struct MemberRow {
+    name: String,
+    first_lane: usize,
+    lane_count: usize,
+}
+
 impl TimelineLayout {
-    fn new(builder: &ChartData) -> TimelineLayout {
-        let mut next = 1;
+    fn new(data: &ChartData) -> TimelineLayout {
+        let mut next_lane = 1;
         let mut members = Vec::new();
-        for member in &builder.members {
-            let lanes = builder.bars.iter().filter(|bar| bar.member == *member).map(|bar| bar.lane + 1).max();
+        for member in &data.members {
+            let lanes = data.bars.iter().filter(|bar| bar.member == *member).map(|bar| bar.lane + 1).max();
             let lanes = lanes.unwrap_or(1).min(MAX_LANES);
-            members.push((member.to_string(), next, lanes));
-            next += lanes;
+            members.push(MemberRow { name: member.to_string(), first_lane: next_lane, lane_count: lanes });
+            next_lane += lanes;
         }
-        TimelineLayout { members, lanes: next + 1 }
+        TimelineLayout { members, lanes: next_lane + 1 }
     }
 }
 
-fn render_timeline(story: &ChartData) -> Result<SvgContent> {
-    let rows = TimelineLayout::new(story);
-    let height = (rows.lanes as f64 * LANE_HEIGHT) as u32 + 32;
+fn render_timeline(data: &ChartData) -> Result<SvgContent> {
+    let layout = TimelineLayout::new(data);
+    let height = (layout.lanes as f64 * LANE_HEIGHT) as u32 + 32;
     render_svg(height, |area| {
         let mut builder = ChartBuilder::on(area);
         builder.margin_top(8).margin_right(RIGHT_MARGIN).margin_left(LEFT_MARGIN).x_label_area_size(24);
-        let mut chart = builder.build_cartesian_2d(0.0..story.seconds, rows.lanes as f64..0.0).map_err(chart_error)?;
+        let mut chart = builder.build_cartesian_2d(0.0..data.seconds, layout.lanes as f64..0.0).map_err(chart_error)?;
         draw_grid(&mut chart, 0)?;
-        let name = |text: &str, lane: f64| {
+        let draw_row_name = |text: &str, lane: f64| {
             let (x, y) = chart.backend_coord(&(0.0, lane));
             let style = font(12, &TEXT_COLOR).pos(Pos::new(HPos::Right, VPos::Center));
             area.draw(&Text::new(text.to_owned(), (x - 8, y), style)).map_err(chart_error)
         };
-        name("phases", 0.5)?;
-        rows.members.iter().try_for_each(|(member, first, lanes)| name(member, *first as f64 + *lanes as f64 / 2.0))?;
-        name("new leaders", rows.lanes as f64 - 0.5)?;
-        draw_phases(area, &mut chart, story)?;
-        draw_bars(area, &mut chart, story, &rows)?;
-        draw_leader_changes(&mut chart, story, rows.lanes as f64)
+        draw_row_name("phases", 0.5)?;
+        for row in &layout.members {
+            draw_row_name(&row.name, row.first_lane as f64 + row.lane_count as f64 / 2.0)?;
+        }
+        draw_row_name("new leaders", layout.lanes as f64 - 0.5)?;
+        draw_phases(area, &mut chart, data)?;
+        draw_bars(area, &mut chart, data, &layout)?;
+        draw_leader_changes(&mut chart, data, layout.lanes as f64)
     })
 }
 
@@ -243,21 +252,21 @@ fn draw_label(
     chart: &TimelineChart<'_, '_>,
     text: &str,
     (at_s, lane): (f64, f64),
-    builder: &ChartData,
+    data: &ChartData,
 ) -> Result<()> {
     let (x, y) = chart.backend_coord(&(at_s, lane));
-    let (side, shift) = if at_s > builder.seconds * 0.85 { (HPos::Right, -4) } else { (HPos::Left, 4) };
+    let (side, shift) = if at_s > data.seconds * 0.85 { (HPos::Right, -4) } else { (HPos::Left, 4) };
     let style = font(11, &TEXT_COLOR).pos(Pos::new(side, VPos::Center));
     area.draw(&Text::new(text.to_owned(), (x + shift, y), style)).map_err(chart_error)
 }
 
-fn draw_phases(area: &SvgArea<'_>, chart: &mut TimelineChart<'_, '_>, builder: &ChartData) -> Result<()> {
-    for span in &builder.phases {
+fn draw_phases(area: &SvgArea<'_>, chart: &mut TimelineChart<'_, '_>, data: &ChartData) -> Result<()> {
+    for span in &data.phases {
         let edge = PathElement::new([(span.from_s, 0.0), (span.from_s, 1.0)], MUTED_COLOR.stroke_width(1));
         chart.draw_series([edge]).map_err(chart_error)?;
         // Short phases, such as healing, get no label, because it would overlap the next one.
-        if span.until_s - span.from_s > builder.seconds * 0.06 {
-            draw_label(area, chart, span.phase.name(), (span.from_s, 0.5), builder)?;
+        if span.until_s - span.from_s > data.seconds * 0.06 {
+            draw_label(area, chart, span.phase.name(), (span.from_s, 0.5), data)?;
         }
     }
     Ok(())
@@ -266,23 +275,23 @@ fn draw_phases(area: &SvgArea<'_>, chart: &mut TimelineChart<'_, '_>, builder: &
 fn draw_bars(
     area: &SvgArea<'_>,
     chart: &mut TimelineChart<'_, '_>,
-    builder: &ChartData,
-    rows: &TimelineLayout,
+    data: &ChartData,
+    layout: &TimelineLayout,
 ) -> Result<()> {
-    for bar in &builder.bars {
+    for bar in &data.bars {
         let name = bar.member.to_string();
-        let Some((_, first, lanes)) = rows.members.iter().find(|(member, ..)| *member == name) else { continue };
-        let lane = (first + bar.lane.min(lanes - 1)) as f64;
-        let corners = [(bar.from_s, lane + 0.12), (bar_end_s(bar, builder), lane + 0.88)];
+        let Some(row) = layout.members.iter().find(|row| row.name == name) else { continue };
+        let lane = (row.first_lane + bar.lane.min(row.lane_count - 1)) as f64;
+        let corners = [(bar.from_s, lane + 0.12), (bar_end_s(bar, data), lane + 0.88)];
         chart.draw_series([Rectangle::new(corners, layer_color(bar.layer).filled())]).map_err(chart_error)?;
-        draw_label(area, chart, bar.kind, (bar.from_s, lane + 0.5), builder)?;
+        draw_label(area, chart, bar.kind, (bar.from_s, lane + 0.5), data)?;
     }
     Ok(())
 }
 
-fn draw_leader_changes(chart: &mut TimelineChart<'_, '_>, builder: &ChartData, lanes: f64) -> Result<()> {
+fn draw_leader_changes(chart: &mut TimelineChart<'_, '_>, data: &ChartData, lanes: f64) -> Result<()> {
     let tick = |at_s: f64| PathElement::new([(at_s, lanes - 0.85), (at_s, lanes - 0.15)], BLUE.stroke_width(2));
-    chart.draw_series(builder.leader_changes.iter().map(|change| tick(change.at_s))).map(drop).map_err(chart_error)
+    chart.draw_series(data.leader_changes.iter().map(|change| tick(change.at_s))).map(drop).map_err(chart_error)
 }
 
 /// Returns the bar color of a fault layer. All colors are light enough for dark text to be readable on them.

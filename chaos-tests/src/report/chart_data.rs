@@ -94,20 +94,20 @@ pub(super) struct ChartData {
 
 impl ChartData {
     /// Extracts the chart data from a finished run.
-    pub(super) fn from_run(trial: &ChaosRun) -> ChartData {
-        let history = &trial.history;
-        let seconds = trial.figures.seconds.max(1.0);
-        let (changes, changed) = leader_changes(history);
+    pub(super) fn from_run(run: &ChaosRun) -> ChartData {
+        let history = &run.history;
+        let seconds = run.figures.seconds.max(1.0);
+        let (changes, change_count) = leader_changes(history);
         let bars = fault_bars(history, seconds);
-        let width_s = trial.figures.curve.len().div_ceil(MAX_POINTS).max(1);
+        let width_s = run.figures.curve.len().div_ceil(MAX_POINTS).max(1);
         ChartData {
             seconds,
             members: members(history, &bars),
             bars,
             phases: phases(history, seconds),
             leader_changes: changes,
-            leader_change_count: changed,
-            points: points(trial, width_s),
+            leader_change_count: change_count,
+            points: points(run, width_s),
             point_width_s: width_s,
         }
     }
@@ -127,57 +127,57 @@ fn members(history: &History, bars: &[FaultBar]) -> Vec<MemberName> {
 }
 
 fn phases(history: &History, seconds: f64) -> Vec<PhaseSpan> {
-    let mut marks = history.phases.clone();
-    marks.sort_by_key(|mark| mark.at_us);
-    let ends = marks.iter().skip(1).map(|mark| micros_to_seconds(mark.at_us)).chain([seconds]);
-    let span = |(mark, until_s): (&PhaseRecord, f64)| {
-        let from_s = micros_to_seconds(mark.at_us).min(seconds);
-        PhaseSpan { phase: mark.phase, from_s, until_s: until_s.max(from_s) }
+    let mut records = history.phases.clone();
+    records.sort_by_key(|record| record.at_us);
+    let ends = records.iter().skip(1).map(|record| micros_to_seconds(record.at_us)).chain([seconds]);
+    let span = |(record, until_s): (&PhaseRecord, f64)| {
+        let from_s = micros_to_seconds(record.at_us).min(seconds);
+        PhaseSpan { phase: record.phase, from_s, until_s: until_s.max(from_s) }
     };
-    marks.iter().zip(ends).map(span).collect()
+    records.iter().zip(ends).map(span).collect()
 }
 
 fn leader_changes(history: &History) -> (Vec<LeaderChange>, usize) {
     let mut last: BTreeMap<GroupName, (u64, MemberName)> = BTreeMap::new();
     let mut changes = Vec::new();
-    let mut changed = 0;
+    let mut change_count = 0;
     for observation in &history.observations {
         let Observation::Leader { group, term, member } = observation.what else { continue };
-        let is_news = last.get(&group).is_none_or(|(before, _)| *before < term);
-        if is_news && last.insert(group, (term, member)).is_some() {
-            changed += 1;
+        let is_new_term = last.get(&group).is_none_or(|(last_term, _)| *last_term < term);
+        if is_new_term && last.insert(group, (term, member)).is_some() {
+            change_count += 1;
             if changes.len() < MAX_MARKS {
                 changes.push(LeaderChange { at_s: micros_to_seconds(observation.at_us), group, member });
             }
         }
     }
-    (changes, changed)
+    (changes, change_count)
 }
 
 /// Returns a fault's end time: its end mark, the next healing, or the end of the run. Operator actions have no
 /// duration.
-fn fault_end_s(history: &History, mark: &FaultRecord, seconds: f64) -> f64 {
-    let later = history.faults.iter().filter(|other| other.at_us > mark.at_us);
-    let own = later.clone().find(|other| other.is_end && other.step.is_some() && other.step == mark.step);
-    if own.is_none() && matches!(mark.fault.kind().layer(), FaultLayer::Operator | FaultLayer::Everything) {
-        return micros_to_seconds(mark.at_us);
+fn fault_end_s(history: &History, record: &FaultRecord, seconds: f64) -> f64 {
+    let later = history.faults.iter().filter(|other| other.at_us > record.at_us);
+    let end_record = later.clone().find(|other| other.is_end && other.step.is_some() && other.step == record.step);
+    if end_record.is_none() && matches!(record.fault.kind().layer(), FaultLayer::Operator | FaultLayer::Everything) {
+        return micros_to_seconds(record.at_us);
     }
     let healed = later.filter(|other| other.fault.kind() == FaultKind::Heal).map(|other| other.at_us).min();
-    own.map(|end| end.at_us).or(healed).map_or(seconds, micros_to_seconds)
+    end_record.map(|end| end.at_us).or(healed).map_or(seconds, micros_to_seconds)
 }
 
 fn fault_bars(history: &History, seconds: f64) -> Vec<FaultBar> {
     let mut bars: Vec<FaultBar> = Vec::new();
-    for mark in history.faults.iter().filter(|mark| !mark.is_end && mark.fault.kind() != FaultKind::Heal) {
-        let InjectionResult::Installed { on, .. } = &mark.applied else { continue };
-        let from_s = micros_to_seconds(mark.from_us);
-        let until_s = fault_end_s(history, mark, seconds);
+    for record in history.faults.iter().filter(|record| !record.is_end && record.fault.kind() != FaultKind::Heal) {
+        let InjectionResult::Installed { on, .. } = &record.applied else { continue };
+        let from_s = micros_to_seconds(record.from_us);
+        let until_s = fault_end_s(history, record, seconds);
         for member in on.iter().copied().take(MAX_MARKS.saturating_sub(bars.len())) {
-            let meets = |bar: &&FaultBar| bar.member == member && bar.until_s >= from_s;
-            let taken: BTreeSet<usize> = bars.iter().filter(meets).map(|bar| bar.lane).collect();
-            let lane = (0..).find(|lane| !taken.contains(lane)).unwrap_or(0);
-            let kind = mark.fault.kind().name();
-            let layer = mark.fault.kind().layer();
+            let overlaps = |bar: &&FaultBar| bar.member == member && bar.until_s >= from_s;
+            let used_lanes: BTreeSet<usize> = bars.iter().filter(overlaps).map(|bar| bar.lane).collect();
+            let lane = (0..).find(|lane| !used_lanes.contains(lane)).unwrap_or(0);
+            let kind = record.fault.kind().name();
+            let layer = record.fault.kind().layer();
             bars.push(FaultBar { member, kind, layer, from_s, until_s, lane });
         }
     }
@@ -193,37 +193,39 @@ struct ResponseStats {
 
 fn response_stats(history: &History, width_s: usize) -> BTreeMap<usize, ResponseStats> {
     let mut responses: BTreeMap<usize, ResponseStats> = BTreeMap::new();
-    for query in history.operations.iter().filter(|one| one.call.is_query()) {
+    for query in history.operations.iter().filter(|operation| operation.call.is_query()) {
         if let (Some(recommendation), Some(returned), Some(took_us)) =
             (query.recommendation(), query.returned_us, query.latency_us())
         {
-            let at = responses.entry(micros_to_seconds(returned) as usize / width_s).or_default();
-            at.took_ms.push(took_us as f64 / 1e3);
-            at.non_personalized += u64::from(recommendation.has_degradation(RecordedDegradationKind::UserState));
+            let stats = responses.entry(micros_to_seconds(returned) as usize / width_s).or_default();
+            stats.took_ms.push(took_us as f64 / 1e3);
+            stats.non_personalized += u64::from(recommendation.has_degradation(RecordedDegradationKind::UserState));
         }
     }
     responses
 }
 
-fn points(trial: &ChaosRun, width_s: usize) -> Vec<ChartPoint> {
-    let mut responses = response_stats(&trial.history, width_s);
-    let point = |(place, seconds): (usize, &[PerSecondMetrics])| {
+fn points(run: &ChaosRun, width_s: usize) -> Vec<ChartPoint> {
+    let mut responses = response_stats(&run.history, width_s);
+    let mut points = Vec::new();
+    for (index, seconds) in run.figures.curve.chunks(width_s).enumerate() {
         let length = seconds.len().max(1) as f64;
-        let mean = |of: fn(&PerSecondMetrics) -> u64| seconds.iter().map(of).sum::<u64>() as f64 / length;
-        let worst = |of: fn(&PerSecondMetrics) -> f64| seconds.iter().map(of).fold(1.0, f64::min) * 100.0;
-        let responses = responses.remove(&place).unwrap_or_default();
-        let spread = Some(Percentiles::new(responses.took_ms)).filter(|spread| spread.count() > 0);
-        ChartPoint {
-            at_s: (place * width_s) as f64,
+        let mean = |metric: fn(&PerSecondMetrics) -> u64| seconds.iter().map(metric).sum::<u64>() as f64 / length;
+        let worst = |metric: fn(&PerSecondMetrics) -> f64| seconds.iter().map(metric).fold(1.0, f64::min) * 100.0;
+        let responses = responses.remove(&index).unwrap_or_default();
+        let percentiles = Percentiles::new(responses.took_ms);
+        let has_latencies = percentiles.count() > 0;
+        points.push(ChartPoint {
+            at_s: (index * width_s) as f64,
             answered: mean(|second| second.queries),
             failed: mean(|second| second.failed),
             non_personalized: responses.non_personalized as f64 / length,
             coverage: worst(|second| second.coverage),
             personalized: worst(|second| second.personal),
             acked: mean(|second| second.acked),
-            p50_ms: spread.as_ref().map(|spread| spread.quantile(0.5)),
-            p99_ms: spread.as_ref().map(|spread| spread.quantile(0.99)),
-        }
-    };
-    trial.figures.curve.chunks(width_s).enumerate().map(point).collect()
+            p50_ms: has_latencies.then(|| percentiles.quantile(0.5)),
+            p99_ms: has_latencies.then(|| percentiles.quantile(0.99)),
+        });
+    }
+    points
 }

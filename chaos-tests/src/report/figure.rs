@@ -24,7 +24,7 @@ impl ChartFigure<'_> {
             figure {
                 figcaption {
                     b { (self.title) } " "
-                    @for (class, what) in self.legend { span class={ "key " (class) } { i {} (what) } }
+                    @for (class, label) in self.legend { span class={ "key " (class) } { i {} (label) } }
                 }
                 svg viewBox=(format!("0 0 {WIDTH} {}", self.svg.height)) role="img" aria-labelledby={ (title) " " (desc) }
                     xmlns="http://www.w3.org/2000/svg" {
@@ -32,59 +32,59 @@ impl ChartFigure<'_> {
                     desc id=(desc) { (self.description) }
                     (PreEscaped(&self.svg.markup))
                 }
-                details { summary { "the same as a table" } div class="scroll" { (self.table) } }
+                details { summary { "Show as a table" } div class="scroll" { (self.table) } }
             }
         }
     }
 }
 
 /// Renders the section that contains all charts.
-pub(super) fn render_figures(trial: &ChaosRun, story: &ChartData, charts: &ReportCharts) -> Markup {
+pub(super) fn render_figures(run: &ChaosRun, data: &ChartData, charts: &ReportCharts) -> Markup {
     let figures = [
-        timeline_figure(story, &charts.timeline),
-        queries_figure(trial, story, &charts.queries),
-        coverage_figure(story, &charts.shares),
-        acked_figure(trial, story, &charts.acked),
-        latency_figure(trial, story, &charts.latency),
+        timeline_figure(data, &charts.timeline),
+        queries_figure(run, data, &charts.queries),
+        coverage_figure(data, &charts.shares),
+        acked_figure(run, data, &charts.acked),
+        latency_figure(run, data, &charts.latency),
     ];
     html! {
         section {
-            h2 { "How it went" }
+            h2 { "Charts" }
             p class="soft" {
-                "Times are seconds of the run, the same on every drawing; shaded is where something was broken. A point stands for "
-                (story.point_width_s) " s."
+                "All charts share one time axis, in seconds since the start of the run. Shading marks active faults. Each point covers "
+                (data.point_width_s) " s."
             }
             @for figure in &figures { (figure.render()) }
         }
     }
 }
 
-fn timeline_figure<'a>(story: &ChartData, svg: &'a SvgContent) -> ChartFigure<'a> {
+fn timeline_figure<'a>(data: &ChartData, svg: &'a SvgContent) -> ChartFigure<'a> {
     let table = html! {
         table {
-            thead { tr { th class="n" { "from" } th class="n" { "until" } th { "who" } th { "what" } } }
+            thead { tr { th class="n" { "from" } th class="n" { "until" } th { "member" } th { "event" } } }
             tbody {
-                @for span in &story.phases {
+                @for span in &data.phases {
                     tr { (time_cell(span.from_s)) (time_cell(span.until_s)) td { "phase" } td { (span.phase) } }
                 }
-                @for bar in story.bars.iter().take(MAX_TABLE_ROWS) {
+                @for bar in data.bars.iter().take(MAX_TABLE_ROWS) {
                     tr { (time_cell(bar.from_s)) (time_cell(bar.until_s)) td { (bar.member) } td { (bar.kind) } }
                 }
-                @for change in story.leader_changes.iter().take(MAX_TABLE_ROWS) {
+                @for change in data.leader_changes.iter().take(MAX_TABLE_ROWS) {
                     tr { (time_cell(change.at_s)) td {} td { (change.member) } td { "leads " (change.group) } }
                 }
             }
         }
     };
-    let says = format!(
-        "{} phases; {} faults on {} members; {} times another leader was elected.",
-        story.phases.len(),
-        story.bars.len(),
-        story.members.len(),
-        story.leader_change_count
+    let description = format!(
+        "Phases: {}. Faults: {}. Members: {}. Leader changes: {}.",
+        data.phases.len(),
+        data.bars.len(),
+        data.members.len(),
+        data.leader_change_count
     );
     let title = "Phases, faults by member, and new leaders";
-    ChartFigure { id: "timeline", title, description: says, legend: &[("blue", "another leader")], svg, table }
+    ChartFigure { id: "timeline", title, description, legend: &[("blue", "leader change")], svg, table }
 }
 
 fn time_cell(at_s: f64) -> Markup {
@@ -95,16 +95,16 @@ fn time_cell(at_s: f64) -> Markup {
 type TableColumn = (&'static str, fn(&ChartPoint) -> Option<f64>);
 
 /// Renders a data table with one row per chart point.
-fn data_table(story: &ChartData, columns: &[TableColumn]) -> Markup {
+fn data_table(data: &ChartData, columns: &[TableColumn]) -> Markup {
     html! {
         table {
             thead { tr { th class="n" { "from" } @for (name, _) in columns { th class="n" { (name) } } } }
             tbody {
-                @for point in &story.points {
+                @for point in &data.points {
                     tr {
                         (time_cell(point.at_s))
-                        @for (_, of) in columns {
-                            td class="n" { (of(point).map_or_else(String::new, |value| format!("{value:.1}"))) }
+                        @for (_, value_of) in columns {
+                            td class="n" { (value_of(point).map_or_else(String::new, |value| format!("{value:.1}"))) }
                         }
                     }
                 }
@@ -113,74 +113,70 @@ fn data_table(story: &ChartData, columns: &[TableColumn]) -> Markup {
     }
 }
 
-fn queries_figure<'a>(trial: &ChaosRun, builder: &ChartData, svg: &'a SvgContent) -> ChartFigure<'a> {
-    let figures = &trial.figures;
-    let says = format!(
-        "{} queries were answered, {} of the answers were not personal though they could have been, {} queries failed through living nodes.",
+fn queries_figure<'a>(run: &ChaosRun, data: &ChartData, svg: &'a SvgContent) -> ChartFigure<'a> {
+    let figures = &run.figures;
+    let description = format!(
+        "Successful queries: {}, of which not personalized: {}. Queries that failed on healthy nodes: {}.",
         figures.queries, figures.impersonal, figures.queries_failed
     );
-    let keys = &[("blue", "answered"), ("orange", "not personal"), ("red", "failed through living nodes")];
+    let legend = &[("blue", "successful"), ("orange", "not personalized"), ("red", "failed on healthy nodes")];
     let table = data_table(
-        builder,
+        data,
         &[
-            ("answered a second", |point| Some(point.answered)),
-            ("not personal a second", |point| Some(point.non_personalized)),
-            ("failed a second", |point| Some(point.failed)),
+            ("successful per second", |point| Some(point.answered)),
+            ("not personalized per second", |point| Some(point.non_personalized)),
+            ("failed per second", |point| Some(point.failed)),
         ],
     );
-    ChartFigure { id: "queries", title: "Queries a second", description: says, legend: keys, svg, table }
+    ChartFigure { id: "queries", title: "Queries per second", description, legend, svg, table }
 }
 
-fn coverage_figure<'a>(builder: &ChartData, svg: &'a SvgContent) -> ChartFigure<'a> {
-    let worst = |of: fn(&ChartPoint) -> f64| builder.points.iter().map(of).fold(100.0, f64::min);
-    let says = format!(
-        "At worst {:.0} percent of the asked shards answered in a second, and {:.0} percent of the answers were personal.",
+fn coverage_figure<'a>(data: &ChartData, svg: &'a SvgContent) -> ChartFigure<'a> {
+    let worst = |value_of: fn(&ChartPoint) -> f64| data.points.iter().map(value_of).fold(100.0, f64::min);
+    let description = format!(
+        "In the worst second, {:.0} % of the queried shards responded and {:.0} % of the responses were personalized.",
         worst(|point| point.coverage),
         worst(|point| point.personalized)
     );
-    let keys = &[("blue", "asked shards that answered"), ("orange", "answers that used the user's own state")];
+    let legend = &[("blue", "queried shards that responded"), ("orange", "personalized responses")];
     let columns: [TableColumn; 2] =
-        [("coverage %", |point| Some(point.coverage)), ("personal %", |point| Some(point.personalized))];
-    let table = data_table(builder, &columns);
+        [("coverage %", |point| Some(point.coverage)), ("personalized %", |point| Some(point.personalized))];
+    let table = data_table(data, &columns);
     ChartFigure {
         id: "coverage",
-        title: "Coverage, percent, the worst second of each point",
-        description: says,
-        legend: keys,
+        title: "Coverage in percent (worst second of each interval)",
+        description,
+        legend,
         svg,
         table,
     }
 }
 
-fn acked_figure<'a>(trial: &ChaosRun, builder: &ChartData, svg: &'a SvgContent) -> ChartFigure<'a> {
-    let says = format!("{} events were acked in all.", trial.figures.events_acked);
-    let table = data_table(builder, &[("acked a second", |point| Some(point.acked))]);
+fn acked_figure<'a>(run: &ChaosRun, data: &ChartData, svg: &'a SvgContent) -> ChartFigure<'a> {
+    let description = format!("Acknowledged events in total: {}.", run.figures.events_acked);
+    let table = data_table(data, &[("acknowledged per second", |point| Some(point.acked))]);
     ChartFigure {
         id: "acked",
-        title: "Events acked a second",
-        description: says,
-        legend: &[("blue", "acked")],
+        title: "Acknowledged events per second",
+        description,
+        legend: &[("blue", "acknowledged")],
         svg,
         table,
     }
 }
 
-fn latency_figure<'a>(trial: &ChaosRun, builder: &ChartData, svg: &'a SvgContent) -> ChartFigure<'a> {
-    let by_phase = trial.figures.latencies.iter();
+fn latency_figure<'a>(run: &ChaosRun, data: &ChartData, svg: &'a SvgContent) -> ChartFigure<'a> {
+    let by_phase = run.figures.latencies.iter();
     let by_phase: Vec<String> = by_phase
-        .map(|one| {
-            format!("{}: p50 {:.1} ms, p99 {:.1} ms, longest {:.1} ms", one.phase, one.p50_ms, one.p99_ms, one.max_ms)
+        .map(|latency| {
+            format!(
+                "{}: p50 {:.1} ms, p99 {:.1} ms, longest {:.1} ms",
+                latency.phase, latency.p50_ms, latency.p99_ms, latency.max_ms
+            )
         })
         .collect();
-    let table = data_table(builder, &[("p50 ms", |point| point.p50_ms), ("p99 ms", |point| point.p99_ms)]);
-    let title = "Latency of answered queries, milliseconds, logarithmic";
-    let keys = &[("blue", "p50"), ("orange", "p99")];
-    ChartFigure {
-        id: "latency",
-        title,
-        description: format!("By phase: {}.", by_phase.join("; ")),
-        legend: keys,
-        svg,
-        table,
-    }
+    let table = data_table(data, &[("p50 ms", |point| point.p50_ms), ("p99 ms", |point| point.p99_ms)]);
+    let title = "Latency of successful queries in milliseconds (log scale)";
+    let legend = &[("blue", "p50"), ("orange", "p99")];
+    ChartFigure { id: "latency", title, description: format!("By phase: {}.", by_phase.join("; ")), legend, svg, table }
 }

@@ -17,11 +17,11 @@ const MAX_SCHEDULE_CHARS: usize = 20_000;
 
 /// Truncates text to `max` characters, and appends a marker if anything was removed.
 fn truncate(text: &str, max: usize) -> String {
-    let mut cut: String = text.chars().take(max).collect();
-    if cut.len() < text.len() {
-        cut.push_str(" [...]");
+    let mut truncated: String = text.chars().take(max).collect();
+    if truncated.len() < text.len() {
+        truncated.push_str(" [...]");
     }
-    cut
+    truncated
 }
 
 fn format_seconds(time: Option<f64>) -> String {
@@ -29,45 +29,45 @@ fn format_seconds(time: Option<f64>) -> String {
 }
 
 /// Renders the complete page.
-pub(super) fn render(trial: &ChaosRun, story: &ChartData, charts: &ReportCharts) -> Markup {
-    let name = truncate(&trial.scenario, MAX_TEXT_CHARS);
+pub(super) fn render(run: &ChaosRun, data: &ChartData, charts: &ReportCharts) -> Markup {
+    let name = truncate(&run.scenario, MAX_TEXT_CHARS);
     html! {
         (DOCTYPE)
         html lang="en" {
             head {
                 meta charset="utf-8";
                 meta name="viewport" content="width=device-width, initial-scale=1";
-                title { (name) ": " (if trial.is_passed { "passed" } else { "failed" }) }
+                title { (name) ": " (if run.is_passed { "passed" } else { "failed" }) }
                 style { (PreEscaped(include_str!("style.css"))) }
             }
             body {
-                (summary(trial, &name))
+                (summary(run, &name))
                 main {
-                    (faults_section(trial))
-                    (render_figures(trial, story, charts))
-                    (verdicts_section(trial))
-                    (skipped_section(trial))
-                    (rerun_section(trial))
+                    (faults_section(run))
+                    (render_figures(run, data, charts))
+                    (verdicts_section(run))
+                    (skipped_section(run))
+                    (rerun_section(run))
                 }
             }
         }
     }
 }
 
-fn summary(trial: &ChaosRun, name: &str) -> Markup {
-    let (class, verdict) = if trial.is_passed { ("pass", "Passed") } else { ("fail", "Failed") };
-    let header = &trial.history.header;
+fn summary(run: &ChaosRun, name: &str) -> Markup {
+    let (class, verdict) = if run.is_passed { ("pass", "Passed") } else { ("fail", "Failed") };
+    let header = &run.history.header;
     html! {
         header {
             p class={ "verdict " (class) } { (verdict) }
             h1 { (name) }
-            p { (truncate(&trial.shows, MAX_TEXT_CHARS)) }
+            p { (truncate(&run.shows, MAX_TEXT_CHARS)) }
             p class="soft" {
-                (describe_backend(trial.world)) ", seed " (trial.seed) ", " (format!("{:.1}", trial.figures.seconds)) " s: "
+                (describe_backend(run.world)) ", seed " (run.seed) ", " (format!("{:.1}", run.figures.seconds)) " s: "
                 (header.nodes) " nodes, " (header.coordinators) " coordinators, " (header.replication) " replicas of each of "
                 (header.user_shards) " user and " (header.item_shards) " item shards."
             }
-            (metric_tiles(trial))
+            (metric_tiles(run))
         }
     }
 }
@@ -75,85 +75,93 @@ fn summary(trial: &ChaosRun, name: &str) -> Markup {
 fn describe_backend(backend: BackendKind) -> &'static str {
     match backend {
         BackendKind::Sim => "In the simulation",
-        BackendKind::Local => "In a lab of real processes",
-        BackendKind::Drill => "On a cluster that an engineer named",
+        BackendKind::Local => "On a local test cluster",
+        BackendKind::Drill => "On an existing cluster",
     }
 }
 
-fn metric_tiles(trial: &ChaosRun) -> Markup {
-    let figures = &trial.figures;
-    let felt = || figures.faults.iter().filter(|felt| felt.led > 0);
-    // Show the worst case over all faults, because that is what an operator has to plan for.
-    let longest = |of: fn(&FaultImpact) -> Option<f64>| {
-        let all: Option<Vec<f64>> = felt().map(of).collect();
-        let longest = all.map(|all| all.into_iter().fold(0.0, f64::max));
-        if felt().next().is_none() { "no leader was lost".to_owned() } else { format_seconds(longest) }
-    };
-    let lost = figures.events_lost.map_or_else(|| "not audited".to_owned(), |lost| lost.to_string());
-    let failed = format!("{} of {}", figures.queries_failed, figures.queries + figures.queries_failed);
+/// Formats the worst case of a failover time over all faults, because that is what an operator has to plan for.
+fn format_worst_failover(faults: &[FaultImpact], time_of: fn(&FaultImpact) -> Option<f64>) -> String {
+    let times: Vec<Option<f64>> = faults.iter().filter(|impact| impact.led > 0).map(time_of).collect();
+    if times.is_empty() {
+        return "no leader was lost".to_owned();
+    }
+
+    // This is `None` if any failover never completed.
+    let times: Option<Vec<f64>> = times.into_iter().collect();
+    format_seconds(times.map(|times| times.into_iter().fold(0.0, f64::max)))
+}
+
+fn metric_tiles(run: &ChaosRun) -> Markup {
+    let metrics = &run.figures;
+    let lost = metrics.events_lost.map_or_else(|| "not audited".to_owned(), |lost| lost.to_string());
+    let failed = format!("{} of {}", metrics.queries_failed, metrics.queries + metrics.queries_failed);
     let tiles = [
-        ("until another leader led, at worst", longest(|felt| felt.detected_s)),
-        ("until every shard took writes, at worst", longest(|felt| felt.recovered_s)),
-        ("queries failed through living nodes", failed),
-        ("events acked", figures.events_acked.to_string()),
-        ("acked events lost", lost),
-        ("events of unknown outcome", figures.events_unknown.to_string()),
-        ("answers that missed something and said so", figures.degraded.to_string()),
-        ("of these, not personal", figures.impersonal.to_string()),
+        ("longest time to a new leader", format_worst_failover(&metrics.faults, |impact| impact.detected_s)),
+        (
+            "longest time until all shards accepted writes",
+            format_worst_failover(&metrics.faults, |impact| impact.recovered_s),
+        ),
+        ("queries failed on healthy nodes", failed),
+        ("events acknowledged", metrics.events_acked.to_string()),
+        ("acknowledged events lost", lost),
+        ("events with an unknown outcome", metrics.events_unknown.to_string()),
+        ("responses marked as degraded", metrics.degraded.to_string()),
+        ("of these, not personalized", metrics.impersonal.to_string()),
     ];
     html! {
         dl class="figures" {
-            @for (what, figure) in tiles { div { dt { (what) } dd { (figure) } } }
+            @for (label, value) in tiles { div { dt { (label) } dd { (value) } } }
         }
     }
 }
 
-fn faults_section(trial: &ChaosRun) -> Markup {
-    let faults = &trial.figures.faults;
+fn faults_section(run: &ChaosRun) -> Markup {
+    let faults = &run.figures.faults;
     html! {
         section {
-            h2 { "What was done" }
-            @if faults.is_empty() { p { "Nothing but load." } }
+            h2 { "Injected faults" }
+            @if faults.is_empty() { p { "No faults were injected." } }
             @else {
                 div class="scroll" { table {
                     thead { tr {
-                        th class="n" { "at" } th { "fault" } th { "what came of it" } th class="n" { "leaders lost" }
-                        th class="n" { "another led" } th class="n" { "all took writes" }
+                        th class="n" { "at" } th { "fault" } th { "result" } th class="n" { "leaders lost" }
+                        th class="n" { "new leader after" } th class="n" { "writable after" }
                     } }
-                    tbody { @for felt in faults.iter().take(MAX_TABLE_ROWS) { (fault_row(felt)) } }
+                    tbody { @for impact in faults.iter().take(MAX_TABLE_ROWS) { (fault_row(impact)) } }
                 } }
                 (omitted_rows_note(faults.len()))
             }
-            @for note in trial.figures.notes.iter().take(MAX_TABLE_ROWS) { p { "Note: " (truncate(note, MAX_TEXT_CHARS)) } }
+            @for note in run.figures.notes.iter().take(MAX_TABLE_ROWS) { p { "Note: " (truncate(note, MAX_TEXT_CHARS)) } }
         }
     }
 }
 
-fn fault_row(felt: &FaultImpact) -> Markup {
-    let time = |time: Option<f64>| if felt.led == 0 { String::new() } else { format_seconds(time) };
+fn fault_row(impact: &FaultImpact) -> Markup {
+    let time = |time: Option<f64>| if impact.led == 0 { String::new() } else { format_seconds(time) };
     html! {
         tr {
-            td class="n" { (format!("{:.2} s", felt.at_s)) }
-            td { @if felt.is_end { "end of " } (truncate(&felt.fault, MAX_TEXT_CHARS)) }
-            td { (truncate(&felt.applied, MAX_TEXT_CHARS)) }
-            td class="n" { (felt.led) }
-            td class="n" { (time(felt.detected_s)) }
-            td class="n" { (time(felt.recovered_s)) }
+            td class="n" { (format!("{:.2} s", impact.at_s)) }
+            td { @if impact.is_end { "end of " } (truncate(&impact.fault, MAX_TEXT_CHARS)) }
+            td { (truncate(&impact.applied, MAX_TEXT_CHARS)) }
+            td class="n" { (impact.led) }
+            td class="n" { (time(impact.detected_s)) }
+            td class="n" { (time(impact.recovered_s)) }
         }
     }
 }
 
 fn omitted_rows_note(count: usize) -> Markup {
-    html! { @if count > MAX_TABLE_ROWS { p class="soft" { "and " (count - MAX_TABLE_ROWS) " more, which the history has" } } }
+    html! { @if count > MAX_TABLE_ROWS { p class="soft" { "and " (count - MAX_TABLE_ROWS) " more; see the history file" } } }
 }
 
-fn verdicts_section(trial: &ChaosRun) -> Markup {
+fn verdicts_section(run: &ChaosRun) -> Markup {
     html! {
         section {
             h2 { "Verdicts" }
             div class="scroll" { table {
-                thead { tr { th { "judge" } th { "verdict" } th { "evidence" } } }
-                tbody { @for (checker, verdict) in &trial.judgement.verdicts { (self::verdict_row(*checker, verdict)) } }
+                thead { tr { th { "checker" } th { "verdict" } th { "evidence" } } }
+                tbody { @for (checker, verdict) in &run.judgement.verdicts { (self::verdict_row(*checker, verdict)) } }
             } }
         }
     }
@@ -163,8 +171,8 @@ fn verdict_row(checker: CheckerKind, verdict: &CheckVerdict) -> Markup {
     let (class, word) = match verdict {
         CheckVerdict::Pass { .. } => ("pass", "pass"),
         CheckVerdict::Fail { .. } => ("fail", "FAIL"),
-        CheckVerdict::Unknown { .. } => ("open", "UNKNOWN: no pass"),
-        CheckVerdict::NotApplicable { .. } => ("soft", "nothing to judge"),
+        CheckVerdict::Unknown { .. } => ("open", "INCONCLUSIVE"),
+        CheckVerdict::NotApplicable { .. } => ("soft", "not applicable"),
     };
     html! {
         tr {
@@ -172,10 +180,10 @@ fn verdict_row(checker: CheckerKind, verdict: &CheckVerdict) -> Markup {
             td class=(class) { (word) }
             td {
                 @match verdict {
-                    CheckVerdict::Pass { judged } => { (judged) " judged" }
+                    CheckVerdict::Pass { judged } => { (judged) " checked" }
                     CheckVerdict::Fail { count, evidence } => {
-                        (count) " violations"
-                        ul { @for one in evidence { (violation_item(one)) } }
+                        (count) (if *count == 1 { " violation" } else { " violations" })
+                        ul { @for violation in evidence { (violation_item(violation)) } }
                     }
                     CheckVerdict::Unknown { why } | CheckVerdict::NotApplicable { why } => (truncate(why, MAX_TEXT_CHARS)),
                 }
@@ -184,60 +192,61 @@ fn verdict_row(checker: CheckerKind, verdict: &CheckVerdict) -> Markup {
     }
 }
 
-fn violation_item(one: &Violation) -> Markup {
-    let operations: Vec<String> = one.operations.iter().take(8).map(u64::to_string).collect();
+fn violation_item(violation: &Violation) -> Markup {
+    let operations: Vec<String> = violation.operations.iter().take(8).map(u64::to_string).collect();
     html! {
         li {
-            b { (truncate(&one.kind, MAX_TEXT_CHARS)) } ": " (truncate(&one.what, MAX_TEXT_CHARS))
-            @if let Some(at_us) = one.at_us { " (at " (format!("{:.3}", at_us as f64 / 1e6)) " s)" }
+            b { (truncate(&violation.kind, MAX_TEXT_CHARS)) } ": " (truncate(&violation.what, MAX_TEXT_CHARS))
+            @if let Some(at_us) = violation.at_us { " (at " (format!("{:.3}", at_us as f64 / 1e6)) " s)" }
             @if !operations.is_empty() { span class="soft" { " operations " (operations.join(", ")) } }
         }
     }
 }
 
 /// Renders the skipped or indeterminate faults and the checks that were not made.
-fn skipped_section(trial: &ChaosRun) -> Markup {
-    let faults: Vec<(String, &'static str, &str)> = trial
-        .history
-        .faults
-        .iter()
-        .filter_map(|mark| {
-            let (word, why) = match &mark.applied {
-                InjectionResult::Installed { .. } => return None,
-                InjectionResult::Skipped { why } => ("skipped", why),
-                InjectionResult::Indeterminate { why } => ("may have happened or not", why),
-            };
-            Some((mark.fault.to_string(), word, why.as_str()))
-        })
-        .collect();
-    let verdicts = trial.judgement.verdicts.iter().filter_map(|(checker, verdict)| match verdict {
-        CheckVerdict::Unknown { why } => Some((checker, "could not tell", why)),
-        CheckVerdict::NotApplicable { why } => Some((checker, "had nothing to judge", why)),
-        _ => None,
-    });
-    let verdicts: Vec<_> = verdicts.collect();
+fn skipped_section(run: &ChaosRun) -> Markup {
+    let mut faults = Vec::new();
+    for record in &run.history.faults {
+        let (status, reason) = match &record.applied {
+            InjectionResult::Installed { .. } => continue,
+            InjectionResult::Skipped { why } => ("skipped", why),
+            InjectionResult::Indeterminate { why } => ("may or may not have been injected", why),
+        };
+        faults.push((record.fault.to_string(), status, reason));
+    }
+
+    let mut verdicts = Vec::new();
+    for (checker, verdict) in &run.judgement.verdicts {
+        match verdict {
+            CheckVerdict::Unknown { why } => verdicts.push((checker, "was inconclusive", why)),
+            CheckVerdict::NotApplicable { why } => verdicts.push((checker, "was not applicable", why)),
+            CheckVerdict::Pass { .. } | CheckVerdict::Fail { .. } => {}
+        }
+    }
     html! {
         section {
-            h2 { "What was skipped, and why" }
-            @if faults.is_empty() && verdicts.is_empty() { p { "Nothing: every fault was done, and every judge judged." } }
+            h2 { "Skipped faults and checks" }
+            @if faults.is_empty() && verdicts.is_empty() { p { "None: every fault was injected and every checker ran." } }
             ul {
-                @for (fault, word, why) in faults.iter().take(MAX_TABLE_ROWS) {
-                    li { (truncate(fault, MAX_TEXT_CHARS)) " " b { (word) } ": " (truncate(why, MAX_TEXT_CHARS)) }
+                @for (fault, status, reason) in faults.iter().take(MAX_TABLE_ROWS) {
+                    li { (truncate(fault, MAX_TEXT_CHARS)) " " b { (status) } ": " (truncate(reason, MAX_TEXT_CHARS)) }
                 }
-                @for (checker, word, why) in verdicts { li { "judge " (checker) " " b { (word) } ": " (truncate(why, MAX_TEXT_CHARS)) } }
+                @for (checker, status, reason) in verdicts {
+                    li { "checker " (checker) " " b { (status) } ": " (truncate(reason, MAX_TEXT_CHARS)) }
+                }
             }
             (omitted_rows_note(faults.len()))
         }
     }
 }
 
-fn rerun_section(trial: &ChaosRun) -> Markup {
+fn rerun_section(run: &ChaosRun) -> Markup {
     html! {
         section {
-            h2 { "To run it again" }
-            pre { (rerun_command(trial)) }
-            p { "The schedule as it was planned; `docent-chaos replay --history FILE` does the same to another cluster." }
-            pre { (truncate(&trial.history.header.schedule, MAX_SCHEDULE_CHARS)) }
+            h2 { "Reproducing this run" }
+            pre { (rerun_command(run)) }
+            p { "This is the planned schedule. `docent-chaos replay --history FILE` applies it to another cluster." }
+            pre { (truncate(&run.history.header.schedule, MAX_SCHEDULE_CHARS)) }
         }
     }
 }
@@ -248,10 +257,10 @@ fn shell_quote(word: &str) -> String {
     if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', "'\\''")) }
 }
 
-fn rerun_command(trial: &ChaosRun) -> String {
-    let name = shell_quote(&truncate(&trial.scenario, MAX_TEXT_CHARS));
-    let seed = trial.seed;
-    match trial.world {
+fn rerun_command(run: &ChaosRun) -> String {
+    let name = shell_quote(&truncate(&run.scenario, MAX_TEXT_CHARS));
+    let seed = run.seed;
+    match run.world {
         BackendKind::Sim => format!("docent-sim run --seed {seed}"),
         BackendKind::Local => format!("docent-chaos run --scenario {name} --seed {seed}"),
         BackendKind::Drill => {

@@ -22,7 +22,7 @@ fn scenario() -> ChaosScenario {
     ChaosScenario::from_toml(text).unwrap()
 }
 
-fn history(seconds: u64, a_second: u64) -> History {
+fn history(seconds: u64, operations_per_s: u64) -> History {
     let header = HistoryHeader {
         format: HISTORY_FORMAT_VERSION,
         world: BackendKind::Local,
@@ -45,8 +45,8 @@ fn history(seconds: u64, a_second: u64) -> History {
     ] {
         history.phases.push(PhaseRecord { at_us: at_s * 1_000_000, phase });
     }
-    for id in 0..seconds * a_second {
-        history.operations.push(operation(id, id * 1_000_000 / a_second));
+    for id in 0..seconds * operations_per_s {
+        history.operations.push(operation(id, id * 1_000_000 / operations_per_s));
     }
     history
 }
@@ -82,7 +82,7 @@ fn operation(id: u64, called_us: u64) -> ClientOperation {
     ClientOperation { id, client: 1, gateway: MemberName::node(1), call, called_us, returned_us, outcome }
 }
 
-fn mark(at_s: u64, step: usize, fault: &str, is_end: bool, applied: InjectionResult) -> FaultRecord {
+fn fault_record(at_s: u64, step: usize, fault: &str, is_end: bool, applied: InjectionResult) -> FaultRecord {
     let at_us = at_s * 1_000_000;
     FaultRecord { from_us: at_us, at_us, step: Some(step), fault: fault.parse::<Fault>().unwrap(), is_end, applied }
 }
@@ -92,26 +92,26 @@ fn sample_run() -> ChaosRun {
     let mut history = history(12, 40);
     let node = MemberName::node(2);
     history.faults.extend([
-        mark(2, 0, "kill node-2", false, InjectionResult::injected(format!("killed node-2 {HOSTILE}"), [node])),
-        mark(3, 1, "disk-full node-1", false, InjectionResult::skipped("needs root")),
-        mark(5, 0, "kill node-2", true, InjectionResult::injected("started node-2", [node])),
+        fault_record(2, 0, "kill node-2", false, InjectionResult::injected(format!("killed node-2 {HOSTILE}"), [node])),
+        fault_record(3, 1, "disk-full node-1", false, InjectionResult::skipped("needs root")),
+        fault_record(5, 0, "kill node-2", true, InjectionResult::injected("started node-2", [node])),
     ]);
     for (at_us, term, member) in [(1, 1, node), (3_500_000, 2, MemberName::node(3))] {
-        let what = Observation::Leader { group: GroupName::Users(3), term, member };
-        history.observations.push(TimedObservation { at_us, what });
+        let observation = Observation::Leader { group: GroupName::Users(3), term, member };
+        history.observations.push(TimedObservation { at_us, what: observation });
     }
     history.observe(6_000_000, Observation::Note { text: format!("note {HOSTILE}") });
-    let mut trial = check_recorded_run(&scenario(), history);
+    let mut run = check_recorded_run(&scenario(), history);
     let evidence =
         Violation { kind: "lost".into(), what: format!("e8 {HOSTILE}"), operations: vec![8], at_us: Some(9) };
-    trial.judgement.verdicts = vec![
+    run.judgement.verdicts = vec![
         (CheckerKind::Events, CheckVerdict::Fail { count: 1, evidence: vec![evidence] }),
         (CheckerKind::Responses, CheckVerdict::Pass { judged: 350 }),
         (CheckerKind::Raft, CheckVerdict::Unknown { why: "no terms were seen".to_owned() }),
     ];
-    trial.is_passed = false;
-    trial.shows = HOSTILE.to_owned();
-    trial
+    run.is_passed = false;
+    run.shows = HOSTILE.to_owned();
+    run
 }
 
 /// Checks that the page's tags are properly nested, and returns how many there are.
@@ -124,10 +124,12 @@ fn check_nesting(page: &str) -> Result<usize, String> {
         rest = after;
         let name: String = tag.trim_start_matches('/').chars().take_while(|c| c.is_alphanumeric()).collect();
         let is_void = tag.starts_with('!') || tag.ends_with('/') || name == "meta";
-        match tag.starts_with('/') {
-            true if open.pop().as_deref() != Some(name.as_str()) => return Err(format!("a stray </{name}>")),
-            false if !is_void => open.push(name),
-            _ => {}
+        if tag.starts_with('/') {
+            if open.pop().as_deref() != Some(name.as_str()) {
+                return Err(format!("a stray </{name}>"));
+            }
+        } else if !is_void {
+            open.push(name);
         }
         count += 1;
     }
@@ -135,20 +137,20 @@ fn check_nesting(page: &str) -> Result<usize, String> {
 }
 
 #[test]
-fn the_page_tells_the_verdict_first_then_what_was_done_felt_and_skipped() {
+fn the_page_shows_the_verdict_first_then_faults_charts_checks_and_how_to_rerun() {
     let page = render_page(&sample_run()).unwrap();
-    let places: Vec<usize> = [
+    let offsets: Vec<usize> = [
         "Failed</p>",
         "<h1>leader-loss</h1>",
-        "1.50 s", // until another leader led
-        "What was done",
+        "1.50 s", // The time to a new leader.
+        "Injected faults",
         "killed node-2",
         "id=\"timeline-title\"",
         "leads users/3",
         "Verdicts",
-        "350 judged",
-        "UNKNOWN: no pass",
-        "What was skipped, and why",
+        "350 checked",
+        "INCONCLUSIVE",
+        "Skipped faults and checks",
         "skipped</b>: needs root",
         "docent-chaos run --scenario leader-loss --seed 7",
         "2000ms for 3000ms kill node-2",
@@ -156,15 +158,18 @@ fn the_page_tells_the_verdict_first_then_what_was_done_felt_and_skipped() {
     .iter()
     .map(|part| page.find(part).unwrap_or_else(|| panic!("{part:?} is not in the page")))
     .collect();
-    assert!(places.is_sorted(), "the order of the page: {places:?}");
+    assert!(offsets.is_sorted(), "the order of the page: {offsets:?}");
 }
 
 #[test]
-fn the_page_is_one_well_formed_file_with_a_table_behind_each_drawing() {
+fn the_page_is_self_contained_and_well_formed_with_a_table_for_each_chart() {
     let page = render_page(&sample_run()).unwrap();
     assert!(check_nesting(&page).unwrap() > 500);
-    for outer in ["http://", "https://", "src=", "<link", "<script", "@import", "url("] {
-        let found: Vec<_> = page.match_indices(outer).map(|(at, _)| &page[at..(at + 40).min(page.len())]).collect();
+    for external_reference in ["http://", "https://", "src=", "<link", "<script", "@import", "url("] {
+        let found: Vec<_> = page
+            .match_indices(external_reference)
+            .map(|(offset, _)| &page[offset..(offset + 40).min(page.len())])
+            .collect();
         assert!(found.iter().all(|text| text.starts_with("http://www.w3.org/2000/svg")), "{found:?}");
     }
     let count = |part: &str| page.matches(part).count();
@@ -177,21 +182,22 @@ fn the_page_is_one_well_formed_file_with_a_table_behind_each_drawing() {
 }
 
 #[test]
-fn hostile_words_stay_words() {
+fn html_in_external_text_is_escaped() {
     let page = render_page(&sample_run()).unwrap();
     assert!(!page.contains("<script") && page.contains("&lt;script&gt;alert(1)&lt;/script&gt;"));
     check_nesting(&page).unwrap();
 }
 
 #[test]
-fn a_long_history_makes_no_larger_page() {
+fn the_page_size_is_bounded_for_a_long_history() {
     let mut history = history(2_000, 50);
     assert_eq!(history.operations.len(), 100_000);
     for step in 0..1_000 {
         let applied = InjectionResult::injected("x".repeat(5_000), [MemberName::node(2)]);
-        history.faults.push(mark(step as u64, step, "pause node-2", false, applied));
-        let what = Observation::Leader { group: GroupName::Users(1), term: step as u64, member: MemberName::node(1) };
-        history.observations.push(TimedObservation { at_us: step as u64 * 1_000_000, what });
+        history.faults.push(fault_record(step as u64, step, "pause node-2", false, applied));
+        let observation =
+            Observation::Leader { group: GroupName::Users(1), term: step as u64, member: MemberName::node(1) };
+        history.observations.push(TimedObservation { at_us: step as u64 * 1_000_000, what: observation });
     }
     let page = render_page(&check_recorded_run(&scenario(), history)).unwrap();
     assert!(page.len() < MAX_PAGE_BYTES, "{} bytes", page.len());
@@ -199,7 +205,7 @@ fn a_long_history_makes_no_larger_page() {
 }
 
 #[test]
-fn a_run_without_anything_has_a_page() {
+fn an_empty_run_renders_a_well_formed_page() {
     let mut empty = history(0, 1);
     empty.phases.clear();
     check_nesting(&render_page(&check_recorded_run(&scenario(), empty)).unwrap()).unwrap();
@@ -207,7 +213,7 @@ fn a_run_without_anything_has_a_page() {
 
 /// To view a sample report, run `DOCENT_REPORT=FILE cargo test -p docent-chaos --lib report::`.
 #[test]
-fn a_sample_can_be_written_for_a_person() {
+fn a_sample_report_can_be_written_to_a_file() {
     let page = render_page(&sample_run()).unwrap();
     if let Some(path) = std::env::var_os("DOCENT_REPORT") {
         std::fs::write(path, &page).unwrap();

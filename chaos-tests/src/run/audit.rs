@@ -14,19 +14,19 @@ use std::process::{Command, Output};
 ///
 /// # Errors
 /// Fails if the CLI cannot be started.
-pub fn run_cli(stage: &dyn ProcessBackend, arguments: &[&str]) -> Result<Output> {
-    let nodes: Vec<String> = stage.gateways().into_iter().map(|(_, addr)| addr).collect();
-    let tool = stage.cli_path();
-    let output = Command::new(&tool).args(arguments).env("DOCENT_NODES", nodes.join(",")).output();
-    output.with_context(|| format!("{} does not start", tool.display()))
+pub fn run_cli(backend: &dyn ProcessBackend, arguments: &[&str]) -> Result<Output> {
+    let nodes: Vec<String> = backend.gateways().into_iter().map(|(_, addr)| addr).collect();
+    let cli_path = backend.cli_path();
+    let output = Command::new(&cli_path).args(arguments).env("DOCENT_NODES", nodes.join(",")).output();
+    output.with_context(|| format!("cannot start {}", cli_path.display()))
 }
 
 /// Runs the CLI like [`run_cli`] and returns its standard output.
 ///
 /// # Errors
 /// Fails if the CLI cannot be started or exits with a non-zero status.
-pub fn cli_stdout(stage: &dyn ProcessBackend, arguments: &[&str]) -> Result<String> {
-    let output = run_cli(stage, arguments)?;
+pub fn cli_stdout(backend: &dyn ProcessBackend, arguments: &[&str]) -> Result<String> {
+    let output = run_cli(backend, arguments)?;
     let error = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "docent {} ended with {}: {}", arguments.join(" "), output.status, error.trim());
     Ok(String::from_utf8(output.stdout)?)
@@ -44,14 +44,18 @@ struct ExportedEventLine {
 ///
 /// # Errors
 /// Fails if the export fails. The end of the export is then not recorded, so no event is reported as lost.
-pub fn record_exported_events(stage: &dyn ProcessBackend, history_writer: &HistoryWriter, prefix: &str) -> Result<()> {
-    let exported = cli_stdout(stage, &["export", "events"])?;
-    let mut events = 0;
-    for (number, line) in exported.lines().enumerate() {
+pub fn record_exported_events(
+    backend: &dyn ProcessBackend,
+    history_writer: &HistoryWriter,
+    prefix: &str,
+) -> Result<()> {
+    let exported = cli_stdout(backend, &["export", "events"])?;
+    let mut event_count = 0;
+    for (line_index, line) in exported.lines().enumerate() {
         let event: ExportedEventLine =
-            serde_json::from_str(line).with_context(|| format!("line {} of the export", number + 1))?;
+            serde_json::from_str(line).with_context(|| format!("line {} of the export", line_index + 1))?;
         if event.user_id.starts_with(prefix) {
-            events += 1;
+            event_count += 1;
             history_writer.record_observation(Observation::Exported {
                 event_id: event.event_id,
                 user: event.user_id,
@@ -59,7 +63,7 @@ pub fn record_exported_events(stage: &dyn ProcessBackend, history_writer: &Histo
             });
         }
     }
-    history_writer.record_observation(Observation::ExportEnd { events });
+    history_writer.record_observation(Observation::ExportEnd { events: event_count });
     Ok(())
 }
 
@@ -91,14 +95,14 @@ struct VerifyReplicaEntry {
 /// # Errors
 /// Fails if the CLI's output cannot be parsed. Divergent replicas are not an error here; the checker reports them.
 pub fn record_digests(
-    stage: &dyn ProcessBackend,
+    backend: &dyn ProcessBackend,
     history_writer: &HistoryWriter,
-    view: &ClusterTopology,
+    topology: &ClusterTopology,
 ) -> Result<()> {
-    let output = run_cli(stage, &["verify", "--output", "json"])?;
+    let output = run_cli(backend, &["verify", "--output", "json"])?;
     let verified: VerifyOutput = serde_json::from_slice(&output.stdout)
         .with_context(|| format!("docent verify: {}", String::from_utf8_lossy(&output.stderr).trim()))?;
-    let gateways = stage.gateways();
+    let gateways = backend.gateways();
     for shard in verified.shards {
         if let Some(error) = shard.error {
             history_writer.record_observation(Observation::Note {
@@ -106,7 +110,7 @@ pub fn record_digests(
             });
         }
         for replica in shard.replicas {
-            let member = view.member_for_node_id(replica.node, &gateways).unwrap_or_else(|| MemberName::node(0));
+            let member = topology.member_for_node_id(replica.node, &gateways).unwrap_or_else(|| MemberName::node(0));
             match (replica.state, shard.index) {
                 (Some(digest), Some(index)) => {
                     let group = shard.shard;
@@ -114,7 +118,7 @@ pub fn record_digests(
                     history_writer.record_observation(Observation::Digest { group, member, replica, index, digest });
                 }
                 _ => {
-                    let reason = replica.error.unwrap_or_else(|| "it gave none".to_owned());
+                    let reason = replica.error.unwrap_or_else(|| "no error was reported".to_owned());
                     history_writer.record_observation(Observation::Note {
                         text: format!("no digest of {} from {member}: {reason}", shard.shard),
                     });
@@ -126,16 +130,21 @@ pub fn record_digests(
 }
 
 /// Records the remaining observations from the logs, and the number of lines in each log.
-pub fn record_logs(stage: &mut dyn ProcessBackend, history_writer: &HistoryWriter) {
-    let ends: Vec<(MemberName, usize)> = stage
-        .log_paths()
-        .into_iter()
-        .filter_map(|(member, path)| Some((member, std::fs::read_to_string(path).ok()?.lines().count())))
-        .collect();
-    stage.observe().into_iter().for_each(|seen| history_writer.record_observation(seen));
-    ends.into_iter().for_each(|(member, lines)| {
-        history_writer.record_observation(Observation::LogEnd { member, lines: lines as u64 })
-    });
+pub fn record_logs(backend: &mut dyn ProcessBackend, history_writer: &HistoryWriter) {
+    // Count the lines first, so that every counted line is among those that `observe` reads.
+    let mut line_counts = Vec::new();
+    for (member, path) in backend.log_paths() {
+        if let Ok(text) = std::fs::read_to_string(path) {
+            line_counts.push((member, text.lines().count() as u64));
+        }
+    }
+
+    for observation in backend.observe() {
+        history_writer.record_observation(observation);
+    }
+    for (member, lines) in line_counts {
+        history_writer.record_observation(Observation::LogEnd { member, lines });
+    }
 }
 
 /// Reads every user and item of the run, round-robin across the nodes, so that the history contains their final state.

@@ -26,6 +26,18 @@ struct FaultWindow {
     is_undone: bool,
 }
 
+impl FaultWindow {
+    /// Returns true if the fault has been undone but the gateway has not yet been seen to be ready.
+    fn awaits_recovery(&self) -> bool {
+        self.until_us.is_none() && self.is_undone
+    }
+
+    /// Returns true if the window overlaps the time between a call and its return.
+    fn overlaps(&self, called_us: u64, returned_us: u64) -> bool {
+        self.from_us <= returned_us && self.until_us.is_none_or(|until_us| called_us <= until_us)
+    }
+}
+
 /// Tracks which nodes clients may use, and when each was affected by a fault.
 #[derive(Debug)]
 pub struct GatewayTracker {
@@ -43,14 +55,12 @@ impl GatewayTracker {
     /// Creates a tracker in which all the given nodes are healthy.
     pub fn new(gateways: &[(MemberName, String)]) -> GatewayTracker {
         let addrs: Vec<String> = gateways.iter().map(|(_, addr)| addr.clone()).collect();
-        let gateways_now = GatewayPool::with_timeout(&addrs, CLIENT_TIMEOUT);
-        let (troubles, gone, lost) = Default::default();
         GatewayTracker {
-            gateways: gateways_now,
+            gateways: GatewayPool::with_timeout(&addrs, CLIENT_TIMEOUT),
             members: RwLock::new(gateways.to_vec()),
-            fault_windows: troubles,
-            unlisted: gone,
-            lost,
+            fault_windows: RwLock::default(),
+            unlisted: RwLock::default(),
+            lost: RwLock::default(),
         }
     }
 
@@ -72,8 +82,8 @@ impl GatewayTracker {
     /// Returns the gateways that clients may currently use.
     pub fn usable(&self) -> Vec<(MemberName, Arc<GatewayHandle>)> {
         let members = self.read_members();
-        let named = |gateway: Arc<GatewayHandle>| Some((members.get(gateway.index)?.0, gateway));
-        self.gateways.alive().into_iter().filter_map(named).collect()
+        let alive = self.gateways.alive();
+        alive.into_iter().filter_map(|gateway| Some((members.get(gateway.index)?.0, gateway))).collect()
     }
 
     fn read_members(&self) -> parking_lot::RwLockReadGuard<'_, Vec<(MemberName, String)>> {
@@ -82,15 +92,15 @@ impl GatewayTracker {
 
     /// Registers nodes that have joined or changed their address. Clients use them only after they report that they are
     /// ready.
-    pub fn refresh(&self, now: &[(MemberName, String)], now_us: u64) {
-        let mut troubles = self.fault_windows.write();
+    pub fn refresh(&self, current_gateways: &[(MemberName, String)], now_us: u64) {
+        let mut fault_windows = self.fault_windows.write();
         let mut members = self.members.write();
-        for (member, addr) in now {
-            let place = match members.iter().position(|(one, _)| one == member) {
-                Some(place) if members[place].1 == *addr => continue,
-                Some(place) => {
-                    members[place].1.clone_from(addr);
-                    place
+        for (member, addr) in current_gateways {
+            let index = match members.iter().position(|(name, _)| name == member) {
+                Some(index) if members[index].1 == *addr => continue,
+                Some(index) => {
+                    members[index].1.clone_from(addr);
+                    index
                 }
                 None => {
                     members.push((*member, addr.clone()));
@@ -98,29 +108,30 @@ impl GatewayTracker {
                     members.len() - 1
                 }
             };
-            self.gateways.mark_down(place);
-            let of_member = troubles.entry(*member).or_default();
-            match of_member.last_mut().filter(|last| last.until_us.is_none()) {
-                Some(open) => open.is_undone = true,
-                None => of_member.push(FaultWindow { from_us: now_us, until_us: None, is_undone: true }),
+            self.gateways.mark_down(index);
+            let member_windows = fault_windows.entry(*member).or_default();
+            match member_windows.last_mut().filter(|last| last.until_us.is_none()) {
+                Some(open_window) => open_window.is_undone = true,
+                None => member_windows.push(FaultWindow { from_us: now_us, until_us: None, is_undone: true }),
             }
         }
     }
 
     /// Applies the cluster's node list. An unlisted node is neither used nor waited for until it is listed again.
     pub fn retain_listed(&self, listed: &BTreeSet<String>, now_us: u64) {
-        let mut troubles = self.fault_windows.write();
-        let mut gone = self.unlisted.write();
-        let is_left = |(member, addr): &(MemberName, String)| !listed.contains(addr) || self.is_lost(*member);
-        let left: BTreeSet<MemberName> = self.all().into_iter().filter(is_left).map(|(member, _)| member).collect();
-        for member in left.difference(&gone) {
+        let mut fault_windows = self.fault_windows.write();
+        let mut unlisted = self.unlisted.write();
+        let has_departed = |(member, addr): &(MemberName, String)| !listed.contains(addr) || self.is_lost(*member);
+        let departed: BTreeSet<MemberName> =
+            self.all().into_iter().filter(has_departed).map(|(member, _)| member).collect();
+        for member in departed.difference(&unlisted) {
             self.mark_down(*member);
-            let of_member = troubles.entry(*member).or_default();
-            if of_member.last().is_none_or(|last| last.until_us.is_some()) {
-                of_member.push(FaultWindow { from_us: now_us, until_us: None, is_undone: true });
+            let member_windows = fault_windows.entry(*member).or_default();
+            if member_windows.last().is_none_or(|last| last.until_us.is_some()) {
+                member_windows.push(FaultWindow { from_us: now_us, until_us: None, is_undone: true });
             }
         }
-        *gone = left;
+        *unlisted = departed;
     }
 
     fn is_lost(&self, member: MemberName) -> bool {
@@ -129,10 +140,10 @@ impl GatewayTracker {
 
     /// Returns true if the node at this address was killed permanently.
     pub fn is_lost_at(&self, addr: &str) -> bool {
-        self.all().into_iter().any(|(member, known)| known == addr && self.is_lost(member))
+        self.all().into_iter().any(|(member, member_addr)| member_addr == addr && self.is_lost(member))
     }
 
-    /// Runs `work`, which injects faults, and opens a fault window for each affected gateway.
+    /// Runs `inject`, which injects faults, and opens a fault window for each affected gateway.
     ///
     /// The lock on the windows is held meanwhile, so that a call that fails during the injection is attributed only
     /// after the affected members are known.
@@ -140,36 +151,38 @@ impl GatewayTracker {
         &self,
         at_us: u64,
         roles: &ClusterRoles,
-        work: impl FnOnce() -> (T, Vec<(Fault, InjectionResult)>),
+        inject: impl FnOnce() -> (T, Vec<(Fault, InjectionResult)>),
     ) -> T {
-        let mut troubles = self.fault_windows.write();
-        let (done, faults) = work();
-        for (fault, applied) in &faults {
-            let hit = match applied {
+        let mut fault_windows = self.fault_windows.write();
+        let (output, faults) = inject();
+        for (fault, result) in &faults {
+            let affected = match result {
                 InjectionResult::Installed { on, .. } => on.clone(),
                 InjectionResult::Indeterminate { .. } => {
                     fault.target().map(|target| target.resolve(roles, 0)).unwrap_or_default()
                 }
                 InjectionResult::Skipped { .. } => continue,
             };
-            self.record_fault(&mut troubles, fault, &hit, roles, at_us);
+            self.record_fault(&mut fault_windows, fault, &affected, roles, at_us);
         }
-        done
+        output
     }
 
     fn record_fault(
         &self,
-        troubles: &mut BTreeMap<MemberName, Vec<FaultWindow>>,
+        fault_windows: &mut BTreeMap<MemberName, Vec<FaultWindow>>,
         fault: &Fault,
-        hit: &BTreeSet<MemberName>,
+        affected: &BTreeSet<MemberName>,
         roles: &ClusterRoles,
         at_us: u64,
     ) {
         if fault.kind().takes_down() {
-            for member in smaller_side(fault, hit, roles).into_iter().filter(|member| member.role == MemberKind::Node) {
-                let of_member = troubles.entry(member).or_default();
-                if of_member.last().is_none_or(|last| last.until_us.is_some()) {
-                    of_member.push(FaultWindow { from_us: at_us, until_us: None, is_undone: false });
+            for member in
+                smaller_side(fault, affected, roles).into_iter().filter(|member| member.role == MemberKind::Node)
+            {
+                let member_windows = fault_windows.entry(member).or_default();
+                if member_windows.last().is_none_or(|last| last.until_us.is_some()) {
+                    member_windows.push(FaultWindow { from_us: at_us, until_us: None, is_undone: false });
                 }
                 if ends_process(fault.kind()) {
                     self.mark_down(member);
@@ -177,84 +190,96 @@ impl GatewayTracker {
             }
         }
         if fault.kind() == FaultKind::KillPermanently {
-            self.lost.write().extend(hit);
+            self.lost.write().extend(affected);
         }
         if can_undo_fault(fault.kind()) {
-            let open =
-                troubles.iter_mut().filter(|(member, _)| hit.contains(member)).filter_map(|(_, all)| all.last_mut());
-            open.for_each(|trouble| trouble.is_undone = true);
+            for (member, member_windows) in fault_windows.iter_mut() {
+                if affected.contains(member)
+                    && let Some(window) = member_windows.last_mut()
+                {
+                    window.is_undone = true;
+                }
+            }
         }
     }
 
     /// Stops routing requests to a member until it is ready again.
     fn mark_down(&self, member: MemberName) {
-        let place = self.read_members().iter().position(|(one, _)| *one == member);
-        place.into_iter().for_each(|place| self.gateways.mark_down(place));
+        if let Some(index) = self.member_index(member) {
+            self.gateways.mark_down(index);
+        }
+    }
+
+    /// Returns a member's index in the gateway pool.
+    fn member_index(&self, member: MemberName) -> Option<usize> {
+        self.read_members().iter().position(|(name, _)| *name == member)
     }
 
     /// Polls the readiness of a gateway whose fault has been undone. If it is ready, its fault window is closed and
     /// clients use it again.
     pub fn check_recovery(&self, member: MemberName, addr: &str, now_us: impl Fn() -> u64) {
-        let is_open = |trouble: &FaultWindow| trouble.until_us.is_none() && trouble.is_undone;
-        let is_asked = {
-            let troubles = self.fault_windows.read();
-            let gone = self.unlisted.read();
-            !gone.contains(&member) && troubles.get(&member).and_then(|all| all.last()).is_some_and(is_open)
+        let is_recovering = {
+            let fault_windows = self.fault_windows.read();
+            let unlisted = self.unlisted.read();
+            let last_window = fault_windows.get(&member).and_then(|windows| windows.last());
+            !unlisted.contains(&member) && last_window.is_some_and(FaultWindow::awaits_recovery)
         };
-        if !is_asked || !NodeClient::with_timeout(addr, HEALTH_CHECK_TIMEOUT).is_ready() {
+        if !is_recovering || !NodeClient::with_timeout(addr, HEALTH_CHECK_TIMEOUT).is_ready() {
             return;
         }
-        let mut troubles = self.fault_windows.write();
-        let last = troubles.get_mut(&member).and_then(|all| all.last_mut()).filter(|trouble| is_open(trouble));
-        if let Some(trouble) = last {
-            trouble.until_us = Some(now_us());
-            let place = self.read_members().iter().position(|(one, _)| *one == member);
-            if let Some(place) = place.filter(|place| self.gateways.alive().iter().all(|one| one.index != *place)) {
-                self.gateways.mark_up(place, addr);
+
+        // Check the window again, because the lock was released during the health check.
+        let mut fault_windows = self.fault_windows.write();
+        let last_window = fault_windows.get_mut(&member).and_then(|windows| windows.last_mut());
+        if let Some(window) = last_window
+            && window.awaits_recovery()
+        {
+            window.until_us = Some(now_us());
+            if let Some(index) = self.member_index(member)
+                && self.gateways.alive().iter().all(|gateway| gateway.index != index)
+            {
+                self.gateways.mark_up(index, addr);
             }
         }
     }
 
     /// Returns true if no node that still belongs to the cluster has an open fault window.
     pub fn are_all_healthy(&self) -> bool {
-        let troubles = self.fault_windows.read();
-        let gone = self.unlisted.read();
-        let of_those_there = troubles.iter().filter(|(member, _)| !gone.contains(member));
-        of_those_there.flat_map(|(_, all)| all).all(|trouble| trouble.until_us.is_some())
+        let fault_windows = self.fault_windows.read();
+        let unlisted = self.unlisted.read();
+        let listed_members = fault_windows.iter().filter(|(member, _)| !unlisted.contains(member));
+        listed_members.flat_map(|(_, windows)| windows).all(|window| window.until_us.is_some())
     }
 
     /// Records in a failed operation whether it overlapped a fault window of its gateway.
     pub fn attribute_failure(&self, operation: &mut ClientOperation) {
-        let called = operation.called_us;
-        let returned = operation.returned_us.unwrap_or(u64::MAX);
-        let (CallOutcome::Rejected(error_response) | CallOutcome::Unknown(error_response)) = &mut operation.outcome
-        else {
+        let called_us = operation.called_us;
+        let returned_us = operation.returned_us.unwrap_or(u64::MAX);
+        let (CallOutcome::Rejected(error) | CallOutcome::Unknown(error)) = &mut operation.outcome else {
             return;
         };
-        let troubles = self.fault_windows.read();
-        let meets =
-            |trouble: &FaultWindow| trouble.from_us <= returned && trouble.until_us.is_none_or(|until| called <= until);
-        error_response.is_of_gateway = troubles.get(&operation.gateway).is_some_and(|all| all.iter().any(meets));
+        let fault_windows = self.fault_windows.read();
+        let windows = fault_windows.get(&operation.gateway).map(Vec::as_slice).unwrap_or_default();
+        error.is_of_gateway = windows.iter().any(|window| window.overlaps(called_us, returned_us));
     }
 }
 
 /// Returns the members that a fault cuts off from the cluster. For a partition, these are the nodes on the smaller
 /// side.
-fn smaller_side(fault: &Fault, hit: &BTreeSet<MemberName>, roles: &ClusterRoles) -> BTreeSet<MemberName> {
+fn smaller_side(fault: &Fault, affected: &BTreeSet<MemberName>, roles: &ClusterRoles) -> BTreeSet<MemberName> {
     let (side, other) = match fault {
         Fault::Partition { side, from } | Fault::Bridge { side, from, .. } => (side, from),
         Fault::OneWay { from, to } => (from, to),
-        _ => return hit.clone(),
+        _ => return affected.clone(),
     };
     let nodes = |members: BTreeSet<MemberName>| members.into_iter().filter(|member| member.role == MemberKind::Node);
     let side: BTreeSet<MemberName> = nodes(side.resolve(roles, 0)).collect();
     let other: BTreeSet<MemberName> = nodes(other.resolve(roles, 0)).filter(|member| !side.contains(member)).collect();
     // If the target no longer resolves because roles have changed, derive the side from the affected members.
-    match side.is_empty() {
-        true => nodes(hit.clone()).filter(|member| !other.contains(member)).collect(),
-        false if side.len() <= other.len() => side,
-        false => other,
+    if side.is_empty() {
+        return nodes(affected.clone()).filter(|member| !other.contains(member)).collect();
     }
+    if side.len() <= other.len() { side } else { other }
 }
 
 /// Returns true if the fault stops or pauses the process, so that clients cannot reach it at all.
@@ -292,7 +317,7 @@ mod tests {
     use docent_trial::history::{CallError, ClientCall};
     use docent_trial::target::MemberRole;
 
-    fn scene() -> ClusterRoles {
+    fn three_idle_nodes() -> ClusterRoles {
         let actor = |number| MemberRole::idle(MemberName::node(number), true);
         ClusterRoles { actors: (1..=3).map(actor).collect(), ..ClusterRoles::default() }
     }
@@ -309,49 +334,51 @@ mod tests {
         }
     }
 
-    fn is_blamed(gates: &GatewayTracker, gateway: u32, called_us: u64) -> bool {
+    fn is_blamed(tracker: &GatewayTracker, gateway: u32, called_us: u64) -> bool {
         let mut operation = failed(gateway, called_us);
-        gates.attribute_failure(&mut operation);
-        matches!(operation.outcome, CallOutcome::Unknown(refusal) if refusal.is_of_gateway)
+        tracker.attribute_failure(&mut operation);
+        matches!(operation.outcome, CallOutcome::Unknown(error) if error.is_of_gateway)
     }
 
-    fn gates() -> GatewayTracker {
+    fn three_node_tracker() -> GatewayTracker {
         let addr = |number: u32| (MemberName::node(number), format!("127.0.0.1:{number}"));
         GatewayTracker::new(&[addr(1), addr(2), addr(3)])
     }
 
-    fn apply(gates: &GatewayTracker, at_us: u64, fault: &str, hit: u32) {
+    fn apply(tracker: &GatewayTracker, at_us: u64, fault: &str, affected: u32) {
         let fault: Fault = fault.parse().unwrap();
-        gates.track_injection(at_us, &scene(), || {
-            ((), vec![(fault, InjectionResult::injected("", [MemberName::node(hit)]))])
+        tracker.track_injection(at_us, &three_idle_nodes(), || {
+            ((), vec![(fault, InjectionResult::injected("", [MemberName::node(affected)]))])
         });
     }
 
     #[test]
-    fn what_fails_through_a_dead_node_is_its_death_and_clients_turn_away() {
-        let gates = gates();
-        apply(&gates, 100, "kill node-2", 2);
-        assert!(is_blamed(&gates, 2, 95) && is_blamed(&gates, 2, 5_000) && !is_blamed(&gates, 2, 50));
-        assert!(!is_blamed(&gates, 1, 200) && !gates.are_all_healthy());
-        assert!((0..9).all(|number| gates.pick(number).unwrap().0 != MemberName::node(2)));
+    fn failures_through_a_dead_node_are_attributed_to_it_and_clients_avoid_it() {
+        let tracker = three_node_tracker();
+        apply(&tracker, 100, "kill node-2", 2);
+        assert!(is_blamed(&tracker, 2, 95) && is_blamed(&tracker, 2, 5_000) && !is_blamed(&tracker, 2, 50));
+        assert!(!is_blamed(&tracker, 1, 200) && !tracker.are_all_healthy());
+        assert!((0..9).all(|number| tracker.pick(number).unwrap().0 != MemberName::node(2)));
     }
 
     #[test]
     fn a_node_that_joins_is_used_once_it_is_ready_and_one_that_left_is_not_waited_for() {
-        let gates = gates();
-        let mut now = gates.all();
+        let tracker = three_node_tracker();
+        let mut now = tracker.all();
         now.push((MemberName::node(4), "127.0.0.1:4".to_owned()));
-        gates.refresh(&now, 100);
-        assert!((0..9).all(|number| gates.pick(number).unwrap().0 != MemberName::node(4)) && !gates.are_all_healthy());
-        gates.retain_listed(&now.iter().take(3).map(|(_, addr)| addr.clone()).collect(), 200);
-        assert!(gates.are_all_healthy());
+        tracker.refresh(&now, 100);
+        assert!(
+            (0..9).all(|number| tracker.pick(number).unwrap().0 != MemberName::node(4)) && !tracker.are_all_healthy()
+        );
+        tracker.retain_listed(&now.iter().take(3).map(|(_, addr)| addr.clone()).collect(), 200);
+        assert!(tracker.are_all_healthy());
     }
 
     #[test]
-    fn the_smaller_side_of_a_partition_is_in_trouble_and_is_used_all_the_same() {
-        let gates = gates();
-        apply(&gates, 100, "partition node-1+node-2 from rest", 1);
-        assert!(is_blamed(&gates, 3, 200) && !is_blamed(&gates, 1, 200) && !is_blamed(&gates, 2, 200));
-        assert_eq!(gates.usable().len(), 3);
+    fn the_smaller_side_of_a_partition_counts_as_faulty_but_stays_in_use() {
+        let tracker = three_node_tracker();
+        apply(&tracker, 100, "partition node-1+node-2 from rest", 1);
+        assert!(is_blamed(&tracker, 3, 200) && !is_blamed(&tracker, 1, 200) && !is_blamed(&tracker, 2, 200));
+        assert_eq!(tracker.usable().len(), 3);
     }
 }

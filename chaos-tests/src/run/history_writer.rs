@@ -46,12 +46,16 @@ pub struct HistoryRecorder {
 /// Fails if the file cannot be created.
 pub fn start_recording(
     header: HistoryHeader,
-    gates: Arc<GatewayTracker>,
+    gateway_tracker: Arc<GatewayTracker>,
     file: Option<&Path>,
 ) -> Result<(Arc<HistoryWriter>, HistoryRecorder)> {
-    let create =
-        |path: &Path| File::create(path).with_context(|| format!("cannot write the history {}", path.display()));
-    let file = file.map(create).transpose()?.map(BufWriter::new);
+    let file = match file {
+        Some(path) => {
+            let file = File::create(path).with_context(|| format!("cannot write the history {}", path.display()))?;
+            Some(BufWriter::new(file))
+        }
+        None => None,
+    };
     let (sender, receiver) = sync_channel(QUEUE_CAPACITY);
     let is_full = Arc::new(AtomicBool::new(false));
     let history_writer = HistoryWriter {
@@ -60,7 +64,7 @@ pub fn start_recording(
         queue: Mutex::new(Some(sender)),
         is_full: is_full.clone(),
     };
-    let thread = std::thread::spawn(move || store_records(header, &gates, file, &receiver, &is_full));
+    let thread = std::thread::spawn(move || store_records(header, &gateway_tracker, file, &receiver, &is_full));
     Ok((Arc::new(history_writer), HistoryRecorder { thread }))
 }
 
@@ -107,8 +111,8 @@ impl HistoryWriter {
     }
 
     /// Records an observation at the current time.
-    pub fn record_observation(&self, what: Observation) {
-        self.write(HistoryRecord::Observed(TimedObservation { at_us: self.now_us(), what }));
+    pub fn record_observation(&self, observation: Observation) {
+        self.write(HistoryRecord::Observed(TimedObservation { at_us: self.now_us(), what: observation }));
     }
 
     /// Records that a phase starts at the current time.
@@ -134,39 +138,37 @@ impl HistoryRecorder {
 
 fn store_records(
     header: HistoryHeader,
-    gates: &GatewayTracker,
+    gateway_tracker: &GatewayTracker,
     mut file: Option<BufWriter<File>>,
     records: &Receiver<HistoryRecord>,
     is_full: &AtomicBool,
 ) -> Result<History> {
     let mut history = History::new(header.clone());
-    let mut count = 0;
-    let mut keep = |mut record: HistoryRecord| -> Result<()> {
-        count += 1;
-        if count > MAX_RECORDS {
+    let all_records = std::iter::once(HistoryRecord::Header(header)).chain(records);
+    for (index, mut record) in all_records.enumerate() {
+        if index >= MAX_RECORDS {
+            // Keep draining the queue, so that the senders do not block.
             is_full.store(true, Ordering::Relaxed);
-            return Ok(());
+            continue;
         }
         if let HistoryRecord::Operation(operation) = &mut record {
-            gates.attribute_failure(operation);
+            gateway_tracker.attribute_failure(operation);
         }
         if let Some(file) = &mut file {
             history::write_record(file, &record)?;
+            // Flush at every phase and fault, so that a killed run leaves the events that led up to its end.
             if matches!(record, HistoryRecord::Phase(_) | HistoryRecord::Fault(_)) {
-                file.flush()?; // a run that is cut off leaves what led to it
+                file.flush()?;
             }
         }
         history.push(record);
-        Ok(())
-    };
-    keep(HistoryRecord::Header(header))?;
-    records.iter().try_for_each(&mut keep)?;
+    }
     if let Some(file) = &mut file {
         file.flush()?;
     }
     ensure!(
         !is_full.load(Ordering::Relaxed),
-        "the run has more than {MAX_RECORDS} records: send less, or for a shorter time"
+        "the history exceeds {MAX_RECORDS} records: lower the request rates or shorten the run"
     );
     Ok(history)
 }

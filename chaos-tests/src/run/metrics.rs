@@ -96,24 +96,24 @@ const SECOND_US: u64 = 1_000_000;
 impl RunMetrics {
     /// Computes the metrics of a recorded history.
     pub fn from_history(history: &History) -> RunMetrics {
-        let ends = history.operations.iter().filter_map(|operation| operation.returned_us);
-        let last = ends.chain(history.observations.iter().map(|one| one.at_us)).max().unwrap_or(0);
-        let notes = history.observations.iter().filter_map(|one| match &one.what {
-            Observation::Note { text } => Some(text.clone()),
-            _ => None,
-        });
-        let mut figures =
-            RunMetrics { seconds: last as f64 / SECOND_US as f64, notes: notes.collect(), ..RunMetrics::default() };
-        figures.count_events(history);
-        history
-            .operations
-            .iter()
-            .filter(|operation| operation.call.is_query())
-            .for_each(|query| figures.count_query(query));
-        figures.latencies = latencies(history);
-        figures.faults = fault_impacts(history);
-        figures.curve = per_second_metrics(history);
-        figures
+        let return_times = history.operations.iter().filter_map(|operation| operation.returned_us);
+        let observation_times = history.observations.iter().map(|observation| observation.at_us);
+        let end_us = return_times.chain(observation_times).max().unwrap_or(0);
+        let mut metrics = RunMetrics { seconds: end_us as f64 / SECOND_US as f64, ..RunMetrics::default() };
+
+        for observation in &history.observations {
+            if let Observation::Note { text } = &observation.what {
+                metrics.notes.push(text.clone());
+            }
+        }
+        metrics.count_events(history);
+        for query in history.operations.iter().filter(|operation| operation.call.is_query()) {
+            metrics.count_query(query);
+        }
+        metrics.latencies = latencies(history);
+        metrics.faults = fault_impacts(history);
+        metrics.curve = per_second_metrics(history);
+        metrics
     }
 
     fn count_events(&mut self, history: &History) {
@@ -128,36 +128,26 @@ impl RunMetrics {
                     }
                 }
                 CallOutcome::Ok(_) => {}
-                CallOutcome::Rejected(refusal) => self.tries_failed += u64::from(!refusal.is_of_gateway),
-                CallOutcome::Unknown(refusal) => {
-                    self.tries_failed += u64::from(!refusal.is_of_gateway);
+                CallOutcome::Rejected(error) => self.tries_failed += u64::from(!error.is_of_gateway),
+                CallOutcome::Unknown(error) => {
+                    self.tries_failed += u64::from(!error.is_of_gateway);
                     unknown.insert(event_id.as_str());
                 }
             }
         }
         self.events_acked = acked.len() as u64;
         self.events_unknown = unknown.difference(&acked).count() as u64;
-        let is_end = |what: &Observation| matches!(what, Observation::ExportEnd { .. });
-        if history.observations.iter().any(|one| is_end(&one.what)) {
-            let exported: BTreeSet<&str> =
-                history.observations.iter().filter_map(|one| exported_event_id(&one.what)).collect();
-            let erased = erased_users(history);
-            let taken_back = deleted_event_ids(history);
-            let users: BTreeMap<&str, &str> =
-                history.operations.iter().filter_map(|one| user_of_event(&one.call)).collect();
-            let is_lost = |id: &&&str| {
-                !exported.contains(**id)
-                    && !taken_back.contains(**id)
-                    && users.get(**id).is_none_or(|user| !erased.contains(user))
-            };
-            self.events_lost = Some(acked.iter().filter(is_lost).count() as u64);
+        let is_export_complete =
+            history.observations.iter().any(|observation| matches!(observation.what, Observation::ExportEnd { .. }));
+        if is_export_complete {
+            self.events_lost = Some(count_lost_events(history, &acked));
         }
     }
 
     fn count_query(&mut self, query: &ClientOperation) {
         match &query.outcome {
             CallOutcome::Ok(_) => self.queries += 1,
-            CallOutcome::Rejected(refusal) | CallOutcome::Unknown(refusal) if refusal.is_of_gateway => {
+            CallOutcome::Rejected(error) | CallOutcome::Unknown(error) if error.is_of_gateway => {
                 self.queries_cut_off += 1
             }
             CallOutcome::Rejected(_) | CallOutcome::Unknown(_) => self.queries_failed += 1,
@@ -169,8 +159,27 @@ impl RunMetrics {
     }
 }
 
-fn exported_event_id(what: &Observation) -> Option<&str> {
-    match what {
+/// Counts the acknowledged events that are missing from the export although no client tried to delete them.
+fn count_lost_events(history: &History, acked_ids: &BTreeSet<&str>) -> u64 {
+    let exported_ids: BTreeSet<&str> =
+        history.observations.iter().filter_map(|observation| exported_event_id(&observation.what)).collect();
+    let erased_users = erased_users(history);
+    let deleted_ids = deleted_event_ids(history);
+    let user_by_event_id: BTreeMap<&str, &str> =
+        history.operations.iter().filter_map(|operation| user_of_event(&operation.call)).collect();
+
+    let mut lost_count = 0;
+    for event_id in acked_ids {
+        let is_user_erased = user_by_event_id.get(event_id).is_some_and(|user| erased_users.contains(user));
+        if !exported_ids.contains(event_id) && !deleted_ids.contains(event_id) && !is_user_erased {
+            lost_count += 1;
+        }
+    }
+    lost_count
+}
+
+fn exported_event_id(observation: &Observation) -> Option<&str> {
+    match observation {
         Observation::Exported { event_id, .. } => Some(event_id),
         _ => None,
     }
@@ -185,37 +194,41 @@ fn user_of_event(call: &ClientCall) -> Option<(&str, &str)> {
 
 /// Returns the users whose erasure was attempted. Their events may legitimately be missing from the export.
 fn erased_users(history: &History) -> BTreeSet<&str> {
-    let user = |operation: &'_ ClientOperation| matches!(operation.call, ClientCall::EraseUser { .. });
-    history.operations.iter().filter(|one| user(one)).filter_map(|one| one.call.user()).collect()
+    let calls = history.operations.iter().map(|operation| &operation.call);
+    calls.filter(|call| matches!(call, ClientCall::EraseUser { .. })).filter_map(ClientCall::user).collect()
 }
 
 /// Returns the ids of events whose deletion was attempted. They may legitimately be missing from the export.
 fn deleted_event_ids(history: &History) -> BTreeSet<&str> {
-    fn id(call: &ClientCall) -> Option<&str> {
-        match call {
-            ClientCall::TakeBack { event_id, .. } => Some(event_id),
-            _ => None,
+    let mut event_ids = BTreeSet::new();
+    for operation in &history.operations {
+        if let ClientCall::TakeBack { event_id, .. } = &operation.call {
+            event_ids.insert(event_id.as_str());
         }
     }
-    history.operations.iter().filter_map(|one| id(&one.call)).collect()
+    event_ids
 }
 
 fn latencies(history: &History) -> Vec<PhaseLatency> {
     let mut by_phase: BTreeMap<RunPhase, Vec<f64>> = BTreeMap::new();
-    for query in history.operations.iter().filter(|one| one.call.is_query() && one.response().is_some()) {
-        let took = query.latency_us().unwrap_or(0) as f64 / 1e3;
-        by_phase.entry(history.phase_at(query.called_us)).or_default().push(took);
+    for query in
+        history.operations.iter().filter(|operation| operation.call.is_query() && operation.response().is_some())
+    {
+        let latency_ms = query.latency_us().unwrap_or(0) as f64 / 1e3;
+        by_phase.entry(history.phase_at(query.called_us)).or_default().push(latency_ms);
     }
-    let latency = |(phase, took): (RunPhase, Vec<f64>)| {
-        let spread = Percentiles::new(took);
-        PhaseLatency {
+
+    let mut latencies = Vec::new();
+    for (phase, latencies_ms) in by_phase {
+        let percentiles = Percentiles::new(latencies_ms);
+        latencies.push(PhaseLatency {
             phase,
-            p50_ms: spread.quantile(0.5),
-            p99_ms: spread.quantile(0.99),
-            max_ms: spread.quantile(1.0),
-        }
-    };
-    by_phase.into_iter().map(latency).collect()
+            p50_ms: percentiles.quantile(0.5),
+            p99_ms: percentiles.quantile(0.99),
+            max_ms: percentiles.quantile(1.0),
+        });
+    }
+    latencies
 }
 
 /// An observation that a member was the leader in a term.
@@ -235,54 +248,68 @@ fn fault_impacts(history: &History) -> Vec<FaultImpact> {
     }
     let mut acks: BTreeMap<GroupName, Vec<u64>> = BTreeMap::new();
     for operation in &history.operations {
-        if let (Some(CallResponse::Event { position: Some(position), .. }), Some(at)) =
+        if let (Some(CallResponse::Event { position: Some(position), .. }), Some(acked_us)) =
             (operation.response(), operation.acked_us())
         {
-            acks.entry(position.group).or_default().push(at);
+            acks.entry(position.group).or_default().push(acked_us);
         }
     }
-    history.faults.iter().map(|mark| fault_impact(mark, &leaders, &acks)).collect()
+    history.faults.iter().map(|fault_record| fault_impact(fault_record, &leaders, &acks)).collect()
 }
 
 fn fault_impact(
-    mark: &FaultRecord,
+    fault_record: &FaultRecord,
     leaders: &BTreeMap<GroupName, Vec<ObservedLeader>>,
     acks: &BTreeMap<GroupName, Vec<u64>>,
 ) -> FaultImpact {
-    let hit = match &mark.applied {
-        InjectionResult::Installed { on, .. } if mark.fault.kind().takes_down() && !mark.is_end => on.clone(),
+    let affected = match &fault_record.applied {
+        InjectionResult::Installed { on, .. } if fault_record.fault.kind().takes_down() && !fault_record.is_end => {
+            on.clone()
+        }
         _ => BTreeSet::new(),
     };
-    let since = |at_us: u64| at_us.saturating_sub(mark.from_us) as f64 / 1e6;
-    let mut led = 0;
-    let mut detected = Vec::new();
-    let mut recovered = Vec::new();
-    for (group, seen) in leaders {
-        let before = seen.iter().filter(|one| one.at_us <= mark.from_us).max_by_key(|one| one.term);
-        let Some(before) = before.filter(|one| hit.contains(&one.member)) else { continue };
-        led += 1;
-        let after =
-            seen.iter().filter(|one| one.at_us > mark.from_us && one.term > before.term).min_by_key(|one| one.at_us);
-        detected.extend(after.map(|one| since(one.at_us)));
-        // Leaders are observed by polling, so the new leader's first ack may precede the observation.
-        let first_ack = |led: &ObservedLeader| {
-            acks.get(group)?.iter().copied().filter(|at| *at > mark.at_us).find(|at| *at + SECOND_US > led.at_us)
+    let seconds_since_fault = |at_us: u64| at_us.saturating_sub(fault_record.from_us) as f64 / 1e6;
+    let mut lost_leader_count = 0;
+    let mut detection_times = Vec::new();
+    let mut recovery_times = Vec::new();
+    for (group, observed) in leaders {
+        let old_leader =
+            observed.iter().filter(|leader| leader.at_us <= fault_record.from_us).max_by_key(|leader| leader.term);
+        let Some(old_leader) = old_leader.filter(|leader| affected.contains(&leader.member)) else { continue };
+        lost_leader_count += 1;
+
+        let new_leader = observed
+            .iter()
+            .filter(|leader| leader.at_us > fault_record.from_us && leader.term > old_leader.term)
+            .min_by_key(|leader| leader.at_us);
+        let Some(new_leader) = new_leader else {
+            recovery_times.push(None);
+            continue;
         };
-        recovered.push(match (after, acks.contains_key(group)) {
-            (None, _) => None,
-            (Some(led), false) => Some(since(led.at_us)),
-            (Some(led), true) => first_ack(led).map(|at| since(at.max(led.at_us))),
-        });
+        detection_times.push(seconds_since_fault(new_leader.at_us));
+
+        let recovered_us = match acks.get(group) {
+            // A group that receives no events counts as recovered once it has a leader.
+            None => Some(new_leader.at_us),
+            // Leaders are observed by polling, so the new leader's first ack may precede the observation.
+            Some(ack_times) => ack_times
+                .iter()
+                .find(|&&acked_us| acked_us > fault_record.at_us && acked_us + SECOND_US > new_leader.at_us)
+                .map(|&acked_us| acked_us.max(new_leader.at_us)),
+        };
+        recovery_times.push(recovered_us.map(seconds_since_fault));
     }
-    let longest = recovered.iter().copied().collect::<Option<Vec<f64>>>();
+
+    // This is `None` if any group never recovered.
+    let recovery_times: Option<Vec<f64>> = recovery_times.into_iter().collect();
     FaultImpact {
-        at_s: mark.at_us as f64 / 1e6,
-        fault: mark.fault.to_string(),
-        applied: mark.applied.to_string(),
-        is_end: mark.is_end,
-        led,
-        detected_s: detected.into_iter().min_by(f64::total_cmp),
-        recovered_s: longest.and_then(|all| all.into_iter().max_by(f64::total_cmp)),
+        at_s: fault_record.at_us as f64 / 1e6,
+        fault: fault_record.fault.to_string(),
+        applied: fault_record.applied.to_string(),
+        is_end: fault_record.is_end,
+        led: lost_leader_count,
+        detected_s: detection_times.into_iter().min_by(f64::total_cmp),
+        recovered_s: recovery_times.and_then(|times| times.into_iter().max_by(f64::total_cmp)),
     }
 }
 
@@ -313,13 +340,15 @@ fn per_second_metrics(history: &History) -> Vec<PerSecondMetrics> {
             sum.personal += u64::from(!recommendation.has_degradation(RecordedDegradationKind::UserState));
         }
     }
-    let share = |part: u64, of: u64| if of == 0 { 1.0 } else { part as f64 / of as f64 };
-    let last = sums.keys().next_back().map_or(0, |last| last + 1);
-    let second = |at_s: u64| {
+
+    let fraction = |part: u64, total: u64| if total == 0 { 1.0 } else { part as f64 / total as f64 };
+    let second_count = sums.keys().next_back().map_or(0, |last| last + 1);
+    let mut curve = Vec::new();
+    for at_s in 0..second_count {
         let sum = sums.remove(&at_s).unwrap_or_default();
-        let coverage = share(sum.answered, sum.asked);
-        let personal = share(sum.personal, sum.could_be_personal);
-        PerSecondMetrics { at_s, coverage, personal, ..sum.second }
-    };
-    (0..last).map(second).collect()
+        let coverage = fraction(sum.answered, sum.asked);
+        let personal = fraction(sum.personal, sum.could_be_personal);
+        curve.push(PerSecondMetrics { at_s, coverage, personal, ..sum.second });
+    }
+    curve
 }

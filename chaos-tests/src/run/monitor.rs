@@ -39,16 +39,16 @@ impl<'a> ClusterMonitor<'a> {
     /// until `is_stopped` is set.
     pub fn spawn<'scope>(&'scope self, scope: &'scope Scope<'scope, '_>) {
         scope.spawn(move || {
-            let mut watched = BTreeSet::new();
-            let mut seen = RecordedPlacement::default();
+            let mut monitored_nodes = BTreeSet::new();
+            let mut recorded = RecordedPlacement::default();
             while self.is_running() {
                 for (member, addr) in self.gateway_tracker.all() {
-                    if watched.insert((member, addr.clone())) {
+                    if monitored_nodes.insert((member, addr.clone())) {
                         scope.spawn(move || self.monitor_node(member, &addr));
                     }
                 }
-                self.poll_metadata(&mut seen);
-                std::thread::sleep(METADATA_POLL_INTERVAL); // between looks at another process
+                self.poll_metadata(&mut recorded);
+                std::thread::sleep(METADATA_POLL_INTERVAL);
             }
         });
     }
@@ -59,52 +59,61 @@ impl<'a> ClusterMonitor<'a> {
     /// leader that is stepping down may show its old role together with the new term.
     fn monitor_node(&self, member: MemberName, addr: &str) {
         let client = NodeClient::with_timeout(addr, POLL_TIMEOUT);
-        let mut before = BTreeMap::new();
-        let mut told = BTreeMap::new();
+        let mut previous_terms = BTreeMap::new();
+        let mut recorded_terms = BTreeMap::new();
         while self.is_running() {
             self.gateway_tracker.check_recovery(member, addr, || self.history_writer.now_us());
             let replicas = leaders::fetch_replica_gauges(&client).unwrap_or_default();
-            let leads = |(number, replica): (u64, leaders::ReplicaGauges)| {
-                topology::group_from_number(number).filter(|_| replica.is_leader).map(|group| (group, replica.term))
-            };
-            let leading: BTreeMap<GroupName, u64> = replicas.into_iter().filter_map(leads).collect();
-            for (&group, &term) in leading.iter().filter(|(group, term)| before.get(*group) == Some(*term)) {
-                if told.insert(group, term) != Some(term) {
+            let led_terms: BTreeMap<GroupName, u64> = replicas
+                .into_iter()
+                .filter(|(_, replica)| replica.is_leader)
+                .filter_map(|(number, replica)| Some((topology::group_from_number(number)?, replica.term)))
+                .collect();
+            for (&group, &term) in led_terms.iter().filter(|(group, term)| previous_terms.get(*group) == Some(*term)) {
+                if recorded_terms.insert(group, term) != Some(term) {
                     self.history_writer.record_observation(Observation::Leader { group, term, member });
                 }
             }
-            before = leading;
-            std::thread::sleep(GAUGE_POLL_INTERVAL); // between looks at another process
+            previous_terms = led_terms;
+            std::thread::sleep(GAUGE_POLL_INTERVAL);
         }
     }
 
     /// Records started and finished replica moves and membership changes, and reports departed nodes to the gateway
     /// tracker.
-    fn poll_metadata(&self, seen: &mut RecordedPlacement) {
+    fn poll_metadata(&self, recorded: &mut RecordedPlacement) {
         let gateways = self.gateway_tracker.all();
         let usable = self.gateway_tracker.usable();
-        let Ok(view) = topology::fetch_from_any(usable.iter().map(|(_, gateway)| gateway.addr.as_str())) else {
+        let Ok(cluster) = topology::fetch_from_any(usable.iter().map(|(_, gateway)| gateway.addr.as_str())) else {
             return;
         };
-        let known = &mut seen.moves;
-        let now = view.moves();
-        let ended =
-            known.iter().filter(|(shard, one)| now.get(shard) != Some(one)).map(|(shard, one)| (*shard, one, true));
-        let started =
-            now.iter().filter(|(shard, one)| known.get(shard) != Some(one)).map(|(shard, one)| (*shard, one, false));
-        for (shard, one, is_finished) in ended.chain(started) {
-            let Some(to) = view.member_for_node_id(one.to, &gateways) else { continue };
-            let from = one.from.and_then(|from| view.member_for_node_id(from, &gateways));
-            self.history_writer.record_observation(Observation::Move { shard, from, to, is_over: is_finished });
+
+        let current_moves = cluster.moves();
+        let finished = recorded
+            .moves
+            .iter()
+            .filter(|(shard, replica_move)| current_moves.get(shard) != Some(replica_move))
+            .map(|(shard, replica_move)| (*shard, replica_move, true));
+        let started = current_moves
+            .iter()
+            .filter(|(shard, replica_move)| recorded.moves.get(shard) != Some(replica_move))
+            .map(|(shard, replica_move)| (*shard, replica_move, false));
+        for (shard, replica_move, is_over) in finished.chain(started) {
+            let Some(to) = cluster.member_for_node_id(replica_move.to, &gateways) else { continue };
+            let from = replica_move.from.and_then(|from| cluster.member_for_node_id(from, &gateways));
+            self.history_writer.record_observation(Observation::Move { shard, from, to, is_over });
         }
-        *known = now;
-        for shard in &view.shards {
-            let voters: BTreeSet<MemberName> =
-                shard.replicas.iter().filter_map(|one| view.member_for_node_id(one.node, &gateways)).collect();
+        recorded.moves = current_moves;
+        for shard in &cluster.shards {
+            let voters: BTreeSet<MemberName> = shard
+                .replicas
+                .iter()
+                .filter_map(|replica| cluster.member_for_node_id(replica.node, &gateways))
+                .collect();
             // The API does not expose the log index of a membership change. The newest replica's id stands in for it,
             // because that id is the index of the command that created the replica.
             let index = shard.replicas.iter().map(|replica| replica.id).max().unwrap_or(0);
-            if seen.voters.insert(shard.id, voters.clone()).as_ref() != Some(&voters) {
+            if recorded.voters.insert(shard.id, voters.clone()).as_ref() != Some(&voters) {
                 let group = shard.id;
                 let learners = BTreeSet::new();
                 self.history_writer.record_observation(Observation::Membership {
@@ -116,7 +125,7 @@ impl<'a> ClusterMonitor<'a> {
                 });
             }
         }
-        let listed = view.nodes.iter().filter(|node| node.state != "removed").map(|node| node.query_addr.clone());
+        let listed = cluster.nodes.iter().filter(|node| node.state != "removed").map(|node| node.query_addr.clone());
         self.gateway_tracker.retain_listed(&listed.collect(), self.history_writer.now_us());
     }
 }

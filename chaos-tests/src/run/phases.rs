@@ -41,7 +41,14 @@ struct FaultInjector<'a> {
     backend: &'a mut dyn ProcessBackend,
     history_writer: &'a HistoryWriter,
     gateway_tracker: &'a GatewayTracker,
-    injection_times: VecDeque<(Fault, u64, u64)>,
+    injection_times: VecDeque<InjectionTime>,
+}
+
+/// When the injection of a fault started and finished, in microseconds since the start of the run.
+struct InjectionTime {
+    fault: Fault,
+    started_us: u64,
+    finished_us: u64,
 }
 
 impl FaultBackend for FaultInjector<'_> {
@@ -68,29 +75,31 @@ impl FaultBackend for FaultInjector<'_> {
             let applied = self.backend.inject(fault, seed);
             (applied.clone(), vec![(fault.clone(), applied)])
         });
-        self.injection_times.push_back((fault.clone(), from_us, self.history_writer.now_us()));
+        let finished_us = self.history_writer.now_us();
+        self.injection_times.push_back(InjectionTime { fault: fault.clone(), started_us: from_us, finished_us });
         applied
     }
 }
 
 impl<'a> PhaseRunner<'a> {
     pub(super) fn new(
-        stage: &'a mut dyn ProcessBackend,
+        backend: &'a mut dyn ProcessBackend,
         scenario: &'a ChaosScenario,
         options: RunOptions<'a>,
-        tape: &'a HistoryWriter,
-        gates: &'a GatewayTracker,
+        history_writer: &'a HistoryWriter,
+        gateway_tracker: &'a GatewayTracker,
         clients: &'a WorkloadRunner<'a>,
     ) -> PhaseRunner<'a> {
-        let hands = FaultInjector {
-            backend: stage,
-            history_writer: tape,
-            gateway_tracker: gates,
-            injection_times: VecDeque::new(),
-        };
-        let served = BTreeMap::new();
-        let scene = ClusterRoles::default();
-        PhaseRunner { injector: hands, scenario, options, clients, last_polled: Instant::now(), served, roles: scene }
+        let injector = FaultInjector { backend, history_writer, gateway_tracker, injection_times: VecDeque::new() };
+        PhaseRunner {
+            injector,
+            scenario,
+            options,
+            clients,
+            last_polled: Instant::now(),
+            served: BTreeMap::new(),
+            roles: ClusterRoles::default(),
+        }
     }
 
     /// Runs the phases that take place under load: baseline, chaos, heal and converge.
@@ -101,13 +110,16 @@ impl<'a> PhaseRunner<'a> {
         self.start_phase(RunPhase::Chaos);
         self.run_chaos(schedule);
         self.start_phase(RunPhase::Heal);
-        let everything = Fault::Heal { on: FaultTarget::All, layer: FaultLayer::Everything };
-        let applied = self.injector.inject(&everything, self.options.seed);
-        self.record_fault(NemesisAction { step: usize::MAX, fault: everything, is_end: true, result: applied });
+        let heal_everything = Fault::Heal { on: FaultTarget::All, layer: FaultLayer::Everything };
+        let applied = self.injector.inject(&heal_everything, self.options.seed);
+        self.record_fault(NemesisAction { step: usize::MAX, fault: heal_everything, is_end: true, result: applied });
         let healed_us = self.injector.history_writer.now_us();
         self.start_phase(RunPhase::Converge);
         self.converge(healed_us);
-        ensure!(!self.injector.history_writer.is_full(), "the run is too long to be kept");
+        ensure!(
+            !self.injector.history_writer.is_full(),
+            "the history is full: lower the request rates or shorten the run"
+        );
         Ok(())
     }
 
@@ -118,9 +130,9 @@ impl<'a> PhaseRunner<'a> {
             return Ok(());
         }
         self.start_phase(RunPhase::Audit);
-        let view = self.topology()?;
+        let cluster = self.topology()?;
         audit::read_users_and_items(self.clients, &self.scenario.workload);
-        audit::record_digests(self.injector.backend, self.injector.history_writer, &view)?;
+        audit::record_digests(self.injector.backend, self.injector.history_writer, &cluster)?;
         audit::record_exported_events(self.injector.backend, self.injector.history_writer, self.options.prefix)?;
         audit::record_logs(self.injector.backend, self.injector.history_writer);
         Ok(())
@@ -135,50 +147,54 @@ impl<'a> PhaseRunner<'a> {
         self.injector.history_writer.record_phase(phase);
     }
 
-    fn print_progress(&self, what: &str) {
+    fn print_progress(&self, message: &str) {
         if self.options.is_verbose {
-            eprintln!("{:>7.1} s  {what}", self.injector.history_writer.now_us() as f64 / 1e6);
+            eprintln!("{:>7.1} s  {message}", self.injector.history_writer.now_us() as f64 / 1e6);
         }
     }
 
-    fn wait(&mut self, length: Duration) {
+    fn wait(&mut self, duration: Duration) {
         let start = Instant::now();
-        while start.elapsed() < length && !self.is_cancelled() {
+        while start.elapsed() < duration && !self.is_cancelled() {
             self.poll_if_due();
-            std::thread::sleep(TICK); // until the phase is over
+            std::thread::sleep(TICK);
         }
     }
 
     fn run_chaos(&mut self, schedule: FaultSchedule) {
         let start = Instant::now();
-        let length = Duration::from_millis(self.scenario.phases.chaos_ms);
+        let duration = Duration::from_millis(self.scenario.phases.chaos_ms);
         self.clients.start_chaos();
-        let mut conductor = Nemesis::new(schedule);
-        while start.elapsed() < length && !self.is_cancelled() {
-            let done = conductor.advance(&mut self.injector, start.elapsed().as_millis() as u64);
-            let has_changed = !done.is_empty();
-            done.into_iter().for_each(|done| self.record_fault(done));
+        let mut nemesis = Nemesis::new(schedule);
+        while start.elapsed() < duration && !self.is_cancelled() {
+            let actions = nemesis.advance(&mut self.injector, start.elapsed().as_millis() as u64);
+            let has_changed = !actions.is_empty();
+            for action in actions {
+                self.record_fault(action);
+            }
             if has_changed {
                 self.poll();
             }
             // Polling takes time, so skip it while a step waits for its trigger or is due within 100 ms.
-            if !conductor.is_waiting()
-                && conductor.next_due_ms().is_none_or(|next| next > start.elapsed().as_millis() as u64 + 100)
+            if !nemesis.is_waiting()
+                && nemesis.next_due_ms().is_none_or(|next| next > start.elapsed().as_millis() as u64 + 100)
             {
                 self.poll_if_due();
             }
-            std::thread::sleep(TICK); // until the next step
+            std::thread::sleep(TICK);
         }
-        conductor.finish().into_iter().for_each(|done| self.record_fault(done));
+        for action in nemesis.finish() {
+            self.record_fault(action);
+        }
     }
 
-    fn record_fault(&mut self, done: NemesisAction) {
-        let NemesisAction { step, fault, is_end, result: applied } = done;
-        let timed = self.injector.injection_times.front().is_some_and(|(one, ..)| *one == fault);
-        let now = self.injector.history_writer.now_us();
-        let (from_us, at_us) = match self.injector.injection_times.pop_front().filter(|_| timed) {
-            Some((_, from_us, at_us)) => (from_us, at_us),
-            None => (now, now), // it was never tried
+    fn record_fault(&mut self, action: NemesisAction) {
+        let NemesisAction { step, fault, is_end, result: applied } = action;
+        let now_us = self.injector.history_writer.now_us();
+        let (from_us, at_us) = match self.injector.injection_times.pop_front() {
+            Some(time) if time.fault == fault => (time.started_us, time.finished_us),
+            // The fault was never passed to the backend, so it has no duration.
+            _ => (now_us, now_us),
         };
         self.print_progress(&format!("{fault}: {applied}"));
         let step = Some(step).filter(|step| *step != usize::MAX);
@@ -201,19 +217,21 @@ impl<'a> PhaseRunner<'a> {
     /// Polls the backend and records new log observations, role changes, and changes in whether a group has a running
     /// replica.
     fn poll(&mut self) {
-        let FaultInjector { backend: stage, history_writer: tape, gateway_tracker: gates, .. } = &mut self.injector;
-        gates.refresh(&stage.gateways(), tape.now_us());
-        stage.observe().into_iter().for_each(|seen| tape.record_observation(seen));
-        let roles = stage.cluster_roles();
+        let FaultInjector { backend, history_writer, gateway_tracker, .. } = &mut self.injector;
+        gateway_tracker.refresh(&backend.gateways(), history_writer.now_us());
+        for observation in backend.observe() {
+            history_writer.record_observation(observation);
+        }
+        let roles = backend.cluster_roles();
         let groups = roles.actors.iter().flat_map(|actor| &actor.holds).copied();
         for group in groups.collect::<std::collections::BTreeSet<_>>() {
             let is_served = roles.actors.iter().any(|actor| actor.is_up && actor.holds.contains(&group));
             if self.served.insert(group, is_served).unwrap_or(true) != is_served {
-                tape.record_observation(Observation::Served { group, is_served });
+                history_writer.record_observation(Observation::Served { group, is_served });
             }
         }
         if roles != self.roles {
-            tape.record_observation(Observation::Scene { scene: roles.clone() });
+            history_writer.record_observation(Observation::Scene { scene: roles.clone() });
             self.roles = roles;
         }
         self.last_polled = Instant::now();
@@ -227,27 +245,25 @@ impl<'a> PhaseRunner<'a> {
     /// Waits until the cluster has been continuously healthy for `MIN_HEALTHY_DURATION`. On timeout, records the reason
     /// as a note.
     fn converge(&mut self, healed_us: u64) {
-        let length = Duration::from_millis(self.scenario.phases.converge_ms);
+        let duration = Duration::from_millis(self.scenario.phases.converge_ms);
         let start = Instant::now();
-        let mut back = None;
-        let mut missing = String::new();
-        self.roles = ClusterRoles::default(); // told anew: who leads after healing is judged
-        while start.elapsed() < length && !self.is_cancelled() {
+        let mut healthy_since = None;
+        let mut last_reason = String::new();
+        // Forget the roles, so that the next poll records them again. The checkers need the leaders after healing.
+        self.roles = ClusterRoles::default();
+        while start.elapsed() < duration && !self.is_cancelled() {
             self.poll_if_due();
-            match self.not_converged_reason(healed_us) {
-                None if *back.get_or_insert_with(Instant::now) + MIN_HEALTHY_DURATION < Instant::now() => return,
-                None => {}
-                Some(what) => {
-                    back = None;
-                    missing = what;
-                }
+            if let Some(reason) = self.not_converged_reason(healed_us) {
+                healthy_since = None;
+                last_reason = reason;
+            } else if healthy_since.get_or_insert_with(Instant::now).elapsed() > MIN_HEALTHY_DURATION {
+                return;
             }
-            std::thread::sleep(TICK * 5); // between looks at other processes
+            std::thread::sleep(TICK * 5);
         }
-        self.print_progress(&format!("not everything came back: {missing}"));
-        self.injector
-            .history_writer
-            .record_observation(Observation::Note { text: format!("not everything came back in time: {missing}") });
+        let text = format!("the cluster did not recover in time: {last_reason}");
+        self.print_progress(&text);
+        self.injector.history_writer.record_observation(Observation::Note { text });
     }
 
     /// Returns the first reason why the cluster has not yet recovered, or `None` if it has.
@@ -260,27 +276,30 @@ impl<'a> PhaseRunner<'a> {
         if let Some((member, _)) = unready {
             return Some(format!("{member} is not ready"));
         }
-        let view = match self.topology() {
-            Ok(view) => view,
+        let cluster = match self.topology() {
+            Ok(cluster) => cluster,
             Err(error) => return Some(format!("{error:#}")),
         };
-        if let Some(shard) = view.shards.iter().find(|shard| shard.leader.is_none()) {
+        if let Some(shard) = cluster.shards.iter().find(|shard| shard.leader.is_none()) {
             return Some(format!("{} has no leader", shard.id));
         }
-        if let Some(shard) = view.shards.iter().find(|shard| shard.active_move.is_some()) {
-            return Some(format!("a replica of {} is on its way", shard.id));
+        if let Some(shard) = cluster.shards.iter().find(|shard| shard.active_move.is_some()) {
+            return Some(format!("a replica of {} is still moving", shard.id));
         }
-        if let Some(shard) = view.shards.iter().find(|shard| view.is_under_replicated(shard)) {
+        if let Some(shard) = cluster.shards.iter().find(|shard| cluster.is_under_replicated(shard)) {
             return Some(format!("{} has replicas on dead nodes", shard.id));
         }
-        let is_missed = |node: &&topology::TopologyNode| {
+        let is_unexpectedly_down = |node: &&topology::TopologyNode| {
             !node.is_alive && node.state != "removed" && !self.injector.gateway_tracker.is_lost_at(&node.query_addr)
         };
-        if let Some(node) = view.nodes.iter().find(is_missed) {
-            return Some(format!("the coordinators have not heard of node {}", node.id));
+        if let Some(node) = cluster.nodes.iter().find(is_unexpectedly_down) {
+            return Some(format!("the coordinators still report node {} as down", node.id));
         }
-        let late = self.clients.last_ack_us().into_iter().find(|(_, at_us)| *at_us < healed_us);
-        late.filter(|_| self.scenario.workload.writes_per_s > 0.0)
-            .map(|(group, _)| format!("no event of {group} was acked since everything was healed"))
+        if self.scenario.workload.writes_per_s > 0.0
+            && let Some((group, _)) = self.clients.last_ack_us().into_iter().find(|(_, at_us)| *at_us < healed_us)
+        {
+            return Some(format!("{group} has not acknowledged an event since the faults were healed"));
+        }
+        None
     }
 }

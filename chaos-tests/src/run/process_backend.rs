@@ -34,9 +34,8 @@ pub trait ProcessBackend: FaultBackend {
 
 impl ProcessBackend for LocalBackend {
     fn gateways(&self) -> Vec<(MemberName, String)> {
-        let named =
-            |(node, number): (&test_cluster::MemberProcess, u32)| (MemberName::node(number), node.query_addr.clone());
-        self.cluster().nodes.iter().zip(1..).map(named).collect()
+        let numbered_nodes = self.cluster().nodes.iter().zip(1..);
+        numbered_nodes.map(|(node, number)| (MemberName::node(number), node.query_addr.clone())).collect()
     }
 
     fn observe(&mut self) -> Vec<Observation> {
@@ -49,16 +48,20 @@ impl ProcessBackend for LocalBackend {
     }
 
     fn log_paths(&self) -> Vec<(MemberName, PathBuf)> {
-        let coordinators =
-            self.cluster().coordinators.iter().zip(1..).map(|(one, number)| (MemberName::coordinator(number), one));
-        let nodes = self.cluster().nodes.iter().zip(1..).map(|(one, number)| (MemberName::node(number), one));
-        coordinators.chain(nodes).map(|(name, one)| (name, one.log_path().to_owned())).collect()
+        let coordinators = self
+            .cluster()
+            .coordinators
+            .iter()
+            .zip(1..)
+            .map(|(process, number)| (MemberName::coordinator(number), process));
+        let nodes = self.cluster().nodes.iter().zip(1..).map(|(process, number)| (MemberName::node(number), process));
+        coordinators.chain(nodes).map(|(name, process)| (name, process.log_path().to_owned())).collect()
     }
 }
 
 /// Returns the last `lines` lines of every readable log, for diagnosing a failed run.
-pub fn log_tails(stage: &dyn ProcessBackend, lines: usize) -> String {
-    stage
+pub fn log_tails(backend: &dyn ProcessBackend, lines: usize) -> String {
+    backend
         .log_paths()
         .into_iter()
         .map(|(member, path)| format!("--- {member}\n{}\n", logs::tail(&path, lines)))

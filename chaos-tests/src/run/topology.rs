@@ -107,20 +107,20 @@ pub fn fetch(client: &NodeClient) -> Result<ClusterTopology> {
 /// # Errors
 /// Returns the last error if none responds.
 pub fn fetch_from_any<'a>(addrs: impl Iterator<Item = &'a str>) -> Result<ClusterTopology> {
-    let mut last = anyhow::anyhow!("no node is known");
+    let mut last_error = anyhow::anyhow!("no node is known");
     for addr in addrs {
         match fetch(&NodeClient::with_timeout(addr, POLL_TIMEOUT)) {
-            Ok(view) => return Ok(view),
-            Err(error) => last = error.context(format!("{addr} does not tell its cluster")),
+            Ok(topology) => return Ok(topology),
+            Err(error) => last_error = error.context(format!("cannot fetch the cluster topology from {addr}")),
         }
     }
-    Err(last)
+    Err(last_error)
 }
 
 fn get_json<T: serde::de::DeserializeOwned>(client: &NodeClient, path: &str) -> Result<T> {
     let (status, body) = client.get(path)?;
-    ensure!(status == 200, "{path} answered {status}: {body}");
-    serde_json::from_value(body).with_context(|| format!("{path} answered something else"))
+    ensure!(status == 200, "{path} returned {status}: {body}");
+    serde_json::from_value(body).with_context(|| format!("cannot parse the response of {path}"))
 }
 
 impl ClusterTopology {
@@ -132,17 +132,17 @@ impl ClusterTopology {
 
     /// Returns the node id of a member, matched by its query address.
     pub fn node_id(&self, member: MemberName, gateways: &[(MemberName, String)]) -> Option<u64> {
-        let (_, addr) = gateways.iter().find(|(one, _)| *one == member)?;
+        let (_, addr) = gateways.iter().find(|(name, _)| *name == member)?;
         self.nodes.iter().find(|node| node.query_addr == *addr).map(|node| node.id)
     }
 
     /// Returns true if a shard has fewer replicas on live, active nodes than the replication factor and the number of
     /// such nodes allow.
     pub fn is_under_replicated(&self, shard: &TopologyShard) -> bool {
-        let living: BTreeSet<u64> =
+        let alive_nodes: BTreeSet<u64> =
             self.nodes.iter().filter(|node| node.is_alive && node.state == "active").map(|node| node.id).collect();
-        let there = shard.replicas.iter().filter(|replica| living.contains(&replica.node)).count();
-        there < living.len().min(self.replication as usize)
+        let alive_replica_count = shard.replicas.iter().filter(|replica| alive_nodes.contains(&replica.node)).count();
+        alive_replica_count < alive_nodes.len().min(self.replication as usize)
     }
 
     /// Returns the replica moves in progress, by shard.
@@ -200,8 +200,9 @@ pub fn group_from_number(number: u64) -> Option<GroupName> {
 }
 
 fn running_job<'a>(addrs: impl Iterator<Item = &'a str>) -> Option<JobListEntry> {
-    let jobs = |addr: &str| get_json::<JobListBody>(&NodeClient::with_timeout(addr, POLL_TIMEOUT), "/v1/jobs").ok();
-    addrs.filter_map(jobs).next()?.jobs.into_iter().find(|job| job.state == "running")
+    let fetch_jobs =
+        |addr: &str| get_json::<JobListBody>(&NodeClient::with_timeout(addr, POLL_TIMEOUT), "/v1/jobs").ok();
+    addrs.filter_map(fetch_jobs).next()?.jobs.into_iter().find(|job| job.state == "running")
 }
 
 /// Returns whether the condition that a schedule step waits for is met, using only the nodes' public API.
@@ -209,23 +210,23 @@ fn running_job<'a>(addrs: impl Iterator<Item = &'a str>) -> Option<JobListEntry>
 /// # Errors
 /// Fails if no node responds, or if the API does not expose the condition.
 pub fn evaluate_trigger(trigger: &FaultTrigger, addrs: &[String]) -> Result<bool, String> {
-    let each = || addrs.iter().map(String::as_str);
+    let node_addrs = || addrs.iter().map(String::as_str);
     match trigger {
         FaultTrigger::Training { percent } => {
-            let progress = running_job(each()).and_then(|job| job.progress);
-            Ok(progress.is_some_and(|done| done.epoch * 100 >= done.epochs.max(1) * u64::from(*percent)))
+            let progress = running_job(node_addrs()).and_then(|job| job.progress);
+            Ok(progress.is_some_and(|progress| progress.epoch * 100 >= progress.epochs.max(1) * u64::from(*percent)))
         }
         FaultTrigger::Move(MovePhase::Begun) => {
-            let view = fetch_from_any(each()).map_err(|error| format!("{error:#}"))?;
+            let view = fetch_from_any(node_addrs()).map_err(|error| format!("{error:#}"))?;
             Ok(!view.moves().is_empty())
         }
         FaultTrigger::Move(phase) => {
-            Err(format!("nodes do not tell when a move is {phase}; `move begun` can be waited for"))
+            Err(format!("the API does not report the move phase `{phase}`; wait for `move begun` instead"))
         }
         FaultTrigger::Staged => {
-            let models: serde_json::Value = each()
+            let models: serde_json::Value = node_addrs()
                 .find_map(|addr| get_json(&NodeClient::with_timeout(addr, POLL_TIMEOUT), "/v1/models").ok())
-                .ok_or("no node answers")?;
+                .ok_or("no node responds")?;
             let states = models["models"].as_array().map(Vec::as_slice).unwrap_or_default();
             Ok(states.iter().any(|model| model["state"] == "staged"))
         }
@@ -248,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn members_are_found_by_their_addresses_and_roles_are_told() {
+    fn members_are_matched_by_address_and_given_their_roles() {
         let gateways = [(MemberName::node(1), "h102:1".to_owned()), (MemberName::node(2), "h101:1".to_owned())];
         let view = view();
         assert_eq!(

@@ -14,11 +14,11 @@
 //! | [`observer`] | log lines and counters for the history |
 
 /// Unwraps the members that a fault targets, or returns early with a skipped result if there are none.
-macro_rules! whom {
-    ($hit:expr) => {
-        match $hit {
-            Ok(on) => on,
-            Err(nobody) => return Ok(nobody),
+macro_rules! members_or_skip {
+    ($resolved:expr) => {
+        match $resolved {
+            Ok(members) => members,
+            Err(skipped) => return Ok(skipped),
         }
     };
 }
@@ -62,30 +62,29 @@ type ResolvedTargets = std::result::Result<BTreeSet<MemberName>, InjectionResult
 impl LocalBackend {
     /// Starts a cluster with every facility that the machine supports, and waits until every shard has a leader.
     pub fn start(options: &TestClusterOptions) -> Result<LocalBackend> {
-        let abilities = HostCapabilities::detect().clone();
-        let test_cluster =
-            TestCluster::start(&TestClusterOptions { facilities: abilities.facilities(), ..options.clone() })?;
-        let (paused, forgetful, tearing) = Default::default();
+        let capabilities = HostCapabilities::detect().clone();
+        let cluster =
+            TestCluster::start(&TestClusterOptions { facilities: capabilities.facilities(), ..options.clone() })?;
         Ok(LocalBackend {
-            cluster: test_cluster,
-            capabilities: abilities,
-            paused,
-            losing_unsynced_writes: forgetful,
-            tearing_writes: tearing,
+            cluster,
+            capabilities,
+            paused: BTreeSet::new(),
+            losing_unsynced_writes: BTreeSet::new(),
+            tearing_writes: BTreeSet::new(),
             observer: ClusterObserver::default(),
         })
     }
 
     /// Starts a cluster that meets a scenario's requirements.
-    pub fn for_requirements(needs: &ClusterRequirements) -> Result<LocalBackend> {
+    pub fn for_requirements(requirements: &ClusterRequirements) -> Result<LocalBackend> {
         LocalBackend::start(&TestClusterOptions {
-            nodes: needs.nodes as usize,
-            coordinators: needs.coordinators as usize,
-            replication: needs.replication as usize,
-            user_shards: needs.user_shards.into(),
-            item_shards: needs.item_shards.into(),
-            zones: needs.zones.clone(),
-            coordinator_settings: format!("repair_after_ms = {}\n", needs.repair_after_ms),
+            nodes: requirements.nodes as usize,
+            coordinators: requirements.coordinators as usize,
+            replication: requirements.replication as usize,
+            user_shards: requirements.user_shards.into(),
+            item_shards: requirements.item_shards.into(),
+            zones: requirements.zones.clone(),
+            coordinator_settings: format!("repair_after_ms = {}\n", requirements.repair_after_ms),
             ..TestClusterOptions::default()
         })
     }
@@ -112,13 +111,14 @@ impl LocalBackend {
     }
 
     fn member(&self, name: MemberName) -> Result<&test_cluster::MemberProcess> {
-        let all = if name.role == MemberKind::Node { &self.cluster.nodes } else { &self.cluster.coordinators };
-        all.get(name.number as usize - 1).with_context(|| format!("the lab has no {name}"))
+        let processes = if name.role == MemberKind::Node { &self.cluster.nodes } else { &self.cluster.coordinators };
+        processes.get(name.number as usize - 1).with_context(|| format!("the test cluster has no {name}"))
     }
 
     fn member_mut(&mut self, name: MemberName) -> Result<&mut test_cluster::MemberProcess> {
-        let all = if name.role == MemberKind::Node { &mut self.cluster.nodes } else { &mut self.cluster.coordinators };
-        all.get_mut(name.number as usize - 1).with_context(|| format!("the lab has no {name}"))
+        let processes =
+            if name.role == MemberKind::Node { &mut self.cluster.nodes } else { &mut self.cluster.coordinators };
+        processes.get_mut(name.number as usize - 1).with_context(|| format!("the test cluster has no {name}"))
     }
 
     /// Returns true if the member's process is neither dead nor paused.
@@ -127,8 +127,8 @@ impl LocalBackend {
     }
 
     fn address(&self, name: MemberName) -> Result<Ipv4Addr> {
-        let home = self.member(name)?.sandbox.namespace.as_ref();
-        Ok(home.with_context(|| format!("{name} has no network of its own"))?.address)
+        let namespace = self.member(name)?.sandbox.namespace.as_ref();
+        Ok(namespace.with_context(|| format!("{name} has no network namespace"))?.address)
     }
 
     fn try_apply_fault(&mut self, fault: &Fault, seed: u64) -> Result<InjectionResult> {
@@ -137,44 +137,55 @@ impl LocalBackend {
         } else {
             self.cluster_roles()
         };
-        let hit = |target: &FaultTarget| match target.resolve(&roles, seed) {
-            nobody if nobody.is_empty() => Err(InjectionResult::skipped(format!("nobody is {target} now"))),
-            somebody => Ok(somebody),
-        };
+        let resolve = |target: &FaultTarget| resolve_target(target, &roles, seed);
         match fault.kind().layer() {
-            FaultLayer::Process => self.apply_process(fault, hit),
-            FaultLayer::Network => self.apply_network(fault, hit),
-            FaultLayer::Disk => self.apply_disk(fault, seed, hit),
-            FaultLayer::Clock | FaultLayer::Resource => self.apply_clock_or_resource(fault, hit),
-            FaultLayer::Operator => self.apply_operator(fault, &roles, hit),
-            FaultLayer::Everything => self.apply_heal(fault, hit),
+            FaultLayer::Process => self.apply_process(fault, resolve),
+            FaultLayer::Network => self.apply_network(fault, resolve),
+            FaultLayer::Disk => self.apply_disk(fault, seed, resolve),
+            FaultLayer::Clock | FaultLayer::Resource => self.apply_clock_or_resource(fault, resolve),
+            FaultLayer::Operator => self.apply_operator(fault, &roles, resolve),
+            FaultLayer::Everything => self.apply_heal(fault, resolve),
         }
     }
 
-    fn apply_heal(&mut self, fault: &Fault, hit: impl Fn(&FaultTarget) -> ResolvedTargets) -> Result<InjectionResult> {
-        let Fault::Heal { on, layer } = fault else { anyhow::bail!("{fault} heals nothing") };
-        let on = match hit(on) {
-            Ok(on) => on,
-            Err(nobody) => return Ok(nobody),
-        };
-        let is_meant = |one: FaultLayer| *layer == one || *layer == FaultLayer::Everything;
-        if is_meant(FaultLayer::Network) {
-            self.heal_network(&on)?;
+    fn apply_heal(
+        &mut self,
+        fault: &Fault,
+        resolve: impl Fn(&FaultTarget) -> ResolvedTargets,
+    ) -> Result<InjectionResult> {
+        let Fault::Heal { on, layer } = fault else { anyhow::bail!("{fault} is not a heal step") };
+        let members = members_or_skip!(resolve(on));
+        let should_heal = |candidate: FaultLayer| *layer == candidate || *layer == FaultLayer::Everything;
+        if should_heal(FaultLayer::Network) {
+            self.heal_network(&members)?;
         }
-        if is_meant(FaultLayer::Disk) {
-            self.heal_disks(&on)?;
+        if should_heal(FaultLayer::Disk) {
+            self.heal_disks(&members)?;
         }
-        if is_meant(FaultLayer::Clock) || is_meant(FaultLayer::Resource) {
-            self.heal_clocks_and_resources(&on, is_meant(FaultLayer::Clock), is_meant(FaultLayer::Resource))?;
+        if should_heal(FaultLayer::Clock) || should_heal(FaultLayer::Resource) {
+            self.heal_clocks_and_resources(
+                &members,
+                should_heal(FaultLayer::Clock),
+                should_heal(FaultLayer::Resource),
+            )?;
         }
-        if is_meant(FaultLayer::Process) {
-            self.heal_processes(&on)?;
+        if should_heal(FaultLayer::Process) {
+            self.heal_processes(&members)?;
         }
-        if is_meant(FaultLayer::Operator) {
-            self.resume_draining_nodes(&on)?;
+        if should_heal(FaultLayer::Operator) {
+            self.resume_draining_nodes(&members)?;
         }
-        Ok(InjectionResult::injected(format!("healed {layer} of {}", format_members(&on)), on))
+        Ok(InjectionResult::injected(format!("healed {layer} of {}", format_members(&members)), members))
     }
+}
+
+/// Returns the members that `target` currently refers to.
+fn resolve_target(target: &FaultTarget, roles: &ClusterRoles, seed: u64) -> ResolvedTargets {
+    let members = target.resolve(roles, seed);
+    if members.is_empty() {
+        return Err(InjectionResult::skipped(format!("no member currently matches {target}")));
+    }
+    Ok(members)
 }
 
 /// Formats members as `node-1, node-2`.
@@ -184,14 +195,14 @@ fn format_members(members: &BTreeSet<MemberName>) -> String {
 
 /// Returns all targets that a fault names, such as both sides of a partition.
 fn fault_targets(fault: &Fault) -> Vec<&FaultTarget> {
-    let mut all: Vec<&FaultTarget> = fault.target().into_iter().collect();
+    let mut targets: Vec<&FaultTarget> = fault.target().into_iter().collect();
     match fault {
-        Fault::Partition { from, .. } => all.push(from),
-        Fault::OneWay { to, .. } | Fault::MoveShard { to, .. } => all.push(to),
-        Fault::Bridge { from, through, .. } => all.extend([from, through]),
+        Fault::Partition { from, .. } => targets.push(from),
+        Fault::OneWay { to, .. } | Fault::MoveShard { to, .. } => targets.push(to),
+        Fault::Bridge { from, through, .. } => targets.extend([from, through]),
         _ => {}
     }
-    all
+    targets
 }
 
 impl FaultBackend for LocalBackend {
@@ -200,22 +211,22 @@ impl FaultBackend for LocalBackend {
     }
 
     fn check_support(&self, kind: FaultKind) -> std::result::Result<(), String> {
-        let HostCapabilities { network, packet_delay: lag, disks, shim, cgroups: cages } = &self.capabilities;
+        let HostCapabilities { network, packet_delay, disks, shim, cgroups } = &self.capabilities;
         match kind {
             FaultKind::Partition | FaultKind::OneWay | FaultKind::Bridge | FaultKind::Loss | FaultKind::Bandwidth => {
                 network.clone()
             }
             FaultKind::Reset | FaultKind::Refuse => network.clone(),
-            FaultKind::Delay | FaultKind::Jitter | FaultKind::Reorder | FaultKind::Duplicate => lag.clone(),
+            FaultKind::Delay | FaultKind::Jitter | FaultKind::Reorder | FaultKind::Duplicate => packet_delay.clone(),
             FaultKind::PowerLoss
             | FaultKind::LostWrites
             | FaultKind::TornWrite
             | FaultKind::DiskFull
             | FaultKind::DiskReadOnly => disks.clone(),
             FaultKind::SyncError | FaultKind::SlowSync | FaultKind::ClockJump | FaultKind::ClockDrift => shim.clone(),
-            FaultKind::Cpu | FaultKind::Memory => cages.clone(),
+            FaultKind::Cpu | FaultKind::Memory => cgroups.clone(),
             FaultKind::TransferLeader => {
-                Err("docent has no command that hands a shard to a leader of one's choice".to_owned())
+                Err("docent has no command that transfers leadership to a chosen node".to_owned())
             }
             _ => Ok(()),
         }

@@ -34,23 +34,23 @@ pub struct FaultFacilities {
 impl HostCapabilities {
     /// Returns this machine's capabilities, detecting them on the first call.
     pub fn detect() -> &'static HostCapabilities {
-        static HERE: OnceLock<HostCapabilities> = OnceLock::new();
-        HERE.get_or_init(HostCapabilities::probe)
+        static CAPABILITIES: OnceLock<HostCapabilities> = OnceLock::new();
+        CAPABILITIES.get_or_init(HostCapabilities::probe)
     }
 
     fn probe() -> HostCapabilities {
-        let asked = |reason: Option<String>| reason.map_or(Ok(()), Err);
-        let network = asked(network::unavailable_reason());
+        let to_result = |reason: Option<String>| reason.map_or(Ok(()), Err);
+        let network = to_result(network::unavailable_reason());
         let tun = std::path::Path::new("/dev/net/tun");
-        let lag = network.clone().and_then(|()| {
-            if tun.exists() { Ok(()) } else { Err("there is no /dev/net/tun to carry packets late with".to_owned()) }
+        let packet_delay = network.clone().and_then(|()| {
+            if tun.exists() { Ok(()) } else { Err("packet delay needs /dev/net/tun, which does not exist".to_owned()) }
         });
         HostCapabilities {
             network,
-            packet_delay: lag,
-            disks: asked(disk::unavailable_reason()),
-            shim: asked(shim::unavailable_reason()),
-            cgroups: asked(cgroup::unavailable_reason()),
+            packet_delay,
+            disks: to_result(disk::unavailable_reason()),
+            shim: to_result(shim::unavailable_reason()),
+            cgroups: to_result(cgroup::unavailable_reason()),
         }
     }
 
@@ -61,18 +61,18 @@ impl HostCapabilities {
 }
 
 impl fmt::Display for HostCapabilities {
-    fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let abilities = [
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let capabilities = [
             ("partitions, loss, bandwidth, resets", &self.network),
             ("delay, jitter, reordering, duplicates", &self.packet_delay),
             ("power loss, full and read-only disks", &self.disks),
             ("clocks, slow and failing syncs", &self.shim),
-            ("processor and memory", &self.cgroups),
+            ("CPU and memory limits", &self.cgroups),
         ];
-        for (what, ability) in abilities {
-            match ability {
-                Ok(()) => writeln!(to, "{what}: yes")?,
-                Err(why) => writeln!(to, "{what}: no, {why}")?,
+        for (faults, capability) in capabilities {
+            match capability {
+                Ok(()) => writeln!(formatter, "{faults}: yes")?,
+                Err(reason) => writeln!(formatter, "{faults}: no, {reason}")?,
             }
         }
         Ok(())

@@ -26,8 +26,8 @@ pub fn unavailable_reason() -> Option<String> {
     if !host_tools::is_root() {
         return Some("control groups need root".to_owned());
     }
-    let tried = Cgroup::create("probe").and_then(|cage| cage.limit_cpu(Some(50)));
-    tried.err().map(|error| format!("{error:#}"))
+    let probe_result = Cgroup::create("probe").and_then(|cgroup| cgroup.limit_cpu(Some(50)));
+    probe_result.err().map(|error| format!("{error:#}"))
 }
 
 fn is_unified() -> bool {
@@ -44,13 +44,16 @@ fn parent_dir(controller: &str) -> Result<PathBuf> {
         return Ok(PathBuf::from(ROOT));
     }
     let own = fs::read_to_string("/proc/self/cgroup")?;
-    let of = |line: &str| {
-        let mut fields = line.splitn(3, ':').skip(1);
-        let is_it = fields.next()?.split(',').any(|name| name == controller);
-        is_it.then(|| fields.next().map(str::to_owned))?
-    };
-    let path = own.lines().find_map(of).with_context(|| format!("there is no control group for {controller}"))?;
+    let path = own.lines().find_map(|line| cgroup_v1_path(line, controller));
+    let path = path.with_context(|| format!("there is no control group for {controller}"))?;
     Ok(Path::new(ROOT).join(controller).join(path.trim_start_matches('/')))
+}
+
+/// Returns the path in a line of `/proc/self/cgroup` (`id:controllers:path`), if the line lists `controller`.
+fn cgroup_v1_path<'a>(line: &'a str, controller: &str) -> Option<&'a str> {
+    let (_, rest) = line.split_once(':')?;
+    let (controllers, path) = rest.split_once(':')?;
+    controllers.split(',').any(|name| name == controller).then_some(path)
 }
 
 fn write_control(path: &Path, value: &str) -> Result<()> {
@@ -61,17 +64,17 @@ impl Cgroup {
     /// Creates empty cgroups without limits.
     pub fn create(name: &str) -> Result<Cgroup> {
         clean_up_leftovers();
-        let own = format!("{PREFIX}{}-{name}-{}", std::process::id(), host_tools::next_serial());
+        let group_name = format!("{PREFIX}{}-{name}-{}", std::process::id(), host_tools::next_serial());
         let [cpu, memory] = CONTROLLERS.map(|controller| {
-            let dir = parent_dir(controller)?.join(&own);
+            let dir = parent_dir(controller)?.join(&group_name);
             fs::create_dir_all(&dir).with_context(|| format!("cannot create the control group {}", dir.display()))?;
             Ok::<_, anyhow::Error>(dir)
         });
-        let cage = Cgroup { cpu: cpu?, memory: memory?, is_unified: is_unified() };
-        if cage.is_unified {
+        let cgroup = Cgroup { cpu: cpu?, memory: memory?, is_unified: is_unified() };
+        if cgroup.is_unified {
             write_control(&Path::new(ROOT).join("cgroup.subtree_control"), "+cpu +memory")?;
         }
-        Ok(cage)
+        Ok(cgroup)
     }
 
     /// Moves a process, with all of its threads, into the cgroups.
@@ -112,11 +115,11 @@ impl Drop for Cgroup {
         for dir in [&self.cpu, &self.memory] {
             // Only an empty cgroup can be removed, so move any remaining processes to the parent. Processes remain only
             // after a failed test.
-            let inside = fs::read_to_string(dir.join("cgroup.procs")).unwrap_or_default();
-            for pid in inside.lines() {
+            let remaining_pids = fs::read_to_string(dir.join("cgroup.procs")).unwrap_or_default();
+            for pid in remaining_pids.lines() {
                 let _moved = dir.parent().map(|parent| fs::write(parent.join("cgroup.procs"), pid));
             }
-            let _gone = fs::remove_dir(dir);
+            let _ignored = fs::remove_dir(dir);
         }
     }
 }
@@ -125,12 +128,12 @@ impl Drop for Cgroup {
 fn test_cluster_cgroups() -> Vec<(PathBuf, u32)> {
     let parents = CONTROLLERS.iter().filter_map(|controller| parent_dir(controller).ok());
     let entries = parents.filter_map(|dir| fs::read_dir(dir).ok()).flatten().flatten();
-    let of = |entry: fs::DirEntry| {
-        let name = entry.file_name().to_string_lossy().into_owned();
-        let pid = name.strip_prefix(PREFIX)?.split('-').next()?.parse().ok()?;
-        Some((entry.path(), pid))
-    };
-    entries.filter_map(of).collect()
+    entries.filter_map(|entry| Some((entry.path(), owner_pid(&entry.file_name().to_string_lossy())?))).collect()
+}
+
+/// Extracts the process id from a cgroup's name. Returns `None` if no test cluster created the cgroup.
+fn owner_pid(name: &str) -> Option<u32> {
+    name.strip_prefix(PREFIX)?.split('-').next()?.parse().ok()
 }
 
 /// Returns the existing cgroups that process `pid` created.
@@ -142,6 +145,6 @@ pub fn leftovers_for_pid(pid: u32) -> Vec<PathBuf> {
 pub fn clean_up_leftovers() {
     for (path, _) in test_cluster_cgroups().into_iter().filter(|(_, pid)| !is_process_alive(*pid)) {
         // This fails while the group still contains a process; a later clean-up removes it.
-        let _gone = fs::remove_dir(path);
+        let _ignored = fs::remove_dir(path);
     }
 }

@@ -26,28 +26,27 @@ pub struct DelayProxy {
 
 impl DelayProxy {
     /// Starts the proxy with a device in each of the namespaces. No traffic is routed through it yet.
-    pub fn start(homes: &[NetworkNamespace], workshop: &Path) -> Result<DelayProxy> {
-        let mut command = Command::new(host_tools::DELAY_PROXY.build(workshop)?);
-        for home in homes {
-            command.arg(home.path()).arg(home.address.to_string());
+    pub fn start(namespaces: &[NetworkNamespace], work_dir: &Path) -> Result<DelayProxy> {
+        let mut command = Command::new(host_tools::DELAY_PROXY.build(work_dir)?);
+        for namespace in namespaces {
+            command.arg(namespace.path()).arg(namespace.address.to_string());
         }
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
-        let orders = child.stdin.take().context("the forwarder has no input")?;
-        let responses = BufReader::new(child.stdout.take().context("the forwarder has no output")?);
-        let mut forwarder =
-            DelayProxy { child, stdin: orders, stdout: responses, routed: BTreeSet::new(), counts: (0, 0) };
-        forwarder.read_ack()?;
-        for home in homes {
-            run("ip", &["-n", &home.name, "link", "set", "lag", "up"])?;
-            home.run(&["sh", "-c", "echo 0 > /proc/sys/net/ipv4/conf/lag/rp_filter"], "")?;
+        let stdin = child.stdin.take().context("the delay proxy has no stdin")?;
+        let stdout = BufReader::new(child.stdout.take().context("the delay proxy has no stdout")?);
+        let mut proxy = DelayProxy { child, stdin, stdout, routed: BTreeSet::new(), counts: (0, 0) };
+        proxy.read_ack()?;
+        for namespace in namespaces {
+            run("ip", &["-n", &namespace.name, "link", "set", "lag", "up"])?;
+            namespace.run(&["sh", "-c", "echo 0 > /proc/sys/net/ipv4/conf/lag/rp_filter"], "")?;
         }
-        Ok(forwarder)
+        Ok(proxy)
     }
 
     /// Replaces all of the proxy's rules. The format is that of
     /// [`super::network_rules::NetworkRules::delay_proxy_config`].
-    pub fn set_rules(&mut self, lags: &str) -> Result<()> {
-        self.stdin.write_all(lags.as_bytes())?;
+    pub fn set_rules(&mut self, config: &str) -> Result<()> {
+        self.stdin.write_all(config.as_bytes())?;
         self.stdin.write_all(b".\n")?;
         self.read_ack()
     }
@@ -56,9 +55,9 @@ impl DelayProxy {
         let mut line = String::new();
         self.stdout.read_line(&mut line)?;
         let mut words = line.split_whitespace();
-        ensure!(words.next() == Some("ok"), "the forwarder of late packets ended, see above (it needs /dev/net/tun)");
-        let mut count = || words.next().and_then(|word| word.parse().ok()).unwrap_or(0);
-        self.counts = (count(), count());
+        ensure!(words.next() == Some("ok"), "the delay proxy exited; see its output above (it needs /dev/net/tun)");
+        let mut next_count = || words.next().and_then(|word| word.parse().ok()).unwrap_or(0);
+        self.counts = (next_count(), next_count());
         Ok(())
     }
 }
@@ -66,6 +65,6 @@ impl DelayProxy {
 impl Drop for DelayProxy {
     fn drop(&mut self) {
         // The error is ignored because the process may already have exited.
-        let _gone = self.child.kill().and_then(|()| self.child.wait());
+        let _ignored = self.child.kill().and_then(|()| self.child.wait());
     }
 }

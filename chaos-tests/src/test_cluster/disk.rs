@@ -38,15 +38,15 @@ pub fn unavailable_reason() -> Option<String> {
     if !host_tools::is_root() {
         return Some("mounting needs root".to_owned());
     }
-    let tried = create_work_dir().and_then(|dir| {
-        let shelf = DiskImages::mount(&dir.path().join("images"))?;
-        let disk = shelf.create_disk(dir.path(), "probe")?;
+    let probe_result = create_work_dir().and_then(|dir| {
+        let images = DiskImages::mount(&dir.path().join("images"))?;
+        let disk = images.create_disk(dir.path(), "probe")?;
         fs::write(disk.root().join("unsynced"), "x")?;
-        let loss = disk.lose_power(false)?;
-        ensure!(loss.damaged_files == 1, "what was not synced is there after the power was lost");
+        let damage = disk.lose_power(false)?;
+        ensure!(damage.damaged_files == 1, "unsynced data survived a simulated power loss");
         Ok(())
     });
-    tried.err().map(|error| format!("{error:#}"))
+    probe_result.err().map(|error| format!("{error:#}"))
 }
 
 /// Creates a temporary directory whose name contains this process's id, so that leftover mounts can be traced to it.
@@ -67,8 +67,8 @@ impl DiskImages {
     /// Formats a new disk and mounts it at `dir/SOURCE_NAME.disk`.
     pub fn create_disk(&self, dir: &Path, name: &str) -> Result<LoopDisk> {
         let image = self.dir.join(name);
-        let at = dir.join(format!("{name}.disk"));
-        let disk = LoopDisk { image, mount_point: at, power_cut_tool: host_tools::POWER_CUT.build(&self.dir)? };
+        let mount_point = dir.join(format!("{name}.disk"));
+        let disk = LoopDisk { image, mount_point, power_cut_tool: host_tools::POWER_CUT.build(&self.dir)? };
         fs::create_dir_all(&disk.mount_point)?;
         disk.format()?;
         disk.mount()?;
@@ -78,7 +78,7 @@ impl DiskImages {
 
 impl Drop for DiskImages {
     fn drop(&mut self) {
-        let _gone = run("umount", &["-l", &self.dir.to_string_lossy()]);
+        let _ignored = run("umount", &["-l", &self.dir.to_string_lossy()]);
     }
 }
 
@@ -150,29 +150,27 @@ impl LoopDisk {
         let probe = File::create(self.mount_point.join("probe"));
         ensure!(
             probe.is_err_and(|error| error.kind() == std::io::ErrorKind::ReadOnlyFilesystem),
-            "it can be written still"
+            "the disk is still writable after the injected error"
         );
         Ok(())
     }
 
     /// Returns true if the file system has become read-only.
     pub fn is_read_only(&self) -> bool {
-        nix::sys::statvfs::statvfs(&self.mount_point)
-            .is_ok_and(|stat| stat.flags().contains(nix::sys::statvfs::FsFlags::ST_RDONLY))
-            || File::options()
-                .write(true)
-                .create(true)
-                .truncate(true)
-                .open(self.mount_point.join("probe"))
-                .is_err_and(|error| error.kind() == std::io::ErrorKind::ReadOnlyFilesystem)
+        let stat = nix::sys::statvfs::statvfs(&self.mount_point);
+        if stat.is_ok_and(|stat| stat.flags().contains(nix::sys::statvfs::FsFlags::ST_RDONLY)) {
+            return true;
+        }
+        let probe = File::create(self.mount_point.join("probe"));
+        probe.is_err_and(|error| error.kind() == std::io::ErrorKind::ReadOnlyFilesystem)
     }
 
     /// Runs `fsck` and remounts the disk. No process may be using it.
     pub fn repair(&self) -> Result<()> {
         self.unmount()?;
         // Exit code 1 means that errors were found and corrected.
-        let checked = std::process::Command::new("fsck.ext4").args(["-p", path_str(&self.image)?]).output()?;
-        ensure!(checked.status.code().is_some_and(|code| code <= 1), "fsck.ext4: {checked:?}");
+        let fsck_output = std::process::Command::new("fsck.ext4").args(["-p", path_str(&self.image)?]).output()?;
+        ensure!(fsck_output.status.code().is_some_and(|code| code <= 1), "fsck.ext4: {fsck_output:?}");
         self.mount()
     }
 
@@ -192,7 +190,7 @@ impl LoopDisk {
 impl Drop for LoopDisk {
     fn drop(&mut self) {
         // Unmount lazily, because a failed test may have left a member running on this disk.
-        let _gone = run("umount", &["-l", &self.mount_point.to_string_lossy()]);
+        let _ignored = run("umount", &["-l", &self.mount_point.to_string_lossy()]);
     }
 }
 
@@ -206,9 +204,9 @@ pub struct PowerLossDamage {
 }
 
 impl std::ops::AddAssign for PowerLossDamage {
-    fn add_assign(&mut self, more: PowerLossDamage) {
-        self.damaged_files += more.damaged_files;
-        self.torn_files += more.torn_files;
+    fn add_assign(&mut self, other: PowerLossDamage) {
+        self.damaged_files += other.damaged_files;
+        self.torn_files += other.torn_files;
     }
 }
 
@@ -220,34 +218,40 @@ struct DiskContents {
 
 impl DiskContents {
     fn read(dir: &Path) -> Result<DiskContents> {
-        let read = |path: PathBuf| Ok((path.clone(), fs::read(&path).with_context(|| path.display().to_string())?));
-        Ok(DiskContents { files: files_with_suffix(dir, "")?.into_iter().map(read).collect::<Result<_>>()? })
+        let mut files = Vec::new();
+        for path in files_with_suffix(dir, "")? {
+            let contents = fs::read(&path).with_context(|| path.display().to_string())?;
+            files.push((path, contents));
+        }
+        Ok(DiskContents { files })
     }
 
     /// Counts the files that differ after the power loss. If `is_torn` is set, also restores the first half of each
     /// journal file's lost bytes, as a crash in the middle of a write would leave them.
     fn compare(self, is_torn: bool) -> Result<PowerLossDamage> {
-        let mut loss = PowerLossDamage::default();
+        let mut damage = PowerLossDamage::default();
         for (path, written) in self.files {
-            let kept = fs::read(&path).unwrap_or_default();
-            loss.damaged_files += u64::from(kept != written);
+            let surviving = fs::read(&path).unwrap_or_default();
+            damage.damaged_files += u64::from(surviving != written);
             if is_torn
                 && path.extension().is_some_and(|suffix| suffix == "journal")
-                && write_torn_half(&path, &written, &kept)?
+                && write_torn_half(&path, &written, &surviving)?
             {
-                loss.torn_files += 1;
+                damage.torn_files += 1;
             }
         }
-        Ok(loss)
+        Ok(damage)
     }
 }
 
-/// Writes the first half of the range in which `written` differs from `kept`. Returns true if it wrote anything.
-fn write_torn_half(path: &Path, written: &[u8], kept: &[u8]) -> Result<bool> {
-    let differs = |(at, byte): (usize, &u8)| (kept.get(at) != Some(byte)).then_some(at);
-    let mut places = written.iter().enumerate().filter_map(differs);
-    let Some(first) = places.next().filter(|_| !kept.is_empty()) else { return Ok(false) };
-    let last = places.next_back().unwrap_or(first);
+/// Writes the first half of the range in which `written` differs from `surviving`. Returns true if it wrote anything.
+fn write_torn_half(path: &Path, written: &[u8], surviving: &[u8]) -> Result<bool> {
+    if surviving.is_empty() {
+        return Ok(false);
+    }
+    let mut lost_offsets = (0..written.len()).filter(|&offset| surviving.get(offset) != Some(&written[offset]));
+    let Some(first) = lost_offsets.next() else { return Ok(false) };
+    let last = lost_offsets.next_back().unwrap_or(first);
     let half = (last + 1 - first).div_ceil(2);
     let file = File::options().write(true).open(path)?;
     file.write_all_at(&written[first..first + half], first as u64)?;
@@ -258,25 +262,25 @@ fn write_torn_half(path: &Path, written: &[u8], kept: &[u8]) -> Result<bool> {
 /// Lists the mount points of all test clusters, innermost first, each with the id of the process that created it.
 fn mounts() -> Vec<(String, u32)> {
     let table = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
-    let of = |line: &str| {
-        let at = line.split(' ').nth(1)?;
-        let pid = at.split(PREFIX).nth(1)?.split('-').next()?.parse().ok()?;
-        Some((at.to_owned(), pid))
+    let parse_mount = |line: &str| {
+        let mount_point = line.split(' ').nth(1)?;
+        let pid = mount_point.split(PREFIX).nth(1)?.split('-').next()?.parse().ok()?;
+        Some((mount_point.to_owned(), pid))
     };
-    let mut found: Vec<_> = table.lines().filter_map(of).collect();
-    found.sort_by_key(|(at, _)| std::cmp::Reverse(at.len()));
-    found
+    let mut mounts: Vec<_> = table.lines().filter_map(parse_mount).collect();
+    mounts.sort_by_key(|(mount_point, _)| std::cmp::Reverse(mount_point.len()));
+    mounts
 }
 
 /// Returns the existing mount points that process `pid` created.
 pub fn leftovers_for_pid(pid: u32) -> Vec<String> {
-    mounts().into_iter().filter(|(_, owner)| *owner == pid).map(|(at, _)| at).collect()
+    mounts().into_iter().filter(|(_, owner)| *owner == pid).map(|(mount_point, _)| mount_point).collect()
 }
 
 /// Unmounts the file systems whose creating process has exited.
 pub fn clean_up_leftovers() {
-    for (at, _) in mounts().into_iter().filter(|(_, pid)| !is_process_alive(*pid)) {
-        let _gone = run("umount", &["-l", &at]);
+    for (mount_point, _) in mounts().into_iter().filter(|(_, pid)| !is_process_alive(*pid)) {
+        let _ignored = run("umount", &["-l", &mount_point]);
     }
 }
 
@@ -285,14 +289,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn half_of_what_was_not_synced_is_torn() {
+    fn a_torn_write_keeps_the_first_half_of_the_unsynced_bytes() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("1.journal");
         fs::write(&path, [1, 1, 0, 0, 0, 0, 0, 0]).unwrap();
-        let kept = [1, 1, 0, 0, 0, 0, 0, 0];
+        let surviving = [1, 1, 0, 0, 0, 0, 0, 0];
         let written = [1, 1, 2, 0, 2, 2, 0, 0];
-        assert!(write_torn_half(&path, &written, &kept).unwrap());
+        assert!(write_torn_half(&path, &written, &surviving).unwrap());
         assert_eq!(fs::read(&path).unwrap(), [1, 1, 2, 0, 0, 0, 0, 0]);
-        assert!(!write_torn_half(&path, &kept, &kept).unwrap());
+        assert!(!write_torn_half(&path, &surviving, &surviving).unwrap());
     }
 }

@@ -49,7 +49,7 @@ impl DuplicatingProxy {
     /// Starts proxying for the member at `address`, and returns the address that other members should use instead.
     pub(super) fn listen_for(&self, address: &str) -> Result<SocketAddr> {
         let listener = self.runtime.block_on(TcpListener::bind("127.0.0.1:0"))?;
-        let own = listener.local_addr()?;
+        let proxy_address = listener.local_addr()?;
         let _in_runtime = self.runtime.enter();
         let channel = Endpoint::from_shared(format!("http://{address}"))?.connect_lazy();
         let member = InternalClient::new(channel)
@@ -58,12 +58,17 @@ impl DuplicatingProxy {
         let service = InternalServer::new(ProxyService { member, duplicated_count: self.duplicated_count.clone() })
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
             .max_encoding_message_size(MAX_MESSAGE_BYTES);
-        let (calls, connections) = mpsc::channel(1);
+        let (grpc_connections, connections) = mpsc::channel(1);
         let server = Server::builder().add_service(service).serve_with_incoming(ReceiverStream::new(connections));
         // Both tasks stop when the runtime is dropped.
         self.runtime.spawn(server);
-        self.runtime.spawn(route_connections(listener, calls, address.to_owned(), self.duplicated_count.clone()));
-        Ok(own)
+        self.runtime.spawn(route_connections(
+            listener,
+            grpc_connections,
+            address.to_owned(),
+            self.duplicated_count.clone(),
+        ));
+        Ok(proxy_address)
     }
 
     /// Returns the number of requests that were delivered twice.
@@ -76,28 +81,32 @@ impl DuplicatingProxy {
 /// connections with HTTP/2's `PRI`.
 async fn route_connections(
     listener: TcpListener,
-    calls: mpsc::Sender<io::Result<TcpStream>>,
+    grpc_connections: mpsc::Sender<io::Result<TcpStream>>,
     member: String,
-    repeated: Arc<AtomicU64>,
+    duplicated_count: Arc<AtomicU64>,
 ) {
     while let Ok((socket, _)) = listener.accept().await {
-        let calls = calls.clone();
+        let grpc_connections = grpc_connections.clone();
         let member = member.clone();
-        let repeated = repeated.clone();
+        let duplicated_count = duplicated_count.clone();
         tokio::spawn(async move {
-            let mut first = [0];
-            socket.peek(&mut first).await?;
-            if first != *b"d" {
-                return calls.send(Ok(socket)).await.map_err(io::Error::other);
+            let mut first_byte = [0];
+            socket.peek(&mut first_byte).await?;
+            if first_byte != *b"d" {
+                return grpc_connections.send(Ok(socket)).await.map_err(io::Error::other);
             }
-            duplicate_bulk_reads(socket, TcpStream::connect(member).await?, &repeated).await
+            duplicate_bulk_reads(socket, TcpStream::connect(member).await?, &duplicated_count).await
         });
     }
 }
 
 /// Proxies a bulk transfer connection, which only training uses. Each read is completed once and discarded, then
 /// repeated for the caller. Returns when either side closes.
-async fn duplicate_bulk_reads(mut reader: TcpStream, mut member: TcpStream, repeated: &AtomicU64) -> io::Result<()> {
+async fn duplicate_bulk_reads(
+    mut reader: TcpStream,
+    mut member: TcpStream,
+    duplicated_count: &AtomicU64,
+) -> io::Result<()> {
     reader.set_nodelay(true)?;
     member.set_nodelay(true)?;
     let mut byte = 0;
@@ -111,7 +120,7 @@ async fn duplicate_bulk_reads(mut reader: TcpStream, mut member: TcpStream, repe
         let request = read_frame(&mut reader).await?;
         member.write_all(&request).await?;
         forward_response(&mut member, &mut tokio::io::sink()).await?;
-        repeated.fetch_add(1, Ordering::Relaxed);
+        duplicated_count.fetch_add(1, Ordering::Relaxed);
         member.write_all(&request).await?;
         forward_response(&mut member, &mut reader).await?;
     }
@@ -149,39 +158,39 @@ impl Internal for ProxyService {
     type RaftStream = BoxStream<'static, Result<RaftFrame, Status>>;
 
     async fn call(&self, request: Request<Envelope>) -> Result<Response<Reply>, Status> {
-        let from = request.metadata().clone();
+        let metadata = request.metadata().clone();
         let mut member = self.member.clone();
         let envelope = request.into_inner();
         if envelope.service == ServiceId::Train as u32 {
-            member.call(with_cluster_header(&from, envelope.clone())).await?;
+            member.call(with_cluster_header(&metadata, envelope.clone())).await?;
             self.duplicated_count.fetch_add(1, Ordering::Relaxed);
         }
-        member.call(with_cluster_header(&from, envelope)).await
+        member.call(with_cluster_header(&metadata, envelope)).await
     }
 
     async fn fetch(&self, request: Request<Envelope>) -> Result<Response<Self::FetchStream>, Status> {
-        let from = request.metadata().clone();
-        let replies = self.member.clone().fetch(with_cluster_header(&from, request.into_inner())).await?;
+        let metadata = request.metadata().clone();
+        let replies = self.member.clone().fetch(with_cluster_header(&metadata, request.into_inner())).await?;
         Ok(Response::new(replies.into_inner().boxed()))
     }
 
     async fn raft(&self, request: Request<Streaming<RaftFrame>>) -> Result<Response<Self::RaftStream>, Status> {
-        let from = request.metadata().clone();
+        let metadata = request.metadata().clone();
         let replies =
-            self.member.clone().raft(with_cluster_header(&from, until_first_error(request.into_inner()))).await?;
+            self.member.clone().raft(with_cluster_header(&metadata, until_first_error(request.into_inner()))).await?;
         Ok(Response::new(replies.into_inner().boxed()))
     }
 
     async fn snapshot(&self, request: Request<Streaming<SnapshotChunk>>) -> Result<Response<Reply>, Status> {
-        let from = request.metadata().clone();
-        self.member.clone().snapshot(with_cluster_header(&from, until_first_error(request.into_inner()))).await
+        let metadata = request.metadata().clone();
+        self.member.clone().snapshot(with_cluster_header(&metadata, until_first_error(request.into_inner()))).await
     }
 }
 
 /// Wraps a message in a request that carries the original sender's cluster id header.
-fn with_cluster_header<T>(from: &MetadataMap, message: T) -> Request<T> {
+fn with_cluster_header<T>(metadata: &MetadataMap, message: T) -> Request<T> {
     let mut request = Request::new(message);
-    if let Some(cluster) = from.get(CLUSTER_KEY) {
+    if let Some(cluster) = metadata.get(CLUSTER_KEY) {
         request.metadata_mut().insert(CLUSTER_KEY, cluster.clone());
     }
     request

@@ -16,14 +16,14 @@ pub fn run(name: &str, arguments: &[&str]) -> Result<String> {
 pub fn run_with_input(name: &str, arguments: &[&str], input: &str) -> Result<String> {
     let mut command = Command::new(name);
     command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut child = command.spawn().with_context(|| format!("{name} does not start: install it"))?;
+    let mut child = command.spawn().with_context(|| format!("cannot start {name}: is it installed?"))?;
     if let Some(mut stdin) = child.stdin.take() {
         // A tool that exits without reading its input reports the reason through its exit status.
         let _closed = stdin.write_all(input.as_bytes());
     }
     let output = child.wait_with_output()?;
-    let complaint = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "{name} {}: {}", arguments.join(" "), complaint.trim());
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "{name} {}: {}", arguments.join(" "), stderr.trim());
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
@@ -69,7 +69,7 @@ pub fn next_serial() -> u32 {
 
 /// Returns true if this process runs as root.
 pub fn is_root() -> bool {
-    std::fs::metadata("/proc/self").is_ok_and(|own| own.uid() == 0)
+    std::fs::metadata("/proc/self").is_ok_and(|metadata| metadata.uid() == 0)
 }
 
 /// Returns true if a process with this id exists. This distinguishes resources in use from those that a killed run left

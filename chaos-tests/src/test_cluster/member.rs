@@ -41,43 +41,52 @@ pub struct MemberProcess {
     pub sandbox: MemberSandbox,
 }
 
+/// Describes a member that is about to be created.
+pub(super) struct MemberSpec {
+    pub(super) name: String,
+    /// The subcommand of `docent` that the member runs: `coordinator` or `node`.
+    pub(super) kind: &'static str,
+    /// The contents of the member's settings file.
+    pub(super) settings: String,
+    pub(super) binary: PathBuf,
+    pub(super) query_addr: String,
+    pub(super) data_dir: PathBuf,
+    pub(super) sandbox: MemberSandbox,
+}
+
 impl MemberProcess {
     /// Writes the member's settings file. The process is not started.
-    pub(super) fn create(
-        dir: &Path,
-        (name, kind): (String, &'static str),
-        text: &str,
-        binary: PathBuf,
-        (query_addr, data, site): (String, PathBuf, MemberSandbox),
-    ) -> Result<MemberProcess> {
+    pub(super) fn create(dir: &Path, spec: MemberSpec) -> Result<MemberProcess> {
+        let MemberSpec { name, kind, settings, binary, query_addr, data_dir, sandbox } = spec;
         let config = dir.join(format!("{name}.toml"));
-        std::fs::write(&config, text)?;
+        std::fs::write(&config, settings)?;
         let log = dir.join(format!("{name}.log"));
-        Ok(MemberProcess { name, kind, config, log, child: None, binary, query_addr, data_dir: data, sandbox: site })
+        Ok(MemberProcess { name, kind, config, log, child: None, binary, query_addr, data_dir, sandbox })
     }
 
     /// Starts the process. It exits when the calling *thread* does, so call this from a thread that outlives the
     /// cluster.
     pub fn start(&mut self) -> Result<()> {
         let log = File::options().create(true).append(true).open(&self.log)?;
-        let mut words = self.sandbox.namespace.as_ref().map(NetworkNamespace::command_prefix).unwrap_or_default();
-        words.push(self.binary.to_str().context("the binary's path is not UTF-8")?.to_owned());
-        let mut command = Command::new(&words[0]);
-        command.args(&words[1..]).arg(self.kind).arg("--config").arg(&self.config).stdin(Stdio::null());
+        let mut command_line =
+            self.sandbox.namespace.as_ref().map(NetworkNamespace::command_prefix).unwrap_or_default();
+        command_line.push(self.binary.to_str().context("the binary's path is not UTF-8")?.to_owned());
+        let mut command = Command::new(&command_line[0]);
+        command.args(&command_line[1..]).arg(self.kind).arg("--config").arg(&self.config).stdin(Stdio::null());
         command.stdout(log.try_clone()?).stderr(log).env("DOCENT_PARENT_PID", std::process::id().to_string());
         if let Some(shim) = &self.sandbox.shim {
             shim.preload_into(&mut command);
         }
-        self.child = Some(command.spawn().with_context(|| format!("{} does not start", words[0]))?);
+        self.child = Some(command.spawn().with_context(|| format!("cannot start {}", command_line[0]))?);
         match (&self.sandbox.cgroup, self.pid()) {
-            (Some(cage), Some(pid)) => cage.add_process(pid),
+            (Some(cgroup), Some(pid)) => cgroup.add_process(pid),
             _ => Ok(()),
         }
     }
 
     /// Deletes all of the member's data. Fails if the process is running.
     pub fn wipe_data(&self) -> Result<()> {
-        ensure!(self.child.is_none(), "{} runs: its data cannot go", self.name);
+        ensure!(self.child.is_none(), "cannot delete the data of {} while it is running", self.name);
         match &self.sandbox.disk {
             Some(disk) => disk.replace(),
             None => Ok(std::fs::remove_dir_all(&self.data_dir)?),
@@ -109,7 +118,7 @@ impl MemberProcess {
         if !copy.exists() {
             return Ok(false);
         }
-        ensure!(self.child.is_none(), "{} runs: its data cannot go", self.name);
+        ensure!(self.child.is_none(), "cannot replace the data of {} while it is running", self.name);
         std::fs::remove_dir_all(&self.data_dir)?;
         run("cp", &["-a", "--sparse=always", path_str(&copy)?, path_str(&self.data_dir)?])?;
         std::fs::remove_dir_all(&copy)?;
@@ -160,15 +169,13 @@ impl MemberProcess {
 
     /// Returns the last `lines` lines of the member's log.
     pub fn log_tail(&self, lines: usize) -> String {
-        let text = std::fs::read_to_string(&self.log).unwrap_or_default();
-        let all: Vec<&str> = text.lines().collect();
-        all[all.len().saturating_sub(lines)..].join("\n")
+        crate::logs::tail(&self.log, lines)
     }
 }
 
 impl Drop for MemberProcess {
     fn drop(&mut self) {
         // The error is ignored because the process may already have exited.
-        let _gone = self.kill();
+        let _ignored = self.kill();
     }
 }

@@ -41,6 +41,8 @@ use crate::client::NodeClient;
 use anyhow::{Context, Result, bail, ensure};
 use disk::DiskImages;
 use duplicating_proxy::DuplicatingProxy;
+use host_tools::path_str;
+use member::MemberSpec;
 use network::BridgeNetwork;
 use nix::fcntl::{Flock, FlockArg};
 use ports::PortReservations;
@@ -126,10 +128,13 @@ pub struct TestCluster {
 
 /// Returns the path of the `docent` binary under test, which is searched for near the current executable.
 pub fn docent_binary() -> Result<PathBuf> {
-    let own = std::env::current_exe()?;
-    let found = own.ancestors().skip(1).take(3).map(|dir| dir.join("docent")).find(|path| path.is_file());
+    let current_exe = std::env::current_exe()?;
+    let found = current_exe.ancestors().skip(1).take(3).map(|dir| dir.join("docent")).find(|path| path.is_file());
     found.with_context(|| {
-        format!("no docent binary beside {}: run `cargo build -p docent` with the same profile first", own.display())
+        format!(
+            "no docent binary beside {}: run `cargo build -p docent` with the same profile first",
+            current_exe.display()
+        )
     })
 }
 
@@ -188,28 +193,33 @@ impl TestCluster {
     fn prepare(&mut self) -> Result<()> {
         let secret = self.dir.path().join("secret");
         run_docent(&["secret", "create", path_str(&secret)?])?;
-        let count = self.options.coordinators;
-        let ports = match self.network {
-            Some(_) => vec![INTERNAL_PORT, QUERY_PORT],
-            None => self.ports.reserve_many(count + 2 * self.options.nodes)?,
+        let coordinator_count = self.options.coordinators;
+        let has_namespaces = self.network.is_some();
+        // On loopback, each coordinator needs one port and each node two.
+        let ports = if has_namespaces {
+            Vec::new()
+        } else {
+            self.ports.reserve_many(coordinator_count + 2 * self.options.nodes)?
         };
-        let sites = (0..count)
-            .map(|place| self.create_sandbox(&format!("coordinator-{}", place + 1)))
-            .collect::<Result<Vec<_>>>()?;
-        let port = |place: usize| if self.network.is_some() { INTERNAL_PORT } else { ports[place] };
-        let addrs: Vec<String> =
-            sites.iter().enumerate().map(|(at, (host, ..))| format!("{host}:{}", port(at))).collect();
-        self.coordinator_list = addrs.iter().map(|addr| format!("\"{addr}\"")).collect::<Vec<_>>().join(", ");
-        for (place, ((_, data, site), addr)) in sites.into_iter().zip(addrs).enumerate() {
-            self.write_coordinator(place + 1, &addr, data, site)?;
+
+        // Every settings file lists all coordinators, so their addresses must be known before any file is written.
+        let mut coordinators = Vec::new();
+        for number in 1..=coordinator_count {
+            let (host, data_dir, sandbox) = self.create_sandbox(&format!("coordinator-{number}"))?;
+            let port = if has_namespaces { INTERNAL_PORT } else { ports[number - 1] };
+            coordinators.push((format!("{host}:{port}"), data_dir, sandbox));
         }
-        for place in 0..self.options.nodes {
-            let own = if self.network.is_some() {
-                [INTERNAL_PORT, QUERY_PORT]
-            } else {
-                [0, 1].map(|i| ports[count + 2 * place + i])
-            };
-            self.write_node(own, None)?;
+        let quoted_addrs: Vec<String> = coordinators.iter().map(|(addr, ..)| format!("\"{addr}\"")).collect();
+        self.coordinator_list = quoted_addrs.join(", ");
+        for (index, (addr, data_dir, sandbox)) in coordinators.into_iter().enumerate() {
+            self.write_coordinator(index + 1, &addr, data_dir, sandbox)?;
+        }
+
+        for index in 0..self.options.nodes {
+            let first = coordinator_count + 2 * index;
+            let node_ports =
+                if has_namespaces { [INTERNAL_PORT, QUERY_PORT] } else { [ports[first], ports[first + 1]] };
+            self.write_node(node_ports, None)?;
         }
         Ok(())
     }
@@ -217,19 +227,25 @@ impl TestCluster {
     /// Sets up a new member's host address, data directory and [`MemberSandbox`].
     fn create_sandbox(&mut self, name: &str) -> Result<(String, PathBuf, MemberSandbox)> {
         let dir = self.dir.path().to_owned();
-        let home = self.network.as_mut().map(BridgeNetwork::add_namespace).transpose()?;
-        let disk = self.disk_images.as_ref().map(|shelf| shelf.create_disk(&dir, name)).transpose()?;
+        let namespace = self.network.as_mut().map(BridgeNetwork::add_namespace).transpose()?;
+        let disk = self.disk_images.as_ref().map(|images| images.create_disk(&dir, name)).transpose()?;
         let shim = self.options.facilities.shim.then(|| PreloadShim::build(&dir, name)).transpose()?;
-        let host = home.as_ref().map_or_else(|| "127.0.0.1".to_owned(), |home| home.address.to_string());
-        let data = disk.as_ref().map_or_else(|| dir.join(name), |disk| disk.root().join("data"));
-        Ok((host, data, MemberSandbox { namespace: home, disk, shim, cgroup: None }))
+        let host = namespace.as_ref().map_or_else(|| "127.0.0.1".to_owned(), |namespace| namespace.address.to_string());
+        let data_dir = disk.as_ref().map_or_else(|| dir.join(name), |disk| disk.root().join("data"));
+        Ok((host, data_dir, MemberSandbox { namespace, disk, shim, cgroup: None }))
     }
 
-    fn write_coordinator(&mut self, number: usize, addr: &str, data: PathBuf, site: MemberSandbox) -> Result<()> {
+    fn write_coordinator(
+        &mut self,
+        number: usize,
+        addr: &str,
+        data_dir: PathBuf,
+        sandbox: MemberSandbox,
+    ) -> Result<()> {
         let dir = self.dir.path();
         let options = &self.options;
-        let text = format!(
-            "id = {number}\ndata_dir = {data:?}\nlisten = \"{addr}\"\ncoordinators = [{}]\nsecret_file = {:?}\nexpect_nodes = {}\nreplication = {}\nuser_shards = {}\nitem_shards = {}\nplacement_key = \"{}\"\n{}{}\n",
+        let settings = format!(
+            "id = {number}\ndata_dir = {data_dir:?}\nlisten = \"{addr}\"\ncoordinators = [{}]\nsecret_file = {:?}\nexpect_nodes = {}\nreplication = {}\nuser_shards = {}\nitem_shards = {}\nplacement_key = \"{}\"\n{}{}\n",
             self.coordinator_list,
             dir.join("secret"),
             options.nodes,
@@ -240,14 +256,16 @@ impl TestCluster {
             self.insecure_setting(),
             options.coordinator_settings,
         );
-        let name = (format!("coordinator-{number}"), "coordinator");
-        self.coordinators.push(MemberProcess::create(
-            dir,
-            name,
-            &text,
-            self.binary.clone(),
-            (String::new(), data, site),
-        )?);
+        let spec = MemberSpec {
+            name: format!("coordinator-{number}"),
+            kind: "coordinator",
+            settings,
+            binary: self.binary.clone(),
+            query_addr: String::new(),
+            data_dir,
+            sandbox,
+        };
+        self.coordinators.push(MemberProcess::create(dir, spec)?);
         Ok(())
     }
 
@@ -259,44 +277,38 @@ impl TestCluster {
 
     /// Creates a new join token for a node and returns the path of its file.
     fn write_token(&self, name: &str) -> Result<PathBuf> {
-        let token = self.dir.path().join(format!("{name}.token"));
-        std::fs::write(
-            &token,
-            run_docent(&["token", "create", "--secret-file", path_str(&self.dir.path().join("secret"))?])?,
-        )?;
-        std::fs::set_permissions(&token, std::os::unix::fs::PermissionsExt::from_mode(0o600))?;
-        Ok(token)
+        let secret_path = self.dir.path().join("secret");
+        let token = run_docent(&["token", "create", "--secret-file", path_str(&secret_path)?])?;
+        let token_path = self.dir.path().join(format!("{name}.token"));
+        std::fs::write(&token_path, token)?;
+        std::fs::set_permissions(&token_path, std::os::unix::fs::PermissionsExt::from_mode(0o600))?;
+        Ok(token_path)
     }
 
     /// Adds a node and writes its settings file, without starting it.
     fn write_node(&mut self, [internal, query]: [u16; 2], zone: Option<&str>) -> Result<()> {
-        let place = self.nodes.len();
-        let name = format!("node-{}", place + 1);
-        let (host, data, site) = self.create_sandbox(&name)?;
+        let index = self.nodes.len();
+        let name = format!("node-{}", index + 1);
+        let (host, data_dir, sandbox) = self.create_sandbox(&name)?;
         let token = self.write_token(&name)?;
         let zones = &self.options.zones;
-        let zone = zone.or_else(|| zones.get(place % zones.len().max(1)).map(String::as_str));
+        let zone = zone.or_else(|| zones.get(index % zones.len().max(1)).map(String::as_str));
         let zone = zone.map(|zone| format!("zone = \"{zone}\"\n")).unwrap_or_default();
         let query_addr = format!("{host}:{query}");
         let internal = format!("{host}:{internal}");
         let advertised = match &self.duplicating_proxy {
-            Some(repeater) => format!("advertise_internal = \"{}\"\n", repeater.listen_for(&internal)?),
+            Some(proxy) => format!("advertise_internal = \"{}\"\n", proxy.listen_for(&internal)?),
             None => String::new(),
         };
-        let text = format!(
-            "data_dir = {data:?}\ninternal_listen = \"{internal}\"\n{advertised}query_listen = \"{query_addr}\"\ncoordinators = [{}]\ntoken_file = {token:?}\n{}{zone}{}\n",
+        let settings = format!(
+            "data_dir = {data_dir:?}\ninternal_listen = \"{internal}\"\n{advertised}query_listen = \"{query_addr}\"\ncoordinators = [{}]\ntoken_file = {token:?}\n{}{zone}{}\n",
             self.coordinator_list,
             self.insecure_setting(),
             self.options.node_settings,
         );
-        let binary = self.binary.clone();
-        self.nodes.push(MemberProcess::create(
-            self.dir.path(),
-            (name, "node"),
-            &text,
-            binary,
-            (query_addr, data, site),
-        )?);
+        let spec =
+            MemberSpec { name, kind: "node", settings, binary: self.binary.clone(), query_addr, data_dir, sandbox };
+        self.nodes.push(MemberProcess::create(self.dir.path(), spec)?);
         Ok(())
     }
 
@@ -317,9 +329,9 @@ impl TestCluster {
     }
 
     /// Deletes a stopped node's data and gives it a new join token, so that it joins as a new node when restarted.
-    pub fn wipe_node(&mut self, place: usize) -> Result<()> {
-        self.write_token(&format!("node-{}", place + 1))?;
-        self.nodes[place].wipe_data()
+    pub fn wipe_node(&mut self, index: usize) -> Result<()> {
+        self.write_token(&format!("node-{}", index + 1))?;
+        self.nodes[index].wipe_data()
     }
 
     /// Returns the bridge network, or `None` if the cluster runs on loopback.
@@ -349,18 +361,18 @@ impl TestCluster {
 
     /// Waits until every running node reports that it is ready. Fails, quoting the logs, on timeout or if a member
     /// exits.
-    pub fn wait_ready(&mut self, within: Duration) -> Result<()> {
+    pub fn wait_ready(&mut self, timeout: Duration) -> Result<()> {
         let start = Instant::now();
         loop {
             self.ensure_no_member_exited()?;
-            let living = self.nodes.iter().filter(|node| node.child.is_some());
-            if living.clone().all(|node| NodeClient::new(&node.query_addr).is_ready()) {
+            let mut running_nodes = self.nodes.iter().filter(|node| node.child.is_some());
+            if running_nodes.all(|node| NodeClient::new(&node.query_addr).is_ready()) {
                 return Ok(());
             }
-            if start.elapsed() > within {
-                bail!("the cluster is not ready after {within:?}\n{}", self.log_tails(30));
+            if start.elapsed() > timeout {
+                bail!("the cluster is not ready after {timeout:?}\n{}", self.log_tails(30));
             }
-            std::thread::sleep(Duration::from_millis(50)); // between polls of another process
+            std::thread::sleep(Duration::from_millis(50));
         }
     }
 
@@ -428,14 +440,14 @@ impl TestCluster {
 
     /// Returns every WARN, ERROR or panic line of the logs, prefixed with the member's name.
     pub fn logged_problems(&self) -> Vec<String> {
-        let mut found = Vec::new();
+        let mut problems = Vec::new();
         for member in self.coordinators.iter().chain(&self.nodes) {
             let text = std::fs::read_to_string(&member.log).unwrap_or_default();
-            let is_complaint =
+            let is_problem =
                 |line: &&str| line.contains(" WARN ") || line.contains(" ERROR ") || line.contains("panicked");
-            found.extend(text.lines().filter(is_complaint).map(|line| format!("{}: {line}", member.name)));
+            problems.extend(text.lines().filter(is_problem).map(|line| format!("{}: {line}", member.name)));
         }
-        found
+        problems
     }
 }
 
@@ -445,8 +457,4 @@ pub fn cpu_seconds(pid: i32) -> Result<f64> {
     let after_name = stat.rsplit(')').next().context("malformed stat")?;
     let ticks: u64 = after_name.split_whitespace().skip(11).take(2).map(|t| t.parse::<u64>().unwrap_or(0)).sum();
     Ok(ticks as f64 / 100.0)
-}
-
-fn path_str(path: &Path) -> Result<&str> {
-    path.to_str().context("path is not UTF-8")
 }

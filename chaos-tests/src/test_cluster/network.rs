@@ -66,21 +66,21 @@ pub fn unavailable_reason() -> Option<String> {
     if !host_tools::is_root() {
         return Some("network namespaces need root".to_owned());
     }
-    let tried = tempfile::tempdir().map_err(anyhow::Error::from).and_then(|dir| {
+    let probe_result = tempfile::tempdir().map_err(anyhow::Error::from).and_then(|dir| {
         let mut network = BridgeNetwork::build(dir.path())?;
-        let home = network.add_namespace()?;
+        let namespace = network.add_namespace()?;
         network.set_rules(NetworkRules {
-            partitioned: [(Ipv4Addr::LOCALHOST, home.address)].into(),
+            partitioned: [(Ipv4Addr::LOCALHOST, namespace.address)].into(),
             ..NetworkRules::default()
         })
     });
-    tried.err().map(|error| format!("{error:#}"))
+    probe_result.err().map(|error| format!("{error:#}"))
 }
 
 impl BridgeNetwork {
     /// Creates a bridge without members on the first free `10.77.x.0/24` subnet. Helpers are compiled in the given
     /// directory.
-    pub fn build(workshop: &Path) -> Result<BridgeNetwork> {
+    pub fn build(work_dir: &Path) -> Result<BridgeNetwork> {
         clean_up_leftovers()?;
         let letter = char::from(b'a' + (host_tools::next_serial() % 26) as u8);
         let tag = format!("{PREFIX}{}{letter}", std::process::id());
@@ -92,7 +92,7 @@ impl BridgeNetwork {
             rules: NetworkRules::default(),
             dropped_packets: 0,
             delay_proxy: None,
-            work_dir: workshop.to_owned(),
+            work_dir: work_dir.to_owned(),
         };
         network.claim_subnet()?;
         run("ip", &["link", "set", &network.tag, "up"])?;
@@ -104,46 +104,46 @@ impl BridgeNetwork {
     fn claim_subnet(&mut self) -> Result<()> {
         for subnet in 0..=255 {
             let address = format!("10.77.{subnet}.1/24");
-            let claims = || Ok::<_, anyhow::Error>(run("ip", &["-4", "-o", "addr"])?.matches(&address).count());
-            if claims()? == 0 {
+            let count_claims = || Ok::<_, anyhow::Error>(run("ip", &["-4", "-o", "addr"])?.matches(&address).count());
+            if count_claims()? == 0 {
                 run("ip", &["addr", "add", &address, "dev", &self.tag])?;
-                if claims()? == 1 {
+                if count_claims()? == 1 {
                     self.subnet = subnet;
                     return Ok(());
                 }
                 run("ip", &["addr", "del", &address, "dev", &self.tag])?;
             }
         }
-        anyhow::bail!("no 10.77.x.0/24 is free: other labs left theirs (`ip addr`)")
+        anyhow::bail!("no 10.77.x.0/24 subnet is free: check `ip addr` for bridges that other test clusters left")
     }
 
     /// Creates a namespace with its own address and connects it to the bridge.
     pub fn add_namespace(&mut self) -> Result<NetworkNamespace> {
         let number = u8::try_from(self.namespaces.len())?;
-        let last = FIRST_HOST_OCTET.checked_add(number).context("a network holds at most 244 members")?;
-        let home = NetworkNamespace {
+        let last_octet = FIRST_HOST_OCTET.checked_add(number).context("a network holds at most 244 members")?;
+        let namespace = NetworkNamespace {
             name: format!("{}n{number}", self.tag),
-            address: Ipv4Addr::new(10, 77, self.subnet, last),
+            address: Ipv4Addr::new(10, 77, self.subnet, last_octet),
         };
-        let space = home.name.as_str();
-        let outer = home.name.as_str();
-        run("ip", &["netns", "add", space])?;
-        self.namespaces.push(home.clone());
-        run("ip", &["link", "add", outer, "type", "veth", "peer", "name", "eth0", "netns", space])?;
-        run("ip", &["link", "set", outer, "master", &self.tag, "up"])?;
-        let address = format!("{}/24", home.address);
+        let namespace_name = namespace.name.as_str();
+        let host_link = namespace.name.as_str();
+        run("ip", &["netns", "add", namespace_name])?;
+        self.namespaces.push(namespace.clone());
+        run("ip", &["link", "add", host_link, "type", "veth", "peer", "name", "eth0", "netns", namespace_name])?;
+        run("ip", &["link", "set", host_link, "master", &self.tag, "up"])?;
+        let address = format!("{}/24", namespace.address);
         // Reverse-path filtering is turned off below, because delayed packets arrive on a different device than their
         // replies leave by.
         let batch = format!("link set lo up\naddr add {address} dev eth0\nlink set eth0 up\n");
-        run_with_input("ip", &["-n", space, "-batch", "-"], &batch)?;
-        home.run(&["sh", "-c", "echo 0 > /proc/sys/net/ipv4/conf/all/rp_filter"], "")?;
+        run_with_input("ip", &["-n", namespace_name, "-batch", "-"], &batch)?;
+        namespace.run(&["sh", "-c", "echo 0 > /proc/sys/net/ipv4/conf/all/rp_filter"], "")?;
         if self.delay_proxy.is_some() {
             // The delay proxy learns its namespaces at startup, so it must be restarted.
             self.delay_proxy = None;
             let rules = self.rules.clone();
             self.apply_delays(&rules)?;
         }
-        Ok(home)
+        Ok(namespace)
     }
 
     /// Returns the namespaces in the order in which they were added.
@@ -158,11 +158,11 @@ impl BridgeNetwork {
 
     /// Replaces all active network faults with `rules`.
     pub fn set_rules(&mut self, rules: NetworkRules) -> Result<()> {
-        for home in &self.namespaces {
-            let table = rules.nftables_script(home.address);
-            if table != self.rules.nftables_script(home.address) {
-                self.dropped_packets += dropped_packets_at(home)?;
-                home.run(&["nft", "-f", "-"], &table).with_context(|| format!("nftables refuse {table}"))?;
+        for namespace in &self.namespaces {
+            let table = rules.nftables_script(namespace.address);
+            if table != self.rules.nftables_script(namespace.address) {
+                self.dropped_packets += dropped_packets_at(namespace)?;
+                namespace.run(&["nft", "-f", "-"], &table).with_context(|| format!("nftables rejected {table}"))?;
             }
         }
         if rules.delays != self.rules.delays {
@@ -174,46 +174,47 @@ impl BridgeNetwork {
 
     /// Returns the total number of packets that fault rules have dropped.
     pub fn dropped_packets(&self) -> Result<u64> {
-        self.namespaces.iter().try_fold(self.dropped_packets, |sum, home| Ok(sum + dropped_packets_at(home)?))
+        self.namespaces.iter().try_fold(self.dropped_packets, |sum, namespace| Ok(sum + dropped_packets_at(namespace)?))
     }
 
     /// Returns the numbers of duplicated and of reordered packets since the delay proxy was last started.
     pub fn duplicated_and_reordered(&self) -> (u64, u64) {
-        self.delay_proxy.as_ref().map_or((0, 0), |forwarder| forwarder.counts)
+        self.delay_proxy.as_ref().map_or((0, 0), |proxy| proxy.counts)
     }
 
     /// Resets every open connection of a member, once.
-    pub fn reset_connections(&self, home: &NetworkNamespace) -> Result<()> {
+    pub fn reset_connections(&self, namespace: &NetworkNamespace) -> Result<()> {
         let net = format!("10.77.{}.0/24", self.subnet);
-        home.run(&["ss", "-K", "dst", &net], "").map(drop)
+        namespace.run(&["ss", "-K", "dst", &net], "").map(drop)
     }
 
     fn apply_delays(&mut self, rules: &NetworkRules) -> Result<()> {
-        let forwarder = match &mut self.delay_proxy {
+        let proxy = match &mut self.delay_proxy {
             Some(running) => running,
             none => none.insert(DelayProxy::start(&self.namespaces, &self.work_dir)?),
         };
-        forwarder.set_rules(&rules.delay_proxy_config())?;
-        let routed: BTreeSet<LinkDirection> = forwarder.routed.clone();
+        proxy.set_rules(&rules.delay_proxy_config())?;
+        let routed: BTreeSet<LinkDirection> = proxy.routed.clone();
         let wanted: BTreeSet<LinkDirection> = rules.delays.keys().copied().collect();
-        for home in &self.namespaces {
-            let of = |way: &&LinkDirection| way.0 == home.address;
-            let add = wanted.difference(&routed).filter(of);
+        for namespace in &self.namespaces {
+            let is_outgoing = |link: &&LinkDirection| link.0 == namespace.address;
+            let add = wanted.difference(&routed).filter(is_outgoing);
             let add = add.map(|(from, to)| format!("route replace {to}/32 dev lag src {from}\n"));
-            let del = routed.difference(&wanted).filter(of).map(|(_, to)| format!("route del {to}/32 dev lag\n"));
+            let del =
+                routed.difference(&wanted).filter(is_outgoing).map(|(_, to)| format!("route del {to}/32 dev lag\n"));
             let batch: String = add.chain(del).collect();
             if !batch.is_empty() {
-                run_with_input("ip", &["-n", &home.name, "-batch", "-"], &batch)?;
+                run_with_input("ip", &["-n", &namespace.name, "-batch", "-"], &batch)?;
             }
         }
-        forwarder.routed = wanted;
+        proxy.routed = wanted;
         Ok(())
     }
 }
 
 /// Returns the number of packets that the current rules in one namespace have dropped.
-fn dropped_packets_at(home: &NetworkNamespace) -> Result<u64> {
-    let ruleset = home.run(&["nft", "list", "ruleset"], "")?;
+fn dropped_packets_at(namespace: &NetworkNamespace) -> Result<u64> {
+    let ruleset = namespace.run(&["nft", "list", "ruleset"], "")?;
     let counts = ruleset.split("counter packets ").skip(1);
     Ok(counts.filter_map(|rest| rest.split(' ').next()?.parse::<u64>().ok()).sum())
 }
@@ -227,18 +228,18 @@ impl Drop for BridgeNetwork {
 
 /// Removes the namespaces and links with the given tag. Errors are ignored, because they may already be gone.
 fn tear_down(tag: &str) {
-    let own = format!("{tag}n");
-    for name in namespaces().unwrap_or_default().iter().filter(|name| name.starts_with(&own)) {
+    let member_prefix = format!("{tag}n");
+    for name in namespaces().unwrap_or_default().iter().filter(|name| name.starts_with(&member_prefix)) {
         // A member that was paused when its run was killed cannot exit by itself, so kill whatever is still inside.
-        let inside = run("ip", &["netns", "pids", name]).unwrap_or_default();
-        for pid in inside.lines().filter_map(|pid| pid.trim().parse().ok()) {
-            let _gone = kill(Pid::from_raw(pid), Signal::SIGKILL);
+        let remaining_pids = run("ip", &["netns", "pids", name]).unwrap_or_default();
+        for pid in remaining_pids.lines().filter_map(|pid| pid.trim().parse().ok()) {
+            let _ignored = kill(Pid::from_raw(pid), Signal::SIGKILL);
         }
-        let _gone = run("ip", &["netns", "del", name]);
+        let _ignored = run("ip", &["netns", "del", name]);
     }
-    for name in links().unwrap_or_default().iter().filter(|name| *name == tag || name.starts_with(&own)) {
+    for name in links().unwrap_or_default().iter().filter(|name| *name == tag || name.starts_with(&member_prefix)) {
         // Deleting a namespace also deletes its veth pair, but asynchronously, so the link may or may not still exist.
-        let _gone = run("ip", &["link", "del", name]);
+        let _ignored = run("ip", &["link", "del", name]);
     }
 }
 
@@ -281,14 +282,16 @@ fn tag_from_name(name: &str) -> String {
 pub fn clean_up_leftovers() -> Result<()> {
     let mut names = namespaces()?;
     names.extend(links()?);
-    let dead: BTreeSet<u32> =
+    let dead_pids: BTreeSet<u32> =
         names.iter().filter_map(|name| owner_pid(name)).filter(|pid| !is_process_alive(*pid)).collect();
-    for pid in dead {
+    for pid in dead_pids {
         let tags: BTreeSet<String> =
             names.iter().filter(|name| owner_pid(name) == Some(pid)).map(|name| tag_from_name(name)).collect();
-        tags.iter().for_each(|tag| tear_down(tag));
-        let left = leftovers_for_pid(pid)?;
-        ensure!(left.is_empty(), "a killed lab left {left:?}, which cannot be removed");
+        for tag in &tags {
+            tear_down(tag);
+        }
+        let leftovers = leftovers_for_pid(pid)?;
+        ensure!(leftovers.is_empty(), "cannot remove {leftovers:?}, which a killed test run left behind");
     }
     Ok(())
 }
@@ -298,10 +301,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_of_ours_tell_whose_they_are_and_others_do_not() {
+    fn only_names_of_test_clusters_have_an_owner_pid() {
         assert_eq!((owner_pid("dl4711b"), owner_pid("dl4711bn12")), (Some(4711), Some(4711)));
         assert_eq!(tag_from_name("dl4711bn12"), "dl4711b");
-        let strangers = ["dlna", "eth0", "dl12x3", "dl", "dl1", "dl1an999", "docker0"];
-        assert!(strangers.iter().all(|name| owner_pid(name).is_none()));
+        let foreign_names = ["dlna", "eth0", "dl12x3", "dl", "dl1", "dl1an999", "docker0"];
+        assert!(foreign_names.iter().all(|name| owner_pid(name).is_none()));
     }
 }

@@ -62,43 +62,41 @@ impl NetworkRules {
     }
 
     fn input_rules(&self, member: Ipv4Addr) -> Vec<String> {
-        let cut = self.partitioned.iter().filter(|way| way.1 == member);
-        let cut = cut.map(|(from, _)| format!("ip saddr {from} counter drop"));
-        let loss = self.loss_percent.iter().filter(|(way, _)| way.1 == member);
+        let partitioned = self.partitioned.iter().filter(|link| link.1 == member);
+        let partitioned = partitioned.map(|(from, _)| format!("ip saddr {from} counter drop"));
+        let loss = self.loss_percent.iter().filter(|(link, _)| link.1 == member);
         let loss =
             loss.map(|((from, _), percent)| format!("ip saddr {from} numgen random mod 100 < {percent} counter drop"));
-        let refused = self.refused.iter().filter(|way| way.1 == member);
+        let refused = self.refused.iter().filter(|link| link.1 == member);
         let refused =
             refused.map(|(from, _)| format!("ip saddr {from} tcp dport {INTERNAL_PORT} counter reject with tcp reset"));
-        cut.chain(refused).chain(loss).collect()
+        partitioned.chain(refused).chain(loss).collect()
     }
 
     fn output_rules(&self, member: Ipv4Addr) -> Vec<String> {
-        let line = |kbytes: &u32| {
-            let burst = (kbytes / 10).max(4);
-            format!("oifname != \"lo\" limit rate over {kbytes} kbytes/second burst {burst} kbytes counter drop")
-        };
-        self.rate_limits.get(&member).map(line).into_iter().collect()
+        let Some(kbytes) = self.rate_limits.get(&member) else { return Vec::new() };
+        let burst = (kbytes / 10).max(4);
+        vec![format!("oifname != \"lo\" limit rate over {kbytes} kbytes/second burst {burst} kbytes counter drop")]
     }
 
     /// Returns the delay proxy's configuration, one line per direction: `FROM TO delay_us jitter_us reorder%
     /// duplicate%`.
     pub fn delay_proxy_config(&self) -> String {
-        let line = |((from, to), lag): (&LinkDirection, &PacketDelay)| {
-            let PacketDelay { delay_ms, jitter_ms, reorder_percent, duplicate_percent } = lag;
+        let line = |((from, to), delay): (&LinkDirection, &PacketDelay)| {
+            let PacketDelay { delay_ms, jitter_ms, reorder_percent, duplicate_percent } = delay;
             format!("{from} {to} {} {} {reorder_percent} {duplicate_percent}\n", delay_ms * 1_000, jitter_ms * 1_000)
         };
         self.delays.iter().map(line).collect()
     }
 
     /// Removes every fault that involves one of the given addresses.
-    pub fn heal(&mut self, whom: &BTreeSet<Ipv4Addr>) {
-        let stays = |way: &LinkDirection| !whom.contains(&way.0) && !whom.contains(&way.1);
-        self.partitioned.retain(|way| stays(way));
-        self.refused.retain(|way| stays(way));
-        self.loss_percent.retain(|way, _| stays(way));
-        self.rate_limits.retain(|member, _| !whom.contains(member));
-        self.delays.retain(|way, _| stays(way));
+    pub fn heal(&mut self, addresses: &BTreeSet<Ipv4Addr>) {
+        let is_unaffected = |link: &LinkDirection| !addresses.contains(&link.0) && !addresses.contains(&link.1);
+        self.partitioned.retain(|link| is_unaffected(link));
+        self.refused.retain(|link| is_unaffected(link));
+        self.loss_percent.retain(|link, _| is_unaffected(link));
+        self.rate_limits.retain(|member, _| !addresses.contains(member));
+        self.delays.retain(|link, _| is_unaffected(link));
     }
 
     /// Returns true if there are no faults.
@@ -111,39 +109,41 @@ impl NetworkRules {
 mod tests {
     use super::*;
 
-    fn at(last: u8) -> Ipv4Addr {
+    fn address(last: u8) -> Ipv4Addr {
         Ipv4Addr::new(10, 77, 3, last)
     }
 
     #[test]
-    fn a_direction_is_judged_by_its_receiver_alone() {
+    fn faults_of_a_direction_are_enforced_only_by_its_receiver() {
         let mut rules = NetworkRules::default();
-        rules.partitioned.insert((at(11), at(12)));
-        rules.loss_percent.insert((at(13), at(12)), 25);
-        rules.refused.insert((at(11), at(12)));
-        let there = rules.nftables_script(at(12));
+        rules.partitioned.insert((address(11), address(12)));
+        rules.loss_percent.insert((address(13), address(12)), 25);
+        rules.refused.insert((address(11), address(12)));
+        let script = rules.nftables_script(address(12));
         assert!(
-            there.contains("ip saddr 10.77.3.11 counter drop")
-                && there.contains("counter reject with tcp reset")
-                && there.contains("numgen random mod 100 < 25 counter drop")
+            script.contains("ip saddr 10.77.3.11 counter drop")
+                && script.contains("counter reject with tcp reset")
+                && script.contains("numgen random mod 100 < 25 counter drop")
         );
-        assert_eq!(rules.nftables_script(at(11)), "table inet docent_lab\ndelete table inet docent_lab\n");
+        assert_eq!(rules.nftables_script(address(11)), "table inet docent_lab\ndelete table inet docent_lab\n");
     }
 
     #[test]
-    fn healing_a_member_leaves_what_is_wrong_between_others() {
-        let mut rules =
-            NetworkRules { partitioned: [(at(11), at(12)), (at(12), at(13))].into(), ..NetworkRules::default() };
-        rules.rate_limits.insert(at(11), 100);
-        rules.heal(&[at(11)].into());
-        assert_eq!(rules, NetworkRules { partitioned: [(at(12), at(13))].into(), ..NetworkRules::default() });
+    fn healing_a_member_keeps_the_faults_between_other_members() {
+        let mut rules = NetworkRules {
+            partitioned: [(address(11), address(12)), (address(12), address(13))].into(),
+            ..NetworkRules::default()
+        };
+        rules.rate_limits.insert(address(11), 100);
+        rules.heal(&[address(11)].into());
+        assert_eq!(rules, NetworkRules { partitioned: [(address(12), address(13))].into(), ..NetworkRules::default() });
     }
 
     #[test]
-    fn lags_are_told_in_microseconds() {
+    fn the_delay_proxy_is_configured_in_microseconds() {
         let mut rules = NetworkRules::default();
-        let lag = PacketDelay { delay_ms: 20, jitter_ms: 5, reorder_percent: 1, duplicate_percent: 2 };
-        rules.delays.insert((at(11), at(12)), lag);
+        let delay = PacketDelay { delay_ms: 20, jitter_ms: 5, reorder_percent: 1, duplicate_percent: 2 };
+        rules.delays.insert((address(11), address(12)), delay);
         assert_eq!(rules.delay_proxy_config(), "10.77.3.11 10.77.3.12 20000 5000 1 2\n");
         assert!(!rules.is_empty());
     }

@@ -39,17 +39,17 @@ pub struct PreloadShim {
 
 /// Returns the reason why the library cannot be preloaded on this machine, if any.
 pub fn unavailable_reason() -> Option<String> {
-    let tried = tempfile::tempdir().map_err(anyhow::Error::from).and_then(|dir| {
+    let probe_result = tempfile::tempdir().map_err(anyhow::Error::from).and_then(|dir| {
         let mut shim = PreloadShim::build(dir.path(), "probe")?;
         shim.set(ShimSettings { clock_offset_ms: -1_000_000_000_000, ..ShimSettings::default() })?;
         let mut date = Command::new("date");
         shim.preload_into(&mut date);
         let year: i32 = String::from_utf8(date.arg("+%Y").output()?.stdout)?.trim().parse()?;
         // 10^12 ms are 31.7 years.
-        ensure!(year < 2010, "the preloaded library does not reach the clock");
+        ensure!(year < 2010, "the preloaded library has no effect on the clock");
         Ok(())
     });
-    tried.err().map(|error| format!("{error:#}"))
+    probe_result.err().map(|error| format!("{error:#}"))
 }
 
 impl PreloadShim {
@@ -114,24 +114,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_process_reads_the_clock_and_meets_the_sync_that_it_was_told_to() {
+    fn syncs_fail_only_while_the_shim_is_set_to_fail_them() {
         if let Some(reason) = unavailable_reason() {
             println!("SKIPPED: {reason}");
             return;
         }
         let dir = tempfile::tempdir().unwrap();
         let mut shim = PreloadShim::build(dir.path(), "dd").unwrap();
-        let written = |shim: &PreloadShim| {
+        let can_sync = |shim: &PreloadShim| {
             let mut dd = Command::new("dd");
             shim.preload_into(&mut dd);
             let to = format!("of={}", dir.path().join("x").display());
             dd.args(["if=/dev/zero", &to, "bs=512", "count=1", "conv=fsync"]).output().unwrap().status.success()
         };
-        assert!(written(&shim));
+        assert!(can_sync(&shim));
         shim.set(ShimSettings { syncs_fail: true, ..ShimSettings::default() }).unwrap();
-        assert!(!written(&shim), "dd says so when its sync fails");
+        assert!(!can_sync(&shim), "dd says so when its sync fails");
         assert_eq!(shim.failed_sync_count().unwrap(), 1);
         shim.set(ShimSettings::default()).unwrap();
-        assert!(written(&shim));
+        assert!(can_sync(&shim));
     }
 }

@@ -20,7 +20,7 @@ pub fn execute(client: &NodeClient, call: &ClientCall) -> CallOutcome {
     }
     match send_request(client, call) {
         Ok((200, body)) => match parse_response(call, &body) {
-            Ok(answer) => CallOutcome::Ok(answer),
+            Ok(response) => CallOutcome::Ok(response),
             Err(why) => unreadable_outcome(&format!("{why}: {body}")),
         },
         Ok((404, _)) if can_be_absent(call) => CallOutcome::Ok(CallResponse::Absent {}),
@@ -33,7 +33,7 @@ pub fn execute(client: &NodeClient, call: &ClientCall) -> CallOutcome {
 pub fn send_events(client: &NodeClient, calls: &[ClientCall]) -> Vec<CallOutcome> {
     let body = json!({ "events": calls.iter().filter_map(event_json).collect::<Vec<Value>>() });
     match client.post("/v1/events", &body) {
-        Ok((200, body)) => (0..calls.len()).map(|place| event_outcome(&body["results"][place])).collect(),
+        Ok((200, body)) => (0..calls.len()).map(|index| event_outcome(&body["results"][index])).collect(),
         Ok((status, body)) => vec![error_status_outcome(status, &body["error"]); calls.len()],
         Err(error) => vec![transport_error_outcome(&error); calls.len()],
     }
@@ -46,8 +46,8 @@ fn event_json(call: &ClientCall) -> Option<Value> {
 }
 
 fn event_outcome(result: &Value) -> CallOutcome {
-    let word = result["outcome"].as_str().unwrap_or_default();
-    match (word, word.parse::<RecordedEventOutcome>()) {
+    let outcome_name = result["outcome"].as_str().unwrap_or_default();
+    match (outcome_name, outcome_name.parse::<RecordedEventOutcome>()) {
         (_, Ok(outcome)) => {
             let position = result["log_position"].as_str().and_then(|text| text.parse::<RecordedLogPosition>().ok());
             CallOutcome::Ok(CallResponse::Event { outcome, position })
@@ -59,7 +59,7 @@ fn event_outcome(result: &Value) -> CallOutcome {
 }
 
 fn send_request(client: &NodeClient, call: &ClientCall) -> anyhow::Result<HttpResponse> {
-    let none = json!({});
+    let empty_body = json!({});
     match call {
         ClientCall::Event { .. } => client.post("/v1/events", &json!({ "events": [event_json(call)] })),
         ClientCall::TakeBack { event_id, user } => client.delete(&format!("/v1/users/{user}/events/{event_id}")),
@@ -81,8 +81,8 @@ fn send_request(client: &NodeClient, call: &ClientCall) -> anyhow::Result<HttpRe
         ClientCall::PutItem { item, title } => client.put(&format!("/v1/items/{item}"), &json!({ "title": title })),
         ClientCall::ReadItem { item } => client.get(&format!("/v1/items/{item}")),
         ClientCall::DeleteItem { item } => client.delete(&format!("/v1/items/{item}")),
-        ClientCall::TakeDown { item } => client.post(&format!("/v1/items/{item}:take-down"), &none),
-        ClientCall::Restore { item } => client.post(&format!("/v1/items/{item}:restore"), &none),
+        ClientCall::TakeDown { item } => client.post(&format!("/v1/items/{item}:take-down"), &empty_body),
+        ClientCall::Restore { item } => client.post(&format!("/v1/items/{item}:restore"), &empty_body),
         ClientCall::Recommend { user, n, exclude, session } => {
             let mut body = json!({ "user_id": user, "n": n, "exclude_ids": exclude });
             if let Some(session) = session {
@@ -93,9 +93,9 @@ fn send_request(client: &NodeClient, call: &ClientCall) -> anyhow::Result<HttpRe
         ClientCall::Similar { item, n } => client.get(&format!("/v1/items/{item}/similar?n={n}")),
         ClientCall::Popular { n } => client.get(&format!("/v1/popular?n={n}")),
         ClientCall::ReadCatalog {} => client.get("/v1/cluster"),
-        ClientCall::Activate { version } => client.post(&format!("/v1/models/{version}:activate"), &none),
-        ClientCall::RollBack {} => client.post("/v1/models:rollback", &none),
-        ClientCall::Train {} => client.post("/v1/jobs", &none),
+        ClientCall::Activate { version } => client.post(&format!("/v1/models/{version}:activate"), &empty_body),
+        ClientCall::RollBack {} => client.post("/v1/models:rollback", &empty_body),
+        ClientCall::Train {} => client.post("/v1/jobs", &empty_body),
     }
 }
 
@@ -106,23 +106,20 @@ fn schema(weight: u32) -> Value {
 
 /// Returns true if status 404 is a valid result of the call rather than an error.
 fn can_be_absent(call: &ClientCall) -> bool {
-    let item = matches!(
+    matches!(
         call,
         ClientCall::ReadItem { .. }
             | ClientCall::DeleteItem { .. }
             | ClientCall::TakeDown { .. }
             | ClientCall::Restore { .. }
-    );
-    let user = matches!(
-        call,
-        ClientCall::ReadUser { .. }
+            | ClientCall::ReadUser { .. }
             | ClientCall::ReadConsent { .. }
             | ClientCall::ReadBlocks { .. }
             | ClientCall::EraseUser { .. }
-    );
-    item || user
-        || matches!(call, ClientCall::TakeBack { .. })
-        || matches!(call, ClientCall::Similar { .. } | ClientCall::Activate { .. })
+            | ClientCall::TakeBack { .. }
+            | ClientCall::Similar { .. }
+            | ClientCall::Activate { .. }
+    )
 }
 
 fn parse_response(call: &ClientCall, body: &Value) -> Result<CallResponse, serde_json::Error> {
@@ -254,37 +251,38 @@ struct CoverageBody {
 /// An entry of `coverage.degraded`. The response also names the node, which the history does not record.
 #[derive(Deserialize)]
 struct DegradationBody {
-    what: RecordedDegradationKind,
+    kind: RecordedDegradationKind,
     shard: GroupName,
 }
 
-fn to_recorded_recommendation(listed: RecommendationBody) -> RecordedRecommendation {
-    let scored = |RecommendedItemBody { id, score, source }| RecordedItem { id, score, source };
-    let lack = |DegradationBody { what, shard }| RecordedDegradation { what, shard };
-    let covered = |CoverageBody { asked, answered, items, degraded }| {
-        let degraded = degraded.into_iter().map(lack).collect();
-        RecordedCoverage { asked, answered, items, degraded }
-    };
+fn to_recorded_coverage(body: CoverageBody) -> RecordedCoverage {
+    let CoverageBody { asked, answered, items, degraded } = body;
+    let degraded = degraded.into_iter().map(|entry| RecordedDegradation { what: entry.kind, shard: entry.shard });
+    RecordedCoverage { asked, answered, items, degraded: degraded.collect() }
+}
+
+fn to_recorded_recommendation(body: RecommendationBody) -> RecordedRecommendation {
+    let items = body.items.into_iter().map(|item| RecordedItem { id: item.id, score: item.score, source: item.source });
     RecordedRecommendation {
-        items: listed.items.into_iter().map(scored).collect(),
-        version: listed.model.map(|model| model.version),
-        coverage: listed.coverage.map(covered),
-        session: listed.session,
+        items: items.collect(),
+        version: body.model.map(|model| model.version),
+        coverage: body.coverage.map(to_recorded_coverage),
+        session: body.session,
         oracle: None,
     }
 }
 
-fn parse_call_error(error: &Value, otherwise: &str) -> CallError {
-    CallError::new(error["kind"].as_str().unwrap_or(otherwise), error["message"].as_str().unwrap_or_default())
+fn parse_call_error(error: &Value, default_kind: &str) -> CallError {
+    CallError::new(error["kind"].as_str().unwrap_or(default_kind), error["message"].as_str().unwrap_or_default())
 }
 
 /// Classifies an error response. If the node timed out, failed internally or does not know the outcome, a write may
 /// have been applied, so the outcome is unknown.
 fn error_status_outcome(status: u16, error: &Value) -> CallOutcome {
-    let error_response = parse_call_error(error, &format!("http_{status}"));
-    match error_response.kind.as_str() {
-        "unknown" | "deadline_exceeded" | "internal" | "corrupt" => CallOutcome::Unknown(error_response),
-        _ => CallOutcome::Rejected(error_response),
+    let call_error = parse_call_error(error, &format!("http_{status}"));
+    match call_error.kind.as_str() {
+        "unknown" | "deadline_exceeded" | "internal" | "corrupt" => CallOutcome::Unknown(call_error),
+        _ => CallOutcome::Rejected(call_error),
     }
 }
 
@@ -296,14 +294,14 @@ fn transport_error_outcome(error: &anyhow::Error) -> CallOutcome {
         Some(ureq::Error::ConnectionFailed | ureq::Error::HostNotFound) => "refused",
         _ => "reset",
     };
-    let error_response = CallError::new(kind, format!("{error:#}"));
-    if kind == "refused" { CallOutcome::Rejected(error_response) } else { CallOutcome::Unknown(error_response) }
+    let call_error = CallError::new(kind, format!("{error:#}"));
+    if kind == "refused" { CallOutcome::Rejected(call_error) } else { CallOutcome::Unknown(call_error) }
 }
 
 /// Returns the outcome for a response that cannot be parsed. It is unknown, because the request may have been applied.
 fn unreadable_outcome(reason: &str) -> CallOutcome {
-    let told: String = reason.chars().take(200).collect();
-    CallOutcome::Unknown(CallError::new("unreadable", told))
+    let message: String = reason.chars().take(200).collect();
+    CallOutcome::Unknown(CallError::new("unreadable", message))
 }
 
 #[cfg(test)]
@@ -311,7 +309,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_events_result_is_an_outcome() {
+    fn event_results_are_classified_as_ok_rejected_or_unknown() {
         let accepted = event_outcome(&json!({ "outcome": "accepted", "log_position": "users/5@4" }));
         let position = "users/5@4".parse().ok();
         assert_eq!(
@@ -321,23 +319,23 @@ mod tests {
         let unknown = event_outcome(&json!({ "outcome": "unknown", "error": { "kind": "unknown", "message": "m" } }));
         assert_eq!(unknown, CallOutcome::Unknown(CallError::new("unknown", "m")));
         let rejected = event_outcome(&json!({ "outcome": "rejected", "error": { "kind": "invalid" } }));
-        assert!(matches!(rejected, CallOutcome::Rejected(refusal) if refusal.kind == "invalid"));
-        assert!(matches!(event_outcome(&Value::Null), CallOutcome::Unknown(_)), "what nobody said is not known");
+        assert!(matches!(rejected, CallOutcome::Rejected(error) if error.kind == "invalid"));
+        assert!(matches!(event_outcome(&Value::Null), CallOutcome::Unknown(_)), "a missing result is unknown");
     }
 
     #[test]
-    fn what_may_have_happened_is_unknown() {
-        let of = |status, kind: &str| error_status_outcome(status, &json!({ "kind": kind, "message": "m" }));
-        assert!(matches!(of(504, "deadline_exceeded"), CallOutcome::Unknown(_)));
-        assert!(matches!(of(503, "unavailable"), CallOutcome::Rejected(_)));
-        assert!(matches!(of(500, "internal"), CallOutcome::Unknown(_)));
+    fn errors_after_which_a_write_may_have_been_applied_are_unknown() {
+        let classify = |status, kind: &str| error_status_outcome(status, &json!({ "kind": kind, "message": "m" }));
+        assert!(matches!(classify(504, "deadline_exceeded"), CallOutcome::Unknown(_)));
+        assert!(matches!(classify(503, "unavailable"), CallOutcome::Rejected(_)));
+        assert!(matches!(classify(500, "internal"), CallOutcome::Unknown(_)));
         assert!(
-            matches!(error_status_outcome(502, &Value::Null), CallOutcome::Rejected(refusal) if refusal.kind == "http_502")
+            matches!(error_status_outcome(502, &Value::Null), CallOutcome::Rejected(error) if error.kind == "http_502")
         );
     }
 
     #[test]
-    fn only_a_connection_that_nobody_took_is_a_write_that_did_not_happen() {
+    fn only_a_refused_connection_proves_that_a_write_was_not_applied() {
         let error = |io: std::io::ErrorKind| anyhow::Error::from(ureq::Error::Io(io.into()));
         assert!(matches!(
             transport_error_outcome(&error(std::io::ErrorKind::ConnectionRefused)),
@@ -350,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn a_listing_keeps_what_was_said_of_it() {
+    fn a_recorded_recommendation_keeps_its_version_items_and_coverage() {
         let body = json!({
             "items": [{ "id": "i1", "score": 0.5, "source": "model", "reasons": [] }], "model": { "version": 3 },
             "coverage": { "asked": 4, "answered": 3, "items": 9, "degraded": [{ "kind": "missing_shard", "shard": "items/2", "node": 103 }] },

@@ -28,8 +28,8 @@ impl WorkloadRunner<'_> {
         for (number, batch) in events.chunks(SEED_BATCH_SIZE).enumerate() {
             let start = Instant::now();
             while !self.send(number, batch, None).iter().all(is_acked) {
-                ensure!(start.elapsed() < RETRY_TIMEOUT, "the newcomers' events were not acked in {RETRY_TIMEOUT:?}");
-                std::thread::sleep(RETRY_PAUSE); // a client's pause before it tries again
+                ensure!(start.elapsed() < RETRY_TIMEOUT, "events of new items were not acked in {RETRY_TIMEOUT:?}");
+                std::thread::sleep(RETRY_PAUSE);
             }
         }
         Ok(())
@@ -53,39 +53,39 @@ impl WorkloadRunner<'_> {
         if !self.wait_for_chaos() {
             return Ok(());
         }
-        let question = "GET /v1/popular?n=200 HTTP/1.1\r\nhost: localhost\r\n\r\n".repeat(PIPELINED_REQUESTS);
+        let requests = "GET /v1/popular?n=200 HTTP/1.1\r\nhost: localhost\r\n\r\n".repeat(PIPELINED_REQUESTS);
         while !self.read_pacer.is_stopped() {
             let Ok((_, gateway)) = self.gateway_tracker.pick(number) else { continue };
             // The connection ends if the node dies or evicts this client. The next iteration reconnects.
             let read = if is_slow { Self::read_slowly } else { Self::read_fast };
-            let _ended = read(self, &gateway.addr, question.as_bytes());
-            std::thread::sleep(RETRY_PAUSE); // a client's pause before it tries again
+            let _ended = read(self, &gateway.addr, requests.as_bytes());
+            std::thread::sleep(RETRY_PAUSE);
         }
         Ok(())
     }
 
-    fn read_fast(&self, addr: &str, question: &[u8]) -> std::io::Result<()> {
+    fn read_fast(&self, addr: &str, requests: &[u8]) -> std::io::Result<()> {
         let mut stream = TcpStream::connect(addr)?;
         stream.set_read_timeout(Some(Duration::from_secs(1)))?;
-        stream.write_all(question)?;
-        let mut gulp = vec![0; FAST_READ_BYTES];
+        stream.write_all(requests)?;
+        let mut buffer = vec![0; FAST_READ_BYTES];
         // Read until all responses have arrived and the read times out, or the node closes the connection.
-        while !self.read_pacer.is_stopped() && stream.read(&mut gulp)? > 0 {}
+        while !self.read_pacer.is_stopped() && stream.read(&mut buffer)? > 0 {}
         Ok(())
     }
 
-    fn read_slowly(&self, addr: &str, question: &[u8]) -> std::io::Result<()> {
+    fn read_slowly(&self, addr: &str, requests: &[u8]) -> std::io::Result<()> {
         let mut stream = TcpStream::connect(addr)?;
         // Without a small buffer the kernel would accept megabytes, and the node would see a flood of requests instead
         // of a slow reader.
         SockRef::from(&stream).set_recv_buffer_size(SLOW_READ_BYTES)?;
         stream.set_read_timeout(Some(Duration::from_secs(1)))?;
-        stream.write_all(question)?;
-        let mut sip = [0; SLOW_READ_BYTES];
+        stream.write_all(requests)?;
+        let mut buffer = [0; SLOW_READ_BYTES];
         while !self.read_pacer.is_stopped() {
-            match stream.read(&mut sip) {
+            match stream.read(&mut buffer) {
                 Ok(0) => break,
-                Ok(_) => std::thread::sleep(Duration::from_secs(1)), // this is what it is for
+                Ok(_) => std::thread::sleep(Duration::from_secs(1)),
                 Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => {}
                 Err(error) => return Err(error),
             }
@@ -96,7 +96,7 @@ impl WorkloadRunner<'_> {
     /// Waits for the chaos phase to start. Returns false if the run stops first.
     fn wait_for_chaos(&self) -> bool {
         while !self.read_pacer.has_chaos_started() && !self.read_pacer.is_stopped() {
-            std::thread::sleep(RETRY_PAUSE); // the phases are another thread's
+            std::thread::sleep(RETRY_PAUSE);
         }
         self.read_pacer.has_chaos_started()
     }

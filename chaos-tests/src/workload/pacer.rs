@@ -36,7 +36,7 @@ impl RequestPacer {
 
     /// Marks the start of the chaos phase. Later calls have no effect.
     pub fn start_chaos(&self) {
-        let _again = self.chaos_started_at.set(Instant::now());
+        let _already_started = self.chaos_started_at.set(Instant::now());
     }
 
     /// Returns true if the chaos phase has started.
@@ -61,16 +61,20 @@ impl RequestPacer {
         let mut next = self.next.lock();
         loop {
             let (number, due) = *next;
-            let ahead = due.saturating_duration_since(Instant::now());
+            let time_until_due = due.saturating_duration_since(Instant::now());
             if self.is_stopped() {
                 return None;
             }
-            if !ahead.is_zero() {
-                std::thread::sleep(ahead.min(MAX_SLEEP)); // until it is due: an open loop
+            if !time_until_due.is_zero() {
+                std::thread::sleep(time_until_due.min(MAX_SLEEP));
                 continue;
             }
-            let rate = self.rate
-                * self.chaos_started_at.get().map_or(1.0, |chaos| self.surges.factor_at(ms_between(*chaos, due)));
+
+            let surge_factor = match self.chaos_started_at.get() {
+                Some(chaos_start) => self.surges.factor_at(ms_between(*chaos_start, due)),
+                None => 1.0,
+            };
+            let rate = self.rate * surge_factor;
             if rate > 0.0 {
                 *next = (number + 1, due + Duration::from_secs_f64(1.0 / rate));
                 return Some((number, due));
@@ -90,14 +94,14 @@ mod tests {
     use docent_trial::workload::LoadSurge;
 
     #[test]
-    fn a_surge_brings_requests_closer_together_and_then_no_more() {
+    fn a_surge_shortens_the_gaps_between_requests_until_it_ends() {
         let surge = LoadSurge { at_ms: 0, for_ms: 100, factor: 10.0 };
-        let pace = RequestPacer::new(50.0, &Workload { surges: vec![surge], ..Workload::default() });
-        pace.start_chaos();
-        let due: Vec<Instant> = (0..80).filter_map(|_| pace.wait_for_next()).map(|(_, due)| due).collect();
+        let pacer = RequestPacer::new(50.0, &Workload { surges: vec![surge], ..Workload::default() });
+        pacer.start_chaos();
+        let due: Vec<Instant> = (0..80).filter_map(|_| pacer.wait_for_next()).map(|(_, due)| due).collect();
         let gaps: Vec<u128> = due.windows(2).map(|pair| (pair[1] - pair[0]).as_millis()).collect();
         assert_eq!((gaps.first(), gaps.last()), (Some(&2), Some(&20)));
-        pace.stop();
-        assert!(pace.wait_for_next().is_none());
+        pacer.stop();
+        assert!(pacer.wait_for_next().is_none());
     }
 }

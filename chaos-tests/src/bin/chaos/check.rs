@@ -28,12 +28,12 @@ pub(crate) fn check(args: &CheckArgs, output: OutputFormat) -> Result<CommandVer
         Some(name) => scenarios::find(name).map_err(usage_error)?,
         None => scenario_for_history(&history)?,
     };
-    let trial = run::check_recorded_run(&scenario, history);
-    output::print_run(&trial, output)?;
+    let checked_run = run::check_recorded_run(&scenario, history);
+    output::print_run(&checked_run, output)?;
     if let Some(path) = &args.report {
-        output::write_report(&trial, path)?;
+        output::write_report(&checked_run, path)?;
     }
-    Ok(if trial.is_passed { CommandVerdict::Passed } else { CommandVerdict::Failed })
+    Ok(if checked_run.is_passed { CommandVerdict::Passed } else { CommandVerdict::Failed })
 }
 
 /// Reads a history from a file.
@@ -47,6 +47,6 @@ pub(crate) fn scenario_for_history(history: &History) -> Result<ChaosScenario> {
     if let Ok(scenario) = scenarios::find(&history.header.scenario) {
         return Ok(scenario);
     }
-    eprintln!("scenario {} is not known here: every judge is asked, with its defaults", history.header.scenario);
+    eprintln!("unknown scenario {}: running every checker with its defaults", history.header.scenario);
     Ok(ChaosScenario::from_toml("name = \"unknown\"\nshows = \"what was recorded\"\n")?)
 }

@@ -17,25 +17,38 @@ pub(crate) fn matrix_statuses() -> Result<Vec<ScenarioStatus>> {
     Ok(scenario_statuses(&built))
 }
 
+fn status_to_json(status: &ScenarioStatus) -> serde_json::Value {
+    json!({
+        "scenario": status.row.name,
+        "what": status.row.description,
+        "world": status.backend,
+        "state": status.state,
+        "why": status.missing_reason(),
+    })
+}
+
 pub(crate) fn list(output: OutputFormat) -> Result<CommandVerdict> {
-    let all = matrix_statuses()?;
-    let missing = all.iter().filter(|one| one.state != ImplementationState::Implemented).count();
+    let statuses = matrix_statuses()?;
+    let missing_count = statuses.iter().filter(|status| status.state != ImplementationState::Implemented).count();
     if output == OutputFormat::Json {
-        let row = |one: &ScenarioStatus| json!({ "scenario": one.row.name, "what": one.row.description, "world": one.backend, "state": one.state, "why": one.missing_reason() });
-        let rows: Vec<_> = all.iter().map(row).collect();
-        println!("{:#}", json!({ "rows": rows, "missing": missing }));
+        let rows: Vec<_> = statuses.iter().map(status_to_json).collect();
+        println!("{:#}", json!({ "rows": rows, "missing": missing_count }));
         return Ok(CommandVerdict::Passed);
     }
-    for one in &all {
-        println!("{:<33} {:<6} {:<21} {}", one.row.name, one.backend, one.state, one.row.description);
+    for status in &statuses {
+        println!("{:<33} {:<6} {:<21} {}", status.row.name, status.backend, status.state, status.row.description);
     }
-    let ours = scenarios::all()?;
-    for scenario in ours.iter().filter(|scenario| docent_trial::matrix::find(&scenario.name).is_none()) {
-        println!("{:<33} {:<6} {:<21} {}", scenario.name, scenario.worlds[0], "beside the matrix", scenario.shows);
+    let built_in = scenarios::all()?;
+    for scenario in built_in.iter().filter(|scenario| docent_trial::matrix::find(&scenario.name).is_none()) {
+        println!("{:<33} {:<6} {:<21} {}", scenario.name, scenario.worlds[0], "not in the matrix", scenario.shows);
     }
-    println!("\n{} of {} rows are there, {missing} are missing:", all.len() - missing, all.len());
-    for one in all.iter().filter(|one| one.state != ImplementationState::Implemented) {
-        println!("  {} in the {}: {}", one.row.name, one.backend, one.missing_reason());
+    println!(
+        "\n{} of {} rows are implemented; {missing_count} missing:",
+        statuses.len() - missing_count,
+        statuses.len()
+    );
+    for status in statuses.iter().filter(|status| status.state != ImplementationState::Implemented) {
+        println!("  {} in the {}: {}", status.row.name, status.backend, status.missing_reason());
     }
     Ok(CommandVerdict::Passed)
 }

@@ -12,8 +12,9 @@ mod suite;
 use clap::{Parser, Subcommand, ValueEnum};
 use std::process::ExitCode;
 
-const EXIT_CODES: &str = "Exit codes: 0 everything passed; 1 a judge found something wrong, could not tell, or the run showed nothing; \
-2 wrong usage, a wrong file, or refused; 3 it could not be carried out; 4 this machine does not allow it.";
+const EXIT_CODES: &str = "Exit codes: 0 passed; 1 a checker failed or was inconclusive, or the run was vacuous; \
+2 invalid arguments, an invalid file or a rejected request; 3 the run could not be completed; \
+4 this machine does not support the scenario.";
 
 /// The exit code for a run that this machine does not support.
 const EXIT_UNSUPPORTED: u8 = 4;
@@ -63,8 +64,8 @@ enum CommandVerdict {
 struct UsageError(anyhow::Error);
 
 impl std::fmt::Display for UsageError {
-    fn fmt(&self, to: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(to, "{:#}", self.0)
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(formatter, "{:#}", self.0)
     }
 }
 
@@ -75,8 +76,8 @@ impl std::error::Error for UsageError {}
 struct UnsupportedHostError(String);
 
 impl std::fmt::Display for UnsupportedHostError {
-    fn fmt(&self, to: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(to, "this machine does not allow it: {}", self.0)
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(formatter, "this machine does not support the scenario: {}", self.0)
     }
 }
 
@@ -88,23 +89,25 @@ fn usage_error<E: Into<anyhow::Error>>(error: E) -> anyhow::Error {
 
 fn main() -> ExitCode {
     let args = ChaosArgs::parse();
-    let ending = match args.command {
+    let result = match args.command {
         ChaosCommand::List => list::list(args.output),
         ChaosCommand::Run(run) => run::run(&run, args.output),
         ChaosCommand::Check(check) => check::check(&check, args.output),
         ChaosCommand::Replay(replay) => run::replay(&replay, args.output),
         ChaosCommand::Suite(suite) => suite::suite(&suite, args.output),
     };
-    match ending {
+    match result {
         Ok(CommandVerdict::Passed) => ExitCode::SUCCESS,
         Ok(CommandVerdict::Failed) => ExitCode::from(1),
         Err(error) => {
             eprintln!("docent-chaos: {error:#}");
-            ExitCode::from(match error {
-                error if error.is::<UsageError>() => 2,
-                error if error.is::<UnsupportedHostError>() => EXIT_UNSUPPORTED,
-                _ => 3,
-            })
+            if error.is::<UsageError>() {
+                ExitCode::from(2)
+            } else if error.is::<UnsupportedHostError>() {
+                ExitCode::from(EXIT_UNSUPPORTED)
+            } else {
+                ExitCode::from(3)
+            }
         }
     }
 }

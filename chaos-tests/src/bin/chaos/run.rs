@@ -23,7 +23,7 @@ pub(crate) struct RunArgs {
     #[arg(long, value_name = "NAME|FILE")]
     scenario: String,
     #[command(flatten)]
-    place: BackendFlags,
+    backend_flags: BackendFlags,
     /// Seed for all random choices: the workload, the fault targets and any randomly generated faults
     #[arg(long, default_value_t = 1)]
     seed: u64,
@@ -41,7 +41,7 @@ pub(crate) struct ReplayArgs {
     #[arg(long, value_name = "FILE")]
     to: Option<PathBuf>,
     #[command(flatten)]
-    place: BackendFlags,
+    backend_flags: BackendFlags,
 }
 
 /// One run of a scenario.
@@ -86,9 +86,13 @@ struct BackendFlags {
 
 pub(crate) fn run(args: &RunArgs, output: OutputFormat) -> Result<CommandVerdict> {
     let scenario = scenarios::find(&args.scenario).map_err(usage_error)?;
-    let once =
-        RunInvocation { scenario: &scenario, seed: args.seed, flags: &args.place, history: args.history.as_deref() };
-    once.execute(output)
+    let invocation = RunInvocation {
+        scenario: &scenario,
+        seed: args.seed,
+        flags: &args.backend_flags,
+        history: args.history.as_deref(),
+    };
+    invocation.execute(output)
 }
 
 pub(crate) fn replay(args: &ReplayArgs, output: OutputFormat) -> Result<CommandVerdict> {
@@ -96,117 +100,117 @@ pub(crate) fn replay(args: &ReplayArgs, output: OutputFormat) -> Result<CommandV
     let header = &history.header;
     if header.world == BackendKind::Sim {
         return Err(usage_error(anyhow!(
-            "this history is of the simulation: run `docent-sim run --seed {}`",
+            "this history comes from the simulation: replay it with `docent-sim run --seed {}`",
             header.seed
         )));
     }
     let schedule: FaultSchedule = header.schedule.parse().context("the history's schedule").map_err(usage_error)?;
     let scenario = ChaosScenario { steps: schedule.steps, space: None, ..scenario_for_history(&history)? };
-    RunInvocation { scenario: &scenario, seed: header.seed, flags: &args.place, history: args.to.as_deref() }
+    RunInvocation { scenario: &scenario, seed: header.seed, flags: &args.backend_flags, history: args.to.as_deref() }
         .execute(output)
 }
 
 impl RunInvocation<'_> {
     fn execute(&self, output: OutputFormat) -> Result<CommandVerdict> {
-        let place = self.flags;
-        let default = if place.cluster.is_some() { BackendChoice::Cluster } else { BackendChoice::Lab };
-        let trial = match (place.world.unwrap_or(default), &place.cluster) {
+        let flags = self.flags;
+        let default_backend = if flags.cluster.is_some() { BackendChoice::Cluster } else { BackendChoice::Lab };
+        let result = match (flags.world.unwrap_or(default_backend), &flags.cluster) {
             (BackendChoice::Cluster, Some(file)) => self.run_on_cluster(file)?,
             (BackendChoice::Cluster, None) => {
                 return Err(usage_error(anyhow!(
-                    "--world cluster needs --cluster FILE: which cluster, and how its members are reached"
+                    "--world cluster needs --cluster FILE, which lists the members and how to reach them"
                 )));
             }
             (BackendChoice::Lab | BackendChoice::Sim, Some(_)) => {
                 return Err(usage_error(anyhow!(
-                    "--cluster names a cluster, and --world lab or sim makes one: choose"
+                    "--cluster uses an existing cluster, but --world lab and --world sim start one: choose one of them"
                 )));
             }
             (BackendChoice::Lab, None) => self.run_locally()?,
             (BackendChoice::Sim, None) => self.run_in_simulation()?,
         };
-        let Some(trial) = trial else { return Ok(CommandVerdict::Passed) };
-        output::print_run(&trial, output)?;
-        if let Some(path) = &place.report {
-            output::write_report(&trial, path)?;
-            eprintln!("the report is {}", path.display());
+        let Some(result) = result else { return Ok(CommandVerdict::Passed) };
+        output::print_run(&result, output)?;
+        if let Some(path) = &flags.report {
+            output::write_report(&result, path)?;
+            eprintln!("wrote the report to {}", path.display());
         }
-        Ok(if trial.is_passed { CommandVerdict::Passed } else { CommandVerdict::Failed })
+        Ok(if result.is_passed { CommandVerdict::Passed } else { CommandVerdict::Failed })
     }
 
     /// Runs the scenario on a new local cluster. Returns `None` for a dry run.
     fn run_locally(&self) -> Result<Option<ChaosRun>> {
-        let RunInvocation { scenario, seed, flags: place, history } = *self;
+        let RunInvocation { scenario, seed, flags, history } = *self;
         ensure_backend_supported(scenario, BackendKind::Local)?;
         let schedule = scenario.schedule(seed).map_err(usage_error)?;
         print_plan(scenario, &schedule);
-        if place.dry_run {
+        if flags.dry_run {
             return Ok(None);
         }
         let is_cancelled = install_signal_handlers()?;
-        let mut world = LocalBackend::for_requirements(&scenario.cluster)?;
-        let lacks = unsupported_faults(&world, scenario, &schedule);
-        if !lacks.is_empty() {
-            return Err(UnsupportedHostError(lacks.join("; ")).into());
+        let mut backend = LocalBackend::for_requirements(&scenario.cluster)?;
+        let unsupported = unsupported_faults(&backend, scenario, &schedule);
+        if !unsupported.is_empty() {
+            return Err(UnsupportedHostError(unsupported.join("; ")).into());
         }
         let options = RunOptions { seed, history, prefix: "", is_cancelled: &is_cancelled, is_verbose: true };
-        match run::run(&mut world, scenario, &options) {
-            Ok(trial) => Ok(Some(trial)),
+        match run::run(&mut backend, scenario, &options) {
+            Ok(result) => Ok(Some(result)),
             Err(error) => {
-                eprintln!("{}", log_tails(&world, 20));
+                eprintln!("{}", log_tails(&backend, 20));
                 Err(error)
             }
         }
     }
 
     fn run_in_simulation(&self) -> Result<Option<ChaosRun>> {
-        let RunInvocation { scenario, seed, flags: place, history } = *self;
+        let RunInvocation { scenario, seed, flags, history } = *self;
         ensure_backend_supported(scenario, BackendKind::Sim)?;
         let schedule = scenario.schedule(seed).map_err(usage_error)?;
         print_plan(scenario, &schedule);
-        if place.dry_run {
+        if flags.dry_run {
             return Ok(None);
         }
         sim::run_scenario(scenario, seed, history).map(Some)
     }
 
     fn run_on_cluster(&self, file: &Path) -> Result<Option<ChaosRun>> {
-        let RunInvocation { scenario, seed, flags: place, history } = *self;
+        let RunInvocation { scenario, seed, flags, history } = *self;
         ensure_backend_supported(scenario, BackendKind::Drill)?;
         let cluster = ClusterFile::read(file).map_err(usage_error)?;
         let schedule = scenario.schedule(seed).map_err(usage_error)?;
         let mut drill = DrillBackend::connect(&cluster)?;
-        let lacks = unsupported_faults(&drill, scenario, &schedule);
-        if !lacks.is_empty() {
+        let unsupported = unsupported_faults(&drill, scenario, &schedule);
+        if !unsupported.is_empty() {
             return Err(usage_error(anyhow!(
-                "scenario {} cannot be done to this cluster: {}",
+                "scenario {} cannot run on this cluster: {}",
                 scenario.name,
-                lacks.join("; ")
+                unsupported.join("; ")
             )));
         }
         run::check_cluster_size(scenario, &drill.topology()?).map_err(usage_error)?;
         print_plan(scenario, &schedule);
         print_resolved_targets(&mut drill, &schedule);
-        if place.dry_run {
+        if flags.dry_run {
             return Ok(None);
         }
-        if !place.yes_break_this_cluster {
+        if !flags.yes_break_this_cluster {
             return Err(usage_error(anyhow!(
-                "this breaks the cluster of {} on purpose; say --yes-break-this-cluster",
+                "this injects faults into the cluster described by {}; pass --yes-break-this-cluster to confirm",
                 file.display()
             )));
         }
         let is_cancelled = install_signal_handlers()?;
-        let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let prefix = format!("drill-{:x}-", since.as_secs());
+        let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let prefix = format!("drill-{:x}-", since_epoch.as_secs());
         let options = RunOptions { seed, history, prefix: &prefix, is_cancelled: &is_cancelled, is_verbose: true };
-        let trial = run::run(&mut drill, scenario, &options);
-        if place.keep {
-            eprintln!("users and items that begin with {prefix} stay in the cluster")
+        let result = run::run(&mut drill, scenario, &options);
+        if flags.keep {
+            eprintln!("keeping the users and items whose ids start with {prefix}")
         } else {
             eprintln!("{}", drill::delete_drill_data(&drill.gateways(), &scenario.workload, &prefix))
         }
-        trial.map(Some)
+        result.map(Some)
     }
 }
 
@@ -226,14 +230,16 @@ fn print_plan(scenario: &ChaosScenario, schedule: &FaultSchedule) {
     let ChaosScenario { name, shows, phases, workload, .. } = scenario;
     eprintln!("{name}: {shows}");
     eprintln!(
-        "  {:.0} writes and {:.0} reads a second; {:.1} s of load, {:.1} s of chaos, then healing and at most {:.1} s to come back",
+        "  {:.0} writes/s and {:.0} reads/s; {:.1} s of baseline, {:.1} s of faults, then up to {:.1} s to recover",
         workload.writes_per_s,
         workload.reads_per_s,
         phases.baseline_ms as f64 / 1e3,
         phases.chaos_ms as f64 / 1e3,
         phases.converge_ms as f64 / 1e3
     );
-    schedule.steps.iter().for_each(|step| eprintln!("  {step}"));
+    for step in &schedule.steps {
+        eprintln!("  {step}");
+    }
 }
 
 /// Lists the required faults that the backend cannot inject, with reasons. Optional faults are ignored.
@@ -249,10 +255,10 @@ fn print_resolved_targets(drill: &mut DrillBackend, schedule: &FaultSchedule) {
     let roles = drill.cluster_roles();
     for step in &schedule.steps {
         if let Some(target) = step.fault.target().filter(|target| !matches!(target, FaultTarget::Member(_))) {
-            let hit: Vec<String> =
+            let members: Vec<String> =
                 target.resolve(&roles, schedule.seed_for_step(step)).iter().map(ToString::to_string).collect();
-            let who = if hit.is_empty() { "nobody".to_owned() } else { hit.join(", ") };
-            eprintln!("  {target} is now {who}");
+            let names = if members.is_empty() { "nobody".to_owned() } else { members.join(", ") };
+            eprintln!("  {target} is now {names}");
         }
     }
 }

@@ -42,16 +42,16 @@ pub(crate) fn batch_command(seeds: u64, jobs: usize, regressions: Option<&Path>)
 /// rate.
 pub(crate) fn run_scenario(scenario: &ChaosScenario, seed: u64, history: Option<&Path>) -> Result<ChaosRun> {
     let dir = tempfile::tempdir()?;
-    let file = dir.path().join("scenario.json");
-    let own = dir.path().join("history.jsonl");
-    let history = history.unwrap_or(&own);
-    std::fs::write(&file, serde_json::to_vec(scenario)?)?;
+    let scenario_path = dir.path().join("scenario.json");
+    let temporary_history = dir.path().join("history.jsonl");
+    let history = history.unwrap_or(&temporary_history);
+    std::fs::write(&scenario_path, serde_json::to_vec(scenario)?)?;
     let mut command = Command::new(sim_binary()?);
-    command.args(["run", "--seed", &seed.to_string(), "--scenario"]).arg(&file).arg("--history").arg(history);
+    command.args(["run", "--seed", &seed.to_string(), "--scenario"]).arg(&scenario_path).arg("--history").arg(history);
     let output = command.stdin(Stdio::null()).output()?;
-    let said = String::from_utf8_lossy(&output.stderr);
+    let stderr = String::from_utf8_lossy(&output.stderr);
     let recorded =
-        read_history(history).with_context(|| format!("docent-sim ended with {}: {}", output.status, said.trim()))?;
+        read_history(history).with_context(|| format!("docent-sim ended with {}: {}", output.status, stderr.trim()))?;
     // The simulation does not record when a crashed gateway has recovered, so failed queries are checked only on local
     // clusters.
     let expect = Expectations { queries_fail_max: u64::MAX, ..scenario.expect.clone() };

@@ -84,35 +84,39 @@ struct SuiteRow {
 pub(crate) fn suite(args: &SuiteArgs, output: OutputFormat) -> Result<CommandVerdict> {
     let start = Instant::now();
     let limit = Duration::from_secs(args.time_limit);
-    std::fs::create_dir_all(&args.dir).with_context(|| format!("cannot make {}", args.dir.display()))?;
+    std::fs::create_dir_all(&args.dir).with_context(|| format!("cannot create {}", args.dir.display()))?;
     let mut rows = vec![run_simulations(args, limit)];
     print_row(&rows[0]);
     for name in selected_scenarios(args)? {
-        let left = limit.saturating_sub(start.elapsed());
-        let row = if left.is_zero() { not_run_row(&name) } else { run_local_scenario(&name, args, left) };
+        let time_left = limit.saturating_sub(start.elapsed());
+        let row = if time_left.is_zero() { not_run_row(&name) } else { run_local_scenario(&name, args, time_left) };
         print_row(&row);
         rows.push(row);
     }
-    let is_good =
+    let is_acceptable =
         |row: &SuiteRow| row.verdict == SuiteVerdict::Passed || (row.verdict == SuiteVerdict::NotHere && args.may_skip);
-    let is_passed = rows.iter().all(is_good);
+    let is_passed = rows.iter().all(is_acceptable);
     let missing: Vec<String> = list::matrix_statuses()?
         .iter()
-        .filter(|one| one.state != ImplementationState::Implemented)
-        .map(|one| format!("{} in the {}: {}", one.row.name, one.backend, one.missing_reason()))
+        .filter(|entry| entry.state != ImplementationState::Implemented)
+        .map(|entry| format!("{} in the {}: {}", entry.row.name, entry.backend, entry.missing_reason()))
         .collect();
-    let took = start.elapsed().as_secs_f64();
+    let elapsed_s = start.elapsed().as_secs_f64();
     match output {
         OutputFormat::Json => {
-            println!("{:#}", json!({ "rows": rows, "missing": missing, "seconds": took, "is_passed": is_passed }))
+            println!("{:#}", json!({ "rows": rows, "missing": missing, "seconds": elapsed_s, "is_passed": is_passed }))
         }
         OutputFormat::Text => {
-            println!("\n{:<33} {:<6} {:<9} {:>7}  seen", "scenario", "world", "verdict", "seconds");
-            rows.iter().for_each(|row| println!("{}", format_row(row)));
-            println!("\n{} rows of the matrix are missing, none of them counted as passed:", missing.len());
-            missing.iter().for_each(|one| println!("  {one}"));
+            println!("\n{:<33} {:<6} {:<9} {:>7}  summary", "scenario", "world", "verdict", "seconds");
+            for row in &rows {
+                println!("{}", format_row(row));
+            }
+            println!("\nmatrix rows that are not implemented and do not count as passed ({}):", missing.len());
+            for entry in &missing {
+                println!("  {entry}");
+            }
             let passed = rows.iter().filter(|row| row.verdict == SuiteVerdict::Passed).count();
-            println!("{passed} of {} passed in {took:.0} s", rows.len());
+            println!("{passed} of {} passed in {elapsed_s:.0} s", rows.len());
         }
     }
     Ok(if is_passed { CommandVerdict::Passed } else { CommandVerdict::Failed })
@@ -126,8 +130,9 @@ fn selected_scenarios(args: &SuiteArgs) -> Result<Vec<String>> {
     if args.profile == SuiteProfile::Smoke {
         return Ok(SMOKE_SCENARIOS.iter().map(|name| (*name).to_owned()).collect());
     }
-    let in_lab = scenarios::all()?.into_iter().filter(|scenario| scenario.worlds.contains(&BackendKind::Local));
-    Ok(in_lab.map(|scenario| scenario.name).collect())
+    let local_scenarios =
+        scenarios::all()?.into_iter().filter(|scenario| scenario.worlds.contains(&BackendKind::Local));
+    Ok(local_scenarios.map(|scenario| scenario.name).collect())
 }
 
 fn print_row(row: &SuiteRow) {
@@ -138,21 +143,21 @@ fn format_row(row: &SuiteRow) -> String {
     let verdict = match row.verdict {
         SuiteVerdict::Passed => "passed",
         SuiteVerdict::Failed => "FAILED",
-        SuiteVerdict::NotHere => "not here",
+        SuiteVerdict::NotHere => "skipped",
         SuiteVerdict::NotRun => "not run",
     };
     format!("{:<33} {:<6} {verdict:<9} {:>7.1}  {}", row.scenario, row.world, row.seconds, row.seen)
 }
 
 fn not_run_row(name: &str) -> SuiteRow {
-    let seen = "there was no time left".to_owned();
+    let seen = "the suite reached its time limit".to_owned();
     SuiteRow { scenario: name.to_owned(), world: BackendKind::Local, verdict: SuiteVerdict::NotRun, seconds: 0.0, seen }
 }
 
-fn run_simulations(args: &SuiteArgs, within: Duration) -> SuiteRow {
+fn run_simulations(args: &SuiteArgs, timeout: Duration) -> SuiteRow {
     let start = Instant::now();
     let seeds = args.seeds.unwrap_or(if args.profile == SuiteProfile::Smoke { 12 } else { 200 });
-    let outcome = run_sim_batch(args, seeds, within);
+    let outcome = run_sim_batch(args, seeds, timeout);
     let (verdict, seen) = match outcome {
         Ok((true, batch)) => (SuiteVerdict::Passed, summarize_batch(&batch)),
         Ok((false, batch)) => (SuiteVerdict::Failed, summarize_batch(&batch)),
@@ -167,34 +172,34 @@ fn run_simulations(args: &SuiteArgs, within: Duration) -> SuiteRow {
     }
 }
 
-fn run_sim_batch(args: &SuiteArgs, seeds: u64, within: Duration) -> Result<(bool, SimBatchSummary)> {
-    let ended = run_with_timeout(sim::batch_command(seeds, args.jobs, args.regressions.as_deref())?, within)?;
-    let last = ended.stdout.lines().last().unwrap_or_default();
+fn run_sim_batch(args: &SuiteArgs, seeds: u64, timeout: Duration) -> Result<(bool, SimBatchSummary)> {
+    let output = run_with_timeout(sim::batch_command(seeds, args.jobs, args.regressions.as_deref())?, timeout)?;
+    let last = output.stdout.lines().last().unwrap_or_default();
     let batch: SimBatchSummary = serde_json::from_str(last)
-        .with_context(|| format!("docent-sim ended with {:?}: {}", ended.code, ended.last_stderr_line()))?;
-    Ok((ended.code == Some(0) && batch.failed.is_empty() && batch.vacuous.is_empty(), batch))
+        .with_context(|| format!("docent-sim ended with {:?}: {}", output.code, output.last_stderr_line()))?;
+    Ok((output.code == Some(0) && batch.failed.is_empty() && batch.vacuous.is_empty(), batch))
 }
 
 fn summarize_batch(batch: &SimBatchSummary) -> String {
     let SimBatchSummary { seeds, failed, vacuous, operations, simulated_s } = batch;
-    let mut seen = format!(
+    let mut summary = format!(
         "{} of {seeds} seeds passed, {operations} operations, {simulated_s:.0} s simulated",
         seeds - failed.len()
     );
     if let Some(first) = failed.first() {
-        seen += &format!("; failed: {failed:?}, again with docent-sim run --seed {first}");
+        summary += &format!("; failed: {failed:?}, reproduce with docent-sim run --seed {first}");
     }
     if !vacuous.is_empty() {
-        seen += &format!("; vacuous: {}", vacuous.join(", "));
+        summary += &format!("; vacuous: {}", vacuous.join(", "));
     }
-    seen
+    summary
 }
 
 /// Runs one scenario in a separate process, so that a crash or a hang does not stop the other scenarios.
-fn run_local_scenario(name: &str, args: &SuiteArgs, left: Duration) -> SuiteRow {
+fn run_local_scenario(name: &str, args: &SuiteArgs, time_left: Duration) -> SuiteRow {
     let start = Instant::now();
-    let (verdict, seen) = match run_scenario_process(name, &args.dir, left) {
-        Ok(told) => told,
+    let (verdict, seen) = match run_scenario_process(name, &args.dir, time_left) {
+        Ok(result) => result,
         Err(error) => (SuiteVerdict::Failed, format!("{error:#}")),
     };
     SuiteRow {
@@ -206,46 +211,48 @@ fn run_local_scenario(name: &str, args: &SuiteArgs, left: Duration) -> SuiteRow 
     }
 }
 
-fn run_scenario_process(name: &str, dir: &Path, left: Duration) -> Result<(SuiteVerdict, String)> {
+fn run_scenario_process(name: &str, dir: &Path, time_left: Duration) -> Result<(SuiteVerdict, String)> {
     let mut command = Command::new(std::env::current_exe()?);
     command.args(["run", "--scenario", name, "--world", "lab", "--output", "json", "--history"]);
     command.arg(dir.join(format!("{name}.jsonl"))).arg("--report").arg(dir.join(format!("{name}.html")));
-    let ended = run_with_timeout(command, left.min(SCENARIO_TIMEOUT))?;
-    std::fs::write(dir.join(format!("{name}.log")), &ended.stderr)?;
-    match ended.code {
-        Some(0) => Ok((SuiteVerdict::Passed, summarize_run(&ended.stdout))),
+    let output = run_with_timeout(command, time_left.min(SCENARIO_TIMEOUT))?;
+    std::fs::write(dir.join(format!("{name}.log")), &output.stderr)?;
+    match output.code {
+        Some(0) => Ok((SuiteVerdict::Passed, summarize_run(&output.stdout))),
         Some(1) => Ok((
             SuiteVerdict::Failed,
-            format!("{}; {}", summarize_run(&ended.stdout), dir.join(format!("{name}.jsonl")).display()),
+            format!("{}; {}", summarize_run(&output.stdout), dir.join(format!("{name}.jsonl")).display()),
         )),
-        Some(code) if code == i32::from(EXIT_UNSUPPORTED) => Ok((SuiteVerdict::NotHere, ended.last_stderr_line())),
-        other => bail!("ended with {other:?}: {}", ended.last_stderr_line()),
+        Some(code) if code == i32::from(EXIT_UNSUPPORTED) => Ok((SuiteVerdict::NotHere, output.last_stderr_line())),
+        other => bail!("ended with {other:?}: {}", output.last_stderr_line()),
     }
 }
 
 /// Summarizes a run in one line: the checkers' violations, followed by the main metrics.
 fn summarize_run(text: &str) -> String {
-    let trial: Value = serde_json::from_str(text).unwrap_or_default();
-    let figures = &trial["figures"];
-    let mut seen = Vec::new();
-    for pair in trial["judgement"]["verdicts"].as_array().map(Vec::as_slice).unwrap_or_default() {
+    let run: Value = serde_json::from_str(text).unwrap_or_default();
+    let metrics = &run["figures"];
+    let mut parts = Vec::new();
+    for pair in run["judgement"]["verdicts"].as_array().map(Vec::as_slice).unwrap_or_default() {
         let checker = pair[0].as_str().unwrap_or_default();
         let verdict = &pair[1];
         match verdict["verdict"].as_str() {
-            Some("fail") => seen.push(format!(
+            Some("fail") => parts.push(format!(
                 "{checker}: {} violations, such as {}",
                 verdict["count"], verdict["evidence"][0]["what"]
             )),
-            Some("unknown") => seen.push(format!("{checker} cannot tell: {}", verdict["why"])),
+            Some("unknown") => parts.push(format!("{checker} is inconclusive: {}", verdict["why"])),
             _ => {}
         }
     }
-    let faults = figures["faults"].as_array().map_or(0, |all| all.iter().filter(|one| one["is_end"] == false).count());
-    seen.push(format!(
-        "{faults} faults, {} events acked, {} lost, {} queries, {} failed",
-        figures["events_acked"], figures["events_lost"], figures["queries"], figures["queries_failed"]
+
+    let faults = metrics["faults"].as_array().into_iter().flatten();
+    let fault_count = faults.filter(|fault| fault["is_end"] == false).count();
+    parts.push(format!(
+        "{fault_count} faults, {} events acked, {} lost, {} queries, {} failed",
+        metrics["events_acked"], metrics["events_lost"], metrics["queries"], metrics["queries_failed"]
     ));
-    seen.join("; ")
+    parts.join("; ")
 }
 
 /// The exit code and output of a finished process.
@@ -257,27 +264,27 @@ struct ProcessOutput {
 
 impl ProcessOutput {
     fn last_stderr_line(&self) -> String {
-        self.stderr.lines().rev().find(|line| !line.trim().is_empty()).unwrap_or("it said nothing").to_owned()
+        self.stderr.lines().rev().find(|line| !line.trim().is_empty()).unwrap_or("no output").to_owned()
     }
 }
 
-fn run_with_timeout(mut command: Command, within: Duration) -> Result<ProcessOutput> {
-    let mut out = tempfile::tempfile()?;
-    let mut err = tempfile::tempfile()?;
-    let mut child = command.stdin(Stdio::null()).stdout(out.try_clone()?).stderr(err.try_clone()?).spawn()?;
+fn run_with_timeout(mut command: Command, timeout: Duration) -> Result<ProcessOutput> {
+    let mut stdout = tempfile::tempfile()?;
+    let mut stderr = tempfile::tempfile()?;
+    let mut child = command.stdin(Stdio::null()).stdout(stdout.try_clone()?).stderr(stderr.try_clone()?).spawn()?;
     let start = Instant::now();
     let status = loop {
         if let Some(status) = child.try_wait()? {
             break status;
         }
-        if start.elapsed() > within {
+        if start.elapsed() > timeout {
             child.kill()?;
             child.wait()?;
-            bail!("it did not end in {} s", within.as_secs());
+            bail!("timed out after {} s", timeout.as_secs());
         }
-        std::thread::sleep(POLL_INTERVAL); // between looks at another process
+        std::thread::sleep(POLL_INTERVAL);
     };
-    Ok(ProcessOutput { code: status.code(), stdout: read_text(&mut out)?, stderr: read_text(&mut err)? })
+    Ok(ProcessOutput { code: status.code(), stdout: read_text(&mut stdout)?, stderr: read_text(&mut stderr)? })
 }
 
 fn read_text(file: &mut File) -> Result<String> {

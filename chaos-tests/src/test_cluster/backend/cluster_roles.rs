@@ -17,9 +17,9 @@ const POLL_TIMEOUT: Duration = Duration::from_millis(1_500);
 impl LocalBackend {
     /// Returns the members without their roles, which requires no polling.
     pub(super) fn members_without_roles(&self) -> ClusterRoles {
-        let actor =
+        let role =
             |member: MemberName| MemberRole { zone: self.zone(member), ..MemberRole::idle(member, self.is_up(member)) };
-        ClusterRoles { actors: self.members().into_iter().map(actor).collect(), moving: None, driver: None }
+        ClusterRoles { actors: self.members().into_iter().map(role).collect(), moving: None, driver: None }
     }
 
     fn zone(&self, name: MemberName) -> String {
@@ -33,63 +33,62 @@ impl LocalBackend {
     /// Polls the cluster for every member's roles, the current replica move and the training driver.
     pub(super) fn poll_roles(&mut self) -> ClusterRoles {
         self.observer.read_logs(&self.cluster);
-        let mut scene = self.members_without_roles();
+        let mut roles = self.members_without_roles();
         let gauges = self.poll_replica_gauges();
-        let leading = self.observer.coordinator_leader();
-        for actor in &mut scene.actors {
-            if actor.member.role == MemberKind::Coordinator {
-                actor.holds.insert(GroupName::Metadata);
-                if actor.is_up && Some(actor.member) == leading {
-                    actor.leads.insert(GroupName::Metadata);
+        let coordinator_leader = self.observer.coordinator_leader();
+        for role in &mut roles.actors {
+            if role.member.role == MemberKind::Coordinator {
+                role.holds.insert(GroupName::Metadata);
+                if role.is_up && Some(role.member) == coordinator_leader {
+                    role.leads.insert(GroupName::Metadata);
                 }
-            } else if let Some(replicas) = gauges.get(&actor.member) {
-                actor.holds = replicas.keys().filter_map(|group| group_from_number(*group)).collect();
-                actor.leads = leaders::led_groups(replicas).into_iter().filter_map(group_from_number).collect();
+            } else if let Some(replicas) = gauges.get(&role.member) {
+                role.holds = replicas.keys().filter_map(|group| group_from_number(*group)).collect();
+                role.leads = leaders::led_groups(replicas).into_iter().filter_map(group_from_number).collect();
             }
         }
         // A partitioned leader keeps reporting itself as leader for a while, so the highest term wins.
-        retain_highest_term_leaders(&mut scene, &gauges);
-        if let Some(state) = self.cluster_status() {
-            let ids = self.node_ids(&state);
-            let name = |id: &Value| ids.iter().find(|(_, known)| id.as_u64() == Some(**known)).map(|(name, _)| *name);
-            let shards = state["shards"].as_array().map(Vec::as_slice).unwrap_or_default();
-            let moving = shards.iter().map(|shard| &shard["move"]).find(|change| !change.is_null());
+        retain_highest_term_leaders(&mut roles, &gauges);
+        if let Some(status) = self.cluster_status() {
+            let ids = self.node_ids(&status);
+            let name = |id: &Value| member_with_id(&ids, id);
+            let shards = status["shards"].as_array().map(Vec::as_slice).unwrap_or_default();
+            let moving = shards.iter().map(|shard| &shard["move"]).find(|replica_move| !replica_move.is_null());
             // Remember the last move, because its old replica may still be leaving after the cluster metadata has
             // dropped the move.
-            let moving = moving.map(|change| (name(&change["from"]), name(&change["to"])));
-            scene.moving = self.observer.track_move(moving);
-            scene.driver = self.running_job().and_then(|job| name(&job["driver"]));
+            let moving = moving.map(|replica_move| (name(&replica_move["from"]), name(&replica_move["to"])));
+            roles.moving = self.observer.track_move(moving);
+            roles.driver = self.running_job().and_then(|job| name(&job["driver"]));
         }
-        scene
+        roles
     }
 
     /// Polls every live node for the state of its replicas.
     pub(super) fn poll_replica_gauges(&self) -> BTreeMap<MemberName, GaugesByGroup> {
         let nodes = self.members().into_iter().filter(|name| name.role == MemberKind::Node && self.is_up(*name));
-        let ask = |name: MemberName| {
-            let client = NodeClient::with_timeout(&self.member(name).ok()?.query_addr, POLL_TIMEOUT);
-            Some((name, leaders::fetch_replica_gauges(&client).ok()?))
-        };
-        let asked = |names: Vec<MemberName>| {
-            std::thread::scope(|scope| {
-                let asking: Vec<_> = names.into_iter().map(|name| scope.spawn(move || ask(name))).collect();
-                asking.into_iter().filter_map(|one| one.join().ok().flatten()).collect()
-            })
-        };
-        asked(nodes.collect())
+        std::thread::scope(|scope| {
+            let polls: Vec<_> = nodes.map(|name| (name, scope.spawn(move || self.fetch_gauges(name)))).collect();
+            polls.into_iter().filter_map(|(name, poll)| Some((name, poll.join().ok()??))).collect()
+        })
+    }
+
+    /// Returns the state of one node's replicas, or `None` if the node does not respond.
+    fn fetch_gauges(&self, name: MemberName) -> Option<GaugesByGroup> {
+        let client = NodeClient::with_timeout(&self.member(name).ok()?.query_addr, POLL_TIMEOUT);
+        leaders::fetch_replica_gauges(&client).ok()
     }
 
     /// Sends a GET request to all running nodes concurrently and returns the first successful body. Asking them in turn
     /// would delay the schedule, because a partitioned node first waits for the coordinators.
     fn get_from_any_node(&self, path: &'static str) -> Option<Value> {
         let nodes = self.members().into_iter().filter(|name| name.role == MemberKind::Node && self.is_up(*name));
-        let (tell, responses) = std::sync::mpsc::sync_channel(self.cluster.nodes.len());
+        let (sender, responses) = std::sync::mpsc::sync_channel(self.cluster.nodes.len());
         for node in nodes.filter_map(|name| self.member(name).ok()) {
             let client = NodeClient::with_timeout(&node.query_addr, POLL_TIMEOUT);
-            let tell = tell.clone();
-            std::thread::spawn(move || drop(tell.send(client.get(path))));
+            let sender = sender.clone();
+            std::thread::spawn(move || drop(sender.send(client.get(path))));
         }
-        drop(tell);
+        drop(sender);
         responses.into_iter().flatten().find_map(|(status, body)| (status == 200).then_some(body))
     }
 
@@ -101,11 +100,13 @@ impl LocalBackend {
     /// Maps each node's name to its node id. A wiped node has had several ids, of which the newest is used.
     pub(super) fn node_ids(&self, cluster: &Value) -> BTreeMap<MemberName, u64> {
         let nodes = cluster["nodes"].as_array().map(Vec::as_slice).unwrap_or_default();
-        let id_of = |addr: &str| {
+        let newest_id_at = |addr: &str| {
             nodes.iter().filter(|node| node["query_addr"] == addr).filter_map(|node| node["id"].as_u64()).max()
         };
-        let named = self.cluster.nodes.iter().enumerate();
-        named.filter_map(|(place, node)| Some((MemberName::node(place as u32 + 1), id_of(&node.query_addr)?))).collect()
+        let indexed_nodes = self.cluster.nodes.iter().enumerate();
+        indexed_nodes
+            .filter_map(|(index, node)| Some((MemberName::node(index as u32 + 1), newest_id_at(&node.query_addr)?)))
+            .collect()
     }
 
     fn running_job(&self) -> Option<Value> {
@@ -114,15 +115,15 @@ impl LocalBackend {
     }
 
     pub(super) fn evaluate_trigger(&mut self, trigger: &FaultTrigger) -> Result<bool, String> {
-        let nobody = || "no node answers".to_owned();
+        let no_response = || "no node responds".to_owned();
         match trigger {
             FaultTrigger::Training { percent } => Ok(self.running_job().is_some_and(|job| has_trained(&job, *percent))),
             FaultTrigger::Staged => {
-                let models = self.get_from_any_node("/v1/models").ok_or_else(nobody)?;
+                let models = self.get_from_any_node("/v1/models").ok_or_else(no_response)?;
                 let models = models["models"].as_array().map(Vec::as_slice).unwrap_or_default();
                 Ok(models.iter().any(|model| model["state"] == "staged"))
             }
-            FaultTrigger::Move(phase) => self.has_move_in_phase(*phase).ok_or_else(nobody),
+            FaultTrigger::Move(phase) => self.has_move_in_phase(*phase).ok_or_else(no_response),
         }
     }
 
@@ -131,18 +132,18 @@ impl LocalBackend {
     /// Joint consensus is not observable. It starts as soon as the learner has caught up, so a caught-up learner is
     /// taken as that phase.
     fn has_move_in_phase(&mut self, phase: MovePhase) -> Option<bool> {
-        let state = self.cluster_status()?;
-        let ids = self.node_ids(&state);
-        let shards = state["shards"].as_array().map(Vec::as_slice).unwrap_or_default();
+        let status = self.cluster_status()?;
+        let ids = self.node_ids(&status);
+        let shards = status["shards"].as_array().map(Vec::as_slice).unwrap_or_default();
         let moving: Vec<&Value> =
-            shards.iter().map(|shard| &shard["move"]).filter(|change| !change.is_null()).collect();
-        let name = |id: &Value| ids.iter().find(|(_, known)| id.as_u64() == Some(**known)).map(|(name, _)| *name);
-        if let Some(change) = moving.first() {
-            self.observer.track_move(Some((name(&change["from"]), name(&change["to"]))));
+            shards.iter().map(|shard| &shard["move"]).filter(|replica_move| !replica_move.is_null()).collect();
+        let name = |id: &Value| member_with_id(&ids, id);
+        if let Some(replica_move) = moving.first() {
+            self.observer.track_move(Some((name(&replica_move["from"]), name(&replica_move["to"]))));
         }
         self.observer.read_logs(&self.cluster);
-        let is_learning = |change: &&Value| {
-            self.observer.last_step(change["shard"].as_str().unwrap_or_default()) == Some("AddLearner")
+        let is_learning = |replica_move: &&Value| {
+            self.observer.last_step(replica_move["shard"].as_str().unwrap_or_default()) == Some("AddLearner")
         };
         Some(match phase {
             MovePhase::Begun => !moving.is_empty(),
@@ -150,10 +151,10 @@ impl LocalBackend {
             MovePhase::Leaving => self.observer.has_swapped(),
             MovePhase::Joint => {
                 let gauges = self.poll_replica_gauges();
-                moving.iter().filter(|change| is_learning(change)).any(|change| {
-                    let learner = name(&change["to"]).and_then(|to| gauges.get(&to));
+                moving.iter().filter(|replica_move| is_learning(replica_move)).any(|replica_move| {
+                    let learner = name(&replica_move["to"]).and_then(|to| gauges.get(&to));
                     learner.is_some_and(|learner| {
-                        is_caught_up(change["shard"].as_str().unwrap_or_default(), learner, &gauges)
+                        is_caught_up(replica_move["shard"].as_str().unwrap_or_default(), learner, &gauges)
                     })
                 })
             }
@@ -161,15 +162,23 @@ impl LocalBackend {
     }
 }
 
+/// Returns the member whose node id is the JSON number `id`.
+fn member_with_id(node_ids: &BTreeMap<MemberName, u64>, id: &Value) -> Option<MemberName> {
+    let id = id.as_u64()?;
+    node_ids.iter().find(|(_, node_id)| **node_id == id).map(|(name, _)| *name)
+}
+
 /// Returns true if a replica has applied at least as many entries as every other replica of its shard.
-fn is_caught_up(shard: &str, own: &GaugesByGroup, all: &BTreeMap<MemberName, GaugesByGroup>) -> bool {
-    let of = |replicas: &GaugesByGroup| {
-        replicas
-            .iter()
-            .find(|(group, _)| leaders::shard_name(**group) == shard)
-            .map(|(_, replica)| replica.applied_index)
-    };
-    of(own).is_some_and(|own| own > 0 && all.values().filter_map(of).all(|other| own >= other))
+fn is_caught_up(shard: &str, node_gauges: &GaugesByGroup, all_gauges: &BTreeMap<MemberName, GaugesByGroup>) -> bool {
+    let Some(own_index) = applied_index(node_gauges, shard) else { return false };
+    let mut all_indexes = all_gauges.values().filter_map(|gauges| applied_index(gauges, shard));
+    own_index > 0 && all_indexes.all(|index| own_index >= index)
+}
+
+/// Returns the applied log index of a node's replica of `shard`, if it has one.
+fn applied_index(gauges: &GaugesByGroup, shard: &str) -> Option<u64> {
+    let (_, replica) = gauges.iter().find(|(group, _)| leaders::shard_name(**group) == shard)?;
+    Some(replica.applied_index)
 }
 
 /// Returns true if a job has completed at least `percent` of its epochs.
@@ -194,8 +203,8 @@ fn retain_highest_term_leaders(roles: &mut ClusterRoles, gauges: &BTreeMap<Membe
             }
         }
     }
-    for actor in roles.actors.iter_mut().filter(|actor| actor.member.role == MemberKind::Node) {
-        actor.leads.retain(|group| newest.get(group).is_none_or(|(_, member)| *member == actor.member));
+    for role in roles.actors.iter_mut().filter(|role| role.member.role == MemberKind::Node) {
+        role.leads.retain(|group| newest.get(group).is_none_or(|(_, member)| *member == role.member));
     }
 }
 
@@ -205,7 +214,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn groups_of_gauges_have_names() {
+    fn numeric_group_labels_map_to_shards() {
         assert_eq!(
             (group_from_number(65539), group_from_number(131072), group_from_number(7)),
             (Some(GroupName::Users(3)), Some(GroupName::Items(0)), None)
@@ -213,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn a_job_that_has_not_begun_has_done_nothing() {
+    fn training_progress_is_compared_with_the_requested_percentage() {
         assert!(!has_trained(&json!({ "state": "running" }), 0));
         let job = json!({ "progress": { "epoch": 9, "epochs": 10 } });
         assert!(has_trained(&job, 90) && !has_trained(&job, 91));

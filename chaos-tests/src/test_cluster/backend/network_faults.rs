@@ -11,42 +11,45 @@ impl LocalBackend {
     pub(super) fn apply_network(
         &mut self,
         fault: &Fault,
-        hit: impl Fn(&FaultTarget) -> ResolvedTargets,
+        resolve: impl Fn(&FaultTarget) -> ResolvedTargets,
     ) -> Result<InjectionResult> {
-        let first = whom!(hit(fault.target().context("nobody is named")?));
+        let targets = members_or_skip!(resolve(fault.target().context("the fault has no target")?));
         match fault {
-            Fault::Partition { from, .. } => self.partition(fault, first, from, hit, true),
-            Fault::OneWay { to, .. } => self.partition(fault, first, to, hit, false),
+            Fault::Partition { from, .. } => self.partition(fault, targets, from, resolve, true),
+            Fault::OneWay { to, .. } => self.partition(fault, targets, to, resolve, false),
             Fault::Bridge { from, through, .. } => {
                 // The bridging members can reach both sides, so they belong to neither.
-                let through = whom!(hit(through));
-                let other: BTreeSet<MemberName> = &(&whom!(hit(from)) - &first) - &through;
-                self.partition_between(fault, &(&first - &through), &other, true)
+                let through = members_or_skip!(resolve(through));
+                let from = members_or_skip!(resolve(from));
+                let other = &(&from - &targets) - &through;
+                self.partition_between(fault, &(&targets - &through), &other, true)
             }
-            Fault::Reset(_) => self.reset_connections(first),
+            Fault::Reset(_) => self.reset_connections(targets),
             Fault::Refuse(_) => {
-                let ways = self.adjacent_links(&first)?;
-                self.update_network_rules(fault, first, |rules| rules.refused.extend(ways))
+                let links = self.adjacent_links(&targets)?;
+                self.update_network_rules(fault, targets, |rules| rules.refused.extend(links))
             }
             Fault::Bandwidth { kbit, .. } => {
                 let kbytes = (kbit / 8).max(1);
                 let senders =
-                    first.iter().map(|name| Ok((self.address(*name)?, kbytes))).collect::<Result<Vec<_>>>()?;
-                self.update_network_rules(fault, first, |rules| rules.rate_limits.extend(senders))
+                    targets.iter().map(|name| Ok((self.address(*name)?, kbytes))).collect::<Result<Vec<_>>>()?;
+                self.update_network_rules(fault, targets, |rules| rules.rate_limits.extend(senders))
             }
             Fault::Loss { percent, .. } => {
-                let ways = self.adjacent_links(&first)?;
-                self.update_network_rules(fault, first, |rules| {
-                    rules.loss_percent.extend(ways.into_iter().map(|way| (way, *percent)))
+                let links = self.adjacent_links(&targets)?;
+                self.update_network_rules(fault, targets, |rules| {
+                    rules.loss_percent.extend(links.into_iter().map(|link| (link, *percent)))
                 })
             }
-            Fault::Delay { ms, .. } => self.update_delays(fault, first, |lag| lag.delay_ms = *ms),
-            Fault::Jitter { ms, .. } => self.update_delays(fault, first, |lag| lag.jitter_ms = *ms),
-            Fault::Reorder { percent, .. } => self.update_delays(fault, first, |lag| lag.reorder_percent = *percent),
-            Fault::Duplicate { percent, .. } => {
-                self.update_delays(fault, first, |lag| lag.duplicate_percent = *percent)
+            Fault::Delay { ms, .. } => self.update_delays(fault, targets, |delay| delay.delay_ms = *ms),
+            Fault::Jitter { ms, .. } => self.update_delays(fault, targets, |delay| delay.jitter_ms = *ms),
+            Fault::Reorder { percent, .. } => {
+                self.update_delays(fault, targets, |delay| delay.reorder_percent = *percent)
             }
-            other => bail!("{other} is no fault of the network"),
+            Fault::Duplicate { percent, .. } => {
+                self.update_delays(fault, targets, |delay| delay.duplicate_percent = *percent)
+            }
+            other => bail!("{other} is not a network fault"),
         }
     }
 
@@ -55,16 +58,16 @@ impl LocalBackend {
         fault: &Fault,
         side: BTreeSet<MemberName>,
         from: &FaultTarget,
-        hit: impl Fn(&FaultTarget) -> ResolvedTargets,
-        both: bool,
+        resolve: impl Fn(&FaultTarget) -> ResolvedTargets,
+        is_symmetric: bool,
     ) -> Result<InjectionResult> {
-        let other = whom!(hit(from));
+        let other = members_or_skip!(resolve(from));
         // The target `rest` means every member that is not on the other side.
         let (side, other) = match fault.target() {
             Some(FaultTarget::Rest) => (&side - &other, other),
             _ => (side.clone(), &other - &side),
         };
-        self.partition_between(fault, &side, &other, both)
+        self.partition_between(fault, &side, &other, is_symmetric)
     }
 
     fn partition_between(
@@ -72,45 +75,48 @@ impl LocalBackend {
         fault: &Fault,
         side: &BTreeSet<MemberName>,
         other: &BTreeSet<MemberName>,
-        both: bool,
+        is_symmetric: bool,
     ) -> Result<InjectionResult> {
         if side.is_empty() || other.is_empty() {
-            return Ok(InjectionResult::skipped(format!("{fault}: a side has nobody")));
+            return Ok(InjectionResult::skipped(format!("{fault}: one side has no members")));
         }
-        let mut ways = BTreeSet::new();
-        for a in side {
-            for b in other {
-                let way = (self.address(*a)?, self.address(*b)?);
-                ways.insert(way);
-                if both {
-                    ways.insert((way.1, way.0));
+        let mut links = BTreeSet::new();
+        for sender in side {
+            for receiver in other {
+                let sender_address = self.address(*sender)?;
+                let receiver_address = self.address(*receiver)?;
+                links.insert((sender_address, receiver_address));
+                if is_symmetric {
+                    links.insert((receiver_address, sender_address));
                 }
             }
         }
-        self.update_network_rules(fault, side | other, |rules| rules.partitioned.extend(ways))
+        self.update_network_rules(fault, side | other, |rules| rules.partitioned.extend(links))
     }
 
     /// Returns both directions of every link that touches one of the given members.
-    fn adjacent_links(&self, on: &BTreeSet<MemberName>) -> Result<BTreeSet<LinkDirection>> {
-        let mut ways = BTreeSet::new();
-        for a in on {
-            for b in self.members().into_iter().filter(|b| b != a) {
-                let way = (self.address(*a)?, self.address(b)?);
-                ways.extend([way, (way.1, way.0)]);
+    fn adjacent_links(&self, members: &BTreeSet<MemberName>) -> Result<BTreeSet<LinkDirection>> {
+        let mut links = BTreeSet::new();
+        for member in members {
+            for peer in self.members().into_iter().filter(|peer| peer != member) {
+                let link = (self.address(*member)?, self.address(peer)?);
+                links.extend([link, (link.1, link.0)]);
             }
         }
-        Ok(ways)
+        Ok(links)
     }
 
     fn update_delays(
         &mut self,
         fault: &Fault,
-        on: BTreeSet<MemberName>,
+        members: BTreeSet<MemberName>,
         change: impl Fn(&mut PacketDelay),
     ) -> Result<InjectionResult> {
-        let ways = self.adjacent_links(&on)?;
-        self.update_network_rules(fault, on, |rules| {
-            ways.into_iter().for_each(|way| change(rules.delays.entry(way).or_default()))
+        let links = self.adjacent_links(&members)?;
+        self.update_network_rules(fault, members, |rules| {
+            for link in links {
+                change(rules.delays.entry(link).or_default());
+            }
         })
     }
 
@@ -118,29 +124,30 @@ impl LocalBackend {
     fn update_network_rules(
         &mut self,
         fault: &Fault,
-        on: BTreeSet<MemberName>,
+        members: BTreeSet<MemberName>,
         change: impl FnOnce(&mut NetworkRules),
     ) -> Result<InjectionResult> {
-        let network = self.cluster.network().context("the lab has no network of its own")?;
+        let network = self.cluster.network().context("the test cluster has no bridge network")?;
         let mut rules = network.rules().clone();
         change(&mut rules);
         network.set_rules(rules)?;
-        Ok(InjectionResult::injected(fault.to_string(), on))
+        Ok(InjectionResult::injected(fault.to_string(), members))
     }
 
-    fn reset_connections(&mut self, on: BTreeSet<MemberName>) -> Result<InjectionResult> {
-        for name in &on {
-            let home = self.member(*name)?.sandbox.namespace.clone().context("it has no network of its own")?;
-            self.cluster.network().context("the lab has no network of its own")?.reset_connections(&home)?;
+    fn reset_connections(&mut self, members: BTreeSet<MemberName>) -> Result<InjectionResult> {
+        for name in &members {
+            let namespace =
+                self.member(*name)?.sandbox.namespace.clone().context("the member has no network namespace")?;
+            self.cluster.network().context("the test cluster has no bridge network")?.reset_connections(&namespace)?;
         }
-        Ok(InjectionResult::injected(format!("reset the connections of {}", format_members(&on)), on))
+        Ok(InjectionResult::injected(format!("reset the connections of {}", format_members(&members)), members))
     }
 
-    pub(super) fn heal_network(&mut self, on: &BTreeSet<MemberName>) -> Result<()> {
-        let whom = on.iter().filter_map(|name| self.address(*name).ok()).collect();
+    pub(super) fn heal_network(&mut self, members: &BTreeSet<MemberName>) -> Result<()> {
+        let addresses = members.iter().filter_map(|name| self.address(*name).ok()).collect();
         let Some(network) = self.cluster.network() else { return Ok(()) };
         let mut rules = network.rules().clone();
-        rules.heal(&whom);
+        rules.heal(&addresses);
         network.set_rules(rules)
     }
 }

@@ -30,31 +30,31 @@ pub(super) struct ClusterObserver {
 
 impl ClusterObserver {
     /// Adds `count` occurrences of an observation kind.
-    pub(super) fn add_count(&mut self, what: ObservationKind, count: u64) {
+    pub(super) fn add_count(&mut self, kind: ObservationKind, count: u64) {
         if count > 0 {
-            *self.counts.entry(what).or_default() += count;
+            *self.counts.entry(kind).or_default() += count;
         }
     }
 
     /// Queues an observation for the next report.
-    pub(super) fn record(&mut self, what: Observation) {
-        self.pending.push(what);
+    pub(super) fn record(&mut self, observation: Observation) {
+        self.pending.push(observation);
     }
 
     /// Records the increase of a monotonic counter whose value is now `total`.
-    fn update_total(&mut self, what: ObservationKind, total: u64) {
-        let told = self.reported_totals.entry(what).or_default();
-        let more = total.saturating_sub(*told);
-        *told = (*told).max(total);
-        self.add_count(what, more);
+    fn update_total(&mut self, kind: ObservationKind, total: u64) {
+        let reported = self.reported_totals.entry(kind).or_default();
+        let increase = total.saturating_sub(*reported);
+        *reported = (*reported).max(total);
+        self.add_count(kind, increase);
     }
 
     /// Remembers the current move and returns it. If there is none, returns the previous one.
     pub(super) fn track_move(
         &mut self,
-        now: Option<(Option<MemberName>, Option<MemberName>)>,
+        current_move: Option<(Option<MemberName>, Option<MemberName>)>,
     ) -> Option<(Option<MemberName>, Option<MemberName>)> {
-        self.last_move = now.or(self.last_move);
+        self.last_move = current_move.or(self.last_move);
         self.last_move
     }
 
@@ -85,18 +85,23 @@ impl ClusterObserver {
             cluster.coordinators.iter().zip(1..).map(|(member, number)| (MemberName::coordinator(number), member));
         let nodes = cluster.nodes.iter().zip(1..).map(|(member, number)| (MemberName::node(number), member));
         for (name, member) in coordinators.chain(nodes) {
-            let from = self.log_offsets.entry(name).or_default();
-            let text = read_complete_lines(member.log_path(), from);
-            text.lines().for_each(|line| self.process_line(name, line));
+            let offset = self.log_offsets.entry(name).or_default();
+            let text = read_complete_lines(member.log_path(), offset);
+            for line in text.lines() {
+                self.process_line(name, line);
+            }
         }
     }
 
     fn process_line(&mut self, name: MemberName, line: &str) {
-        let level = match line {
-            panic if panic.contains("panicked") => Some(LogLevel::Panic),
-            error if error.contains(" ERROR ") => Some(LogLevel::Error),
-            warn if warn.contains(" WARN ") => Some(LogLevel::Warn),
-            _ => None,
+        let level = if line.contains("panicked") {
+            Some(LogLevel::Panic)
+        } else if line.contains(" ERROR ") {
+            Some(LogLevel::Error)
+        } else if line.contains(" WARN ") {
+            Some(LogLevel::Warn)
+        } else {
+            None
         };
         if let Some(level) = level {
             self.pending.push(Observation::Log { member: name, level, line: line.to_owned() });
@@ -108,8 +113,8 @@ impl ClusterObserver {
         if line.contains("changed the Raft group")
             && let (Some(shard), Some(step)) = (log_field(line, "shard="), log_field(line, "step="))
         {
-            let word = step.chars().take_while(char::is_ascii_alphabetic).collect();
-            self.last_steps.insert(shard.to_owned(), word);
+            let step_name = step.chars().take_while(char::is_ascii_alphabetic).collect();
+            self.last_steps.insert(shard.to_owned(), step_name);
         }
         if line.contains("starting a replica move")
             && let Some(shard) = log_field(line, "shard=")
@@ -124,17 +129,17 @@ fn log_field<'a>(line: &'a str, key: &str) -> Option<&'a str> {
     line.split(key).nth(1)?.split(' ').next()
 }
 
-/// Reads complete lines after offset `from` and advances it.
-fn read_complete_lines(path: &Path, from: &mut u64) -> String {
+/// Reads complete lines after offset `offset` and advances it.
+fn read_complete_lines(path: &Path, offset: &mut u64) -> String {
     let mut bytes = Vec::new();
     // A log that does not exist yet is treated as empty.
     let read = File::open(path).and_then(|mut file| {
-        file.seek(SeekFrom::Start(*from))?;
+        file.seek(SeekFrom::Start(*offset))?;
         file.read_to_end(&mut bytes)
     });
     let end = bytes.iter().rposition(|byte| *byte == b'\n').map_or(0, |last| last + 1);
     bytes.truncate(if read.is_ok() { end } else { 0 });
-    *from += bytes.len() as u64;
+    *offset += bytes.len() as u64;
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
@@ -142,26 +147,26 @@ impl LocalBackend {
     /// Takes the observations since the last call.
     pub fn observe(&mut self) -> Vec<Observation> {
         self.observer.read_logs(&self.cluster);
-        let mut seen = std::mem::take(&mut self.observer.pending);
+        let mut observations = std::mem::take(&mut self.observer.pending);
         for name in self.members() {
-            let ended = self.member_mut(name).and_then(|member| member.take_exit_status());
-            if let Ok(Some(status)) = ended {
-                seen.push(Observation::Note { text: format!("{name} ended by itself: {status}") });
+            let exit_status = self.member_mut(name).and_then(|member| member.take_exit_status());
+            if let Ok(Some(status)) = exit_status {
+                observations.push(Observation::Note { text: format!("{name} ended by itself: {status}") });
             }
         }
         if let Some(network) = self.cluster.network() {
-            let (repeated, reordered) = network.duplicated_and_reordered();
+            let (duplicated, reordered) = network.duplicated_and_reordered();
             let lost = network.dropped_packets().unwrap_or(0);
             self.observer.update_total(ObservationKind::MessagesLost, lost);
-            self.observer.update_total(ObservationKind::MessagesDuplicated, repeated);
+            self.observer.update_total(ObservationKind::MessagesDuplicated, duplicated);
             self.observer.update_total(ObservationKind::MessagesReordered, reordered);
         }
         let shims = self.cluster.members().filter_map(|member| member.sandbox.shim.as_ref()?.failed_sync_count().ok());
-        let failed = shims.sum();
-        self.observer.update_total(ObservationKind::SyncErrors, failed);
+        let failed_sync_count = shims.sum();
+        self.observer.update_total(ObservationKind::SyncErrors, failed_sync_count);
         let counts = std::mem::take(&mut self.observer.counts);
-        seen.extend(counts.into_iter().map(|(what, count)| Observation::Seen { what, count }));
-        seen
+        observations.extend(counts.into_iter().map(|(what, count)| Observation::Seen { what, count }));
+        observations
     }
 }
 
@@ -170,39 +175,39 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_of_logs_are_read_once_and_whole() {
+    fn each_log_line_is_read_once_and_only_when_complete() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("a.log");
-        let mut from = 0;
+        let mut offset = 0;
         std::fs::write(&path, "one\ntw").unwrap();
-        assert_eq!(read_complete_lines(&path, &mut from), "one\n");
+        assert_eq!(read_complete_lines(&path, &mut offset), "one\n");
         std::fs::write(&path, "one\ntwo\n").unwrap();
         assert_eq!(
-            (read_complete_lines(&path, &mut from), read_complete_lines(&path, &mut from)),
+            (read_complete_lines(&path, &mut offset), read_complete_lines(&path, &mut offset)),
             ("two\n".into(), String::new())
         );
     }
 
     #[test]
-    fn logs_tell_who_leads_and_how_far_a_move_is() {
-        let mut watch = ClusterObserver::default();
-        watch.process_line(
+    fn the_coordinator_leader_and_move_steps_are_parsed_from_logs() {
+        let mut observer = ClusterObserver::default();
+        observer.process_line(
             MemberName::coordinator(1),
             "x  INFO docent_coordinator::reconcile: this coordinator leads coordinator=1 term=4",
         );
-        watch.process_line(
+        observer.process_line(
             MemberName::coordinator(2),
             "x  INFO docent_coordinator::reconcile: this coordinator leads coordinator=2 term=3",
         );
-        watch.process_line(
+        observer.process_line(
             MemberName::node(1),
             "x  INFO docent_node: changed the Raft group shard=users/3 step=AddLearner(ReplicaPlacement { id: 7 })",
         );
         assert_eq!(
-            (watch.coordinator_leader(), watch.last_step("users/3")),
+            (observer.coordinator_leader(), observer.last_step("users/3")),
             (Some(MemberName::coordinator(1)), Some("AddLearner"))
         );
-        watch.process_line(MemberName::node(1), "x  WARN docent_node::x: something");
-        assert!(matches!(&watch.pending[..], [Observation::Log { level: LogLevel::Warn, .. }]));
+        observer.process_line(MemberName::node(1), "x  WARN docent_node::x: something");
+        assert!(matches!(&observer.pending[..], [Observation::Log { level: LogLevel::Warn, .. }]));
     }
 }

@@ -24,30 +24,37 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(6);
 /// Trains a small model for enough epochs that a later fault can interrupt the job.
 const TRAIN_ARGS: [&str; 7] = ["train", "--algorithm", "ials", "--dim", "32", "--epochs", "120"];
 
+/// Words in an error of the CLI which mean that the command may have been applied.
+const UNKNOWN_OUTCOME_MARKERS: [&str; 6] = ["unknown", "deadline", "timed out", "time-out", "reset", "closed"];
+
 impl LocalBackend {
     pub(super) fn apply_operator(
         &mut self,
         fault: &Fault,
         roles: &ClusterRoles,
-        hit: impl Fn(&FaultTarget) -> ResolvedTargets,
+        resolve: impl Fn(&FaultTarget) -> ResolvedTargets,
     ) -> Result<InjectionResult> {
         match fault {
             Fault::Join { zone } => {
                 let (name, is_ready) = self.join(zone.as_deref())?;
-                let told = if is_ready { "joined" } else { "starts, to join" };
-                Ok(InjectionResult::injected(format!("{name} {told}"), [name]))
+                let outcome = if is_ready { "joined" } else { "was started but has not joined yet" };
+                Ok(InjectionResult::injected(format!("{name} {outcome}"), [name]))
             }
-            Fault::Drain(on) => self.apply_node_command("drain", whom!(hit(on))),
-            Fault::Resume(on) => self.apply_node_command("resume", whom!(hit(on))),
-            Fault::Remove(on) => self.remove(whom!(hit(on))),
-            Fault::Replace(on) => self.replace(whom!(hit(on))),
-            Fault::LosePermanently(on) => self.lose_permanently(whom!(hit(on))),
-            Fault::MoveShard { shard, from, to } => self.move_shard(*shard, roles, &whom!(hit(from)), &whom!(hit(to))),
+            Fault::Drain(target) => self.apply_node_command("drain", members_or_skip!(resolve(target))),
+            Fault::Resume(target) => self.apply_node_command("resume", members_or_skip!(resolve(target))),
+            Fault::Remove(target) => self.remove(members_or_skip!(resolve(target))),
+            Fault::Replace(target) => self.replace(members_or_skip!(resolve(target))),
+            Fault::LosePermanently(target) => self.lose_permanently(members_or_skip!(resolve(target))),
+            Fault::MoveShard { shard, from, to } => {
+                let sources = members_or_skip!(resolve(from));
+                let destinations = members_or_skip!(resolve(to));
+                self.move_shard(*shard, roles, &sources, &destinations)
+            }
             Fault::Train => self.apply_cli_command(&TRAIN_ARGS, BTreeSet::new()),
             Fault::RollBack => self.apply_cli_command(&["models", "rollback"], BTreeSet::new()),
             Fault::Activate { version } => self.activate(*version),
-            Fault::RestartWith { on, version } => self.restart_with(whom!(hit(on)), version),
-            other => bail!("{other} is nothing that an operator does"),
+            Fault::RestartWith { on, version } => self.restart_with(members_or_skip!(resolve(on)), version),
+            other => bail!("{other} is not an operator action"),
         }
     }
 
@@ -62,150 +69,153 @@ impl LocalBackend {
         from: &BTreeSet<MemberName>,
         to: &BTreeSet<MemberName>,
     ) -> Result<InjectionResult> {
-        let state = self.cluster_status().context("no node tells the state of the cluster")?;
-        let ids = self.node_ids(&state);
-        let shards = state["shards"].as_array().map(Vec::as_slice).unwrap_or_default();
+        let status = self.cluster_status().context("no node returns the cluster status")?;
+        let ids = self.node_ids(&status);
+        let shards = status["shards"].as_array().map(Vec::as_slice).unwrap_or_default();
+        let shard_status = shards.iter().find(|entry| entry["id"] == shard.to_string().as_str());
         let replicas =
-            shards.iter().find(|one| one["id"] == shard.to_string().as_str()).map(|one| one["replicas"].clone());
-        let replicas = replicas.as_ref().and_then(|all| all.as_array()).map(Vec::as_slice).unwrap_or_default();
-        let replica = |name: &MemberName| {
-            let own = replicas.iter().find(|replica| ids.get(name).is_some_and(|id| replica["node"] == *id));
-            own.and_then(|own| own["id"].as_u64())
-        };
-        let is_up = |name: &&MemberName| roles.actors.iter().any(|actor| actor.member == **name && actor.is_up);
-        let source = from.iter().filter(|name| replica(name).is_some()).max_by_key(|name| replica(name));
-        let target = to.iter().filter(is_up).find(|name| replica(name).is_none());
+            shard_status.and_then(|entry| entry["replicas"].as_array()).map(Vec::as_slice).unwrap_or_default();
+        let replica_id = |name: &MemberName| replica_id_on_node(replicas, *ids.get(name)?);
+        let is_up = |name: &&MemberName| roles.actors.iter().any(|role| role.member == **name && role.is_up);
+
+        let source = from.iter().filter(|name| replica_id(name).is_some()).max_by_key(|name| replica_id(name));
+        let target = to.iter().filter(is_up).find(|name| replica_id(name).is_none());
         let (Some(source), Some(target)) = (source, target) else {
             return Ok(InjectionResult::skipped(format!(
-                "nobody of {} has {shard}, or everybody of {} does",
+                "no replica of {shard} can move from {} to {}",
                 format_members(from),
                 format_members(to)
             )));
         };
-        let [old, new] = [source, target].map(|name| ids.get(name).map(u64::to_string).unwrap_or_default());
-        let called = ["shards", "move", &shard.to_string(), "--from", &old, "--to", &new];
-        self.apply_cli_command(&called, [*source, *target].into())
+        let [source_id, target_id] = [source, target].map(|name| ids.get(name).map(u64::to_string).unwrap_or_default());
+        let arguments = ["shards", "move", &shard.to_string(), "--from", &source_id, "--to", &target_id];
+        self.apply_cli_command(&arguments, [*source, *target].into())
     }
 
     /// Returns the node id that the cluster assigned to a member.
     fn node_id(&self, name: MemberName) -> Result<u64> {
-        let state = self.cluster_status().context("no node tells the state of the cluster")?;
-        self.node_ids(&state).get(&name).copied().with_context(|| format!("{name} is no member of the cluster"))
+        let status = self.cluster_status().context("no node returns the cluster status")?;
+        self.node_ids(&status).get(&name).copied().with_context(|| format!("{name} is not a member of the cluster"))
     }
 
     fn run_cli(&self, arguments: &[&str]) -> Result<Output> {
-        let up = self.members().into_iter().filter(|name| name.role == MemberKind::Node && self.is_up(*name));
-        let nodes: Vec<&str> = up.filter_map(|name| Some(self.member(name).ok()?.query_addr.as_str())).collect();
+        let running_nodes =
+            self.members().into_iter().filter(|name| name.role == MemberKind::Node && self.is_up(*name));
+        let nodes: Vec<&str> =
+            running_nodes.filter_map(|name| Some(self.member(name).ok()?.query_addr.as_str())).collect();
         let mut command = Command::new(docent_binary()?);
         Ok(command.args(["--timeout", CLI_TIMEOUT_S]).args(arguments).env("DOCENT_NODES", nodes.join(",")).output()?)
     }
 
     /// Runs a CLI command and classifies it as applied, rejected or indeterminate.
-    fn apply_cli_command(&self, arguments: &[&str], on: BTreeSet<MemberName>) -> Result<InjectionResult> {
+    fn apply_cli_command(&self, arguments: &[&str], members: BTreeSet<MemberName>) -> Result<InjectionResult> {
         let output = self.run_cli(arguments)?;
-        let said = String::from_utf8_lossy(&output.stderr).trim().to_owned();
-        let told = format!("docent {}", arguments.join(" "));
-        let is_unknown =
-            ["unknown", "deadline", "timed out", "time-out", "reset", "closed"].iter().any(|word| said.contains(word));
-        Ok(match output.status.success() {
-            true => InjectionResult::injected(told, on),
-            false if is_unknown => InjectionResult::indeterminate(format!("{told}: {said}")),
-            false => InjectionResult::skipped(format!("{told} was refused: {said}")),
-        })
+        let command = format!("docent {}", arguments.join(" "));
+        if output.status.success() {
+            return Ok(InjectionResult::injected(command, members));
+        }
+
+        let stderr = String::from_utf8_lossy(&output.stderr).trim().to_owned();
+        if UNKNOWN_OUTCOME_MARKERS.iter().any(|marker| stderr.contains(marker)) {
+            Ok(InjectionResult::indeterminate(format!("{command}: {stderr}")))
+        } else {
+            Ok(InjectionResult::skipped(format!("{command} was rejected: {stderr}")))
+        }
     }
 
-    fn apply_node_command(&mut self, verb: &str, on: BTreeSet<MemberName>) -> Result<InjectionResult> {
-        let mut applied = InjectionResult::skipped("nobody was named");
-        for name in &on {
+    fn apply_node_command(&mut self, verb: &str, members: BTreeSet<MemberName>) -> Result<InjectionResult> {
+        let mut result = InjectionResult::skipped("the fault has no target");
+        for name in &members {
             let id = self.node_id(*name)?.to_string();
-            applied = self.apply_cli_command(&["nodes", verb, &id], on.clone())?;
-            if !applied.is_injected() {
-                return Ok(applied);
+            result = self.apply_cli_command(&["nodes", verb, &id], members.clone())?;
+            if !result.is_injected() {
+                return Ok(result);
             }
         }
-        Ok(applied)
+        Ok(result)
     }
 
-    fn remove(&mut self, on: BTreeSet<MemberName>) -> Result<InjectionResult> {
-        let applied = self.apply_node_command("remove", on.clone())?;
-        if applied.is_injected() {
-            for name in on {
+    fn remove(&mut self, members: BTreeSet<MemberName>) -> Result<InjectionResult> {
+        let result = self.apply_node_command("remove", members.clone())?;
+        if result.is_injected() {
+            for name in members {
                 self.observer.mark_removed(name);
                 self.member_mut(name)?.kill()?;
             }
         }
-        Ok(applied)
+        Ok(result)
     }
 
     /// Kills each node, waits until it is marked as down, removes it, and starts a new node in the same zone.
-    fn replace(&mut self, on: BTreeSet<MemberName>) -> Result<InjectionResult> {
-        let mut came = BTreeSet::new();
-        for name in on {
+    fn replace(&mut self, members: BTreeSet<MemberName>) -> Result<InjectionResult> {
+        let mut affected = BTreeSet::new();
+        for name in members {
             let id = self.node_id(name)?;
             self.member_mut(name)?.kill()?;
             self.paused.remove(&name);
             self.wait_until_marked_down(id)?;
-            let applied = self.remove([name].into())?;
-            if !applied.is_injected() {
-                return Ok(applied);
+            let result = self.remove([name].into())?;
+            if !result.is_injected() {
+                return Ok(result);
             }
-            let zone = self
-                .members_without_roles()
-                .actors
-                .iter()
-                .find(|actor| actor.member == name)
-                .map(|actor| actor.zone.clone());
-            came.extend([name, self.join(zone.as_deref().filter(|zone| !zone.is_empty()))?.0]);
+            let roles = self.members_without_roles();
+            let zone = roles.actors.iter().find(|role| role.member == name).map(|role| role.zone.as_str());
+            let (replacement, _is_ready) = self.join(zone.filter(|zone| !zone.is_empty()))?;
+            affected.extend([name, replacement]);
         }
-        Ok(InjectionResult::injected(format!("replaced: {}", format_members(&came)), came))
+        Ok(InjectionResult::injected(format!("replaced: {}", format_members(&affected)), affected))
     }
 
     /// Kills the nodes and wipes their data, recovers the shards that lost their quorum from the survivors, and removes
     /// the nodes.
-    fn lose_permanently(&mut self, on: BTreeSet<MemberName>) -> Result<InjectionResult> {
-        let ids = on.iter().map(|name| self.node_id(*name)).collect::<Result<Vec<_>>>()?;
-        self.kill_members(&on, false)?;
-        for name in &on {
+    fn lose_permanently(&mut self, members: BTreeSet<MemberName>) -> Result<InjectionResult> {
+        let ids = members.iter().map(|name| self.node_id(*name)).collect::<Result<Vec<_>>>()?;
+        self.kill_members(&members, false)?;
+        for name in &members {
             self.observer.mark_removed(*name);
             self.cluster.wipe_node(name.number as usize - 1)?;
         }
         ids.into_iter().try_for_each(|id| self.wait_until_marked_down(id))?;
         let recovered = self.recover_all()?;
-        let applied = self.remove(on.clone())?;
-        if applied.is_injected() {
-            Ok(InjectionResult::injected(format!("lost for good: {}; went on: {recovered}", format_members(&on)), on))
+        let result = self.remove(members.clone())?;
+        if result.is_injected() {
+            Ok(InjectionResult::injected(
+                format!("permanently lost {}; recovered {recovered}", format_members(&members)),
+                members,
+            ))
         } else {
-            Ok(applied)
+            Ok(result)
         }
     }
 
     /// Recovers every shard that has lost its quorum from the surviving replica with the longest log.
     fn recover_all(&mut self) -> Result<String> {
-        let looked = self.run_cli(&["recover", "--output", "json"])?;
-        let looked: Value = serde_json::from_slice(&looked.stdout).context("docent recover")?;
+        let inspection = self.run_cli(&["recover", "--output", "json"])?;
+        let inspection: Value = serde_json::from_slice(&inspection.stdout).context("docent recover")?;
         let mut survivors: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
-        for replica in looked["lost"].as_array().map(Vec::as_slice).unwrap_or_default() {
+        for replica in inspection["lost"].as_array().map(Vec::as_slice).unwrap_or_default() {
             let (Some(shard), Some(node), Some(last)) =
                 (replica["shard"].as_str(), replica["node"].as_u64(), replica["last_index"].as_u64())
             else {
-                bail!("docent recover says {replica}");
+                bail!("cannot parse a replica in the output of docent recover: {replica}");
             };
             if replica["error"] == "" {
                 let best = survivors.entry(shard).or_insert((last, node));
                 *best = (*best).max((last, node));
             }
         }
-        let mut told = Vec::new();
+        let mut recovered_shards = Vec::new();
         for (shard, (last, node)) in survivors {
-            let [node, end] = [node, last].map(|number| number.to_string());
-            let order = ["recover", "--shard", shard, "--from", &node, "--last-index", &end, "--accept-loss"];
-            let applied = self.apply_cli_command(&order, BTreeSet::new())?;
-            ensure!(applied.is_injected(), "{applied}");
+            let [node, last_index] = [node, last].map(|number| number.to_string());
+            let arguments =
+                ["recover", "--shard", shard, "--from", &node, "--last-index", &last_index, "--accept-loss"];
+            let result = self.apply_cli_command(&arguments, BTreeSet::new())?;
+            ensure!(result.is_injected(), "{result}");
             self.observer.record(Observation::Recovered { shard: shard.parse()?, last });
-            told.push(format!("{shard}@{last}"));
+            recovered_shards.push(format!("{shard}@{last}"));
         }
-        ensure!(!told.is_empty(), "no shard lost its majority");
-        Ok(told.join(", "))
+        ensure!(!recovered_shards.is_empty(), "no shard lost its majority");
+        Ok(recovered_shards.join(", "))
     }
 
     /// Starts a new node and waits up to `JOIN_TIMEOUT` for it. Returns its name and whether it is ready.
@@ -215,25 +225,27 @@ impl LocalBackend {
         let client = NodeClient::with_timeout(&self.member(name)?.query_addr, Duration::from_secs(1));
         let start = Instant::now();
         while !client.is_ready() && start.elapsed() < JOIN_TIMEOUT {
-            std::thread::sleep(Duration::from_millis(50)); // between polls of another process
+            std::thread::sleep(Duration::from_millis(50));
         }
         Ok((name, client.is_ready()))
     }
 
     fn wait_until_marked_down(&self, id: u64) -> Result<()> {
         let start = Instant::now();
-        let is_dead = || {
-            let state = self.cluster_status()?;
-            Some(state["nodes"].as_array()?.iter().any(|node| node["id"] == id && node["is_alive"] == false))
-        };
-        while is_dead() != Some(true) {
+        while self.is_marked_down(id) != Some(true) {
             ensure!(
                 start.elapsed() < FAILURE_DETECTION_TIMEOUT,
-                "the coordinators do not count node {id} as dead after {FAILURE_DETECTION_TIMEOUT:?}"
+                "the coordinators have not marked node {id} as down after {FAILURE_DETECTION_TIMEOUT:?}"
             );
-            std::thread::sleep(Duration::from_millis(100)); // between polls of another process
+            std::thread::sleep(Duration::from_millis(100));
         }
         Ok(())
+    }
+
+    /// Returns whether the cluster reports a node as down, or `None` if no node responds.
+    fn is_marked_down(&self, id: u64) -> Option<bool> {
+        let status = self.cluster_status()?;
+        Some(status["nodes"].as_array()?.iter().any(|node| node["id"] == id && node["is_alive"] == false))
     }
 
     fn activate(&self, version: Option<u64>) -> Result<InjectionResult> {
@@ -244,39 +256,49 @@ impl LocalBackend {
         let newest = models.iter().filter(can_go_live).filter_map(|model| model["version"].as_u64()).max();
         match version.or(newest) {
             Some(version) => self.apply_cli_command(&["models", "activate", &version.to_string()], BTreeSet::new()),
-            None => Ok(InjectionResult::skipped("no version waits to go live")),
+            None => Ok(InjectionResult::skipped("there is no staged or retired version to activate")),
         }
     }
 
-    fn restart_with(&mut self, on: BTreeSet<MemberName>, version: &str) -> Result<InjectionResult> {
+    fn restart_with(&mut self, members: BTreeSet<MemberName>, version: &str) -> Result<InjectionResult> {
         let binary = match version {
             "current" => self.cluster.binary.clone(),
             "previous" => match std::env::var_os("DOCENT_PREVIOUS") {
                 Some(path) => PathBuf::from(path),
-                None => return Ok(InjectionResult::skipped("DOCENT_PREVIOUS names no docent of another version")),
+                None => {
+                    return Ok(InjectionResult::skipped("set DOCENT_PREVIOUS to the docent binary of another version"));
+                }
             },
             path => PathBuf::from(path),
         };
         if !binary.is_file() {
             return Ok(InjectionResult::skipped(format!("there is no {}", binary.display())));
         }
-        for name in &on {
+        for name in &members {
             self.member_mut(*name)?.binary = binary.clone();
             self.restart(*name)?;
         }
-        Ok(InjectionResult::injected(format!("restarted {} with {}", format_members(&on), binary.display()), on))
+        Ok(InjectionResult::injected(
+            format!("restarted {} with {}", format_members(&members), binary.display()),
+            members,
+        ))
     }
 
     /// Cancels the drain of those given nodes that are draining.
-    pub(super) fn resume_draining_nodes(&mut self, on: &BTreeSet<MemberName>) -> Result<()> {
-        let Some(state) = self.cluster_status() else { return Ok(()) };
-        let ids = self.node_ids(&state);
-        for node in state["nodes"].as_array().map(Vec::as_slice).unwrap_or_default() {
-            let is_meant = ids.iter().any(|(name, id)| on.contains(name) && node["id"] == *id);
-            if is_meant && node["state"] == "draining" {
+    pub(super) fn resume_draining_nodes(&mut self, members: &BTreeSet<MemberName>) -> Result<()> {
+        let Some(status) = self.cluster_status() else { return Ok(()) };
+        let ids = self.node_ids(&status);
+        for node in status["nodes"].as_array().map(Vec::as_slice).unwrap_or_default() {
+            let is_selected = ids.iter().any(|(name, id)| members.contains(name) && node["id"] == *id);
+            if is_selected && node["state"] == "draining" {
                 self.apply_cli_command(&["nodes", "resume", &node["id"].to_string()], BTreeSet::new())?;
             }
         }
         Ok(())
     }
+}
+
+/// Returns the id of the replica on the given node, from a shard's `replicas` in the cluster status.
+fn replica_id_on_node(replicas: &[Value], node_id: u64) -> Option<u64> {
+    replicas.iter().find(|replica| replica["node"] == node_id)?["id"].as_u64()
 }

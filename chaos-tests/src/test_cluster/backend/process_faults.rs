@@ -12,60 +12,63 @@ impl LocalBackend {
     pub(super) fn apply_process(
         &mut self,
         fault: &Fault,
-        hit: impl Fn(&FaultTarget) -> ResolvedTargets,
+        resolve: impl Fn(&FaultTarget) -> ResolvedTargets,
     ) -> Result<InjectionResult> {
-        let on = match hit(fault.target().context("nobody is named")?) {
-            Ok(on) => on,
-            Err(nobody) => return Ok(nobody),
-        };
+        let members = members_or_skip!(resolve(fault.target().context("the fault has no target")?));
         match fault {
-            Fault::Kill(_) => self.kill_members(&on, false),
+            Fault::Kill(_) => self.kill_members(&members, false),
             Fault::KillPermanently(_) => {
-                on.iter().for_each(|name| self.observer.mark_removed(*name));
-                self.kill_members(&on, false)
+                for name in &members {
+                    self.observer.mark_removed(*name);
+                }
+                self.kill_members(&members, false)
             }
-            Fault::PowerLoss(_) => self.kill_members(&on, true),
-            Fault::Pause(_) => self.apply_to_each(&on, "paused", |backend, name| {
+            Fault::PowerLoss(_) => self.kill_members(&members, true),
+            Fault::Pause(_) => self.apply_to_each(&members, "paused", |backend, name| {
                 backend.paused.insert(name);
                 backend.member(name)?.signal(Signal::SIGSTOP)
             }),
-            Fault::Continue(_) => self.apply_to_each(&on, "continued", LocalBackend::resume_process),
-            Fault::Restart(_) => self.apply_to_each(&on, "restarted", LocalBackend::restart),
-            Fault::Wipe(_) => self.wipe(&on),
-            other => bail!("{other} is no fault of a process"),
+            Fault::Continue(_) => self.apply_to_each(&members, "continued", LocalBackend::resume_process),
+            Fault::Restart(_) => self.apply_to_each(&members, "restarted", LocalBackend::restart),
+            Fault::Wipe(_) => self.wipe(&members),
+            other => bail!("{other} is not a process fault"),
         }
     }
 
     /// Applies an action to each member in turn, and describes the result with the members' process ids.
     fn apply_to_each(
         &mut self,
-        on: &BTreeSet<MemberName>,
-        what: &str,
-        act: impl Fn(&mut LocalBackend, MemberName) -> Result<()>,
+        members: &BTreeSet<MemberName>,
+        verb: &str,
+        action: impl Fn(&mut LocalBackend, MemberName) -> Result<()>,
     ) -> Result<InjectionResult> {
-        let mut told = Vec::new();
-        for name in on {
-            act(self, *name).with_context(|| name.to_string())?;
+        let mut descriptions = Vec::new();
+        for name in members {
+            action(self, *name).with_context(|| name.to_string())?;
             let pid = self.member(*name)?.pid().map(|pid| format!(" (pid {pid})")).unwrap_or_default();
-            told.push(format!("{name}{pid}"));
+            descriptions.push(format!("{name}{pid}"));
         }
-        Ok(InjectionResult::injected(format!("{what} {}", told.join(", ")), on.iter().copied()))
+        Ok(InjectionResult::injected(format!("{verb} {}", descriptions.join(", ")), members.iter().copied()))
     }
 
     /// Kills the members simultaneously, as a power failure would, then applies any data loss to their disks.
-    pub(super) fn kill_members(&mut self, on: &BTreeSet<MemberName>, is_power_lost: bool) -> Result<InjectionResult> {
-        let mut loss = PowerLossDamage::default();
-        for name in on {
+    pub(super) fn kill_members(
+        &mut self,
+        members: &BTreeSet<MemberName>,
+        is_power_lost: bool,
+    ) -> Result<InjectionResult> {
+        let mut damage = PowerLossDamage::default();
+        for name in members {
             // Signal every member before waiting for any of them.
             if let Ok(member) = self.member(*name) {
-                let _gone = member.signal(Signal::SIGKILL);
+                let _already_exited = member.signal(Signal::SIGKILL);
             }
         }
-        for name in on {
+        for name in members {
             self.member_mut(*name)?.kill()?;
             self.paused.remove(name);
         }
-        for name in on {
+        for name in members {
             let is_torn = self.tearing_writes.remove(name);
             if self.losing_unsynced_writes.remove(name) || is_torn || is_power_lost {
                 let disk = self
@@ -74,21 +77,20 @@ impl LocalBackend {
                     .disk
                     .as_ref()
                     .with_context(|| format!("{name} has no disk of its own"))?;
-                loss += disk.lose_power(is_torn)?;
+                damage += disk.lose_power(is_torn)?;
             }
         }
-        self.observer.add_count(ObservationKind::LostUnsyncedWrites, loss.damaged_files);
-        self.observer.add_count(ObservationKind::TornWrites, loss.torn_files);
-        let told = match (is_power_lost || loss != PowerLossDamage::default(), loss) {
-            (false, _) => format!("killed {}", format_members(on)),
-            (true, PowerLossDamage { damaged_files: files, torn_files: 0 }) => {
-                format!("{} lost power; {files} files lost what was not synced", format_members(on))
-            }
-            (true, PowerLossDamage { damaged_files: files, torn_files: torn }) => {
-                format!("{} lost power; {files} files lost writes, {torn} were torn", format_members(on))
-            }
+        self.observer.add_count(ObservationKind::LostUnsyncedWrites, damage.damaged_files);
+        self.observer.add_count(ObservationKind::TornWrites, damage.torn_files);
+
+        let names = format_members(members);
+        let PowerLossDamage { damaged_files, torn_files } = damage;
+        let description = if !is_power_lost && damage == PowerLossDamage::default() {
+            format!("killed {names}")
+        } else {
+            format!("{names} lost power; files that lost unsynced writes: {damaged_files}, torn files: {torn_files}")
         };
-        Ok(InjectionResult::injected(told, on.iter().copied()))
+        Ok(InjectionResult::injected(description, members.iter().copied()))
     }
 
     pub(super) fn resume_process(&mut self, name: MemberName) -> Result<()> {
@@ -111,8 +113,8 @@ impl LocalBackend {
         Ok(())
     }
 
-    fn wipe(&mut self, on: &BTreeSet<MemberName>) -> Result<InjectionResult> {
-        self.apply_to_each(on, "wiped", |backend, name| {
+    fn wipe(&mut self, members: &BTreeSet<MemberName>) -> Result<InjectionResult> {
+        self.apply_to_each(members, "wiped", |backend, name| {
             backend.member_mut(name)?.kill()?;
             backend.paused.remove(&name);
             match name.role {
@@ -123,8 +125,8 @@ impl LocalBackend {
         })
     }
 
-    pub(super) fn heal_processes(&mut self, on: &BTreeSet<MemberName>) -> Result<()> {
-        for name in on {
+    pub(super) fn heal_processes(&mut self, members: &BTreeSet<MemberName>) -> Result<()> {
+        for name in members {
             self.resume_process(*name)?;
             self.member_mut(*name)?.take_exit_status()?;
             if self.member(*name)?.pid().is_none() && !self.observer.is_removed(*name) {

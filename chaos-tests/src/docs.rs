@@ -28,8 +28,12 @@ pub fn code_blocks(document: &str) -> Result<Vec<CodeBlock>> {
     let mut lines = text.lines();
     while let Some(line) = lines.next() {
         if let Some(language) = line.strip_prefix("```") {
-            let text =
-                lines.by_ref().take_while(|line| *line != "```").fold(String::new(), |text, line| text + line + "\n");
+            let mut text = String::new();
+            for code_line in lines.by_ref().take_while(|line| *line != "```") {
+                text.push_str(code_line);
+                text.push('\n');
+            }
+
             let name = previous_line.strip_prefix("<!-- test: ").and_then(|rest| rest.strip_suffix(" -->"));
             match name {
                 Some(name) => blocks.push(CodeBlock { name: name.to_owned(), text }),

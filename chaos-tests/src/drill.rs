@@ -371,8 +371,6 @@ pub fn delete_drill_data(gateways: &[(MemberName, String)], workload: &Workload,
     if failed_count == 0 {
         format!("removed the drill's users and items ({prefix}...) from the cluster")
     } else {
-        format!(
-            "could not remove {failed_count} of the drill's users and items ({prefix}...): delete them with the docent CLI"
-        )
+        format!("could not remove {failed_count} of the drill's users and items ({prefix}...): delete them manually")
     }
 }

@@ -67,7 +67,7 @@ fn main() -> Result<ExitCode> {
     std::fs::create_dir_all(&dir)?;
     let mut runner = AuditCommandRunner { cluster: test_cluster, target: args.victim, job: None };
     let is_audit_complete = runner.serve(&dir, args.short)?;
-    let is_green = is_audit_complete && script("judge.py").arg(&dir).status().context("python3 judge.py")?.success();
+    let has_passed = is_audit_complete && script("judge.py").arg(&dir).status().context("python3 judge.py")?.success();
     drop(runner);
     if let Some(dir) = args.keep {
         println!(
@@ -76,7 +76,7 @@ fn main() -> Result<ExitCode> {
         );
     }
     println!("{:.0} s; every process is stopped", started.elapsed().as_secs_f64());
-    Ok(if is_green { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if has_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 fn script(name: &str) -> Command {
@@ -285,7 +285,7 @@ fn prompt_for_target(led: &[usize]) -> Option<usize> {
         .collect::<Vec<_>>()
         .join(", ");
     print!(
-        "           which node should be killed? {list}; press Enter or wait {} s for the one that leads most: ",
+        "           node to kill: {list}; press Enter or wait {} s for the one that leads most: ",
         CHOICE_TIMEOUT.as_secs()
     );
     std::io::stdout().flush().ok()?;

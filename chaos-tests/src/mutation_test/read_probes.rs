@@ -151,7 +151,8 @@ pub(super) fn blocks(input: &ProbeInput) -> ProbeResult {
     let mut violations = Vec::new();
     for i in 0..12 {
         let user = format!("u{i}");
-        let blocked = item_ids(&clients[0].recommend(&user, 20)?).into_iter().next().context("an empty answer")?;
+        let blocked =
+            item_ids(&clients[0].recommend(&user, 20)?).into_iter().next().context("the response is empty")?;
         put_until_acked(&clients[i % 3], &format!("/v1/users/{user}/blocks"), &json!({ "item_ids": [blocked] }))?;
         for (node, client) in clients.iter().enumerate() {
             if item_ids(&client.recommend(&user, 60)?).contains(&blocked) {
@@ -192,7 +193,7 @@ pub(super) fn prefix(input: &ProbeInput) -> ProbeResult {
     let all = item_ids(&cluster.client(0).get(ALL_ITEMS_PATH)?.1);
     for (node, n) in [(0, 5), (1, 20), (2, 60), (0, 200)] {
         let (_, body) = cluster.client(node).get(&format!("/v1/popular?n={n}"))?;
-        ensure!(body["coverage"]["asked"] == body["coverage"]["answered"], "no full answer: {body}");
+        ensure!(body["coverage"]["asked"] == body["coverage"]["answered"], "incomplete coverage: {body}");
         let top_items = item_ids(&body);
         if top_items.len() != n || top_items[..] != all[..n] {
             let first_difference = top_items.iter().zip(&all).position(|(a, b)| a != b);

@@ -162,7 +162,9 @@ pub(super) fn lagging_coordinator(input: &ProbeInput) -> ProbeResult {
         ensure!(start.elapsed() < MOVE_TIMEOUT, "training keeps failing while one of three coordinators is paused");
     }
     let version = |cluster: &TestCluster, node: usize| -> Result<u64> {
-        cluster.client(node).recommend("1", 3)?["model"]["version"].as_u64().context("an answer without a version")
+        cluster.client(node).recommend("1", 3)?["model"]["version"]
+            .as_u64()
+            .context("the response has no model version")
     };
     let newest = (0..3).map(|node| version(&cluster, node)).collect::<Result<Vec<_>>>()?;
     for other in (0..3).filter(|other| *other != lagging) {

@@ -193,9 +193,8 @@ pub(super) fn erasure(input: &ProbeInput) -> ProbeResult {
         let outcomes = other.ingest(&[like_event(&format!("{user}-new"), &user, "i20"), old[0].clone()])?;
         let events = other.get(&format!("/v1/users/{user}"))?.1["events"].as_u64();
         if outcomes != ["accepted", "erased"] || events != Some(1) {
-            let description = format!(
-                "{user} was erased; after a new event and an old one there are {events:?} events, outcomes {outcomes:?}"
-            );
+            let description =
+                format!("erased {user} has {events:?} events after a new and a resent event; outcomes: {outcomes:?}");
             violations.push(ProbeViolation::new(CheckerKind::Linearizability, description));
         }
     }

@@ -51,7 +51,8 @@ pub(super) fn render_figures(run: &ChaosRun, data: &ChartData, charts: &ReportCh
         section {
             h2 { "Charts" }
             p class="soft" {
-                "All charts share one time axis, in seconds since the start of the run. Shading marks active faults. Each point covers "
+                "All charts share one time axis, in seconds since the start of the run. "
+                "Shading marks active faults. Each point covers "
                 (data.point_width_s) " s."
             }
             @for figure in &figures { (figure.render()) }

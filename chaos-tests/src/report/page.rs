@@ -171,7 +171,7 @@ fn verdict_row(checker: CheckerKind, verdict: &CheckVerdict) -> Markup {
     let (class, word) = match verdict {
         CheckVerdict::Pass { .. } => ("pass", "pass"),
         CheckVerdict::Fail { .. } => ("fail", "FAIL"),
-        CheckVerdict::Unknown { .. } => ("open", "INCONCLUSIVE"),
+        CheckVerdict::Unknown { .. } => ("open", "UNKNOWN (not a pass)"),
         CheckVerdict::NotApplicable { .. } => ("soft", "not applicable"),
     };
     html! {

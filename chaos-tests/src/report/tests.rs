@@ -149,7 +149,7 @@ fn the_page_shows_the_verdict_first_then_faults_charts_checks_and_how_to_rerun()
         "leads users/3",
         "Verdicts",
         "350 checked",
-        "INCONCLUSIVE",
+        "UNKNOWN (not a pass)",
         "Skipped faults and checks",
         "skipped</b>: needs root",
         "docent-chaos run --scenario leader-loss --seed 7",

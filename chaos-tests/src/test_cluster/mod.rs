@@ -245,7 +245,17 @@ impl TestCluster {
         let dir = self.dir.path();
         let options = &self.options;
         let settings = format!(
-            "id = {number}\ndata_dir = {data_dir:?}\nlisten = \"{addr}\"\ncoordinators = [{}]\nsecret_file = {:?}\nexpect_nodes = {}\nreplication = {}\nuser_shards = {}\nitem_shards = {}\nplacement_key = \"{}\"\n{}{}\n",
+            "id = {number}\n\
+             data_dir = {data_dir:?}\n\
+             listen = \"{addr}\"\n\
+             coordinators = [{}]\n\
+             secret_file = {:?}\n\
+             expect_nodes = {}\n\
+             replication = {}\n\
+             user_shards = {}\n\
+             item_shards = {}\n\
+             placement_key = \"{}\"\n\
+             {}{}\n",
             self.coordinator_list,
             dir.join("secret"),
             options.nodes,
@@ -301,7 +311,12 @@ impl TestCluster {
             None => String::new(),
         };
         let settings = format!(
-            "data_dir = {data_dir:?}\ninternal_listen = \"{internal}\"\n{advertised}query_listen = \"{query_addr}\"\ncoordinators = [{}]\ntoken_file = {token:?}\n{}{zone}{}\n",
+            "data_dir = {data_dir:?}\n\
+             internal_listen = \"{internal}\"\n\
+             {advertised}query_listen = \"{query_addr}\"\n\
+             coordinators = [{}]\n\
+             token_file = {token:?}\n\
+             {}{zone}{}\n",
             self.coordinator_list,
             self.insecure_setting(),
             self.options.node_settings,

@@ -62,12 +62,12 @@ impl NetworkRules {
     }
 
     fn input_rules(&self, member: Ipv4Addr) -> Vec<String> {
-        let partitioned = self.partitioned.iter().filter(|link| link.1 == member);
+        let partitioned = self.partitioned.iter().filter(|(_, receiver)| *receiver == member);
         let partitioned = partitioned.map(|(from, _)| format!("ip saddr {from} counter drop"));
-        let loss = self.loss_percent.iter().filter(|(link, _)| link.1 == member);
+        let loss = self.loss_percent.iter().filter(|((_, receiver), _)| *receiver == member);
         let loss =
             loss.map(|((from, _), percent)| format!("ip saddr {from} numgen random mod 100 < {percent} counter drop"));
-        let refused = self.refused.iter().filter(|link| link.1 == member);
+        let refused = self.refused.iter().filter(|(_, receiver)| *receiver == member);
         let refused =
             refused.map(|(from, _)| format!("ip saddr {from} tcp dport {INTERNAL_PORT} counter reject with tcp reset"));
         partitioned.chain(refused).chain(loss).collect()

@@ -34,7 +34,7 @@ fn print_metrics(metrics: &RunMetrics) {
         metrics.events_acked, metrics.events_unknown, metrics.tries_failed
     );
     println!(
-        "queries: {} succeeded, {} failed on healthy nodes, {} on faulty nodes; {} degraded, {} of them not personalized",
+        "queries: {} succeeded, {} failed on healthy nodes, {} on faulty nodes; {} degraded, {} not personalized",
         metrics.queries, metrics.queries_failed, metrics.queries_cut_off, metrics.degraded, metrics.impersonal
     );
     for latency in &metrics.latencies {

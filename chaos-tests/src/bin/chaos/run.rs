@@ -123,7 +123,7 @@ impl RunInvocation<'_> {
             }
             (BackendChoice::Lab | BackendChoice::Sim, Some(_)) => {
                 return Err(usage_error(anyhow!(
-                    "--cluster uses an existing cluster, but --world lab and --world sim start one: choose one of them"
+                    "--world lab and --world sim start a new cluster: choose either them or --cluster"
                 )));
             }
             (BackendChoice::Lab, None) => self.run_locally()?,
@@ -257,7 +257,7 @@ fn print_resolved_targets(drill: &mut DrillBackend, schedule: &FaultSchedule) {
         if let Some(target) = step.fault.target().filter(|target| !matches!(target, FaultTarget::Member(_))) {
             let members: Vec<String> =
                 target.resolve(&roles, schedule.seed_for_step(step)).iter().map(ToString::to_string).collect();
-            let names = if members.is_empty() { "nobody".to_owned() } else { members.join(", ") };
+            let names = if members.is_empty() { "no member".to_owned() } else { members.join(", ") };
             eprintln!("  {target} is now {names}");
         }
     }

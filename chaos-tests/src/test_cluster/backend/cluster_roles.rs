@@ -142,16 +142,16 @@ impl LocalBackend {
             self.observer.track_move(Some((name(&replica_move["from"]), name(&replica_move["to"]))));
         }
         self.observer.read_logs(&self.cluster);
-        let is_learning = |replica_move: &&Value| {
+        let has_added_learner = |replica_move: &&Value| {
             self.observer.last_step(replica_move["shard"].as_str().unwrap_or_default()) == Some("AddLearner")
         };
         Some(match phase {
             MovePhase::Begun => !moving.is_empty(),
-            MovePhase::Learner => moving.iter().any(is_learning),
+            MovePhase::Learner => moving.iter().any(has_added_learner),
             MovePhase::Leaving => self.observer.has_swapped(),
             MovePhase::Joint => {
                 let gauges = self.poll_replica_gauges();
-                moving.iter().filter(|replica_move| is_learning(replica_move)).any(|replica_move| {
+                moving.iter().filter(|replica_move| has_added_learner(replica_move)).any(|replica_move| {
                     let learner = name(&replica_move["to"]).and_then(|to| gauges.get(&to));
                     learner.is_some_and(|learner| {
                         is_caught_up(replica_move["shard"].as_str().unwrap_or_default(), learner, &gauges)

@@ -45,11 +45,11 @@ pub type GroupDigests = (u64, u64, Vec<(u64, String)>);
 pub type DigestsResult = Result<Vec<GroupDigests>, String>;
 
 /// Returns a host task that exports all events.
-pub fn export_task(into: ResultSlot<ExportResult>) -> HostTask {
+pub fn export_task(slot: ResultSlot<ExportResult>) -> HostTask {
     Box::new(move |gateway| {
         async move {
-            let all = tokio::time::timeout(EXPORT_TIMEOUT, export_all_events(gateway)).await;
-            into.fill(all.unwrap_or_else(|_| Err("the export took too long".to_owned())));
+            let result = tokio::time::timeout(EXPORT_TIMEOUT, export_all_events(gateway)).await;
+            slot.fill(result.unwrap_or_else(|_| Err("the export took too long".to_owned())));
         }
         .boxed()
     })
@@ -62,14 +62,14 @@ async fn export_all_events(gateway: Gateway) -> ExportResult {
 }
 
 /// Returns a host task that collects the replica digests of every shard.
-pub fn compare_replicas_task(into: ResultSlot<DigestsResult>) -> HostTask {
-    Box::new(move |gateway| async move { into.fill(collect_digests(gateway).await) }.boxed())
+pub fn compare_replicas_task(slot: ResultSlot<DigestsResult>) -> HostTask {
+    Box::new(move |gateway| async move { slot.fill(collect_digests(gateway).await) }.boxed())
 }
 
 async fn collect_digests(gateway: Gateway) -> DigestsResult {
     let verdicts = gateway.verify_shards(Vec::new(), VERIFY_TIMEOUT_MS).await.map_err(|error| error.to_string())?;
     let verdicts: Vec<_> = verdicts.collect().await;
-    let mut found = Vec::new();
+    let mut digests = Vec::new();
     for (shard, verdict) in verdicts {
         let verdict = verdict.map_err(|error| error.to_string())?;
         let mut replicas = Vec::new();
@@ -77,37 +77,37 @@ async fn collect_digests(gateway: Gateway) -> DigestsResult {
             let digest = digest.map_err(|error| format!("node {} gave no digest of {shard}: {error}", replica.node))?;
             replicas.push((replica.id.0, format!("{digest:?}")));
         }
-        found.push((shard.group(), verdict.log_index, replicas));
+        digests.push((shard.group(), verdict.log_index, replicas));
     }
-    Ok(found)
+    Ok(digests)
 }
 
 impl SimCluster {
     /// Records the main workload's exported events as observations. The identity workload takes its own export.
     pub fn record_exported_events(&mut self, events: &[Event]) {
-        let at = self.now();
+        let now = self.now();
         let events: Vec<&Event> =
             events.iter().filter(|event| !identity::is_identity_user(event.user_id.as_str())).collect();
         for event in &events {
             let event_id = event.event_id.to_string();
             let user = event.user_id.to_string();
             let item = event.item_id.to_string();
-            self.observations.push((at, Observation::Exported { event_id, user, item }));
+            self.observations.push((now, Observation::Exported { event_id, user, item }));
         }
-        self.observations.push((at, Observation::ExportEnd { events: events.len() as u64 }));
+        self.observations.push((now, Observation::ExportEnd { events: events.len() as u64 }));
     }
 
     /// Records each replica's digest as an observation.
-    pub fn record_digests(&mut self, found: &[GroupDigests]) {
-        let at = self.now();
-        let by_replica = self.replicas();
-        for (number, index, replicas) in found {
+    pub fn record_digests(&mut self, digests: &[GroupDigests]) {
+        let now = self.now();
+        let replica_hosts = self.replicas();
+        for (group_id, index, replicas) in digests {
             for (replica, digest) in replicas {
-                let Some(member) = by_replica.get(&(*number, *replica)).copied() else { continue };
-                let group = group_name(*number);
+                let Some(member) = replica_hosts.get(&(*group_id, *replica)).copied() else { continue };
+                let group = group_name(*group_id);
                 let index = *index;
                 let digest = digest.clone();
-                self.observations.push((at, Observation::Digest { group, member, replica: *replica, index, digest }));
+                self.observations.push((now, Observation::Digest { group, member, replica: *replica, index, digest }));
             }
         }
     }

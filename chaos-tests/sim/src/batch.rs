@@ -95,9 +95,14 @@ impl BatchSummary {
 ///
 /// # Errors
 /// Currently never fails: a run that cannot be started counts as a failed seed in the summary.
-pub fn run_batch(program: &Path, seeds: &[u64], jobs: usize, say: &(dyn Fn(&str) + Sync)) -> Result<BatchSummary> {
+pub fn run_batch(
+    program: &Path,
+    seeds: &[u64],
+    jobs: usize,
+    print_line: &(dyn Fn(&str) + Sync),
+) -> Result<BatchSummary> {
     let queue: Mutex<VecDeque<u64>> = Mutex::new(seeds.iter().copied().collect());
-    let found: Mutex<Vec<(u64, Result<SimReport>)>> = Mutex::default();
+    let results: Mutex<Vec<(u64, Result<SimReport>)>> = Mutex::default();
     std::thread::scope(|scope| {
         for _ in 0..jobs.max(1) {
             scope.spawn(|| {
@@ -105,34 +110,38 @@ pub fn run_batch(program: &Path, seeds: &[u64], jobs: usize, say: &(dyn Fn(&str)
                     let next = queue.lock().pop_front();
                     let Some(seed) = next else { break };
                     let report = run_seed(program, seed, None);
-                    print_run_result(seed, &report, say);
-                    found.lock().push((seed, report));
+                    print_run_result(seed, &report, print_line);
+                    results.lock().push((seed, report));
                 }
             });
         }
     });
-    let mut found = found.into_inner();
-    found.sort_by_key(|(seed, _)| *seed);
-    Ok(summarize(found))
+    let mut results = results.into_inner();
+    results.sort_by_key(|(seed, _)| *seed);
+    Ok(summarize(results))
 }
 
-fn print_run_result(seed: u64, report: &Result<SimReport>, say: &(dyn Fn(&str) + Sync)) {
+fn print_run_result(seed: u64, report: &Result<SimReport>, print_line: &(dyn Fn(&str) + Sync)) {
     match report {
         Ok(report) if report.is_pass => {
             let SimReport { operations, simulated_s, trace, .. } = report;
-            say(&format!("seed {seed}: pass ({operations} operations, {simulated_s:.0} s simulated, trace {trace})"));
+            print_line(&format!(
+                "seed {seed}: pass ({operations} operations, {simulated_s:.0} s simulated, trace {trace})"
+            ));
         }
         Ok(report) => {
-            say(&format!("seed {seed}: FAIL; again: docent-sim run --seed {seed} --log info"));
-            report.failure_lines().iter().for_each(|line| say(&format!("  {line}")));
+            print_line(&format!("seed {seed}: FAIL; again: docent-sim run --seed {seed} --log info"));
+            for line in report.failure_lines() {
+                print_line(&format!("  {line}"));
+            }
         }
-        Err(error) => say(&format!("seed {seed}: FAIL: {error:#}")),
+        Err(error) => print_line(&format!("seed {seed}: FAIL: {error:#}")),
     }
 }
 
-fn summarize(found: Vec<(u64, Result<SimReport>)>) -> BatchSummary {
-    let mut summary = BatchSummary { seeds: found.len(), ..BatchSummary::default() };
-    for (seed, report) in found {
+fn summarize(results: Vec<(u64, Result<SimReport>)>) -> BatchSummary {
+    let mut summary = BatchSummary { seeds: results.len(), ..BatchSummary::default() };
+    for (seed, report) in results {
         let Ok(report) = report else {
             summary.failed.push(seed);
             continue;
@@ -140,8 +149,8 @@ fn summarize(found: Vec<(u64, Result<SimReport>)>) -> BatchSummary {
         if !report.is_pass {
             summary.failed.push(seed);
         }
-        for (sight, count) in report.sights {
-            *summary.sights.entry(sight).or_default() += count;
+        for (kind, count) in report.sights {
+            *summary.sights.entry(kind).or_default() += count;
         }
         for (kind, count) in report.faults {
             *summary.faults.entry(kind).or_default() += count;
@@ -150,15 +159,15 @@ fn summarize(found: Vec<(u64, Result<SimReport>)>) -> BatchSummary {
         summary.simulated_s += report.simulated_s;
     }
     if summary.seeds >= MIN_SEEDS_FOR_COVERAGE {
-        let lacking = MIN_OBSERVATION_COUNTS.iter().filter_map(|(sight, wanted)| {
-            let seen = summary.sights.get(sight).copied().unwrap_or(0);
-            (seen < *wanted).then(|| format!("{sight}: {seen} of {wanted}"))
+        let missing_observations = MIN_OBSERVATION_COUNTS.iter().filter_map(|(kind, required)| {
+            let seen = summary.sights.get(kind).copied().unwrap_or(0);
+            (seen < *required).then(|| format!("{kind}: {seen} of {required}"))
         });
-        let undone = MIN_FAULT_COUNTS.iter().filter_map(|(kind, wanted)| {
+        let missing_faults = MIN_FAULT_COUNTS.iter().filter_map(|(kind, required)| {
             let done = summary.faults.get(kind).copied().unwrap_or(0);
-            (done < *wanted).then(|| format!("fault {kind}: {done} of {wanted}"))
+            (done < *required).then(|| format!("fault {kind}: {done} of {required}"))
         });
-        summary.vacuous = lacking.chain(undone).collect();
+        summary.vacuous = missing_observations.chain(missing_faults).collect();
     }
     summary
 }
@@ -173,46 +182,48 @@ pub fn run_seed(program: &Path, seed: u64, schedule: Option<&Path>) -> Result<Si
     if let Some(schedule) = schedule {
         command.arg("--schedule").arg(schedule);
     }
-    let output = run_with_timeout(command, RUN_TIMEOUT)?;
-    let line = output.0.lines().find_map(|line| line.strip_prefix(REPORT_LINE_PREFIX));
+    let (stdout, stderr) = run_with_timeout(command, RUN_TIMEOUT)?;
+    let line = stdout.lines().find_map(|line| line.strip_prefix(REPORT_LINE_PREFIX));
     match line {
         Some(line) => serde_json::from_str(line).context("the report of a run cannot be read"),
-        None => bail!("the run ended without a report: {}", output.1.lines().last().unwrap_or("it said nothing")),
+        None => bail!("the run ended without a report: {}", stderr.lines().last().unwrap_or("no error output")),
     }
 }
 
 /// Runs a command and returns its standard output and standard error. Kills it and fails if it exceeds the timeout.
-fn run_with_timeout(mut command: Command, within: Duration) -> Result<(String, String)> {
+fn run_with_timeout(mut command: Command, timeout: Duration) -> Result<(String, String)> {
     let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
     let id = child.id();
-    let mut out = child.stdout.take();
-    let mut err = child.stderr.take();
-    // Drain both pipes while the child runs, because a full pipe would block it.
-    let read = |from: Option<&mut dyn std::io::Read>| {
-        let mut text = Vec::new();
-        if let Some(from) = from {
-            // A read error truncates the output, which the caller then reports as a missing report.
-            let _part = from.read_to_end(&mut text);
-        }
-        String::from_utf8_lossy(&text).into_owned()
-    };
+    let stdout = child.stdout.take();
+    let stderr = child.stderr.take();
     std::thread::scope(|scope| {
-        let out = scope.spawn(move || read(out.as_mut().map(|out| out as &mut dyn std::io::Read)));
-        let err = scope.spawn(move || read(err.as_mut().map(|err| err as &mut dyn std::io::Read)));
+        // Drain both pipes while the child runs, because a full pipe would block it.
+        let stdout_reader = scope.spawn(move || read_pipe(stdout));
+        let stderr_reader = scope.spawn(move || read_pipe(stderr));
+
         let mut waited = Duration::ZERO;
-        let step = Duration::from_millis(20);
+        let poll_interval = Duration::from_millis(20);
         while child.try_wait()?.is_none() {
-            if waited > within {
+            if waited > timeout {
                 child.kill()?;
                 child.wait()?;
-                bail!("process {id} hung for {} s and was ended", within.as_secs());
+                bail!("process {id} hung for {} s and was killed", timeout.as_secs());
             }
-            std::thread::sleep(step); // std tells the end of a process to no one who also has a limit of time: between looks at it
-            waited += step;
+            std::thread::sleep(poll_interval); // std cannot wait for a process with a timeout, so poll
+            waited += poll_interval;
         }
-        let text = |handle: std::thread::ScopedJoinHandle<'_, String>| handle.join().unwrap_or_default();
-        Ok((text(out), text(err)))
+        Ok((stdout_reader.join().unwrap_or_default(), stderr_reader.join().unwrap_or_default()))
     })
+}
+
+/// Reads a child's pipe to its end.
+fn read_pipe(pipe: Option<impl std::io::Read>) -> String {
+    let mut bytes = Vec::new();
+    if let Some(mut pipe) = pipe {
+        // A read error truncates the output, which the caller then reports as a missing report.
+        let _partial = pipe.read_to_end(&mut bytes);
+    }
+    String::from_utf8_lossy(&bytes).into_owned()
 }
 
 /// Runs a seed twice and compares the traces.
@@ -243,7 +254,7 @@ pub fn shrink(
     seed: u64,
     schedule: Option<FaultSchedule>,
     budget: u32,
-    say: &dyn Fn(&str),
+    print_line: &dyn Fn(&str),
 ) -> Result<MinimizedSchedule> {
     let schedule = match schedule {
         Some(schedule) => schedule,
@@ -256,31 +267,31 @@ pub fn shrink(
     if first.is_pass {
         bail!("seed {seed} does not fail");
     }
-    let wanted = failed_checkers(&first);
-    let minimised = minimize(
+    let original_failures = failed_checkers(&first);
+    let minimized = minimize(
         &schedule,
         |candidate| {
             let report = try_schedule(program, seed, candidate, &file);
-            let still =
-                report.is_ok_and(|report| failed_checkers(&report).iter().any(|checker| wanted.contains(checker)));
-            say(&format!("{} steps {}", candidate.steps.len(), if still { "still fail" } else { "pass" }));
-            still
+            let still_fails = report
+                .is_ok_and(|report| failed_checkers(&report).iter().any(|checker| original_failures.contains(checker)));
+            print_line(&format!("{} steps {}", candidate.steps.len(), if still_fails { "still fail" } else { "pass" }));
+            still_fails
         },
         budget,
     );
     std::fs::remove_dir_all(&dir)?;
-    Ok(minimised)
+    Ok(minimized)
 }
 
 /// Returns the names of the checkers that a run failed, plus `stuck` if the run could not finish.
 fn failed_checkers(report: &SimReport) -> Vec<String> {
-    let named = report.judgement.verdicts.iter().filter(|(_, verdict)| verdict.is_fail());
+    let failed = report.judgement.verdicts.iter().filter(|(_, verdict)| verdict.is_fail());
     let stuck = report.stuck.iter().map(|_| "stuck".to_owned());
-    named.map(|(checker, _)| checker.to_string()).chain(stuck).collect()
+    failed.map(|(checker, _)| checker.to_string()).chain(stuck).collect()
 }
 
 fn try_schedule(program: &Path, seed: u64, schedule: &FaultSchedule, file: &PathBuf) -> Result<SimReport> {
-    let mut to = std::fs::File::create(file)?;
-    write!(to, "{schedule}")?;
+    let mut writer = std::fs::File::create(file)?;
+    write!(writer, "{schedule}")?;
     run_seed(program, seed, Some(file))
 }

@@ -55,18 +55,15 @@ pub struct SimHost {
 }
 
 impl SimHost {
-    fn new(body: MemberHandle) -> SimHost {
-        let next_crash = None;
-        let restart_at = None;
-        let copy = None;
+    fn new(handle: MemberHandle) -> SimHost {
         SimHost {
-            handle: body,
+            handle,
             process_state: ProcessState::Up,
-            next_crash,
-            restart_at,
+            next_crash: None,
+            restart_at: None,
             is_disk_broken: false,
             is_permanently_down: false,
-            disk_copy: copy,
+            disk_copy: None,
         }
     }
 }
@@ -132,7 +129,7 @@ impl SimCluster {
             .tcp_capacity(4_096)
             .enable_random_order();
         let mut sim = builder.build();
-        let papers = Rc::new(ClusterCredentials::issue(&shape)?);
+        let credentials = Rc::new(ClusterCredentials::issue(&shape)?);
         let links = NetworkLinks::new(seed, trace.clone());
         let members = shape.members();
         // Turmoil assigns addresses in lookup order, so this order must be deterministic.
@@ -142,47 +139,41 @@ impl SimCluster {
             .map(|number| topology::internal_addr(addresses[&MemberName::coordinator(number)]))
             .collect();
         let mut hosts = BTreeMap::new();
-        for (member, host) in &addresses {
-            let body = MemberHandle::new(*member, *host);
+        for (member, ip) in &addresses {
+            let handle = MemberHandle::new(*member, *ip);
             match member.role {
                 MemberKind::Coordinator => {
-                    let settings = topology::coordinator_settings(&shape, member.number, &coordinators, &papers)?;
-                    let start = move |body: MemberHandle, platform| run_coordinator(body, settings.clone(), platform);
-                    add_host(&mut sim, &body, &links, seed, start);
+                    let settings = topology::coordinator_settings(&shape, member.number, &coordinators, &credentials)?;
+                    let start =
+                        move |handle: MemberHandle, platform| run_coordinator(handle, settings.clone(), platform);
+                    add_host(&mut sim, &handle, &links, seed, start);
                 }
                 MemberKind::Node => {
-                    let settings = topology::node_settings(&shape, member.number, *host, &coordinators, &papers)?;
-                    let start = move |body: MemberHandle, platform| run_node(body, settings.clone(), platform);
-                    add_host(&mut sim, &body, &links, seed, start);
+                    let settings = topology::node_settings(&shape, member.number, *ip, &coordinators, &credentials)?;
+                    let start = move |handle: MemberHandle, platform| run_node(handle, settings.clone(), platform);
+                    add_host(&mut sim, &handle, &links, seed, start);
                 }
             }
-            hosts.insert(*member, SimHost::new(body));
+            hosts.insert(*member, SimHost::new(handle));
         }
         if let Some((member, kbit)) = shape.slow_link {
             links.set_bandwidth(addresses[&member], kbit);
         }
-        let seen = Vec::new();
-        let counts = BTreeMap::new();
-        let orders = Vec::new();
-        let known = BTreeMap::new();
-        let applied = BTreeMap::new();
-        let ballots = BTreeMap::new();
-        let moves = MoveTracker::default();
         Ok(SimCluster {
             topology: shape,
             links,
             hosts,
-            observations: seen,
-            observation_counts: counts,
-            operator_requests: orders,
-            moves,
-            applied,
-            highest_leader_terms: ballots,
+            observations: Vec::new(),
+            observation_counts: BTreeMap::new(),
+            operator_requests: Vec::new(),
+            moves: MoveTracker::default(),
+            applied: BTreeMap::new(),
+            highest_leader_terms: BTreeMap::new(),
             sim,
-            replica_hosts: known,
+            replica_hosts: BTreeMap::new(),
             trace,
             log,
-            credentials: papers,
+            credentials,
         })
     }
 
@@ -219,22 +210,22 @@ impl SimCluster {
         let now = self.now();
         self.supervise_processes(now);
         self.track_moves();
-        let said = self.log.take();
-        self.count(ObservationKind::Truncations, said.truncations);
-        for entry in said.applied {
+        let captured = self.log.take();
+        self.count(ObservationKind::Truncations, captured.truncations);
+        for entry in captured.applied {
             let Ok(member) = entry.host.parse() else { continue };
             let group = group_name(entry.group);
             let hash = format!("{:016x}", entry.hash);
             // Entries are applied consecutively, so a gap means that a Raft snapshot was installed.
-            let before = self.applied.insert((member, group), entry.index);
-            if before.is_some_and(|before| entry.index > before + 1) {
+            let previous_index = self.applied.insert((member, group), entry.index);
+            if previous_index.is_some_and(|previous_index| entry.index > previous_index + 1) {
                 self.count(ObservationKind::SnapshotInstalls, 1);
             }
             let term = encode_leader_term(entry.term, u64::from(u32::MAX));
             let applied = Observation::Applied { group, member, replica: 0, index: entry.index, term, hash };
             self.observations.push((entry.at, applied));
         }
-        for line in said.lines {
+        for line in captured.lines {
             let Ok(member) = line.host.parse() else { continue };
             self.observations.push((line.at, Observation::Log { member, level: line.level, line: line.text }));
         }
@@ -246,28 +237,31 @@ impl SimCluster {
         for member in members {
             self.collect_status_changes(member);
             let Some(host) = self.hosts.get_mut(&member) else { continue };
-            let ended = host.handle.take_exit();
+            let pending_exit = host.handle.take_exit();
             let is_due = host.restart_at.is_some_and(|at| at <= now);
-            if let Some(how) = ended {
-                self.handle_process_exit(member, how, now);
+            if let Some(exit) = pending_exit {
+                self.handle_process_exit(member, exit, now);
             } else if is_due {
                 self.start(member);
             }
         }
     }
 
-    fn handle_process_exit(&mut self, member: MemberName, how: ProcessExit, now: Duration) {
-        self.trace.record(now, "ended", format_args!("{member} {how:?}"));
-        let broken = self.hosts.get(&member).is_some_and(|host| host.is_disk_broken);
-        match how {
+    fn handle_process_exit(&mut self, member: MemberName, exit: ProcessExit, now: Duration) {
+        self.trace.record(now, "ended", format_args!("{member} {exit:?}"));
+        let is_disk_broken = self.hosts.get(&member).is_some_and(|host| host.is_disk_broken);
+        match exit {
             ProcessExit::Graceful(_) => {
                 self.crash(member, CrashKind::KillProcess, MachineState::NotListening);
                 self.start(member);
             }
-            ProcessExit::Fatal(why) => {
-                let level =
-                    if broken { docent_trial::history::LogLevel::Info } else { docent_trial::history::LogLevel::Error };
-                let line = format!("the process ended by itself: {why}");
+            ProcessExit::Fatal(reason) => {
+                let level = if is_disk_broken {
+                    docent_trial::history::LogLevel::Info
+                } else {
+                    docent_trial::history::LogLevel::Error
+                };
+                let line = format!("the process ended by itself: {reason}");
                 self.observations.push((now, Observation::Log { member, level, line }));
                 self.crash(member, CrashKind::KillProcess, MachineState::NotListening);
                 if let Some(host) = self.hosts.get_mut(&member) {
@@ -279,27 +273,27 @@ impl SimCluster {
 
     /// Records status changes of a member's Raft groups as observations.
     fn collect_status_changes(&mut self, member: MemberName) {
-        let seen = self.hosts.get(&member).map(|host| host.handle.take_status_changes()).unwrap_or_default();
-        if seen.is_empty() {
+        let changes = self.hosts.get(&member).map(|host| host.handle.take_status_changes()).unwrap_or_default();
+        if changes.is_empty() {
             return;
         }
         self.replica_hosts.extend(self.replicas());
-        for (at, status) in seen {
+        for (changed_at, status) in changes {
             let group = group_name(status.group);
             let last = status.last_index.unwrap_or(0);
             let leader = status.leader.as_ref().map_or(0, |leader| leader.replica);
-            let mine = if status.is_leader() { status.replica } else { leader };
-            let known = self.highest_leader_terms.entry((member, group, status.replica)).or_default();
+            let leader_replica = if status.is_leader() { status.replica } else { leader };
+            let highest_term = self.highest_leader_terms.entry((member, group, status.replica)).or_default();
             // Between two leaders of one term a replica knows no leader. Reuse the previous value, because the encoded
             // term would otherwise appear to decrease.
-            let is_forgotten = mine == 0 && *known >> 32 == status.term;
-            let term = if is_forgotten { *known } else { encode_leader_term(status.term, mine) };
-            *known = term;
+            let is_between_leaders = leader_replica == 0 && *highest_term >> 32 == status.term;
+            let term = if is_between_leaders { *highest_term } else { encode_leader_term(status.term, leader_replica) };
+            *highest_term = term;
             if status.is_leader() {
-                self.observations.push((at, Observation::Leader { group, term, member }));
+                self.observations.push((changed_at, Observation::Leader { group, term, member }));
             }
             self.observations.push((
-                at,
+                changed_at,
                 Observation::Replica {
                     group,
                     member,
@@ -312,20 +306,25 @@ impl SimCluster {
                     snapshot: status.snapshot_index,
                 },
             ));
-            if let (Some(index), true) = (status.membership_index, status.is_leader()) {
-                let is = |voter: bool| {
-                    let members = status.members.iter().filter(move |one| one.is_voter == voter);
-                    members
-                        .filter_map(|one| self.replica_hosts.get(&(status.group, one.member.replica)).copied())
-                        .collect()
-                };
-                let is_joint = status.is_joint;
-                self.observations.push((
-                    at,
-                    Observation::Membership { group, index, voters: is(true), learners: is(false), is_joint },
-                ));
+            if let Some(index) = status.membership_index
+                && status.is_leader()
+            {
+                let voters = self.member_hosts(&status, true);
+                let learners = self.member_hosts(&status, false);
+                let membership = Observation::Membership { group, index, voters, learners, is_joint: status.is_joint };
+                self.observations.push((changed_at, membership));
             }
         }
+    }
+
+    /// Returns the hosts of a group's voters, or of its learners if `is_voter` is false.
+    fn member_hosts(&self, status: &docent_raft::GroupStatus, is_voter: bool) -> BTreeSet<MemberName> {
+        status
+            .members
+            .iter()
+            .filter(|entry| entry.is_voter == is_voter)
+            .filter_map(|entry| self.replica_hosts.get(&(status.group, entry.member.replica)).copied())
+            .collect()
     }
 
     /// Returns the current host of each replica, keyed by (group id, replica id).
@@ -335,8 +334,8 @@ impl SimCluster {
         groups.map(|(member, status)| ((status.group, status.replica), member)).collect()
     }
 
-    pub fn count(&mut self, what: ObservationKind, by: u64) {
-        *self.observation_counts.entry(what).or_default() += by;
+    pub fn count(&mut self, kind: ObservationKind, amount: u64) {
+        *self.observation_counts.entry(kind).or_default() += amount;
     }
 
     /// Kills a member's process, applies the crash to its disk, and puts the machine in the given state.
@@ -344,14 +343,10 @@ impl SimCluster {
         let Some(host) = self.hosts.get_mut(&member) else { return };
         let crash = host.next_crash.take().unwrap_or(crash);
         if crash != CrashKind::KillProcess && host.handle.disk.unsynced_bytes() > 0 {
-            let what = if matches!(crash, CrashKind::Tear(_)) {
-                ObservationKind::TornWrites
-            } else {
-                ObservationKind::LostUnsyncedWrites
-            };
-            *self.observation_counts.entry(what).or_default() += 1;
-            *self.observation_counts.entry(ObservationKind::LostUnsyncedWrites).or_default() +=
-                u64::from(what == ObservationKind::TornWrites);
+            if matches!(crash, CrashKind::Tear(_)) {
+                *self.observation_counts.entry(ObservationKind::TornWrites).or_default() += 1;
+            }
+            *self.observation_counts.entry(ObservationKind::LostUnsyncedWrites).or_default() += 1;
         }
         self.links.set_machine(host.handle.ip, machine);
         // Crash the disk first, so that destructors cannot write to it while the process is dropped.
@@ -364,8 +359,10 @@ impl SimCluster {
 
     /// Starts a member that is down.
     pub fn start(&mut self, member: MemberName) {
-        let is_back = |host: &&mut SimHost| host.process_state == ProcessState::Down && !host.is_permanently_down;
-        let Some(host) = self.hosts.get_mut(&member).filter(is_back) else { return };
+        let Some(host) = self.hosts.get_mut(&member) else { return };
+        if host.process_state != ProcessState::Down || host.is_permanently_down {
+            return;
+        }
         host.process_state = ProcessState::Up;
         host.restart_at = None;
         // Reset connections to the previous process, so that its peers notice that it is gone.
@@ -388,9 +385,9 @@ impl SimCluster {
     }
 
     /// Queues a task to run inside a node's process.
-    pub fn send_task(&self, member: MemberName, errand: HostTask) {
+    pub fn send_task(&self, member: MemberName, task: HostTask) {
         if let Some(host) = self.hosts.get(&member) {
-            host.handle.send_task(errand);
+            host.handle.send_task(task);
         }
     }
 
@@ -413,22 +410,22 @@ impl SimCluster {
     }
 
     /// Appends a line to the trace at the current simulated time.
-    pub fn record_trace(&self, kind: &str, words: std::fmt::Arguments<'_>) {
-        self.trace.record(self.now(), kind, words);
+    pub fn record_trace(&self, kind: &str, details: std::fmt::Arguments<'_>) {
+        self.trace.record(self.now(), kind, details);
     }
 }
 
 /// Adds a host that calls `start` with a new platform every time it is started or restarted.
 fn add_host<F: Future<Output = ()> + 'static>(
     sim: &mut turmoil::Sim<'static>,
-    body: &MemberHandle,
+    handle: &MemberHandle,
     links: &NetworkLinks,
     seed: u64,
     start: impl Fn(MemberHandle, Platform) -> F + 'static,
 ) {
-    let body = body.clone();
+    let handle = handle.clone();
     let links = links.clone();
-    sim.host(body.member.to_string(), move || run_until_crash(start(body.clone(), body.platform(&links, seed))));
+    sim.host(handle.member.to_string(), move || run_until_crash(start(handle.clone(), handle.platform(&links, seed))));
 }
 
 /// Runs `software` and then waits until the host is crashed. If the future completed, turmoil would still treat the

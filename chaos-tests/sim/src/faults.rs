@@ -87,17 +87,18 @@ impl SimCluster {
             return InjectionResult::skipped(reason);
         }
         let roles = SimCluster::cluster_roles(self);
-        let hit = fault.target().map(|target| target.resolve(&roles, seed)).unwrap_or_default();
-        if fault.target().is_some() && hit.is_empty() {
+        let targets = fault.target().map(|target| target.resolve(&roles, seed)).unwrap_or_default();
+        if fault.target().is_some() && targets.is_empty() {
             return InjectionResult::skipped("nobody plays that role");
         }
         match fault {
-            Fault::Partition { side, from } => self.partition(side, from, &roles, seed, (true, true)),
-            Fault::OneWay { from, to } => self.partition(from, to, &roles, seed, (true, false)),
-            Fault::Bridge { side, from, .. } => self.partition(side, from, &roles, seed, (true, true)),
+            Fault::Partition { side, from } | Fault::Bridge { side, from, .. } => {
+                self.partition(side, from, &roles, seed, true)
+            }
+            Fault::OneWay { from, to } => self.partition(from, to, &roles, seed, false),
             Fault::MoveShard { shard, to, .. } => {
                 let to = to.resolve(&roles, seed);
-                match self.choose_move_endpoints(*shard, &hit, &to) {
+                match self.choose_move_endpoints(*shard, &targets, &to) {
                     Some((from, to)) => self.queue_move(fault, &shard.to_string(), from, to),
                     None => InjectionResult::skipped(format!("nobody of these has {shard}, or everybody does")),
                 }
@@ -111,29 +112,29 @@ impl SimCluster {
                 None => InjectionResult::skipped("no version waits to go live"),
             },
             other => {
-                let done: BTreeSet<MemberName> =
-                    hit.into_iter().filter(|member| self.inject_into_member(*member, other, seed)).collect();
-                if done.is_empty() {
+                let affected: BTreeSet<MemberName> =
+                    targets.into_iter().filter(|member| self.inject_into_member(*member, other, seed)).collect();
+                if affected.is_empty() {
                     return InjectionResult::skipped("it is so already");
                 }
-                let names: Vec<String> = done.iter().map(ToString::to_string).collect();
-                InjectionResult::injected(format!("{} {}", other.kind(), names.join("+")), done)
+                let names: Vec<String> = affected.iter().map(ToString::to_string).collect();
+                InjectionResult::injected(format!("{} {}", other.kind(), names.join("+")), affected)
             }
         }
     }
 
     /// Injects a fault into one member. Returns false if it had no effect.
     fn inject_into_member(&mut self, member: MemberName, fault: &Fault, seed: u64) -> bool {
-        let Some(life) = self.hosts.get(&member).map(|host| host.process_state) else { return false };
+        let Some(state) = self.hosts.get(&member).map(|host| host.process_state) else { return false };
         match fault {
-            Fault::Kill(_) if life != ProcessState::Down => {
+            Fault::Kill(_) if state != ProcessState::Down => {
                 self.crash(member, CrashKind::KillProcess, MachineState::NotListening)
             }
-            Fault::PowerLoss(_) if life != ProcessState::Down => {
+            Fault::PowerLoss(_) if state != ProcessState::Down => {
                 let crash = if seed.is_multiple_of(2) { CrashKind::DropUnsynced } else { CrashKind::Tear(seed) };
                 self.crash(member, crash, MachineState::Unreachable);
             }
-            Fault::KillPermanently(_) if life != ProcessState::Down => {
+            Fault::KillPermanently(_) if state != ProcessState::Down => {
                 self.crash(member, CrashKind::KillProcess, MachineState::NotListening);
                 if let Some(host) = self.hosts.get_mut(&member) {
                     host.is_permanently_down = true;
@@ -144,10 +145,10 @@ impl SimCluster {
                 let copy = self.hosts.get_mut(&member).and_then(|host| host.disk_copy.take());
                 return copy.is_some_and(|copy| self.restart_with_files(member, &copy));
             }
-            Fault::Restart(_) if life == ProcessState::Down => self.start(member),
-            Fault::Restart(_) if life == ProcessState::Up => self.hosts[&member].handle.request_shutdown(),
-            Fault::Pause(_) if life == ProcessState::Up => self.set_paused(member, true),
-            Fault::Continue(_) if life == ProcessState::Paused => self.set_paused(member, false),
+            Fault::Restart(_) if state == ProcessState::Down => self.start(member),
+            Fault::Restart(_) if state == ProcessState::Up => self.hosts[&member].handle.request_shutdown(),
+            Fault::Pause(_) if state == ProcessState::Up => self.set_paused(member, true),
+            Fault::Continue(_) if state == ProcessState::Paused => self.set_paused(member, false),
             Fault::Heal { layer, .. } => return self.heal(member, *layer),
             other => return self.inject_environment_fault(member, other, seed),
         }
@@ -157,13 +158,13 @@ impl SimCluster {
     /// Injects a network, disk or clock fault, or queues a drain or resume. Returns false if the fault does not apply.
     fn inject_environment_fault(&mut self, member: MemberName, fault: &Fault, seed: u64) -> bool {
         match fault {
-            Fault::Loss { percent, .. } => self.update_all_links(member, |way| way.loss_percent = *percent),
-            Fault::Delay { ms, .. } => self.update_all_links(member, |way| way.delay_ms = *ms),
-            Fault::Jitter { ms, .. } => self.update_all_links(member, |way| way.jitter_ms = *ms),
+            Fault::Loss { percent, .. } => self.update_all_links(member, |link| link.loss_percent = *percent),
+            Fault::Delay { ms, .. } => self.update_all_links(member, |link| link.delay_ms = *ms),
+            Fault::Jitter { ms, .. } => self.update_all_links(member, |link| link.jitter_ms = *ms),
             Fault::Bandwidth { kbit, .. } => {
-                let here = self.hosts[&member].handle.ip;
-                for host in self.hosts.values().map(|host| host.handle.ip).filter(|host| *host != here) {
-                    self.links.update_faults((here, host), |way| way.kbit = *kbit);
+                let member_ip = self.hosts[&member].handle.ip;
+                for host in self.hosts.values().map(|host| host.handle.ip).filter(|host| *host != member_ip) {
+                    self.links.update_faults((member_ip, host), |link| link.kbit = *kbit);
                 }
             }
             Fault::Reset(_) => self.links.reset(self.hosts[&member].handle.ip),
@@ -218,21 +219,21 @@ impl SimCluster {
     }
 
     fn update_all_links(&self, member: MemberName, change: impl Fn(&mut LinkFaults)) {
-        let here = self.hosts[&member].handle.ip;
-        for host in self.hosts.values().map(|host| host.handle.ip).filter(|host| *host != here) {
-            self.links.update_faults((here, host), &change);
-            self.links.update_faults((host, here), &change);
+        let member_ip = self.hosts[&member].handle.ip;
+        for host in self.hosts.values().map(|host| host.handle.ip).filter(|host| *host != member_ip) {
+            self.links.update_faults((member_ip, host), &change);
+            self.links.update_faults((host, member_ip), &change);
         }
     }
 
     /// Refuses connections from other members to this one, and also its outgoing ones if `both` is set. Clients can
     /// still connect.
     fn refuse_connections(&self, member: MemberName, both: bool) {
-        let here = self.hosts[&member].handle.ip;
-        for host in self.hosts.values().map(|host| host.handle.ip).filter(|host| *host != here) {
-            self.links.refuse((host, here));
+        let member_ip = self.hosts[&member].handle.ip;
+        for host in self.hosts.values().map(|host| host.handle.ip).filter(|host| *host != member_ip) {
+            self.links.refuse((host, member_ip));
             if both {
-                self.links.refuse((here, host));
+                self.links.refuse((member_ip, host));
             }
         }
     }
@@ -243,60 +244,58 @@ impl SimCluster {
         other: &FaultTarget,
         roles: &ClusterRoles,
         seed: u64,
-        ways: (bool, bool),
+        is_symmetric: bool,
     ) -> InjectionResult {
-        let one = side.resolve(roles, seed);
+        let members = side.resolve(roles, seed);
         let other = other.resolve(roles, seed);
         // `FaultTarget::Rest` means every member that is not on the other side, and may be given for either side.
         let (side, other) = match side {
-            FaultTarget::Rest => (&one - &other, other),
-            _ => (one.clone(), &other - &one),
+            FaultTarget::Rest => (&members - &other, other),
+            _ => (members.clone(), &other - &members),
         };
         if side.is_empty() || other.is_empty() {
             return InjectionResult::skipped("there is nobody on the other side");
         }
-        for one in &side {
-            for two in &other {
-                let here = self.hosts[one].handle.ip;
-                let there = self.hosts[two].handle.ip;
-                if ways.0 {
-                    self.links.update_faults((here, there), |way| way.is_partitioned = true);
-                }
-                if ways.1 {
-                    self.links.update_faults((there, here), |way| way.is_partitioned = true);
+        for sender in &side {
+            for receiver in &other {
+                let sender_ip = self.hosts[sender].handle.ip;
+                let receiver_ip = self.hosts[receiver].handle.ip;
+                self.links.update_faults((sender_ip, receiver_ip), |link| link.is_partitioned = true);
+                if is_symmetric {
+                    self.links.update_faults((receiver_ip, sender_ip), |link| link.is_partitioned = true);
                 }
             }
         }
         let names =
             |members: &BTreeSet<MemberName>| members.iter().map(ToString::to_string).collect::<Vec<_>>().join("+");
-        let arrow = if ways.1 { "and" } else { "to" };
+        let arrow = if is_symmetric { "and" } else { "to" };
         InjectionResult::injected(format!("cut {} {arrow} {}", names(&side), names(&other)), side)
     }
 
     fn heal(&mut self, member: MemberName, layer: FaultLayer) -> bool {
-        let is = |one: FaultLayer| layer == one || layer == FaultLayer::Everything;
+        let should_heal = |candidate: FaultLayer| layer == candidate || layer == FaultLayer::Everything;
         let Some(host) = self.hosts.get_mut(&member) else { return false };
-        if is(FaultLayer::Disk) {
+        if should_heal(FaultLayer::Disk) {
             host.is_disk_broken = false;
             host.handle.disk.set_capacity(None);
             host.handle.disk.fail_syncs_after(u64::MAX);
             host.handle.slow_sync_ms.store(0, Ordering::Relaxed);
             host.next_crash = None;
         }
-        if is(FaultLayer::Clock) {
+        if should_heal(FaultLayer::Clock) {
             host.handle.clock_offset_ms.store(0, Ordering::Relaxed);
         }
-        if is(FaultLayer::Network) {
+        if should_heal(FaultLayer::Network) {
             self.links.heal(host.handle.ip);
         }
-        if is(FaultLayer::Process) {
+        if should_heal(FaultLayer::Process) {
             match host.process_state {
                 ProcessState::Up => {}
                 ProcessState::Paused => self.set_paused(member, false),
                 ProcessState::Down => self.start(member),
             }
         }
-        if is(FaultLayer::Operator) && member.role == MemberKind::Node {
+        if should_heal(FaultLayer::Operator) && member.role == MemberKind::Node {
             self.queue_node_action(member, "resume");
         }
         true

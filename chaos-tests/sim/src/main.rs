@@ -103,7 +103,7 @@ fn main() -> Result<ExitCode> {
 }
 
 fn program() -> Result<PathBuf> {
-    std::env::current_exe().context("where is this program")
+    std::env::current_exe().context("find the path of this executable")
 }
 
 fn read_schedule(path: &Path) -> Result<FaultSchedule> {
@@ -137,12 +137,12 @@ fn run_one(args: &SimRunArgs) -> Result<ExitCode> {
     if let Some(bug) = std::env::var("DOCENT_SABOTAGE").ok().filter(|bug| !bug.is_empty()) {
         sabotage::choose(&bug).map_err(anyhow::Error::msg)?;
     }
-    let ran = run::run(&SimPlan { seed, shape, schedule, trace: args.trace.clone(), verbose: args.log })?;
+    let result = run::run(&SimPlan { seed, shape, schedule, trace: args.trace.clone(), verbose: args.log })?;
     if let Some(path) = &args.history {
         let file = std::fs::File::create(path).with_context(|| format!("create {}", path.display()))?;
-        ran.history.write(&mut std::io::BufWriter::new(file))?;
+        result.history.write(&mut std::io::BufWriter::new(file))?;
     }
-    let report = SimReport::from_run(seed, &ran);
+    let report = SimReport::from_run(seed, &result);
     if args.report {
         println!("{}{}", batch::REPORT_LINE_PREFIX, serde_json::to_string(&report)?)
     } else {
@@ -158,8 +158,8 @@ fn print_report(report: &SimReport) {
     if let Some(reason) = &report.stuck {
         println!("     stuck: {reason}");
     }
-    for (sight, count) in &report.sights {
-        println!("{count:>10} {sight}");
+    for (kind, count) in &report.sights {
+        println!("{count:>10} {kind}");
     }
     let SimReport { seed, operations, simulated_s, trace, trace_lines, .. } = report;
     let verdict = if report.is_pass { "pass" } else { "FAIL" };
@@ -169,31 +169,33 @@ fn print_report(report: &SimReport) {
 }
 
 fn run_batch(seeds: &str, regressions: Option<&Path>, jobs: usize, json: bool) -> Result<ExitCode> {
-    let mut all = Vec::new();
+    let mut all_seeds = Vec::new();
     if let Some(path) = regressions {
         let text = std::fs::read_to_string(path).with_context(|| format!("read {}", path.display()))?;
         let lines = text.lines().map(|line| line.split('#').next().unwrap_or_default().trim());
         for line in lines.filter(|line| !line.is_empty()) {
-            all.push(line.parse::<u64>().with_context(|| format!("{line:?} in {} is no seed", path.display()))?);
+            all_seeds.push(
+                line.parse::<u64>().with_context(|| format!("{line:?} in {} is not a valid seed", path.display()))?,
+            );
         }
     }
     if !seeds.is_empty() {
         let range =
             seeds.split_once("..").and_then(|(from, to)| Some((from.parse::<u64>().ok()?, to.parse::<u64>().ok()?)));
         let Some((from, to)) = range else { bail!("--seeds {seeds:?}: A..B was expected, such as 1..200") };
-        all.extend(from..=to);
+        all_seeds.extend(from..=to);
     }
-    if all.is_empty() {
+    if all_seeds.is_empty() {
         bail!("no seeds: give --seeds A..B, --regressions FILE, or both");
     }
-    let say = |line: &str| {
+    let print_line = |line: &str| {
         if !json {
             println!("{line}")
         }
     };
-    let summary = batch::run_batch(&program()?, &all, jobs, &say)?;
+    let summary = batch::run_batch(&program()?, &all_seeds, jobs, &print_line)?;
     for line in &summary.vacuous {
-        say(&format!("vacuous: {line}"));
+        print_line(&format!("vacuous: {line}"));
     }
     println!("{}", serde_json::to_string(&summary)?);
     Ok(if summary.is_pass() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
@@ -201,12 +203,12 @@ fn run_batch(seeds: &str, regressions: Option<&Path>, jobs: usize, json: bool) -
 
 fn shrink(seed: u64, schedule: Option<&Path>, budget: u32) -> Result<ExitCode> {
     let schedule = schedule.map(read_schedule).transpose()?;
-    let found = batch::shrink(&program()?, seed, schedule, budget, &|line| eprintln!("{line}"))?;
+    let minimized = batch::shrink(&program()?, seed, schedule, budget, &|line| eprintln!("{line}"))?;
     println!(
         "# {} runs; {}",
-        found.tries,
-        if found.is_minimal { "nothing smaller fails" } else { "the budget ended first" }
+        minimized.tries,
+        if minimized.is_minimal { "nothing smaller fails" } else { "the budget ended first" }
     );
-    print!("{}", found.schedule);
+    print!("{}", minimized.schedule);
     Ok(ExitCode::SUCCESS)
 }

@@ -43,9 +43,9 @@ impl SimNet {
             if passes { Poll::Ready(()) } else { Poll::Pending }
         })
         .await;
-        tokio::time::sleep(self.links.sample_delay(out) + self.links.sample_delay(back)).await; // simulated: the delay that is the fault
+        tokio::time::sleep(self.links.sample_delay(out) + self.links.sample_delay(back)).await; // simulated: injected network latency
         if self.links.machine(there.ip()) != MachineState::Up || self.links.is_refused(out) {
-            tokio::time::sleep(REFUSAL_DELAY).await; // simulated: what a refusal takes on the wire
+            tokio::time::sleep(REFUSAL_DELAY).await; // simulated: the round trip of a refused connection
             return Err(io::ErrorKind::ConnectionRefused.into());
         }
         let stream = TcpStream::connect(there).await?;
@@ -176,7 +176,7 @@ impl AsyncRead for SimSocket {
             if has_rate {
                 late += self.links.transmission_time(self.incoming, came, turmoil::sim_elapsed().unwrap_or_default());
             }
-            self.delay = (!late.is_zero()).then(|| Box::pin(tokio::time::sleep(late))); // simulated: the delay that is the fault
+            self.delay = (!late.is_zero()).then(|| Box::pin(tokio::time::sleep(late))); // simulated: injected network latency
         }
         if let Some(late) = &mut self.delay {
             ready!(late.as_mut().poll(cx));

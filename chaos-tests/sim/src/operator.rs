@@ -90,7 +90,7 @@ impl OperatorQueue {
                 let error_response = execute_request(&net, &gateways, &order).await.err();
                 self.results.borrow_mut().push(OperatorResult { request: order, sent_at: from, error: error_response });
             }
-            tokio::time::sleep(POLL_INTERVAL).await; // simulated: between two rounds of asking every node whether it is ready
+            tokio::time::sleep(POLL_INTERVAL).await; // simulated: the readiness polling interval
         }
     }
 }

@@ -14,13 +14,16 @@ impl SimCluster {
     /// Describes the first unfinished job, move or catch-up that it finds. Returns `None` if the cluster is quiescent.
     pub fn pending_work(&self) -> Option<String> {
         let up = self.hosts.iter().filter(|(_, host)| host.process_state == ProcessState::Up);
-        let each = up.flat_map(|(member, host)| host.handle.groups().into_iter().map(|status| (*member, status)));
+        let statuses = up.flat_map(|(member, host)| host.handle.groups().into_iter().map(|status| (*member, status)));
         let replicas: ReplicaStatuses =
-            each.map(|(member, status)| ((status.group, status.replica), (member, status))).collect();
-        let catalog = self.moves.cluster_metadata();
-        let jobs =
-            catalog.jobs.values().find(|job| !job.state.is_finished()).map(|job| format!("job {} is not over", job.id));
-        let moves = catalog.shards.values().find_map(|shard| self.check_fully_replicated(shard).err());
+            statuses.map(|(member, status)| ((status.group, status.replica), (member, status))).collect();
+        let metadata = self.moves.cluster_metadata();
+        let jobs = metadata
+            .jobs
+            .values()
+            .find(|job| !job.state.is_finished())
+            .map(|job| format!("job {} is not over", job.id));
+        let moves = metadata.shards.values().find_map(|shard| self.check_fully_replicated(shard).err());
         let mut groups: Vec<u64> = replicas.keys().map(|(group, _)| *group).collect();
         groups.dedup();
         jobs.or(moves).or_else(|| groups.into_iter().find_map(|group| check_caught_up(group, &replicas).err()))
@@ -31,22 +34,22 @@ impl SimCluster {
         if shard.active_move.is_some() {
             return Err(format!("a replica of {name} is on its way"));
         }
-        let wanted = self.nodes().len().min(self.topology.replication as usize);
-        let there = shard.replicas.iter().filter(|replica| self.node_exists(replica.node)).count();
-        if there < wanted { Err(format!("{name} has {there} of {wanted} replicas")) } else { Ok(()) }
+        let required = self.nodes().len().min(self.topology.replication as usize);
+        let live_count = shard.replicas.iter().filter(|replica| self.node_exists(replica.node)).count();
+        if live_count < required { Err(format!("{name} has {live_count} of {required} replicas")) } else { Ok(()) }
     }
 }
 
 /// Checks that every voter of a group has applied the leader's whole log, and has purged no entries beyond its Raft
 /// snapshot.
-fn check_caught_up(number: u64, replicas: &ReplicaStatuses) -> Result<(), String> {
-    let name = group_name(number);
-    let of_group = || replicas.range((number, 0)..=(number, u64::MAX)).map(|(_, of)| of);
-    let Some((_, leader)) = of_group().find(|(_, status)| status.is_leader()) else {
+fn check_caught_up(group_id: u64, replicas: &ReplicaStatuses) -> Result<(), String> {
+    let name = group_name(group_id);
+    let group_replicas = || replicas.range((group_id, 0)..=(group_id, u64::MAX)).map(|(_, replica)| replica);
+    let Some((_, leader)) = group_replicas().find(|(_, status)| status.is_leader()) else {
         return Err(format!("{name} has no leader"));
     };
     for voter in leader.voters.iter() {
-        let Some((member, status)) = replicas.get(&(number, *voter)) else {
+        let Some((member, status)) = replicas.get(&(group_id, *voter)) else {
             return Err(format!("replica {voter} of {name} is nowhere"));
         };
         if status.applied_index < leader.last_index {

@@ -90,52 +90,47 @@ struct SimRun {
 /// # Errors
 /// Fails if the simulation itself breaks. Violations by Docent are reported in the [`SimResult`] instead.
 pub fn run(plan: &SimPlan) -> Result<SimResult> {
-    let file = plan.trace.as_ref().map(std::fs::File::create).transpose().context("create the file of the trace")?;
+    let file = plan.trace.as_ref().map(std::fs::File::create).transpose().context("create the trace file")?;
     let trace = RunTrace::new(file);
     let log = LogCapture::default();
     log.install(trace.clone(), plan.verbose);
-    let shape = plan.shape.clone();
-    let cluster = SimCluster::new(shape.clone(), plan.seed, trace.clone(), log)?;
+    let topology = plan.shape.clone();
+    let cluster = SimCluster::new(topology.clone(), plan.seed, trace.clone(), log)?;
     let mut run = SimRun {
         cluster,
-        recorder: HistoryRecorder::new(header(plan, &shape)),
+        recorder: HistoryRecorder::new(header(plan, &topology)),
         operator: OperatorQueue::default(),
         should_start: Rc::default(),
         should_stop: Rc::default(),
-        running_clients: Rc::new(Cell::new(shape.clients)),
+        running_clients: Rc::new(Cell::new(topology.clients)),
         begin_identity_audit: Rc::default(),
         identity_audit: ResultSlot::default(),
         last_roles: Default::default(),
     };
     run.add_clients(plan.seed);
     run.add_identity_client(plan.seed);
-    let stuck = run.run_phases(&plan.schedule)?;
+    let stuck_reason = run.run_phases(&plan.schedule)?;
     run.forward_pending();
-    for (what, count) in std::mem::take(&mut run.cluster.observation_counts) {
-        run.recorder.observe(run.cluster.now(), Observation::Seen { what, count });
+    for (kind, count) in std::mem::take(&mut run.cluster.observation_counts) {
+        run.recorder.observe(run.cluster.now(), Observation::Seen { what: kind, count });
     }
     run.close_logs();
-    let simulated = run.cluster.now();
-    Ok(SimResult {
-        history: run.recorder.finish(),
-        trace: trace.digest(),
-        simulated_time: simulated,
-        stuck_reason: stuck,
-    })
+    let simulated_time = run.cluster.now();
+    Ok(SimResult { history: run.recorder.finish(), trace: trace.digest(), simulated_time, stuck_reason })
 }
 
-fn header(plan: &SimPlan, shape: &SimTopology) -> HistoryHeader {
+fn header(plan: &SimPlan, topology: &SimTopology) -> HistoryHeader {
     HistoryHeader {
         format: HISTORY_FORMAT_VERSION,
         world: BackendKind::Sim,
         scenario: "sim".to_owned(),
         seed: plan.seed,
         schedule: plan.schedule.to_string(),
-        nodes: shape.nodes,
-        coordinators: shape.coordinators,
-        replication: shape.replication,
-        user_shards: shape.user_shards,
-        item_shards: shape.item_shards,
+        nodes: topology.nodes,
+        coordinators: topology.coordinators,
+        replication: topology.replication,
+        user_shards: topology.user_shards,
+        item_shards: topology.item_shards,
         election_timeout_max_ms: MAX_ELECTION_TIMEOUT_MS,
     }
 }
@@ -143,24 +138,22 @@ fn header(plan: &SimPlan, shape: &SimTopology) -> HistoryHeader {
 impl SimRun {
     fn add_clients(&mut self, seed: u64) {
         let gateways = self.cluster.gateways();
-        let desk = self.operator.clone();
+        let operator = self.operator.clone();
         let links = self.cluster.links.clone();
-        let here = self.cluster.address("operator");
-        self.cluster.add_client("operator", desk.run(here, links, gateways.clone()));
+        let local_ip = self.cluster.address("operator");
+        self.cluster.add_client("operator", operator.run(local_ip, links, gateways.clone()));
         for number in 0..self.cluster.topology.clients {
             let name = format!("client-{number}");
             let mut client = self.new_client(&name, number, seed);
-            let begin = self.should_start.clone();
-            let left = self.running_clients.clone();
+            let should_start = self.should_start.clone();
+            let running_clients = self.running_clients.clone();
             self.cluster.add_client(&name, async move {
+                wait_for(&should_start).await;
                 if number == 0 {
-                    wait_for(&begin).await;
                     client.prepare().await;
-                } else {
-                    wait_for(&begin).await;
                 }
                 client.run().await;
-                left.set(left.get() - 1);
+                running_clients.set(running_clients.get() - 1);
             });
         }
     }
@@ -177,16 +170,16 @@ impl SimRun {
             takes_snapshots_under_load: self.cluster.topology.slow_link.is_none(),
             ids: RefCell::default(),
         };
-        let begin = self.should_start.clone();
-        let is_finished = self.should_stop.clone();
-        let left = self.running_clients.clone();
+        let should_start = self.should_start.clone();
+        let should_stop = self.should_stop.clone();
+        let running_clients = self.running_clients.clone();
         let begin_audit = self.begin_identity_audit.clone();
         let audit = self.identity_audit.clone();
-        left.set(left.get() + 1);
+        running_clients.set(running_clients.get() + 1);
         self.cluster.add_client(name, async move {
-            wait_for(&begin).await;
-            client.run(&is_finished).await;
-            left.set(left.get() - 1);
+            wait_for(&should_start).await;
+            client.run(&should_stop).await;
+            running_clients.set(running_clients.get() - 1);
             wait_for(&begin_audit).await;
             audit.fill(client.audit().await);
         });
@@ -209,9 +202,12 @@ impl SimRun {
     /// Runs all phases. Returns the reason if the run got stuck.
     fn run_phases(&mut self, schedule: &FaultSchedule) -> Result<Option<String>> {
         let nodes = self.cluster.topology.nodes as usize;
-        let desk = self.operator.clone();
-        if !self.tick_until(BOOTSTRAP_TIMEOUT, |_| desk.ready_count() == nodes)? {
-            return Ok(Some(format!("the cluster was not born: {} of {nodes} nodes are ready", desk.ready_count())));
+        let operator = self.operator.clone();
+        if !self.tick_until(BOOTSTRAP_TIMEOUT, |_| operator.ready_count() == nodes)? {
+            return Ok(Some(format!(
+                "the cluster did not bootstrap: {} of {nodes} nodes are ready",
+                operator.ready_count()
+            )));
         }
         self.start_phase(RunPhase::Baseline);
         self.should_start.set(true);
@@ -229,9 +225,9 @@ impl SimRun {
         self.start_phase(RunPhase::Converge);
         self.tick_until(CONVERGE_DURATION, |_| false)?;
         self.should_stop.set(true);
-        let left = self.running_clients.clone();
-        if !self.tick_until(AUDIT_TIMEOUT, |_| left.get() == 0)? {
-            bail!("clients did not end: {} are left", left.get());
+        let running_clients = self.running_clients.clone();
+        if !self.tick_until(AUDIT_TIMEOUT, |_| running_clients.get() == 0)? {
+            bail!("{} client(s) did not stop in time", running_clients.get());
         }
         self.wait_until_quiescent()?;
         self.start_phase(RunPhase::Audit);
@@ -248,17 +244,17 @@ impl SimRun {
     }
 
     fn start_phase(&mut self, phase: RunPhase) {
-        let at = self.cluster.now();
+        let now = self.cluster.now();
         self.cluster.record_trace("phase", format_args!("{phase}"));
-        self.recorder.record_phase(PhaseRecord { at_us: to_micros(at), phase });
+        self.recorder.record_phase(PhaseRecord { at_us: to_micros(now), phase });
     }
 
     /// Advances the simulation until the condition holds or the timeout expires. Returns true if the condition was met.
-    fn tick_until(&mut self, within: Duration, is_so: impl Fn(&SimCluster) -> bool) -> Result<bool> {
-        let end = self.cluster.now() + within;
+    fn tick_until(&mut self, timeout: Duration, condition: impl Fn(&SimCluster) -> bool) -> Result<bool> {
+        let end = self.cluster.now() + timeout;
         while self.cluster.now() < end {
             self.tick()?;
-            if is_so(&self.cluster) {
+            if condition(&self.cluster) {
                 return Ok(true);
             }
         }
@@ -281,50 +277,50 @@ impl SimRun {
 
     /// Forwards new requests to the operator, and records finished requests and new observations in the history.
     fn forward_pending(&mut self) {
-        for order in std::mem::take(&mut self.cluster.operator_requests) {
-            self.operator.submit(order);
+        for request in std::mem::take(&mut self.cluster.operator_requests) {
+            self.operator.submit(request);
         }
         let now = self.cluster.now();
-        for OperatorResult { request: OperatorRequest { fault, path, body }, sent_at: from, error: error_response } in
-            self.operator.take_results()
-        {
-            let told = format!("POST {path} {body}: {}", error_response.as_deref().unwrap_or("done"));
-            self.cluster.record_trace("order", format_args!("{told}"));
+        for result in self.operator.take_results() {
+            let OperatorResult { request, sent_at, error } = result;
+            let OperatorRequest { fault, path, body } = request;
+            let description = format!("POST {path} {body}: {}", error.as_deref().unwrap_or("done"));
+            self.cluster.record_trace("order", format_args!("{description}"));
             let Some(fault) = fault else {
-                self.cluster.observations.push((now, Observation::Note { text: told }));
+                self.cluster.observations.push((now, Observation::Note { text: description }));
                 continue;
             };
-            let applied = match error_response {
-                None => InjectionResult::injected(told, []),
-                Some(_) => InjectionResult::indeterminate(told),
+            let applied = match error {
+                None => InjectionResult::injected(description, []),
+                Some(_) => InjectionResult::indeterminate(description),
             };
-            let from_us = to_micros(from);
+            let from_us = to_micros(sent_at);
             let at_us = to_micros(now);
             self.recorder.record_fault(FaultRecord { from_us, at_us, step: None, fault, is_end: false, applied });
         }
-        for (at, what) in std::mem::take(&mut self.cluster.observations) {
-            self.recorder.observe(at, what);
+        for (observed_at, observation) in std::mem::take(&mut self.cluster.observations) {
+            self.recorder.observe(observed_at, observation);
         }
     }
 
     fn run_chaos_phase(&mut self, schedule: &FaultSchedule) -> Result<()> {
         let started = self.cluster.now();
-        let mut conductor = Nemesis::new(schedule.clone());
+        let mut nemesis = Nemesis::new(schedule.clone());
         let length = Duration::from_millis(CHAOS_MS.max(schedule.length_ms()));
         while self.cluster.now() < started + length {
             self.tick()?;
             let now = self.cluster.now();
-            let done = conductor.advance(&mut self.cluster, (now - started).as_millis() as u64);
-            self.record_nemesis_actions(done);
+            let actions = nemesis.advance(&mut self.cluster, (now - started).as_millis() as u64);
+            self.record_nemesis_actions(actions);
         }
-        let never = conductor.finish();
-        self.record_nemesis_actions(never);
+        let unfired_actions = nemesis.finish();
+        self.record_nemesis_actions(unfired_actions);
         Ok(())
     }
 
-    fn record_nemesis_actions(&mut self, done: Vec<docent_trial::schedule::NemesisAction>) {
+    fn record_nemesis_actions(&mut self, actions: Vec<docent_trial::schedule::NemesisAction>) {
         let at_us = to_micros(self.cluster.now());
-        for docent_trial::schedule::NemesisAction { step, fault, is_end, result: applied } in done {
+        for docent_trial::schedule::NemesisAction { step, fault, is_end, result: applied } in actions {
             self.recorder.record_fault(FaultRecord { from_us: at_us, at_us, step: Some(step), fault, is_end, applied });
         }
     }
@@ -346,17 +342,19 @@ impl SimRun {
     /// it is.
     fn wait_until_quiescent(&mut self) -> Result<()> {
         let end = self.cluster.now() + QUIESCENCE_TIMEOUT;
-        let mut busy = (self.cluster.now(), String::new());
-        while self.cluster.now() < end && self.cluster.now() < busy.0 + QUIET_PERIOD {
+        let mut last_busy_at = self.cluster.now();
+        let mut last_reason = String::new();
+        while self.cluster.now() < end && self.cluster.now() < last_busy_at + QUIET_PERIOD {
             // Poll at the same interval at which roles are sampled.
             self.tick_until(ROLES_POLL_INTERVAL, |_| false)?;
             if let Some(reason) = self.cluster.pending_work() {
-                busy = (self.cluster.now(), reason);
+                last_busy_at = self.cluster.now();
+                last_reason = reason;
             }
         }
         if self.cluster.now() >= end {
             let now = self.cluster.now();
-            let text = format!("not at rest {} s after the last call: {}", QUIESCENCE_TIMEOUT.as_secs(), busy.1);
+            let text = format!("not at rest {} s after the last call: {last_reason}", QUIESCENCE_TIMEOUT.as_secs());
             self.cluster.record_trace("unrest", format_args!("{text}"));
             self.recorder.observe(now, Observation::Note { text });
         }
@@ -365,12 +363,14 @@ impl SimRun {
 
     fn audit(&mut self) -> Result<Option<String>> {
         let nodes = self.cluster.nodes().len();
-        let desk = self.operator.clone();
-        let asked = self.operator.poll_count();
-        if !self.tick_until(AUDIT_TIMEOUT, |_| desk.poll_count() > asked + 1 && desk.ready_count() == nodes)? {
+        let operator = self.operator.clone();
+        let initial_poll_count = self.operator.poll_count();
+        if !self.tick_until(AUDIT_TIMEOUT, |_| {
+            operator.poll_count() > initial_poll_count + 1 && operator.ready_count() == nodes
+        })? {
             return Ok(Some(format!(
-                "{} of {nodes} nodes are ready long after everything was healed",
-                desk.ready_count()
+                "only {} of {nodes} nodes became ready after all faults were healed",
+                operator.ready_count()
             )));
         }
         self.begin_identity_audit.set(true);
@@ -378,7 +378,7 @@ impl SimRun {
         match self.wait_with_timeout(AUDIT_TIMEOUT, &self.identity_audit.clone())? {
             Some(Ok(())) => {}
             Some(Err(reason)) => return Ok(Some(reason)),
-            None => return Ok(Some("the audit of merged users did not end".to_owned())),
+            None => return Ok(Some("the audit of merged users timed out".to_owned())),
         }
         if let Some(reason) = self.export()? {
             return Ok(Some(format!("the events cannot be exported: {reason}")));
@@ -407,38 +407,37 @@ impl SimRun {
     }
 
     fn export(&mut self) -> Result<Option<String>> {
-        let mut last = String::new();
+        let mut last_error = String::new();
         for node in self.cluster.nodes() {
             let slot = ResultSlot::default();
             self.cluster.send_task(node, audit::export_task(slot.clone()));
-            let found = self.wait(&slot)?;
-            match found {
+            match self.wait(&slot)? {
                 Some(Ok(events)) => {
                     self.cluster.record_exported_events(&events);
                     return Ok(None);
                 }
-                Some(Err(why)) => last = why,
-                None => last = format!("{node} did not answer"),
+                Some(Err(reason)) => last_error = reason,
+                None => last_error = format!("{node} did not answer"),
             }
         }
-        Ok(Some(last))
+        Ok(Some(last_error))
     }
 
     fn compare_replicas(&mut self) -> Result<Option<String>> {
-        let mut last = String::new();
+        let mut last_error = String::new();
         for node in self.cluster.nodes() {
             let slot = ResultSlot::default();
             self.cluster.send_task(node, audit::compare_replicas_task(slot.clone()));
             match self.wait(&slot)? {
-                Some(Ok(found)) => {
-                    self.cluster.record_digests(&found);
+                Some(Ok(digests)) => {
+                    self.cluster.record_digests(&digests);
                     return Ok(None);
                 }
-                Some(Err(why)) => last = why,
-                None => last = format!("{node} did not answer"),
+                Some(Err(reason)) => last_error = reason,
+                None => last_error = format!("{node} did not answer"),
             }
         }
-        Ok(Some(last))
+        Ok(Some(last_error))
     }
 
     fn wait<T>(&mut self, slot: &ResultSlot<T>) -> Result<Option<T>> {
@@ -449,8 +448,8 @@ impl SimRun {
         let end = self.cluster.now() + timeout;
         while self.cluster.now() < end {
             self.tick()?;
-            if let Some(found) = slot.take() {
-                return Ok(Some(found));
+            if let Some(result) = slot.take() {
+                return Ok(Some(result));
             }
         }
         Ok(None)
@@ -459,6 +458,6 @@ impl SimRun {
 
 async fn wait_for(flag: &Cell<bool>) {
     while !flag.get() {
-        tokio::time::sleep(TICK).await; // simulated: the flag is set between ticks, by who has no task that could wake this one
+        tokio::time::sleep(TICK).await; // simulated: the flag is set between ticks, where no task can wake this one
     }
 }

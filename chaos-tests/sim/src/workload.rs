@@ -83,36 +83,36 @@ impl SimClient {
 
     /// Makes random calls until the client is asked to stop.
     pub async fn run(mut self) {
-        let mut sent = 0;
+        let mut sent_count = 0;
         let mut session = None;
         while !self.should_stop.get() {
             let pause = PAUSE_MS.0 + self.rng.below(PAUSE_MS.1 - PAUSE_MS.0);
-            tokio::time::sleep(Duration::from_millis(pause)).await; // simulated: a client thinks
-            let die = if self.long_attribute_count > 0 && self.rng.with_probability_percent(LONG_PROFILE_PERCENT) {
+            tokio::time::sleep(Duration::from_millis(pause)).await; // simulated: the client's think time
+            let draw = if self.long_attribute_count > 0 && self.rng.with_probability_percent(LONG_PROFILE_PERCENT) {
                 PUT_USER
             } else {
                 self.rng.below(100)
             };
-            match die {
+            match draw {
                 0..=1 => self.resend_acked_events(None).await,
                 2..=3 => self.delete_acked_event().await,
                 4..=54 => {
                     let batch = 1 + self.rng.below(3);
-                    let calls = (0..batch).map(|_| self.random_event(&mut sent)).collect();
+                    let calls = (0..batch).map(|_| self.random_event(&mut sent_count)).collect();
                     self.send_events(calls).await;
                 }
                 55..=67 => {
-                    let with = if self.rng.with_probability_percent(50) { session.take() } else { None };
+                    let session_token = if self.rng.with_probability_percent(50) { session.take() } else { None };
                     let user = user(self.rng.below(USER_COUNT));
                     let n = 5;
-                    let call = ClientCall::Recommend { user, n, exclude: BTreeSet::new(), session: with };
+                    let call = ClientCall::Recommend { user, n, exclude: BTreeSet::new(), session: session_token };
                     let outcome = self.call(call).await;
                     if let CallOutcome::Ok(CallResponse::Listing(recommendation)) = outcome {
                         session = recommendation.session;
                     }
                 }
-                die => {
-                    let call = self.random_other_call(die);
+                draw => {
+                    let call = self.random_other_call(draw);
                     let outcome = self.call(call.clone()).await;
                     if let (ClientCall::EraseUser { user }, CallOutcome::Ok(_)) = (&call, outcome) {
                         self.resend_acked_events(Some(user)).await;
@@ -123,8 +123,8 @@ impl SimClient {
     }
 
     /// Resends up to ten acknowledged events, as a late import would. If a user is given, only their events are resent.
-    async fn resend_acked_events(&mut self, of: Option<&str>) {
-        let is_wanted = |call: &&ClientCall| of.is_none() || call.user() == of;
+    async fn resend_acked_events(&mut self, only_user: Option<&str>) {
+        let is_wanted = |call: &&ClientCall| only_user.is_none() || call.user() == only_user;
         let old: Vec<ClientCall> = self.acked.iter().filter(is_wanted).take(10).cloned().collect();
         if !old.is_empty() {
             self.send_events(old).await;
@@ -136,26 +136,26 @@ impl SimClient {
         if self.acked.is_empty() {
             return;
         }
-        let place = self.rng.below(self.acked.len() as u64) as usize;
-        if let Some(ClientCall::Event { event_id, user, .. }) = self.acked.remove(place) {
+        let index = self.rng.below(self.acked.len() as u64) as usize;
+        if let Some(ClientCall::Event { event_id, user, .. }) = self.acked.remove(index) {
             self.call(ClientCall::TakeBack { event_id, user }).await;
         }
     }
 
-    fn random_event(&mut self, sent: &mut u64) -> ClientCall {
-        *sent += 1;
+    fn random_event(&mut self, sent_count: &mut u64) -> ClientCall {
+        *sent_count += 1;
         ClientCall::Event {
-            event_id: format!("c{}-{sent}", self.number),
+            event_id: format!("c{}-{sent_count}", self.number),
             user: user(self.rng.below(USER_COUNT)),
             item: item(self.rng.below(ITEM_COUNT)),
             event_type: "like".to_owned(),
         }
     }
 
-    fn random_other_call(&mut self, die: u64) -> ClientCall {
+    fn random_other_call(&mut self, draw: u64) -> ClientCall {
         let user = user(self.rng.below(USER_COUNT));
         let item = item(self.rng.below(ITEM_COUNT));
-        match die {
+        match draw {
             68 => ClientCall::ReadSchema {},
             69 => ClientCall::SetSchema { weight: 1 + self.rng.below(9) as u32 },
             70..=73 => ClientCall::SetConsent {
@@ -192,8 +192,8 @@ impl SimClient {
     }
 
     fn random_gateway(&mut self) -> (MemberName, String) {
-        let place = self.rng.below(self.gateways.len() as u64) as usize;
-        self.gateways[place].clone()
+        let index = self.rng.below(self.gateways.len() as u64) as usize;
+        self.gateways[index].clone()
     }
 
     /// Makes one call through a random gateway, and records it in the history.
@@ -202,10 +202,10 @@ impl SimClient {
         let (method, path, body) = encode_request(&call);
         let id = self.recorder.record_call(self.number, gateway, call.clone());
         let is_up = self.is_up(&addr);
-        let answered = self.send_request(&addr, method, &path, body.as_ref()).await;
-        let outcome = match answered {
-            Ok(answer) => response_decoder::decode_outcome(&call, &answer),
-            Err(none) => self.failure_outcome(&none, is_up && self.is_up(&addr)),
+        let result = self.send_request(&addr, method, &path, body.as_ref()).await;
+        let outcome = match result {
+            Ok(response) => response_decoder::decode_outcome(&call, &response),
+            Err(failure) => self.failure_outcome(&failure, is_up && self.is_up(&addr)),
         };
         self.recorder.record_return(id, outcome.clone());
         outcome
@@ -221,13 +221,13 @@ impl SimClient {
             let new = calls.iter().zip(&outcomes).filter(|(_, outcome)| is_new(outcome));
             self.acked.extend(new.map(|(call, _)| call.clone()));
             self.acked.drain(..self.acked.len().saturating_sub(MAX_REMEMBERED_EVENTS));
-            let is_open = |outcome: &CallOutcome| !matches!(outcome, CallOutcome::Ok(_));
-            let left = calls.into_iter().zip(&outcomes).filter(|(_, outcome)| is_open(outcome));
-            calls = left.map(|(call, _)| call).collect();
+            let needs_retry = |outcome: &CallOutcome| !matches!(outcome, CallOutcome::Ok(_));
+            let unacked = calls.into_iter().zip(&outcomes).filter(|(_, outcome)| needs_retry(outcome));
+            calls = unacked.map(|(call, _)| call).collect();
             if calls.is_empty() || self.should_stop.get() {
                 return;
             }
-            tokio::time::sleep(Duration::from_millis(50 + self.rng.below(200))).await; // simulated: before the same is sent again
+            tokio::time::sleep(Duration::from_millis(50 + self.rng.below(200))).await; // simulated: retry backoff
         }
     }
 
@@ -238,8 +238,8 @@ impl SimClient {
             calls.iter().map(|call| self.recorder.record_call(self.number, gateway, call.clone())).collect();
         let is_up = self.is_up(&addr);
         let outcomes = match self.send_request(&addr, "POST", "/v1/events", Some(&body)).await {
-            Ok(answer) => response_decoder::decode_event_outcomes(calls.len(), &answer),
-            Err(none) => vec![self.failure_outcome(&none, is_up && self.is_up(&addr)); calls.len()],
+            Ok(response) => response_decoder::decode_event_outcomes(calls.len(), &response),
+            Err(failure) => vec![self.failure_outcome(&failure, is_up && self.is_up(&addr)); calls.len()],
         };
         for (id, outcome) in ids.into_iter().zip(&outcomes) {
             self.recorder.record_return(id, outcome.clone());
@@ -264,9 +264,9 @@ impl SimClient {
         host.is_some_and(|host: IpAddr| self.links.machine(host) == MachineState::Up)
     }
 
-    fn failure_outcome(&self, none: &HttpFailure, was_up: bool) -> CallOutcome {
-        let error_response = CallError { is_of_gateway: !was_up, ..CallError::new(none.kind, "") };
-        if none.is_unsent { CallOutcome::Rejected(error_response) } else { CallOutcome::Unknown(error_response) }
+    fn failure_outcome(&self, failure: &HttpFailure, was_up: bool) -> CallOutcome {
+        let error = CallError { is_of_gateway: !was_up, ..CallError::new(failure.kind, "") };
+        if failure.is_unsent { CallOutcome::Rejected(error) } else { CallOutcome::Unknown(error) }
     }
 }
 

@@ -20,86 +20,82 @@ const SIM_AND_LOCAL: &[BackendKind] = &[BackendKind::Sim, BackendKind::Local];
 const LOCAL_ONLY: &[BackendKind] = &[BackendKind::Local];
 const ALL_BACKENDS: &[BackendKind] = &[BackendKind::Sim, BackendKind::Local, BackendKind::Drill];
 
-const fn row(name: &'static str, what: &'static str, worlds: &'static [BackendKind]) -> MatrixRow {
-    MatrixRow { name, description: what, backends: worlds, missing_feature: None }
+const fn row(name: &'static str, description: &'static str, backends: &'static [BackendKind]) -> MatrixRow {
+    MatrixRow { name, description, backends, missing_feature: None }
 }
 
 const fn unsupported_row(
     name: &'static str,
-    what: &'static str,
-    worlds: &'static [BackendKind],
-    lacks: &'static str,
+    description: &'static str,
+    backends: &'static [BackendKind],
+    missing_feature: &'static str,
 ) -> MatrixRow {
-    MatrixRow { name, description: what, backends: worlds, missing_feature: Some(lacks) }
+    MatrixRow { name, description, backends, missing_feature: Some(missing_feature) }
 }
 
 /// All required scenarios.
 pub const MATRIX: &[MatrixRow] = &[
     row("leader-loss", "the node that leads most shards is killed", ALL_BACKENDS),
     row("follower-loss", "a node that leads few shards is killed", ALL_BACKENDS),
-    row("node-loss-under-write-load", "a node is killed while many events come in", ALL_BACKENDS),
-    row("rolling-restart", "every member is restarted in order, one after the other", ALL_BACKENDS),
+    row("node-loss-under-write-load", "a node is killed under a heavy write load", ALL_BACKENDS),
+    row("rolling-restart", "every member is restarted gracefully, one at a time", ALL_BACKENDS),
     row("whole-cluster-kill", "every process is killed at once and started again", SIM_AND_LOCAL),
-    row("whole-cluster-power-loss", "every process ends at once and nothing unsynced is left", SIM_AND_LOCAL),
-    row("coordinator-leader-loss", "the coordinator that leads is killed", ALL_BACKENDS),
-    row("coordinator-quorum-loss", "most coordinators are dead: queries and events go on", SIM_AND_LOCAL),
-    row("partition-symmetric", "a node is cut off from everybody", SIM_AND_LOCAL),
-    row("partition-asymmetric", "a node hears nobody, or is heard by nobody", SIM_AND_LOCAL),
-    row("partition-bridge", "two nodes hear only the third, not each other", SIM_AND_LOCAL),
-    row("minority-leader", "a leader is isolated with its clients: no stale read, no zombie ack", SIM_AND_LOCAL),
-    row("refused-leader", "a leader is taken for dead while it serves its clients: no stale read", SIM_AND_LOCAL),
-    row("pause-between-check-and-reply", "a leader is stopped between its check and its reply", SIM_AND_LOCAL),
-    row("flapping-node", "a node comes and goes: the term must not climb", SIM_AND_LOCAL),
-    row("slow-disk", "the syncs of a node are slow", SIM_AND_LOCAL),
-    row("full-disk", "a node's disk is full: writes refused, reads go on", SIM_AND_LOCAL),
-    row("sync-error", "the syncs of a node fail", SIM_AND_LOCAL),
-    row("clock-jump", "a node's clock jumps: no promise depends on it", SIM_AND_LOCAL),
+    row("whole-cluster-power-loss", "every process loses power at once, and unsynced writes are lost", SIM_AND_LOCAL),
+    row("coordinator-leader-loss", "the coordinator leader is killed", ALL_BACKENDS),
+    row("coordinator-quorum-loss", "the coordinators lose quorum: queries and events still succeed", SIM_AND_LOCAL),
+    row("partition-symmetric", "a node is partitioned from all other members", SIM_AND_LOCAL),
+    row("partition-asymmetric", "a node loses all inbound or all outbound traffic", SIM_AND_LOCAL),
+    row("partition-bridge", "two nodes can reach a third, but not each other", SIM_AND_LOCAL),
+    row("minority-leader", "a leader is isolated with its clients: no stale read, no false ack", SIM_AND_LOCAL),
+    row("refused-leader", "a leader is presumed dead while it serves clients: no stale read", SIM_AND_LOCAL),
+    row("pause-between-check-and-reply", "a leader pauses between its leadership check and its reply", SIM_AND_LOCAL),
+    row("flapping-node", "a node repeatedly disconnects: the term must not keep rising", SIM_AND_LOCAL),
+    row("slow-disk", "fsync is slow on one node", SIM_AND_LOCAL),
+    row("full-disk", "a node's disk is full: writes are rejected, reads succeed", SIM_AND_LOCAL),
+    row("sync-error", "fsync fails on one node", SIM_AND_LOCAL),
+    row("clock-jump", "a node's clock jumps: all guarantees still hold", SIM_AND_LOCAL),
     row("join", "a node joins under load", ALL_BACKENDS),
-    row("drain", "a node gives everything away under load", ALL_BACKENDS),
+    row("drain", "a node is drained under load", ALL_BACKENDS),
     row("replace", "a dead node is replaced", SIM_AND_LOCAL),
     row("shard-there-and-back", "a shard moves from A to B and back to A", SIM_AND_LOCAL),
-    row("move-kill-begun-coordinator", "the coordinators' leader dies when a move begins", SIM_AND_LOCAL),
+    row("move-kill-begun-coordinator", "the coordinator leader dies when a move begins", SIM_AND_LOCAL),
     row("move-kill-begun-source", "a move's source dies when it begins", SIM_AND_LOCAL),
     row("move-kill-begun-target", "a move's target dies when it begins", SIM_AND_LOCAL),
-    row("move-kill-learner-coordinator", "the coordinators' leader dies while the new replica learns", SIM_AND_LOCAL),
-    row("move-kill-learner-source", "a move's source dies while the new replica learns", SIM_AND_LOCAL),
-    row("move-kill-learner-target", "a move's target dies while it learns", SIM_AND_LOCAL),
-    row("move-kill-joint-coordinator", "the coordinators' leader dies while the membership is joint", SIM_AND_LOCAL),
-    row("move-kill-joint-source", "a move's source dies while the membership is joint", SIM_AND_LOCAL),
-    row("move-kill-joint-target", "a move's target dies while the membership is joint", SIM_AND_LOCAL),
-    row("move-kill-leaving-coordinator", "the coordinators' leader dies while the old replica leaves", SIM_AND_LOCAL),
+    row("move-kill-learner-coordinator", "the coordinator leader dies while the learner catches up", SIM_AND_LOCAL),
+    row("move-kill-learner-source", "a move's source dies while the learner catches up", SIM_AND_LOCAL),
+    row("move-kill-learner-target", "a move's target dies while it catches up", SIM_AND_LOCAL),
+    row("move-kill-joint-coordinator", "the coordinator leader dies during joint consensus", SIM_AND_LOCAL),
+    row("move-kill-joint-source", "a move's source dies during joint consensus", SIM_AND_LOCAL),
+    row("move-kill-joint-target", "a move's target dies during joint consensus", SIM_AND_LOCAL),
+    row("move-kill-leaving-coordinator", "the coordinator leader dies while the old replica leaves", SIM_AND_LOCAL),
     row("move-kill-leaving-source", "a move's source dies while its replica leaves", SIM_AND_LOCAL),
     row("move-kill-leaving-target", "a move's target dies while the old replica leaves", SIM_AND_LOCAL),
-    row("training-kill-at-90", "the driver of a training is killed when 90 % is done", LOCAL_ONLY),
+    row("training-kill-at-90", "the driver of a training job is killed at 90 % progress", LOCAL_ONLY),
     unsupported_row(
         "training-duplicate-push",
-        "every push of gradients comes twice",
+        "every gradient push is delivered twice",
         SIM_AND_LOCAL,
-        "no scenario: a test makes every request between trainers twice (it::training, and in one process docent-train)",
+        "no scenario: the tests in it::training and docent-train duplicate every request between workers",
     ),
-    row("training-network-cut", "a host of a training is cut off", LOCAL_ONLY),
+    row("training-network-cut", "a training worker is partitioned from the cluster", LOCAL_ONLY),
     row("activations-under-load", "50 activations under load, with kills", SIM_AND_LOCAL),
     row("opt-out-race", "opt-outs race queries on other gateways", ALL_BACKENDS),
     row("block-race", "block lists race queries on other gateways", ALL_BACKENDS),
     row("take-down-race", "take-downs race queries on other gateways", ALL_BACKENDS),
     row("zone-loss", "every member of a zone is lost", SIM_AND_LOCAL),
-    row(
-        "majority-lost-for-good",
-        "most replicas of a shard are gone for good: what is lost is said exactly",
-        LOCAL_ONLY,
-    ),
-    row("overload", "five times the load, open loop, and recovery", LOCAL_ONLY),
+    row("majority-lost-for-good", "a shard permanently loses quorum: the data loss is reported exactly", LOCAL_ONLY),
+    row("overload", "open-loop load rises fivefold, and the cluster recovers afterwards", LOCAL_ONLY),
     row("gray-failure", "one node is ten times slower", SIM_AND_LOCAL),
-    row("late-syncs", "a node dies while its disk is late, and a newcomer is filled from its log", LOCAL_ONLY),
-    row("coordinator-replaced", "a coordinator starts on an empty directory while another is dead", LOCAL_ONLY),
-    row("old-copy", "a node goes on from an old copy of its directory", LOCAL_ONLY),
-    row("dead-target", "a node dies for good while replicas are on their way to it", LOCAL_ONLY),
-    row("one-replica", "a node drains where each shard has one replica", SIM_AND_LOCAL),
-    row("heavy-account", "queries for an account that has seen 20,000 items, beside everybody else's", LOCAL_ONLY),
-    row("growing-catalogue", "a training after the catalogue has grown tenfold", LOCAL_ONLY),
-    row("second-thoughts", "events are taken back and their meaning changes while nodes die", LOCAL_ONLY),
-    row("greedy-readers", "clients that ask for hundreds of long lists at a time", LOCAL_ONLY),
-    row("slow-readers", "clients that ask for megabytes and hardly read them", LOCAL_ONLY),
+    row("late-syncs", "a node with delayed fsyncs dies, and a new replica catches up from its log", LOCAL_ONLY),
+    row("coordinator-replaced", "a coordinator starts on an empty directory while another is down", LOCAL_ONLY),
+    row("old-copy", "a node restarts from a stale copy of its data directory", LOCAL_ONLY),
+    row("dead-target", "a node fails permanently while replicas are moving to it", LOCAL_ONLY),
+    row("one-replica", "a node is drained with a replication factor of 1", SIM_AND_LOCAL),
+    row("heavy-account", "a user with 20,000 seen items is queried alongside normal traffic", LOCAL_ONLY),
+    row("growing-catalogue", "a model is trained after the catalog has grown tenfold", LOCAL_ONLY),
+    row("second-thoughts", "events are deleted and the event schema changes while nodes are killed", LOCAL_ONLY),
+    row("greedy-readers", "clients send hundreds of concurrent requests for long lists", LOCAL_ONLY),
+    row("slow-readers", "clients request megabytes and read the responses very slowly", LOCAL_ONLY),
 ];
 
 named! {
@@ -127,7 +123,9 @@ impl ScenarioStatus {
     pub fn missing_reason(&self) -> String {
         match self.state {
             ImplementationState::Implemented => String::new(),
-            ImplementationState::Unwritten => format!("nobody wrote {} for the {}", self.row.name, self.backend),
+            ImplementationState::Unwritten => {
+                format!("{} is not implemented for the {} backend", self.row.name, self.backend)
+            }
             ImplementationState::MissingFeature => self.row.missing_feature.unwrap_or_default().to_owned(),
         }
     }
@@ -137,16 +135,20 @@ impl ScenarioStatus {
 ///
 /// Scenarios outside the matrix are ignored. A row with a missing feature is reported as such even if it is in `built`.
 pub fn scenario_statuses(built: &[(&str, BackendKind)]) -> Vec<ScenarioStatus> {
-    let each = MATRIX.iter().flat_map(|row| row.backends.iter().map(move |world| (row, *world)));
-    let standing = each.map(|(row, world)| {
-        let state = match (row.missing_feature, built.contains(&(row.name, world))) {
-            (Some(_), _) => ImplementationState::MissingFeature,
-            (None, true) => ImplementationState::Implemented,
-            (None, false) => ImplementationState::Unwritten,
-        };
-        ScenarioStatus { row, backend: world, state }
-    });
-    standing.collect()
+    let mut statuses = Vec::new();
+    for row in MATRIX {
+        for &backend in row.backends {
+            let state = if row.missing_feature.is_some() {
+                ImplementationState::MissingFeature
+            } else if built.contains(&(row.name, backend)) {
+                ImplementationState::Implemented
+            } else {
+                ImplementationState::Unwritten
+            };
+            statuses.push(ScenarioStatus { row, backend, state });
+        }
+    }
+    statuses
 }
 
 /// Returns the row with the given name, if there is one.
@@ -178,19 +180,22 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_built_counts_as_missing_and_what_docent_lacks_says_so() {
-        let standings =
+    fn unimplemented_and_unsupported_scenarios_are_reported_as_missing() {
+        let statuses =
             scenario_statuses(&[("leader-loss", BackendKind::Local), ("training-duplicate-push", BackendKind::Local)]);
         let state = |name: &str, backend| {
-            standings.iter().find(|one| one.row.name == name && one.backend == backend).map(|one| one.state)
+            statuses
+                .iter()
+                .find(|status| status.row.name == name && status.backend == backend)
+                .map(|status| status.state)
         };
         assert_eq!(state("leader-loss", BackendKind::Local), Some(ImplementationState::Implemented));
         assert_eq!(state("leader-loss", BackendKind::Sim), Some(ImplementationState::Unwritten));
         assert_eq!(state("training-duplicate-push", BackendKind::Local), Some(ImplementationState::MissingFeature));
         assert!(
-            standings
+            statuses
                 .iter()
-                .all(|one| (one.state == ImplementationState::Implemented) == one.missing_reason().is_empty())
+                .all(|status| (status.state == ImplementationState::Implemented) == status.missing_reason().is_empty())
         );
     }
 }

@@ -27,11 +27,13 @@ static NO_BLOCKS: BTreeSet<String> = BTreeSet::new();
 impl<'a> RestrictionWrites<'a> {
     fn from_history(history: &'a History) -> RestrictionWrites<'a> {
         let mut writes = RestrictionWrites::default();
-        for operation in history.operations.iter().filter(|one| !matches!(one.outcome, CallOutcome::Rejected(_))) {
+        for operation in
+            history.operations.iter().filter(|operation| !matches!(operation.outcome, CallOutcome::Rejected(_)))
+        {
             writes.record(operation);
         }
         // Events only matter for users who were erased at some point.
-        writes.erased.retain(|_, of_user| of_user.iter().any(|write| write.value));
+        writes.erased.retain(|_, user_writes| user_writes.iter().any(|write| write.value));
         writes
     }
 
@@ -65,9 +67,9 @@ impl<'a> RestrictionWrites<'a> {
                 write!(erased, user, true);
             }
             ClientCall::Event { user, .. } => {
-                let is_refused =
+                let is_rejected =
                     matches!(operation.response(), Some(CallResponse::Event { outcome, .. }) if !outcome.is_stored());
-                if !is_refused {
+                if !is_rejected {
                     write!(erased, user, false);
                 }
             }
@@ -82,7 +84,7 @@ fn index_by_key<T>(writes: BTreeMap<&str, Vec<RegisterWrite<T>>>) -> BTreeMap<&s
 
 pub(super) fn check(history: &History) -> CheckVerdict {
     let writes = RestrictionWrites::from_history(history);
-    let judge = ConsentChecker {
+    let checker = ConsentChecker {
         recommend: index_by_key(writes.recommend),
         blocks: index_by_key(writes.blocks),
         taken_down: index_by_key(writes.taken_down),
@@ -94,20 +96,21 @@ pub(super) fn check(history: &History) -> CheckVerdict {
         let user = operation.call.user().unwrap_or_default();
         match operation.response() {
             Some(CallResponse::Listing(listing)) => {
-                judge.check_personalization(operation, user, listing, &mut violations);
-                judge.check_blocks(operation, user, listing, &mut violations);
-                let ids = listing.items.iter().map(|item| item.id.as_str());
-                ids.for_each(|id| judge.check_removed_item(operation, id, true, &mut violations));
+                checker.check_personalization(operation, user, listing, &mut violations);
+                checker.check_blocks(operation, user, listing, &mut violations);
+                for item in &listing.items {
+                    checker.check_removed_item(operation, &item.id, true, &mut violations);
+                }
             }
             Some(CallResponse::Item { is_taken_down, .. }) => {
                 if let ClientCall::ReadItem { item } = &operation.call {
-                    judge.check_removed_item(operation, item, !is_taken_down, &mut violations);
+                    checker.check_removed_item(operation, item, !is_taken_down, &mut violations);
                 }
             }
             _ => {}
         }
     }
-    violations.into_verdict("no answer came after an opt-out, a block, a take-down, a deletion or an erasure")
+    violations.into_verdict("no response followed an opt-out, a block, a take-down, a deletion or an erasure")
 }
 
 struct ConsentChecker<'a> {
@@ -126,27 +129,29 @@ impl ConsentChecker<'_> {
         recommendation: &RecordedRecommendation,
         violations: &mut ViolationCollector,
     ) {
-        let returned = operation.returned_us.unwrap_or(u64::MAX);
-        let for_all = |writers: Option<&RegisterWrites<bool>>, forbids: bool| {
-            let (candidates, may_be_none) = writers?.visible_writes(operation.called_us, returned);
-            let is_forbidden = !may_be_none && candidates.iter().all(|write| write.value == forbids);
-            is_forbidden.then(|| candidates.first().map(|write| (write.id, write.acked_us.unwrap_or_default())))?
-        };
+        let returned_us = operation.returned_us.unwrap_or(u64::MAX);
         let rules = [
-            (for_all(self.recommend.get(user), false), "personal after opt-out", "opted out"),
-            (for_all(self.erased.get(user), true), "personal after erasure", "was erased"),
+            (self.recommend.get(user), false, "personal after opt-out", "opted out"),
+            (self.erased.get(user), true, "personal after erasure", "was erased"),
         ];
-        for (forbidden, kind, what) in rules {
-            let Some((write, acked)) = forbidden else { continue };
+        for (register, forbidding_value, kind, reason) in rules {
+            let Some(register) = register else { continue };
+            let (candidates, may_be_unwritten) = register.visible_writes(operation.called_us, returned_us);
+            let is_forbidden = !may_be_unwritten && candidates.iter().all(|write| write.value == forbidding_value);
+            if !is_forbidden {
+                continue;
+            }
+            let Some(write) = candidates.first() else { continue };
+
             violations.checked_count += 1;
             if recommendation.is_personalized() {
-                let what = format!(
-                    "{} answered {user} personally at {}, who {what} at {}",
+                let message = format!(
+                    "{} returned a personalized response at {} for {user}, who {reason} at {}",
                     operation.gateway,
-                    format_seconds(returned),
-                    format_seconds(acked)
+                    format_seconds(returned_us),
+                    format_seconds(write.acked_us.unwrap_or_default())
                 );
-                violations.add(kind, what, vec![write, operation.id], Some(returned));
+                violations.add(kind, message, vec![write.id, operation.id], Some(returned_us));
             }
         }
     }
@@ -159,21 +164,21 @@ impl ConsentChecker<'_> {
         recommendation: &RecordedRecommendation,
         violations: &mut ViolationCollector,
     ) {
-        let Some(writers) = self.blocks.get(user) else { return };
+        let Some(register) = self.blocks.get(user) else { return };
         if !matches!(operation.call, ClientCall::Recommend { .. }) {
             return;
         }
-        let returned = operation.returned_us.unwrap_or(u64::MAX);
-        let (candidates, may_be_none) = writers.visible_writes(operation.called_us, returned);
-        if may_be_none || candidates.iter().all(|write| write.value.is_empty()) {
+        let returned_us = operation.returned_us.unwrap_or(u64::MAX);
+        let (candidates, may_be_unwritten) = register.visible_writes(operation.called_us, returned_us);
+        if may_be_unwritten || candidates.iter().all(|write| write.value.is_empty()) {
             return;
         }
         violations.checked_count += 1;
         let is_blocked = |id: &&String| candidates.iter().all(|write| write.value.contains(*id));
         for id in recommendation.items.iter().map(|item| &item.id).filter(is_blocked) {
-            let what = format!("{} showed {id} to {user}, who blocks it", operation.gateway);
+            let message = format!("{} showed {id} to {user}, who blocks it", operation.gateway);
             let writes = candidates.iter().map(|write| write.id).chain([operation.id]).collect();
-            violations.add("blocked item shown", what, writes, Some(returned));
+            violations.add("blocked item shown", message, writes, Some(returned_us));
         }
     }
 
@@ -186,19 +191,20 @@ impl ConsentChecker<'_> {
         is_shown: bool,
         violations: &mut ViolationCollector,
     ) {
-        let returned = operation.returned_us.unwrap_or(u64::MAX);
+        let returned_us = operation.returned_us.unwrap_or(u64::MAX);
         let rules = [
             (self.deleted.get(id), "deleted item shown", "was deleted"),
             (self.taken_down.get(id).filter(|_| is_shown), "taken-down item shown", "is taken down"),
         ];
-        for (writers, kind, what) in rules {
-            let Some(writers) = writers else { continue };
-            let (candidates, may_be_none) = writers.visible_writes(operation.called_us, returned);
+        for (register, kind, reason) in rules {
+            let Some(register) = register else { continue };
+            let (candidates, may_be_unwritten) = register.visible_writes(operation.called_us, returned_us);
             violations.checked_count += 1;
-            if !may_be_none && candidates.iter().all(|write| write.value) {
-                let what = format!("{} showed {id} at {}, which {what}", operation.gateway, format_seconds(returned));
+            if !may_be_unwritten && candidates.iter().all(|write| write.value) {
+                let message =
+                    format!("{} showed {id} at {}, which {reason}", operation.gateway, format_seconds(returned_us));
                 let writes = candidates.iter().map(|write| write.id).chain([operation.id]).collect();
-                violations.add(kind, what, writes, Some(returned));
+                violations.add(kind, message, writes, Some(returned_us));
             }
         }
     }
@@ -212,9 +218,9 @@ mod tests {
     use super::*;
     use crate::history::{RecordedEventOutcome, RecordedItemSource};
 
-    fn judged(tell: impl FnOnce(&mut HistoryBuilder)) -> CheckVerdict {
+    fn check_history(build: impl FnOnce(&mut HistoryBuilder)) -> CheckVerdict {
         let mut builder = HistoryBuilder::new();
-        tell(&mut builder);
+        build(&mut builder);
         check(&builder.history)
     }
 
@@ -228,7 +234,7 @@ mod tests {
 
     #[test]
     fn an_answer_that_obeys_passes() {
-        let verdict = judged(|builder| {
+        let verdict = check_history(|builder| {
             builder
                 .done((0, 5), consent(false))
                 .done((0, 5), blocks(&["i9"]))
@@ -237,21 +243,21 @@ mod tests {
         });
         assert!(verdict.is_pass(), "{verdict}");
         assert!(matches!(
-            judged(|builder| discard(builder.recommendation((6, 9), "u1", personal()))),
+            check_history(|builder| discard(builder.recommendation((6, 9), "u1", personal()))),
             CheckVerdict::NotApplicable { .. }
         ));
     }
 
     #[test]
     fn a_personal_answer_after_an_acked_opt_out_fails_on_any_gateway() {
-        let verdict = judged(|builder| {
+        let verdict = check_history(|builder| {
             discard(builder.done((0, 5), consent(false)).with_client(2, 3).recommendation((6, 9), "u1", personal()))
         });
         assert_eq!(violation_kinds(&verdict), ["personal after opt-out"]);
     }
 
     #[test]
-    fn an_answer_beside_the_opt_out_or_after_another_word_is_free() {
+    fn personalization_is_allowed_during_an_opt_out_or_after_a_possible_opt_in() {
         let free: [fn(&mut HistoryBuilder); 4] = [
             |builder| discard(builder.done((0, 5), consent(false)).recommendation((4, 9), "u1", personal())),
             |builder| discard(builder.unknown((0, 5), consent(false)).recommendation((6, 9), "u1", personal())),
@@ -271,7 +277,7 @@ mod tests {
             },
         ];
         for tell in free {
-            assert!(!judged(tell).is_fail(), "{}", judged(tell));
+            assert!(!check_history(tell).is_fail(), "{}", check_history(tell));
         }
         let refused: fn(&mut HistoryBuilder) = |builder| {
             discard(builder.done((0, 5), consent(false)).rejected((6, 9), consent(true)).recommendation(
@@ -280,13 +286,13 @@ mod tests {
                 personal(),
             ))
         };
-        assert_eq!(violation_kinds(&judged(refused)), ["personal after opt-out"]);
+        assert_eq!(violation_kinds(&check_history(refused)), ["personal after opt-out"]);
     }
 
     #[test]
-    fn a_blocked_item_fails_unless_the_answer_says_that_it_could_not_know() {
+    fn showing_a_blocked_item_fails_even_in_a_degraded_response() {
         let block = |builder: &mut HistoryBuilder| discard(builder.done((0, 5), blocks(&["i1"])));
-        let shown = judged(|builder| {
+        let shown = check_history(|builder| {
             block(builder);
             builder.with_client(2, 2).recommendation(
                 (6, 9),
@@ -295,7 +301,7 @@ mod tests {
             );
         });
         assert_eq!(violation_kinds(&shown), ["blocked item shown"]);
-        let unread = judged(|builder| {
+        let unread = check_history(|builder| {
             block(builder);
             builder.recommendation(
                 (6, 9),
@@ -308,12 +314,12 @@ mod tests {
             );
         });
         assert_eq!(violation_kinds(&unread), ["blocked item shown"]);
-        let unblocked = judged(|builder| {
+        let unblocked = check_history(|builder| {
             block(builder);
             builder.unknown((6, 7), blocks(&[])).recommendation((8, 9), "u1", personal());
         });
         assert!(!unblocked.is_fail(), "{unblocked}");
-        let other = judged(|builder| {
+        let other = check_history(|builder| {
             block(builder);
             builder.unknown((6, 7), blocks(&["i1", "i2"])).recommendation((8, 9), "u1", personal());
         });
@@ -324,7 +330,7 @@ mod tests {
     fn a_taken_down_item_fails_until_it_may_be_shown_again() {
         let down =
             |builder: &mut HistoryBuilder| discard(builder.done((0, 5), item(|item| ClientCall::TakeDown { item })));
-        let shown = judged(|builder| {
+        let shown = check_history(|builder| {
             down(builder);
             builder.with_client(2, 2).recommendation(
                 (6, 9),
@@ -333,14 +339,14 @@ mod tests {
             );
         });
         assert_eq!(violation_kinds(&shown), ["taken-down item shown"]);
-        let read = judged(|builder| {
+        let read = check_history(|builder| {
             down(builder);
             let seen = CallResponse::Item { title: String::new(), is_taken_down: false, events: 0 };
             builder.call((6, 9), item(|item| ClientCall::ReadItem { item }), CallOutcome::Ok(seen));
         });
         assert_eq!(violation_kinds(&read), ["taken-down item shown"]);
         let after = |back: fn(String) -> ClientCall| {
-            judged(|builder| {
+            check_history(|builder| {
                 down(builder);
                 builder.unknown((6, 7), item(back)).recommendation(
                     (8, 9),
@@ -361,7 +367,7 @@ mod tests {
     fn a_deleted_item_fails_until_somebody_puts_it_again() {
         let delete =
             |builder: &mut HistoryBuilder| discard(builder.done((0, 5), item(|item| ClientCall::DeleteItem { item })));
-        let late = judged(|builder| {
+        let late = check_history(|builder| {
             delete(builder);
             builder.call((6, 7), event("a"), CallOutcome::Ok(CallResponse::Done {}));
             builder.with_client(2, 2).recommendation(
@@ -371,13 +377,13 @@ mod tests {
             );
         });
         assert_eq!(violation_kinds(&late), ["deleted item shown"], "an event does not bring it back");
-        let read = judged(|builder| {
+        let read = check_history(|builder| {
             delete(builder);
             let seen = CallResponse::Item { title: String::new(), is_taken_down: true, events: 0 };
             builder.call((6, 9), item(|item| ClientCall::ReadItem { item }), CallOutcome::Ok(seen));
         });
         assert_eq!(violation_kinds(&read), ["deleted item shown"]);
-        let put = judged(|builder| {
+        let put = check_history(|builder| {
             delete(builder);
             builder.unknown((6, 7), item(|item| ClientCall::PutItem { item, title: String::new() }));
             builder.recommendation((8, 9), "u2", recorded_recommendation(RecordedItemSource::Popular, &["i1"]));
@@ -387,7 +393,7 @@ mod tests {
 
     #[test]
     fn an_opt_out_outlives_the_erasure() {
-        let verdict = judged(|builder| {
+        let verdict = check_history(|builder| {
             builder.done((0, 1), consent(false)).done((2, 3), ClientCall::EraseUser { user: "u1".to_owned() });
             builder.unknown((4, 5), event("b")).recommendation((6, 7), "u1", personal());
         });
@@ -396,7 +402,7 @@ mod tests {
 
     #[test]
     fn an_item_that_was_not_there_was_not_taken_down() {
-        let verdict = judged(|builder| {
+        let verdict = check_history(|builder| {
             builder.call((0, 5), item(|item| ClientCall::TakeDown { item }), CallOutcome::Ok(CallResponse::Absent {}));
             builder.recommendation((6, 9), "u2", recorded_recommendation(RecordedItemSource::Popular, &["i1"]));
         });
@@ -404,14 +410,14 @@ mod tests {
     }
 
     #[test]
-    fn an_erased_user_is_a_stranger_until_the_next_event() {
+    fn an_erased_user_gets_no_personalization_until_the_next_event() {
         let erase = || ClientCall::EraseUser { user: "u1".to_owned() };
-        let erased = judged(|builder| {
+        let erased = check_history(|builder| {
             builder.event((0, 2), "a", RecordedEventOutcome::Accepted, "").done((5, 6), erase());
             builder.recommendation((7, 8), "u1", personal());
         });
         assert_eq!(violation_kinds(&erased), ["personal after erasure"]);
-        let again = judged(|builder| {
+        let again = check_history(|builder| {
             builder.done((5, 6), erase()).unknown((6, 7), event("b")).recommendation((8, 9), "u1", personal());
         });
         assert!(!again.is_fail(), "{again}");

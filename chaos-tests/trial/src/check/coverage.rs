@@ -13,35 +13,35 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Counts each [`ObservationKind`], from the history's records and the counts that the backend reported.
 pub fn observation_counts(history: &History) -> BTreeMap<ObservationKind, u64> {
-    let mut sights: BTreeMap<ObservationKind, u64> = BTreeMap::new();
-    let mut add = |sight: ObservationKind, count: u64| *sights.entry(sight).or_default() += count;
-    let healed = history.phase_start_us(RunPhase::Converge).unwrap_or(u64::MAX);
+    let mut counts: BTreeMap<ObservationKind, u64> = BTreeMap::new();
+    let mut add = |kind: ObservationKind, count: u64| *counts.entry(kind).or_default() += count;
+    let healed_us = history.phase_start_us(RunPhase::Converge).unwrap_or(u64::MAX);
     let mut versions = BTreeSet::new();
     for operation in &history.operations {
-        classify_operation(operation, healed).into_iter().for_each(|sight| add(sight, 1));
+        classify_operation(operation, healed_us).into_iter().for_each(|kind| add(kind, 1));
         versions.extend(
             operation.recommendation().and_then(|recommendation| recommendation.version).filter(|version| *version > 0),
         );
     }
     add(ObservationKind::Versions, versions.len() as u64);
-    for (sight, count) in count_backend_observations(history) {
-        add(sight, count);
+    for (kind, count) in count_backend_observations(history) {
+        add(kind, count);
     }
     add(ObservationKind::Faults, fault_counts(history).values().sum());
-    sights
+    counts
 }
 
 /// Counts the faults that were definitely injected, by kind. Records that undo a fault are excluded.
 pub fn fault_counts(history: &History) -> BTreeMap<FaultKind, u64> {
     let mut faults: BTreeMap<FaultKind, u64> = BTreeMap::new();
-    for mark in history.faults.iter().filter(|mark| !mark.is_end && mark.applied.is_injected()) {
-        *faults.entry(mark.fault.kind()).or_default() += 1;
+    for record in history.faults.iter().filter(|record| !record.is_end && record.applied.is_injected()) {
+        *faults.entry(record.fault.kind()).or_default() += 1;
     }
     faults.remove(&FaultKind::Heal);
     faults
 }
 
-fn classify_operation(operation: &ClientOperation, healed: u64) -> Vec<ObservationKind> {
+fn classify_operation(operation: &ClientOperation, healed_us: u64) -> Vec<ObservationKind> {
     let response = match &operation.outcome {
         CallOutcome::Unknown(_) => return vec![ObservationKind::UnknownOutcomes],
         CallOutcome::Rejected(_) => return vec![ObservationKind::Rejections],
@@ -62,7 +62,7 @@ fn classify_operation(operation: &ClientOperation, healed: u64) -> Vec<Observati
         (_, CallResponse::Event { outcome: RecordedEventOutcome::NotCollected, .. }) => Vec::new(),
         (_, CallResponse::Event { outcome, .. }) => {
             let repeat = (*outcome == RecordedEventOutcome::Duplicate).then_some(ObservationKind::Duplicates);
-            let fresh = (operation.called_us >= healed).then_some(ObservationKind::FreshWrites);
+            let fresh = (operation.called_us >= healed_us).then_some(ObservationKind::FreshWrites);
             [Some(ObservationKind::EventsAcked), repeat, fresh].into_iter().flatten().collect()
         }
         (_, CallResponse::Listing(listing)) => {
@@ -113,28 +113,28 @@ fn count_backend_observations(history: &History) -> Vec<(ObservationKind, u64)> 
 }
 
 pub(super) fn check(history: &History, expect: &Expectations) -> CheckVerdict {
-    let sights = observation_counts(history);
+    let counts = observation_counts(history);
     let faults = fault_counts(history);
     let mut violations = ViolationCollector::default();
-    let mut want = |what: String, wanted: u64, seen: u64| {
+    let mut require = |name: String, required: u64, observed: u64| {
         violations.checked_count += 1;
-        if seen < wanted {
-            let what = format!("{what}: {seen} seen, at least {wanted} wanted");
-            violations.add("vacuous", what, Vec::new(), None);
+        if observed < required {
+            let message = format!("{name}: {observed} seen, at least {required} wanted");
+            violations.add("vacuous", message, Vec::new(), None);
         }
     };
-    for (sight, wanted) in &expect.sights {
-        want(sight.to_string(), *wanted, sights.get(sight).copied().unwrap_or(0));
+    for (kind, required) in &expect.sights {
+        require(kind.to_string(), *required, counts.get(kind).copied().unwrap_or(0));
     }
-    for (kind, wanted) in &expect.faults {
-        want(format!("fault {kind}"), *wanted, faults.get(kind).copied().unwrap_or(0));
+    for (kind, required) in &expect.faults {
+        require(format!("fault {kind}"), *required, faults.get(kind).copied().unwrap_or(0));
     }
     // In every scenario, a run is vacuous if it made no calls or if all of its scheduled faults were skipped.
-    want("calls".to_owned(), 1, history.operations.len() as u64);
+    require("calls".to_owned(), 1, history.operations.len() as u64);
     if history.header.schedule.lines().any(|line| !line.trim().is_empty() && !line.starts_with("seed")) {
-        want("faults of the schedule".to_owned(), 1, sights.get(&ObservationKind::Faults).copied().unwrap_or(0));
+        require("faults of the schedule".to_owned(), 1, counts.get(&ObservationKind::Faults).copied().unwrap_or(0));
     }
-    violations.into_verdict("nothing was wanted")
+    violations.into_verdict("the scenario requires no observations")
 }
 
 #[cfg(test)]
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_that_did_not_see_what_it_was_for_fails() {
+    fn a_run_without_the_required_observations_is_vacuous() {
         let wants = |sights: &[(ObservationKind, u64)], faults: &[(FaultKind, u64)]| Expectations {
             sights: sights.iter().copied().collect(),
             faults: faults.iter().copied().collect(),

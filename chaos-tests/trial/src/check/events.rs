@@ -22,8 +22,8 @@ impl<'a> EventSends<'a> {
 
     /// Returns the last call that was acknowledged as stored.
     fn last_acked(&self) -> Option<&'a ClientOperation> {
-        let kept = self.operations.iter().filter(|operation| is_acked_as_stored(operation));
-        kept.max_by_key(|operation| operation.called_us).copied()
+        let acked_sends = self.operations.iter().filter(|operation| is_acked_as_stored(operation));
+        acked_sends.max_by_key(|operation| operation.called_us).copied()
     }
 
     fn user(&self) -> Option<&'a str> {
@@ -42,68 +42,61 @@ fn is_acked_as_stored(operation: &ClientOperation) -> bool {
     event_result(operation).is_some_and(|(outcome, _)| outcome.is_stored())
 }
 
+/// Returns false if an erasure or deletion was rejected or found nothing to remove.
+fn may_have_removed_data(operation: &ClientOperation) -> bool {
+    !matches!(operation.outcome, CallOutcome::Rejected(_) | CallOutcome::Ok(CallResponse::Absent {}))
+}
+
 pub(super) fn check(history: &History) -> CheckVerdict {
     let mut sent: BTreeMap<&str, EventSends<'_>> = BTreeMap::new();
     let mut erasures: BTreeMap<&str, Vec<&ClientOperation>> = BTreeMap::new();
-    let mut taken_back: BTreeMap<&str, Vec<&ClientOperation>> = BTreeMap::new();
+    let mut deletions: BTreeMap<&str, Vec<&ClientOperation>> = BTreeMap::new();
     for operation in &history.operations {
         match &operation.call {
             ClientCall::Event { event_id, .. } => sent.entry(event_id).or_default().operations.push(operation),
-            // An erasure that was rejected or found no user removed nothing.
-            ClientCall::EraseUser { user }
-                if !matches!(
-                    operation.outcome,
-                    CallOutcome::Rejected(_) | CallOutcome::Ok(CallResponse::Absent {})
-                ) =>
-            {
+            ClientCall::EraseUser { user } if may_have_removed_data(operation) => {
                 erasures.entry(user).or_default().push(operation);
             }
-            // The same holds for the deletion of an event.
-            ClientCall::TakeBack { event_id, .. }
-                if !matches!(
-                    operation.outcome,
-                    CallOutcome::Rejected(_) | CallOutcome::Ok(CallResponse::Absent {})
-                ) =>
-            {
-                taken_back.entry(event_id).or_default().push(operation);
+            ClientCall::TakeBack { event_id, .. } if may_have_removed_data(operation) => {
+                deletions.entry(event_id).or_default().push(operation);
             }
             _ => {}
         }
     }
     let removals = |event_id: &str, sent: Option<&EventSends<'_>>| -> Vec<&ClientOperation> {
         let of_user = sent.and_then(EventSends::user).and_then(|user| erasures.get(user));
-        of_user.into_iter().chain(taken_back.get(event_id)).flatten().copied().collect()
+        of_user.into_iter().chain(deletions.get(event_id)).flatten().copied().collect()
     };
     let exported = exported_events(history);
-    let mut findings = ViolationCollector { checked_count: sent.len() as u64, ..ViolationCollector::default() };
-    let end = history.observations.iter().rev().find_map(|observation| match &observation.what {
+    let mut violations = ViolationCollector { checked_count: sent.len() as u64, ..ViolationCollector::default() };
+    let reported_count = history.observations.iter().rev().find_map(|observation| match &observation.what {
         Observation::ExportEnd { events } => Some(*events),
         _ => None,
     });
-    let count: u64 = exported.values().map(|copies| copies.len() as u64).sum();
+    let exported_count: u64 = exported.values().map(|copies| copies.len() as u64).sum();
     for (event_id, copies) in &exported {
         let sent = sent.get(event_id);
-        check_exported_copies(&mut findings, event_id, copies, sent, &removals(event_id, sent));
+        check_exported_copies(&mut violations, event_id, copies, sent, &removals(event_id, sent));
     }
     let recoveries = ShardRecoveries::from_history(history);
-    let none = Vec::new();
+    let no_erasures = Vec::new();
     for (event_id, sent) in &sent {
-        let erased = sent.user().and_then(|user| erasures.get(user)).unwrap_or(&none);
+        let erased = sent.user().and_then(|user| erasures.get(user)).unwrap_or(&no_erasures);
         let removed = removals(event_id, Some(sent));
-        if end == Some(count) && !exported.contains_key(event_id) {
-            check_missing_event(&mut findings, event_id, sent, &removed, &recoveries);
+        if reported_count == Some(exported_count) && !exported.contains_key(event_id) {
+            check_missing_event(&mut violations, event_id, sent, &removed, &recoveries);
         }
-        check_acks(&mut findings, event_id, sent, &removed);
-        check_resend_after_erasure(&mut findings, event_id, sent, erased, &recoveries);
+        check_acks(&mut violations, event_id, sent, &removed);
+        check_resend_after_erasure(&mut violations, event_id, sent, erased, &recoveries);
     }
-    match (findings.violation_count, end) {
-        (0, None) if findings.checked_count > 0 => CheckVerdict::Unknown {
-            why: "the history has no complete export (`export_end`) to hold acks against".to_owned(),
+    match (violations.violation_count, reported_count) {
+        (0, None) if violations.checked_count > 0 => CheckVerdict::Unknown {
+            why: "the history has no complete export (`export_end`) to compare the acks with".to_owned(),
         },
-        (0, Some(end)) if end != count => CheckVerdict::Unknown {
-            why: format!("the export ended with {end} events, but the history has {count} of them"),
+        (0, Some(reported_count)) if reported_count != exported_count => CheckVerdict::Unknown {
+            why: format!("the export ended with {reported_count} events, but the history has {exported_count} of them"),
         },
-        _ => findings.into_verdict("no event was sent"),
+        _ => violations.into_verdict("no event was sent"),
     }
 }
 
@@ -127,57 +120,57 @@ fn check_exported_copies(
     removed: &[&ClientOperation],
 ) {
     let Some(sent) = sent else {
-        violations.add("phantom", format!("event {event_id} is there and was never sent"), Vec::new(), None);
+        violations.add("phantom", format!("event {event_id} is stored but was never sent"), Vec::new(), None);
         return;
     };
     if copies.len() > 1 {
         violations.add(
             "duplicated",
-            format!("event {event_id} is there {} times", copies.len()),
+            format!("event {event_id} is stored {} times", copies.len()),
             sent.operation_ids(),
             None,
         );
     }
     let is_as_sent = |user: &str, item: &str| {
         sent.operations.iter().any(|operation| {
-            matches!(&operation.call, ClientCall::Event { user: of, item: what, .. } if of == user && what == item)
+            matches!(&operation.call, ClientCall::Event { user: sent_user, item: sent_item, .. } if sent_user == user && sent_item == item)
         })
     };
     if let Some((user, item)) = copies.iter().find(|(user, item)| !is_as_sent(user, item)) {
         violations.add(
             "altered",
-            format!("event {event_id} is there as of user {user} and item {item}"),
+            format!("event {event_id} is stored with user {user} and item {item}, which no call sent"),
             sent.operation_ids(),
             None,
         );
     }
-    let may_be_kept = |operation: &&&ClientOperation| {
+    let may_be_stored = |operation: &&&ClientOperation| {
         is_acked_as_stored(operation) || matches!(operation.outcome, CallOutcome::Unknown(_))
     };
-    let Some(last) = sent.operations.iter().filter(may_be_kept).max_by_key(|operation| operation.called_us) else {
+    let Some(last) = sent.operations.iter().filter(may_be_stored).max_by_key(|operation| operation.called_us) else {
         violations.add(
             "refused but kept",
-            format!("event {event_id} is there though every try was refused"),
+            format!("event {event_id} is stored although every attempt was rejected"),
             sent.operation_ids(),
             None,
         );
         return;
     };
-    let may_be_later = sent.operations.iter().filter(may_be_kept).any(|operation| operation.acked_us().is_none());
+    let may_be_later = sent.operations.iter().filter(may_be_stored).any(|operation| operation.acked_us().is_none());
     let latest = sent.operations.iter().filter_map(|operation| operation.acked_us()).max().unwrap_or(u64::MAX);
     let removal =
         removed.iter().find(|removal| removal.acked_us().is_some() && removal.called_us > latest && !may_be_later);
     if let Some(removal) = removal {
-        let (kind, how) = match removal.call {
-            ClientCall::TakeBack { .. } => ("taken back but kept", "it was taken back"),
+        let (kind, cause) = match removal.call {
+            ClientCall::TakeBack { .. } => ("taken back but kept", "it was deleted"),
             _ => ("erased but kept", "its user was erased"),
         };
-        let what = format!(
-            "event {event_id}, acked at {}, is there after {how} at {}",
+        let message = format!(
+            "event {event_id}, acked at {}, is still stored after {cause} at {}",
             format_seconds(latest),
             format_seconds(removal.called_us)
         );
-        violations.add(kind, what, vec![last.id, removal.id], Some(removal.called_us));
+        violations.add(kind, message, vec![last.id, removal.id], Some(removal.called_us));
     }
 }
 
@@ -189,19 +182,20 @@ fn check_missing_event(
     removed: &[&ClientOperation],
     recoveries: &ShardRecoveries,
 ) {
-    let Some(kept) = sent.last_acked() else { return };
+    let Some(last_acked) = sent.last_acked() else { return };
     // An erasure or deletion that may have taken effect after the event explains its absence.
-    if removed.iter().any(|removal| removal.acked_us().is_none_or(|acked| acked >= kept.called_us)) {
+    if removed.iter().any(|removal| removal.acked_us().is_none_or(|acked| acked >= last_acked.called_us)) {
         return;
     }
-    let position = event_result(kept).and_then(|(_, position)| position);
-    if position.is_some_and(|position| recoveries.has_lost(kept, position)) {
+    let position = event_result(last_acked).and_then(|(_, position)| position);
+    if position.is_some_and(|position| recoveries.has_lost(last_acked, position)) {
         return;
     }
-    let place = position.map_or_else(String::new, |position| format!(" at {position}"));
-    let acked = kept.returned_us.map(format_seconds).unwrap_or_default();
-    let what = format!("event {event_id} was acked{place} by {} at {acked} and is not there", kept.gateway);
-    violations.add("lost", what, sent.operation_ids(), kept.returned_us);
+    let position_text = position.map_or_else(String::new, |position| format!(" at {position}"));
+    let acked = last_acked.returned_us.map(format_seconds).unwrap_or_default();
+    let message =
+        format!("event {event_id} was acked{position_text} by {} at {acked} but is missing", last_acked.gateway);
+    violations.add("lost", message, sent.operation_ids(), last_acked.returned_us);
 }
 
 /// Checks that the acks for one event id are consistent: it is accepted as new only once.
@@ -215,11 +209,13 @@ fn check_acks(
         |operation: &&&ClientOperation| matches!(event_result(operation), Some((RecordedEventOutcome::Accepted, _)));
     let mut accepted: Vec<&&ClientOperation> = sent.operations.iter().filter(accepted).collect();
     accepted.sort_by_key(|operation| operation.called_us);
-    let twice = accepted.windows(2).find(|pair| event_result(pair[0]) != event_result(pair[1]));
-    if let Some(pair) = twice.filter(|_| removed.is_empty()) {
-        let what =
-            format!("event {event_id} was accepted as new twice, by {} and by {}", pair[0].gateway, pair[1].gateway);
-        violations.add("accepted twice", what, vec![pair[0].id, pair[1].id], pair[1].returned_us);
+    let conflicting_pair = accepted.windows(2).find(|pair| event_result(pair[0]) != event_result(pair[1]));
+    if removed.is_empty()
+        && let Some([first, second]) = conflicting_pair
+    {
+        let message =
+            format!("event {event_id} was accepted as new twice, by {} and by {}", first.gateway, second.gateway);
+        violations.add("accepted twice", message, vec![first.id, second.id], second.returned_us);
     }
     // Duplicates are not checked. A gateway retries writes internally, so even a first call can be reported as a
     // duplicate.
@@ -233,22 +229,21 @@ fn check_resend_after_erasure(
     erased: &[&ClientOperation],
     recoveries: &ShardRecoveries,
 ) {
-    let kept: Vec<&&ClientOperation> =
+    let acked_sends: Vec<&&ClientOperation> =
         sent.operations.iter().filter(|operation| is_acked_as_stored(operation)).collect();
     let is_before = |first: &ClientOperation, second: &ClientOperation| {
         first.acked_us().is_some_and(|acked| acked < second.called_us)
     };
     for erase in erased {
-        let before = kept.iter().find(|one| is_before(one, erase));
-        let after = kept.iter().find(|one| is_before(erase, one));
+        let before = acked_sends.iter().find(|send| is_before(send, erase));
+        let after = acked_sends.iter().find(|send| is_before(erase, send));
         let (Some(before), Some(after)) = (before, after) else { continue };
         let position = event_result(before).and_then(|(_, position)| position);
         if position.is_some_and(|position| recoveries.has_lost(before, position)) {
             continue;
         }
-        let what =
-            format!("event {event_id} was erased with its user and kept again when {} got it again", after.gateway);
-        violations.add("came back", what, vec![before.id, erase.id, after.id], after.returned_us);
+        let message = format!("event {event_id} was erased with its user, but {} accepted a resend", after.gateway);
+        violations.add("came back", message, vec![before.id, erase.id, after.id], after.returned_us);
         return;
     }
 }
@@ -259,16 +254,16 @@ mod tests {
     use super::*;
     use RecordedEventOutcome::{Accepted, Duplicate, Erased, NotCollected};
 
-    fn judged(tell: impl FnOnce(&mut HistoryBuilder)) -> CheckVerdict {
+    fn check_history(build: impl FnOnce(&mut HistoryBuilder)) -> CheckVerdict {
         let mut builder = HistoryBuilder::new();
-        tell(&mut builder);
+        build(&mut builder);
         check(&builder.history)
     }
 
     #[test]
-    fn what_is_acked_and_there_once_passes_and_an_unknown_may_be_there_or_not() {
+    fn acked_events_are_stored_once_and_unknown_outcomes_may_go_either_way() {
         for exported in [&["a", "b", "c"][..], &["a", "b"]] {
-            let verdict = judged(|builder| {
+            let verdict = check_history(|builder| {
                 builder
                     .event((0, 5), "a", Accepted, "users/0@1")
                     .event((6, 9), "a", Duplicate, "")
@@ -287,23 +282,23 @@ mod tests {
     fn every_kind_of_violation_is_found() {
         let acked =
             |builder: &mut HistoryBuilder| discard(builder.event((0, 5), "a", Accepted, "users/0@1").export(&[]));
-        assert_eq!(violation_kinds(&judged(acked)), ["lost"]);
-        assert!(first_violation(&judged(acked)).what.contains("users/0@1"));
+        assert_eq!(violation_kinds(&check_history(acked)), ["lost"]);
+        assert!(first_violation(&check_history(acked)).what.contains("users/0@1"));
         let doubled = |builder: &mut HistoryBuilder| {
             discard(builder.event((0, 5), "a", Accepted, "users/0@1").export(&["a", "a"]))
         };
-        assert_eq!(violation_kinds(&judged(doubled)), ["duplicated"]);
+        assert_eq!(violation_kinds(&check_history(doubled)), ["duplicated"]);
         let phantom = |builder: &mut HistoryBuilder| discard(builder.unknown((0, 5), event("a")).export(&["x"]));
-        assert_eq!(violation_kinds(&judged(phantom)), ["phantom"]);
+        assert_eq!(violation_kinds(&check_history(phantom)), ["phantom"]);
         let refused = |builder: &mut HistoryBuilder| discard(builder.rejected((0, 5), event("a")).export(&["a"]));
-        assert_eq!(violation_kinds(&judged(refused)), ["refused but kept"]);
+        assert_eq!(violation_kinds(&check_history(refused)), ["refused but kept"]);
         let uncollected =
             |builder: &mut HistoryBuilder| discard(builder.event((0, 5), "a", NotCollected, "").export(&["a"]));
-        assert_eq!(violation_kinds(&judged(uncollected)), ["refused but kept"]);
+        assert_eq!(violation_kinds(&check_history(uncollected)), ["refused but kept"]);
         let twice = |builder: &mut HistoryBuilder| {
             builder.event((0, 5), "a", Accepted, "users/0@1").event((6, 9), "a", Accepted, "users/0@4").export(&["a"]);
         };
-        assert_eq!(violation_kinds(&judged(twice)), ["accepted twice"]);
+        assert_eq!(violation_kinds(&check_history(twice)), ["accepted twice"]);
         let altered = |builder: &mut HistoryBuilder| {
             let exported =
                 Observation::Exported { event_id: "a".to_owned(), user: "u2".to_owned(), item: "i".to_owned() };
@@ -312,19 +307,21 @@ mod tests {
                 .observe(9, exported)
                 .observe(9, Observation::ExportEnd { events: 1 });
         };
-        assert_eq!(violation_kinds(&judged(altered)), ["altered"]);
+        assert_eq!(violation_kinds(&check_history(altered)), ["altered"]);
     }
 
     #[test]
     fn an_erasure_explains_what_came_before_it_and_nothing_after() {
         let erase = || ClientCall::EraseUser { user: "u1".to_owned() };
-        let gone =
-            judged(|builder| discard(builder.event((0, 5), "a", Accepted, "").done((6, 9), erase()).export(&[])));
+        let gone = check_history(|builder| {
+            discard(builder.event((0, 5), "a", Accepted, "").done((6, 9), erase()).export(&[]))
+        });
         assert!(gone.is_pass(), "{gone}");
-        let kept =
-            judged(|builder| discard(builder.event((0, 5), "a", Accepted, "").done((6, 9), erase()).export(&["a"])));
+        let kept = check_history(|builder| {
+            discard(builder.event((0, 5), "a", Accepted, "").done((6, 9), erase()).export(&["a"]))
+        });
         assert_eq!(violation_kinds(&kept), ["erased but kept"]);
-        let again = judged(|builder| {
+        let again = check_history(|builder| {
             builder
                 .event((0, 5), "a", Accepted, "")
                 .done((6, 9), erase())
@@ -333,7 +330,7 @@ mod tests {
         });
         assert_eq!(violation_kinds(&again), ["lost"]);
         let returned = |outcome| {
-            judged(|builder| {
+            check_history(|builder| {
                 let kept: &[&str] = if outcome == Erased { &[] } else { &["a"] };
                 builder
                     .event((0, 5), "a", Accepted, "")
@@ -344,37 +341,39 @@ mod tests {
         };
         assert!(returned(Erased).is_pass());
         assert_eq!(violation_kinds(&returned(Accepted)), ["came back"]);
-        let nobody = judged(|builder| {
+        let nobody = check_history(|builder| {
             builder
                 .event((0, 5), "a", Accepted, "")
                 .call((6, 9), erase(), CallOutcome::Ok(CallResponse::Absent {}))
                 .export(&[]);
         });
         assert_eq!(violation_kinds(&nobody), ["lost"]);
-        let may_be =
-            judged(|builder| discard(builder.unknown((0, 3), erase()).event((5, 9), "a", Accepted, "").export(&[])));
+        let may_be = check_history(|builder| {
+            discard(builder.unknown((0, 3), erase()).event((5, 9), "a", Accepted, "").export(&[]))
+        });
         assert!(may_be.is_pass(), "an unknown erasure may come later: {may_be}");
     }
 
     #[test]
-    fn what_is_taken_back_is_gone_until_it_is_sent_again() {
+    fn a_deleted_event_stays_deleted_until_it_is_resent() {
         let take_back = || ClientCall::TakeBack { event_id: "a".to_owned(), user: "u1".to_owned() };
-        let gone =
-            judged(|builder| discard(builder.event((0, 5), "a", Accepted, "").done((6, 9), take_back()).export(&[])));
+        let gone = check_history(|builder| {
+            discard(builder.event((0, 5), "a", Accepted, "").done((6, 9), take_back()).export(&[]))
+        });
         assert!(gone.is_pass(), "{gone}");
-        let kept = judged(|builder| {
+        let kept = check_history(|builder| {
             discard(builder.event((0, 5), "a", Accepted, "").done((6, 9), take_back()).export(&["a"]))
         });
         assert_eq!(violation_kinds(&kept), ["taken back but kept"]);
         let again = |exported: &[&str]| {
-            judged(|builder| {
+            check_history(|builder| {
                 builder.event((0, 5), "a", Accepted, "").done((6, 9), take_back()).event((10, 12), "a", Accepted, "");
                 discard(builder.export(exported));
             })
         };
         assert!(again(&["a"]).is_pass());
         assert_eq!(violation_kinds(&again(&[])), ["lost"]);
-        let missed = judged(|builder| {
+        let missed = check_history(|builder| {
             builder.event((0, 5), "a", Accepted, "").call(
                 (6, 9),
                 take_back(),
@@ -383,7 +382,7 @@ mod tests {
             discard(builder.export(&[]));
         });
         assert_eq!(violation_kinds(&missed), ["lost"]);
-        let other = judged(|builder| {
+        let other = check_history(|builder| {
             builder.event((0, 5), "a", Accepted, "").event((0, 5), "b", Accepted, "").done((6, 9), take_back());
             discard(builder.export(&[]));
         });
@@ -391,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn a_recovery_explains_what_was_acked_before_it_beyond_where_it_goes_on_from() {
+    fn a_shard_recovery_excuses_only_earlier_acks_beyond_its_last_index() {
         let recovered = || Observation::Recovered { shard: crate::names::GroupName::Users(0), last: 1 };
         for (times, place, lost) in [
             ((6, 9), "users/0@2", "pass (2 judged)"),
@@ -399,7 +398,7 @@ mod tests {
             ((6, 9), "users/1@2", "lost"),
             ((11, 12), "users/0@2", "lost"),
         ] {
-            let verdict = judged(|builder| {
+            let verdict = check_history(|builder| {
                 builder.event((0, 5), "a", Accepted, "users/0@1").event(times, "b", Accepted, place);
                 discard(builder.observe(10, recovered()).export(&["a"]));
             });
@@ -408,12 +407,12 @@ mod tests {
     }
 
     #[test]
-    fn without_a_whole_export_nothing_is_told() {
-        let none = judged(|builder| discard(builder.event((0, 5), "a", Accepted, "")));
-        let half = judged(|builder| {
+    fn the_verdict_is_unknown_without_a_complete_export() {
+        let none = check_history(|builder| discard(builder.event((0, 5), "a", Accepted, "")));
+        let half = check_history(|builder| {
             discard(builder.event((0, 5), "a", Accepted, "").observe(9, Observation::ExportEnd { events: 1 }))
         });
         assert!(matches!((none, half), (CheckVerdict::Unknown { .. }, CheckVerdict::Unknown { .. })));
-        assert!(matches!(judged(|_| {}), CheckVerdict::NotApplicable { .. }));
+        assert!(matches!(check_history(|_| {}), CheckVerdict::NotApplicable { .. }));
     }
 }

@@ -32,55 +32,57 @@ impl FaultSpan {
 ///
 /// A span ends with its step's `is_end` record, with another fault that undoes it, or with the end of the heal phase.
 pub fn fault_spans(history: &History) -> Vec<FaultSpan> {
-    let healed = history.phase_start_us(RunPhase::Converge);
+    let healed_us = history.phase_start_us(RunPhase::Converge);
     let mut spans: Vec<(Option<usize>, FaultSpan)> = Vec::new();
-    for mark in &history.faults {
-        let (on, is_certain) = match &mark.applied {
-            InjectionResult::Installed { on, .. } => (on.clone(), true),
+    for record in &history.faults {
+        let (members, is_certain) = match &record.applied {
+            InjectionResult::Installed { on: members, .. } => (members.clone(), true),
             InjectionResult::Indeterminate { .. } => (BTreeSet::new(), false),
             InjectionResult::Skipped { .. } => continue,
         };
-        close_undone_spans(&mut spans, mark, &on, is_certain);
-        if !mark.is_end && mark.fault.kind() != FaultKind::Heal && mark.fault.kind() != FaultKind::Continue {
-            let fault = mark.fault.clone();
-            let is_finished = is_momentary(mark.fault.kind());
-            let until_us = is_finished.then_some(mark.at_us);
+        close_undone_spans(&mut spans, record, &members, is_certain);
+        if !record.is_end && record.fault.kind() != FaultKind::Heal && record.fault.kind() != FaultKind::Continue {
+            let fault = record.fault.clone();
+            let is_finished = is_momentary(record.fault.kind());
+            let until_us = is_finished.then_some(record.at_us);
             spans.push((
-                mark.step,
-                FaultSpan { fault, affected_members: on, from_us: mark.from_us, until_us, is_certain },
+                record.step,
+                FaultSpan { fault, affected_members: members, from_us: record.from_us, until_us, is_certain },
             ));
         }
     }
     for (_, span) in &mut spans {
-        let healed = healed.filter(|healed| *healed >= span.from_us && span.fault.kind() != FaultKind::KillPermanently);
-        span.until_us = span.until_us.or(healed);
+        let healed_us =
+            healed_us.filter(|healed_us| *healed_us >= span.from_us && span.fault.kind() != FaultKind::KillPermanently);
+        span.until_us = span.until_us.or(healed_us);
     }
     spans.into_iter().map(|(_, span)| span).collect()
 }
 
 fn close_undone_spans(
     spans: &mut [(Option<usize>, FaultSpan)],
-    mark: &FaultRecord,
-    on: &BTreeSet<MemberName>,
+    record: &FaultRecord,
+    members: &BTreeSet<MemberName>,
     is_certain: bool,
 ) {
     if !is_certain {
         return;
     }
     for (step, span) in spans.iter_mut().filter(|(_, span)| span.until_us.is_none()) {
-        let is_same_step = mark.is_end && mark.step.is_some() && *step == mark.step;
-        let is_everybody = matches!(&mark.fault, Fault::Heal { on: FaultTarget::All, .. });
-        let covers = is_everybody || (!span.affected_members.is_empty() && span.affected_members.is_subset(on));
+        let is_same_step = record.is_end && record.step.is_some() && *step == record.step;
+        let heals_all_members = matches!(&record.fault, Fault::Heal { on: FaultTarget::All, .. });
+        let covers =
+            heals_all_members || (!span.affected_members.is_empty() && span.affected_members.is_subset(members));
         let covers = covers && span.fault.kind() != FaultKind::KillPermanently;
-        if is_same_step || (covers && undoes(&mark.fault, span.fault.kind())) {
-            span.until_us = Some(mark.at_us);
+        if is_same_step || (covers && undoes(&record.fault, span.fault.kind())) {
+            span.until_us = Some(record.at_us);
         }
     }
 }
 
 /// Returns true if the fault ends as soon as it is injected, so that it excuses no later failure.
 fn is_momentary(kind: FaultKind) -> bool {
-    let is_once = matches!(
+    let is_one_off = matches!(
         kind,
         FaultKind::Reset | FaultKind::ClockJump | FaultKind::BitRot | FaultKind::TransferLeader | FaultKind::Activate
     );
@@ -88,7 +90,7 @@ fn is_momentary(kind: FaultKind) -> bool {
         kind,
         FaultKind::Restart | FaultKind::RestartWith | FaultKind::Wipe | FaultKind::Replace | FaultKind::Join
     );
-    is_once || is_start || matches!(kind, FaultKind::RollBack | FaultKind::LosePermanently | FaultKind::RestoreDisk)
+    is_one_off || is_start || matches!(kind, FaultKind::RollBack | FaultKind::LosePermanently | FaultKind::RestoreDisk)
 }
 
 /// Returns true if `fault` ends an active fault of the given kind on the same members.
@@ -115,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fault_lasts_until_what_undoes_it_for_its_members() {
+    fn a_fault_lasts_until_it_is_undone_on_its_members() {
         let one = [MemberName::node(1)];
         let two = [MemberName::node(2)];
         let both = |undo: &str, on: &[MemberName]| {
@@ -136,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nothing_ends_lasts_until_the_cluster_is_healed() {
+    fn a_fault_that_is_never_undone_lasts_until_healing() {
         let spans = lasted(|builder| {
             discard(builder.fault(3, "delay node-1 5ms", &[MemberName::node(1)]).phase(50, RunPhase::Converge))
         });
@@ -144,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn what_may_have_happened_lasts_and_what_was_skipped_does_not() {
+    fn indeterminate_faults_have_a_span_and_skipped_faults_do_not() {
         let mut builder = HistoryBuilder::new();
         builder.fault(3, "kill node-1", &[]).fault(4, "kill node-2", &[]);
         builder.history.faults[0].applied = InjectionResult::indeterminate("no answer");

@@ -43,16 +43,16 @@ pub(super) fn check_merges(history: &History) -> CheckVerdict {
 /// Checks every backup, and every export that was taken under load.
 pub(super) fn check_backups(history: &History) -> CheckVerdict {
     let people = PersonHistories::from_history(history);
-    let mut findings = ViolationCollector::default();
+    let mut violations = ViolationCollector::default();
     for snapshot in user_snapshots(history).filter(|snapshot| !is_final_export(history, snapshot)) {
-        snapshots::check(&people, snapshot, &mut findings);
+        snapshots::check(&people, snapshot, &mut violations);
     }
     for observation in &history.observations {
         if let Observation::UnreadableBackup { why } = &observation.what {
-            report(&mut findings, "backup cannot be restored", why.clone(), observation.at_us);
+            report(&mut violations, "backup cannot be restored", why.clone(), observation.at_us);
         }
     }
-    findings.into_verdict("no backup was taken")
+    violations.into_verdict("no backup was taken")
 }
 
 fn user_snapshots(history: &History) -> impl Iterator<Item = &RecordedUserSnapshot> {
@@ -66,8 +66,8 @@ fn is_final_export(history: &History, snapshot: &RecordedUserSnapshot) -> bool {
     snapshot.source == UserSnapshotSource::Export && history.phase_at(snapshot.started_us) == RunPhase::Audit
 }
 
-fn report(violations: &mut ViolationCollector, kind: &str, what: String, at_us: u64) {
-    violations.add(kind, what, Vec::new(), Some(at_us));
+fn report(violations: &mut ViolationCollector, kind: &str, message: String, at_us: u64) {
+    violations.add(kind, message, Vec::new(), Some(at_us));
 }
 
 fn check_operation(
@@ -77,13 +77,13 @@ fn check_operation(
     violations: &mut ViolationCollector,
 ) {
     violations.checked_count += 1;
-    let observation = RecordRead::from_operation(operation);
+    let read = RecordRead::from_operation(operation);
     match (&operation.call, &operation.outcome) {
         (IdentityCall::ReadUser {}, IdentityOutcome::User(state)) => {
-            records::check(person, &operation.user, Some(state), &observation, violations);
+            records::check(person, &operation.user, Some(state), &read, violations);
         }
         (IdentityCall::ReadUser {}, IdentityOutcome::Absent {}) => {
-            records::check(person, &operation.user, None, &observation, violations);
+            records::check(person, &operation.user, None, &read, violations);
         }
         (IdentityCall::Recommend {}, _) => recommendations::check_response(person, operation, violations),
         (IdentityCall::ReadAnswers {}, _) => recommendations::check_stored(person, operation, violations),
@@ -91,8 +91,8 @@ fn check_operation(
             // A repeat of an event that was stored before the opt-out is acknowledged as a duplicate.
             let first_sent_us = person.sends(event_id).map(|send| send.called_us).min().unwrap_or_default();
             if let Some(opt_out) = person.opt_out_in_force(&operation.user, ConsentFlag::Collect, first_sent_us) {
-                let what = format!("{operation} was stored after {opt_out}");
-                report(violations, "collected after opt-out", what, operation.returned_us);
+                let message = format!("{operation} was stored after {opt_out}");
+                report(violations, "collected after opt-out", message, operation.returned_us);
             }
         }
         (IdentityCall::Merge { .. }, IdentityOutcome::Conflict { .. }) if people.is_contested(operation) => {}
@@ -108,7 +108,9 @@ fn check_final_state(person: &PersonHistory<'_>, audit_us: u64, violations: &mut
     let mut states = BTreeMap::new();
     for user in &person.ids {
         let mut is_writable = false;
-        for operation in person.operations.iter().filter(|one| one.user == *user && one.called_us >= audit_us) {
+        for operation in
+            person.operations.iter().filter(|operation| operation.user == *user && operation.called_us >= audit_us)
+        {
             match &operation.outcome {
                 IdentityOutcome::Done {} => is_writable = true,
                 IdentityOutcome::User(state) => drop(states.insert((*user).to_owned(), state.clone())),
@@ -116,10 +118,10 @@ fn check_final_state(person: &PersonHistory<'_>, audit_us: u64, violations: &mut
             }
         }
         if !is_writable || !states.contains_key(*user) {
-            let what = format!("{user} cannot be written and read at the audit");
-            return report(violations, "unavailable at rest", what, audit_us);
+            let message = format!("{user} cannot be written and read at the audit");
+            return report(violations, "unavailable at rest", message, audit_us);
         }
     }
-    let observation = RecordRead { name: "the audit".to_owned(), from_us: audit_us, until_us: audit_us };
-    records::check_links_agree(&states, &observation, violations);
+    let read = RecordRead { name: "the audit".to_owned(), from_us: audit_us, until_us: audit_us };
+    records::check_links_agree(&states, &read, violations);
 }

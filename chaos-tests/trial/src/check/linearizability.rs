@@ -21,8 +21,8 @@ pub(super) fn check(history: &History) -> CheckVerdict {
     let mut violations = ViolationCollector::default();
     let mut undecided = Vec::new();
     let mut steps_left = MAX_SEARCH_STEPS;
-    for (key, question) in objects::object_histories(history) {
-        let outcome = match &question {
+    for (key, object_history) in objects::object_histories(history) {
+        let outcome = match &object_history {
             ObjectHistory::Consent(entries) => {
                 check_object(&key, &objects::RegisterSpec::default(), entries, &mut steps_left)
             }
@@ -35,8 +35,10 @@ pub(super) fn check(history: &History) -> CheckVerdict {
             ObjectHistory::Count(entries) => check_object(&key, &objects::EventCounterSpec, entries, &mut steps_left),
         };
         match outcome {
-            ObjectVerdict::Linearizable(judged) => violations.checked_count += judged,
-            ObjectVerdict::Violation(what, operations) => violations.add("not linearizable", what, operations, None),
+            ObjectVerdict::Linearizable(call_count) => violations.checked_count += call_count,
+            ObjectVerdict::Violation(message, operations) => {
+                violations.add("not linearizable", message, operations, None)
+            }
             ObjectVerdict::Undecided => undecided.push(key),
         }
     }
@@ -49,7 +51,7 @@ pub(super) fn check(history: &History) -> CheckVerdict {
                 undecided.len()
             ),
         },
-        _ => violations.into_verdict("nothing was read that was written"),
+        _ => violations.into_verdict("no written value was read"),
     }
 }
 
@@ -71,14 +73,14 @@ where
     match search::search(object, entries, steps_left) {
         LinearizationResult::Linearizable => ObjectVerdict::Linearizable(entries.len() as u64),
         LinearizationResult::BudgetExhausted => ObjectVerdict::Undecided,
-        LinearizationResult::Violation(place) => {
-            let shown = minimal_evidence(object, entries, place);
-            let lines = shown.iter().map(|entry| {
+        LinearizationResult::Violation(index) => {
+            let evidence = minimal_evidence(object, entries, index);
+            let lines = evidence.iter().map(|entry| {
                 let end = entry.returned_us.map_or("unknown".to_owned(), |returned| returned.to_string());
                 format!("#{} [{}, {end}] {:?}", entry.id, entry.called_us, entry.action)
             });
-            let what = format!("{key}: no order explains {}", lines.collect::<Vec<_>>().join("; "));
-            ObjectVerdict::Violation(what, shown.iter().map(|entry| entry.id).collect())
+            let message = format!("{key}: no order explains {}", lines.collect::<Vec<_>>().join("; "));
+            ObjectVerdict::Violation(message, evidence.iter().map(|entry| entry.id).collect())
         }
     }
 }
@@ -98,16 +100,16 @@ const MAX_EVIDENCE_SEARCH_STEPS: u64 = 200_000;
 fn minimal_evidence<'a, O: SequentialSpec>(
     object: &O,
     entries: &'a [ObjectCall<O::Action>],
-    place: usize,
+    index: usize,
 ) -> Vec<&'a ObjectCall<O::Action>>
 where
     O::Action: Clone,
 {
-    let last = &entries[place];
-    let until = last.returned_us.unwrap_or(u64::MAX);
-    let before: Vec<&ObjectCall<O::Action>> = entries.iter().filter(|entry| entry.called_us <= until).collect();
+    let last = &entries[index];
+    let until_us = last.returned_us.unwrap_or(u64::MAX);
+    let before: Vec<&ObjectCall<O::Action>> = entries.iter().filter(|entry| entry.called_us <= until_us).collect();
     let (reads, writes): (Vec<_>, Vec<_>) = before.into_iter().partition(|entry| object.is_read(&entry.action));
-    let is_broken = |partners: &[&ObjectCall<O::Action>]| {
+    let is_violation = |partners: &[&ObjectCall<O::Action>]| {
         let chosen = writes.iter().chain(partners).copied().chain(object.is_read(&last.action).then_some(last));
         let mut chosen: Vec<ObjectCall<O::Action>> = chosen.cloned().collect();
         chosen.sort_by_key(|entry| entry.called_us);
@@ -118,50 +120,73 @@ where
     };
     let others: Vec<&ObjectCall<O::Action>> =
         reads.iter().rev().filter(|entry| entry.id != last.id).take(MAX_PARTNER_READS).copied().collect();
-    let mut shown: Vec<&ObjectCall<O::Action>> = Vec::new();
-    if !is_broken(&[]) {
-        match others.iter().find(|other| is_broken(&[**other])) {
-            Some(other) => shown.push(other),
-            None => shown.extend(others.iter().take(MAX_REPORTED_WRITES)),
+    let mut evidence: Vec<&ObjectCall<O::Action>> = Vec::new();
+    if !is_violation(&[]) {
+        match others.iter().find(|other| is_violation(&[**other])) {
+            Some(other) => evidence.push(other),
+            None => evidence.extend(others.iter().take(MAX_REPORTED_WRITES)),
         }
     }
-    shown.extend(writes.iter().rev().filter(|write| write.id != last.id).take(MAX_REPORTED_WRITES));
-    shown.push(last);
-    shown.sort_by_key(|entry| entry.called_us);
-    shown
+    evidence.extend(writes.iter().rev().filter(|write| write.id != last.id).take(MAX_REPORTED_WRITES));
+    evidence.push(last);
+    evidence.sort_by_key(|entry| entry.called_us);
+    evidence
+}
+
+/// An acknowledged model activation. The derived order sorts by call time first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct AckedActivation {
+    called_us: u64,
+    returned_us: u64,
+    epoch: u64,
+    version: u64,
+    operation_id: u64,
 }
 
 /// Checks that activations are totally ordered: each epoch has one version, and epochs respect real-time order.
 fn check_activations(history: &History, violations: &mut ViolationCollector) {
-    let mut done: Vec<(u64, u64, u64, u64, u64)> = Vec::new();
+    let mut activations = Vec::new();
     for operation in &history.operations {
-        if let (Some(CallResponse::Activated { version, epoch }), Some(returned)) =
-            (operation.response(), operation.returned_us)
+        if let Some(CallResponse::Activated { version, epoch }) = operation.response()
+            && let Some(returned_us) = operation.returned_us
         {
-            done.push((operation.called_us, returned, *epoch, *version, operation.id));
+            activations.push(AckedActivation {
+                called_us: operation.called_us,
+                returned_us,
+                epoch: *epoch,
+                version: *version,
+                operation_id: operation.id,
+            });
         }
     }
-    violations.checked_count += done.len() as u64;
-    let mut versions: BTreeMap<u64, (u64, u64)> = BTreeMap::new();
-    for (_, returned, epoch, version, id) in &done {
-        let (first, first_id) = *versions.entry(*epoch).or_insert((*version, *id));
-        if first != *version {
-            let what = format!("epoch {epoch} is of version {first} and of version {version}");
-            violations.add("two versions of an epoch", what, vec![first_id, *id], Some(*returned));
+    violations.checked_count += activations.len() as u64;
+
+    let mut first_by_epoch: BTreeMap<u64, AckedActivation> = BTreeMap::new();
+    for activation in &activations {
+        let first = *first_by_epoch.entry(activation.epoch).or_insert(*activation);
+        if first.version != activation.version {
+            let message =
+                format!("epoch {} has both version {} and version {}", first.epoch, first.version, activation.version);
+            let operation_ids = vec![first.operation_id, activation.operation_id];
+            violations.add("two versions of an epoch", message, operation_ids, Some(activation.returned_us));
         }
     }
-    let mut by_return = done.clone();
-    by_return.sort_by_key(|(_, returned, ..)| *returned);
-    done.sort_unstable();
-    let mut ended = by_return.iter().peekable();
+
+    let mut by_return = activations.clone();
+    by_return.sort_by_key(|activation| activation.returned_us);
+    activations.sort_unstable();
+    let mut completed = by_return.iter().peekable();
     let mut newest = None::<(u64, u64)>;
-    for (called, _, epoch, version, id) in &done {
-        while let Some((_, _, earlier, _, earlier_id)) = ended.next_if(|(_, returned, ..)| returned < called) {
-            newest = newest.max(Some((*earlier, *earlier_id)));
+    for AckedActivation { called_us, epoch, version, operation_id, .. } in activations {
+        while let Some(earlier) = completed.next_if(|earlier| earlier.returned_us < called_us) {
+            newest = newest.max(Some((earlier.epoch, earlier.operation_id)));
         }
-        if let Some((newest, newest_id)) = newest.filter(|(newest, _)| newest > epoch) {
-            let what = format!("version {version} was activated as epoch {epoch} after epoch {newest} had been acked");
-            violations.add("epoch went back", what, vec![newest_id, *id], Some(*called));
+        if let Some((newest_epoch, newest_id)) = newest
+            && newest_epoch > epoch
+        {
+            let message =
+                format!("version {version} was activated as epoch {epoch} after epoch {newest_epoch} was acked");
+            violations.add("epoch went back", message, vec![newest_id, operation_id], Some(called_us));
         }
     }
 }

@@ -15,29 +15,29 @@ const ALLOWED_ELECTION_TIMEOUTS: u64 = 4;
 const ELECTION_SLACK_US: u64 = 1_000_000;
 
 pub(super) fn check(history: &History, expect: &Expectations) -> CheckVerdict {
-    let Some(healed) = history.phase_start_us(RunPhase::Converge) else {
+    let Some(healed_us) = history.phase_start_us(RunPhase::Converge) else {
         return CheckVerdict::NotApplicable { why: "the run has no phase `converge`".to_owned() };
     };
     let leaders_until =
-        healed + history.header.election_timeout_max_ms * 1_000 * ALLOWED_ELECTION_TIMEOUTS + ELECTION_SLACK_US;
+        healed_us + history.header.election_timeout_max_ms * 1_000 * ALLOWED_ELECTION_TIMEOUTS + ELECTION_SLACK_US;
     let writes_until = leaders_until + expect.writes_after_heal_ms * 1_000;
     let mut violations = ViolationCollector::default();
-    let unseen = check_leaders_elected(history, healed, leaders_until, &mut violations);
-    let is_fresh = check_writes_acked(history, healed, writes_until, &mut violations);
+    let unobserved_groups = check_leaders_elected(history, healed_us, leaders_until, &mut violations);
+    let has_new_writes = check_writes_acked(history, healed_us, writes_until, &mut violations);
     check_no_joint_membership(history, &mut violations);
     convergence::check(history, &mut violations);
     if expect.moves_end {
         check_moves_finished(history, &mut violations);
     }
-    match (violations.violation_count, unseen.first(), is_fresh) {
+    match (violations.violation_count, unobserved_groups.first(), has_new_writes) {
         (0, Some(group), _) => CheckVerdict::Unknown {
             why: format!(
-                "nobody looked for leaders of {} groups, such as {group}, in the time after healing",
-                unseen.len()
+                "the leaders of {} group(s), such as {group}, were not observed after healing",
+                unobserved_groups.len()
             ),
         },
         (0, None, false) => CheckVerdict::Unknown { why: "no event was sent after healing".to_owned() },
-        _ => violations.into_verdict("nothing was seen after healing"),
+        _ => violations.into_verdict("nothing was observed after healing"),
     }
 }
 
@@ -58,71 +58,73 @@ fn observed_groups(history: &History) -> BTreeSet<GroupName> {
 
 /// Returns the time at which each group first had a leader after healing, in microseconds. The evidence is a replica's
 /// report, a poll of the cluster or an acked write.
-fn first_leader_times(history: &History, healed: u64) -> BTreeMap<GroupName, u64> {
-    let mut led: BTreeMap<GroupName, u64> = BTreeMap::new();
-    let mut note = |group: GroupName, at_us: u64| {
-        let first = led.entry(group).or_insert(at_us);
+fn first_leader_times(history: &History, healed_us: u64) -> BTreeMap<GroupName, u64> {
+    let mut leader_times: BTreeMap<GroupName, u64> = BTreeMap::new();
+    let mut record_leader = |group: GroupName, at_us: u64| {
+        let first = leader_times.entry(group).or_insert(at_us);
         *first = at_us.min(*first);
     };
-    for observation in history.observations.iter().filter(|observation| observation.at_us >= healed) {
+    for observation in history.observations.iter().filter(|observation| observation.at_us >= healed_us) {
         match &observation.what {
-            Observation::Leader { group, .. } => note(*group, observation.at_us),
+            Observation::Leader { group, .. } => record_leader(*group, observation.at_us),
             Observation::Scene { scene } => {
                 let up = scene.actors.iter().filter(|actor| actor.is_up);
-                up.flat_map(|actor| &actor.leads).for_each(|group| note(*group, observation.at_us));
+                up.flat_map(|actor| &actor.leads).for_each(|group| record_leader(*group, observation.at_us));
             }
             _ => {}
         }
     }
-    for operation in history.operations.iter().filter(|operation| operation.called_us >= healed) {
+    for operation in history.operations.iter().filter(|operation| operation.called_us >= healed_us) {
         if let (Some(CallResponse::Event { position: Some(position), .. }), Some(acked)) =
             (operation.response(), operation.acked_us())
         {
-            note(position.group, acked);
+            record_leader(position.group, acked);
         }
     }
-    led
+    leader_times
 }
 
-/// Checks that every group has a leader by `until`, and returns the groups for which the history has no evidence.
+/// Checks that every group has a leader by `deadline_us`, and returns the groups for which the history has no evidence.
 fn check_leaders_elected(
     history: &History,
-    healed: u64,
-    until: u64,
+    healed_us: u64,
+    deadline_us: u64,
     violations: &mut ViolationCollector,
 ) -> Vec<GroupName> {
-    let led = first_leader_times(history, healed);
+    let leader_times = first_leader_times(history, healed_us);
     // Backends record roles only when they change, so the last record before the deadline is still current.
-    let last = history.cluster_roles().filter(|(at_us, _)| *at_us <= until).max_by_key(|(at_us, _)| *at_us);
-    let standing = last.map(|(_, roles)| {
+    let last = history.cluster_roles().filter(|(at_us, _)| *at_us <= deadline_us).max_by_key(|(at_us, _)| *at_us);
+    let groups_led_at_deadline = last.map(|(_, roles)| {
         let up = roles.actors.iter().filter(|actor| actor.is_up);
         up.flat_map(|actor| actor.leads.iter().copied()).collect::<BTreeSet<GroupName>>()
     });
-    let mut unseen = Vec::new();
+    let mut unobserved_groups = Vec::new();
     for group in observed_groups(history) {
-        match led.get(&group) {
-            Some(first) if *first <= until => violations.checked_count += 1,
-            _ if standing.as_ref().is_some_and(|led| led.contains(&group)) => violations.checked_count += 1,
-            Some(first) => {
-                let what = format!(
-                    "{group} was first seen with a leader {} after healing; {} are allowed",
-                    format_seconds(first - healed),
-                    format_seconds(until - healed)
-                );
-                violations.add("late leader", what, Vec::new(), Some(*first));
+        match leader_times.get(&group) {
+            Some(first) if *first <= deadline_us => violations.checked_count += 1,
+            _ if groups_led_at_deadline.as_ref().is_some_and(|leader_times| leader_times.contains(&group)) => {
+                violations.checked_count += 1
             }
-            None if standing.is_some() => {
+            Some(first) => {
+                let message = format!(
+                    "{group} was first seen with a leader {} after healing; {} are allowed",
+                    format_seconds(first - healed_us),
+                    format_seconds(deadline_us - healed_us)
+                );
+                violations.add("late leader", message, Vec::new(), Some(*first));
+            }
+            None if groups_led_at_deadline.is_some() => {
                 violations.add(
                     "no leader",
-                    format!("{group} had no leader {} after healing", format_seconds(until - healed)),
+                    format!("{group} had no leader {} after healing", format_seconds(deadline_us - healed_us)),
                     Vec::new(),
-                    Some(until),
+                    Some(deadline_us),
                 );
             }
-            None => unseen.push(group),
+            None => unobserved_groups.push(group),
         }
     }
-    unseen
+    unobserved_groups
 }
 
 fn position_group(operation: &ClientOperation) -> Option<GroupName> {
@@ -133,92 +135,95 @@ fn position_group(operation: &ClientOperation) -> Option<GroupName> {
 }
 
 /// Checks that events sent after healing are acked in time. Returns false if none was sent.
-fn check_writes_acked(history: &History, healed: u64, until: u64, violations: &mut ViolationCollector) -> bool {
+fn check_writes_acked(
+    history: &History,
+    healed_us: u64,
+    deadline_us: u64,
+    violations: &mut ViolationCollector,
+) -> bool {
     let is_event = |operation: &&ClientOperation| matches!(operation.call, ClientCall::Event { .. });
-    let homes: BTreeMap<&str, GroupName> = history
+    let user_shards: BTreeMap<&str, GroupName> = history
         .operations
         .iter()
         .filter_map(|operation| Some((operation.call.user()?, position_group(operation)?)))
         .collect();
-    let fresh: Vec<&ClientOperation> =
-        history.operations.iter().filter(is_event).filter(|one| one.called_us >= healed).collect();
+    let new_events: Vec<&ClientOperation> =
+        history.operations.iter().filter(is_event).filter(|operation| operation.called_us >= healed_us).collect();
     // Find the time of the first ack for each shard that was sent an event.
     let mut acked: BTreeMap<GroupName, Option<u64>> = BTreeMap::new();
-    for operation in &fresh {
-        let Some(group) = operation.call.user().and_then(|user| homes.get(user)) else { continue };
+    for operation in &new_events {
+        let Some(group) = operation.call.user().and_then(|user| user_shards.get(user)) else { continue };
         let first = acked.entry(*group).or_default();
-        *first = [*first, operation.acked_us()].into_iter().flatten().min();
+        if let Some(acked_us) = operation.acked_us() {
+            *first = Some(first.map_or(acked_us, |first_us| first_us.min(acked_us)));
+        }
     }
     for (group, first) in acked {
         match first {
-            Some(first) if first <= until => violations.checked_count += 1,
+            Some(first) if first <= deadline_us => violations.checked_count += 1,
             Some(first) => {
-                let what = format!(
+                let message = format!(
                     "the first event of {group} was acked {} after healing; {} are allowed",
-                    format_seconds(first - healed),
-                    format_seconds(until - healed)
+                    format_seconds(first - healed_us),
+                    format_seconds(deadline_us - healed_us)
                 );
-                violations.add("late write", what, Vec::new(), Some(first));
+                violations.add("late write", message, Vec::new(), Some(first));
             }
             None => {
                 violations.add("no write", format!("no event of {group} was acked after healing"), Vec::new(), None)
             }
         }
     }
-    let audit = history.phase_start_us(RunPhase::Audit).unwrap_or(u64::MAX);
-    for operation in fresh.iter().filter(|operation| operation.called_us > until && operation.called_us < audit) {
+    let audit_us = history.phase_start_us(RunPhase::Audit).unwrap_or(u64::MAX);
+    for operation in
+        new_events.iter().filter(|operation| operation.called_us > deadline_us && operation.called_us < audit_us)
+    {
         let (CallOutcome::Rejected(error_response) | CallOutcome::Unknown(error_response)) = &operation.outcome else {
             continue;
         };
-        let is_finished = operation.returned_us.is_some_and(|returned| returned < audit);
+        let is_finished = operation.returned_us.is_some_and(|returned| returned < audit_us);
         if is_finished && error_response.kind != "overloaded" && error_response.kind != "invalid" {
-            let what = format!(
+            let message = format!(
                 "an event sent {} after healing was not acked: {}",
-                format_seconds(operation.called_us - healed),
+                format_seconds(operation.called_us - healed_us),
                 error_response.kind
             );
-            violations.add("write failed after healing", what, vec![operation.id], operation.returned_us);
+            violations.add("write failed after healing", message, vec![operation.id], operation.returned_us);
         }
     }
-    !fresh.is_empty()
+    !new_events.is_empty()
 }
 
 fn check_no_joint_membership(history: &History, violations: &mut ViolationCollector) {
     let mut newest: BTreeMap<GroupName, (u64, bool, u64)> = BTreeMap::new();
     for observation in &history.observations {
         if let Observation::Membership { group, index, is_joint, .. } = &observation.what {
-            let seen = (*index, *is_joint, observation.at_us);
-            let kept = newest.entry(*group).or_insert(seen);
-            if seen.0 >= kept.0 {
-                *kept = seen;
+            let is_newest = newest.get(group).is_none_or(|(newest_index, ..)| index >= newest_index);
+            if is_newest {
+                newest.insert(*group, (*index, *is_joint, observation.at_us));
             }
         }
     }
     for (group, (index, is_joint, at_us)) in newest {
         violations.checked_count += 1;
         if is_joint {
-            let what = format!("the membership of {group} is still the joint one of @{index}");
-            violations.add("joint membership left open", what, Vec::new(), Some(at_us));
+            let message = format!("{group} still has the joint membership from index {index}");
+            violations.add("joint membership left open", message, Vec::new(), Some(at_us));
         }
     }
 }
 
 fn check_moves_finished(history: &History, violations: &mut ViolationCollector) {
-    let mut open: BTreeMap<(GroupName, MemberName), (bool, u64)> = BTreeMap::new();
+    let mut moves: BTreeMap<(GroupName, MemberName), (bool, u64)> = BTreeMap::new();
     for observation in &history.observations {
         if let Observation::Move { shard, to, is_over: is_finished, .. } = &observation.what {
-            open.insert((*shard, *to), (*is_finished, observation.at_us));
+            moves.insert((*shard, *to), (*is_finished, observation.at_us));
         }
     }
-    for ((shard, to), (is_finished, at_us)) in open {
+    for ((shard, to), (is_finished, at_us)) in moves {
         violations.checked_count += 1;
         if !is_finished {
-            violations.add(
-                "move not finished",
-                format!("{shard} is still on its way to {to}"),
-                Vec::new(),
-                Some(at_us),
-            );
+            violations.add("move not finished", format!("{shard} is still moving to {to}"), Vec::new(), Some(at_us));
         }
     }
 }
@@ -251,9 +256,9 @@ mod tests {
         builder
     }
 
-    fn judged(tell: impl FnOnce(&mut HistoryBuilder)) -> CheckVerdict {
+    fn check_history(build: impl FnOnce(&mut HistoryBuilder)) -> CheckVerdict {
         let mut builder = healed();
-        tell(&mut builder);
+        build(&mut builder);
         check(&builder.history, &Expectations::default())
     }
 
@@ -269,7 +274,7 @@ mod tests {
             let voters = [MemberName::node(1)].into();
             Observation::Membership { group: GroupName::Users(0), index, voters, learners: BTreeSet::new(), is_joint }
         };
-        let verdict = judged(|builder| {
+        let verdict = check_history(|builder| {
             well(builder);
             let to = MemberName::node(2);
             let moving =
@@ -281,7 +286,7 @@ mod tests {
                 .observe(104 * S, membership(4, false));
         });
         assert!(verdict.is_pass(), "{verdict}");
-        let open = judged(|builder| {
+        let open = check_history(|builder| {
             well(builder);
             builder.observe(S, membership(3, true));
         });
@@ -290,25 +295,25 @@ mod tests {
 
     #[test]
     fn a_group_that_stays_without_a_leader_or_gets_one_late_fails() {
-        let none = judged(|builder| {
+        let none = check_history(|builder| {
             well(builder);
             builder
                 .observe(S, leader(GroupName::Users(1)))
                 .observe(106 * S, scene(&[GroupName::Users(0), GroupName::Items(0)]));
         });
         assert_eq!(violation_kinds(&none), ["no leader"]);
-        let late = judged(|builder| {
+        let late = check_history(|builder| {
             well(builder);
             builder
                 .observe(S, leader(GroupName::Users(1)))
                 .observe(106 * S, scene(&[GroupName::Users(0), GroupName::Items(0), GroupName::Users(1)]));
         });
         assert_eq!(violation_kinds(&late), ["late leader"]);
-        let unseen = judged(|builder| {
+        let unseen = check_history(|builder| {
             discard(builder.event((101 * S, 102 * S), "b", RecordedEventOutcome::Accepted, "users/0@2"))
         });
         assert!(matches!(unseen, CheckVerdict::Unknown { .. }), "nobody looked at items/0: {unseen}");
-        let steady = judged(|builder| {
+        let steady = check_history(|builder| {
             let groups = [GroupName::Users(0), GroupName::Items(0)];
             builder.observe(2 * S, scene(&groups)).event(
                 (101 * S, 102 * S),
@@ -325,18 +330,18 @@ mod tests {
         let seen = |builder: &mut HistoryBuilder| {
             discard(builder.observe(103 * S, scene(&[GroupName::Users(0), GroupName::Items(0)])))
         };
-        assert!(matches!(judged(seen), CheckVerdict::Unknown { .. }));
-        let never = judged(|builder| {
+        assert!(matches!(check_history(seen), CheckVerdict::Unknown { .. }));
+        let never = check_history(|builder| {
             seen(builder);
             builder.unknown((101 * S, 104 * S), event("b"));
         });
         assert_eq!(violation_kinds(&never), ["no write"]);
-        let late = judged(|builder| {
+        let late = check_history(|builder| {
             seen(builder);
             builder.event((101 * S, 111 * S), "b", RecordedEventOutcome::Accepted, "users/0@2");
         });
         assert_eq!(violation_kinds(&late), ["late write"]);
-        let still = judged(|builder| {
+        let still = check_history(|builder| {
             well(builder);
             builder.rejected((120 * S, 121 * S), event("c"));
         });
@@ -344,13 +349,13 @@ mod tests {
     }
 
     #[test]
-    fn a_move_that_hangs_fails_unless_the_scenario_lets_it() {
+    fn a_stuck_move_fails_unless_the_scenario_allows_it() {
         let hang = |builder: &mut HistoryBuilder| {
             well(builder);
             let to = MemberName::node(2);
             builder.observe(S, Observation::Move { shard: GroupName::Users(0), from: None, to, is_over: false });
         };
-        assert_eq!(violation_kinds(&judged(hang)), ["move not finished"]);
+        assert_eq!(violation_kinds(&check_history(hang)), ["move not finished"]);
         let mut builder = healed();
         hang(&mut builder);
         assert!(check(&builder.history, &Expectations { moves_end: false, ..Expectations::default() }).is_pass());

@@ -96,13 +96,15 @@ fn is_explained(line: &str, at_us: u64, started: &[(u64, FaultKind)]) -> bool {
             LogLineCause::Kinds(kinds) => kinds.contains(kind),
         })
     };
-    EXPECTED_LOG_LINES.iter().filter(|(part, _)| line.contains(part)).any(|(_, cause)| has_cause(cause))
+    EXPECTED_LOG_LINES.iter().filter(|(fragment, _)| line.contains(fragment)).any(|(_, cause)| has_cause(cause))
 }
 
 pub(super) fn check(history: &History, expect: &Expectations) -> CheckVerdict {
-    let done =
-        history.faults.iter().filter(|mark| !matches!(mark.applied, crate::backend::InjectionResult::Skipped { .. }));
-    let started: Vec<(u64, FaultKind)> = done.map(|mark| (mark.from_us, mark.fault.kind())).collect();
+    let injected = history
+        .faults
+        .iter()
+        .filter(|record| !matches!(record.applied, crate::backend::InjectionResult::Skipped { .. }));
+    let started: Vec<(u64, FaultKind)> = injected.map(|record| (record.from_us, record.fault.kind())).collect();
     let mut violations = ViolationCollector::default();
     for observation in &history.observations {
         let (member, level, line) = match &observation.what {
@@ -117,14 +119,15 @@ pub(super) fn check(history: &History, expect: &Expectations) -> CheckVerdict {
         let is_allowed = match level {
             LogLevel::Info => true,
             // No fault excuses a panic. Only a scenario can declare one as expected.
-            LogLevel::Panic => expect.logs.iter().any(|part| line.contains(part)),
+            LogLevel::Panic => expect.logs.iter().any(|fragment| line.contains(fragment)),
             LogLevel::Warn | LogLevel::Error => {
-                is_explained(line, observation.at_us, &started) || expect.logs.iter().any(|part| line.contains(part))
+                is_explained(line, observation.at_us, &started)
+                    || expect.logs.iter().any(|fragment| line.contains(fragment))
             }
         };
         if !is_allowed {
-            let what = format!("{member} logged {}: {}", level, line.chars().take(300).collect::<String>());
-            violations.add(&format!("unexpected {level}"), what, Vec::new(), Some(observation.at_us));
+            let message = format!("{member} logged {}: {}", level, line.chars().take(300).collect::<String>());
+            violations.add(&format!("unexpected {level}"), message, Vec::new(), Some(observation.at_us));
         }
     }
     violations.into_verdict("no log was read")

@@ -17,7 +17,7 @@ pub(super) fn check(history: &History) -> CheckVerdict {
     check_leader_completeness(history, &leaders, &entries, &mut violations);
     check_term_and_commit_monotonic(history, &mut violations);
     check_snapshots_cover_purged_log(history, &mut violations);
-    violations.into_verdict("no replica was watched")
+    violations.into_verdict("no replica was observed")
 }
 
 type LeadersByTerm = BTreeMap<(GroupName, u64), (MemberName, u64)>;
@@ -29,8 +29,8 @@ fn check_election_safety(history: &History, violations: &mut ViolationCollector)
         violations.checked_count += 1;
         let (first, _) = *leaders.entry((*group, *term)).or_insert((*member, observation.at_us));
         if first != *member {
-            let what = format!("{group} has two leaders in term {term}: {first} and {member}");
-            violations.add("two leaders", what, Vec::new(), Some(observation.at_us));
+            let message = format!("{group} has two leaders in term {term}: {first} and {member}");
+            violations.add("two leaders", message, Vec::new(), Some(observation.at_us));
         }
     }
     leaders
@@ -47,10 +47,10 @@ fn check_state_machine_safety<'a>(history: &'a History, violations: &mut Violati
         let (first_term, first_hash, first) =
             *entries.entry((*group, *index)).or_insert((*term, hash.as_str(), *member));
         if (first_term, first_hash) != (*term, hash.as_str()) {
-            let what = format!(
+            let message = format!(
                 "{group}@{index}: {first} applied {first_hash} of term {first_term}, {member} applied {hash} of term {term}"
             );
-            violations.add("different entries", what, Vec::new(), Some(observation.at_us));
+            violations.add("different entries", message, Vec::new(), Some(observation.at_us));
         }
     }
     entries
@@ -61,8 +61,8 @@ fn check_log_terms_monotonic(entries: &AppliedEntries<'_>, violations: &mut Viol
         entries.iter().zip(entries.iter().skip(1))
     {
         if group == next_group && term > next_term {
-            let what = format!("{group}@{index} is of term {term}, and @{next_index} after it of term {next_term}");
-            violations.add("terms out of order", what, Vec::new(), None);
+            let message = format!("{group}@{index} is of term {term}, and @{next_index} after it of term {next_term}");
+            violations.add("terms out of order", message, Vec::new(), None);
         }
     }
 }
@@ -81,12 +81,13 @@ fn check_leader_completeness(
             continue;
         }
         // Terms never decrease along the log, so entries of older terms form a prefix. Search backwards for its end.
-        let older = entries.range((*group, 0)..=(*group, u64::MAX)).rev().find(|(_, (of, ..))| of < term);
-        if let Some(((_, index), (of, ..))) = older.filter(|((_, index), _)| index > last) {
-            let what = format!(
-                "{member} leads {group} in term {term} with a log up to {last}, but @{index} of term {of} was committed"
+        let older =
+            entries.range((*group, 0)..=(*group, u64::MAX)).rev().find(|(_, (entry_term, ..))| entry_term < term);
+        if let Some(((_, index), (entry_term, ..))) = older.filter(|((_, index), _)| index > last) {
+            let message = format!(
+                "{member} leads {group} in term {term} with a log up to {last}, but @{index} of term {entry_term} was committed"
             );
-            violations.add("incomplete leader", what, Vec::new(), Some(observation.at_us));
+            violations.add("incomplete leader", message, Vec::new(), Some(observation.at_us));
         }
     }
 }
@@ -95,48 +96,56 @@ fn check_leader_completeness(
 /// unless it restarted.
 fn check_term_and_commit_monotonic(history: &History, violations: &mut ViolationCollector) {
     let spans = fault_spans(history);
-    let ended = |member: MemberName, from_us: u64, until_us: u64, kinds: fn(FaultKind) -> bool| {
-        let is_it = |span: &&FaultSpan| {
-            kinds(span.fault.kind()) && (span.affected_members.is_empty() || span.affected_members.contains(&member))
-        };
-        spans.iter().filter(is_it).any(|span| span.overlaps(from_us, until_us))
-    };
     let mut observations: Vec<_> = history.observations.iter().collect();
     observations.sort_by_key(|observation| observation.at_us);
-    let mut known: BTreeMap<ReplicaKey, (u64, u64, u64)> = BTreeMap::new();
+    let mut last_reports: BTreeMap<ReplicaKey, (u64, u64, u64)> = BTreeMap::new();
     for observation in observations {
         let Observation::Replica { group, member, replica, term, committed, .. } = &observation.what else { continue };
         violations.checked_count += 1;
-        let before = known.insert((*group, *member, *replica), (*term, *committed, observation.at_us));
+        let before = last_reports.insert((*group, *member, *replica), (*term, *committed, observation.at_us));
         let Some((term_before, committed_before, before_us)) = before else { continue };
-        let wipes = |kind: FaultKind| {
-            matches!(
-                kind,
-                FaultKind::Wipe
-                    | FaultKind::Replace
-                    | FaultKind::LosePermanently
-                    | FaultKind::BitRot
-                    | FaultKind::CopyDisk
-            )
-        };
-        if *term < term_before && !ended(*member, before_us, observation.at_us, wipes) {
-            let what = format!("{group} on {member}: the term sank from {term_before} to {term}");
-            violations.add("term sank", what, Vec::new(), Some(observation.at_us));
+        let may_have_lost_data = was_affected(&spans, *member, before_us, observation.at_us, destroys_data);
+        if *term < term_before && !may_have_lost_data {
+            let message = format!("{group} on {member}: the term decreased from {term_before} to {term}");
+            violations.add("term sank", message, Vec::new(), Some(observation.at_us));
         }
         // A restarted process relearns the commit index from its leader. Healing can restart processes too.
-        let restarts = |kind: FaultKind| {
-            matches!(kind.layer(), FaultLayer::Process | FaultLayer::Disk | FaultLayer::Resource)
-                || matches!(kind, FaultKind::RestartWith | FaultKind::Replace | FaultKind::LosePermanently)
-        };
-        if *committed < committed_before && !ended(*member, before_us, observation.at_us, restarts) {
-            let what = format!(
-                "{group} on {member}: committed sank from {committed_before} at {} to {committed} at {}",
+        let may_have_restarted = was_affected(&spans, *member, before_us, observation.at_us, restarts_process);
+        if *committed < committed_before && !may_have_restarted {
+            let message = format!(
+                "{group} on {member}: the commit index decreased from {committed_before} at {} to {committed} at {}",
                 format_seconds(before_us),
                 format_seconds(observation.at_us)
             );
-            violations.add("committed shrank", what, Vec::new(), Some(observation.at_us));
+            violations.add("committed shrank", message, Vec::new(), Some(observation.at_us));
         }
     }
+}
+
+/// Returns true if a fault whose kind satisfies `is_relevant` affected the member during the interval.
+fn was_affected(
+    spans: &[FaultSpan],
+    member: MemberName,
+    from_us: u64,
+    until_us: u64,
+    is_relevant: fn(FaultKind) -> bool,
+) -> bool {
+    spans.iter().any(|span| {
+        let targets_member = span.affected_members.is_empty() || span.affected_members.contains(&member);
+        is_relevant(span.fault.kind()) && targets_member && span.overlaps(from_us, until_us)
+    })
+}
+
+fn destroys_data(kind: FaultKind) -> bool {
+    matches!(
+        kind,
+        FaultKind::Wipe | FaultKind::Replace | FaultKind::LosePermanently | FaultKind::BitRot | FaultKind::CopyDisk
+    )
+}
+
+fn restarts_process(kind: FaultKind) -> bool {
+    matches!(kind.layer(), FaultLayer::Process | FaultLayer::Disk | FaultLayer::Resource)
+        || matches!(kind, FaultKind::RestartWith | FaultKind::Replace | FaultKind::LosePermanently)
 }
 
 /// Checks that there is no gap between a replica's snapshot and its log. With a gap, the replica could not bring a
@@ -148,8 +157,8 @@ fn check_snapshots_cover_purged_log(history: &History, violations: &mut Violatio
         };
         if Some(*purged) > *snapshot {
             let end = snapshot.map_or("there is no snapshot".to_owned(), |end| format!("the snapshot ends at @{end}"));
-            let what = format!("{group} on {member}: the log begins after @{purged}, {end}");
-            violations.add("hole before the log", what, Vec::new(), Some(observation.at_us));
+            let message = format!("{group} on {member}: the log begins after @{purged}, {end}");
+            violations.add("hole before the log", message, Vec::new(), Some(observation.at_us));
         }
     }
 }
@@ -236,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn a_process_that_starts_again_may_know_of_less_that_is_committed_but_keeps_its_term() {
+    fn a_restart_may_lower_the_commit_index_but_not_the_term() {
         let mut builder = HistoryBuilder::new();
         builder
             .observe(1, replica(1, 2, 5, 5))

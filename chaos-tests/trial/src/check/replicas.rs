@@ -16,35 +16,37 @@ pub(super) fn check(history: &History) -> CheckVerdict {
         }
     }
     let mut violations = ViolationCollector::default();
-    for ((group, index), said) in &digests {
-        let members: BTreeSet<MemberName> = said.iter().map(|(_, member, ..)| *member).collect();
+    for ((group, index), reports) in &digests {
+        let members: BTreeSet<MemberName> = reports.iter().map(|(_, member, ..)| *member).collect();
         violations.checked_count += u64::from(members.len() > 1);
         let mut by_digest: BTreeMap<&str, BTreeSet<MemberName>> = BTreeMap::new();
-        for (digest, member, ..) in said {
+        for (digest, member, ..) in reports {
             by_digest.entry(digest).or_default().insert(*member);
         }
         if by_digest.len() > 1 {
-            let each = by_digest.iter().map(|(digest, members)| {
+            let descriptions = by_digest.iter().map(|(digest, members)| {
                 let members: Vec<String> = members.iter().map(MemberName::to_string).collect();
                 format!("{} has {digest}", members.join(" and "))
             });
-            let what = format!("{group}@{index}: {}", each.collect::<Vec<_>>().join(", "));
-            let at_us = said.iter().map(|(.., at_us)| *at_us).max();
+            let message = format!("{group}@{index}: {}", descriptions.collect::<Vec<_>>().join(", "));
+            let at_us = reports.iter().map(|(.., at_us)| *at_us).max();
             violations.add(
                 if members.len() == 1 { "restless replica" } else { "different state" },
-                what,
+                message,
                 Vec::new(),
                 at_us,
             );
         }
     }
-    let is_alone = history.header.replication == 1;
+    let is_unreplicated = history.header.replication == 1;
     match (violations.violation_count, violations.checked_count, digests.is_empty()) {
-        (0, 0, false) if is_alone => CheckVerdict::NotApplicable { why: "every shard has one replica".to_owned() },
-        (0, 0, false) => {
-            CheckVerdict::Unknown { why: "no two replicas told their digest of the same index".to_owned() }
+        (0, 0, false) if is_unreplicated => {
+            CheckVerdict::NotApplicable { why: "every shard has one replica".to_owned() }
         }
-        _ => violations.into_verdict("no replica told a digest"),
+        (0, 0, false) => {
+            CheckVerdict::Unknown { why: "no two replicas reported a digest for the same index".to_owned() }
+        }
+        _ => violations.into_verdict("no replica reported a digest"),
     }
 }
 
@@ -69,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_that_had_two_states_at_one_index_fails_and_one_alone_tells_nothing() {
+    fn two_digests_from_one_replica_fail_and_a_single_digest_is_inconclusive() {
         let mut builder = HistoryBuilder::new();
         builder.observe(1, digest(1, 5, "x"));
         assert!(matches!(check(&builder.history), CheckVerdict::Unknown { .. }));

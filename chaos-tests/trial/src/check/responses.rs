@@ -15,17 +15,17 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) fn check(history: &History, expect: &Expectations) -> CheckVerdict {
     let spans = fault_spans(history);
-    let unserved = GroupOutages::from_history(history);
-    let homes = shards_by_user(history);
-    let form = validity::ResponseValidator::from_history(history);
+    let outages = GroupOutages::from_history(history);
+    let user_shards = shards_by_user(history);
+    let validator = validity::ResponseValidator::from_history(history);
     let mut violations = ViolationCollector::default();
     let mut failed: Vec<&ClientOperation> = Vec::new();
     for operation in history.operations.iter().filter(|operation| operation.call.is_query()) {
         violations.checked_count += 1;
         match operation.recommendation() {
             Some(_) => {
-                form.check(operation, &mut violations);
-                check_coverage(history, operation, &unserved, &homes, &mut violations);
+                validator.check(operation, &mut violations);
+                check_coverage(history, operation, &outages, &user_shards, &mut violations);
             }
             None if is_unexcused_failure(operation, &spans) => failed.push(operation),
             None => {}
@@ -34,47 +34,47 @@ pub(super) fn check(history: &History, expect: &Expectations) -> CheckVerdict {
     if failed.len() as u64 > expect.queries_fail_max {
         for operation in failed {
             let reason = match &operation.outcome {
-                CallOutcome::Rejected(refusal) | CallOutcome::Unknown(refusal) => {
-                    format!("{}: {}", refusal.kind, refusal.message)
+                CallOutcome::Rejected(error) | CallOutcome::Unknown(error) => {
+                    format!("{}: {}", error.kind, error.message)
                 }
-                CallOutcome::Ok(_) => "it was answered with something else".to_owned(),
+                CallOutcome::Ok(_) => "unexpected response type".to_owned(),
             };
-            let what = format!(
-                "a query through {}, which lived, failed at {}: {reason}",
+            let message = format!(
+                "a query through healthy gateway {} failed at {}: {reason}",
                 operation.gateway,
                 format_seconds(operation.called_us)
             );
-            violations.add("query failed", what, vec![operation.id], operation.returned_us);
+            violations.add("query failed", message, vec![operation.id], operation.returned_us);
         }
     }
     if let Some(p99_ms_max) = expect.p99_ms_max {
-        let calm = query_stats_by_fault(history).into_iter().find(|class| class.kind.is_none());
-        if let Some(calm) = calm.filter(|calm| calm.p99_us > p99_ms_max * 1_000) {
-            let what =
-                format!("without a fault p99 is {} ms; at most {p99_ms_max} ms are allowed", calm.p99_us / 1_000);
-            violations.add("slow", what, Vec::new(), None);
+        let fault_free = query_stats_by_fault(history).into_iter().find(|class| class.kind.is_none());
+        if let Some(fault_free) = fault_free.filter(|fault_free| fault_free.p99_us > p99_ms_max * 1_000) {
+            let message =
+                format!("without a fault p99 is {} ms; at most {p99_ms_max} ms are allowed", fault_free.p99_us / 1_000);
+            violations.add("slow", message, Vec::new(), None);
         }
     }
     if let Some(slower_max) = expect.slower_max {
         slowdown::check(history, slower_max, &mut violations);
     }
-    violations.into_verdict("nobody asked for recommendations")
+    violations.into_verdict("no recommendations were requested")
 }
 
 /// Returns true if a failed query counts against availability, which it does if its gateway was healthy throughout.
 fn is_unexcused_failure(operation: &ClientOperation, spans: &[FaultSpan]) -> bool {
     let is_of_gateway = match &operation.outcome {
-        CallOutcome::Rejected(refusal) | CallOutcome::Unknown(refusal) => refusal.is_of_gateway,
-        CallOutcome::Ok(answer) => return !matches!(answer, crate::history::CallResponse::Absent {}),
+        CallOutcome::Rejected(error) | CallOutcome::Unknown(error) => error.is_of_gateway,
+        CallOutcome::Ok(response) => return !matches!(response, crate::history::CallResponse::Absent {}),
     };
     let Some(returned) = operation.returned_us else { return false };
     // Only a fault on the gateway itself excuses a failure. The cluster must tolerate faults on other members.
-    let suffers = |span: &FaultSpan| {
-        let is_hit = span.affected_members.is_empty() || span.affected_members.contains(&operation.gateway);
+    let disables_gateway = |span: &FaultSpan| {
+        let is_affected = span.affected_members.is_empty() || span.affected_members.contains(&operation.gateway);
         let kills = span.fault.kind().takes_down() || span.fault.kind().layer() == crate::fault::FaultLayer::Resource;
-        is_hit && kills && span.overlaps(operation.called_us, returned)
+        is_affected && kills && span.overlaps(operation.called_us, returned)
     };
-    !is_of_gateway && !spans.iter().any(suffers)
+    !is_of_gateway && !spans.iter().any(disables_gateway)
 }
 
 /// The intervals, in microseconds, in which no replica of a group could serve.
@@ -89,84 +89,90 @@ impl GroupOutages {
             }
         }
         observations.sort_by_key(|(at_us, ..)| *at_us);
-        let mut times: BTreeMap<GroupName, Vec<(u64, u64)>> = BTreeMap::new();
+        let mut intervals: BTreeMap<GroupName, Vec<(u64, u64)>> = BTreeMap::new();
         for (at_us, group, is_served) in observations {
-            let times = times.entry(group).or_default();
-            match times.last_mut().filter(|(_, until)| *until == u64::MAX) {
+            let intervals = intervals.entry(group).or_default();
+            match intervals.last_mut().filter(|(_, until)| *until == u64::MAX) {
                 Some(open) if is_served => open.1 = at_us,
-                None if !is_served => times.push((at_us, u64::MAX)),
+                None if !is_served => intervals.push((at_us, u64::MAX)),
                 _ => {}
             }
         }
-        GroupOutages(times)
+        GroupOutages(intervals)
     }
 
     /// Returns the groups that were unavailable from before the call until after its return.
     fn unavailable_throughout(&self, operation: &ClientOperation) -> impl Iterator<Item = GroupName> {
         let called = operation.called_us;
         let returned = operation.returned_us.unwrap_or(u64::MAX);
-        let covers =
-            move |times: &Vec<(u64, u64)>| times.iter().any(|(from, until)| *from <= called && returned <= *until);
-        self.0.iter().filter(move |(_, times)| covers(times)).map(|(group, _)| *group)
+        let covers = move |intervals: &Vec<(u64, u64)>| {
+            intervals.iter().any(|(from, until)| *from <= called && returned <= *until)
+        };
+        self.0.iter().filter(move |(_, intervals)| covers(intervals)).map(|(group, _)| *group)
     }
 }
 
 /// Returns each user's shard, as far as the log positions of their events reveal it.
 fn shards_by_user(history: &History) -> BTreeMap<&str, GroupName> {
-    let place = |operation: &'_ ClientOperation| match operation.response() {
+    let shard_of = |operation: &'_ ClientOperation| match operation.response() {
         Some(crate::history::CallResponse::Event { position, .. }) => position.map(|position| position.group),
         _ => None,
     };
-    history.operations.iter().filter_map(|operation| Some((operation.call.user()?, place(operation)?))).collect()
+    history.operations.iter().filter_map(|operation| Some((operation.call.user()?, shard_of(operation)?))).collect()
 }
 
 fn check_coverage(
     history: &History,
     operation: &ClientOperation,
-    unserved: &GroupOutages,
-    homes: &BTreeMap<&str, GroupName>,
+    outages: &GroupOutages,
+    user_shards: &BTreeMap<&str, GroupName>,
     violations: &mut ViolationCollector,
 ) {
     let Some(recommendation) = operation.recommendation() else { return };
-    let mut tell = |kind: &str, what: String| violations.add(kind, what, vec![operation.id], operation.returned_us);
+    let mut report =
+        |kind: &str, message: String| violations.add(kind, message, vec![operation.id], operation.returned_us);
     let Some(coverage) = &recommendation.coverage else {
-        tell("no coverage", format!("an answer of {} does not say what it saw", operation.gateway));
+        report("no coverage", format!("a response from {} does not report its shard coverage", operation.gateway));
         return;
     };
     let missing: BTreeSet<GroupName> = coverage
         .degraded
         .iter()
-        .filter(|one| one.what == RecordedDegradationKind::MissingShard)
-        .map(|one| one.shard)
+        .filter(|degradation| degradation.what == RecordedDegradationKind::MissingShard)
+        .map(|degradation| degradation.shard)
         .collect();
     let asked = u64::from(coverage.asked);
     let answered = u64::from(coverage.answered);
     if answered + missing.len() as u64 != asked {
-        let what = format!("{answered} of {asked} shards answered and {} are told as missing", missing.len());
-        tell("coverage does not add up", what);
+        let message = format!("{answered} of {asked} shards responded, but {} are reported missing", missing.len());
+        report("coverage does not add up", message);
     }
     // If the user's blocks cannot be read, the response is empty and no item shard is queried.
     let is_withheld =
         recommendation.items.is_empty() && recommendation.has_degradation(RecordedDegradationKind::UserState);
-    let asks_all = matches!(operation.call, ClientCall::Recommend { .. } | ClientCall::Popular { .. }) && !is_withheld;
-    if asks_all && asked < u64::from(history.header.item_shards) {
-        tell("shard not asked", format!("{asked} of {} item shards were asked", history.header.item_shards));
+    let queries_all_shards =
+        matches!(operation.call, ClientCall::Recommend { .. } | ClientCall::Popular { .. }) && !is_withheld;
+    if queries_all_shards && asked < u64::from(history.header.item_shards) {
+        report("shard not asked", format!("{asked} of {} item shards were asked", history.header.item_shards));
     }
-    for group in unserved.unavailable_throughout(operation) {
+    for group in outages.unavailable_throughout(operation) {
         match group {
-            GroupName::Items(_) if asks_all && !missing.contains(&group) => {
-                tell(
+            GroupName::Items(_) if queries_all_shards && !missing.contains(&group) => {
+                report(
                     "coverage is false",
-                    format!("nobody could serve {group} and an answer of {} does not say so", operation.gateway),
+                    format!("{group} was unavailable, but a response from {} does not report it", operation.gateway),
                 );
             }
             GroupName::Users(_) => {
-                let is_home = operation.call.user().and_then(|user| homes.get(user)) == Some(&group);
-                let is_asked = matches!(operation.call, ClientCall::Recommend { .. });
-                if is_home && is_asked && !recommendation.has_degradation(RecordedDegradationKind::UserState) {
-                    tell(
+                let is_user_shard = operation.call.user().and_then(|user| user_shards.get(user)) == Some(&group);
+                let needs_user_state = matches!(operation.call, ClientCall::Recommend { .. });
+                if is_user_shard
+                    && needs_user_state
+                    && !recommendation.has_degradation(RecordedDegradationKind::UserState)
+                {
+                    report(
                         "coverage is false",
-                        format!("nobody could serve {group}, the user's home, and the answer does not say so"),
+                        format!("the user's shard {group} was unavailable, but the response does not report it"),
                     );
                 }
             }
@@ -174,7 +180,7 @@ fn check_coverage(
         }
     }
     if recommendation.is_personalized() && recommendation.has_degradation(RecordedDegradationKind::UserState) {
-        tell("coverage is false", "an answer is personal and says that it could not be".to_owned());
+        report("coverage is false", "a personalized response reports that the user's state was unavailable".to_owned());
     }
 }
 
@@ -189,14 +195,14 @@ mod tests {
     };
     use crate::names::MemberName;
 
-    fn judged(tell: impl FnOnce(&mut HistoryBuilder)) -> CheckVerdict {
+    fn check_history(build: impl FnOnce(&mut HistoryBuilder)) -> CheckVerdict {
         let mut builder = HistoryBuilder::new();
-        tell(&mut builder);
+        build(&mut builder);
         check(&builder.history, &Expectations::default())
     }
 
     fn of(recommendation: RecordedRecommendation) -> Vec<String> {
-        violation_kinds(&judged(|builder| discard(builder.recommendation((5, 9), "u1", recommendation))))
+        violation_kinds(&check_history(|builder| discard(builder.recommendation((5, 9), "u1", recommendation))))
     }
 
     fn personal() -> RecordedRecommendation {
@@ -204,19 +210,19 @@ mod tests {
     }
 
     #[test]
-    fn whole_and_honestly_partial_answers_pass() {
+    fn complete_responses_and_correctly_reported_partial_responses_pass() {
         for recommendation in [
             personal(),
             degraded(personal(), RecordedDegradationKind::MissingShard, "items/1"),
             degraded(personal(), RecordedDegradationKind::StaleItems, "items/1"),
         ] {
-            let verdict = judged(|builder| discard(builder.recommendation((5, 9), "u1", recommendation)));
+            let verdict = check_history(|builder| discard(builder.recommendation((5, 9), "u1", recommendation)));
             assert!(verdict.is_pass(), "{verdict}");
         }
     }
 
     #[test]
-    fn every_fault_of_form_is_found() {
+    fn every_kind_of_malformed_response_is_detected() {
         let covered = |asked, answered, items| Some(RecordedCoverage { asked, answered, items, degraded: Vec::new() });
         assert_eq!(of(RecordedRecommendation { version: None, ..personal() }), ["no version"]);
         assert_eq!(of(RecordedRecommendation { coverage: None, ..personal() }), ["no coverage"]);
@@ -238,7 +244,7 @@ mod tests {
         let mut tied = recorded_recommendation(RecordedItemSource::Model, &["i2", "i1"]);
         tied.items.iter_mut().for_each(|item| item.score = 1.0);
         assert_eq!(of(tied), ["out of order"]);
-        let excluding = judged(|builder| {
+        let excluding = check_history(|builder| {
             let mut call = recommend("u1");
             if let ClientCall::Recommend { exclude, .. } = &mut call {
                 exclude.insert("i2".to_owned());
@@ -252,20 +258,22 @@ mod tests {
     fn a_score_that_the_version_cannot_give_is_a_mixture() {
         let range = |version, min, max| Observation::ScoreRange { version, min, max };
         let told = |min, max| {
-            judged(|builder| discard(builder.observe(0, range(1, min, max)).recommendation((5, 9), "u1", personal())))
+            check_history(|builder| {
+                discard(builder.observe(0, range(1, min, max)).recommendation((5, 9), "u1", personal()))
+            })
         };
         assert!(told(5.0, 20.0).is_pass());
         assert_eq!(violation_kinds(&told(9.5, 20.0)), ["mixed versions"]);
     }
 
     #[test]
-    fn a_whole_answer_is_the_best_there_is_to_the_bit() {
+    fn a_complete_response_must_match_the_oracle_exactly() {
         let with = |change: fn(&mut Vec<RecordedItem>)| {
             let mut oracle = personal().items;
             change(&mut oracle);
             RecordedRecommendation { oracle: Some(oracle), ..personal() }
         };
-        assert!(judged(|story| discard(story.recommendation((5, 9), "u1", with(|_| {})))).is_pass());
+        assert!(check_history(|story| discard(story.recommendation((5, 9), "u1", with(|_| {})))).is_pass());
         assert_eq!(of(with(|oracle| oracle[1].id = "i7".to_owned())), ["not the best"]);
         assert_eq!(of(with(|oracle| oracle[0].score += 1e-6)), ["not the best"]);
         assert_eq!(of(with(|oracle| drop(oracle.pop()))), ["not the best"]);
@@ -275,17 +283,17 @@ mod tests {
             ..degraded(personal(), RecordedDegradationKind::MissingShard, "items/0")
         };
         assert!(
-            judged(|story| discard(story.recommendation((5, 9), "u1", partial))).is_pass(),
+            check_history(|story| discard(story.recommendation((5, 9), "u1", partial))).is_pass(),
             "a partial answer is not the best, and says so"
         );
     }
 
     #[test]
-    fn a_shard_that_nobody_could_serve_must_be_told() {
+    fn an_unavailable_shard_must_be_reported() {
         let down = |group| Observation::Served { group, is_served: false };
         let up = |group| Observation::Served { group, is_served: true };
         let items = |until: u64| {
-            judged(|builder| {
+            check_history(|builder| {
                 builder.observe(1, down(GroupName::Items(1))).observe(until, up(GroupName::Items(1))).recommendation(
                     (5, 9),
                     "u1",
@@ -295,7 +303,7 @@ mod tests {
         };
         assert_eq!(violation_kinds(&items(20)), ["coverage is false"]);
         assert!(items(7).is_pass(), "it came back meanwhile");
-        let told = judged(|builder| {
+        let told = check_history(|builder| {
             builder.observe(1, down(GroupName::Items(1))).recommendation(
                 (5, 9),
                 "u1",
@@ -304,7 +312,7 @@ mod tests {
         });
         assert!(told.is_pass(), "{told}");
         let home = |recommendation: RecordedRecommendation| {
-            judged(|builder| {
+            check_history(|builder| {
                 builder
                     .event((0, 1), "a", RecordedEventOutcome::Accepted, "users/1@3")
                     .observe(2, down(GroupName::Users(1)));
@@ -323,20 +331,20 @@ mod tests {
     }
 
     #[test]
-    fn a_query_fails_where_its_gateway_lived_and_only_there() {
+    fn a_failed_query_is_a_violation_only_if_its_gateway_was_healthy() {
         let failing = |builder: &mut HistoryBuilder| discard(builder.unknown((5, 9), recommend("u1")));
-        assert_eq!(violation_kinds(&judged(failing)), ["query failed"]);
-        let dead = judged(|builder| {
+        assert_eq!(violation_kinds(&check_history(failing)), ["query failed"]);
+        let dead = check_history(|builder| {
             failing(builder);
             builder.fault(4, "kill node-1", &[MemberName::node(1)]);
         });
         assert!(dead.is_pass(), "{dead}");
-        let other = judged(|builder| {
+        let other = check_history(|builder| {
             failing(builder);
             builder.fault(4, "kill node-2", &[MemberName::node(2)]);
         });
         assert_eq!(violation_kinds(&other), ["query failed"]);
-        let told = judged(|builder| {
+        let told = check_history(|builder| {
             let error_response = CallError { is_of_gateway: true, ..CallError::new("reset", "") };
             builder.call((5, 9), recommend("u1"), CallOutcome::Unknown(error_response));
         });
@@ -347,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn figures_are_told_for_each_kind_of_fault_and_slow_answers_fail() {
+    fn latency_is_reported_by_fault_kind_and_slow_responses_fail() {
         let mut builder = HistoryBuilder::new();
         builder.recommendation((0, 1_000), "u1", personal()).recommendation(
             (10_000, 90_000),

@@ -16,42 +16,68 @@ pub(super) fn check(history: &History) -> CheckVerdict {
     check_metadata_monotonic(history, &spans, &mut violations);
     check_versions_monotonic(history, &spans, &mut violations);
     check_schemas_monotonic(history, &spans, &mut violations);
-    violations.into_verdict("no event had a position, and no answer a version")
+    violations.into_verdict("no response had a log position or a model version")
+}
+
+/// An accepted event and its log index. The derived order sorts by call time first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct AckedWrite {
+    called_us: u64,
+    returned_us: u64,
+    index: u64,
+    operation_id: u64,
 }
 
 /// Checks that a new event's log position is greater than every position of its shard that was acked before it was
 /// sent.
 fn check_log_positions_monotonic(history: &History, violations: &mut ViolationCollector) {
     let recoveries = ShardRecoveries::from_history(history);
-    let mut placed: BTreeMap<GroupName, Vec<(u64, u64, u64, u64)>> = BTreeMap::new();
+    let mut writes_by_group: BTreeMap<GroupName, Vec<AckedWrite>> = BTreeMap::new();
     for operation in &history.operations {
         let Some(CallResponse::Event { outcome: RecordedEventOutcome::Accepted, position: Some(position) }) =
             operation.response()
         else {
             continue;
         };
-        let Some(returned) = operation.returned_us.filter(|_| !recoveries.has_lost(operation, *position)) else {
+        let Some(returned_us) = operation.returned_us else { continue };
+        if recoveries.has_lost(operation, *position) {
             continue;
+        }
+        let write = AckedWrite {
+            called_us: operation.called_us,
+            returned_us,
+            index: position.index,
+            operation_id: operation.id,
         };
-        placed.entry(position.group).or_default().push((operation.called_us, returned, position.index, operation.id));
+        writes_by_group.entry(position.group).or_default().push(write);
     }
-    for (group, mut calls) in placed {
-        violations.checked_count += calls.len() as u64;
-        let mut by_return = calls.clone();
-        by_return.sort_by_key(|(_, returned, ..)| *returned);
-        calls.sort_unstable();
-        let mut ended = by_return.iter().peekable();
+
+    for (group, mut writes) in writes_by_group {
+        violations.checked_count += writes.len() as u64;
+        let mut by_return = writes.clone();
+        by_return.sort_by_key(|write| write.returned_us);
+        writes.sort_unstable();
+
+        let mut completed = by_return.iter().peekable();
         let mut newest = None::<(u64, u64)>;
-        for (called, _, index, id) in &calls {
-            while let Some((_, _, index, id)) = ended.next_if(|(_, returned, ..)| returned < called) {
-                newest = newest.max(Some((*index, *id)));
+        for write in &writes {
+            while let Some(earlier) = completed.next_if(|earlier| earlier.returned_us < write.called_us) {
+                newest = newest.max(Some((earlier.index, earlier.operation_id)));
             }
-            if let Some((newest, newest_id)) = newest.filter(|(newest, _)| newest >= index) {
-                let what = format!(
-                    "{group}@{index} was given to an event sent at {}, after @{newest} had been acked",
-                    format_seconds(*called)
+            if let Some((newest_index, newest_id)) = newest
+                && newest_index >= write.index
+            {
+                let message = format!(
+                    "{group}@{} was assigned to an event sent at {}, after @{newest_index} had been acked",
+                    write.index,
+                    format_seconds(write.called_us)
                 );
-                violations.add("position went back", what, vec![newest_id, *id], Some(*called));
+                violations.add(
+                    "position went back",
+                    message,
+                    vec![newest_id, write.operation_id],
+                    Some(write.called_us),
+                );
             }
         }
     }
@@ -62,37 +88,40 @@ fn group_acked_operations<K: Ord>(
     history: &History,
     key: impl Fn(&ClientOperation) -> Option<K>,
 ) -> BTreeMap<K, Vec<&ClientOperation>> {
-    let mut turns: BTreeMap<K, Vec<&ClientOperation>> = BTreeMap::new();
+    let mut groups: BTreeMap<K, Vec<&ClientOperation>> = BTreeMap::new();
     for operation in &history.operations {
         if let (Some(key), Some(_)) = (key(operation), operation.acked_us()) {
-            turns.entry(key).or_default().push(operation);
+            groups.entry(key).or_default().push(operation);
         }
     }
-    turns.values_mut().for_each(|turn| turn.sort_by_key(|operation| operation.called_us));
-    turns
+    groups.values_mut().for_each(|operations| operations.sort_by_key(|operation| operation.called_us));
+    groups
 }
 
 /// Invokes the callback for each operation whose value is lower than one that was returned before it was called.
 fn for_each_regression<T: Ord + Copy>(
-    turn: &[&ClientOperation],
+    operations: &[&ClientOperation],
     value: impl Fn(&ClientOperation) -> Option<T>,
-    mut tell: impl FnMut(&ClientOperation, T, &ClientOperation, T),
+    mut on_regression: impl FnMut(&ClientOperation, T, &ClientOperation, T),
 ) {
-    let mut by_return = turn.to_vec();
+    let mut by_return = operations.to_vec();
     by_return.sort_by_key(|operation| operation.returned_us);
-    let mut ended = by_return.into_iter().peekable();
+    let mut completed = by_return.into_iter().peekable();
     let mut newest = None::<(T, &ClientOperation)>;
-    for operation in turn {
+    for operation in operations {
         while let Some(earlier) =
-            ended.next_if(|earlier| earlier.returned_us.is_some_and(|end| end < operation.called_us))
+            completed.next_if(|earlier| earlier.returned_us.is_some_and(|end| end < operation.called_us))
         {
-            let seen = value(earlier).filter(|seen| newest.is_none_or(|(newest, _)| newest < *seen));
-            newest = seen.map(|seen| (seen, earlier)).or(newest);
+            if let Some(earlier_value) = value(earlier)
+                && newest.is_none_or(|(newest, _)| newest < earlier_value)
+            {
+                newest = Some((earlier_value, earlier));
+            }
         }
-        if let (Some((newest, earlier)), Some(now)) = (newest, value(operation))
-            && now < newest
+        if let (Some((newest, earlier)), Some(value_now)) = (newest, value(operation))
+            && value_now < newest
         {
-            tell(earlier, newest, operation, now);
+            on_regression(earlier, newest, operation, value_now);
         }
     }
 }
@@ -101,16 +130,16 @@ fn for_each_regression<T: Ord + Copy>(
 fn check_metadata_monotonic(history: &History, spans: &[FaultSpan], violations: &mut ViolationCollector) {
     let is_read =
         |operation: &ClientOperation| matches!(operation.call, ClientCall::ReadCatalog {}).then_some(operation.gateway);
-    for (gateway, turn) in group_acked_operations(history, is_read) {
-        violations.checked_count += turn.len() as u64;
+    for (gateway, operations) in group_acked_operations(history, is_read) {
+        violations.checked_count += operations.len() as u64;
         let index = |operation: &ClientOperation| match operation.response() {
             Some(CallResponse::Catalog { index, .. }) => Some(*index),
             _ => None,
         };
-        for_each_regression(&turn, index, |earlier, newest, later, now| {
+        for_each_regression(&operations, index, |earlier, newest, later, value_now| {
             if !may_have_restarted(spans, gateway, earlier, later) {
-                let what = format!("{gateway} told of catalog {now} after it had told of {newest}");
-                violations.add("catalog went back", what, vec![earlier.id, later.id], later.returned_us);
+                let message = format!("{gateway} returned cluster metadata at index {value_now} after index {newest}");
+                violations.add("catalog went back", message, vec![earlier.id, later.id], later.returned_us);
             }
         });
     }
@@ -122,43 +151,45 @@ const MAX_SCHEMA_PROPAGATION_US: u64 = 5_000_000;
 /// Checks that all gateways agree on the content of each schema revision, that a gateway's revision never decreases
 /// unless it lost its disk, and that every gateway learns the acked revision after healing.
 fn check_schemas_monotonic(history: &History, spans: &[FaultSpan], violations: &mut ViolationCollector) {
-    let said = |operation: &ClientOperation| match operation.response() {
+    let schema_of = |operation: &ClientOperation| match operation.response() {
         Some(CallResponse::Schema { revision, weight }) => Some((*revision, *weight)),
         _ => None,
     };
-    let mut known: BTreeMap<u64, (u32, u64)> = BTreeMap::new();
+    let mut first_seen: BTreeMap<u64, (u32, u64)> = BTreeMap::new();
     let is_read =
         |operation: &ClientOperation| matches!(operation.call, ClientCall::ReadSchema {}).then_some(operation.gateway);
-    let healed = history.phase_start_us(RunPhase::Converge).unwrap_or(u64::MAX);
-    let writes = history.operations.iter().filter(|one| matches!(one.call, ClientCall::SetSchema { .. }));
-    let writes: Vec<(u64, &ClientOperation)> = writes.filter_map(|one| Some((said(one)?.0, one))).collect();
+    let healed_us = history.phase_start_us(RunPhase::Converge).unwrap_or(u64::MAX);
+    let writes = history.operations.iter().filter(|operation| matches!(operation.call, ClientCall::SetSchema { .. }));
+    let writes: Vec<(u64, &ClientOperation)> =
+        writes.filter_map(|operation| Some((schema_of(operation)?.0, operation))).collect();
     for operation in &history.operations {
-        let Some((revision, weight)) = said(operation) else { continue };
+        let Some((revision, weight)) = schema_of(operation) else { continue };
         violations.checked_count += 1;
-        let (first, id) = *known.entry(revision).or_insert((weight, operation.id));
+        let (first, id) = *first_seen.entry(revision).or_insert((weight, operation.id));
         if first != weight {
-            let what = format!("likes weigh {first} and {weight} in revision {revision} of the schema");
-            violations.add("two schemas of one revision", what, vec![id, operation.id], operation.returned_us);
+            let message = format!("schema revision {revision} was returned with like weights {first} and {weight}");
+            violations.add("two schemas of one revision", message, vec![id, operation.id], operation.returned_us);
         }
         let started = operation.called_us.saturating_sub(MAX_SCHEMA_PROPAGATION_US);
         let acked = writes.iter().filter(|(_, write)| write.acked_us().is_some_and(|acked| acked < started));
         if let Some((newest, write)) = acked.max_by_key(|(newest, _)| *newest)
-            && started >= healed
+            && started >= healed_us
             && *newest > revision
         {
-            let what = format!("{} has revision {revision} of the schema, and {newest} was acked", operation.gateway);
-            violations.add("schema not known", what, vec![write.id, operation.id], operation.returned_us);
+            let message =
+                format!("{} has revision {revision} of the schema, and {newest} was acked", operation.gateway);
+            violations.add("schema not known", message, vec![write.id, operation.id], operation.returned_us);
         }
     }
-    for (gateway, turn) in group_acked_operations(history, is_read) {
+    for (gateway, operations) in group_acked_operations(history, is_read) {
         for_each_regression(
-            &turn,
-            |operation| said(operation).map(|(revision, _)| revision),
-            |earlier, newest, later, now| {
+            &operations,
+            |operation| schema_of(operation).map(|(revision, _)| revision),
+            |earlier, newest, later, value_now| {
                 let until = later.returned_us.unwrap_or(u64::MAX);
                 if !spans.iter().any(|span| loses_disk(span, gateway) && span.overlaps(0, until)) {
-                    let what = format!("{gateway} had revision {newest} of the schema and then {now}");
-                    violations.add("schema went back", what, vec![earlier.id, later.id], later.returned_us);
+                    let message = format!("{gateway} had revision {newest} of the schema and then {value_now}");
+                    violations.add("schema went back", message, vec![earlier.id, later.id], later.returned_us);
                 }
             },
         );
@@ -187,22 +218,22 @@ fn may_have_restarted(
     earlier: &ClientOperation,
     later: &ClientOperation,
 ) -> bool {
-    let renews = |kind: FaultKind| {
+    let may_restart = |kind: FaultKind| {
         matches!(kind.layer(), FaultLayer::Process | FaultLayer::Disk | FaultLayer::Resource)
             || matches!(kind, FaultKind::RestartWith | FaultKind::Replace | FaultKind::LosePermanently)
     };
-    let is_it = |span: &&FaultSpan| {
-        renews(span.fault.kind()) && (span.affected_members.is_empty() || span.affected_members.contains(&member))
+    let restarts_member = |span: &&FaultSpan| {
+        may_restart(span.fault.kind()) && (span.affected_members.is_empty() || span.affected_members.contains(&member))
     };
     let until = later.returned_us.unwrap_or(u64::MAX);
-    spans.iter().filter(is_it).any(|span| span.overlaps(earlier.called_us, until))
+    spans.iter().filter(restarts_member).any(|span| span.overlaps(earlier.called_us, until))
 }
 
 /// Checks that a client sees model versions in activation order. This must hold on one gateway unless it restarts.
 /// Across gateways it must hold if the client sent its session token and no fault was active.
 fn check_versions_monotonic(history: &History, spans: &[FaultSpan], violations: &mut ViolationCollector) {
     let Some(order) = ActivationOrder::from_history(history) else { return };
-    let is_answer = |operation: &ClientOperation| {
+    let has_version = |operation: &ClientOperation| {
         operation.recommendation().is_some_and(|recommendation| recommendation.version.is_some())
     };
     let rank = |operation: &ClientOperation| {
@@ -211,25 +242,26 @@ fn check_versions_monotonic(history: &History, spans: &[FaultSpan], violations: 
             .and_then(|recommendation| recommendation.version)
             .and_then(|version| order.rank(version))
     };
-    let through = |operation: &ClientOperation| is_answer(operation).then_some((operation.client, operation.gateway));
-    for ((client, gateway), turn) in group_acked_operations(history, through) {
-        violations.checked_count += turn.len() as u64;
-        for_each_regression(&turn, rank, |earlier, newest, later, now| {
+    let client_and_gateway =
+        |operation: &ClientOperation| has_version(operation).then_some((operation.client, operation.gateway));
+    for ((client, gateway), operations) in group_acked_operations(history, client_and_gateway) {
+        violations.checked_count += operations.len() as u64;
+        for_each_regression(&operations, rank, |earlier, _, later, _| {
             if !may_have_restarted(spans, gateway, earlier, later) {
-                report_version_regression(violations, client, (earlier, newest), (later, now));
+                report_version_regression(violations, client, earlier, later);
             }
         });
     }
     let sends_token = |operation: &ClientOperation| match &operation.call {
-        ClientCall::Recommend { session: Some(_), .. } if is_answer(operation) => Some(operation.client),
+        ClientCall::Recommend { session: Some(_), .. } if has_version(operation) => Some(operation.client),
         _ => None,
     };
-    for (client, turn) in group_acked_operations(history, sends_token) {
-        for_each_regression(&turn, rank, |earlier, newest, later, now| {
+    for (client, operations) in group_acked_operations(history, sends_token) {
+        for_each_regression(&operations, rank, |earlier, _, later, _| {
             let until = later.returned_us.unwrap_or(u64::MAX);
-            let is_calm = !spans.iter().any(|span| span.overlaps(earlier.called_us, until));
-            if is_calm && earlier.gateway != later.gateway {
-                report_version_regression(violations, client, (earlier, newest), (later, now));
+            let is_fault_free = !spans.iter().any(|span| span.overlaps(earlier.called_us, until));
+            if is_fault_free && earlier.gateway != later.gateway {
+                report_version_regression(violations, client, earlier, later);
             }
         });
     }
@@ -238,20 +270,20 @@ fn check_versions_monotonic(history: &History, spans: &[FaultSpan], violations: 
 fn report_version_regression(
     violations: &mut ViolationCollector,
     client: u32,
-    earlier: (&ClientOperation, u64),
-    later: (&ClientOperation, u64),
+    earlier: &ClientOperation,
+    later: &ClientOperation,
 ) {
     let version = |operation: &ClientOperation| {
         operation.recommendation().and_then(|recommendation| recommendation.version).unwrap_or_default()
     };
-    let what = format!(
-        "client {client} was answered with version {} by {} after version {} by {}",
-        version(later.0),
-        later.0.gateway,
-        version(earlier.0),
-        earlier.0.gateway
+    let message = format!(
+        "client {client} got model version {} from {} after version {} from {}",
+        version(later),
+        later.gateway,
+        version(earlier),
+        earlier.gateway
     );
-    violations.add("version went back", what, vec![earlier.0.id, later.0.id], later.0.returned_us);
+    violations.add("version went back", message, vec![earlier.id, later.id], later.returned_us);
 }
 
 /// The order in which model versions were activated.
@@ -266,25 +298,23 @@ impl ActivationOrder {
     /// Returns `None` if the order is unknown: an older version may have been reactivated, and not every activation has
     /// a recorded response.
     fn from_history(history: &History) -> Option<ActivationOrder> {
-        let changes = || {
-            history
-                .operations
-                .iter()
-                .filter(|one| matches!(one.call, ClientCall::Activate { .. } | ClientCall::RollBack {}))
-        };
-        let by_fault =
+        let is_changed_by_fault =
             history.faults.iter().any(|mark| matches!(mark.fault.kind(), FaultKind::Activate | FaultKind::RollBack));
         let mut newest = 0;
-        let mut calls: Vec<&ClientOperation> = changes().collect();
+        let mut calls: Vec<&ClientOperation> = history
+            .operations
+            .iter()
+            .filter(|operation| matches!(operation.call, ClientCall::Activate { .. } | ClientCall::RollBack {}))
+            .collect();
         calls.sort_by_key(|operation| operation.called_us);
-        let rises = calls.iter().all(|operation| match operation.call {
+        let is_ascending = calls.iter().all(|operation| match operation.call {
             ClientCall::Activate { version } => std::mem::replace(&mut newest, version) <= version,
             _ => false,
         });
-        if rises && !by_fault {
+        if is_ascending && !is_changed_by_fault {
             return Some(ActivationOrder::ByVersion);
         }
-        if by_fault || calls.iter().any(|operation| operation.acked_us().is_none()) {
+        if is_changed_by_fault || calls.iter().any(|operation| operation.acked_us().is_none()) {
             return None;
         }
         let mut epochs: BTreeMap<u64, Option<u64>> = BTreeMap::new();
@@ -318,15 +348,15 @@ mod tests {
         }
     }
 
-    fn judged(tell: impl FnOnce(&mut HistoryBuilder)) -> CheckVerdict {
+    fn check_history(build: impl FnOnce(&mut HistoryBuilder)) -> CheckVerdict {
         let mut builder = HistoryBuilder::new();
-        tell(&mut builder);
+        build(&mut builder);
         check(&builder.history)
     }
 
     #[test]
-    fn positions_that_rise_pass_and_those_beside_each_other_may_do_either() {
-        let verdict = judged(|builder| {
+    fn log_positions_must_rise_only_between_non_concurrent_writes() {
+        let verdict = check_history(|builder| {
             builder.event((0, 5), "a", RecordedEventOutcome::Accepted, "users/0@3").event(
                 (3, 9),
                 "b",
@@ -345,7 +375,7 @@ mod tests {
 
     #[test]
     fn a_position_behind_one_that_was_acked_before_fails() {
-        let verdict = judged(|builder| {
+        let verdict = check_history(|builder| {
             builder.event((0, 5), "a", RecordedEventOutcome::Accepted, "users/0@3").event(
                 (6, 9),
                 "b",
@@ -357,7 +387,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gateway_whose_catalog_goes_back_fails_unless_it_was_started_anew() {
+    fn a_metadata_regression_fails_unless_the_gateway_restarted() {
         let catalog = |index| CallOutcome::Ok(CallResponse::Catalog { live_version: 1, index });
         let read = |builder: &mut HistoryBuilder| {
             builder.call((0, 1), ClientCall::ReadCatalog {}, catalog(7)).call(
@@ -366,8 +396,8 @@ mod tests {
                 catalog(6),
             );
         };
-        assert_eq!(violation_kinds(&judged(read)), ["catalog went back"]);
-        let renewed = judged(|builder| {
+        assert_eq!(violation_kinds(&check_history(read)), ["catalog went back"]);
+        let renewed = check_history(|builder| {
             read(builder);
             builder.fault(5, "restart node-1", &[MemberName::node(1)]);
         });
@@ -379,12 +409,12 @@ mod tests {
         let back = |builder: &mut HistoryBuilder| {
             discard(builder.recommendation((0, 1), "u1", of_version(2)).recommendation((5, 6), "u1", of_version(1)))
         };
-        assert_eq!(violation_kinds(&judged(back)), ["version went back"]);
-        let beside = judged(|builder| {
+        assert_eq!(violation_kinds(&check_history(back)), ["version went back"]);
+        let beside = check_history(|builder| {
             discard(builder.recommendation((0, 9), "u1", of_version(2)).recommendation((5, 6), "u1", of_version(1)))
         });
         assert!(beside.is_pass(), "{beside}");
-        let elsewhere = judged(|builder| {
+        let elsewhere = check_history(|builder| {
             builder.recommendation((0, 1), "u1", of_version(2)).with_client(1, 2).recommendation(
                 (5, 6),
                 "u1",
@@ -395,7 +425,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_holds_through_another_gateway_while_nothing_is_broken() {
+    fn a_session_token_applies_across_gateways_while_no_fault_is_active() {
         let ask = |builder: &mut HistoryBuilder, times, version| {
             let mut call = recommend("u1");
             if let ClientCall::Recommend { session, .. } = &mut call {
@@ -408,8 +438,8 @@ mod tests {
             builder.with_client(1, 2);
             ask(builder, (5, 6), 1);
         };
-        assert_eq!(violation_kinds(&judged(back)), ["version went back"]);
-        let broken = judged(|builder| {
+        assert_eq!(violation_kinds(&check_history(back)), ["version went back"]);
+        let broken = check_history(|builder| {
             back(builder);
             builder.fault(2, "partition node-2 from rest", &[MemberName::node(2)]);
         });
@@ -418,7 +448,7 @@ mod tests {
 
     #[test]
     fn a_rollback_makes_the_older_version_the_newer() {
-        let verdict = judged(|builder| {
+        let verdict = check_history(|builder| {
             let activated = |version, epoch| CallOutcome::Ok(CallResponse::Activated { version, epoch });
             builder.call((0, 1), ClientCall::Activate { version: 2 }, activated(2, 2)).recommendation(
                 (2, 3),
@@ -438,7 +468,7 @@ mod tests {
     }
 
     #[test]
-    fn a_schema_is_one_for_all_and_no_gateway_goes_back() {
+    fn gateways_must_agree_on_each_schema_revision_and_never_regress() {
         let schema = |revision, weight| CallOutcome::Ok(CallResponse::Schema { revision, weight });
         let told = |tell: &dyn Fn(&mut HistoryBuilder)| {
             let mut builder = HistoryBuilder::new();

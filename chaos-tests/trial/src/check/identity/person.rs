@@ -41,15 +41,17 @@ impl<'a> PersonHistories<'a> {
         for operation in &operations {
             let mut group = BTreeSet::from([operation.user.as_str()]);
             group.extend(merge_account(operation).filter(|_| operation.may_apply()));
-            let (connected, others): (Vec<_>, Vec<_>) = groups.into_iter().partition(|one| !one.is_disjoint(&group));
+            let (connected, others): (Vec<_>, Vec<_>) =
+                groups.into_iter().partition(|existing| !existing.is_disjoint(&group));
             group.extend(connected.into_iter().flatten());
             groups = others;
             groups.push(group);
         }
-        let has_clock_skew = history.faults.iter().any(|mark| mark.fault.kind() == FaultKind::ClockJump);
+        let has_clock_skew = history.faults.iter().any(|record| record.fault.kind() == FaultKind::ClockJump);
         let mut people = Vec::new();
         for ids in groups {
-            let operations = operations.iter().copied().filter(|one| ids.contains(one.user.as_str())).collect();
+            let operations =
+                operations.iter().copied().filter(|operation| ids.contains(operation.user.as_str())).collect();
             people.push(PersonHistory { ids, operations, has_clock_skew });
         }
         PersonHistories { people }

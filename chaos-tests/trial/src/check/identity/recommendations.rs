@@ -15,22 +15,32 @@ pub(super) fn check_response(
     violations: &mut ViolationCollector,
 ) {
     let IdentityOutcome::Answer { items, is_personal, has_user_state, .. } = &query.outcome else { return };
-    let seen = RecordRead::from_operation(query);
-    if *is_personal && let Some(opt_out) = person.opt_out_in_force(&query.user, ConsentFlag::Recommend, seen.from_us) {
-        seen.report(violations, "personal after opt-out", format!("the answer is personal after {opt_out}"));
+    let record_read = RecordRead::from_operation(query);
+    if *is_personal
+        && let Some(opt_out) = person.opt_out_in_force(&query.user, ConsentFlag::Recommend, record_read.from_us)
+    {
+        record_read.report(
+            violations,
+            "personal after opt-out",
+            format!("the response is personalized after {opt_out}"),
+        );
     }
     if !has_user_state {
         return;
     }
-    let blocks = person.blocks_in_force(&query.user, seen.from_us, seen.until_us);
+    let blocks = person.blocks_in_force(&query.user, record_read.from_us, record_read.until_us);
     for block in items.iter().filter_map(|item| blocks.get(item.as_str())) {
-        seen.report(violations, "blocked item shown", format!("the answer has the item of {block}"));
+        record_read.report(
+            violations,
+            "blocked item shown",
+            format!("the response contains the item blocked by {block}"),
+        );
     }
 }
 
 pub(super) fn check_stored(person: &PersonHistory<'_>, read: &IdentityOperation, violations: &mut ViolationCollector) {
     let IdentityOutcome::StoredAnswers(stored) = &read.outcome else { return };
-    let seen = RecordRead::from_operation(read);
+    let record_read = RecordRead::from_operation(read);
     let mut unexplained = stored.len();
     let mut unknown_queries = 0;
     for query in person.calls(IdentityCall::Recommend {}) {
@@ -40,33 +50,49 @@ pub(super) fn check_stored(person: &PersonHistory<'_>, read: &IdentityOperation,
         };
         if stored.contains(recommendation_id) {
             unexplained = unexplained.saturating_sub(1);
-            check_may_be_stored(person, query, &seen, violations);
+            check_may_be_stored(person, query, &record_read, violations);
         } else if must_be_stored(person, query, recommendation_id, read) {
-            seen.report(violations, "stored answer lost", format!("the answer to {query} was stored and is missing"));
+            record_read.report(
+                violations,
+                "stored answer lost",
+                format!("the answer to {query} was stored and is missing"),
+            );
         }
     }
     if unexplained > unknown_queries {
-        seen.report(violations, "foreign answer", format!("{stored:?} has more answers than this person got"));
+        record_read.report(
+            violations,
+            "foreign answer",
+            format!("{stored:?} includes recommendations that this person never received"),
+        );
     }
 }
 
 fn check_may_be_stored<'a>(
     person: &PersonHistory<'a>,
     query: &'a IdentityOperation,
-    seen: &RecordRead,
+    record_read: &RecordRead,
     violations: &mut ViolationCollector,
 ) {
     for flag in FLAGS_TO_STORE {
         if let Some(opt_out) = person.opt_out_in_force(&query.user, flag, query.called_us) {
-            seen.report(violations, "answer stored after opt-out", format!("{query} was stored after {opt_out}"));
+            record_read.report(
+                violations,
+                "answer stored after opt-out",
+                format!("{query} was stored after {opt_out}"),
+            );
         }
     }
     // Recommendations are stored in the background. One that arrives after an erasure is recognized by its timestamp,
     // which is unreliable under clock skew.
     if !person.has_clock_skew
-        && let Some(erasure) = person.erasure_covering(query, seen.from_us)
+        && let Some(erasure) = person.erasure_covering(query, record_read.from_us)
     {
-        seen.report(violations, "erased answer kept", format!("the answer to {query} is stored after {erasure}"));
+        record_read.report(
+            violations,
+            "erased answer kept",
+            format!("the answer to {query} is stored after {erasure}"),
+        );
     }
 }
 
@@ -74,12 +100,13 @@ fn check_may_be_stored<'a>(
 fn must_be_stored(
     person: &PersonHistory<'_>,
     query: &IdentityOperation,
-    answer_id: &String,
+    recommendation_id: &String,
     read: &IdentityOperation,
 ) -> bool {
     let was_stored = person.calls(IdentityCall::ReadAnswers {}).any(|earlier| {
-        let shows_it = matches!(&earlier.outcome, IdentityOutcome::StoredAnswers(ids) if ids.contains(answer_id));
-        shows_it && person.has_reached(earlier, &read.user, read.called_us)
+        let returned_recommendation =
+            matches!(&earlier.outcome, IdentityOutcome::StoredAnswers(ids) if ids.contains(recommendation_id));
+        returned_recommendation && person.has_reached(earlier, &read.user, read.called_us)
     });
     let may_have_opted_out =
         FLAGS_TO_STORE.into_iter().any(|flag| person.calls(IdentityCall::OptOut { flag }).next().is_some());

@@ -19,8 +19,8 @@ impl RecordRead {
         RecordRead { name: operation.to_string(), from_us: operation.called_us, until_us: operation.returned_us }
     }
 
-    pub(super) fn report(&self, violations: &mut ViolationCollector, kind: &str, what: String) {
-        report(violations, kind, format!("{}: {what}", self.name), self.until_us);
+    pub(super) fn report(&self, violations: &mut ViolationCollector, kind: &str, message: String) {
+        report(violations, kind, format!("{}: {message}", self.name), self.until_us);
     }
 }
 
@@ -29,38 +29,38 @@ pub(super) fn check(
     person: &PersonHistory<'_>,
     user: &str,
     state: Option<&RecordedUserState>,
-    seen: &RecordRead,
+    read: &RecordRead,
     violations: &mut ViolationCollector,
 ) {
-    check_consent(person, user, state, seen, violations);
+    check_consent(person, user, state, read, violations);
     let empty = RecordedUserState::default();
     let state = state.unwrap_or(&empty);
-    check_blocks(person, user, state, seen, violations);
-    check_links(person, user, state, seen, violations);
+    check_blocks(person, user, state, read, violations);
+    check_links(person, user, state, read, violations);
 }
 
 fn check_consent(
     person: &PersonHistory<'_>,
     user: &str,
     state: Option<&RecordedUserState>,
-    seen: &RecordRead,
+    read: &RecordRead,
     violations: &mut ViolationCollector,
 ) {
     for flag in ConsentFlag::ALL.iter().copied() {
         let is_allowed = state.is_none_or(|state| state.consent.allows(flag));
         if !is_allowed {
-            if !person.calls(IdentityCall::OptOut { flag }).any(|opt_out| opt_out.called_us <= seen.until_us) {
-                seen.report(
+            if !person.calls(IdentityCall::OptOut { flag }).any(|opt_out| opt_out.called_us <= read.until_us) {
+                read.report(
                     violations,
                     "foreign opt-out",
                     format!("{user} has {flag} off, which this person never set"),
                 );
             }
-        } else if let Some(opt_out) = person.opt_out_in_force(user, flag, seen.from_us) {
+        } else if let Some(opt_out) = person.opt_out_in_force(user, flag, read.from_us) {
             // An erased id keeps its opt-outs, but shows them only when it has a record again.
-            let may_be_hidden = state.is_none() && person.may_be_erased(opt_out.called_us, seen.until_us);
+            let may_be_hidden = state.is_none() && person.may_be_erased(opt_out.called_us, read.until_us);
             if !may_be_hidden {
-                seen.report(violations, "opt-out lost", format!("{user} allows {flag} after {opt_out}"));
+                read.report(violations, "opt-out lost", format!("{user} allows {flag} after {opt_out}"));
             }
         }
     }
@@ -70,21 +70,21 @@ fn check_blocks(
     person: &PersonHistory<'_>,
     user: &str,
     state: &RecordedUserState,
-    seen: &RecordRead,
+    read: &RecordRead,
     violations: &mut ViolationCollector,
 ) {
-    for (item, block) in person.blocks_in_force(user, seen.from_us, seen.until_us) {
+    for (item, block) in person.blocks_in_force(user, read.from_us, read.until_us) {
         if !state.blocks.contains(item) {
-            seen.report(violations, "block lost", format!("{user} does not block {item} after {block}"));
+            read.report(violations, "block lost", format!("{user} does not block {item} after {block}"));
         }
     }
     for item in &state.blocks {
         let Some(block) = person.calls(IdentityCall::Block { item: item.clone() }).next() else {
-            seen.report(violations, "foreign block", format!("{user} blocks {item}, which this person never blocked"));
+            read.report(violations, "foreign block", format!("{user} blocks {item}, which this person never blocked"));
             continue;
         };
-        if let Some(erasure) = person.erasure_covering(block, seen.from_us) {
-            seen.report(violations, "erased block kept", format!("{user} blocks {item} after {erasure}"));
+        if let Some(erasure) = person.erasure_covering(block, read.from_us) {
+            read.report(violations, "erased block kept", format!("{user} blocks {item} after {erasure}"));
         }
     }
 }
@@ -93,22 +93,22 @@ fn check_links(
     person: &PersonHistory<'_>,
     user: &str,
     state: &RecordedUserState,
-    seen: &RecordRead,
+    read: &RecordRead,
     violations: &mut ViolationCollector,
 ) {
-    for merge in person.merges().filter(|merge| merge.is_acked_before(seen.from_us)) {
+    for merge in person.merges().filter(|merge| merge.is_acked_before(read.from_us)) {
         let account = merge_account(merge);
         let lacks_account = merge.user == user && state.merged_into.as_deref() != account;
         let lacks_alias = account == Some(user) && !state.merged.contains(&merge.user);
-        if (lacks_account || lacks_alias) && !person.may_be_erased(merge.called_us, seen.until_us) {
-            seen.report(violations, "merge lost", format!("{user} does not show {merge}"));
+        if (lacks_account || lacks_alias) && !person.may_be_erased(merge.called_us, read.until_us) {
+            read.report(violations, "merge lost", format!("{user} does not show {merge}"));
         }
     }
     if let Some(account) = &state.merged_into {
-        check_link_is_explained(person, user, account, seen, violations);
+        check_link_is_explained(person, user, account, read, violations);
     }
     for visitor in &state.merged {
-        check_link_is_explained(person, visitor, user, seen, violations);
+        check_link_is_explained(person, visitor, user, read, violations);
     }
 }
 
@@ -117,19 +117,19 @@ fn check_link_is_explained(
     person: &PersonHistory<'_>,
     visitor: &str,
     account: &str,
-    seen: &RecordRead,
+    read: &RecordRead,
     violations: &mut ViolationCollector,
 ) {
     let last_merge = person
         .calls(IdentityCall::Merge { account: account.to_owned() })
-        .filter(|merge| merge.user == visitor && merge.called_us <= seen.until_us)
+        .filter(|merge| merge.user == visitor && merge.called_us <= read.until_us)
         .max_by_key(|merge| merge.effect_complete_us());
     let Some(last_merge) = last_merge else {
-        let what = format!("{visitor} is linked to {account}, but every such merge was refused or none was called");
-        return seen.report(violations, "link without merge", what);
+        let message = format!("{visitor} is linked to {account}, but no such merge can have succeeded");
+        return read.report(violations, "link without merge", message);
     };
-    if let Some(erasure) = person.erasure_covering(last_merge, seen.from_us) {
-        seen.report(violations, "erased link kept", format!("{visitor} is linked to {account} after {erasure}"));
+    if let Some(erasure) = person.erasure_covering(last_merge, read.from_us) {
+        read.report(violations, "erased link kept", format!("{visitor} is linked to {account} after {erasure}"));
     }
 }
 
@@ -137,17 +137,17 @@ fn check_link_is_explained(
 /// aliases.
 pub(super) fn check_links_agree(
     states: &BTreeMap<String, RecordedUserState>,
-    seen: &RecordRead,
+    read: &RecordRead,
     violations: &mut ViolationCollector,
 ) {
     for (user, state) in states {
         if let Some(account) = &state.merged_into {
             if !state.merged.is_empty() {
-                let what = format!("{user} is an alias of {account} and has the aliases {:?}", state.merged);
-                seen.report(violations, "chain of merges", what);
+                let message = format!("{user} is an alias of {account} and has the aliases {:?}", state.merged);
+                read.report(violations, "chain of merges", message);
             }
             if !states.get(account).is_some_and(|account| account.merged.contains(user)) {
-                seen.report(
+                read.report(
                     violations,
                     "half a link",
                     format!("{user} is an alias of {account}, which does not list it"),
@@ -157,7 +157,7 @@ pub(super) fn check_links_agree(
         for visitor in &state.merged {
             let account = states.get(visitor).and_then(|visitor| visitor.merged_into.as_ref());
             if account != Some(user) {
-                seen.report(violations, "half a link", format!("{user} lists {visitor}, which is not its alias"));
+                read.report(violations, "half a link", format!("{user} lists {visitor}, which is not its alias"));
             }
         }
     }

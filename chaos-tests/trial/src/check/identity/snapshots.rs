@@ -13,7 +13,7 @@ pub(super) fn check(
     violations: &mut ViolationCollector,
 ) {
     violations.checked_count += 1;
-    let seen = RecordRead {
+    let read = RecordRead {
         name: format!(
             "the {} from {} to {}",
             snapshot.source,
@@ -23,25 +23,25 @@ pub(super) fn check(
         from_us: snapshot.started_us,
         until_us: snapshot.finished_us,
     };
-    records::check_links_agree(&snapshot.users, &seen, violations);
+    records::check_links_agree(&snapshot.users, &read, violations);
     let mut owners: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for event in &snapshot.events {
         owners.entry(&event.sent_as).or_default().push(&event.user);
     }
     for person in people.all() {
         for user in &person.ids {
-            records::check(person, user, resolve_alias(snapshot, user).as_ref(), &seen, violations);
+            records::check(person, user, resolve_alias(snapshot, user).as_ref(), &read, violations);
         }
         for event_id in sent_events(person) {
             match owners.remove(event_id) {
-                Some(owners) => check_stored_event(person, event_id, &owners, snapshot, &seen, violations),
-                None => check_missing_event(person, event_id, &seen, violations),
+                Some(owners) => check_stored_event(person, event_id, &owners, snapshot, &read, violations),
+                None => check_missing_event(person, event_id, &read, violations),
             }
         }
     }
     for (event_id, owners) in owners {
-        let what = format!("{owners:?} has event {event_id}, which was refused or never sent");
-        seen.report(violations, "phantom event", what);
+        let message = format!("event {event_id} is stored under {owners:?}, but was rejected or never sent");
+        read.report(violations, "phantom event", message);
     }
 }
 
@@ -69,25 +69,25 @@ fn check_stored_event(
     event_id: &str,
     owners: &[&str],
     snapshot: &RecordedUserSnapshot,
-    seen: &RecordRead,
+    read: &RecordRead,
     violations: &mut ViolationCollector,
 ) {
     let Some(last_send) = person.sends(event_id).max_by_key(|send| send.effect_complete_us()) else { return };
     let sender = last_send.user.as_str();
     let account = snapshot.users.get(sender).and_then(|state| state.merged_into.as_deref());
-    let rightful_owner = account.unwrap_or(sender);
+    let expected_owner = account.unwrap_or(sender);
     if owners.len() > 1 {
-        seen.report(violations, "event duplicated", format!("event {event_id} is stored under {owners:?}"));
-    } else if owners != [rightful_owner] {
-        let what = format!("event {event_id} of {sender} is stored under {owners:?} instead of {rightful_owner}");
-        seen.report(violations, "event misplaced", what);
+        read.report(violations, "event duplicated", format!("event {event_id} is stored under {owners:?}"));
+    } else if owners != [expected_owner] {
+        let message = format!("event {event_id} of {sender} is stored under {owners:?} instead of {expected_owner}");
+        read.report(violations, "event misplaced", message);
     }
-    if let Some(erasure) = person.erasure_covering(last_send, seen.from_us) {
-        seen.report(violations, "erased event kept", format!("event {event_id} is stored after {erasure}"));
+    if let Some(erasure) = person.erasure_covering(last_send, read.from_us) {
+        read.report(violations, "erased event kept", format!("event {event_id} is stored after {erasure}"));
     }
-    for take_back in person.calls(IdentityCall::TakeBack { event_id: event_id.to_owned() }) {
-        if last_send.is_acked_before(take_back.called_us) && take_back.is_acked_before(seen.from_us) {
-            seen.report(violations, "take-back lost", format!("event {event_id} is stored after {take_back}"));
+    for deletion in person.calls(IdentityCall::TakeBack { event_id: event_id.to_owned() }) {
+        if last_send.is_acked_before(deletion.called_us) && deletion.is_acked_before(read.from_us) {
+            read.report(violations, "take-back lost", format!("event {event_id} is stored after {deletion}"));
         }
     }
 }
@@ -95,18 +95,18 @@ fn check_stored_event(
 fn check_missing_event(
     person: &PersonHistory<'_>,
     event_id: &str,
-    seen: &RecordRead,
+    read: &RecordRead,
     violations: &mut ViolationCollector,
 ) {
-    let Some(send) = person.sends(event_id).find(|send| send.is_acked_before(seen.from_us)) else { return };
+    let Some(send) = person.sends(event_id).find(|send| send.is_acked_before(read.from_us)) else { return };
     // The event has the timestamp of the first call that stored it.
     let first_sent_us = person.sends(event_id).map(|send| send.called_us).min().unwrap_or_default();
-    let may_be_taken_back = person
+    let may_be_deleted = person
         .calls(IdentityCall::TakeBack { event_id: event_id.to_owned() })
-        .any(|take_back| take_back.may_apply_within(first_sent_us, seen.until_us));
-    let may_be_erased = person.may_be_erased_by_timestamp(first_sent_us, seen.until_us);
-    if !may_be_taken_back && !may_be_erased && !may_be_refused_by_account(person, send) {
-        seen.report(violations, "event lost", format!("{send} was acknowledged and is missing"));
+        .any(|deletion| deletion.may_apply_within(first_sent_us, read.until_us));
+    let may_be_erased = person.may_be_erased_by_timestamp(first_sent_us, read.until_us);
+    if !may_be_deleted && !may_be_erased && !may_be_refused_by_account(person, send) {
+        read.report(violations, "event lost", format!("{send} was acknowledged and is missing"));
     }
 }
 

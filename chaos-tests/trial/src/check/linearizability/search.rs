@@ -50,13 +50,13 @@ impl<S: Clone + Ord> SearchFrontier<S> {
     }
 
     /// Adds a configuration unless an existing one subsumes it, and returns whether it was added.
-    fn add(&mut self, state: S, happened: LinearizedCalls) -> bool {
-        let kept = self.configurations.entry((state, happened.returning)).or_default();
-        if kept.iter().any(|one| one.is_subset(&happened.unknown)) {
+    fn add(&mut self, state: S, linearized: LinearizedCalls) -> bool {
+        let minimal_sets = self.configurations.entry((state, linearized.returning)).or_default();
+        if minimal_sets.iter().any(|existing| existing.is_subset(&linearized.unknown)) {
             return false;
         }
-        kept.retain(|one| !happened.unknown.is_subset(one));
-        kept.push(happened.unknown);
+        minimal_sets.retain(|existing| !linearized.unknown.is_subset(existing));
+        minimal_sets.push(linearized.unknown);
         true
     }
 
@@ -77,32 +77,34 @@ pub(super) fn search<O: SequentialSpec>(
     steps_left: &mut u64,
 ) -> LinearizationResult {
     // At equal times, calls sort before returns, because the operations may have overlapped.
-    let calls = entries.iter().enumerate().map(|(place, entry)| (entry.called_us, false, place));
-    let returns = entries.iter().enumerate().filter_map(|(place, entry)| Some((entry.returned_us?, true, place)));
-    let mut moments: Vec<(u64, bool, usize)> = calls.chain(returns).collect();
-    moments.sort_unstable();
+    let calls = entries.iter().enumerate().map(|(call_index, entry)| (entry.called_us, false, call_index));
+    let returns =
+        entries.iter().enumerate().filter_map(|(call_index, entry)| Some((entry.returned_us?, true, call_index)));
+    let mut timeline: Vec<(u64, bool, usize)> = calls.chain(returns).collect();
+    timeline.sort_unstable();
     let mut frontier = SearchFrontier::new();
     frontier.add(object.initial_state(), LinearizedCalls::default());
-    let mut open = PendingCalls::default();
-    for (_, is_return, place) in moments {
+    let mut pending = PendingCalls::default();
+    for (_, is_return, call_index) in timeline {
         if !is_return {
-            open.begin(place, entries);
+            pending.begin(call_index, entries);
             continue;
         }
         let mut next = SearchFrontier::new();
-        let mut tried = SearchFrontier::new();
-        for (state, mut happened) in frontier.into_configurations() {
-            if happened.returning.remove(&place) {
-                next.add(state, happened);
+        let mut visited = SearchFrontier::new();
+        for (state, mut linearized) in frontier.into_configurations() {
+            if linearized.returning.remove(&call_index) {
+                next.add(state, linearized);
                 continue;
             }
-            if !extend(object, entries, &open, place, (state, happened), &mut tried, &mut next, steps_left) {
+            if !extend(object, entries, &pending, call_index, (state, linearized), &mut visited, &mut next, steps_left)
+            {
                 return LinearizationResult::BudgetExhausted;
             }
         }
-        open.returning.remove(&place);
+        pending.returning.remove(&call_index);
         if next.configurations.is_empty() {
-            return LinearizationResult::Violation(place);
+            return LinearizationResult::Violation(call_index);
         }
         frontier = next;
     }
@@ -119,22 +121,25 @@ struct PendingCalls {
 }
 
 impl PendingCalls {
-    fn begin<A: PartialEq>(&mut self, place: usize, entries: &[ObjectCall<A>]) {
-        if entries[place].returned_us.is_some() {
-            self.returning.insert(place);
+    fn begin<A: PartialEq>(&mut self, call_index: usize, entries: &[ObjectCall<A>]) {
+        if entries[call_index].returned_us.is_some() {
+            self.returning.insert(call_index);
             return;
         }
-        let same = self.unknown.iter_mut().find(|same| entries[same[0]].action == entries[place].action);
-        match same {
-            Some(same) => same.push(place),
-            None => self.unknown.push(vec![place]),
+        let equal_calls =
+            self.unknown.iter_mut().find(|equal_calls| entries[equal_calls[0]].action == entries[call_index].action);
+        match equal_calls {
+            Some(equal_calls) => equal_calls.push(call_index),
+            None => self.unknown.push(vec![call_index]),
         }
     }
 
     /// Returns the calls that may take effect next.
-    fn choices(&self, happened: &LinearizedCalls) -> Vec<usize> {
-        let returning = self.returning.difference(&happened.returning).copied();
-        let first_unused = |same: &Vec<usize>| same.iter().find(|place| !happened.unknown.contains(place)).copied();
+    fn choices(&self, linearized: &LinearizedCalls) -> Vec<usize> {
+        let returning = self.returning.difference(&linearized.returning).copied();
+        let first_unused = |equal_calls: &Vec<usize>| {
+            equal_calls.iter().find(|call_index| !linearized.unknown.contains(call_index)).copied()
+        };
         returning.chain(self.unknown.iter().filter_map(first_unused)).collect()
     }
 }
@@ -144,35 +149,35 @@ impl PendingCalls {
 fn extend<O: SequentialSpec>(
     object: &O,
     entries: &[ObjectCall<O::Action>],
-    open: &PendingCalls,
-    place: usize,
+    pending: &PendingCalls,
+    call_index: usize,
     from: (O::State, LinearizedCalls),
-    tried: &mut SearchFrontier<O::State>,
+    visited: &mut SearchFrontier<O::State>,
     next: &mut SearchFrontier<O::State>,
     steps_left: &mut u64,
 ) -> bool {
     let mut stack = vec![from];
-    while let Some((state, happened)) = stack.pop() {
-        for choice in open.choices(&happened) {
+    while let Some((state, linearized)) = stack.pop() {
+        for choice in pending.choices(&linearized) {
             if *steps_left == 0 {
                 return false;
             }
             *steps_left -= 1;
             let Some(after) = object.step(&state, &entries[choice].action) else { continue };
-            let mut happened = happened.clone();
-            if choice == place {
-                next.add(after, happened);
+            let mut linearized = linearized.clone();
+            if choice == call_index {
+                next.add(after, linearized);
                 continue;
             }
             if entries[choice].returned_us.is_some() {
-                happened.returning.insert(choice);
+                linearized.returning.insert(choice);
             } else if after == state {
-                continue; // an unknown call that changes nothing helps nobody
+                continue; // An indeterminate call without an effect cannot enable any other call.
             } else {
-                happened.unknown.insert(choice);
+                linearized.unknown.insert(choice);
             }
-            if tried.add(after.clone(), happened.clone()) {
-                stack.push((after, happened));
+            if visited.add(after.clone(), linearized.clone()) {
+                stack.push((after, linearized));
             }
         }
     }

@@ -11,14 +11,16 @@ pub(in super::super) fn check(history: &History, violations: &mut ViolationColle
     let mut seen: BTreeMap<(&str, &str), (u64, u64)> = BTreeMap::new();
     let mut consents: BTreeMap<&str, Vec<RegisterWrite<bool>>> = BTreeMap::new();
     let mut erased: BTreeSet<&str> = BTreeSet::new();
-    let of_taken_back = |operation: &'_ ClientOperation| match &operation.call {
+    let deleted_event_id = |operation: &'_ ClientOperation| match &operation.call {
         ClientCall::TakeBack { event_id, .. } => Some(event_id.clone()),
         _ => None,
     };
-    let taken_back: BTreeSet<String> = history.operations.iter().filter_map(of_taken_back).collect();
-    for operation in history.operations.iter().filter(|one| !matches!(one.outcome, CallOutcome::Rejected(_))) {
+    let deleted_events: BTreeSet<String> = history.operations.iter().filter_map(deleted_event_id).collect();
+    for operation in
+        history.operations.iter().filter(|operation| !matches!(operation.outcome, CallOutcome::Rejected(_)))
+    {
         match (&operation.call, operation.response()) {
-            (ClientCall::Event { event_id, .. }, _) if taken_back.contains(event_id) => {}
+            (ClientCall::Event { event_id, .. }, _) if deleted_events.contains(event_id) => {}
             (ClientCall::Event { user, item, .. }, Some(CallResponse::Event { outcome, .. }))
                 if outcome.is_stored() =>
             {
@@ -43,11 +45,11 @@ pub(in super::super) fn check(history: &History, violations: &mut ViolationColle
         else {
             continue;
         };
-        let returned = operation.returned_us.unwrap_or(u64::MAX);
-        let may_be_out = consents.get(user.as_str()).is_some_and(|writers| {
-            writers.visible_writes(operation.called_us, returned).0.iter().any(|write| !write.value)
+        let returned_us = operation.returned_us.unwrap_or(u64::MAX);
+        let may_have_opted_out = consents.get(user.as_str()).is_some_and(|register| {
+            register.visible_writes(operation.called_us, returned_us).0.iter().any(|write| !write.value)
         });
-        if may_be_out
+        if may_have_opted_out
             || erased.contains(user.as_str())
             || recommendation.has_degradation(RecordedDegradationKind::UserState)
         {
@@ -57,9 +59,9 @@ pub(in super::super) fn check(history: &History, violations: &mut ViolationColle
         for item in &recommendation.items {
             let Some((acked, event)) = seen.get(&(user.as_str(), item.id.as_str())) else { continue };
             if *acked < operation.called_us {
-                let what =
+                let message =
                     format!("{} is recommended to {user} by {} after an acked event of it", item.id, operation.gateway);
-                violations.add("seen item shown", what, vec![*event, operation.id], operation.returned_us);
+                violations.add("seen item shown", message, vec![*event, operation.id], operation.returned_us);
             }
         }
     }

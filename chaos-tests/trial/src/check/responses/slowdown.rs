@@ -12,20 +12,22 @@ const NEGLIGIBLE_LATENCY_US: u64 = 40_000;
 const MIN_RESPONSES: usize = 50;
 
 pub(super) fn check(history: &History, slower_max: f64, violations: &mut ViolationCollector) {
-    let [baseline, chaos, healed] = [RunPhase::Baseline, RunPhase::Chaos, RunPhase::Heal]
-        .map(|phase| history.phase_start_us(phase).unwrap_or(u64::MAX));
-    let (Some(calm), Some(then)) = (p90_latency_us(history, baseline, chaos), p90_latency_us(history, chaos, healed))
-    else {
-        let what = format!("fewer than {MIN_RESPONSES} queries were answered in the baseline, or in the chaos phase");
-        return violations.add("vacuous", what, Vec::new(), None);
+    let phase_start_us = |phase| history.phase_start_us(phase).unwrap_or(u64::MAX);
+    let chaos_start_us = phase_start_us(RunPhase::Chaos);
+    let baseline_p90_us = p90_latency_us(history, phase_start_us(RunPhase::Baseline), chaos_start_us);
+    let chaos_p90_us = p90_latency_us(history, chaos_start_us, phase_start_us(RunPhase::Heal));
+    let (Some(baseline_p90_us), Some(chaos_p90_us)) = (baseline_p90_us, chaos_p90_us) else {
+        let message = format!("fewer than {MIN_RESPONSES} queries succeeded in the baseline or the chaos phase");
+        return violations.add("vacuous", message, Vec::new(), None);
     };
-    if then > NEGLIGIBLE_LATENCY_US && then as f64 > calm as f64 * slower_max {
-        let what = format!(
-            "one query of ten took more than {} ms, and more than {} ms in the baseline; {slower_max} times as long is allowed",
-            then / 1_000,
-            calm / 1_000
+
+    if chaos_p90_us > NEGLIGIBLE_LATENCY_US && chaos_p90_us as f64 > baseline_p90_us as f64 * slower_max {
+        let message = format!(
+            "p90 query latency rose to {} ms from {} ms in the baseline; a factor of {slower_max} is allowed",
+            chaos_p90_us / 1_000,
+            baseline_p90_us / 1_000
         );
-        violations.add("others slowed down", what, Vec::new(), Some(chaos));
+        violations.add("others slowed down", message, Vec::new(), Some(chaos_start_us));
     }
 }
 
@@ -34,11 +36,11 @@ fn p90_latency_us(history: &History, from_us: u64, until_us: u64) -> Option<u64>
     let is_ordinary = |operation: &&ClientOperation| {
         operation.call.is_query() && operation.call.user().is_none_or(|user| !user.ends_with(CRAWLER_USER_ID))
     };
-    let of_phase = history.operations.iter().filter(|one| (from_us..until_us).contains(&one.called_us));
-    let answered = of_phase.filter(is_ordinary).filter(|one| one.recommendation().is_some());
-    let mut took: Vec<u64> = answered.filter_map(ClientOperation::latency_us).collect();
-    took.sort_unstable();
-    (took.len() >= MIN_RESPONSES).then(|| took[took.len() * 9 / 10])
+    let in_phase = history.operations.iter().filter(|operation| (from_us..until_us).contains(&operation.called_us));
+    let answered = in_phase.filter(is_ordinary).filter(|operation| operation.recommendation().is_some());
+    let mut latencies_us: Vec<u64> = answered.filter_map(ClientOperation::latency_us).collect();
+    latencies_us.sort_unstable();
+    (latencies_us.len() >= MIN_RESPONSES).then(|| latencies_us[latencies_us.len() * 9 / 10])
 }
 
 #[cfg(test)]
@@ -66,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn queries_that_wait_for_somebody_elses_are_told() {
+    fn a_slowdown_of_ordinary_queries_is_reported() {
         assert_eq!(found("u2", 206_000), ["others slowed down"]);
         assert!(found("u2", 30_000).is_empty() && found(CRAWLER_USER_ID, 206_000).is_empty());
         let mut violations = ViolationCollector::default();

@@ -18,76 +18,76 @@ pub(super) struct ResponseValidator<'a> {
 
 impl<'a> ResponseValidator<'a> {
     pub(super) fn from_history(history: &'a History) -> ResponseValidator<'a> {
-        let mut form = ResponseValidator {
+        let mut validator = ResponseValidator {
             score_ranges: BTreeMap::new(),
             seen_or_blocked: BTreeMap::new(),
             removed_items: BTreeSet::new(),
         };
         for observation in &history.observations {
             if let Observation::ScoreRange { version, min, max } = &observation.what {
-                form.score_ranges.insert(*version, (*min, *max));
+                validator.score_ranges.insert(*version, (*min, *max));
             }
         }
         for operation in &history.operations {
             match &operation.call {
                 ClientCall::Event { user, item, .. } => {
-                    form.seen_or_blocked.entry(user).or_default().insert(item);
+                    validator.seen_or_blocked.entry(user).or_default().insert(item);
                 }
                 ClientCall::SetBlocks { user, items } => {
-                    form.seen_or_blocked.entry(user).or_default().extend(items.iter().map(String::as_str));
+                    validator.seen_or_blocked.entry(user).or_default().extend(items.iter().map(String::as_str));
                 }
                 ClientCall::TakeDown { item } | ClientCall::DeleteItem { item } => {
-                    form.removed_items.insert(item);
+                    validator.removed_items.insert(item);
                 }
                 _ => {}
             }
         }
-        form
+        validator
     }
 
     pub(super) fn check(&self, operation: &ClientOperation, violations: &mut ViolationCollector) {
         let Some(recommendation) = operation.recommendation() else { return };
-        let mut tell = |kind: &str, what: String| violations.add(kind, what, vec![operation.id], operation.returned_us);
+        let mut report =
+            |kind: &str, message: String| violations.add(kind, message, vec![operation.id], operation.returned_us);
         let gateway = operation.gateway;
         if recommendation.version.is_none() {
-            tell("no version", format!("an answer of {gateway} does not say of which version it is"));
+            report("no version", format!("a response from {gateway} does not name its model version"));
         }
         let ids: BTreeSet<&str> = recommendation.items.iter().map(|item| item.id.as_str()).collect();
         if ids.len() < recommendation.items.len() {
-            tell("repeated item", format!("an answer of {gateway} has an item twice"));
+            report("repeated item", format!("a response from {gateway} contains an item twice"));
         }
         if let Some((before, after)) = find_out_of_order(&recommendation.items) {
-            let what = format!("{} ({}) comes before {} ({})", before.id, before.score, after.id, after.score);
-            tell("out of order", what);
+            let message = format!("{} ({}) comes before {} ({})", before.id, before.score, after.id, after.score);
+            report("out of order", message);
         }
         let (n, excluded) = requested_size_and_exclusions(&operation.call);
         if recommendation.items.len() > n {
-            tell("too many items", format!("{} items where {n} were asked for", recommendation.items.len()));
+            report("too many items", format!("{} items where {n} were asked for", recommendation.items.len()));
         }
         if let Some(shown) = excluded.and_then(|excluded| excluded.iter().find(|id| ids.contains(id.as_str()))) {
-            tell("excluded item shown", format!("{shown} was excluded by the query"));
+            report("excluded item shown", format!("{shown} was excluded by the query"));
         }
-        if let Some(least) = self
-            .min_available_items(operation, recommendation)
-            .filter(|least| recommendation.items.len() < n.min(*least))
+        if let Some(available) = self.min_available_items(operation, recommendation)
+            && recommendation.items.len() < n.min(available)
         {
-            let what = format!(
-                "{} items where {n} were asked for and at least {least} are allowed",
+            let message = format!(
+                "{} items were returned, but {n} were requested and at least {available} are eligible",
                 recommendation.items.len()
             );
-            tell("too few items", what);
+            report("too few items", message);
         }
         if let Some(item) = self.find_out_of_range_score(recommendation) {
             let version = recommendation.version.unwrap_or_default();
-            tell(
+            report(
                 "mixed versions",
-                format!("{} has the score {}, which version {version} cannot give", item.id, item.score),
+                format!("{} has score {}, which is outside the range of version {version}", item.id, item.score),
             );
         }
         if let Some(oracle) = recommendation.oracle.as_ref().filter(|_| recommendation.has_full_coverage())
-            && let Some(what) = describe_difference(&recommendation.items, oracle)
+            && let Some(message) = describe_difference(&recommendation.items, oracle)
         {
-            tell("not the best", what);
+            report("not the best", message);
         }
     }
 
@@ -104,16 +104,17 @@ impl<'a> ResponseValidator<'a> {
         operation: &ClientOperation,
         recommendation: &RecordedRecommendation,
     ) -> Option<usize> {
-        let held =
-            usize::try_from(recommendation.coverage.as_ref().filter(|_| recommendation.has_full_coverage())?.items)
-                .ok()?;
+        if !recommendation.has_full_coverage() {
+            return None;
+        }
+        let item_count = usize::try_from(recommendation.coverage.as_ref()?.items).ok()?;
         let (_, excluded) = requested_size_and_exclusions(&operation.call);
-        let touched = match &operation.call {
+        let hidden_count = match &operation.call {
             ClientCall::Recommend { user, .. } => self.seen_or_blocked.get(user.as_str()).map_or(0, BTreeSet::len),
             ClientCall::Popular { .. } => 0,
             _ => return None,
         };
-        Some(held.saturating_sub(touched + self.removed_items.len() + excluded.map_or(0, BTreeSet::len)))
+        Some(item_count.saturating_sub(hidden_count + self.removed_items.len() + excluded.map_or(0, BTreeSet::len)))
     }
 }
 
@@ -142,9 +143,12 @@ fn describe_difference(items: &[RecordedItem], oracle: &[RecordedItem]) -> Optio
     if items.len() != oracle.len() {
         return Some(format!("{} items; by brute force {}", items.len(), oracle.len()));
     }
-    let is_other = |(item, truth): &(&RecordedItem, &RecordedItem)| {
-        item.id != truth.id || item.score.to_bits() != truth.score.to_bits()
+    let differs = |(item, expected): &(&RecordedItem, &RecordedItem)| {
+        item.id != expected.id || item.score.to_bits() != expected.score.to_bits()
     };
-    let (place, (item, truth)) = items.iter().zip(oracle).enumerate().find(|(_, pair)| is_other(pair))?;
-    Some(format!("at place {place} {} ({}); by brute force {} ({})", item.id, item.score, truth.id, truth.score))
+    let (position, (item, expected)) = items.iter().zip(oracle).enumerate().find(|(_, pair)| differs(pair))?;
+    Some(format!(
+        "at place {position} {} ({}); by brute force {} ({})",
+        item.id, item.score, expected.id, expected.score
+    ))
 }

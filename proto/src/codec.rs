@@ -1,4 +1,5 @@
-//! The library's codec, with a bound on what a message grows to: an empty entry has two bytes on the wire and hundreds in memory.
+//! Tonic's prost codec with a limit on the number of fields in a message. Without it a small message could exhaust
+//! memory, because an empty list entry takes two bytes on the wire and hundreds once decoded.
 
 use crate::convert::error::to_status;
 use crate::v1;
@@ -11,10 +12,11 @@ use tonic::Status;
 use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder};
 use tonic_prost::{ProstCodec, ProstDecoder, ProstEncoder};
 
-/// Fields of one message, each entry of a list counted. Those of clients have lists of 10,000 at most, answers a little more.
+/// The most fields in one message, counting each list entry. Requests have lists of at most 10,000 entries, and
+/// responses slightly more.
 const MAX_FIELDS: usize = 100_000;
 
-/// Encodes as the library does, and refuses messages of too many fields before they are decoded.
+/// Encodes like [`ProstCodec`], and rejects a message with too many fields before decoding it.
 #[derive(Debug)]
 pub struct Bounded<T, U>(ProstCodec<T, U>);
 
@@ -48,7 +50,7 @@ impl<U: Message + Default + 'static> Decoder for FieldCountingDecoder<U> {
     type Error = Status;
 
     fn decode(&mut self, bytes: &mut DecodeBuf<'_>) -> Result<Option<U>, Status> {
-        // Messages lie in one piece.
+        // Tonic buffers a message contiguously, so the first chunk is all of it.
         if count_fields(bytes.chunk(), nested_list_path::<U>()) > MAX_FIELDS {
             let message = format!("the message has more than {MAX_FIELDS} entries; send smaller batches");
             return Err(to_status(Error::invalid("message", message)));
@@ -61,7 +63,7 @@ impl<U: Message + Default + 'static> Decoder for FieldCountingDecoder<U> {
     }
 }
 
-/// The field numbers that lead from a request to the lists of its `RankingOptions`.
+/// Returns the field numbers that lead from a request of type `U` to its `RankingOptions`, whose lists count too.
 fn nested_list_path<U: 'static>() -> &'static [u32] {
     let paths: [(TypeId, &[u32]); 7] = [
         (TypeId::of::<v1::RecommendRequest>(), &[14]),
@@ -72,7 +74,7 @@ fn nested_list_path<U: 'static>() -> &'static [u32] {
         (TypeId::of::<v1::ExplainRequest>(), &[1, 14]),
         (TypeId::of::<v1::ChangeScenariosRequest>(), &[1, 2, 4]),
     ];
-    paths.into_iter().find(|(of, _)| *of == TypeId::of::<U>()).map_or(&[], |(_, path)| path)
+    paths.into_iter().find(|(type_id, _)| *type_id == TypeId::of::<U>()).map_or(&[], |(_, path)| path)
 }
 
 /// Counts the fields of a message and of those along `path`. Stops at malformed input, which decoding then reports.
@@ -85,7 +87,7 @@ fn count_fields(mut message: &[u8], path: &[u32]) -> usize {
             WireType::LengthDelimited => decode_varint(&mut message),
             WireType::SixtyFourBit => Ok(8),
             WireType::ThirtyTwoBit => Ok(4),
-            // What is within is counted too.
+            // The fields inside a group are counted by the following iterations.
             WireType::StartGroup | WireType::EndGroup => Ok(0),
         };
         let parts = length.ok().and_then(|length| message.split_at_checked(usize::try_from(length).ok()?));
@@ -106,13 +108,13 @@ mod tests {
         fn count<U: Message + 'static>(message: &U) -> usize {
             count_fields(&message.encode_to_vec(), nested_list_path::<U>())
         }
-        let emphasis = || Some(v1::RankingOptions { pins: vec![v1::Pin::default(); 10], ..Default::default() });
-        let query = v1::RecommendRequest { ranking_options: emphasis(), ..Default::default() };
-        let set = [(String::new(), v1::Scenario { ranking_options: emphasis(), ..Default::default() })].into();
+        let options = || Some(v1::RankingOptions { pins: vec![v1::Pin::default(); 10], ..Default::default() });
+        let query = v1::RecommendRequest { ranking_options: options(), ..Default::default() };
+        let set = [(String::new(), v1::Scenario { ranking_options: options(), ..Default::default() })].into();
         let counts = [
             count(&query),
-            count(&v1::SimilarRequest { ranking_options: emphasis(), ..Default::default() }),
-            count(&v1::PopularRequest { ranking_options: emphasis(), ..Default::default() }),
+            count(&v1::SimilarRequest { ranking_options: options(), ..Default::default() }),
+            count(&v1::PopularRequest { ranking_options: options(), ..Default::default() }),
             count(&v1::RecommendBatchRequest { queries: vec![query.clone(); 2] }),
             count(&v1::ExplainRequest { query: Some(query), ..Default::default() }),
             count(&v1::ChangeScenariosRequest { set, ..Default::default() }),

@@ -1,20 +1,22 @@
-//! Between the generated [`crate::v1`] messages and the domain. The domain never sees a prost type.
+//! Converts between the generated [`crate::v1`] messages and the domain types, so that no domain code sees a prost
+//! type.
 //!
-//! From the wire everything is checked here (`TryFrom`, or a function where a default is needed); towards the wire nothing can fail.
+//! Conversions from the wire validate their input. They implement `TryFrom`, or are functions where they need a
+//! default. Conversions to the wire cannot fail.
 //!
-//! | module | owns |
+//! | module | converts |
 //! |---|---|
-//! | [`event`] | events, exact in both directions |
-//! | [`user`] | profiles, consent, users |
+//! | [`event`] | events, losslessly in both directions |
+//! | [`user`] | profiles, consent and users |
 //! | [`item`] | items |
-//! | [`query`] | requests for recommendations, answers, coverage |
-//! | [`steering`] | steering and scenarios |
-//! | [`catalog`] | cluster, shards, models, jobs, training settings |
-//! | [`import`] | the register of imports |
-//! | [`schema`] | what events mean |
-//! | [`study`] | searches for settings |
-//! | [`experiments`] | the recommendation store and its outcomes |
-//! | [`error`] | errors as details and as gRPC statuses |
+//! | [`query`] | recommendation requests, responses and coverage |
+//! | [`rules`] | business rules and scenarios |
+//! | [`metadata`] | the cluster, shards, models, jobs and training settings |
+//! | [`import`] | import records and updates |
+//! | [`schema`] | the schema |
+//! | [`study`] | hyperparameter studies |
+//! | [`experiments`] | stored recommendations and their outcomes |
+//! | [`error`] | errors, as details and as gRPC statuses |
 
 pub mod error;
 pub mod event;
@@ -30,12 +32,12 @@ pub mod user;
 
 use docent_types::{Error, ItemId, Keyspace, LogPosition, Result, ShardId};
 
-/// proto3 has no absent string: empty means absent.
+/// Maps the empty string to `None`, because a plain proto3 string cannot be absent.
 pub fn absent_if_empty(text: String) -> Option<String> {
     (!text.is_empty()).then_some(text)
 }
 
-/// Item ids of a list field; the error names the field and the place in it.
+/// Parses the item ids of a list field. An error names the field and the index, such as `exclude_ids[1]`.
 pub fn parse_item_ids(field: &str, ids: impl IntoIterator<Item = String>) -> Result<Vec<ItemId>> {
     let parse = |(i, id): (usize, String)| {
         ItemId::new(id).map_err(|error| Error { field: Some(format!("{field}[{i}]")), ..error })
@@ -43,7 +45,7 @@ pub fn parse_item_ids(field: &str, ids: impl IntoIterator<Item = String>) -> Res
     ids.into_iter().enumerate().map(parse).collect()
 }
 
-/// The inverse of [`ShardId`]'s text form (`users/3`).
+/// Parses the text form of a [`ShardId`], such as `users/3`.
 pub fn parse_shard_id(text: &str) -> Result<ShardId> {
     let parsed = text.split_once('/').and_then(|(space, index)| {
         let keyspace = match space {
@@ -56,19 +58,19 @@ pub fn parse_shard_id(text: &str) -> Result<ShardId> {
     parsed.ok_or_else(|| Error::invalid("shard", "a shard is named users/N or items/N"))
 }
 
-/// A position as text: `users/3@42`.
+/// Formats a log position, such as `users/3@42`.
 pub fn format_log_position(position: LogPosition) -> String {
     format!("{}@{}", position.shard, position.index)
 }
 
-/// The inverse of [`position_text`].
+/// Parses the output of [`format_log_position`].
 pub fn parse_log_position(text: &str) -> Result<LogPosition> {
     let bad = || Error::invalid("position", "a position is a shard and a log index: users/3@42");
     let (shard, index) = text.split_once('@').ok_or_else(bad)?;
     Ok(LogPosition { shard: parse_shard_id(shard)?, index: index.parse().map_err(|_| bad())? })
 }
 
-/// The wire's name of a keyspace.
+/// Returns the name of a keyspace in the API.
 pub fn keyspace_name(keyspace: Keyspace) -> &'static str {
     match keyspace {
         Keyspace::Users => "users",
@@ -76,7 +78,7 @@ pub fn keyspace_name(keyspace: Keyspace) -> &'static str {
     }
 }
 
-/// The inverse of [`keyspace_name`].
+/// Parses the output of [`keyspace_name`].
 pub fn parse_keyspace(name: &str) -> Result<Keyspace> {
     match name {
         "users" => Ok(Keyspace::Users),

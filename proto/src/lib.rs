@@ -1,12 +1,12 @@
-//! The wire: the `.proto` files compiled, and the messages between members.
+//! The wire formats: the code generated from the `.proto` files, and the messages between cluster members.
 //!
-//! | module | owns |
+//! | module | contents |
 //! |---|---|
-//! | [`v1`] | the clients' interface, as generated from `docent/v1/docent.proto` |
-//! | [`transport`] | the members' envelope, as generated from `docent/internal/internal.proto` |
+//! | [`v1`] | the public API, generated from `docent/v1/docent.proto` |
+//! | [`transport`] | the envelope for messages between members, generated from `docent/internal/internal.proto` |
 //! | [`internal`] | the bodies inside those envelopes |
-//! | [`convert`] | between [`v1`] and the domain's types |
-//! | [`codec`] | what a message may grow to |
+//! | [`convert`] | conversions between [`v1`] and the domain types |
+//! | [`codec`] | a gRPC codec that limits the number of fields in a message |
 //! | [`decoded_size`] | the memory that a request will take, estimated before it is decoded |
 
 use bytes::Bytes;
@@ -17,7 +17,7 @@ pub mod convert;
 pub mod decoded_size;
 pub mod internal;
 
-/// The clients' interface.
+/// The public gRPC API.
 #[allow(missing_docs, clippy::all, clippy::allow_attributes_without_reason, unreachable_pub, reason = "generated code")]
 pub mod v1 {
     tonic::include_proto!("docent.v1");
@@ -26,21 +26,21 @@ pub mod v1 {
 /// [`v1`] as an encoded `FileDescriptorSet`.
 pub const V1_DESCRIPTORS: &[u8] = tonic::include_file_descriptor_set!("docent.v1");
 
-/// The members' envelope.
+/// The envelope for messages between cluster members.
 #[allow(missing_docs, clippy::all, clippy::allow_attributes_without_reason, unreachable_pub, reason = "generated code")]
 pub mod transport {
     tonic::include_proto!("docent.internal");
 }
 
-/// The bytes of a message that travels outside gRPC.
+/// Encodes a message that is sent outside gRPC.
 pub fn to_bytes(message: &impl prost::Message) -> Bytes {
     message.encode_to_vec().into()
 }
 
-/// The message of such bytes; `what` names it in the error.
+/// Decodes a message that was sent outside gRPC. `description` names it in the error.
 ///
 /// # Errors
-/// `Corrupt` for bytes that are no such message.
-pub fn from_bytes<M: prost::Message + Default>(what: &str, bytes: Bytes) -> Result<M> {
-    M::decode(bytes).map_err(|error| Error::new(ErrorKind::Corrupt, format!("{what} cannot be read: {error}")))
+/// `Corrupt` if the bytes are not a valid message of this type.
+pub fn from_bytes<M: prost::Message + Default>(description: &str, bytes: Bytes) -> Result<M> {
+    M::decode(bytes).map_err(|error| Error::new(ErrorKind::Corrupt, format!("{description} cannot be read: {error}")))
 }

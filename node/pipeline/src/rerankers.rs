@@ -166,7 +166,7 @@ pub struct RerankPool<'a> {
     pub vectors: Vec<&'a [f32]>,
     /// The vectors and event counts of the candidates, the history and the items on the page.
     pub similarity: &'a ItemSimilarity,
-    /// A sample of the newest items that the user liked. For onboarding it also has those that the user disliked.
+    /// A sample of the items that the user liked. For onboarding it also has those that the user disliked.
     pub history: &'a [ItemId],
     /// A random number that differs from request to request.
     pub seed: u64,

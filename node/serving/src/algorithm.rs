@@ -1,6 +1,7 @@
-//! Families of models, as serving knows them: what a version makes of what a user said, and how a shard's items are searched by it.
+//! The traits through which serving uses an algorithm, so that no other serving code names one.
 //!
-//! All else asks [`ServingModel`] and [`Retriever`] and names no family. A query is made by the one and answered by the other, and nobody between them can read it.
+//! A [`ServingModel`] turns a user's feedback into an encoded query, and a [`Retriever`] on each item shard returns the
+//! best items for it. The query is opaque to everything in between.
 
 use docent_index::{Exclusions, IndexSettings, ItemSubset, ScoredItem, SearchEngineKind};
 use docent_proto::internal::query::EncodedQuery;
@@ -14,13 +15,14 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 
-/// A family as serving knows it.
+/// An algorithm whose model versions can be served.
 pub trait ServableAlgorithm: AlgorithmSpec {
-    /// A version from the bytes of its global part; `Corrupt` if they cannot be used.
+    /// Loads a model version from the bytes of its global part. Fails with `Corrupt` if they are invalid.
     fn load(&self, global: &[u8]) -> Result<Box<dyn ServingModel>>;
 }
 
-/// The newest of what a user said, as much as counts; by id, so that the same history gives the same bits on every node.
+/// A user's most recent likes and dislikes, up to `history_max`, sorted by item id so that every node computes the same
+/// query.
 #[derive(Debug, Default)]
 pub struct UserFeedback {
     /// Items that the user likes.
@@ -31,23 +33,25 @@ pub struct UserFeedback {
     pub attribute_features: Vec<ContextFeature>,
 }
 
-/// Rows by item; items without a row in the version are missing.
+/// Model rows by item. An item without a row in the version has no entry.
 pub type RowsByItem = BTreeMap<ItemId, Vec<f32>>;
 
-/// A version as every node has it, whatever it hosts. Nothing here waits: whoever asks reads first what is needed.
+/// The part of a model version that every node has, whichever shards it hosts. No method does I/O: the caller first
+/// fetches the rows and payloads that the model requires.
 pub trait ServingModel: Debug + Send + Sync {
-    /// Items of a history whose rows the other functions need.
-    fn required_rows(&self, said: &UserFeedback) -> Vec<ItemId>;
+    /// Returns the history items whose rows the other methods need.
+    fn required_rows(&self, feedback: &UserFeedback) -> Vec<ItemId>;
 
-    /// The form in which those rows are read.
+    /// Returns the form in which those rows must be read.
     fn row_payload_kind(&self) -> ItemPayloadKind {
         ItemPayloadKind::Row
     }
 
     /// Builds the retrieval query for a history; `None` if the version can infer nothing from it.
-    fn build_query(&self, said: &UserFeedback, rows: &RowsByItem) -> Result<Option<EncodedQuery>>;
+    fn build_query(&self, feedback: &UserFeedback, rows: &RowsByItem) -> Result<Option<EncodedQuery>>;
 
-    /// Adds a request's context to a query, or makes one of the context alone. Returns the keys that had no effect.
+    /// Adds a request's context to a query, or builds a query from the context alone. Returns the keys that had no
+    /// effect.
     fn apply_context(
         &self,
         _query: &mut Option<EncodedQuery>,
@@ -57,25 +61,25 @@ pub trait ServingModel: Debug + Send + Sync {
         Ok(context.keys().cloned().collect())
     }
 
-    /// The candidate data needed to explain a recommendation.
-    fn required_payloads(&self, said: &UserFeedback) -> Vec<ItemPayloadKind>;
+    /// Returns the kinds of candidate data that [`ServingModel::contributions`] needs.
+    fn required_payloads(&self, feedback: &UserFeedback) -> Vec<ItemPayloadKind>;
 
-    /// The contributions of history items to each candidate's score. `kept` holds the candidates' data for each entry
-    /// of [`ServingModel::asks`].
+    /// Returns the contributions of history items to each candidate's score. `payloads` holds the candidates' data for
+    /// each entry of [`ServingModel::required_payloads`].
     fn contributions(
         &self,
-        said: &UserFeedback,
+        feedback: &UserFeedback,
         rows: &RowsByItem,
         candidates: &[ItemId],
-        kept: &[RowsByItem],
+        payloads: &[RowsByItem],
     ) -> Result<Vec<Contributions>>;
 
-    /// A user's vector, for exports.
+    /// Returns a user's vector for an export, or `None` if the model can infer nothing from the feedback.
     ///
     /// # Errors
-    /// `Unsupported` for a family that ranks by more than that.
-    fn user_vector(&self, said: &UserFeedback, rows: &RowsByItem) -> Result<Option<Vec<f32>>> {
-        let _ = (said, rows);
+    /// `Unsupported` for an algorithm that does not rank by vectors alone.
+    fn user_vector(&self, feedback: &UserFeedback, rows: &RowsByItem) -> Result<Option<Vec<f32>>> {
+        let _ = (feedback, rows);
         Err(no_vectors_error())
     }
 
@@ -83,91 +87,92 @@ pub trait ServingModel: Debug + Send + Sync {
     fn build_retriever(&self, parts: Vec<PartBytes>, items: &ShardItems<'_>) -> Result<Box<dyn Retriever>>;
 }
 
-/// The items of one shard under one version. Searches and changes go on side by side.
+/// The searchable items of one shard under one model version. Searches and updates may run concurrently.
 pub trait Retriever: Debug + Send + Sync {
-    /// The best `n` items for each of some searches: what they have one by one.
+    /// Returns the best `n` items for each search. The results must equal those of running the searches one by one.
     fn search(&self, searches: &[RetrievalRequest<'_>], n: usize) -> Vec<Result<Vec<ScoredItem>>>;
 
-    /// The query for items similar to this one; `None` if the version has none for it.
+    /// Returns the query for items similar to this one, or `None` if the version lacks the item.
     fn similar_items_query(&self, id: &str) -> Option<EncodedQuery>;
 
-    /// The stored data of each item, even if taken down; `None` for items that the version lacks.
-    fn item_payloads(&self, ids: &[&str], kept: &ItemPayloadKind) -> Result<Vec<Option<Vec<f32>>>>;
+    /// Returns the stored data of each item, even if it is taken down, or `None` for an item that the version lacks.
+    fn item_payloads(&self, ids: &[&str], kind: &ItemPayloadKind) -> Result<Vec<Option<Vec<f32>>>>;
 
-    /// The inputs of an item's score; none for a family without a ranker.
+    /// Returns the ranking features behind an item's score. An algorithm without a ranker has none.
     fn feature_contributions(&self, _query: &EncodedQuery, _id: &str) -> Result<Vec<FeatureContribution>> {
         Ok(Vec::new())
     }
 
-    /// The vectors of everything that can be found, for exports.
+    /// Returns the vectors of all searchable items, for an export.
     ///
     /// # Errors
-    /// `Unsupported` for a family that ranks by more than that.
+    /// `Unsupported` for an algorithm that does not rank by vectors alone.
     fn item_vectors(&self) -> Result<docent_index::items::ItemIndexIter> {
         Err(no_vectors_error())
     }
 
-    /// Number of searchable items.
+    /// Returns the number of searchable items.
     fn len(&self) -> usize;
 
-    /// Whether nothing can be found.
+    /// Returns true if no item is searchable.
     fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Whether so many items came, changed or went since it was built that a new one pays.
+    /// Returns true when enough items have changed since the index was built that rebuilding is cheaper than scanning
+    /// the overlay.
     fn needs_rebuild(&self) -> bool;
 
-    /// A query that some item must answer.
+    /// Returns a query for checking that the version produces valid scores.
     fn probe_query(&self) -> EncodedQuery;
 
-    /// Every item that may be found.
+    /// Returns the ids of all searchable items.
     fn item_ids(&self) -> Vec<String>;
 
     /// Records an item's current metadata, whether or not it is visible.
     fn upsert_item(&self, item: &Item);
 
-    /// Shows an item, if the version has it.
+    /// Makes an item searchable, if the version has it.
     fn unhide_item(&self, id: &str);
 
-    /// Hides an item. What is kept of it stays, for the histories that it is in.
+    /// Removes an item from search results. Its data stays, because users' histories may contain it.
     fn hide_item(&self, id: &str);
 
-    /// Hides a deleted item and keeps of it only what was trained.
+    /// Hides a deleted item, and drops all of its data except what was trained.
     fn delete_item(&self, id: &str);
 }
 
-/// One of several searches.
+/// One search of a batch.
 #[derive(Clone, Copy, Debug)]
 pub struct RetrievalRequest<'a> {
     pub query: &'a EncodedQuery,
     /// Items to leave out of the results.
     pub exclude: &'a [ItemId],
-    /// Nor the items of these fingerprints, which ascend.
+    /// The fingerprints of further items to leave out, in ascending order.
     pub seen_fingerprints: &'a [u64],
-    /// The only items that may be found.
+    /// If set, only these items may be returned.
     pub allowed_items: Option<&'a ItemSubset>,
 }
 
-/// Something that a version keeps of an item.
+/// A kind of data that a model version stores for each item.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum ItemPayloadKind {
     /// The item's row in the model.
     Row,
-    /// The weights that the items of these fingerprints have for it, in their order.
+    /// The weights from the items with these fingerprints to this item, in the same order.
     Weights(Vec<u64>),
-    /// The item's row together with what its metadata says, in the family's own layout.
+    /// The item's row together with features of its metadata, in a layout that the algorithm defines.
     Content,
 }
 
 /// The contribution of each history item to a candidate's score.
 pub type Contributions = BTreeMap<ItemId, f32>;
 
-/// A part of a version as it was stored.
+/// A model part as it was stored.
 pub struct PartBytes {
-    /// Its name, for errors.
+    /// The part's name, for error messages.
     pub name: String,
-    /// Its bytes, verified.
+    /// The part's contents, which have been verified.
     pub bytes: Vec<u8>,
 }
 
@@ -181,16 +186,16 @@ pub struct ShardItems<'a> {
     /// The vector search engine.
     pub engine: SearchEngineKind,
     pub settings: &'a IndexSettings,
-    /// Visits all items that there are.
+    /// Visits every item of the shard.
     pub for_each_item: &'a ForEachItem<'a>,
 }
 
-/// Ids that each search excludes.
+/// Returns the ids that each search excludes.
 pub fn excluded_item_ids<'s>(searches: &[RetrievalRequest<'s>]) -> Vec<Vec<&'s str>> {
     searches.iter().map(|search| search.exclude.iter().map(ItemId::as_str).collect()).collect()
 }
 
-/// Converts each search's exclusions to the form that indexes take. `ids` comes from [`ids_of`].
+/// Converts each search's exclusions to the form that indexes take. `ids` comes from [`excluded_item_ids`].
 pub fn to_index_exclusions<'s>(searches: &[RetrievalRequest<'s>], ids: &'s [Vec<&'s str>]) -> Vec<Exclusions<'s>> {
     searches
         .iter()
@@ -203,12 +208,12 @@ pub fn to_index_exclusions<'s>(searches: &[RetrievalRequest<'s>], ids: &'s [Vec<
         .collect()
 }
 
-/// Something was asked that a version of this family does not keep.
+/// Returns the error for a kind of payload that the version's algorithm does not store.
 pub fn unsupported_payload_error() -> Error {
     Error::new(ErrorKind::Internal, "a question for another family of models than the version's")
 }
 
-/// The refusal of an export of vectors.
+/// Returns the error for an export of vectors from a version that has none.
 fn no_vectors_error() -> Error {
     Error::new(
         ErrorKind::Unsupported,
@@ -216,7 +221,7 @@ fn no_vectors_error() -> Error {
     )
 }
 
-/// The error of an index that cannot be built.
+/// Returns the error for an index that cannot be built.
 pub fn index_build_error(error: docent_index::IndexError) -> Error {
     Error::new(ErrorKind::Internal, format!("cannot build the index: {error}"))
 }

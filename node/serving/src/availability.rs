@@ -1,6 +1,7 @@
-//! Items that are shown from or until a time of their own: for everything that serves them, one that is out of its time is taken down.
+//! Tracks the periods during which items are available. Serving treats an item outside its period as taken down.
 //!
-//! The log knows nothing of this. A replica adjusts what the log tells by its clock, and says what changes as time goes on.
+//! The Raft log does not record these transitions. Each replica adjusts the log's effects by its own clock, and
+//! produces further effects as time passes.
 
 use docent_shard::ApplyEffects;
 use docent_types::ItemId;
@@ -8,7 +9,7 @@ use docent_types::item::ItemState;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The items of one replica whose times matter.
+/// The items of one replica that are unavailable now, or whose availability will change.
 #[derive(Debug, Default)]
 pub struct AvailabilityTracker {
     now_ms: i64,
@@ -35,7 +36,7 @@ impl AvailabilityWindow {
 }
 
 impl AvailabilityTracker {
-    /// Begins at this time, milliseconds since 1970.
+    /// Creates a tracker whose current time is `now_ms`, in milliseconds since 1970.
     pub fn new(now_ms: i64) -> AvailabilityTracker {
         AvailabilityTracker { now_ms, ..AvailabilityTracker::default() }
     }
@@ -45,68 +46,85 @@ impl AvailabilityTracker {
         *self = AvailabilityTracker { now_ms: self.now_ms, ..AvailabilityTracker::default() };
     }
 
-    /// Takes an item in, and gives it as it is to be served now.
+    /// Records an item's period of availability. Returns true if the item may be shown now.
     pub fn upsert_item(&mut self, state: &ItemState) -> bool {
         let item = &state.item;
         self.remove_item(&item.item_id);
-        let season = AvailabilityWindow {
+        let window = AvailabilityWindow {
             from_ms: item.effective_available_from_ms(),
             until_ms: item.expires_ms,
             is_taken_down: state.is_taken_down,
         };
-        if season.transition_times().any(|at| at > self.now_ms) || !season.is_available(self.now_ms) {
-            self.upcoming_transitions
-                .extend(season.transition_times().filter(|at| *at > self.now_ms).map(|at| (at, item.item_id.clone())));
-            self.windows.insert(item.item_id.clone(), season);
+        if window.transition_times().any(|time_ms| time_ms > self.now_ms) || !window.is_available(self.now_ms) {
+            self.upcoming_transitions.extend(
+                window
+                    .transition_times()
+                    .filter(|time_ms| *time_ms > self.now_ms)
+                    .map(|time_ms| (time_ms, item.item_id.clone())),
+            );
+            self.windows.insert(item.item_id.clone(), window);
         }
-        !state.is_taken_down && season.is_available(self.now_ms)
+        !state.is_taken_down && window.is_available(self.now_ms)
     }
 
     fn remove_item(&mut self, id: &ItemId) {
-        if let Some(season) = self.windows.remove(id) {
-            season.transition_times().for_each(|at| _ = self.upcoming_transitions.remove(&(at, id.clone())));
+        if let Some(window) = self.windows.remove(id) {
+            for time_ms in window.transition_times() {
+                self.upcoming_transitions.remove(&(time_ms, id.clone()));
+            }
         }
     }
 
     /// Adjusts a command's effects for the items' current availability.
     pub fn adjust_effects<'a>(&mut self, effects: &'a ApplyEffects) -> Cow<'a, ApplyEffects> {
-        effects.items_deleted.iter().for_each(|id| self.remove_item(id));
-        let shown: Vec<bool> = effects.items_upserted.iter().map(|state| self.upsert_item(state)).collect();
+        for id in &effects.items_deleted {
+            self.remove_item(id);
+        }
+        let visibility: Vec<bool> = effects.items_upserted.iter().map(|state| self.upsert_item(state)).collect();
         for (ids, is_taken_down) in [(&effects.items_taken_down, true), (&effects.items_restored, false)] {
             for id in ids {
-                if let Some(season) = self.windows.get_mut(id) {
-                    season.is_taken_down = is_taken_down;
+                if let Some(window) = self.windows.get_mut(id) {
+                    window.is_taken_down = is_taken_down;
                 }
             }
         }
-        let is_off = |id: &ItemId| self.windows.get(id).is_some_and(|season| !season.is_available(self.now_ms));
-        let is_adjusted = effects.items_upserted.iter().zip(&shown).any(|(state, shown)| state.is_taken_down == *shown);
-        if !is_adjusted && !effects.items_restored.iter().any(is_off) {
+
+        let is_unavailable = |id: &ItemId| self.windows.get(id).is_some_and(|window| !window.is_available(self.now_ms));
+        let hides_upserted_item = effects
+            .items_upserted
+            .iter()
+            .zip(&visibility)
+            .any(|(state, is_visible)| state.is_taken_down == *is_visible);
+        if !hides_upserted_item && !effects.items_restored.iter().any(is_unavailable) {
             return Cow::Borrowed(effects);
         }
+
         let mut adjusted = effects.clone();
-        adjusted.items_restored.retain(|id| !is_off(id));
-        adjusted.items_upserted.iter_mut().zip(shown).for_each(|(state, shown)| state.is_taken_down = !shown);
+        adjusted.items_restored.retain(|id| !is_unavailable(id));
+        for (state, is_visible) in adjusted.items_upserted.iter_mut().zip(visibility) {
+            state.is_taken_down = !is_visible;
+        }
         Cow::Owned(adjusted)
     }
 
-    /// Says what changes until this time, milliseconds since 1970. A clock that goes back changes nothing until it is there again.
+    /// Advances to `now_ms` (milliseconds since 1970), and returns the items that became available or expired as
+    /// effects. If the clock goes back, nothing changes until it has caught up.
     pub fn advance_to(&mut self, now_ms: i64) -> ApplyEffects {
         let mut effects = ApplyEffects::default();
         self.now_ms = self.now_ms.max(now_ms);
-        while let Some((at, id)) = self.upcoming_transitions.pop_first() {
-            if at > self.now_ms {
-                self.upcoming_transitions.insert((at, id));
+        while let Some((time_ms, id)) = self.upcoming_transitions.pop_first() {
+            if time_ms > self.now_ms {
+                self.upcoming_transitions.insert((time_ms, id));
                 break;
             }
-            let Some(season) = self.windows.get(&id).copied() else { continue };
-            let is_on = season.is_available(self.now_ms);
-            match (is_on, season.is_taken_down) {
-                (true, true) => {}
-                (true, false) => effects.items_restored.push(id.clone()),
-                (false, _) => effects.items_taken_down.push(id.clone()),
+            let Some(window) = self.windows.get(&id).copied() else { continue };
+            let is_available = window.is_available(self.now_ms);
+            if !is_available {
+                effects.items_taken_down.push(id.clone());
+            } else if !window.is_taken_down {
+                effects.items_restored.push(id.clone());
             }
-            if is_on && season.transition_times().all(|at| at <= self.now_ms) {
+            if is_available && window.transition_times().all(|time_ms| time_ms <= self.now_ms) {
                 self.windows.remove(&id);
             }
         }
@@ -124,51 +142,51 @@ mod tests {
         ItemState { item: Item { available_from_ms: from_ms, expires_ms: until_ms, ..item }, is_taken_down, events: 0 }
     }
 
-    /// Whether the item is down for those that serve it, after each step.
-    fn is_hidden_after_effects(seasons: &mut AvailabilityTracker, effects: &ApplyEffects) -> Option<bool> {
-        let effects = seasons.adjust_effects(effects);
+    /// Returns whether the adjusted effects hide the item, or `None` if they do not mention it.
+    fn is_hidden_after_effects(tracker: &mut AvailabilityTracker, effects: &ApplyEffects) -> Option<bool> {
+        let effects = tracker.adjust_effects(effects);
         let upserted = effects.items_upserted.last().map(|state| state.is_taken_down);
         upserted.or(effects.items_taken_down.last().map(|_| true)).or(effects.items_restored.last().map(|_| false))
     }
 
-    fn is_hidden_after_advancing(seasons: &mut AvailabilityTracker, now_ms: i64) -> Option<bool> {
-        let effects = seasons.advance_to(now_ms);
+    fn is_hidden_after_advancing(tracker: &mut AvailabilityTracker, now_ms: i64) -> Option<bool> {
+        let effects = tracker.advance_to(now_ms);
         assert!(effects.items_taken_down.len() + effects.items_restored.len() <= 1);
         effects.items_taken_down.last().map(|_| true).or(effects.items_restored.last().map(|_| false))
     }
 
     #[test]
     fn an_item_is_shown_from_and_until_its_time() {
-        let mut seasons = AvailabilityTracker::default();
-        seasons.advance_to(100);
+        let mut tracker = AvailabilityTracker::default();
+        tracker.advance_to(100);
         let put = |state| ApplyEffects { items_upserted: vec![state], ..ApplyEffects::default() };
-        assert_eq!(is_hidden_after_effects(&mut seasons, &put(state(Some(200), Some(300), false))), Some(true));
+        assert_eq!(is_hidden_after_effects(&mut tracker, &put(state(Some(200), Some(300), false))), Some(true));
         assert_eq!(
-            [150, 200, 250, 300, 400].map(|at| is_hidden_after_advancing(&mut seasons, at)),
+            [150, 200, 250, 300, 400].map(|at| is_hidden_after_advancing(&mut tracker, at)),
             [None, Some(false), None, Some(true), None]
         );
         assert_eq!(
-            is_hidden_after_effects(&mut seasons, &put(state(None, Some(300), false))),
+            is_hidden_after_effects(&mut tracker, &put(state(None, Some(300), false))),
             Some(true),
             "it is over"
         );
-        assert_eq!(is_hidden_after_effects(&mut seasons, &put(state(None, Some(500), false))), Some(false));
-        assert_eq!(is_hidden_after_effects(&mut seasons, &put(state(None, None, false))), Some(false));
-        assert_eq!(is_hidden_after_advancing(&mut seasons, 600), None, "the time of before is forgotten");
-        assert!(seasons.windows.is_empty() && seasons.upcoming_transitions.is_empty());
+        assert_eq!(is_hidden_after_effects(&mut tracker, &put(state(None, Some(500), false))), Some(false));
+        assert_eq!(is_hidden_after_effects(&mut tracker, &put(state(None, None, false))), Some(false));
+        assert_eq!(is_hidden_after_advancing(&mut tracker, 600), None, "the time of before is forgotten");
+        assert!(tracker.windows.is_empty() && tracker.upcoming_transitions.is_empty());
     }
 
     #[test]
     fn a_take_down_holds_when_the_time_has_come_and_a_restore_does_not_come_early() {
-        let mut seasons = AvailabilityTracker::default();
+        let mut tracker = AvailabilityTracker::default();
         let id = || vec![ItemId::new("i").unwrap()];
         let put = ApplyEffects { items_upserted: vec![state(Some(200), None, true)], ..ApplyEffects::default() };
-        assert_eq!(is_hidden_after_effects(&mut seasons, &put), Some(true));
-        assert_eq!(is_hidden_after_advancing(&mut seasons, 200), None, "it is taken down");
+        assert_eq!(is_hidden_after_effects(&mut tracker, &put), Some(true));
+        assert_eq!(is_hidden_after_advancing(&mut tracker, 200), None, "it is taken down");
         let put = ApplyEffects { items_upserted: vec![state(Some(300), None, true)], ..ApplyEffects::default() };
-        seasons.adjust_effects(&put);
+        tracker.adjust_effects(&put);
         let restored = ApplyEffects { items_restored: id(), ..ApplyEffects::default() };
-        assert_eq!(is_hidden_after_effects(&mut seasons, &restored), None, "its time has not come");
-        assert_eq!(is_hidden_after_advancing(&mut seasons, 300), Some(false));
+        assert_eq!(is_hidden_after_effects(&mut tracker, &restored), None, "its time has not come");
+        assert_eq!(is_hidden_after_advancing(&mut tracker, 300), Some(false));
     }
 }

@@ -1,19 +1,20 @@
-//! Values solved or read for a user or item, cached until that user or item, the schema or the version changes. Derived
-//! state: never replicated, never in a snapshot.
+//! Caches values computed or read for a user or an item, until that user or item, the schema or the model version
+//! changes. The caches are derived state, and are neither replicated nor part of a snapshot.
 
 use crate::change_tracker::ChangeTracker;
 use docent_proto::internal::query::EncodedQuery;
 use docent_types::item::ItemState;
+use parking_lot::Mutex;
 use quick_cache::sync::DefaultLifecycle;
 use quick_cache::{DefaultHashBuilder, OptionsBuilder, Weighter};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 /// Cached retrieval queries by user; `None` records that the user has no query.
 pub type QueryCache = VersionedCache<Option<EncodedQuery>>;
-/// Items as they are stored; `None` where it is known that there is none.
+/// Cached item records; `None` records that the item does not exist.
 pub type ItemRecordCache = VersionedCache<Option<Arc<ItemState>>>;
 
-/// By what something was made: of a user's events the schema's revision, and the model version; 0 for none.
+/// The schema revision and model version with which a value was computed. Each is 0 if the value does not depend on it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct CacheVersion {
     /// The schema revision.
@@ -22,9 +23,9 @@ pub struct CacheVersion {
     pub model_version: u64,
 }
 
-/// Memory that something takes, beside its own size.
+/// Estimates the memory that a value owns in addition to its inline size.
 pub trait HeapSize {
-    /// Bytes on the heap, roughly.
+    /// Returns the approximate number of bytes on the heap.
     fn heap_bytes(&self) -> usize;
 }
 
@@ -49,12 +50,13 @@ impl HeapSize for Option<Arc<ItemState>> {
     }
 }
 
-/// A cache bounded by its bytes, with one entry an id: those that are asked for least leave it first.
+/// A cache with one entry for each id, bounded in bytes. It evicts rarely used entries first.
 #[derive(Debug)]
 pub struct VersionedCache<V> {
     /// Used to reject values computed from a read that predates the id's last change.
     changes: Arc<ChangeTracker>,
-    /// Rises when everything is forgotten: what was made from older reads is not entered. Held while anything is entered or forgotten.
+    /// Incremented when the cache is cleared, so that values from earlier reads are rejected. The lock is held during
+    /// every insertion and invalidation.
     generation: Mutex<u64>,
     entries: quick_cache::sync::Cache<Arc<str>, VersionedEntry<V>, EntryWeighter>,
 }
@@ -72,12 +74,12 @@ struct EntryWeighter;
 const ENTRY_OVERHEAD_BYTES: usize = 160;
 
 impl<V: HeapSize> Weighter<Arc<str>, VersionedEntry<V>> for EntryWeighter {
-    fn weight(&self, id: &Arc<str>, made: &VersionedEntry<V>) -> u64 {
-        (ENTRY_OVERHEAD_BYTES + id.len() + made.value.heap_bytes()) as u64
+    fn weight(&self, id: &Arc<str>, entry: &VersionedEntry<V>) -> u64 {
+        (ENTRY_OVERHEAD_BYTES + id.len() + entry.value.heap_bytes()) as u64
     }
 }
 
-/// Proof of when a read began; see [`Cache::begin`].
+/// Marks the moment at which a read started; see [`VersionedCache::start_read`].
 #[derive(Clone, Copy, Debug)]
 pub struct CacheReadToken {
     generation: u64,
@@ -85,60 +87,61 @@ pub struct CacheReadToken {
 }
 
 impl<V: Clone + HeapSize> VersionedCache<V> {
-    /// A cache of `bytes_max` for ids whose changes are noted in `changes` before they are forgotten here.
-    pub fn new(bytes_max: u64, changes: Arc<ChangeTracker>) -> VersionedCache<V> {
-        // One part: cut into several, none would have room for the longest histories.
-        let items = usize::try_from(bytes_max).unwrap_or(usize::MAX) / (4 * ENTRY_OVERHEAD_BYTES);
-        let options =
-            OptionsBuilder::new().shards(1).estimated_items_capacity(items).weight_capacity(bytes_max).build();
-        let options = options.expect("both capacities are given");
-        let made = quick_cache::sync::Cache::with_options(
+    /// Creates a cache of at most `max_bytes`. A change must be recorded in `changes` before it is invalidated here.
+    pub fn new(max_bytes: u64, changes: Arc<ChangeTracker>) -> VersionedCache<V> {
+        let estimated_entries = usize::try_from(max_bytes).unwrap_or(usize::MAX) / (4 * ENTRY_OVERHEAD_BYTES);
+        // If the capacity were split among several cache shards, none of them would fit the longest histories.
+        let options = OptionsBuilder::new()
+            .shards(1)
+            .estimated_items_capacity(estimated_entries)
+            .weight_capacity(max_bytes)
+            .build()
+            .expect("both capacities are given");
+        let entries = quick_cache::sync::Cache::with_options(
             options,
             EntryWeighter,
             DefaultHashBuilder::default(),
             DefaultLifecycle::default(),
         );
-        VersionedCache { changes, generation: Mutex::new(0), entries: made }
+        VersionedCache { changes, generation: Mutex::new(0), entries }
     }
 
-    fn lock_generation(&self) -> MutexGuard<'_, u64> {
-        self.generation.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Call before reading what is to be kept.
+    /// Returns the token for [`VersionedCache::put`]. Call it before reading the data from which the value is computed.
     pub fn start_read(&self) -> CacheReadToken {
-        CacheReadToken { generation: *self.lock_generation(), log_index: self.changes.last_recorded_index() }
+        CacheReadToken { generation: *self.generation.lock(), log_index: self.changes.last_recorded_index() }
     }
 
-    /// Returns the cached value if its schema and version match `by`.
-    pub fn get(&self, id: &Arc<str>, by: CacheVersion) -> Option<V> {
-        self.entries.get(id).filter(|made| made.version == by).map(|made| made.value)
+    /// Returns the cached value if it was computed with this schema revision and model version.
+    pub fn get(&self, id: &Arc<str>, version: CacheVersion) -> Option<V> {
+        self.entries.get(id).filter(|entry| entry.version == version).map(|entry| entry.value)
     }
 
-    /// Returns the cached value regardless of schema and version, for [`docent_types::sabotage::Bug::MixedVersions`].
+    /// Returns the cached value regardless of schema and version. Only the planted bug that mixes versions calls this.
     pub fn get_ignoring_version(&self, id: &Arc<str>) -> Option<V> {
-        self.entries.get(id).map(|made| made.value)
+        self.entries.get(id).map(|entry| entry.value)
     }
 
-    /// Keeps something, unless its id changed since the read that it was made from began.
-    pub fn put(&self, begun: CacheReadToken, id: Arc<str>, by: CacheVersion, value: V) {
-        // Held while asking: whoever notes a change afterwards finds it here and forgets it.
-        let round = self.lock_generation();
-        if begun.generation == *round && !self.changes.has_changed_since(&id, begun.log_index) {
-            self.entries.insert(id, VersionedEntry { version: by, value });
+    /// Caches a value, unless its id has changed or the cache was cleared since `token` was taken.
+    pub fn put(&self, token: CacheReadToken, id: Arc<str>, version: CacheVersion, value: V) {
+        // The lock covers both the check and the insertion, so a change recorded after the check still removes the entry.
+        let generation = self.generation.lock();
+        if token.generation == *generation && !self.changes.has_changed_since(&id, token.log_index) {
+            self.entries.insert(id, VersionedEntry { version, value });
         }
     }
 
-    /// Forgets what is kept of these.
+    /// Removes the entries of these ids.
     pub fn invalidate<'a>(&self, ids: impl IntoIterator<Item = &'a Arc<str>>) {
-        let _held = self.lock_generation();
-        ids.into_iter().for_each(|id| drop(self.entries.remove(id)));
+        let _guard = self.generation.lock();
+        for id in ids {
+            self.entries.remove(id);
+        }
     }
 
-    /// Forgets everything: the state did not come from the log.
+    /// Removes all entries. Call it when the state was replaced without going through the log, as by a snapshot.
     pub fn clear(&self) {
-        let mut round = self.lock_generation();
-        *round += 1;
+        let mut generation = self.generation.lock();
+        *generation += 1;
         self.entries.clear();
     }
 }

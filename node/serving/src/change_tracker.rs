@@ -1,9 +1,11 @@
 //! Tracks changes to a shard's users or items, so that values read or solved for unchanged ones can be reused.
 
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
-/// The changes of one replica by log index, noted once they are committed. A bounded memory: when it is full it starts anew.
+/// The log index of the last committed change to each id of one replica. When it is full it forgets all ids, and then
+/// reports that any of them may have changed before that point.
 #[derive(Debug)]
 pub struct ChangeTracker {
     max_ids: usize,
@@ -12,21 +14,21 @@ pub struct ChangeTracker {
 
 #[derive(Debug)]
 struct ChangeTrackerState {
-    /// Nothing is known of changes up to here.
+    /// Changes up to this log index are unknown.
     floor_index: u64,
-    /// Everything up to here is noted.
+    /// All changes up to this log index have been recorded.
     last_recorded_index: u64,
-    /// No id has changed after here.
+    /// The log index of the last change to any id.
     last_change_index: u64,
-    /// The newest change of each id that changed since `floor`.
+    /// The log index of the last change to each id that changed after `floor_index`.
     changed: BTreeMap<Arc<str>, u64>,
 }
 
 impl ChangeTracker {
-    /// Remembers the changes of at most `ids_max` ids.
-    pub fn new(ids_max: usize) -> ChangeTracker {
+    /// Creates a tracker that remembers at most `max_ids` ids.
+    pub fn new(max_ids: usize) -> ChangeTracker {
         ChangeTracker {
-            max_ids: ids_max,
+            max_ids,
             inner: Mutex::new(ChangeTrackerState {
                 floor_index: 0,
                 last_recorded_index: 0,
@@ -36,13 +38,9 @@ impl ChangeTracker {
         }
     }
 
-    fn inner(&self) -> MutexGuard<'_, ChangeTrackerState> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Entries up to log index `index` changed these.
+    /// Records that the entries up to log index `index` changed these ids.
     pub fn record(&self, index: u64, ids: impl IntoIterator<Item = Arc<str>>) {
-        let mut inner = self.inner();
+        let mut inner = self.inner.lock();
         inner.last_recorded_index = index;
         for id in ids {
             inner.changed.insert(id, index);
@@ -54,9 +52,9 @@ impl ChangeTracker {
         }
     }
 
-    /// Anything may have changed up to log index `index`: the state did not come from the log.
+    /// Records that anything may have changed up to log index `index`, as when a snapshot is installed.
     pub fn reset(&self, index: u64) {
-        *self.inner() = ChangeTrackerState {
+        *self.inner.lock() = ChangeTrackerState {
             floor_index: index,
             last_recorded_index: index,
             last_change_index: index,
@@ -64,26 +62,29 @@ impl ChangeTracker {
         };
     }
 
-    /// The log index up to which changes are noted.
+    /// Returns the log index up to which changes have been recorded.
     pub fn last_recorded_index(&self) -> u64 {
-        self.inner().last_recorded_index
+        self.inner.lock().last_recorded_index
     }
 
-    /// The log index of the newest noted change.
+    /// Returns the log index of the last recorded change.
     pub fn last_change_index(&self) -> u64 {
-        self.inner().last_change_index
+        self.inner.lock().last_change_index
     }
 
-    /// Whether an id may have changed after log index `index`.
+    /// Returns true if the id may have changed after log index `index`.
     pub fn has_changed_since(&self, id: &str, index: u64) -> bool {
-        let inner = self.inner();
+        let inner = self.inner.lock();
         index < inner.floor_index || inner.changed.get(id).is_some_and(|change| *change > index)
     }
 
-    /// Every id that changed after log index `from` and not after `to`, sorted; later changes may be among them. `None` where that is not known
-    /// any more, or not yet: what is read may be some batches ahead of what is noted.
+    /// Returns every id that changed after log index `from` and up to `to`, sorted. Ids that changed later may be
+    /// included.
+    ///
+    /// Returns `None` if those changes have been forgotten or are not recorded yet. A read can be a few batches ahead
+    /// of the tracker.
     pub fn changed_between(&self, from: u64, to: u64) -> Option<Vec<Arc<str>>> {
-        let inner = self.inner();
+        let inner = self.inner.lock();
         let changed = inner.changed.iter().filter(|(_, change)| **change > from).map(|(id, _)| id.clone());
         (from >= inner.floor_index && to <= inner.last_recorded_index).then(|| changed.collect())
     }

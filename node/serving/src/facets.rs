@@ -18,7 +18,7 @@ use std::sync::Arc;
 #[derive(Debug, Default)]
 pub(crate) struct FacetIndex {
     item_numbers: HashMap<Arc<str>, u32>,
-    /// By number.
+    /// Each item's id and values, by item number.
     items: Vec<(ItemId, Box<[FacetValue]>)>,
     columns: BTreeMap<Arc<ItemField>, FacetColumn>,
     revision: u64,
@@ -30,7 +30,7 @@ type FacetValue = (Arc<ItemField>, Arc<str>);
 #[derive(Debug, Default)]
 struct FacetColumn {
     terms: Vec<FacetTerm>,
-    /// The place of each text in `terms`.
+    /// The index of each text in `terms`.
     term_indexes: HashMap<Arc<str>, usize>,
     /// The tags of the values that are [lists](is_list). Every other value is its own only tag.
     tags: TagIndex,
@@ -45,7 +45,7 @@ struct FacetTerm {
     kind: ValueKind,
     /// Whether the text [is a list](is_list).
     is_list: bool,
-    /// Numbers of the items, ascending; never empty.
+    /// The numbers of the items that have this value, in ascending order. Never empty.
     postings: Vec<u32>,
 }
 
@@ -68,7 +68,7 @@ impl FacetColumn {
         match &clause.predicate {
             Predicate::TextIn(texts) => {
                 for text in texts {
-                    let term = self.term_indexes.get(text.as_str()).map(|place| &self.terms[*place]);
+                    let term = self.term_indexes.get(text.as_str()).map(|term_index| &self.terms[*term_index]);
                     matches.extend(term.filter(|term| !(is_tags && term.is_list)).map(|term| &*term.postings));
                     if is_tags {
                         matches.push(self.tags.items_with(text));
@@ -91,45 +91,40 @@ impl FacetColumn {
     }
 
     fn add(&mut self, text: &str, number: u32) -> Arc<str> {
-        let place = self.term_indexes.get(text).copied().unwrap_or_else(|| {
-            let quantity = NumericValue::parse(text);
-            let kind = ValueKind::classify(text, quantity);
-            let term = FacetTerm {
-                text: text.into(),
-                numeric_value: quantity,
-                kind,
-                is_list: is_list(text),
-                postings: vec![number],
-            };
+        let term_index = self.term_indexes.get(text).copied().unwrap_or_else(|| {
+            let numeric_value = NumericValue::parse(text);
+            let kind = ValueKind::classify(text, numeric_value);
+            let term =
+                FacetTerm { text: text.into(), numeric_value, kind, is_list: is_list(text), postings: vec![number] };
             self.terms_by_kind[kind as usize] += 1;
             self.term_indexes.insert(term.text.clone(), self.terms.len());
             self.terms.push(term);
             self.terms.len() - 1
         });
-        let term = &mut self.terms[place];
-        if let Err(at) = term.postings.binary_search(&number) {
-            term.postings.insert(at, number);
+        let term = &mut self.terms[term_index];
+        if let Err(offset) = term.postings.binary_search(&number) {
+            term.postings.insert(offset, number);
         }
         term.text.clone()
     }
 
     fn remove(&mut self, text: &str, number: u32) {
-        let Some(&place) = self.term_indexes.get(text) else { return };
-        let postings = &mut self.terms[place].postings;
-        if let Ok(at) = postings.binary_search(&number) {
-            postings.remove(at);
+        let Some(&term_index) = self.term_indexes.get(text) else { return };
+        let postings = &mut self.terms[term_index].postings;
+        if let Ok(offset) = postings.binary_search(&number) {
+            postings.remove(offset);
         }
         if postings.is_empty() {
             self.term_indexes.remove(text);
-            let removed = self.terms.swap_remove(place);
+            let removed = self.terms.swap_remove(term_index);
             self.terms_by_kind[removed.kind as usize] -= 1;
-            self.term_indexes.extend(self.terms.get(place).map(|moved| (moved.text.clone(), place)));
+            self.term_indexes.extend(self.terms.get(term_index).map(|moved| (moved.text.clone(), term_index)));
         }
     }
 }
 
 impl FacetIndex {
-    /// Enters an item, or replaces its values.
+    /// Adds an item, or replaces its values.
     pub(crate) fn upsert_item(&mut self, item: &Item) {
         let number = *self.item_numbers.entry(item.item_id.as_arc().clone()).or_insert_with(|| {
             self.items.push((item.item_id.clone(), Box::default()));
@@ -189,12 +184,12 @@ impl FacetIndex {
         self.revision += 1;
     }
 
-    /// Rises with every change.
+    /// Returns a number that increases with every change.
     pub(crate) fn revision(&self) -> u64 {
         self.revision
     }
 
-    /// One more than the highest number.
+    /// Returns the number of item numbers in use, including those of deleted items.
     pub(crate) fn len(&self) -> usize {
         self.items.len()
     }
@@ -213,7 +208,7 @@ impl FacetIndex {
         Some(ValueKind::ALL.into_iter().filter(|kind| column.terms_by_kind[*kind as usize] > 0).collect())
     }
 
-    /// The items, of the first `len`, for which a clause on their metadata holds.
+    /// Returns the items, among the first `len` numbers, whose metadata satisfies a clause.
     pub(crate) fn matching_items(&self, clause: &FilterClause, len: usize) -> Bitmap {
         let field = &clause.operand.field;
         match (field, self.columns.get(field), &clause.predicate) {

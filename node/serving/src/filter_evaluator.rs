@@ -1,7 +1,7 @@
-//! Filters and boosts on one shard.
+//! Evaluates filters and boosts on one shard.
 //!
-//! The allowed items are split into tiers of equal boost, and each tier is searched by itself. A factor keeps the order
-//! within its tier, so merging the tiers gives the true top k, and no family of models has to know of boosts.
+//! The allowed items are split into tiers of equal boost, and each tier is searched separately. A factor preserves the
+//! order within its tier, so merging the tiers gives the true top k, and no algorithm has to know about boosts.
 
 use crate::facets::FacetIndex;
 use crate::popularity::PopularityIndex;
@@ -12,16 +12,17 @@ use docent_steering::field::{ItemField, NumericValue};
 use docent_steering::filter::{FilterClause, ItemFilter, ScanFilter, apply_boost};
 use docent_types::query::{ScoredItem, compare_by_rank};
 use docent_types::{Error, ErrorKind, Result};
+use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use quick_cache::Weighter;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::Arc;
 
-/// Bytes of evaluated selections that a replica keeps: 80 filters over 250,000 items.
+/// The size of a replica's cache of evaluated filters. It holds about 80 filters over 250,000 items.
 const CACHE_BYTES: u64 = 8 << 20;
 
-/// A selection of at most this many bytes has about a dozen clauses.
+/// An encoded filter of at most this many bytes has no more than about a dozen clauses.
 const SHORT_FILTER_BYTES: usize = 256;
-/// A longer selection is still quick if it is within these limits: it is long because it lists candidates or values.
+/// A longer filter is still quick if it is within these limits, because then it only lists many candidates or values.
 const MAX_QUICK_FILTER_BYTES: usize = 64 << 10;
 const MAX_QUICK_CLAUSES: usize = 12;
 const MAX_QUICK_BOOSTS: usize = 3;
@@ -31,14 +32,14 @@ pub fn is_quick_to_evaluate(encoded: &EncodedQuery) -> bool {
     if encoded.size_bytes() <= SHORT_FILTER_BYTES {
         return true;
     }
-    let is_simple = |selection: ScanFilter| {
-        selection.fields().count() <= MAX_QUICK_CLAUSES && selection.boosts.len() <= MAX_QUICK_BOOSTS
+    let is_simple = |scan_filter: ScanFilter| {
+        scan_filter.fields().count() <= MAX_QUICK_CLAUSES && scan_filter.boosts.len() <= MAX_QUICK_BOOSTS
     };
     encoded.size_bytes() <= MAX_QUICK_FILTER_BYTES && encoded.decode().is_ok_and(is_simple)
 }
 
-/// Fails once nobody waits for the result of a search any more. It is called between steps that may each pass over all
-/// items of a shard, so that an abandoned search costs one more such pass at most.
+/// Fails once the caller has stopped waiting for a search. It is called between steps that may each pass over all items
+/// of a shard, so an abandoned search costs at most one more pass.
 pub(crate) fn check_deadline(deadline: Deadline) -> Result<()> {
     if deadline.has_passed() {
         let message = "the search passed its deadline; simplify the filter and boosts, or raise deadline_ms";
@@ -47,12 +48,12 @@ pub(crate) fn check_deadline(deadline: Deadline) -> Result<()> {
     Ok(())
 }
 
-/// A selection, evaluated.
+/// The result of evaluating a [`ScanFilter`] on one shard.
 #[derive(Debug)]
 pub struct EvaluatedFilter {
     /// Disjoint sets of items, each with the product of its boosts.
     pub(crate) boost_tiers: Vec<(ItemSubset, f32)>,
-    /// Attributes that the selection names and no item here has, sorted.
+    /// The attributes that the filter names and that no item of this shard has, sorted.
     pub absent_attributes: Vec<String>,
     /// For each other attribute that it names, the bits of its [`docent_steering::value_kinds::ValueKinds`].
     pub value_kinds: Vec<(String, u8)>,
@@ -61,12 +62,12 @@ pub struct EvaluatedFilter {
 }
 
 impl EvaluatedFilter {
-    /// The number of searches that it takes.
+    /// Returns the number of searches needed, which is one for each boost tier.
     pub fn search_count(&self) -> usize {
         self.boost_tiers.len()
     }
 
-    /// The best `n` by boosted score, from the best `n` of each tier.
+    /// Returns the best `n` items by boosted score, given the best `n` of each tier.
     pub(crate) fn merge_tiers(&self, lists: Vec<Vec<ScoredItem>>, n: usize) -> Vec<ScoredItem> {
         let mut all = Vec::new();
         for (list, (_, factor)) in lists.into_iter().zip(&self.boost_tiers) {
@@ -82,9 +83,9 @@ impl EvaluatedFilter {
 struct EvaluatedFilterWeighter;
 
 impl Weighter<EncodedQuery, Arc<EvaluatedFilter>> for EvaluatedFilterWeighter {
-    fn weight(&self, key: &EncodedQuery, selected: &Arc<EvaluatedFilter>) -> u64 {
+    fn weight(&self, key: &EncodedQuery, evaluated: &Arc<EvaluatedFilter>) -> u64 {
         // A tier has its own bitmap and one for each of up to two segments.
-        let tiers = selected.boost_tiers.iter().map(|(subset, _)| 256 + 3 * size_of_val(subset.members().words()));
+        let tiers = evaluated.boost_tiers.iter().map(|(subset, _)| 256 + 3 * size_of_val(subset.members().words()));
         (256 + 2 * key.size_bytes() + tiers.sum::<usize>()) as u64
     }
 }
@@ -94,15 +95,12 @@ struct SharedFacetIndex(RwLock<FacetIndex>);
 
 impl ItemNumbering for SharedFacetIndex {
     fn number(&self, id: &str) -> Option<u32> {
-        read_lock(&self.0).item_number(id)
+        self.0.read().item_number(id)
     }
 }
 
-fn read_lock<T>(lock: &RwLock<T>) -> RwLockReadGuard<'_, T> {
-    lock.read().unwrap_or_else(PoisonError::into_inner)
-}
-
-/// Evaluates selections and keeps the results until an item changes. Lock popularity before the facets, never after.
+/// Evaluates filters and caches the results until an item changes. To avoid deadlocks, always lock popularity before
+/// the facets.
 #[derive(Debug)]
 pub(crate) struct FilterEvaluator {
     facets: Arc<SharedFacetIndex>,
@@ -118,22 +116,22 @@ impl Default for FilterEvaluator {
 
 impl FilterEvaluator {
     pub(crate) fn facets(&self) -> RwLockReadGuard<'_, FacetIndex> {
-        read_lock(&self.facets.0)
+        self.facets.0.read()
     }
 
     pub(crate) fn facets_mut(&self) -> RwLockWriteGuard<'_, FacetIndex> {
-        self.facets.0.write().unwrap_or_else(PoisonError::into_inner)
+        self.facets.0.write()
     }
 
-    /// An earlier result that still holds.
+    /// Returns the cached result for a filter, unless the data that it was computed from has changed.
     pub(crate) fn get_cached(
         &self,
-        selection: &EncodedQuery,
+        scan_filter: &EncodedQuery,
         popularity: &RwLock<PopularityIndex>,
     ) -> Option<Arc<EvaluatedFilter>> {
-        let selected = self.cache.lock().unwrap_or_else(PoisonError::into_inner).get(selection)?.clone();
-        let of_popularity = selected.source_revisions.1.map(|_| read_lock(popularity).revision());
-        (selected.source_revisions == (self.facets().revision(), of_popularity)).then_some(selected)
+        let evaluated = self.cache.lock().get(scan_filter)?.clone();
+        let popularity_revision = evaluated.source_revisions.1.map(|_| popularity.read().revision());
+        (evaluated.source_revisions == (self.facets().revision(), popularity_revision)).then_some(evaluated)
     }
 
     /// Evaluates an encoded [`ScanFilter`]. Locks are held for one clause at a time, so that the log is not held up.
@@ -145,12 +143,13 @@ impl FilterEvaluator {
         deadline: Deadline,
     ) -> Result<Arc<EvaluatedFilter>> {
         match self.get_cached(encoded, popularity) {
-            Some(selected) => Ok(selected),
+            Some(evaluated) => Ok(evaluated),
             None => self.evaluate(encoded, &encoded.decode()?, popularity, deadline),
         }
     }
 
-    /// One clause, cached by itself: a scenario's clauses recur in queries that differ in a price limit or a user.
+    /// Evaluates one clause and caches it separately, because a scenario's clauses recur in requests that differ only
+    /// in a price limit or a user.
     fn evaluate_clause(
         &self,
         clause: &FilterClause,
@@ -161,27 +160,27 @@ impl FilterEvaluator {
         let alone = ScanFilter::default()
             .with_additional_filter(ItemFilter::new(clause.operand.clone(), clause.predicate.clone()));
         let encoded = EncodedQuery::new(&alone);
-        let selected = match self.get_cached(&encoded, popularity) {
-            Some(selected) => selected,
+        let evaluated = match self.get_cached(&encoded, popularity) {
+            Some(evaluated) => evaluated,
             None => self.evaluate(&encoded, &alone, popularity, deadline)?,
         };
         // Without boosts there is one tier. It is longer than `len` if items have arrived meanwhile.
         let mut members = Bitmap::all(len);
-        members.intersect_with(selected.boost_tiers[0].0.members());
+        members.intersect_with(evaluated.boost_tiers[0].0.members());
         Ok(members)
     }
 
     fn evaluate(
         &self,
         encoded: &EncodedQuery,
-        selection: &ScanFilter,
+        scan_filter: &ScanFilter,
         popularity: &RwLock<PopularityIndex>,
         deadline: Deadline,
     ) -> Result<Arc<EvaluatedFilter>> {
-        let fields: BTreeSet<&ItemField> = selection.fields().collect();
-        let of_popularity = fields.contains(&ItemField::Popularity).then(|| read_lock(popularity).revision());
+        let fields: BTreeSet<&ItemField> = scan_filter.fields().collect();
+        let popularity_revision = fields.contains(&ItemField::Popularity).then(|| popularity.read().revision());
         let facets = self.facets();
-        let (as_of, len) = ((facets.revision(), of_popularity), facets.len());
+        let (as_of, len) = ((facets.revision(), popularity_revision), facets.len());
         let mut absent = Vec::new();
         let mut value_kinds = Vec::new();
         for field in fields {
@@ -192,45 +191,46 @@ impl FilterEvaluator {
             }
         }
         drop(facets);
-        let has_several_clauses = selection.fields().count() > 1;
+        let has_several_clauses = scan_filter.fields().count() > 1;
         let matching = |clause: &FilterClause| {
             check_deadline(deadline)?;
             match clause.operand.field {
                 _ if has_several_clauses => self.evaluate_clause(clause, popularity, len, deadline),
-                ItemField::Popularity => Ok(self.evaluate_popularity_clause(clause, &read_lock(popularity), len)),
+                ItemField::Popularity => Ok(self.evaluate_popularity_clause(clause, &popularity.read(), len)),
                 _ => Ok(self.facets().matching_items(clause, len)),
             }
         };
         let allowed = |filter: &ItemFilter| Ok(filter.try_evaluate(matching)?.unwrap_or_else(|| Bitmap::all(len)));
-        let tiers = split_into_boost_tiers(selection, allowed)?;
+        let tiers = split_into_boost_tiers(scan_filter, allowed)?;
         let tiers = tiers.map(|(members, factor)| (ItemSubset::new(self.facets.clone(), members), factor)).collect();
-        let selected = Arc::new(EvaluatedFilter {
+        let evaluated = Arc::new(EvaluatedFilter {
             boost_tiers: tiers,
             absent_attributes: absent,
             value_kinds,
             source_revisions: as_of,
         });
-        self.cache.lock().unwrap_or_else(PoisonError::into_inner).insert(encoded.clone(), selected.clone());
-        Ok(selected)
+        self.cache.lock().insert(encoded.clone(), evaluated.clone());
+        Ok(evaluated)
     }
 
-    /// Most items score 0, so only those are looked up for which the clause says something else.
+    /// Evaluates a clause on popularity. Most items score 0, so it looks up only those whose result differs from that
+    /// of 0.
     fn evaluate_popularity_clause(&self, clause: &FilterClause, popularity: &PopularityIndex, len: usize) -> Bitmap {
         let holds = |score: f32| clause.matches("", NumericValue::Number(score.into()));
-        let (facets, of_zero) = (self.facets(), holds(0.0));
-        let others = popularity.scores().filter(|(_, score)| holds(*score) != of_zero);
+        let (facets, holds_for_zero) = (self.facets(), holds(0.0));
+        let others = popularity.scores().filter(|(_, score)| holds(*score) != holds_for_zero);
         let others = Bitmap::from_positions(len, others.filter_map(|(id, _)| facets.item_number(id.as_str())));
-        if of_zero { !others } else { others }
+        if holds_for_zero { !others } else { others }
     }
 }
 
 /// Splits the allowed items by the product of the boosts that apply to them.
 fn split_into_boost_tiers(
-    selection: &ScanFilter,
+    scan_filter: &ScanFilter,
     items: impl Fn(&ItemFilter) -> Result<Bitmap>,
 ) -> Result<impl Iterator<Item = (Bitmap, f32)>> {
-    let mut tiers = BTreeMap::from([(1f32.to_bits(), items(&selection.filter)?)]);
-    for (filter, factor) in &selection.boosts {
+    let mut tiers = BTreeMap::from([(1f32.to_bits(), items(&scan_filter.filter)?)]);
+    for (filter, factor) in &scan_filter.boosts {
         let matching = items(filter)?;
         for (bits, members) in std::mem::take(&mut tiers) {
             let inside = ((f32::from_bits(bits) * factor).to_bits(), members.clone() & matching.clone());

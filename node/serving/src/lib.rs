@@ -1,17 +1,18 @@
-//! The state that a node keeps in memory to answer from its replicas, and the searches over it. Knows neither raft, the network nor any family of models.
+//! The in-memory state from which a node serves its replicas, and the searches over it. This is where items are
+//! filtered, scored and ranked. The crate knows nothing of Raft, the network or any specific algorithm.
 //!
-//! | module | owns |
+//! | module | contents |
 //! |---|---|
-//! | [`family`] | the seam to the families: a user's side, and a shard's retriever |
-//! | [`table`] | an item shard's items: standing, popularity, an index for each version |
-//! | [`index`] | those items under one model version |
-//! | [`popularity`] | those items by popularity |
-//! | `facets`, [`select`] | those items by their metadata; filters and boosts over it |
-//! | [`seasons`] | the times at which items are available |
-//! | [`models`] | model versions that this node can answer with |
-//! | [`cache`], [`changes`] | users and items kept within stated bytes, and when they changed |
-//! | [`pool`] | threads for scans, with priorities |
-//! | [`together`] | searches that read the rows together |
+//! | [`algorithm`] | the traits that an algorithm implements in order to be served |
+//! | [`item_table`] | an item shard's serving state: popularity, facets, and an index for each model version |
+//! | [`index`] | a shard's items under one model version |
+//! | [`popularity`] | a shard's items ranked by popularity |
+//! | `facets`, `tag_index`, [`filter_evaluator`] | inverted indexes of item metadata, and filters and boosts over them |
+//! | [`availability`] | the periods during which items may be shown |
+//! | [`models`] | the model versions that this node has loaded |
+//! | [`cache`], [`change_tracker`] | bounded caches of users and items, and their invalidation |
+//! | [`scan_pool`] | threads for scans, with priorities |
+//! | [`search_batcher`] | batching of concurrent searches |
 
 pub mod algorithm;
 pub mod availability;

@@ -1,35 +1,35 @@
-//! Model versions that this node can answer with.
+//! The model versions that this node has loaded.
 //!
-//! A version is here once its global part (and, for each hosted item shard, the index of its items) is loaded. Queries name their version;
-//! a shard that does not have it says so and never answers with another.
+//! Every query names its version. A node that lacks that version returns an error, and never serves another one.
 
 use crate::algorithm::{ServableAlgorithm, ServingModel};
 use docent_types::{Error, ErrorKind, Result};
+use parking_lot::RwLock;
 use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 /// The part of a model version that every node loads, whichever shards it hosts.
 #[derive(Debug)]
 pub struct LoadedModel {
     pub version: u64,
-    /// The model as loaded by its family.
+    /// The model as loaded by its algorithm.
     pub model: Box<dyn ServingModel>,
 }
 
 impl LoadedModel {
-    /// Loads a version from its global part, by the one of `families` that has this name.
-    pub fn load(families: &[&dyn ServableAlgorithm], name: &str, version: u64, global: &[u8]) -> Result<LoadedModel> {
+    /// Loads a version from its global part, using the algorithm called `name`.
+    pub fn load(algorithms: &[&dyn ServableAlgorithm], name: &str, version: u64, global: &[u8]) -> Result<LoadedModel> {
         let unknown = || {
             Error::new(
                 ErrorKind::Unsupported,
                 format!("model {version} is of the family {name:?}, which this node does not know; upgrade it"),
             )
         };
-        let family = families.iter().find(|family| family.name() == name).ok_or_else(unknown)?;
+        let algorithm = algorithms.iter().find(|algorithm| algorithm.name() == name).ok_or_else(unknown)?;
         let unusable = |error: Error| {
             Error::new(error.kind, format!("the global part of model {version} cannot be used: {error}"))
         };
-        Ok(LoadedModel { version, model: family.load(global).map_err(unusable)? })
+        Ok(LoadedModel { version, model: algorithm.load(global).map_err(unusable)? })
     }
 }
 
@@ -40,32 +40,32 @@ pub struct LoadedModels {
 }
 
 impl LoadedModels {
-    /// A loaded version; an error that says that another replica may have it.
+    /// Returns a loaded version. Fails with `Unavailable`, so that the caller tries another replica.
     pub fn get(&self, version: u64) -> Result<Arc<LoadedModel>> {
-        let versions = self.versions.read().unwrap_or_else(PoisonError::into_inner);
+        let versions = self.versions.read();
         let found = versions.get(&version).cloned();
         found.ok_or_else(|| {
             Error::new(ErrorKind::Unavailable, format!("model version {version} is not loaded on this node"))
         })
     }
 
-    /// Whether a version is loaded.
+    /// Returns true if a version is loaded.
     pub fn contains(&self, version: u64) -> bool {
-        self.versions.read().unwrap_or_else(PoisonError::into_inner).contains_key(&version)
+        self.versions.read().contains_key(&version)
     }
 
-    /// All loaded versions.
+    /// Returns all loaded versions.
     pub fn all(&self) -> Vec<Arc<LoadedModel>> {
-        self.versions.read().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
+        self.versions.read().values().cloned().collect()
     }
 
-    /// Enters a version.
+    /// Adds or replaces a version.
     pub fn insert(&self, version: Arc<LoadedModel>) {
-        self.versions.write().unwrap_or_else(PoisonError::into_inner).insert(version.version, version);
+        self.versions.write().insert(version.version, version);
     }
 
-    /// Drops all but these.
+    /// Unloads every version for which `keep` returns false.
     pub fn retain(&self, keep: impl Fn(u64) -> bool) {
-        self.versions.write().unwrap_or_else(PoisonError::into_inner).retain(|version, _| keep(*version));
+        self.versions.write().retain(|version, _| keep(*version));
     }
 }

@@ -1,7 +1,9 @@
-//! An item shard's items by popularity: what people said of them, newer words first, then id bytes, so that merging shards gives one order. Most items of a
-//! large catalogue have no event: they are ranked by their id alone, and take no place in the ranking.
+//! Ranks an item shard's items by popularity: likes minus dislikes, decayed by age. Ties are broken by id, so that
+//! merging shards gives one total order. Most items of a large catalog have no events, and are ordered by id without an
+//! entry in the ranking.
 //!
-//! What people said comes from the user shards ([`docent_shard::tally`]) and is kept for every id that it names: an item that is put back has its counts.
+//! The counts come from the user shards ([`docent_shard::popularity_counts`]). They are kept even for deleted items, so
+//! an item that is added again has its popularity back.
 
 use docent_index::ItemSubset;
 use docent_placement::hash::fingerprint;
@@ -13,34 +15,36 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, hash_map};
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
-/// The score of one person who liked an item today. Scores are whole numbers, so that sums do not depend on their order.
+/// The score of one like from today. Scores are integers, so that sums do not depend on their order.
 const SCORE_PER_LIKE: i64 = 1 << 20;
-/// After so many days a like counts half, after three times as many a quarter: old data is still ranked by people, as no word ever counts nothing.
+/// A like counts half at this age, and a quarter at three times this age. The weight never reaches 0, so an old dataset
+/// is still ranked by its likes.
 const HALF_WEIGHT_AGE_DAYS: i64 = 30;
 
-/// Every item of one shard with what people said of it.
+/// The items of one shard with their popularity counts.
 #[derive(Debug, Default)]
 pub struct PopularityIndex {
-    /// Hashed, because every count looks its item up: in a tree of a million that waits for memory at each level.
+    /// A hash map, because every count looks up its item, and a tree of a million items has a cache miss at each level.
     items: HashMap<PrefixedItemId, PopularityEntry>,
-    /// The keys of `items`, in the order of those without a score.
+    /// The keys of `items` in id order, which is the order of the items without a score.
     ids: BTreeSet<PrefixedItemId>,
-    /// Those that may be shown and have a score other than 0.
+    /// The visible items with a score other than 0, best first.
     ranked: BTreeSet<(Reverse<i64>, PrefixedItemId)>,
-    /// Items that have events and no record: the gateway that took the first one may have died before it made the record.
+    /// Items that have events but no record. The gateway that received the first event may have died before creating
+    /// one.
     orphan_items: BTreeSet<PrefixedItemId>,
-    /// Numbers of categories.
+    /// A number for each category name, so that entries need not store the names.
     category_numbers: BTreeMap<Arc<str>, u32>,
     visible_count: u64,
     today: i32,
     revision: u64,
 }
 
-/// An id with its first bytes beside it, ordered as ids are. A tree of a million items is far from the processor, and so is each text: comparing most of them
-/// without a look at the text halves what a change costs.
+/// An item id with an inline copy of its first bytes, ordered like the id. Most comparisons avoid a cache miss on the
+/// id's text, which halves the cost of an update.
 #[derive(Clone, Debug, Eq)]
 struct PrefixedItemId {
-    /// The first 16 bytes, the first one highest, zeros after a shorter id.
+    /// The first 16 bytes in big-endian order, padded with zeros.
     prefix: u128,
     id: ItemId,
 }
@@ -81,13 +85,13 @@ impl PartialOrd for PrefixedItemId {
     }
 }
 
-/// Whether there is an item.
+/// Whether an item exists and may be shown.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ItemStatus {
-    /// Nothing is known of it but what people said.
+    /// The item has no record, and is known only from events.
     #[default]
     Unknown,
-    /// Deleted: it does not come back by events.
+    /// The item was deleted. Events do not recreate it.
     Deleted,
     /// Taken down.
     Hidden,
@@ -108,7 +112,7 @@ impl PopularityEntry {
         self.status == ItemStatus::Visible
     }
 
-    /// The score that it is ranked by, where it is.
+    /// Returns the entry's score in the ranking, or `None` if it is not in the ranking.
     fn ranking_score(&self) -> Option<i64> {
         (self.is_visible() && self.score != 0).then_some(self.score)
     }
@@ -117,34 +121,34 @@ impl PopularityEntry {
 /// The filters of a popularity query.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct PopularityFilter<'a> {
-    /// Not these; sorted.
+    /// Items to leave out, sorted.
     pub exclude: &'a [ItemId],
-    /// Nor those with these fingerprints; sorted.
+    /// The fingerprints of further items to leave out, sorted.
     pub seen_fingerprints: &'a [u64],
-    /// Only what people liked in so many last days, today included.
+    /// Counts only the likes of this many most recent days, including today.
     pub window_days: Option<u32>,
     /// Only items of this category.
     pub category: Option<&'a str>,
     /// Only items of this set.
     pub allowed_items: Option<&'a ItemSubset>,
-    /// Only these items, which are looked up one by one: faster than `among` if they are few.
+    /// Only these items, which are looked up one by one. That is faster than `allowed_items` if they are few.
     pub candidate_ids: Option<&'a [ItemId]>,
 }
 
 /// Sums daily likes minus dislikes, decayed by age. Future days, caused by clock skew, count as today.
 fn decayed_score(days: &[DailyCounts], today: i32) -> i64 {
-    let of = |day: &DailyCounts| {
+    let day_score = |day: &DailyCounts| {
         let age = i64::from(today).saturating_sub(day.day.into()).max(0);
         (i64::from(day.likes) - i64::from(day.dislikes))
             * (SCORE_PER_LIKE * HALF_WEIGHT_AGE_DAYS / (HALF_WEIGHT_AGE_DAYS + age))
     };
-    let sum: i64 = days.iter().map(of).sum();
-    // As an answer has it: lists are merged by that.
+    let sum: i64 = days.iter().map(day_score).sum();
+    // Rounded to the precision of a response, so that this shard orders items as the merge of all shards does.
     sum as f32 as i64
 }
 
 impl PopularityIndex {
-    /// Enters an item with its categories, or changes whether it may be shown.
+    /// Adds an item, or updates its categories and visibility.
     pub fn upsert_item(&mut self, id: &ItemId, is_shown: bool, categories: &[String]) {
         let mut numbers: Vec<u32> = Vec::with_capacity(categories.len());
         for category in categories {
@@ -160,12 +164,12 @@ impl PopularityIndex {
         });
     }
 
-    /// Changes whether there is an item and whether it may be shown.
-    pub fn set_status(&mut self, id: &ItemId, standing: ItemStatus) {
-        self.update_entry(id, |entry| entry.status = standing);
+    /// Sets whether an item exists and may be shown.
+    pub fn set_status(&mut self, id: &ItemId, status: ItemStatus) {
+        self.update_entry(id, |entry| entry.status = status);
     }
 
-    /// Replaces what one user shard's users said of an item.
+    /// Replaces one user shard's contribution to an item's counts.
     pub fn replace_counts(&mut self, id: &ItemId, old: &PopularityCounts, new: &PopularityCounts) {
         let today = self.today;
         self.update_entry(id, |entry| {
@@ -174,7 +178,7 @@ impl PopularityIndex {
         });
     }
 
-    /// Scores everything anew where the day is another one.
+    /// Recomputes all scores if the day has changed.
     pub fn set_today(&mut self, today: i32) {
         if std::mem::replace(&mut self.today, today) != today {
             self.items.values_mut().for_each(|entry| entry.score = decayed_score(&entry.counts.days, today));
@@ -185,7 +189,7 @@ impl PopularityIndex {
         }
     }
 
-    /// Forgets which items there are, not what people said of them.
+    /// Forgets which items exist, but keeps their counts.
     pub fn clear_items_keeping_counts(&mut self) {
         self.items.retain(|_, entry| {
             *entry = PopularityEntry {
@@ -212,21 +216,21 @@ impl PopularityIndex {
             }
         };
         let (was_shown, ranked_before) = (found.get().is_visible(), found.get().ranking_score());
-        let was_stranger = is_orphan(found.get());
+        let was_orphan = is_orphan(found.get());
         change(found.get_mut());
         let entry = found.get();
         self.visible_count = self.visible_count - u64::from(was_shown) + u64::from(entry.is_visible());
-        let (ranked, stranger) = (entry.ranking_score(), is_orphan(entry));
-        // The key as it is known: one allocation an item.
+        let (ranked, is_now_orphan) = (entry.ranking_score(), is_orphan(entry));
+        // Cloning the stored key shares its text, so each id is allocated only once.
         let key = found.key();
         if ranked_before != ranked {
             self.revision += 1;
             let before = ranked_before.and_then(|score| self.ranked.take(&(Reverse(score), id.into())));
-            // Moved where it can be: a clone has to fetch its count from memory.
+            // The old key is moved if there is one, because a clone costs a cache miss on the reference count.
             self.ranked
                 .extend(ranked.map(|score| (Reverse(score), before.map_or_else(|| key.clone(), |(_, key)| key))));
         }
-        match (was_stranger, stranger) {
+        match (was_orphan, is_now_orphan) {
             (false, true) => drop(self.orphan_items.insert(key.clone())),
             (true, false) => drop(self.orphan_items.remove(key)),
             _ => {}
@@ -236,48 +240,50 @@ impl PopularityIndex {
         }
     }
 
-    /// Whether there is an item.
+    /// Returns whether an item exists and may be shown.
     pub fn status(&self, id: &ItemId) -> ItemStatus {
         self.items.get(&id.into()).map(|entry| entry.status).unwrap_or_default()
     }
 
-    /// Kept events of an item.
+    /// Returns the number of stored events for an item.
     pub fn event_count(&self, id: &ItemId) -> u64 {
         self.items.get(&id.into()).map_or(0, |entry| entry.counts.event_count)
     }
 
-    /// Some items that have events and no record, `n` at most.
+    /// Returns up to `n` items that have events but no record.
     pub fn orphan_items(&self, n: usize) -> Vec<ItemId> {
         self.orphan_items.iter().take(n).map(|key| key.id.clone()).collect()
     }
 
-    /// The `n` most popular items that are wanted. The score is the number of people who like it less those who do not, older words counting less; with a
-    /// window it is the plain number, and items that nobody liked in it are left out.
-    pub fn top_items(&self, n: usize, wanted: &PopularityFilter<'_>) -> Vec<ScoredItem> {
-        let category = wanted.category.map(|category| self.category_numbers.get(category).copied());
+    /// Returns the `n` most popular items that pass the filter.
+    ///
+    /// The score is the number of users who like the item minus those who dislike it, decayed by age. With a time
+    /// window there is no decay, and items without a positive score in the window are left out.
+    pub fn top_items(&self, n: usize, filter: &PopularityFilter<'_>) -> Vec<ScoredItem> {
+        let category = filter.category.map(|category| self.category_numbers.get(category).copied());
         if category == Some(None) {
             return Vec::new();
         }
         let is_wanted = |id: &ItemId, entry: &PopularityEntry| {
             let is_seen = || {
-                !wanted.seen_fingerprints.is_empty()
-                    && wanted.seen_fingerprints.binary_search(&fingerprint(id.as_str())).is_ok()
+                !filter.seen_fingerprints.is_empty()
+                    && filter.seen_fingerprints.binary_search(&fingerprint(id.as_str())).is_ok()
             };
-            let is_there =
+            let has_category =
                 |category: Option<u32>| category.is_some_and(|category| entry.categories.contains(&category));
             entry.is_visible()
-                && category.is_none_or(is_there)
-                && wanted.exclude.binary_search(id).is_err()
+                && category.is_none_or(has_category)
+                && filter.exclude.binary_search(id).is_err()
                 && !is_seen()
-                && wanted.allowed_items.is_none_or(|subset| subset.contains(id.as_str()))
+                && filter.allowed_items.is_none_or(|subset| subset.contains(id.as_str()))
         };
         let is_kept = |(key, entry): &(&PrefixedItemId, &PopularityEntry)| is_wanted(&key.id, entry);
-        if let Some(ids) = wanted.candidate_ids {
+        if let Some(ids) = filter.candidate_ids {
             let listed = ids.iter().filter_map(|id| self.items.get_key_value(&id.into()));
-            return self.top_by_sorting(n, wanted.window_days, listed.filter(is_kept));
+            return self.top_by_sorting(n, filter.window_days, listed.filter(is_kept));
         }
-        if wanted.window_days.is_some() {
-            return self.top_by_sorting(n, wanted.window_days, self.items.iter().filter(is_kept));
+        if filter.window_days.is_some() {
+            return self.top_by_sorting(n, filter.window_days, self.items.iter().filter(is_kept));
         }
         let entry = |key: &PrefixedItemId| self.items.get(key);
         let ranked = self.ranked.iter().map(|(Reverse(score), key)| (key, *score));
@@ -290,7 +296,7 @@ impl PopularityIndex {
         found.take(n).map(|(key, score)| to_scored_item(&key.id, score)).collect()
     }
 
-    /// The best `n` of items in any order.
+    /// Returns the best `n` of `items`, which may be in any order.
     fn top_by_sorting<'a>(
         &self,
         n: usize,
@@ -301,25 +307,25 @@ impl PopularityIndex {
             let Some(days) = window_days else { return Some(entry.score) };
             let first = self.today.saturating_sub_unsigned(days.saturating_sub(1));
             let within = entry.counts.days.iter().filter(|day| day.day >= first);
-            let people: i64 = within.map(|day| i64::from(day.likes) - i64::from(day.dislikes)).sum();
-            (people > 0).then_some(people * SCORE_PER_LIKE)
+            let net_likes: i64 = within.map(|day| i64::from(day.likes) - i64::from(day.dislikes)).sum();
+            (net_likes > 0).then_some(net_likes * SCORE_PER_LIKE)
         };
         let mut found: Vec<_> = items.filter_map(|(key, entry)| Some((Reverse(score(entry)?), key))).collect();
         found.sort_unstable();
         found.into_iter().take(n).map(|(Reverse(score), key)| to_scored_item(&key.id, score)).collect()
     }
 
-    /// The items that may be shown and have a score other than 0, with their scores as in [`PopularityIndex::top`].
+    /// Returns the visible items whose score is not 0, with their scores as in [`PopularityIndex::top_items`].
     pub(crate) fn scores(&self) -> impl Iterator<Item = (&ItemId, f32)> {
         self.ranked.iter().map(|(Reverse(score), key)| (&key.id, score_in_likes(*score)))
     }
 
-    /// Rises when [`PopularityIndex::scores`] changes.
+    /// Returns a number that increases whenever [`PopularityIndex::scores`] changes.
     pub(crate) fn revision(&self) -> u64 {
         self.revision
     }
 
-    /// Number of visible items.
+    /// Returns the number of visible items.
     pub fn visible_count(&self) -> u64 {
         self.visible_count
     }

@@ -1,18 +1,19 @@
-//! Threads for scans, so that those which carry raft and answer clients never wait for one.
+//! Runs scans on blocking threads, so that they never delay the async threads that serve Raft and clients.
 
 use docent_runtime::BlockingExecutor;
 use docent_types::{Error, ErrorKind, Result};
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// The way in which a scan gets a thread.
+/// How a scan gets a thread.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ScanPriority {
-    /// The caller's own: the scan is so short that waking another thread would be a large part of it.
+    /// On the caller's thread, for a scan so short that waking another thread would be much of its cost.
     Inline,
-    /// The next one that is free.
+    /// On the next free thread.
     Normal,
-    /// The same, but all of these together have half of the threads at most: a crawler's history must not hold up everybody else.
+    /// Like `Normal`, but all such scans together use at most half of the threads, so that a crawler's long history
+    /// cannot hold up other users.
     Low,
 }
 
@@ -25,17 +26,17 @@ pub struct ScanPool {
 }
 
 impl ScanPool {
-    /// A pool on these threads.
-    pub fn new(threads: BlockingExecutor) -> ScanPool {
-        let size = threads.parallelism().max(2);
+    /// Creates a pool that runs scans on this executor.
+    pub fn new(executor: BlockingExecutor) -> ScanPool {
+        let size = executor.parallelism().max(2);
         ScanPool {
-            executor: threads,
+            executor,
             permits: Arc::new(Semaphore::new(size)),
             low_priority_permits: Arc::new(Semaphore::new(size / 2)),
         }
     }
 
-    /// Runs `scan`. If the caller gives up before its turn it is never begun.
+    /// Runs `scan`. It never starts if the future is dropped while it waits for a thread.
     ///
     /// # Errors
     /// `Internal` if it panicked.
@@ -49,18 +50,18 @@ impl ScanPool {
             ScanPriority::Normal => None,
             ScanPriority::Low => acquire_permit(&self.low_priority_permits).await,
         };
-        let turns = (low, acquire_permit(&self.permits).await);
+        let permits = (low, acquire_permit(&self.permits).await);
         let work = move || {
-            let _turns = turns;
+            let _permits = permits;
             scan()
         };
         self.executor.run_blocking(work).await.map_err(|error| Error::new(ErrorKind::Internal, error.to_string()))
     }
 }
 
-/// Never `None`: nobody closes these semaphores.
-async fn acquire_permit(of: &Arc<Semaphore>) -> Option<OwnedSemaphorePermit> {
-    of.clone().acquire_owned().await.ok()
+/// Waits for a permit. The result is never `None`, because these semaphores are never closed.
+async fn acquire_permit(semaphore: &Arc<Semaphore>) -> Option<OwnedSemaphorePermit> {
+    semaphore.clone().acquire_owned().await.ok()
 }
 
 #[cfg(test)]

@@ -1,20 +1,21 @@
-//! Questions that wait at the same time are answered together.
+//! Runs searches that are waiting at the same time as one batch.
 //!
-//! An exact search reads every row of a shard, and memory is what it waits for. Several of them take a row from memory once.
+//! An exact search reads every row of a shard, and is limited by memory bandwidth. A batch loads each row only once.
 
 use crate::scan_pool::{ScanPool, ScanPriority};
 use docent_types::{Error, ErrorKind, Result};
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use tokio::sync::oneshot;
 
-/// Questions answered together, at most: a thread is busy for so long, and by then most of what there is to save is saved.
+/// The most searches in one batch. A larger batch would occupy its thread for longer and save little more.
 const MAX_SEARCH_BATCH_SIZE: usize = 8;
 
-/// A question and where its answer goes.
+/// A search and the channel for its result.
 type PendingSearch<Q, A> = (Q, oneshot::Sender<A>);
 
-/// Questions that wait, the oldest first: no more than there are callers.
+/// A queue of waiting searches, oldest first. Each caller adds one entry, which bounds its length.
 #[derive(Debug)]
 pub struct SearchBatcher<Q, A>(Mutex<VecDeque<PendingSearch<Q, A>>>);
 
@@ -25,57 +26,60 @@ impl<Q, A> Default for SearchBatcher<Q, A> {
 }
 
 impl<Q: Send + 'static, A: Send + 'static> SearchBatcher<Q, A> {
-    /// The answer to a question. `answer` gives one for each of several questions, in their order: those of everybody who was ready to ask.
+    /// Queues a search and waits for its result. `run_batch` must return one result for each search, in the same order.
     ///
     /// # Errors
-    /// `Internal` where `answer` gave none.
+    /// `Internal` if `run_batch` panics or returns too few results.
     pub async fn submit(
         self: &Arc<Self>,
-        question: Q,
+        search: Q,
         pool: &ScanPool,
-        answer: impl Fn(&[Q]) -> Vec<A> + Clone + Send + 'static,
+        run_batch: impl Fn(&[Q]) -> Vec<A> + Clone + Send + 'static,
     ) -> Result<A> {
-        let (asker, mut answered) = oneshot::channel();
-        self.lock_queue().push_back((question, asker));
-        // Whoever else is ready asks before this goes on.
+        let (sender, mut receiver) = oneshot::channel();
+        self.lock_queue().push_back((search, sender));
+        // Yielding lets other ready tasks queue their searches before a batch starts.
         tokio::task::yield_now().await;
         loop {
-            let (together, answer) = (self.clone(), answer.clone());
-            // Questions are taken when the turn has come, so that those which came meanwhile are among them.
-            let turn = pool.run(ScanPriority::Normal, move || together.run_next_batch(answer));
-            let taken = tokio::select! {
+            let batcher = self.clone();
+            let run_batch = run_batch.clone();
+            // The batch is taken only when a thread is free, so that it includes the searches that arrived meanwhile.
+            let turn = pool.run(ScanPriority::Normal, move || batcher.run_next_batch(run_batch));
+            let batch_size = tokio::select! {
                 biased;
-                answer = &mut answered => return answer.map_err(|_| search_aborted_error()),
-                taken = turn => taken?,
+                result = &mut receiver => return result.map_err(|_| search_aborted_error()),
+                batch_size = turn => batch_size?,
             };
-            if taken == 0 {
-                // Another thread is at it.
-                return answered.await.map_err(|_| search_aborted_error());
+            if batch_size == 0 {
+                // Another thread has taken this search into its batch.
+                return receiver.await.map_err(|_| search_aborted_error());
             }
         }
     }
 
-    /// Returns how many there were.
-    fn run_next_batch(&self, answer: impl Fn(&[Q]) -> Vec<A>) -> usize {
-        let (questions, askers) = self.take_batch();
-        if !questions.is_empty() {
-            // A caller whose time was up has gone.
-            askers.into_iter().zip(answer(&questions)).for_each(|(asker, answer)| drop(asker.send(answer)));
+    /// Runs one batch and returns its size.
+    fn run_next_batch(&self, run_batch: impl Fn(&[Q]) -> Vec<A>) -> usize {
+        let (searches, senders) = self.take_batch();
+        if !searches.is_empty() {
+            for (sender, result) in senders.into_iter().zip(run_batch(&searches)) {
+                // The caller may have timed out in the meantime.
+                let _ = sender.send(result);
+            }
         }
-        questions.len()
+        searches.len()
     }
 
-    /// The oldest questions whose callers still wait.
+    /// Takes the oldest searches whose callers are still waiting.
     fn take_batch(&self) -> (Vec<Q>, Vec<oneshot::Sender<A>>) {
         let mut waiting = self.lock_queue();
         std::iter::from_fn(|| waiting.pop_front())
-            .filter(|(_, asker)| !asker.is_closed())
+            .filter(|(_, sender)| !sender.is_closed())
             .take(MAX_SEARCH_BATCH_SIZE)
             .unzip()
     }
 
-    fn lock_queue(&self) -> std::sync::MutexGuard<'_, VecDeque<PendingSearch<Q, A>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock_queue(&self) -> MutexGuard<'_, VecDeque<PendingSearch<Q, A>>> {
+        self.0.lock()
     }
 }
 
@@ -95,12 +99,12 @@ mod tests {
         static SIZES: Mutex<Vec<usize>> = Mutex::new(Vec::new());
         let (together, on) = (Arc::new(SearchBatcher::default()), &ScanPool::new(BlockingExecutor::Inline));
         let answer = |questions: &[usize]| {
-            SIZES.lock().unwrap().push(questions.len());
+            SIZES.lock().push(questions.len());
             questions.iter().map(|question| question * 10).collect()
         };
         let answers = join_all((0..20).map(|question| together.submit(question, on, answer))).await;
         assert_eq!(answers, (0..20).map(|question| Ok(question * 10)).collect::<Vec<_>>());
-        assert_eq!(*SIZES.lock().unwrap(), [8, 8, 4]);
+        assert_eq!(*SIZES.lock(), [8, 8, 4]);
         assert_eq!(together.submit(7, on, answer).await, Ok(70), "alone");
     }
 

@@ -1,4 +1,5 @@
-//! Errors on the wire: as a detail in an answer, and as a gRPC status whose metadata keeps what the status code loses.
+//! Converts errors to and from the wire: as a detail in a response, or as a gRPC status whose metadata keeps what the
+//! status code loses.
 
 use crate::v1;
 use docent_types::{Error, ErrorKind};
@@ -7,9 +8,9 @@ use tonic::{Code, Status};
 
 /// Metadata key of [`ErrorKind::name`].
 pub const KIND_KEY: &str = "docent-error-kind";
-/// Metadata key of the field at fault, escaped where it is not plain ASCII.
+/// Metadata key of the invalid field's name, escaped where it is not plain ASCII.
 pub const FIELD_KEY: &str = "docent-error-field";
-/// Metadata key of how long to wait.
+/// Metadata key of the milliseconds to wait before a retry.
 pub const RETRY_KEY: &str = "docent-retry-after-ms";
 
 impl From<Error> for v1::ErrorDetail {
@@ -35,7 +36,7 @@ impl From<v1::ErrorDetail> for Error {
     }
 }
 
-/// The gRPC code of a kind.
+/// Returns the gRPC status code for an error kind.
 pub fn grpc_code(kind: ErrorKind) -> Code {
     match kind {
         ErrorKind::Invalid => Code::InvalidArgument,
@@ -51,7 +52,7 @@ pub fn grpc_code(kind: ErrorKind) -> Code {
     }
 }
 
-/// The status of an error.
+/// Converts an error to a gRPC status.
 pub fn to_status(error: Error) -> Status {
     let mut status = Status::new(grpc_code(error.kind), error.message);
     let metadata = status.metadata_mut();
@@ -65,7 +66,7 @@ pub fn to_status(error: Error) -> Status {
     status
 }
 
-/// The error of a status, from Docent or from the transport below it.
+/// Converts a gRPC status to an error, whether it comes from Docent or from the transport.
 pub fn from_status(status: &Status) -> Error {
     let text = |key: &str| status.metadata().get(key).and_then(|value| value.to_str().ok());
     let kind = text(KIND_KEY).map_or_else(|| kind_for_code(status.code()), ErrorKind::from_name);

@@ -1,4 +1,5 @@
-//! Events, exact in both directions: nothing is filled in here. What a client may leave out is the gateway's to fill.
+//! Converts events losslessly in both directions. The gateway, not this module, fills in the fields that a client may
+//! omit.
 
 use crate::v1;
 use docent_types::event::Event;
@@ -26,7 +27,7 @@ impl From<Event> for v1::Event {
 impl TryFrom<v1::Event> for Event {
     type Error = Error;
 
-    /// Fails where an id is missing or a required field is absent; ranges are [`Event::validate`]'s.
+    /// Fails if an id or the timestamp is missing. [`Event::validate`] checks the ranges.
     fn try_from(event: v1::Event) -> Result<Event, Error> {
         let text = |text: String| (!text.is_empty()).then(|| text.into());
         Ok(Event {

@@ -1,4 +1,4 @@
-//! The recommendation store: its declaration, its answers and their outcomes.
+//! Converts the recommendation store's settings, stored recommendations and their outcomes.
 
 use crate::v1;
 use docent_types::outcomes;
@@ -23,10 +23,10 @@ impl From<v1::RecommendationStoreSettings> for RecommendationStoreSettings {
 
 impl From<RecommendationWithEvents> for v1::StoredRecommendation {
     fn from(
-        RecommendationWithEvents { recommendation: answer, attributed_events: reactions }: RecommendationWithEvents,
+        RecommendationWithEvents { recommendation, attributed_events }: RecommendationWithEvents,
     ) -> v1::StoredRecommendation {
         let recommendation_store::StoredRecommendation { recommendation_id, timestamp_ms, version, scenario, items } =
-            answer;
+            recommendation;
         let event = |recommendation_store::AttributedEvent { event_id, event_type, value, timestamp_ms }| {
             v1::AttributedEvent { event_id: event_id.into(), r#type: event_type, value, timestamp_ms }
         };
@@ -38,7 +38,7 @@ impl From<RecommendationWithEvents> for v1::StoredRecommendation {
                 events: events.into_iter().map(event).collect(),
             }
         };
-        let items = items.into_iter().zip(reactions).map(item).collect();
+        let items = items.into_iter().zip(attributed_events).map(item).collect();
         v1::StoredRecommendation { recommendation_id, timestamp_ms, version, scenario, items }
     }
 }

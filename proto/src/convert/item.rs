@@ -1,4 +1,4 @@
-//! Items: metadata in, metadata with take-down and counts out.
+//! Converts items. Clients send metadata, and get it back with the take-down flag and the event count.
 
 use super::absent_if_empty;
 use crate::v1;
@@ -53,7 +53,8 @@ impl TryFrom<v1::Item> for ItemState {
 
     /// Checks every field.
     fn try_from(item: v1::Item) -> Result<ItemState, Error> {
-        let (is_taken_down, events) = (item.is_taken_down, item.events);
+        let is_taken_down = item.is_taken_down;
+        let events = item.events;
         Ok(ItemState { item: item.try_into()?, is_taken_down, events })
     }
 }

@@ -17,53 +17,55 @@ use std::collections::BTreeMap;
 /// A request to the coordinator.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum CoordinatorRequest {
-    /// A new node asks in with the cluster's token, or a known one returns.
+    /// Admits a new node that has the cluster's join token, or readmits a known one.
     Join(JoinRequest),
-    /// A node is alive, and what it has staged.
+    /// Reports that a node is alive, with the state of its replicas and model versions.
     Heartbeat(Heartbeat),
     /// A status report from a job's driver.
     ReportJob(JobReport),
-    /// Queue a training job.
+    /// Queues a training job.
     StartTraining(TrainSettings),
-    /// End a job.
+    /// Cancels the job with this id.
     CancelJob(u64),
-    /// Make a staged or retired version live.
+    /// Makes a staged or retired version live.
     Activate(u64),
-    /// Make the previous version live.
+    /// Makes the previous version live.
     Rollback,
-    /// Change where replicas live.
+    /// Changes the placement of replicas.
     ChangePlacement {
         change: PlacementChange,
-        /// Only tell what it would lead to.
+        /// If true, only returns the moves that the change would cause.
         is_dry_run: bool,
     },
-    /// Training that begins by itself from now on.
+    /// Creates or replaces a training schedule.
     SetSchedule(TrainingSchedule),
-    /// It no longer does.
+    /// Removes the training schedule with this name.
     RemoveSchedule(String),
-    /// The events ever accepted by the user shards that a node leads, told while a schedule waits for events.
+    /// Reports the total number of events accepted by each user shard that a node leads. It is sent while a schedule is
+    /// waiting for events.
     ReportEventCounts {
         node: NodeId,
         /// By user shard.
         events: Vec<(ShardId, u64)>,
     },
-    /// Search for settings.
+    /// Creates or replaces a hyperparameter study.
     SetStudy(Study),
-    /// Forget a search and end its trial.
+    /// Removes a study and cancels its running trial.
     RemoveStudy(String),
-    /// A node whose process has just started asks, before it opens a replica, whether its disk has what it had.
+    /// Checks whether a node's disk has lost acknowledged log entries. A node sends it at startup, before it opens any
+    /// replica.
     CheckReplicaLogs {
         node: NodeId,
         /// The last log index of each shard on the node's disk.
         logs: Vec<(ShardId, u64)>,
     },
-    /// A coordinator asks another one how it stands. Every coordinator answers.
+    /// Exchanges state between two coordinators. Followers respond to it too.
     Handshake(HandshakeRequest),
     /// Lists problems that need an operator's attention; see `docent_types::health`.
     ListProblems,
     /// Replaces the schema. The given revision must be that of the schema being replaced.
     SetSchema(Schema),
-    /// An import begins, or what became of it.
+    /// Records the start or the outcome of an import.
     RecordImport(ImportEntry),
     ChangeScenarios(ScenarioChanges),
     /// Starts, changes or ends the split.
@@ -75,7 +77,8 @@ pub enum CoordinatorRequest {
 pub struct JoinRequest {
     /// The cluster's join token.
     pub token: String,
-    /// A random number that a node draws once and keeps: a repeated join (its first answer was lost) gets the same id.
+    /// A random number that a node draws once and stores, so that a join repeated after a lost response gets the same
+    /// id.
     pub nonce: u128,
     /// The node's previous identity, read from its data directory.
     pub previous: Option<(ClusterId, NodeId)>,
@@ -93,11 +96,11 @@ pub struct Heartbeat {
     pub node: NodeId,
     /// Versions that this node's replicas hold, verified and probed.
     pub staged_versions: Vec<(u64, Vec<ShardId>)>,
-    /// Versions that it cannot stage, and why.
+    /// The versions that the node cannot stage, each with the reason.
     pub failed_versions: Vec<(u64, String)>,
-    /// The replicas that it has, each as it is.
+    /// The condition of each replica that the node hosts.
     pub replicas: Vec<ReplicaReport>,
-    /// Replicas of the catalog's graves that are gone from its disk.
+    /// The replicas pending deletion that the node has removed from its disk.
     pub deleted_replicas: Vec<ReplicaId>,
     /// The settings whose limits this node has reached within the last minute.
     pub reached_limits: Vec<String>,
@@ -120,21 +123,21 @@ pub enum ReplicaCondition {
     Follower,
     /// Leads its group.
     Leader(GroupMembership),
-    /// Can never take part again, and why: its log or its state is damaged or gone.
+    /// The replica can never rejoin its group, because its log or state is damaged or missing. Holds the reason.
     Lost(String),
 }
 
-/// A group's membership as its leader has it.
+/// A Raft group's membership as seen by its leader.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupMembership {
     /// The leader's term.
     pub term: u64,
     /// The log index of the membership.
     pub index: u64,
-    /// Whether that entry is committed, and no change of voters is half done: only then the rest is a fact.
+    /// True if that entry is committed and no change of voters is in progress. Only then can `voters` be relied on.
     pub is_stable: bool,
     pub voters: Vec<ReplicaPlacement>,
-    /// The log index up to which each replica is known to have what is committed.
+    /// The committed log index that each replica has acknowledged.
     pub acknowledged: Vec<(ReplicaId, u64)>,
     /// The commit index.
     pub commit_index: u64,
@@ -153,7 +156,7 @@ pub struct JobReport {
 /// A job's progress or outcome, as reported by its driver.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum JobUpdate {
-    /// It goes on.
+    /// The job is still running.
     Progress(ProgressSample),
     /// Fixes the data-dependent settings for this attempt and all later ones.
     SettingsResolved(AlgorithmSettings),
@@ -163,7 +166,7 @@ pub enum JobUpdate {
         /// Whether another attempt may succeed.
         is_retryable: bool,
     },
-    /// It made a model.
+    /// The job has produced a model.
     Finished(TrainedModel),
     /// A node gets only `percent` of the processor time that the job wants there, or enough again (`None`). Any node may
     /// report this for the current attempt.
@@ -173,11 +176,11 @@ pub enum JobUpdate {
 /// The output of a successful training job.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct TrainedModel {
-    /// The log positions at which the training data was cut.
+    /// The log positions of the training snapshot.
     pub snapshot_positions: Vec<LogPosition>,
     /// The model's rows, partitioned by slot range.
     pub parts: Vec<ModelPart>,
-    /// Gramian and the rest.
+    /// The part that every node loads, such as the Gramian.
     pub global: ModelPart,
     /// Held-out metrics and counts.
     pub metrics: BTreeMap<String, f64>,
@@ -186,20 +189,20 @@ pub struct TrainedModel {
 /// See [`CoordinatorRequest::Handshake`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HandshakeRequest {
-    /// The sender of the greeting.
+    /// The sender.
     pub coordinator: NodeId,
-    /// The replica of the catalog that lies in its directory.
+    /// The id of the cluster metadata replica in the sender's data directory.
     pub replica: u64,
-    /// Whether that replica wants to be taken into the group, in place of the one that this coordinator had before.
+    /// True if that replica asks to join the group in place of the sender's previous one.
     pub is_new: bool,
 }
 
 /// A coordinator's state, sent in reply to a [`HandshakeRequest`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HandshakeResponse {
-    /// The replica in its directory.
+    /// The id of the replica in the responder's data directory.
     pub replica: u64,
-    /// Whether that has a log. A cluster is born where none has.
+    /// True if that replica has a log. A cluster is bootstrapped only if no coordinator has one.
     pub has_log: bool,
     /// The leader's record of the sender; only a leader sets it.
     pub peer_record: Option<PeerRecord>,
@@ -210,11 +213,11 @@ pub struct HandshakeResponse {
 pub struct PeerRecord {
     /// Whether it belongs to the group.
     pub is_member: bool,
-    /// The log index up to which it once had what is committed.
+    /// The highest committed log index that the replica has ever acknowledged.
     pub acknowledged: Option<u64>,
 }
 
-/// The answer to a [`CoordinatorRequest`].
+/// The response to a [`CoordinatorRequest`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum CoordinatorResponse {
     /// Reply to `Join`.
@@ -223,34 +226,37 @@ pub enum CoordinatorResponse {
         /// The node's id.
         node: NodeId,
     },
-    /// To `Heartbeat`, `ReportJob`, `ReportEventCounts` and changes of schedules and studies: the catalog's index, so that a watcher knows when it lags.
+    /// Reply to `Heartbeat`, `ReportJob`, `ReportEventCounts` and changes of schedules and studies. Holds the log index
+    /// of the cluster metadata, so that a watcher can tell when it lags.
     MetadataIndex(u64),
     /// To `StartTraining` and `CancelJob`.
     Job(Box<TrainingJob>),
     /// To `Activate` and `Rollback`.
     Activated(ModelActivation),
-    /// To `ChangePlacement`: the moves that it leads to.
+    /// Reply to `ChangePlacement`, with the moves that it causes.
     Moves(Vec<PlannedMove>),
     /// Reply to `CheckReplicaLogs`.
     StaleReplicas {
-        /// Replicas whose logs were longer once, and how long. They must not take part again.
+        /// The replicas whose logs have lost entries, each with the index that it once had. They must not rejoin their
+        /// groups.
         replicas: Vec<(ShardId, ReplicaId, u64)>,
-        /// Whether there may be more in a moment: a shard has to have another leader before one of its replicas can be spared.
+        /// True if more may follow shortly, because a shard needs a new leader before one of its replicas can be
+        /// removed.
         may_have_more: bool,
     },
     /// Reply to `Handshake`.
     Handshake(HandshakeResponse),
-    /// To `Problems`, the worst first.
+    /// Reply to `ListProblems`, with the most severe first.
     Problems(Vec<HealthProblem>),
-    /// To `SetSchema`: the revision that has these types.
+    /// Reply to `SetSchema`, with the resulting revision.
     SchemaRevision(u64),
-    /// To `RecordImport`: its number.
+    /// Reply to `RecordImport`, with the import's number.
     ImportNumber(u32),
 }
 
-/// A catalog watch: the stream opens with the catalog as it is and goes on with each newer one.
+/// Opens a stream that sends the current cluster metadata and then each newer state.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct WatchRequest {
-    /// The index that the watcher has.
+    /// The log index of the metadata that the watcher already has.
     pub after_index: u64,
 }

@@ -1,5 +1,5 @@
-//! Items by their fingerprints (`docent_placement::hash::fingerprint`): 8 bytes each on the wire and in memory, because a user may have seen most of a
-//! catalogue.
+//! Sets of items as fingerprints (`docent_placement::hash::fingerprint`). An item takes only 8 bytes on the wire and in
+//! memory, which matters because a user may have seen most of a catalog.
 
 use serde::de::{Error, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -11,10 +11,10 @@ use std::sync::Arc;
 pub struct Fingerprints(Arc<[u64]>);
 
 impl Fingerprints {
-    /// Of items in any order.
-    pub fn new(mut prints: Vec<u64>) -> Fingerprints {
-        prints.sort_unstable();
-        Fingerprints(prints.into())
+    /// Creates a set from fingerprints in any order.
+    pub fn new(mut fingerprints: Vec<u64>) -> Fingerprints {
+        fingerprints.sort_unstable();
+        Fingerprints(fingerprints.into())
     }
 
     pub fn as_slice(&self) -> &[u64] {
@@ -24,7 +24,7 @@ impl Fingerprints {
 
 impl Serialize for Fingerprints {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let bytes: Vec<u8> = self.0.iter().flat_map(|print| print.to_le_bytes()).collect();
+        let bytes: Vec<u8> = self.0.iter().flat_map(|fingerprint| fingerprint.to_le_bytes()).collect();
         serializer.serialize_bytes(&bytes)
     }
 }
@@ -45,12 +45,12 @@ impl Visitor<'_> for FingerprintsVisitor {
     }
 
     fn visit_bytes<E: Error>(self, bytes: &[u8]) -> Result<Fingerprints, E> {
-        let (prints, rest) = bytes.as_chunks();
-        let prints: Arc<[u64]> = prints.iter().map(|eight| u64::from_le_bytes(*eight)).collect();
-        match rest.is_empty() && prints.is_sorted() {
-            true => Ok(Fingerprints(prints)),
-            false => Err(E::invalid_length(bytes.len(), &self)),
+        let (chunks, remainder) = bytes.as_chunks();
+        let fingerprints: Arc<[u64]> = chunks.iter().map(|chunk| u64::from_le_bytes(*chunk)).collect();
+        if !remainder.is_empty() || !fingerprints.is_sorted() {
+            return Err(E::invalid_length(bytes.len(), &self));
         }
+        Ok(Fingerprints(fingerprints))
     }
 }
 

@@ -1,12 +1,12 @@
-//! The bodies of the members' messages, encoded by `docent_types::codec`.
+//! The bodies of the messages between cluster members, encoded by `docent_types::codec`.
 //!
-//! | module | between |
+//! | module | contents |
 //! |---|---|
-//! | [`shard`] | gateways and the replicas of shards |
-//! | [`coordinator`] | members and the coordinator |
-//! | [`parts`] | holders of model parts |
-//! | [`fingerprints`] | many items at once |
-//! | [`query`] | what is looked for in a model version |
+//! | [`shard`] | requests from gateways to shard replicas |
+//! | [`coordinator`] | requests from members to the coordinator |
+//! | [`parts`] | the transfer of model parts |
+//! | [`fingerprints`] | compact sets of items |
+//! | [`query`] | opaque model queries |
 
 pub mod coordinator;
 pub mod fingerprints;
@@ -18,22 +18,22 @@ pub mod shard;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u32)]
 pub enum ServiceId {
-    /// Handles [`coordinator::Request`].
+    /// Handles [`coordinator::CoordinatorRequest`].
     Coordinator = 1,
-    /// Handles [`shard::Request`].
+    /// Handles [`shard::ShardRequest`].
     Shard = 2,
     /// Handles `docent_train`'s requests.
     Train = 3,
-    /// [`parts::Request`], as a fetch.
+    /// Streams a model part for a [`parts::FetchPartRequest`].
     Parts = 4,
-    /// [`coordinator::WatchRequest`], as a fetch: a stream of catalogs.
+    /// Streams the cluster metadata for a [`coordinator::WatchRequest`].
     MetadataWatch = 5,
-    /// [`shard::Export`], as a fetch.
+    /// Streams the pages for a [`shard::ExportShardRequest`].
     Export = 6,
 }
 
 impl ServiceId {
-    /// The service of a wire number.
+    /// Returns the service with this wire number, if there is one.
     pub fn from_number(number: u32) -> Option<ServiceId> {
         use ServiceId::*;
         [Coordinator, Shard, Train, Parts, MetadataWatch, Export].into_iter().find(|service| *service as u32 == number)

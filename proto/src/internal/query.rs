@@ -1,4 +1,4 @@
-//! A query against a model version, encoded by its model family.
+//! A query against a model version, encoded by the version's algorithm.
 
 use docent_types::{Result, codec};
 use serde::de::DeserializeOwned;
@@ -6,26 +6,26 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::sync::Arc;
 
-/// A query that only its family can read. A user's shard or an item's makes it, the version's indexes answer it, and whoever passes it on needs to know
-/// nothing of models.
+/// An opaque query that only its algorithm can decode. A user shard or an item shard builds it and the version's
+/// indexes serve it, so the nodes that pass it on need to know nothing about models.
 #[derive(Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct EncodedQuery(Arc<[u8]>);
 
 impl EncodedQuery {
-    /// A family's own form.
-    pub fn new<T: Serialize>(form: &T) -> EncodedQuery {
-        EncodedQuery(codec::encode(form).as_ref().into())
+    /// Encodes an algorithm's own query type.
+    pub fn new<T: Serialize>(query: &T) -> EncodedQuery {
+        EncodedQuery(codec::encode(query).as_ref().into())
     }
 
-    /// The form that it was made of.
+    /// Decodes the query as the type from which it was encoded.
     ///
     /// # Errors
-    /// `Corrupt` or `Unsupported` for one of another family.
+    /// `Corrupt` or `Unsupported` if it was encoded by another algorithm.
     pub fn decode<T: DeserializeOwned>(&self) -> Result<T> {
         codec::decode("a query", &self.0)
     }
 
-    /// The encoded length.
+    /// Returns the encoded length.
     pub fn size_bytes(&self) -> usize {
         self.0.len()
     }

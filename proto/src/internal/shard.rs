@@ -35,9 +35,9 @@ pub enum ShardRequest {
         shard: ShardId,
         tenant: TenantId,
         user_id: UserId,
-        /// The last one of the page before.
+        /// The last event id of the previous page.
         after: Option<EventId>,
-        /// At most so many.
+        /// The most events to return.
         n: u32,
     },
     /// Reads the user state that a query needs; leader only, linearizable.
@@ -45,11 +45,11 @@ pub enum ShardRequest {
         shard: ShardId,
         tenant: TenantId,
         user_id: UserId,
-        /// The most [`UserState::opinions`] to return.
+        /// The most entries of [`UserState::history_sample`] to return.
         max_history_sample: u32,
         /// The model version to make a query for; 0 asks for none.
         version: u64,
-        /// The revision of the newest schema that the asker has seen.
+        /// The newest schema revision that the caller has seen.
         schema_revision: u64,
         context: RequestContext,
     },
@@ -62,19 +62,20 @@ pub enum ShardRequest {
         user_id: UserId,
         /// The version that scored.
         version: u64,
-        /// The answer's items.
+        /// The items of the response.
         candidates: Vec<ItemId>,
-        /// Reasons an item.
+        /// The most reasons for each item.
         reasons: u32,
     },
-    /// The best items of each shard for what is looked for; any replica.
+    /// Returns each shard's best items for a query; any replica.
     Search(SearchRequest),
     /// Looks up items by id; any replica.
     ReadItems(ItemReadRequest),
     /// Counts the users of one shard who like each item; leader only.
     GetPopularityCounts {
         shard: ShardId,
-        /// Virtual workers of items, each with the digest of what the asker has; 0 for nothing. What is the same is left out of the answer.
+        /// The items' virtual workers, each with the digest of the counts that the caller has, or 0 for none. Unchanged
+        /// counts are left out of the response.
         known_digests: Vec<(u16, u64)>,
     },
     /// Reads the applied index of each hosted replica of these shards; a take-down waits on it.
@@ -97,7 +98,7 @@ pub enum ShardRequest {
     GetRestoreStatus { shard: ShardId },
     /// Reads this replica's log position and leader; any replica.
     ReplicaLog { shard: ShardId },
-    /// Makes this replica the shard's only one, because the majority is lost for good.
+    /// Makes this replica the shard's only one, because the majority is permanently lost.
     Recover {
         shard: ShardId,
         /// The replica that an operator chose.
@@ -105,23 +106,23 @@ pub enum ShardRequest {
         /// The replica's last log index, as seen by the operator.
         last_index: u64,
     },
-    /// Pins replicas at the marks of a cut, or goes on holding them for a newer attempt; any replica.
+    /// Pins replicas at the positions of a training snapshot, or keeps them pinned for a newer attempt; any replica.
     PinTrainingSnapshot {
         job: u64,
         /// The attempt that reads them.
         epoch: u64,
-        /// The marks, one a shard; what the job held elsewhere is dropped.
+        /// One position for each shard. The job's other pins are dropped.
         positions: Vec<LogPosition>,
         /// The schema with which the job interprets events.
         schema: Arc<Schema>,
     },
-    /// A user's newest `n` stored answers from a time on; leader only, linearizable.
+    /// Lists a user's newest `n` stored recommendations since `since_ms`; leader only, linearizable.
     ListStoredRecommendations { shard: ShardId, tenant: TenantId, user_id: UserId, since_ms: i64, n: u32 },
-    /// Counts the outcomes of the answers stored from a time on; leader only.
+    /// Counts the outcomes of the recommendations stored since `since_ms`; leader only.
     Outcomes { shard: ShardId, tenant: TenantId, since_ms: i64 },
     /// Lists a job's pins, whichever attempt made them.
     ListPinnedShards { job: u64 },
-    /// Makes a query from a history that is not stored; any replica of the item shard, as it has the version.
+    /// Builds a model query from a basket; any replica of the item shard that has the version.
     FoldIn { shard: ShardId, basket: FoldInRequest },
     /// Reads what is needed to continue the merge or the erasure of an id; leader only.
     MergeState { shard: ShardId, tenant: TenantId, user_id: UserId },
@@ -130,12 +131,13 @@ pub enum ShardRequest {
 }
 
 impl ShardRequest {
-    /// The command of an encoded [`ShardRequest::WriteUsers`] as the log takes it: its events keep the bytes that the gateway gave them.
+    /// Extracts the encoded command from an encoded [`ShardRequest::WriteUsers`], so that the leader can append it to
+    /// the log without encoding it again.
     ///
     /// # Errors
     /// `Corrupt` if `body` is too short.
     pub fn user_command(body: &[u8]) -> Result<Bytes, Error> {
-        // The number of the variant and the shard stand before it.
+        // The command follows the variant's number and the shard.
         codec::encoded_tail::<(u32, ShardId)>("a write to a user shard", body)
     }
 }
@@ -167,7 +169,7 @@ pub enum RetrievalSource {
     Popular(PopularityScope),
 }
 
-/// A question about some items.
+/// A read of some items by id.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ItemReadRequest {
     pub tenant: TenantId,
@@ -191,7 +193,7 @@ pub enum ReadKind {
         /// Selects the data; encoded by the model family.
         payload_kind: EncodedQuery,
     },
-    /// Queries that find what is like each of them.
+    /// For each item, the query that finds similar items.
     SimilarItemsQuery {
         version: u64,
     },
@@ -204,9 +206,9 @@ pub enum ReadKind {
 /// The data by which items are compared with each other.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct RerankFeatures {
-    /// `None` if the version lacks the item, or its family has no rows.
+    /// The item's vector. `None` if the version lacks the item, or if its algorithm has no vectors.
     pub row: Option<Vec<f32>>,
-    /// Kept events with the item.
+    /// The number of stored events for the item.
     pub events: u64,
 }
 
@@ -237,10 +239,10 @@ pub struct ShardExclusions {
     pub seen: Fingerprints,
 }
 
-/// Every asked shard with its own outcome.
+/// A separate result for each requested shard.
 pub type PerShard<T> = Vec<(ShardId, Result<T, Error>)>;
 
-/// The answer to a [`ShardRequest`], of the same name.
+/// The response to a [`ShardRequest`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum ShardResponse {
     /// Reply to `WriteUsers`.
@@ -254,7 +256,8 @@ pub enum ShardResponse {
         /// The log position of the committed write.
         position: LogPosition,
         outcome: ItemOutcome,
-        /// Nodes that may show the shard's items: a take-down waits for them, whatever its gateway's catalog says.
+        /// The nodes that may serve the shard's items. A take-down waits for them, even if the gateway's cluster
+        /// metadata does not list them yet.
         holders: Vec<NodeId>,
     },
     /// Reply to `GetUser`.
@@ -269,22 +272,24 @@ pub enum ShardResponse {
     Features(PerShard<Vec<Vec<FeatureContribution>>>),
     /// Reply to `Search`.
     Hits(PerShard<ShardHits>),
-    /// To `Tallies`: what differs, or some of it; the asker asks again until nothing does.
+    /// Reply to `GetPopularityCounts`, with some or all of the changed counts. The caller repeats the request until
+    /// none differ.
     PopularityCounts(Vec<PopularityCountsChunk>),
-    /// To `Read` of metadata: `None` where there is no such item.
+    /// Reply to [`ReadKind::Metadata`], with `None` for an item that does not exist.
     Items(PerShard<Vec<Option<ItemState>>>),
-    /// To `Read` of what a version keeps: `None` where it does not have the item.
+    /// Reply to [`ReadKind::Payload`], with `None` for an item that the version lacks.
     Payloads(PerShard<Vec<Option<Vec<f32>>>>),
-    /// To `Read` of what is alike: `None` where the version has nothing to look for.
+    /// Reply to [`ReadKind::SimilarItemsQuery`], with `None` for an item for which the version has no query.
     SimilarItemsQueries(PerShard<Vec<Option<EncodedQuery>>>),
     RerankFeatures(PerShard<Vec<RerankFeatures>>),
     AppliedIndexes(PerShard<u64>),
-    /// To `Cut`, `Pin` and `ListPinnedShards`: the pinned positions. To `Cut` those of the shards that this node leads alone.
+    /// The pinned positions, in reply to `CreateTrainingSnapshot`, `PinTrainingSnapshot` and `ListPinnedShards`. The
+    /// first returns only those of the shards that this node leads.
     SnapshotPositions(Vec<LogPosition>),
     Digest(StateDigest),
     RestoreStatus(RestoreStatus),
     ReplicaLog(ReplicaLog),
-    /// To `Recover`: the log index from which on the replica is alone.
+    /// Reply to `Recover`, with the log index from which the replica is the only voter.
     Recovered(u64),
     StoredRecommendations(Vec<RecommendationWithEvents>),
     Outcomes(OutcomesByGroup),
@@ -300,20 +305,21 @@ pub enum ShardResponse {
 pub struct PopularityCountsChunk {
     /// The virtual worker of the items.
     pub virtual_worker: u16,
-    /// Of `items`; 0 where there are none.
+    /// The digest of `items`, or 0 if there are none.
     pub digest: u64,
-    /// A list of ids with their `docent_shard::tally::Tally`, by id, as `docent_shard::record` writes it; nothing where there are none.
+    /// Item ids with their `docent_shard::popularity_counts::PopularityCounts`, sorted by id and encoded by
+    /// `docent_shard::record`. Empty if there are none.
     pub items: Vec<u8>,
 }
 
-/// A digest of a shard's state; `docent_shard::digest` says of what.
+/// A digest of a shard's state. `docent_shard::digest` defines what it covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StateDigest {
-    /// Records of content.
+    /// The number of content records.
     pub records: u64,
-    /// Of the content, independent of the log that carried it.
+    /// The hash of the content, which does not depend on the log that carried it.
     pub content: [u8; 32],
-    /// Of every stored byte.
+    /// The hash of every stored byte.
     pub state: [u8; 32],
 }
 
@@ -322,22 +328,22 @@ pub struct StateDigest {
 pub enum RestoreStatus {
     /// Nothing was ever written.
     Empty,
-    /// A restore is under way: of this backup, with this part next.
+    /// A restore of this backup is in progress, and expects the chunk with this number next.
     Restoring(BackupId, u64),
     /// A restore of this backup is complete.
     Restored(BackupId),
-    /// It has records of its own.
+    /// The shard has data that did not come from a restore.
     Live,
 }
 
-/// The end of a shard's state on its way into a backup.
+/// Follows the last record of a shard's state in a backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupTrailer {
-    /// The log index that the state is of.
+    /// The log index at which the state was read.
     pub log_index: u64,
-    /// The newest stamp that a record can have.
+    /// The highest sequence number that any record can have.
     pub max_sequence: u64,
-    /// Of all records sent.
+    /// The digest of all records sent.
     pub digest: StateDigest,
 }
 
@@ -372,18 +378,19 @@ pub struct UserState {
     pub position: LogPosition,
     /// The user to query instead. If set, all other fields are those of an unknown user.
     pub merged_into: Option<UserId>,
-    /// The query could not be made in time although the user has a history: consent, hidden items and blocks hold all the same.
+    /// True if the user has a history but the query could not be built in time. Consent, hidden items and blocks still
+    /// apply.
     pub has_fold_in_failed: bool,
     /// Keys of the context that had no effect.
     pub ignored_context_keys: Vec<String>,
-    /// Items that step back, with their impressions since the last positive event.
+    /// The items to demote for fatigue, each with its impressions since the last positive event.
     pub fatigued: BTreeMap<ItemId, u32>,
 }
 
-/// A shard's part of an answer.
+/// One shard's result for a [`SearchRequest`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ShardHits {
-    /// Best first, by `docent_types::query::rank`.
+    /// The best items, ordered by `docent_types::query::compare_by_rank`.
     pub hits: Vec<ScoredItem>,
     /// Items the shard could have returned before the filter: live, and in the model when scanned.
     pub items: u64,
@@ -391,7 +398,7 @@ pub struct ShardHits {
     pub applied_index: u64,
     /// The replica is more than a second behind its leader.
     pub is_stale: bool,
-    /// Attributes that the selection names and no item of the shard has.
+    /// The attributes that the scan filter names and that no item of the shard has.
     pub missing_attributes: Vec<String>,
     /// For each other attribute that the selection names, the kinds of values that it has on this shard, as the bits of
     /// `docent_steering::value_kinds::ValueKinds`.
@@ -437,7 +444,7 @@ pub struct ExportShardRequest {
 pub enum ExportKind {
     /// Events of a user shard.
     Events {
-        /// Of this import alone.
+        /// If set, only the events of this import.
         import: Option<u32>,
     },
     /// Items of an item shard.
@@ -474,7 +481,7 @@ pub enum ExportPage {
     Erasures(Vec<ErasureMark>),
 }
 
-/// A basket or an anonymous session, for a model version to read.
+/// A basket or an anonymous session, to be folded into a query for a model version.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct FoldInRequest {
     pub tenant: TenantId,
@@ -488,10 +495,10 @@ pub struct FoldInRequest {
     pub reasons: u32,
 }
 
-/// The answer to a [`FoldIn`].
+/// The response to a [`FoldInRequest`].
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct FoldInResponse {
-    /// `None` if the version can make nothing of these items.
+    /// `None` if the version can infer nothing from these items.
     pub query: Option<EncodedQuery>,
     /// Keys of the context that had no effect.
     pub ignored_context_keys: Vec<String>,

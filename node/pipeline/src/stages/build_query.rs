@@ -26,7 +26,7 @@ pub(crate) struct PreparedQuery {
     /// The rankings to draw candidates from. A channel is used only when those before it have run out.
     pub(crate) channels: Vec<CandidateChannel>,
     pub(crate) excluded: ExcludedItems,
-    /// The history items that re-rankers compare candidates with, newest first. Empty unless a re-ranker needs them.
+    /// The history items that re-rankers compare candidates with. Empty unless a re-ranker needs them.
     pub(crate) history_sample: Vec<ItemId>,
 }
 

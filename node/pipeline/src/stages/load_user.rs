@@ -56,7 +56,7 @@ pub(crate) struct UserHistory {
     pub(crate) ignored_context_keys: Vec<String>,
     /// The seen items to exclude, by item shard.
     pub(crate) seen: Vec<(ShardId, Fingerprints)>,
-    /// The user's newest interactions: `true` for a like, `false` for a dislike. Empty unless a re-ranker needs them.
+    /// An even sample of the user's interactions: `true` for a like, `false` for a dislike. Empty unless a re-ranker needs them.
     pub(crate) interactions: Vec<(ItemId, bool)>,
 }
 

@@ -1,4 +1,4 @@
-//! Members, shards, models, jobs, schedules and training settings.
+//! Converts members, shards, models, jobs, schedules and training settings.
 
 use super::keyspace_name;
 use crate::v1;
@@ -28,7 +28,7 @@ impl From<&ClusterMember> for v1::Member {
     }
 }
 
-/// The replica of a shard that is on its way.
+/// Converts a replica that is being moved.
 fn active_move(shard: &ShardPlacement) -> Option<v1::ReplicaMove> {
     let change = shard.active_move?;
     let from = shard.replicas.iter().find(|replica| Some(replica.id) == change.old);
@@ -73,7 +73,7 @@ pub fn placement_change(request: v1::ChangePlacementRequest) -> Result<Placement
     })
 }
 
-/// A shard with its leader, where the answering node knows it.
+/// Converts a shard, with its leader if the responding node knows it.
 pub fn shard_to_proto(shard: &ShardPlacement, leader: Option<NodeId>) -> v1::Shard {
     v1::Shard {
         id: shard.id.to_string(),
@@ -86,7 +86,7 @@ pub fn shard_to_proto(shard: &ShardPlacement, leader: Option<NodeId>) -> v1::Sha
     }
 }
 
-/// The wire's name of a model's state.
+/// Returns the name of a model's state in the API.
 fn model_state_name(state: ModelState) -> &'static str {
     match state {
         ModelState::Validated => "validated",
@@ -97,7 +97,7 @@ fn model_state_name(state: ModelState) -> &'static str {
     }
 }
 
-/// The wire's name of a job's state.
+/// Returns the name of a job's state in the API.
 fn job_state_name(state: JobState) -> &'static str {
     match state {
         JobState::Queued => "queued",
@@ -133,7 +133,7 @@ impl From<&RegisteredModel> for v1::Model {
             global: Some((&model.global).into()),
             error: model.error.clone().unwrap_or_default(),
             parent: model.parent.unwrap_or_default(),
-            // Known to whoever has the catalog.
+            // A caller that has the cluster metadata fills this in.
             held_back: String::new(),
             comparison: String::new(),
             split_percent: None,
@@ -160,7 +160,7 @@ impl From<RawSettings> for v1::TrainSettings {
     }
 }
 
-/// The settings of a message. A key without a value is absent, as `null` is in JSON.
+/// Converts a message's settings. A key without a value counts as absent, as `null` does in JSON.
 pub fn settings_from_proto(sent: Option<&v1::TrainSettings>) -> RawSettings {
     let value = |kind| match kind {
         Kind::Flag(flag) => SettingValue::Flag(flag),
@@ -210,7 +210,7 @@ impl From<&TrainingJob> for v1::Job {
     }
 }
 
-/// A job with its course and what it is waiting for.
+/// Converts a job, with its progress history and what it is waiting for.
 pub fn job_to_proto(job: &TrainingJob, course: &[ProgressSample], waiting: Option<String>) -> v1::Job {
     v1::Job {
         progress_history: course.iter().map(Into::into).collect(),
@@ -229,7 +229,7 @@ impl From<&ProgressSample> for v1::ProgressSample {
     }
 }
 
-/// A schedule; `Invalid` for settings that none of `families` takes.
+/// Converts a schedule. Fails with `Invalid` for settings that no known algorithm accepts.
 pub fn schedule_from_proto(given: v1::Schedule, families: &AlgorithmRegistry) -> Result<TrainingSchedule> {
     let mut settings = families.parse_settings(settings_from_proto(given.settings.as_ref()))?;
     settings.algorithm.is_provisional |= given.is_default_algorithm;

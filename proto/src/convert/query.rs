@@ -1,4 +1,4 @@
-//! Requests for recommendations and their answers.
+//! Converts recommendation requests and their responses.
 
 use super::rules::{non_empty, rules_from_proto};
 use super::{absent_if_empty, parse_item_ids};
@@ -9,12 +9,12 @@ use docent_types::query::{
 };
 use docent_types::{Error, ErrorKind, ItemId, NodeId, Result, UserId, limits};
 
-/// Items of an answer when the client does not say.
+/// The number of items in a response if neither the request nor its scenario sets `n`.
 pub const DEFAULT_PAGE_SIZE: u32 = 10;
 /// The longest deadline a client can ask for.
 pub const MAX_DEADLINE_MS: u32 = 60_000;
 
-/// Checks how many items are wanted: 1 to 1,000.
+/// Checks that the requested number of items is 1 to 1,000.
 pub fn validate_page_size(n: u32) -> Result<u32> {
     match n {
         1..=limits::MAX_RESPONSE_ITEMS => Ok(n),
@@ -22,7 +22,7 @@ pub fn validate_page_size(n: u32) -> Result<u32> {
     }
 }
 
-/// Like [`count`], where 0 means [`DEFAULT_PAGE_SIZE`]: proto3 cannot tell 0 from absent.
+/// Checks the requested number of items. 0 means [`DEFAULT_PAGE_SIZE`], because proto3 cannot tell 0 from absent.
 pub fn page_size_or_default(n: u32) -> Result<u32> {
     if n == 0 { Ok(DEFAULT_PAGE_SIZE) } else { validate_page_size(n) }
 }
@@ -35,10 +35,10 @@ pub fn validate_deadline_ms(deadline_ms: u32) -> Result<u32> {
     }
 }
 
-/// The longest window of what is popular: ten years.
+/// The longest time window for popular items: ten years.
 pub const MAX_WINDOW_DAYS: u32 = 3_660;
 
-/// Reads a window of what is popular: days as in `7d`, or weeks as in `2w`.
+/// Parses a time window for popular items, given in days as in `7d` or in weeks as in `2w`.
 pub fn parse_window(text: &str) -> Result<u32> {
     let (number, unit) = text.split_at_checked(text.len().saturating_sub(1)).unwrap_or_default();
     let number = number.parse::<u32>().ok().filter(|_| number.bytes().all(|byte| byte.is_ascii_digit()));
@@ -51,7 +51,7 @@ pub fn parse_window(text: &str) -> Result<u32> {
     validate_window_days(days.ok_or_else(bad)?)
 }
 
-/// Checks a window of what is popular, in days.
+/// Checks a time window for popular items, in days.
 pub fn validate_window_days(days: u32) -> Result<u32> {
     match days {
         1..=MAX_WINDOW_DAYS => Ok(days),
@@ -59,7 +59,7 @@ pub fn validate_window_days(days: u32) -> Result<u32> {
     }
 }
 
-/// Checks a category of which items are wanted.
+/// Checks the category to which a list of popular items is limited.
 pub fn validate_category(category: String) -> Result<String> {
     docent_types::event::validate_name("category", &category)?;
     Ok(category)
@@ -76,7 +76,7 @@ pub fn parse_exclude_ids(ids: Vec<String>) -> Result<Vec<ItemId>> {
     parse_item_ids("exclude_ids", ids)
 }
 
-/// The error for a reserved field that is set.
+/// Returns the error for a reserved field that is set.
 pub fn reserved_field_error(field: &str) -> Error {
     Error {
         field: Some(field.to_owned()),
@@ -87,7 +87,7 @@ pub fn reserved_field_error(field: &str) -> Error {
 impl TryFrom<v1::RecommendRequest> for RecommendRequest {
     type Error = Error;
 
-    /// Checks every field; reserved ones are refused as unsupported.
+    /// Checks every field, and rejects reserved ones as unsupported.
     fn try_from(request: v1::RecommendRequest) -> Result<RecommendRequest> {
         if request.min_coverage.is_some() {
             return Err(reserved_field_error("min_coverage"));
@@ -166,7 +166,7 @@ impl TryFrom<v1::OnboardingRequest> for RecommendRequest {
     }
 }
 
-/// The wire's name of a source.
+/// Returns the name of an item's source in the API.
 fn source_name(source: ItemSource) -> &'static str {
     match source {
         ItemSource::Model => "model",
@@ -216,7 +216,7 @@ impl From<Degradation> for v1::Degradation {
 impl TryFrom<v1::Degradation> for Degradation {
     type Error = Error;
 
-    /// Refuses names that this binary does not know.
+    /// Rejects names that this binary does not know.
     fn try_from(degraded: v1::Degradation) -> Result<Degradation> {
         let shard = super::parse_shard_id(&degraded.shard)?;
         match degraded.kind.as_str() {

@@ -1,4 +1,5 @@
-//! Steering and scenarios. proto3 cannot tell an empty list from an absent one, so both leave a setting to the scenario.
+//! Converts business rules and scenarios. proto3 cannot tell an empty list from an absent one, so both leave a setting
+//! to the scenario.
 
 use super::absent_if_empty;
 use crate::v1;
@@ -9,7 +10,7 @@ pub(super) fn non_empty<T>(list: Vec<T>) -> Option<Vec<T>> {
     (!list.is_empty()).then_some(list)
 }
 
-/// The steering of a request, where an `n` of 0 is none.
+/// Builds the business rules of a request. An `n` of 0 means that it is not set.
 pub(super) fn rules_from_proto(n: u32, filter: String, emphasis: Option<v1::RankingOptions>) -> Result<BusinessRules> {
     v1::Scenario { revision: 0, n: (n > 0).then_some(n), filter, ranking_options: emphasis }.try_into()
 }

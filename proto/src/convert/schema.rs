@@ -1,4 +1,4 @@
-//! The schema of events. The messages have the shape of people's form of it, [`SchemaSpec`].
+//! Converts the schema. The messages have the shape of [`SchemaSpec`], the form in which users write it.
 
 use crate::v1;
 use docent_types::schema::feature::FeatureSpec;

@@ -1,16 +1,16 @@
-//! Searches for settings.
+//! Converts hyperparameter studies.
 
 use crate::v1;
 use docent_types::Result;
 use docent_types::study::{SearchDimension, SearchRange, Study, StudyState, StudyTrial};
 use docent_types::training::AlgorithmRegistry;
 
-/// Trials when their number is not given.
+/// The number of trials of a study that does not set one.
 pub const DEFAULT_TRIALS: u32 = 20;
-/// The metric when it is not given.
+/// The metric of a study that does not set one.
 pub const DEFAULT_METRIC: &str = "ndcg@20";
 
-/// A study; `Invalid` for settings that none of `families` takes.
+/// Converts a study. Fails with `Invalid` for settings that no known algorithm accepts.
 pub fn study_from_proto(given: v1::Study, families: &AlgorithmRegistry) -> Result<Study> {
     Ok(Study {
         name: given.name,

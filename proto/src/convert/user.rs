@@ -1,4 +1,4 @@
-//! Profiles, consent, users.
+//! Converts profiles, consent and users.
 
 use super::parse_item_ids;
 use crate::v1;
@@ -55,7 +55,7 @@ impl From<User> for v1::User {
 impl TryFrom<v1::ChangeUserRequest> for UserChange {
     type Error = Error;
 
-    /// Checks the ids; an attribute that is both given and removed is refused.
+    /// Checks the ids, and rejects an attribute that is both set and removed.
     fn try_from(request: v1::ChangeUserRequest) -> Result<UserChange, Error> {
         let mut attributes: BTreeMap<String, Option<String>> =
             request.attributes.into_iter().map(|(key, value)| (key, Some(value))).collect();

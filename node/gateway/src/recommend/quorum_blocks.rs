@@ -53,7 +53,7 @@ impl Gateway {
         let shard = view.user_shard(&self.tenant(), &user_id)?;
         let request = ShardRequest::ReplicaBlocks { shard, tenant: self.tenant(), user_id };
         let mut calls = FuturesUnordered::new();
-        // A replica that is moving in may vote before this node's catalog shows it.
+        // A replica that is moving in may vote before this node's cluster metadata lists it.
         for replica in view.cluster_metadata.shards.get(&shard).into_iter().flat_map(|shard| shard.all_replicas()) {
             calls.push(self.fetch_replica_blocks(shard, replica.node, &request, deadline));
         }

@@ -28,7 +28,7 @@ mod vectors;
 use docent_serving::algorithm::ServableAlgorithm;
 use docent_train::algorithm::TrainableAlgorithm;
 
-/// An algorithm that can be both trained and served. The node's `start.rs` lists the algorithms of the binary.
+/// An algorithm that can be both trained and served. The node's `startup.rs` lists the algorithms of the binary.
 pub trait Algorithm: TrainableAlgorithm + ServableAlgorithm {}
 
 impl<F: TrainableAlgorithm + ServableAlgorithm> Algorithm for F {}

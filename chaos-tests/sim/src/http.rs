@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_that_broke_off_is_none() {
+    fn a_truncated_response_is_rejected() {
         let whole = b"HTTP/1.1 200 OK\r\nContent-Length: 8\r\n\r\n{\"a\": 1}";
         let response = parse_response(whole).unwrap();
         assert_eq!((response.status, response.body["a"].as_u64()), (200, Some(1)));

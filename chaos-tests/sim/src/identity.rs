@@ -66,11 +66,11 @@ fn now() -> Duration {
 
 impl IdentityClient {
     /// Starts new people until the stop flag is set, and then waits for their remaining calls.
-    pub async fn run(&self, is_finished: &Cell<bool>) {
+    pub async fn run(&self, should_stop: &Cell<bool>) {
         let arrivals = futures::stream::unfold(0, |number| async move {
             let pause_ms = ARRIVAL_INTERVAL_MS / 2 + self.rng.borrow_mut().below(ARRIVAL_INTERVAL_MS);
             tokio::time::sleep(Duration::from_millis(pause_ms)).await; // simulated: until the next person arrives
-            (!is_finished.get()).then_some((number, number + 1))
+            (!should_stop.get()).then_some((number, number + 1))
         });
         arrivals.for_each_concurrent(None, |number| self.run_person(number)).await;
     }
@@ -174,10 +174,10 @@ impl IdentityClient {
             let Some(result) = slot.take() else { continue };
             let snapshots::SnapshotContents { users, events } = match result {
                 Ok(contents) => contents,
-                Err(snapshots::SnapshotError::Failed(why)) => return Err(why),
-                Err(snapshots::SnapshotError::Unreadable(why)) => {
-                    self.recorder.observe(now(), Observation::UnreadableBackup { why: why.clone() });
-                    return Err(why);
+                Err(snapshots::SnapshotError::Failed(reason)) => return Err(reason),
+                Err(snapshots::SnapshotError::Unreadable(reason)) => {
+                    self.recorder.observe(now(), Observation::UnreadableBackup { why: reason.clone() });
+                    return Err(reason);
                 }
             };
             let snapshot = RecordedUserSnapshot {

@@ -98,9 +98,9 @@ impl NetworkLinks {
     }
 
     /// Updates the faults in one direction of a link, and wakes the tasks waiting for delivery.
-    pub fn update_faults(&self, way: LinkDirection, change: impl FnOnce(&mut LinkFaults)) {
+    pub fn update_faults(&self, direction: LinkDirection, change: impl FnOnce(&mut LinkFaults)) {
         let mut state = self.state();
-        change(state.link_faults.entry(way).or_default());
+        change(state.link_faults.entry(direction).or_default());
         state.wake();
     }
 
@@ -127,16 +127,16 @@ impl NetworkLinks {
     }
 
     /// Resets the connections opened in this direction, and refuses new ones until the link is healed.
-    pub fn refuse(&self, way: LinkDirection) {
+    pub fn refuse(&self, direction: LinkDirection) {
         let mut state = self.state();
-        state.link_faults.entry(way).or_default().is_refused = true;
-        *state.link_resets.entry(way).or_default() += 1;
+        state.link_faults.entry(direction).or_default().is_refused = true;
+        *state.link_resets.entry(direction).or_default() += 1;
         state.wake_readers();
     }
 
     /// Returns true if connections in this direction are refused.
-    pub(crate) fn is_refused(&self, way: LinkDirection) -> bool {
-        self.state().link_faults.get(&way).is_some_and(|trouble| trouble.is_refused)
+    pub(crate) fn is_refused(&self, direction: LinkDirection) -> bool {
+        self.state().link_faults.get(&direction).is_some_and(|faults| faults.is_refused)
     }
 
     /// Limits a host's bandwidth to `kbit` kbit/s in each direction.
@@ -151,21 +151,21 @@ impl NetworkLinks {
 
     /// Returns true if a bandwidth limit applies. Data is then delivered in small chunks, so that connections share the
     /// link.
-    pub(crate) fn is_rate_limited(&self, way: LinkDirection) -> bool {
-        !self.state().rate_limits(way).is_empty()
+    pub(crate) fn is_rate_limited(&self, direction: LinkDirection) -> bool {
+        !self.state().rate_limits(direction).is_empty()
     }
 
     /// Reserves the link for `bytes`, and returns the time to transmit them, including the wait behind queued data.
-    pub(crate) fn transmission_time(&self, way: LinkDirection, bytes: usize, now: Duration) -> Duration {
+    pub(crate) fn transmission_time(&self, direction: LinkDirection, bytes: usize, now: Duration) -> Duration {
         let mut state = self.state();
-        let mut over = now;
-        for (line, kbit) in state.rate_limits(way) {
-            let busy = state.busy_until.entry(line).or_default();
+        let mut finished_at = now;
+        for (link, kbit) in state.rate_limits(direction) {
+            let busy = state.busy_until.entry(link).or_default();
             *busy = (*busy).max(now) + Duration::from_micros(bytes as u64 * 8_000 / u64::from(kbit));
-            over = over.max(*busy);
+            finished_at = finished_at.max(*busy);
         }
-        state.queued += u64::from(over > now);
-        over - now
+        state.queued += u64::from(finished_at > now);
+        finished_at - now
     }
 
     /// Returns the number of packets that were lost and retransmitted.
@@ -174,11 +174,8 @@ impl NetworkLinks {
     }
 
     /// Returns true if this direction is partitioned or either machine is unreachable.
-    pub fn is_partitioned(&self, way: LinkDirection) -> bool {
-        let state = self.state();
-        state.is_unreachable(way.0)
-            || state.is_unreachable(way.1)
-            || state.link_faults.get(&way).is_some_and(|way| way.is_partitioned)
+    pub fn is_partitioned(&self, direction: LinkDirection) -> bool {
+        self.state().is_partitioned(direction)
     }
 
     pub(crate) fn machine(&self, host: IpAddr) -> MachineState {
@@ -187,10 +184,10 @@ impl NetworkLinks {
 
     /// Returns a counter that increases whenever connections opened in this direction are reset. A connection is broken
     /// once the counter differs from its value at the time of opening.
-    pub(crate) fn connection_generation(&self, made: LinkDirection) -> u64 {
+    pub(crate) fn connection_generation(&self, direction: LinkDirection) -> u64 {
         let state = self.state();
-        let resets = [made.0, made.1].iter().filter_map(|host| state.resets.get(host)).sum::<u64>();
-        resets + state.link_resets.get(&made).copied().unwrap_or(0)
+        let resets = [direction.0, direction.1].iter().filter_map(|host| state.resets.get(host)).sum::<u64>();
+        resets + state.link_resets.get(&direction).copied().unwrap_or(0)
     }
 
     /// Allocates a unique id for one end of a connection.
@@ -201,45 +198,43 @@ impl NetworkLinks {
     }
 
     /// Registers the waker of an endpoint's reader, to be woken when its connection may have been reset.
-    pub(crate) fn wake_on_reset(&self, end: u64, waker: &Waker) {
-        self.state().readers.insert(end, waker.clone());
+    pub(crate) fn wake_on_reset(&self, endpoint_id: u64, waker: &Waker) {
+        self.state().readers.insert(endpoint_id, waker.clone());
     }
 
     /// Removes the waker of a closed endpoint.
-    pub(crate) fn remove_endpoint(&self, end: u64) {
-        self.state().readers.remove(&end);
+    pub(crate) fn remove_endpoint(&self, endpoint_id: u64) {
+        self.state().readers.remove(&endpoint_id);
     }
 
     /// Returns true if bytes can be delivered now. Otherwise registers `waker`, to be woken when that may have changed.
-    pub(crate) fn can_deliver(&self, way: LinkDirection, waker: &Waker) -> bool {
+    pub(crate) fn can_deliver(&self, direction: LinkDirection, waker: &Waker) -> bool {
         let mut state = self.state();
-        let is_cut = state.is_unreachable(way.0)
-            || state.is_unreachable(way.1)
-            || state.link_faults.get(&way).is_some_and(|way| way.is_partitioned);
-        if is_cut && !state.wakers.iter().any(|known| known.will_wake(waker)) {
+        let is_partitioned = state.is_partitioned(direction);
+        if is_partitioned && !state.wakers.iter().any(|registered| registered.will_wake(waker)) {
             // Data in flight counts as lost, and is retransmitted when the link heals.
             state.retransmitted += 1;
             state.wakers.push(waker.clone());
         }
-        !is_cut
+        !is_partitioned
     }
 
     /// Draws the extra latency of the next bytes in one direction: delay, jitter and retransmissions.
-    pub(crate) fn sample_delay(&self, way: LinkDirection) -> Duration {
+    pub(crate) fn sample_delay(&self, direction: LinkDirection) -> Duration {
         let mut state = self.state();
-        let Some(trouble) = state.link_faults.get(&way).copied() else { return Duration::ZERO };
-        let mut late = Duration::from_millis(u64::from(trouble.delay_ms));
-        if trouble.jitter_ms > 0 {
-            late += Duration::from_millis(state.rng.below(u64::from(trouble.jitter_ms) + 1));
+        let Some(faults) = state.link_faults.get(&direction).copied() else { return Duration::ZERO };
+        let mut delay = Duration::from_millis(u64::from(faults.delay_ms));
+        if faults.jitter_ms > 0 {
+            delay += Duration::from_millis(state.rng.below(u64::from(faults.jitter_ms) + 1));
         }
-        let mut wait = INITIAL_RETRANSMIT_DELAY;
+        let mut backoff = INITIAL_RETRANSMIT_DELAY;
         // Bound the backoff. TCP would abort the connection eventually, and keep-alives would do so sooner.
-        while state.rng.with_probability_percent(trouble.loss_percent) && wait < INITIAL_RETRANSMIT_DELAY * 16 {
+        while state.rng.with_probability_percent(faults.loss_percent) && backoff < INITIAL_RETRANSMIT_DELAY * 16 {
             state.retransmitted += 1;
-            late += wait;
-            wait *= 2;
+            delay += backoff;
+            backoff *= 2;
         }
-        late
+        delay
     }
 
     pub(crate) fn trace(&self) -> &RunTrace {
@@ -250,13 +245,20 @@ impl NetworkLinks {
 impl LinksState {
     /// Returns the bandwidth limits that apply to a direction: the sender's uplink, the receiver's downlink, and any
     /// fault on the link itself.
-    fn rate_limits(&self, way: LinkDirection) -> Vec<(LinkDirection, u32)> {
-        let (from, to) = way;
-        let nowhere = IpAddr::V4(std::net::Ipv4Addr::UNSPECIFIED);
-        let out = self.bandwidth_kbit.get(&from).map(|kbit| ((from, nowhere), *kbit));
-        let into = self.bandwidth_kbit.get(&to).map(|kbit| ((nowhere, to), *kbit));
-        let slowed = self.link_faults.get(&way).map(|trouble| (way, trouble.kbit));
-        [out, into, slowed].into_iter().flatten().filter(|(_, kbit)| *kbit > 0).collect()
+    fn rate_limits(&self, direction: LinkDirection) -> Vec<(LinkDirection, u32)> {
+        let (from, to) = direction;
+        let any_host = IpAddr::V4(std::net::Ipv4Addr::UNSPECIFIED);
+        let uplink = self.bandwidth_kbit.get(&from).map(|kbit| ((from, any_host), *kbit));
+        let downlink = self.bandwidth_kbit.get(&to).map(|kbit| ((any_host, to), *kbit));
+        let fault_limit = self.link_faults.get(&direction).map(|faults| (direction, faults.kbit));
+        [uplink, downlink, fault_limit].into_iter().flatten().filter(|(_, kbit)| *kbit > 0).collect()
+    }
+
+    fn is_partitioned(&self, direction: LinkDirection) -> bool {
+        let (sender, receiver) = direction;
+        self.is_unreachable(sender)
+            || self.is_unreachable(receiver)
+            || self.link_faults.get(&direction).is_some_and(|faults| faults.is_partitioned)
     }
 
     fn is_unreachable(&self, host: IpAddr) -> bool {

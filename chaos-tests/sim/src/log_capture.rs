@@ -1,7 +1,7 @@
 //! Captures log lines by host, for the checkers and the trace. Turmoil runs each host inside a span that names it.
 
 use crate::trace::RunTrace;
-use docent_trial::history::LogLevel as Loud;
+use docent_trial::history::LogLevel;
 use parking_lot::Mutex;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -36,7 +36,7 @@ pub struct LogLine {
     pub at: Duration,
     /// The host's name; empty for a line logged outside any host.
     pub host: String,
-    pub level: Loud,
+    pub level: LogLevel,
     /// Target, message and fields.
     pub text: String,
 }
@@ -78,7 +78,7 @@ impl LogCapture {
     }
 
     /// Adds a line that did not come through `tracing`, such as a panic message.
-    pub fn push_line(&self, level: Loud, text: String) {
+    pub fn push_line(&self, level: LogLevel, text: String) {
         let host = current_host().map_or_else(String::new, |host| host.to_string());
         let at = turmoil::sim_elapsed().unwrap_or_default();
         self.shared.lock().lines.push(LogLine { at, host, level, text });
@@ -87,16 +87,16 @@ impl LogCapture {
     /// Installs the global `tracing` subscriber and a panic hook. If `verbose` is set, lines up to that level are also
     /// printed to stderr.
     pub fn install(&self, trace: RunTrace, verbose: Option<Level>) {
-        let listener =
+        let subscriber =
             LogSubscriber { log: self.clone(), trace, verbose, spans: Mutex::default(), next: AtomicU64::new(1) };
         // This fails only if a subscriber is already installed, and nothing else in this process installs one.
-        let _first = tracing::subscriber::set_global_default(listener);
+        let _first = tracing::subscriber::set_global_default(subscriber);
         let log = self.clone();
         std::panic::set_hook(Box::new(move |panic| {
             if verbose.is_some() {
                 eprintln!("{panic}\n{}", std::backtrace::Backtrace::force_capture());
             }
-            log.push_line(Loud::Panic, panic.to_string());
+            log.push_line(LogLevel::Panic, panic.to_string());
         }));
     }
 }
@@ -119,7 +119,7 @@ struct FieldVisitor {
 impl Visit for FieldVisitor {
     fn record_u64(&mut self, field: &Field, value: u64) {
         self.numbers.insert(field.name(), value);
-        let _never = write!(self.rest, " {}={value}", field.name());
+        let _infallible = write!(self.rest, " {}={value}", field.name());
     }
 
     fn record_str(&mut self, field: &Field, value: &str) {
@@ -130,7 +130,7 @@ impl Visit for FieldVisitor {
     }
 
     fn record_debug(&mut self, field: &Field, value: &dyn std::fmt::Debug) {
-        let _never = match field.name() {
+        let _infallible = match field.name() {
             "message" => write!(self.message, "{value:?}"),
             name => write!(self.rest, " {name}={value:?}"),
         };
@@ -158,9 +158,9 @@ impl Subscriber for LogSubscriber {
         if metadata.is_span() {
             return is_host_span(metadata);
         }
-        let loudest = self.verbose.unwrap_or(Level::WARN).max(Level::WARN);
+        let max_level = self.verbose.unwrap_or(Level::WARN).max(Level::WARN);
         [APPLIED_TARGET, TRUNCATED_TARGET].contains(&metadata.target())
-            || (metadata.target().starts_with("docent") && *metadata.level() <= loudest)
+            || (metadata.target().starts_with("docent") && *metadata.level() <= max_level)
     }
 
     fn new_span(&self, span: &Attributes<'_>) -> Id {
@@ -180,7 +180,7 @@ impl Subscriber for LogSubscriber {
     fn event(&self, event: &Event<'_>) {
         let mut fields = FieldVisitor::default();
         event.record(&mut fields);
-        let at = turmoil::sim_elapsed().unwrap_or_default();
+        let now = turmoil::sim_elapsed().unwrap_or_default();
         let host = current_host().map_or_else(String::new, |host| host.to_string());
         let number = |name: &str| fields.numbers.get(name).copied().unwrap_or_default();
         if event.metadata().target() == APPLIED_TARGET {
@@ -188,13 +188,13 @@ impl Subscriber for LogSubscriber {
             let index = number("index");
             let term = number("term");
             let hash = number("hash");
-            self.trace.record(at, "applied", format_args!("{host} {group} {index} {term} {hash:016x}"));
-            let mut said = self.log.shared.lock();
-            said.applied.push(AppliedEntry { at, host, group, index, term, hash });
+            self.trace.record(now, "applied", format_args!("{host} {group} {index} {term} {hash:016x}"));
+            let mut output = self.log.shared.lock();
+            output.applied.push(AppliedEntry { at: now, host, group, index, term, hash });
             return;
         }
         if event.metadata().target() == TRUNCATED_TARGET {
-            self.trace.record(at, "truncated", format_args!("{host}{}", fields.rest));
+            self.trace.record(now, "truncated", format_args!("{host}{}", fields.rest));
             self.log.shared.lock().truncations += 1;
             return;
         }
@@ -202,13 +202,13 @@ impl Subscriber for LogSubscriber {
         let target = event.metadata().target();
         let text = format!("{target}: {}{}", fields.message, fields.rest);
         if self.verbose.is_some() {
-            eprintln!("{:>9.3} {host:<14} {level:<5} {text}", at.as_secs_f64());
+            eprintln!("{:>9.3} {host:<14} {level:<5} {text}", now.as_secs_f64());
         }
-        let loud = if level == Level::ERROR { Loud::Error } else { Loud::Warn };
+        let log_level = if level == Level::ERROR { LogLevel::Error } else { LogLevel::Warn };
         if level <= Level::WARN {
-            self.trace.record(at, "said", format_args!("{host} {level} {text}"));
-            let mut said = self.log.shared.lock();
-            said.lines.push(LogLine { at, host, level: loud, text });
+            self.trace.record(now, "said", format_args!("{host} {level} {text}"));
+            let mut output = self.log.shared.lock();
+            output.lines.push(LogLine { at: now, host, level: log_level, text });
         }
     }
 

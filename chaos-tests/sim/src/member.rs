@@ -88,10 +88,10 @@ impl Clock for SimClock {
 
 impl MemberHandle {
     /// Creates the handle of a member with an empty disk.
-    pub fn new(member: MemberName, host: IpAddr) -> MemberHandle {
+    pub fn new(member: MemberName, ip: IpAddr) -> MemberHandle {
         MemberHandle {
             member,
-            ip: host,
+            ip,
             disk: MemDisk::new(),
             clock_offset_ms: Arc::default(),
             slow_sync_ms: Arc::default(),
@@ -104,8 +104,8 @@ impl MemberHandle {
     }
 
     /// Queues a task, which the process starts at its next status poll.
-    pub fn send_task(&self, errand: HostTask) {
-        self.shared().tasks.push_back(errand);
+    pub fn send_task(&self, task: HostTask) {
+        self.shared().tasks.push_back(task);
     }
 
     /// Requests a graceful shutdown, as SIGTERM does.
@@ -144,9 +144,10 @@ impl MemberHandle {
 
     /// Builds the platform for a process on this host. It is valid until the disk's next crash.
     pub fn platform(&self, links: &NetworkLinks, seed: u64) -> Platform {
-        let slow = self.slow_sync_ms.clone();
+        let slow_sync_ms = self.slow_sync_ms.clone();
         let rng = Mutex::new(SimRng::for_purpose(seed, &format!("syncs of {}", self.member)));
-        let slowness = *SimRng::for_purpose(seed, &format!("disk of {}", self.member)).pick(DISK_SLOWDOWN_FACTORS);
+        let slowdown_factor =
+            *SimRng::for_purpose(seed, &format!("disk of {}", self.member)).pick(DISK_SLOWDOWN_FACTORS);
         Platform {
             clock: Arc::new(SimClock { offset_ms: self.clock_offset_ms.clone(), last: Mutex::default() }),
             disk: Arc::new(self.disk.process_handle()),
@@ -156,112 +157,115 @@ impl MemberHandle {
             max_descriptors: 1_024,
             sync_latency: Arc::new(move || {
                 let mut rng = rng.lock();
-                let took = Duration::from_micros(
-                    slowness * (SYNC_LATENCY_US.start + rng.below(SYNC_LATENCY_US.end - SYNC_LATENCY_US.start)),
+                let latency = Duration::from_micros(
+                    slowdown_factor * (SYNC_LATENCY_US.start + rng.below(SYNC_LATENCY_US.end - SYNC_LATENCY_US.start)),
                 );
-                took + Duration::from_millis(slow.load(Ordering::Relaxed))
+                latency + Duration::from_millis(slow_sync_ms.load(Ordering::Relaxed))
             }),
         }
     }
 
     fn record_group_statuses(&self, groups: Vec<RaftGroup>) {
-        let at = turmoil::sim_elapsed().unwrap_or_default();
+        let now = turmoil::sim_elapsed().unwrap_or_default();
         let mut shared = self.shared();
-        let open: Vec<u64> = groups.iter().map(RaftGroup::id).collect();
-        shared.last_statuses.retain(|group, _| open.contains(group));
+        let group_ids: Vec<u64> = groups.iter().map(RaftGroup::id).collect();
+        shared.last_statuses.retain(|group, _| group_ids.contains(group));
         for group in groups {
             let status = group.status();
-            let key = |status: &GroupStatus| {
-                let log = (
-                    status.purged_index,
-                    status.snapshot_index,
-                    status.last_index,
-                    status.commit_index,
-                    status.applied_index,
-                );
-                (status.term, status.role, log, status.membership_index)
-            };
-            let is_news = shared.last_statuses.get(&status.group).is_none_or(|before| key(before) != key(&status));
-            if is_news {
-                shared.status_changes.push((at, status.clone()));
+            let has_changed =
+                shared.last_statuses.get(&status.group).is_none_or(|previous| has_status_changed(previous, &status));
+            if has_changed {
+                shared.status_changes.push((now, status.clone()));
                 shared.last_statuses.insert(status.group, status);
             }
         }
     }
 
-    fn record_exit(&self, how: ProcessExit) {
-        self.shared().exit = Some(how);
+    fn record_exit(&self, exit: ProcessExit) {
+        self.shared().exit = Some(exit);
     }
+}
+
+/// Returns true if the two statuses differ in a field that the checkers examine.
+fn has_status_changed(previous: &GroupStatus, current: &GroupStatus) -> bool {
+    previous.term != current.term
+        || previous.role != current.role
+        || previous.purged_index != current.purged_index
+        || previous.snapshot_index != current.snapshot_index
+        || previous.last_index != current.last_index
+        || previous.commit_index != current.commit_index
+        || previous.applied_index != current.applied_index
+        || previous.membership_index != current.membership_index
 }
 
 /// Runs a coordinator until its host crashes.
 pub async fn run_coordinator(
-    body: MemberHandle,
+    handle: MemberHandle,
     settings: docent_coordinator::CoordinatorSettings,
     platform: Platform,
 ) {
     let supervisor = Supervisor::new();
     let coordinator = match Coordinator::start(settings, platform, supervisor.clone(), None).await {
         Ok(coordinator) => coordinator,
-        Err(error) => return body.record_exit(ProcessExit::Fatal(format!("it does not start: {error}"))),
+        Err(error) => return handle.record_exit(ProcessExit::Fatal(format!("it does not start: {error}"))),
     };
-    let catalog = coordinator.watch_metadata();
+    let metadata = coordinator.watch_metadata();
     let groups = || {
-        body.shared().cluster_metadata = Some(catalog.borrow().clone());
+        handle.shared().cluster_metadata = Some(metadata.borrow().clone());
         vec![coordinator.group().clone()]
     };
-    if let Some(reason) = supervise(&body, &supervisor, groups, None).await {
-        return body.record_exit(ProcessExit::Fatal(reason));
+    if let Some(reason) = supervise(&handle, &supervisor, groups, None).await {
+        return handle.record_exit(ProcessExit::Fatal(reason));
     }
-    let is_orderly = coordinator.shutdown(SHUTDOWN_TIMEOUT).await;
-    body.record_exit(ProcessExit::Graceful(is_orderly));
+    let is_clean = coordinator.shutdown(SHUTDOWN_TIMEOUT).await;
+    handle.record_exit(ProcessExit::Graceful(is_clean));
 }
 
 /// Runs a node until its host crashes.
-pub async fn run_node(body: MemberHandle, settings: docent_node::NodeSettings, platform: Platform) {
+pub async fn run_node(handle: MemberHandle, settings: docent_node::NodeSettings, platform: Platform) {
     let supervisor = Supervisor::new();
     let started = tokio::select! {
         started = Node::start(settings, platform, supervisor.clone(), None) => started,
-        reason = supervisor.wait_fatal() => return body.record_exit(ProcessExit::Fatal(reason)),
+        reason = supervisor.wait_fatal() => return handle.record_exit(ProcessExit::Fatal(reason)),
     };
     let node = match started {
         Ok(node) => node,
-        Err(error) => return body.record_exit(ProcessExit::Fatal(format!("it does not start: {error}"))),
+        Err(error) => return handle.record_exit(ProcessExit::Fatal(format!("it does not start: {error}"))),
     };
-    if let Some(reason) = supervise(&body, &supervisor, || node.groups(), Some(node.gateway())).await {
-        return body.record_exit(ProcessExit::Fatal(reason));
+    if let Some(reason) = supervise(&handle, &supervisor, || node.groups(), Some(node.gateway())).await {
+        return handle.record_exit(ProcessExit::Fatal(reason));
     }
-    let is_orderly = node.shutdown().await;
-    body.record_exit(ProcessExit::Graceful(is_orderly));
+    let is_clean = node.shutdown().await;
+    handle.record_exit(ProcessExit::Graceful(is_clean));
 }
 
 /// Polls the Raft groups and runs host tasks. Returns the reason after a fatal error, or `None` when shutdown is
 /// requested.
 async fn supervise(
-    body: &MemberHandle,
+    handle: &MemberHandle,
     supervisor: &Supervisor,
     groups: impl Fn() -> Vec<RaftGroup>,
     gateway: Option<&Gateway>,
 ) -> Option<String> {
     // Tasks run concurrently with the polling, because a backup may wait for seconds while leaders change.
     let mut running = FuturesUnordered::new();
-    let mut next_look = tokio::time::Instant::now() + STATUS_POLL_INTERVAL;
+    let mut next_poll = tokio::time::Instant::now() + STATUS_POLL_INTERVAL;
     loop {
         tokio::select! {
             biased;
-            why = supervisor.wait_fatal() => return Some(why),
+            reason = supervisor.wait_fatal() => return Some(reason),
             Some(()) = running.next() => continue,
-            () = tokio::time::sleep_until(next_look) => {} // simulated: how often the state of raft is sampled
+            () = tokio::time::sleep_until(next_poll) => {} // simulated: how often the state of raft is sampled
         }
-        next_look = tokio::time::Instant::now() + STATUS_POLL_INTERVAL;
-        body.record_group_statuses(groups());
-        let errands: Vec<HostTask> = body.shared().tasks.drain(..).collect();
-        for errand in errands {
+        next_poll = tokio::time::Instant::now() + STATUS_POLL_INTERVAL;
+        handle.record_group_statuses(groups());
+        let tasks: Vec<HostTask> = handle.shared().tasks.drain(..).collect();
+        for task in tasks {
             if let Some(gateway) = gateway {
-                running.push(errand(gateway.clone()));
+                running.push(task(gateway.clone()));
             }
         }
-        if body.shared().is_shutdown_requested {
+        if handle.shared().is_shutdown_requested {
             return None;
         }
     }

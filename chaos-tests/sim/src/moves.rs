@@ -32,7 +32,7 @@ impl MoveTracker {
     /// Returns the source and target of the most recently started move, even if it has finished, because the old
     /// replica still exists for a while after the move disappears from the cluster metadata.
     pub fn source_and_target(&self) -> Option<(Option<MemberName>, Option<MemberName>)> {
-        self.last.map(|(_, way)| (way.from, Some(way.to)))
+        self.last.map(|(_, tracked)| (tracked.from, Some(tracked.to)))
     }
 
     /// Returns the latest cluster metadata observed on any coordinator.
@@ -44,34 +44,41 @@ impl MoveTracker {
 impl SimCluster {
     /// Reads the latest cluster metadata of the running coordinators, and records the moves that started or finished.
     pub fn track_moves(&mut self) {
-        let known =
-            self.hosts.values().filter_map(|host| host.handle.cluster_metadata()).max_by_key(|catalog| catalog.index);
-        let Some(catalog) = known.filter(|catalog| catalog.index > self.moves.cluster_metadata.index) else { return };
-        let at = self.now();
-        let before = std::mem::take(&mut self.moves.in_progress);
-        for shard in catalog.shards.values() {
-            let (Some(change), group) = (shard.active_move, group_name(shard.id.group())) else { continue };
+        let newest =
+            self.hosts.values().filter_map(|host| host.handle.cluster_metadata()).max_by_key(|metadata| metadata.index);
+        let Some(metadata) = newest.filter(|metadata| metadata.index > self.moves.cluster_metadata.index) else {
+            return;
+        };
+        let now = self.now();
+        let previous_moves = std::mem::take(&mut self.moves.in_progress);
+        for shard in metadata.shards.values() {
+            let Some(change) = shard.active_move else { continue };
+            let group = group_name(shard.id.group());
             let old = shard.replicas.iter().find(|replica| Some(replica.id) == change.old);
-            let Some(to) = self.member_for_node(&catalog, change.new.node) else { continue };
-            let from = old.and_then(|old| self.member_for_node(&catalog, old.node));
+            let Some(to) = self.member_for_node(&metadata, change.new.node) else { continue };
+            let from = old.and_then(|old| self.member_for_node(&metadata, old.node));
             // The metadata lists the new replicas before the move finishes, so reuse the source observed earlier.
-            let way = before.get(&group).copied().filter(|way| way.new_replica == change.new.id.0);
-            let way = way.unwrap_or(TrackedMove { from, to, new_replica: change.new.id.0 });
-            if self.moves.in_progress.insert(group, way).is_none() && before.get(&group) != Some(&way) {
-                self.observations
-                    .push((at, Observation::Move { shard: group, from: way.from, to: way.to, is_over: false }));
-                self.moves.last = Some((group, way));
+            let tracked = previous_moves.get(&group).copied().filter(|tracked| tracked.new_replica == change.new.id.0);
+            let tracked = tracked.unwrap_or(TrackedMove { from, to, new_replica: change.new.id.0 });
+            if self.moves.in_progress.insert(group, tracked).is_none() && previous_moves.get(&group) != Some(&tracked) {
+                self.observations.push((
+                    now,
+                    Observation::Move { shard: group, from: tracked.from, to: tracked.to, is_over: false },
+                ));
+                self.moves.last = Some((group, tracked));
             }
         }
-        for (shard, way) in before.iter().filter(|(group, way)| self.moves.in_progress.get(group) != Some(way)) {
+        for (shard, tracked) in
+            previous_moves.iter().filter(|(group, tracked)| self.moves.in_progress.get(group) != Some(tracked))
+        {
             self.observations
-                .push((at, Observation::Move { shard: *shard, from: way.from, to: way.to, is_over: true }));
+                .push((now, Observation::Move { shard: *shard, from: tracked.from, to: tracked.to, is_over: true }));
         }
-        self.moves.cluster_metadata = catalog;
+        self.moves.cluster_metadata = metadata;
     }
 
-    fn member_for_node(&self, catalog: &ClusterMetadata, node: NodeId) -> Option<MemberName> {
-        let addr = &catalog.nodes.get(&node)?.internal_addr;
+    fn member_for_node(&self, metadata: &ClusterMetadata, node: NodeId) -> Option<MemberName> {
+        let addr = &metadata.nodes.get(&node)?.internal_addr;
         let found = self.hosts.iter().find(|(_, host)| topology::internal_addr(host.handle.ip) == *addr);
         found.map(|(member, _)| *member)
     }
@@ -84,34 +91,36 @@ impl SimCluster {
 
     /// Returns true if the most recent move is in the given phase.
     pub fn is_move_in_phase(&self, phase: MovePhase) -> bool {
-        let Some((group, way)) = self.moves.last else { return false };
+        let Some((group, tracked)) = self.moves.last else { return false };
         let is_begun = self.moves.in_progress.contains_key(&group);
         let leader = self.leader_status(group);
-        let learns = |leader: &GroupStatus| {
-            leader.members.iter().any(|one| one.member.replica == way.new_replica && !one.is_voter)
+        let is_learner = |leader: &GroupStatus| {
+            leader.members.iter().any(|entry| entry.member.replica == tracked.new_replica && !entry.is_voter)
         };
         match phase {
             MovePhase::Begun => is_begun,
-            MovePhase::Learner => is_begun && leader.is_some_and(|leader| learns(&leader)),
+            MovePhase::Learner => is_begun && leader.is_some_and(|leader| is_learner(&leader)),
             // Joint consensus is too brief to be sampled reliably. As in the test cluster, a learner that has caught up
             // with the leader also counts as this phase.
             MovePhase::Joint => leader.is_some_and(|leader| {
-                let has_all =
-                    leader.matched_indexes.get(&way.new_replica).is_some_and(|matched| *matched == leader.last_index);
-                leader.is_joint || (learns(&leader) && has_all)
+                let is_caught_up = leader
+                    .matched_indexes
+                    .get(&tracked.new_replica)
+                    .is_some_and(|matched| *matched == leader.last_index);
+                leader.is_joint || (is_learner(&leader) && is_caught_up)
             }),
             MovePhase::Leaving => {
-                leader.is_some_and(|leader| !leader.is_joint && leader.voters.contains(&way.new_replica))
+                leader.is_some_and(|leader| !leader.is_joint && leader.voters.contains(&tracked.new_replica))
             }
         }
     }
 
     /// Returns the status of a group's leader. If several replicas claim to lead, the highest term wins.
-    fn leader_status(&self, wanted: GroupName) -> Option<GroupStatus> {
+    fn leader_status(&self, group: GroupName) -> Option<GroupStatus> {
         let up = self.hosts.values().filter(|host| host.process_state == ProcessState::Up);
         let statuses = up.flat_map(|host| host.handle.groups());
         statuses
-            .filter(|status| group_name(status.group) == wanted && status.is_leader())
+            .filter(|status| group_name(status.group) == group && status.is_leader())
             .max_by_key(|status| status.term)
     }
 
@@ -136,8 +145,14 @@ impl SimCluster {
 
     /// Returns the newest model version that is staged or retired, and can therefore be activated.
     pub fn activatable_version(&self) -> Option<u64> {
-        let waits = |state: ModelState| matches!(state, ModelState::Staged | ModelState::Retired);
-        self.moves.cluster_metadata.models.values().filter(|model| waits(model.state)).map(|model| model.version).max()
+        let is_activatable = |state: ModelState| matches!(state, ModelState::Staged | ModelState::Retired);
+        self.moves
+            .cluster_metadata
+            .models
+            .values()
+            .filter(|model| is_activatable(model.state))
+            .map(|model| model.version)
+            .max()
     }
 
     /// Returns true if a model version is staged and waiting for activation.

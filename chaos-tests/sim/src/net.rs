@@ -29,27 +29,28 @@ pub struct SimNet {
 
 impl SimNet {
     /// Creates the network interface of the host with this address.
-    pub fn new(here: IpAddr, links: NetworkLinks) -> SimNet {
-        SimNet { local_ip: here, links }
+    pub fn new(local_ip: IpAddr, links: NetworkLinks) -> SimNet {
+        SimNet { local_ip, links }
     }
 
     async fn open(self, addr: String) -> io::Result<Box<dyn Socket>> {
-        let there: SocketAddr = addr.parse().map_err(|_| io::Error::other(format!("{addr} is no address")))?;
-        let out = (self.local_ip, there.ip());
-        let back = (there.ip(), self.local_ip);
+        let peer_addr: SocketAddr =
+            addr.parse().map_err(|_| io::Error::other(format!("{addr} is not a socket address")))?;
+        let outgoing = (self.local_ip, peer_addr.ip());
+        let incoming = (peer_addr.ip(), self.local_ip);
         std::future::poll_fn(|cx| {
             // `&` does not short-circuit, so the waker is registered for both directions.
-            let passes = self.links.can_deliver(out, cx.waker()) & self.links.can_deliver(back, cx.waker());
-            if passes { Poll::Ready(()) } else { Poll::Pending }
+            let is_open = self.links.can_deliver(outgoing, cx.waker()) & self.links.can_deliver(incoming, cx.waker());
+            if is_open { Poll::Ready(()) } else { Poll::Pending }
         })
         .await;
-        tokio::time::sleep(self.links.sample_delay(out) + self.links.sample_delay(back)).await; // simulated: injected network latency
-        if self.links.machine(there.ip()) != MachineState::Up || self.links.is_refused(out) {
+        tokio::time::sleep(self.links.sample_delay(outgoing) + self.links.sample_delay(incoming)).await; // simulated: injected network latency
+        if self.links.machine(peer_addr.ip()) != MachineState::Up || self.links.is_refused(outgoing) {
             tokio::time::sleep(REFUSAL_DELAY).await; // simulated: the round trip of a refused connection
             return Err(io::ErrorKind::ConnectionRefused.into());
         }
-        let stream = TcpStream::connect(there).await?;
-        Ok(Box::new(SimSocket::new(stream, self.links.clone(), self.local_ip, there, out)))
+        let stream = TcpStream::connect(peer_addr).await?;
+        Ok(Box::new(SimSocket::new(stream, self.links.clone(), self.local_ip, peer_addr, outgoing)))
     }
 }
 
@@ -58,10 +59,11 @@ impl NetworkProvider for SimNet {
         let net = self.clone();
         let addr = addr.to_owned();
         async move {
-            let asked: SocketAddr = addr.parse().map_err(|_| io::Error::other(format!("{addr} is no address")))?;
-            let listener = TcpListener::bind(("0.0.0.0", asked.port())).await?;
-            let at = SocketAddr::new(net.local_ip, listener.local_addr()?.port());
-            Ok(Box::new(SimListener { listener, address: at, links: net.links }) as Box<dyn NetworkListener>)
+            let requested: SocketAddr =
+                addr.parse().map_err(|_| io::Error::other(format!("{addr} is not a socket address")))?;
+            let listener = TcpListener::bind(("0.0.0.0", requested.port())).await?;
+            let address = SocketAddr::new(net.local_ip, listener.local_addr()?.port());
+            Ok(Box::new(SimListener { listener, address, links: net.links }) as Box<dyn NetworkListener>)
         }
         .boxed()
     }
@@ -85,9 +87,9 @@ impl NetworkListener for SimListener {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(Box<dyn Socket>, SocketAddr)>> {
         async {
             let (stream, from) = self.listener.accept().await?;
-            let here = self.address.ip();
-            let linked = SimSocket::new(stream, self.links.clone(), here, from, (from.ip(), here));
-            Ok((Box::new(linked) as Box<dyn Socket>, from))
+            let local_ip = self.address.ip();
+            let socket = SimSocket::new(stream, self.links.clone(), local_ip, from, (from.ip(), local_ip));
+            Ok((Box::new(socket) as Box<dyn Socket>, from))
         }
         .boxed()
     }
@@ -110,19 +112,25 @@ struct SimSocket {
 }
 
 impl SimSocket {
-    fn new(stream: TcpStream, links: NetworkLinks, here: IpAddr, there: SocketAddr, made: LinkDirection) -> SimSocket {
-        let incoming = (there.ip(), here);
-        let ports = (stream.local_addr().map_or(0, |addr| addr.port()), there.port());
-        let age = links.connection_generation(made);
-        let end = links.new_endpoint_id();
+    fn new(
+        stream: TcpStream,
+        links: NetworkLinks,
+        local_ip: IpAddr,
+        peer_addr: SocketAddr,
+        opened_direction: LinkDirection,
+    ) -> SimSocket {
+        let incoming = (peer_addr.ip(), local_ip);
+        let ports = (stream.local_addr().map_or(0, |addr| addr.port()), peer_addr.port());
+        let generation = links.connection_generation(opened_direction);
+        let endpoint_id = links.new_endpoint_id();
         SimSocket {
             stream,
             links,
             incoming,
-            opened_direction: made,
-            endpoint_id: end,
+            opened_direction,
+            endpoint_id,
             ports,
-            generation: age,
+            generation,
             buffered: Vec::new(),
             delay: None,
         }
@@ -157,29 +165,30 @@ impl AsyncRead for SimSocket {
             return Poll::Pending;
         }
         if self.buffered.is_empty() {
-            let has_rate = self.links.is_rate_limited(self.incoming);
-            let most = if has_rate { RATE_LIMITED_CHUNK_BYTES } else { CHUNK_BYTES };
-            let mut chunk = vec![0; most.min(buf.remaining().max(1))];
-            let mut into = ReadBuf::new(&mut chunk);
-            let read = Pin::new(&mut self.stream).poll_read(cx, &mut into);
+            let is_rate_limited = self.links.is_rate_limited(self.incoming);
+            let max_bytes = if is_rate_limited { RATE_LIMITED_CHUNK_BYTES } else { CHUNK_BYTES };
+            let mut chunk = vec![0; max_bytes.min(buf.remaining().max(1))];
+            let mut chunk_buf = ReadBuf::new(&mut chunk);
+            let read = Pin::new(&mut self.stream).poll_read(cx, &mut chunk_buf);
             if read.is_pending() {
                 self.links.wake_on_reset(self.endpoint_id, cx.waker());
             }
             ready!(read)?;
-            let came = into.filled().len();
-            chunk.truncate(came);
-            if came == 0 {
+            let received = chunk_buf.filled().len();
+            chunk.truncate(received);
+            if received == 0 {
                 return Poll::Ready(Ok(()));
             }
             self.buffered = chunk;
-            let mut late = self.links.sample_delay(self.incoming);
-            if has_rate {
-                late += self.links.transmission_time(self.incoming, came, turmoil::sim_elapsed().unwrap_or_default());
+            let mut delay = self.links.sample_delay(self.incoming);
+            if is_rate_limited {
+                delay +=
+                    self.links.transmission_time(self.incoming, received, turmoil::sim_elapsed().unwrap_or_default());
             }
-            self.delay = (!late.is_zero()).then(|| Box::pin(tokio::time::sleep(late))); // simulated: injected network latency
+            self.delay = (!delay.is_zero()).then(|| Box::pin(tokio::time::sleep(delay))); // simulated: injected network latency
         }
-        if let Some(late) = &mut self.delay {
-            ready!(late.as_mut().poll(cx));
+        if let Some(delay) = &mut self.delay {
+            ready!(delay.as_mut().poll(cx));
             self.delay = None;
         }
         let count = self.buffered.len().min(buf.remaining());
@@ -195,12 +204,12 @@ impl AsyncWrite for SimSocket {
         let written = ready!(Pin::new(&mut self.stream).poll_write(cx, buf))?;
         let (to, from) = self.incoming;
         let hash = blake3::hash(&buf[..written]).to_hex();
-        let at = turmoil::sim_elapsed().unwrap_or_default();
-        let (here, there) = self.ports;
+        let now = turmoil::sim_elapsed().unwrap_or_default();
+        let (local_port, peer_port) = self.ports;
         self.links.trace().record(
-            at,
+            now,
             "sent",
-            format_args!("{from}:{here} {to}:{there} {written} bytes {}", &hash[..12]),
+            format_args!("{from}:{local_port} {to}:{peer_port} {written} bytes {}", &hash[..12]),
         );
         Poll::Ready(Ok(written))
     }

@@ -51,8 +51,8 @@ pub struct OperatorQueue {
 
 impl OperatorQueue {
     /// Queues a request, which is sent after the next readiness poll.
-    pub fn submit(&self, order: OperatorRequest) {
-        self.requests.borrow_mut().push_back(order);
+    pub fn submit(&self, request: OperatorRequest) {
+        self.requests.borrow_mut().push_back(request);
     }
 
     /// Returns the number of nodes that were ready at the last poll.
@@ -71,13 +71,13 @@ impl OperatorQueue {
     }
 
     /// Polls readiness and sends queued requests in a loop. Never returns.
-    pub async fn run(self, here: IpAddr, links: NetworkLinks, gateways: Vec<(MemberName, String)>) {
-        let net = SimNet::new(here, links);
+    pub async fn run(self, local_ip: IpAddr, links: NetworkLinks, gateways: Vec<(MemberName, String)>) {
+        let net = SimNet::new(local_ip, links);
         loop {
-            let asked = gateways
+            let probes = gateways
                 .iter()
                 .map(|(_, addr)| http::send_request(&net, addr, "GET", "/readyz", None, REQUEST_TIMEOUT));
-            let responses = futures::future::join_all(asked).await;
+            let responses = futures::future::join_all(probes).await;
             let is_ready = |response: &Result<http::HttpResponse, _>| {
                 response.as_ref().is_ok_and(|response| response.status == 200)
             };
@@ -85,10 +85,10 @@ impl OperatorQueue {
             self.poll_count.set(self.poll_count.get() + 1);
             loop {
                 let next = self.requests.borrow_mut().pop_front();
-                let Some(order) = next else { break };
-                let from = turmoil::sim_elapsed().unwrap_or_default();
-                let error_response = execute_request(&net, &gateways, &order).await.err();
-                self.results.borrow_mut().push(OperatorResult { request: order, sent_at: from, error: error_response });
+                let Some(request) = next else { break };
+                let sent_at = turmoil::sim_elapsed().unwrap_or_default();
+                let error = execute_request(&net, &gateways, &request).await.err();
+                self.results.borrow_mut().push(OperatorResult { request, sent_at, error });
             }
             tokio::time::sleep(POLL_INTERVAL).await; // simulated: the readiness polling interval
         }
@@ -99,27 +99,27 @@ impl OperatorQueue {
 async fn execute_request(
     net: &SimNet,
     gateways: &[(MemberName, String)],
-    order: &OperatorRequest,
+    request: &OperatorRequest,
 ) -> Result<(), String> {
-    let mut last = "no gateway answered".to_owned();
+    let mut last_error = "no gateway answered".to_owned();
     for (_, addr) in gateways.iter().cycle().take(MAX_ATTEMPTS) {
-        let Some(numbers) = node_ids_by_address(net, addr).await else { continue };
-        let mut body = order.body.clone();
+        let Some(node_ids) = node_ids_by_address(net, addr).await else { continue };
+        let mut body = request.body.clone();
         for key in ["node", "from", "to"] {
-            let number = body[key].as_str().map(|text| numbers.get(text).copied());
-            match number {
-                Some(Some(number)) => body[key] = number.into(),
+            let node_id = body[key].as_str().map(|text| node_ids.get(text).copied());
+            match node_id {
+                Some(Some(node_id)) => body[key] = node_id.into(),
                 Some(None) => return Err(format!("{} is in no catalog", body[key])),
                 None => {}
             }
         }
-        match http::send_request(net, addr, "POST", &order.path, Some(&body), REQUEST_TIMEOUT).await {
-            Ok(answer) if answer.status == 200 => return Ok(()),
-            Ok(answer) => last = format!("{} {}", answer.status, answer.body["error"]["message"]),
-            Err(none) => last = none.kind.to_owned(),
+        match http::send_request(net, addr, "POST", &request.path, Some(&body), REQUEST_TIMEOUT).await {
+            Ok(response) if response.status == 200 => return Ok(()),
+            Ok(response) => last_error = format!("{} {}", response.status, response.body["error"]["message"]),
+            Err(failure) => last_error = failure.kind.to_owned(),
         }
     }
-    Err(last)
+    Err(last_error)
 }
 
 /// Returns the id of every node in the cluster metadata, keyed by internal address.

@@ -115,15 +115,18 @@ impl CheckVerdict {
 }
 
 impl fmt::Display for CheckVerdict {
-    fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            CheckVerdict::Pass { judged } => write!(to, "pass ({judged} judged)"),
+            CheckVerdict::Pass { judged } => write!(f, "pass ({judged} judged)"),
             CheckVerdict::Fail { count, evidence } => {
-                write!(to, "FAIL ({count} violations)")?;
-                evidence.iter().try_for_each(|one| write!(to, "\n  {}: {}", one.kind, one.what))
+                write!(f, "FAIL ({count} violations)")?;
+                for violation in evidence {
+                    write!(f, "\n  {}: {}", violation.kind, violation.what)?;
+                }
+                Ok(())
             }
-            CheckVerdict::Unknown { why } => write!(to, "UNKNOWN: {why}"),
-            CheckVerdict::NotApplicable { why } => write!(to, "not applicable: {why}"),
+            CheckVerdict::Unknown { why } => write!(f, "UNKNOWN: {why}"),
+            CheckVerdict::NotApplicable { why } => write!(f, "not applicable: {why}"),
         }
     }
 }
@@ -139,7 +142,7 @@ pub struct CheckResults {
 impl CheckResults {
     /// Returns a checker's verdict, or `None` if it did not run.
     pub fn verdict(&self, checker: CheckerKind) -> Option<&CheckVerdict> {
-        self.verdicts.iter().find(|(one, _)| *one == checker).map(|(_, verdict)| verdict)
+        self.verdicts.iter().find(|(kind, _)| *kind == checker).map(|(_, verdict)| verdict)
     }
 
     /// Returns true if at least one checker passed and all others passed or were not applicable.
@@ -147,10 +150,10 @@ impl CheckResults {
     /// An inapplicable checker does not fail the run, because [`CheckerKind::Coverage`] enforces what a run must
     /// exercise.
     pub fn is_pass(&self) -> bool {
-        let is_well =
+        let is_acceptable =
             |verdict: &CheckVerdict| matches!(verdict, CheckVerdict::Pass { .. } | CheckVerdict::NotApplicable { .. });
         self.verdicts.iter().any(|(_, verdict)| verdict.is_pass())
-            && self.verdicts.iter().all(|(_, verdict)| is_well(verdict))
+            && self.verdicts.iter().all(|(_, verdict)| is_acceptable(verdict))
     }
 }
 
@@ -174,8 +177,8 @@ pub fn run_checker(checker: CheckerKind, history: &History, expect: &Expectation
 
 /// Runs each checker that the scenario lists, once.
 pub fn check_history(history: &History, expect: &Expectations) -> CheckResults {
-    let asked = CheckerKind::ALL.iter().filter(|checker| expect.checkers.contains(checker));
-    CheckResults { verdicts: asked.map(|checker| (*checker, run_checker(*checker, history, expect))).collect() }
+    let requested = CheckerKind::ALL.iter().filter(|checker| expect.checkers.contains(checker));
+    CheckResults { verdicts: requested.map(|checker| (*checker, run_checker(*checker, history, expect))).collect() }
 }
 
 /// Collects violations for a verdict. It counts all of them and retains the first few of each kind.
@@ -190,19 +193,19 @@ struct ViolationCollector {
 const MAX_REPORTED_VIOLATIONS_PER_KIND: usize = 3;
 
 impl ViolationCollector {
-    fn add(&mut self, kind: &str, what: String, operations: Vec<u64>, at_us: Option<u64>) {
+    fn add(&mut self, kind: &str, message: String, operations: Vec<u64>, at_us: Option<u64>) {
         self.violation_count += 1;
-        let told = self.evidence.iter().filter(|one| one.kind == kind).count();
-        if told < MAX_REPORTED_VIOLATIONS_PER_KIND && self.evidence.len() < MAX_REPORTED_VIOLATIONS {
-            self.evidence.push(Violation { kind: kind.to_owned(), what, operations, at_us });
+        let reported_count = self.evidence.iter().filter(|violation| violation.kind == kind).count();
+        if reported_count < MAX_REPORTED_VIOLATIONS_PER_KIND && self.evidence.len() < MAX_REPORTED_VIOLATIONS {
+            self.evidence.push(Violation { kind: kind.to_owned(), what: message, operations, at_us });
         }
     }
 
     /// Returns `Fail` if there is a violation, `Pass` if anything was checked, and otherwise `NotApplicable` with the
     /// given reason.
-    fn into_verdict(self, lacking: &str) -> CheckVerdict {
+    fn into_verdict(self, inapplicable_reason: &str) -> CheckVerdict {
         match (self.violation_count, self.checked_count) {
-            (0, 0) => CheckVerdict::NotApplicable { why: lacking.to_owned() },
+            (0, 0) => CheckVerdict::NotApplicable { why: inapplicable_reason.to_owned() },
             (0, judged) => CheckVerdict::Pass { judged },
             (count, _) => CheckVerdict::Fail { count, evidence: self.evidence },
         }

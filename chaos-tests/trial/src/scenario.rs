@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_told_by_its_name() {
+    fn validation_errors_name_the_invalid_field() {
         let wrong = |from: &str, to: &str| ChaosScenario::from_toml(&FILE.replace(from, to)).unwrap_err().to_string();
         let named = [
             ("name = \"leader-loss\"", "name = \"Leader Loss\"", "`name`"),

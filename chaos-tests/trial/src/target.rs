@@ -105,10 +105,10 @@ impl ClusterRoles {
 
     /// Selects a majority of a group's replicas, preferring the leader and then running members.
     fn majority(&self, group: GroupName, role: MemberKind) -> BTreeSet<MemberName> {
-        let is_of = |actor: &&MemberRole| {
+        let is_replica_holder = |actor: &&MemberRole| {
             actor.member.role == role && (group == GroupName::Metadata || actor.holds.contains(&group))
         };
-        let mut holders: Vec<&MemberRole> = self.actors.iter().filter(is_of).collect();
+        let mut holders: Vec<&MemberRole> = self.actors.iter().filter(is_replica_holder).collect();
         holders.sort_by_key(|actor| (!actor.leads.contains(&group), !actor.is_up, actor.member));
         holders.iter().take(holders.len() / 2 + 1).map(|actor| actor.member).collect()
     }
@@ -125,35 +125,37 @@ impl FaultTarget {
     /// `seed` determines what `random(n)` selects. Pass [`crate::FaultSchedule::seed_for_step`], so that a replay
     /// selects the same members.
     pub fn resolve(&self, roles: &ClusterRoles, seed: u64) -> BTreeSet<MemberName> {
-        let one = |member: Option<MemberName>| member.into_iter().collect();
+        let singleton = |member: Option<MemberName>| member.into_iter().collect();
         match self {
             FaultTarget::Member(member) => roles.members_matching(|actor| actor.member == *member),
             FaultTarget::MostLeaders => {
                 let nodes = roles.running_members(MemberKind::Node);
-                one(nodes.min_by_key(|actor| std::cmp::Reverse(actor.leads.len())).map(|actor| actor.member))
+                singleton(nodes.min_by_key(|actor| std::cmp::Reverse(actor.leads.len())).map(|actor| actor.member))
             }
-            FaultTarget::Follower => {
-                one(roles.running_members(MemberKind::Node).min_by_key(|actor| actor.leads.len()).map(|a| a.member))
-            }
-            FaultTarget::LeaderOf(group) => one(roles.leader(*group)),
+            FaultTarget::Follower => singleton(
+                roles.running_members(MemberKind::Node).min_by_key(|actor| actor.leads.len()).map(|actor| actor.member),
+            ),
+            FaultTarget::LeaderOf(group) => singleton(roles.leader(*group)),
             FaultTarget::FollowerOf(group) => {
                 let is_follower = |actor: &&MemberRole| actor.holds.contains(group) && !actor.leads.contains(group);
                 let role = if *group == GroupName::Metadata { MemberKind::Coordinator } else { MemberKind::Node };
-                one(roles.running_members(role).find(is_follower).map(|actor| actor.member))
+                singleton(roles.running_members(role).find(is_follower).map(|actor| actor.member))
             }
-            FaultTarget::CoordinatorLeader => one(roles.leader(GroupName::Metadata)),
+            FaultTarget::CoordinatorLeader => singleton(roles.leader(GroupName::Metadata)),
             FaultTarget::CoordinatorFollower => {
                 let mut coordinators = roles.running_members(MemberKind::Coordinator);
-                one(coordinators.find(|actor| !actor.leads.contains(&GroupName::Metadata)).map(|actor| actor.member))
+                singleton(
+                    coordinators.find(|actor| !actor.leads.contains(&GroupName::Metadata)).map(|actor| actor.member),
+                )
             }
             FaultTarget::CoordinatorMajority => roles.majority(GroupName::Metadata, MemberKind::Coordinator),
             FaultTarget::MajorityOf(GroupName::Metadata) => {
                 roles.majority(GroupName::Metadata, MemberKind::Coordinator)
             }
             FaultTarget::MajorityOf(group) => roles.majority(*group, MemberKind::Node),
-            FaultTarget::MoveSource => one(roles.moving.and_then(|(source, _)| source)),
-            FaultTarget::MoveTarget => one(roles.moving.and_then(|(_, target)| target)),
-            FaultTarget::TrainingDriver => one(roles.driver),
+            FaultTarget::MoveSource => singleton(roles.moving.and_then(|(source, _)| source)),
+            FaultTarget::MoveTarget => singleton(roles.moving.and_then(|(_, target)| target)),
+            FaultTarget::TrainingDriver => singleton(roles.driver),
             FaultTarget::Random(count) => sample_members(
                 roles.running_members(MemberKind::Node).map(|actor| actor.member).collect(),
                 *count,
@@ -184,11 +186,11 @@ impl FaultTarget {
 }
 
 /// Samples up to `count` members without replacement, deterministically for `seed`.
-fn sample_members(mut from: Vec<MemberName>, count: u32, seed: u64) -> BTreeSet<MemberName> {
+fn sample_members(mut candidates: Vec<MemberName>, count: u32, seed: u64) -> BTreeSet<MemberName> {
     let mut rng = ChaCha8Rng::seed_from_u64(seed);
     let mut drawn = BTreeSet::new();
-    while drawn.len() < count as usize && !from.is_empty() {
-        drawn.insert(from.swap_remove((rng.next_u64() % from.len() as u64) as usize));
+    while drawn.len() < count as usize && !candidates.is_empty() {
+        drawn.insert(candidates.swap_remove((rng.next_u64() % candidates.len() as u64) as usize));
     }
     drawn
 }
@@ -208,25 +210,25 @@ impl FromIterator<MemberName> for FaultTarget {
 }
 
 impl fmt::Display for FaultTarget {
-    fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            FaultTarget::Member(member) => write!(to, "{member}"),
-            FaultTarget::LeaderOf(group) => write!(to, "leader-of:{group}"),
-            FaultTarget::FollowerOf(group) => write!(to, "follower-of:{group}"),
-            FaultTarget::MajorityOf(group) => write!(to, "majority-of:{group}"),
-            FaultTarget::Random(count) => write!(to, "random({count})"),
-            FaultTarget::Zone(zone) => write!(to, "zone:{zone}"),
-            FaultTarget::Many(targets) if targets.is_empty() => to.write_str("nobody"),
+            FaultTarget::Member(member) => write!(f, "{member}"),
+            FaultTarget::LeaderOf(group) => write!(f, "leader-of:{group}"),
+            FaultTarget::FollowerOf(group) => write!(f, "follower-of:{group}"),
+            FaultTarget::MajorityOf(group) => write!(f, "majority-of:{group}"),
+            FaultTarget::Random(count) => write!(f, "random({count})"),
+            FaultTarget::Zone(zone) => write!(f, "zone:{zone}"),
+            FaultTarget::Many(targets) if targets.is_empty() => f.write_str("nobody"),
             FaultTarget::Many(targets) => {
-                for (place, target) in targets.iter().enumerate() {
-                    let plus = if place == 0 { "" } else { "+" };
-                    write!(to, "{plus}{target}")?;
+                for (index, target) in targets.iter().enumerate() {
+                    let separator = if index == 0 { "" } else { "+" };
+                    write!(f, "{separator}{target}")?;
                 }
                 Ok(())
             }
-            plain => {
-                to.write_str(KEYWORD_TARGETS.iter().find(|(_, one)| one == plain).map_or("nobody", |(name, _)| name))
-            }
+            keyword_target => f.write_str(
+                KEYWORD_TARGETS.iter().find(|(_, target)| target == keyword_target).map_or("nobody", |(name, _)| name),
+            ),
         }
     }
 }
@@ -263,7 +265,7 @@ impl FromStr for FaultTarget {
         if let Some((_, target)) = KEYWORD_TARGETS.iter().find(|(name, _)| *name == text) {
             return Ok(target.clone());
         }
-        let bad = || {
+        let invalid_target = || {
             let names: Vec<&str> = KEYWORD_TARGETS.iter().map(|(name, _)| *name).collect();
             let reason = format!(
                 "known are node-2, coordinator-1, leader-of:users/3, follower-of:users/3, majority-of:users/3, random(2), zone:a, {}, and sums of them such as node-1+node-3",
@@ -279,9 +281,9 @@ impl FromStr for FaultTarget {
             _ => {}
         }
         if let Some(count) = text.strip_prefix("random(").and_then(|rest| rest.strip_suffix(')')) {
-            return count.parse().map(FaultTarget::Random).map_err(|_| bad());
+            return count.parse().map(FaultTarget::Random).map_err(|_| invalid_target());
         }
-        text.parse().map(FaultTarget::Member).map_err(|_| bad())
+        text.parse().map(FaultTarget::Member).map_err(|_| invalid_target())
     }
 }
 
@@ -314,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn roles_are_resolved_when_it_happens() {
+    fn targets_resolve_against_the_current_roles() {
         let wanted: [(&str, &[&str]); 19] = [
             ("node-2", &["node-2"]),
             ("node-9", &[]),

@@ -140,7 +140,7 @@ impl Workload {
             (self.repeat_percent <= 100, "repeat_percent", "is more than 100"),
             (self.take_back_percent <= 100, "take_back_percent", "is more than 100"),
             (
-                self.crawler.is_none_or(|one| is_rate(one.reads_per_s)),
+                self.crawler.is_none_or(|crawler| is_rate(crawler.reads_per_s)),
                 "crawler",
                 "has reads_per_s that are not 0 to 1000000",
             ),
@@ -149,7 +149,10 @@ impl Workload {
             (self.greedy_readers <= 1_000, "greedy_readers", "must be at most 1000"),
             (self.surges.iter().all(|surge| is_rate(surge.factor)), "surges", "have a factor that is not 0 to 1000000"),
         ];
-        rules.into_iter().find(|(holds, ..)| !holds).map_or(Ok(()), |(_, field, reason)| Err((field, reason)))
+        match rules.into_iter().find(|(is_valid, ..)| !is_valid) {
+            Some((_, field, reason)) => Err((field, reason)),
+            None => Ok(()),
+        }
     }
 
     /// Returns the percentages of the writes that are not events, in the order that `generate_write` matches on.
@@ -167,51 +170,51 @@ impl Workload {
 
     /// Returns the rate multiplier at a given time in the chaos phase. Of overlapping surges, the largest applies.
     pub fn factor_at(&self, at_ms: u64) -> f64 {
-        let now =
+        let active_surges =
             self.surges.iter().filter(|surge| (surge.at_ms..surge.at_ms.saturating_add(surge.for_ms)).contains(&at_ms));
-        now.map(|surge| surge.factor).fold(1.0, f64::max)
+        active_surges.map(|surge| surge.factor).fold(1.0, f64::max)
     }
 
     /// Generates the write with the given sequence number, deterministically for a seed.
     ///
     /// Event ids are `{name}-{number}`, so each sequence in a run needs its own `name`, or ids would collide.
     pub fn generate_write(&self, seed: u64, name: &str, number: u64) -> ClientCall {
-        let mut draw = CallRng::new(seed, number, 1);
-        let user = format!("u{}", draw.below(self.users));
-        let item = format!("i{}", draw.below(self.items));
-        match draw.pick_bucket(&self.write_percentages()) {
+        let mut rng = CallRng::new(seed, number, 1);
+        let user = format!("u{}", rng.below(self.users));
+        let item = format!("i{}", rng.below(self.items));
+        match rng.pick_bucket(&self.write_percentages()) {
             Some(0) => {
-                let recommend = draw.below(2) == 0;
+                let recommend = rng.below(2) == 0;
                 ClientCall::SetConsent {
                     user,
-                    consent: RecordedConsent { collect: true, recommend, train: draw.below(4) != 0 },
+                    consent: RecordedConsent { collect: true, recommend, train: rng.below(4) != 0 },
                 }
             }
             Some(1) => {
-                let count = draw.below(4);
-                let items: BTreeSet<String> = (0..count).map(|_| format!("i{}", draw.below(self.items))).collect();
+                let count = rng.below(4);
+                let items: BTreeSet<String> = (0..count).map(|_| format!("i{}", rng.below(self.items))).collect();
                 ClientCall::SetBlocks { user, items }
             }
-            Some(2) if draw.below(2) == 0 => ClientCall::TakeDown { item },
+            Some(2) if rng.below(2) == 0 => ClientCall::TakeDown { item },
             Some(2) => ClientCall::Restore { item },
             Some(3) => {
                 ClientCall::PutUser { user, attributes: [("version".to_owned(), format!("{name}-{number}"))].into() }
             }
             Some(4) => ClientCall::EraseUser { user },
-            Some(5) if draw.below(2) == 0 => ClientCall::DeleteItem { item },
+            Some(5) if rng.below(2) == 0 => ClientCall::DeleteItem { item },
             Some(5) => ClientCall::PutItem { item, title: format!("{name}-{number}") },
-            Some(6) => ClientCall::SetSchema { weight: 1 + draw.below(9) },
+            Some(6) => ClientCall::SetSchema { weight: 1 + rng.below(9) },
             _ => ClientCall::Event { event_id: format!("{name}-{number}"), user, item, event_type: "like".to_owned() },
         }
     }
 
     /// Generates the read or query with the given sequence number, deterministically for a seed.
     pub fn generate_read(&self, seed: u64, number: u64) -> ClientCall {
-        let mut draw = CallRng::new(seed, number, 2);
-        let user = format!("u{}", draw.below(self.users));
-        let item = format!("i{}", draw.below(self.items));
-        if draw.pick_bucket(&[self.state_percent]).is_some() {
-            return match draw.below(if self.schema_percent == 0 { 5 } else { 6 }) {
+        let mut rng = CallRng::new(seed, number, 2);
+        let user = format!("u{}", rng.below(self.users));
+        let item = format!("i{}", rng.below(self.items));
+        if rng.pick_bucket(&[self.state_percent]).is_some() {
+            return match rng.below(if self.schema_percent == 0 { 5 } else { 6 }) {
                 0 => ClientCall::ReadConsent { user },
                 1 => ClientCall::ReadBlocks { user },
                 2 => ClientCall::ReadUser { user },
@@ -220,7 +223,7 @@ impl Workload {
                 _ => ClientCall::ReadSchema {},
             };
         }
-        match draw.below(10) {
+        match rng.below(10) {
             0 => ClientCall::Popular { n: self.n },
             1 => ClientCall::Similar { item, n: self.n },
             _ => ClientCall::Recommend { user, n: self.n, exclude: BTreeSet::new(), session: None },
@@ -255,10 +258,10 @@ impl CallRng {
     /// Picks an index with the given probabilities in percent. Returns `None` with the remaining probability.
     fn pick_bucket(&mut self, shares: &[u8]) -> Option<usize> {
         let mut drawn = self.below(100);
-        for (place, share) in shares.iter().enumerate() {
+        for (index, share) in shares.iter().enumerate() {
             match drawn.checked_sub(u32::from(*share)) {
                 Some(rest) => drawn = rest,
-                None => return Some(place),
+                None => return Some(index),
             }
         }
         None
@@ -322,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn shares_that_are_more_than_all_are_refused() {
+    fn shares_above_100_percent_are_rejected() {
         let problems = Workload { consent_percent: 60, blocks_percent: 60, ..Workload::default() };
         assert_eq!(problems.validate().unwrap_err().0, "consent_percent");
         assert_eq!(Workload { reads_per_s: f64::NAN, ..Workload::default() }.validate().unwrap_err().0, "reads_per_s");

@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_that_obeys_passes() {
+    fn a_response_that_obeys_all_restrictions_passes() {
         let verdict = check_history(|builder| {
             builder
                 .done((0, 5), consent(false))

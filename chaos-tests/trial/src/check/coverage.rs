@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn what_follows_from_a_history_is_counted() {
+    fn observations_are_counted_from_the_history() {
         let sights = observation_counts(&story().history);
         let wanted = [
             (ObservationKind::EventsAcked, 2),

@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn logs_that_nobody_read_are_not_clean() {
+    fn the_check_does_not_apply_if_no_log_was_read() {
         assert!(matches!(
             check(&HistoryBuilder::new().history, &Expectations::default()),
             CheckVerdict::NotApplicable { .. }

@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn a_read_sees_the_last_write_or_one_beside_it_and_no_older_one() {
+    fn a_read_sees_only_the_last_write_or_a_concurrent_one() {
         let writes = [(0, Some(10)), (20, Some(30)), (40, Some(60)), (100, Some(110))];
         assert_eq!(seen(&writes, 35, 36), (vec![1], false));
         assert_eq!(seen(&writes, 35, 50), (vec![1, 2], false));
@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn writes_beside_each_other_may_have_happened_in_either_order() {
+    fn concurrent_writes_may_apply_in_either_order() {
         assert_eq!(seen(&[(0, Some(30)), (20, Some(25))], 40, 50), (vec![0, 1], false));
         assert_eq!(seen(&[(0, Some(30)), (31, Some(35))], 40, 50), (vec![1], false));
     }

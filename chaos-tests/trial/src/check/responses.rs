@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn a_score_that_the_version_cannot_give_is_a_mixture() {
+    fn a_score_outside_the_range_of_its_version_fails() {
         let range = |version, min, max| Observation::ScoreRange { version, min, max };
         let told = |min, max| {
             check_history(|builder| {

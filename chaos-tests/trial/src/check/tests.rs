@@ -104,7 +104,7 @@ fn a_hundred_thousand_operations_are_judged_and_one_wrong_read_among_them_is_fou
 }
 
 #[test]
-fn a_judgement_passes_only_where_nothing_is_wrong_and_nothing_is_open() {
+fn a_run_passes_only_without_failed_or_unknown_verdicts() {
     let of = |verdicts: &[CheckVerdict]| CheckResults {
         verdicts: verdicts.iter().map(|one| (CheckerKind::Events, one.clone())).collect(),
     };
@@ -126,7 +126,7 @@ fn one_kind_of_violation_does_not_hide_another() {
 }
 
 #[test]
-fn everybody_whom_the_scenario_names_is_asked_once() {
+fn each_checker_of_the_scenario_runs_once() {
     let expect = Expectations {
         checkers: vec![CheckerKind::Logs, CheckerKind::Events, CheckerKind::Logs],
         ..Expectations::default()

@@ -135,7 +135,7 @@ proptest! {
     }
 
     #[test]
-    fn any_other_line_is_refused_with_its_words(line in "\\PC{0,60}") {
+    fn an_invalid_line_is_rejected_and_quoted(line in "\\PC{0,60}") {
         if let Err(error) = line.parse::<Fault>() {
             prop_assert!(!error.reason.is_empty());
         }
@@ -158,7 +158,7 @@ fn the_kind_target_and_text_of_every_fault_fit() {
 }
 
 #[test]
-fn errors_say_what_was_wanted() {
+fn parse_errors_say_what_was_expected() {
     let why = |line: &str| line.parse::<Fault>().unwrap_err().to_string();
     assert!(why("explode node-1").contains("known are kill, pause"));
     assert!(why("kill").contains("target"));
@@ -170,7 +170,7 @@ fn errors_say_what_was_wanted() {
 }
 
 #[test]
-fn what_undoes_a_fault_names_whom_it_hit() {
+fn the_inverse_of_a_fault_targets_the_affected_members() {
     let hit: BTreeSet<MemberName> = [MemberName::node(2)].into();
     let undone = |line: &str| line.parse::<Fault>().unwrap().inverse(&hit).map(|fault| fault.to_string());
     assert_eq!(undone("kill leader-of-most-shards").as_deref(), Some("restart node-2"));

@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_history_is_refused_by_line() {
+    fn an_invalid_history_is_rejected_with_its_line_number() {
         let text = |lines: &[&str]| lines.join("\n");
         let header = serde_json::to_string(&HistoryRecord::Header(header())).unwrap();
         let newer = header.replace("\"format\":1", "\"format\":9");

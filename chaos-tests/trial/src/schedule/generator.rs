@@ -83,7 +83,7 @@ impl FaultSpace {
             (self.item_shards == 0, "item_shards", "is 0"),
         ];
         match rules.into_iter().find(|(is_broken, ..)| *is_broken) {
-            Some((_, field, why)) => Err(FaultSpaceError { field, reason: why.to_owned() }),
+            Some((_, field, reason)) => Err(FaultSpaceError { field, reason: reason.to_owned() }),
             None => Ok(()),
         }
     }
@@ -96,18 +96,18 @@ impl FaultSpace {
     /// Fails if the space is invalid; see [`FaultSpace::validate`].
     pub fn generate(&self, seed: u64) -> Result<FaultSchedule, FaultSpaceError> {
         self.validate()?;
-        let mut dice = ScheduleRng(ChaCha8Rng::seed_from_u64(seed));
-        let wanted = dice.between(u64::from(self.steps_min), u64::from(self.steps_max)) as usize;
+        let mut rng = ScheduleRng(ChaCha8Rng::seed_from_u64(seed));
+        let step_count = rng.between(u64::from(self.steps_min), u64::from(self.steps_max)) as usize;
         let mut schedule = FaultSchedule { seed, steps: Vec::new() };
         // Rejection sampling: discard steps that break the limits, and bound the attempts in case no step fits.
-        for _ in 0..wanted * 20 {
-            if schedule.steps.len() == wanted {
+        for _ in 0..step_count * 20 {
+            if schedule.steps.len() == step_count {
                 break;
             }
-            let mut larger = schedule.clone();
-            larger.steps.push(self.random_step(&mut dice));
-            if self.allows(&larger) {
-                schedule = larger;
+            let mut candidate = schedule.clone();
+            candidate.steps.push(self.random_step(&mut rng));
+            if self.allows(&candidate) {
+                schedule = candidate;
             }
         }
         Ok(FaultSchedule::new(seed, schedule.steps))
@@ -116,19 +116,31 @@ impl FaultSpace {
     /// Returns true if a schedule respects the limit on concurrent faults and, unless `may_lose_majority` is set,
     /// always leaves a majority of nodes and of coordinators running.
     pub fn allows(&self, schedule: &FaultSchedule) -> bool {
-        let end = |step: &FaultStep| step.end_ms().unwrap_or(u64::MAX);
-        schedule.steps.iter().all(|step| {
-            // The number of active faults only grows when a step starts, so checking the start times is enough.
-            let lasting = || schedule.steps.iter().filter(|other| other.at_ms <= step.at_ms && step.at_ms < end(other));
-            let is_down = |other: &&FaultStep| other.fault.kind().takes_down();
-            let (nodes, coordinators) = lasting().filter(is_down).fold((0, 0), |(nodes, coordinators), other| {
-                let (more_nodes, more_coordinators) = self.max_members_down(&other.fault);
-                (nodes + more_nodes, coordinators + more_coordinators)
-            });
-            let keeps_majority =
-                nodes <= (self.nodes.max(1) - 1) / 2 && coordinators <= (self.coordinators.max(1) - 1) / 2;
-            lasting().count() <= self.at_once as usize && (self.may_lose_majority || keeps_majority)
-        })
+        // The number of active faults only grows when a step starts, so checking the start times is enough.
+        schedule.steps.iter().all(|step| self.allows_at(schedule, step.at_ms))
+    }
+
+    /// Returns true if the faults that are active at `at_ms` respect the limits.
+    fn allows_at(&self, schedule: &FaultSchedule, at_ms: u64) -> bool {
+        let mut active_count = 0;
+        let mut nodes_down = 0;
+        let mut coordinators_down = 0;
+        for step in &schedule.steps {
+            let is_active = step.at_ms <= at_ms && at_ms < step.end_ms().unwrap_or(u64::MAX);
+            if !is_active {
+                continue;
+            }
+            active_count += 1;
+            if step.fault.kind().takes_down() {
+                let (nodes, coordinators) = self.max_members_down(&step.fault);
+                nodes_down += nodes;
+                coordinators_down += coordinators;
+            }
+        }
+
+        let keeps_majority =
+            nodes_down <= (self.nodes.max(1) - 1) / 2 && coordinators_down <= (self.coordinators.max(1) - 1) / 2;
+        active_count <= self.at_once && (self.may_lose_majority || keeps_majority)
     }
 
     /// Returns the maximum numbers of nodes and coordinators that a fault takes down.
@@ -158,61 +170,61 @@ impl FaultSpace {
         }
     }
 
-    fn random_step(&self, dice: &mut ScheduleRng) -> FaultStep {
-        let fault = self.random_fault(dice);
-        let length = dice.between(self.fault_ms_min, self.fault_ms_max);
-        let at_ms = dice.between(0, self.length_ms - length);
-        FaultStep { at_ms, duration_ms: Some(length), trigger: None, fault }
+    fn random_step(&self, rng: &mut ScheduleRng) -> FaultStep {
+        let fault = self.random_fault(rng);
+        let duration_ms = rng.between(self.fault_ms_min, self.fault_ms_max);
+        let at_ms = rng.between(0, self.length_ms - duration_ms);
+        FaultStep { at_ms, duration_ms: Some(duration_ms), trigger: None, fault }
     }
 
-    fn random_fault(&self, dice: &mut ScheduleRng) -> Fault {
-        let on = self.random_target(dice);
-        match dice.pick(&self.kinds).copied().unwrap_or(FaultKind::Kill) {
+    fn random_fault(&self, rng: &mut ScheduleRng) -> Fault {
+        let on = self.random_target(rng);
+        match rng.pick(&self.kinds).copied().unwrap_or(FaultKind::Kill) {
             FaultKind::Kill => Fault::Kill(on),
             FaultKind::Pause => Fault::Pause(on),
             FaultKind::Continue => Fault::Continue(on),
             FaultKind::Restart => Fault::Restart(on),
             FaultKind::Wipe => Fault::Wipe(on),
-            FaultKind::KillPermanently => Fault::KillPermanently(self.random_node(dice)),
+            FaultKind::KillPermanently => Fault::KillPermanently(self.random_node(rng)),
             FaultKind::PowerLoss => Fault::PowerLoss(on),
             FaultKind::Partition => Fault::Partition { side: on, from: FaultTarget::Rest },
-            FaultKind::OneWay if dice.between(0, 1) == 0 => Fault::OneWay { from: on, to: FaultTarget::Rest },
+            FaultKind::OneWay if rng.between(0, 1) == 0 => Fault::OneWay { from: on, to: FaultTarget::Rest },
             FaultKind::OneWay => Fault::OneWay { from: FaultTarget::Rest, to: on },
-            FaultKind::Bridge => self.random_bridge(dice),
-            FaultKind::Loss => Fault::Loss { on, percent: dice.between(1, 40) as u8 },
-            FaultKind::Delay => Fault::Delay { on, ms: dice.between(1, 300) as u32 },
-            FaultKind::Jitter => Fault::Jitter { on, ms: dice.between(1, 200) as u32 },
-            FaultKind::Reorder => Fault::Reorder { on, percent: dice.between(1, 50) as u8 },
-            FaultKind::Duplicate => Fault::Duplicate { on, percent: dice.between(1, 50) as u8 },
+            FaultKind::Bridge => self.random_bridge(rng),
+            FaultKind::Loss => Fault::Loss { on, percent: rng.between(1, 40) as u8 },
+            FaultKind::Delay => Fault::Delay { on, ms: rng.between(1, 300) as u32 },
+            FaultKind::Jitter => Fault::Jitter { on, ms: rng.between(1, 200) as u32 },
+            FaultKind::Reorder => Fault::Reorder { on, percent: rng.between(1, 50) as u8 },
+            FaultKind::Duplicate => Fault::Duplicate { on, percent: rng.between(1, 50) as u8 },
             FaultKind::Reset => Fault::Reset(on),
             FaultKind::Refuse => Fault::Refuse(on),
-            FaultKind::Bandwidth => Fault::Bandwidth { on, kbit: dice.between(100, 10_000) as u32 },
+            FaultKind::Bandwidth => Fault::Bandwidth { on, kbit: rng.between(100, 10_000) as u32 },
             FaultKind::DiskFull => Fault::DiskFull(on),
             FaultKind::DiskReadOnly => Fault::DiskReadOnly(on),
             FaultKind::SyncError => Fault::SyncError(on),
-            FaultKind::SlowSync => Fault::SlowSync { on, ms: dice.between(5, 500) as u32 },
+            FaultKind::SlowSync => Fault::SlowSync { on, ms: rng.between(5, 500) as u32 },
             FaultKind::TornWrite => Fault::TornWrite(on),
             FaultKind::LostWrites => Fault::LostWrites(on),
-            FaultKind::BitRot => Fault::BitRot { on, bits: dice.between(1, 4) as u32 },
+            FaultKind::BitRot => Fault::BitRot { on, bits: rng.between(1, 4) as u32 },
             FaultKind::CopyDisk => Fault::CopyDisk(on),
             FaultKind::RestoreDisk => Fault::RestoreDisk(on),
-            FaultKind::ClockJump => Fault::ClockJump { on, ms: dice.between(0, 7_200_000) as i64 - 3_600_000 },
-            FaultKind::ClockDrift => Fault::ClockDrift { on, ppm: dice.between(0, 100_000) as i32 - 50_000 },
-            FaultKind::Cpu => Fault::Cpu { on, percent: dice.between(5, 50) as u8 },
-            FaultKind::Memory => Fault::Memory { on, mib: dice.between(128, 512) as u32 },
+            FaultKind::ClockJump => Fault::ClockJump { on, ms: rng.between(0, 7_200_000) as i64 - 3_600_000 },
+            FaultKind::ClockDrift => Fault::ClockDrift { on, ppm: rng.between(0, 100_000) as i32 - 50_000 },
+            FaultKind::Cpu => Fault::Cpu { on, percent: rng.between(5, 50) as u8 },
+            FaultKind::Memory => Fault::Memory { on, mib: rng.between(128, 512) as u32 },
             FaultKind::Join => Fault::Join { zone: None },
-            FaultKind::Drain => Fault::Drain(self.random_node(dice)),
-            FaultKind::Resume => Fault::Resume(self.random_node(dice)),
-            FaultKind::Remove => Fault::Remove(self.random_node(dice)),
-            FaultKind::Replace => Fault::Replace(self.random_node(dice)),
-            FaultKind::LosePermanently => Fault::LosePermanently(self.random_node(dice)),
+            FaultKind::Drain => Fault::Drain(self.random_node(rng)),
+            FaultKind::Resume => Fault::Resume(self.random_node(rng)),
+            FaultKind::Remove => Fault::Remove(self.random_node(rng)),
+            FaultKind::Replace => Fault::Replace(self.random_node(rng)),
+            FaultKind::LosePermanently => Fault::LosePermanently(self.random_node(rng)),
             FaultKind::MoveShard => Fault::MoveShard {
-                shard: self.random_shard(dice),
-                from: self.random_node(dice),
-                to: self.random_node(dice),
+                shard: self.random_shard(rng),
+                from: self.random_node(rng),
+                to: self.random_node(rng),
             },
             FaultKind::TransferLeader => {
-                Fault::TransferLeader { group: self.random_shard(dice), to: self.random_node(dice) }
+                Fault::TransferLeader { group: self.random_shard(rng), to: self.random_node(rng) }
             }
             FaultKind::Train => Fault::Train,
             FaultKind::Activate => Fault::Activate { version: None },
@@ -223,8 +235,8 @@ impl FaultSpace {
     }
 
     /// Partitions two nodes from each other, while all other members can reach both.
-    fn random_bridge(&self, dice: &mut ScheduleRng) -> Fault {
-        let first = dice.between(1, u64::from(self.nodes)) as u32;
+    fn random_bridge(&self, rng: &mut ScheduleRng) -> Fault {
+        let first = rng.between(1, u64::from(self.nodes)) as u32;
         let second = first % self.nodes + 1;
         Fault::Bridge {
             side: MemberName::node(first).into(),
@@ -233,26 +245,26 @@ impl FaultSpace {
         }
     }
 
-    fn random_node(&self, dice: &mut ScheduleRng) -> FaultTarget {
-        MemberName::node(dice.between(1, u64::from(self.nodes)) as u32).into()
+    fn random_node(&self, rng: &mut ScheduleRng) -> FaultTarget {
+        MemberName::node(rng.between(1, u64::from(self.nodes)) as u32).into()
     }
 
-    fn random_shard(&self, dice: &mut ScheduleRng) -> GroupName {
-        let place = dice.between(0, u64::from(self.user_shards) + u64::from(self.item_shards) - 1) as u16;
-        if place < self.user_shards { GroupName::Users(place) } else { GroupName::Items(place - self.user_shards) }
+    fn random_shard(&self, rng: &mut ScheduleRng) -> GroupName {
+        let index = rng.between(0, u64::from(self.user_shards) + u64::from(self.item_shards) - 1) as u16;
+        if index < self.user_shards { GroupName::Users(index) } else { GroupName::Items(index - self.user_shards) }
     }
 
     /// Picks a target: usually a node, by name or by leadership, and sometimes a coordinator.
-    fn random_target(&self, dice: &mut ScheduleRng) -> FaultTarget {
-        match dice.between(0, 9) {
+    fn random_target(&self, rng: &mut ScheduleRng) -> FaultTarget {
+        match rng.between(0, 9) {
             0 | 1 => FaultTarget::MostLeaders,
-            2 => FaultTarget::LeaderOf(self.random_shard(dice)),
+            2 => FaultTarget::LeaderOf(self.random_shard(rng)),
             3 if self.coordinators > 0 => FaultTarget::CoordinatorLeader,
             4 if self.coordinators > 0 => {
-                MemberName::coordinator(dice.between(1, u64::from(self.coordinators)) as u32).into()
+                MemberName::coordinator(rng.between(1, u64::from(self.coordinators)) as u32).into()
             }
             5 => FaultTarget::Random(1),
-            _ => self.random_node(dice),
+            _ => self.random_node(rng),
         }
     }
 }

@@ -32,14 +32,15 @@ pub struct Nemesis {
 impl Nemesis {
     /// Creates a nemesis at the start of a schedule.
     pub fn new(schedule: FaultSchedule) -> Nemesis {
-        let ahead = (0..schedule.steps.len()).collect();
-        Nemesis { schedule, upcoming: ahead, waiting: Vec::new(), pending_undos: Vec::new() }
+        let upcoming = (0..schedule.steps.len()).collect();
+        Nemesis { schedule, upcoming, waiting: Vec::new(), pending_undos: Vec::new() }
     }
 
     /// Returns when the next action is due, in milliseconds since the phase began, or `None` if no timed action
     /// remains.
     pub fn next_due_ms(&self) -> Option<u64> {
-        let step = self.upcoming.front().and_then(|place| self.schedule.steps.get(*place)).map(|step| step.at_ms);
+        let step =
+            self.upcoming.front().and_then(|step_index| self.schedule.steps.get(*step_index)).map(|step| step.at_ms);
         let end = self.pending_undos.iter().map(|(at_ms, ..)| *at_ms).min();
         [step, end].into_iter().flatten().min()
     }
@@ -56,65 +57,71 @@ impl Nemesis {
 
     /// Performs all actions that are due at `now_ms`. Expired faults are undone before new ones are injected.
     pub fn advance(&mut self, backend: &mut (impl FaultBackend + ?Sized), now_ms: u64) -> Vec<NemesisAction> {
-        let mut done = self.undo_expired_faults(backend, now_ms);
-        while let Some(place) = self.upcoming.front().copied() {
-            if self.step(place).at_ms > now_ms {
+        let mut actions = self.undo_expired_faults(backend, now_ms);
+        while let Some(step_index) = self.upcoming.front().copied() {
+            if self.step(step_index).at_ms > now_ms {
                 break;
             }
             self.upcoming.pop_front();
-            self.waiting.push(place);
+            self.waiting.push(step_index);
         }
-        for place in std::mem::take(&mut self.waiting) {
-            match self.step(place).trigger.map_or(Ok(true), |trigger| backend.is_triggered(&trigger)) {
-                Ok(true) => done.push(self.start_step(backend, place, now_ms)),
-                Ok(false) => self.waiting.push(place),
-                Err(why) => done.push(self.skip_step(place, why)),
+        for step_index in std::mem::take(&mut self.waiting) {
+            match self.step(step_index).trigger.map_or(Ok(true), |trigger| backend.is_triggered(&trigger)) {
+                Ok(true) => actions.push(self.start_step(backend, step_index, now_ms)),
+                Ok(false) => self.waiting.push(step_index),
+                Err(reason) => actions.push(self.skip_step(step_index, reason)),
             }
         }
-        done
+        actions
     }
 
     /// Ends the schedule and returns the steps that never started, as skipped. Active faults are left for the heal
     /// phase to undo.
     pub fn finish(&mut self) -> Vec<NemesisAction> {
-        let never: Vec<usize> = self.waiting.drain(..).chain(self.upcoming.drain(..)).collect();
+        let unstarted: Vec<usize> = self.waiting.drain(..).chain(self.upcoming.drain(..)).collect();
         self.pending_undos.clear();
-        never
+        unstarted
             .into_iter()
-            .map(|place| self.skip_step(place, "it was not due before the phase ended".to_owned()))
+            .map(|step_index| self.skip_step(step_index, "it was not due before the phase ended".to_owned()))
             .collect()
     }
 
-    fn step(&self, place: usize) -> &FaultStep {
-        &self.schedule.steps[place]
+    fn step(&self, step_index: usize) -> &FaultStep {
+        &self.schedule.steps[step_index]
     }
 
-    fn skip_step(&self, place: usize, reason: String) -> NemesisAction {
-        let fault = self.step(place).fault.clone();
-        NemesisAction { step: place, fault, is_end: false, result: InjectionResult::Skipped { why: reason } }
+    fn skip_step(&self, step_index: usize, reason: String) -> NemesisAction {
+        let fault = self.step(step_index).fault.clone();
+        NemesisAction { step: step_index, fault, is_end: false, result: InjectionResult::Skipped { why: reason } }
     }
 
-    fn start_step(&mut self, backend: &mut (impl FaultBackend + ?Sized), place: usize, now_ms: u64) -> NemesisAction {
-        let step = self.step(place);
+    fn start_step(
+        &mut self,
+        backend: &mut (impl FaultBackend + ?Sized),
+        step_index: usize,
+        now_ms: u64,
+    ) -> NemesisAction {
+        let step = self.step(step_index);
         let fault = step.fault.clone();
-        let length = step.duration_ms;
-        let applied = backend.inject(&fault, self.schedule.seed_for_step(step));
-        if let (InjectionResult::Installed { on, .. }, Some(length)) = (&applied, length)
+        let duration_ms = step.duration_ms;
+        let result = backend.inject(&fault, self.schedule.seed_for_step(step));
+        if let (InjectionResult::Installed { on, .. }, Some(duration_ms)) = (&result, duration_ms)
             && let Some(end) = fault.inverse(on)
         {
-            self.pending_undos.push((now_ms.saturating_add(length), place, end));
+            self.pending_undos.push((now_ms.saturating_add(duration_ms), step_index, end));
         }
-        NemesisAction { step: place, fault, is_end: false, result: applied }
+        NemesisAction { step: step_index, fault, is_end: false, result }
     }
 
     fn undo_expired_faults(&mut self, backend: &mut (impl FaultBackend + ?Sized), now_ms: u64) -> Vec<NemesisAction> {
-        let (mut over, open): (Vec<_>, Vec<_>) = self.pending_undos.drain(..).partition(|(at_ms, ..)| *at_ms <= now_ms);
-        self.pending_undos = open;
-        over.sort_by_key(|(at_ms, place, _)| (*at_ms, *place));
-        let ended = over.into_iter().map(|(_, step, fault)| {
-            let applied = backend.inject(&fault, self.schedule.seed);
-            NemesisAction { step, fault, is_end: true, result: applied }
+        let (mut expired, remaining): (Vec<_>, Vec<_>) =
+            self.pending_undos.drain(..).partition(|(at_ms, ..)| *at_ms <= now_ms);
+        self.pending_undos = remaining;
+        expired.sort_by_key(|(at_ms, step_index, _)| (*at_ms, *step_index));
+        let undo_actions = expired.into_iter().map(|(_, step, fault)| {
+            let result = backend.inject(&fault, self.schedule.seed);
+            NemesisAction { step, fault, is_end: true, result }
         });
-        ended.collect()
+        undo_actions.collect()
     }
 }

@@ -28,14 +28,14 @@ pub fn minimize(
     mut still_fails: impl FnMut(&FaultSchedule) -> bool,
     budget: u32,
 ) -> MinimizedSchedule {
-    let mut search = Shrinker { best: schedule.clone(), tried: BTreeSet::new(), tries: 0, budget };
+    let mut shrinker = Shrinker { best: schedule.clone(), tried: BTreeSet::new(), tries: 0, budget };
     loop {
-        let before = search.best.clone();
-        search.drop_steps(&mut still_fails);
-        search.simplify(&mut still_fails);
-        if search.best == before || search.is_budget_exhausted() {
-            let is_minimal = search.best == before && !search.is_budget_exhausted();
-            return MinimizedSchedule { schedule: search.best, tries: search.tries, is_minimal };
+        let before = shrinker.best.clone();
+        shrinker.drop_steps(&mut still_fails);
+        shrinker.simplify(&mut still_fails);
+        if shrinker.best == before || shrinker.is_budget_exhausted() {
+            let is_minimal = shrinker.best == before && !shrinker.is_budget_exhausted();
+            return MinimizedSchedule { schedule: shrinker.best, tries: shrinker.tries, is_minimal };
         }
     }
 }
@@ -75,36 +75,38 @@ impl Shrinker {
 
     /// Tries to remove consecutive steps, halving the chunk size after each pass.
     fn drop_steps(&mut self, still_fails: &mut impl FnMut(&FaultSchedule) -> bool) {
-        let mut size = self.best.steps.len().max(1);
-        while size > 0 && !self.is_budget_exhausted() {
-            let mut from = 0;
-            while from < self.best.steps.len() {
+        let mut chunk_size = self.best.steps.len().max(1);
+        while chunk_size > 0 && !self.is_budget_exhausted() {
+            let mut start = 0;
+            while start < self.best.steps.len() {
                 let mut candidate = self.best.clone();
-                candidate.steps.drain(from..(from + size).min(candidate.steps.len()));
+                candidate.steps.drain(start..(start + chunk_size).min(candidate.steps.len()));
                 if !self.try_candidate(candidate, still_fails) {
-                    from += size;
+                    start += chunk_size;
                 }
             }
-            size /= 2;
+            chunk_size /= 2;
         }
     }
 
     /// Replaces each step with a simpler one for as long as the schedule still fails, trying the largest change first.
     fn simplify(&mut self, still_fails: &mut impl FnMut(&FaultSchedule) -> bool) {
-        let mut place = 0;
-        while place < self.best.steps.len() && !self.is_budget_exhausted() {
-            let replaced = simpler_steps(&self.best.steps[place]).into_iter().map(|step| {
+        let mut index = 0;
+        while index < self.best.steps.len() && !self.is_budget_exhausted() {
+            let replaced = simpler_steps(&self.best.steps[index]).into_iter().map(|step| {
                 let mut steps = self.best.steps.clone();
-                steps[place] = step;
+                steps[index] = step;
                 steps
             });
-            let candidates: Vec<Vec<FaultStep>> = replaced.chain(with_shorter_gap(&self.best.steps, place)).collect();
-            let taken = candidates.into_iter().any(|steps| {
+            let candidates: Vec<Vec<FaultStep>> = replaced.chain(with_shorter_gap(&self.best.steps, index)).collect();
+            let is_simplified = candidates.into_iter().any(|steps| {
                 // Skip candidates that would change the order of the steps.
                 let is_ordered = steps.is_sorted_by_key(|step| step.at_ms);
                 is_ordered && self.try_candidate(FaultSchedule { seed: self.best.seed, steps }, still_fails)
             });
-            place += usize::from(!taken);
+            if !is_simplified {
+                index += 1;
+            }
         }
     }
 }
@@ -120,12 +122,12 @@ fn shorter_times(ms: u64) -> impl Iterator<Item = u64> {
 
 /// Returns variants with a shorter gap before the given step. All later steps move with it, because the failure may
 /// depend on their spacing.
-fn with_shorter_gap(steps: &[FaultStep], place: usize) -> Vec<Vec<FaultStep>> {
-    let before = place.checked_sub(1).map_or(0, |place| steps[place].at_ms);
-    let gap = steps[place].at_ms - before;
+fn with_shorter_gap(steps: &[FaultStep], index: usize) -> Vec<Vec<FaultStep>> {
+    let before = index.checked_sub(1).map_or(0, |index| steps[index].at_ms);
+    let gap = steps[index].at_ms - before;
     let moved = std::iter::once(0).filter(|_| gap > 0).chain(shorter_times(gap)).map(|shorter| {
         let mut steps = steps.to_vec();
-        steps[place..].iter_mut().for_each(|step| step.at_ms -= gap - shorter);
+        steps[index..].iter_mut().for_each(|step| step.at_ms -= gap - shorter);
         steps
     });
     moved.collect()
@@ -133,18 +135,18 @@ fn with_shorter_gap(steps: &[FaultStep], place: usize) -> Vec<Vec<FaultStep>> {
 
 /// Returns simpler variants of a step, simplest first. Each is strictly smaller, so shrinking cannot cycle.
 fn simpler_steps(step: &FaultStep) -> Vec<FaultStep> {
-    let with = |fault: Fault| FaultStep { fault, ..step.clone() };
-    let mut found = Vec::new();
+    let with_fault = |fault: Fault| FaultStep { fault, ..step.clone() };
+    let mut variants = Vec::new();
     if step.trigger.is_some() {
-        found.push(FaultStep { trigger: None, ..step.clone() });
+        variants.push(FaultStep { trigger: None, ..step.clone() });
     }
     let narrower = step.fault.target().map(narrower_targets).unwrap_or_default();
-    found.extend(narrower.into_iter().map(|target| with(step.fault.with_target(target))));
-    found.extend(weaker_fault(&step.fault).map(with));
+    variants.extend(narrower.into_iter().map(|target| with_fault(step.fault.with_target(target))));
+    variants.extend(weaker_fault(&step.fault).map(with_fault));
     let lengths = step.duration_ms.into_iter().flat_map(shorter_times).filter(|length| *length > 0);
-    found.extend(lengths.map(|length| FaultStep { duration_ms: Some(length), ..step.clone() }));
-    found.extend(shorter_times(step.at_ms).map(|at_ms| FaultStep { at_ms, ..step.clone() }));
-    found
+    variants.extend(lengths.map(|length| FaultStep { duration_ms: Some(length), ..step.clone() }));
+    variants.extend(shorter_times(step.at_ms).map(|at_ms| FaultStep { at_ms, ..step.clone() }));
+    variants
 }
 
 /// Returns targets that select fewer members: the parts of a union, or smaller random samples.
@@ -170,7 +172,7 @@ fn weaker_fault(fault: &Fault) -> Option<Fault> {
         Fault::ClockDrift { ppm, .. } => *ppm /= 2,
         _ => return None,
     }
-    let is_something = !matches!(
+    let has_effect = !matches!(
         weaker,
         Fault::Loss { percent: 0, .. }
             | Fault::Reorder { percent: 0, .. }
@@ -182,5 +184,5 @@ fn weaker_fault(fault: &Fault) -> Option<Fault> {
             | Fault::ClockJump { ms: 0, .. }
             | Fault::ClockDrift { ppm: 0, .. }
     );
-    is_something.then_some(weaker)
+    has_effect.then_some(weaker)
 }

@@ -48,7 +48,7 @@ impl FaultBackend for FakeBackend {
 }
 
 #[test]
-fn a_conductor_does_what_is_due_and_undoes_what_is_over() {
+fn the_nemesis_injects_due_faults_and_undoes_expired_ones() {
     let mut stage = FakeBackend::default();
     let lines = ["10ms for 20ms kill node-1+node-2", "15ms pause node-3", "40ms for 5ms train"];
     let mut conductor = Nemesis::new(FaultSchedule::new(1, steps(&lines)));
@@ -146,7 +146,7 @@ fn a_majority_is_never_down_at_once_unless_the_space_says_so() {
 }
 
 #[test]
-fn a_space_that_makes_no_sense_is_refused_by_field() {
+fn an_invalid_fault_space_is_rejected_by_field() {
     let refused = |space: FaultSpace| space.generate(1).unwrap_err().field;
     assert_eq!(refused(FaultSpace { kinds: Vec::new(), ..FaultSpace::default() }), "kinds");
     assert_eq!(refused(FaultSpace { steps_min: 9, steps_max: 3, ..FaultSpace::default() }), "steps_min");
@@ -205,7 +205,7 @@ fn shrinking_keeps_to_its_budget_and_to_what_fails() {
 }
 
 #[test]
-fn lines_of_a_person_are_read() {
+fn a_handwritten_schedule_is_parsed() {
     let text = "# a drill\nseed 7\n\n  2s for 500ms kill leader-of:users/3   # the leader\n1s when training 90% pause training-driver\n";
     let schedule: FaultSchedule = text.parse().unwrap();
     assert_eq!(schedule.seed, 7);

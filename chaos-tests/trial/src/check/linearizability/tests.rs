@@ -195,7 +195,7 @@ fn an_item_of_an_acked_event_is_not_shown_again() {
 }
 
 #[test]
-fn a_search_that_would_take_too_long_says_so() {
+fn a_search_over_its_budget_is_undecided() {
     let write = |place: u64| ObjectCall {
         id: place,
         called_us: 0,
@@ -281,7 +281,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(3_000))]
 
     #[test]
-    fn the_search_says_what_stateright_says(turns in thread_calls()) {
+    fn the_search_agrees_with_stateright(turns in thread_calls()) {
         prop_assert_eq!(is_linearizable_by_search(&turns), is_linearizable_by_stateright(&turns));
     }
 }

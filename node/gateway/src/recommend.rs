@@ -1,5 +1,5 @@
-//! The entry points for recommendation requests: admission, batching and the choice of a metadata snapshot. The stages of
-//! a request are in `docent-pipeline`.
+//! The entry points for recommendation requests: admission, batching and the choice of a metadata snapshot. The stages
+//! of a request are in `docent-pipeline`.
 //!
 //! | module | contents |
 //! |---|---|
@@ -38,8 +38,8 @@ impl Gateway {
     /// onboarding questions.
     ///
     /// # Errors
-    /// `Invalid`, naming the field; `NotFound` for an unknown scenario or item; `Unavailable` if no item shard responds.
-    /// Lesser failures degrade the response, and its coverage reports them.
+    /// `Invalid`, naming the field; `NotFound` for an unknown scenario or item; `Unavailable` if no item shard
+    /// responds. Lesser failures degrade the response, and its coverage reports them.
     pub async fn recommend(&self, request: RecommendRequest) -> Result<RecommendResponse> {
         let operation = match request.subject {
             QuerySubject::User(_) | QuerySubject::Basket(..) => Operation::Recommend,

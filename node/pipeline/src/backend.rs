@@ -75,7 +75,8 @@ pub trait PipelineBackend: Sync {
     /// Reads one item. Fails with `NotFound` only if no replica has it.
     fn find_item(&self, item_id: &ItemId, deadline: Deadline) -> impl Future<Output = Result<ItemState>> + Send;
 
-    /// Reserves memory for the metadata of items, and reads it. Items whose shard does not respond in time are left out.
+    /// Reserves memory for the metadata of items, and reads it. Items whose shard does not respond in time are left
+    /// out.
     fn fetch_items(
         &self,
         item_ids: &BTreeSet<ItemId>,

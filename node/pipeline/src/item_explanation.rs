@@ -233,7 +233,8 @@ fn explain_unselected_item(
     Finding::new(ExplainVerdict::Outranked, message)
 }
 
-/// The order in which retrieval returns candidates. Fields are compared from the top, and the smaller value comes first.
+/// The order in which retrieval returns candidates. Fields are compared from the top, and the smaller value comes
+/// first.
 #[derive(PartialEq, PartialOrd)]
 struct RetrievalOrder<'a> {
     is_fatigued: bool,

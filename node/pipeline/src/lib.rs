@@ -15,9 +15,9 @@
 //! Ranking has no stage of its own. Each item shard filters, scores, boosts and ranks its items in one scan (see
 //! `docent-serving`), so that only its best candidates cross the network.
 //!
-//! A stage reads the immutable [`QueryContext`] and the outputs of earlier stages, and returns its own output. Warnings,
-//! shard coverage and timings go into a `QueryReport`. Each stage has a tracing span at debug level, without fields,
-//! so that no user id reaches a log. All access to the cluster goes through a [`PipelineBackend`].
+//! A stage reads the immutable [`QueryContext`] and the outputs of earlier stages, and returns its own output.
+//! Warnings, shard coverage and timings go into a `QueryReport`. Each stage has a tracing span at debug level, without
+//! fields, so that no user id reaches a log. All access to the cluster goes through a [`PipelineBackend`].
 //!
 //! | module | contents |
 //! |---|---|

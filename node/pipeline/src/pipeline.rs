@@ -11,7 +11,8 @@ use docent_types::query::{RecommendResponse, RecommendedItem};
 use docent_types::{Error, ErrorKind, ItemId, Result};
 use std::collections::BTreeMap;
 
-/// The most fetch rounds for one page. Each round fills a position or finds a capped value, and most do both many times.
+/// The most fetch rounds for one page. Each round fills a position or finds a capped value, and most do both many
+/// times.
 const MAX_FETCH_ROUNDS: u32 = 128;
 
 /// Runs a request through all stages.

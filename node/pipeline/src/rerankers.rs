@@ -1,8 +1,8 @@
 //! Re-ranking: fills a page one position at a time from a pool of the best candidates (decision 0048).
 //!
 //! For each position, every eligible candidate starts with its relevance. The enabled [`Reranker`]s adjust these scores
-//! in the order of the list below, the highest score wins, and each re-ranker may then replace the winner. Pins and caps
-//! decide beforehand which candidates are eligible, so no re-ranker can break them.
+//! in the order of the list below, the highest score wins, and each re-ranker may then replace the winner. Pins and
+//! caps decide beforehand which candidates are eligible, so no re-ranker can break them.
 //!
 //! To add a re-ranker, write one file in `rerankers/` and add one line to the list.
 

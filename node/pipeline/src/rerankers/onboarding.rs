@@ -1,5 +1,5 @@
-//! Onboarding: chooses items to ask a new user about, so that they represent as much of the popular catalog as possible.
-//! This is greedy facility location (Nemhauser, Wolsey and Fisher 1978).
+//! Onboarding: chooses items to ask a new user about, so that they represent as much of the popular catalog as
+//! possible. This is greedy facility location (Nemhauser, Wolsey and Fisher 1978).
 //!
 //! The candidates' scores must be their popularity. This re-ranker replaces the scores of those before it in the list.
 

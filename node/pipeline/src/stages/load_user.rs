@@ -23,11 +23,13 @@ const MAX_USER_READS: usize = 6;
 
 /// What all later stages know about the user. A request without a user has one too.
 pub(crate) struct UserContext {
-    /// The model version that serves the request, or 0 if no model is live. A traffic split makes it depend on the user.
+    /// The model version that serves the request, or 0 if no model is live. A traffic split makes it depend on the
+    /// user.
     pub(crate) model_version: u64,
     /// `None` if the request has no user, or if the user's state could not be read.
     pub(crate) resolved: Option<ResolvedUser>,
-    /// The items that the user has blocked, sorted. `None` if they could not be read, in which case no item may be shown.
+    /// The items that the user has blocked, sorted. `None` if they could not be read, in which case no item may be
+    /// shown.
     pub(crate) blocks: Option<Vec<ItemId>>,
     /// Rejects the user's own items. Empty unless the request has a user and `exclude_own` applies.
     pub(crate) exclude_own_filter: ItemFilter,
@@ -56,7 +58,8 @@ pub(crate) struct UserHistory {
     pub(crate) ignored_context_keys: Vec<String>,
     /// The seen items to exclude, by item shard.
     pub(crate) seen: Vec<(ShardId, Fingerprints)>,
-    /// An even sample of the user's interactions: `true` for a like, `false` for a dislike. Empty unless a re-ranker needs them.
+    /// An even sample of the user's interactions: `true` for a like, `false` for a dislike. Empty unless a re-ranker
+    /// needs them.
     pub(crate) interactions: Vec<(ItemId, bool)>,
 }
 

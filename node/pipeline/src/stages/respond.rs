@@ -46,8 +46,8 @@ pub(crate) fn build_response(
     }
 }
 
-/// Warns about rules that are valid but probably mistaken: those that name an attribute that no item has, compare values
-/// of different types, or cap by a value that no item of the page has.
+/// Warns about rules that are valid but probably mistaken: those that name an attribute that no item has, compare
+/// values of different types, or cap by a value that no item of the page has.
 fn warn_about_ineffective_rules(rules: &CompiledRules, items: &[RecommendedItem], report: &mut QueryReport) {
     for name in &report.coverage.absent_attributes {
         report.warnings.push(format!("no item has the attribute {name}; is it misspelt?"));

@@ -100,7 +100,7 @@ impl<'a> ImportTarget<'a> {
 
     /// Turns the response to a batch of `count` updates into their outcomes.
     fn to_update_result(
-        &self,
+        self,
         response: Result<v1::ImportUpdatesResponse, Error>,
         count: usize,
     ) -> Result<BatchResult, Error> {

@@ -146,7 +146,7 @@ impl JsonlEventSource {
         Ok(JsonlEventSource { file, reader, mapper, has_untyped_events: false })
     }
 
-    fn to_row(&mut self, line: u64, object: Result<JsonObject, RejectReason>) -> SourceRow<Event> {
+    fn convert_row(&mut self, line: u64, object: Result<JsonObject, RejectReason>) -> SourceRow<Event> {
         match object.and_then(|object| self.mapper.read_event(object)) {
             Ok((event, is_rating)) => {
                 let defaults = &self.file.defaults;
@@ -185,7 +185,7 @@ impl ImportSource for JsonlEventSource {
     }
 
     fn next_row(&mut self) -> Result<Option<SourceRow<Event>>> {
-        Ok(self.reader.next_object()?.map(|SourceRow { line, record }| self.to_row(line, record)))
+        Ok(self.reader.next_object()?.map(|SourceRow { line, record }| self.convert_row(line, record)))
     }
 }
 

@@ -120,11 +120,16 @@ mod tests {
         assert_eq!(RankingMetrics::from_list(&[1], &[], 3), RankingMetrics::default());
     }
 
-    /// Compares with the independent `evaluate.py`. The test is skipped if that script is not present.
+    /// Compares with the independent `evaluate.py`. The test is skipped unless `DOCENT_DATASETS` holds that script.
     #[test]
     #[allow(clippy::disallowed_methods, reason = "the test runs an external reference evaluator")]
     fn metrics_equal_those_of_the_reference_evaluator_to_six_digits() {
-        let evaluator = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../shared/data/evaluate.py");
+        let Ok(datasets) = std::env::var("DOCENT_DATASETS") else {
+            eprintln!("skipped: DOCENT_DATASETS is not set");
+            return;
+        };
+        let evaluator = format!("{datasets}/evaluate.py");
+        let evaluator = evaluator.as_str();
         let folder = tempfile::tempdir().unwrap();
         let (mut predicted, mut test) = (String::new(), String::new());
         let mut sums = [RankingMetrics::default(); 2];

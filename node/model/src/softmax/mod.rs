@@ -29,18 +29,18 @@
 //! on the worker that owns the item. A user's history stays on the user's worker.
 //!
 //! 1. *Once per job*, owners publish the [`negative_sampling::sampling_mass`] of each virtual worker of items, and user
-//!   workers publish their numbers of positives. Every worker can then compute the [`plan::steps_per_epoch`] and how
-//!   many negatives each virtual worker of items draws in a step
-//!   ([`negative_sampling::VirtualWorkerSampler::sample_counts`]). Only the owner knows which items are drawn
-//!   ([`negative_sampling::NegativeSampler::sample`]).
+//!    workers publish their numbers of positives. Every worker can then compute the [`plan::steps_per_epoch`] and how
+//!    many negatives each virtual worker of items draws in a step
+//!    ([`negative_sampling::VirtualWorkerSampler::sample_counts`]). Only the owner knows which items are drawn
+//!    ([`negative_sampling::NegativeSampler::sample`]).
 //! 2. *In each epoch*, a virtual worker of users shuffles its users and spreads them evenly over the steps
-//!   ([`plan::assign_batches`]). All have the same number of steps, so a small one has small or empty batches.
+//!    ([`plan::assign_batches`]). All have the same number of steps, so a small one has small or empty batches.
 //! 3. *In each step*, a user worker pulls the rows of its batches' history items, and from every owner the weighted
-//!   negatives ([`negatives::SampledNegatives`], shared by all virtual workers). Each virtual worker computes a
-//!   [`negatives::GradientPush`], and these are summed along the [`crate::reduction_tree`] as far as the worker has
-//!   complete subtrees ([`step::SoftmaxStep::compute_gradients`]). Each owner is sent its rows of these roots.
+//!    negatives ([`negatives::SampledNegatives`], shared by all virtual workers). Each virtual worker computes a
+//!    [`negatives::GradientPush`], and these are summed along the [`crate::reduction_tree`] as far as the worker has
+//!    complete subtrees ([`step::SoftmaxStep::compute_gradients`]). Each owner is sent its rows of these roots.
 //! 4. An owner waits for all 64 leaves, [finishes the sum](negatives::GradientPush::reduce_roots) and [applies
-//!   it](adagrad::AdagradTable::apply) once.
+//!    it](adagrad::AdagradTable::apply) once.
 //!
 //! **Results do not depend on the worker assignment.** Within a virtual worker, an item's gradient is summed in batch
 //! order. Across virtual workers it is summed along the tree, skipping those that lack the item, so an owner's rows can

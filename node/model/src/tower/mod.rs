@@ -14,14 +14,14 @@
 //! The loss and the steps are those of [`crate::softmax`], whose contract gains four points:
 //!
 //! 1. The driver keeps the [`DenseWeights`] with their optimizer state ([`adam`]) and sends them to all workers before
-//!   each step.
+//!    each step.
 //! 2. An owner serves the item tower's outputs in place of the rows ([`items::ItemTower::outputs`]), so the messages
-//!   between workers keep their shape.
+//!    between workers keep their shape.
 //! 3. A user worker also pushes the gradient of the user tower's weights
-//!   ([`crate::softmax::negatives::GradientPush::dense`]).
+//!    ([`crate::softmax::negatives::GradientPush::dense`]).
 //! 4. An owner backpropagates the summed gradients through the item tower ([`items::ItemTower::gradients`]), one
-//!   virtual worker of items at a time, and applies them to its rows. The gradients of the item side's dense weights
-//!   are summed over a second reduction tree, whose leaves are the virtual workers of items.
+//!    virtual worker of items at a time, and applies them to its rows. The gradients of the item side's dense weights
+//!    are summed over a second reduction tree, whose leaves are the virtual workers of items.
 //!
 //! Results do not depend on the worker assignment, for the same reasons as in [`crate::softmax`]. Dense gradients are
 //! summed in `f32` within a virtual worker and in `f64` over the trees.

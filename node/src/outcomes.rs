@@ -38,9 +38,11 @@ pub(crate) async fn count_outcomes(
 ) -> Result<OutcomesByGroup> {
     let lock = async { Ok(users.outcomes_cache.clone().lock_owned().await) };
     let mut cached = deadline.run_with_timeout("counting clicks and purchases", lock).await?;
-    let (schema, slots) = (user_queries.schema(), replica.slots);
+    let schema = user_queries.schema();
+    let slots = replica.slots;
     let count_or_reuse = move |view: &dyn StateView| {
-        let (key, started_at) = ((tenant.clone(), since_ms, schema.revision), Instant::now());
+        let key = (tenant.clone(), since_ms, schema.revision);
+        let started_at = Instant::now();
         if let Some(count) = cached.as_ref().filter(|count| count.key == key && started_at < count.valid_until) {
             return Ok(count.outcomes.clone());
         }

@@ -26,8 +26,8 @@ fn channel(shown: &Value, name: &str) -> Result<[f64; 3]> {
     Ok([unit, weight, slope])
 }
 
-fn live(lab: &TestCluster) -> Result<Value> {
-    let (_, body) = lab.client(0).get("/v1/models")?;
+fn live(cluster: &TestCluster) -> Result<Value> {
+    let (_, body) = cluster.client(0).get("/v1/models")?;
     let models = body["models"].as_array().context("no models")?;
     models.iter().find(|model| model["state"] == "live").cloned().context("no live model")
 }
@@ -35,23 +35,23 @@ fn live(lab: &TestCluster) -> Result<Value> {
 /// Trains a blend of the graph filter and sampled softmax and compares what it recommends, through every node, with
 /// `ln(1 + g / (h unit)) + w cosine / unit + w' ln(1 + positives)` over all items, each weight `base + slope ln(h / 20)`.
 pub(crate) fn compare_with_formula(
-    lab: &TestCluster,
+    cluster: &TestCluster,
     of_softmax: &VectorModelExport,
     steps: &[&str],
 ) -> Result<Vec<(u64, String)>> {
     let of_graph = graph::flags(FORMULA);
     let mut command = vec!["train", "--force", "--wait", "--algorithm", "blend", "--blend-with", "softmax"];
     command.extend(of_graph.iter().map(String::as_str).chain(steps.iter().copied()));
-    lab.run_cli(&command)?;
-    let shown = live(lab)?;
+    cluster.run_cli(&command)?;
+    let shown = live(cluster)?;
     let [graph, with, popularity] = ["graph", "with", "popularity"].map(|name| channel(&shown, name));
     let ([unit, ..], [temperature, with, with_slope], [_, popular, popular_slope]) = (graph?, with?, popularity?);
     ensure!([with, with_slope, popular, popular_slope] != [0.0; 4], "nothing was blended: {shown}");
-    let histories = graph::histories(lab)?;
+    let histories = graph::histories(cluster)?;
     let weights = graph::weights(&histories, FORMULA);
     let mut positives: BTreeMap<&str, f64> = BTreeMap::new();
     histories.values().flat_map(|user| &user.positives).for_each(|item| *positives.entry(item).or_default() += 1.0);
-    let clients: Vec<NodeClient> = (0..lab.nodes.len()).map(|i| lab.client(i)).collect();
+    let clients: Vec<NodeClient> = (0..cluster.nodes.len()).map(|i| cluster.client(i)).collect();
     let mut compared = 0;
     let users = histories.iter().filter(|(user, _)| of_softmax.users.contains_key(*user)).take(60);
     for (i, (user, history)) in users.enumerate() {
@@ -69,9 +69,9 @@ pub(crate) fn compare_with_formula(
         let scores: BTreeMap<&str, f64> = unseen.map(|item| (item.0.as_str(), score(item))).collect();
         let mut expected: Vec<f64> = scores.values().copied().collect();
         expected.sort_by(|a, b| b.total_cmp(a));
-        let answer = clients[i % clients.len()].recommend(user, 20)?;
-        ensure!((0..20).all(|at| source(&answer, at) == "model"), "user {user}: {answer}");
-        for ((item, score), at_this_rank) in answered(&answer).iter().zip(&expected) {
+        let response = clients[i % clients.len()].recommend(user, 20)?;
+        ensure!((0..20).all(|at| source(&response, at) == "model"), "user {user}: {response}");
+        for ((item, score), at_this_rank) in answered(&response).iter().zip(&expected) {
             let of_formula = scores.get(item.as_str()).with_context(|| format!("user {user}: {item} has no score"))?;
             // Items with nearly equal scores may swap positions.
             for expected in [of_formula, at_this_rank] {
@@ -82,49 +82,51 @@ pub(crate) fn compare_with_formula(
         }
     }
     ensure!(compared >= 600, "only {compared} items were compared");
-    part_hashes(lab)
+    part_hashes(cluster)
 }
 
 #[test]
 fn a_blend_follows_clicks_and_take_downs_explains_itself_and_says_what_it_weighs() {
-    let lab = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
-    lab.run_cli(&["import", "generated", "--users", "600", "--items", "300", "--events", "12000", "--seed", "5"])
+    let cluster = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
+    cluster
+        .run_cli(&["import", "generated", "--users", "600", "--items", "300", "--events", "12000", "--seed", "5"])
         .unwrap();
-    lab.run_cli(&[
-        "train",
-        "--algorithm",
-        "blend",
-        "--dim",
-        "8",
-        "--epochs",
-        "3",
-        "--split",
-        "random",
-        "--force",
-        "--wait",
-    ])
-    .unwrap();
-    let shown: Value = serde_json::from_str(&lab.run_cli(&["--output", "json", "evaluate", "1"]).unwrap()).unwrap();
+    cluster
+        .run_cli(&[
+            "train",
+            "--algorithm",
+            "blend",
+            "--dim",
+            "8",
+            "--epochs",
+            "3",
+            "--split",
+            "random",
+            "--force",
+            "--wait",
+        ])
+        .unwrap();
+    let shown: Value = serde_json::from_str(&cluster.run_cli(&["--output", "json", "evaluate", "1"]).unwrap()).unwrap();
     assert!(shown["metrics"]["ndcg@20"].as_f64().unwrap() > 0.05, "{shown}");
     assert_eq!(channel(&shown, "graph").unwrap()[1..], [1.0, 0.0]);
-    assert!(lab.run_cli(&["evaluate", "1"]).unwrap().contains("channel of the blend"));
+    assert!(cluster.run_cli(&["evaluate", "1"]).unwrap().contains("channel of the blend"));
     let settings = &shown["settings"];
     assert_eq!((&settings["blend_with"], &settings["dim"]), (&json!("ials"), &json!(8)), "{shown}");
 
-    let clients: Vec<NodeClient> = (0..3).map(|i| lab.client(i)).collect();
+    let clients: Vec<NodeClient> = (0..3).map(|i| cluster.client(i)).collect();
     assert_eq!(source(&clients[0].recommend("newcomer", 5).unwrap(), 0), "popular");
     let clicked = item_ids(&clients[0].get("/v1/popular?n=1").unwrap().1).remove(0);
     let event = json!({ "event_id": "e", "user_id": "newcomer", "item_id": clicked, "type": "like" });
     clients[0].ingest(&[event]).unwrap();
-    let answer = clients[1].recommend_with(json!({ "user_id": "newcomer", "n": 5, "explain": true })).unwrap();
-    assert_eq!(source(&answer, 0), "model", "{answer}");
-    let reasons = answer["items"][0]["reasons"].as_array().unwrap();
-    assert_eq!((reasons.len(), &reasons[0]["item_id"]), (1, &json!(clicked)), "{answer}");
+    let response = clients[1].recommend_with(json!({ "user_id": "newcomer", "n": 5, "explain": true })).unwrap();
+    assert_eq!(source(&response, 0), "model", "{response}");
+    let reasons = response["items"][0]["reasons"].as_array().unwrap();
+    assert_eq!((reasons.len(), &reasons[0]["item_id"]), (1, &json!(clicked)), "{response}");
     let similar = clients[2].get(&format!("/v1/items/{clicked}/similar?n=5")).unwrap().1;
     assert_eq!((source(&similar, 0), item_ids(&similar).len()), ("similar", 5), "{similar}");
 
     // Once a take-down is acknowledged, no node may return the item from any channel until it is restored.
-    let best = item_ids(&answer).remove(0);
+    let best = item_ids(&response).remove(0);
     let (status, body) = clients[2].post(&format!("/v1/items/{best}:take-down"), &json!({})).unwrap();
     assert_eq!(status, 200, "{body}");
     for client in &clients {
@@ -144,6 +146,6 @@ fn a_blend_follows_clicks_and_take_downs_explains_itself_and_says_what_it_weighs
         let refused = clients[0].post("/v1/jobs", &settings).unwrap();
         assert_eq!((refused.0, &refused.1["error"]["field"]), (400, &json!(field)), "{}", refused.1);
     }
-    let refused = lab.run_cli(&["export", "vectors", "--keyspace", "users"]).unwrap_err().to_string();
+    let refused = cluster.run_cli(&["export", "vectors", "--keyspace", "users"]).unwrap_err().to_string();
     assert!(refused.contains("ranks by more than vectors"), "{refused}");
 }

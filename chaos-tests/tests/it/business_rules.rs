@@ -42,31 +42,31 @@ pub(crate) fn eventually(what: &str, holds: impl Fn() -> bool) {
 }
 
 fn shop() -> TestCluster {
-    let lab = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
+    let cluster = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
     let item = |at: usize| {
         let id = format!("i{at}");
         let attributes = json!({ "price": price(&id), "brand": brand(&id), "seller": format!("u{}", at % 3) });
         json!({ "item_id": id, "attributes": attributes })
     };
-    must(lab.client(0).put("/v1/items", &json!({ "items": (0..ITEMS).map(item).collect::<Vec<_>>() })));
+    must(cluster.client(0).put("/v1/items", &json!({ "items": (0..ITEMS).map(item).collect::<Vec<_>>() })));
     let events = (0..200).flat_map(|user| {
         let event = move |(item, at): (String, u64)| {
             json!({ "user_id": format!("u{user}"), "item_id": item, "type": "like", "timestamp": at * 1_000 })
         };
         likes(user).into_iter().zip(1_790_000_000..).map(event)
     });
-    lab.client(0).ingest(&events.collect::<Vec<_>>()).unwrap();
-    train(&lab, "ials --dim 8 --holdout 0");
-    lab
+    cluster.client(0).ingest(&events.collect::<Vec<_>>()).unwrap();
+    train(&cluster, "ials --dim 8 --holdout 0");
+    cluster
 }
 
 /// Trains a model, and waits until every node serves it and has up-to-date popularity counts.
-fn train(lab: &TestCluster, flags: &str) {
-    let version = |node| ask(&lab.client(node), json!({}))["model"]["version"].as_u64();
+fn train(cluster: &TestCluster, flags: &str) {
+    let version = |node| ask(&cluster.client(node), json!({}))["model"]["version"].as_u64();
     let before = version(0);
-    lab.run_cli(&format!("train --wait --force --algorithm {flags}").split(' ').collect::<Vec<_>>()).unwrap();
+    cluster.run_cli(&format!("train --wait --force --algorithm {flags}").split(' ').collect::<Vec<_>>()).unwrap();
     let counted = |node| {
-        let popular = must(lab.client(node).get("/v1/popular?n=1000&window=3660d"));
+        let popular = must(cluster.client(node).get("/v1/popular?n=1000&window=3660d"));
         scored(&popular).iter().map(|(_, people)| people).sum::<f32>() >= 2_400.0
     };
     eventually("trained and counted", || (0..3).all(|node| version(node) > before && counted(node)));
@@ -78,9 +78,9 @@ fn ask(client: &NodeClient, mut request: Value) -> Value {
     client.recommend_with(request).unwrap()
 }
 
-fn scored(answer: &Value) -> Vec<(String, f32)> {
-    let scores = answer["items"].as_array().unwrap().iter().map(|item| item["score"].as_f64().unwrap() as f32);
-    item_ids(answer).into_iter().zip(scores).collect()
+fn scored(response: &Value) -> Vec<(String, f32)> {
+    let scores = response["items"].as_array().unwrap().iter().map(|item| item["score"].as_f64().unwrap() as f32);
+    item_ids(response).into_iter().zip(scores).collect()
 }
 
 fn first(ranking: &[String], n: usize, mut keep: impl FnMut(&str) -> bool) -> Vec<String> {
@@ -89,7 +89,7 @@ fn first(ranking: &[String], n: usize, mut keep: impl FnMut(&str) -> bool) -> Ve
 
 #[test]
 fn every_form_of_steering_equals_brute_force_with_every_kind_of_model() {
-    let lab = shop();
+    let cluster = shop();
     for flags in [
         None,
         Some("graph --holdout 0"),
@@ -97,12 +97,12 @@ fn every_form_of_steering_equals_brute_force_with_every_kind_of_model() {
         Some("blend --blend-with ials --dim 8"),
         Some("hybrid --dim 8"),
     ] {
-        flags.into_iter().for_each(|flags| train(&lab, flags));
-        let ranking = item_ids(&ask(&lab.client(0), json!({ "n": 1_000 })));
+        flags.into_iter().for_each(|flags| train(&cluster, flags));
+        let ranking = item_ids(&ask(&cluster.client(0), json!({ "n": 1_000 })));
         assert_eq!(ranking.len(), ITEMS - likes(1).len(), "{flags:?}");
-        filters(&lab.client(0), &ranking);
-        emphasis(&lab.client(1), &ranking);
-        other_questions(&lab.client(2), &ranking);
+        filters(&cluster.client(0), &ranking);
+        emphasis(&cluster.client(1), &ranking);
+        other_questions(&cluster.client(2), &ranking);
     }
 }
 
@@ -189,29 +189,30 @@ fn other_questions(client: &NodeClient, ranking: &[String]) {
 
 #[test]
 fn pages_make_up_the_long_list_and_repeat_nothing_when_the_model_changes() {
-    let lab = shop();
+    let cluster = shop();
     let steered =
         json!({ "pins": [{ "item_id": "i7", "position": 9 }], "caps": [{ "by": "brand", "max": 3, "within": 12 }] });
-    must(lab.client(0).put("/v1/scenarios/feed", &steered));
+    must(cluster.client(0).put("/v1/scenarios/feed", &steered));
     let pages = |between: &dyn Fn(usize)| {
-        let (mut all, mut cursor) = (Vec::new(), String::new());
+        let mut all = Vec::new();
+        let mut cursor = String::new();
         for page in 0..ITEMS {
-            let answer =
-                must(lab.client(page % 3).get(&format!("/v1/users/u1/recommendations?scenario=feed&n=7{cursor}")));
-            all.extend(item_ids(&answer));
-            let Some(next) = answer["cursor"].as_str() else { break };
+            let response =
+                must(cluster.client(page % 3).get(&format!("/v1/users/u1/recommendations?scenario=feed&n=7{cursor}")));
+            all.extend(item_ids(&response));
+            let Some(next) = response["cursor"].as_str() else { break };
             cursor = format!("&cursor={next}");
             between(page);
         }
         all
     };
-    let mut whole = item_ids(&ask(&lab.client(0), json!({ "scenario": "feed", "n": 1_000 })));
+    let mut whole = item_ids(&ask(&cluster.client(0), json!({ "scenario": "feed", "n": 1_000 })));
     assert_eq!(pages(&|_| ()), whole);
     let mut changed = pages(&|page| {
         if page == 2 {
             let likes: Vec<Value> = whole[..9].iter().map(|id| json!({ "user_id": "fan", "item_id": id })).collect();
-            lab.client(0).ingest(&likes).unwrap();
-            train(&lab, "graph --holdout 0");
+            cluster.client(0).ingest(&likes).unwrap();
+            train(&cluster, "graph --holdout 0");
         }
     });
     assert_ne!(changed, whole);
@@ -220,17 +221,17 @@ fn pages_make_up_the_long_list_and_repeat_nothing_when_the_model_changes() {
     assert_eq!(changed, whole, "each item exactly once");
 
     // With one item per brand a page has only five items, but paging must still reach every item.
-    must(lab.client(0).put("/v1/scenarios/feed", &json!({ "caps": [{ "by": "brand", "max": 1 }] })));
+    must(cluster.client(0).put("/v1/scenarios/feed", &json!({ "caps": [{ "by": "brand", "max": 1 }] })));
     assert_eq!(pages(&|_| ()).len(), whole.len());
 }
 
 #[test]
 fn every_item_has_an_explanation_that_agrees_with_the_list() {
-    let lab = shop();
-    let client = lab.client(0);
+    let cluster = shop();
+    let client = cluster.client(0);
     must(client.put("/v1/users/u1/blocks", &json!({ "item_ids": ["i2"] })));
     must(client.patch("/v1/items/i3", &json!({ "expires_at": "2020-01-01T00:00:00Z" })));
-    lab.run_cli(&["items", "take-down", "i4"]).unwrap();
+    cluster.run_cli(&["items", "take-down", "i4"]).unwrap();
     let mut home = json!({ "filter": "price < 90 and brand != 3", "exclude_own": "seller", "n": 5 });
     must(client.put("/v1/scenarios/uncapped", &home));
     home["caps"] = json!([{ "by": "brand", "max": 2 }]);
@@ -250,9 +251,13 @@ fn every_item_has_an_explanation_that_agrees_with_the_list() {
             (_, rank) if rank < place(&ranking, &list[4]) => ("capped", None, rank),
             (_, rank) => ("outranked", None, rank),
         };
-        let why = must(client.get(&format!("/v1/explain/u1/{id}?scenario=home&exclude_ids=i5")));
-        assert_eq!(json!([why["verdict"], why["clause"], why["rank"]]), json!([verdict, clause, rank]), "{id}: {why}");
-        assert!(id != list[0] || why["scored"]["reasons"][0]["item_id"].is_string(), "{why}");
+        let reason = must(client.get(&format!("/v1/explain/u1/{id}?scenario=home&exclude_ids=i5")));
+        assert_eq!(
+            json!([reason["verdict"], reason["clause"], reason["rank"]]),
+            json!([verdict, clause, rank]),
+            "{id}: {reason}"
+        );
+        assert!(id != list[0] || reason["scored"]["reasons"][0]["item_id"].is_string(), "{reason}");
         verdicts.insert(verdict);
     }
     assert_eq!(verdicts.len(), 10, "{verdicts:?}");
@@ -273,16 +278,16 @@ fn edition(revision: u64) -> Value {
 #[test]
 fn no_list_mixes_two_revisions_of_a_scenario_and_exclusions_hold_with_a_node_dead() {
     const LAST: u64 = 40;
-    let mut lab = shop();
-    let clients = [lab.client(0), lab.client(1)];
+    let mut cluster = shop();
+    let clients = [cluster.client(0), cluster.client(1)];
     let blocked = [0, 1].map(|revision| item_ids(&ask(&clients[0], edition(revision)))[0].clone());
     must(clients[0].put("/v1/users/u1/blocks", &json!({ "item_ids": blocked })));
     let lists = [0, 1].map(|revision| item_ids(&ask(&clients[0], edition(revision))));
     assert!(lists.concat().iter().all(|id| !blocked.contains(id) && !likes(1).contains(id) && number(id) % 3 != 1));
     let check = |client: &NodeClient| {
-        let answer = ask(client, json!({ "scenario": "home", "deadline_ms": 30_000 }));
-        let revision = answer["scenario"]["revision"].as_u64().unwrap();
-        assert_eq!(item_ids(&answer), lists[revision as usize % 2], "{answer}");
+        let response = ask(client, json!({ "scenario": "home", "deadline_ms": 30_000 }));
+        let revision = response["scenario"]["revision"].as_u64().unwrap();
+        assert_eq!(item_ids(&response), lists[revision as usize % 2], "{response}");
         revision
     };
     must(clients[0].put("/v1/scenarios/home", &edition(1)));
@@ -298,7 +303,7 @@ fn no_list_mixes_two_revisions_of_a_scenario_and_exclusions_hold_with_a_node_dea
         for revision in 2..=LAST {
             assert_eq!(must(clients[0].put("/v1/scenarios/home", &edition(revision)))["revision"], revision);
             if revision == LAST / 2 {
-                lab.nodes[2].kill().unwrap();
+                cluster.nodes[2].kill().unwrap();
             }
             assert_eq!(check(&clients[0]), revision);
         }
@@ -308,13 +313,13 @@ fn no_list_mixes_two_revisions_of_a_scenario_and_exclusions_hold_with_a_node_dea
     let is_gone = |client: &NodeClient| !item_ids(&ask(client, json!({ "scenario": "home" }))).contains(&lists[0][0]);
     must(clients[0].patch(&format!("/v1/items/{}", lists[0][0]), &json!({ "attributes": { "price": -1 } })));
     eventually("repriced", || clients.iter().all(is_gone));
-    lab.kill_all_and_restart().unwrap();
+    cluster.kill_all_and_restart().unwrap();
     eventually("found by its new price", || {
-        item_ids(&ask(&lab.client(2), json!({ "filter": "price < 0" }))) == lists[0][..1]
+        item_ids(&ask(&cluster.client(2), json!({ "filter": "price < 0" }))) == lists[0][..1]
     });
-    assert!(is_gone(&lab.client(2)));
-    must(lab.client(0).delete("/v1/scenarios/home"));
-    assert_eq!(lab.client(0).get("/v1/popular?scenario=home").unwrap().0, 404);
+    assert!(is_gone(&cluster.client(2)));
+    must(cluster.client(0).delete("/v1/scenarios/home"));
+    assert_eq!(cluster.client(0).get("/v1/popular?scenario=home").unwrap().0, 404);
 }
 
 /// The code blocks of `docs/steering.md`, each with the texts that it must print and those that it must not.

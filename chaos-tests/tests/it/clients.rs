@@ -57,15 +57,16 @@ fn fill(client: &NodeClient) {
 
 /// Sends normal queries and events through two nodes, for at least the minimum time and for as long as the flag is set.
 fn others(clients: &[NodeClient], goes_on: &AtomicBool) -> LoadResult {
-    let begun = Instant::now();
+    let started = Instant::now();
     let send = |number: usize| {
-        let (client, user) = (&clients[number % 2], format!("u{}", number % 50));
+        let client = &clients[number % 2];
+        let user = format!("u{}", number % 50);
         match number % 4 {
             0 | 1 => client.recommend(&user, 1).map(drop),
             _ => client.ingest(&[json!({ "user_id": user, "item_id": format!("i{}", number % ITEMS) })]).map(drop),
         }
     };
-    let is_wanted = |_| begun.elapsed() < WATCHED || goes_on.load(Ordering::Relaxed);
+    let is_wanted = |_| started.elapsed() < WATCHED || goes_on.load(Ordering::Relaxed);
     load::open_loop_while(15.0, 100, is_wanted, send).unwrap()
 }
 
@@ -93,12 +94,12 @@ fn connect(addr: &str) -> TcpStream {
 
 /// Opens many connections that send nothing, and some that stop in the middle of a request's first bytes.
 fn crowd(addr: &str) -> Vec<TcpStream> {
-    let begun: [&[u8]; 4] = [b"GE", b"GET /v1/popular HTTP/1.1\r\nhost: 127", b"PRI * HTTP/2.0\r\n", b"docent bu"];
+    let started: [&[u8]; 4] = [b"GE", b"GET /v1/popular HTTP/1.1\r\nhost: 127", b"PRI * HTTP/2.0\r\n", b"docent bu"];
     let connect_one = |number: usize| {
         let mut socket = connect(addr);
         if number < STALLED {
             // The server may already have evicted this connection.
-            let _closed = socket.write_all(begun[number % begun.len()]);
+            let _closed = socket.write_all(started[number % started.len()]);
         }
         socket
     };
@@ -137,8 +138,8 @@ fn unread(addr: &str) -> Vec<TcpStream> {
 /// Requests large responses, and reads them too slowly to ever finish.
 fn hardly_read(addr: &str) -> Vec<TcpStream> {
     let mut sockets = unread(addr);
-    let begun = Instant::now();
-    while begun.elapsed() < WATCHED {
+    let started = Instant::now();
+    while started.elapsed() < WATCHED {
         sockets.iter_mut().for_each(|socket| drop(socket.read(&mut [0; SLOW_BYTES])));
         std::thread::sleep(Duration::from_secs(1)); // what makes them slow
     }
@@ -170,10 +171,10 @@ impl ExtraLoadImpact {
 
 /// Runs an attack, and asserts that other clients are served and that every member keeps running within its memory
 /// bound.
-fn beside(lab: &mut TestCluster, what: &'static str, gather: impl FnOnce() -> Vec<TcpStream> + Send) {
-    let clients = [lab.client(0), lab.client(1)];
+fn beside(cluster: &mut TestCluster, what: &'static str, gather: impl FnOnce() -> Vec<TcpStream> + Send) {
+    let clients = [cluster.client(0), cluster.client(1)];
     let mut memory_mib = Vec::new();
-    for member in lab.members() {
+    for member in cluster.members() {
         forget_peak(member);
         memory_mib.push((member.name.clone(), peak_mib(member), 0));
     }
@@ -190,14 +191,20 @@ fn beside(lab: &mut TestCluster, what: &'static str, gather: impl FnOnce() -> Ve
         drop(there);
         while_it_comes
     });
-    for (member, (name, _, peak)) in lab.members().zip(&mut memory_mib) {
+    for (member, (name, _, peak)) in cluster.members().zip(&mut memory_mib) {
         assert!(member.take_exit_status().unwrap().is_none(), "{what}: {name} ended\n{}", member.log_tail(20));
         *peak = peak_mib(member);
     }
     let figures = ExtraLoadImpact { what, beside, memory_mib };
     figures.print();
     let failures = &figures.beside.failures;
-    assert!(failures.is_empty(), "{what}: {} failed, as {:?}\n{}", failures.len(), failures.first(), lab.log_tails(10));
+    assert!(
+        failures.is_empty(),
+        "{what}: {} failed, as {:?}\n{}",
+        failures.len(),
+        failures.first(),
+        cluster.log_tails(10)
+    );
     for (name, before, peak) in &figures.memory_mib {
         assert!(*peak <= before + GROWTH_MIB, "{what}: {name} went from {before} to {peak} MiB");
     }
@@ -221,7 +228,8 @@ fn a_crowd_of_bad_clients_ends_no_process_and_takes_nothing_from_others() {
         config.lines().find(|line| line.starts_with(key)).unwrap().split('"').nth(1).unwrap().to_owned()
     };
     let query = lab.nodes[0].query_addr.clone();
-    let (internal, coordinator) = (addr("node-1.toml", "internal_listen"), addr("coordinator-1.toml", "listen"));
+    let internal = addr("node-1.toml", "internal_listen");
+    let coordinator = addr("coordinator-1.toml", "listen");
     beside(&mut lab, "5,200 at a node's query port", || crowd(&query));
     beside(&mut lab, "5,200 at a node's internal port", || crowd(&internal));
     beside(&mut lab, "5,200 at a coordinator", || crowd(&coordinator));

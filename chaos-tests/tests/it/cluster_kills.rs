@@ -62,9 +62,10 @@ fn batch(round: u64, number: u64) -> Vec<Value> {
 }
 
 /// Sends events through every node, and kills the whole cluster once `job` is in the middle of training.
-fn killed_at_work(lab: &mut TestCluster, traffic: &TrafficGenerator<'_>, round: u64, job: &Value) {
-    let clients: Vec<NodeClient> = (0..lab.nodes.len()).map(|i| lab.client(i)).collect();
-    let (next, acked) = (AtomicU64::new(0), AtomicU64::new(0));
+fn killed_at_work(cluster: &mut TestCluster, traffic: &TrafficGenerator<'_>, round: u64, job: &Value) {
+    let clients: Vec<NodeClient> = (0..cluster.nodes.len()).map(|i| cluster.client(i)).collect();
+    let next = AtomicU64::new(0);
+    let acked = AtomicU64::new(0);
     std::thread::scope(|scope| {
         for client in &clients {
             scope.spawn(|| {
@@ -90,7 +91,7 @@ fn killed_at_work(lab: &mut TestCluster, traffic: &TrafficGenerator<'_>, round: 
             }
         }));
         // Kill the cluster even if the wait panicked, because nothing else stops the writers.
-        lab.members().try_for_each(|member| member.kill()).unwrap();
+        cluster.members().try_for_each(|member| member.kill()).unwrap();
         outcome.unwrap();
     });
 }
@@ -102,7 +103,8 @@ fn rounds_of_kill_nine_of_everything_lose_nothing_and_end_with_a_trained_model()
     let gateways = GatewayPool::new(&[]);
     let traffic = TrafficGenerator::new("before", &gateways, LOAD);
     traffic.seed_histories(&lab.client(0), 20).unwrap();
-    let (mut under_way, mut retried) = (0, 0);
+    let mut under_way = 0;
+    let mut retried = 0;
     for round in 0..rounds() {
         let id = start_job(&lab.client(0), round);
         killed_at_work(&mut lab, &traffic, round, &id);
@@ -130,6 +132,6 @@ fn rounds_of_kill_nine_of_everything_lose_nothing_and_end_with_a_trained_model()
         rounds(),
         traffic.acked_events().acked_count()
     );
-    let answer = lab.client(2).recommend("u3", 10).unwrap();
-    assert!(answer["model"]["version"].as_u64() > Some(0), "{answer}");
+    let response = lab.client(2).recommend("u3", 10).unwrap();
+    assert!(response["model"]["version"].as_u64() > Some(0), "{response}");
 }

@@ -5,15 +5,16 @@ use serde_json::{Value, json};
 
 #[test]
 fn blocks_consent_and_attributes_that_are_changed_at_once_are_all_kept() {
-    let lab = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
-    let tool = |arguments: &[&str]| drop(lab.run_cli(arguments).unwrap());
+    let cluster = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
+    let tool = |arguments: &[&str]| drop(cluster.run_cli(arguments).unwrap());
     let patch = |node: usize, change: Value| {
-        let (status, body) = lab.client(node).patch("/v1/users/pb", &change).unwrap();
+        let (status, body) = cluster.client(node).patch("/v1/users/pb", &change).unwrap();
         assert_eq!(status, 200, "{body}");
     };
     std::thread::scope(|scope| {
         for number in 0..6 {
-            let (item, key) = (format!("i{number}"), format!("k{number}"));
+            let item = format!("i{number}");
+            let key = format!("k{number}");
             scope.spawn(move || tool(&["users", "block", "pb", &item]));
             scope.spawn(move || {
                 patch(number % 3, json!({ "attributes": { key: "v" }, "block": [format!("j{number}")] }))
@@ -22,31 +23,32 @@ fn blocks_consent_and_attributes_that_are_changed_at_once_are_all_kept() {
         scope.spawn(|| tool(&["users", "consent", "pb", "--train", "off"]));
         scope.spawn(|| tool(&["users", "consent", "pb", "--recommend", "off"]));
     });
-    let user = lab.client(0).get("/v1/users/pb").unwrap().1;
+    let user = cluster.client(0).get("/v1/users/pb").unwrap().1;
     assert_eq!(user["blocks"].as_array().unwrap().len(), 12, "{user}");
     assert_eq!(user["attributes"].as_object().unwrap().len(), 6, "{user}");
     assert_eq!(user["consent"], json!({ "collect": true, "recommend": false, "train": false }));
     patch(1, json!({ "attributes": { "k1": null }, "unblock": ["i1", "j1", "nothing"] }));
-    let user = lab.client(2).get("/v1/users/pb").unwrap().1;
+    let user = cluster.client(2).get("/v1/users/pb").unwrap().1;
     assert_eq!(
         (user["blocks"].as_array().unwrap().len(), user["attributes"].as_object().unwrap().len()),
         (10, 5),
         "{user}"
     );
     let many: Vec<String> = (0..9_999).map(|number| format!("m{number}")).collect();
-    let (status, body) = lab.client(0).patch("/v1/users/pb", &json!({ "block": many })).unwrap();
+    let (status, body) = cluster.client(0).patch("/v1/users/pb", &json!({ "block": many })).unwrap();
     assert_eq!((status, body["error"]["field"].as_str()), (400, Some("blocks")), "{body}");
 }
 
 #[test]
 fn prices_and_stocks_that_are_changed_at_once_are_all_kept_and_what_get_says_put_takes() {
-    let lab = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
-    let client = lab.client(0);
+    let cluster = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
+    let client = cluster.client(0);
     let item = json!({ "title": "Kettle", "categories": ["kitchen"], "published": "2020-05-01T00:00:00Z" });
     assert_eq!(client.put("/v1/items/kettle", &item).unwrap().0, 200);
     std::thread::scope(|scope| {
         for number in 0..12 {
-            let (client, key) = (lab.client(number % 3), format!("k{number}"));
+            let client = cluster.client(number % 3);
+            let key = format!("k{number}");
             let change =
                 json!({ "items": [{ "item_id": "kettle", "attributes": { key: "v" } }, { "item_id": "gone" }] });
             scope.spawn(move || {
@@ -81,9 +83,9 @@ fn prices_and_stocks_that_are_changed_at_once_are_all_kept_and_what_get_says_put
 /// 1656 on GitHub, where one of two concurrent changes to a record overwrites the other.
 #[test]
 fn whoever_changes_one_thing_leaves_what_another_changed() {
-    let lab = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
+    let cluster = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
     let shirt = json!({ "title": "Shirt", "attributes": { "colour": "green", "size": "L", "stock": "3" } });
-    assert_eq!(lab.client(0).put("/v1/items/shirt", &shirt).unwrap().0, 200);
+    assert_eq!(cluster.client(0).put("/v1/items/shirt", &shirt).unwrap().0, 200);
     let changes = [
         json!({ "attributes": { "colour": "red" } }),
         json!({ "attributes": { "size": "M" } }),
@@ -91,22 +93,24 @@ fn whoever_changes_one_thing_leaves_what_another_changed() {
     ];
     std::thread::scope(|scope| {
         for (node, change) in changes.iter().enumerate() {
-            let client = lab.client(node);
+            let client = cluster.client(node);
             scope.spawn(move || assert_eq!(client.patch("/v1/items/shirt", change).unwrap().0, 200));
         }
     });
-    let kept = lab.client(0).get("/v1/items/shirt").unwrap().1;
+    let kept = cluster.client(0).get("/v1/items/shirt").unwrap().1;
     assert_eq!(kept["attributes"], json!({ "colour": "red", "size": "M", "stock": "3" }));
     assert_eq!(kept["title"], "T-shirt");
 }
 
 #[test]
 fn of_two_who_save_the_same_page_the_second_is_told() {
-    let lab = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
-    let (anna, berta) = (lab.client(0), lab.client(1));
+    let cluster = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
+    let anna = cluster.client(0);
+    let berta = cluster.client(1);
     for path in ["/v1/items/lamp", "/v1/users/customer"] {
         assert_eq!(anna.put(path, &json!({ "attributes": { "colour": "red", "size": "L" } })).unwrap().0, 200);
-        let (mut page, seen) = (anna.get(path).unwrap().1, anna.etag(path).unwrap());
+        let mut page = anna.get(path).unwrap().1;
+        let seen = anna.etag(path).unwrap();
         assert_eq!(berta.etag(path).unwrap(), seen);
         page["attributes"] = json!({ "colour": "blue" });
         assert_eq!(anna.put_if_match(path, &seen, &page).unwrap().0, 200, "{path}");

@@ -107,9 +107,9 @@ fn the_list_counts_what_is_missing_as_missing() {
     let output = chaos(&["list", "--output", "json"]);
     let list: Value = serde_json::from_slice(&output.stdout).unwrap();
     let rows = list["rows"].as_array().unwrap();
-    let state = |name: &str, world: &str| {
+    let state = |name: &str, backend: &str| {
         rows.iter()
-            .find(|row| row["scenario"] == name && row["world"] == world)
+            .find(|row| row["scenario"] == name && row["world"] == backend)
             .map(|row| row["state"].clone())
             .unwrap()
     };
@@ -137,10 +137,10 @@ fn the_files_of_the_guide_are_files_and_its_commands_are_commands() {
 
 /// Describes a test cluster in a cluster file as an operator would, with a pid file and a start command for each
 /// member.
-fn name_cluster(lab: &TestCluster, dir: &Path) -> Result<String> {
-    let id = lab.client(0).get("/v1/cluster")?.1["cluster_id"].clone();
+fn name_cluster(cluster: &TestCluster, dir: &Path) -> Result<String> {
+    let id = cluster.client(0).get("/v1/cluster")?.1["cluster_id"].clone();
     let mut text = format!("cluster_id = {id}\ntool = {:?}\n", test_cluster::docent_binary()?);
-    for member in lab.coordinators.iter().chain(&lab.nodes) {
+    for member in cluster.coordinators.iter().chain(&cluster.nodes) {
         let name = &member.name;
         let pid_file = dir.join(format!("{name}.pid"));
         std::fs::write(&pid_file, member.pid().context("not running")?.to_string())?;
@@ -149,7 +149,7 @@ fn name_cluster(lab: &TestCluster, dir: &Path) -> Result<String> {
         let start = format!(
             "{} {kind} --config {} >> {log} 2>&1 & echo $! > {}",
             test_cluster::docent_binary()?.display(),
-            lab.dir().join(format!("{name}.toml")).display(),
+            cluster.dir().join(format!("{name}.toml")).display(),
             pid_file.display()
         );
         write!(
@@ -184,15 +184,17 @@ impl Drop for ProcessCleanupGuard<'_> {
 
 #[test]
 fn a_drill_breaks_the_named_cluster_only_when_told_to_heals_it_and_leaves_nothing_behind() {
-    let lab = TestCluster::start(&TestClusterOptions::default()).unwrap();
+    let test_cluster = TestCluster::start(&TestClusterOptions::default()).unwrap();
     let dir = tempfile::tempdir().unwrap();
     let _ended = ProcessCleanupGuard(dir.path());
-    let (cluster, scenario, report) =
-        (dir.path().join("cluster.toml"), dir.path().join("scenario.toml"), dir.path().join("report.json"));
-    let text = name_cluster(&lab, dir.path()).unwrap();
+    let cluster = dir.path().join("cluster.toml");
+    let scenario = dir.path().join("scenario.toml");
+    let report = dir.path().join("report.json");
+    let text = name_cluster(&test_cluster, dir.path()).unwrap();
     std::fs::write(&cluster, &text).unwrap();
     std::fs::write(&scenario, code_block(DOCUMENT, "scenario.toml").unwrap()).unwrap();
-    let (file, plan) = (cluster.to_str().unwrap(), scenario.to_str().unwrap());
+    let file = cluster.to_str().unwrap();
+    let plan = scenario.to_str().unwrap();
     let run = |more: &[&str]| chaos(&[&["run", "--scenario", plan, "--cluster", file], more].concat());
 
     let refused = run(&[]);
@@ -209,18 +211,18 @@ fn a_drill_breaks_the_named_cluster_only_when_told_to_heals_it_and_leaves_nothin
     let unable = chaos(&["run", "--scenario", "partition-symmetric", "--cluster", file, "--yes-break-this-cluster"]);
     assert_eq!(unable.status.code(), Some(2), "{}", said(&unable));
     assert!(
-        lab.coordinators.iter().chain(&lab.nodes).all(|member| is_alive(member.pid().unwrap())),
+        test_cluster.coordinators.iter().chain(&test_cluster.nodes).all(|member| is_alive(member.pid().unwrap())),
         "nobody was touched"
     );
 
     let done = run(&["--yes-break-this-cluster", "--report", report.to_str().unwrap()]);
-    assert!(done.status.success(), "{}\n{}", said(&done), lab.log_tails(10));
+    assert!(done.status.success(), "{}\n{}", said(&done), test_cluster.log_tails(10));
     let trial: Value = serde_json::from_str(&std::fs::read_to_string(&report).unwrap()).unwrap();
     assert_eq!((&trial["world"], &trial["is_passed"]), (&Value::from("drill"), &Value::Bool(true)), "{trial:#}");
     assert_eq!(trial["figures"]["events_lost"], 0);
-    let clients: Vec<NodeClient> = (0..3).map(|i| lab.client(i)).collect();
+    let clients: Vec<NodeClient> = (0..3).map(|i| test_cluster.client(i)).collect();
     assert!(clients.iter().all(NodeClient::is_ready), "everybody is back");
-    assert_eq!(lab.run_cli(&["export", "events"]).unwrap().lines().count(), 0, "the drill's users are erased");
+    assert_eq!(test_cluster.run_cli(&["export", "events"]).unwrap().lines().count(), 0, "the drill's users are erased");
 }
 
 fn is_alive(pid: i32) -> bool {

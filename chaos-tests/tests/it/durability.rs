@@ -22,8 +22,8 @@ fn send(client: &NodeClient, numbers: std::ops::Range<u64>, ledger: &mut AckedEv
     numbers.zip(outcomes).for_each(|(number, outcome)| ledger.record(&format!("e{number}"), &outcome));
 }
 
-fn audit(lab: &TestCluster, ledger: &AckedEvents) -> Result<()> {
-    let exported = lab.run_cli(&["export", "events"])?;
+fn audit(cluster: &TestCluster, ledger: &AckedEvents) -> Result<()> {
+    let exported = cluster.run_cli(&["export", "events"])?;
     let events = exported.lines().map(serde_json::from_str::<Value>).collect::<Result<Vec<_>, _>>()?;
     let violations = ledger.violations(events.into_iter());
     ensure!(
@@ -40,13 +40,13 @@ fn audit(lab: &TestCluster, ledger: &AckedEvents) -> Result<()> {
 /// once, both after the restart and after all events have been resent.
 #[test]
 fn kill_nine_of_all_processes_during_an_import_loses_and_doubles_nothing() {
-    let mut lab = TestCluster::start(&TestClusterOptions::default()).unwrap();
+    let mut cluster = TestCluster::start(&TestClusterOptions::default()).unwrap();
     const BATCH: u64 = 50;
     const BATCHES: u64 = 60;
     let next = AtomicU64::new(0);
     let mut ledger = AckedEvents::default();
     let stop = AtomicBool::new(false);
-    let clients: Vec<NodeClient> = (0..4).map(|i| lab.client(i % 3)).collect();
+    let clients: Vec<NodeClient> = (0..4).map(|i| cluster.client(i % 3)).collect();
     std::thread::scope(|scope| {
         let writers: Vec<_> = clients
             .iter()
@@ -67,45 +67,45 @@ fn kill_nine_of_all_processes_during_an_import_loses_and_doubles_nothing() {
         while next.load(Ordering::Relaxed) < BATCHES / 4 {
             std::thread::sleep(Duration::from_millis(1)); // between looks at the counter
         }
-        lab.members().try_for_each(|member| member.kill()).unwrap();
+        cluster.members().try_for_each(|member| member.kill()).unwrap();
         stop.store(true, Ordering::Relaxed);
         writers.into_iter().for_each(|writer| ledger.merge(writer.join().unwrap()));
     });
     assert!(ledger.acked_count() > 0, "nothing was acked before the kill: the test proves nothing");
-    lab.members().try_for_each(|member| member.start()).unwrap();
-    lab.wait_ready(Duration::from_secs(90)).unwrap();
-    audit(&lab, &ledger).unwrap();
-    let client = lab.client(1);
+    cluster.members().try_for_each(|member| member.start()).unwrap();
+    cluster.wait_ready(Duration::from_secs(90)).unwrap();
+    audit(&cluster, &ledger).unwrap();
+    let client = cluster.client(1);
     (0..BATCHES).for_each(|batch| send(&client, batch * BATCH..(batch + 1) * BATCH, &mut ledger));
     assert_eq!(ledger.acked_count() as u64, BATCH * BATCHES);
-    audit(&lab, &ledger).unwrap();
+    audit(&cluster, &ledger).unwrap();
 }
 
 /// Kills one of three nodes with SIGKILL under load. Every query through the other two must succeed, no acknowledged
 /// event may be lost, and the node must catch up after its restart.
 #[test]
 fn queries_through_two_nodes_succeed_while_the_third_is_dead() {
-    let mut lab = TestCluster::start(&TestClusterOptions::default()).unwrap();
+    let mut cluster = TestCluster::start(&TestClusterOptions::default()).unwrap();
     let mut ledger = AckedEvents::default();
-    send(&lab.client(0), 0..2_000, &mut ledger);
-    lab.run_cli(&["train", "--algorithm", "ials", "--dim", "8", "--epochs", "2", "--force", "--wait"]).unwrap();
+    send(&cluster.client(0), 0..2_000, &mut ledger);
+    cluster.run_cli(&["train", "--algorithm", "ials", "--dim", "8", "--epochs", "2", "--force", "--wait"]).unwrap();
     let stop = AtomicBool::new(false);
     let asked = AtomicU64::new(0);
-    let survivors = [lab.client(0), lab.client(1)];
+    let survivors = [cluster.client(0), cluster.client(1)];
     std::thread::scope(|scope| {
         let ask = |client: &NodeClient| -> Result<()> {
             let mut user = 0;
             while !stop.load(Ordering::Relaxed) {
                 user = (user + 1) % 97;
-                let answer = client.recommend(&format!("u{user}"), 10)?;
-                ensure!(answer["items"].as_array().context("no items")?.len() == 10, "{answer}");
+                let response = client.recommend(&format!("u{user}"), 10)?;
+                ensure!(response["items"].as_array().context("no items")?.len() == 10, "{response}");
                 asked.fetch_add(1, Ordering::Relaxed);
             }
             Ok(())
         };
         let queries: Vec<_> = survivors.iter().map(|client| scope.spawn(move || ask(client))).collect();
         wait_for(&asked, 100);
-        lab.nodes[2].kill().unwrap();
+        cluster.nodes[2].kill().unwrap();
         // Writes continue during the election. Those that are not acknowledged in time are resent below with the same
         // ids.
         (40..60).for_each(|batch| send(&survivors[0], batch * 50..(batch + 1) * 50, &mut ledger));
@@ -115,12 +115,13 @@ fn queries_through_two_nodes_succeed_while_the_third_is_dead() {
     });
     (40..60).for_each(|batch| send(&survivors[1], batch * 50..(batch + 1) * 50, &mut ledger));
     assert_eq!(ledger.acked_count(), 3_000);
-    lab.nodes[2].start().unwrap();
-    lab.wait_ready(Duration::from_secs(90)).unwrap();
-    audit(&lab, &ledger).unwrap();
+    cluster.nodes[2].start().unwrap();
+    cluster.wait_ready(Duration::from_secs(90)).unwrap();
+    audit(&cluster, &ledger).unwrap();
     // The restarted node has caught up, so it returns the same items as the others.
-    let answers: Vec<Value> = (0..3).map(|i| lab.client(i).recommend("u5", 10).unwrap()["items"].clone()).collect();
-    assert!(answers.iter().all(|answer| *answer == answers[0]), "{answers:#?}");
+    let responses: Vec<Value> =
+        (0..3).map(|i| cluster.client(i).recommend("u5", 10).unwrap()["items"].clone()).collect();
+    assert!(responses.iter().all(|response| *response == responses[0]), "{responses:#?}");
 }
 
 fn wait_for(counter: &AtomicU64, value: u64) {
@@ -132,29 +133,31 @@ fn wait_for(counter: &AtomicU64, value: u64) {
 /// Every process shuts down gracefully and in time on SIGTERM, and no data is missing after the restart.
 #[test]
 fn a_graceful_stop_ends_with_success_and_loses_nothing() {
-    let mut lab = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
+    let mut cluster =
+        TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
     let mut ledger = AckedEvents::default();
-    send(&lab.client(0), 0..500, &mut ledger);
-    for member in lab.nodes.iter_mut().chain(&mut lab.coordinators) {
+    send(&cluster.client(0), 0..500, &mut ledger);
+    for member in cluster.nodes.iter_mut().chain(&mut cluster.coordinators) {
         let status = member.terminate().unwrap();
         assert!(status.success(), "{} ended with {status}:\n{}", member.name, member.log_tail(20));
     }
-    lab.members().try_for_each(|member| member.start()).unwrap();
-    lab.wait_ready(Duration::from_secs(90)).unwrap();
-    audit(&lab, &ledger).unwrap();
+    cluster.members().try_for_each(|member| member.start()).unwrap();
+    cluster.wait_ready(Duration::from_secs(90)).unwrap();
+    audit(&cluster, &ledger).unwrap();
 }
 
 /// Events and queries are still served without a coordinator quorum.
 #[test]
 fn events_and_queries_go_on_without_the_coordinators() {
-    let mut lab = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
+    let mut cluster =
+        TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
     let mut ledger = AckedEvents::default();
-    send(&lab.client(0), 0..200, &mut ledger);
-    lab.coordinators[0].kill().unwrap();
-    send(&lab.client(1), 200..400, &mut ledger);
+    send(&cluster.client(0), 0..200, &mut ledger);
+    cluster.coordinators[0].kill().unwrap();
+    send(&cluster.client(1), 200..400, &mut ledger);
     assert_eq!(ledger.acked_count(), 400);
-    (0..3).for_each(|i| drop(lab.client(i).recommend("u1", 5).unwrap()));
-    audit(&lab, &ledger).unwrap();
+    (0..3).for_each(|i| drop(cluster.client(i).recommend("u1", 5).unwrap()));
+    audit(&cluster, &ledger).unwrap();
 }
 
 /// Returns the number of searches that a node has run on its local indexes.
@@ -165,18 +168,22 @@ fn own_searches(client: &NodeClient) -> u64 {
 /// After all six processes are killed with SIGKILL, every node reloads the model and serves it from its local indexes.
 #[test]
 fn a_restarted_cluster_answers_with_its_model_from_every_node() {
-    let mut lab = TestCluster::start(&TestClusterOptions::default()).unwrap();
+    let mut cluster = TestCluster::start(&TestClusterOptions::default()).unwrap();
     let mut ledger = AckedEvents::default();
-    send(&lab.client(0), 0..3_000, &mut ledger);
-    lab.run_cli(&["train", "--algorithm", "ials", "--dim", "8", "--epochs", "2", "--force", "--wait"]).unwrap();
-    let before = lab.client(0).recommend("u3", 10).unwrap();
+    send(&cluster.client(0), 0..3_000, &mut ledger);
+    cluster.run_cli(&["train", "--algorithm", "ials", "--dim", "8", "--epochs", "2", "--force", "--wait"]).unwrap();
+    let before = cluster.client(0).recommend("u3", 10).unwrap();
     assert_eq!(before["items"][0]["source"], "model");
-    lab.kill_all_and_restart().unwrap();
+    cluster.kill_all_and_restart().unwrap();
     for i in 0..3 {
-        let client = lab.client(i);
+        let client = cluster.client(i);
         let deadline = std::time::Instant::now() + Duration::from_secs(30);
         while own_searches(&client) == 0 {
-            assert!(std::time::Instant::now() < deadline, "node {i} has no index of its own:\n{}", lab.log_tails(20));
+            assert!(
+                std::time::Instant::now() < deadline,
+                "node {i} has no index of its own:\n{}",
+                cluster.log_tails(20)
+            );
             client.recommend("u3", 10).unwrap();
         }
         let after = client.recommend("u3", 10).unwrap();
@@ -188,38 +195,40 @@ fn a_restarted_cluster_answers_with_its_model_from_every_node() {
 /// A replica that was down during a take-down must not return the item after its restart, however far it lags.
 #[test]
 fn a_node_that_was_dead_during_a_take_down_never_shows_the_item() {
-    let mut lab = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
+    let mut cluster =
+        TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
     let mut ledger = AckedEvents::default();
-    send(&lab.client(0), 0..3_000, &mut ledger);
-    lab.run_cli(&["train", "--algorithm", "ials", "--dim", "8", "--epochs", "2", "--force", "--wait"]).unwrap();
-    let victim = docent_chaos::client::item_ids(&lab.client(0).recommend("u7", 1).unwrap())[0].clone();
-    lab.nodes[2].kill().unwrap();
+    send(&cluster.client(0), 0..3_000, &mut ledger);
+    cluster.run_cli(&["train", "--algorithm", "ials", "--dim", "8", "--epochs", "2", "--force", "--wait"]).unwrap();
+    let victim = docent_chaos::client::item_ids(&cluster.client(0).recommend("u7", 1).unwrap())[0].clone();
+    cluster.nodes[2].kill().unwrap();
     // The kill may break the connection that carries the write, leaving its outcome unknown. A take-down is safe to
     // retry.
-    let (mut status, mut body) = (0, Value::Null);
+    let mut status = 0;
+    let mut body = Value::Null;
     for _ in 0..10 {
-        (status, body) = lab.client(0).post(&format!("/v1/items/{victim}:take-down"), &json!({})).unwrap();
+        (status, body) = cluster.client(0).post(&format!("/v1/items/{victim}:take-down"), &json!({})).unwrap();
         if status == 200 {
             break;
         }
         assert!([503, 504].contains(&status), "{status}: {body}");
     }
     assert_eq!(status, 200, "{body}");
-    (60..100).for_each(|batch| send(&lab.client(1), batch * 50..(batch + 1) * 50, &mut ledger));
-    lab.nodes[2].start().unwrap();
-    let client = lab.client(2);
-    let mut answers = 0;
+    (60..100).for_each(|batch| send(&cluster.client(1), batch * 50..(batch + 1) * 50, &mut ledger));
+    cluster.nodes[2].start().unwrap();
+    let client = cluster.client(2);
+    let mut responses = 0;
     let deadline = std::time::Instant::now() + Duration::from_secs(60);
-    while answers < 100 {
-        assert!(std::time::Instant::now() < deadline, "the node does not answer:\n{}", lab.log_tails(20));
-        for answer in
+    while responses < 100 {
+        assert!(std::time::Instant::now() < deadline, "the node does not answer:\n{}", cluster.log_tails(20));
+        for response in
             [client.recommend("u7", 50), client.get("/v1/popular?n=1000").map(|(_, body)| body)].into_iter().flatten()
         {
             assert!(
-                !docent_chaos::client::item_ids(&answer).contains(&victim),
-                "{victim} is taken down and shown: {answer}"
+                !docent_chaos::client::item_ids(&response).contains(&victim),
+                "{victim} is taken down and shown: {response}"
             );
-            answers += 1;
+            responses += 1;
         }
     }
 }

@@ -34,9 +34,9 @@ fn until<T: Debug>(read: impl Fn() -> T, is_wanted: impl Fn(&T) -> bool) -> T {
 }
 
 /// Waits until every node has caught up with the latest cluster metadata that any node has.
-fn settle(lab: &TestCluster) {
+fn settle(cluster: &TestCluster) {
     let indexes =
-        || [0, 1, 2].map(|node| must(lab.client(node).get("/v1/cluster"))["metadata_index"].as_u64().unwrap());
+        || [0, 1, 2].map(|node| must(cluster.client(node).get("/v1/cluster"))["metadata_index"].as_u64().unwrap());
     let newest = indexes().into_iter().max().unwrap();
     until(indexes, |indexes| indexes.iter().all(|index| *index >= newest));
 }
@@ -44,36 +44,36 @@ fn settle(lab: &TestCluster) {
 /// Starts a cluster with version 1 live and version 2 staged. Their dimensions differ, so a query vector of one version
 /// cannot be used with the other.
 fn shop() -> TestCluster {
-    let lab = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
+    let cluster = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
     let like = |user: usize, k: usize| json!({ "user_id": format!("u{user}"), "item_id": format!("i{}", (user + k * k) % 53), "type": "like" });
     let events = (0..USERS).flat_map(|user| (0..8).map(move |k| like(user, k)));
-    lab.client(0).ingest(&events.collect::<Vec<_>>()).unwrap();
+    cluster.client(0).ingest(&events.collect::<Vec<_>>()).unwrap();
     for flags in ["--dim 8", "--dim 16 --no-activate"] {
         let command = format!("train --wait --algorithm ials --holdout 0 {flags}");
-        lab.run_cli(&command.split(' ').collect::<Vec<_>>()).unwrap();
+        cluster.run_cli(&command.split(' ').collect::<Vec<_>>()).unwrap();
     }
-    settle(&lab);
-    lab
+    settle(&cluster);
+    cluster
 }
 
-fn declare(lab: &TestCluster, recommendations: Value) {
-    let mut schema = must(lab.client(0).get("/v1/schema"));
+fn declare(cluster: &TestCluster, recommendations: Value) {
+    let mut schema = must(cluster.client(0).get("/v1/schema"));
     schema["recommendations"] = recommendations;
-    must(lab.client(0).put("/v1/schema", &schema));
-    settle(lab);
+    must(cluster.client(0).put("/v1/schema", &schema));
+    settle(cluster);
 }
 
-fn split(lab: &TestCluster, version: u64, percent: u32) {
-    must(lab.client(0).put("/v1/split", &json!({ "version": version, "percent": percent })));
-    settle(lab);
+fn split(cluster: &TestCluster, version: u64, percent: u32) {
+    must(cluster.client(0).put("/v1/split", &json!({ "version": version, "percent": percent })));
+    settle(cluster);
 }
 
 /// Requests recommendations for every user, and returns the users who were served by version 2.
 fn challengers(client: &NodeClient) -> BTreeSet<String> {
     let is_challenger = |user: &String| {
-        let answer = client.recommend(user, 5).unwrap();
-        assert_eq!(answer["items"][0]["source"], "model", "{answer}");
-        answer["model"]["version"] == 2
+        let response = client.recommend(user, 5).unwrap();
+        assert_eq!(response["items"][0]["source"], "model", "{response}");
+        response["model"]["version"] == 2
     };
     (0..USERS).map(|user| format!("u{user}")).filter(is_challenger).collect()
 }
@@ -85,8 +85,9 @@ fn history(client: &NodeClient, user: &str, count: usize) -> Value {
     until(read, |body| body["recommendations"].as_array().map(Vec::len) == Some(count))["recommendations"].take()
 }
 
-fn react(client: &NodeClient, user: &str, kind: &str, answer: &Value, index: usize) {
-    let (item, id) = (&answer["items"][index]["id"], &answer["recommendation_id"]);
+fn react(client: &NodeClient, user: &str, kind: &str, response: &Value, index: usize) {
+    let item = &response["items"][index]["id"];
+    let id = &response["recommendation_id"];
     let event = json!({ "user_id": user, "item_id": item, "type": kind, "recommendation_id": id });
     assert_eq!(client.ingest(&[event]).unwrap(), ["accepted"]);
 }
@@ -94,21 +95,21 @@ fn react(client: &NodeClient, user: &str, kind: &str, answer: &Value, index: usi
 /// Lists are fully randomized, and clicks depend only on position: position p is clicked in proportion to 1 / p.
 #[test]
 fn the_ranker_learns_from_stored_answers_how_much_a_position_counts() {
-    let lab = shop();
-    let client = lab.client(0);
+    let cluster = shop();
+    let client = cluster.client(0);
     let like = |user: usize, k: usize| json!({ "user_id": format!("v{user}"), "item_id": format!("i{}", (user + k * k) % 53), "type": "like" });
     client.ingest(&(0..600).flat_map(|user| (0..8).map(move |k| like(user, k))).collect::<Vec<_>>()).unwrap();
-    declare(&lab, json!({ "keep_days": 1 }));
+    declare(&cluster, json!({ "keep_days": 1 }));
     let mut indexes = (0..6).flat_map(|index| std::iter::repeat_n(index, 60 / (index + 1))).cycle();
     for user in (0..600).map(|user| format!("v{user}")) {
-        let answer = client.recommend_with(json!({ "user_id": user, "n": 6, "exploration": 1 })).unwrap();
-        react(&client, &user, "like", &answer, indexes.next().unwrap());
+        let response = client.recommend_with(json!({ "user_id": user, "n": 6, "exploration": 1 })).unwrap();
+        react(&client, &user, "like", &response, indexes.next().unwrap());
     }
     (0..600).for_each(|user| drop(history(&client, &format!("v{user}"), 1)));
-    let refusal = json!({ "collect": true, "recommend": true, "train": false });
-    (0..12).for_each(|user| drop(must(client.put(&format!("/v1/users/v{user}/consent"), &refusal))));
+    let error_response = json!({ "collect": true, "recommend": true, "train": false });
+    (0..12).for_each(|user| drop(must(client.put(&format!("/v1/users/v{user}/consent"), &error_response))));
 
-    let said = lab.run_cli(&["train", "--wait", "--force", "--dim", "8"]).unwrap();
+    let said = cluster.run_cli(&["train", "--wait", "--force", "--dim", "8"]).unwrap();
     assert!(said.contains("it read 588 stored answers, position bias"), "{said}");
     let models = must(client.get("/v1/models"));
     let trained = models["models"].as_array().unwrap().iter().find(|model| model["version"] == 3).unwrap();
@@ -118,27 +119,27 @@ fn the_ranker_learns_from_stored_answers_how_much_a_position_counts() {
 
 #[test]
 fn a_split_is_sticky_and_each_version_gets_its_own_outcomes() {
-    let lab = shop();
-    let client = lab.client(0);
+    let cluster = shop();
+    let client = cluster.client(0);
     for (version, percent, status) in [(2, 0, 400), (2, 100, 400), (1, 10, 409), (9, 10, 404)] {
         assert_eq!(client.put("/v1/split", &json!({ "version": version, "percent": percent })).unwrap().0, status);
     }
-    declare(&lab, json!({ "keep_days": 1 }));
-    split(&lab, 2, 20);
+    declare(&cluster, json!({ "keep_days": 1 }));
+    split(&cluster, 2, 20);
     let few = challengers(&client);
     assert!((12..=72).contains(&few.len()), "{} is five standard deviations from 40", few.len());
-    assert_eq!(challengers(&lab.client(1)), few);
-    lab.run_cli(&["export", "recommendations"]).unwrap();
+    assert_eq!(challengers(&cluster.client(1)), few);
+    cluster.run_cli(&["export", "recommendations"]).unwrap();
 
-    split(&lab, 2, 50);
-    let half = challengers(&lab.client(2));
+    split(&cluster, 2, 50);
+    let half = challengers(&cluster.client(2));
     assert!(half.is_superset(&few) && half.len() > few.len());
     let user = few.first().unwrap();
     must(client.put("/v1/scenarios/home", &json!({ "n": 4 })));
     must(client.post(&format!("/v1/users/{user}/merge"), &json!({ "from": "alias" })));
-    let answer = client.recommend_with(json!({ "user_id": "alias", "scenario": "home" })).unwrap();
+    let response = client.recommend_with(json!({ "user_id": "alias", "scenario": "home" })).unwrap();
     for (kind, index) in [("click", 0), ("click", 0), ("purchase", 1), ("dislike", 2)] {
-        react(&client, user, kind, &answer, index);
+        react(&client, user, kind, &response, index);
     }
     let row = |group: &Value| {
         let fields = ["/version", "/scenario", "/impressions", "/clicks/count", "/purchases/count"];
@@ -151,7 +152,7 @@ fn a_split_is_sticky_and_each_version_gets_its_own_outcomes() {
 
     must(client.post("/v1/models/2:activate", &json!({})));
     assert_eq!(challengers(&client).len(), USERS);
-    split(&lab, 1, 50);
+    split(&cluster, 1, 50);
     assert!(challengers(&client).len() < USERS);
     must(client.delete("/v1/split"));
     assert_eq!(challengers(&client).len(), USERS);
@@ -159,30 +160,30 @@ fn a_split_is_sticky_and_each_version_gets_its_own_outcomes() {
 
 fn ignored_items_step_back(client: &NodeClient) {
     let ranking = item_ids(&client.recommend("u1", 4).unwrap());
-    let answers = [(); 2].map(|()| client.recommend("u1", 2).unwrap());
+    let responses = [(); 2].map(|()| client.recommend("u1", 2).unwrap());
     history(client, "u1", 3);
     assert_eq!(item_ids(&client.recommend("u1", 2).unwrap()), ranking[2..]);
     let verdict = || must(client.get(&format!("/v1/explain/u1/{}", ranking[0])))["verdict"].take();
     assert_eq!(verdict(), "fatigued");
     let all = client.recommend_with(json!({ "user_id": "u1", "candidates": ranking })).unwrap();
     assert_eq!(item_ids(&all), [&ranking[2..], &ranking[..2]].concat());
-    react(client, "u1", "click", &answers[0], 0);
+    react(client, "u1", "click", &responses[0], 0);
     assert_ne!(verdict(), "fatigued");
 }
 
 #[test]
 fn answers_are_stored_with_their_user_until_erased_or_expired() {
-    let mut lab = shop();
-    let client = lab.client(0);
+    let mut cluster = shop();
+    let client = cluster.client(0);
     client.recommend("u0", 3).unwrap();
     assert_eq!(client.get("/v1/users/u0/recommendations/history").unwrap().0, 409);
-    declare(&lab, json!({ "keep_days": 1, "fatigue": 3 }));
+    declare(&cluster, json!({ "keep_days": 1, "fatigue": 3 }));
     must(client.patch("/v1/users/u2", &json!({ "consent": { "collect": false } })));
     let [_, _, _, first] = ["u2", "stranger", "u3", "u0"].map(|user| client.recommend(user, 3).unwrap());
     history(&client, "u0", 1);
     let second = client.recommend_with(json!({ "user_id": "u0", "n": 3, "cursor": first["cursor"] })).unwrap();
     react(&client, "u0", "click", &second, 1);
-    let stored = history(&lab.client(1), "u0", 2);
+    let stored = history(&cluster.client(1), "u0", 2);
     let item = &stored[0]["items"][1];
     assert_eq!(
         json!([stored[0]["version"], item["item_id"], item["position"], item["events"][0]["type"]]),
@@ -202,17 +203,17 @@ fn answers_are_stored_with_their_user_until_erased_or_expired() {
     }
     must(client.post("/v1/users/u4/merge", &json!({ "from": "u0" })));
     assert_eq!(history(&client, "u4", 2)[0]["items"][1]["events"][0]["type"], "click");
-    lab.run_cli(&["verify"]).unwrap();
+    cluster.run_cli(&["verify"]).unwrap();
 
-    declare(&lab, Value::Null);
-    let expired = |node| lab.client(node).metric("docent_recommendations_expired_total").unwrap();
+    declare(&cluster, Value::Null);
+    let expired = |node| cluster.client(node).metric("docent_recommendations_expired_total").unwrap();
     until(|| (0..3).map(expired).sum::<f64>(), |expired| *expired == 7.0);
-    declare(&lab, json!({ "keep_days": 1 }));
+    declare(&cluster, json!({ "keep_days": 1 }));
     history(&client, "u4", 0);
     client.recommend("u4", 3).unwrap();
     let stored = history(&client, "u4", 1);
-    lab.kill_all_and_restart().unwrap();
-    assert_eq!(history(&lab.client(2), "u0", 1), stored);
+    cluster.kill_all_and_restart().unwrap();
+    assert_eq!(history(&cluster.client(2), "u0", 1), stored);
 }
 
 /// The code blocks of `docs/experiments.md`: each one's name, whether it may be retried because it only reads data
@@ -234,18 +235,19 @@ const GUIDE: &[(&str, bool, &[&str])] = &[
 fn a_shop_runs_an_experiment_by_the_guide() {
     let blocks = docs::code_blocks("docs/experiments.md").unwrap();
     assert!(blocks.iter().map(|block| &block.name).eq(GUIDE.iter().map(|(name, ..)| name)));
-    let lab = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
+    let cluster = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
     let path = format!(
         "{}:{}",
         test_cluster::docent_binary().unwrap().parent().unwrap().display(),
         std::env::var("PATH").unwrap()
     );
-    let node = &lab.addresses()[0];
+    let node = &cluster.addresses()[0];
     for (block, (name, may_lag, wanted)) in blocks.iter().zip(GUIDE) {
         let run = || {
             let mut shell = Command::new("bash");
             shell.args(["-euo", "pipefail", "-c", &block.text.replace("127.0.0.1:7501", node)]);
-            let output = shell.current_dir(lab.dir()).env("PATH", &path).env("DOCENT_NODES", node).output().unwrap();
+            let output =
+                shell.current_dir(cluster.dir()).env("PATH", &path).env("DOCENT_NODES", node).output().unwrap();
             let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
             assert!(output.status.success(), "{name}: {printed}");
             printed

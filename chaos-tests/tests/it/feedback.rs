@@ -16,14 +16,14 @@ fn event(user: &str, item: &str, kind: &str, value: Option<f64>, day: u64) -> Va
     json!({ "user_id": user, "item_id": item, "type": kind, "value": value, "timestamp": timestamp })
 }
 
-fn ids(answer: &Value) -> Vec<&str> {
-    answer["items"].as_array().unwrap().iter().filter_map(|item| item["id"].as_str()).collect()
+fn ids(response: &Value) -> Vec<&str> {
+    response["items"].as_array().unwrap().iter().filter_map(|item| item["id"].as_str()).collect()
 }
 
 #[test]
 fn disliked_items_are_not_recommended_first_and_a_like_can_be_taken_back() {
-    let lab = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
-    let client = lab.client(0);
+    let cluster = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
+    let client = cluster.client(0);
     let mut events = Vec::new();
     for number in 0..8 {
         let user = format!("d{number}");
@@ -39,14 +39,14 @@ fn disliked_items_are_not_recommended_first_and_a_like_can_be_taken_back() {
     events.push(event("m1", "opera", "rating", Some(5.0), 1));
     let count = events.len();
     assert_eq!(client.ingest(&events).unwrap(), vec!["accepted"; count]);
-    let train = || drop(lab.run_cli(&["train", "--dim", "4", "--holdout", "0", "--wait"]).unwrap());
+    let train = || drop(cluster.run_cli(&["train", "--dim", "4", "--holdout", "0", "--wait"]).unwrap());
     train();
-    let answer = client.recommend("d9", 10).unwrap();
-    let place = |id: &str| ids(&answer).iter().position(|found| *found == id).unwrap_or(usize::MAX);
-    assert!(place("cake") < place("mud"), "{answer}");
+    let response = client.recommend("d9", 10).unwrap();
+    let place = |id: &str| ids(&response).iter().position(|found| *found == id).unwrap_or(usize::MAX);
+    assert!(place("cake") < place("mud"), "{response}");
     let reasons = |user: &str| {
-        let answer = client.recommend_with(json!({ "user_id": user, "n": 10, "explain": true })).unwrap();
-        answer["items"]
+        let response = client.recommend_with(json!({ "user_id": user, "n": 10, "explain": true })).unwrap();
+        response["items"]
             .as_array()
             .unwrap()
             .iter()
@@ -70,20 +70,20 @@ fn disliked_items_are_not_recommended_first_and_a_like_can_be_taken_back() {
     assert_eq!(client.delete(&path).unwrap(), (200, json!({ "events": 1 })));
     assert_eq!(client.delete(&path).unwrap().0, 404);
     assert!(reasons("m1").unwrap().contains("opera"));
-    lab.run_cli(&["users", "delete-events", "m1", "--item", "opera"]).unwrap();
-    assert_eq!(lab.run_cli(&["users", "events", "m1"]).unwrap().trim(), "");
+    cluster.run_cli(&["users", "delete-events", "m1", "--item", "opera"]).unwrap();
+    assert_eq!(cluster.run_cli(&["users", "events", "m1"]).unwrap().trim(), "");
 }
 
 /// Replaces `from` with `to` in the schema and applies it. Returns the CLI's output for the dry run and the real one.
-fn reschema(lab: &TestCluster, dir: &Path, from: &str, to: &str) -> String {
-    let shown = lab.run_cli(&["schema", "show"]).unwrap();
+fn reschema(cluster: &TestCluster, dir: &Path, from: &str, to: &str) -> String {
+    let shown = cluster.run_cli(&["schema", "show"]).unwrap();
     assert!(shown.contains(from), "{shown}");
     let file = dir.join("schema.toml");
     std::fs::write(&file, shown.replace(from, to)).unwrap();
     let file = file.to_str().unwrap();
-    let tried = lab.run_cli(&["schema", "apply", file, "--dry-run"]).unwrap();
+    let tried = cluster.run_cli(&["schema", "apply", file, "--dry-run"]).unwrap();
     assert!(tried.contains("nothing was changed") && !tried.contains("at least"), "{tried}");
-    tried + &lab.run_cli(&["schema", "apply", file]).unwrap()
+    tried + &cluster.run_cli(&["schema", "apply", file]).unwrap()
 }
 
 fn shows(client: &NodeClient, user: &str, item: &str) -> bool {
@@ -101,8 +101,9 @@ fn await_items(client: &NodeClient, items: &[&str]) {
 
 #[test]
 fn a_changed_schema_changes_hiding_and_the_next_training_at_once_and_changing_it_back_gives_the_same_model() {
-    let lab = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
-    let (client, dir) = (lab.client(0), tempfile::tempdir().unwrap());
+    let cluster = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
+    let client = cluster.client(0);
+    let dir = tempfile::tempdir().unwrap();
     // Ratings range from 3 to 5 in half stars, so a fifth of them are exactly 3.5.
     let rating = |n: u64| {
         event(
@@ -126,28 +127,29 @@ fn a_changed_schema_changes_hiding_and_the_next_training_at_once_and_changing_it
     let (revision, first) = train();
     assert!(!shows(&client, "r", "just so"));
 
-    let said = reschema(&lab, dir.path(), "likes_from = 3.5", "likes_from = 4.0");
+    let said = reschema(&cluster, dir.path(), "likes_from = 3.5", "likes_from = 4.0");
     assert!(said.contains("positive from 3.5") && said.contains("-> positive from 4"), "{said}");
     assert!(shows(&client, "r", "just so"), "neither a like nor a dislike");
     let (next, stricter) = train();
     assert_eq!(next, revision + 1);
     assert_ne!(stricter, first, "a fifth of the likes is none");
 
-    reschema(&lab, dir.path(), "likes_from = 4.0", "likes_from = 3.5");
+    reschema(&cluster, dir.path(), "likes_from = 4.0", "likes_from = 3.5");
     assert!(!shows(&client, "r", "just so"));
     assert_eq!(train(), (revision + 2, first), "everything is as it was");
 }
 
 #[test]
 fn a_view_hides_nothing_a_purchase_does_for_a_time_and_a_dislike_for_good() {
-    let lab = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
-    let client = lab.client(0);
+    let cluster = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
+    let client = cluster.client(0);
     let now = |item: &str, kind: &str| json!({ "user_id": "vo", "item_id": item, "type": kind });
     let long_ago =
         json!({ "user_id": "vo", "item_id": "coffee", "type": "purchase", "timestamp": 1_577_836_800_000u64 });
     client.ingest(&[now("shoes", "view"), now("lamp", "purchase"), now("mud", "dislike"), long_ago]).unwrap();
     for node in 0..3 {
-        let (client, items) = (lab.client(node), ["shoes", "lamp", "mud", "coffee"]);
+        let client = cluster.client(node);
+        let items = ["shoes", "lamp", "mud", "coffee"];
         await_items(&client, &items);
         let shown = items.map(|item| shows(&client, "vo", item));
         assert_eq!(shown, [true, false, false, true], "coffee was bought years ago");
@@ -156,24 +158,25 @@ fn a_view_hides_nothing_a_purchase_does_for_a_time_and_a_dislike_for_good() {
 
 #[test]
 fn a_type_that_nobody_declared_is_told_everywhere_and_is_no_like() {
-    let lab = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
-    let (client, dir) = (lab.client(0), tempfile::tempdir().unwrap());
+    let cluster = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
+    let client = cluster.client(0);
+    let dir = tempfile::tempdir().unwrap();
     let sniff = |n: u64| event(&format!("s{n}"), "truffle", "sniff", None, n);
-    let (status, answer) = client.post("/v1/events", &json!({ "events": [sniff(1), sniff(2)] })).unwrap();
-    assert_eq!((status, &answer["results"][1]["outcome"]), (200, &json!("accepted")), "{answer}");
-    let warnings = answer["warnings"].as_array().unwrap();
+    let (status, response) = client.post("/v1/events", &json!({ "events": [sniff(1), sniff(2)] })).unwrap();
+    assert_eq!((status, &response["results"][1]["outcome"]), (200, &json!("accepted")), "{response}");
+    let warnings = response["warnings"].as_array().unwrap();
     assert_eq!((warnings.len(), &warnings[0]["type"], &warnings[0]["events"]), (1, &json!("sniff"), &json!(2)));
     await_items(&client, &["truffle"]);
     assert!(shows(&client, "s1", "truffle"), "it hides nothing");
 
     let file = dir.path().join("events.csv");
     std::fs::write(&file, "user_id,item_id,type\ns3,truffle,sniff\ns4,truffle,sniff\ns5,truffle,view\n").unwrap();
-    let imported = lab.run_cli(&["--output", "json", "import", "csv", file.to_str().unwrap()]).unwrap();
+    let imported = cluster.run_cli(&["--output", "json", "import", "csv", file.to_str().unwrap()]).unwrap();
     let remarks = serde_json::from_str::<Value>(&imported).unwrap()["sources"][0]["warnings"].to_string();
     assert!(remarks.contains("sniff") && remarks.contains("is not declared") && remarks.contains(":2"), "{imported}");
 
     let start = std::time::Instant::now();
-    let told = || lab.run_cli(&["status"]).unwrap();
+    let told = || cluster.run_cli(&["status"]).unwrap();
     while !(told().contains("\"sniff\"") && told().contains("docent schema apply")) {
         assert!(start.elapsed() < GUARD, "{}", told());
     }
@@ -185,7 +188,7 @@ fn a_type_that_nobody_declared_is_told_everywhere_and_is_no_like() {
         models.into_iter().find(|model| model["version"] == job["version"]).unwrap()["metrics"]["users"].clone()
     };
     assert_eq!(users(&refused.unwrap()), json!(1.0), "the one who viewed");
-    reschema(&lab, dir.path(), "[types]\n", "[types]\nsniff = { meaning = \"positive\", hides = \"always\" }\n");
+    reschema(&cluster, dir.path(), "[types]\n", "[types]\nsniff = { meaning = \"positive\", hides = \"always\" }\n");
     assert!(!shows(&client, "s1", "truffle"));
     while told().contains("sniff") {
         assert!(start.elapsed() < GUARD, "{}", told());
@@ -195,8 +198,8 @@ fn a_type_that_nobody_declared_is_told_everywhere_and_is_no_like() {
 /// There are two taste groups, and one user who likes items of both.
 #[test]
 fn what_is_like_something_disliked_is_shown_less() {
-    let lab = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
-    let client = lab.client(0);
+    let cluster = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
+    let client = cluster.client(0);
     let mut events = Vec::new();
     for (taste, fans) in [("jazz", 0..30), ("metal", 30..60)] {
         for fan in fans {
@@ -208,10 +211,10 @@ fn what_is_like_something_disliked_is_shown_less() {
     events.extend(["jazz0", "jazz1", "metal0", "metal1"].map(|item| event("both", item, "like", None, 1)));
     client.ingest(&events).unwrap();
     for algorithm in ["ials", "graph", "blend", "hybrid"] {
-        lab.run_cli(&["train", "--algorithm", algorithm, "--wait", "--force"]).unwrap();
+        cluster.run_cli(&["train", "--algorithm", algorithm, "--wait", "--force"]).unwrap();
         let shown = |taste: &str| {
-            let answer = client.recommend("both", 6).unwrap();
-            ids(&answer)
+            let response = client.recommend("both", 6).unwrap();
+            ids(&response)
                 .iter()
                 .enumerate()
                 .filter(|(_, id)| id.starts_with(taste))
@@ -230,13 +233,13 @@ fn what_is_like_something_disliked_is_shown_less() {
 
 #[test]
 fn a_visitor_who_logs_in_brings_the_history_along_once() {
-    let lab = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
-    let client = lab.client(0);
+    let cluster = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
+    let client = cluster.client(0);
     let like =
         |id: &str, user: &str, item: &str| json!({ "event_id": id, "user_id": user, "item_id": item, "type": "like" });
     let events = [like("1", "visitor", "lamp"), like("2", "visitor", "desk"), like("3", "anna", "sofa")];
     client.ingest(&events).unwrap();
-    lab.run_cli(&["users", "block", "visitor", "mirror"]).unwrap();
+    cluster.run_cli(&["users", "block", "visitor", "mirror"]).unwrap();
     let merge =
         |from: &str, into: &str| client.post(&format!("/v1/users/{into}/merge"), &json!({ "from": from })).unwrap();
     assert_eq!(merge("visitor", "anna"), (200, json!({ "events": 2, "not_collected": 0 })));
@@ -252,7 +255,7 @@ fn a_visitor_who_logs_in_brings_the_history_along_once() {
     assert_eq!(user("visitor/events"), user("anna/events"));
 
     // A browser tab still uses the visitor id, and resends an earlier event through another node.
-    let other = lab.client(1);
+    let other = cluster.client(1);
     assert_eq!(
         other.ingest(&[like("2", "visitor", "desk"), like("4", "visitor", "rug")]).unwrap(),
         ["duplicate", "accepted"]
@@ -271,12 +274,13 @@ fn a_visitor_who_logs_in_brings_the_history_along_once() {
     assert_eq!(user("anna")["consent"], opt_out);
     // Erasure covers all of a person's ids. Resent events must not restore anything, even though they have no
     // timestamps.
-    lab.run_cli(&["users", "delete", "anna"]).unwrap();
+    cluster.run_cli(&["users", "delete", "anna"]).unwrap();
     let queue = [like("2", "visitor", "desk"), like("4", "visitor", "rug")];
     assert_eq!(other.ingest(&queue).unwrap(), ["erased", "erased"]);
     assert_eq!((client.get("/v1/users/visitor").unwrap().0, client.get("/v1/users/anna").unwrap().0), (404, 404));
     assert!(
-        lab.run_cli(&["users", "merge", "berta", "--into", "carla"])
+        cluster
+            .run_cli(&["users", "merge", "berta", "--into", "carla"])
             .unwrap()
             .contains("3 events of berta moved to carla")
     );
@@ -284,22 +288,22 @@ fn a_visitor_who_logs_in_brings_the_history_along_once() {
 
 #[test]
 fn attributes_hold_what_the_schema_declares_and_json_writes_them_as_it_likes() {
-    let lab = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
-    let client = lab.client(0);
+    let cluster = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
+    let client = cluster.client(0);
     let attributes = json!({ "price": 9.5, "new": true, "colours": ["red", "blue"], "where": [52.5, 13.4] });
     assert_eq!(client.put("/v1/items/lamp", &json!({ "attributes": attributes })).unwrap().0, 200);
     let kept = json!({ "price": "9.5", "new": "true", "colours": "red|blue", "where": "52.5,13.4" });
-    let lamp = || lab.client(1).get("/v1/items/lamp").unwrap().1;
+    let lamp = || cluster.client(1).get("/v1/items/lamp").unwrap().1;
     assert_eq!(lamp()["attributes"], kept);
 
     let dir = tempfile::tempdir().unwrap();
     let path = |name: &str| dir.path().join(name).to_str().unwrap().to_owned();
-    let schema = lab.run_cli(&["schema", "show"]).unwrap();
+    let schema = cluster.run_cli(&["schema", "show"]).unwrap();
     std::fs::write(path("schema.toml"), schema.replace("[item_attributes]", "[item_attributes]\nprice = \"number\""))
         .unwrap();
-    let told = lab.run_cli(&["schema", "apply", &path("schema.toml")]).unwrap();
+    let told = cluster.run_cli(&["schema", "apply", &path("schema.toml")]).unwrap();
     assert!(told.contains("item attribute price: new, number"), "{told}");
-    let other = lab.client(2);
+    let other = cluster.client(2);
     for (status, price) in [(200, json!(12)), (200, json!("13.5")), (400, json!("N/A")), (400, json!([1, 2]))] {
         let (answered, body) = other.patch("/v1/items/lamp", &json!({ "attributes": { "price": price } })).unwrap();
         assert_eq!(answered, status, "{price}: {body}");
@@ -308,7 +312,7 @@ fn attributes_hold_what_the_schema_declares_and_json_writes_them_as_it_likes() {
     assert_eq!(lamp()["attributes"]["price"], "13.5");
     assert_eq!(client.put("/v1/items/lamp", &lamp()).unwrap().0, 200, "what GET says PUT takes");
     std::fs::write(path("items.csv"), "item_id,price,colour\nrug,20,red\nvase,ask us,blue\n").unwrap();
-    let refused = lab.run_cli(&["import", "items", &path("items.csv")]).unwrap_err().to_string();
+    let refused = cluster.run_cli(&["import", "items", &path("items.csv")]).unwrap_err().to_string();
     for text in ["price (number, as declared)", "colour (text)", "items.csv:3: attributes.price", "must be a number"] {
         assert!(refused.contains(text), "{text}: {refused}");
     }

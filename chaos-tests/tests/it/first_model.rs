@@ -43,7 +43,8 @@ fn ids_alone_get_the_very_model_of_the_blend_and_one_title_brings_the_hybrid() {
     std::fs::write(&file, (0..600).map(line).collect::<Vec<_>>().join("\n")).unwrap();
     lab.run_cli(&["import", "adjacency", file.to_str().unwrap()]).unwrap();
     let train = |flags: &[&str]| lab.run_cli(&[&["train", "--wait", "--force", "--dim", "8"], flags].concat()).unwrap();
-    let (said, client) = (train(&[]), lab.client(0));
+    let said = train(&[]);
+    let client = lab.client(0);
     assert!(said.contains("blend of graph and ials, the default for data that has only ids"), "{said}");
     train(&["--algorithm", "blend"]);
     assert_eq!(jobs::part_hashes(&client, 1).unwrap(), jobs::part_hashes(&client, 2).unwrap());
@@ -62,8 +63,11 @@ fn sixteen_events_are_enough_with_and_without_anything_to_hold_out() {
     for (version, flags) in [(1, &[][..]), (2, &["--holdout", "0"][..])] {
         let said = lab.run_cli(&[&["train", "--wait"], flags].concat()).unwrap();
         assert!(said.contains(&format!("version {version} is live")) && said.contains("not measured"), "{said}");
-        let answer = lab.client(1).recommend("u1", 3).unwrap();
-        assert_eq!((&answer["model"]["version"], &answer["items"][0]["source"]), (&json!(version), &json!("model")));
+        let response = lab.client(1).recommend("u1", 3).unwrap();
+        assert_eq!(
+            (&response["model"]["version"], &response["items"][0]["source"]),
+            (&json!(version), &json!("model"))
+        );
     }
 }
 

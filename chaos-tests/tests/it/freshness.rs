@@ -9,16 +9,18 @@ use std::time::{Duration, Instant};
 /// Uses five nodes, so that the node that takes a write and the node that is queried rarely host the same replicas.
 #[test]
 fn what_one_node_acked_holds_in_the_next_answer_of_every_other() {
-    let lab =
+    let cluster =
         TestCluster::start(&TestClusterOptions { nodes: 5, coordinators: 1, ..TestClusterOptions::default() }).unwrap();
-    lab.run_cli(&["import", "generated", "--users", "400", "--items", "300", "--events", "12000", "--seed", "11"])
+    cluster
+        .run_cli(&["import", "generated", "--users", "400", "--items", "300", "--events", "12000", "--seed", "11"])
         .unwrap();
-    lab.run_cli(&["train", "--algorithm", "ials", "--dim", "16", "--epochs", "3", "--force", "--wait"]).unwrap();
-    let clients: Vec<NodeClient> = (0..5).map(|i| lab.client(i)).collect();
+    cluster.run_cli(&["train", "--algorithm", "ials", "--dim", "16", "--epochs", "3", "--force", "--wait"]).unwrap();
+    let clients: Vec<NodeClient> = (0..5).map(|i| cluster.client(i)).collect();
     hide_all(&clients[0]);
-    let users = users(&lab, &clients[0]);
+    let users = users(&cluster, &clients[0]);
     for (i, user) in users.iter().take(10).enumerate() {
-        let (writer, reader) = (&clients[i % 5], &clients[(i + 1 + i % 3) % 5]);
+        let writer = &clients[i % 5];
+        let reader = &clients[(i + 1 + i % 3) % 5];
         a_click_counts(writer, reader, user, i);
         a_block_holds(writer, &clients, user);
     }
@@ -39,8 +41,8 @@ fn hide_all(client: &NodeClient) {
 
 /// Returns all users that the model knows. It also checks that the export, which searches for many users in one batch,
 /// gives each user the same items as a single query.
-fn users(lab: &TestCluster, client: &NodeClient) -> Vec<String> {
-    let exported = lab.run_cli(&["export", "recommendations", "-n", "3"]).unwrap();
+fn users(cluster: &TestCluster, client: &NodeClient) -> Vec<String> {
+    let exported = cluster.run_cli(&["export", "recommendations", "-n", "3"]).unwrap();
     let lists: Vec<Vec<&str>> = exported.lines().map(|line| line.split(['\t', ' ']).collect()).collect();
     for list in &lists {
         assert_eq!(item_ids(&client.recommend(list[0], 3).unwrap()), list[1..], "user {}", list[0]);
@@ -78,12 +80,12 @@ fn a_new_item_is_found(clients: &[NodeClient], user: &str) {
     for client in clients {
         // A follower learns of a commit within one heartbeat, and the documented bound is one second.
         loop {
-            let answer = client.recommend(user, 1_000).unwrap();
-            let found = answer["items"].as_array().unwrap().iter().find(|item| item["id"] == "brand-new").cloned();
+            let response = client.recommend(user, 1_000).unwrap();
+            let found = response["items"].as_array().unwrap().iter().find(|item| item["id"] == "brand-new").cloned();
             if found.is_some_and(|item| item["source"] == "model") {
                 break;
             }
-            assert!(start.elapsed() < Duration::from_secs(10), "the new item is not found: {answer}");
+            assert!(start.elapsed() < Duration::from_secs(10), "the new item is not found: {response}");
         }
     }
     println!("the new item was found through all five nodes {} ms after its ack", start.elapsed().as_millis());
@@ -107,13 +109,13 @@ fn an_opt_out_holds(clients: &[NodeClient], user: &str) {
     let (status, body) = clients[3].put(&format!("/v1/users/{user}/consent"), &consent).unwrap();
     assert_eq!(status, 200, "{body}");
     for client in clients {
-        let answer = client.recommend(user, 20).unwrap();
+        let response = client.recommend(user, 20).unwrap();
         let is_popular = |item: &serde_json::Value| {
             item["source"] == "popular" && item["reasons"].as_array().is_none_or(Vec::is_empty)
         };
         assert!(
-            answer["items"].as_array().unwrap().iter().all(is_popular),
-            "a personal answer after the opt-out: {answer}"
+            response["items"].as_array().unwrap().iter().all(is_popular),
+            "a personal answer after the opt-out: {response}"
         );
     }
     let event = json!({ "event_id": "late", "user_id": user, "item_id": "brand-new", "type": "click" });
@@ -124,7 +126,7 @@ fn an_erased_user_is_unknown(clients: &[NodeClient], user: &str) {
     assert_eq!(clients[0].delete(&format!("/v1/users/{user}")).unwrap().0, 200);
     for client in clients {
         assert_eq!(client.get(&format!("/v1/users/{user}")).unwrap().0, 404);
-        let answer = client.recommend(user, 5).unwrap();
-        assert!(answer["items"].as_array().unwrap().iter().all(|item| item["source"] == "popular"), "{answer}");
+        let response = client.recommend(user, 5).unwrap();
+        assert!(response["items"].as_array().unwrap().iter().all(|item| item["source"] == "popular"), "{response}");
     }
 }

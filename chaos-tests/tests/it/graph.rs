@@ -26,18 +26,19 @@ impl ReferenceHistories {
             reached.for_each(|(item, weight)| *sums.entry(item).or_default() += weight);
             sums
         };
-        let (mut liked, disliked) = (of(&self.positives), of(&self.dislikes));
+        let mut liked = of(&self.positives);
+        let disliked = of(&self.dislikes);
         liked.iter_mut().for_each(|(item, score)| *score -= disliked.get(item).unwrap_or(&0.0) / 4.0);
         liked.retain(|_, score| *score > 0.0);
         liked
     }
 }
 
-pub(crate) fn histories(lab: &TestCluster) -> Result<BTreeMap<String, ReferenceHistories>> {
+pub(crate) fn histories(cluster: &TestCluster) -> Result<BTreeMap<String, ReferenceHistories>> {
     let mut histories: BTreeMap<String, ReferenceHistories> = BTreeMap::new();
     // The timestamps of the latest like and the latest dislike for each user and item.
     let mut said: BTreeMap<(String, String), [i64; 2]> = BTreeMap::new();
-    for line in lab.run_cli(&["export", "events"])?.lines() {
+    for line in cluster.run_cli(&["export", "events"])?.lines() {
         let event: Value = serde_json::from_str(line)?;
         let text = |key: &str| event[key].as_str().unwrap_or_default().to_owned();
         let history = histories.entry(text("user_id")).or_default();
@@ -114,12 +115,12 @@ pub(crate) fn weights(
     let mut degrees: BTreeMap<&str, f64> = BTreeMap::new();
     let positives = || histories.values().map(|user| &user.positives);
     positives().flatten().for_each(|item| *degrees.entry(item).or_default() += 1.0);
-    let catalogue = degrees.len() as f64;
+    let catalog = degrees.len() as f64;
     let mut sums: BTreeMap<&str, BTreeMap<&str, f64>> = BTreeMap::new();
     let mut units: BTreeMap<&str, f64> = BTreeMap::new();
     for items in positives() {
         let count = items.len() as f64;
-        let idf = 1.0 - (1.0 + count).ln() / catalogue.ln();
+        let idf = 1.0 - (1.0 + count).ln() / catalog.ln();
         let unit = count.powf(-a) * idf.powf(idf_power);
         for i in items {
             *units.entry(i).or_default() += unit;
@@ -127,7 +128,7 @@ pub(crate) fn weights(
             items.iter().filter(|j| *j != i).for_each(|j| *of.entry(j).or_default() += unit);
         }
     }
-    let mean = degrees.values().sum::<f64>() / catalogue;
+    let mean = degrees.values().sum::<f64>() / catalog;
     let norm_of = |item: &str| match norm {
         GraphNormalization::Positives => degrees[item],
         GraphNormalization::Weights => units[item],
@@ -148,23 +149,23 @@ pub(crate) fn weights(
 
 /// Trains graph filters, and compares their recommendations through every node with the formula applied to the exported
 /// events. Returns the hashes of the model parts.
-pub(crate) fn compare_with_formula(lab: &TestCluster) -> Result<Vec<(u64, String)>> {
+pub(crate) fn compare_with_formula(cluster: &TestCluster) -> Result<Vec<(u64, String)>> {
     let mut hashes = Vec::new();
     for formula in [PLAIN, TF_IDF, BM25] {
-        compare(lab, formula)?;
-        hashes.extend(part_hashes(lab)?);
+        compare(cluster, formula)?;
+        hashes.extend(part_hashes(cluster)?);
     }
     Ok(hashes)
 }
 
-fn compare(lab: &TestCluster, formula: GraphFormula) -> Result<()> {
+fn compare(cluster: &TestCluster, formula: GraphFormula) -> Result<()> {
     let flags = flags(formula);
     let mut command = vec!["train", "--algorithm", "graph", "--force", "--wait"];
     command.extend(flags.iter().map(String::as_str));
-    lab.run_cli(&command)?;
-    let histories = histories(lab)?;
+    cluster.run_cli(&command)?;
+    let histories = histories(cluster)?;
     let weights = weights(&histories, formula);
-    let clients: Vec<NodeClient> = (0..lab.nodes.len()).map(|i| lab.client(i)).collect();
+    let clients: Vec<NodeClient> = (0..cluster.nodes.len()).map(|i| cluster.client(i)).collect();
     let mut compared = 0;
     for (i, (user, history)) in
         histories.iter().filter(|(_, history)| !history.positives.is_empty()).take(60).enumerate()
@@ -173,10 +174,10 @@ fn compare(lab: &TestCluster, formula: GraphFormula) -> Result<()> {
         let mut expected: Vec<f64> =
             scores.iter().filter(|(item, _)| !history.seen.contains(**item)).map(|(_, score)| *score).collect();
         expected.sort_by(|a, b| b.total_cmp(a));
-        let answer = clients[i % clients.len()].recommend(user, 20)?;
-        let found: Vec<(String, f32)> = answered(&answer)
+        let response = clients[i % clients.len()].recommend(user, 20)?;
+        let found: Vec<(String, f32)> = answered(&response)
             .into_iter()
-            .zip(answer["items"].as_array().into_iter().flatten())
+            .zip(response["items"].as_array().into_iter().flatten())
             .filter(|(_, item)| item["source"] == "model")
             .map(|(pair, _)| pair)
             .collect();
@@ -196,39 +197,41 @@ fn compare(lab: &TestCluster, formula: GraphFormula) -> Result<()> {
     Ok(())
 }
 
-pub(crate) fn source(answer: &Value, at: usize) -> &str {
-    answer["items"][at]["source"].as_str().unwrap_or_default()
+pub(crate) fn source(response: &Value, at: usize) -> &str {
+    response["items"][at]["source"].as_str().unwrap_or_default()
 }
 
 #[test]
 fn a_graph_filter_follows_clicks_and_take_downs_explains_itself_and_gives_way_to_other_families() {
-    let lab = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
-    lab.run_cli(&["import", "generated", "--users", "600", "--items", "300", "--events", "12000", "--seed", "5"])
+    let cluster = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
+    cluster
+        .run_cli(&["import", "generated", "--users", "600", "--items", "300", "--events", "12000", "--seed", "5"])
         .unwrap();
-    lab.run_cli(&["train", "--algorithm", "graph", "--split", "random", "--force", "--wait"]).unwrap();
-    let shown: Value = serde_json::from_str(&lab.run_cli(&["--output", "json", "evaluate", "1"]).unwrap()).unwrap();
+    cluster.run_cli(&["train", "--algorithm", "graph", "--split", "random", "--force", "--wait"]).unwrap();
+    let shown: Value = serde_json::from_str(&cluster.run_cli(&["--output", "json", "evaluate", "1"]).unwrap()).unwrap();
     let measured = shown["metrics"]["recall@20"].as_f64().unwrap();
     assert!(measured > 0.1, "of 300 items of six kinds twenty by chance are 0.07: {shown}");
     assert_eq!((&shown["settings"]["split"], &shown["settings"]["dim"]), (&json!("random"), &Value::Null));
 
     // A new user gets popular items until their first like, which takes effect immediately, also on another node.
-    let clients: Vec<NodeClient> = (0..3).map(|i| lab.client(i)).collect();
+    let clients: Vec<NodeClient> = (0..3).map(|i| cluster.client(i)).collect();
     assert_eq!(source(&clients[0].recommend("newcomer", 5).unwrap(), 0), "popular");
     let clicked = item_ids(&clients[0].get("/v1/popular?n=1").unwrap().1).remove(0);
     let event = json!({ "event_id": "e", "user_id": "newcomer", "item_id": clicked, "type": "like" });
     clients[0].ingest(&[event]).unwrap();
     let asked = json!({ "user_id": "newcomer", "n": 5, "explain": true });
-    let answer = clients[1].recommend_with(asked).unwrap();
-    assert_eq!(source(&answer, 0), "model", "{answer}");
-    let reasons = answer["items"][0]["reasons"].as_array().unwrap();
-    assert_eq!((reasons.len(), &reasons[0]["item_id"]), (1, &json!(clicked)), "{answer}");
-    let (score, share) = (answer["items"][0]["score"].as_f64(), reasons[0]["contribution"].as_f64());
+    let response = clients[1].recommend_with(asked).unwrap();
+    assert_eq!(source(&response, 0), "model", "{response}");
+    let reasons = response["items"][0]["reasons"].as_array().unwrap();
+    assert_eq!((reasons.len(), &reasons[0]["item_id"]), (1, &json!(clicked)), "{response}");
+    let score = response["items"][0]["score"].as_f64();
+    let share = reasons[0]["contribution"].as_f64();
     assert_eq!(score, share, "one item of history makes the whole score");
     let similar = clients[2].get(&format!("/v1/items/{clicked}/similar?n=5")).unwrap().1;
-    assert_eq!(answered(&similar), answered(&answer), "a history of one is what is similar to it");
+    assert_eq!(answered(&similar), answered(&response), "a history of one is what is similar to it");
 
     // Once a take-down is acknowledged, no node may return the item.
-    let best = item_ids(&answer).remove(0);
+    let best = item_ids(&response).remove(0);
     let (status, body) = clients[2].post(&format!("/v1/items/{best}:take-down"), &json!({})).unwrap();
     assert_eq!(status, 200, "{body}");
     for client in &clients {
@@ -240,13 +243,13 @@ fn a_graph_filter_follows_clicks_and_take_downs_explains_itself_and_gives_way_to
 
     let refused = clients[0].post("/v1/jobs", &json!({ "algorithm": "graph", "dim": 8 })).unwrap();
     assert_eq!((refused.0, &refused.1["error"]["field"]), (400, &json!("dim")), "{}", refused.1);
-    let refused = lab.run_cli(&["export", "vectors", "--keyspace", "users"]).unwrap_err().to_string();
+    let refused = cluster.run_cli(&["export", "vectors", "--keyspace", "users"]).unwrap_err().to_string();
     assert!(refused.contains("ranks by more than vectors"), "{refused}");
 
-    lab.run_cli(&["train", "--algorithm", "ials", "--dim", "8", "--epochs", "2", "--wait", "--force"]).unwrap();
-    let answer = clients[1].recommend("newcomer", 5).unwrap();
-    assert_eq!((&answer["model"]["version"], source(&answer, 0)), (&json!(2), "model"));
-    lab.run_cli(&["models", "rollback"]).unwrap();
-    let answer = clients[0].recommend("newcomer", 5).unwrap();
-    assert_eq!((&answer["model"]["version"], source(&answer, 0)), (&json!(1), "model"));
+    cluster.run_cli(&["train", "--algorithm", "ials", "--dim", "8", "--epochs", "2", "--wait", "--force"]).unwrap();
+    let response = clients[1].recommend("newcomer", 5).unwrap();
+    assert_eq!((&response["model"]["version"], source(&response, 0)), (&json!(2), "model"));
+    cluster.run_cli(&["models", "rollback"]).unwrap();
+    let response = clients[0].recommend("newcomer", 5).unwrap();
+    assert_eq!((&response["model"]["version"], source(&response, 0)), (&json!(1), "model"));
 }

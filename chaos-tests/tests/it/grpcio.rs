@@ -32,16 +32,16 @@ struct PythonClientProcess {
 }
 
 impl PythonClientProcess {
-    fn start(lab: &TestCluster, packages: &Path) -> PythonClientProcess {
+    fn start(cluster: &TestCluster, packages: &Path) -> PythonClientProcess {
         assert!(!block("python").contains("retryPolicy"), "retries would hide errors");
-        std::fs::write(lab.dir().join("example.py"), block("python")).unwrap();
+        std::fs::write(cluster.dir().join("example.py"), block("python")).unwrap();
         let script = block("python-stubs") + r#"exec python3 "$DOCENT/chaos-tests/clients/steady.py""#;
         let mut child = Command::new("bash")
             .args(["-ec", &script])
-            .current_dir(lab.dir())
+            .current_dir(cluster.dir())
             .env("DOCENT", docs::workspace_root())
-            .env("DOCENT_NODES", lab.addresses().join(","))
-            .env("PYTHONPATH", std::env::join_paths([packages, lab.dir()]).unwrap())
+            .env("DOCENT_NODES", cluster.addresses().join(","))
+            .env("PYTHONPATH", std::env::join_paths([packages, cluster.dir()]).unwrap())
             // grpcio would otherwise connect through a proxy set in the environment.
             .env_remove("http_proxy")
             .env_remove("https_proxy")
@@ -66,9 +66,9 @@ impl PythonClientProcess {
     }
 
     /// Waits until the channel uses all nodes.
-    fn spread(&mut self, lab: &mut TestCluster) {
-        lab.wait_ready(Duration::from_secs(60)).unwrap();
-        self.send_until("queries on every node", |_| (0..3).all(|node| answered(lab, node) >= 30.0));
+    fn spread(&mut self, cluster: &mut TestCluster) {
+        cluster.wait_ready(Duration::from_secs(60)).unwrap();
+        self.send_until("queries on every node", |_| (0..3).all(|node| answered(cluster, node) >= 30.0));
     }
 }
 
@@ -79,38 +79,40 @@ impl Drop for PythonClientProcess {
 }
 
 /// Returns the number of queries that a node has served since it started.
-fn answered(lab: &TestCluster, node: usize) -> f64 {
-    lab.client(node).metric(r#"docent_requests_total{method="recommend",code="ok"}"#).unwrap()
+fn answered(cluster: &TestCluster, node: usize) -> f64 {
+    cluster.client(node).metric(r#"docent_requests_total{method="recommend",code="ok"}"#).unwrap()
 }
 
 #[test]
 fn a_stock_client_sees_no_error_in_a_rolling_restart_and_loses_only_calls_in_flight_to_a_kill() {
     let packages = docs::workspace_root().join("target/grpcio");
     assert!(Command::new(docs::workspace_root().join(".ci/grpcio")).arg(&packages).status().unwrap().success());
-    let mut lab =
+    let mut cluster =
         TestCluster::start(&TestClusterOptions { node_settings: block("cors"), ..TestClusterOptions::default() })
             .unwrap();
-    TrafficGenerator::new("seed", &GatewayPool::new(&lab.addresses()), LOAD).seed_histories(&lab.client(0), 8).unwrap();
-    lab.run_cli(&["train", "--dim", "8", "--epochs", "2", "--holdout", "0", "--wait"]).unwrap();
-    let mut python = PythonClientProcess::start(&lab, &packages);
-    python.spread(&mut lab);
+    TrafficGenerator::new("seed", &GatewayPool::new(&cluster.addresses()), LOAD)
+        .seed_histories(&cluster.client(0), 8)
+        .unwrap();
+    cluster.run_cli(&["train", "--dim", "8", "--epochs", "2", "--holdout", "0", "--wait"]).unwrap();
+    let mut python = PythonClientProcess::start(&cluster, &packages);
+    python.spread(&mut cluster);
 
     for node in 0..3 {
-        assert!(lab.nodes[node].terminate().unwrap().success(), "{}", lab.log_tails(20));
+        assert!(cluster.nodes[node].terminate().unwrap().success(), "{}", cluster.log_tails(20));
         python.ask("send 50");
-        lab.nodes[node].start().unwrap();
-        python.spread(&mut lab);
+        cluster.nodes[node].start().unwrap();
+        python.spread(&mut cluster);
         assert_eq!(python.ask("settle"), json!([]), "restart of node {node}");
     }
     println!("rolling restart: {} queries, no error", python.ask("send 0"));
 
     // Pause the node before killing it, so that some calls are certain to be in flight on it.
-    lab.nodes[0].signal(Signal::SIGSTOP).unwrap();
+    cluster.nodes[0].signal(Signal::SIGSTOP).unwrap();
     python.ask("send 15");
-    lab.nodes[0].kill().unwrap();
+    cluster.nodes[0].kill().unwrap();
     python.ask("send 400");
-    lab.nodes[0].start().unwrap();
-    python.spread(&mut lab);
+    cluster.nodes[0].start().unwrap();
+    python.spread(&mut cluster);
     let failures: Vec<Value> = serde_json::from_value(python.ask("settle")).unwrap();
     println!("kill: {} errors", failures.len());
     let in_flight = failures[0]["in_flight"].as_array().unwrap();
@@ -121,15 +123,15 @@ fn a_stock_client_sees_no_error_in_a_rolling_restart_and_loses_only_calls_in_fli
         assert!(failure["code"] == "UNAVAILABLE" && was_on_it, "{failure} after {}", failures[0]);
     }
 
-    let health = format!("health {}", lab.nodes[2].query_addr);
+    let health = format!("health {}", cluster.nodes[2].query_addr);
     assert_eq!(python.ask(&health), "SERVING");
-    lab.nodes[..2].iter_mut().for_each(|node| node.kill().unwrap());
+    cluster.nodes[..2].iter_mut().for_each(|node| node.kill().unwrap());
     python.send_until("NOT_SERVING without a quorum", |python| python.ask(&health) == "NOT_SERVING");
     python.send_until("the channel to heed its health watch", |python| {
         python.ask("settle");
-        let before = answered(&lab, 2);
+        let before = answered(&cluster, 2);
         python.ask("send 20");
         let failures = python.ask("settle");
-        answered(&lab, 2) == before && failures.to_string().contains("failing")
+        answered(&cluster, 2) == before && failures.to_string().contains("failing")
     });
 }

@@ -9,17 +9,17 @@ use std::process::Command;
 pub(crate) fn run(document: &str, steps: &[(&str, &[&str], &[&str])]) {
     let blocks = docs::code_blocks(document).unwrap();
     assert!(blocks.iter().map(|block| &block.name).eq(steps.iter().map(|(name, ..)| name)));
-    let lab = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
+    let cluster = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
     let path = format!(
         "{}:{}",
         test_cluster::docent_binary().unwrap().parent().unwrap().display(),
         std::env::var("PATH").unwrap()
     );
-    let node = &lab.addresses()[0];
+    let node = &cluster.addresses()[0];
     for (block, (name, wanted, unwanted)) in blocks.iter().zip(steps) {
         let mut shell = Command::new("bash");
         shell.args(["-euo", "pipefail", "-c", &block.text.replace("127.0.0.1:7501", node)]);
-        let output = shell.current_dir(lab.dir()).env("PATH", &path).env("DOCENT_NODES", node).output().unwrap();
+        let output = shell.current_dir(cluster.dir()).env("PATH", &path).env("DOCENT_NODES", node).output().unwrap();
         let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
         let words = printed.split_whitespace().collect::<Vec<_>>().join(" ");
         let is_right =

@@ -12,23 +12,25 @@ use std::time::Duration;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
-fn install(world: &mut LocalBackend, fault: &str) {
-    let applied = world.inject(&fault.parse().unwrap(), 7);
+fn install(backend: &mut LocalBackend, fault: &str) {
+    let applied = backend.inject(&fault.parse().unwrap(), 7);
     assert!(matches!(applied, InjectionResult::Installed { .. }), "{fault}: {applied}");
 }
 
 /// Returns true if this machine cannot inject one of these kinds of fault, and prints the reasons.
-fn is_skipped(world: &LocalBackend, kinds: &[FaultKind]) -> bool {
-    let skipped: Vec<String> =
-        kinds.iter().filter_map(|kind| world.check_support(*kind).err().map(|why| format!("{kind}: {why}"))).collect();
-    skipped.iter().for_each(|why| println!("SKIPPED: {why}"));
+fn is_skipped(backend: &LocalBackend, kinds: &[FaultKind]) -> bool {
+    let skipped: Vec<String> = kinds
+        .iter()
+        .filter_map(|kind| backend.check_support(*kind).err().map(|reason| format!("{kind}: {reason}")))
+        .collect();
+    skipped.iter().for_each(|reason| println!("SKIPPED: {reason}"));
     !skipped.is_empty()
 }
 
 #[test]
 fn a_disk_runs_full_and_falls_back_to_read_only_and_both_are_mended() {
-    if let Err(why) = &HostCapabilities::detect().disks {
-        println!("SKIPPED: {why}");
+    if let Err(reason) = &HostCapabilities::detect().disks {
+        println!("SKIPPED: {reason}");
         return;
     }
     let _only_one = test_cluster::lock_machine().unwrap();

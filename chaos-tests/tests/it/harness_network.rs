@@ -17,8 +17,8 @@ const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Returns true, and prints the reason, if this machine lacks the capability that a test needs.
 fn is_skipped(ability: &Result<(), String>) -> bool {
-    if let Err(why) = ability {
-        println!("SKIPPED: {why}");
+    if let Err(reason) = ability {
+        println!("SKIPPED: {reason}");
     }
     ability.is_err()
 }
@@ -215,7 +215,8 @@ fn what_a_killed_lab_left_is_removed_by_the_next_one_and_what_lives_is_not() {
     let _only_one = test_cluster::lock_machine().unwrap();
     let mut gone = Command::new("true").spawn().unwrap();
     gone.wait().unwrap();
-    let (dead, space) = (gone.id(), format!("dl{}an0", gone.id()));
+    let dead = gone.id();
+    let space = format!("dl{}an0", gone.id());
     run("ip", &["netns", "add", &space]).unwrap();
     run("ip", &["link", "add", &format!("dl{dead}a"), "type", "bridge"]).unwrap();
     let net = format!("--net=/run/netns/{space}");
@@ -228,24 +229,24 @@ fn what_a_killed_lab_left_is_removed_by_the_next_one_and_what_lives_is_not() {
     assert_eq!(network::leftovers_for_pid(std::process::id()).unwrap(), Vec::<String>::new());
 }
 
-fn until<T>(what: &str, world: &mut LocalBackend, mut look: impl FnMut(&mut LocalBackend) -> Option<T>) -> T {
+fn until<T>(what: &str, backend: &mut LocalBackend, mut look: impl FnMut(&mut LocalBackend) -> Option<T>) -> T {
     let start = Instant::now();
     loop {
-        if let Some(found) = look(world) {
+        if let Some(found) = look(backend) {
             return found;
         }
-        assert!(start.elapsed() < PATIENCE, "{what} did not happen\n{}", world.cluster().log_tails(15));
+        assert!(start.elapsed() < PATIENCE, "{what} did not happen\n{}", backend.cluster().log_tails(15));
         std::thread::sleep(Duration::from_millis(100)); // between polls of other processes
     }
 }
 
-fn leader(world: &mut LocalBackend, group: GroupName) -> Option<MemberName> {
-    world.cluster_roles().actors.iter().find(|actor| actor.leads.contains(&group)).map(|actor| actor.member)
+fn leader(backend: &mut LocalBackend, group: GroupName) -> Option<MemberName> {
+    backend.cluster_roles().actors.iter().find(|actor| actor.leads.contains(&group)).map(|actor| actor.member)
 }
 
 /// Parses and injects a fault, and returns the affected members.
-fn install(world: &mut LocalBackend, fault: &str) -> Vec<MemberName> {
-    match world.inject(&fault.parse::<Fault>().unwrap(), 7) {
+fn install(backend: &mut LocalBackend, fault: &str) -> Vec<MemberName> {
+    match backend.inject(&fault.parse::<Fault>().unwrap(), 7) {
         InjectionResult::Installed { on, .. } => on.into_iter().collect(),
         other => panic!("{fault}: {other}"),
     }

@@ -70,8 +70,8 @@ fn acked_and_kept(how: &str) -> (u64, u64) {
 
 #[test]
 fn a_writer_that_acks_without_a_sync_is_caught_and_one_that_syncs_is_not() {
-    if let Err(why) = &HostCapabilities::detect().disks {
-        println!("SKIPPED: {why}");
+    if let Err(reason) = &HostCapabilities::detect().disks {
+        println!("SKIPPED: {reason}");
         return;
     }
     let _only_one = test_cluster::lock_machine().unwrap();
@@ -87,16 +87,17 @@ fn rounds(usually: u64) -> u64 {
     given.unwrap_or(usually)
 }
 
-fn install(world: &mut LocalBackend, fault: &str) {
-    let applied = world.inject(&fault.parse().unwrap(), 7);
+fn install(backend: &mut LocalBackend, fault: &str) {
+    let applied = backend.inject(&fault.parse().unwrap(), 7);
     assert!(matches!(applied, InjectionResult::Installed { .. }), "{fault}: {applied}");
 }
 
 /// Sends events through every node, and cuts the power while they are in flight. Returns the number of batches sent.
-fn lose_power_at_work(world: &mut LocalBackend, traffic: &TrafficGenerator<'_>, round: u64) -> u64 {
+fn lose_power_at_work(backend: &mut LocalBackend, traffic: &TrafficGenerator<'_>, round: u64) -> u64 {
     let clients: Vec<NodeClient> =
-        (0..world.cluster().nodes.len()).map(|place| world.cluster().client(place)).collect();
-    let (next, acked) = (AtomicU64::new(0), AtomicU64::new(0));
+        (0..backend.cluster().nodes.len()).map(|place| backend.cluster().client(place)).collect();
+    let next = AtomicU64::new(0);
+    let acked = AtomicU64::new(0);
     std::thread::scope(|scope| {
         for client in clients.iter().chain(&clients) {
             // A failed request means that the power is off. Its events have an unknown outcome, and the writer stops.
@@ -117,9 +118,9 @@ fn lose_power_at_work(world: &mut LocalBackend, traffic: &TrafficGenerator<'_>, 
         }
         // In every second round, the write in progress is torn.
         if round % 2 == 1 {
-            install(world, "torn-write all");
+            install(backend, "torn-write all");
         }
-        install(world, "power-loss all");
+        install(backend, "power-loss all");
     });
     next.load(Ordering::Relaxed)
 }
@@ -132,15 +133,16 @@ fn batch(round: u64, number: u64) -> Vec<serde_json::Value> {
 /// Set `DOCENT_ROUNDS=50` for the full-length test.
 #[test]
 fn the_whole_cluster_loses_its_power_again_and_again_and_nothing_that_was_acked() {
-    if let Err(why) = &HostCapabilities::detect().disks {
-        println!("SKIPPED: {why}");
+    if let Err(reason) = &HostCapabilities::detect().disks {
+        println!("SKIPPED: {reason}");
         return;
     }
     let mut world = LocalBackend::start(&TestClusterOptions::default()).unwrap();
     let gateways = GatewayPool::new(&[]);
     let traffic = TrafficGenerator::new("before", &gateways, LOAD);
     traffic.seed_histories(&world.cluster().client(0), 4).unwrap();
-    let (mut lost, mut torn) = (0, 0);
+    let mut lost = 0;
+    let mut torn = 0;
     for round in 0..rounds(2) {
         let sent = lose_power_at_work(&mut world, &traffic, round);
         install(&mut world, "restart all");

@@ -37,8 +37,8 @@ fn a_shop_learns_to_recommend_by_the_guide() {
 #[test]
 fn a_declared_window_is_learned_and_has_the_values_that_the_events_give() {
     const DAY_MS: i64 = 86_400_000;
-    let lab = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
-    let client = lab.client(0);
+    let cluster = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
+    let client = cluster.client(0);
     // On each day 4 of 240 items are trending, and each trends for four days. Each user visits on six days.
     let like = |(user, visit): (u32, u32)| {
         let day = seeded_random("day", [user, visit]) % 240;
@@ -48,7 +48,7 @@ fn a_declared_window_is_learned_and_has_the_values_that_the_events_give() {
     let event = |(user, item, day): &(u32, u32, i64)| json!({ "user_id": format!("u{user}"), "item_id": format!("i{item}"), "type": "like", "timestamp": (19_000 + day) * DAY_MS });
     client.ingest(&likes.iter().map(event).collect::<Vec<_>>()).unwrap();
     let ndcg = |version: u64| {
-        lab.run_cli(&["train", "--wait", "--force", "--dim", "8", "--horizon", "1"]).unwrap();
+        cluster.run_cli(&["train", "--wait", "--force", "--dim", "8", "--horizon", "1"]).unwrap();
         let models = client.get("/v1/models").unwrap().1["models"].take();
         let model = models.as_array().unwrap().iter().find(|model| model["version"] == version).unwrap();
         model["metrics"]["ndcg@20"].as_f64().unwrap()
@@ -81,8 +81,8 @@ fn a_declared_window_is_learned_and_has_the_values_that_the_events_give() {
 /// embeddings do.
 #[test]
 fn a_new_item_finds_its_people_by_a_vector_of_768_numbers_alone() {
-    let lab = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
-    let client = lab.client(0);
+    let cluster = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
+    let client = cluster.client(0);
     let mut schema = client.get("/v1/schema").unwrap().1;
     schema["item_attributes"] = json!({ "image": "vector 768" });
     assert_eq!(client.put("/v1/schema", &schema).unwrap().0, 200);
@@ -91,15 +91,15 @@ fn a_new_item_finds_its_people_by_a_vector_of_768_numbers_alone() {
         (0..768).map(|at| 5.0 + random("kind", [item % 6, at]) + 0.5 * random("item", [item, at])).collect()
     };
     let line = |item| format!("{}\n", json!({ "item_id": format!("i{item}"), "image": image(item) }));
-    let file = lab.dir().join("items.jsonl");
+    let file = cluster.dir().join("items.jsonl");
     std::fs::write(&file, (0..120).map(line).collect::<String>()).unwrap();
-    assert!(!lab.run_cli(&["import", "items", file.to_str().unwrap()]).unwrap().contains("rejected:"));
+    assert!(!cluster.run_cli(&["import", "items", file.to_str().unwrap()]).unwrap().contains("rejected:"));
     let like = |(user, k): (u32, u32)| {
         let item = seeded_random("like", [user, k]) % 20 * 6 + user % 6;
         json!({ "user_id": format!("u{user}"), "item_id": format!("i{item}"), "type": "like" })
     };
     client.ingest(&(0..300).flat_map(|user| (0..8).map(move |k| (user, k))).map(like).collect::<Vec<_>>()).unwrap();
-    lab.run_cli(&["train", "--wait", "--force", "--dim", "8"]).unwrap();
+    cluster.run_cli(&["train", "--wait", "--force", "--dim", "8"]).unwrap();
     let new: Vec<String> = (120..126).map(|item| format!("i{item}")).collect();
     for (item, id) in (120..).zip(&new) {
         let (status, body) =
@@ -107,31 +107,34 @@ fn a_new_item_finds_its_people_by_a_vector_of_768_numbers_alone() {
         assert_eq!(status, 200, "{body}");
     }
     eventually("the model knows the new items", || {
-        let answer = client.recommend_with(json!({ "user_id": "u0", "candidates": new })).unwrap();
-        let items = answer["items"].as_array().unwrap();
+        let response = client.recommend_with(json!({ "user_id": "u0", "candidates": new })).unwrap();
+        let items = response["items"].as_array().unwrap();
         items.iter().filter(|item| item["source"] == "model").count() == new.len()
     });
     for user in 0..12 {
-        let answer = client.recommend_with(json!({ "user_id": format!("u{user}"), "candidates": new })).unwrap();
+        let response = client.recommend_with(json!({ "user_id": format!("u{user}"), "candidates": new })).unwrap();
         assert_eq!(
-            (&item_ids(&answer)[0], &answer["items"][0]["source"]),
+            (&item_ids(&response)[0], &response["items"][0]["source"]),
             (&new[user % 6], &json!("model")),
-            "{answer}"
+            "{response}"
         );
     }
 }
 
 #[test]
 fn a_hybrid_has_the_same_bytes_after_a_kill_and_obeys_consent_and_take_downs() {
-    let mut lab = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
-    lab.run_cli(&["import", "generated", "--users", "600", "--items", "300", "--events", "15000", "--seed", "5"])
+    let mut cluster =
+        TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
+    cluster
+        .run_cli(&["import", "generated", "--users", "600", "--items", "300", "--events", "15000", "--seed", "5"])
         .unwrap();
-    lab.run_cli(&["train", "--wait", "--force", "--dim", "16", "--time-context", "true"]).unwrap();
-    let (client, guard) = (lab.client(0), Duration::from_secs(300));
+    cluster.run_cli(&["train", "--wait", "--force", "--dim", "16", "--time-context", "true"]).unwrap();
+    let client = cluster.client(0);
+    let guard = Duration::from_secs(300);
     let job = jobs::start(&client, &json!({ "dim": 16, "time_context": true, "activate": false })).unwrap();
     jobs::wait_until(&client, job, "the job to be under way", guard, |job| job["progress"]["phase"].is_string())
         .unwrap();
-    lab.nodes[2].kill().unwrap();
+    cluster.nodes[2].kill().unwrap();
     let job = jobs::wait_for_success(&client, job, guard).unwrap();
     assert_eq!(jobs::part_hashes(&client, 1).unwrap(), jobs::part_hashes(&client, 2).unwrap(), "{job}");
 
@@ -151,7 +154,7 @@ fn a_hybrid_has_the_same_bytes_after_a_kill_and_obeys_consent_and_take_downs() {
     assert!((sum - first["score"].as_f64().unwrap()).abs() < 1e-3, "{sum} of {first}");
 
     assert_eq!(client.post(&format!("/v1/items/{id}:take-down"), &json!({})).unwrap().0, 200);
-    let exported = lab.run_cli(&["export", "recommendations", "-n", "50"]).unwrap();
+    let exported = cluster.run_cli(&["export", "recommendations", "-n", "50"]).unwrap();
     assert!(
         exported.lines().count() > 400
             && !exported.lines().any(|line| line.split_whitespace().skip(1).any(|item| item == id))
@@ -162,6 +165,6 @@ fn a_hybrid_has_the_same_bytes_after_a_kill_and_obeys_consent_and_take_downs() {
         200
     );
     assert_eq!((&ask()["items"][0]["source"], &explain()["features"]), (&json!("popular"), &Value::Null));
-    let (status, refusal) = client.get("/v1/users/zoe/recommendations?context.place=home").unwrap();
-    assert_eq!((status, &refusal["error"]["field"]), (400, &json!("context.place")));
+    let (status, error_response) = client.get("/v1/users/zoe/recommendations?context.place=home").unwrap();
+    assert_eq!((status, &error_response["error"]["field"]), (400, &json!("context.place")));
 }

@@ -27,13 +27,13 @@ fn an_import_changes_only_its_columns_and_can_be_undone() {
         item_shards: 2,
         ..TestClusterOptions::default()
     };
-    let lab = TestCluster::start(&options).unwrap();
+    let cluster = TestCluster::start(&options).unwrap();
     let dir = tempfile::tempdir().unwrap();
     for (name, text) in FILES {
         std::fs::write(dir.path().join(name), text).unwrap();
     }
-    let docent = |commands: &str| run(&lab, dir.path(), commands, commands);
-    let get = |path: &str| lab.client(0).get(&format!("/v1/{path}")).unwrap();
+    let docent = |commands: &str| run(&cluster, dir.path(), commands, commands);
+    let get = |path: &str| cluster.client(0).get(&format!("/v1/{path}")).unwrap();
 
     docent("docent import items products.csv");
     let original = get("items/bulb").1;

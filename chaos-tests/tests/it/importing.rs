@@ -287,9 +287,8 @@ fn parquet(path: &Path, table: &[u8]) {
     let mut lines = text.lines().map(|line| line.split(',').collect::<Vec<_>>());
     let (names, rows): (Vec<&str>, Vec<Vec<&str>>) = (lines.next().unwrap(), lines.collect());
     let is_number = |column: usize| rows.iter().all(|row| row[column].parse::<f64>().is_ok());
-    let column = |(at, name)| match is_number(at) {
-        true => format!("required double {name};"),
-        false => format!("required binary {name} (UTF8);"),
+    let column = |(at, name)| {
+        if is_number(at) { format!("required double {name};") } else { format!("required binary {name} (UTF8);") }
     };
     let columns: String = names.iter().enumerate().map(column).collect();
     let schema = Arc::new(parse_message_type(&format!("message table {{ {columns} }}")).unwrap());
@@ -314,24 +313,23 @@ fn write(dir: &Path, name: &str, bytes: &[u8]) {
     if name.ends_with(".parquet") {
         return parquet(&dir.join(name), bytes);
     }
-    let bytes = match name.ends_with(".gz") {
-        true => {
-            let mut gzip = GzEncoder::new(Vec::new(), Compression::fast());
-            gzip.write_all(bytes).unwrap();
-            gzip.finish().unwrap()
-        }
-        false => bytes.to_vec(),
+    let bytes = if name.ends_with(".gz") {
+        let mut gzip = GzEncoder::new(Vec::new(), Compression::fast());
+        gzip.write_all(bytes).unwrap();
+        gzip.finish().unwrap()
+    } else {
+        bytes.to_vec()
     };
     std::fs::write(dir.join(name), bytes).unwrap();
 }
 
 /// Runs commands as in a user's shell, and returns their output with whitespace normalized.
-pub(crate) fn run(lab: &TestCluster, dir: &Path, name: &str, commands: &str) -> String {
+pub(crate) fn run(cluster: &TestCluster, dir: &Path, name: &str, commands: &str) -> String {
     let bin = test_cluster::docent_binary().unwrap();
     let path = format!("{}:{}", bin.parent().unwrap().display(), std::env::var("PATH").unwrap());
     let mut command = Command::new("timeout");
     command.args(["180", "bash", "-euo", "pipefail", "-c", commands]).current_dir(dir);
-    let output = command.env("PATH", path).env("DOCENT_NODES", lab.addresses().join(",")).output().unwrap();
+    let output = command.env("PATH", path).env("DOCENT_NODES", cluster.addresses().join(",")).output().unwrap();
     let printed = String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{name} ended with {}:\n{printed}", output.status);
     printed.split_whitespace().collect::<Vec<_>>().join(" ")
@@ -340,17 +338,17 @@ pub(crate) fn run(lab: &TestCluster, dir: &Path, name: &str, commands: &str) -> 
 /// The undo works without the imported file, and retains events that came from other sources.
 #[test]
 fn an_import_is_taken_back_by_its_number() {
-    let lab = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
+    let cluster = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
     let dir = tempfile::tempdir().unwrap();
     for (name, user, items) in [("good.csv", "a", 3), ("bad.csv", "b", 5)] {
         let lines: String = (0..items).map(|item| format!("{user},item-{item},purchase\n")).collect();
         write(dir.path(), name, format!("user_id,item_id,type\n{lines}").as_bytes());
-        run(&lab, dir.path(), name, &format!("docent import csv {name} --timestamp 2026-01-01; rm {name}"));
+        run(&cluster, dir.path(), name, &format!("docent import csv {name} --timestamp 2026-01-01; rm {name}"));
     }
-    let client = lab.client(1);
+    let client = cluster.client(1);
     let sent = client.ingest(&[json!({ "event_id": "e", "user_id": "b", "item_id": "item-9", "type": "purchase" })]);
     assert_eq!(sent.unwrap(), ["accepted"]);
-    let docent = |commands: &str| run(&lab, dir.path(), commands, commands);
+    let docent = |commands: &str| run(&cluster, dir.path(), commands, commands);
     let events = || docent("docent export events | wc -l").split(' ').next().unwrap().to_owned();
     let counted = docent("docent imports undo 2 --dry-run");
     assert!(counted.contains("import 2 ┆ events ┆ 5 ┆ 0") && events() == "9", "{counted}");
@@ -359,14 +357,14 @@ fn an_import_is_taken_back_by_its_number() {
     let again = docent("docent imports undo 2");
     assert!(again.contains("import 2 ┆ events ┆ 0 ┆ 0") && events() == "4", "{again}");
 
-    let (status, listed) = lab.client(2).get("/v1/imports").unwrap();
+    let (status, listed) = cluster.client(2).get("/v1/imports").unwrap();
     assert_eq!(status, 200, "{listed}");
     let imports = listed["imports"].as_array().unwrap();
     let told: Vec<_> =
         imports.iter().map(|import| (&import["number"], &import["source"], &import["accepted"])).collect();
     assert_eq!(told, [(&json!(1), &json!("csv good.csv"), &json!(3)), (&json!(2), &json!("csv bad.csv"), &json!(5))]);
     assert!(imports[0]["undone_ms"].is_null() && imports[1]["undone_ms"].is_i64(), "{listed}");
-    let refused = run(&lab, dir.path(), "unknown", "! docent imports undo 3");
+    let refused = run(&cluster, dir.path(), "unknown", "! docent imports undo 3");
     assert!(refused.contains("there is no import 3"), "{refused}");
 }
 
@@ -378,19 +376,19 @@ fn files_of_the_field_are_read_as_their_publishers_and_users_mean_them() {
     documented.sort_unstable();
     let tried: Vec<&str> = FORMS.iter().filter(|case| case.commands.is_empty()).map(|case| case.name).collect();
     assert_eq!(documented, tried);
-    let lab = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
+    let cluster = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
     for case in FORMS.iter().chain(TROUBLES) {
         let dir = tempfile::tempdir().unwrap();
         case.files.iter().for_each(|(name, bytes)| write(dir.path(), name, bytes));
         let dataset = format!("docent import dataset {} .", case.name);
         let commands = if case.commands.is_empty() { &dataset } else { case.commands };
-        let printed = run(&lab, dir.path(), case.name, commands);
+        let printed = run(&cluster, dir.path(), case.name, commands);
         for text in case.says {
             assert!(printed.contains(text), "{} does not say {text:?}:\n{printed}", case.name);
         }
     }
     // Every dataset that the CLI supports must be documented.
-    let known = lab.run_cli(&["import", "dataset"]).unwrap();
+    let known = cluster.run_cli(&["import", "dataset"]).unwrap();
     assert_eq!(known.lines().filter_map(|line| line.split_whitespace().next()).collect::<Vec<_>>(), documented);
     let own = tempfile::tempdir().unwrap();
     for (name, text) in [
@@ -400,9 +398,9 @@ fn files_of_the_field_are_read_as_their_publishers_and_users_mean_them() {
     ] {
         write(own.path(), name, text.as_bytes());
     }
-    run(&lab, own.path(), "a data set of one's own", &code_block(DOCUMENT, "own").unwrap());
+    run(&cluster, own.path(), "a data set of one's own", &code_block(DOCUMENT, "own").unwrap());
 
-    let exported = lab.run_cli(&["export", "events"]).unwrap();
+    let exported = cluster.run_cli(&["export", "events"]).unwrap();
     let events: Vec<Value> = exported.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     for case in FORMS.iter().chain(TROUBLES) {
         let (user, item, kind, value, at) = case.event;
@@ -413,7 +411,7 @@ fn files_of_the_field_are_read_as_their_publishers_and_users_mean_them() {
     }
     assert!(events.iter().all(|event| event["user_id"] != "never"));
     assert!(events.iter().any(|event| event["user_id"] == "own1" && event["type"] == "purchase"));
-    let item = |id: &str| lab.client(0).get(&format!("/v1/items/{id}")).unwrap().1;
+    let item = |id: &str| cluster.client(0).get(&format!("/v1/items/{id}")).unwrap().1;
     assert_eq!(item("73")["title"], "Mis\u{e9}rables, Les (1995)");
     assert_eq!(item("0195153448")["title"], "The \"Caf\u{e9}\"; a Tale");
     assert_eq!(item("N55528")["title"], "\"Things\" that royals buy");

@@ -128,14 +128,14 @@ fn bad_queries(client: &NodeClient) {
 }
 
 /// Asserts that the rejected requests stored nothing.
-fn nothing_is_left(lab: &TestCluster) {
-    assert_eq!(lab.run_cli(&["export", "events"]).unwrap().trim(), "");
-    assert_eq!(lab.client(0).get("/v1/users/u").unwrap().0, 404);
+fn nothing_is_left(cluster: &TestCluster) {
+    assert_eq!(cluster.run_cli(&["export", "events"]).unwrap().trim(), "");
+    assert_eq!(cluster.client(0).get("/v1/users/u").unwrap().0, 404);
 }
 
-fn start_expecting_failure(lab: &TestCluster, change: impl FnOnce(String) -> String) -> String {
-    let config = std::fs::read_to_string(lab.dir().join("node-1.toml")).unwrap();
-    let path = lab.dir().join("broken.toml");
+fn start_expecting_failure(cluster: &TestCluster, change: impl FnOnce(String) -> String) -> String {
+    let config = std::fs::read_to_string(cluster.dir().join("node-1.toml")).unwrap();
+    let path = cluster.dir().join("broken.toml");
     std::fs::write(&path, change(config)).unwrap();
     let output = Command::new(docent_binary().unwrap()).args(["node", "--config"]).arg(&path).output().unwrap();
     assert!(!output.status.success());
@@ -153,24 +153,25 @@ fn port(config: &str, key: &str) -> String {
 }
 
 /// Asserts that a node refuses to start with invalid settings, a used port or a locked directory, and says why.
-fn bad_starts(lab: &TestCluster) {
+fn bad_starts(cluster: &TestCluster) {
     let fresh = |config: String, name: &str| {
-        let dir = lab.dir().join(name).display().to_string();
-        data_dir(&config, &lab.dir().join("node-1").display().to_string(), &dir)
+        let dir = cluster.dir().join(name).display().to_string();
+        data_dir(&config, &cluster.dir().join("node-1").display().to_string(), &dir)
     };
     let free = |config: String| {
-        let (internal, query) = (port(&config, "internal_listen"), port(&config, "query_listen"));
+        let internal = port(&config, "internal_listen");
+        let query = port(&config, "query_listen");
         config
             .replace(&format!("internal_listen = \"{internal}\""), "internal_listen = \"127.0.0.1:0\"")
             .replace(&format!("query_listen = \"{query}\""), "query_listen = \"127.0.0.1:0\"")
     };
-    let in_use = start_expecting_failure(lab, |config| fresh(config, "other"));
+    let in_use = start_expecting_failure(cluster, |config| fresh(config, "other"));
     assert!(in_use.contains("in use"), "{in_use}");
-    let locked = start_expecting_failure(lab, free);
+    let locked = start_expecting_failure(cluster, free);
     assert!(locked.contains("another docent"), "{locked}");
-    let unknown = start_expecting_failure(lab, |config| format!("colour = 1\n{config}"));
+    let unknown = start_expecting_failure(cluster, |config| format!("colour = 1\n{config}"));
     assert!(unknown.contains("colour"), "{unknown}");
-    let open = start_expecting_failure(lab, |config| {
+    let open = start_expecting_failure(cluster, |config| {
         fresh(config, "open").replace("query_listen = \"127.0.0.1", "query_listen = \"0.0.0.0")
     });
     assert!(open.contains("insecure"), "{open}");
@@ -178,35 +179,35 @@ fn bad_starts(lab: &TestCluster) {
 
 #[test]
 fn bad_input_gets_a_clear_error_and_leaves_nothing() {
-    let lab = TestCluster::start(&TestClusterOptions {
+    let cluster = TestCluster::start(&TestClusterOptions {
         nodes: 1,
         coordinators: 1,
         replication: 1,
         ..TestClusterOptions::default()
     })
     .unwrap();
-    let client = lab.client(0);
+    let client = cluster.client(0);
     bad_events(&client);
     bad_queries(&client);
-    nothing_is_left(&lab);
-    bad_starts(&lab);
-    assert!(client.is_ready(), "{}", lab.log_tails(20));
+    nothing_is_left(&cluster);
+    bad_starts(&cluster);
+    assert!(client.is_ready(), "{}", cluster.log_tails(20));
 }
 
 /// The client must get the coordinator's own error, and not a "no leader" error caused by the gateway's retries.
 #[test]
 fn a_full_queue_of_jobs_is_overloaded_and_says_so() {
-    let mut lab = TestCluster::start(&TestClusterOptions {
+    let mut cluster = TestCluster::start(&TestClusterOptions {
         nodes: 2,
         coordinators: 1,
         replication: 1,
         ..TestClusterOptions::default()
     })
     .unwrap();
-    let client = lab.client(0);
+    let client = cluster.client(0);
     // Jobs stay queued while half of the shards are unavailable. Otherwise they would fail for lack of events,
     // sometimes as fast as they are submitted.
-    lab.nodes[1].kill().unwrap();
+    cluster.nodes[1].kill().unwrap();
     let asked = (0..1_000).map(|_| client.post("/v1/jobs", &json!({ "dim": 8 })).unwrap());
     let (status, body) = asked.into_iter().find(|(status, _)| *status != 200).expect("room for 1,000 jobs");
     assert_eq!((status, &body["error"]["kind"]), (429, &json!("overloaded")), "{body}");
@@ -216,28 +217,29 @@ fn a_full_queue_of_jobs_is_overloaded_and_says_so() {
 /// A join token admits only one node, and a data directory belongs to only one cluster.
 #[test]
 fn a_used_token_and_a_foreign_directory_are_refused() {
-    let mut lab = TestCluster::start(&TestClusterOptions {
+    let mut cluster = TestCluster::start(&TestClusterOptions {
         nodes: 1,
         coordinators: 1,
         replication: 1,
         ..TestClusterOptions::default()
     })
     .unwrap();
-    let config = std::fs::read_to_string(lab.dir().join("node-1.toml")).unwrap();
-    let own = lab.dir().join("node-1").display().to_string();
+    let config = std::fs::read_to_string(cluster.dir().join("node-1.toml")).unwrap();
+    let own = cluster.dir().join("node-1").display().to_string();
     let listen = |config: String| {
         let mut ports = ["internal_listen", "query_listen"].map(|key| port(&config, key)).into_iter();
-        let (internal, query) = (ports.next().unwrap(), ports.next().unwrap());
+        let internal = ports.next().unwrap();
+        let query = ports.next().unwrap();
         config.replace(&internal, "127.0.0.1:17871").replace(&query, "127.0.0.1:17872")
     };
-    let used = start_expecting_failure(&lab, |config| listen(data_dir(&config, &own, &format!("{own}-second"))));
+    let used = start_expecting_failure(&cluster, |config| listen(data_dir(&config, &own, &format!("{own}-second"))));
     assert!(used.contains("token") && used.contains("docent token create"), "{used}");
 
-    lab.members().try_for_each(|member| member.kill()).unwrap();
+    cluster.members().try_for_each(|member| member.kill()).unwrap();
     let directory = tempfile::tempdir().unwrap();
     let kept = directory.path().join("node");
     std::fs::rename(&own, &kept).unwrap();
-    drop(lab);
+    drop(cluster);
     let other = TestCluster::start(&TestClusterOptions {
         nodes: 1,
         coordinators: 1,

@@ -20,8 +20,8 @@ fn costly_requests_are_served_within_bounds_and_wrong_types_are_reported() {
         node_settings,
         ..TestClusterOptions::default()
     };
-    let lab = TestCluster::start(&options).unwrap();
-    let client = lab.client(0);
+    let cluster = TestCluster::start(&options).unwrap();
+    let client = cluster.client(0);
 
     a_comparison_with_values_of_another_type_warns(&client);
     put_large_items(&client);
@@ -37,9 +37,9 @@ fn a_comparison_with_values_of_another_type_warns(client: &NodeClient) {
     assert!(warnings.contains("price is compared with a number"), "{warnings}");
 
     must(client.put("/v1/items/spork", &json!({ "attributes": { "price": 2.5 } })));
-    let answer = must(cheap());
-    assert_eq!(item_ids(&answer), ["spork"]);
-    assert!(!answer["warnings"].to_string().contains("is compared with"), "{answer}");
+    let response = must(cheap());
+    assert_eq!(item_ids(&response), ["spork"]);
+    assert!(!response["warnings"].to_string().contains("is compared with"), "{response}");
 }
 
 fn put_large_items(client: &NodeClient) {
@@ -56,8 +56,8 @@ fn put_large_items(client: &NodeClient) {
 fn a_batch_does_not_wait_for_its_own_memory(client: &NodeClient) {
     let caps = json!([{ "by": "a0", "max": 1 }]);
     let query = json!({ "user_id": "u", "n": 1, "diversity": 0.5, "caps": caps, "deadline_ms": 20_000 });
-    let answer = must(client.post("/v1/recommend:batch", &json!({ "queries": vec![query; 6] })));
-    for result in answer["results"].as_array().unwrap() {
+    let response = must(client.post("/v1/recommend:batch", &json!({ "queries": vec![query; 6] })));
+    for result in response["results"].as_array().unwrap() {
         assert_eq!(result["error"], Value::Null);
     }
 }
@@ -66,8 +66,8 @@ fn a_patch_of_many_large_items_is_applied_in_order(client: &NodeClient) {
     let change = |at: usize| json!({ "item_id": format!("i{}", at % LARGE_ITEMS), "title": at.to_string() });
     let mut changes: Vec<Value> = (0..LARGE_ITEMS + 2).map(change).collect();
     changes.push(json!({ "item_id": "unknown" }));
-    let answer = must(client.patch("/v1/items", &json!({ "items": changes })));
-    assert_eq!(answer["missing"], json!(["unknown"]));
+    let response = must(client.patch("/v1/items", &json!({ "items": changes })));
+    assert_eq!(response["missing"], json!(["unknown"]));
     for at in [2, LARGE_ITEMS - 1, LARGE_ITEMS + 1] {
         let item = must(client.get(&format!("/v1/items/i{}", at % LARGE_ITEMS)));
         assert_eq!(item["title"], at.to_string());

@@ -25,9 +25,9 @@ fn malformed_requests_are_counted_and_not_logged() {
         item_shards: 1,
         ..TestClusterOptions::default()
     };
-    let lab = TestCluster::start(&options).unwrap();
-    let client = lab.client(0);
-    let address = &lab.addresses()[0];
+    let cluster = TestCluster::start(&options).unwrap();
+    let client = cluster.client(0);
+    let address = &cluster.addresses()[0];
     let unparsed =
         |code: &str| client.metric(&format!(r#"docent_requests_total{{method="unparsed",code="{code}"}}"#)).unwrap();
 
@@ -35,7 +35,7 @@ fn malformed_requests_are_counted_and_not_logged() {
     let empty_settings = [0, 0, 0, 4, 0, 0, 0, 0, 0];
     let unasked_ping_ack = [0, 0, 8, 6, 1, 0, 0, 0, 0, 1, 2, 3, 4, 5, 6, 7, 8];
     send(address, &[&preface[..], &empty_settings, &unasked_ping_ack].concat());
-    assert!(!lab.log_tails(1_000).contains("PING"), "{}", lab.log_tails(10));
+    assert!(!cluster.log_tails(1_000).contains("PING"), "{}", cluster.log_tails(10));
 
     assert_eq!(client.get("/v1/items/unknown").unwrap().0, 404);
     assert_eq!(client.get("/no/such/path").unwrap().0, 404);

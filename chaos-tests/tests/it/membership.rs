@@ -27,10 +27,11 @@ pub(crate) fn options(coordinator_settings: &str) -> TestClusterOptions {
 }
 
 /// Returns the cluster status from the first running node that responds.
-pub(crate) fn cluster(lab: &TestCluster) -> Value {
-    let mut living = lab.nodes.iter().enumerate().filter(|(_, node)| node.pid().is_some()).map(|(index, _)| index);
-    let answer = |index| lab.client(index).get("/v1/cluster").ok().filter(|(status, _)| *status == 200);
-    living.find_map(answer).expect("a living node answers").1
+pub(crate) fn cluster(test_cluster: &TestCluster) -> Value {
+    let mut living =
+        test_cluster.nodes.iter().enumerate().filter(|(_, node)| node.pid().is_some()).map(|(index, _)| index);
+    let response = |index| test_cluster.client(index).get("/v1/cluster").ok().filter(|(status, _)| *status == 200);
+    living.find_map(response).expect("a living node answers").1
 }
 
 pub(crate) fn shards(cluster: &Value) -> impl Iterator<Item = &Value> {
@@ -70,22 +71,22 @@ pub(crate) fn replica_ids(cluster: &Value) -> BTreeSet<u64> {
 }
 
 /// Returns the node id of the test cluster's node `index`. Ids are assigned in join order.
-pub(crate) fn id_of(lab: &TestCluster, index: usize) -> u64 {
-    let state = cluster(lab);
+pub(crate) fn id_of(test_cluster: &TestCluster, index: usize) -> u64 {
+    let state = cluster(test_cluster);
     let mut nodes = state["nodes"].as_array().unwrap().iter();
-    let node = nodes.find(|node| node["query_addr"] == lab.nodes[index].query_addr.as_str());
+    let node = nodes.find(|node| node["query_addr"] == test_cluster.nodes[index].query_addr.as_str());
     node.unwrap_or_else(|| panic!("node {index} is not in {state:#}"))["id"].as_u64().unwrap()
 }
 
 /// Waits until the cluster status satisfies the condition, and returns that status.
-pub(crate) fn wait_for(lab: &TestCluster, what: &str, is_there: impl Fn(&Value) -> bool) -> Value {
+pub(crate) fn wait_for(test_cluster: &TestCluster, what: &str, is_there: impl Fn(&Value) -> bool) -> Value {
     let start = Instant::now();
     loop {
-        let state = cluster(lab);
+        let state = cluster(test_cluster);
         if is_there(&state) {
             return state;
         }
-        assert!(start.elapsed() < PATIENCE, "{what} did not happen: {state:#}\n{}", lab.log_tails(15));
+        assert!(start.elapsed() < PATIENCE, "{what} did not happen: {state:#}\n{}", test_cluster.log_tails(15));
         std::thread::sleep(Duration::from_millis(100)); // between polls of another process
     }
 }
@@ -101,38 +102,38 @@ pub(crate) fn is_at_rest(cluster: &Value) -> bool {
 /// Runs `change` under load through the first `nodes` nodes. Asserts that no query or event fails, and that every
 /// acknowledged event is stored.
 pub(crate) fn under_load(
-    lab: &mut TestCluster,
+    cluster: &mut TestCluster,
     name: &str,
     nodes: usize,
     change: impl FnOnce(&mut TestCluster, &GatewayPool),
 ) -> TrafficReport {
-    let gateways = GatewayPool::new(&lab.addresses()[..nodes]);
+    let gateways = GatewayPool::new(&cluster.addresses()[..nodes]);
     let traffic = TrafficGenerator::new(name, &gateways, LOAD);
     let report = std::thread::scope(|scope| {
         let running = scope.spawn(|| traffic.run());
-        let outcome = std::panic::catch_unwind(AssertUnwindSafe(|| change(lab, &gateways)));
+        let outcome = std::panic::catch_unwind(AssertUnwindSafe(|| change(cluster, &gateways)));
         traffic.stop();
         let report = running.join().unwrap().unwrap();
         outcome.unwrap();
         report
     });
     let TrafficReport { queries, events, .. } = &report;
-    assert!(queries.failures.is_empty() && events.failures.is_empty(), "{report:#?}\n{}", lab.log_tails(10));
+    assert!(queries.failures.is_empty() && events.failures.is_empty(), "{report:#?}\n{}", cluster.log_tails(10));
     assert!(queries.latencies.len() > 10 && events.latencies.len() > 10, "there was no load: {report:#?}");
-    traffic.acked_events().audit_with_prefix(lab, name).unwrap();
+    traffic.acked_events().audit_with_prefix(cluster, name).unwrap();
     report
 }
 
 /// Like [`under_load`], for changes without crashes: every write must also succeed on its first attempt.
-pub(crate) fn under_calm_load(lab: &mut TestCluster, name: &str, change: impl FnOnce(&mut TestCluster)) {
-    let report = under_load(lab, name, 3, |lab, _| change(lab));
-    assert!(report.failed_attempts.is_empty(), "{report:#?}\n{}", lab.log_tails(10));
+pub(crate) fn under_calm_load(cluster: &mut TestCluster, name: &str, change: impl FnOnce(&mut TestCluster)) {
+    let report = under_load(cluster, name, 3, |cluster, _| change(cluster));
+    assert!(report.failed_attempts.is_empty(), "{report:#?}\n{}", cluster.log_tails(10));
 }
 
-pub(crate) fn seed_and_train(lab: &TestCluster) {
+pub(crate) fn seed_and_train(cluster: &TestCluster) {
     let gateways = GatewayPool::new(&[]);
-    TrafficGenerator::new("seed", &gateways, LOAD).seed_histories(&lab.client(0), 8).unwrap();
-    lab.run_cli(&["train", "--dim", "8", "--epochs", "2", "--holdout", "0", "--wait"]).unwrap();
+    TrafficGenerator::new("seed", &gateways, LOAD).seed_histories(&cluster.client(0), 8).unwrap();
+    cluster.run_cli(&["train", "--dim", "8", "--epochs", "2", "--holdout", "0", "--wait"]).unwrap();
 }
 
 #[test]
@@ -191,18 +192,18 @@ fn a_wiped_node_is_replaced_by_a_new_one_and_caught_up() {
     });
     assert!(shards(&state).all(|shard| shard["nodes"].as_array().unwrap().contains(&json!(104))), "{state:#}");
     lab.run_cli(&["status", "--wait"]).unwrap();
-    let answer = lab.client(3).recommend("u5", 10).unwrap();
-    assert_eq!(answer["coverage"]["asked"], answer["coverage"]["answered"], "{answer}");
+    let response = lab.client(3).recommend("u5", 10).unwrap();
+    assert_eq!(response["coverage"]["asked"], response["coverage"]["answered"], "{response}");
 }
 
 /// Wipes and removes the third node and adds a new one, while clients keep using the other two.
-fn under_load_without_third(lab: &mut TestCluster, lost: u64) {
-    under_load(lab, "replace", 2, |lab, _| {
-        lab.nodes[2].kill().unwrap();
-        std::fs::remove_dir_all(lab.dir().join("node-3")).unwrap();
-        wait_for(lab, "the node's death", |state| is_dead(state, lost));
-        lab.run_cli(&["nodes", "remove", &lost.to_string()]).unwrap();
-        lab.add_node().unwrap();
-        wait_for(lab, "the node to be forgotten", |state| state["nodes"].as_array().unwrap().len() == 3);
+fn under_load_without_third(cluster: &mut TestCluster, lost: u64) {
+    under_load(cluster, "replace", 2, |cluster, _| {
+        cluster.nodes[2].kill().unwrap();
+        std::fs::remove_dir_all(cluster.dir().join("node-3")).unwrap();
+        wait_for(cluster, "the node's death", |state| is_dead(state, lost));
+        cluster.run_cli(&["nodes", "remove", &lost.to_string()]).unwrap();
+        cluster.add_node().unwrap();
+        wait_for(cluster, "the node to be forgotten", |state| state["nodes"].as_array().unwrap().len() == 3);
     });
 }

@@ -50,20 +50,20 @@ fn wait_until(what: &str, condition: impl Fn() -> bool) {
     }
 }
 
-fn exported(lab: &TestCluster, what: &str) -> Vec<Value> {
-    lab.run_cli(&["export", what]).unwrap().lines().map(|line| serde_json::from_str(line).unwrap()).collect()
+fn exported(cluster: &TestCluster, what: &str) -> Vec<Value> {
+    cluster.run_cli(&["export", what]).unwrap().lines().map(|line| serde_json::from_str(line).unwrap()).collect()
 }
 
 #[test]
 fn a_person_is_one_under_all_ids_whatever_races_with_the_merge() {
-    let lab = TestCluster::start(&one_node()).unwrap();
-    let client = lab.client(0);
+    let cluster = TestCluster::start(&one_node()).unwrap();
+    let client = cluster.client(0);
     racing_opt_outs_are_acknowledged_and_hold(&client);
     merges_in_a_cycle_leave_everybody_erasable(&client);
     opt_outs_outlive_an_erasure_under_every_id(&client);
     an_alias_adds_to_its_account_and_lifts_nothing(&client);
     a_refused_merge_leaves_no_trace(&client);
-    an_imported_line_under_an_alias_goes_to_the_account(&lab);
+    an_imported_line_under_an_alias_goes_to_the_account(&cluster);
 }
 
 fn racing_opt_outs_are_acknowledged_and_hold(client: &NodeClient) {
@@ -71,10 +71,10 @@ fn racing_opt_outs_are_acknowledged_and_hold(client: &NodeClient) {
         let visitor = format!("racing-visitor-{round}");
         let account = format!("racing-account-{round}");
         client.ingest(&[event(&visitor, "a"), event(&account, "b")]).unwrap();
-        let refusal = json!({ "consent": { "train": false }, "block": ["x"] });
+        let error_response = json!({ "consent": { "train": false }, "block": ["x"] });
         std::thread::scope(|scope| {
             scope.spawn(|| assert_eq!(merge(client, &visitor, &account), 200));
-            scope.spawn(|| must(client.patch(&format!("/v1/users/{visitor}"), &refusal)));
+            scope.spawn(|| must(client.patch(&format!("/v1/users/{visitor}"), &error_response)));
             scope.spawn(|| assert_eq!(client.ingest(&[event(&visitor, "c")]).unwrap(), ["accepted"]));
         });
         let person = user(client, &account).unwrap();
@@ -139,14 +139,14 @@ fn an_alias_adds_to_its_account_and_lifts_nothing(client: &NodeClient) {
     }
 }
 
-fn an_imported_line_under_an_alias_goes_to_the_account(lab: &TestCluster) {
-    let client = lab.client(0);
+fn an_imported_line_under_an_alias_goes_to_the_account(cluster: &TestCluster) {
+    let client = cluster.client(0);
     must(client.put("/v1/users/eve", &json!({ "attributes": { "a": "1" } })));
     assert_eq!(merge(&client, "eves-cookie", "eve"), 200);
     let line = json!({ "user_id": "eves-cookie", "attributes": { "b": "2" }, "consent": { "train": false } });
-    let file = lab.dir().join("users.jsonl");
+    let file = cluster.dir().join("users.jsonl");
     std::fs::write(&file, line.to_string()).unwrap();
-    lab.run_cli(&["import", "users", file.to_str().unwrap()]).unwrap();
+    cluster.run_cli(&["import", "users", file.to_str().unwrap()]).unwrap();
     let person = user(&client, "eve").unwrap();
     assert_eq!(person["attributes"], json!({ "a": "1", "b": "2" }));
     assert_eq!(person["consent"]["train"], false);
@@ -173,9 +173,11 @@ const EVENTS_EACH: usize = 2;
 
 /// Asserts that every visitor's events are stored exactly once, under the account if the two were merged, and that the
 /// visitor and the account agree about the merge.
-fn assert_complete(lab: &TestCluster, what: &str) {
-    let users: BTreeMap<String, Value> =
-        exported(lab, "users").into_iter().map(|user| (user["user_id"].as_str().unwrap().to_owned(), user)).collect();
+fn assert_complete(cluster: &TestCluster, what: &str) {
+    let users: BTreeMap<String, Value> = exported(cluster, "users")
+        .into_iter()
+        .map(|user| (user["user_id"].as_str().unwrap().to_owned(), user))
+        .collect();
     for number in 0..VISITORS {
         let visitor = &users[&format!("v{number}")];
         match users.get(&format!("u{number}")) {
@@ -193,18 +195,18 @@ fn assert_complete(lab: &TestCluster, what: &str) {
 
 #[test]
 fn backups_exports_and_crashes_during_merges_lose_no_event() {
-    let mut lab = TestCluster::start(&one_node()).unwrap();
-    let client = lab.client(0);
+    let mut cluster = TestCluster::start(&one_node()).unwrap();
+    let client = cluster.client(0);
     let events =
         (0..VISITORS * EVENTS_EACH).map(|n| event(&format!("v{}", n / EVENTS_EACH), &format!("i{}", n % EVENTS_EACH)));
     client.ingest(&events.collect::<Vec<_>>()).unwrap();
-    let backups = lab.dir().join("backups");
-    let export = lab.dir().join("export");
+    let backups = cluster.dir().join("backups");
+    let export = cluster.dir().join("export");
 
     let next_visitor = AtomicUsize::new(0);
-    let is_over = AtomicBool::new(false);
+    let is_finished = AtomicBool::new(false);
     let merge_visitors = || {
-        while !is_over.load(Ordering::Relaxed) {
+        while !is_finished.load(Ordering::Relaxed) {
             let number = next_visitor.fetch_add(1, Ordering::Relaxed);
             let body = json!({ "from": format!("v{number}") });
             if number >= VISITORS || client.post(&format!("/v1/users/u{number}/merge"), &body).is_err() {
@@ -217,33 +219,33 @@ fn backups_exports_and_crashes_during_merges_lose_no_event() {
             scope.spawn(merge_visitors);
         }
         wait_until("merges are under way", || next_visitor.load(Ordering::Relaxed) > 16);
-        let backup = lab.run_cli(&["backup", "create", backups.to_str().unwrap(), "--name", "b"]);
-        let export = lab.run_cli(&["export", "all", "--out", export.to_str().unwrap()]);
+        let backup = cluster.run_cli(&["backup", "create", backups.to_str().unwrap(), "--name", "b"]);
+        let export = cluster.run_cli(&["export", "all", "--out", export.to_str().unwrap()]);
         // Killing the node interrupts the merges in progress.
-        let killed = lab.nodes[0].kill();
-        is_over.store(true, Ordering::Relaxed);
+        let killed = cluster.nodes[0].kill();
+        is_finished.store(true, Ordering::Relaxed);
         backup.and(export).and(killed)
     });
     commands.unwrap();
 
-    lab.nodes[0].start().unwrap();
-    lab.wait_ready(Duration::from_secs(90)).unwrap();
+    cluster.nodes[0].start().unwrap();
+    cluster.wait_ready(Duration::from_secs(90)).unwrap();
     // Reading a user does not complete a merge, so this loop really waits for the shard leaders to do it.
-    let client = lab.client(0);
+    let client = cluster.client(0);
     for number in 0..next_visitor.into_inner().min(VISITORS) {
         wait_until("the leaders have finished the interrupted merges", || {
             let is_alias = user(&client, &format!("v{number}")).unwrap()["merged_into"].is_string();
             is_alias || user(&client, &format!("u{number}")).is_none()
         });
     }
-    assert_complete(&lab, "after kill -9");
+    assert_complete(&cluster, "after kill -9");
 
-    let restored = lab.start_another(&one_node()).unwrap();
+    let restored = cluster.start_another(&one_node()).unwrap();
     restored.run_cli(&["backup", "restore", backups.join("b").to_str().unwrap()]).unwrap();
     assert_complete(&restored, "restored from the backup");
     drop(restored);
 
-    let imported = lab.start_another(&TestClusterOptions { placement_key: "ff".repeat(16), ..one_node() }).unwrap();
+    let imported = cluster.start_another(&TestClusterOptions { placement_key: "ff".repeat(16), ..one_node() }).unwrap();
     imported.run_cli(&["import", "all", export.to_str().unwrap()]).unwrap();
     assert_complete(&imported, "imported from the export");
 }
@@ -257,7 +259,8 @@ fn erasures_hold_against_old_files_and_come_along_with_an_export() {
     let ids = ["gone", "opted-out", "came-back"];
     let customers = first.dir().join("customers.csv");
     std::fs::write(&customers, format!("user_id,mail\n{},old\n", ids.join(",old\n"))).unwrap();
-    let import_customers = |lab: &TestCluster| lab.run_cli(&["import", "users", customers.to_str().unwrap()]).unwrap();
+    let import_customers =
+        |cluster: &TestCluster| cluster.run_cli(&["import", "users", customers.to_str().unwrap()]).unwrap();
 
     import_customers(&first);
     client.ingest(&ids.map(|id| event(id, "old"))).unwrap();
@@ -269,9 +272,9 @@ fn erasures_hold_against_old_files_and_come_along_with_an_export() {
     client.ingest(&[new_event("came-back")]).unwrap();
     must(client.put("/v1/users/came-back", &json!({ "attributes": { "mail": "new" } })));
 
-    let assert_erasures_hold = |lab: &TestCluster| {
-        let client = lab.client(0);
-        import_customers(lab);
+    let assert_erasures_hold = |cluster: &TestCluster| {
+        let client = cluster.client(0);
+        import_customers(cluster);
         let attributes = ids.map(|id| user(&client, id).map(|user| user["attributes"].clone()));
         assert_eq!(attributes, [None, Some(json!({})), Some(json!({ "mail": "new" }))]);
         assert_eq!(client.ingest(&ids.map(|id| event(id, "old"))).unwrap(), ["erased"; 3]);

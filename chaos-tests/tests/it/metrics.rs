@@ -31,18 +31,19 @@ fn complaints(page: &str) -> Vec<String> {
 
 #[test]
 fn prometheus_has_nothing_to_say_about_metrics_of_nodes_and_coordinators() {
-    let lab = TestCluster::start(&TestClusterOptions {
+    let cluster = TestCluster::start(&TestClusterOptions {
         nodes: 1,
         coordinators: 1,
         replication: 1,
         ..TestClusterOptions::default()
     })
     .unwrap();
-    lab.client(0).ingest(&[json!({ "user_id": "u", "item_id": "i" })]).unwrap();
-    lab.client(0).recommend("u", 1).unwrap();
-    let config = std::fs::read_to_string(lab.dir().join("coordinator-1.toml")).unwrap();
+    cluster.client(0).ingest(&[json!({ "user_id": "u", "item_id": "i" })]).unwrap();
+    cluster.client(0).recommend("u", 1).unwrap();
+    let config = std::fs::read_to_string(cluster.dir().join("coordinator-1.toml")).unwrap();
     let listen = config.lines().find(|line| line.starts_with("listen")).unwrap().split('"').nth(1).unwrap();
-    let (node, coordinator) = (lab.client(0).metrics().unwrap(), NodeClient::new(listen).metrics().unwrap());
+    let node = cluster.client(0).metrics().unwrap();
+    let coordinator = NodeClient::new(listen).metrics().unwrap();
     for (page, names) in [
         (
             &node,

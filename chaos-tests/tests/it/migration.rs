@@ -7,8 +7,8 @@ use std::path::Path;
 
 const FILES: [&str; 3] = ["users.jsonl", "items.jsonl", "events.jsonl"];
 
-fn must(answer: anyhow::Result<(u16, Value)>) -> Value {
-    let (status, body) = answer.unwrap();
+fn must(response: anyhow::Result<(u16, Value)>) -> Value {
+    let (status, body) = response.unwrap();
     assert_eq!(status, 200, "{body}");
     body
 }
@@ -41,8 +41,8 @@ fn fill(client: &NodeClient) {
 
 /// Exports all data and returns each file's lines. They are sorted, because their order depends on the cluster's
 /// placement.
-fn export(lab: &TestCluster, dir: &Path) -> [Vec<String>; 3] {
-    lab.run_cli(&["export", "all", "--out", dir.to_str().unwrap()]).unwrap();
+fn export(cluster: &TestCluster, dir: &Path) -> [Vec<String>; 3] {
+    cluster.run_cli(&["export", "all", "--out", dir.to_str().unwrap()]).unwrap();
     FILES.map(|file| {
         let text = std::fs::read_to_string(dir.join(file)).unwrap();
         let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();
@@ -53,20 +53,21 @@ fn export(lab: &TestCluster, dir: &Path) -> [Vec<String>; 3] {
 
 #[test]
 fn everything_that_is_exported_from_one_cluster_is_in_the_next_and_nothing_refused_comes_back() {
-    let lab = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
-    fill(&lab.client(0));
+    let cluster = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
+    fill(&cluster.client(0));
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
-    let (_, schema) = lab.client(0).get("/v1/schema").unwrap();
+    let (_, schema) = cluster.client(0).get("/v1/schema").unwrap();
     let types = json!({ "sniff": { "meaning": "negative", "hides": "3 days" }, "rating": schema["types"]["rating"] });
-    must(lab.client(0).put("/v1/schema", &json!({ "types": types })));
+    must(cluster.client(0).put("/v1/schema", &json!({ "types": types })));
     let home = json!({ "filter": "price < 20", "boost": [{ "filter": "on_sale", "factor": 1.1 }] });
-    let home = must(lab.client(0).put("/v1/scenarios/home", &home));
-    let first = export(&lab, &dir.join("first"));
+    let home = must(cluster.client(0).put("/v1/scenarios/home", &home));
+    let first = export(&cluster, &dir.join("first"));
     assert_eq!((first[0].len(), first[1].len(), first[2].len()), (41, 29, 1_000));
 
-    let next =
-        lab.start_another(&TestClusterOptions { coordinators: 1, nodes: 1, ..TestClusterOptions::default() }).unwrap();
+    let next = cluster
+        .start_another(&TestClusterOptions { coordinators: 1, nodes: 1, ..TestClusterOptions::default() })
+        .unwrap();
     let source = dir.join("first");
     for round in ["once", "again, as after an interruption"] {
         let said = next.run_cli(&["import", "all", source.to_str().unwrap(), "--output", "json"]).unwrap();
@@ -97,12 +98,12 @@ fn everything_that_is_exported_from_one_cluster_is_in_the_next_and_nothing_refus
 #[test]
 fn an_item_that_was_taken_down_stays_so_after_export_items_and_import_items() {
     let options = TestClusterOptions { nodes: 1, coordinators: 1, replication: 1, ..TestClusterOptions::default() };
-    let lab = TestCluster::start(&options).unwrap();
-    must(lab.client(0).put("/v1/items/lamp", &json!({ "title": "Lamp" })));
-    must(lab.client(0).post("/v1/items/lamp:take-down", &json!({})));
-    let file = lab.dir().join("items.jsonl");
-    std::fs::write(&file, lab.run_cli(&["export", "items"]).unwrap()).unwrap();
-    let next = lab.start_another(&options).unwrap();
+    let cluster = TestCluster::start(&options).unwrap();
+    must(cluster.client(0).put("/v1/items/lamp", &json!({ "title": "Lamp" })));
+    must(cluster.client(0).post("/v1/items/lamp:take-down", &json!({})));
+    let file = cluster.dir().join("items.jsonl");
+    std::fs::write(&file, cluster.run_cli(&["export", "items"]).unwrap()).unwrap();
+    let next = cluster.start_another(&options).unwrap();
     next.run_cli(&["import", "items", file.to_str().unwrap()]).unwrap();
     let item = must(next.client(0).get("/v1/items/lamp"));
     assert_eq!(item["is_taken_down"], true, "{item}");

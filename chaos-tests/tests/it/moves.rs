@@ -27,7 +27,8 @@ impl MoveTestHistory {
         let mut now = BTreeSet::new();
         for shard in shards(state) {
             for replica in shard["replicas"].as_array().unwrap() {
-                let (id, node) = (replica["id"].as_u64().unwrap(), replica["node"].as_u64().unwrap());
+                let id = replica["id"].as_u64().unwrap();
+                let node = replica["node"].as_u64().unwrap();
                 let home = (shard["id"].as_str().unwrap().to_owned(), node);
                 let known = self.homes.entry(id).or_insert_with(|| home.clone());
                 assert_eq!(*known, home, "replica {id} was another one before");
@@ -61,8 +62,8 @@ fn elsewhere(shard: &Value, mut all: std::ops::RangeInclusive<u64>) -> u64 {
     all.find(|node| !taken.contains(node)).unwrap_or_else(|| panic!("{shard} is everywhere"))
 }
 
-fn start_move(lab: &TestCluster, id: &str, from: u64, to: u64) {
-    lab.run_cli(&["shards", "move", id, "--from", &from.to_string(), "--to", &to.to_string()]).unwrap();
+fn start_move(cluster: &TestCluster, id: &str, from: u64, to: u64) {
+    cluster.run_cli(&["shards", "move", id, "--from", &from.to_string(), "--to", &to.to_string()]).unwrap();
 }
 
 /// Every second move reverses the previous one. Set `DOCENT_MOVES=200` for the full-length test.
@@ -71,14 +72,16 @@ fn random_moves_under_load_lose_nothing_and_reuse_no_replica_id() {
     let settings = "auto_balance = false\nmoves_at_once = 4";
     let mut lab = TestCluster::start(&TestClusterOptions { nodes: 4, ..options(settings) }).unwrap();
     seed_and_train(&lab);
-    let (mut history, wanted) = (MoveTestHistory::default(), moves(6).div_ceil(2));
+    let mut history = MoveTestHistory::default();
+    let wanted = moves(6).div_ceil(2);
     history.note(&cluster(&lab));
     under_calm_load(&mut lab, "moves", |lab| {
         for number in 0..wanted {
             let state = cluster(lab);
             let all: Vec<&Value> = shards(&state).collect();
             let chosen = all[number * 7 % all.len()];
-            let (from, to) = (nodes(chosen)[number % 3], elsewhere(chosen, 101..=104));
+            let from = nodes(chosen)[number % 3];
+            let to = elsewhere(chosen, 101..=104);
             let id = chosen["id"].as_str().unwrap();
             for (from, to) in [(from, to), (to, from)] {
                 start_move(lab, id, from, to);
@@ -108,13 +111,13 @@ enum KillTarget {
 const VICTIMS: [KillTarget; 4] = [KillTarget::Coordinator, KillTarget::Source, KillTarget::Target, KillTarget::Leader];
 
 /// Returns the index of the coordinator whose log reports leadership in the highest term.
-fn leading_coordinator(lab: &TestCluster) -> usize {
+fn leading_coordinator(cluster: &TestCluster) -> usize {
     let term = |text: String| -> Option<u64> {
         let line = text.lines().rfind(|line| line.contains("this coordinator leads"))?.to_owned();
         let term = line.split("term").nth(1)?;
         term.trim_matches(|c: char| !c.is_ascii_digit()).split(|c: char| !c.is_ascii_digit()).next()?.parse().ok()
     };
-    let terms = lab.coordinators.iter().enumerate().map(|(index, member)| (term(member.log_tail(100_000)), index));
+    let terms = cluster.coordinators.iter().enumerate().map(|(index, member)| (term(member.log_tail(100_000)), index));
     terms.max().expect("a coordinator leads").1
 }
 
@@ -135,59 +138,69 @@ fn a_move_cut_by_the_death_of_any_of_its_parties_ends_by_itself_and_loses_nothin
 
 /// Starts a move, kills a member involved in it, and checks the result. Returns true if the move was still in progress
 /// just before the kill.
-fn cut_move(lab: &mut TestCluster, gateways: &GatewayPool, history: &mut MoveTestHistory, number: usize) -> bool {
-    let (victim, is_given_up) = (VICTIMS[number % 4], (number + number / 4) % 2 == 1);
-    let state = wait_for(lab, "rest", |state| is_at_rest(state) && shards(state).all(|shard| shard["leader"] != 0));
+fn cut_move(
+    test_cluster: &mut TestCluster,
+    gateways: &GatewayPool,
+    history: &mut MoveTestHistory,
+    number: usize,
+) -> bool {
+    let victim = VICTIMS[number % 4];
+    let is_given_up = (number + number / 4) % 2 == 1;
+    let state =
+        wait_for(test_cluster, "rest", |state| is_at_rest(state) && shards(state).all(|shard| shard["leader"] != 0));
     history.note(&state);
     let all: Vec<&Value> = shards(&state).collect();
     let chosen = all[number * 7 % all.len()];
-    let (id, leader) = (chosen["id"].as_str().unwrap(), chosen["leader"].as_u64().unwrap());
+    let id = chosen["id"].as_str().unwrap();
+    let leader = chosen["leader"].as_u64().unwrap();
     let mut sources = nodes(chosen);
     sources.retain(|node| victim != KillTarget::Leader || *node != leader);
-    let (from, to) = (sources[number / 4 % sources.len()], elsewhere(chosen, 101..=104));
-    start_move(lab, id, from, to);
+    let from = sources[number / 4 % sources.len()];
+    let to = elsewhere(chosen, 101..=104);
+    start_move(test_cluster, id, from, to);
     let has_begun = |state: &Value| !shard(state, id)["move"].is_null() || nodes(shard(state, id)).contains(&to);
-    let begun = wait_for(lab, "the move's begin", has_begun)["metadata_index"].as_u64().unwrap();
+    let started = wait_for(test_cluster, "the move's begin", has_begun)["metadata_index"].as_u64().unwrap();
     std::thread::sleep(Duration::from_millis(number as u64 * 67 % 400)); // to some moment of the move
-    let is_cut = !shard(&cluster(lab), id)["move"].is_null();
+    let is_cut = !shard(&cluster(test_cluster), id)["move"].is_null();
     match victim {
         KillTarget::Coordinator => {
-            let index = leading_coordinator(lab);
-            lab.coordinators[index].kill().unwrap();
+            let index = leading_coordinator(test_cluster);
+            test_cluster.coordinators[index].kill().unwrap();
             if is_given_up {
-                wait_for(lab, "the end without it", |state| has_ended(state, begun));
+                wait_for(test_cluster, "the end without it", |state| has_ended(state, started));
             }
-            lab.coordinators[index].start().unwrap();
+            test_cluster.coordinators[index].start().unwrap();
         }
-        KillTarget::Source => cut_node(lab, gateways, from, is_given_up),
-        KillTarget::Target => cut_node(lab, gateways, to, is_given_up),
-        KillTarget::Leader => cut_node(lab, gateways, leader, is_given_up),
+        KillTarget::Source => cut_node(test_cluster, gateways, from, is_given_up),
+        KillTarget::Target => cut_node(test_cluster, gateways, to, is_given_up),
+        KillTarget::Leader => cut_node(test_cluster, gateways, leader, is_given_up),
     }
-    let state = wait_for(lab, "the move's end", |state| has_ended(state, begun));
+    let state = wait_for(test_cluster, "the move's end", |state| has_ended(state, started));
     let now = nodes(shard(&state, id));
-    let (is_there, is_gone) = (now.contains(&to), !now.contains(&from));
-    let is_undone = victim == KillTarget::Target && !is_there && !is_gone;
-    assert!(is_there && is_gone || is_undone, "{victim:?} died when {id} moved from {from} to {to}: {now:?}");
+    let exists = now.contains(&to);
+    let is_gone = !now.contains(&from);
+    let is_undone = victim == KillTarget::Target && !exists && !is_gone;
+    assert!(exists && is_gone || is_undone, "{victim:?} died when {id} moved from {from} to {to}: {now:?}");
     assert_eq!(now.iter().collect::<BTreeSet<_>>().len(), 3, "{state:#}");
     history.note(&state);
     is_cut
 }
 
-fn has_ended(state: &Value, begun: u64) -> bool {
-    state["metadata_index"].as_u64().unwrap() >= begun && is_at_rest(state)
+fn has_ended(state: &Value, started: u64) -> bool {
+    state["metadata_index"].as_u64().unwrap() >= started && is_at_rest(state)
 }
 
 /// Kills a node with SIGKILL and restarts it, either immediately or after the coordinators have marked it as down.
-fn cut_node(lab: &mut TestCluster, gateways: &GatewayPool, node: u64, is_given_up: bool) {
-    let index = (0..lab.nodes.len()).find(|index| id_of(lab, *index) == node).expect("a node of the lab");
+fn cut_node(cluster: &mut TestCluster, gateways: &GatewayPool, node: u64, is_given_up: bool) {
+    let index = (0..cluster.nodes.len()).find(|index| id_of(cluster, *index) == node).expect("a node of the lab");
     gateways.mark_down(index);
-    lab.nodes[index].kill().unwrap();
+    cluster.nodes[index].kill().unwrap();
     if is_given_up {
-        wait_for(lab, "the node's death", |state| is_dead(state, node));
+        wait_for(cluster, "the node's death", |state| is_dead(state, node));
     }
-    lab.nodes[index].start().unwrap();
-    lab.wait_ready(Duration::from_secs(90)).unwrap();
-    gateways.mark_up(index, &lab.nodes[index].query_addr);
+    cluster.nodes[index].start().unwrap();
+    cluster.wait_ready(Duration::from_secs(90)).unwrap();
+    gateways.mark_up(index, &cluster.nodes[index].query_addr);
 }
 
 /// Asserts that the command failed and returns its standard error.
@@ -198,9 +211,9 @@ fn refusal(output: &Output) -> String {
 }
 
 #[track_caller]
-fn assert_refused(lab: &TestCluster, arguments: &[&str], why: &str) {
-    let text = refusal(&lab.run_cli_unchecked(arguments).unwrap());
-    assert!(text.contains(why), "docent {arguments:?} is refused with: {text}");
+fn assert_refused(cluster: &TestCluster, arguments: &[&str], reason: &str) {
+    let text = refusal(&cluster.run_cli_unchecked(arguments).unwrap());
+    assert!(text.contains(reason), "docent {arguments:?} is refused with: {text}");
 }
 
 /// The target is paused, so the move can neither finish nor be rolled back until it resumes.
@@ -212,7 +225,8 @@ fn a_move_to_a_hanging_node_is_cancelled_and_ends_and_can_begin_again() {
     })
     .unwrap();
     seed_and_train(&lab);
-    let (before, mut history) = (cluster(&lab), MoveTestHistory::default());
+    let before = cluster(&lab);
+    let mut history = MoveTestHistory::default();
     history.note(&before);
     assert_refused(&lab, &["shards", "cancel", "users/2"], "nothing to cancel");
     let target = id_of(&lab, 3);
@@ -224,20 +238,21 @@ fn a_move_to_a_hanging_node_is_cancelled_and_ends_and_can_begin_again() {
         let all: Vec<&str> = ["--node", &living].iter().chain(arguments).copied().collect();
         lab.run_cli_unchecked(&all).unwrap()
     };
-    let (source, goal) = (from.to_string(), target.to_string());
+    let source = from.to_string();
+    let goal = target.to_string();
     let begin = ["shards", "move", id, "--from", &source, "--to", &goal];
     under_load(&mut lab, "cancel", 3, |lab, _| {
         lab.nodes[3].signal(Signal::SIGSTOP).unwrap();
         assert!(docent(lab, &begin).status.success());
-        let begun = wait_for(lab, "the move's begin", |state| !shard(state, id)["move"].is_null());
-        assert_eq!(shard(&begun, id)["move"]["to"], target);
+        let started = wait_for(lab, "the move's begin", |state| !shard(state, id)["move"].is_null());
+        assert_eq!(shard(&started, id)["move"]["to"], target);
         let again = refusal(&docent(lab, &begin));
         assert!(again.contains("already being moved") && again.contains("cancel it"), "{again}");
         assert!(docent(lab, &["shards", "cancel", id]).status.success());
         assert!(docent(lab, &["shards", "cancel", id]).status.success(), "a second operator wants the same");
         lab.nodes[3].signal(Signal::SIGCONT).unwrap();
         let ended = wait_for(lab, "the end of the cancelled move", |state| {
-            state["metadata_index"].as_u64() > begun["metadata_index"].as_u64() && is_at_rest(state)
+            state["metadata_index"].as_u64() > started["metadata_index"].as_u64() && is_at_rest(state)
         });
         history.note(&ended);
         assert_eq!(nodes(shard(&ended, id)), nodes(shard(&before, id)), "it is as it was");
@@ -250,46 +265,52 @@ fn a_move_to_a_hanging_node_is_cancelled_and_ends_and_can_begin_again() {
 
 /// Runs two commands concurrently, and asserts that one succeeds and the other is rejected with the given message.
 /// Returns the index of the one that succeeded.
-fn assert_one_of_two(lab: &TestCluster, commands: [&[&str]; 2], why: &str) -> usize {
-    let spawned = commands.map(|command| lab.spawn_cli(command).unwrap());
+fn assert_one_of_two(cluster: &TestCluster, commands: [&[&str]; 2], reason: &str) -> usize {
+    let spawned = commands.map(|command| cluster.spawn_cli(command).unwrap());
     let outputs = spawned.map(|child| child.wait_with_output().unwrap());
     let served: Vec<usize> = (0..2).filter(|place| outputs[*place].status.success()).collect();
     assert_eq!(served.len(), 1, "{commands:?}: {outputs:?}");
     let refused = refusal(&outputs[1 - served[0]]);
-    assert!(refused.contains(why), "{commands:?}: {refused}");
+    assert!(refused.contains(reason), "{commands:?}: {refused}");
     served[0]
 }
 
 #[test]
 fn what_would_leave_shards_short_is_refused_and_so_is_the_second_of_two_operators() {
-    let mut lab = TestCluster::start(&TestClusterOptions { nodes: 4, ..options("auto_balance = false") }).unwrap();
-    let state = cluster(&lab);
-    let ids: Vec<u64> = (0..4).map(|index| id_of(&lab, index)).collect();
+    let mut test_cluster =
+        TestCluster::start(&TestClusterOptions { nodes: 4, ..options("auto_balance = false") }).unwrap();
+    let state = cluster(&test_cluster);
+    let ids: Vec<u64> = (0..4).map(|index| id_of(&test_cluster, index)).collect();
     let names: Vec<String> = ids.iter().map(u64::to_string).collect();
-    assert_refused(&lab, &["nodes", "remove", &names[0]], "is alive and has replicas of");
+    assert_refused(&test_cluster, &["nodes", "remove", &names[0]], "is alive and has replicas of");
     let chosen = shards(&state).next().unwrap();
-    let (id, to) = (chosen["id"].as_str().unwrap(), elsewhere(chosen, 101..=104).to_string());
+    let id = chosen["id"].as_str().unwrap();
+    let to = elsewhere(chosen, 101..=104).to_string();
     let froms = nodes(chosen).iter().map(u64::to_string).collect::<Vec<_>>();
-    assert_refused(&lab, &["shards", "move", id, "--from", &froms[0], "--to", &froms[1]], "has a replica of shard");
+    assert_refused(
+        &test_cluster,
+        &["shards", "move", id, "--from", &froms[0], "--to", &froms[1]],
+        "has a replica of shard",
+    );
 
     let commands = [0, 1].map(|place| ["shards", "move", id, "--from", froms[place].as_str(), "--to", to.as_str()]);
-    assert_one_of_two(&lab, [&commands[0], &commands[1]], "shard");
-    wait_for(&lab, "the move of the first", |state| {
+    assert_one_of_two(&test_cluster, [&commands[0], &commands[1]], "shard");
+    wait_for(&test_cluster, "the move of the first", |state| {
         is_at_rest(state) && nodes(shard(state, id)).contains(&to.parse().unwrap())
     });
     // Three of the four nodes must remain, so only one drain can be accepted.
     let drains = [["nodes", "drain", &names[2]], ["nodes", "drain", &names[3]]];
-    let served = assert_one_of_two(&lab, [&drains[0], &drains[1]], "add a node first");
-    lab.run_cli(&["nodes", "resume", &names[2 + served]]).unwrap();
-    wait_for(&lab, "rest", is_at_rest);
+    let served = assert_one_of_two(&test_cluster, [&drains[0], &drains[1]], "add a node first");
+    test_cluster.run_cli(&["nodes", "resume", &names[2 + served]]).unwrap();
+    wait_for(&test_cluster, "rest", is_at_rest);
 
     // Two nodes fail. The first can be removed, but removing the second would permanently cost some shards their
     // quorum.
     for index in [0, 1] {
-        lab.nodes[index].kill().unwrap();
+        test_cluster.nodes[index].kill().unwrap();
     }
-    wait_for(&lab, "their death", |state| is_dead(state, ids[0]) && is_dead(state, ids[1]));
-    assert_refused(&lab, &["nodes", "drain", &names[2]], "add a node first");
-    lab.run_cli(&["nodes", "remove", &names[0]]).unwrap();
-    assert_refused(&lab, &["nodes", "remove", &names[1]], "no majority left");
+    wait_for(&test_cluster, "their death", |state| is_dead(state, ids[0]) && is_dead(state, ids[1]));
+    assert_refused(&test_cluster, &["nodes", "drain", &names[2]], "add a node first");
+    test_cluster.run_cli(&["nodes", "remove", &names[0]]).unwrap();
+    assert_refused(&test_cluster, &["nodes", "remove", &names[1]], "no majority left");
 }

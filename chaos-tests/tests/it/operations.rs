@@ -45,21 +45,21 @@ fn every_command_of_the_operations_guide_is_run_or_skipped_for_a_reason() {
 }
 
 /// Runs a code block as in an operator's shell, and returns its output with whitespace normalized.
-fn run(lab: &TestCluster, dir: &Path, name: &str) -> String {
+fn run(cluster: &TestCluster, dir: &Path, name: &str) -> String {
     let bin = test_cluster::docent_binary().unwrap();
     let path = format!("{}:{}", bin.parent().unwrap().display(), std::env::var("PATH").unwrap());
     let mut command = Command::new("timeout");
     command.args(["180", "bash", "-euo", "pipefail", "-c", &code_block(DOCUMENT, name).unwrap()]).current_dir(dir);
-    let output = command.env("PATH", path).env("DOCENT_NODES", lab.addresses()[..2].join(",")).output().unwrap();
+    let output = command.env("PATH", path).env("DOCENT_NODES", cluster.addresses()[..2].join(",")).output().unwrap();
     let printed = String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "block {name} ended with {}:\n{printed}\n{}", output.status, lab.log_tails(5));
+    assert!(output.status.success(), "block {name} ended with {}:\n{printed}\n{}", output.status, cluster.log_tails(5));
     printed.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
-fn wait_for(lab: &TestCluster, what: &str, is_there: impl Fn(&Value) -> bool) {
+fn wait_for(cluster: &TestCluster, what: &str, is_there: impl Fn(&Value) -> bool) {
     let start = Instant::now();
     loop {
-        let state = lab.client(0).get("/v1/cluster").unwrap().1;
+        let state = cluster.client(0).get("/v1/cluster").unwrap().1;
         if is_there(&state) {
             return;
         }
@@ -77,19 +77,19 @@ fn is_at_rest(state: &Value) -> bool {
 }
 
 /// Maps a node id to its index in the test cluster. They can differ because ids are assigned in join order.
-fn place_of(lab: &TestCluster, id: u64) -> usize {
-    let state = lab.client(0).get("/v1/cluster").unwrap().1;
+fn place_of(cluster: &TestCluster, id: u64) -> usize {
+    let state = cluster.client(0).get("/v1/cluster").unwrap().1;
     let node = state["nodes"].as_array().unwrap().iter().find(|node| node["id"] == id).unwrap().clone();
-    lab.nodes.iter().position(|member| node["query_addr"] == member.query_addr.as_str()).unwrap()
+    cluster.nodes.iter().position(|member| node["query_addr"] == member.query_addr.as_str()).unwrap()
 }
 
 #[test]
 fn an_operator_can_do_everything_the_guide_says() {
-    let mut lab = TestCluster::start(&TestClusterOptions { nodes: 4, ..TestClusterOptions::default() }).unwrap();
+    let mut cluster = TestCluster::start(&TestClusterOptions { nodes: 4, ..TestClusterOptions::default() }).unwrap();
     // Commands are sent to the first two nodes, so those must be nodes that the guide does not remove.
     for (place, id) in [(0, 101), (1, 102)] {
-        let at = place_of(&lab, id);
-        lab.nodes.swap(place, at);
+        let at = place_of(&cluster, id);
+        cluster.nodes.swap(place, at);
     }
     let load = TrafficSpec {
         events_per_s: 1.0,
@@ -99,28 +99,28 @@ fn an_operator_can_do_everything_the_guide_says() {
         user_count: 100,
         item_count: 100,
     };
-    TrafficGenerator::new("seed", &GatewayPool::new(&[]), load).seed_histories(&lab.client(0), 5).unwrap();
-    lab.run_cli(&["train", "--dim", "8", "--epochs", "2", "--holdout", "0", "--wait"]).unwrap();
+    TrafficGenerator::new("seed", &GatewayPool::new(&[]), load).seed_histories(&cluster.client(0), 5).unwrap();
+    cluster.run_cli(&["train", "--dim", "8", "--epochs", "2", "--holdout", "0", "--wait"]).unwrap();
     let dir = tempfile::tempdir().unwrap();
     for (name, expected) in RUN {
         match *name {
             "remove" => {
-                let place = place_of(&lab, 104);
-                assert!(lab.nodes[place].terminate().unwrap().success());
-                wait_for(&lab, "the end of node 104", |state| is_silent(state, 104));
+                let place = place_of(&cluster, 104);
+                assert!(cluster.nodes[place].terminate().unwrap().success());
+                wait_for(&cluster, "the end of node 104", |state| is_silent(state, 104));
             }
             "replace" => {
-                lab.add_node().unwrap();
-                let place = place_of(&lab, 103);
-                lab.nodes[place].kill().unwrap();
-                wait_for(&lab, "the death of node 103", |state| is_silent(state, 103));
+                cluster.add_node().unwrap();
+                let place = place_of(&cluster, 103);
+                cluster.nodes[place].kill().unwrap();
+                wait_for(&cluster, "the death of node 103", |state| is_silent(state, 103));
             }
-            "ready" => wait_for(&lab, "the replacement", |state| {
+            "ready" => wait_for(&cluster, "the replacement", |state| {
                 is_at_rest(state) && state["nodes"].as_array().unwrap().len() == 3
             }),
-            _ => wait_for(&lab, "rest", is_at_rest),
+            _ => wait_for(&cluster, "rest", is_at_rest),
         }
-        let printed = run(&lab, dir.path(), name);
+        let printed = run(&cluster, dir.path(), name);
         for part in *expected {
             assert!(printed.contains(part), "{DOCUMENT}, block {name}: {part:?} is not in\n{printed}");
         }

@@ -26,8 +26,9 @@ fn eventually(client: &NodeClient, query: &str, expected: &[&str]) {
 
 #[test]
 fn popular_means_people_and_not_events() {
-    let mut lab = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
-    let client = lab.client(0);
+    let mut cluster =
+        TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
+    let client = cluster.client(0);
     for (item, category) in [("liked", "tea"), ("loud", "tea"), ("old", "tools"), ("mud", "tools"), ("new", "tools")] {
         assert_eq!(client.put(&format!("/v1/items/{item}"), &json!({ "categories": [category] })).unwrap().0, 200);
     }
@@ -38,12 +39,12 @@ fn popular_means_people_and_not_events() {
     client.ingest(&events).unwrap();
     eventually(&client, "n=10", &["liked", "old", "loud", "new", "mud"]);
     for node in 0..3 {
-        let client = lab.client(node);
+        let client = cluster.client(node);
         eventually(&client, "window=7d", &["liked", "loud"]);
         eventually(&client, "window=6w&category=tools", &["old"]);
         eventually(&client, "category=tea", &["liked", "loud"]);
     }
-    let by_hand = lab.run_cli(&["popular", "--window", "7d", "--category", "tea"]).unwrap();
+    let by_hand = cluster.run_cli(&["popular", "--window", "7d", "--category", "tea"]).unwrap();
     assert!(by_hand.contains("liked") && !by_hand.contains("old"), "{by_hand}");
     for (query, field) in [("window=7", "window"), ("window=0d", "window"), ("category=", "category")] {
         let (status, body) = client.get(&format!("/v1/popular?{query}")).unwrap();
@@ -51,7 +52,7 @@ fn popular_means_people_and_not_events() {
     }
 
     // An item that is deleted and recreated immediately regains its popularity.
-    lab.run_cli(&["items", "delete", "liked"]).unwrap();
+    cluster.run_cli(&["items", "delete", "liked"]).unwrap();
     assert_eq!(client.put("/v1/items/liked", &json!({ "title": "Back" })).unwrap().0, 200);
     assert_eq!(
         (popular(&client, "n=1"), client.get("/v1/items/liked").unwrap().1["events"].clone()),
@@ -59,42 +60,43 @@ fn popular_means_people_and_not_events() {
     );
 
     // Deleted events no longer count, and restarting the whole cluster does not change the ranking.
-    lab.run_cli(&["users", "delete-events", "u0", "--item", "liked"]).unwrap();
-    lab.run_cli(&["users", "delete", "u1"]).unwrap();
-    lab.run_cli(&["users", "delete", "crawler"]).unwrap();
+    cluster.run_cli(&["users", "delete-events", "u0", "--item", "liked"]).unwrap();
+    cluster.run_cli(&["users", "delete", "u1"]).unwrap();
+    cluster.run_cli(&["users", "delete", "crawler"]).unwrap();
     let after = ["old", "liked", "loud", "new", "mud"];
     eventually(&client, "n=10", &after);
-    lab.kill_all_and_restart().unwrap();
-    assert_eq!(popular(&lab.client(1), "n=10"), after);
+    cluster.kill_all_and_restart().unwrap();
+    assert_eq!(popular(&cluster.client(1), "n=10"), after);
 }
 
 #[test]
 fn an_item_is_shown_from_and_until_its_time() {
-    let mut lab = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
-    let file = lab.dir().join("items.csv");
+    let mut cluster =
+        TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
+    let file = cluster.dir().join("items.csv");
     let rows = "item_id,title,published,expires_at\nfilm,Next Year,2131-01-01,\nnews,Old News,2009-01-01,2009-02-01\nbook,Book,2009-01-01,\n";
     std::fs::write(&file, rows).unwrap();
-    let output = lab.run_cli_unchecked(&["import", "items", file.to_str().unwrap()]).unwrap();
+    let output = cluster.run_cli_unchecked(&["import", "items", file.to_str().unwrap()]).unwrap();
     let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
     assert!(said.contains("not shown yet") && said.contains("not shown any more"), "{said}");
-    let client = lab.client(0);
+    let client = cluster.client(0);
     let likes: Vec<Value> = ["film", "news", "book"].map(|item| event("u1", item, "like", 0)).to_vec();
     client.ingest(&likes).unwrap();
-    lab.run_cli(&["train", "--dim", "4", "--holdout", "0", "--wait"]).unwrap();
-    let shown = |lab: &TestCluster, node: usize| {
-        let client = lab.client(node);
+    cluster.run_cli(&["train", "--dim", "4", "--holdout", "0", "--wait"]).unwrap();
+    let shown = |cluster: &TestCluster, node: usize| {
+        let client = cluster.client(node);
         let mut shown = [popular(&client, "n=10"), item_ids(&client.recommend("somebody", 10).unwrap())];
         shown.iter_mut().for_each(|ids| ids.sort());
         assert_eq!(shown[0], shown[1]);
         shown[0].clone()
     };
-    assert_eq!(shown(&lab, 1), ["book"]);
+    assert_eq!(shown(&cluster, 1), ["book"]);
     let soon = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis() as u64 + 3_000;
     assert_eq!(client.patch("/v1/items/film", &json!({ "available_from": soon })).unwrap().0, 200);
     assert_eq!(client.patch("/v1/items/book", &json!({ "expires_at": soon })).unwrap().0, 200);
     eventually(&client, "n=10", &["film"]);
-    lab.kill_all_and_restart().unwrap();
-    assert_eq!(shown(&lab, 2), ["film"]);
+    cluster.kill_all_and_restart().unwrap();
+    assert_eq!(shown(&cluster, 2), ["film"]);
     let (status, body) = client.patch("/v1/items/film", &json!({ "expires_at": soon })).unwrap();
     assert_eq!((status, body["error"]["field"].as_str()), (400, Some("expires_at")), "{body}");
 }

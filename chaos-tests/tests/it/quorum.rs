@@ -28,13 +28,18 @@ fn outage() -> Duration {
 
 /// Runs `outage` under load through every node. Then checks that a new model goes live and that no acknowledged event
 /// is lost.
-fn under_load(lab: &mut TestCluster, ledger: &mut AckedEvents, version: u64, outage: impl FnOnce(&mut TestCluster)) {
-    let gateways = GatewayPool::new(&lab.addresses());
+fn under_load(
+    cluster: &mut TestCluster,
+    ledger: &mut AckedEvents,
+    version: u64,
+    outage: impl FnOnce(&mut TestCluster),
+) {
+    let gateways = GatewayPool::new(&cluster.addresses());
     let name = format!("outage-{version}");
     let traffic = TrafficGenerator::new(&name, &gateways, LOAD);
     let report = std::thread::scope(|scope| {
         let running = scope.spawn(|| traffic.run());
-        let outcome = std::panic::catch_unwind(AssertUnwindSafe(|| outage(lab)));
+        let outcome = std::panic::catch_unwind(AssertUnwindSafe(|| outage(cluster)));
         traffic.stop();
         let report = running.join().unwrap().unwrap();
         outcome.unwrap();
@@ -44,12 +49,12 @@ fn under_load(lab: &mut TestCluster, ledger: &mut AckedEvents, version: u64, out
     assert!(queries.failures.is_empty() && events.failures.is_empty() && refused.is_empty(), "{report:#?}");
     assert!(queries.latencies.len() > 50 && events.latencies.len() > 50, "there was no load: {report:#?}");
     let seed = version.to_string();
-    lab.run_cli(&["train", "--dim", "8", "--epochs", "2", "--holdout", "0", "--seed", &seed, "--wait"]).unwrap();
+    cluster.run_cli(&["train", "--dim", "8", "--epochs", "2", "--holdout", "0", "--seed", &seed, "--wait"]).unwrap();
     ledger.merge(std::mem::take(&mut *traffic.acked_events()));
-    ledger.audit(lab).unwrap();
-    for i in 0..lab.nodes.len() {
-        let answer: Value = lab.client(i).recommend("u7", 5).unwrap();
-        assert_eq!(answer["model"]["version"], version, "node {i}: {answer}");
+    ledger.audit(cluster).unwrap();
+    for i in 0..cluster.nodes.len() {
+        let response: Value = cluster.client(i).recommend("u7", 5).unwrap();
+        assert_eq!(response["model"]["version"], version, "node {i}: {response}");
     }
 }
 

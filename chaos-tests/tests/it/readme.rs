@@ -167,8 +167,8 @@ struct ReaderShell {
 impl ReaderShell {
     fn new(nodes: Option<String>) -> Result<ReaderShell> {
         for tool in ["bash", "timeout", "curl", "python3"] {
-            let is_there = Command::new(tool).arg("--version").stdout(Stdio::null()).stderr(Stdio::null()).status();
-            ensure!(is_there.is_ok_and(|status| status.success()), "the README's commands need {tool}: install it");
+            let exists = Command::new(tool).arg("--version").stdout(Stdio::null()).stderr(Stdio::null()).status();
+            ensure!(exists.is_ok_and(|status| status.success()), "the README's commands need {tool}: install it");
         }
         let bin = test_cluster::docent_binary()?;
         let bin = bin.parent().context("the binary has no directory")?.display();
@@ -309,7 +309,8 @@ fn a_cluster_on_several_machines_starts_from_the_documented_files() {
     let [coordinator, node, status] = commands.lines().collect::<Vec<_>>()[..] else {
         panic!("three commands: {commands}")
     };
-    let (mut nodes, mut coordinators) = (Vec::new(), Vec::new());
+    let mut nodes = Vec::new();
+    let mut coordinators = Vec::new();
     for machine in 1..=3 {
         let etc = dir.join(format!("machine-{machine}/etc"));
         std::fs::create_dir_all(&etc).unwrap();

@@ -49,8 +49,13 @@ fn opinions_and_glances_are_told_apart() {
     types["seen_it"] = json!({ "meaning": "neutral", "hides": "always" });
     assert_eq!(client.put("/v1/schema", &json!({ "types": types })).unwrap().0, 200);
     let popularity = |item: &str| {
-        let answer = client.get("/v1/popular?n=50").unwrap().1;
-        answer["items"].as_array().unwrap().iter().find(|found| found["id"] == item).map(|found| found["score"].clone())
+        let response = client.get("/v1/popular?n=50").unwrap().1;
+        response["items"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .find(|found| found["id"] == item)
+            .map(|found| found["score"].clone())
     };
     let before = popularity("raft");
     say(&client, &[("n3", "seen_it", "raft")]);
@@ -79,15 +84,15 @@ fn what_was_said_can_be_unsaid_and_moves_with_the_person() {
     for (value, outcome) in [(1.0, "accepted"), (5.0, "accepted"), (5.0, "duplicate")] {
         let mut event = rated("fixer", value, 1);
         event["event_id"] = json!("opera");
-        let (_, answer) = client.post("/v1/events", &json!({ "events": [event], "replace": true })).unwrap();
-        assert_eq!(answer["results"][0]["outcome"], outcome, "{answer}");
+        let (_, response) = client.post("/v1/events", &json!({ "events": [event], "replace": true })).unwrap();
+        assert_eq!(response["results"][0]["outcome"], outcome, "{response}");
     }
     say(&client, &[("o2", "like", "opera"), ("o3", "like", "ballet"), ("o3", "like", "opera")]);
     lab.run_cli(&["train", "--algorithm", "graph", "--holdout", "0", "--wait"]).unwrap();
-    let answer = client.recommend_with(json!({ "user_id": "account", "n": 9, "explain": true })).unwrap();
-    assert!(!answer["items"].to_string().contains("\"item_id\":\"opera\""), "the newest word was a no: {answer}");
-    let answer = client.recommend_with(json!({ "user_id": "fixer", "n": 9, "explain": true })).unwrap();
-    assert!(answer["items"].to_string().contains("\"item_id\":\"opera\""), "the rating is 5 by now: {answer}");
+    let response = client.recommend_with(json!({ "user_id": "account", "n": 9, "explain": true })).unwrap();
+    assert!(!response["items"].to_string().contains("\"item_id\":\"opera\""), "the newest word was a no: {response}");
+    let response = client.recommend_with(json!({ "user_id": "fixer", "n": 9, "explain": true })).unwrap();
+    assert!(response["items"].to_string().contains("\"item_id\":\"opera\""), "the rating is 5 by now: {response}");
     // github.com/umami-software/umami/issues/3820: a visitor with several devices becomes one person.
     say(&client, &[("phone", "like", "rug"), ("laptop", "like", "lamp")]);
     for device in ["phone", "laptop"] {

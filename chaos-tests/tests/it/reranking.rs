@@ -14,8 +14,8 @@ fn taste(id: &str) -> usize {
     id[1..].parse::<usize>().unwrap() / 20
 }
 
-fn tastes(answer: &Value) -> BTreeSet<usize> {
-    item_ids(answer).iter().map(|id| taste(id)).collect()
+fn tastes(response: &Value) -> BTreeSet<usize> {
+    item_ids(response).iter().map(|id| taste(id)).collect()
 }
 
 /// Requests recommendations for a user of the last taste group, five by default. That group is the least popular, so
@@ -46,17 +46,17 @@ fn stock(client: &NodeClient) {
 
 #[test]
 fn dials_and_onboarding_use_the_models_rows_and_keep_every_rule() {
-    let lab = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
-    let client = &lab.client(0);
+    let cluster = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
+    let client = &cluster.client(0);
     stock(client);
     let blind = ask(client, json!({ "diversity": 1 }));
     assert!(blind["warnings"].to_string().contains("neither model vectors nor categories"), "{blind}");
-    lab.run_cli(&["train", "--algorithm", "ials", "--dim", "4", "--split", "random", "--force", "--wait"]).unwrap();
+    cluster.run_cli(&["train", "--algorithm", "ials", "--dim", "4", "--split", "random", "--force", "--wait"]).unwrap();
     eventually("live", || ask(client, json!({}))["items"][0]["source"] == "model");
     dials(client);
     rules(client);
     onboarding(client);
-    let shown: Value = serde_json::from_str(&lab.run_cli(&["--output", "json", "evaluate", "1"]).unwrap()).unwrap();
+    let shown: Value = serde_json::from_str(&cluster.run_cli(&["--output", "json", "evaluate", "1"]).unwrap()).unwrap();
     for name in ["intra_list_distance", "unexpectedness"] {
         // Only eight unseen items match a user's own taste, so a longer list contains more items of other tastes.
         let [short, long] = [10, 20].map(|k| shown["metrics"][format!("{name}@{k}")].as_f64().unwrap());
@@ -74,8 +74,8 @@ fn dials(client: &NodeClient) {
     assert!(tastes(&wide).len() >= 3 && wide["items"][0] == plain["items"][0], "{wide}");
     let stages: Vec<&Value> = wide["profile"].as_array().unwrap().iter().map(|time| &time["stage"]).collect();
     assert_eq!(stages, ["admission", "history", "retrieval", "vectors", "rerank", "metadata"]);
-    let why = must(client.get(&format!("/v1/explain/u3-0/{}?n=5&diversity=1", item_ids(&wide)[1])));
-    assert!(why["rank"] == 2 && why["message"].to_string().contains("diversity"), "{why}");
+    let reason = must(client.get(&format!("/v1/explain/u3-0/{}?n=5&diversity=1", item_ids(&wide)[1])));
+    assert!(reason["rank"] == 2 && reason["message"].to_string().contains("diversity"), "{reason}");
 
     let surprising = ask(client, json!({ "serendipity": 1 }));
     assert_ne!(tastes(&surprising), [3].into(), "{surprising}");
@@ -124,8 +124,8 @@ fn onboarding(client: &NodeClient) {
     assert_eq!(tastes(&get("/v1/onboarding?n=4&filter=taste%3E1")), [2, 3].into());
     // A click counts as a response to an onboarding item, although it does not hide the item elsewhere.
     let asked = item_ids(&questions);
-    let answer = |(at, kind): (usize, &str)| json!({ "user_id": "new", "item_id": asked[at], "type": kind });
-    client.ingest(&[(0, "click"), (1, "dislike")].map(answer)).unwrap();
+    let response = |(at, kind): (usize, &str)| json!({ "user_id": "new", "item_id": asked[at], "type": kind });
+    client.ingest(&[(0, "click"), (1, "dislike")].map(response)).unwrap();
     let rest = item_ids(&get("/v1/onboarding?n=80&user_id=new"));
     assert!(rest.len() == 78 && !rest.contains(&asked[0]) && !rest.contains(&asked[1]), "{rest:?}");
     assert_eq!(taste(&rest[0]), taste(&asked[2]));

@@ -29,9 +29,9 @@ fn a_cluster_with_schedules_and_the_largest_user_but_no_events_is_restored_and_i
         item_shards: 1,
         ..TestClusterOptions::default()
     };
-    let lab = TestCluster::start(&options).unwrap();
-    let client = lab.client(0);
-    let path = |name: &str| lab.dir().join(name).to_str().unwrap().to_owned();
+    let cluster = TestCluster::start(&options).unwrap();
+    let client = cluster.client(0);
+    let path = |name: &str| cluster.dir().join(name).to_str().unwrap().to_owned();
     must(client.put("/v1/schedules/nightly", &json!({ "every": "24h" })));
     let settings = json!({ "algorithm": "graph", "seed": u64::MAX });
     must(client.put("/v1/schedules/busy", &json!({ "after_events": 500, "settings": settings })));
@@ -43,13 +43,13 @@ fn a_cluster_with_schedules_and_the_largest_user_but_no_events_is_restored_and_i
 
     let lines = [r#"{"user_id":"a"}"#, r#"{"user_id":"b"}"#, r#"{"user_id":"picky","blocks":["one more"]}"#];
     std::fs::write(path("more.jsonl"), lines.join("\n")).unwrap();
-    let refused = lab.run_cli(&["import", "users", &path("more.jsonl")]).unwrap_err().to_string();
+    let refused = cluster.run_cli(&["import", "users", &path("more.jsonl")]).unwrap_err().to_string();
     assert!(refused.contains("more.jsonl:3: blocks: 10001 blocked items"), "{refused}");
 
-    lab.run_cli(&["backup", "create", &path("backups")]).unwrap();
-    lab.run_cli(&["export", "all", "--out", &path("export")]).unwrap();
+    cluster.run_cli(&["backup", "create", &path("backups")]).unwrap();
+    cluster.run_cli(&["export", "all", "--out", &path("export")]).unwrap();
     for command in [["backup", "restore", &path("backups")], ["import", "all", &path("export")]] {
-        let next = lab.start_another(&options).unwrap();
+        let next = cluster.start_another(&options).unwrap();
         next.run_cli(&command).unwrap();
         assert_eq!(schedules(&next.client(0)), schedules(&client), "{command:?}");
         assert!(must(next.client(0).get("/v1/users/picky"))["blocks"] == json!(blocks), "{command:?}");

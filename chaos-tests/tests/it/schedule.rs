@@ -9,8 +9,9 @@ use std::time::{Duration, Instant};
 /// A timeout far longer than any step of these tests takes.
 const GUARD: Duration = Duration::from_secs(90);
 
-fn fill(lab: &TestCluster, seed: &str) {
-    lab.run_cli(&["import", "generated", "--users", "500", "--items", "300", "--events", "10000", "--seed", seed])
+fn fill(cluster: &TestCluster, seed: &str) {
+    cluster
+        .run_cli(&["import", "generated", "--users", "500", "--items", "300", "--events", "10000", "--seed", seed])
         .unwrap();
 }
 
@@ -21,63 +22,63 @@ fn schedule(client: &NodeClient, name: &str) -> Option<Value> {
 }
 
 /// Waits until a schedule has queued the given run, and returns the id of its latest job.
-fn job_of(lab: &TestCluster, name: &str, run: u64) -> u64 {
+fn job_of(cluster: &TestCluster, name: &str, run: u64) -> u64 {
     let start = Instant::now();
     loop {
-        let seen = schedule(&lab.client(0), name).unwrap();
+        let seen = schedule(&cluster.client(0), name).unwrap();
         if seen["runs"].as_u64().unwrap() >= run {
             return seen["last_job"].as_u64().unwrap();
         }
-        assert!(start.elapsed() < GUARD, "run {run} does not come: {seen}\n{}", lab.log_tails(20));
+        assert!(start.elapsed() < GUARD, "run {run} does not come: {seen}\n{}", cluster.log_tails(20));
         std::thread::sleep(Duration::from_millis(100)); // between polls of other processes
     }
 }
 
 #[test]
 fn a_schedule_trains_after_new_events_whichever_coordinator_is_left() {
-    let mut lab = TestCluster::start(&TestClusterOptions::default()).unwrap();
-    fill(&lab, "5");
+    let mut cluster = TestCluster::start(&TestClusterOptions::default()).unwrap();
+    fill(&cluster, "5");
     let graph = ["--algorithm", "graph", "--neighbours", "20", "--holdout", "0"];
     let set = [&["schedule", "set", "fresh", "--after-events", "8000"][..], &graph].concat();
-    let said = lab.run_cli(&set).unwrap();
+    let said = cluster.run_cli(&set).unwrap();
     assert!(said.contains("schedule fresh trains graph after 8,000 new events"), "{said}");
-    let first = job_of(&lab, "fresh", 1);
-    jobs::wait_for_success(&lab.client(1), first, GUARD).unwrap();
+    let first = job_of(&cluster, "fresh", 1);
+    jobs::wait_for_success(&cluster.client(1), first, GUARD).unwrap();
 
     // The new leader must read the schedule, its last job and the event count at that time from the cluster metadata.
-    for place in 0..lab.coordinators.len() {
-        lab.coordinators[place].kill().unwrap();
-        lab.coordinators[place].start().unwrap();
+    for place in 0..cluster.coordinators.len() {
+        cluster.coordinators[place].kill().unwrap();
+        cluster.coordinators[place].start().unwrap();
     }
-    fill(&lab, "6");
-    let second = job_of(&lab, "fresh", 2);
-    let ended = jobs::wait_for_success(&lab.client(2), second, GUARD).unwrap();
+    fill(&cluster, "6");
+    let second = job_of(&cluster, "fresh", 2);
+    let ended = jobs::wait_for_success(&cluster.client(2), second, GUARD).unwrap();
     assert_eq!(ended["settings"]["algorithm"], "graph", "{ended}");
     assert!(second > first);
     let course: Vec<&str> =
         ended["progress_history"].as_array().unwrap().iter().filter_map(|step| step["phase"].as_str()).collect();
     assert!(course.contains(&"count"), "{ended}");
-    let page = lab.run_cli(&["report", &second.to_string()]).unwrap();
+    let page = cluster.run_cli(&["report", &second.to_string()]).unwrap();
     assert!(page.contains(&format!("Training job {second}: succeeded")) && page.contains("<svg"), "{page}");
-    assert_eq!(schedule(&lab.client(0), "fresh").unwrap()["runs"], 2, "no job without new events");
+    assert_eq!(schedule(&cluster.client(0), "fresh").unwrap()["runs"], 2, "no job without new events");
 
     let body = json!({ "every": "1s", "settings": { "algorithm": "graph", "neighbours": 20, "holdout": 0.0 } });
-    let (status, answer) = lab.client(1).put("/v1/schedules/often", &body).unwrap();
-    assert_eq!((status, &answer["every"], &answer["runs"]), (200, &json!("1s"), &json!(0)), "{answer}");
-    let listed = lab.run_cli(&["schedule", "list"]).unwrap();
+    let (status, response) = cluster.client(1).put("/v1/schedules/often", &body).unwrap();
+    assert_eq!((status, &response["every"], &response["runs"]), (200, &json!("1s"), &json!(0)), "{response}");
+    let listed = cluster.run_cli(&["schedule", "list"]).unwrap();
     assert!(listed.contains("often") && listed.contains("every 1s") && listed.contains("fresh"), "{listed}");
-    job_of(&lab, "often", 2);
-    lab.run_cli(&["schedule", "remove", "often"]).unwrap();
-    assert_eq!(schedule(&lab.client(2), "fresh").unwrap()["after_events"], 8_000);
-    let (status, answer) = lab.client(0).delete("/v1/schedules/often").unwrap();
-    assert_eq!((status, &answer["error"]["kind"]), (404, &json!("not_found")), "{answer}");
+    job_of(&cluster, "often", 2);
+    cluster.run_cli(&["schedule", "remove", "often"]).unwrap();
+    assert_eq!(schedule(&cluster.client(2), "fresh").unwrap()["after_events"], 8_000);
+    let (status, response) = cluster.client(0).delete("/v1/schedules/often").unwrap();
+    assert_eq!((status, &response["error"]["kind"]), (404, &json!("not_found")), "{response}");
 }
 
 #[test]
 fn a_study_goes_on_through_coordinators_that_die_and_ends_with_the_best_settings_live() {
-    let mut lab = TestCluster::start(&TestClusterOptions::default()).unwrap();
-    fill(&lab, "5");
-    let client = lab.client(1);
+    let mut cluster = TestCluster::start(&TestClusterOptions::default()).unwrap();
+    fill(&cluster, "5");
+    let client = cluster.client(1);
     let study = || {
         let (status, listed) = client.get("/v1/studies").unwrap();
         assert_eq!(status, 200, "{listed}");
@@ -91,11 +92,11 @@ fn a_study_goes_on_through_coordinators_that_die_and_ends_with_the_best_settings
         }
     };
     let search = ["--search", "power=0.2..4", "--search", "neighbours=1,20,40"];
-    lab.run_cli(&[&["tune", "start", "s", "--trials", "5", "--algorithm", "graph"][..], &search].concat()).unwrap();
+    cluster.run_cli(&[&["tune", "start", "s", "--trials", "5", "--algorithm", "graph"][..], &search].concat()).unwrap();
     wait("the first trial", &|study| study["trial_results"].as_array().is_some_and(|tried| !tried.is_empty()));
-    for place in 0..lab.coordinators.len() {
-        lab.coordinators[place].kill().unwrap();
-        lab.coordinators[place].start().unwrap();
+    for place in 0..cluster.coordinators.len() {
+        cluster.coordinators[place].kill().unwrap();
+        cluster.coordinators[place].start().unwrap();
     }
     wait("the end", &|study| study["is_finished"] == true);
     let study = study();
@@ -111,12 +112,12 @@ fn a_study_goes_on_through_coordinators_that_die_and_ends_with_the_best_settings
     }
     let start = Instant::now();
     while client.recommend("1", 3).unwrap()["model"]["version"] != job["version"] {
-        assert!(start.elapsed() < GUARD, "the best does not go live:\n{}", lab.log_tails(20));
+        assert!(start.elapsed() < GUARD, "the best does not go live:\n{}", cluster.log_tails(20));
     }
-    let shown = lab.run_cli(&["tune", "show", "s"]).unwrap();
+    let shown = cluster.run_cli(&["tune", "show", "s"]).unwrap();
     assert!(shown.contains("ndcg@20") && shown.contains("as given") && shown.contains("neighbours"), "{shown}");
-    lab.run_cli(&["tune", "remove", "s"]).unwrap();
-    assert_eq!(lab.client(0).delete("/v1/studies/s").unwrap().0, 404);
+    cluster.run_cli(&["tune", "remove", "s"]).unwrap();
+    assert_eq!(cluster.client(0).delete("/v1/studies/s").unwrap().0, 404);
 }
 
 #[test]
@@ -129,8 +130,8 @@ fn erased_events_do_not_cancel_out_new_ones() {
         item_shards: 1,
         ..TestClusterOptions::default()
     };
-    let lab = TestCluster::start(&options).unwrap();
-    let client = lab.client(0);
+    let cluster = TestCluster::start(&options).unwrap();
+    let client = cluster.client(0);
     let like_ten_items = |user: &str| {
         let events = (0..10).map(|item| json!({ "user_id": user, "item_id": format!("i{item}"), "type": "like" }));
         client.ingest(&events.collect::<Vec<_>>()).unwrap();
@@ -138,8 +139,8 @@ fn erased_events_do_not_cancel_out_new_ones() {
     like_ten_items("ann");
     let body = json!({ "after_events": 10, "settings": { "algorithm": "graph", "holdout": 0 } });
     assert_eq!(client.put("/v1/schedules/fresh", &body).unwrap().0, 200);
-    jobs::wait_for_success(&client, job_of(&lab, "fresh", 1), GUARD).unwrap();
+    jobs::wait_for_success(&client, job_of(&cluster, "fresh", 1), GUARD).unwrap();
     assert_eq!(client.delete("/v1/users/ann").unwrap().0, 200);
     like_ten_items("ben");
-    job_of(&lab, "fresh", 2);
+    job_of(&cluster, "fresh", 2);
 }

@@ -15,31 +15,43 @@ const ORACLE_USERS: usize = 100;
 const TIED_ITEMS: usize = 40;
 
 /// Imports a generated dataset, and adds a group of items with tied scores.
-fn fill(lab: &TestCluster) -> Result<()> {
-    lab.run_cli(&["import", "generated", "--users", "500", "--items", "250", "--events", "10000", "--seed", "7"])?;
+fn fill(cluster: &TestCluster) -> Result<()> {
+    cluster.run_cli(&[
+        "import",
+        "generated",
+        "--users",
+        "500",
+        "--items",
+        "250",
+        "--events",
+        "10000",
+        "--seed",
+        "7",
+    ])?;
     // Use one of the generator's categories. The model learns those, so a new item in one gets an initial vector.
-    let category = trained_category(lab)?;
+    let category = trained_category(cluster)?;
     let items =
         (0..TIED_ITEMS).map(|i| json!({ "item_id": format!("tied-{i:02}"), "title": "tie", "categories": [category] }));
-    let (status, body) = lab.client(0).put("/v1/items", &json!({ "items": items.collect::<Vec<_>>() }))?;
+    let (status, body) = cluster.client(0).put("/v1/items", &json!({ "items": items.collect::<Vec<_>>() }))?;
     ensure!(status == 200, "items answered {status}: {body}");
     Ok(())
 }
 
-fn trained_category(lab: &TestCluster) -> Result<String> {
-    let exported = lab.run_cli(&["export", "items"])?;
+fn trained_category(cluster: &TestCluster) -> Result<String> {
+    let exported = cluster.run_cli(&["export", "items"])?;
     let item: Value = serde_json::from_str(exported.lines().next().context("no items")?)?;
     Ok(item["categories"][0].as_str().context("an item without a category")?.to_owned())
 }
 
-fn train(lab: &TestCluster) -> Result<()> {
-    lab.run_cli(&["train", "--algorithm", "ials", "--dim", "16", "--epochs", "3", "--seed", "3", "--force", "--wait"])
+fn train(cluster: &TestCluster) -> Result<()> {
+    cluster
+        .run_cli(&["train", "--algorithm", "ials", "--dim", "16", "--epochs", "3", "--seed", "3", "--force", "--wait"])
         .map(drop)
 }
 
 /// Exports the vectors of a keyspace, keyed by id.
-fn vectors(lab: &TestCluster, keyspace: &str) -> Result<BTreeMap<String, Vec<f32>>> {
-    let exported = lab.run_cli(&["export", "vectors", "--keyspace", keyspace])?;
+fn vectors(cluster: &TestCluster, keyspace: &str) -> Result<BTreeMap<String, Vec<f32>>> {
+    let exported = cluster.run_cli(&["export", "vectors", "--keyspace", keyspace])?;
     let parse = |line: &str| -> Result<(String, Vec<f32>)> {
         let line: Value = serde_json::from_str(line)?;
         let values = line["values"].as_array().context("no values")?;
@@ -50,9 +62,9 @@ fn vectors(lab: &TestCluster, keyspace: &str) -> Result<BTreeMap<String, Vec<f32
 }
 
 /// Returns each user's hidden items, which are the rated ones. The generator's purchases are too old to hide anything.
-fn seen(lab: &TestCluster) -> Result<BTreeMap<String, BTreeSet<String>>> {
+fn seen(cluster: &TestCluster) -> Result<BTreeMap<String, BTreeSet<String>>> {
     let mut seen: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
-    for line in lab.run_cli(&["export", "events"])?.lines() {
+    for line in cluster.run_cli(&["export", "events"])?.lines() {
         let event: Value = serde_json::from_str(line)?;
         let text = |key: &str| event[key].as_str().unwrap_or_default().to_owned();
         let hidden = seen.entry(text("user_id")).or_default();
@@ -82,8 +94,8 @@ fn brute_force(
     scored
 }
 
-pub(crate) fn answered(answer: &Value) -> Vec<(String, f32)> {
-    let items = answer["items"].as_array().map(Vec::as_slice).unwrap_or_default();
+pub(crate) fn answered(response: &Value) -> Vec<(String, f32)> {
+    let items = response["items"].as_array().map(Vec::as_slice).unwrap_or_default();
     let pair = |item: &Value| {
         (item["id"].as_str().unwrap_or_default().to_owned(), item["score"].as_f64().unwrap_or(f64::NAN) as f32)
     };
@@ -92,23 +104,25 @@ pub(crate) fn answered(answer: &Value) -> Vec<(String, f32)> {
 
 /// Queries the gateways in turn, and compares ids, order and scores exactly with the oracle. It checks the top 20, and
 /// for every twentieth user the top 500, which includes the tied items. Returns the number of ties encountered.
-fn compare_with_oracle(lab: &TestCluster) -> Result<usize> {
-    let (users, items, seen) = (vectors(lab, "users")?, vectors(lab, "items")?, seen(lab)?);
+fn compare_with_oracle(cluster: &TestCluster) -> Result<usize> {
+    let users = vectors(cluster, "users")?;
+    let items = vectors(cluster, "items")?;
+    let seen = seen(cluster)?;
     ensure!(items.len() >= 250 + TIED_ITEMS - 50, "only {} items have vectors", items.len());
     let nothing = BTreeSet::new();
-    let clients: Vec<_> = (0..lab.nodes.len()).map(|i| lab.client(i)).collect();
+    let clients: Vec<_> = (0..cluster.nodes.len()).map(|i| cluster.client(i)).collect();
     let mut ties = 0;
     for (i, (user, vector)) in users.iter().take(ORACLE_USERS).enumerate() {
         let n = if i % 20 == 0 { 500 } else { 20 };
         let expected = brute_force(vector, &items, seen.get(user).unwrap_or(&nothing), n);
-        let answer = clients[i % clients.len()].recommend(user, u32::try_from(n)?)?;
-        let found = answered(&answer);
+        let response = clients[i % clients.len()].recommend(user, u32::try_from(n)?)?;
+        let found = answered(&response);
         ensure!(
             found == expected,
             "user {user} through node {}:\nfound    {found:?}\nexpected {expected:?}",
             i % clients.len()
         );
-        let coverage = &answer["coverage"];
+        let coverage = &response["coverage"];
         ensure!(coverage["asked"] == coverage["answered"], "{coverage}");
         ties += expected.windows(2).filter(|pair| pair[0].1.to_bits() == pair[1].1.to_bits()).count();
     }
@@ -117,8 +131,8 @@ fn compare_with_oracle(lab: &TestCluster) -> Result<usize> {
 }
 
 /// Returns the BLAKE3 hash of every part of the live model.
-pub(crate) fn part_hashes(lab: &TestCluster) -> Result<Vec<(u64, String)>> {
-    let client = lab.client(0);
+pub(crate) fn part_hashes(cluster: &TestCluster) -> Result<Vec<(u64, String)>> {
+    let client = cluster.client(0);
     let (_, body) = client.get("/v1/models")?;
     let live = body["models"].as_array().context("no models")?.iter().find(|model| model["state"] == "live");
     let version = live.and_then(|model| model["version"].as_u64()).context("no live model")?;
@@ -129,30 +143,31 @@ pub(crate) fn part_hashes(lab: &TestCluster) -> Result<Vec<(u64, String)>> {
 /// number of ties encountered.
 fn oracle_lab(nodes: usize) -> Result<(Vec<(u64, String)>, usize)> {
     let replication = nodes.min(3);
-    let mut lab = TestCluster::start(&TestClusterOptions {
+    let mut cluster = TestCluster::start(&TestClusterOptions {
         nodes,
         coordinators: 1,
         replication,
         ..TestClusterOptions::default()
     })?;
-    fill(&lab)?;
-    train(&lab)?;
-    let ties = compare_with_oracle(&lab)?;
-    let mut hashes = part_hashes(&lab)?;
+    fill(&cluster)?;
+    train(&cluster)?;
+    let ties = compare_with_oracle(&cluster)?;
+    let mut hashes = part_hashes(&cluster)?;
     let steps = ["--dim", "16", "--epochs", "3", "--batch", "4096", "--negatives", "128"];
     let layers = ["--user-hidden", "16", "--item-hidden", "32", "--dense-learning-rate", "0.01"];
     let bias = ["--popularity-bias", "0.5"];
-    for family in [&[&["tower"][..], &layers].concat(), &["softmax"][..], &[&["softmax"][..], &bias].concat()] {
-        lab.run_cli(&[&["train", "--force", "--wait", "--algorithm"][..], family, &steps].concat())?;
-        compare_with_oracle(&lab)?;
-        hashes.extend(part_hashes(&lab)?);
+    for algorithm in [&[&["tower"][..], &layers].concat(), &["softmax"][..], &[&["softmax"][..], &bias].concat()] {
+        cluster.run_cli(&[&["train", "--force", "--wait", "--algorithm"][..], algorithm, &steps].concat())?;
+        compare_with_oracle(&cluster)?;
+        hashes.extend(part_hashes(&cluster)?);
     }
-    let of_softmax = blend::VectorModelExport { users: vectors(&lab, "users")?, items: vectors(&lab, "items")? };
-    hashes.extend(graph::compare_with_formula(&lab)?);
-    hashes.extend(blend::compare_with_formula(&lab, &of_softmax, &[&steps[..], &bias].concat())?);
-    let complaints = lab.logged_problems();
+    let of_softmax =
+        blend::VectorModelExport { users: vectors(&cluster, "users")?, items: vectors(&cluster, "items")? };
+    hashes.extend(graph::compare_with_formula(&cluster)?);
+    hashes.extend(blend::compare_with_formula(&cluster, &of_softmax, &[&steps[..], &bias].concat())?);
+    let complaints = cluster.logged_problems();
     ensure!(complaints.is_empty(), "{complaints:#?}");
-    lab.members().try_for_each(|member| member.kill())?;
+    cluster.members().try_for_each(|member| member.kill())?;
     Ok((hashes, ties))
 }
 
@@ -170,18 +185,18 @@ fn one_and_five_nodes_give_the_answers_and_the_model_of_one_machine() {
 /// after a shard is lost.
 #[test]
 fn a_lost_shard_is_told_in_coverage_by_its_true_share() {
-    let mut lab =
+    let mut cluster =
         TestCluster::start(&TestClusterOptions { coordinators: 1, replication: 1, ..TestClusterOptions::default() })
             .unwrap();
-    fill(&lab).unwrap();
-    let healthy = lab.client(0).get("/v1/popular?n=1000").unwrap().1;
+    fill(&cluster).unwrap();
+    let healthy = cluster.client(0).get("/v1/popular?n=1000").unwrap().1;
     let total = healthy["coverage"]["items"].as_u64().unwrap();
     assert_eq!(healthy["coverage"]["answered"], healthy["coverage"]["asked"]);
     assert_eq!(item_ids(&healthy).len() as u64, total.min(1_000));
 
-    let victim = lab.nodes.len() - 1;
-    lab.nodes[victim].kill().unwrap();
-    let broken = lab.client(0).get("/v1/popular?n=1000&deadline_ms=3000").unwrap().1;
+    let victim = cluster.nodes.len() - 1;
+    cluster.nodes[victim].kill().unwrap();
+    let broken = cluster.client(0).get("/v1/popular?n=1000&deadline_ms=3000").unwrap().1;
     let coverage = &broken["coverage"];
     let missing =
         coverage["degraded"].as_array().unwrap().iter().filter(|what| what["kind"] == "missing_shard").count() as u64;
@@ -193,17 +208,17 @@ fn a_lost_shard_is_told_in_coverage_by_its_true_share() {
     let all: BTreeSet<String> = item_ids(&healthy).into_iter().collect();
     assert!(left.len() < all.len() && left.iter().all(|id| all.contains(id)));
 
-    lab.nodes[victim].start().unwrap();
-    lab.wait_ready(std::time::Duration::from_secs(60)).unwrap();
-    assert_eq!(lab.client(0).get("/v1/popular?n=1000").unwrap().1["coverage"]["items"].as_u64().unwrap(), total);
+    cluster.nodes[victim].start().unwrap();
+    cluster.wait_ready(std::time::Duration::from_secs(60)).unwrap();
+    assert_eq!(cluster.client(0).get("/v1/popular?n=1000").unwrap().1["coverage"]["items"].as_u64().unwrap(), total);
 }
 
 /// Liked items are excluded however long the user's history is, and a new like takes effect immediately.
 #[test]
 fn an_account_with_thousands_of_items_gets_what_it_has_not_seen() {
     const ITEMS: usize = 3_200;
-    let lab = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
-    let client = lab.client(0);
+    let cluster = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
+    let client = cluster.client(0);
     let like = |user: &str, item: usize| json!({ "event_id": format!("{user}-{item}"), "user_id": user, "item_id": format!("i{item}"), "type": "like" });
     let everybody = (0..ITEMS).map(|item| like(&format!("u{}", item % 150), item));
     let crawler = (0..ITEMS - 5).map(|item| like("crawler", item));
@@ -215,9 +230,9 @@ fn an_account_with_thousands_of_items_gets_what_it_has_not_seen() {
     };
     let expected = |from: usize| (from..ITEMS).map(|item| format!("i{item}")).collect::<BTreeSet<_>>();
     for algorithm in ["ials", "graph"] {
-        lab.run_cli(&["train", "--algorithm", algorithm, "--holdout", "0", "--wait"]).unwrap();
+        cluster.run_cli(&["train", "--algorithm", algorithm, "--holdout", "0", "--wait"]).unwrap();
         for node in 0..3 {
-            assert_eq!(left(&lab.client(node)), expected(ITEMS - 5), "{algorithm}");
+            assert_eq!(left(&cluster.client(node)), expected(ITEMS - 5), "{algorithm}");
         }
         // Training uses only 3,000 items of such a history, to avoid quadratic work. The model's metrics report the
         // truncation.
@@ -228,7 +243,7 @@ fn an_account_with_thousands_of_items_gets_what_it_has_not_seen() {
         assert_eq!((figure("shortened_users"), figure("left_out_positives")), (Some(1.0), Some(195.0)), "{live}");
     }
     client.ingest(&[like("crawler", ITEMS - 5)]).unwrap();
-    assert_eq!(left(&lab.client(1)), expected(ITEMS - 4));
+    assert_eq!(left(&cluster.client(1)), expected(ITEMS - 4));
     let (_, user) = client.get("/v1/users/crawler").unwrap();
     assert_eq!(user["events"], ITEMS - 4, "{user}");
 }

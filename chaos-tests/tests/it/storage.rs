@@ -33,17 +33,17 @@ fn options(node_settings: &str) -> TestClusterOptions {
 }
 
 /// Returns true, and prints the reason, if the test cannot run on this machine.
-fn skipped(why: Option<String>) -> bool {
-    if let Some(why) = &why {
-        println!("SKIPPED: {why}");
+fn skipped(reason: Option<String>) -> bool {
+    if let Some(reason) = &reason {
+        println!("SKIPPED: {reason}");
     }
-    why.is_some()
+    reason.is_some()
 }
 
-fn until(what: &str, lab: &TestCluster, mut is_there: impl FnMut() -> bool) {
+fn until(what: &str, cluster: &TestCluster, mut is_there: impl FnMut() -> bool) {
     let start = Instant::now();
     while !is_there() {
-        assert!(start.elapsed() < PATIENCE, "{what} did not happen\n{}", lab.log_tails(20));
+        assert!(start.elapsed() < PATIENCE, "{what} did not happen\n{}", cluster.log_tails(20));
         std::thread::sleep(Duration::from_millis(50)); // between polls of another process
     }
 }
@@ -51,18 +51,18 @@ fn until(what: &str, lab: &TestCluster, mut is_there: impl FnMut() -> bool) {
 /// Runs `change` under load through the healthy nodes. Asserts that no query fails and that every event is eventually
 /// acknowledged.
 fn under_load(
-    lab: &mut TestCluster,
+    cluster: &mut TestCluster,
     name: &str,
     change: impl FnOnce(&mut TestCluster, &TrafficGenerator<'_>),
 ) -> TrafficReport {
-    let gateways = GatewayPool::new(&lab.addresses()[..VICTIM]);
+    let gateways = GatewayPool::new(&cluster.addresses()[..VICTIM]);
     let traffic = TrafficGenerator::new(name, &gateways, LOAD);
     let report = std::thread::scope(|scope| {
         let running = scope.spawn(|| traffic.run());
         let outcome = std::panic::catch_unwind(AssertUnwindSafe(|| {
-            more(&traffic, 60, lab);
-            change(lab, &traffic);
-            more(&traffic, 60, lab);
+            more(&traffic, 60, cluster);
+            change(cluster, &traffic);
+            more(&traffic, 60, cluster);
         }));
         traffic.stop();
         let report = running.join().unwrap().unwrap();
@@ -72,40 +72,40 @@ fn under_load(
     assert!(
         report.queries.failures.is_empty() && report.events.failures.is_empty(),
         "{report:#?}\n{}",
-        lab.log_tails(10)
+        cluster.log_tails(10)
     );
     println!(
         "{name}: {} events acked, {} tries refused meanwhile",
         traffic.acked_events().acked_count(),
         report.failed_attempts.len()
     );
-    traffic.acked_events().audit_with_prefix(lab, name).unwrap();
+    traffic.acked_events().audit_with_prefix(cluster, name).unwrap();
     report
 }
 
 /// Waits until `events` more events have been acknowledged.
-fn more(traffic: &TrafficGenerator<'_>, events: usize, lab: &TestCluster) {
+fn more(traffic: &TrafficGenerator<'_>, events: usize, cluster: &TestCluster) {
     let wanted = traffic.acked_events().acked_count() + events;
-    until("further acks", lab, || traffic.acked_events().acked_count() >= wanted);
+    until("further acks", cluster, || traffic.acked_events().acked_count() >= wanted);
 }
 
-fn seed(lab: &TestCluster) {
+fn seed(cluster: &TestCluster) {
     let gateways = GatewayPool::new(&[]);
-    TrafficGenerator::new("seed", &gateways, LOAD).seed_histories(&lab.client(0), 8).unwrap();
+    TrafficGenerator::new("seed", &gateways, LOAD).seed_histories(&cluster.client(0), 8).unwrap();
 }
 
-fn caught_up(lab: &TestCluster) {
+fn caught_up(cluster: &TestCluster) {
     let others: Vec<GaugesByGroup> =
-        (0..VICTIM).map(|index| leaders::fetch_replica_gauges(&lab.client(index)).unwrap()).collect();
-    until("catching up", lab, || {
-        leaders::fetch_replica_gauges(&lab.client(VICTIM)).is_ok_and(|own| leaders::has_caught_up(&own, &others))
+        (0..VICTIM).map(|index| leaders::fetch_replica_gauges(&cluster.client(index)).unwrap()).collect();
+    until("catching up", cluster, || {
+        leaders::fetch_replica_gauges(&cluster.client(VICTIM)).is_ok_and(|own| leaders::has_caught_up(&own, &others))
     });
 }
 
 /// Waits for the faulted node to catch up, and asserts that the replicas of every shard are identical.
-fn agrees(lab: &TestCluster) {
-    caught_up(lab);
-    lab.run_cli(&["verify"]).unwrap();
+fn agrees(cluster: &TestCluster) {
+    caught_up(cluster);
+    cluster.run_cli(&["verify"]).unwrap();
 }
 
 #[test]
@@ -132,15 +132,15 @@ fn a_failed_sync_ends_the_node_at_once_and_loses_nothing() {
     agrees(&lab);
 }
 
-fn cluster(lab: &TestCluster) -> Value {
-    lab.client(0).get("/v1/cluster").unwrap().1
+fn cluster(test_cluster: &TestCluster) -> Value {
+    test_cluster.client(0).get("/v1/cluster").unwrap().1
 }
 
 /// Returns the faulted node's replica id for each shard, or `None` while a move is in progress.
-fn replicas(lab: &TestCluster) -> Option<BTreeMap<String, u64>> {
-    let state = cluster(lab);
+fn replicas(test_cluster: &TestCluster) -> Option<BTreeMap<String, u64>> {
+    let state = cluster(test_cluster);
     // Node ids are assigned in join order, so find the node by its address.
-    let is_victim = |node: &&Value| node["query_addr"] == lab.nodes[VICTIM].query_addr.as_str();
+    let is_victim = |node: &&Value| node["query_addr"] == test_cluster.nodes[VICTIM].query_addr.as_str();
     let victim = &state["nodes"].as_array()?.iter().find(is_victim).expect("the victim is a member")["id"];
     let mut found = BTreeMap::new();
     for shard in state["shards"].as_array()? {
@@ -153,14 +153,14 @@ fn replicas(lab: &TestCluster) -> Option<BTreeMap<String, u64>> {
     Some(found)
 }
 
-fn victim_leads(lab: &TestCluster) -> usize {
-    leaders::led_groups(&leaders::fetch_replica_gauges(&lab.client(VICTIM)).unwrap()).len()
+fn victim_leads(cluster: &TestCluster) -> usize {
+    leaders::led_groups(&leaders::fetch_replica_gauges(&cluster.client(VICTIM)).unwrap()).len()
 }
 
 /// Asserts that the faulted node itself still serves recommendations for an existing user.
-fn victim_reads(lab: &TestCluster) {
-    let answer = lab.client(VICTIM).recommend("u5", 10).unwrap();
-    assert_eq!(answer["items"].as_array().unwrap().len(), 10, "{answer}");
+fn victim_reads(cluster: &TestCluster) {
+    let response = cluster.client(VICTIM).recommend("u5", 10).unwrap();
+    assert_eq!(response["items"].as_array().unwrap().len(), 10, "{response}");
 }
 
 #[test]
@@ -202,40 +202,40 @@ fn when_all_disks_are_full_writes_are_refused_in_plain_words_and_reads_go_on() {
     if skipped(disk_faults::mounting_unavailable_reason()) {
         return;
     }
-    let mut lab = TestCluster::start(&options("")).unwrap();
-    seed(&lab);
+    let mut cluster = TestCluster::start(&options("")).unwrap();
+    seed(&cluster);
     let mut disks = Vec::new();
-    for index in 0..lab.nodes.len() {
-        lab.nodes[index].terminate().unwrap();
-        disks.push(SmallDisk::mount_over(&lab.dir().join(format!("node-{}", index + 1)), 512 << 20).unwrap());
-        lab.nodes[index].start().unwrap();
-        lab.wait_ready(PATIENCE).unwrap();
+    for index in 0..cluster.nodes.len() {
+        cluster.nodes[index].terminate().unwrap();
+        disks.push(SmallDisk::mount_over(&cluster.dir().join(format!("node-{}", index + 1)), 512 << 20).unwrap());
+        cluster.nodes[index].start().unwrap();
+        cluster.wait_ready(PATIENCE).unwrap();
     }
     disks.iter().for_each(|disk| disk.fill_leaving(0).unwrap());
     let gateways = GatewayPool::new(&[]);
     let traffic = TrafficGenerator::new("all", &gateways, LOAD);
     let mut number = 0;
     let mut refused = String::new();
-    until("a refusal", &lab, || {
+    until("a refusal", &cluster, || {
         number += 1;
         refused = traffic
             .acked_events()
-            .send(&lab.client(0), &[event(number)])
+            .send(&cluster.client(0), &[event(number)])
             .err()
             .map(|error| error.to_string())
             .unwrap_or_default();
         refused.contains("429") && refused.contains("full")
     });
     (0..3).for_each(|index| {
-        assert_eq!(lab.client(index).recommend("u5", 10).unwrap()["items"].as_array().unwrap().len(), 10)
+        assert_eq!(cluster.client(index).recommend("u5", 10).unwrap()["items"].as_array().unwrap().len(), 10)
     });
     disks.iter().for_each(|disk| disk.remove_filler().unwrap());
-    until("an ack", &lab, || {
+    until("an ack", &cluster, || {
         number += 1;
-        traffic.acked_events().send(&lab.client(1), &[event(number)]).is_ok()
+        traffic.acked_events().send(&cluster.client(1), &[event(number)]).is_ok()
     });
-    agrees(&lab);
-    traffic.acked_events().audit_with_prefix(&lab, "all").unwrap();
+    agrees(&cluster);
+    traffic.acked_events().audit_with_prefix(&cluster, "all").unwrap();
 }
 
 fn event(number: usize) -> Value {
@@ -316,18 +316,18 @@ fn bad_tables(dir: &Path) {
 }
 
 /// Starts the faulted node until it keeps running, and returns the number of times that it exited first.
-fn start_until_it_stays(lab: &mut TestCluster) -> usize {
+fn start_until_it_stays(cluster: &mut TestCluster) -> usize {
     for ends in 0..3 {
-        lab.nodes[VICTIM].start().unwrap();
-        match lab.wait_ready(PATIENCE) {
+        cluster.nodes[VICTIM].start().unwrap();
+        match cluster.wait_ready(PATIENCE) {
             Ok(()) => return ends,
             Err(error) => println!("{}", error.to_string().lines().last().unwrap_or_default()),
         }
         // The process has already exited, so this only collects its status.
-        let status = lab.nodes[VICTIM].terminate().unwrap();
-        assert_eq!(status.code(), Some(1), "{status}\n{}", lab.nodes[VICTIM].log_tail(30));
+        let status = cluster.nodes[VICTIM].terminate().unwrap();
+        assert_eq!(status.code(), Some(1), "{status}\n{}", cluster.nodes[VICTIM].log_tail(30));
     }
-    panic!("the node ends again and again:\n{}", lab.nodes[VICTIM].log_tail(60));
+    panic!("the node ends again and again:\n{}", cluster.nodes[VICTIM].log_tail(60));
 }
 
 #[test]
@@ -336,7 +336,8 @@ fn damaged_files_are_found_and_rebuilt_without_an_operator() {
     let mut lab = TestCluster::start(&TestClusterOptions { coordinator_settings, ..options(SMALL_FILES) }).unwrap();
     seed(&lab);
     for CorruptionCase { name, of, said, is_lost } in &DAMAGES {
-        let (before, lost_before) = (replicas(&lab).expect("nothing moves"), lost_so_far(&lab));
+        let before = replicas(&lab).expect("nothing moves");
+        let lost_before = lost_so_far(&lab);
         under_load(&mut lab, name, |lab, traffic| {
             more(traffic, 300, lab);
             lab.nodes[VICTIM].kill().unwrap();
@@ -361,8 +362,8 @@ fn damaged_files_are_found_and_rebuilt_without_an_operator() {
 }
 
 /// Counts the replicas that the faulted node has reported as lost because their logs are corrupt or truncated.
-fn lost_so_far(lab: &TestCluster) -> usize {
-    let log = lab.nodes[VICTIM].log_tail(1_000_000);
+fn lost_so_far(cluster: &TestCluster) -> usize {
+    let log = cluster.nodes[VICTIM].log_tail(1_000_000);
     ["replica is lost and must be recreated", "lacks acknowledged entries and will be recreated"]
         .map(|said| log.matches(said).count())
         .iter()
@@ -376,10 +377,10 @@ fn changed(before: &BTreeMap<String, u64>, now: &BTreeMap<String, u64>) -> usize
 /// Damage that cannot be repaired is reported together with a remedy.
 #[test]
 fn a_node_without_its_metadata_says_what_is_damaged_and_what_to_do() {
-    let mut lab = TestCluster::start(&options("")).unwrap();
-    seed(&lab);
-    lab.nodes[VICTIM].kill().unwrap();
-    let meta = lab.dir().join(format!("node-{}", VICTIM + 1)).join("meta");
+    let mut cluster = TestCluster::start(&options("")).unwrap();
+    seed(&cluster);
+    cluster.nodes[VICTIM].kill().unwrap();
+    let meta = cluster.dir().join(format!("node-{}", VICTIM + 1)).join("meta");
     let database = meta.join("db");
     let whole = std::fs::read(&database).unwrap();
     let damages: [(&str, &dyn Fn()); 3] = [
@@ -389,9 +390,9 @@ fn a_node_without_its_metadata_says_what_is_damaged_and_what_to_do() {
     ];
     for (name, damage) in damages {
         damage();
-        lab.nodes[VICTIM].start().unwrap();
-        let status = disk_faults::wait_for_exit(&mut lab.nodes[VICTIM], PATIENCE).unwrap();
-        let said = lab.nodes[VICTIM].log_tail(3);
+        cluster.nodes[VICTIM].start().unwrap();
+        let status = disk_faults::wait_for_exit(&mut cluster.nodes[VICTIM], PATIENCE).unwrap();
+        let said = cluster.nodes[VICTIM].log_tail(3);
         assert_eq!(status.code(), Some(1), "{name}: {said}");
         assert!(
             said.contains("node-3") && said.contains("nodes remove") && said.contains("docent token create"),

@@ -14,23 +14,24 @@ fn took(user: &str, items: &[&str]) -> Vec<Value> {
 
 #[test]
 fn the_next_item_follows_the_newest_one_by_the_documented_weights() {
-    let lab = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
+    let cluster = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
     let series = [["tent", "mat", "stove", "pot"], ["rod", "line", "hook", "net"]];
     let events: Vec<Value> = (0..8).flat_map(|user| took(&format!("u{user}"), &series[user % 2])).collect();
-    lab.client(0).ingest(&events).unwrap();
+    cluster.client(0).ingest(&events).unwrap();
     let flags = "--algorithm transitions --window 2 --decay 0.5 --recency 0.25 --source-exponent 1 --target-exponent 0";
-    lab.run_cli(&format!("train --wait --holdout 0 {flags}").split(' ').collect::<Vec<_>>()).unwrap();
+    cluster.run_cli(&format!("train --wait --holdout 0 {flags}").split(' ').collect::<Vec<_>>()).unwrap();
 
-    lab.client(1).ingest(&[took("ada", &["tent", "rod"]), took("ben", &["rod", "tent"])].concat()).unwrap();
+    cluster.client(1).ingest(&[took("ada", &["tent", "rod"]), took("ben", &["rod", "tent"])].concat()).unwrap();
     for (user, expected) in [("ada", ["line", "hook", "mat", "stove"]), ("ben", ["mat", "stove", "line", "hook"])] {
-        let (_, answer) = lab.client(2).get(&format!("/v1/users/{user}/recommendations?n=5&explain=true")).unwrap();
-        assert_eq!(item_ids(&answer)[..4], expected, "{answer}");
-        for (item, score) in answer["items"].as_array().unwrap().iter().zip([1.0, 0.5, 0.25, 0.125]) {
-            assert_eq!([&item["score"], &item["reasons"][0]["contribution"]], [&json!(score); 2], "{answer}");
+        let (_, response) =
+            cluster.client(2).get(&format!("/v1/users/{user}/recommendations?n=5&explain=true")).unwrap();
+        assert_eq!(item_ids(&response)[..4], expected, "{response}");
+        for (item, score) in response["items"].as_array().unwrap().iter().zip([1.0, 0.5, 0.25, 0.125]) {
+            assert_eq!([&item["score"], &item["reasons"][0]["contribution"]], [&json!(score); 2], "{response}");
         }
-        assert_eq!(answer["items"][4]["source"], "popular", "three steps are beyond the window: {answer}");
+        assert_eq!(response["items"][4]["source"], "popular", "three steps are beyond the window: {response}");
     }
-    lab.client(0).ingest(&took("ada", &["tent", "rod", "stove"])).unwrap();
-    assert_eq!(item_ids(&lab.client(1).recommend("ada", 1).unwrap()), ["pot"], "a click counts at once");
-    assert_eq!(item_ids(&lab.client(1).get("/v1/items/rod/similar").unwrap().1), ["line", "hook"]);
+    cluster.client(0).ingest(&took("ada", &["tent", "rod", "stove"])).unwrap();
+    assert_eq!(item_ids(&cluster.client(1).recommend("ada", 1).unwrap()), ["pot"], "a click counts at once");
+    assert_eq!(item_ids(&cluster.client(1).get("/v1/items/rod/similar").unwrap().1), ["line", "hook"]);
 }

@@ -38,7 +38,8 @@ fn wait_until(what: &str, is_so: impl Fn() -> bool) {
 fn killing_up_leaves_no_orphans_and_a_dead_member_is_told() {
     let _alone = lock_machine().unwrap();
     let dir = tempfile::tempdir().unwrap();
-    let (data, base) = (dir.path().join("data"), 18_500);
+    let data = dir.path().join("data");
+    let base = 18_500;
     let client = NodeClient::new(&format!("127.0.0.1:{}", base + 1));
 
     let mut up = start(&data, base);
@@ -60,7 +61,8 @@ fn killing_up_leaves_no_orphans_and_a_dead_member_is_told() {
             .is_ok_and(|line| line.split('\0').any(|word| word == "node"))
     });
     let node = nix::unistd::Pid::from_raw(node.unwrap());
-    let (is_watching, told) = (AtomicBool::new(false), AtomicBool::new(false));
+    let is_watching = AtomicBool::new(false);
+    let told = AtomicBool::new(false);
     let streams: [Box<dyn Read + Send>; 2] = [Box::new(up.stdout.take().unwrap()), Box::new(up.stderr.take().unwrap())];
     std::thread::scope(|scope| {
         for stream in streams {

@@ -37,8 +37,8 @@ struct FailoverClients {
 }
 
 impl FailoverClients {
-    fn of(lab: &TestCluster) -> FailoverClients {
-        let nodes = lab.addresses().iter().map(|addr| NodeClient::new(addr)).collect();
+    fn of(cluster: &TestCluster) -> FailoverClients {
+        let nodes = cluster.addresses().iter().map(|addr| NodeClient::new(addr)).collect();
         FailoverClients { nodes, is_over: AtomicBool::new(false), sent_on: AtomicUsize::new(0) }
     }
 
@@ -68,20 +68,22 @@ impl FailoverClients {
 
 /// Runs `change` under load. Asserts that no query or event fails, and that every acknowledged event is stored.
 fn under_load(
-    lab: &mut TestCluster,
+    cluster: &mut TestCluster,
     name: &str,
     change: impl FnOnce(&mut TestCluster, &TrafficGenerator<'_>, &GatewayPool),
 ) {
-    let (gateways, unwarned) = (GatewayPool::new(&lab.addresses()), FailoverClients::of(lab));
+    let gateways = GatewayPool::new(&cluster.addresses());
+    let unwarned = FailoverClients::of(cluster);
     let traffic = TrafficGenerator::new(name, &gateways, LOAD);
     let start = Instant::now();
     let (report, others) = std::thread::scope(|scope| {
         let running = scope.spawn(|| traffic.run());
         let others = scope.spawn(|| unwarned.run());
-        let outcome = std::panic::catch_unwind(AssertUnwindSafe(|| change(lab, &traffic, &gateways)));
+        let outcome = std::panic::catch_unwind(AssertUnwindSafe(|| change(cluster, &traffic, &gateways)));
         traffic.stop();
         unwarned.is_over.store(true, Ordering::SeqCst);
-        let (report, others) = (running.join().unwrap().unwrap(), others.join().unwrap().unwrap());
+        let report = running.join().unwrap().unwrap();
+        let others = others.join().unwrap().unwrap();
         outcome.unwrap();
         (report, others)
     });
@@ -101,69 +103,75 @@ fn under_load(
         refused.len(),
     );
     let failures: Vec<&String> = queries.failures.iter().chain(&events.failures).chain(&others.failures).collect();
-    assert!(failures.is_empty() && refused.is_empty(), "{failures:#?}\n{refused:#?}\n{}", lab.log_tails(10));
+    assert!(failures.is_empty() && refused.is_empty(), "{failures:#?}\n{refused:#?}\n{}", cluster.log_tails(10));
     assert!(queries.latencies.len() > 50 && events.latencies.len() > 50, "there was no load: {report:#?}");
-    traffic.acked_events().audit_with_prefix(lab, name).unwrap();
+    traffic.acked_events().audit_with_prefix(cluster, name).unwrap();
 }
 
 /// Waits until a further fixed number of events has been acknowledged.
 fn more(traffic: &TrafficGenerator<'_>) {
-    let (wanted, start) = (traffic.acked_events().acked_count() + BETWEEN, Instant::now());
+    let wanted = traffic.acked_events().acked_count() + BETWEEN;
+    let start = Instant::now();
     while traffic.acked_events().acked_count() < wanted {
         assert!(start.elapsed() < PATIENCE, "no further acks");
         std::thread::sleep(Duration::from_millis(20)); // between looks at what the clients have
     }
 }
 
-fn applied(lab: &TestCluster, index: usize) -> GaugesByGroup {
-    leaders::fetch_replica_gauges(&lab.client(index)).unwrap()
+fn applied(cluster: &TestCluster, index: usize) -> GaugesByGroup {
+    leaders::fetch_replica_gauges(&cluster.client(index)).unwrap()
 }
 
 /// Stops a node with SIGTERM, restarts it from `binary` if given, and waits until it is ready, as a deployment tool
 /// would. Asserts that the ready node has applied everything that the others had applied when it started, and serves
 /// the live model.
-fn restart_node(lab: &mut TestCluster, gateways: &GatewayPool, index: usize, binary: Option<&Path>) {
+fn restart_node(cluster: &mut TestCluster, gateways: &GatewayPool, index: usize, binary: Option<&Path>) {
     gateways.mark_down(index);
     let start = Instant::now();
-    let status = lab.nodes[index].terminate().unwrap();
+    let status = cluster.nodes[index].terminate().unwrap();
     let ended = start.elapsed();
-    let log = lab.nodes[index].log_tail(40);
+    let log = cluster.nodes[index].log_tail(40);
     assert!(status.code() == Some(0) && !log.contains("did not end in order"), "{status}\n{log}");
     if let Some(binary) = binary {
-        lab.nodes[index].binary = binary.to_owned();
+        cluster.nodes[index].binary = binary.to_owned();
     }
     let others: Vec<GaugesByGroup> =
-        (0..lab.nodes.len()).filter(|other| *other != index).map(|o| applied(lab, o)).collect();
-    lab.nodes[index].start().unwrap();
-    lab.wait_ready(PATIENCE).unwrap();
-    let own = applied(lab, index);
+        (0..cluster.nodes.len()).filter(|other| *other != index).map(|o| applied(cluster, o)).collect();
+    cluster.nodes[index].start().unwrap();
+    cluster.wait_ready(PATIENCE).unwrap();
+    let own = applied(cluster, index);
     assert!(leaders::has_caught_up(&own, &others), "ready and behind: {own:?}\n{others:?}");
-    let answer = lab.client(index).recommend("u5", 10).unwrap();
+    let response = cluster.client(index).recommend("u5", 10).unwrap();
     assert!(
-        answer["model"]["version"] == 1 && answer["coverage"]["asked"] == answer["coverage"]["answered"],
-        "{answer}"
+        response["model"]["version"] == 1 && response["coverage"]["asked"] == response["coverage"]["answered"],
+        "{response}"
     );
     println!("node {}: ended in {:.1} s, ready {:.1} s after", index + 1, ended.as_secs_f64(), {
         (start.elapsed() - ended).as_secs_f64()
     });
-    gateways.mark_up(index, &lab.nodes[index].query_addr);
+    gateways.mark_up(index, &cluster.nodes[index].query_addr);
 }
 
 /// Restarts every node and then every coordinator, one at a time.
-fn restart_all(lab: &mut TestCluster, traffic: &TrafficGenerator<'_>, gateways: &GatewayPool, binary: Option<&Path>) {
-    for index in 0..lab.nodes.len() {
+fn restart_all(
+    cluster: &mut TestCluster,
+    traffic: &TrafficGenerator<'_>,
+    gateways: &GatewayPool,
+    binary: Option<&Path>,
+) {
+    for index in 0..cluster.nodes.len() {
         more(traffic);
-        restart_node(lab, gateways, index, binary);
+        restart_node(cluster, gateways, index, binary);
     }
-    for index in 0..lab.coordinators.len() {
+    for index in 0..cluster.coordinators.len() {
         more(traffic);
-        restart_coordinator(lab, index, binary);
+        restart_coordinator(cluster, index, binary);
     }
     more(traffic);
 }
 
-fn restart_coordinator(lab: &mut TestCluster, index: usize, binary: Option<&Path>) {
-    let member = &mut lab.coordinators[index];
+fn restart_coordinator(cluster: &mut TestCluster, index: usize, binary: Option<&Path>) {
+    let member = &mut cluster.coordinators[index];
     let starts = |log: String| log.matches("coordinator started").count();
     let status = member.terminate().unwrap();
     assert_eq!(status.code(), Some(0), "{}", member.log_tail(40));
@@ -173,16 +181,16 @@ fn restart_coordinator(lab: &mut TestCluster, index: usize, binary: Option<&Path
     let before = starts(member.log_tail(usize::MAX));
     member.start().unwrap();
     let start = Instant::now();
-    while starts(lab.coordinators[index].log_tail(usize::MAX)) == before {
-        assert!(start.elapsed() < PATIENCE, "{}", lab.coordinators[index].log_tail(20));
+    while starts(cluster.coordinators[index].log_tail(usize::MAX)) == before {
+        assert!(start.elapsed() < PATIENCE, "{}", cluster.coordinators[index].log_tail(20));
         std::thread::sleep(Duration::from_millis(50)); // between looks at its log
     }
 }
 
-fn seed_and_train(lab: &TestCluster) {
+fn seed_and_train(cluster: &TestCluster) {
     let gateways = GatewayPool::new(&[]);
-    TrafficGenerator::new("seed", &gateways, LOAD).seed_histories(&lab.client(0), 8).unwrap();
-    lab.run_cli(&["train", "--dim", "8", "--epochs", "2", "--holdout", "0", "--wait"]).unwrap();
+    TrafficGenerator::new("seed", &gateways, LOAD).seed_histories(&cluster.client(0), 8).unwrap();
+    cluster.run_cli(&["train", "--dim", "8", "--epochs", "2", "--holdout", "0", "--wait"]).unwrap();
 }
 
 #[test]

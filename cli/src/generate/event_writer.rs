@@ -120,7 +120,8 @@ mod tests {
     }
 
     fn bytes(format: EventFileFormat) -> Vec<u8> {
-        let (mut lines, mut out) = (EventWriter::new(format), Vec::new());
+        let mut lines = EventWriter::new(format);
+        let mut out = Vec::new();
         EventGenerator::new(dataset()).for_each(|event| lines.write(&mut out, &event).unwrap());
         out
     }

@@ -206,7 +206,8 @@ mod tests {
 
     #[test]
     fn a_different_seed_gives_different_events_and_ids() {
-        let (a, b) = (events(10, 100, 200, 1), events(10, 100, 200, 2));
+        let a = events(10, 100, 200, 1);
+        let b = events(10, 100, 200, 2);
         assert_ne!(a[0].event_id, b[0].event_id);
         let items = |events: &[Event]| events.iter().map(|event| event.item_id.clone()).collect::<Vec<_>>();
         assert_ne!(items(&a), items(&b));

@@ -257,7 +257,8 @@ mod tests {
     }
 
     fn defaults() -> EventDefaults {
-        let (times, now_ms) = (TimestampParser::default(), 2_000_000_000_000);
+        let times = TimestampParser::default();
+        let now_ms = 2_000_000_000_000;
         EventDefaults {
             event_type: String::new(),
             timestamp_ms: Some(7),

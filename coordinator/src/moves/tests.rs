@@ -331,7 +331,8 @@ fn a_move_that_an_operator_cancels_ends_even_where_its_target_is_dead() {
 #[test]
 fn a_drain_does_not_wait_for_a_dead_node_that_may_come_back() {
     let mut fixture = MovesFixture::placed(3);
-    let (leaving, empty) = (fixture.join(), fixture.join());
+    let leaving = fixture.join();
+    let empty = fixture.join();
     fixture.run_until_stable();
     fixture.log.expect_ok(CoordinatorCommand::SetNodeState { node: empty, state: NodeState::Draining });
     fixture.run_until_stable();

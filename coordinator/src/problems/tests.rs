@@ -104,7 +104,8 @@ fn stale_replicas_count_as_lost_unless_their_shard_needs_them_for_a_majority() {
     let mut fixture = ProblemsFixture::placed();
     let metadata = fixture.log.state.metadata().clone();
     let logs = |last: u64| metadata.shards.keys().map(|shard| (*shard, last)).collect::<Vec<_>>();
-    let (old, whole) = (NodeId(102), NodeId(103));
+    let old = NodeId(102);
+    let whole = NodeId(103);
     assert_eq!(fixture.liveness.detect_stale_replicas(&metadata, old, &logs(100)), (vec![], false), "it was only away");
     let (found, is_open) = fixture.liveness.detect_stale_replicas(&metadata, old, &logs(99));
     assert_eq!((found.len(), is_open), (metadata.shards.len(), false));

@@ -141,7 +141,8 @@ impl CoordinatorTestCluster {
         request: &CoordinatorRequest,
     ) -> Result<CoordinatorResponse, Error> {
         let addr = &self.settings[at].coordinators[at];
-        let (body, deadline) = (codec::encode(request), Deadline::after(Duration::from_secs(5)));
+        let body = codec::encode(request);
+        let deadline = Deadline::after(Duration::from_secs(5));
         let answer = self.runtime.block_on(self.client.call_address(addr, ServiceId::Coordinator, body, deadline))?;
         codec::decode("a response", &answer)
     }
@@ -199,8 +200,8 @@ impl CoordinatorTestCluster {
 
     /// Opens a metadata watch at one coordinator.
     pub(crate) fn watch(&self, at: usize, after: u64) -> Result<ChunkStream, Error> {
-        let (body, deadline) =
-            (codec::encode(&WatchRequest { after_index: after }), Deadline::after(Duration::from_secs(5)));
+        let body = codec::encode(&WatchRequest { after_index: after });
+        let deadline = Deadline::after(Duration::from_secs(5));
         let addr = &self.settings[at].coordinators[at];
         self.runtime.block_on(self.client.fetch_address(addr, ServiceId::MetadataWatch, body, deadline))
     }

@@ -98,7 +98,8 @@ fn a_coordinator_with_a_stale_directory_rejoins_as_a_new_replica() {
     let mut cluster = CoordinatorTestCluster::start(3, default_settings);
     cluster.join(1);
     cluster.wait("the node", |metadata| metadata.nodes.len() == 1);
-    let (follower, saved) = ((cluster.leader() + 1) % 3, cluster.dir.path().join("saved"));
+    let follower = (cluster.leader() + 1) % 3;
+    let saved = cluster.dir.path().join("saved");
     let dir = cluster.settings[follower].data_dir.clone();
     cluster.stop(follower);
     copy(&dir, &saved);

@@ -50,7 +50,8 @@ mod tests {
 
     #[test]
     fn ids_are_unique_across_generators() {
-        let (a, b) = (IdGenerator::new(&SystemClock::default()), IdGenerator::new(&SystemClock::default()));
+        let a = IdGenerator::new(&SystemClock::default());
+        let b = IdGenerator::new(&SystemClock::default());
         let ids: BTreeSet<String> = (0..1_000).flat_map(|_| [a.next_id(), b.next_id()]).collect();
         assert_eq!(ids.len(), 2_000);
         assert!(ids.iter().all(|id| id.len() == 32));

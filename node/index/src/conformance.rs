@@ -67,7 +67,8 @@ fn filters(len: usize, rng: &mut SeededRng) -> Vec<Bitmap> {
 }
 
 fn check_case(build: SegmentFactory<'_>, rows: &[Vec<f32>], recall: &mut RecallCounter) {
-    let (len, dim) = (rows.len(), rows[0].len());
+    let len = rows.len();
+    let dim = rows[0].len();
     let segment = build(dim, rows).expect("valid rows");
     assert_eq!((segment.len(), segment.dim(), segment.is_empty()), (len, dim, false));
     assert!(segment.memory_bytes() >= (len * dim * 4) as u64, "{}", segment.memory_bytes());

@@ -47,7 +47,8 @@ impl SortedIds {
     }
 
     pub(crate) fn row_index(&self, id: &str) -> Option<u32> {
-        let (mut low, mut high) = (0, self.len());
+        let mut low = 0;
+        let mut high = self.len();
         while low < high {
             let middle = low + (high - low) / 2;
             match self.get(middle).cmp(id) {

@@ -112,7 +112,8 @@ mod tests {
         let cases =
             [(437.2, 1.0), (437.2, 0.5), (3.0, 0.3), (3.0, 1.75), (12.0, 0.0), (0.5, 2.0), (1e-9, 2.5), (7.0, 4.0)];
         for (base, exponent) in cases {
-            let (actual, expected) = (power(base, exponent), f64::powf(base, exponent));
+            let actual = power(base, exponent);
+            let expected = f64::powf(base, exponent);
             assert!((actual - expected).abs() < 3e-5 * expected, "{base}^{exponent}: {actual} {expected}");
         }
     }

@@ -65,7 +65,8 @@ mod tests {
     #[test]
     fn a_category_mean_covers_the_items_of_all_workers() {
         let (a, b): (Arc<str>, Arc<str>) = ("a".into(), "b".into());
-        let (mut left, mut right) = (CategorySums::default(), CategorySums::default());
+        let mut left = CategorySums::default();
+        let mut right = CategorySums::default();
         left.push([&a, &b], &[1.0, 2.0]);
         right.push([&a], &[3.0, 4.0]);
         left.add(right);

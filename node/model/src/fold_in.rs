@@ -116,7 +116,8 @@ mod tests {
         let gramian = gramian::compute_packed(kernel, 20, &table);
         let mut adjacency = AdjacencyMatrix::new();
         adjacency.push_row([(1, 1.0), (4, 2.0), (7, 1.0)]);
-        let (mut trained, stop) = (vec![0.0; 20], AtomicBool::new(false));
+        let mut trained = vec![0.0; 20];
+        let stop = AtomicBool::new(false);
         HalfPass::new(&settings, kernel, 1, &gramian, FactorTable::F32(&table), 12.0, &stop)
             .unwrap()
             .solve(&adjacency, &mut trained)

@@ -247,7 +247,8 @@ mod tests {
     #[test]
     fn a_refined_row_does_not_depend_on_other_rows() {
         let settings = IalsHyperparameters { dim: 24, ..IalsHyperparameters::default() };
-        let ((table, gramian, adjacency), stop) = (example(24), AtomicBool::new(false));
+        let (table, gramian, adjacency) = example(24);
+        let stop = AtomicBool::new(false);
         let pass =
             HalfPass::new(&settings, TrainingKernel::detect(), 1, &gramian, FactorTable::F32(&table), 50.0, &stop)
                 .unwrap();
@@ -267,7 +268,8 @@ mod tests {
     #[test]
     fn refining_never_raises_the_objective_and_ends_at_the_exact_rows() {
         let settings = IalsHyperparameters { dim: 24, regularization: 0.05, ..IalsHyperparameters::default() };
-        let ((table, gramian, adjacency), stop) = (example(24), AtomicBool::new(false));
+        let (table, gramian, adjacency) = example(24);
+        let stop = AtomicBool::new(false);
         let pass =
             HalfPass::new(&settings, TrainingKernel::detect(), 2, &gramian, FactorTable::F32(&table), 50.0, &stop)
                 .unwrap();

@@ -32,7 +32,8 @@ mod tests {
 
     #[test]
     fn rows_depend_on_seed_and_id_only_and_have_the_deviation_asked_for() {
-        let (mut a, mut b) = (vec![0.0; 4096], vec![0.0; 4096]);
+        let mut a = vec![0.0; 4096];
+        let mut b = vec![0.0; 4096];
         fill_initial_row(7, "x", 0.1, &mut a);
         fill_initial_row(7, "x", 0.1, &mut b);
         assert_eq!(a, b);

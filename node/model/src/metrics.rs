@@ -131,7 +131,8 @@ mod tests {
         let evaluator = format!("{datasets}/evaluate.py");
         let evaluator = evaluator.as_str();
         let folder = tempfile::tempdir().unwrap();
-        let (mut predicted, mut test) = (String::new(), String::new());
+        let mut predicted = String::new();
+        let mut test = String::new();
         let mut sums = [RankingMetrics::default(); 2];
         for user in 0u32..60 {
             let list: Vec<u32> = (0..20 - user % 3).map(|rank| (rank * 37 + user * 11) % 400).collect();

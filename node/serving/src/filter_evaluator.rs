@@ -180,7 +180,8 @@ impl FilterEvaluator {
         let fields: BTreeSet<&ItemField> = scan_filter.fields().collect();
         let popularity_revision = fields.contains(&ItemField::Popularity).then(|| popularity.read().revision());
         let facets = self.facets();
-        let (as_of, len) = ((facets.revision(), popularity_revision), facets.len());
+        let as_of = (facets.revision(), popularity_revision);
+        let len = facets.len();
         let mut absent = Vec::new();
         let mut value_kinds = Vec::new();
         for field in fields {
@@ -217,7 +218,8 @@ impl FilterEvaluator {
     /// of 0.
     fn evaluate_popularity_clause(&self, clause: &FilterClause, popularity: &PopularityIndex, len: usize) -> Bitmap {
         let holds = |score: f32| clause.matches("", NumericValue::Number(score.into()));
-        let (facets, holds_for_zero) = (self.facets(), holds(0.0));
+        let facets = self.facets();
+        let holds_for_zero = holds(0.0);
         let others = popularity.scores().filter(|(_, score)| holds(*score) != holds_for_zero);
         let others = Bitmap::from_positions(len, others.filter_map(|(id, _)| facets.item_number(id.as_str())));
         if holds_for_zero { !others } else { others }

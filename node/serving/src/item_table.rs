@@ -174,7 +174,9 @@ impl ItemTable {
     ) -> Result<()> {
         let before = view()?;
         let items = |visit: &mut dyn FnMut(&ItemState)| self.for_each_item(&*before, |state| visit(&state));
-        let (slots, engine, settings) = (self.slots, self.engine, &self.settings);
+        let slots = self.slots;
+        let engine = self.engine;
+        let settings = &self.settings;
         let index = ModelIndex::build(model, parts, &ShardItems { slots, engine, settings, for_each_item: &items })?;
         drop(before);
         let mut availability = self.pause_effects();
@@ -274,7 +276,8 @@ impl ItemTable {
     /// Returns a subset's ids if they are fewer than the items that a walk down the ranking would pass to find `n` of
     /// them.
     fn ids_if_sparse(&self, subset: &ItemSubset, n: usize) -> Option<Vec<ItemId>> {
-        let (members, facets) = (subset.members(), self.filter_evaluator.facets());
+        let members = subset.members();
+        let facets = self.filter_evaluator.facets();
         let is_sparse = members.count().pow(2) <= n.saturating_mul(members.len());
         is_sparse.then(|| members.positions().map(|number| facets.item_id(number).clone()).collect())
     }

@@ -59,7 +59,8 @@ impl From<&ItemId> for PrefixedItemId {
 
 impl Ord for PrefixedItemId {
     fn cmp(&self, other: &PrefixedItemId) -> Ordering {
-        let (length, others) = (self.id.as_str().len(), other.id.as_str().len());
+        let length = self.id.as_str().len();
+        let others = other.id.as_str().len();
         let is_whole = length.max(others) <= size_of::<u128>();
         let rest = || if is_whole { length.cmp(&others) } else { self.id.cmp(&other.id) };
         self.prefix.cmp(&other.prefix).then_with(rest)
@@ -215,12 +216,14 @@ impl PopularityIndex {
                 new.insert_entry(PopularityEntry::default())
             }
         };
-        let (was_shown, ranked_before) = (found.get().is_visible(), found.get().ranking_score());
+        let was_shown = found.get().is_visible();
+        let ranked_before = found.get().ranking_score();
         let was_orphan = is_orphan(found.get());
         change(found.get_mut());
         let entry = found.get();
         self.visible_count = self.visible_count - u64::from(was_shown) + u64::from(entry.is_visible());
-        let (ranked, is_now_orphan) = (entry.ranking_score(), is_orphan(entry));
+        let ranked = entry.ranking_score();
+        let is_now_orphan = is_orphan(entry);
         // Cloning the stored key shares its text, so each id is allocated only once.
         let key = found.key();
         if ranked_before != ranked {
@@ -287,7 +290,8 @@ impl PopularityIndex {
         }
         let entry = |key: &PrefixedItemId| self.items.get(key);
         let ranked = self.ranked.iter().map(|(Reverse(score), key)| (key, *score));
-        let (liked, disliked) = (ranked.clone(), ranked);
+        let liked = ranked.clone();
+        let disliked = ranked;
         let rest = self.ids.iter().map(|key| (key, 0));
         let all =
             liked.take_while(|(_, score)| *score > 0).chain(rest).chain(disliked.skip_while(|(_, score)| *score > 0));

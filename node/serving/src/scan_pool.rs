@@ -72,7 +72,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_usual_scan_gets_a_thread_however_many_long_ones_came_first() {
-        let (pool, gate) = (ScanPool::new(BlockingExecutor::Os), Arc::new(OnceLock::new()));
+        let pool = ScanPool::new(BlockingExecutor::Os);
+        let gate = Arc::new(OnceLock::new());
         // They end only after the usual one has run.
         let long = vec![gate.clone(); 300].into_iter().map(|gate| pool.run(ScanPriority::Low, move || *gate.wait()));
         let usual = pool.run(ScanPriority::Normal, move || *gate.get_or_init(|| std::thread::current().id()));

@@ -97,7 +97,8 @@ mod tests {
     #[tokio::test]
     async fn questions_that_wait_at_the_same_time_are_answered_together_and_each_has_its_own_answer() {
         static SIZES: Mutex<Vec<usize>> = Mutex::new(Vec::new());
-        let (together, on) = (Arc::new(SearchBatcher::default()), &ScanPool::new(BlockingExecutor::Inline));
+        let together = Arc::new(SearchBatcher::default());
+        let on = &ScanPool::new(BlockingExecutor::Inline);
         let answer = |questions: &[usize]| {
             SIZES.lock().push(questions.len());
             questions.iter().map(|question| question * 10).collect()
@@ -110,7 +111,8 @@ mod tests {
 
     #[tokio::test]
     async fn nobody_answers_a_caller_who_has_gone_and_a_question_without_an_answer_is_told() {
-        let (together, on) = (Arc::new(SearchBatcher::default()), &ScanPool::new(BlockingExecutor::Inline));
+        let together = Arc::new(SearchBatcher::default());
+        let on = &ScanPool::new(BlockingExecutor::Inline);
         assert!(together.submit(1, on, |_| vec![0]).now_or_never().is_none(), "it waits for others");
         let answer = |questions: &[i32]| {
             assert_eq!(questions, [2]);

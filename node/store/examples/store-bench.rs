@@ -91,7 +91,8 @@ impl Bench {
     }
 
     fn import(&self, events: &[Event], batch: usize) -> BenchResult {
-        let (mut apply, mut commit) = (Duration::ZERO, Duration::ZERO);
+        let mut apply = Duration::ZERO;
+        let mut commit = Duration::ZERO;
         let total = Stopwatch::start();
         self.append(events, batch, 1, &mut apply, &mut commit)?;
         self.store.flush()?;
@@ -161,7 +162,8 @@ impl Bench {
         let counting = Stopwatch::start();
         let mut pairs = 0;
         for index in 0..USER_SHARDS {
-            let (view, mut numbers) = (self.user_shard(index)?.view()?, HashMap::new());
+            let view = self.user_shard(index)?.view()?;
+            let mut numbers = HashMap::new();
             let mut number = |item: &str| {
                 let next = numbers.len() as u32;
                 Ok(numbers.get(item).copied().unwrap_or_else(|| *numbers.entry(item.to_owned()).or_insert(next)))
@@ -261,7 +263,8 @@ impl Stopwatch {
     }
 
     fn print(&self, label: &str, count: usize) {
-        let (wall, cpu) = (self.wall.elapsed(), cpu() - self.cpu);
+        let wall = self.wall.elapsed();
+        let cpu = cpu() - self.cpu;
         let micros_each = |duration: Duration| duration.as_secs_f64() * 1e6 / count.max(1) as f64;
         println!(
             "{label}: {count} in {wall:.2?}, {:.2} us wall and {:.2} us CPU each",

@@ -435,7 +435,8 @@ mod tests {
         for _ in 0..3 {
             let store = StateStore::open(dir.path(), &StoreOptions::default()).unwrap();
             let allocate = |keyspace| store.database.allocate_store_id(keyspace).unwrap();
-            let (a, b) = (allocate(Keyspace::Items), allocate(Keyspace::Users));
+            let a = allocate(Keyspace::Items);
+            let b = allocate(Keyspace::Users);
             assert_eq!((a.table(), b.table()), (TableKind::Items, TableKind::Users));
             assert!(Some(a) > last && b > a);
             last = Some(b);

@@ -347,7 +347,8 @@ mod tests {
     async fn read_records(
         open: impl Fn(usize) -> Result<BlobStream, TrainError>,
     ) -> (Result<Vec<u8>, TrainError>, Vec<u64>) {
-        let (opened_offsets, mut received) = (RefCell::new(Vec::new()), Vec::new());
+        let opened_offsets = RefCell::new(Vec::new());
+        let mut received = Vec::new();
         let call = |offset: u64| {
             opened_offsets.borrow_mut().push(offset);
             let opened = open(offset as usize);

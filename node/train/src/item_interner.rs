@@ -97,7 +97,8 @@ mod tests {
 
     #[test]
     fn an_item_has_one_number_and_merged_keys_are_sorted_by_slot_then_id() {
-        let (mut first, mut second) = (ItemInterner::default(), ItemInterner::default());
+        let mut first = ItemInterner::default();
+        let mut second = ItemInterner::default();
         let numbers = [("b", 7), ("a", 7), ("b", 7)].map(|(id, slot)| first.intern(id, || slot).unwrap());
         assert_eq!(numbers, [0, 1, 0]);
         assert_eq!([("c", 3), ("b", 7)].map(|(id, slot)| second.intern(id, || slot).unwrap()), [0, 1]);

@@ -324,7 +324,8 @@ impl UserColumns {
 impl WorkerColumns {
     /// Returns the column of the first user at or after `row` that has one.
     fn column(&self, row: u32) -> u32 {
-        let (word, bit) = (row as usize / 64, row % 64);
+        let word = row as usize / 64;
+        let bit = row % 64;
         let below = self.rows[word] & ((1 << bit) - 1);
         self.first_column as u32 + self.ranks[word] + below.count_ones()
     }

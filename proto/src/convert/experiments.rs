@@ -47,7 +47,8 @@ impl From<(i64, outcomes::OutcomesByGroup)> for v1::Outcomes {
     fn from((since_ms, groups): (i64, outcomes::OutcomesByGroup)) -> v1::Outcomes {
         let rate = |outcomes::RateEstimate { count, rate, low, high }| Some(v1::Rate { count, rate, low, high });
         let group = |((version, scenario), sums): (outcomes::OutcomeGroupKey, outcomes::OutcomeSums)| {
-            let (clicks, purchases) = (rate(sums.clicks()), rate(sums.purchases()));
+            let clicks = rate(sums.clicks());
+            let purchases = rate(sums.purchases());
             v1::OutcomeGroup { version, scenario, users: sums.users, impressions: sums.impressions, clicks, purchases }
         };
         v1::Outcomes { since_ms, groups: groups.into_iter().map(group).collect() }

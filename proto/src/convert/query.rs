@@ -299,7 +299,9 @@ impl From<ItemExplanation> for v1::Explanation {
             ExplainVerdict::Outranked => "outranked",
             ExplainVerdict::Unscored => "unscored",
         };
-        let (scored, model, coverage) = (scored.map(Into::into), Some(model.into()), Some(coverage.into()));
+        let scored = scored.map(Into::into);
+        let model = Some(model.into());
+        let coverage = Some(coverage.into());
         v1::Explanation { verdict: verdict.to_owned(), message, clause, rank, scored, features, model, coverage }
     }
 }

@@ -23,9 +23,10 @@ pub fn study_from_proto(given: v1::Study, families: &AlgorithmRegistry) -> Resul
 
 impl From<v1::Dimension> for SearchDimension {
     fn from(given: v1::Dimension) -> SearchDimension {
-        let values = match given.one_of.is_empty() {
-            true => SearchRange::Between { low: given.low, high: given.high, is_log: given.log },
-            false => SearchRange::OneOf(given.one_of),
+        let values = if given.one_of.is_empty() {
+            SearchRange::Between { low: given.low, high: given.high, is_log: given.log }
+        } else {
+            SearchRange::OneOf(given.one_of)
         };
         SearchDimension { setting: given.setting, values }
     }
@@ -33,7 +34,8 @@ impl From<v1::Dimension> for SearchDimension {
 
 impl From<&SearchDimension> for v1::Dimension {
     fn from(dimension: &SearchDimension) -> v1::Dimension {
-        let (mut view, setting) = (v1::Dimension::default(), dimension.setting.clone());
+        let mut view = v1::Dimension::default();
+        let setting = dimension.setting.clone();
         match &dimension.values {
             SearchRange::Between { low, high, is_log } => (view.low, view.high, view.log) = (*low, *high, *is_log),
             SearchRange::OneOf(values) => view.one_of.clone_from(values),

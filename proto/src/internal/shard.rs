@@ -513,7 +513,8 @@ mod tests {
 
     #[test]
     fn a_command_is_cut_out_of_its_request_as_it_would_be_encoded() {
-        let (tenant, user_id) = (TenantId::default(), UserId::new("ada").unwrap());
+        let tenant = TenantId::default();
+        let user_id = UserId::new("ada").unwrap();
         let command = UserCommand::SetConsent { tenant, user_id, consent: Consent::default() };
         let request = ShardRequest::WriteUsers {
             shard: ShardId { keyspace: Keyspace::Users, index: 300 },

@@ -117,7 +117,8 @@ fn fewest_by_brute_force(cluster: &PlacementFixture) -> usize {
     let nodes: Vec<NodeId> = cluster.candidates.iter().map(|c| c.node).collect();
     let mut ends = vec![(cluster.clone(), 0)];
     for i in 0..cluster.shards.len() {
-        let (assignment, wanted) = (&cluster.shards[i], cluster.target_replica_count(&cluster.shards[i]));
+        let assignment = &cluster.shards[i];
+        let wanted = cluster.target_replica_count(&cluster.shards[i]);
         let subsets = (0u32..1 << nodes.len()).filter(|bits| bits.count_ones() as usize == wanted);
         let choices = subsets.map(|bits| (0..nodes.len()).filter(|n| bits & (1 << n) != 0).map(|n| nodes[n]).collect());
         let choices: Vec<Vec<NodeId>> = choices.collect();
@@ -142,7 +143,8 @@ fn fewest_by_counting(cluster: &PlacementFixture) -> i64 {
         let created: i64 =
             of().map(|assignment| cluster.target_replica_count(assignment) as i64 - alive(assignment) as i64).sum();
         let all: i64 = of().map(|assignment| cluster.target_replica_count(assignment) as i64).sum();
-        let (floor, ceil) = (all / nodes, (all + nodes - 1) / nodes);
+        let floor = all / nodes;
+        let ceil = (all + nodes - 1) / nodes;
         let loads = cluster.loads(keyspaces);
         let surplus: i64 = loads.iter().map(|load| (load - ceil).max(0)).sum();
         let short: i64 = loads.iter().map(|load| (floor - load).max(0)).sum();

@@ -89,7 +89,8 @@ mod tests {
                 ..ReplayedUser::default()
             }
         };
-        let (usual, explored) = ([true, true, false, false], [false, true, false, true]);
+        let usual = [true, true, false, false];
+        let explored = [false, true, false, true];
         let clicks = |list: [bool; 4]| {
             (0..4).flat_map(move |index| {
                 std::iter::repeat_n(user_with_click(list, index), if list[index] { 12 } else { 24 } / (index + 1))

@@ -256,8 +256,8 @@ mod tests {
         let features = features.chain(others.map(|scope| WindowFeature { scope, ..feature(FeatureMeasure::Count) }));
         let windows = FeatureWindows { features: ('a'..).map(String::from).zip(features).collect(), end_day: 101 };
         let groups = |categories: &[&str], brand: &str| {
-            let (categories, attributes) =
-                (categories.iter().map(ToString::to_string).collect(), [("brand".into(), brand.into())].into());
+            let categories = categories.iter().map(ToString::to_string).collect();
+            let attributes = [("brand".into(), brand.into())].into();
             let item = Item { categories, attributes, ..Item::stub(ItemId::new("i").unwrap()) };
             item_groups(&item, &windows.features, &[("brand".into(), AttributeType::Text)].into())
         };

@@ -54,7 +54,8 @@ mod tests {
 
     fn part() -> BlendPart {
         let row = |slot, id: &str| PartItem { slot, id: id.into(), positives: 3 };
-        let (slots, items) = ((64, 128), vec![row(64, "b"), row(70, "a")]);
+        let slots = (64, 128);
+        let items = vec![row(64, "b"), row(70, "a")];
         let neighbours = vec![NeighbourWeight { source: 5, target_index: 1, weight: 0.5 }];
         BlendPart {
             neighbours: NeighbourPart { slots, items: items.clone(), neighbours },

@@ -62,7 +62,8 @@ async fn a_blend_contains_the_parts_of_its_models_and_beats_the_graph_filter() {
     // The reports must be those of the blend, not of the graph filter alone.
     assert_eq!(blended.reports.len(), graph.reports.len());
     let is_moved = global.blend.channels[1..].iter().any(|channel| channel.weights != ChannelWeights::default());
-    let (blend_ndcg, graph_ndcg) = (blended.reports[1].means.ndcg, graph.reports[1].means.ndcg);
+    let blend_ndcg = blended.reports[1].means.ndcg;
+    let graph_ndcg = graph.reports[1].means.ndcg;
     assert!(is_moved && blend_ndcg > graph_ndcg, "{blend_ndcg} after {graph_ndcg}, {:?}", global.blend);
 }
 
@@ -94,7 +95,8 @@ async fn a_blend_without_a_holdout_or_of_two_graph_filters_is_rejected() {
 async fn a_blend_reports_its_phases_and_stops_when_it_is_cancelled() {
     let data = TestDataset::planted(200, 60);
     let cluster = TrainingFixture::healthy(2, &data);
-    let (phases, cancel) = (Mutex::new(Vec::new()), CancellationToken::new());
+    let phases = Mutex::new(Vec::new());
+    let cancel = CancellationToken::new();
     let progress = |progress: docent_train::TrainingProgress| {
         phases.lock().unwrap().push((progress.phase, progress.is_evaluation_run));
         if progress.phase == TrainingPhase::Evaluate {

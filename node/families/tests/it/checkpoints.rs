@@ -37,7 +37,8 @@ fn cluster_with_failing_node(
     data: &Arc<TestDataset>,
     dies: impl Fn(SessionKey, u32) -> bool + Send + Sync + 'static,
 ) -> (TrainingFixture, Steps) {
-    let (dead, steps) = (AtomicU64::new(0), Steps::default());
+    let dead = AtomicU64::new(0);
+    let steps = Steps::default();
     let seen = steps.clone();
     let lost = move |node: u64, request: &TrainRequest| {
         if let Some((key, at)) = step(request) {

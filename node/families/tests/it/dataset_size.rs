@@ -33,14 +33,16 @@ async fn dataset_counts_are_deterministic_and_counting_does_not_change_the_model
 async fn a_model_is_compared_with_popularity_and_a_blend_with_its_models() {
     let train = async |data, plan| TrainingFixture::healthy(2, &data).run(plan).await.unwrap();
     let planted = train(TestDataset::planted(400, 120), blend_plan(random_assignment(2, 0))).await;
-    let (baseline, ndcg) = (planted.baseline.unwrap(), planted.reports[1].means.ndcg);
+    let baseline = planted.baseline.unwrap();
+    let ndcg = planted.reports[1].means.ndcg;
     assert_eq!((baseline.users, planted.reports[1].cutoff), (planted.reports[1].means.users, 20));
     assert!(baseline.ndcg > 0.0 && ndcg > baseline.ndcg + 2.0 * baseline.standard_error, "{ndcg} beside {baseline:?}");
     let [graph, ials] = ["graph", "ials"].map(|name| planted.metrics[&format!("{name}.alone.ndcg@20")] - ndcg);
     assert!(graph < 0.05 && ials < 0.05 && ndcg + graph > 0.0 && ndcg + ials > 0.0, "{ndcg} beside {baseline:?}");
 
     let random = train(TestDataset::random(400, 120, 1), with_evaluation(plan(random_assignment(2, 0)), false)).await;
-    let (baseline, ndcg) = (random.baseline.unwrap(), random.reports[1].means.ndcg);
+    let baseline = random.baseline.unwrap();
+    let ndcg = random.reports[1].means.ndcg;
     assert!(
         ndcg < baseline.ndcg + 4.0 * baseline.standard_error && random.metrics.is_empty(),
         "{ndcg} beside {baseline:?}"

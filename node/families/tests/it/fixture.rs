@@ -243,10 +243,12 @@ impl UserInput for DatasetView {
         let user = self.data().users.iter().find(|user| *user.id == *id).unwrap();
         let clicked = |(liked, _, timestamp_ms): &(Arc<str>, f32, i64)| {
             let others = self.data().items.iter().map(|item| &item.id).filter(|other| *other != liked);
-            let (mut ids, at) = (Vec::from_iter(others.take(4)), usize::from((user.slot ^ slot(liked)) % 5));
+            let mut ids = Vec::from_iter(others.take(4));
+            let at = usize::from((user.slot ^ slot(liked)) % 5);
             ids.insert(at, liked);
             let shown = |(position, id)| Impression { item_id: ItemId::new(id).unwrap(), position, probability: None };
-            let (items, timestamp_ms) = ((1..).zip(ids).map(shown).collect(), *timestamp_ms);
+            let items = (1..).zip(ids).map(shown).collect();
+            let timestamp_ms = *timestamp_ms;
             let response = StoredRecommendation {
                 recommendation_id: String::new(),
                 timestamp_ms,
@@ -268,7 +270,8 @@ impl UserInput for DatasetView {
     }
 
     fn changed_users(&self, virtual_worker: u16, since: u64) -> Result<Option<Vec<Arc<str>>>, TrainError> {
-        let (before, now) = (&self.until[since as usize - 1].users, &self.data().users);
+        let before = &self.until[since as usize - 1].users;
+        let now = &self.data().users;
         let ids = |users: &[TestUser], others: &[TestUser]| -> BTreeSet<Arc<str>> {
             let others: BTreeMap<_, _> = others.iter().map(|user| (&user.id, user)).collect();
             let own = users.iter().filter(|user| user.slot / 64 == virtual_worker);
@@ -439,7 +442,9 @@ pub(crate) struct TrainingFixture {
 
 impl TrainingFixture {
     pub(crate) fn new(nodes: u64, data: &Arc<TestDataset>, loses_answer: LosesAnswer) -> Self {
-        let (workers, gate, breaks) = (OnceLock::new(), OnceLock::new(), OnceLock::new());
+        let workers = OnceLock::new();
+        let gate = OnceLock::new();
+        let breaks = OnceLock::new();
         let network = Arc::new(FakeTransport { workers, loses_answer, gate, breaks, doubles: AtomicBool::new(false) });
         let parts: Arc<Mutex<BTreeMap<_, _>>> = Arc::default();
         let checkpoint_stores: BTreeMap<u64, Arc<InMemoryCheckpointStore>> =

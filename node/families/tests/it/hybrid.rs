@@ -62,10 +62,13 @@ async fn training_saw_the_features_that_serving_gives_at_the_same_moment() {
 
 /// Trains and publishes the evaluated model, and captures the examples just before the chief worker pulls them.
 async fn train_and_capture_examples(data: &Arc<TestDataset>) -> (TrainingFixture, JobResult, Vec<ReplayedUser>) {
-    let (cluster, captured) = (TrainingFixture::healthy(1, data), Arc::new(Mutex::new(Vec::new())));
-    let (network, replayed) = (cluster.network.clone(), captured.clone());
+    let cluster = TrainingFixture::healthy(1, data);
+    let captured = Arc::new(Mutex::new(Vec::new()));
+    let network = cluster.network.clone();
+    let replayed = captured.clone();
     let cluster = cluster.gated(Box::new(move |node, request| {
-        let (network, captured) = (network.clone(), captured.clone());
+        let network = network.clone();
+        let captured = captured.clone();
         let virtual_workers = if matches!(phase(request), Some(HybridRequest::FitRanker)) { 64 } else { 0 };
         Box::pin(async move {
             for virtual_worker in 0..virtual_workers {

@@ -110,7 +110,8 @@ async fn workers_drift_apart_up_to_the_staleness_and_the_model_is_the_same() {
     let together = TrainingFixture::healthy(2, &data).run(softmax_plan(random_assignment(2, 0))).await.unwrap();
     assert_ne!(hashes(&together), hashes(&expected), "older rows make another model");
     // On this dataset the stale model is just as good.
-    let (stale, fresh) = (expected.losses[5], together.losses[5]);
+    let stale = expected.losses[5];
+    let fresh = together.losses[5];
     assert!((stale / fresh - 1.0).abs() < 0.05, "{stale} {fresh}");
 }
 
@@ -177,7 +178,8 @@ async fn lost_responses_and_broken_streams_change_nothing() {
     for plan in PLANS {
         let quiet = TrainingFixture::healthy(3, &data).run(plan(random_assignment(3, 0))).await.unwrap();
         let calls = Arc::new(AtomicU64::new(0));
-        let (counter, lost) = (calls.clone(), Mutex::new(BTreeMap::<_, u32>::new()));
+        let counter = calls.clone();
+        let lost = Mutex::new(BTreeMap::<_, u32>::new());
         // Every sixth response is dropped after the worker has handled the request, but at most twice per request, so
         // that the retries succeed.
         let is_lost = move |node: u64, request: &TrainRequest| {
@@ -407,7 +409,8 @@ async fn published_parts_hold_the_model() {
     let outcome = cluster.run(plan(random_assignment(3, 0))).await.unwrap();
     let global = ials::IalsGlobal::decode(&outcome.global).unwrap();
     let stored = cluster.parts.lock().unwrap();
-    let (mut rows, mut gramians) = (Vec::new(), Vec::new());
+    let mut rows = Vec::new();
+    let mut gramians = Vec::new();
     let mut sums = category_means::CategorySums::default();
     for (at, info) in outcome.parts[..64].iter().enumerate() {
         let bytes = &stored[&info.blake3];
@@ -495,8 +498,8 @@ async fn published_neighbours_are_those_of_the_formula() {
     let positives: Vec<u32> = (0..keys.len()).map(|item| by_item.row(item).0.len() as u32).collect();
     let user_weights: Vec<u64> =
         (0..users.row_count()).map(|user| settings.user_pair_weight(users.row(user).0.len(), keys.len())).collect();
-    let (mut counter, weights) =
-        (graph::CooccurrenceCounter::new(keys.len()), graph::EdgeWeighting::new(&settings, &positives, &[]));
+    let mut counter = graph::CooccurrenceCounter::new(keys.len());
+    let weights = graph::EdgeWeighting::new(&settings, &positives, &[]);
     let mut by_source = AdjacencyMatrix::new();
     for source in 0..keys.len() {
         let sums = counter.count(source as u32, by_item.row(source).0, &users, &user_weights);

@@ -106,7 +106,8 @@ async fn user_vectors_can_be_computed_from_the_published_parts() {
     let global = TowerGlobal::decode(&outcome.global).unwrap();
     let names: Vec<Arc<str>> = (0..CLUSTERS).map(|cluster| format!("cluster-{cluster}").into()).collect();
     assert_eq!(global.features, names);
-    let (dense, initial) = (global.dense().unwrap(), DenseWeights::initial(&settings, names.len()).unwrap());
+    let dense = global.dense().unwrap();
+    let initial = DenseWeights::initial(&settings, names.len()).unwrap();
     assert!(dense.users != initial.users && dense.items != initial.items && dense.features != initial.features);
     let stored = cluster.parts.lock().unwrap();
     let mut vectors_by_cluster = vec![Vec::new(); CLUSTERS as usize];
@@ -132,7 +133,8 @@ async fn published_rows_end_in_their_popularity_bias() {
     let data = TestDataset::planted(300, 90);
     let cluster = TrainingFixture::healthy(3, &data);
     let plan = biased_plan(random_assignment(3, 0));
-    let (settings, exponent) = (towers().base, 0.5);
+    let settings = towers().base;
+    let exponent = 0.5;
     let outcome = cluster.run(plan).await.unwrap();
     let global = SoftmaxGlobal::decode(&outcome.global).unwrap();
     assert_eq!(global.means.all.len(), 13);

@@ -176,7 +176,9 @@ mod tests {
             consent: None,
             blocks: Some(vec![item("y"), item("z")]),
         };
-        let (change, mut attributes, mut consent) = (wanted.into_change(user.clone()), user.attributes, user.consent);
+        let change = wanted.into_change(user.clone());
+        let mut attributes = user.attributes;
+        let mut consent = user.consent;
         assert_eq!((&change.unblock, &change.block), (&vec![item("x")], &vec![item("y"), item("z")]));
         change.apply_to(&mut attributes, &mut consent);
         assert_eq!((attributes, consent), (map(&[("b", "3")]), Consent::default()));

@@ -412,7 +412,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn an_unread_response_is_evicted_for_other_requests() {
-        let (memory, client) = (memory(), connection().await);
+        let memory = memory();
+        let client = connection().await;
         let unread = memory.reserve_for_response_body(3 << 20, &client);
         let body = memory.reserve_for_request_body(&client);
         assert_eq!(body.grow(1 << 20).unwrap_err().kind, ErrorKind::Overloaded, "it may yet be read");
@@ -427,9 +428,11 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_response_is_charged_even_before_the_client_reads_any_of_it() {
-        let (memory, client) = (memory(), connection().await);
+        let memory = memory();
+        let client = connection().await;
         let deadline = Deadline::after(LONG);
-        let (known, unknown) = (ResponseReservation::default(), ResponseReservation::default());
+        let known = ResponseReservation::default();
+        let unknown = ResponseReservation::default();
         for reservation in [&known, &unknown] {
             reservation
                 .scope(async { memory.reserve(1 << 20, deadline).await.unwrap().hold_until_response_is_sent() })
@@ -444,9 +447,10 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_client_that_stalls_in_its_body_is_evicted() {
-        let (memory, client) =
-            (MemoryBudget::new(4 << 20, Duration::from_secs(10), 100, RecentAlerts::default()), connection().await);
-        let (half, whole) = (memory.reserve_for_request_body(&client), memory.reserve_for_request_body(&client));
+        let memory = MemoryBudget::new(4 << 20, Duration::from_secs(10), 100, RecentAlerts::default());
+        let client = connection().await;
+        let half = memory.reserve_for_request_body(&client);
+        let whole = memory.reserve_for_request_body(&client);
         half.grow(1_000).unwrap();
         whole.grow(1_000).unwrap();
         whole.mark_body_received();
@@ -493,7 +497,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_large_response_waits_for_memory_while_small_ones_proceed() {
-        let (memory, deadline) = (memory(), Deadline::after(LONG));
+        let memory = memory();
+        let deadline = Deadline::after(LONG);
         let first = memory.reserve(usize::MAX, deadline).await.unwrap();
         let none = memory.reserve(1 << 20, Deadline::after(Duration::ZERO)).await;
         assert_eq!(none.err().unwrap().kind, ErrorKind::Overloaded);
@@ -507,7 +512,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_number_of_responses_that_wait_for_memory_is_bounded() {
-        let (memory, deadline) = (memory(), Deadline::after(LONG));
+        let memory = memory();
+        let deadline = Deadline::after(LONG);
         let _all = memory.reserve(usize::MAX, deadline).await.unwrap();
         let mut waits: Vec<_> = (0..=MAX_WAITERS).map(|_| Box::pin(memory.reserve(1 << 20, deadline))).collect();
         let rejections = waits.iter_mut().filter_map(|wait| wait.as_mut().now_or_never());

@@ -164,7 +164,8 @@ async fn an_event_is_stored_even_if_its_stub_cannot_be_created() {
 #[tokio::test]
 async fn an_event_that_is_not_stored_creates_no_stub() {
     let fake = FakeCluster::new();
-    let (gateway, of) = (fake.gateway(), |item: &str| draft("ann", item, "a"));
+    let gateway = fake.gateway();
+    let of = |item: &str| draft("ann", item, "a");
     gateway.ingest_events(vec![of("i1")], false).await.unwrap();
     let made = ensures(&fake);
     assert_eq!(names(&gateway.ingest_events(vec![of("a duplicate's")], false).await.unwrap().results), ["duplicate"]);

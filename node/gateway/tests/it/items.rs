@@ -110,7 +110,8 @@ async fn taking_down_or_deleting_an_unknown_item_is_not_found() {
 async fn a_late_event_does_not_bring_a_deleted_item_back() {
     let fake = FakeCluster::new();
     // The gateway that takes the event knows nothing of the deletion.
-    let (gateway, other) = (fake.gateway(), fake.gateway());
+    let gateway = fake.gateway();
+    let other = fake.gateway();
     gateway.delete_item(item_id("i6")).await.unwrap();
     let event = EventInput { user_id: "ann".to_owned(), item_id: "i6".to_owned(), ..EventInput::default() };
     assert_eq!(other.ingest_events(vec![event], false).await.unwrap().results[0].outcome.name(), "accepted");

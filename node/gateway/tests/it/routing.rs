@@ -76,7 +76,8 @@ async fn an_opt_out_whose_answer_is_lost_is_asked_for_again_and_counts_once() {
 #[tokio::test]
 async fn an_item_write_whose_response_is_lost_is_retried_and_applied_once() {
     let fake = FakeCluster::new();
-    let (gateway, id) = (fake.gateway(), item_id("i1"));
+    let gateway = fake.gateway();
+    let id = item_id("i1");
     let shard = shard_for_id(Keyspace::Items, "i1");
     let lose_answer = || fake.state().lose_answer.insert(shard);
     lose_answer();
@@ -195,7 +196,8 @@ async fn stuck_writes_shut_out_other_writes_but_no_query() {
 
 #[tokio::test]
 async fn a_request_uses_its_callers_tenant_and_permissions() {
-    let (fake, tenant) = (FakeCluster::new(), TenantId::new("shop").unwrap());
+    let fake = FakeCluster::new();
+    let tenant = TenantId::new("shop").unwrap();
     let reader =
         Principal { tenant: tenant.clone(), subject: "front page".to_owned(), permissions: vec![Permission::Read] };
     let gateway = fake.gateway().with_principal(reader);

@@ -45,7 +45,8 @@ impl GatewayFixture {
         let listener = TcpNetwork.listen("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap().to_string();
         let port = LimitedListener::new("query", listener, docent_gateway::connection_limits(&settings, usize::MAX));
-        let (gateway, supervisor) = (fake.gateway_with(settings), Supervisor::new());
+        let gateway = fake.gateway_with(settings);
+        let supervisor = Supervisor::new();
         docent_gateway::serve(gateway.clone(), Arc::new(String::new), port, &supervisor);
         let channel = Endpoint::from_shared(format!("http://{addr}")).unwrap().connect_lazy();
         GatewayFixture { gateway, supervisor, addr, channel }
@@ -68,7 +69,8 @@ impl GatewayFixture {
 
     /// Sends HTTP/1 on a connection of its own, and reads until that is closed.
     async fn send_text(&self, text: &str) -> String {
-        let (mut socket, mut answer) = (TcpNetwork.connect(&self.addr).await.unwrap(), String::new());
+        let mut socket = TcpNetwork.connect(&self.addr).await.unwrap();
+        let mut answer = String::new();
         socket.write_all(text.as_bytes()).await.unwrap();
         let _reset = socket.read_to_string(&mut answer).await;
         answer
@@ -117,7 +119,8 @@ fn message(flag: u8, payload: &[u8]) -> Vec<u8> {
 
 /// The messages of a gRPC answer, decompressed, each with its flag.
 fn messages(answer: Response<Bytes>) -> Vec<(u8, Bytes)> {
-    let (mut rest, mut found) = (answer.into_body(), Vec::new());
+    let mut rest = answer.into_body();
+    let mut found = Vec::new();
     while !rest.is_empty() {
         let prefix = rest.split_to(5);
         let payload = rest.split_to(u32::from_be_bytes(prefix[1..].try_into().unwrap()) as usize);
@@ -224,7 +227,8 @@ async fn decompressed_bytes_count_in_the_memory_budget_until_the_answer() {
 async fn health_follows_the_node_and_open_streams_do_not_block_shutdown() {
     let node =
         GatewayFixture::start(&FakeCluster::new(), GatewaySettings { stall_timeout_ms: 600_000, ..settings() }).await;
-    let (mut watch, mut unknown) = (node.watch("").await.unwrap(), node.watch("other").await.unwrap());
+    let mut watch = node.watch("").await.unwrap();
+    let mut unknown = node.watch("other").await.unwrap();
     assert_eq!((next(&mut watch).await, node.check("docent.v1.Docent").await), (Ok(Serving), Ok(Serving)));
     assert_eq!((next(&mut unknown).await, node.check("other").await), (Ok(ServiceUnknown), Err(Code::NotFound)));
     node.gateway.set_local_not_ready_reason(Some("no quorum".to_owned()));
@@ -257,7 +261,8 @@ async fn a_watch_outlasts_the_idle_limits_even_beside_an_open_reflection_stream(
         GatewaySettings { idle_timeout_ms: 2_000, stall_timeout_ms: 3_000, ..settings() },
     )
     .await;
-    let (mut watch, mut reflection) = (node.watch("").await.unwrap(), node.reflect().await);
+    let mut watch = node.watch("").await.unwrap();
+    let mut reflection = node.reflect().await;
     assert_eq!(next(&mut watch).await, Ok(Serving));
     assert_eq!(reflection.message().await.unwrap(), None);
     for _ in 0..2 {
@@ -350,10 +355,8 @@ async fn an_allowed_origin_can_query_and_read_errors() {
 
 #[tokio::test]
 async fn cors_opens_no_write_no_administration_and_nothing_to_other_origins() {
-    let (on, off) = (
-        GatewayFixture::start(&FakeCluster::new(), with_origin(SHOP)).await,
-        GatewayFixture::start(&FakeCluster::new(), settings()).await,
-    );
+    let on = GatewayFixture::start(&FakeCluster::new(), with_origin(SHOP)).await;
+    let off = GatewayFixture::start(&FakeCluster::new(), settings()).await;
     let cases = [
         (&off, SHOP, "POST /v1/recommend"),
         (&off, SHOP, "GET /v1/popular"),

@@ -522,9 +522,10 @@ impl PeerClient for FakeCluster {
         if world.hanging.contains(&to) {
             return futures::future::pending().boxed();
         }
-        let outcome = match world.down.contains(&to) {
-            true => Err(Error::new(ErrorKind::Unavailable, format!("node {to}: connection refused"))),
-            false => world.handle_request(to, request),
+        let outcome = if world.down.contains(&to) {
+            Err(Error::new(ErrorKind::Unavailable, format!("node {to}: connection refused")))
+        } else {
+            world.handle_request(to, request)
         };
         futures::future::ready(outcome.map(|response| codec::encode(&response))).boxed()
     }

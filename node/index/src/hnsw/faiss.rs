@@ -145,7 +145,8 @@ mod tests {
 
     #[test]
     fn an_exception_comes_back_as_an_error() {
-        let (graph, mut message) = (line(), ExceptionMessage::EMPTY);
+        let graph = line();
+        let mut message = ExceptionMessage::EMPTY;
         // SAFETY: The graph is live and the query has one float. With a count of 0, faiss throws before it writes a
         // label.
         let is_done =

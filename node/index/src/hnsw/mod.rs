@@ -212,7 +212,8 @@ mod tests {
             hnsw(&rows, &HnswSettings { ef_search: 16, recall_floor: 0.0, ..HnswSettings::default() })
                 .expect("valid rows")
         };
-        let (one, two) = (build(), build());
+        let one = build();
+        let two = build();
         let allowed = Bitmap::all(2000);
         for query in rows.iter().step_by(50) {
             assert_eq!(

@@ -269,7 +269,8 @@ fn an_hnsw_index_hides_and_finds_like_an_exact_one() {
         .expect("valid rows");
     let query = vec![1.0; 16];
     let before = index.search(&query, 10, &[]).expect("a valid query");
-    let (best, second) = (before[0].id.to_string(), before[1].id.to_string());
+    let best = before[0].id.to_string();
+    let second = before[1].id.to_string();
     index.hide(&best);
     index.upsert("new", &[9.0; 16]).expect("a valid vector");
     let after = index.search(&query, 10, &[second.as_str()]).expect("a valid query");

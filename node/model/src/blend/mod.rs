@@ -346,7 +346,8 @@ mod tests {
 
     #[test]
     fn the_unit_is_a_thousandth_of_the_top_score_per_history_entry() {
-        let (mut left, mut right) = (TopScoreStats::default(), TopScoreStats::default());
+        let mut left = TopScoreStats::default();
+        let mut right = TopScoreStats::default();
         left.add(8.0, 2);
         left.add(0.0, 7);
         right.add(9.0, 1);

@@ -345,8 +345,8 @@ mod tests {
                 .for_each(|row| adjacency.push_row((0..30).filter(|i| (i + row) % 7 < row % 6).map(|i| (i, 1.0))));
             let gramian = crate::gramian::compute_packed(super::super::TrainingKernel::detect(), dim, &table);
             let base = crate::gramian::unpack_scaled(dim, &gramian, settings.alpha0).unwrap();
-            let (narrow_strips, wide_strips) =
-                (strips::<_, 6, 1>(PortableSimd, dim, &base), strips::<_, 12, 2>(PortableSimd, dim, &base));
+            let narrow_strips = strips::<_, 6, 1>(PortableSimd, dim, &base);
+            let wide_strips = strips::<_, 12, 2>(PortableSimd, dim, &base);
             let stop = AtomicBool::new(false);
             let task = |strips| SolveRowsTask {
                 dim,

@@ -395,18 +395,22 @@ mod tests {
     fn products_match_the_formula_and_are_identical_on_every_instruction_set() {
         // The numbers of negatives lie just above multiples of a panel.
         for (n, width, stride) in [(8, 16, 16), (22, 272, 48), (64, 528, 64)] {
-            let (rows, negatives) = (noise(n * stride, "rows"), noise(width * stride, "negatives"));
+            let rows = noise(n * stride, "rows");
+            let negatives = noise(width * stride, "negatives");
             let mut blocks = vec![0.0; width * stride];
             for (index, value) in negatives.iter().enumerate() {
-                let (negative, k) = (index / stride, index % stride);
+                let negative = index / stride;
+                let k = index % stride;
                 blocks[(negative / 16 * stride + k) * 16 + negative % 16] = *value;
             }
             let weights: Vec<f32> = (0..width).map(|index| index as f32 / 7.0).collect();
             let outcome = |kernel: TrainingKernel| {
-                let (mut exp_scores, mut row_sums) = (vec![0.0; n * width], vec![1.0; n * stride]);
+                let mut exp_scores = vec![0.0; n * width];
+                let mut row_sums = vec![1.0; n * stride];
                 let mut negative_sums = vec![0.5; width * stride];
-                let (interleaved, blocks, weights) =
-                    (&kernel.interleave_rows(stride, &rows)[..], &blocks[..], &weights[..]);
+                let interleaved = &kernel.interleave_rows(stride, &rows)[..];
+                let blocks = &blocks[..];
+                let weights = &weights[..];
                 let task = ExpScoresTask { stride, rows: interleaved, blocks, weights, scale: 0.1, shift: 0.4 };
                 kernel.exp_scores(&task, &mut exp_scores);
                 kernel.multiply_add(stride, &exp_scores, &negatives, &mut row_sums);
@@ -449,8 +453,11 @@ mod tests {
 
     #[test]
     fn a_leaf_can_be_accumulated_in_several_calls() {
-        let (n, width, stride) = (24, 32, 48);
-        let (rows, exp_scores) = (noise(n * stride, "rows"), noise(n * width, "shares"));
+        let n = 24;
+        let width = 32;
+        let stride = 48;
+        let rows = noise(n * stride, "rows");
+        let exp_scores = noise(n * width, "shares");
         for kernel in TrainingKernel::available() {
             let mut out = vec![f32::NAN; width * stride];
             let mut push = |block: std::ops::Range<usize>, should_accumulate: bool| {
@@ -468,13 +475,16 @@ mod tests {
 
     #[test]
     fn leaves_are_added_in_the_order_of_the_reduction_tree() {
-        let (width, stride) = (32, 48);
-        let (rows, exp_scores) = (noise(24 * stride, "rows"), noise(24 * width, "shares"));
+        let width = 32;
+        let stride = 48;
+        let rows = noise(24 * stride, "rows");
+        let exp_scores = noise(24 * width, "shares");
         // Some leaves have no rows.
         for ends in [&[7, 24][..], &[0, 9, 9, 24], &[3, 3, 3, 10], &[0, 0], &[1, 2, 3, 7, 7, 7, 12, 24]] {
             let leaf = |first: usize, end: usize| {
                 let mut out = vec![0.0; if first < end { width * stride } else { 0 }];
-                let (exp_scores, rows) = (&exp_scores[first * width..end * width], &rows[first * stride..end * stride]);
+                let exp_scores = &exp_scores[first * width..end * width];
+                let rows = &rows[first * stride..end * stride];
                 TrainingKernel::detect().multiply_transposed(
                     stride,
                     &to_blocked_layout(width, exp_scores),

@@ -187,7 +187,8 @@ mod tests {
                     kernel.gramian_rows(dim, &rows.concat(), &[0.5; 20], &mut sum);
                     let bits: Vec<u32> = equations.solution().iter().map(|v| v.to_bits()).collect();
                     let users = rows[..37].concat();
-                    let (items, seen) = (noise(dim * 16 * 9, 3), vec![&[2, 7][..]; 37]);
+                    let items = noise(dim * 16 * 9, 3);
+                    let seen = vec![&[2, 7][..]; 37];
                     let task = RankTask { dim, users: &users, items: &items, item_count: 140, seen: &seen, n: 50 };
                     (
                         bits,
@@ -221,7 +222,8 @@ mod tests {
             TrainingKernel::detect().solve_one(&mut equations, &weighted);
             let x: Vec<f64> = equations.solution().iter().map(|&v| f64::from(v)).collect();
             for i in 0..dim {
-                let (mut left, mut right) = (0.8 * x[i], 0.0);
+                let mut left = 0.8 * x[i];
+                let mut right = 0.0;
                 for (row, weight) in &weighted {
                     let product: f64 = row.iter().zip(&x).map(|(&a, b)| f64::from(a) * b).sum();
                     left += f64::from(*weight) * f64::from(row[i]) * product;

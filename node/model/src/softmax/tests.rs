@@ -267,7 +267,8 @@ pub(crate) fn drawn(
     epoch: u32,
     step: u32,
 ) -> Result<Vec<(u32, f32)>, ModelError> {
-    let (mut drawn, mut first) = (Vec::new(), 0);
+    let mut drawn = Vec::new();
+    let mut first = 0;
     for ((virtual_worker, positives), count) in (0u16..).zip(positives).zip(masses.sample_counts(epoch, step)) {
         let own = NegativeSampler::new(masses, virtual_worker, positives)?.sample(epoch, step, count);
         drawn.extend(own.into_iter().map(|(item, weight)| (first + item, weight)));
@@ -343,7 +344,8 @@ fn training_lowers_the_loss_and_brings_items_that_are_liked_together_closer() {
         let cosines = from.clone().flat_map(|left| to.clone().map(move |right| (left, right)));
         cosines.map(|(left, right)| TrainingKernel::detect().dot(row(left), row(right))).sum::<f32>() / 400.0
     };
-    let (within_group, across_groups) = (mean(0..20, 0..20), mean(0..20, 20..40));
+    let within_group = mean(0..20, 0..20);
+    let across_groups = mean(0..20, 20..40);
     assert!(within_group > across_groups + 0.3, "{within_group} {across_groups}");
 }
 
@@ -352,7 +354,8 @@ fn users_with_one_item_or_none_push_nothing() {
     let mut histories = AdjacencyMatrix::new();
     histories.push_row([(1, 1.0)]);
     histories.push_row([]);
-    let (settings, table) = (SoftmaxHyperparameters { dim: 3, ..SoftmaxHyperparameters::default() }, rows(3, 4));
+    let settings = SoftmaxHyperparameters { dim: 3, ..SoftmaxHyperparameters::default() };
+    let table = rows(3, 4);
     let negatives = SampledNegatives::new(3, &[(0, 1.0)], &table).unwrap();
     let step = SoftmaxStep::new(&settings, TrainingKernel::detect(), &table, &negatives).unwrap();
     let push = push(&step, StepKey { epoch: 0, step: 0, virtual_worker: 0 }, &histories, &[0, 1]);
@@ -364,7 +367,8 @@ fn users_with_one_item_or_none_push_nothing() {
 fn a_user_whose_history_holds_every_negative_pushes_finite_gradients() {
     let mut histories = AdjacencyMatrix::new();
     histories.push_row([(0, 2.0), (2, 2.0), (3, 2.0)]);
-    let (settings, table) = (SoftmaxHyperparameters { dim: 3, ..SoftmaxHyperparameters::default() }, rows(3, 4));
+    let settings = SoftmaxHyperparameters { dim: 3, ..SoftmaxHyperparameters::default() };
+    let table = rows(3, 4);
     let negatives = SampledNegatives::new(3, &[(0, 0.1), (3, 0.1)], &table).unwrap();
     for loss in [LossKind::Softmax, LossKind::Bpr] {
         let step = SoftmaxStep::new(&settings, TrainingKernel::detect(), &table, &negatives).unwrap().with_loss(loss);
@@ -377,7 +381,8 @@ fn a_user_whose_history_holds_every_negative_pushes_finite_gradients() {
 
 #[test]
 fn invalid_input_is_rejected() {
-    let (settings, table) = (SoftmaxHyperparameters { dim: 3, ..SoftmaxHyperparameters::default() }, rows(3, 4));
+    let settings = SoftmaxHyperparameters { dim: 3, ..SoftmaxHyperparameters::default() };
+    let table = rows(3, 4);
     for drawn in [[(1, 1.0), (1, 1.0)], [(2, 1.0), (1, 1.0)], [(1, 1.0), (4, 1.0)], [(1, 1.0), (2, f32::NAN)]] {
         assert!(SampledNegatives::new(3, &drawn, &table).is_err(), "{drawn:?}");
     }

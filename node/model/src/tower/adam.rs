@@ -71,7 +71,8 @@ mod tests {
             assert!((weight - expected).abs() < 1e-4, "{weight}");
         }
         adam.apply(0.1, &[-4.0, 0.0, 0.0]).unwrap();
-        let (mean, square) = ((0.9 * 0.4 - 0.4) / (1.0 - 0.81), (0.999 * 0.016 + 0.016) / (1.0 - 0.999f32.powi(2)));
+        let mean = (0.9 * 0.4 - 0.4) / (1.0 - 0.81);
+        let square = (0.999 * 0.016 + 0.016) / (1.0 - 0.999f32.powi(2));
         assert!((adam.weights()[0] - (0.9 - 0.1 * mean / square.sqrt())).abs() < 1e-4, "{:?}", adam.weights());
         let before = adam.clone();
         adam.apply(0.1, &[]).unwrap();

@@ -95,7 +95,8 @@ impl ItemTower {
         source: ItemTowerInput<'_>,
         gradients: &SparseGradients,
     ) -> Result<InputGradients, ModelError> {
-        let (dim, items) = (self.dim, gradients.items());
+        let dim = self.dim;
+        let items = gradients.items();
         check_shape("gradients", items.len() * dim, gradients.rows().len())?;
         self.check(source, items)?;
         let mut result = InputGradients { dense: vec![0.0; self.len()], ..InputGradients::default() };
@@ -151,8 +152,8 @@ impl ItemTower {
         source: ItemTowerInput<'_>,
         items: &[u32],
     ) -> (Vec<f32>, Vec<Option<f32>>) {
-        let (mut inputs, mut inverse_norms) =
-            (Vec::with_capacity(items.len() * self.dim), Vec::with_capacity(items.len()));
+        let mut inputs = Vec::with_capacity(items.len() * self.dim);
+        let mut inverse_norms = Vec::with_capacity(items.len());
         for item in items {
             inputs.extend_from_slice(&source.rows[*item as usize * self.dim..][..self.dim]);
             let features = source.feature_bags.row(*item as usize).0;
@@ -171,7 +172,8 @@ impl ItemTower {
     }
 
     fn check(&self, source: ItemTowerInput<'_>, items: &[u32]) -> Result<(), ModelError> {
-        let (rows, features) = (source.rows.len() / self.dim, self.features.len() / self.dim);
+        let rows = source.rows.len() / self.dim;
+        let features = self.features.len() / self.dim;
         check_shape("bags of features", rows, source.feature_bags.row_count())?;
         if items.iter().any(|item| *item as usize >= rows) {
             return Err(ModelError::InvalidValue { subject: "items of a tower" });

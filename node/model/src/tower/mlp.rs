@@ -131,7 +131,9 @@ impl Mlp {
         gradients: &mut [f32],
         sums: &mut [f64],
     ) {
-        let (dim, hidden, stride) = (self.dim, self.hidden, self.stride);
+        let dim = self.dim;
+        let hidden = self.hidden;
+        let stride = self.stride;
         let n = gradients.len() / stride;
         let activations = &pass.hidden[first_row * hidden..][..n * hidden];
         let inputs = &pass.inputs[first_row * stride..][..n * stride];

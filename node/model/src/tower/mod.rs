@@ -121,7 +121,8 @@ impl DenseWeights {
         if features > MAX_FEATURES {
             return Err(ModelError::InvalidValue { subject: "number of features" });
         }
-        let (dim, [users, items]) = (usize::from(settings.base.dim), settings.hidden_sizes());
+        let dim = usize::from(settings.base.dim);
+        let [users, items] = settings.hidden_sizes();
         Ok(Self {
             users: mlp::initial_weights(dim, users, settings.base.seed, "user tower"),
             items: mlp::initial_weights(dim, items, settings.base.seed, "item tower"),
@@ -135,7 +136,8 @@ impl DenseWeights {
     /// Returns [`ModelError::ShapeMismatch`] if the number of weights is wrong, and [`ModelError::InvalidValue`] if one
     /// is not finite.
     pub fn from_vec(settings: &TowerHyperparameters, features: usize, weights: &[f32]) -> Result<Self, ModelError> {
-        let (dim, [users, items]) = (usize::from(settings.base.dim), settings.hidden_sizes());
+        let dim = usize::from(settings.base.dim);
+        let [users, items] = settings.hidden_sizes();
         let [users, items] = [users, items].map(|hidden| mlp::weight_count(dim, hidden));
         let expected_len =
             features.checked_mul(dim).and_then(|feature_values| feature_values.checked_add(users + items));

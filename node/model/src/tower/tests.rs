@@ -52,7 +52,8 @@ fn forward(dim: usize, weights: &[f64], input: &[f64]) -> Vec<f64> {
     if hidden == 0 {
         return input.to_vec();
     }
-    let (first, second) = (&weights[..dim * hidden], &weights[(dim + 1) * hidden..]);
+    let first = &weights[..dim * hidden];
+    let second = &weights[(dim + 1) * hidden..];
     let mut output = input.to_vec();
     for unit in 0..hidden {
         let sum: f64 = (0..dim).map(|k| first[k * hidden + unit] * input[k]).sum();
@@ -225,7 +226,8 @@ fn train(kernel: TrainingKernel, threads: usize, assignment: &[usize], owners: u
     let masses: Vec<_> = positives.iter().map(|counts| sampling_mass(&settings.base, counts)).collect();
     let masses = VirtualWorkerSampler::new(&settings.base, &masses)?;
     // Whole virtual workers of items to each owner.
-    let (items_per_virtual_worker, of_owner) = (positives[0].len(), positives.len().div_ceil(owners));
+    let items_per_virtual_worker = positives[0].len();
+    let of_owner = positives.len().div_ceil(owners);
     let length = of_owner * items_per_virtual_worker;
     let first = rows(dim, ITEMS);
     let tables = first.chunks(length * dim).map(|rows| AdagradTable::new(dim, rows.to_vec()));
@@ -241,7 +243,8 @@ fn train(kernel: TrainingKernel, threads: usize, assignment: &[usize], owners: u
     for (epoch, step) in (0..2).flat_map(|epoch| (0..steps).map(move |step| (epoch, step))) {
         let dense = [job.users.weights(), job.items.weights()].concat();
         let dense = DenseWeights::from_vec(&settings, FEATURES, &dense)?;
-        let (user_tower, item_tower) = (dense.user_tower(&settings)?, dense.item_tower(&settings)?);
+        let user_tower = dense.user_tower(&settings)?;
+        let item_tower = dense.item_tower(&settings)?;
         let all = job.outputs(kernel, threads, &item_tower, &bags)?;
         let drawn = drawn(&masses, &positives, epoch, step)?;
         let negatives = SampledNegatives::new(dim, &drawn, &all)?;
@@ -348,8 +351,12 @@ const FROZEN: &str = "ed716e07e0ed9e4a";
 
 #[test]
 fn towers_begin_as_the_identity() {
-    let (settings, kernel, dim) = (settings(), TrainingKernel::detect(), 20);
-    let (dense, rows, bags) = (DenseWeights::initial(&settings, 4).unwrap(), rows(dim, 30), bags(30, 4));
+    let settings = settings();
+    let kernel = TrainingKernel::detect();
+    let dim = 20;
+    let dense = DenseWeights::initial(&settings, 4).unwrap();
+    let rows = rows(dim, 30);
+    let bags = bags(30, 4);
     let of = ItemTowerInput { rows: &rows, feature_bags: &bags };
     let outputs = dense.item_tower(&settings).unwrap().outputs(kernel, 1, of, &[7, 3]).unwrap();
     let expected = [&rows[7 * dim..8 * dim], &rows[3 * dim..4 * dim]].concat();
@@ -372,9 +379,12 @@ fn bags_without(items: usize) -> AdjacencyMatrix {
 #[test]
 fn contributions_sum_to_the_score_when_the_biases_are_zero() {
     let settings = settings();
-    let (kernel, dim, rows) = (TrainingKernel::detect(), 20, rows(20, 6));
+    let kernel = TrainingKernel::detect();
+    let dim = 20;
+    let rows = rows(20, 6);
     let mut dense = perturbed_weights(&settings, 0);
-    let (first, hidden) = (dim * 32, 32);
+    let first = dim * 32;
+    let hidden = 32;
     dense.users[first..first + hidden].fill(0.0);
     let tower = dense.user_tower(&settings).unwrap();
     let history: Vec<(&[f32], f32)> = rows.chunks(dim).take(4).zip([1.0, 0.5, 2.0, 1.0]).collect();
@@ -400,7 +410,8 @@ fn invalid_input_is_rejected() {
     );
     assert!(DenseWeights::initial(&settings, super::MAX_FEATURES + 1).is_err());
     assert!(Mlp::new(20, 5, &vec![0.0; mlp::weight_count(20, 5)]).is_err());
-    let (tower, rows) = (dense.item_tower(&settings).unwrap(), rows(20, 4));
+    let tower = dense.item_tower(&settings).unwrap();
+    let rows = rows(20, 4);
     let kernel = TrainingKernel::detect();
     let outputs = |bags: &AdjacencyMatrix, item| {
         tower.outputs(kernel, 1, ItemTowerInput { rows: &rows, feature_bags: bags }, &[item])

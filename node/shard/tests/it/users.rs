@@ -389,7 +389,9 @@ fn an_opt_out_outlives_the_erasure() {
 fn an_import_skips_erased_users_unless_it_is_told_to_restore_them() {
     let mut state = InMemoryView::default();
     let import = |restore_deleted| {
-        let (attributes, consent, blocks) = (BTreeMap::new(), Consent::default(), Vec::new());
+        let attributes = BTreeMap::new();
+        let consent = Consent::default();
+        let blocks = Vec::new();
         let user = |id| User {
             user_id: user_id(id),
             attributes: attributes.clone(),

@@ -39,7 +39,8 @@ proptest! {
 fn a_snapshot_does_not_see_later_commits() {
     for backend in TestBackend::all() {
         let store = backend.open();
-        let (a, b) = (store.shard(shard(0)).unwrap(), store.shard(shard(1)).unwrap());
+        let a = store.shard(shard(0)).unwrap();
+        let b = store.shard(shard(1)).unwrap();
         a.commit(batch(&[(b"\x01k", b"1")]), b"1").unwrap();
         let snapshot = a.snapshot().unwrap();
         a.commit(batch(&[(b"\x01k", b"2"), (b"\x01l", b"2")]), b"2").unwrap();
@@ -53,7 +54,8 @@ fn a_snapshot_does_not_see_later_commits() {
 fn a_bad_stream_leaves_the_old_state() {
     for backend in TestBackend::all() {
         let store = backend.open();
-        let (source, state) = (store.shard(shard(0)).unwrap(), store.shard(shard(1)).unwrap());
+        let source = store.shard(shard(0)).unwrap();
+        let state = store.shard(shard(1)).unwrap();
         apply(&source, &sample_log(9), 0, 9, 1);
         state.commit(batch(&[(b"\x01k", b"v")]), b"old").unwrap();
         let before = shard_state(&state);
@@ -85,9 +87,11 @@ fn a_bad_stream_leaves_the_old_state() {
 /// The crash is simulated by copying the directory in the middle of the installation.
 #[test]
 fn after_a_crash_in_an_installation_the_old_state_stands_and_the_new_one_is_removed() {
-    let (dir, crashed) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let dir = tempfile::tempdir().unwrap();
+    let crashed = tempfile::tempdir().unwrap();
     let store = open(dir.path());
-    let (source, state) = (store.shard(shard(0)).unwrap(), store.shard(shard(1)).unwrap());
+    let source = store.shard(shard(0)).unwrap();
+    let state = store.shard(shard(1)).unwrap();
     apply(&source, &sample_log(9), 0, 9, 1);
     state.commit(batch(&[(b"\x01k", b"v")]), b"old").unwrap();
     let before = shard_state(&state);

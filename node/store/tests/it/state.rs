@@ -100,7 +100,8 @@ fn a_mark_is_flushed_only_after_a_flush() {
 fn a_removed_shard_is_gone_and_comes_back_empty() {
     for backend in TestBackend::all() {
         let store = backend.open();
-        let (state, other) = (store.shard(shard(0)).unwrap(), store.shard(shard(1)).unwrap());
+        let state = store.shard(shard(0)).unwrap();
+        let other = store.shard(shard(1)).unwrap();
         state.commit(batch(&[(b"k", b"v")]), b"1").unwrap();
         other.commit(batch(&[(b"k", b"other")]), b"1").unwrap();
         store.delete_shard(shard(0)).unwrap();

@@ -103,7 +103,8 @@ mod tests {
 
     #[test]
     fn suspicion_ends_after_its_timeout_or_with_a_response() {
-        let (health, node) = (PeerHealth::default(), NodeId(1));
+        let health = PeerHealth::default();
+        let node = NodeId(1);
         health.mark_suspect(node, Duration::from_secs(2));
         assert!(health.is_suspect(node, Duration::from_secs(1)));
         assert!(!health.is_suspect(node, Duration::from_secs(2)));

@@ -1,4 +1,4 @@
-//! Tells the program whether it is built without optimisation, as by `make demo`, so that it can say so.
+//! Records whether the CLI is built without optimization, as by `make demo`, so that the program can report that.
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");

@@ -10,8 +10,8 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Command;
 
-/// Half a unit in the sixth decimal, which is the last that the reference evaluator prints, plus a margin for the order
-/// of summation.
+/// The tolerance for differences from the reference evaluator: half a unit in the sixth decimal, which is the last that
+/// the reference evaluator prints, plus a margin for the order of summation.
 const TOLERANCE: f64 = 5.1e-7;
 
 /// Top-k ranking metrics, averaged over the users who have test items. `T` is a user's set of test items.

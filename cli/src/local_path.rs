@@ -1,4 +1,4 @@
-//! Refuses a URL wherever the command line takes a path.
+//! Rejects a URL wherever the command line takes a path.
 //!
 //! To the file system `s3://bucket/backups` is a relative path. A backup to it would land in a local folder named `s3:`
 //! and report success.
@@ -8,7 +8,7 @@ use clap::{Arg, Command};
 use std::any::TypeId;
 use std::path::PathBuf;
 
-/// Makes every path argument of a command and of its subcommands refuse URLs, so that a new one cannot be forgotten.
+/// Makes every path argument of a command and of its subcommands reject URLs, so that a new one cannot be forgotten.
 pub(crate) fn reject_urls(command: Command) -> Command {
     command.mut_args(reject_urls_in_argument).mut_subcommands(reject_urls)
 }

@@ -27,11 +27,12 @@ use std::sync::Arc;
 
 /// The longest address: a DNS name and a port.
 const MAX_ADDRESS_BYTES: usize = 259;
-/// The most model versions in one heartbeat, far more than a node holds.
+/// The maximum number of model versions in one heartbeat, far more than a node holds.
 const MAX_HEARTBEAT_VERSIONS: usize = 1_000;
-/// The most replicas in one heartbeat. Each keyspace has at most 64 shards, and a node has few pending deletions.
+/// The maximum number of replicas in one heartbeat. Each keyspace has at most 64 shards, and a node has few pending
+/// deletions.
 const MAX_HEARTBEAT_REPLICAS: usize = 1_000;
-/// The most reached limits in one heartbeat.
+/// The maximum number of reached limits in one heartbeat.
 const MAX_HEARTBEAT_LIMITS: usize = 100;
 /// The most undeclared event types in one heartbeat.
 const MAX_HEARTBEAT_UNDECLARED_TYPES: usize = 100;

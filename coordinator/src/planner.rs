@@ -40,7 +40,7 @@ pub struct PlannerPolicy {
     pub staged_models_max: u32,
     /// The number of retired and failed versions whose records are retained.
     pub model_records_max: u32,
-    /// The most shards that may move a replica concurrently.
+    /// The maximum number of shards that may move a replica concurrently.
     pub moves_in_flight_max: usize,
     /// The replicas of a node that has been down for this long are rebuilt on other nodes.
     pub repair_after: Duration,

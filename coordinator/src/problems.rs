@@ -195,7 +195,7 @@ fn coordinator_problem(
     Some(HealthProblem { kind, shard: None, member: Some(member), message: format!("{}: {effect}", causes.join(", ")) })
 }
 
-/// Says that a member is down, and since when if this leader has ever heard from it.
+/// Describes a member that is down, including when it was last seen if this leader has ever had a heartbeat from it.
 fn describe_down(member: NodeId, liveness: &LivenessTracker, now: Duration) -> String {
     if liveness.has_seen(member) {
         format!("is down (last seen {} s ago)", liveness.time_since_last_seen(member, now).as_secs())

@@ -9,7 +9,7 @@ use std::path::Path;
 
 /// The length of the BLAKE3 checksum that follows the value.
 const CHECKSUM_BYTES: usize = 32;
-/// A larger file is treated as corrupt. The coordinator's state is far smaller.
+/// The maximum size of the state file. A larger file is treated as corrupt. The coordinator's state is far smaller.
 const MAX_FILE_BYTES: u64 = 1 << 30;
 
 /// Replaces the file's value; durable when this returns.

@@ -19,7 +19,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// A larger snapshot is treated as corrupt.
+/// The maximum size of a Raft snapshot of the cluster metadata. A larger one is treated as corrupt.
 const MAX_SNAPSHOT_BYTES: usize = 256 << 20;
 
 /// The contents of the state file.

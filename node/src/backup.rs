@@ -48,7 +48,8 @@ pub fn ensure_not_restoring(replica: &LocalReplica) -> Result<()> {
     Ok(())
 }
 
-/// Returns the offset from this shard's log indexes to the sequence numbers of its events; zero unless it was restored.
+/// Returns the offset that is added to this shard's log indexes to give the sequence numbers of its events. It is zero
+/// unless the shard was restored from a backup.
 pub fn sequence_base(view: &dyn StateView, shard: ShardId) -> Result<u64> {
     Ok(restore::read_lineage(view, shard.keyspace)?.map_or(0, |lineage| lineage.sequence_base))
 }

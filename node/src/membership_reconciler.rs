@@ -231,7 +231,7 @@ impl MembershipReconciler {
                 has_recorded_log = self.meta_store.put(&key, &self.local_replica.replica_id).is_ok();
             }
 
-            // The coordinator should learn at once of a new leader or a newly committed membership.
+            // The coordinator should learn immediately of a new leader or a newly committed membership.
             let committed_membership =
                 status.membership_index.filter(|_| status.membership_index <= status.commit_index);
             let report = Some((status.is_leader(), committed_membership));

@@ -12,8 +12,8 @@ use tonic::Status;
 use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder};
 use tonic_prost::{ProstCodec, ProstDecoder, ProstEncoder};
 
-/// The most fields in one message, counting each list entry. Requests have lists of at most 10,000 entries, and
-/// responses slightly more.
+/// The maximum number of fields in one message, counting each list entry. Requests have lists of at most 10,000
+/// entries, and responses slightly more.
 const MAX_FIELDS: usize = 100_000;
 
 /// Encodes like [`ProstCodec`], and rejects a message with too many fields before decoding it.

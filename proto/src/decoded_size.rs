@@ -1,7 +1,8 @@
 //! Estimates the memory that a gRPC request will take, without decoding it.
 //!
 //! An empty entry of a list has two bytes on the wire and up to hundreds in memory, so the length of a message says
-//! little. `build.rs` generates the size of every list entry from the `.proto` file, so a new field is covered by itself.
+//! little. `build.rs` generates the size of every list entry from the `.proto` file, so a new field is covered
+//! automatically.
 
 use prost::encoding::{DecodeContext, decode_key, decode_varint, skip_field};
 

@@ -74,7 +74,7 @@ pub(crate) struct FailoverArgs {
 /// For each kill of etcd's leader, the seconds until the first acknowledged write through any survivor.
 type EtcdOutages = Vec<Option<f64>>;
 
-/// Runs the benchmark and prints its figures.
+/// Runs the benchmark and prints its results.
 pub(crate) fn run_command(args: FailoverArgs) -> Result<()> {
     ensure!(
         args.rounds() > 0 && args.batch > 0 && args.etcd_heartbeat_ms > 0 && args.etcd_kills > 0,

@@ -119,7 +119,7 @@ impl QualityArgs {
     }
 }
 
-/// Runs the benchmark and prints its figures.
+/// Runs the benchmark and prints its results.
 pub(crate) fn run_command(args: QualityArgs) -> Result<()> {
     if args.dislikes {
         return dislikes::measure();

@@ -21,7 +21,7 @@ use std::time::Duration;
 /// The maximum CPU time of a query, relative to plain iALS.
 const MAX_COST_RATIO: f64 = 4.0;
 const SAMPLE_DURATION: Duration = Duration::from_secs(2);
-/// Few enough users for all of them to be in the nodes' caches.
+/// The number of users to query, which is small enough for all of them to be in the nodes' caches.
 const CACHED_USERS: usize = 500;
 const YEAR_S: u32 = 365 * 86_400;
 

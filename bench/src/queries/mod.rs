@@ -73,7 +73,7 @@ pub(crate) struct QueryBenchArgs {
     models: Vec<String>,
 }
 
-/// Runs the benchmark and prints its figures.
+/// Runs the benchmark and prints its results.
 pub(crate) fn run_command(args: QueryBenchArgs) -> Result<()> {
     ensure!(args.repeats > 0, "--repeats must be above 0");
     let dir = tempfile::Builder::new().prefix("docent-bench-").tempdir()?;

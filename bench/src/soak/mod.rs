@@ -61,7 +61,7 @@ pub(crate) struct SoakArgs {
     out: PathBuf,
 }
 
-/// Runs the benchmark and prints its figures.
+/// Runs the benchmark and prints its results.
 pub(crate) fn run_command(args: SoakArgs) -> Result<()> {
     ensure!(args.minutes > 0.0 && args.train_every > 0.0, "--minutes and --train-every must be above 0");
     ensure!(args.merges > 0.0, "--merges must be above 0");

@@ -97,7 +97,7 @@ impl TrainingBenchArgs {
     }
 }
 
-/// Runs the benchmark and prints its figures.
+/// Runs the benchmark and prints its results.
 pub(crate) fn run_command(args: TrainingBenchArgs) -> Result<()> {
     ensure!(
         args.algorithms.is_empty() || args.kills || args.scaling || args.long,

@@ -19,7 +19,7 @@ pub struct FuzzTarget {
     bytes_per_input_byte: usize,
 }
 
-/// Every target. The factors allow for the most compact input: a CSV field of one byte is a `String` of 24, in a
+/// All fuzz targets. The factors allow for the most compact input: a CSV field of one byte is a `String` of 24, in a
 /// vector that is there three times over while it doubles.
 pub const TARGETS: [FuzzTarget; 5] = [
     // This one also checks the much tighter bound that the gateway reserves for each request.

@@ -34,7 +34,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(4);
 const ABANDONED_MERGES_PERCENT: u8 = 20;
 /// The range of times after which such a client disconnects, in milliseconds.
 const ABANDON_AFTER_MS: std::ops::Range<u64> = 6..24;
-/// Long enough to read the largest shards over the slowest link.
+/// The timeout of a backup or an export, which is long enough to read the largest shards over the slowest link.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(8);
 const SNAPSHOT_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The maximum number of attempts for each call, backup and export during the audit.

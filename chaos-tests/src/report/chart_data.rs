@@ -7,7 +7,7 @@ use docent_trial::history::{FaultRecord, Observation, PhaseRecord, RecordedDegra
 use docent_trial::{FaultKind, FaultLayer, GroupName, History, InjectionResult, MemberName, RunPhase};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The maximum number of points in a curve, which is about as many as can be told apart on a screen.
+/// The maximum number of points in a curve, which is about as many as can be distinguished on a screen.
 pub(super) const MAX_POINTS: usize = 200;
 /// The maximum number of fault bars, and separately of leader changes, that are drawn.
 const MAX_MARKS: usize = 200;

@@ -33,7 +33,8 @@ fn live(cluster: &TestCluster) -> Result<Value> {
 }
 
 /// Trains a blend of the graph filter and sampled softmax and compares what it recommends, through every node, with
-/// `ln(1 + g / (h unit)) + w cosine / unit + w' ln(1 + positives)` over all items, each weight `base + slope ln(h / 20)`.
+/// `ln(1 + g / (h unit)) + w cosine / unit + w' ln(1 + positives)` over all items, each weight
+/// `base + slope ln(h / 20)`.
 pub(crate) fn compare_with_formula(
     cluster: &TestCluster,
     of_softmax: &VectorModelExport,

@@ -228,7 +228,7 @@ pub fn read(dir: &Path) -> Result<(BackupManifest, BackupId)> {
         return Err(corruption_error(&path, &format!("its hash is not the one in {HASH_FILE}")));
     }
 
-    // Read the version first, so that a backup in another format is not reported as damaged.
+    // Read the version first, so that a backup in another format is not reported as corrupt.
     #[derive(Deserialize)]
     struct ManifestHeader {
         format: u32,

@@ -65,7 +65,7 @@ impl ByteProgress {
 /// Restores the backup in `dir`, or resumes an interrupted restore of the same backup.
 ///
 /// # Errors
-/// Fails before sending anything if a file is damaged, or if the cluster has other data, other shards or another
+/// Fails before sending anything if a file is corrupt, or if the cluster has other data, other shards or another
 /// placement key.
 pub async fn restore_backup(
     cluster: &ClusterClient,

@@ -344,7 +344,7 @@ impl DelimitedFileFlags {
     }
 }
 
-/// A longer delimiter is almost certainly a mistake.
+/// The maximum length of a delimiter. A longer one is almost certainly a mistake.
 const MAX_DELIMITER_BYTES: usize = 16;
 
 /// Runs the import and prints its summary.

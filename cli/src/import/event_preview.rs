@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 /// The number of events that are sampled. It is large because sources are often sorted by user, and one user may give
 /// only top ratings.
 const PREVIEW_EVENTS: usize = 10_000;
-/// The fewest values that justify a warning that none reaches the top of the scale.
+/// The minimum number of values that justify a warning that none reaches the top of the scale.
 const MIN_VALUES_FOR_SCALE_WARNING: usize = 10;
 
 /// Samples the start of a source and notes in the plan how the cluster will interpret its events.

@@ -28,7 +28,7 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(5);
 pub struct PipelineOptions {
     /// The number of records per batch, at most [`MAX_BATCH_SIZE`].
     pub batch_size: usize,
-    /// The most batches in flight.
+    /// The maximum number of batches in flight.
     pub max_concurrent_batches: usize,
     /// Time limit for retrying one batch before the import fails.
     pub retry_timeout: Duration,

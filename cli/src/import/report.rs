@@ -10,7 +10,7 @@ use std::io::{BufWriter, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// The most rejected lines that are printed. The `--rejects` file gets all of them.
+/// The maximum number of rejected lines that are printed. The `--rejects` file gets all of them.
 const MAX_PRINTED_REJECTIONS: u64 = 20;
 
 /// Record counts of one source, by outcome.

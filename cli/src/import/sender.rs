@@ -73,7 +73,7 @@ pub struct ImportTarget<'a> {
     pub registry_entry: Option<&'a ActiveImport<'a>>,
 }
 
-/// The most users whose events are deleted concurrently.
+/// The maximum number of users whose events are deleted concurrently.
 const MAX_CONCURRENT_UNDO_USERS: usize = 8;
 
 impl<'a> ImportTarget<'a> {

@@ -2,6 +2,6 @@
 //!
 //! | module | owns |
 //! |---|---|
-//! | [`write`] | events, items, profiles and answers to JSON |
+//! | [`write`] | events, items, profiles and responses to JSON |
 
 pub mod write;

@@ -25,9 +25,9 @@ const TOPOLOGY_FORMAT_VERSION: u32 = 1;
 /// The distance between port ranges. Member `i` uses `base + i` for queries and `base + 100 + i` for internal traffic,
 /// or `base - 100 + i` if it is a coordinator.
 const PORT_STEP: u16 = 100;
-/// With more nodes, the query ports would overlap the internal ones.
+/// The maximum number of nodes in a local cluster. With more, the query ports would overlap the internal ones.
 const MAX_NODES: u16 = 99;
-/// More coordinators would only slow down every metadata change.
+/// The maximum number of coordinators. More would only slow down every metadata change.
 const MAX_COORDINATORS: u16 = 9;
 
 /// The topology of a local cluster.

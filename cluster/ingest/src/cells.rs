@@ -4,7 +4,7 @@
 use docent_types::limits::MAX_VECTOR_BYTES;
 use serde_json::Value;
 
-/// A longer text is not parsed as a list: no field could hold its elements.
+/// The maximum length of a text that is parsed as a list. No field could hold the elements of a longer one.
 const MAX_LIST_BYTES: usize = 4 * MAX_VECTOR_BYTES;
 const MAX_LIST_NESTING: usize = 8;
 /// The keys that hold the name of an object in a list, as in `[{'id': 16, 'name': 'Animation'}]`.

@@ -14,7 +14,7 @@ use docent_types::schema::attribute::{self, AttributeType, TAG_SEPARATOR};
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-/// The most columns whose format is remembered. JSON lines may have new keys on every line.
+/// The maximum number of columns whose format is remembered. JSON lines may have new keys on every line.
 const MAX_COLUMNS: usize = 1_000;
 /// Beginnings of names that mark a column as a flag.
 const FLAG_PREFIXES: [&str; 10] =

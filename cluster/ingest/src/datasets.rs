@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 const BUILT_IN_DEFINITIONS: &str = include_str!("datasets.toml");
-/// The most unread files that a note lists by name.
+/// The maximum number of unread files that a note lists by name.
 const MAX_LISTED_UNREAD_FILES: usize = 10;
 /// The suffixes that a file may have in addition to its defined name.
 const COMPRESSION_SUFFIXES: [&str; 3] = ["", ".gz", ".zst"];

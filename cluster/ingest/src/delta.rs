@@ -1,7 +1,7 @@
 //! Lists the current files of a Delta table by replaying its newest checkpoint and the commits after it.
 //!
 //! This follows `PROTOCOL.md` of Delta Lake. A table that needs more than a list of files to be read correctly, such as
-//! deletion vectors or column mapping, is refused.
+//! deletion vectors or column mapping, is rejected.
 
 use crate::error::{IngestError, Result};
 use crate::file::{InputFile, PartitionColumn};
@@ -17,7 +17,7 @@ pub(crate) const EXPORT_HINT: &str = "export the table's current rows as plain P
                                         spark.table(NAME).write.parquet(FOLDER)";
 
 const MAX_READER_VERSION: u32 = 3;
-/// Reader features that either do not change how a file is read, or whose use is detected and refused below.
+/// Reader features that either do not change how a file is read, or whose use is detected and rejected below.
 const KNOWN_FEATURES: [&str; 9] = [
     "columnMapping",
     "deletionVectors",
@@ -140,7 +140,7 @@ struct LogSegment {
 impl LogSegment {
     fn from_files(paths: Vec<PathBuf>) -> Result<LogSegment, String> {
         let mut commits: BTreeMap<u64, PathBuf> = BTreeMap::new();
-        // By version and number of parts.
+        // Checkpoint files are grouped by version and number of parts.
         let mut checkpoints: BTreeMap<(u64, usize), Vec<PathBuf>> = BTreeMap::new();
         for path in paths {
             let name = folders::file_name(&path);

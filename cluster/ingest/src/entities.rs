@@ -27,7 +27,7 @@ type JsonEntityParser<T> = fn(&ObjectMapper, JsonObject) -> Result<EntityUpdate<
 /// Validates an entity. Returns a warning if it is valid but probably not what the user intended.
 type EntityValidator<T> = fn(&T) -> Result<Option<&'static str>, RejectReason>;
 
-/// The most ids that are tracked to warn about duplicates. Their hashes take 18 MB.
+/// The maximum number of ids that are tracked to warn about duplicates. Their hashes take 18 MB.
 const MAX_TRACKED_IDS: usize = 1_500_000;
 
 /// A cell is split into at most this many categories, which is far more than an item may have.

@@ -11,9 +11,9 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-/// The most files of one import, and the most entries of one folder.
+/// The maximum number of files of one import, and the maximum number of entries of one folder.
 pub const MAX_FILES: usize = 100_000;
-/// The most skipped files that are named.
+/// The maximum number of skipped files that are named.
 const MAX_LISTED_SKIPPED_FILES: usize = 5;
 /// The partition value with which Hive and Spark write null.
 const NULL_PARTITION: &str = "__HIVE_DEFAULT_PARTITION__";

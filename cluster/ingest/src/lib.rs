@@ -31,6 +31,7 @@
 //! | [`events`] | event defaults and ids, and events from JSON Lines and adjacency lists |
 //! | [`entities`] | items and users from files with one record per entity |
 //! | [`properties`] | items from tables with one line per property |
+//! | `error`, `messages` | errors that end the reading of a source, and the formatting of counts and times |
 
 pub mod cells;
 pub mod columns;

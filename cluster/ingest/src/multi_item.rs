@@ -4,7 +4,7 @@ use crate::row::RejectReason;
 use crate::time;
 use docent_proto::v1::Event;
 
-/// The most items in one cell. They are all in memory at once, and no list of impressions is this long.
+/// The maximum number of items in one cell. They are all in memory at once, and no list of impressions is this long.
 const MAX_CELL_ITEMS: usize = 10_000;
 
 /// The format of cells that hold several items.

@@ -22,7 +22,7 @@ impl ObjectReader {
     /// Starts at the beginning of the file.
     ///
     /// # Errors
-    /// The file cannot be opened, or is a Parquet file that is damaged or not supported.
+    /// The file cannot be opened, or is a Parquet file that is corrupt or not supported.
     pub fn open(input: &InputFile) -> Result<ObjectReader> {
         let format = if input.is_parquet() {
             ObjectFormat::Parquet(ParquetRows::open(input.path())?)

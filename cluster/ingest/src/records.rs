@@ -8,10 +8,10 @@ use crate::file::PartitionColumn;
 use crate::lines::{InputLine, LineReader};
 use crate::row::RejectReason;
 
-/// The most lines and bytes of a record with line breaks. Beyond them, its quote counts as unclosed.
+/// The maximum number of lines and bytes of a record with line breaks. Beyond them, its quote counts as unclosed.
 const MAX_RECORD_LINES: usize = 200;
 const MAX_RECORD_BYTES: usize = 1 << 20;
-/// The most fields of one record. Each takes memory even if it is empty.
+/// The maximum number of fields of one record. Each takes memory even if it is empty.
 const MAX_FIELDS: usize = 10_000;
 
 /// The quoting convention of a delimited file.
@@ -43,8 +43,8 @@ pub struct DelimitedReader {
     /// Columns that are appended to every record.
     partition: Vec<PartitionColumn>,
     is_header_next: bool,
-    /// The number of the last line that was found not to close an open quote. Remembering it keeps a file in which every
-    /// line opens a quote from being searched again for each line.
+    /// The number of the last line that was found not to close an open quote. Remembering it keeps a file in which
+    /// every line opens a quote from being searched again for each line.
     searched_until: u64,
 }
 

@@ -14,7 +14,7 @@ const MAX_REASON_BYTES: usize = 1_000;
 /// The approximate memory of one entry of a list or map, without its texts.
 const ENTRY_BYTES: usize = 64;
 
-/// Cuts a text that quotes the input down to a bounded length.
+/// Truncates a message that quotes the input to a bounded length.
 pub(crate) fn truncate_message(text: String) -> String {
     if text.len() <= MAX_REASON_BYTES {
         return text;

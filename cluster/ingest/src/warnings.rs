@@ -5,7 +5,8 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The most distinct warnings that are counted separately. A file with a new field on every line would have more.
+/// The maximum number of distinct warnings that are counted separately. A file with a new field on every line would
+/// have more.
 const MAX_DISTINCT_WARNINGS: usize = 50;
 
 /// The number of lines to which each warning applies. Clones share the counts.

@@ -67,7 +67,7 @@ pub struct GroupLogState {
     pub last_entry: Option<(u64, u64)>,
     /// The index of the first entry that has not been purged.
     pub first_index: Option<u64>,
-    /// The reason that the group is unusable: synced records are damaged or missing. Only [`Journal::remove_group`]
+    /// The reason that the group is unusable: synced records are corrupt or missing. Only [`Journal::remove_group`]
     /// still works.
     pub quarantine_reason: Option<String>,
 }

@@ -25,13 +25,14 @@ use crate::{JournalError, JournalOptions};
 
 /// The header size, and so the offset of a segment's first record.
 pub(crate) const SEGMENT_HEADER_BYTES: u64 = 64;
-/// A larger file cannot be a segment: the configured size is at most half of this, and the last batch adds little.
+/// The maximum size of a valid segment file. The configured size is at most half of this, and the last batch adds
+/// little.
 pub(crate) const MAX_SEGMENT_FILE_BYTES: u64 = 1024 * 1024 * 1024;
 
 const SEGMENT_MAGIC: [u8; 8] = *b"DOCENTJL";
 const SEGMENT_SUFFIX: &str = ".journal";
-/// The most zeros that are written ahead of the records. Preallocation detects a full disk early and speeds up syncs: a
-/// commit of one entry took 127 µs on zeroed blocks and 199 µs when the file had to grow.
+/// The maximum number of zeros that are written ahead of the records. Preallocation detects a full disk early and
+/// speeds up syncs: a commit of one entry took 127 µs on zeroed blocks and 199 µs when the file had to grow.
 const MAX_PREALLOCATED_BYTES: u64 = 4 * 1024 * 1024;
 
 /// An open segment file.

@@ -1,7 +1,8 @@
 //! Reads the entries that a replica has in its log and has not applied yet. This needs no leader.
 //!
-//! Every acknowledged write is in the log or the state of a majority. A reader that asks enough replicas to meet every
-//! majority therefore sees it, though it cannot tell it from an entry that will never be committed.
+//! Every acknowledged write is in the log or the state of a majority. A reader that queries enough replicas to
+//! intersect every majority therefore sees it, though it cannot distinguish it from an entry that will never be
+//! committed.
 
 use openraft::EntryPayload;
 use openraft::async_runtime::WatchReceiver;

@@ -4,7 +4,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::GroupError;
 
-/// The journal's limit is 16 MiB per record, which must also hold the entry's header.
+/// The upper bound of `payload_bytes_max`. The journal's limit is 16 MiB per record, which must also hold the entry's
+/// header.
 const MAX_PAYLOAD_BYTES: usize = 15 << 20;
 
 /// The settings of all Raft groups in a process. The defaults suit small, shared machines; see also

@@ -10,7 +10,8 @@ use crate::{AppliedState, GroupError, LogEntryId};
 
 const FORMAT_VERSION: u8 = 1;
 
-/// An entry's header consists of the version, the entry's tag, and the replica id of the leader that proposed it.
+/// The size of an entry's header, which consists of the version, the entry's tag, and the replica id of the leader that
+/// proposed it.
 const ENTRY_HEADER_BYTES: usize = 1 + 1 + 8;
 const BLANK_ENTRY_TAG: u8 = 0;
 const NORMAL_ENTRY_TAG: u8 = 1;

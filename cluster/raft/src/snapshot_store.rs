@@ -23,9 +23,10 @@ use crate::{GroupError, SnapshotSource, StateMachineError, record};
 const MAGIC: &[u8; 8] = b"docentsn";
 const FORMAT_VERSION: u8 = 1;
 const HASH_BYTES: usize = 32;
-/// A header holds only a membership and two log ids, so a larger length means corruption.
+/// The maximum size of a header. It holds only a membership and two log ids, so a larger length means corruption.
 const MAX_HEADER_BYTES: usize = 1 << 20;
-/// This exceeds every valid `chunk_bytes` setting, and keeps a corrupt length from exhausting memory.
+/// The maximum size of a chunk. It exceeds every valid `chunk_bytes` setting, and keeps a corrupt length from
+/// exhausting memory.
 const MAX_CHUNK_BYTES: usize = 64 << 20;
 const COPY_BUFFER_BYTES: usize = 1 << 20;
 const TEMP_SUFFIX: &str = ".tmp";

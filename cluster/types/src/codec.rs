@@ -88,7 +88,7 @@ pub fn decode<T: DeserializeOwned>(subject: &str, bytes: &[u8]) -> Result<T> {
 /// Classifies a postcard error.
 ///
 /// postcard reports an unknown variant and a value that fails its type's validation in the same way. All decoded bytes
-/// are protected by a checksum, so such input is not damaged: a newer binary wrote it.
+/// are protected by a checksum, so such input is not corrupt: a newer binary wrote it.
 fn decode_error(subject: &str, error: &postcard::Error) -> Error {
     match error {
         postcard::Error::SerdeDeCustom => Error::new(

@@ -43,8 +43,9 @@ pub enum UserCommand {
     Change { tenant: TenantId, user_id: UserId, change: UserChange },
     /// Deletes some of a user's events and removes them from all counts. If one is sent again, it is a new event.
     DeleteEvents { tenant: TenantId, user_id: UserId, events: EventSelector },
-    /// Erases all data of a user, including the event ids kept for deduplication. Only a mark without the user's id
-    /// remains. It rejects events from before the erasure, and keeps opt-outs in force if the user returns.
+    /// Erases all data of a user, including the event ids kept for deduplication. Only an erasure mark (a tombstone)
+    /// without the user's id remains. It rejects events from before the erasure, and keeps opt-outs in force if the
+    /// user returns.
     DeleteUser {
         tenant: TenantId,
         user_id: UserId,

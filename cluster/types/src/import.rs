@@ -14,7 +14,8 @@ pub const MAX_IMPORTS: usize = 100;
 pub const MAX_SOURCE_BYTES: usize = 512;
 /// How many of the latest imports that changed an item can be undone for it. Part of the replicated behaviour.
 pub const UNDO_DEPTH: usize = 10;
-/// The most fields that one update may remove. A sparse table has more columns than one item may have attributes.
+/// The maximum number of fields that one update may remove. A sparse table has more columns than one item may have
+/// attributes.
 pub const MAX_REMOVED_FIELDS: usize = 1_000;
 
 /// The record of one import.
@@ -64,7 +65,7 @@ pub struct ItemUpdate {
 /// One line of a user import. The user is created if they do not exist.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct UserUpdate {
-    /// The attributes to set. Consent and blocks are added to the user's refusals, and lift none.
+    /// The attributes to set. Opt-outs and blocks are added to the user's existing ones, and never lift any.
     pub user: User,
     pub removed_attributes: Vec<String>,
 }

@@ -25,12 +25,12 @@ pub struct MergeLink {
 pub enum MergeStep {
     /// On the visitor's shard: stops all writes to the visitor and records that the merge must be finished.
     Freeze,
-    /// On the account's shard: accepts or refuses the visitor. Accepting takes over consent, blocks and attributes.
+    /// On the account's shard: accepts or rejects the visitor. Accepting takes over consent, blocks and attributes.
     ///
     /// The decision must be the same for every sender, so the step is always sent inside a
     /// [`UserCommand::Idempotent`](crate::command::UserCommand::Idempotent) whose key is the merge id.
     AcceptVisitor {
-        /// The frozen visitor. `None` only asks for the decision, and refuses the merge if there is none yet.
+        /// The frozen visitor. `None` only asks for the decision, and rejects the merge if there is none yet.
         profile: Option<User>,
     },
     /// On the account's shard: stores a page of the visitor's events, if it is the page that the account expects.
@@ -74,7 +74,7 @@ impl MergeStep {
 pub struct MergeCounts {
     /// Events that the account has now.
     pub events: u64,
-    /// Events that were dropped, because the account refuses collection or was erased after they happened.
+    /// Events that were dropped, because the account has opted out of collection or was erased after they happened.
     pub not_collected: u64,
     /// Attributes that were dropped, because the account would have had too many.
     pub attributes_dropped: u64,
@@ -135,7 +135,7 @@ pub struct ErasureMark {
     /// The key of the hashes below. It belongs to the cluster in which the user was erased.
     pub hash_key: [u8; 16],
     pub user_hash: u64,
-    /// Events up to this time are refused, in milliseconds since the Unix epoch.
+    /// Events up to this time are rejected, in milliseconds since the Unix epoch.
     pub erased_ms: i64,
     /// The user's consent at the erasure. Its opt-outs continue to hold.
     pub consent: Consent,

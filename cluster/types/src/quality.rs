@@ -214,8 +214,8 @@ impl ClusterMetadata {
         descriptions.into_iter().flatten().reduce(|first, second| format!("{first}; {second}"))
     }
 
-    /// Compares a new version with the live one, or a once-live version with its parent; `None` if there is no such
-    /// version.
+    /// Compares a version that has never been live with the live version, and any other version with its parent.
+    /// Returns `None` if there is no version to compare with.
     pub fn compare_with_live(&self, model: &RegisteredModel) -> Option<QualityVerdict> {
         let parent = model.parent.and_then(|parent| self.models.get(&parent));
         let baseline = if has_never_been_live(model) { self.live_model() } else { parent };
@@ -319,8 +319,8 @@ mod tests {
         LIVE_COMPARISON_METRICS.into_iter().zip([5.0, users, value, 0.2, 0.01]).collect()
     }
 
-    /// Returns metadata in which version 5 is live with 0.2 on 1,000 positives. Only versions above `settled` activate
-    /// automatically.
+    /// Returns metadata in which version 5 is live, with an NDCG of 0.2 on 1,000 positives. Only versions above
+    /// `settled` are activated automatically.
     fn catalog(settled: u64) -> ClusterMetadata {
         ClusterMetadata {
             models: BTreeMap::from([(5, model(5, ModelState::Live, &measured(0.2, 1_000.0)))]),

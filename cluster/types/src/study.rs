@@ -76,7 +76,8 @@ pub struct StudyState {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct StudyTrial {
     pub job: u64,
-    /// The values of the space's dimensions, in their order; empty for the settings as they were given.
+    /// The value of each searched setting, in the order of [`Study::space`]. It is empty for a trial with the base
+    /// settings.
     pub values: Vec<f64>,
     /// Whether the trial's job has finished.
     pub is_finished: bool,

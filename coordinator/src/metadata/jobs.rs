@@ -11,16 +11,17 @@ use docent_types::{Error, ErrorKind, NodeId};
 
 /// A job fails after this many attempts have reported a failure.
 pub const MAX_FAILED_ATTEMPTS: u32 = 3;
-/// The most attempts of a job, including those whose driver died. This stops a job that crashes its drivers.
+/// The maximum number of attempts of a job, including those whose driver died. This stops a job that crashes its
+/// drivers.
 pub const MAX_JOB_EPOCHS: u64 = 10;
-/// The most jobs that may wait in the queue.
+/// The maximum number of jobs that may wait in the queue.
 const MAX_QUEUED_JOBS: usize = 100;
 /// The number of finished jobs whose records are retained.
 const MAX_FINISHED_JOBS: usize = 100;
 /// The number of jobs whose progress history is retained. It is small because every update sends the whole metadata to
 /// every node.
 const MAX_PROGRESS_HISTORIES: usize = 10;
-/// The most samples in one job's progress history.
+/// The maximum number of samples in one job's progress history.
 const MAX_PROGRESS_STEPS: usize = 128;
 
 impl CoordinatorState {

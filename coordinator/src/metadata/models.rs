@@ -65,8 +65,8 @@ impl CoordinatorState {
         Ok(CommandEffect::Changed(CommandOutput::Done))
     }
 
-    /// Forgets that `node` has staged the version for `shards`. The version's state is unchanged: these records only
-    /// decide whether it may become staged, and which replica is asked first.
+    /// Removes the record that `node` has staged the version for `shards`. The version's state is unchanged: these
+    /// records only decide whether it may become staged, and which replica is asked first.
     pub(super) fn unstage(&mut self, node: NodeId, version: u64, shards: &[ShardId]) -> ApplyResult {
         let is_unstaged = |(shard, holder): &(ShardId, NodeId)| *holder == node && shards.contains(shard);
         if !self.model(version)?.staged.iter().any(is_unstaged) {
@@ -232,15 +232,15 @@ impl ExpiredVersions {
     }
 }
 
-/// Why a staged version is kept, from the weakest reason to the strongest.
+/// The reason to retain a staged version, ordered from the weakest to the strongest.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum RetentionClass {
     StudyTrial,
-    /// It was trained only to be measured, as `docent evaluate` does.
+    /// The version was trained only to be evaluated, as by `docent evaluate`.
     Measurement,
-    /// It was meant to go live by itself, and was held back or overtaken.
+    /// The version was meant to be activated automatically, but was held back or superseded.
     Automatic,
-    /// It waits for a person to activate it.
+    /// The version is waiting for an operator to activate it.
     Manual,
 }
 
@@ -259,8 +259,8 @@ impl RetentionClass {
     }
 }
 
-/// Returns the versions among `staged` that have `staged_max` newer ones of their own class or a stronger one. Trials and
-/// scheduled jobs therefore never displace a version that is waiting for manual activation.
+/// Returns the versions among `staged` that have `staged_max` newer ones of the same or a stronger [`RetentionClass`].
+/// Trials and scheduled jobs therefore never displace a version that is waiting for manual activation.
 fn displaced_versions(metadata: &ClusterMetadata, staged: &[u64], staged_max: u32) -> Vec<u64> {
     let mut newer_classes = Vec::new();
     let mut displaced = Vec::new();

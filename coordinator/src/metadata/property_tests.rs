@@ -50,12 +50,12 @@ pub(crate) struct MetadataFixture {
 }
 
 impl MetadataFixture {
-    /// A cluster of `nodes` nodes with its shards placed.
+    /// Creates a cluster of `nodes` nodes with its shards placed.
     pub(crate) fn with_nodes(nodes: u64) -> MetadataFixture {
         MetadataFixture::with_replication(3, nodes)
     }
 
-    /// The same with another number of replicas a shard.
+    /// Like `with_nodes`, but with the given replication factor.
     pub(crate) fn with_replication(replication: u8, nodes: u64) -> MetadataFixture {
         let mut log = MetadataFixture { state: CoordinatorState::default(), index: 0 };
         log.expect_ok(CoordinatorCommand::Bootstrap(ClusterConfig {
@@ -84,7 +84,7 @@ impl MetadataFixture {
         self.train_with_metrics(settings, &[])
     }
 
-    /// As `train`, to a version with these figures.
+    /// Like `train`, but the version gets these metrics.
     pub(crate) fn train_with_metrics(&mut self, settings: TrainSettings, figures: &[(&str, f64)]) -> u64 {
         let CommandOutput::Job(job) = self.expect_ok(CoordinatorCommand::QueueJob { settings, now_ms: 5 }) else {
             panic!("no job")
@@ -556,7 +556,7 @@ proptest! {
             if index as usize == cut {
                 resumed = codec::decode("state", &codec::encode(&resumed)).unwrap();
             }
-            // As bytes, as the log holds it.
+            // Round-trip the command through its encoding, as the log does.
             let bytes = codec::encode(&command);
             let decoded: CoordinatorCommand = codec::decode("command", &bytes).unwrap();
             prop_assert_eq!(whole.apply(index, command), resumed.apply(index, decoded));

@@ -7,7 +7,8 @@ use docent_types::Error;
 use docent_types::metadata::{ModelState, TrafficSplit};
 
 impl CoordinatorState {
-    /// Repeating the current split changes nothing, so a retry does not restart the measurement.
+    /// Starts, changes or ends the traffic split. Repeating the current split changes nothing, so a retry does not
+    /// restart the measurement.
     pub(super) fn set_traffic_split(&mut self, split: Option<TrafficSplit>) -> ApplyResult {
         let terms = |split: TrafficSplit| (split.version, split.percent);
         if split.map(terms) == self.metadata.split.map(terms) {
@@ -15,12 +16,13 @@ impl CoordinatorState {
         }
         if let Some(split) = split {
             self.check_traffic_split(split)?;
-            // A version that loses its experiment must not go live by itself afterwards.
+            // A version that loses its experiment must not go live automatically afterwards.
             self.model_mut(split.version)?.activate = false;
         }
         let metadata = self.metadata_mut();
         metadata.split = split;
-        // Sessions carry the epoch, so a user is not sent back by a node that lags.
+        // Session tokens carry the activation epoch, so a lagging node does not move a user back to the previous
+        // version.
         if let Some(live) = &mut metadata.live {
             live.epoch += 1;
         }

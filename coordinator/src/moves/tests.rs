@@ -133,7 +133,7 @@ fn a_join_moves_the_fewest_replicas_within_the_limit_and_leaves_no_pending_delet
     let first = fixture.step();
     assert!(first.len() <= policy().moves_in_flight_max, "{first:?}");
     let begun = first.len() + fixture.run_until_stable().len();
-    // Three shards at RF 3 over four nodes: the newcomer gets its share, 9 / 4, and nothing else moves.
+    // Three shards at RF 3 over four nodes: the new node gets its share, 9 / 4, and nothing else moves.
     assert_eq!((fixture.load(new), begun), (2, 2));
     let after = fixture.replica_ids();
     assert_eq!(
@@ -203,7 +203,7 @@ fn a_lost_replica_is_rebuilt_under_a_new_id() {
     assert!(!now.has_replica(lost.id) && now.replicas.iter().any(|replica| replica.node == lost.node));
 }
 
-/// A shard with a move to a new node under way, and that node.
+/// Returns a cluster in which a replica is moving to a new node, with that shard and node.
 fn moving() -> (MovesFixture, ShardId, NodeId) {
     let mut fixture = MovesFixture::placed(3);
     let new = fixture.join();
@@ -288,7 +288,7 @@ fn the_last_replica_and_a_majority_cannot_be_removed() {
     );
 }
 
-/// Two moves to a node that is dead by now.
+/// Returns a cluster with two replica moves whose target node has since died.
 fn two_moves_to_a_dead_node() -> (MovesFixture, NodeId) {
     let mut fixture = MovesFixture::placed(3);
     let new = fixture.join();
@@ -352,7 +352,7 @@ fn shards_without_a_leader_and_endless_moves_hold_up_no_others() {
     assert_eq!(begun, policy().moves_in_flight_max);
     fixture.report();
     assert_eq!(fixture.step(), [], "the budget is used");
-    // Nothing more was heard of the groups that move.
+    // The leaders of the moving shards have not reported since.
     let moving: Vec<ShardId> =
         fixture.metadata().shards.values().filter(|shard| shard.active_move.is_some()).map(|shard| shard.id).collect();
     let lost = fixture.metadata().shards[&moving[0]].replicas[2];
@@ -379,7 +379,7 @@ fn a_replica_promoted_despite_cancellation_supersedes_the_next_move() {
     let old = first.active_move.unwrap().old;
     fixture.log.expect_ok(CoordinatorCommand::BeginMove { shard, old, to: spare, cause: MoveCause::Command });
     let second = fixture.metadata().shards[&shard].active_move.unwrap().new;
-    // The leader had not heard that the first was given up.
+    // The shard's leader had not learned that the first move was cancelled.
     fixture.log.expect_ok(CoordinatorCommand::ObserveMembership { shard, index: 9, replicas: late.clone() });
     let metadata = fixture.metadata();
     assert_eq!(metadata.shards[&shard].replicas.len(), late.len());
@@ -398,7 +398,7 @@ enum ClusterEvent {
     NodeJoins,
     NodeStateRequested(usize, u8),
     MoveCancelled(usize),
-    /// A leader goes on with the last move that it heard of, whatever became of it.
+    /// A leader continues the last move that it learned of, even if that move has since been cancelled.
     LateMembershipChange(usize),
     TimePasses,
 }
@@ -437,7 +437,7 @@ impl FakeShardGroups {
         voters.iter().filter(|replica| !dead.contains(&replica.node)).count() * 2 > voters.len()
     }
 
-    /// A group takes a new set of voters, if the old and the new one can agree.
+    /// Changes a group's voters, if both the old and the new set have a quorum.
     fn swap(&mut self, shard: ShardId, voters: Vec<ReplicaPlacement>) {
         let group = self.groups[&shard].clone();
         if voters != group.1 && self.has_majority(&group.1, &self.dead) && self.has_majority(&voters, &self.dead) {
@@ -465,7 +465,7 @@ impl FakeShardGroups {
             ClusterEvent::NodeJoins => {}
             ClusterEvent::NodeStateRequested(at, what) => {
                 let state = [NodeState::Draining, NodeState::Active, NodeState::Removed][usize::from(what)];
-                // Much of it is refused.
+                // Many of these random commands are rejected, which is expected.
                 let _refused =
                     node(at).map(|node| self.fixture.log.apply(CoordinatorCommand::SetNodeState { node, state }));
             }

@@ -30,7 +30,7 @@ struct PlannerFixture {
 }
 
 impl PlannerFixture {
-    /// Placed, with its coordinators registered and every member heard at 0.
+    /// Creates a cluster with placed shards, registered coordinators, and a heartbeat from every member at time 0.
     fn placed(nodes: u64) -> PlannerFixture {
         let mut fixture =
             PlannerFixture { log: MetadataFixture::with_nodes(nodes), liveness: LivenessTracker::default() };
@@ -362,7 +362,7 @@ fn a_split_keeps_its_two_versions_until_it_ends() {
     assert_eq!(fixture.log.state.metadata().split, None);
 }
 
-/// A cluster with a schedule.
+/// Creates a cluster with a training schedule.
 fn scheduled(every_ms: Option<u64>, after_events: Option<u64>) -> PlannerFixture {
     let mut fixture = PlannerFixture::placed(2);
     let settings = TrainSettings::default();
@@ -372,7 +372,7 @@ fn scheduled(every_ms: Option<u64>, after_events: Option<u64>) -> PlannerFixture
 }
 
 impl PlannerFixture {
-    /// The run that the plan asks for.
+    /// Returns the planned command that queues a scheduled job at time `at`, if any.
     fn run_due(&mut self, at: u64) -> Option<CoordinatorCommand> {
         self.next(at).into_iter().find(|command| matches!(command, CoordinatorCommand::QueueScheduledJob { .. }))
     }
@@ -413,7 +413,7 @@ fn a_schedule_counts_events_from_its_last_job_even_under_a_new_leader() {
     assert_eq!(fixture.run_due(0), None, "nobody has said how many there are");
     let users: Vec<_> =
         fixture.log.state.metadata().shards_in_keyspace(docent_types::Keyspace::Users).map(|shard| shard.id).collect();
-    // All on the first shard: the sum counts.
+    // All events are on the first shard; only the total over all shards matters.
     let count = |fixture: &mut PlannerFixture, events| {
         (0..)
             .zip(&users)
@@ -432,7 +432,7 @@ fn a_schedule_counts_events_from_its_last_job_even_under_a_new_leader() {
     assert_eq!(fixture.run_due(0), None);
     count(&mut fixture, 230);
     assert!(fixture.run_due(0).is_some());
-    // Replaced, it goes on counting from its last job.
+    // A replaced schedule continues to count from its last job.
     let mut replaced = fixture.log.state.metadata().schedules["s"].schedule.clone();
     replaced.after_events = Some(101);
     fixture.log.expect_ok(CoordinatorCommand::SetSchedule { schedule: replaced, now_ms: 7 });
@@ -605,7 +605,7 @@ fn a_pause_of_the_coordinator_counts_against_nobody() {
     assert_eq!(fixture.liveness.compensate_for_pause(MS(100_200), interval), Some(MS(100_000)));
     assert_eq!(fixture.next(100_200), [], "no node is dead, no job has stalled and no version has failed");
 
-    // A node that stays silent is found when the rest of its timeout has passed.
+    // A node that sends no heartbeat is marked as down when the rest of its timeout has passed.
     for member in [2, 101, 102] {
         fixture.liveness.record_heartbeat(NodeId(member), MS(100_500));
     }

@@ -16,7 +16,8 @@ struct ProblemsFixture {
 }
 
 impl ProblemsFixture {
-    /// Three nodes at rest; the first alive replica of each shard leads it, and all have acknowledged 100 entries.
+    /// Creates a stable cluster of three nodes. The first alive replica of each shard leads it, and all have
+    /// acknowledged 100 entries.
     fn placed() -> ProblemsFixture {
         let mut fixture = ProblemsFixture { log: MetadataFixture::with_nodes(3), liveness: LivenessTracker::default() };
         fixture.log.expect_ok(CoordinatorCommand::RegisterCoordinators(policy().coordinators));
@@ -124,7 +125,7 @@ fn stale_replicas_count_as_lost_unless_their_shard_needs_them_for_a_majority() {
 fn a_stale_replica_is_reported_only_once_its_shard_has_a_leader() {
     let mut fixture = ProblemsFixture::placed();
     let metadata = fixture.log.state.metadata().clone();
-    // What it led before it ended has no leader yet.
+    // The shards that the node led before it stopped have no leader yet.
     let led = metadata.shards.values().filter(|shard| shard.replicas[0].node == NodeId(101)).count();
     fixture.liveness.record_replica_reports(NodeId(101), vec![]);
     let (found, is_open) = fixture.liveness.detect_stale_replicas(&metadata, NodeId(101), &[]);

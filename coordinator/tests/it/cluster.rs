@@ -52,7 +52,7 @@ fn raft() -> docent_raft::RaftOptions {
 }
 
 impl CoordinatorTestCluster {
-    /// `coordinators` running coordinators of a new cluster.
+    /// Starts a new cluster with this number of coordinators.
     pub(crate) fn start(coordinators: usize, change: impl Fn(&mut CoordinatorSettings)) -> CoordinatorTestCluster {
         let dir = tempfile::tempdir().unwrap();
         let secret_file = dir.path().join("secret");
@@ -84,7 +84,7 @@ impl CoordinatorTestCluster {
         CoordinatorTestCluster { dir, secret, settings, processes, runtime: runtime(), client }
     }
 
-    /// Starts coordinator `at` again (from 0) on what it has on disk.
+    /// Restarts the coordinator at index `at` from its data directory.
     pub(crate) fn restart(&mut self, at: usize) {
         self.processes[at] = Some(start_process(None, &self.settings[at]).unwrap());
     }
@@ -129,12 +129,12 @@ impl CoordinatorTestCluster {
                 return value;
             }
             assert!(!deadline.has_passed(), "{what} did not come");
-            // Several processes and no common event to wait for.
+            // Poll, because the coordinators share no event to wait for.
             std::thread::sleep(Duration::from_millis(10));
         }
     }
 
-    /// Asks one coordinator.
+    /// Sends a request to one coordinator, without following leader hints.
     pub(crate) fn call_coordinator(
         &self,
         at: usize,
@@ -206,7 +206,7 @@ impl CoordinatorTestCluster {
         self.runtime.block_on(self.client.fetch_address(addr, ServiceId::MetadataWatch, body, deadline))
     }
 
-    /// The next metadata of a watch; `None` when it broke or ended.
+    /// Returns the next metadata from a watch, or `None` if the stream failed or ended.
     pub(crate) fn next_metadata(&self, chunks: &mut ChunkStream) -> Option<ClusterMetadata> {
         let next = async { tokio::time::timeout(TEST_TIMEOUT, chunks.next()).await };
         let chunk: Option<Result<Bytes, Error>> =
@@ -215,7 +215,7 @@ impl CoordinatorTestCluster {
     }
 }
 
-/// TCP with a port that was bound before: nobody else can take it in between.
+/// A TCP network whose port is bound in advance, so that no other process can take it.
 struct PreboundNetwork(Mutex<Option<TcpListener>>);
 
 impl NetworkProvider for PreboundNetwork {
@@ -231,7 +231,7 @@ impl NetworkProvider for PreboundNetwork {
     }
 }
 
-/// A coordinator on a runtime of its own.
+/// Starts a coordinator on its own runtime, so that it can be killed like a process.
 pub(crate) fn start_process(
     listener: Option<TcpListener>,
     settings: &CoordinatorSettings,

@@ -25,7 +25,8 @@ fn three_coordinators_bootstrap_one_cluster_that_survives_a_leader_change() {
     let identity = bootstrapped.cluster.clone().unwrap();
     assert_eq!(identity.id, cluster.cluster());
     assert_eq!(bootstrapped.coordinators.keys().map(|id| id.0).collect::<Vec<_>>(), [1, 2, 3]);
-    // Each drew a placement key of its own: another leader must not bring in its own.
+    // Each coordinator generated its own placement key, and a new leader must not replace the cluster's key with its
+    // own.
     let first = cluster.leader();
     cluster.kill(first);
     cluster.leader();
@@ -89,7 +90,7 @@ fn killing_the_leader_loses_nothing_and_no_watch_goes_back() {
     while let Some(metadata) = cluster.next_metadata(&mut watch) {
         seen.push(metadata.index);
     }
-    // The watcher goes to another coordinator with what it has.
+    // The watcher reconnects to another coordinator with the metadata index that it has reached.
     let other = (leader + 1) % 3;
     let mut watch = cluster.watch(other, *seen.last().unwrap()).unwrap();
     seen.push(cluster.next_metadata(&mut watch).unwrap().index);
@@ -136,7 +137,7 @@ fn a_graceful_shutdown_transfers_leadership_and_writes_the_metadata_file() {
     cluster.wait("the metadata", |metadata| metadata.nodes.len() == 1);
 }
 
-/// Reports and beats as a node does.
+/// A fake node that sends reports and heartbeats.
 struct FakeNode<'a> {
     cluster: &'a CoordinatorTestCluster,
     id: NodeId,

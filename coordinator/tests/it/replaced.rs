@@ -1,4 +1,4 @@
-//! Coordinators whose directories are gone, or are older than they were.
+//! Tests of coordinators whose data directories are lost or stale.
 
 use crate::cluster::CoordinatorTestCluster;
 use docent_coordinator::{Coordinator, CoordinatorSettings};
@@ -10,7 +10,7 @@ use std::time::Duration;
 
 fn default_settings(_: &mut CoordinatorSettings) {}
 
-/// Far more than an election takes.
+/// A wait that is far longer than an election takes.
 const ELECTION_WAIT: Duration = Duration::from_secs(4);
 
 fn copy(from: &Path, to: &Path) {
@@ -87,7 +87,7 @@ fn a_coordinator_is_replaced_by_one_on_an_empty_directory() {
     cluster.restart(leader);
     assert_ne!(cluster.replica(leader), before, "it is another replica");
     cluster.wait_voters();
-    // It counts: with it and one of the others the cluster goes on.
+    // The replacement is a voter: together with one other coordinator it forms a quorum.
     cluster.kill((leader + 1) % 3);
     cluster.join(2);
     cluster.wait("the second node", |metadata| metadata.nodes.len() == 2);

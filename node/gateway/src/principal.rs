@@ -15,7 +15,8 @@ pub struct Principal {
 }
 
 impl Principal {
-    /// Returns the principal that every client has until there is access control: all permissions in the default tenant.
+    /// Returns the principal that every client has until there is access control: all permissions in the default
+    /// tenant.
     pub fn anonymous() -> Principal {
         let permissions = vec![Permission::Read, Permission::Write, Permission::Export];
         Principal { tenant: TenantId::default(), subject: "anonymous".to_owned(), permissions }

@@ -14,6 +14,8 @@
 //! | [`bitmap`] | the rows that a query may return |
 //! | [`exclusions`], [`subset`] | excluding items, and restricting a search to a subset |
 //! | [`settings`] | the choice of engine and its parameters |
+//! | [`error`] | errors from building or searching an index |
+//! | `ids`, `sample` | the packed item ids of a segment, and reproducible random numbers |
 //! | `conformance` | the test suite that every engine must pass (feature `testing`) |
 
 pub mod bitmap;

@@ -16,7 +16,8 @@ const MAX_AXES: usize = 64;
 const MAX_SAMPLE_ITEMS: usize = 8_192;
 /// Rounds of orthogonal iteration. Axes of nearly equal variance may stay mixed, which changes no similarity.
 const ORTHOGONAL_ITERATIONS: usize = 24;
-/// An axis that explains less of the total variance is dropped, because it holds mostly quantization noise.
+/// The minimum fraction of the total variance that an axis must explain. A weaker axis is dropped, because it holds
+/// mostly quantization noise.
 const MIN_VARIANCE_RATIO: f32 = 1e-4;
 /// The norm of an embedding among an item's terms, about that of one rare word. On citeulike, twice this value
 /// outweighs the tags.

@@ -23,7 +23,7 @@ pub const STRATA: [(u32, &str); 4] = [(1, "1-4"), (5, "5-19"), (20, "20-99"), (1
 
 /// The fraction of resamples outside each end of a 95 % confidence interval.
 const TAIL_PROBABILITY: f64 = 0.025;
-/// An item stratum has two sums: the users with a held-out item in it, and their recalls.
+/// The number of sums per item stratum: the users with a held-out item in it, and their recalls.
 const ITEM_STRATUM_FIELDS: usize = 2;
 
 /// Returns the index of the stratum in [`STRATA`] for a user or item with this many positives.

@@ -312,7 +312,8 @@ pub struct EdgeWeighting {
     damping: Vec<[f64; 2]>,
 }
 
-/// A generous bound on the gap between two sums whose weights round to the same `f32`, at a power of 1.
+/// The relative margin of the pruning threshold. At a power of 1, it exceeds the gap between any two sums whose weights
+/// round to the same `f32`, so no tied neighbour is pruned early.
 const TIE_TOLERANCE: f64 = 1e-6;
 
 impl EdgeWeighting {

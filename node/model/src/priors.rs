@@ -17,7 +17,7 @@ const MAX_CONTEXT_FEATURES: usize = 1_024;
 /// A feature keeps at most this many items, the most liked ones.
 const MAX_ITEMS_PER_FEATURE: usize = 1_024;
 
-/// A key is dropped if its lifts have a standard deviation below 0.1.
+/// The minimum variance of a context key's lifts. A key is dropped if its lifts have a standard deviation below 0.1.
 const MIN_LIFT_VARIANCE: f64 = 0.01;
 
 /// The hash of a context key and the hash of its value.

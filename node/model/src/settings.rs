@@ -34,8 +34,8 @@ pub struct IalsHyperparameters {
     pub regularization: f32,
     /// The exponent nu of the frequency scaling, in [0, 2], rounded to a multiple of 2^-20. The paper finds 1 best.
     pub frequency_exponent: f32,
-    /// The scale of the initial item rows, in (0, 10]. Each element has the standard deviation `init_deviation /
-    /// sqrt(dim)`.
+    /// The scale of the initial item rows, in (0, 10]. Each element has the standard deviation
+    /// `init_deviation / sqrt(dim)`.
     pub init_deviation: f32,
     /// The number of passes over users and items, from 1 to 1000.
     pub epochs: u16,

@@ -22,7 +22,7 @@ use docent_types::query::{
 };
 use docent_types::{Error, ErrorKind, ItemId, Result};
 
-/// What became of the item.
+/// The reason why the item is or is not in the list.
 struct Finding {
     verdict: ExplainVerdict,
     message: String,

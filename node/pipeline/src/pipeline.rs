@@ -11,8 +11,8 @@ use docent_types::query::{RecommendResponse, RecommendedItem};
 use docent_types::{Error, ErrorKind, ItemId, Result};
 use std::collections::BTreeMap;
 
-/// The most fetch rounds for one page. Each round fills a position or finds a capped value, and most do both many
-/// times.
+/// The maximum number of fetch rounds for one page. Every round makes progress, because it fills a position or finds a
+/// value that has reached its cap.
 const MAX_FETCH_ROUNDS: u32 = 128;
 
 /// Runs a request through all stages.

@@ -41,7 +41,8 @@ impl QueryReport {
         }
     }
 
-    /// Adds the time since the previous call to `stage`, if the request asks for a profile. Clients see the name.
+    /// Adds the time since the previous call to `stage`, if the request asks for a profile. The stage's name appears in
+    /// the response.
     pub(crate) fn record_stage_time(&mut self, context: &QueryContext<'_, impl PipelineBackend>, stage: &'static str) {
         if !context.request.profile {
             return;

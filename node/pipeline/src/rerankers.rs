@@ -123,17 +123,17 @@ pub struct RerankRequirements {
     pub needs_history: bool,
     /// The re-ranker chooses at random, so every item of the page must report its probability.
     pub is_randomized: bool,
-    /// The fewest candidates to retrieve, at most 200. Every pool has at least 50.
+    /// The minimum number of candidates to retrieve, at most 200. Every pool has at least 50.
     pub min_pool_size: usize,
     /// A warning about the request's options, for the response.
     pub warning: Option<&'static str>,
 }
 
-/// The fewest candidates of any pool.
+/// The minimum number of candidates of any pool.
 const MIN_POOL_SIZE: usize = 50;
 /// The candidates that a pool has for each open position, within its bounds.
 const POOL_CANDIDATES_PER_POSITION: usize = 5;
-/// The most candidates that a pool has beyond the open positions.
+/// The maximum number of candidates that a pool has beyond the open positions.
 const MAX_SPARE_CANDIDATES: usize = 200;
 
 impl RerankRequirements {

@@ -20,7 +20,7 @@ pub struct SessionToken {
     cluster_tag: u32,
 }
 
-/// Far longer than any token that a node issues.
+/// The maximum length of a token, far longer than any token that a node issues.
 const MAX_TOKEN_BYTES: usize = 128;
 
 impl SessionToken {

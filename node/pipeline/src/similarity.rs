@@ -5,7 +5,7 @@ use docent_types::item::Item;
 use docent_types::query::RecommendedItem;
 use std::collections::BTreeMap;
 
-/// The most dimensions of a category vector. Further categories share a dimension with an earlier one.
+/// The maximum number of dimensions of a category vector. Further categories share a dimension with an earlier one.
 const MAX_CATEGORY_DIMENSIONS: usize = 256;
 /// The number of partial sums in a dot product, which lets it compile to SIMD instructions.
 const LANES: usize = 8;

@@ -41,7 +41,7 @@ impl AvailabilityTracker {
         AvailabilityTracker { now_ms, ..AvailabilityTracker::default() }
     }
 
-    /// Forgets all items.
+    /// Removes all items.
     pub fn clear(&mut self) {
         *self = AvailabilityTracker { now_ms: self.now_ms, ..AvailabilityTracker::default() };
     }

@@ -123,7 +123,8 @@ impl<V: Clone + HeapSize> VersionedCache<V> {
 
     /// Caches a value, unless its id has changed or the cache was cleared since `token` was taken.
     pub fn put(&self, token: CacheReadToken, id: Arc<str>, version: CacheVersion, value: V) {
-        // The lock covers both the check and the insertion, so a change recorded after the check still removes the entry.
+        // The lock covers both the check and the insertion, so a change recorded after the check still removes the
+        // entry.
         let generation = self.generation.lock();
         if token.generation == *generation && !self.changes.has_changed_since(&id, token.log_index) {
             self.entries.insert(id, VersionedEntry { version, value });

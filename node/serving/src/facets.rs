@@ -1,7 +1,8 @@
-//! An inverted index of a shard's metadata: for each field its distinct values, and for each value the items that have it.
+//! An inverted index of a shard's metadata: for each field its distinct values, and for each value the items that have
+//! it.
 //!
-//! A clause is tested once for each distinct value, not for each item. The index needs no schema, so declaring a type takes
-//! effect at once: every value of an attribute that could be a list of tags is also indexed tag by tag.
+//! A clause is tested once for each distinct value, not for each item. The index needs no schema, so declaring a type
+//! takes effect immediately: every value of an attribute that could be a list of tags is also indexed tag by tag.
 
 use crate::tag_index::TagIndex;
 use docent_index::Bitmap;
@@ -142,14 +143,14 @@ impl FacetIndex {
         self.replace_values(number, entries.into());
     }
 
-    /// Forgets an item's values.
+    /// Removes an item's values from the index.
     pub(crate) fn remove(&mut self, id: &ItemId) {
         if let Some(number) = self.item_number(id.as_str()) {
             self.replace_values(number, Box::default());
         }
     }
 
-    /// Forgets all values.
+    /// Removes the values of all items.
     pub(crate) fn clear(&mut self) {
         self.items.iter_mut().for_each(|(_, entries)| *entries = Box::default());
         self.columns.clear();
@@ -202,7 +203,7 @@ impl FacetIndex {
         &self.items[number as usize].0
     }
 
-    /// The kinds of values that items have for the field, or `None` if no item has the field.
+    /// Returns the kinds of values that items have for the field, or `None` if no item has the field.
     pub(crate) fn value_kinds(&self, field: &ItemField) -> Option<ValueKinds> {
         let column = self.columns.get(field)?;
         Some(ValueKind::ALL.into_iter().filter(|kind| column.terms_by_kind[*kind as usize] > 0).collect())

@@ -39,8 +39,8 @@ pub struct ItemTable {
     /// responded.
     count_fetch_rounds: AtomicU32,
     indexes: RwLock<BTreeMap<u64, Arc<ModelIndex>>>,
-    /// Also serializes updates: it is held while effects are applied and while a new index catches up, so that the
-    /// index misses none.
+    /// The items' availability windows. This lock also serializes updates: it is held while effects are applied and
+    /// while a new index catches up, so that the index misses none.
     availability: Mutex<AvailabilityTracker>,
 }
 
@@ -273,8 +273,8 @@ impl ItemTable {
         Ok((merge_tier_results(evaluated, lists, n), self.popularity().visible_count()))
     }
 
-    /// Returns a subset's ids if they are fewer than the items that a walk down the ranking would pass to find `n` of
-    /// them.
+    /// Returns the ids in `subset` if it is so sparse that looking them up is cheaper than walking down the popularity
+    /// ranking until `n` of them are found.
     fn ids_if_sparse(&self, subset: &ItemSubset, n: usize) -> Option<Vec<ItemId>> {
         let members = subset.members();
         let facets = self.filter_evaluator.facets();

@@ -7,7 +7,7 @@
 //! | [`item_table`] | an item shard's serving state: popularity, facets, and an index for each model version |
 //! | [`index`] | a shard's items under one model version |
 //! | [`popularity`] | a shard's items ranked by popularity |
-//! | `facets`, `tag_index`, [`filter_evaluator`] | inverted indexes of item metadata, and filters and boosts over them |
+//! | `facets`, `tag_index`, [`filter_evaluator`] | inverted indexes of item metadata, and filter evaluation |
 //! | [`availability`] | the periods during which items may be shown |
 //! | [`models`] | the model versions that this node has loaded |
 //! | [`cache`], [`change_tracker`] | bounded caches of users and items, and their invalidation |

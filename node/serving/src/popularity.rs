@@ -190,7 +190,7 @@ impl PopularityIndex {
         }
     }
 
-    /// Forgets which items exist, but keeps their counts.
+    /// Resets the record of which items exist, but retains their counts.
     pub fn clear_items_keeping_counts(&mut self) {
         self.items.retain(|_, entry| {
             *entry = PopularityEntry {

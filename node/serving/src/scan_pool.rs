@@ -17,7 +17,8 @@ pub enum ScanPriority {
     Low,
 }
 
-/// Runs as many scans at a time as there are processors, and at least two. Waiting callers are bounded by the gateways' admission.
+/// A pool that runs as many concurrent scans as there are processors, and at least two. The gateways' admission control
+/// bounds the number of waiting callers.
 #[derive(Debug)]
 pub struct ScanPool {
     executor: BlockingExecutor,

@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use tokio::sync::oneshot;
 
-/// The most searches in one batch. A larger batch would occupy its thread for longer and save little more.
+/// The maximum number of searches in one batch. A larger batch would occupy its thread for longer and save little more.
 const MAX_SEARCH_BATCH_SIZE: usize = 8;
 
 /// A search and the channel for its result.

@@ -11,7 +11,7 @@ use std::ops::Bound;
 pub(crate) struct TagIndex(BTreeMap<Box<str>, Vec<u32>>);
 
 impl TagIndex {
-    /// Records that an item's list changed from `old` to `new`. The empty text stands for no list.
+    /// Records that an item's list changed from `old` to `new`. An empty string means that it has no list.
     pub(crate) fn update(&mut self, item: u32, old: &str, new: &str) {
         for tag in split_tags(new) {
             match self.0.get_mut(tag) {
@@ -40,12 +40,12 @@ impl TagIndex {
         }
     }
 
-    /// The items that have this tag.
+    /// Returns the items that have this tag.
     pub(crate) fn items_with(&self, tag: &str) -> &[u32] {
         self.0.get(tag).map_or(&[], Vec::as_slice)
     }
 
-    /// The items of each tag that starts with `prefix`.
+    /// Returns the items of each tag that starts with `prefix`.
     pub(crate) fn items_with_prefix<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a [u32]> {
         let from_prefix = self.0.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
         from_prefix.take_while(move |(tag, _)| tag.starts_with(prefix)).map(|(_, items)| items.as_slice())

@@ -1,4 +1,5 @@
-//! Erasing users, and the marks that keep erased data from coming back (decisions 0032 and 0054).
+//! Erases users, and stores the *erasure marks* (tombstones) that keep erased data from coming back (decisions 0032 and
+//! 0054).
 //!
 //! A mark is stored under a keyed hash of the id, in the id's slot. A mark that was imported from another cluster has
 //! that cluster's key, and its slot is unknown without the id, so every user shard stores all imported marks.
@@ -41,7 +42,8 @@ impl ErasureHasher {
         SlotHasher::new(&self.key).erasure_hash(tenant, user_id.as_str())
     }
 
-    /// A new event id has the hash of one of 1,000 others with a probability of 2 in 10^7.
+    /// Hashes an event id to four bytes. The probability that a new event id collides with one of 1,000 erased ones is
+    /// 2 in 10^7.
     pub(crate) fn event_hash(&self, tenant: &TenantId, event_id: &str) -> [u8; 4] {
         (SlotHasher::new(&self.key).erasure_hash(tenant, event_id) as u32).to_be_bytes()
     }
@@ -74,7 +76,7 @@ impl UserErasures {
     }
 }
 
-/// What a mark needs to know about deleted events.
+/// The summary of a user's deleted events that goes into the erasure mark.
 pub(crate) struct RemovedEvents {
     /// The latest event time, in milliseconds since the Unix epoch; `i64::MIN` if there were no events.
     latest_ms: i64,

@@ -1,9 +1,8 @@
 //! Partial updates of items by imports, and the undo log that reverts them (decision 0055).
 //!
 //! An [`UndoRecord`] is stored with each item. For each recent import it holds the earlier value of every field that
-//! the
-//! import changed, and a hash of the value that it wrote. An undo reverts only the fields that still have that hash, so
-//! it does not destroy later writes, and `PUT` and `PATCH` need not know about the log.
+//! the import changed, and a hash of the value that it wrote. An undo reverts only the fields that still have that
+//! hash, so it does not destroy later writes, and `PUT` and `PATCH` need not know about the log.
 
 use crate::ApplyEffects;
 use crate::item::{ItemShard, to_item_state};
@@ -47,7 +46,7 @@ pub struct UndoRecord {
 struct UndoEntry {
     import_id: u32,
     prior_state: PriorState,
-    /// Set if this import took the item down, and nobody has asked for a take-down since.
+    /// True if this import took the item down and no other take-down has been requested since.
     took_down: bool,
     fields: BTreeMap<FieldName, FieldUndo>,
 }
@@ -57,7 +56,7 @@ struct UndoEntry {
 pub enum PriorState {
     Present,
     Unknown,
-    /// It had been deleted, and the import was told to restore it.
+    /// The item had been deleted, and the import restored it because `restore_deleted` was set.
     Deleted,
 }
 
@@ -358,7 +357,8 @@ impl ItemShard {
         Ok((ItemOutcome::Undone(progress), effects))
     }
 
-    /// Makes sure that no undo lifts a take-down that somebody has asked for since, except the undo of `own_import`.
+    /// Prevents undos from lifting a take-down that has been requested again since their import. The undo of
+    /// `own_import` may still lift it.
     pub(crate) fn keep_taken_down(
         &self,
         tx: &mut Transaction<'_>,

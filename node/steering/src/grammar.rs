@@ -10,7 +10,7 @@ use docent_types::{Error, Result};
 use std::cell::{OnceCell, RefCell};
 use std::ops::{BitAnd, BitOr};
 
-/// The most clauses in one filter. Each may cost a shard a pass over its items.
+/// The maximum number of clauses in one filter. Each may cost a shard a pass over its items.
 pub const MAX_CLAUSES: usize = 32;
 /// The deepest nesting of parentheses and `not`. It bounds the recursion of the parser.
 const MAX_NESTING_DEPTH: usize = 32;

@@ -92,7 +92,8 @@ pub struct AttributeComparison {
 }
 
 impl AttributeComparison {
-    /// Returns a warning if some of the attribute's values, which are of these kinds, cannot be compared with the literal.
+    /// Returns a warning if some of the attribute's values, which are of these kinds, cannot be compared with the
+    /// literal.
     pub fn warning(&self, kinds: ValueKinds) -> Option<String> {
         let is_comparable = |kind: ValueKind| kind.is_comparable_with(self.literal_type);
         if kinds.iter().all(is_comparable) {

@@ -93,12 +93,13 @@ impl ShardStore {
         Ok(())
     }
 
-    /// Returns the mark of the latest commit or installation, or `None` before the first.
+    /// Returns the applied mark (see [`ShardStore::commit`]) of the latest commit or installation, or `None` before the
+    /// first.
     pub fn applied(&self) -> Option<Bytes> {
         self.active_range().and_then(|active| active.applied)
     }
 
-    /// Returns the latest mark that is known to survive a power loss, if any.
+    /// Returns the latest applied mark that is known to survive a power loss, if any.
     pub fn flushed_mark(&self) -> Option<Bytes> {
         self.active_range().and_then(|active| active.flushed)
     }

@@ -202,8 +202,8 @@ impl StateStore {
         }
     }
 
-    /// Reads the entire store, which verifies its checksums. Returns the number of the shards' records, including their
-    /// applied marks.
+    /// Reads the entire store, which verifies its checksums. Returns the number of records of all shards, including the
+    /// record in which each shard stores its applied log position.
     pub fn verify_and_count_records(&self) -> Result<usize> {
         let snapshot = self.database.engine.snapshot();
         let mut count = 0;
@@ -225,7 +225,8 @@ impl StateStore {
         self.collect_table_garbage(TableKind::Items, &owned)
     }
 
-    /// Visits each range in a table by seeking to its first key, and deletes those that are not `owned`.
+    /// Deletes the table's key ranges whose store id is not in `owned`. It finds each range by seeking to its first
+    /// key.
     fn collect_table_garbage(&self, table: TableKind, owned: &BTreeSet<StoreId>) -> Result<()> {
         let mut next = Some(StoreId(0));
         while let Some(from) = next {

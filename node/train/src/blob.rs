@@ -13,7 +13,7 @@ use zerocopy::IntoBytes;
 
 /// The largest blob that a worker accepts: 16 GiB, far more than fits in a training worker's memory.
 const MAX_BLOB_BYTES: u64 = 16 << 30;
-/// The most memory that is reserved on the strength of an announced length, before the bytes arrive: 64 MiB.
+/// The maximum memory that is allocated for a blob's announced length before its bytes arrive: 64 MiB.
 pub const MAX_PREALLOCATED_BYTES: usize = 64 << 20;
 const MAX_ATTEMPTS: u32 = 4;
 

@@ -25,7 +25,7 @@ pub struct Positive {
 pub struct UserHistory {
     /// The user's slot, 0..4096.
     pub slot: u16,
-    /// External id.
+    /// The user's id, as clients know it.
     pub id: Arc<str>,
     /// One entry per item, in any order.
     pub positives: Vec<Positive>,
@@ -45,7 +45,7 @@ impl UserHistory {
 pub struct ItemInfo {
     /// The item's slot, 0..4096.
     pub slot: u16,
-    /// External id.
+    /// The item's id, as clients know it.
     pub id: Arc<str>,
     pub categories: Vec<Arc<str>>,
     /// False if the item was taken down. It keeps its row, which fold-in needs, but is excluded from category means.

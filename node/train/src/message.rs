@@ -120,9 +120,9 @@ pub struct CheckpointInfo {
     /// The driver's own state, encoded with postcard.
     #[serde(with = "crate::packed")]
     pub driver_state: Bytes,
-    /// The user virtual workers whose state this node stores.
+    /// The virtual workers (fixed slot ranges of users) whose checkpoint state this node stores.
     pub users: Vec<u16>,
-    /// The item virtual workers whose state this node stores.
+    /// The virtual workers (fixed slot ranges of items) whose checkpoint state this node stores.
     pub items: Vec<u16>,
 }
 

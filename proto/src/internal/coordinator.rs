@@ -1,5 +1,5 @@
-//! Requests from members to the coordinator. Any coordinator accepts a request; a follower answers `NotLeader` with a
-//! hint.
+//! Requests from members to the coordinator. Any coordinator accepts a request; a follower responds with `NotLeader`
+//! and a leader hint.
 
 use docent_types::health::HealthProblem;
 use docent_types::import::ImportEntry;
@@ -68,7 +68,7 @@ pub enum CoordinatorRequest {
     /// Records the start or the outcome of an import.
     RecordImport(ImportEntry),
     ChangeScenarios(ScenarioChanges),
-    /// Starts, changes or ends the split.
+    /// Starts, changes or ends the traffic split.
     SetSplit(Option<TrafficSplit>),
 }
 
@@ -104,7 +104,7 @@ pub struct Heartbeat {
     pub deleted_replicas: Vec<ReplicaId>,
     /// The settings whose limits this node has reached within the last minute.
     pub reached_limits: Vec<String>,
-    /// Types of events that came to this node within the last day although the schema does not declare them.
+    /// The event types that this node received within the last day although the schema does not declare them.
     pub undeclared_types: Vec<String>,
 }
 
@@ -123,7 +123,7 @@ pub enum ReplicaCondition {
     Follower,
     /// Leads its group.
     Leader(GroupMembership),
-    /// The replica can never rejoin its group, because its log or state is damaged or missing. Holds the reason.
+    /// The replica can never rejoin its group, because its log or state is corrupt or missing. Holds the reason.
     Lost(String),
 }
 
@@ -147,7 +147,7 @@ pub struct GroupMembership {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct JobReport {
     pub job: u64,
-    /// The attempt; a report of an older one is dropped.
+    /// The job's attempt number. Reports from older attempts are ignored.
     pub epoch: u64,
     pub driver: NodeId,
     pub update: JobUpdate,
@@ -168,8 +168,8 @@ pub enum JobUpdate {
     },
     /// The job has produced a model.
     Finished(TrainedModel),
-    /// A node gets only `percent` of the processor time that the job wants there, or enough again (`None`). Any node may
-    /// report this for the current attempt.
+    /// Reports that a node gets only `percent` of the CPU time that the job needs there, or with `None` that it gets
+    /// enough again. Any node may report this for the current attempt.
     LowCpuShare { node: NodeId, percent: Option<u8> },
 }
 
@@ -229,9 +229,9 @@ pub enum CoordinatorResponse {
     /// Reply to `Heartbeat`, `ReportJob`, `ReportEventCounts` and changes of schedules and studies. Holds the log index
     /// of the cluster metadata, so that a watcher can tell when it lags.
     MetadataIndex(u64),
-    /// To `StartTraining` and `CancelJob`.
+    /// Reply to `StartTraining` and `CancelJob`.
     Job(Box<TrainingJob>),
-    /// To `Activate` and `Rollback`.
+    /// Reply to `Activate` and `Rollback`.
     Activated(ModelActivation),
     /// Reply to `ChangePlacement`, with the moves that it causes.
     Moves(Vec<PlannedMove>),

@@ -24,20 +24,20 @@ use std::sync::Arc;
 /// A request to a node about shards that it hosts.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum ShardRequest {
-    /// Propose to the user shard's log; leader only.
+    /// Proposes a command to the user shard's log; leader only.
     WriteUsers { shard: ShardId, command: UserCommand },
-    /// Propose to the item shard's log; leader only.
+    /// Proposes a command to the item shard's log; leader only.
     WriteItems { shard: ShardId, command: ItemCommand },
-    /// A user as clients see it; leader only, linearizable.
+    /// Reads a user as clients see it; leader only, linearizable.
     GetUser { shard: ShardId, tenant: TenantId, user_id: UserId },
-    /// A page of a user's events by their ids; leader only, linearizable.
+    /// Reads a page of a user's events, ordered by event id; leader only, linearizable.
     UserEvents {
         shard: ShardId,
         tenant: TenantId,
         user_id: UserId,
         /// The last event id of the previous page.
         after: Option<EventId>,
-        /// The most events to return.
+        /// The maximum number of events to return.
         n: u32,
     },
     /// Reads the user state that a query needs; leader only, linearizable.
@@ -45,9 +45,9 @@ pub enum ShardRequest {
         shard: ShardId,
         tenant: TenantId,
         user_id: UserId,
-        /// The most entries of [`UserState::history_sample`] to return.
+        /// The maximum number of entries of [`UserState::history_sample`] to return.
         max_history_sample: u32,
-        /// The model version to make a query for; 0 asks for none.
+        /// The model version for which to build the user's query, or 0 to build none.
         version: u64,
         /// The newest schema revision that the caller has seen.
         schema_revision: u64,
@@ -60,11 +60,11 @@ pub enum ShardRequest {
         shard: ShardId,
         tenant: TenantId,
         user_id: UserId,
-        /// The version that scored.
+        /// The model version that scored the candidates.
         version: u64,
         /// The items of the response.
         candidates: Vec<ItemId>,
-        /// The most reasons for each item.
+        /// The maximum number of reasons for each item.
         reasons: u32,
     },
     /// Returns each shard's best items for a query; any replica.
@@ -80,15 +80,16 @@ pub enum ShardRequest {
     },
     /// Reads the applied index of each hosted replica of these shards; a take-down waits on it.
     GetAppliedIndexes { shards: Vec<ShardId> },
-    /// Marks the state of every shard that this node leads in its log and pins it, as the input of a training job's attempt.
+    /// Pins the current state of every shard that this node leads, as the input of one attempt of a training job.
     CreateTrainingSnapshot {
         job: u64,
-        /// The attempt; an older one's pins are dropped.
+        /// The job's attempt number. The pins of older attempts are dropped.
         epoch: u64,
         /// The schema with which the job interprets events.
         schema: Arc<Schema>,
     },
-    /// The digest that this replica took at a `Digest` command; any replica. Waits until it has applied it.
+    /// Reads the digest that this replica computed at a `Digest` command, once it has applied that command; any
+    /// replica.
     Digest {
         shard: ShardId,
         /// The command's log index.
@@ -109,7 +110,7 @@ pub enum ShardRequest {
     /// Pins replicas at the positions of a training snapshot, or keeps them pinned for a newer attempt; any replica.
     PinTrainingSnapshot {
         job: u64,
-        /// The attempt that reads them.
+        /// The number of the job attempt that reads the pinned state.
         epoch: u64,
         /// One position for each shard. The job's other pins are dropped.
         positions: Vec<LogPosition>,
@@ -160,9 +161,9 @@ pub struct SearchRequest {
 pub enum RetrievalSource {
     /// A model version's best matches for a query.
     Model {
-        /// Shards answer with this version or not at all.
+        /// The model version to search. A shard that does not have it returns an error instead of using another.
         version: u64,
-        /// Made by the same version.
+        /// The query, which the same model version must have built.
         query: EncodedQuery,
     },
     /// The most popular items.
@@ -187,17 +188,17 @@ pub enum ReadKind {
         query: EncodedQuery,
     },
     Metadata,
-    /// The data that a model version stores for them.
+    /// The data that a model version stores for each item.
     Payload {
         version: u64,
-        /// Selects the data; encoded by the model family.
+        /// Selects the data; encoded by the model's algorithm.
         payload_kind: EncodedQuery,
     },
     /// For each item, the query that finds similar items.
     SimilarItemsQuery {
         version: u64,
     },
-    /// Their [`RerankFeatures`]; version 0 has no rows.
+    /// Each item's [`RerankFeatures`]. With version 0, no model rows are returned.
     RerankFeatures {
         version: u64,
     },
@@ -229,7 +230,7 @@ pub struct ReplicaLog {
     pub voters: Vec<ReplicaPlacement>,
 }
 
-/// A shard and the ids (all of that shard) that it must not return.
+/// A shard to search, and the items of that shard that it must not return.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShardExclusions {
     pub shard: ShardId,
@@ -262,13 +263,13 @@ pub enum ShardResponse {
     },
     /// Reply to `GetUser`.
     User(Option<User>),
-    /// To `UserEvents`, with the last id where more follow.
+    /// Reply to `UserEvents`, with the last event's id if more events follow.
     UserEvents(Vec<Event>, Option<EventId>),
     UserState(UserState),
     ReplicaBlocks(ReplicaBlocks),
-    /// To `Explain`: for each candidate its strongest history items and their contributions.
+    /// Reply to `Explain`: for each candidate, its strongest history items and their contributions.
     Contributions(Vec<Vec<(ItemId, f32)>>),
-    /// The answer to [`ReadKind::Features`].
+    /// Reply to [`ReadKind::Features`].
     Features(PerShard<Vec<Vec<FeatureContribution>>>),
     /// Reply to `Search`.
     Hits(PerShard<ShardHits>),
@@ -293,10 +294,10 @@ pub enum ShardResponse {
     Recovered(u64),
     StoredRecommendations(Vec<RecommendationWithEvents>),
     Outcomes(OutcomesByGroup),
-    /// To `FoldIn`.
+    /// Reply to `FoldIn`.
     FoldIn(PerShard<FoldInResponse>),
     MergeState(MergeState),
-    /// The answer to [`ShardRequest::Snapshot`].
+    /// Reply to [`ShardRequest::Snapshot`].
     MergeActivity(MergeActivity),
 }
 
@@ -347,34 +348,35 @@ pub struct BackupTrailer {
     pub digest: StateDigest,
 }
 
-/// Everything that a user may have blocked by one replica's state and log, committed or not.
+/// Every item that a user may have blocked according to one replica's state and log, including uncommitted entries.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ReplicaBlocks {
-    /// The replica that answers.
+    /// The replica that responded.
     pub replica: ReplicaId,
-    /// The shard's voters by this replica's log, ascending: one set, or the old and the new one during a change.
+    /// The shard's voters according to this replica's log, ascending: one set, or the old and the new one during a
+    /// change.
     pub voter_sets: Vec<Vec<ReplicaId>>,
     pub items: Vec<ItemId>,
     /// The users into whom this one may have been merged.
     pub merged_into: Vec<UserId>,
 }
 
-/// The user data needed to answer a query.
+/// The user data needed to serve a query.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct UserState {
-    /// Whether anything is kept about the user.
+    /// Whether anything is stored about the user.
     pub is_known: bool,
     /// If `recommend` is off, `query` and `hidden` are withheld.
     pub consent: Consent,
     /// The query for the requested model version, if it can derive one from the history.
     pub query: Option<EncodedQuery>,
-    /// Items that the user's events hide now, by item shard. None where `recommend` is off.
+    /// Items that the user's events hide now, by item shard. Empty if `recommend` is off.
     pub hidden: Vec<(ShardId, Fingerprints)>,
     /// An even sample of the items that the user likes (true) or dislikes. Empty where `recommend` is off.
     pub history_sample: Vec<(ItemId, bool)>,
-    /// Blocked items, sorted by id: these hold whatever else is allowed.
+    /// The user's blocked items, sorted by id. They apply regardless of consent.
     pub blocks: Vec<ItemId>,
-    /// The applied position that this reflects.
+    /// The log position at which this state was read.
     pub position: LogPosition,
     /// The user to query instead. If set, all other fields are those of an unknown user.
     pub merged_into: Option<UserId>,
@@ -392,7 +394,8 @@ pub struct UserState {
 pub struct ShardHits {
     /// The best items, ordered by `docent_types::query::compare_by_rank`.
     pub hits: Vec<ScoredItem>,
-    /// Items the shard could have returned before the filter: live, and in the model when scanned.
+    /// The number of items that the shard could have returned before filtering: those that are visible and, if a model
+    /// was searched, in that model.
     pub items: u64,
     /// The replica's applied index.
     pub applied_index: u64,
@@ -400,8 +403,8 @@ pub struct ShardHits {
     pub is_stale: bool,
     /// The attributes that the scan filter names and that no item of the shard has.
     pub missing_attributes: Vec<String>,
-    /// For each other attribute that the selection names, the kinds of values that it has on this shard, as the bits of
-    /// `docent_steering::value_kinds::ValueKinds`.
+    /// For each other attribute that the scan filter names, the kinds of values that it has on this shard, as the bits
+    /// of `docent_steering::value_kinds::ValueKinds`.
     pub value_kinds: Vec<(String, u8)>,
 }
 
@@ -435,7 +438,7 @@ pub struct ExportShardRequest {
     pub shard: ShardId,
     pub tenant: TenantId,
     pub kind: ExportKind,
-    /// The snapshot to read; `None` for the current state. A follower that holds the snapshot answers too.
+    /// The snapshot to read; `None` for the current state. A follower that holds the snapshot can serve the export too.
     pub snapshot: Option<ShardSnapshot>,
 }
 
@@ -453,11 +456,11 @@ pub enum ExportKind {
     Vectors { version: u64 },
     /// Ids of the users of a user shard.
     UserIds,
-    /// Users of a user shard, with all but their events.
+    /// The users of a user shard, without their events.
     Users,
     /// The whole state as raw records, for a backup.
     State,
-    /// The marks of erased users. The marks that were imported come from the shard of the first slot.
+    /// The erasure marks (tombstones) of erased users. Imported marks are sent only by the shard of the first slot.
     Erasures,
 }
 
@@ -489,9 +492,9 @@ pub struct FoldInRequest {
     /// Items with the weight of a like (negative for a dislike) and its time in milliseconds since 1970.
     pub signals: Vec<(ItemId, f32, i64)>,
     pub context: RequestContext,
-    /// Items to find reasons for.
+    /// The items whose scores are to be explained.
     pub candidates: Vec<ItemId>,
-    /// Reasons for each candidate.
+    /// The maximum number of reasons for each candidate.
     pub reasons: u32,
 }
 

@@ -1,5 +1,5 @@
-//! Takes a backup or an export through a node's gateway, and extracts the identity workload's users and events. A backup
-//! is restored into empty shards first, so the checkers see what a restored cluster would have.
+//! Takes a backup or an export through a node's gateway, and extracts the identity workload's users and events. A
+//! backup is restored into empty shards first, so the checkers see what a restored cluster would have.
 
 use crate::audit::ResultSlot;
 use crate::member::HostTask;

@@ -73,7 +73,7 @@ pub enum IdentityOutcome {
     Unknown { message: String },
     /// The user's record.
     User(RecordedUserState),
-    /// A list of recommendations. `has_user_state` is false if it reports that the user's shard did not answer.
+    /// A list of recommendations. `has_user_state` is false if it reports that the user's shard did not respond.
     Answer { recommendation_id: String, items: Vec<String>, is_personal: bool, has_user_state: bool },
     /// The ids of the stored recommendations.
     StoredAnswers(Vec<String>),

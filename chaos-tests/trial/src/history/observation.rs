@@ -23,15 +23,15 @@ named! {
 named! {
     /// A kind of occurrence that a scenario can require, so that a run cannot pass vacuously.
     /// [`crate::check::coverage`] counts those that follow from the history; the backend reports the others with
-    /// [`RecordRead::Seen`].
+    /// [`Observation::Seen`].
     "sight" ObservationKind {
-        /// Elections after each group's first, counted from [`RecordRead::Leader`].
+        /// Elections after each group's first, counted from [`Observation::Leader`].
         Elections = "elections",
         /// Log truncations on followers.
         Truncations = "truncations",
         /// Raft snapshots that were installed.
         SnapshotInstalls = "snapshot-installs",
-        /// Changes of a group's membership, counted from [`RecordRead::Membership`].
+        /// Changes of a group's membership, counted from [`Observation::Membership`].
         MembershipChanges = "membership-changes",
         /// Writes proposed to a leader that had lost its majority.
         MinorityLeaderWrites = "minority-leader-writes",
@@ -51,7 +51,7 @@ named! {
         Restarts = "restarts",
         /// Syncs that failed.
         SyncErrors = "sync-errors",
-        /// Replica moves, counted from [`RecordRead::Move`].
+        /// Replica moves, counted from [`Observation::Move`].
         Moves = "moves",
         /// Training jobs that succeeded.
         Trainings = "trainings",

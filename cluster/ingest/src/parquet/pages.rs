@@ -38,7 +38,7 @@ impl Default for PageLimits {
     }
 }
 
-/// A file that refuses to hand out a page or a footer that is too large.
+/// A Parquet file whose reads fail if a page or the footer exceeds its size limit.
 pub(super) struct BoundedFile {
     file: File,
     length: u64,
@@ -184,7 +184,7 @@ impl MeteredPages {
     }
 
     /// Walks the repetition levels, which are runs and bit-packed groups, without expanding them. Level 0 begins a row.
-    /// Damaged levels end the walk, and are reported by the library.
+    /// Corrupt levels end the walk, and are reported by the library.
     fn count_row_values(&mut self, page: &Page) -> Result<(), ParquetError> {
         let mut levels: &[u8] = match page {
             _ if self.repetition_bits == 0 => return Ok(()),

@@ -72,7 +72,7 @@ impl From<&TrainSettings> for RawSettings {
     }
 }
 
-/// A value without its tag, as JSON has it. `serde(untagged)` would buffer a whole array before refusing it.
+/// A value without its tag, as JSON has it. `serde(untagged)` would buffer a whole array before rejecting it.
 struct UntaggedValue(SettingValue);
 
 impl Serialize for UntaggedValue {

@@ -32,7 +32,7 @@ fn channel_weights(blend: &Blend) -> Vec<ChannelWeights> {
 struct TrainedModels {
     /// The model of the last run, whose session is still open.
     last: TrainedModel,
-    /// The global parts of the graph filter and the partner. They are built only if the models will be published.
+    /// The global parts of the graph filter and the vector model. They are built only if the models will be published.
     global_parts: Option<(Vec<u8>, Vec<u8>)>,
 }
 
@@ -92,8 +92,9 @@ async fn fit_and_evaluate(job: &mut JobContext<'_>, trained: &TrainedModel) -> R
     Ok(())
 }
 
-/// Trains both models, each in the run that `run_for` gives. A checkpoint of the partner is used even though the
-/// graph filter must then be retrained, because that is fast.
+/// Trains the graph filter and the vector model, each as a separate run of the job; `run_for` maps a model to its run
+/// number. A checkpoint of the vector model is used even though the graph filter must then be retrained, because that
+/// is fast.
 async fn train_models(
     job: &mut JobContext<'_>,
     run_for: fn(BlendModelKind) -> u8,
@@ -162,8 +163,8 @@ async fn fit_weights(job: &mut JobContext<'_>, trained: &TrainedModel) -> Result
     Ok(fitted)
 }
 
-/// Returns the mean NDCG gain over the blend of the graph filter alone and of the partner alone. Each half of the users
-/// is compared with its own blend.
+/// Returns by how much the mean NDCG of the graph filter alone, and of the vector model alone, exceeds that of the
+/// blend. Each half of the users is compared with its own blend.
 async fn standalone_gains(
     job: &mut JobContext<'_>,
     key: SessionKey,
@@ -180,7 +181,7 @@ async fn standalone_gains(
 }
 
 /// Asks the workers to score their candidates, and returns the blend from which the search starts: the graph filter
-/// with weight 1, the partner with the weight that its algorithm suggests, and popularity with weight 0.
+/// with weight 1, the vector model with the weight that its algorithm suggests, and popularity with weight 0.
 async fn initial_blend(job: &mut JobContext<'_>, trained: &TrainedModel) -> Result<Blend, TrainError> {
     let request =
         BlendRequest::ScoreCandidates { items: trained.input.item_counts.clone(), users_max: MAX_WEIGHT_FITTING_USERS };

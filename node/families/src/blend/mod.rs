@@ -33,7 +33,7 @@ docent_types::settings! {
 }
 
 const PARTNERS: [&dyn VectorAlgorithm; 3] = [&IalsAlgorithm, &GradientAlgorithm::Softmax, &GradientAlgorithm::Tower];
-/// The number of channels: the graph filter, the partner and popularity.
+/// The number of channels: the graph filter, the vector model and popularity.
 const CHANNELS: usize = 3;
 /// The minimum number of candidates that are retrieved from each model.
 const CANDIDATES_PER_MODEL: usize = 100;

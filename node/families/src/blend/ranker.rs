@@ -19,7 +19,7 @@ use std::sync::Arc;
 /// The weights are fitted to maximize NDCG at this cutoff.
 const CUTOFF: usize = 20;
 
-/// The rankers of the graph filter and of the partner.
+/// The rankers of the graph filter and of the vector model.
 pub(super) type ChannelRankers = [Arc<dyn EvaluationRanker>; 2];
 
 /// Ranks items with a blend.
@@ -46,9 +46,9 @@ pub(super) struct CandidateCache {
     examples: Mutex<Option<CachedExamples>>,
 }
 
-/// The channels' units, and the examples that were built with them.
+/// The channels' score units (the divisors that normalize their scores), and the examples that were built with them.
 type CachedExamples = (Vec<f32>, Arc<Vec<VirtualWorkerExamples>>);
-/// A virtual worker's examples, each with the half that its user belongs to.
+/// A virtual worker's examples, each with the cross-validation fold (0 or 1) that its user belongs to.
 type VirtualWorkerExamples = (u16, Vec<(u8, BlendExample)>);
 
 /// A user's candidates, each labeled with whether it is a held-out positive.

@@ -24,7 +24,7 @@ use std::sync::Arc;
 pub(crate) struct BlendModel {
     /// The transforms and weights of the graph filter, the partner and popularity, in that order.
     pub(super) blend: Arc<Blend>,
-    /// The vector model.
+    /// The parameters of the vector model that is blended with the graph filter.
     pub(super) partner: Arc<VectorParameters>,
 }
 
@@ -78,8 +78,9 @@ impl ServingModel for BlendModel {
 }
 
 impl BlendModel {
-    /// Returns the contributions of history items to a candidate's blended score, in nats. Each model's term is split
-    /// in proportion to the contributions to that model's own score. The popularity term is not attributed to any item.
+    /// Returns the contributions of history items to a candidate's blended score, in nats (units of log-probability).
+    /// Each model's term is split in proportion to the contributions to that model's own score. The popularity term is
+    /// not attributed to any item.
     fn blend_contributions(
         &self,
         history_len: usize,

@@ -62,7 +62,7 @@ type PartSlots = Option<(u16, u16)>;
 /// What earlier runs of an attempt retain for later ones.
 #[derive(Default)]
 struct BlendJobState {
-    /// Keyed by run number.
+    /// The evaluation ranker of each trained model, keyed by the number of the run that trained it.
     rankers: Mutex<BTreeMap<u8, Arc<dyn EvaluationRanker>>>,
     /// The encoded parts of each slot range, indexed by [`BlendModelKind`].
     parts: Mutex<BTreeMap<PartSlots, [Option<Vec<u8>>; 2]>>,

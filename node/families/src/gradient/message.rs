@@ -38,8 +38,8 @@ pub enum GradientRequest {
         /// The number of items in each virtual worker.
         items: Vec<u32>,
     },
-    /// Computes the negative-sampling mass of each of this owner's virtual workers. The response is
-    /// [`SamplingMassesResponse`].
+    /// Computes the total negative-sampling weight (the *mass*) of the items in each virtual worker that this worker
+    /// owns. The response is [`SamplingMassesResponse`].
     ComputeSamplingMasses,
     /// Builds this owner's negative sampler. The response is `Done`.
     PrepareSampler {

@@ -25,7 +25,7 @@ pub(super) struct OutgoingPush {
     pub(super) position: StepPosition,
     /// The ascending global numbers of the step's items. All other item lists here are indexes into this one.
     items: Vec<u32>,
-    /// In ascending order.
+    /// The step's sampled negatives, in ascending order.
     negatives: Vec<u32>,
     roots: Vec<PackedRoot>,
 }

@@ -44,7 +44,7 @@ pub(super) struct TowerState {
 pub(super) struct StepTowers {
     version: u32,
     pub(super) users: Option<Mlp>,
-    /// Set only on an owner.
+    /// The item tower. It is set only on a worker that owns items.
     items: Option<ItemTower>,
 }
 

@@ -22,7 +22,7 @@ pub(super) struct VersionedRows {
 
 /// Rows as they were before a step changed them.
 struct UndoRecord {
-    /// In ascending order.
+    /// The indexes of the changed rows, in ascending order.
     row_indexes: Vec<u32>,
     rows: Vec<f32>,
 }

@@ -41,8 +41,8 @@ pub(super) async fn run_hybrid_job(job: &mut JobContext<'_>) -> Result<JobResult
     Ok(job.finish(parts, global.into(), trained))
 }
 
-/// Trains every channel in the run that `run_for` gives, and asks the owners to combine the channels' parts. Returns
-/// the last channel's model, whose session is still open.
+/// Trains each retrieval channel as a separate run of the job (`run_for` maps a channel to its run number), and asks
+/// the item owners to combine the channels' model parts. Returns the last channel's model, whose session is still open.
 async fn train_channels(
     job: &mut JobContext<'_>,
     run_for: fn(TrainedChannel) -> u8,

@@ -52,13 +52,14 @@ features! {
     Trend         "lift.trend"       0.0 0.5
 }
 
-// The units for `nats`. A score below its unit carries little information.
+// The score units that `nats` divides by. A score below its unit carries little information.
 
-/// About 3 % of a typical graph edge weight.
+/// The unit of graph filter scores: about 3 % of a typical graph edge weight.
 pub(super) const GRAPH_UNIT: f32 = 2e-4;
-/// About 30 % and 10 % of a typical transition weight, for the short and the long recency span.
+/// The units of transition scores: about 30 % and 10 % of a typical transition weight, for the short and the long
+/// recency span.
 pub(super) const NEXT_UNITS: [f32; 2] = [0.04, 0.014];
-/// The same unit that a blend uses for iALS.
+/// The unit of iALS scores, which is the same as in a blend.
 pub(super) const FACTORS_UNIT: f32 = 1e-3;
 
 /// Compresses a score to `ln(1 + score / unit)`. A score that is not positive gives 0.

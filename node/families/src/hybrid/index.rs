@@ -46,7 +46,7 @@ pub(super) struct HybridIndex {
     transitions: NeighbourIndex,
     rows: VectorRetriever,
     content_index: RwLock<ContentIndex>,
-    /// For each trained item, by its number here, its index in the concatenated parts.
+    /// For each trained item, indexed by its item number in this shard, its index in the concatenated model parts.
     pub(super) trained: Vec<u32>,
     /// The numbers of the most popular items, best first, for each context feature and (under `None`) overall.
     popular: BTreeMap<Option<ContextFeature>, Vec<u32>>,

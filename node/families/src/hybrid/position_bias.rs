@@ -11,7 +11,8 @@ use docent_model::arithmetic::{ln, power};
 use docent_model::ranker::RankingExample;
 use serde::{Deserialize, Serialize};
 
-/// With this many recommendations of ten items each, the standard error of the estimate is about 0.12.
+/// The minimum number of stored recommendations for an estimate. With this many recommendations of ten items each, the
+/// standard error of the estimate is about 0.12.
 const MIN_LOGGED_EXAMPLES: usize = 100;
 /// The upper bound of the `position_bias` setting and of the estimate.
 pub(super) const MAX_BIAS: f64 = 2.0;

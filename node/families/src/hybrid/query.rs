@@ -73,7 +73,7 @@ impl<'a> ContentPayload<'a> {
 
 /// A liked item for which the version has a row.
 pub(super) struct LikedItem<'a> {
-    /// Its index in [`UserFeedback::liked`].
+    /// The item's index in [`UserFeedback::liked`].
     pub(super) index: usize,
     pub(super) id: &'a ItemId,
     pub(super) content: ContentPayload<'a>,

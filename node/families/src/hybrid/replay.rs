@@ -39,7 +39,7 @@ const MAX_REPLAY_POINTS_PER_USER: usize = 6;
 const COLD_START_REPLAY_POINTS: [usize; 5] = [1, 2, 3, 5, 10];
 /// The maximum number of (context feature, like) pairs that a virtual worker counts, about two million in total.
 const MAX_CONTEXT_LIKES: usize = 1 << 15;
-/// The maximum per user, newest first, so that a few users cannot exhaust the budget.
+/// The maximum number of such pairs per user, newest first, so that a few users cannot exhaust the budget.
 const MAX_CONTEXT_LIKES_PER_USER: usize = 1 << 10;
 /// The maximum number of users per virtual worker whose stored recommendations are read, 131,072 in total.
 const MAX_LOGGED_USERS: usize = 2_048;
@@ -54,7 +54,7 @@ pub(super) const CHANNELS: [(&str, BuiltInFeature); 4] = [
 /// The examples from replaying one user.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct ReplayedUser {
-    /// The half of the users that this one belongs to.
+    /// The user's cross-validation fold, 0 or 1.
     pub half: u8,
     /// The examples that have a hit. Each hit carries its position (from 1) until the chief worker converts that to a
     /// weight.
@@ -338,7 +338,7 @@ pub(super) fn count_context_likes(side: &UserSide, options: &HybridOptions) -> C
 /// Ranks with a hybrid for the offline evaluation, without a request context.
 pub(super) struct HybridRanker {
     pub(super) index: Arc<HybridIndex>,
-    /// The ranker to use for each half of the users.
+    /// The ranker for each of the two cross-validation folds of the users, fitted on the other fold.
     pub(super) rankers: [Ranker; 2],
 }
 

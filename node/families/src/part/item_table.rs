@@ -22,14 +22,15 @@ const ALIGNMENT: usize = 64;
 pub struct PartItem {
     /// The item's slot.
     pub slot: u16,
-    /// External id.
+    /// The item's id, as clients know it.
     pub id: Arc<str>,
     /// The number of positives that the item was trained on.
     pub positives: u32,
 }
 
 impl PartItem {
-    /// Returns the items in a range of an owner's rows.
+    /// Returns the table entries (slot, id and number of positives) of the items whose row indexes in `side` lie in
+    /// `range`.
     pub(crate) fn from_item_side(side: &ItemSide, range: &Range<usize>) -> Vec<PartItem> {
         range
             .clone()

@@ -96,7 +96,7 @@ fn truncated() -> PartFormatError {
     PartFormatError::Corrupt("it is truncated")
 }
 
-/// Decodes each part with `decode`. An error names the part that is damaged.
+/// Decodes each part with `decode`. An error names the part that is corrupt.
 pub(crate) fn decode_all<T>(
     parts: Vec<PartBytes>,
     decode: fn(&[u8]) -> Result<T, PartFormatError>,

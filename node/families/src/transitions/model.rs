@@ -21,7 +21,7 @@ use std::sync::Arc;
 /// the newest.
 const MAX_RECENT_ITEMS: usize = 20;
 
-/// A version of the transitions model, which is also its global part.
+/// A trained transitions model as serving uses it. The same struct is serialized as the model's global part.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct TransitionsModel {
     pub(super) recency: f32,

@@ -35,16 +35,17 @@ docent_types::settings! {
 
 /// An algorithm that learns one vector per item. Any such algorithm can be part of a blend.
 pub(crate) trait VectorAlgorithm: TrainableAlgorithm {
-    /// Returns the [`part::GlobalPart::CODE`] of its global part.
+    /// Returns the [`part::GlobalPart::CODE`] of the algorithm's global part.
     fn code(&self) -> u8;
 
-    /// Decodes its global part.
+    /// Decodes the global part of a model that this algorithm trained.
     fn load_parameters(&self, global: &[u8]) -> Result<VectorParameters, part::PartFormatError>;
 
-    /// Returns how a blend transforms its scores, and the weight from which the weight search starts.
+    /// Returns how this algorithm's scores enter a blend: their conversion to log-probabilities, and the initial weight
+    /// for the search of blend weights.
     fn blend_channel(&self, algorithm: &AlgorithmSettings) -> Result<BlendChannel>;
 
-    /// Returns the settings that apply when it is part of a blend.
+    /// Returns the settings that apply when the algorithm is part of a blend.
     fn blended_tables(&self) -> &'static [SettingsTable] {
         self.tables()
     }

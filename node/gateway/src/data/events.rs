@@ -270,8 +270,8 @@ impl Gateway {
 
         let unknown_items = self.find_new_items(&valid_events);
         if mode == IngestMode::FromExport && !unknown_items.is_empty() {
-            // An item that has events but is missing from the export was deleted in the source cluster. Its tombstone must be
-            // written first, or counting these events would recreate it as a stub.
+            // An item that has events but is missing from the export was deleted in the source cluster. Its tombstone
+            // must be written first, or counting these events would recreate it as a stub.
             let item_ids = unknown_items.values().cloned().collect();
             let create_tombstones = |tenant, item_ids| ItemCommand::CreateTombstones { tenant, item_ids };
             self.register_items(&view, item_ids, deadline, create_tombstones).await?;

@@ -32,7 +32,7 @@ impl Gateway {
     /// # Errors
     /// `Invalid` if the ids are equal. `Conflict` if the visitor has aliases or is an alias of another account, if the
     /// account is itself an alias, or if it would exceed a limit; nothing has changed then. After `Unknown`, the
-    /// cluster finishes or aborts the merge by itself, and repeating the call gives the result.
+    /// cluster finishes or aborts the merge automatically, and repeating the call gives the result.
     pub async fn merge_user(&self, visitor: UserId, account: UserId) -> Result<MergeCounts> {
         let work = async {
             if visitor == account {

@@ -43,7 +43,7 @@ impl Gateway {
         Ok((since_ms.max(horizon_ms), total))
     }
 
-    /// Keeps the gauges up to date for the life of the node. Every node publishes the figures of the whole cluster.
+    /// Keeps the gauges up to date for the life of the node. Every node publishes the metrics of the whole cluster.
     pub async fn publish_outcomes(self) -> Result<()> {
         let mut published = OutcomesByGroup::new();
         loop {

@@ -13,7 +13,7 @@ use docent_types::{ItemId, Result};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering::Relaxed;
 
-/// An item is in memory twice while a response is written: decoded, and encoded for the client.
+/// The number of copies of an item in memory while a response is written: decoded, and encoded for the client.
 const ITEM_COPIES_IN_MEMORY: usize = 2;
 
 /// The items of one shard in the order in which they were requested, with `None` for one that does not exist.

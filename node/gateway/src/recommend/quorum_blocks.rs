@@ -1,7 +1,7 @@
 //! Reads a user's blocks from a quorum of replicas when the shard's leader cannot be reached (decision 0057).
 //!
-//! An acknowledged block is in the log of a majority of the voters. One follower may lack it, but a set of replicas that
-//! meets every majority cannot, so the union of their answers has it.
+//! An acknowledged block is in the log of a majority of the voters. A single follower may be missing it, but a set of
+//! replicas that intersects every majority includes one that has it, so the union of their responses is complete.
 
 use crate::data::merge::protocol::{MAX_REDIRECTS, too_many_redirects};
 use crate::gateway::Gateway;
@@ -19,7 +19,7 @@ impl Gateway {
     /// Returns every item that the user may have blocked, under this id or one that it was merged into.
     ///
     /// # Errors
-    /// `Unavailable` if too few replicas answer in time.
+    /// `Unavailable` if too few replicas respond in time.
     pub(super) async fn blocks_from_quorum(
         &self,
         view: &MetadataView,
@@ -43,7 +43,7 @@ impl Gateway {
         Ok(blocks)
     }
 
-    /// Asks all replicas of the user's shard at once, and returns as soon as a read quorum has answered.
+    /// Queries all replicas of the user's shard concurrently, and returns as soon as a read quorum has responded.
     async fn fetch_from_read_quorum(
         &self,
         view: &MetadataView,
@@ -86,7 +86,7 @@ impl Gateway {
     }
 }
 
-/// Returns true if every acknowledged write must be known to one of the replicas that have answered.
+/// Returns true if every acknowledged write must be known to one of the replicas that have responded.
 fn is_read_quorum(replies: &[ReplicaBlocks]) -> bool {
     if intersects_every_majority(&replies.iter().collect::<Vec<_>>()) {
         return true;
@@ -100,7 +100,8 @@ fn is_read_quorum(replies: &[ReplicaBlocks]) -> bool {
 
 /// Returns true if these replicas include at least half of each set of voters that one of them names.
 ///
-/// Then no later membership can be in force either: a majority would have logged the change, and one of these with it.
+/// In that case no later membership can be in force either, because a majority of the voters would have logged the
+/// change, and that majority would include one of these replicas.
 fn intersects_every_majority(replies: &[&ReplicaBlocks]) -> bool {
     let voter_sets: Vec<_> = replies.iter().flat_map(|reply| &reply.voter_sets).collect();
     !voter_sets.is_empty()

@@ -43,7 +43,7 @@ pub(crate) enum RetryPolicy {
 
 /// The first backoff after all replicas have been tried without success. It doubles up to [`MAX_BACKOFF`].
 const INITIAL_BACKOFF: Duration = Duration::from_millis(10);
-/// An election takes about a second, so this polls about five times during one.
+/// The longest backoff. An election takes about a second, so this polls about five times during one.
 const MAX_BACKOFF: Duration = Duration::from_millis(200);
 /// While another request is searching for the leader, a request waits this long for that result before trying again
 /// itself.

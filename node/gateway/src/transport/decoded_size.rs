@@ -19,11 +19,11 @@ use docent_types::{Error, Result};
 use futures::{StreamExt, stream};
 use std::sync::Arc;
 
-/// A `String` and its smallest allocation.
+/// The memory of a `String` and its smallest allocation.
 const STRING_BYTES: usize = 32;
-/// The value of a map entry, and the entry's share of half-empty B-tree nodes.
+/// The memory of the value of a map entry, and the entry's share of half-empty B-tree nodes.
 const ENTRY_BYTES: usize = 40;
-/// A struct such as an event or a query, or the first node of a map.
+/// The memory of a struct such as an event or a query, or of the first node of a map.
 const OBJECT_BYTES: usize = 512;
 /// The extra bytes that a number takes in a list of `f64`, compared with its text.
 const COMMA_BYTES: usize = 6;

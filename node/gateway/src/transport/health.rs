@@ -19,7 +19,7 @@ use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 
 /// Concurrent watches are limited to this many times `connections_max`. A gRPC channel normally opens one.
 const WATCHES_PER_CONNECTION: usize = 2;
-/// A request contains only the name of a service.
+/// The maximum size of a request, which contains only the name of a service.
 const MAX_HEALTH_REQUEST_BYTES: usize = 4 << 10;
 
 /// The node's health, as published to watches.

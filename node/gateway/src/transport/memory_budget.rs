@@ -275,8 +275,8 @@ impl ReservationTable {
     }
 }
 impl MemoryReservation {
-    /// Keeps the reservation until the current request's response has been charged in its place. Outside a client's
-    /// request, it is released immediately.
+    /// Holds the reserved memory until the current request's response takes its place in the memory budget. Outside a
+    /// client's request, the memory is released immediately.
     pub(crate) fn hold_until_response_is_sent(self) {
         let _outside_of_request = RESPONSE_RESERVATION.try_with(|response| response.reservations().push(self));
     }

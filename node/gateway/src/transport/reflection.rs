@@ -19,7 +19,7 @@ use tonic_reflection::server::Builder;
 
 /// Maximum number of concurrent streams. The library buffers two descriptors for each, outside the memory budget.
 const MAX_STREAMS: usize = 64;
-/// A request contains only the name of a symbol or a file.
+/// The maximum size of a request, which contains only the name of a symbol or a file.
 const MAX_REFLECTION_REQUEST_BYTES: usize = 4 << 10;
 
 const DESCRIPTORS: [&[u8]; 4] = [

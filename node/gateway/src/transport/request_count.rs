@@ -1,7 +1,8 @@
 //! Counts every request in `docent_requests_total`, including those that are rejected before they reach an operation.
 //!
-//! An operation counts itself under its own name. A request that fails earlier, because its path, headers or body cannot
-//! be read, is counted here under the method `unparsed`. The path is never a label, because clients choose it freely.
+//! An operation counts itself under its own name. A request that fails earlier, because its path, headers or body
+//! cannot be read, is counted here under the method `unparsed`. The path is never a label, because clients choose it
+//! freely.
 
 use axum::response::Response;
 use docent_proto::convert::error::KIND_KEY;

@@ -24,7 +24,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tonic::service::Routes;
 
-/// Responses may be larger than requests, because a page of an export holds whatever a shard sent.
+/// The maximum size of a response. Responses may be larger than requests, because a page of an export holds whatever a
+/// shard sent.
 const MAX_RESPONSE_BYTES: usize = 64 << 20;
 /// Maximum size of a request's head: 64 KiB for the path and query string, and as much for the headers.
 const MAX_HEADER_BYTES: usize = 128 << 10;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-/// A query port with these settings.
+/// Starts a query port with these settings.
 async fn serve(settings: GatewaySettings) -> (Supervisor, String) {
     let supervisor = Supervisor::new();
     let listener = TcpNetwork.listen("127.0.0.1:0").await.unwrap();
@@ -27,7 +27,7 @@ async fn send(addr: &str, text: &str) -> Box<dyn Socket> {
 /// Reads until the peer closes the connection.
 async fn read_until_closed(mut socket: Box<dyn Socket>) -> String {
     let mut bytes = Vec::new();
-    // A connection that is cut may end with a reset.
+    // A connection that the server closes may end with a reset.
     let _reset = socket.read_to_end(&mut bytes).await;
     String::from_utf8_lossy(&bytes).into_owned()
 }

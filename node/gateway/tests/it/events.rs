@@ -102,7 +102,7 @@ async fn an_append_whose_response_is_lost_is_retried_and_deduplicated() {
     assert_eq!(fake.state().kept.len(), 1);
 }
 
-/// Two users of different shards.
+/// Returns two users on different shards.
 fn two_users() -> (String, String) {
     let of = |i: u32| format!("u{i}");
     let other = (1..).map(of).find(|id| shard_for_id(Keyspace::Users, id) != shard_for_id(Keyspace::Users, "u0"));
@@ -196,7 +196,7 @@ async fn events_too_large_for_one_proposal_are_split_and_results_keep_their_orde
     let fake = FakeCluster::new();
     let context = || (0..5).map(|i| (format!("k{i}"), "v".repeat(2_000))).collect();
     let large = |i: u32| EventInput { context: context(), ..draft("ann", "i1", &format!("e{}", i % 599)) };
-    // The last has the id of the first, and is in another proposal.
+    // The last event repeats the id of the first, and goes into another proposal.
     let results = fake.gateway().ingest_events((0..600).map(large).collect(), false).await.unwrap().results;
     assert!(results[..599].iter().all(|result| result.outcome.name() == "accepted"));
     assert_eq!(results[599].outcome.name(), "duplicate");

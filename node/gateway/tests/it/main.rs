@@ -1,4 +1,4 @@
-//! The gateway against a fake cluster: routing, partial answers, outcomes of events, and both protocols through the router.
+//! Tests the gateway against a fake cluster: routing, partial responses, outcomes of events, and both HTTP and gRPC.
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 

@@ -43,7 +43,7 @@ async fn a_dead_leader_does_not_stop_reads_once_another_leads() {
     let replicas = replicas(&fake, home());
     fake.state().down.insert(replicas[0]);
     fake.state().leaders.insert(home(), replicas[1]);
-    // The third still believes in the dead one.
+    // The third replica still names the dead one as the leader.
     fake.state().false_hints.insert((home(), replicas[2]), replicas[0]);
     gateway.get_user(user_id("ann")).await.unwrap();
 }

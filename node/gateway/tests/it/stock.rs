@@ -117,7 +117,7 @@ fn message(flag: u8, payload: &[u8]) -> Vec<u8> {
     [&[flag][..], &(payload.len() as u32).to_be_bytes(), payload].concat()
 }
 
-/// The messages of a gRPC answer, decompressed, each with its flag.
+/// Returns the decompressed messages of a gRPC response, each with its compression flag.
 fn messages(answer: Response<Bytes>) -> Vec<(u8, Bytes)> {
     let mut rest = answer.into_body();
     let mut found = Vec::new();
@@ -279,7 +279,7 @@ async fn health_watches_are_bounded_and_evicted_when_the_port_is_full() {
     let mut watches = futures::future::try_join_all([""; 4].map(|name| node.watch(name))).await.unwrap();
     assert_eq!(node.watch("").await.err(), Some(Code::ResourceExhausted));
     assert_eq!(next(&mut watches[0]).await, Ok(Serving));
-    // A newcomer that has asked nothing yet goes first, until the watcher has been idle for longer.
+    // A new connection that has sent no request is evicted first, until the watcher has been idle for longer.
     let newcomers = async {
         loop {
             node.send_text("GET /healthz HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n").await;
@@ -321,7 +321,7 @@ fn with_origin(origin: &str) -> GatewaySettings {
     GatewaySettings { cors_origins: vec![origin.to_owned()], ..GatewaySettings::default() }
 }
 
-/// The answers to a page's preflight and to the call itself.
+/// Returns the responses to a browser's CORS preflight request and to the call itself.
 async fn from_page(node: &GatewayFixture, origin: &str, line: &str) -> [Response<Bytes>; 2] {
     let (method, path) = line.split_once(' ').unwrap();
     let preflight = [("origin", origin), ("access-control-request-method", method)];

@@ -191,8 +191,8 @@ pub fn top_n(mut scored: Vec<(u32, f32)>, n: usize) -> Vec<(u32, f32)> {
     scored
 }
 
-/// Statistics of users' top scores, used to choose a channel's unit. They are summed over the
-/// [`crate::reduction_tree`].
+/// Statistics of the users' top scores in one channel, from which [`BlendChannel::unit`], the divisor that normalizes
+/// the channel's scores, is derived. Workers' statistics are summed over the [`crate::reduction_tree`].
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub struct TopScoreStats {
     user_count: f64,

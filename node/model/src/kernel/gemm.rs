@@ -308,7 +308,8 @@ fn multiply_transposed_tiled<S: InstructionSet, const R: usize, const C: usize>(
     }
 }
 
-/// Computes the sums of the `R` negatives from `first_lane` on in their block.
+/// Computes one register tile of [`multiply_transposed`]: the weighted sums of the rows for the `R` negatives that
+/// start at `first_lane` within `block`.
 #[inline(always)]
 fn multiply_transposed_tile<S: InstructionSet, const R: usize, const C: usize>(
     simd: S,

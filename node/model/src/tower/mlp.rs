@@ -3,8 +3,8 @@
 //!
 //! The layers use the matrix kernels of sampled softmax. Weight matrices have one row per *input*, so each output is
 //! summed over the inputs in order. With `p = v + W2 h`, `h = relu(W1 v + b)` and G the gradient with respect to y, the
-//! gradients are `dp = (G - (G.y) y) / |p|`, `dW2 = h dp`, `dz = (W2 dp) where h > 0`, `dW1 = v dz`, `db = dz` and `dv
-//! = dp + W1 dz`.
+//! gradients are `dp = (G - (G.y) y) / |p|`, `dW2 = h dp`, `dz = (W2 dp) where h > 0`, `dW1 = v dz`, `db = dz` and
+//! `dv = dp + W1 dz`.
 use crate::{
     ModelError, TrainingKernel, check_shape, init,
     kernel::{LeafRows, ROW_ALIGNMENT, stride, to_blocked_layout},

@@ -12,14 +12,16 @@ use crate::similarity::{MaxSimilarity, dot};
 const REPRESENTED_ITEM_COUNT: usize = 100;
 /// The exponent of a question's own popularity in its score. Users cannot rate an item that they do not know.
 const POPULARITY_EXPONENT: f32 = 0.25;
-/// A floor above 0, so that a catalog without any likes still gets varied questions.
+/// The minimum popularity of a candidate. It is above 0, so that a catalog without any likes still gets varied
+/// questions.
 const MIN_POPULARITY: f32 = 1e-6;
 
 pub(super) struct Onboarding {
     popularity: Vec<f32>,
     /// Each candidate's popularity to the power of [`POPULARITY_EXPONENT`].
     recognizability: Vec<f32>,
-    /// `cosines[i][j]` is the similarity of candidate `i` to the represented item `j`, which is also candidate `j`.
+    /// `cosines[i][j]` is the cosine similarity of candidates `i` and `j`, where `j` ranges over the most popular
+    /// candidates, which the questions should represent.
     cosines: Vec<Vec<f32>>,
     /// How well each item is represented by the questions that were answered or are on the page.
     representation: MaxSimilarity,

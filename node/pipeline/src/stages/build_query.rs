@@ -131,7 +131,7 @@ pub(crate) fn all_items_source(subject: &QuerySubject) -> RetrievalSource {
     RetrievalSource::Popular(PopularityScope { window_days: None, category })
 }
 
-/// Returns the items of the first [`MAX_HISTORY_SAMPLE`] likes, or of likes and dislikes alike.
+/// Returns the items of the first [`MAX_HISTORY_SAMPLE`] likes, or of both likes and dislikes.
 fn sample_interactions(interactions: Vec<(ItemId, bool)>, should_include_dislikes: bool) -> Vec<ItemId> {
     interactions
         .into_iter()

@@ -15,7 +15,8 @@ use docent_types::query::RecommendedItem;
 use docent_types::{ItemId, Result};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Checking more filter clauses than this, summed over all items, would delay the other tasks of the async thread.
+/// The maximum number of filter clause checks, summed over all items, to run on an async thread. More would delay its
+/// other tasks.
 const MAX_INLINE_CLAUSE_CHECKS: usize = 1_000;
 
 /// The output of this stage, besides the hydrated items themselves.

@@ -14,11 +14,11 @@ use docent_types::query::QuerySubject;
 use docent_types::{Error, ErrorKind, ItemId, LogPosition, Result, ShardId, UserId};
 use std::collections::BTreeMap;
 
-/// The most history items that re-rankers compare candidates with. Each costs the read of one model row.
+/// The maximum number of history items that re-rankers compare candidates with. Each costs the read of one model row.
 pub(crate) const MAX_HISTORY_SAMPLE: usize = 24;
 /// The most liked or disliked items that onboarding skips even though their events do not hide them.
 const MAX_ONBOARDING_INTERACTIONS: u32 = 1_000;
-/// The most reads of one user. Each merge of the user into an account costs one more.
+/// The maximum number of reads of one user. Each merge of the user into an account costs one more.
 const MAX_USER_READS: usize = 6;
 
 /// What all later stages know about the user. A request without a user has one too.

@@ -18,7 +18,7 @@ use docent_types::query::RecommendedItem;
 use docent_types::{ItemId, Result};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Re-ranking a larger pool than this would delay the other tasks of the async thread.
+/// The largest pool that is re-ranked on an async thread. A larger one would delay the thread's other tasks.
 const MAX_INLINE_POOL_SIZE: usize = 128;
 
 /// Fills open positions of `page` with hydrated items from `candidates`, which are ordered best first.

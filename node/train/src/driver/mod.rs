@@ -483,7 +483,7 @@ impl<'a> JobContext<'a> {
     }
 }
 
-/// Closes an attempt's sessions, best effort. An unreachable worker drops its session when it needs the room or
+/// Closes an attempt's sessions, best effort. An unreachable worker drops its session when it needs the memory or
 /// restarts.
 async fn close_sessions(plan: &JobPlan, transport: &dyn WorkerTransport) {
     let key = SessionKey { job: plan.job, job_epoch: plan.job_epoch, run: u8::MAX };

@@ -77,9 +77,9 @@ enum ModelOperation {
         visitor: ModelUserId,
         account: ModelUserId,
     },
-    /// Refuses collection and blocks an item.
+    /// Opts out of collection and blocks an item.
     OptOut(ModelUserId),
-    /// Takes back the id's first initial event.
+    /// Deletes the id's first initial event.
     DeleteEvent(ModelUserId),
     Erase(ModelUserId),
     Snapshot,
@@ -167,7 +167,8 @@ impl ShardStates {
         holders
     }
 
-    /// Returns true if nothing is half done, both sides agree on every link, and there is no chain.
+    /// Returns true if no merge or erasure is pending, every alias and its account refer to each other, and no alias
+    /// has aliases, events or attributes of its own.
     fn is_consistent(&self) -> bool {
         let users = IDS.map(|id| self.user(id));
         IDS.into_iter().all(|id| {
@@ -226,7 +227,8 @@ fn advance(
     operation.run(&scripted).now_or_never()
 }
 
-/// Answers an operation's calls from its recorded replies, then from the shards, and then no more.
+/// Fake shards that replay an operation's recorded replies, then forward a limited number of calls to the real state
+/// machines, and then stop responding.
 struct ScriptedShards<'a> {
     shards: RefCell<&'a mut ShardStates>,
     pinned: RefCell<&'a mut ShardStates>,
@@ -343,7 +345,7 @@ impl MergeScenario {
 
     /// Returns true if each initial event is stored once, with its person, unless an operation may have removed it.
     fn keeps_events(&self, shards: &ShardStates) -> bool {
-        // An account that refuses collection drops the events of a visitor who joins it.
+        // An account that has opted out of collection drops the events of a visitor who joins it.
         let may_be_dropped = |id: ModelUserId| {
             self.operations.iter().any(|operation| match *operation {
                 Erase(_) => true,
@@ -368,7 +370,7 @@ impl MergeScenario {
         state: &ModelState,
     ) -> bool {
         match (operation, result) {
-            // Shards never fail in the model, so only a merge may be refused, and nothing may give up.
+            // Shards never fail in the model, so only a merge may be rejected, and no operation may fail.
             (_, OperationResult::Failed) => false,
             (ModelOperation::Merge { visitor, account }, OperationResult::Rejected) => {
                 let has_attribute = |user: User| user.attributes.contains_key(&visitor.to_string());

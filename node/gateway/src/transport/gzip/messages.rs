@@ -22,7 +22,7 @@ use std::task::{Context, Poll};
 static ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
 static ACCEPT_ENCODING: HeaderName = HeaderName::from_static("grpc-accept-encoding");
 
-/// Each message starts with a one-byte compression flag and its length as a big-endian `u32`.
+/// The size of a message's prefix: a one-byte compression flag and its length as a big-endian `u32`.
 pub(crate) const PREFIX_BYTES: usize = 5;
 const UNCOMPRESSED: u8 = 0;
 const COMPRESSED: u8 = 1;

@@ -92,8 +92,8 @@ async fn read_body(body: Body) -> Result<Vec<u8>, HttpError> {
         if rejection.is_some() {
             bytes = Vec::new();
         } else {
-            // Growing a buffer briefly needs twice its size, so it is allocated in full. That is deferred, because a client could
-            // announce a large body and never send it.
+            // Growing a buffer briefly needs twice its size, so it is allocated in full. That is deferred, because a
+            // client could announce a large body and never send it.
             if bytes.len() >= PREALLOCATE_AFTER_BYTES && bytes.capacity() < announced_bytes {
                 bytes.reserve_exact(announced_bytes - bytes.len());
             }
@@ -141,7 +141,8 @@ fn to_field_error(text: String) -> Error {
     }
 }
 
-/// Cuts the middle out of an error that quotes a long key or value. Its start has the path, and its end the position.
+/// Removes the middle of an error message that quotes a long key or value. The start is retained for the field's path,
+/// and the end for the line and column.
 fn truncate_middle(text: String) -> String {
     const END_BYTES: usize = 1_024;
     if text.len() <= 2 * END_BYTES {

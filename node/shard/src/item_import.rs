@@ -197,7 +197,9 @@ impl UndoRecord {
         let mut item = record.item.clone();
         let mut is_changed_since = false;
         for (field, undo) in entry.fields {
-            // A later import overwrote the field. Undoing that one must not bring back the value of this one.
+            // A later import overwrote this field, so the item keeps its value. If that import replaced the value
+            // written here, it inherits this entry's previous value, so that undoing it does not restore the undone
+            // one.
             if let Some(later) = later_entries.iter_mut().find_map(|later| later.fields.get_mut(&field)) {
                 if later.previous.hash() == undo.written_hash {
                     later.previous = undo.previous;

@@ -28,7 +28,7 @@ use serde::Deserialize;
 use serde_reflection::{Tracer, TracerConfig};
 
 /// The number, and the digest of its layouts.
-const KNOWN: (u8, &str) = (26, "169f5ed08d94713c");
+const KNOWN: (u8, &str) = (26, "22df93bb44e9763a");
 
 /// Describes the layout of a type and of all the types that it contains.
 fn layout<T: Deserialize<'static>>() -> String {

@@ -131,7 +131,7 @@ fn a_graceful_shutdown_transfers_leadership_and_writes_the_metadata_file() {
     cluster.join(1);
     let leader = cluster.leader();
     cluster.stop(leader);
-    assert!(cluster.dir.path().join(format!("c{}/metadata.bin", leader + 1)).exists());
+    assert!(cluster.dir.path().join(format!("c{}/catalog.bin", leader + 1)).exists());
     assert_ne!(cluster.leader(), leader);
     cluster.restart(leader);
     cluster.wait("the metadata", |metadata| metadata.nodes.len() == 1);

@@ -1,6 +1,6 @@
 //! Tracks the periods during which items are available. Serving treats an item outside its period as taken down.
 //!
-//! The Raft log does not record these transitions. Each replica adjusts the log's effects by its own clock, and
+//! The Raft log does not record these changes. Each replica adjusts the log's effects by its own clock, and
 //! produces further effects as time passes.
 
 use docent_shard::ApplyEffects;
@@ -15,7 +15,7 @@ pub struct AvailabilityTracker {
     now_ms: i64,
     windows: BTreeMap<ItemId, AvailabilityWindow>,
     /// Upcoming changes of availability, ordered by time.
-    upcoming_transitions: BTreeSet<(i64, ItemId)>,
+    upcoming_changes: BTreeSet<(i64, ItemId)>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -56,7 +56,7 @@ impl AvailabilityTracker {
             is_taken_down: state.is_taken_down,
         };
         if window.transition_times().any(|time_ms| time_ms > self.now_ms) || !window.is_available(self.now_ms) {
-            self.upcoming_transitions.extend(
+            self.upcoming_changes.extend(
                 window
                     .transition_times()
                     .filter(|time_ms| *time_ms > self.now_ms)
@@ -70,7 +70,7 @@ impl AvailabilityTracker {
     fn remove_item(&mut self, id: &ItemId) {
         if let Some(window) = self.windows.remove(id) {
             for time_ms in window.transition_times() {
-                self.upcoming_transitions.remove(&(time_ms, id.clone()));
+                self.upcoming_changes.remove(&(time_ms, id.clone()));
             }
         }
     }
@@ -112,9 +112,9 @@ impl AvailabilityTracker {
     pub fn advance_to(&mut self, now_ms: i64) -> ApplyEffects {
         let mut effects = ApplyEffects::default();
         self.now_ms = self.now_ms.max(now_ms);
-        while let Some((time_ms, id)) = self.upcoming_transitions.pop_first() {
+        while let Some((time_ms, id)) = self.upcoming_changes.pop_first() {
             if time_ms > self.now_ms {
-                self.upcoming_transitions.insert((time_ms, id));
+                self.upcoming_changes.insert((time_ms, id));
                 break;
             }
             let Some(window) = self.windows.get(&id).copied() else { continue };
@@ -173,7 +173,7 @@ mod tests {
         assert_eq!(is_hidden_after_effects(&mut tracker, &put(state(None, Some(500), false))), Some(false));
         assert_eq!(is_hidden_after_effects(&mut tracker, &put(state(None, None, false))), Some(false));
         assert_eq!(is_hidden_after_advancing(&mut tracker, 600), None, "the time of before is forgotten");
-        assert!(tracker.windows.is_empty() && tracker.upcoming_transitions.is_empty());
+        assert!(tracker.windows.is_empty() && tracker.upcoming_changes.is_empty());
     }
 
     #[test]

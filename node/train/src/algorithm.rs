@@ -205,7 +205,7 @@ pub trait EvaluationRanker: Send + Sync {
         limit: usize,
     ) -> Result<Vec<Vec<u32>>, TrainError>;
 
-    /// Returns a scorer for use on one thread, so that a blend can combine this model's scores with those of others.
+    /// Returns a scorer for use on one thread, so that an ensemble can combine this model's scores with those of others.
     fn scorer<'a>(&'a self, _evaluation: &'a EvaluationInput) -> CandidateScorer<'a> {
         Box::new(|_, _, _| Err(TrainError::Invalid("this model cannot be combined with others".into())))
     }

@@ -366,7 +366,7 @@ pub enum TrainingPhase {
     Epoch,
     /// One round of counting item co-occurrences is complete.
     Count,
-    /// The ranker, or the weights of a blend, are being fitted.
+    /// The ranker, or the weights of an ensemble, are being fitted.
     Weigh,
     /// The model has been evaluated on the holdout.
     Evaluate,

@@ -56,8 +56,8 @@ pub enum InjectionResult {
 
 impl InjectionResult {
     /// Creates the result of a fault that took effect on the given members.
-    pub fn injected(what: impl Into<String>, on: impl IntoIterator<Item = MemberName>) -> InjectionResult {
-        InjectionResult::Installed { what: what.into(), on: on.into_iter().collect() }
+    pub fn injected(description: impl Into<String>, members: impl IntoIterator<Item = MemberName>) -> InjectionResult {
+        InjectionResult::Installed { what: description.into(), on: members.into_iter().collect() }
     }
 
     /// Creates the result of a fault that was skipped.
@@ -77,11 +77,11 @@ impl InjectionResult {
 }
 
 impl std::fmt::Display for InjectionResult {
-    fn fmt(&self, to: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            InjectionResult::Installed { what, .. } => to.write_str(what),
-            InjectionResult::Skipped { why } => write!(to, "skipped: {why}"),
-            InjectionResult::Indeterminate { why } => write!(to, "indeterminate: {why}"),
+            InjectionResult::Installed { what, .. } => f.write_str(what),
+            InjectionResult::Skipped { why } => write!(f, "skipped: {why}"),
+            InjectionResult::Indeterminate { why } => write!(f, "indeterminate: {why}"),
         }
     }
 }

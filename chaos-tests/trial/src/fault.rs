@@ -139,21 +139,24 @@ impl FaultKind {
             | FaultKind::Continue
             | FaultKind::Restart
             | FaultKind::Wipe
-            | FaultKind::PowerLoss => FaultLayer::Process,
-            FaultKind::KillPermanently => FaultLayer::Process,
-            FaultKind::Partition | FaultKind::OneWay | FaultKind::Bridge | FaultKind::Loss | FaultKind::Delay => {
-                FaultLayer::Network
-            }
-            FaultKind::Jitter
+            | FaultKind::PowerLoss
+            | FaultKind::KillPermanently => FaultLayer::Process,
+            FaultKind::Partition
+            | FaultKind::OneWay
+            | FaultKind::Bridge
+            | FaultKind::Loss
+            | FaultKind::Delay
+            | FaultKind::Jitter
             | FaultKind::Reorder
             | FaultKind::Duplicate
             | FaultKind::Reset
             | FaultKind::Refuse
             | FaultKind::Bandwidth => FaultLayer::Network,
-            FaultKind::DiskFull | FaultKind::DiskReadOnly | FaultKind::SyncError | FaultKind::SlowSync => {
-                FaultLayer::Disk
-            }
-            FaultKind::TornWrite
+            FaultKind::DiskFull
+            | FaultKind::DiskReadOnly
+            | FaultKind::SyncError
+            | FaultKind::SlowSync
+            | FaultKind::TornWrite
             | FaultKind::LostWrites
             | FaultKind::BitRot
             | FaultKind::CopyDisk
@@ -165,8 +168,8 @@ impl FaultKind {
             | FaultKind::Resume
             | FaultKind::Remove
             | FaultKind::Replace
-            | FaultKind::MoveShard => FaultLayer::Operator,
-            FaultKind::LosePermanently
+            | FaultKind::MoveShard
+            | FaultKind::LosePermanently
             | FaultKind::TransferLeader
             | FaultKind::Train
             | FaultKind::Activate
@@ -383,21 +386,46 @@ impl Fault {
     /// Returns the primary target, or `None` if the fault targets no particular member.
     pub fn target(&self) -> Option<&FaultTarget> {
         match self {
-            Fault::Kill(on) | Fault::Pause(on) | Fault::Continue(on) | Fault::Restart(on) | Fault::Wipe(on) => Some(on),
-            Fault::PowerLoss(on) | Fault::Reset(on) | Fault::Refuse(on) | Fault::DiskFull(on) => Some(on),
-            Fault::DiskReadOnly(on) => Some(on),
-            Fault::SyncError(on) | Fault::TornWrite(on) | Fault::LostWrites(on) | Fault::Drain(on) => Some(on),
-            Fault::Resume(on) | Fault::Remove(on) | Fault::Replace(on) | Fault::LosePermanently(on) => Some(on),
-            Fault::KillPermanently(on) | Fault::CopyDisk(on) | Fault::RestoreDisk(on) => Some(on),
-            Fault::Loss { on, .. } | Fault::Delay { on, .. } | Fault::Jitter { on, .. } => Some(on),
-            Fault::Reorder { on, .. } | Fault::Duplicate { on, .. } | Fault::Bandwidth { on, .. } => Some(on),
-            Fault::SlowSync { on, .. } | Fault::BitRot { on, .. } | Fault::ClockJump { on, .. } => Some(on),
-            Fault::ClockDrift { on, .. } | Fault::Cpu { on, .. } | Fault::Memory { on, .. } => Some(on),
-            Fault::RestartWith { on, .. } | Fault::Heal { on, .. } => Some(on),
-            Fault::Partition { side: on, .. } | Fault::Bridge { side: on, .. } | Fault::OneWay { from: on, .. } => {
-                Some(on)
-            }
-            Fault::MoveShard { from: on, .. } | Fault::TransferLeader { to: on, .. } => Some(on),
+            Fault::Kill(on)
+            | Fault::Pause(on)
+            | Fault::Continue(on)
+            | Fault::Restart(on)
+            | Fault::Wipe(on)
+            | Fault::PowerLoss(on)
+            | Fault::Reset(on)
+            | Fault::Refuse(on)
+            | Fault::DiskFull(on)
+            | Fault::DiskReadOnly(on)
+            | Fault::SyncError(on)
+            | Fault::TornWrite(on)
+            | Fault::LostWrites(on)
+            | Fault::Drain(on)
+            | Fault::Resume(on)
+            | Fault::Remove(on)
+            | Fault::Replace(on)
+            | Fault::LosePermanently(on)
+            | Fault::KillPermanently(on)
+            | Fault::CopyDisk(on)
+            | Fault::RestoreDisk(on)
+            | Fault::Loss { on, .. }
+            | Fault::Delay { on, .. }
+            | Fault::Jitter { on, .. }
+            | Fault::Reorder { on, .. }
+            | Fault::Duplicate { on, .. }
+            | Fault::Bandwidth { on, .. }
+            | Fault::SlowSync { on, .. }
+            | Fault::BitRot { on, .. }
+            | Fault::ClockJump { on, .. }
+            | Fault::ClockDrift { on, .. }
+            | Fault::Cpu { on, .. }
+            | Fault::Memory { on, .. }
+            | Fault::RestartWith { on, .. }
+            | Fault::Heal { on, .. }
+            | Fault::Partition { side: on, .. }
+            | Fault::Bridge { side: on, .. }
+            | Fault::OneWay { from: on, .. }
+            | Fault::MoveShard { from: on, .. }
+            | Fault::TransferLeader { to: on, .. } => Some(on),
             Fault::Join { .. } | Fault::Train | Fault::Activate { .. } | Fault::RollBack => None,
         }
     }
@@ -406,23 +434,46 @@ impl Fault {
     pub fn with_target(&self, target: FaultTarget) -> Fault {
         let mut fault = self.clone();
         match &mut fault {
-            Fault::Kill(on) | Fault::Pause(on) | Fault::Continue(on) | Fault::Restart(on) | Fault::Wipe(on) => {
-                *on = target
-            }
-            Fault::PowerLoss(on) | Fault::Reset(on) | Fault::Refuse(on) | Fault::DiskFull(on) => *on = target,
-            Fault::DiskReadOnly(on) => *on = target,
-            Fault::SyncError(on) | Fault::TornWrite(on) | Fault::LostWrites(on) | Fault::Drain(on) => *on = target,
-            Fault::Resume(on) | Fault::Remove(on) | Fault::Replace(on) | Fault::LosePermanently(on) => *on = target,
-            Fault::KillPermanently(on) | Fault::CopyDisk(on) | Fault::RestoreDisk(on) => *on = target,
-            Fault::Loss { on, .. } | Fault::Delay { on, .. } | Fault::Jitter { on, .. } => *on = target,
-            Fault::Reorder { on, .. } | Fault::Duplicate { on, .. } | Fault::Bandwidth { on, .. } => *on = target,
-            Fault::SlowSync { on, .. } | Fault::BitRot { on, .. } | Fault::ClockJump { on, .. } => *on = target,
-            Fault::ClockDrift { on, .. } | Fault::Cpu { on, .. } | Fault::Memory { on, .. } => *on = target,
-            Fault::RestartWith { on, .. } | Fault::Heal { on, .. } => *on = target,
-            Fault::Partition { side: on, .. } | Fault::Bridge { side: on, .. } | Fault::OneWay { from: on, .. } => {
-                *on = target
-            }
-            Fault::MoveShard { from: on, .. } | Fault::TransferLeader { to: on, .. } => *on = target,
+            Fault::Kill(on)
+            | Fault::Pause(on)
+            | Fault::Continue(on)
+            | Fault::Restart(on)
+            | Fault::Wipe(on)
+            | Fault::PowerLoss(on)
+            | Fault::Reset(on)
+            | Fault::Refuse(on)
+            | Fault::DiskFull(on)
+            | Fault::DiskReadOnly(on)
+            | Fault::SyncError(on)
+            | Fault::TornWrite(on)
+            | Fault::LostWrites(on)
+            | Fault::Drain(on)
+            | Fault::Resume(on)
+            | Fault::Remove(on)
+            | Fault::Replace(on)
+            | Fault::LosePermanently(on)
+            | Fault::KillPermanently(on)
+            | Fault::CopyDisk(on)
+            | Fault::RestoreDisk(on)
+            | Fault::Loss { on, .. }
+            | Fault::Delay { on, .. }
+            | Fault::Jitter { on, .. }
+            | Fault::Reorder { on, .. }
+            | Fault::Duplicate { on, .. }
+            | Fault::Bandwidth { on, .. }
+            | Fault::SlowSync { on, .. }
+            | Fault::BitRot { on, .. }
+            | Fault::ClockJump { on, .. }
+            | Fault::ClockDrift { on, .. }
+            | Fault::Cpu { on, .. }
+            | Fault::Memory { on, .. }
+            | Fault::RestartWith { on, .. }
+            | Fault::Heal { on, .. }
+            | Fault::Partition { side: on, .. }
+            | Fault::Bridge { side: on, .. }
+            | Fault::OneWay { from: on, .. }
+            | Fault::MoveShard { from: on, .. }
+            | Fault::TransferLeader { to: on, .. } => *on = target,
             Fault::Join { .. } | Fault::Train | Fault::Activate { .. } | Fault::RollBack => {}
         }
         fault
@@ -432,16 +483,17 @@ impl Fault {
     ///
     /// Undoing a network, disk, clock or resource fault heals that entire layer on those members, which also ends their
     /// other faults of that layer.
-    pub fn inverse(&self, hit: &BTreeSet<MemberName>) -> Option<Fault> {
-        let on: FaultTarget = hit.iter().copied().collect();
+    pub fn inverse(&self, affected_members: &BTreeSet<MemberName>) -> Option<Fault> {
+        let on: FaultTarget = affected_members.iter().copied().collect();
         match self.kind() {
             FaultKind::Continue
             | FaultKind::Restart
             | FaultKind::Wipe
             | FaultKind::Reset
             | FaultKind::BitRot
-            | FaultKind::Heal => None,
-            FaultKind::KillPermanently | FaultKind::RestoreDisk => None,
+            | FaultKind::Heal
+            | FaultKind::KillPermanently
+            | FaultKind::RestoreDisk => None,
             FaultKind::CopyDisk => Some(Fault::RestoreDisk(on)),
             FaultKind::Kill | FaultKind::PowerLoss => Some(Fault::Restart(on)),
             FaultKind::Pause => Some(Fault::Continue(on)),

@@ -125,26 +125,26 @@ impl History {
         match record {
             HistoryRecord::Header(header) => self.header = header,
             HistoryRecord::Operation(operation) => self.operations.push(operation),
-            HistoryRecord::Fault(mark) => self.faults.push(mark),
-            HistoryRecord::Phase(mark) => self.phases.push(mark),
-            HistoryRecord::Observed(sighting) => self.observations.push(sighting),
+            HistoryRecord::Fault(fault) => self.faults.push(fault),
+            HistoryRecord::Phase(phase) => self.phases.push(phase),
+            HistoryRecord::Observed(observation) => self.observations.push(observation),
         }
     }
 
     /// Adds an observation.
-    pub fn observe(&mut self, at_us: u64, what: Observation) {
-        self.observations.push(TimedObservation { at_us, what });
+    pub fn observe(&mut self, at_us: u64, observation: Observation) {
+        self.observations.push(TimedObservation { at_us, what: observation });
     }
 
     /// Returns the start time of a phase, or `None` if the run did not reach it.
     pub fn phase_start_us(&self, phase: RunPhase) -> Option<u64> {
-        self.phases.iter().find(|mark| mark.phase == phase).map(|mark| mark.at_us)
+        self.phases.iter().find(|record| record.phase == phase).map(|record| record.at_us)
     }
 
     /// Returns the phase at the given time. Times before the first phase record count as [`RunPhase::Baseline`].
     pub fn phase_at(&self, at_us: u64) -> RunPhase {
-        let started = self.phases.iter().filter(|mark| mark.at_us <= at_us);
-        started.max_by_key(|mark| mark.at_us).map_or(RunPhase::Baseline, |mark| mark.phase)
+        let started = self.phases.iter().filter(|record| record.at_us <= at_us);
+        started.max_by_key(|record| record.at_us).map_or(RunPhase::Baseline, |record| record.phase)
     }
 
     /// Returns each recorded state of the members' roles, with its time in microseconds.

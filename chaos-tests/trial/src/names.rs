@@ -36,18 +36,19 @@ impl MemberName {
 }
 
 impl fmt::Display for MemberName {
-    fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(to, "{}-{}", self.role, self.number)
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}-{}", self.role, self.number)
     }
 }
 
 impl FromStr for MemberName {
     type Err = TextParseError;
     fn from_str(text: &str) -> Result<MemberName, TextParseError> {
-        let bad = || TextParseError::new("member", text, "node-2 or coordinator-1 was expected");
-        let (role, number) = text.split_once('-').ok_or_else(bad)?;
-        let number = number.parse().ok().filter(|number| *number > 0).ok_or_else(bad)?;
-        Ok(MemberName { role: role.parse().map_err(|_| bad())?, number })
+        let invalid = || TextParseError::new("member", text, "node-2 or coordinator-1 was expected");
+        let (role, number) = text.split_once('-').ok_or_else(invalid)?;
+        let number = number.parse().ok().filter(|number| *number > 0).ok_or_else(invalid)?;
+        let role = role.parse().map_err(|_| invalid())?;
+        Ok(MemberName { role, number })
     }
 }
 
@@ -63,11 +64,11 @@ pub enum GroupName {
 }
 
 impl fmt::Display for GroupName {
-    fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            GroupName::Users(index) => write!(to, "users/{index}"),
-            GroupName::Items(index) => write!(to, "items/{index}"),
-            GroupName::Metadata => to.write_str("catalog"),
+            GroupName::Users(index) => write!(f, "users/{index}"),
+            GroupName::Items(index) => write!(f, "items/{index}"),
+            GroupName::Metadata => f.write_str("catalog"),
         }
     }
 }
@@ -96,22 +97,27 @@ pub struct RecordedLogPosition {
 }
 
 impl fmt::Display for RecordedLogPosition {
-    fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(to, "{}@{}", self.group, self.index)?;
-        self.term.map_or(Ok(()), |term| write!(to, "t{term}"))
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}@{}", self.group, self.index)?;
+        if let Some(term) = self.term {
+            write!(f, "t{term}")?;
+        }
+        Ok(())
     }
 }
 
 impl FromStr for RecordedLogPosition {
     type Err = TextParseError;
     fn from_str(text: &str) -> Result<RecordedLogPosition, TextParseError> {
-        let bad = || TextParseError::new("position", text, "users/3@42 was expected");
-        let (group, place) = text.split_once('@').ok_or_else(bad)?;
-        let (index, term) = match place.split_once('t') {
-            Some((index, term)) => (index, Some(term.parse().map_err(|_| bad())?)),
-            None => (place, None),
+        let invalid = || TextParseError::new("position", text, "users/3@42 was expected");
+        let (group, index_and_term) = text.split_once('@').ok_or_else(invalid)?;
+        let (index, term) = match index_and_term.split_once('t') {
+            Some((index, term)) => (index, Some(term.parse().map_err(|_| invalid())?)),
+            None => (index_and_term, None),
         };
-        Ok(RecordedLogPosition { group: group.parse()?, index: index.parse().map_err(|_| bad())?, term })
+        let group = group.parse()?;
+        let index = index.parse().map_err(|_| invalid())?;
+        Ok(RecordedLogPosition { group, index, term })
     }
 }
 
@@ -123,7 +129,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn names_are_read_as_they_are_written() {
+    fn names_round_trip_through_text() {
         for text in ["node-1", "coordinator-33"] {
             assert_eq!(text.parse::<MemberName>().unwrap().to_string(), text);
         }
@@ -133,17 +139,16 @@ mod tests {
         for text in ["users/3@42", "catalog@7t9"] {
             assert_eq!(text.parse::<RecordedLogPosition>().unwrap().to_string(), text);
         }
-        assert!("node-0".parse::<MemberName>().is_err() && "shard-1".parse::<MemberName>().is_err());
+        assert!("node-0".parse::<MemberName>().is_err());
+        assert!("shard-1".parse::<MemberName>().is_err());
         let json = serde_json::to_string(&MemberName::node(2)).unwrap();
-        assert_eq!(
-            (json.as_str(), serde_json::from_str::<MemberName>(&json).unwrap()),
-            ("\"node-2\"", MemberName::node(2))
-        );
+        assert_eq!(json, "\"node-2\"");
+        assert_eq!(serde_json::from_str::<MemberName>(&json).unwrap(), MemberName::node(2));
     }
 
     proptest! {
         #[test]
-        fn any_other_text_is_refused_and_named(text in "\\PC{0,30}") {
+        fn a_parse_error_quotes_the_invalid_text(text in "\\PC{0,30}") {
             if let Err(error) = text.parse::<RecordedLogPosition>() {
                 prop_assert!(error.to_string().contains("read from"));
             }

@@ -188,10 +188,10 @@ impl ChaosScenario {
     /// # Errors
     /// Returns an error that names the first invalid field.
     pub fn validate(&self) -> Result<(), ChaosScenarioError> {
-        let is_word = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
-        let is_name = (1..=64).contains(&self.name.len()) && self.name.bytes().all(is_word);
+        let is_name_char = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
+        let is_valid_name = (1..=64).contains(&self.name.len()) && self.name.bytes().all(is_name_char);
         let rules = [
-            (is_name, "name", "must be 1 to 64 lower-case letters, digits and -"),
+            (is_valid_name, "name", "must be 1 to 64 lower-case letters, digits and -"),
             (!self.shows.trim().is_empty(), "shows", "is empty: say which promise it attacks"),
             (!self.worlds.is_empty(), "worlds", "is empty: name sim, lab or drill"),
             (
@@ -218,7 +218,8 @@ impl ChaosScenario {
             (self.phases.converge_ms <= MAX_PHASE_MS, "phases.converge_ms", "is more than a day"),
             (!self.expect.checkers.is_empty(), "expect.checkers", "is empty: nobody would judge"),
         ];
-        if let Some((_, field, reason)) = rules.into_iter().find(|(holds, ..)| !holds) {
+
+        if let Some((_, field, reason)) = rules.into_iter().find(|(is_satisfied, ..)| !is_satisfied) {
             return Err(field_error(field, reason));
         }
         self.workload.validate().map_err(|(field, reason)| field_error(&format!("workload.{field}"), reason))?;
@@ -228,10 +229,10 @@ impl ChaosScenario {
                 return Err(field_error("space.length_ms", "is above phases.chaos_ms"));
             }
         }
-        let late = self.steps.iter().position(|step| step.at_ms >= self.phases.chaos_ms);
-        late.map_or(Ok(()), |place| {
-            Err(field_error(&format!("steps[{place}]"), "is not before the end of phases.chaos_ms"))
-        })
+        if let Some(index) = self.steps.iter().position(|step| step.at_ms >= self.phases.chaos_ms) {
+            return Err(field_error(&format!("steps[{index}]"), "is not before the end of phases.chaos_ms"));
+        }
+        Ok(())
     }
 
     /// Returns true if the scenario only runs the workload and injects no faults.
@@ -263,8 +264,8 @@ impl ChaosScenario {
     }
 }
 
-fn field_error(field: &str, why: impl Into<String>) -> ChaosScenarioError {
-    ChaosScenarioError::InvalidField { field: field.to_owned(), reason: why.into() }
+fn field_error(field: &str, reason: impl Into<String>) -> ChaosScenarioError {
+    ChaosScenarioError::InvalidField { field: field.to_owned(), reason: reason.into() }
 }
 
 #[cfg(test)]
@@ -294,7 +295,7 @@ mod tests {
     "#;
 
     #[test]
-    fn a_file_of_an_operator_is_read_and_written() {
+    fn a_scenario_round_trips_through_toml() {
         let scenario = ChaosScenario::from_toml(FILE).unwrap();
         assert_eq!((scenario.cluster.nodes, scenario.cluster.coordinators), (5, 3), "what is not said has its default");
         assert_eq!(scenario.expect.sights.get(&ObservationKind::Elections), Some(&1));
@@ -304,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn a_space_is_drawn_from_by_the_seed() {
+    fn the_seed_determines_the_schedule_generated_from_a_fault_space() {
         let text = "name = \"any\"\nshows = \"x\"\n[space]\nkinds = [\"kill\", \"partition\"]\n";
         let scenario = ChaosScenario::from_toml(text).unwrap();
         assert_eq!(scenario.schedule(4).unwrap(), scenario.schedule(4).unwrap());
@@ -314,8 +315,9 @@ mod tests {
 
     #[test]
     fn validation_errors_name_the_invalid_field() {
-        let wrong = |from: &str, to: &str| ChaosScenario::from_toml(&FILE.replace(from, to)).unwrap_err().to_string();
-        let named = [
+        let error_after_replacing =
+            |from: &str, to: &str| ChaosScenario::from_toml(&FILE.replace(from, to)).unwrap_err().to_string();
+        let cases = [
             ("name = \"leader-loss\"", "name = \"Leader Loss\"", "`name`"),
             ("nodes = 5", "nodes = 0", "`cluster.nodes`"),
             ("nodes = 5", "nods = 5", "nods"),
@@ -330,9 +332,9 @@ mod tests {
             ("\"linear\"", "\"linar\"", "linar"),
             ("[\"sim\", \"drill\"]", "[]", "`worlds`"),
         ];
-        for (from, to, name) in named {
+        for (from, to, name) in cases {
             assert!(FILE.contains(from), "{from}");
-            assert!(wrong(from, to).contains(name), "{to}: {}", wrong(from, to));
+            assert!(error_after_replacing(from, to).contains(name), "{to}: {}", error_after_replacing(from, to));
         }
         let space = "name = \"any\"\nshows = \"x\"\n[space]\nfault_ms_min = 0\n";
         assert!(ChaosScenario::from_toml(space).unwrap_err().to_string().contains("`space.fault_ms_min`"));

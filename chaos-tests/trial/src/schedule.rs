@@ -46,11 +46,11 @@ pub enum FaultTrigger {
 }
 
 impl fmt::Display for FaultTrigger {
-    fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            FaultTrigger::Training { percent } => write!(to, "training {percent}%"),
-            FaultTrigger::Move(phase) => write!(to, "move {phase}"),
-            FaultTrigger::Staged => to.write_str("model staged"),
+            FaultTrigger::Training { percent } => write!(f, "training {percent}%"),
+            FaultTrigger::Move(phase) => write!(f, "move {phase}"),
+            FaultTrigger::Staged => f.write_str("model staged"),
         }
     }
 }
@@ -96,8 +96,8 @@ impl FaultStep {
     }
 
     /// Creates a step whose fault is undone after the given duration.
-    pub fn with_duration(at_ms: u64, for_ms: u64, fault: Fault) -> FaultStep {
-        FaultStep { at_ms, duration_ms: Some(for_ms), trigger: None, fault }
+    pub fn with_duration(at_ms: u64, duration_ms: u64, fault: Fault) -> FaultStep {
+        FaultStep { at_ms, duration_ms: Some(duration_ms), trigger: None, fault }
     }
 
     /// Makes the step wait for `trigger` before its fault is injected.
@@ -107,20 +107,20 @@ impl FaultStep {
 
     /// Returns the end time, ignoring any wait for a trigger, or `None` if the step has no duration.
     pub fn end_ms(&self) -> Option<u64> {
-        self.duration_ms.map(|length| self.at_ms.saturating_add(length))
+        self.duration_ms.map(|duration_ms| self.at_ms.saturating_add(duration_ms))
     }
 }
 
 impl fmt::Display for FaultStep {
-    fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(to, "{}ms ", self.at_ms)?;
-        if let Some(length) = self.duration_ms {
-            write!(to, "for {length}ms ")?;
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}ms ", self.at_ms)?;
+        if let Some(duration_ms) = self.duration_ms {
+            write!(f, "for {duration_ms}ms ")?;
         }
         if let Some(trigger) = self.trigger {
-            write!(to, "when {trigger} ")?;
+            write!(f, "when {trigger} ")?;
         }
-        write!(to, "{}", self.fault)
+        write!(f, "{}", self.fault)
     }
 }
 
@@ -129,9 +129,10 @@ impl FromStr for FaultStep {
     fn from_str(line: &str) -> Result<FaultStep, TextParseError> {
         let mut words = WordParser::new("step", line);
         let at_ms = words.duration_ms()?;
-        let for_ms = if words.consume_if("for") { Some(words.duration_ms()?) } else { None };
-        let when = if words.consume_if("when") { Some(FaultTrigger::parse_words(&mut words)?) } else { None };
-        Ok(FaultStep { at_ms, duration_ms: for_ms, trigger: when, fault: words.remainder().parse()? })
+        let duration_ms = if words.consume_if("for") { Some(words.duration_ms()?) } else { None };
+        let trigger = if words.consume_if("when") { Some(FaultTrigger::parse_words(&mut words)?) } else { None };
+        let fault = words.remainder().parse()?;
+        Ok(FaultStep { at_ms, duration_ms, trigger, fault })
     }
 }
 
@@ -156,11 +157,15 @@ impl FaultSchedule {
 
     /// Returns the seed for a step's random choices. It is the same in every replay, even if other steps were removed.
     pub fn seed_for_step(&self, step: &FaultStep) -> u64 {
+        const FNV_OFFSET_BASIS: u64 = 0xcbf2_9ce4_8422_2325;
+        const FNV_PRIME: u64 = 0x0000_0100_0000_01b3;
+
         // Hash the step's text with FNV-1a. Its index would change when shrinking removes earlier steps.
-        let text = format!("{step}");
-        text.bytes().fold(self.seed ^ 0xcbf2_9ce4_8422_2325, |hash, byte| {
-            (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3)
-        })
+        let mut hash = self.seed ^ FNV_OFFSET_BASIS;
+        for byte in step.to_string().bytes() {
+            hash = (hash ^ u64::from(byte)).wrapping_mul(FNV_PRIME);
+        }
+        hash
     }
 
     /// Returns the time by which all steps have ended, ignoring waits for triggers.
@@ -170,9 +175,12 @@ impl FaultSchedule {
 }
 
 impl fmt::Display for FaultSchedule {
-    fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(to, "seed {}", self.seed)?;
-        self.steps.iter().try_for_each(|step| writeln!(to, "{step}"))
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "seed {}", self.seed)?;
+        for step in &self.steps {
+            writeln!(f, "{step}")?;
+        }
+        Ok(())
     }
 }
 
@@ -180,15 +188,22 @@ impl FromStr for FaultSchedule {
     type Err = TextParseError;
     /// Parses a `seed` line followed by one step per line. Empty lines and comments after `#` are ignored.
     fn from_str(text: &str) -> Result<FaultSchedule, TextParseError> {
-        let lines = text.lines().map(|line| line.split('#').next().unwrap_or_default().trim());
-        let mut lines = lines.filter(|line| !line.is_empty());
-        let first = lines.next().unwrap_or_default();
-        let mut words = WordParser::new("schedule", first);
+        let mut lines = text.lines().map(strip_comment).filter(|line| !line.is_empty());
+
+        let seed_line = lines.next().unwrap_or_default();
+        let mut words = WordParser::new("schedule", seed_line);
         words.expect_literal("seed")?;
         let seed = words.number("")?;
         words.expect_end()?;
-        Ok(FaultSchedule::new(seed, lines.map(str::parse).collect::<Result<_, _>>()?))
+
+        let steps = lines.map(str::parse).collect::<Result<_, _>>()?;
+        Ok(FaultSchedule::new(seed, steps))
     }
+}
+
+/// Removes a `#` comment and the surrounding whitespace from a line.
+fn strip_comment(line: &str) -> &str {
+    line.split('#').next().unwrap_or_default().trim()
 }
 
 #[cfg(test)]

@@ -92,29 +92,33 @@ pub struct ClusterRoles {
 }
 
 impl ClusterRoles {
-    fn running_members(&self, role: MemberKind) -> impl Iterator<Item = &MemberRole> {
-        let mut up: Vec<&MemberRole> =
-            self.actors.iter().filter(|actor| actor.is_up && actor.member.role == role).collect();
-        up.sort_by_key(|actor| actor.member);
-        up.into_iter()
+    fn running_members(&self, kind: MemberKind) -> impl Iterator<Item = &MemberRole> {
+        let mut running: Vec<&MemberRole> =
+            self.actors.iter().filter(|role| role.is_up && role.member.role == kind).collect();
+        running.sort_by_key(|role| role.member);
+        running.into_iter()
     }
 
     fn leader(&self, group: GroupName) -> Option<MemberName> {
-        self.actors.iter().find(|actor| actor.is_up && actor.leads.contains(&group)).map(|actor| actor.member)
+        self.actors.iter().find(|role| role.is_up && role.leads.contains(&group)).map(|role| role.member)
     }
 
     /// Selects a majority of a group's replicas, preferring the leader and then running members.
-    fn majority(&self, group: GroupName, role: MemberKind) -> BTreeSet<MemberName> {
-        let is_replica_holder = |actor: &&MemberRole| {
-            actor.member.role == role && (group == GroupName::Metadata || actor.holds.contains(&group))
-        };
-        let mut holders: Vec<&MemberRole> = self.actors.iter().filter(is_replica_holder).collect();
-        holders.sort_by_key(|actor| (!actor.leads.contains(&group), !actor.is_up, actor.member));
-        holders.iter().take(holders.len() / 2 + 1).map(|actor| actor.member).collect()
+    fn majority(&self, group: GroupName, kind: MemberKind) -> BTreeSet<MemberName> {
+        let mut holders: Vec<&MemberRole> = self
+            .actors
+            .iter()
+            .filter(|role| role.member.role == kind)
+            .filter(|role| group == GroupName::Metadata || role.holds.contains(&group))
+            .collect();
+        holders.sort_by_key(|role| (!role.leads.contains(&group), !role.is_up, role.member));
+
+        let majority_size = holders.len() / 2 + 1;
+        holders.iter().take(majority_size).map(|role| role.member).collect()
     }
 
     fn members_matching(&self, is_wanted: impl Fn(&MemberRole) -> bool) -> BTreeSet<MemberName> {
-        self.actors.iter().filter(|actor| is_wanted(actor)).map(|actor| actor.member).collect()
+        self.actors.iter().filter(|role| is_wanted(role)).map(|role| role.member).collect()
     }
 }
 
@@ -125,48 +129,46 @@ impl FaultTarget {
     /// `seed` determines what `random(n)` selects. Pass [`crate::FaultSchedule::seed_for_step`], so that a replay
     /// selects the same members.
     pub fn resolve(&self, roles: &ClusterRoles, seed: u64) -> BTreeSet<MemberName> {
-        let singleton = |member: Option<MemberName>| member.into_iter().collect();
         match self {
-            FaultTarget::Member(member) => roles.members_matching(|actor| actor.member == *member),
+            FaultTarget::Member(member) => roles.members_matching(|role| role.member == *member),
             FaultTarget::MostLeaders => {
                 let nodes = roles.running_members(MemberKind::Node);
-                singleton(nodes.min_by_key(|actor| std::cmp::Reverse(actor.leads.len())).map(|actor| actor.member))
+                let busiest = nodes.min_by_key(|role| std::cmp::Reverse(role.leads.len()));
+                to_set(busiest.map(|role| role.member))
             }
-            FaultTarget::Follower => singleton(
-                roles.running_members(MemberKind::Node).min_by_key(|actor| actor.leads.len()).map(|actor| actor.member),
-            ),
-            FaultTarget::LeaderOf(group) => singleton(roles.leader(*group)),
+            FaultTarget::Follower => {
+                let nodes = roles.running_members(MemberKind::Node);
+                let least_busy = nodes.min_by_key(|role| role.leads.len());
+                to_set(least_busy.map(|role| role.member))
+            }
+            FaultTarget::LeaderOf(group) => to_set(roles.leader(*group)),
             FaultTarget::FollowerOf(group) => {
-                let is_follower = |actor: &&MemberRole| actor.holds.contains(group) && !actor.leads.contains(group);
-                let role = if *group == GroupName::Metadata { MemberKind::Coordinator } else { MemberKind::Node };
-                singleton(roles.running_members(role).find(is_follower).map(|actor| actor.member))
+                let kind = if *group == GroupName::Metadata { MemberKind::Coordinator } else { MemberKind::Node };
+                let mut members = roles.running_members(kind);
+                let follower = members.find(|role| role.holds.contains(group) && !role.leads.contains(group));
+                to_set(follower.map(|role| role.member))
             }
-            FaultTarget::CoordinatorLeader => singleton(roles.leader(GroupName::Metadata)),
+            FaultTarget::CoordinatorLeader => to_set(roles.leader(GroupName::Metadata)),
             FaultTarget::CoordinatorFollower => {
                 let mut coordinators = roles.running_members(MemberKind::Coordinator);
-                singleton(
-                    coordinators.find(|actor| !actor.leads.contains(&GroupName::Metadata)).map(|actor| actor.member),
-                )
+                let follower = coordinators.find(|role| !role.leads.contains(&GroupName::Metadata));
+                to_set(follower.map(|role| role.member))
             }
-            FaultTarget::CoordinatorMajority => roles.majority(GroupName::Metadata, MemberKind::Coordinator),
-            FaultTarget::MajorityOf(GroupName::Metadata) => {
+            FaultTarget::CoordinatorMajority | FaultTarget::MajorityOf(GroupName::Metadata) => {
                 roles.majority(GroupName::Metadata, MemberKind::Coordinator)
             }
             FaultTarget::MajorityOf(group) => roles.majority(*group, MemberKind::Node),
-            FaultTarget::MoveSource => singleton(roles.moving.and_then(|(source, _)| source)),
-            FaultTarget::MoveTarget => singleton(roles.moving.and_then(|(_, target)| target)),
-            FaultTarget::TrainingDriver => singleton(roles.driver),
-            FaultTarget::Random(count) => sample_members(
-                roles.running_members(MemberKind::Node).map(|actor| actor.member).collect(),
-                *count,
-                seed,
-            ),
-            FaultTarget::All | FaultTarget::Rest => roles.members_matching(|_| true),
-            FaultTarget::AllNodes => roles.members_matching(|actor| actor.member.role == MemberKind::Node),
-            FaultTarget::AllCoordinators => {
-                roles.members_matching(|actor| actor.member.role == MemberKind::Coordinator)
+            FaultTarget::MoveSource => to_set(roles.moving.and_then(|(source, _)| source)),
+            FaultTarget::MoveTarget => to_set(roles.moving.and_then(|(_, target)| target)),
+            FaultTarget::TrainingDriver => to_set(roles.driver),
+            FaultTarget::Random(count) => {
+                let candidates = roles.running_members(MemberKind::Node).map(|role| role.member).collect();
+                sample_members(candidates, *count, seed)
             }
-            FaultTarget::Zone(zone) => roles.members_matching(|actor| actor.zone == *zone),
+            FaultTarget::All | FaultTarget::Rest => roles.members_matching(|_| true),
+            FaultTarget::AllNodes => roles.members_matching(|role| role.member.role == MemberKind::Node),
+            FaultTarget::AllCoordinators => roles.members_matching(|role| role.member.role == MemberKind::Coordinator),
+            FaultTarget::Zone(zone) => roles.members_matching(|role| role.zone == *zone),
             FaultTarget::Many(targets) => targets.iter().flat_map(|target| target.resolve(roles, seed)).collect(),
         }
     }
@@ -185,14 +187,19 @@ impl FaultTarget {
     }
 }
 
+fn to_set(member: Option<MemberName>) -> BTreeSet<MemberName> {
+    member.into_iter().collect()
+}
+
 /// Samples up to `count` members without replacement, deterministically for `seed`.
 fn sample_members(mut candidates: Vec<MemberName>, count: u32, seed: u64) -> BTreeSet<MemberName> {
     let mut rng = ChaCha8Rng::seed_from_u64(seed);
-    let mut drawn = BTreeSet::new();
-    while drawn.len() < count as usize && !candidates.is_empty() {
-        drawn.insert(candidates.swap_remove((rng.next_u64() % candidates.len() as u64) as usize));
+    let mut sample = BTreeSet::new();
+    while sample.len() < count as usize && !candidates.is_empty() {
+        let index = (rng.next_u64() % candidates.len() as u64) as usize;
+        sample.insert(candidates.swap_remove(index));
     }
-    drawn
+    sample
 }
 
 impl From<MemberName> for FaultTarget {
@@ -226,9 +233,10 @@ impl fmt::Display for FaultTarget {
                 }
                 Ok(())
             }
-            keyword_target => f.write_str(
-                KEYWORD_TARGETS.iter().find(|(_, target)| target == keyword_target).map_or("nobody", |(name, _)| name),
-            ),
+            keyword_target => {
+                let entry = KEYWORD_TARGETS.iter().find(|(_, target)| target == keyword_target);
+                f.write_str(entry.map_or("nobody", |(keyword, _)| keyword))
+            }
         }
     }
 }
@@ -252,27 +260,20 @@ const KEYWORD_TARGETS: &[(&str, FaultTarget)] = &[
 
 /// Returns true for 1 to 64 ASCII letters, digits, `-` and `_`. Other characters could clash with the target syntax.
 pub(crate) fn is_valid_zone_name(zone: &str) -> bool {
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
-    (1..=64).contains(&zone.len()) && zone.bytes().all(is_plain)
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
+    (1..=64).contains(&zone.len()) && zone.bytes().all(is_allowed)
 }
 
 impl FromStr for FaultTarget {
     type Err = TextParseError;
     fn from_str(text: &str) -> Result<FaultTarget, TextParseError> {
         if text.contains('+') {
-            return Ok(FaultTarget::Many(text.split('+').map(str::parse).collect::<Result<_, _>>()?));
+            let targets = text.split('+').map(str::parse).collect::<Result<_, _>>()?;
+            return Ok(FaultTarget::Many(targets));
         }
         if let Some((_, target)) = KEYWORD_TARGETS.iter().find(|(name, _)| *name == text) {
             return Ok(target.clone());
         }
-        let invalid_target = || {
-            let names: Vec<&str> = KEYWORD_TARGETS.iter().map(|(name, _)| *name).collect();
-            let reason = format!(
-                "known are node-2, coordinator-1, leader-of:users/3, follower-of:users/3, majority-of:users/3, random(2), zone:a, {}, and sums of them such as node-1+node-3",
-                names.join(", ")
-            );
-            TextParseError::new("target", text, reason)
-        };
         match text.split_once(':') {
             Some(("leader-of", group)) => return Ok(FaultTarget::LeaderOf(group.parse()?)),
             Some(("follower-of", group)) => return Ok(FaultTarget::FollowerOf(group.parse()?)),
@@ -281,10 +282,20 @@ impl FromStr for FaultTarget {
             _ => {}
         }
         if let Some(count) = text.strip_prefix("random(").and_then(|rest| rest.strip_suffix(')')) {
-            return count.parse().map(FaultTarget::Random).map_err(|_| invalid_target());
+            return count.parse().map(FaultTarget::Random).map_err(|_| invalid_target(text));
         }
-        text.parse().map(FaultTarget::Member).map_err(|_| invalid_target())
+        text.parse().map(FaultTarget::Member).map_err(|_| invalid_target(text))
     }
+}
+
+/// Returns the error for text that is not a target. It lists the valid forms.
+fn invalid_target(text: &str) -> TextParseError {
+    let keywords: Vec<&str> = KEYWORD_TARGETS.iter().map(|(keyword, _)| *keyword).collect();
+    let reason = format!(
+        "known are node-2, coordinator-1, leader-of:users/3, follower-of:users/3, majority-of:users/3, random(2), zone:a, {}, and sums of them such as node-1+node-3",
+        keywords.join(", ")
+    );
+    TextParseError::new("target", text, reason)
 }
 
 as_text!(FaultTarget);
@@ -293,31 +304,31 @@ as_text!(FaultTarget);
 mod tests {
     use super::*;
 
-    fn actor(member: MemberName, zone: &str, is_up: bool, leads: &[GroupName]) -> MemberRole {
+    fn member_role(member: MemberName, zone: &str, is_up: bool, leads: &[GroupName]) -> MemberRole {
         let holds = [GroupName::Users(0)].into();
         MemberRole { member, zone: zone.to_owned(), is_up, leads: leads.iter().copied().collect(), holds }
     }
 
-    fn scene() -> ClusterRoles {
+    fn cluster_roles() -> ClusterRoles {
         let actors = vec![
-            actor(MemberName::node(1), "a", true, &[GroupName::Users(0)]),
-            actor(MemberName::node(2), "a", true, &[GroupName::Items(0), GroupName::Items(1)]),
-            actor(MemberName::node(3), "b", false, &[]),
-            actor(MemberName::coordinator(1), "a", true, &[]),
-            actor(MemberName::coordinator(2), "b", true, &[GroupName::Metadata]),
-            actor(MemberName::coordinator(3), "b", true, &[]),
+            member_role(MemberName::node(1), "a", true, &[GroupName::Users(0)]),
+            member_role(MemberName::node(2), "a", true, &[GroupName::Items(0), GroupName::Items(1)]),
+            member_role(MemberName::node(3), "b", false, &[]),
+            member_role(MemberName::coordinator(1), "a", true, &[]),
+            member_role(MemberName::coordinator(2), "b", true, &[GroupName::Metadata]),
+            member_role(MemberName::coordinator(3), "b", true, &[]),
         ];
         ClusterRoles { actors, moving: Some((Some(MemberName::node(1)), None)), driver: Some(MemberName::node(2)) }
     }
 
-    fn who(target: &str) -> Vec<String> {
+    fn resolve_to_names(target: &str) -> Vec<String> {
         let target: FaultTarget = target.parse().unwrap();
-        target.resolve(&scene(), 7).iter().map(MemberName::to_string).collect()
+        target.resolve(&cluster_roles(), 7).iter().map(MemberName::to_string).collect()
     }
 
     #[test]
     fn targets_resolve_against_the_current_roles() {
-        let wanted: [(&str, &[&str]); 19] = [
+        let cases: [(&str, &[&str]); 19] = [
             ("node-2", &["node-2"]),
             ("node-9", &[]),
             ("leader-of-most-shards", &["node-2"]),
@@ -338,15 +349,15 @@ mod tests {
             ("nobody", &[]),
             ("random(5)", &["node-1", "node-2"]),
         ];
-        for (target, members) in wanted {
-            assert_eq!(who(target), members, "{target}");
+        for (target, members) in cases {
+            assert_eq!(resolve_to_names(target), members, "{target}");
         }
     }
 
     #[test]
-    fn a_draw_is_the_same_for_a_seed_and_not_for_all() {
-        let drawn = |seed| FaultTarget::Random(1).resolve(&scene(), seed);
-        assert!((0..20).all(|seed| drawn(seed) == drawn(seed) && drawn(seed).len() == 1));
-        assert!((0..20).any(|seed| drawn(seed) != drawn(0)));
+    fn a_random_target_is_determined_by_the_seed() {
+        let sample = |seed| FaultTarget::Random(1).resolve(&cluster_roles(), seed);
+        assert!((0..20).all(|seed| sample(seed) == sample(seed) && sample(seed).len() == 1));
+        assert!((0..20).any(|seed| sample(seed) != sample(0)));
     }
 }

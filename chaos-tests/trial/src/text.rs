@@ -18,8 +18,8 @@ pub struct TextParseError {
 
 impl TextParseError {
     /// Creates an error for the input `text`, of which it retains the first 120 characters.
-    pub fn new(what: &'static str, text: &str, why: impl Into<String>) -> TextParseError {
-        TextParseError { subject: what, text: text.chars().take(120).collect(), reason: why.into() }
+    pub fn new(subject: &'static str, text: &str, reason: impl Into<String>) -> TextParseError {
+        TextParseError { subject, text: text.chars().take(120).collect(), reason: reason.into() }
     }
 }
 
@@ -32,18 +32,18 @@ pub(crate) struct WordParser<'a> {
 }
 
 impl<'a> WordParser<'a> {
-    pub(crate) fn new(what: &'static str, line: &'a str) -> WordParser<'a> {
-        WordParser { subject: what, line, words: line.split_ascii_whitespace().peekable() }
+    pub(crate) fn new(subject: &'static str, line: &'a str) -> WordParser<'a> {
+        WordParser { subject, line, words: line.split_ascii_whitespace().peekable() }
     }
 
     pub(crate) fn fail<T>(&self, reason: impl Into<String>) -> Result<T, TextParseError> {
         Err(TextParseError::new(self.subject, self.line, reason))
     }
 
-    pub(crate) fn next_word(&mut self, wanted: &str) -> Result<&'a str, TextParseError> {
+    pub(crate) fn next_word(&mut self, expected: &str) -> Result<&'a str, TextParseError> {
         match self.words.next() {
             Some(word) => Ok(word),
-            None => self.fail(format!("{wanted} is missing at the end")),
+            None => self.fail(format!("{expected} is missing at the end")),
         }
     }
 
@@ -57,8 +57,8 @@ impl<'a> WordParser<'a> {
         if word == literal { Ok(()) } else { self.fail(format!("`{literal}` was expected where `{word}` stands")) }
     }
 
-    pub(crate) fn parse_next<T: FromStr<Err = TextParseError>>(&mut self, wanted: &str) -> Result<T, TextParseError> {
-        self.next_word(wanted)?.parse()
+    pub(crate) fn parse_next<T: FromStr<Err = TextParseError>>(&mut self, expected: &str) -> Result<T, TextParseError> {
+        self.next_word(expected)?.parse()
     }
 
     pub(crate) fn target(&mut self) -> Result<FaultTarget, TextParseError> {
@@ -89,12 +89,11 @@ impl<'a> WordParser<'a> {
     /// Parses a duration in `ms` or `s`, and returns it in milliseconds.
     pub(crate) fn duration_ms(&mut self) -> Result<u64, TextParseError> {
         let word = self.next_word("a length of time")?;
-        let number = |digits: &str, factor: u64| digits.parse::<u64>().ok()?.checked_mul(factor);
-        let ms = match word.strip_suffix("ms") {
-            Some(digits) => number(digits, 1),
-            None => word.strip_suffix('s').and_then(|digits| number(digits, 1_000)),
+        let duration_ms = match word.strip_suffix("ms") {
+            Some(digits) => digits.parse().ok(),
+            None => word.strip_suffix('s').and_then(parse_seconds_as_ms),
         };
-        match ms {
+        match duration_ms {
             Some(ms) => Ok(ms),
             None => self.fail(format!("`{word}` is not a length of time, such as 250ms or 5s")),
         }
@@ -118,17 +117,23 @@ impl<'a> WordParser<'a> {
     }
 }
 
+/// Parses a whole number of seconds into milliseconds. Returns `None` if it is invalid or overflows.
+fn parse_seconds_as_ms(digits: &str) -> Option<u64> {
+    let seconds: u64 = digits.parse().ok()?;
+    seconds.checked_mul(1_000)
+}
+
 /// Implements serde's traits for a type through its `Display` and `FromStr` implementations.
 macro_rules! as_text {
     ($($name:ty),+) => {$(
         impl serde::Serialize for $name {
-            fn serialize<S: serde::Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-                to.collect_str(self)
+            fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+                serializer.collect_str(self)
             }
         }
         impl<'de> serde::Deserialize<'de> for $name {
-            fn deserialize<D: serde::Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-                <String as serde::Deserialize>::deserialize(from)?.parse().map_err(serde::de::Error::custom)
+            fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+                <String as serde::Deserialize>::deserialize(deserializer)?.parse().map_err(serde::de::Error::custom)
             }
         }
     )+};
@@ -138,7 +143,7 @@ pub(crate) use as_text;
 /// Declares a fieldless enum whose variants each have a name, and derives `ALL`, `name()`, `Display`, `FromStr` and
 /// serialization as text.
 macro_rules! named {
-    ($(#[$doc:meta])* $what:literal $name:ident { $($(#[$variant_doc:meta])* $variant:ident = $text:literal),+ $(,)? }) => {
+    ($(#[$doc:meta])* $subject:literal $name:ident { $($(#[$variant_doc:meta])* $variant:ident = $text:literal),+ $(,)? }) => {
         $(#[$doc])*
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         pub enum $name { $($(#[$variant_doc])* $variant),+ }
@@ -154,8 +159,8 @@ macro_rules! named {
         }
 
         impl std::fmt::Display for $name {
-            fn fmt(&self, to: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-                to.write_str(self.name())
+            fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+                f.write_str(self.name())
             }
         }
 
@@ -165,9 +170,9 @@ macro_rules! named {
                 match text {
                     $($text => Ok($name::$variant),)+
                     _ => {
-                        let names: Vec<&str> = $name::ALL.iter().map(|one| one.name()).collect();
-                        let why = format!("known are {}", names.join(", "));
-                        Err($crate::text::TextParseError::new($what, text, why))
+                        let names: Vec<&str> = $name::ALL.iter().map(|variant| variant.name()).collect();
+                        let reason = format!("known are {}", names.join(", "));
+                        Err($crate::text::TextParseError::new($subject, text, reason))
                     }
                 }
             }

@@ -274,7 +274,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     #[test]
-    fn a_seed_gives_the_same_calls_and_every_kind_of_them() {
+    fn a_seed_determines_the_calls_and_they_cover_every_kind() {
         let workload = Workload { erase_percent: 1, delete_percent: 1, schema_percent: 1, ..Workload::default() };
         let calls = |seed| -> Vec<ClientCall> {
             (0..3_000)
@@ -284,8 +284,10 @@ mod tests {
         assert_eq!(calls(5), calls(5));
         assert_ne!(calls(5), calls(6));
         let mut kinds: BTreeMap<&str, usize> = BTreeMap::new();
-        calls(5).iter().for_each(|call| *kinds.entry(call.name()).or_default() += 1);
-        let wanted = [
+        for call in calls(5) {
+            *kinds.entry(call.name()).or_default() += 1;
+        }
+        let expected_kinds = [
             "event",
             "set_consent",
             "set_blocks",
@@ -306,7 +308,7 @@ mod tests {
             "similar",
             "popular",
         ];
-        assert!(wanted.iter().all(|kind| kinds.get(kind).is_some_and(|count| *count > 5)), "{kinds:?}");
+        assert!(expected_kinds.iter().all(|kind| kinds.get(kind).is_some_and(|count| *count > 5)), "{kinds:?}");
         assert!((2_300..2_700).contains(&kinds["event"]), "82 of 100 writes: {kinds:?}");
     }
 
@@ -326,8 +328,8 @@ mod tests {
 
     #[test]
     fn shares_above_100_percent_are_rejected() {
-        let problems = Workload { consent_percent: 60, blocks_percent: 60, ..Workload::default() };
-        assert_eq!(problems.validate().unwrap_err().0, "consent_percent");
+        let invalid = Workload { consent_percent: 60, blocks_percent: 60, ..Workload::default() };
+        assert_eq!(invalid.validate().unwrap_err().0, "consent_percent");
         assert_eq!(Workload { reads_per_s: f64::NAN, ..Workload::default() }.validate().unwrap_err().0, "reads_per_s");
         assert!(Workload::default().validate().is_ok());
     }

@@ -95,10 +95,10 @@ pub(super) fn check(history: &History) -> CheckVerdict {
     for operation in &history.operations {
         let user = operation.call.user().unwrap_or_default();
         match operation.response() {
-            Some(CallResponse::Listing(listing)) => {
-                checker.check_personalization(operation, user, listing, &mut violations);
-                checker.check_blocks(operation, user, listing, &mut violations);
-                for item in &listing.items {
+            Some(CallResponse::Listing(recommendation)) => {
+                checker.check_personalization(operation, user, recommendation, &mut violations);
+                checker.check_blocks(operation, user, recommendation, &mut violations);
+                for item in &recommendation.items {
                     checker.check_removed_item(operation, &item.id, true, &mut violations);
                 }
             }
@@ -224,7 +224,7 @@ mod tests {
         check(&builder.history)
     }
 
-    fn personal() -> RecordedRecommendation {
+    fn personalized() -> RecordedRecommendation {
         recorded_recommendation(RecordedItemSource::Model, &["i1", "i2"])
     }
 
@@ -243,50 +243,44 @@ mod tests {
         });
         assert!(verdict.is_pass(), "{verdict}");
         assert!(matches!(
-            check_history(|builder| discard(builder.recommendation((6, 9), "u1", personal()))),
+            check_history(|builder| discard(builder.recommendation((6, 9), "u1", personalized()))),
             CheckVerdict::NotApplicable { .. }
         ));
     }
 
     #[test]
-    fn a_personal_answer_after_an_acked_opt_out_fails_on_any_gateway() {
+    fn a_personalized_response_after_an_acked_opt_out_fails_on_any_gateway() {
         let verdict = check_history(|builder| {
-            discard(builder.done((0, 5), consent(false)).with_client(2, 3).recommendation((6, 9), "u1", personal()))
+            builder.done((0, 5), consent(false)).with_client(2, 3).recommendation((6, 9), "u1", personalized());
         });
         assert_eq!(violation_kinds(&verdict), ["personal after opt-out"]);
     }
 
     #[test]
     fn personalization_is_allowed_during_an_opt_out_or_after_a_possible_opt_in() {
-        let free: [fn(&mut HistoryBuilder); 4] = [
-            |builder| discard(builder.done((0, 5), consent(false)).recommendation((4, 9), "u1", personal())),
-            |builder| discard(builder.unknown((0, 5), consent(false)).recommendation((6, 9), "u1", personal())),
+        let allowed_cases: [fn(&mut HistoryBuilder); 4] = [
+            |builder| discard(builder.done((0, 5), consent(false)).recommendation((4, 9), "u1", personalized())),
+            |builder| discard(builder.unknown((0, 5), consent(false)).recommendation((6, 9), "u1", personalized())),
             |builder| {
-                discard(builder.done((0, 5), consent(false)).unknown((6, 9), consent(true)).recommendation(
-                    (10, 11),
-                    "u1",
-                    personal(),
-                ))
+                builder.done((0, 5), consent(false));
+                builder.unknown((6, 9), consent(true));
+                builder.recommendation((10, 11), "u1", personalized());
             },
             |builder| {
-                discard(builder.done((0, 5), consent(false)).done((3, 9), consent(true)).recommendation(
-                    (10, 11),
-                    "u1",
-                    personal(),
-                ))
+                builder.done((0, 5), consent(false));
+                builder.done((3, 9), consent(true));
+                builder.recommendation((10, 11), "u1", personalized());
             },
         ];
-        for tell in free {
-            assert!(!check_history(tell).is_fail(), "{}", check_history(tell));
+        for build in allowed_cases {
+            assert!(!check_history(build).is_fail(), "{}", check_history(build));
         }
-        let refused: fn(&mut HistoryBuilder) = |builder| {
-            discard(builder.done((0, 5), consent(false)).rejected((6, 9), consent(true)).recommendation(
-                (10, 11),
-                "u1",
-                personal(),
-            ))
+        let rejected_opt_in: fn(&mut HistoryBuilder) = |builder| {
+            builder.done((0, 5), consent(false));
+            builder.rejected((6, 9), consent(true));
+            builder.recommendation((10, 11), "u1", personalized());
         };
-        assert_eq!(violation_kinds(&check_history(refused)), ["personal after opt-out"]);
+        assert_eq!(violation_kinds(&check_history(rejected_opt_in)), ["personal after opt-out"]);
     }
 
     #[test]
@@ -294,14 +288,11 @@ mod tests {
         let block = |builder: &mut HistoryBuilder| discard(builder.done((0, 5), blocks(&["i1"])));
         let shown = check_history(|builder| {
             block(builder);
-            builder.with_client(2, 2).recommendation(
-                (6, 9),
-                "u1",
-                recorded_recommendation(RecordedItemSource::Popular, &["i1", "i2"]),
-            );
+            builder.with_client(2, 2);
+            builder.recommendation((6, 9), "u1", recorded_recommendation(RecordedItemSource::Popular, &["i1", "i2"]));
         });
         assert_eq!(violation_kinds(&shown), ["blocked item shown"]);
-        let unread = check_history(|builder| {
+        let degraded_response = check_history(|builder| {
             block(builder);
             builder.recommendation(
                 (6, 9),
@@ -313,74 +304,65 @@ mod tests {
                 ),
             );
         });
-        assert_eq!(violation_kinds(&unread), ["blocked item shown"]);
+        assert_eq!(violation_kinds(&degraded_response), ["blocked item shown"]);
         let unblocked = check_history(|builder| {
             block(builder);
-            builder.unknown((6, 7), blocks(&[])).recommendation((8, 9), "u1", personal());
+            builder.unknown((6, 7), blocks(&[])).recommendation((8, 9), "u1", personalized());
         });
         assert!(!unblocked.is_fail(), "{unblocked}");
-        let other = check_history(|builder| {
+        let blocked_by_both = check_history(|builder| {
             block(builder);
-            builder.unknown((6, 7), blocks(&["i1", "i2"])).recommendation((8, 9), "u1", personal());
+            builder.unknown((6, 7), blocks(&["i1", "i2"])).recommendation((8, 9), "u1", personalized());
         });
-        assert_eq!(violation_kinds(&other), ["blocked item shown"], "both lists have it");
+        assert_eq!(violation_kinds(&blocked_by_both), ["blocked item shown"], "both lists have it");
     }
 
     #[test]
-    fn a_taken_down_item_fails_until_it_may_be_shown_again() {
-        let down =
+    fn showing_a_taken_down_item_fails_until_it_may_have_been_restored() {
+        let take_down =
             |builder: &mut HistoryBuilder| discard(builder.done((0, 5), item(|item| ClientCall::TakeDown { item })));
         let shown = check_history(|builder| {
-            down(builder);
-            builder.with_client(2, 2).recommendation(
-                (6, 9),
-                "u2",
-                recorded_recommendation(RecordedItemSource::Popular, &["i1"]),
-            );
+            take_down(builder);
+            builder.with_client(2, 2);
+            builder.recommendation((6, 9), "u2", recorded_recommendation(RecordedItemSource::Popular, &["i1"]));
         });
         assert_eq!(violation_kinds(&shown), ["taken-down item shown"]);
         let read = check_history(|builder| {
-            down(builder);
-            let seen = CallResponse::Item { title: String::new(), is_taken_down: false, events: 0 };
-            builder.call((6, 9), item(|item| ClientCall::ReadItem { item }), CallOutcome::Ok(seen));
+            take_down(builder);
+            let response = CallResponse::Item { title: String::new(), is_taken_down: false, events: 0 };
+            builder.call((6, 9), item(|item| ClientCall::ReadItem { item }), CallOutcome::Ok(response));
         });
         assert_eq!(violation_kinds(&read), ["taken-down item shown"]);
-        let after = |back: fn(String) -> ClientCall| {
+        let verdict_after = |make_call: fn(String) -> ClientCall| {
             check_history(|builder| {
-                down(builder);
-                builder.unknown((6, 7), item(back)).recommendation(
-                    (8, 9),
-                    "u2",
-                    recorded_recommendation(RecordedItemSource::Popular, &["i1"]),
-                );
+                take_down(builder);
+                builder.unknown((6, 7), item(make_call));
+                builder.recommendation((8, 9), "u2", recorded_recommendation(RecordedItemSource::Popular, &["i1"]));
             })
         };
-        assert!(!after(|item| ClientCall::Restore { item }).is_fail());
+        assert!(!verdict_after(|item| ClientCall::Restore { item }).is_fail());
         assert_eq!(
-            violation_kinds(&after(|item| ClientCall::DeleteItem { item })),
+            violation_kinds(&verdict_after(|item| ClientCall::DeleteItem { item })),
             ["taken-down item shown"],
             "a deletion lifts nothing"
         );
     }
 
     #[test]
-    fn a_deleted_item_fails_until_somebody_puts_it_again() {
+    fn showing_a_deleted_item_fails_until_it_is_put_again() {
         let delete =
             |builder: &mut HistoryBuilder| discard(builder.done((0, 5), item(|item| ClientCall::DeleteItem { item })));
-        let late = check_history(|builder| {
+        let after_event = check_history(|builder| {
             delete(builder);
             builder.call((6, 7), event("a"), CallOutcome::Ok(CallResponse::Done {}));
-            builder.with_client(2, 2).recommendation(
-                (8, 9),
-                "u2",
-                recorded_recommendation(RecordedItemSource::Popular, &["i1"]),
-            );
+            builder.with_client(2, 2);
+            builder.recommendation((8, 9), "u2", recorded_recommendation(RecordedItemSource::Popular, &["i1"]));
         });
-        assert_eq!(violation_kinds(&late), ["deleted item shown"], "an event does not bring it back");
+        assert_eq!(violation_kinds(&after_event), ["deleted item shown"], "an event does not bring it back");
         let read = check_history(|builder| {
             delete(builder);
-            let seen = CallResponse::Item { title: String::new(), is_taken_down: true, events: 0 };
-            builder.call((6, 9), item(|item| ClientCall::ReadItem { item }), CallOutcome::Ok(seen));
+            let response = CallResponse::Item { title: String::new(), is_taken_down: true, events: 0 };
+            builder.call((6, 9), item(|item| ClientCall::ReadItem { item }), CallOutcome::Ok(response));
         });
         assert_eq!(violation_kinds(&read), ["deleted item shown"]);
         let put = check_history(|builder| {
@@ -395,13 +377,13 @@ mod tests {
     fn an_opt_out_outlives_the_erasure() {
         let verdict = check_history(|builder| {
             builder.done((0, 1), consent(false)).done((2, 3), ClientCall::EraseUser { user: "u1".to_owned() });
-            builder.unknown((4, 5), event("b")).recommendation((6, 7), "u1", personal());
+            builder.unknown((4, 5), event("b")).recommendation((6, 7), "u1", personalized());
         });
         assert_eq!(violation_kinds(&verdict), ["personal after opt-out"]);
     }
 
     #[test]
-    fn an_item_that_was_not_there_was_not_taken_down() {
+    fn taking_down_a_missing_item_has_no_effect() {
         let verdict = check_history(|builder| {
             builder.call((0, 5), item(|item| ClientCall::TakeDown { item }), CallOutcome::Ok(CallResponse::Absent {}));
             builder.recommendation((6, 9), "u2", recorded_recommendation(RecordedItemSource::Popular, &["i1"]));
@@ -414,12 +396,12 @@ mod tests {
         let erase = || ClientCall::EraseUser { user: "u1".to_owned() };
         let erased = check_history(|builder| {
             builder.event((0, 2), "a", RecordedEventOutcome::Accepted, "").done((5, 6), erase());
-            builder.recommendation((7, 8), "u1", personal());
+            builder.recommendation((7, 8), "u1", personalized());
         });
         assert_eq!(violation_kinds(&erased), ["personal after erasure"]);
-        let again = check_history(|builder| {
-            builder.done((5, 6), erase()).unknown((6, 7), event("b")).recommendation((8, 9), "u1", personal());
+        let after_new_event = check_history(|builder| {
+            builder.done((5, 6), erase()).unknown((6, 7), event("b")).recommendation((8, 9), "u1", personalized());
         });
-        assert!(!again.is_fail(), "{again}");
+        assert!(!after_new_event.is_fail(), "{after_new_event}");
     }
 }

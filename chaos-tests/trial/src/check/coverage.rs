@@ -18,7 +18,9 @@ pub fn observation_counts(history: &History) -> BTreeMap<ObservationKind, u64> {
     let healed_us = history.phase_start_us(RunPhase::Converge).unwrap_or(u64::MAX);
     let mut versions = BTreeSet::new();
     for operation in &history.operations {
-        classify_operation(operation, healed_us).into_iter().for_each(|kind| add(kind, 1));
+        for kind in classify_operation(operation, healed_us) {
+            add(kind, 1);
+        }
         versions.extend(
             operation.recommendation().and_then(|recommendation| recommendation.version).filter(|version| *version > 0),
         );
@@ -61,15 +63,15 @@ fn classify_operation(operation: &ClientOperation, healed_us: u64) -> Vec<Observ
         (_, CallResponse::Event { outcome: RecordedEventOutcome::Erased, .. }) => vec![ObservationKind::LateEvents],
         (_, CallResponse::Event { outcome: RecordedEventOutcome::NotCollected, .. }) => Vec::new(),
         (_, CallResponse::Event { outcome, .. }) => {
-            let repeat = (*outcome == RecordedEventOutcome::Duplicate).then_some(ObservationKind::Duplicates);
+            let duplicate = (*outcome == RecordedEventOutcome::Duplicate).then_some(ObservationKind::Duplicates);
             let fresh = (operation.called_us >= healed_us).then_some(ObservationKind::FreshWrites);
-            [Some(ObservationKind::EventsAcked), repeat, fresh].into_iter().flatten().collect()
+            [Some(ObservationKind::EventsAcked), duplicate, fresh].into_iter().flatten().collect()
         }
-        (_, CallResponse::Listing(listing)) => {
-            let personal = listing.is_personalized().then_some(ObservationKind::PersonalizedResponses);
-            let degraded = (!listing.has_full_coverage()).then_some(ObservationKind::DegradedResponses);
-            let oracle = listing.oracle.is_some().then_some(ObservationKind::OracleResponses);
-            [Some(ObservationKind::Queries), personal, degraded, oracle].into_iter().flatten().collect()
+        (_, CallResponse::Listing(recommendation)) => {
+            let personalized = recommendation.is_personalized().then_some(ObservationKind::PersonalizedResponses);
+            let degraded = (!recommendation.has_full_coverage()).then_some(ObservationKind::DegradedResponses);
+            let oracle = recommendation.oracle.is_some().then_some(ObservationKind::OracleResponses);
+            [Some(ObservationKind::Queries), personalized, degraded, oracle].into_iter().flatten().collect()
         }
         _ => Vec::new(),
     }
@@ -80,9 +82,7 @@ fn classify_identity_operation(operation: &IdentityOperation) -> Option<(Observa
         (IdentityCall::Merge { .. }, IdentityOutcome::Done {}) => Some((ObservationKind::Merges, 1)),
         (IdentityCall::Merge { .. }, IdentityOutcome::Conflict { .. }) => Some((ObservationKind::RejectedMerges, 1)),
         (IdentityCall::Merge { .. }, IdentityOutcome::Unknown { .. }) => Some((ObservationKind::InterruptedMerges, 1)),
-        (_, IdentityOutcome::StoredAnswers(answers)) => {
-            Some((ObservationKind::StoredRecommendations, answers.len() as u64))
-        }
+        (_, IdentityOutcome::StoredAnswers(ids)) => Some((ObservationKind::StoredRecommendations, ids.len() as u64)),
         _ => None,
     }
 }
@@ -90,26 +90,30 @@ fn classify_identity_operation(operation: &IdentityOperation) -> Option<(Observa
 fn count_backend_observations(history: &History) -> Vec<(ObservationKind, u64)> {
     let mut terms: BTreeMap<GroupName, BTreeSet<u64>> = BTreeMap::new();
     let mut memberships = BTreeSet::new();
-    let mut found = Vec::new();
+    let mut counts = Vec::new();
     for observation in &history.observations {
         match &observation.what {
-            Observation::Seen { what, count } => found.push((*what, *count)),
-            Observation::Leader { group, term, .. } => drop(terms.entry(*group).or_default().insert(*term)),
-            Observation::Membership { group, index, .. } => drop(memberships.insert((*group, *index))),
-            Observation::Move { is_over: true, .. } => found.push((ObservationKind::Moves, 1)),
-            Observation::Digest { .. } => found.push((ObservationKind::Digests, 1)),
-            Observation::IdentityOperation { operation } => found.extend(classify_identity_operation(operation)),
+            Observation::Seen { what, count } => counts.push((*what, *count)),
+            Observation::Leader { group, term, .. } => {
+                terms.entry(*group).or_default().insert(*term);
+            }
+            Observation::Membership { group, index, .. } => {
+                memberships.insert((*group, *index));
+            }
+            Observation::Move { is_over: true, .. } => counts.push((ObservationKind::Moves, 1)),
+            Observation::Digest { .. } => counts.push((ObservationKind::Digests, 1)),
+            Observation::IdentityOperation { operation } => counts.extend(classify_identity_operation(operation)),
             Observation::UserSnapshot { snapshot } if history.phase_at(snapshot.started_us) != RunPhase::Audit => {
-                found.push((ObservationKind::SnapshotsUnderLoad, 1));
+                counts.push((ObservationKind::SnapshotsUnderLoad, 1));
             }
             _ => {}
         }
     }
     // A group's first membership and first leader come from its bootstrap, so they are not counted.
     let groups: BTreeSet<GroupName> = memberships.iter().map(|(group, _)| *group).collect();
-    found.push((ObservationKind::MembershipChanges, (memberships.len() - groups.len()) as u64));
-    found.push((ObservationKind::Elections, terms.values().map(|terms| terms.len() as u64 - 1).sum()));
-    found
+    counts.push((ObservationKind::MembershipChanges, (memberships.len() - groups.len()) as u64));
+    counts.push((ObservationKind::Elections, terms.values().map(|terms| terms.len() as u64 - 1).sum()));
+    counts
 }
 
 pub(super) fn check(history: &History, expect: &Expectations) -> CheckVerdict {
@@ -144,33 +148,26 @@ mod tests {
     use crate::history::RecordedItemSource;
     use crate::names::MemberName;
 
-    fn story() -> HistoryBuilder {
-        let mut story = HistoryBuilder::new();
-        story.event((0, 5), "a", RecordedEventOutcome::Accepted, "users/0@1").event(
-            (6, 9),
-            "a",
-            RecordedEventOutcome::Duplicate,
-            "",
-        );
-        story.done((10, 11), consent(false)).unknown((12, 13), consent(true)).rejected((12, 13), consent(true));
-        story.recommendation((14, 15), "u1", recorded_recommendation(RecordedItemSource::Model, &["i1"])).fault(
-            3,
-            "kill node-1",
-            &[MemberName::node(1)],
-        );
+    fn sample_history() -> HistoryBuilder {
+        let mut builder = HistoryBuilder::new();
+        builder.event((0, 5), "a", RecordedEventOutcome::Accepted, "users/0@1");
+        builder.event((6, 9), "a", RecordedEventOutcome::Duplicate, "");
+        builder.done((10, 11), consent(false)).unknown((12, 13), consent(true)).rejected((12, 13), consent(true));
+        builder.recommendation((14, 15), "u1", recorded_recommendation(RecordedItemSource::Model, &["i1"]));
+        builder.fault(3, "kill node-1", &[MemberName::node(1)]);
         let leader = |term| Observation::Leader { group: GroupName::Users(0), term, member: MemberName::node(1) };
-        story
+        builder
             .observe(1, leader(1))
             .observe(7, leader(2))
             .observe(8, leader(2))
             .observe(8, Observation::Seen { what: ObservationKind::Truncations, count: 2 });
-        story
+        builder
     }
 
     #[test]
     fn observations_are_counted_from_the_history() {
-        let sights = observation_counts(&story().history);
-        let wanted = [
+        let counts = observation_counts(&sample_history().history);
+        let expected_counts = [
             (ObservationKind::EventsAcked, 2),
             (ObservationKind::Duplicates, 1),
             (ObservationKind::OptOuts, 1),
@@ -183,22 +180,25 @@ mod tests {
             (ObservationKind::Elections, 1),
             (ObservationKind::Truncations, 2),
         ];
-        for (sight, count) in wanted {
-            assert_eq!(sights.get(&sight), Some(&count), "{sight}");
+        for (kind, count) in expected_counts {
+            assert_eq!(counts.get(&kind), Some(&count), "{kind}");
         }
     }
 
     #[test]
     fn a_run_without_the_required_observations_is_vacuous() {
-        let wants = |sights: &[(ObservationKind, u64)], faults: &[(FaultKind, u64)]| Expectations {
-            sights: sights.iter().copied().collect(),
+        let requiring = |observations: &[(ObservationKind, u64)], faults: &[(FaultKind, u64)]| Expectations {
+            sights: observations.iter().copied().collect(),
             faults: faults.iter().copied().collect(),
             ..Expectations::default()
         };
-        let judged = |expect: &Expectations| check(&story().history, expect);
-        assert!(judged(&wants(&[(ObservationKind::Elections, 1)], &[(FaultKind::Kill, 1)])).is_pass());
-        assert_eq!(violation_kinds(&judged(&wants(&[(ObservationKind::SnapshotInstalls, 1)], &[]))), ["vacuous"]);
-        assert_eq!(violation_kinds(&judged(&wants(&[], &[(FaultKind::Pause, 1)]))), ["vacuous"]);
+        let verdict_for = |expect: &Expectations| check(&sample_history().history, expect);
+        assert!(verdict_for(&requiring(&[(ObservationKind::Elections, 1)], &[(FaultKind::Kill, 1)])).is_pass());
+        assert_eq!(
+            violation_kinds(&verdict_for(&requiring(&[(ObservationKind::SnapshotInstalls, 1)], &[]))),
+            ["vacuous"]
+        );
+        assert_eq!(violation_kinds(&verdict_for(&requiring(&[], &[(FaultKind::Pause, 1)]))), ["vacuous"]);
         assert_eq!(
             violation_kinds(&check(&HistoryBuilder::new().history, &Expectations::default())),
             ["vacuous"],

@@ -280,25 +280,25 @@ mod tests {
 
     #[test]
     fn every_kind_of_violation_is_found() {
-        let acked =
+        let lost =
             |builder: &mut HistoryBuilder| discard(builder.event((0, 5), "a", Accepted, "users/0@1").export(&[]));
-        assert_eq!(violation_kinds(&check_history(acked)), ["lost"]);
-        assert!(first_violation(&check_history(acked)).what.contains("users/0@1"));
-        let doubled = |builder: &mut HistoryBuilder| {
-            discard(builder.event((0, 5), "a", Accepted, "users/0@1").export(&["a", "a"]))
+        assert_eq!(violation_kinds(&check_history(lost)), ["lost"]);
+        assert!(first_violation(&check_history(lost)).what.contains("users/0@1"));
+        let duplicated = |builder: &mut HistoryBuilder| {
+            builder.event((0, 5), "a", Accepted, "users/0@1").export(&["a", "a"]);
         };
-        assert_eq!(violation_kinds(&check_history(doubled)), ["duplicated"]);
+        assert_eq!(violation_kinds(&check_history(duplicated)), ["duplicated"]);
         let phantom = |builder: &mut HistoryBuilder| discard(builder.unknown((0, 5), event("a")).export(&["x"]));
         assert_eq!(violation_kinds(&check_history(phantom)), ["phantom"]);
-        let refused = |builder: &mut HistoryBuilder| discard(builder.rejected((0, 5), event("a")).export(&["a"]));
-        assert_eq!(violation_kinds(&check_history(refused)), ["refused but kept"]);
-        let uncollected =
+        let rejected = |builder: &mut HistoryBuilder| discard(builder.rejected((0, 5), event("a")).export(&["a"]));
+        assert_eq!(violation_kinds(&check_history(rejected)), ["refused but kept"]);
+        let not_collected =
             |builder: &mut HistoryBuilder| discard(builder.event((0, 5), "a", NotCollected, "").export(&["a"]));
-        assert_eq!(violation_kinds(&check_history(uncollected)), ["refused but kept"]);
-        let twice = |builder: &mut HistoryBuilder| {
+        assert_eq!(violation_kinds(&check_history(not_collected)), ["refused but kept"]);
+        let accepted_twice = |builder: &mut HistoryBuilder| {
             builder.event((0, 5), "a", Accepted, "users/0@1").event((6, 9), "a", Accepted, "users/0@4").export(&["a"]);
         };
-        assert_eq!(violation_kinds(&check_history(twice)), ["accepted twice"]);
+        assert_eq!(violation_kinds(&check_history(accepted_twice)), ["accepted twice"]);
         let altered = |builder: &mut HistoryBuilder| {
             let exported =
                 Observation::Exported { event_id: "a".to_owned(), user: "u2".to_owned(), item: "i".to_owned() };
@@ -311,108 +311,106 @@ mod tests {
     }
 
     #[test]
-    fn an_erasure_explains_what_came_before_it_and_nothing_after() {
+    fn an_erasure_excuses_only_the_loss_of_earlier_events() {
         let erase = || ClientCall::EraseUser { user: "u1".to_owned() };
-        let gone = check_history(|builder| {
-            discard(builder.event((0, 5), "a", Accepted, "").done((6, 9), erase()).export(&[]))
+        let erased = check_history(|builder| {
+            builder.event((0, 5), "a", Accepted, "").done((6, 9), erase()).export(&[]);
         });
-        assert!(gone.is_pass(), "{gone}");
-        let kept = check_history(|builder| {
-            discard(builder.event((0, 5), "a", Accepted, "").done((6, 9), erase()).export(&["a"]))
+        assert!(erased.is_pass(), "{erased}");
+        let still_stored = check_history(|builder| {
+            builder.event((0, 5), "a", Accepted, "").done((6, 9), erase()).export(&["a"]);
         });
-        assert_eq!(violation_kinds(&kept), ["erased but kept"]);
-        let again = check_history(|builder| {
+        assert_eq!(violation_kinds(&still_stored), ["erased but kept"]);
+        let sent_after_erasure = check_history(|builder| {
             builder
                 .event((0, 5), "a", Accepted, "")
                 .done((6, 9), erase())
                 .event((10, 12), "b", Accepted, "")
                 .export(&[]);
         });
-        assert_eq!(violation_kinds(&again), ["lost"]);
-        let returned = |outcome| {
+        assert_eq!(violation_kinds(&sent_after_erasure), ["lost"]);
+        let resent_with = |outcome| {
             check_history(|builder| {
-                let kept: &[&str] = if outcome == Erased { &[] } else { &["a"] };
+                let exported: &[&str] = if outcome == Erased { &[] } else { &["a"] };
                 builder
                     .event((0, 5), "a", Accepted, "")
                     .done((6, 9), erase())
                     .event((10, 12), "a", outcome, "")
-                    .export(kept);
+                    .export(exported);
             })
         };
-        assert!(returned(Erased).is_pass());
-        assert_eq!(violation_kinds(&returned(Accepted)), ["came back"]);
-        let nobody = check_history(|builder| {
+        assert!(resent_with(Erased).is_pass());
+        assert_eq!(violation_kinds(&resent_with(Accepted)), ["came back"]);
+        let user_not_found = check_history(|builder| {
             builder
                 .event((0, 5), "a", Accepted, "")
                 .call((6, 9), erase(), CallOutcome::Ok(CallResponse::Absent {}))
                 .export(&[]);
         });
-        assert_eq!(violation_kinds(&nobody), ["lost"]);
-        let may_be = check_history(|builder| {
-            discard(builder.unknown((0, 3), erase()).event((5, 9), "a", Accepted, "").export(&[]))
+        assert_eq!(violation_kinds(&user_not_found), ["lost"]);
+        let possibly_erased = check_history(|builder| {
+            builder.unknown((0, 3), erase()).event((5, 9), "a", Accepted, "").export(&[]);
         });
-        assert!(may_be.is_pass(), "an unknown erasure may come later: {may_be}");
+        assert!(possibly_erased.is_pass(), "an unknown erasure may come later: {possibly_erased}");
     }
 
     #[test]
     fn a_deleted_event_stays_deleted_until_it_is_resent() {
-        let take_back = || ClientCall::TakeBack { event_id: "a".to_owned(), user: "u1".to_owned() };
-        let gone = check_history(|builder| {
-            discard(builder.event((0, 5), "a", Accepted, "").done((6, 9), take_back()).export(&[]))
+        let delete_event = || ClientCall::TakeBack { event_id: "a".to_owned(), user: "u1".to_owned() };
+        let deleted = check_history(|builder| {
+            builder.event((0, 5), "a", Accepted, "").done((6, 9), delete_event()).export(&[]);
         });
-        assert!(gone.is_pass(), "{gone}");
-        let kept = check_history(|builder| {
-            discard(builder.event((0, 5), "a", Accepted, "").done((6, 9), take_back()).export(&["a"]))
+        assert!(deleted.is_pass(), "{deleted}");
+        let still_stored = check_history(|builder| {
+            builder.event((0, 5), "a", Accepted, "").done((6, 9), delete_event()).export(&["a"]);
         });
-        assert_eq!(violation_kinds(&kept), ["taken back but kept"]);
-        let again = |exported: &[&str]| {
+        assert_eq!(violation_kinds(&still_stored), ["taken back but kept"]);
+        let resent = |exported: &[&str]| {
             check_history(|builder| {
-                builder.event((0, 5), "a", Accepted, "").done((6, 9), take_back()).event((10, 12), "a", Accepted, "");
-                discard(builder.export(exported));
+                builder.event((0, 5), "a", Accepted, "").done((6, 9), delete_event());
+                builder.event((10, 12), "a", Accepted, "");
+                builder.export(exported);
             })
         };
-        assert!(again(&["a"]).is_pass());
-        assert_eq!(violation_kinds(&again(&[])), ["lost"]);
-        let missed = check_history(|builder| {
-            builder.event((0, 5), "a", Accepted, "").call(
-                (6, 9),
-                take_back(),
-                CallOutcome::Ok(CallResponse::Absent {}),
-            );
-            discard(builder.export(&[]));
+        assert!(resent(&["a"]).is_pass());
+        assert_eq!(violation_kinds(&resent(&[])), ["lost"]);
+        let event_not_found = check_history(|builder| {
+            builder.event((0, 5), "a", Accepted, "");
+            builder.call((6, 9), delete_event(), CallOutcome::Ok(CallResponse::Absent {}));
+            builder.export(&[]);
         });
-        assert_eq!(violation_kinds(&missed), ["lost"]);
-        let other = check_history(|builder| {
-            builder.event((0, 5), "a", Accepted, "").event((0, 5), "b", Accepted, "").done((6, 9), take_back());
-            discard(builder.export(&[]));
+        assert_eq!(violation_kinds(&event_not_found), ["lost"]);
+        let other_event_missing = check_history(|builder| {
+            builder.event((0, 5), "a", Accepted, "").event((0, 5), "b", Accepted, "").done((6, 9), delete_event());
+            builder.export(&[]);
         });
-        assert_eq!(violation_kinds(&other), ["lost"], "of b");
+        assert_eq!(violation_kinds(&other_event_missing), ["lost"], "of b");
     }
 
     #[test]
     fn a_shard_recovery_excuses_only_earlier_acks_beyond_its_last_index() {
         let recovered = || Observation::Recovered { shard: crate::names::GroupName::Users(0), last: 1 };
-        for (times, place, lost) in [
+        for (times, position, expected) in [
             ((6, 9), "users/0@2", "pass (2 judged)"),
             ((6, 9), "users/0@1", "lost"),
             ((6, 9), "users/1@2", "lost"),
             ((11, 12), "users/0@2", "lost"),
         ] {
             let verdict = check_history(|builder| {
-                builder.event((0, 5), "a", Accepted, "users/0@1").event(times, "b", Accepted, place);
-                discard(builder.observe(10, recovered()).export(&["a"]));
+                builder.event((0, 5), "a", Accepted, "users/0@1").event(times, "b", Accepted, position);
+                builder.observe(10, recovered()).export(&["a"]);
             });
-            assert_eq!(violation_kinds(&verdict), [lost], "{place} {times:?}");
+            assert_eq!(violation_kinds(&verdict), [expected], "{position} {times:?}");
         }
     }
 
     #[test]
     fn the_verdict_is_unknown_without_a_complete_export() {
-        let none = check_history(|builder| discard(builder.event((0, 5), "a", Accepted, "")));
-        let half = check_history(|builder| {
-            discard(builder.event((0, 5), "a", Accepted, "").observe(9, Observation::ExportEnd { events: 1 }))
+        let no_export = check_history(|builder| discard(builder.event((0, 5), "a", Accepted, "")));
+        let partial_export = check_history(|builder| {
+            builder.event((0, 5), "a", Accepted, "").observe(9, Observation::ExportEnd { events: 1 });
         });
-        assert!(matches!((none, half), (CheckVerdict::Unknown { .. }, CheckVerdict::Unknown { .. })));
+        assert!(matches!((no_export, partial_export), (CheckVerdict::Unknown { .. }, CheckVerdict::Unknown { .. })));
         assert!(matches!(check_history(|_| {}), CheckVerdict::NotApplicable { .. }));
     }
 }

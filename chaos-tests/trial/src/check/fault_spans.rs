@@ -110,37 +110,38 @@ mod tests {
     use super::super::history_builder::{HistoryBuilder, discard};
     use super::*;
 
-    fn lasted(tell: impl FnOnce(&mut HistoryBuilder)) -> Vec<(u64, Option<u64>)> {
+    fn span_times(build: impl FnOnce(&mut HistoryBuilder)) -> Vec<(u64, Option<u64>)> {
         let mut builder = HistoryBuilder::new();
-        tell(&mut builder);
+        build(&mut builder);
         fault_spans(&builder.history).into_iter().map(|span| (span.from_us, span.until_us)).collect()
     }
 
     #[test]
     fn a_fault_lasts_until_it_is_undone_on_its_members() {
-        let one = [MemberName::node(1)];
-        let two = [MemberName::node(2)];
-        let both = |undo: &str, on: &[MemberName]| {
-            lasted(|builder| discard(builder.fault(3, "pause node-1", &one).fault(8, undo, on)))
+        let node_1 = [MemberName::node(1)];
+        let node_2 = [MemberName::node(2)];
+        let pause_then = |undo: &str, members: &[MemberName]| {
+            span_times(|builder| discard(builder.fault(3, "pause node-1", &node_1).fault(8, undo, members)))
         };
-        assert_eq!(both("continue node-1", &one), [(3, Some(8))]);
-        assert_eq!(both("continue node-2", &two), [(3, None)]);
-        assert_eq!(both("heal node-1 network", &one), [(3, None)]);
-        assert_eq!(both("heal node-1 process", &one), [(3, Some(8))]);
-        assert_eq!(both("heal all everything", &[]), [(3, Some(8))]);
+        assert_eq!(pause_then("continue node-1", &node_1), [(3, Some(8))]);
+        assert_eq!(pause_then("continue node-2", &node_2), [(3, None)]);
+        assert_eq!(pause_then("heal node-1 network", &node_1), [(3, None)]);
+        assert_eq!(pause_then("heal node-1 process", &node_1), [(3, Some(8))]);
+        assert_eq!(pause_then("heal all everything", &[]), [(3, Some(8))]);
     }
 
     #[test]
     fn a_restart_excuses_nothing_after_it_is_done() {
-        let one = [MemberName::node(1)];
-        let spans = lasted(|builder| discard(builder.fault(3, "kill node-1", &one).fault(8, "restart node-1", &one)));
+        let node_1 = [MemberName::node(1)];
+        let spans =
+            span_times(|builder| discard(builder.fault(3, "kill node-1", &node_1).fault(8, "restart node-1", &node_1)));
         assert_eq!(spans, [(3, Some(8)), (8, Some(8))]);
     }
 
     #[test]
     fn a_fault_that_is_never_undone_lasts_until_healing() {
-        let spans = lasted(|builder| {
-            discard(builder.fault(3, "delay node-1 5ms", &[MemberName::node(1)]).phase(50, RunPhase::Converge))
+        let spans = span_times(|builder| {
+            builder.fault(3, "delay node-1 5ms", &[MemberName::node(1)]).phase(50, RunPhase::Converge);
         });
         assert_eq!(spans, [(3, Some(50))]);
     }

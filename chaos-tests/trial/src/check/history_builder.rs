@@ -39,7 +39,8 @@ impl HistoryBuilder {
     }
 
     pub(crate) fn with_client(&mut self, client: u32, node: u32) -> &mut HistoryBuilder {
-        (self.client, self.gateway) = (client, MemberName::node(node));
+        self.client = client;
+        self.gateway = MemberName::node(node);
         self
     }
 
@@ -81,13 +82,13 @@ impl HistoryBuilder {
         &mut self,
         times: (u64, u64),
         user: &str,
-        listing: RecordedRecommendation,
+        recommendation: RecordedRecommendation,
     ) -> &mut HistoryBuilder {
-        self.call(times, recommend(user), CallOutcome::Ok(CallResponse::Listing(listing)))
+        self.call(times, recommend(user), CallOutcome::Ok(CallResponse::Listing(recommendation)))
     }
 
-    pub(crate) fn observe(&mut self, at_us: u64, what: Observation) -> &mut HistoryBuilder {
-        self.history.observe(at_us, what);
+    pub(crate) fn observe(&mut self, at_us: u64, observation: Observation) -> &mut HistoryBuilder {
+        self.history.observe(at_us, observation);
         self
     }
 
@@ -106,8 +107,8 @@ impl HistoryBuilder {
         self
     }
 
-    pub(crate) fn fault(&mut self, at_us: u64, fault: &str, on: &[MemberName]) -> &mut HistoryBuilder {
-        let applied = InjectionResult::injected(fault, on.iter().copied());
+    pub(crate) fn fault(&mut self, at_us: u64, fault: &str, members: &[MemberName]) -> &mut HistoryBuilder {
+        let applied = InjectionResult::injected(fault, members.iter().copied());
         let fault = fault.parse().unwrap();
         self.history.faults.push(FaultRecord { from_us: at_us, at_us, step: None, fault, is_end: false, applied });
         self
@@ -145,10 +146,13 @@ pub(crate) fn blocks(items: &[&str]) -> ClientCall {
 
 /// Returns a recommendation of version 1 with full coverage, whose items have descending scores.
 pub(crate) fn recorded_recommendation(source: RecordedItemSource, ids: &[&str]) -> RecordedRecommendation {
-    let scored =
-        |(place, id): (usize, &&str)| RecordedItem { id: (*id).to_owned(), score: 10.0 - place as f32, source };
+    let items = ids
+        .iter()
+        .enumerate()
+        .map(|(rank, id)| RecordedItem { id: (*id).to_owned(), score: 10.0 - rank as f32, source })
+        .collect();
     RecordedRecommendation {
-        items: ids.iter().enumerate().map(scored).collect(),
+        items,
         version: Some(1),
         coverage: Some(RecordedCoverage { asked: 2, answered: 2, items: 0, degraded: Vec::new() }),
         session: None,
@@ -159,20 +163,20 @@ pub(crate) fn recorded_recommendation(source: RecordedItemSource, ids: &[&str]) 
 /// Marks a recommendation as degraded by the given shard.
 pub(crate) fn degraded(
     recommendation: RecordedRecommendation,
-    what: RecordedDegradationKind,
+    kind: RecordedDegradationKind,
     shard: &str,
 ) -> RecordedRecommendation {
     let shard: GroupName = shard.parse().unwrap();
-    let answered = if what == RecordedDegradationKind::MissingShard { 1 } else { 2 };
+    let answered = if kind == RecordedDegradationKind::MissingShard { 1 } else { 2 };
     let coverage =
-        RecordedCoverage { asked: 2, answered, items: 0, degraded: vec![RecordedDegradation { what, shard }] };
+        RecordedCoverage { asked: 2, answered, items: 0, degraded: vec![RecordedDegradation { what: kind, shard }] };
     RecordedRecommendation { coverage: Some(coverage), ..recommendation }
 }
 
 /// Returns the kinds of a verdict's violations without adjacent repeats, or the verdict's text if it is not a failure.
 pub(crate) fn violation_kinds(verdict: &CheckVerdict) -> Vec<String> {
     let mut kinds: Vec<String> = match verdict {
-        CheckVerdict::Fail { evidence, .. } => evidence.iter().map(|one| one.kind.clone()).collect(),
+        CheckVerdict::Fail { evidence, .. } => evidence.iter().map(|violation| violation.kind.clone()).collect(),
         other => return vec![format!("{other}")],
     };
     kinds.dedup();

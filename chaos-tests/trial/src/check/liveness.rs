@@ -18,12 +18,12 @@ pub(super) fn check(history: &History, expect: &Expectations) -> CheckVerdict {
     let Some(healed_us) = history.phase_start_us(RunPhase::Converge) else {
         return CheckVerdict::NotApplicable { why: "the run has no phase `converge`".to_owned() };
     };
-    let leaders_until =
+    let leader_deadline_us =
         healed_us + history.header.election_timeout_max_ms * 1_000 * ALLOWED_ELECTION_TIMEOUTS + ELECTION_SLACK_US;
-    let writes_until = leaders_until + expect.writes_after_heal_ms * 1_000;
+    let write_deadline_us = leader_deadline_us + expect.writes_after_heal_ms * 1_000;
     let mut violations = ViolationCollector::default();
-    let unobserved_groups = check_leaders_elected(history, healed_us, leaders_until, &mut violations);
-    let has_new_writes = check_writes_acked(history, healed_us, writes_until, &mut violations);
+    let unobserved_groups = check_leaders_elected(history, healed_us, leader_deadline_us, &mut violations);
+    let has_new_writes = check_writes_acked(history, healed_us, write_deadline_us, &mut violations);
     check_no_joint_membership(history, &mut violations);
     convergence::check(history, &mut violations);
     if expect.moves_end {
@@ -46,9 +46,11 @@ fn observed_groups(history: &History) -> BTreeSet<GroupName> {
     let mut groups = BTreeSet::new();
     for observation in &history.observations {
         match &observation.what {
-            Observation::Leader { group, .. } => drop(groups.insert(*group)),
+            Observation::Leader { group, .. } => {
+                groups.insert(*group);
+            }
             Observation::Scene { scene } => {
-                groups.extend(scene.actors.iter().flat_map(|actor| actor.leads.iter().copied()))
+                groups.extend(scene.actors.iter().flat_map(|member| member.leads.iter().copied()))
             }
             _ => {}
         }
@@ -68,8 +70,10 @@ fn first_leader_times(history: &History, healed_us: u64) -> BTreeMap<GroupName, 
         match &observation.what {
             Observation::Leader { group, .. } => record_leader(*group, observation.at_us),
             Observation::Scene { scene } => {
-                let up = scene.actors.iter().filter(|actor| actor.is_up);
-                up.flat_map(|actor| &actor.leads).for_each(|group| record_leader(*group, observation.at_us));
+                let running_members = scene.actors.iter().filter(|member| member.is_up);
+                for group in running_members.flat_map(|member| &member.leads) {
+                    record_leader(*group, observation.at_us);
+                }
             }
             _ => {}
         }
@@ -93,16 +97,16 @@ fn check_leaders_elected(
 ) -> Vec<GroupName> {
     let leader_times = first_leader_times(history, healed_us);
     // Backends record roles only when they change, so the last record before the deadline is still current.
-    let last = history.cluster_roles().filter(|(at_us, _)| *at_us <= deadline_us).max_by_key(|(at_us, _)| *at_us);
-    let groups_led_at_deadline = last.map(|(_, roles)| {
-        let up = roles.actors.iter().filter(|actor| actor.is_up);
-        up.flat_map(|actor| actor.leads.iter().copied()).collect::<BTreeSet<GroupName>>()
+    let last_roles = history.cluster_roles().filter(|(at_us, _)| *at_us <= deadline_us).max_by_key(|(at_us, _)| *at_us);
+    let groups_led_at_deadline = last_roles.map(|(_, roles)| {
+        let running_members = roles.actors.iter().filter(|member| member.is_up);
+        running_members.flat_map(|member| member.leads.iter().copied()).collect::<BTreeSet<GroupName>>()
     });
     let mut unobserved_groups = Vec::new();
     for group in observed_groups(history) {
         match leader_times.get(&group) {
             Some(first) if *first <= deadline_us => violations.checked_count += 1,
-            _ if groups_led_at_deadline.as_ref().is_some_and(|leader_times| leader_times.contains(&group)) => {
+            _ if groups_led_at_deadline.as_ref().is_some_and(|groups| groups.contains(&group)) => {
                 violations.checked_count += 1
             }
             Some(first) => {
@@ -178,15 +182,15 @@ fn check_writes_acked(
     for operation in
         new_events.iter().filter(|operation| operation.called_us > deadline_us && operation.called_us < audit_us)
     {
-        let (CallOutcome::Rejected(error_response) | CallOutcome::Unknown(error_response)) = &operation.outcome else {
+        let (CallOutcome::Rejected(error) | CallOutcome::Unknown(error)) = &operation.outcome else {
             continue;
         };
         let is_finished = operation.returned_us.is_some_and(|returned| returned < audit_us);
-        if is_finished && error_response.kind != "overloaded" && error_response.kind != "invalid" {
+        if is_finished && error.kind != "overloaded" && error.kind != "invalid" {
             let message = format!(
                 "an event sent {} after healing was not acked: {}",
                 format_seconds(operation.called_us - healed_us),
-                error_response.kind
+                error.kind
             );
             violations.add("write failed after healing", message, vec![operation.id], operation.returned_us);
         }
@@ -230,134 +234,133 @@ fn check_moves_finished(history: &History, violations: &mut ViolationCollector) 
 
 #[cfg(test)]
 mod tests {
-    use super::super::history_builder::{HistoryBuilder, discard, event, violation_kinds};
+    use super::super::history_builder::{HistoryBuilder, event, violation_kinds};
     use super::*;
     use crate::history::RecordedEventOutcome;
     use crate::target::{ClusterRoles, MemberRole};
 
-    const S: u64 = 1_000_000;
+    const SECOND_US: u64 = 1_000_000;
 
     fn leader(group: GroupName) -> Observation {
         Observation::Leader { group, term: 1, member: MemberName::node(1) }
     }
 
-    fn scene(leads: &[GroupName]) -> Observation {
+    fn roles_with_leader_of(leads: &[GroupName]) -> Observation {
         let leads = leads.iter().copied().collect();
-        let actor = MemberRole { leads, ..MemberRole::idle(MemberName::node(1), true) };
-        Observation::Scene { scene: ClusterRoles { actors: vec![actor], ..ClusterRoles::default() } }
+        let member = MemberRole { leads, ..MemberRole::idle(MemberName::node(1), true) };
+        Observation::Scene { scene: ClusterRoles { actors: vec![member], ..ClusterRoles::default() } }
     }
 
     /// Builds a history that is healed at 100 s, so that leaders are due by 105 s and writes by 110 s.
-    fn healed() -> HistoryBuilder {
+    fn healed_history() -> HistoryBuilder {
         let mut builder = HistoryBuilder::new();
-        builder.phase(0, RunPhase::Baseline).phase(100 * S, RunPhase::Converge);
+        builder.phase(0, RunPhase::Baseline).phase(100 * SECOND_US, RunPhase::Converge);
         builder.observe(1, leader(GroupName::Users(0))).observe(1, leader(GroupName::Items(0)));
-        builder.event((S, 2 * S), "a", RecordedEventOutcome::Accepted, "users/0@1");
+        builder.event((SECOND_US, 2 * SECOND_US), "a", RecordedEventOutcome::Accepted, "users/0@1");
         builder
     }
 
     fn check_history(build: impl FnOnce(&mut HistoryBuilder)) -> CheckVerdict {
-        let mut builder = healed();
+        let mut builder = healed_history();
         build(&mut builder);
         check(&builder.history, &Expectations::default())
     }
 
-    fn well(builder: &mut HistoryBuilder) {
+    fn add_timely_recovery(builder: &mut HistoryBuilder) {
         builder
-            .event((101 * S, 102 * S), "b", RecordedEventOutcome::Accepted, "users/0@2")
-            .observe(103 * S, scene(&[GroupName::Users(0), GroupName::Items(0)]));
+            .event((101 * SECOND_US, 102 * SECOND_US), "b", RecordedEventOutcome::Accepted, "users/0@2")
+            .observe(103 * SECOND_US, roles_with_leader_of(&[GroupName::Users(0), GroupName::Items(0)]));
     }
 
     #[test]
-    fn a_cluster_that_comes_back_in_time_passes() {
+    fn a_cluster_that_recovers_in_time_passes() {
         let membership = |index, is_joint| {
             let voters = [MemberName::node(1)].into();
             Observation::Membership { group: GroupName::Users(0), index, voters, learners: BTreeSet::new(), is_joint }
         };
         let verdict = check_history(|builder| {
-            well(builder);
+            add_timely_recovery(builder);
             let to = MemberName::node(2);
             let moving =
                 |is_finished| Observation::Move { shard: GroupName::Users(0), from: None, to, is_over: is_finished };
             builder
-                .observe(S, moving(false))
-                .observe(104 * S, moving(true))
-                .observe(S, membership(3, true))
-                .observe(104 * S, membership(4, false));
+                .observe(SECOND_US, moving(false))
+                .observe(104 * SECOND_US, moving(true))
+                .observe(SECOND_US, membership(3, true))
+                .observe(104 * SECOND_US, membership(4, false));
         });
         assert!(verdict.is_pass(), "{verdict}");
-        let open = check_history(|builder| {
-            well(builder);
-            builder.observe(S, membership(3, true));
+        let still_joint = check_history(|builder| {
+            add_timely_recovery(builder);
+            builder.observe(SECOND_US, membership(3, true));
         });
-        assert_eq!(violation_kinds(&open), ["joint membership left open"]);
+        assert_eq!(violation_kinds(&still_joint), ["joint membership left open"]);
     }
 
     #[test]
     fn a_group_that_stays_without_a_leader_or_gets_one_late_fails() {
-        let none = check_history(|builder| {
-            well(builder);
+        let leaderless = check_history(|builder| {
+            add_timely_recovery(builder);
             builder
-                .observe(S, leader(GroupName::Users(1)))
-                .observe(106 * S, scene(&[GroupName::Users(0), GroupName::Items(0)]));
+                .observe(SECOND_US, leader(GroupName::Users(1)))
+                .observe(106 * SECOND_US, roles_with_leader_of(&[GroupName::Users(0), GroupName::Items(0)]));
         });
-        assert_eq!(violation_kinds(&none), ["no leader"]);
+        assert_eq!(violation_kinds(&leaderless), ["no leader"]);
         let late = check_history(|builder| {
-            well(builder);
-            builder
-                .observe(S, leader(GroupName::Users(1)))
-                .observe(106 * S, scene(&[GroupName::Users(0), GroupName::Items(0), GroupName::Users(1)]));
-        });
-        assert_eq!(violation_kinds(&late), ["late leader"]);
-        let unseen = check_history(|builder| {
-            discard(builder.event((101 * S, 102 * S), "b", RecordedEventOutcome::Accepted, "users/0@2"))
-        });
-        assert!(matches!(unseen, CheckVerdict::Unknown { .. }), "nobody looked at items/0: {unseen}");
-        let steady = check_history(|builder| {
-            let groups = [GroupName::Users(0), GroupName::Items(0)];
-            builder.observe(2 * S, scene(&groups)).event(
-                (101 * S, 102 * S),
-                "b",
-                RecordedEventOutcome::Accepted,
-                "users/0@2",
+            add_timely_recovery(builder);
+            builder.observe(SECOND_US, leader(GroupName::Users(1)));
+            builder.observe(
+                106 * SECOND_US,
+                roles_with_leader_of(&[GroupName::Users(0), GroupName::Items(0), GroupName::Users(1)]),
             );
         });
-        assert!(steady.is_pass(), "a scene that did not change still holds: {steady}");
+        assert_eq!(violation_kinds(&late), ["late leader"]);
+        let unobserved = check_history(|builder| {
+            builder.event((101 * SECOND_US, 102 * SECOND_US), "b", RecordedEventOutcome::Accepted, "users/0@2");
+        });
+        assert!(matches!(unobserved, CheckVerdict::Unknown { .. }), "nobody looked at items/0: {unobserved}");
+        let unchanged_roles = check_history(|builder| {
+            let groups = [GroupName::Users(0), GroupName::Items(0)];
+            builder.observe(2 * SECOND_US, roles_with_leader_of(&groups));
+            builder.event((101 * SECOND_US, 102 * SECOND_US), "b", RecordedEventOutcome::Accepted, "users/0@2");
+        });
+        assert!(unchanged_roles.is_pass(), "a scene that did not change still holds: {unchanged_roles}");
     }
 
     #[test]
-    fn fresh_writes_must_be_acked_and_must_be_tried() {
-        let seen = |builder: &mut HistoryBuilder| {
-            discard(builder.observe(103 * S, scene(&[GroupName::Users(0), GroupName::Items(0)])))
+    fn writes_must_be_attempted_and_acked_after_healing() {
+        let add_leaders = |builder: &mut HistoryBuilder| {
+            builder.observe(103 * SECOND_US, roles_with_leader_of(&[GroupName::Users(0), GroupName::Items(0)]));
         };
-        assert!(matches!(check_history(seen), CheckVerdict::Unknown { .. }));
-        let never = check_history(|builder| {
-            seen(builder);
-            builder.unknown((101 * S, 104 * S), event("b"));
+        assert!(matches!(check_history(add_leaders), CheckVerdict::Unknown { .. }));
+        let never_acked = check_history(|builder| {
+            add_leaders(builder);
+            builder.unknown((101 * SECOND_US, 104 * SECOND_US), event("b"));
         });
-        assert_eq!(violation_kinds(&never), ["no write"]);
+        assert_eq!(violation_kinds(&never_acked), ["no write"]);
         let late = check_history(|builder| {
-            seen(builder);
-            builder.event((101 * S, 111 * S), "b", RecordedEventOutcome::Accepted, "users/0@2");
+            add_leaders(builder);
+            builder.event((101 * SECOND_US, 111 * SECOND_US), "b", RecordedEventOutcome::Accepted, "users/0@2");
         });
         assert_eq!(violation_kinds(&late), ["late write"]);
-        let still = check_history(|builder| {
-            well(builder);
-            builder.rejected((120 * S, 121 * S), event("c"));
+        let rejected_late = check_history(|builder| {
+            add_timely_recovery(builder);
+            builder.rejected((120 * SECOND_US, 121 * SECOND_US), event("c"));
         });
-        assert_eq!(violation_kinds(&still), ["write failed after healing"]);
+        assert_eq!(violation_kinds(&rejected_late), ["write failed after healing"]);
     }
 
     #[test]
     fn a_stuck_move_fails_unless_the_scenario_allows_it() {
-        let hang = |builder: &mut HistoryBuilder| {
-            well(builder);
+        let add_stuck_move = |builder: &mut HistoryBuilder| {
+            add_timely_recovery(builder);
             let to = MemberName::node(2);
-            builder.observe(S, Observation::Move { shard: GroupName::Users(0), from: None, to, is_over: false });
+            builder
+                .observe(SECOND_US, Observation::Move { shard: GroupName::Users(0), from: None, to, is_over: false });
         };
-        assert_eq!(violation_kinds(&check_history(hang)), ["move not finished"]);
-        let mut builder = healed();
-        hang(&mut builder);
+        assert_eq!(violation_kinds(&check_history(add_stuck_move)), ["move not finished"]);
+        let mut builder = healed_history();
+        add_stuck_move(&mut builder);
         assert!(check(&builder.history, &Expectations { moves_end: false, ..Expectations::default() }).is_pass());
         assert!(matches!(
             check(&HistoryBuilder::new().history, &Expectations::default()),

@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fault_explains_its_own_lines_alone() {
+    fn a_fault_does_not_explain_the_lines_of_other_faults() {
         let mut builder = HistoryBuilder::new();
         builder
             .fault(1, "kill node-1", &[MemberName::node(1)])
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn a_panic_fails_unless_the_scenario_says_so() {
+    fn a_panic_fails_unless_the_scenario_expects_it() {
         let mut builder = HistoryBuilder::new();
         builder
             .fault(1, "kill all", &[])

@@ -20,14 +20,14 @@ pub(super) fn check(history: &History) -> CheckVerdict {
     violations.into_verdict("no replica was observed")
 }
 
-type LeadersByTerm = BTreeMap<(GroupName, u64), (MemberName, u64)>;
+type LeadersByTerm = BTreeMap<(GroupName, u64), MemberName>;
 
 fn check_election_safety(history: &History, violations: &mut ViolationCollector) -> LeadersByTerm {
     let mut leaders = LeadersByTerm::new();
     for observation in &history.observations {
         let Observation::Leader { group, term, member } = &observation.what else { continue };
         violations.checked_count += 1;
-        let (first, _) = *leaders.entry((*group, *term)).or_insert((*member, observation.at_us));
+        let first = *leaders.entry((*group, *term)).or_insert(*member);
         if first != *member {
             let message = format!("{group} has two leaders in term {term}: {first} and {member}");
             violations.add("two leaders", message, Vec::new(), Some(observation.at_us));
@@ -36,17 +36,26 @@ fn check_election_safety(history: &History, violations: &mut ViolationCollector)
     leaders
 }
 
-/// Maps the group and index of each applied entry to its term, its hash and the first member that applied it.
-type AppliedEntries<'a> = BTreeMap<(GroupName, u64), (u64, &'a str, MemberName)>;
+/// A log entry, as reported by the first member that applied it.
+#[derive(Clone, Copy)]
+struct AppliedEntry<'a> {
+    term: u64,
+    hash: &'a str,
+    member: MemberName,
+}
+
+/// The applied entries, by group and log index.
+type AppliedEntries<'a> = BTreeMap<(GroupName, u64), AppliedEntry<'a>>;
 
 fn check_state_machine_safety<'a>(history: &'a History, violations: &mut ViolationCollector) -> AppliedEntries<'a> {
     let mut entries = AppliedEntries::new();
     for observation in &history.observations {
         let Observation::Applied { group, member, index, term, hash, .. } = &observation.what else { continue };
         violations.checked_count += 1;
-        let (first_term, first_hash, first) =
-            *entries.entry((*group, *index)).or_insert((*term, hash.as_str(), *member));
-        if (first_term, first_hash) != (*term, hash.as_str()) {
+        let entry = AppliedEntry { term: *term, hash, member: *member };
+        let AppliedEntry { term: first_term, hash: first_hash, member: first } =
+            *entries.entry((*group, *index)).or_insert(entry);
+        if first_term != entry.term || first_hash != entry.hash {
             let message = format!(
                 "{group}@{index}: {first} applied {first_hash} of term {first_term}, {member} applied {hash} of term {term}"
             );
@@ -57,9 +66,10 @@ fn check_state_machine_safety<'a>(history: &'a History, violations: &mut Violati
 }
 
 fn check_log_terms_monotonic(entries: &AppliedEntries<'_>, violations: &mut ViolationCollector) {
-    for (((group, index), (term, ..)), ((next_group, next_index), (next_term, ..))) in
-        entries.iter().zip(entries.iter().skip(1))
-    {
+    let successors = entries.iter().skip(1);
+    for (((group, index), entry), ((next_group, next_index), next_entry)) in entries.iter().zip(successors) {
+        let term = entry.term;
+        let next_term = next_entry.term;
         if group == next_group && term > next_term {
             let message = format!("{group}@{index} is of term {term}, and @{next_index} after it of term {next_term}");
             violations.add("terms out of order", message, Vec::new(), None);
@@ -76,14 +86,16 @@ fn check_leader_completeness(
 ) {
     for observation in &history.observations {
         let Observation::Replica { group, member, term, last, .. } = &observation.what else { continue };
-        let is_leader = leaders.get(&(*group, *term)).is_some_and(|(leader, _)| leader == member);
+        let is_leader = leaders.get(&(*group, *term)) == Some(member);
         if !is_leader {
             continue;
         }
         // Terms never decrease along the log, so entries of older terms form a prefix. Search backwards for its end.
-        let older =
-            entries.range((*group, 0)..=(*group, u64::MAX)).rev().find(|(_, (entry_term, ..))| entry_term < term);
-        if let Some(((_, index), (entry_term, ..))) = older.filter(|((_, index), _)| index > last) {
+        let group_entries = entries.range((*group, 0)..=(*group, u64::MAX));
+        let last_older_entry = group_entries.rev().find(|(_, entry)| entry.term < *term);
+        if let Some(((_, index), AppliedEntry { term: entry_term, .. })) = last_older_entry
+            && index > last
+        {
             let message = format!(
                 "{member} leads {group} in term {term} with a log up to {last}, but @{index} of term {entry_term} was committed"
             );
@@ -165,7 +177,7 @@ fn check_snapshots_cover_purged_log(history: &History, violations: &mut Violatio
 
 #[cfg(test)]
 mod tests {
-    use super::super::history_builder::{HistoryBuilder, discard, violation_kinds};
+    use super::super::history_builder::{HistoryBuilder, violation_kinds};
     use super::*;
 
     const GROUP: GroupName = GroupName::Users(0);
@@ -210,6 +222,15 @@ mod tests {
         }
     }
 
+    /// Returns the kinds of violation in a history of these observations, made one microsecond apart.
+    fn violations_in(observations: Vec<Observation>) -> Vec<String> {
+        let mut builder = HistoryBuilder::new();
+        for (at_us, observation) in (1..).zip(observations) {
+            builder.observe(at_us, observation);
+        }
+        violation_kinds(&check(&builder.history))
+    }
+
     #[test]
     fn a_group_that_changes_its_leader_in_order_passes() {
         let mut builder = HistoryBuilder::new();
@@ -228,20 +249,18 @@ mod tests {
 
     #[test]
     fn every_kind_of_violation_is_found() {
-        let of = |observed: Vec<Observation>| {
-            let mut builder = HistoryBuilder::new();
-            (1..).zip(observed).for_each(|(at_us, one)| discard(builder.observe(at_us, one)));
-            violation_kinds(&check(&builder.history))
-        };
-        assert_eq!(of(vec![leader(1, 3), leader(2, 3)]), ["two leaders"]);
-        assert_eq!(of(vec![applied(1, 4, 1, "a"), applied(2, 4, 1, "b")]), ["different entries"]);
-        assert_eq!(of(vec![applied(1, 4, 1, "a"), applied(2, 4, 2, "a")]), ["different entries"]);
-        assert_eq!(of(vec![applied(1, 4, 3, "a"), applied(2, 5, 2, "b")]), ["terms out of order"]);
-        assert_eq!(of(vec![applied(1, 4, 1, "a"), leader(2, 2), replica(2, 2, 3, 3)]), ["incomplete leader"]);
-        assert_eq!(of(vec![replica(1, 2, 5, 5), replica(1, 1, 5, 5)]), ["term sank"]);
-        assert_eq!(of(vec![replica(1, 2, 5, 5), replica(1, 2, 5, 4)]), ["committed shrank"]);
-        assert_eq!(of(vec![compacted(4, Some(4)), compacted(5, Some(4))]), ["hole before the log"]);
-        assert_eq!(of(vec![compacted(0, None)]), ["hole before the log"]);
+        assert_eq!(violations_in(vec![leader(1, 3), leader(2, 3)]), ["two leaders"]);
+        assert_eq!(violations_in(vec![applied(1, 4, 1, "a"), applied(2, 4, 1, "b")]), ["different entries"]);
+        assert_eq!(violations_in(vec![applied(1, 4, 1, "a"), applied(2, 4, 2, "a")]), ["different entries"]);
+        assert_eq!(violations_in(vec![applied(1, 4, 3, "a"), applied(2, 5, 2, "b")]), ["terms out of order"]);
+        assert_eq!(
+            violations_in(vec![applied(1, 4, 1, "a"), leader(2, 2), replica(2, 2, 3, 3)]),
+            ["incomplete leader"]
+        );
+        assert_eq!(violations_in(vec![replica(1, 2, 5, 5), replica(1, 1, 5, 5)]), ["term sank"]);
+        assert_eq!(violations_in(vec![replica(1, 2, 5, 5), replica(1, 2, 5, 4)]), ["committed shrank"]);
+        assert_eq!(violations_in(vec![compacted(4, Some(4)), compacted(5, Some(4))]), ["hole before the log"]);
+        assert_eq!(violations_in(vec![compacted(0, None)]), ["hole before the log"]);
     }
 
     #[test]

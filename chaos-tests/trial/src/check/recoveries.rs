@@ -4,25 +4,36 @@
 use crate::history::{ClientOperation, History, Observation};
 use crate::names::{GroupName, RecordedLogPosition};
 
-/// The shard recoveries of a run, as (shard, survivor's last log index, time in microseconds).
+/// The recovery of a shard from one surviving replica.
 #[derive(Debug)]
-pub(super) struct ShardRecoveries(Vec<(GroupName, u64, u64)>);
+struct ShardRecovery {
+    shard: GroupName,
+    /// The last index in the survivor's log.
+    last_index: u64,
+    at_us: u64,
+}
+
+/// The shard recoveries of a run.
+#[derive(Debug)]
+pub(super) struct ShardRecoveries(Vec<ShardRecovery>);
 
 impl ShardRecoveries {
     pub(super) fn from_history(history: &History) -> ShardRecoveries {
-        let recovered = history.observations.iter().filter_map(|observation| match observation.what {
-            Observation::Recovered { shard, last } => Some((shard, last, observation.at_us)),
-            _ => None,
-        });
-        ShardRecoveries(recovered.collect())
+        let mut recoveries = Vec::new();
+        for observation in &history.observations {
+            if let Observation::Recovered { shard, last } = observation.what {
+                recoveries.push(ShardRecovery { shard, last_index: last, at_us: observation.at_us });
+            }
+        }
+        ShardRecoveries(recoveries)
     }
 
     /// Returns true if a recovery discarded the write that was acked at `position`. A shard without a majority acks
     /// nothing, so each acked write is clearly before or after the recovery.
     pub(super) fn has_lost(&self, write: &ClientOperation, position: RecordedLogPosition) -> bool {
-        let is_before = |at_us: u64| write.returned_us.is_some_and(|returned| returned <= at_us);
-        self.0
-            .iter()
-            .any(|(shard, last, at_us)| *shard == position.group && position.index > *last && is_before(*at_us))
+        self.0.iter().any(|recovery| {
+            let returned_before_recovery = write.returned_us.is_some_and(|returned_us| returned_us <= recovery.at_us);
+            recovery.shard == position.group && position.index > recovery.last_index && returned_before_recovery
+        })
     }
 }

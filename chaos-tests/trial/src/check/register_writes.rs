@@ -26,11 +26,14 @@ impl<T> RegisterWrites<T> {
     pub(super) fn new(writes: Vec<RegisterWrite<T>>) -> RegisterWrites<T> {
         let (mut acked, unknown): (Vec<_>, Vec<_>) = writes.into_iter().partition(|write| write.acked_us.is_some());
         acked.sort_by_key(|write| write.acked_us);
-        let newest = |latest: &mut u64, write: &RegisterWrite<T>| {
-            *latest = write.called_us.max(*latest);
-            Some(*latest)
-        };
-        let latest_call = acked.iter().scan(0, newest).collect();
+
+        let mut latest = 0;
+        let mut latest_call: Vec<u64> = Vec::with_capacity(acked.len());
+        for write in &acked {
+            latest = latest.max(write.called_us);
+            latest_call.push(latest);
+        }
+
         let mut earliest = u64::MAX;
         let mut earliest_call: Vec<u64> = Vec::with_capacity(acked.len());
         for write in acked.iter().rev() {
@@ -38,6 +41,7 @@ impl<T> RegisterWrites<T> {
             earliest_call.push(earliest);
         }
         earliest_call.reverse();
+
         RegisterWrites { acked, unknown, latest_call, earliest_call }
     }
 
@@ -46,15 +50,20 @@ impl<T> RegisterWrites<T> {
     /// A write is excluded if it was definitely overwritten: another write began after it was acknowledged, and was
     /// itself acknowledged before the read began.
     pub(super) fn visible_writes(&self, called_us: u64, returned_us: u64) -> (Vec<&RegisterWrite<T>>, bool) {
-        let before = self.acked.partition_point(|write| write.acked_us.is_some_and(|acked| acked < called_us));
-        let newest_call = before.checked_sub(1).map(|place| self.latest_call[place]);
-        let from = match newest_call {
-            Some(call) => self.acked.partition_point(|write| write.acked_us.is_some_and(|acked| acked < call)),
-            None => 0,
-        };
-        let ahead = (from..self.acked.len()).take_while(|place| self.earliest_call[*place] <= returned_us);
-        let beside = ahead.map(|place| &self.acked[place]).chain(&self.unknown);
-        (beside.filter(|write| write.called_us <= returned_us).collect(), newest_call.is_none())
+        let completed_count = self.count_acked_before(called_us);
+        let may_see_initial_value = completed_count == 0;
+        let overwritten_count =
+            if may_see_initial_value { 0 } else { self.count_acked_before(self.latest_call[completed_count - 1]) };
+
+        let acked_candidates = (overwritten_count..self.acked.len())
+            .take_while(|index| self.earliest_call[*index] <= returned_us)
+            .map(|index| &self.acked[index]);
+        let visible = acked_candidates.chain(&self.unknown).filter(|write| write.called_us <= returned_us).collect();
+        (visible, may_see_initial_value)
+    }
+
+    fn count_acked_before(&self, time_us: u64) -> usize {
+        self.acked.partition_point(|write| write.acked_us.is_some_and(|acked_us| acked_us < time_us))
     }
 }
 
@@ -62,38 +71,36 @@ impl<T> RegisterWrites<T> {
 mod tests {
     use super::*;
 
-    fn seen(writes: &[(u64, Option<u64>)], from: u64, until: u64) -> (Vec<u64>, bool) {
-        let write = |(id, (called_us, acked_us)): (usize, &(u64, Option<u64>))| RegisterWrite {
-            id: id as u64,
-            called_us: *called_us,
-            acked_us: *acked_us,
-            value: (),
-        };
-        let writers = RegisterWrites::new(writes.iter().enumerate().map(write).collect());
-        let (candidates, may_be_none) = writers.visible_writes(from, until);
+    fn visible_ids(writes: &[(u64, Option<u64>)], from_us: u64, until_us: u64) -> (Vec<u64>, bool) {
+        let mut register_writes = Vec::new();
+        for (id, &(called_us, acked_us)) in (0..).zip(writes) {
+            register_writes.push(RegisterWrite { id, called_us, acked_us, value: () });
+        }
+        let register = RegisterWrites::new(register_writes);
+        let (candidates, may_see_initial_value) = register.visible_writes(from_us, until_us);
         let mut ids: Vec<u64> = candidates.iter().map(|write| write.id).collect();
         ids.sort_unstable();
-        (ids, may_be_none)
+        (ids, may_see_initial_value)
     }
 
     #[test]
     fn a_read_sees_only_the_last_write_or_a_concurrent_one() {
         let writes = [(0, Some(10)), (20, Some(30)), (40, Some(60)), (100, Some(110))];
-        assert_eq!(seen(&writes, 35, 36), (vec![1], false));
-        assert_eq!(seen(&writes, 35, 50), (vec![1, 2], false));
-        assert_eq!(seen(&writes, 5, 6), (vec![0], true));
-        assert_eq!(seen(&writes, 70, 90), (vec![2], false));
+        assert_eq!(visible_ids(&writes, 35, 36), (vec![1], false));
+        assert_eq!(visible_ids(&writes, 35, 50), (vec![1, 2], false));
+        assert_eq!(visible_ids(&writes, 5, 6), (vec![0], true));
+        assert_eq!(visible_ids(&writes, 70, 90), (vec![2], false));
     }
 
     #[test]
     fn concurrent_writes_may_apply_in_either_order() {
-        assert_eq!(seen(&[(0, Some(30)), (20, Some(25))], 40, 50), (vec![0, 1], false));
-        assert_eq!(seen(&[(0, Some(30)), (31, Some(35))], 40, 50), (vec![1], false));
+        assert_eq!(visible_ids(&[(0, Some(30)), (20, Some(25))], 40, 50), (vec![0, 1], false));
+        assert_eq!(visible_ids(&[(0, Some(30)), (31, Some(35))], 40, 50), (vec![1], false));
     }
 
     #[test]
-    fn an_unknown_write_may_be_seen_for_ever_after() {
-        assert_eq!(seen(&[(0, None), (20, Some(30))], 1_000, 1_001), (vec![0, 1], false));
-        assert_eq!(seen(&[(50, None)], 40, 45), (vec![], true));
+    fn a_write_with_an_unknown_outcome_may_be_seen_at_any_later_time() {
+        assert_eq!(visible_ids(&[(0, None), (20, Some(30))], 1_000, 1_001), (vec![0, 1], false));
+        assert_eq!(visible_ids(&[(50, None)], 40, 45), (vec![], true));
     }
 }

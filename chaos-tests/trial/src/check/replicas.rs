@@ -5,23 +5,29 @@ use crate::history::{History, Observation};
 use crate::names::{GroupName, MemberName};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Digest reports: (digest, member, replica id, time in microseconds).
-type DigestReports<'a> = Vec<(&'a str, MemberName, u64, u64)>;
+/// One member's report of its digest.
+struct DigestReport<'a> {
+    digest: &'a str,
+    member: MemberName,
+    at_us: u64,
+}
 
 pub(super) fn check(history: &History) -> CheckVerdict {
-    let mut digests: BTreeMap<(GroupName, u64), DigestReports<'_>> = BTreeMap::new();
+    let mut digests: BTreeMap<(GroupName, u64), Vec<DigestReport<'_>>> = BTreeMap::new();
     for observation in &history.observations {
-        if let Observation::Digest { group, member, replica, index, digest } = &observation.what {
-            digests.entry((*group, *index)).or_default().push((digest, *member, *replica, observation.at_us));
+        if let Observation::Digest { group, member, index, digest, .. } = &observation.what {
+            let report = DigestReport { digest, member: *member, at_us: observation.at_us };
+            digests.entry((*group, *index)).or_default().push(report);
         }
     }
+
     let mut violations = ViolationCollector::default();
     for ((group, index), reports) in &digests {
-        let members: BTreeSet<MemberName> = reports.iter().map(|(_, member, ..)| *member).collect();
+        let members: BTreeSet<MemberName> = reports.iter().map(|report| report.member).collect();
         violations.checked_count += u64::from(members.len() > 1);
         let mut by_digest: BTreeMap<&str, BTreeSet<MemberName>> = BTreeMap::new();
-        for (digest, member, ..) in reports {
-            by_digest.entry(digest).or_default().insert(*member);
+        for report in reports {
+            by_digest.entry(report.digest).or_default().insert(report.member);
         }
         if by_digest.len() > 1 {
             let descriptions = by_digest.iter().map(|(digest, members)| {
@@ -29,15 +35,12 @@ pub(super) fn check(history: &History) -> CheckVerdict {
                 format!("{} has {digest}", members.join(" and "))
             });
             let message = format!("{group}@{index}: {}", descriptions.collect::<Vec<_>>().join(", "));
-            let at_us = reports.iter().map(|(.., at_us)| *at_us).max();
-            violations.add(
-                if members.len() == 1 { "restless replica" } else { "different state" },
-                message,
-                Vec::new(),
-                at_us,
-            );
+            let at_us = reports.iter().map(|report| report.at_us).max();
+            let kind = if members.len() == 1 { "restless replica" } else { "different state" };
+            violations.add(kind, message, Vec::new(), at_us);
         }
     }
+
     let is_unreplicated = history.header.replication == 1;
     match (violations.violation_count, violations.checked_count, digests.is_empty()) {
         (0, 0, false) if is_unreplicated => {

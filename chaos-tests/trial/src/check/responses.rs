@@ -8,7 +8,9 @@ mod validity;
 pub use latency_stats::{FaultQueryStats, query_stats_by_fault};
 
 use super::{CheckVerdict, FaultSpan, ViolationCollector, fault_spans, format_seconds};
-use crate::history::{CallOutcome, ClientCall, ClientOperation, History, Observation, RecordedDegradationKind};
+use crate::history::{
+    CallOutcome, CallResponse, ClientCall, ClientOperation, History, Observation, RecordedDegradationKind,
+};
 use crate::names::GroupName;
 use crate::scenario::Expectations;
 use std::collections::{BTreeMap, BTreeSet};
@@ -48,7 +50,7 @@ pub(super) fn check(history: &History, expect: &Expectations) -> CheckVerdict {
         }
     }
     if let Some(p99_ms_max) = expect.p99_ms_max {
-        let fault_free = query_stats_by_fault(history).into_iter().find(|class| class.kind.is_none());
+        let fault_free = query_stats_by_fault(history).into_iter().find(|stats| stats.kind.is_none());
         if let Some(fault_free) = fault_free.filter(|fault_free| fault_free.p99_us > p99_ms_max * 1_000) {
             let message =
                 format!("without a fault p99 is {} ms; at most {p99_ms_max} ms are allowed", fault_free.p99_us / 1_000);
@@ -65,14 +67,15 @@ pub(super) fn check(history: &History, expect: &Expectations) -> CheckVerdict {
 fn is_unexcused_failure(operation: &ClientOperation, spans: &[FaultSpan]) -> bool {
     let is_of_gateway = match &operation.outcome {
         CallOutcome::Rejected(error) | CallOutcome::Unknown(error) => error.is_of_gateway,
-        CallOutcome::Ok(response) => return !matches!(response, crate::history::CallResponse::Absent {}),
+        CallOutcome::Ok(response) => return !matches!(response, CallResponse::Absent {}),
     };
-    let Some(returned) = operation.returned_us else { return false };
+    let Some(returned_us) = operation.returned_us else { return false };
     // Only a fault on the gateway itself excuses a failure. The cluster must tolerate faults on other members.
     let disables_gateway = |span: &FaultSpan| {
         let is_affected = span.affected_members.is_empty() || span.affected_members.contains(&operation.gateway);
-        let kills = span.fault.kind().takes_down() || span.fault.kind().layer() == crate::fault::FaultLayer::Resource;
-        is_affected && kills && span.overlaps(operation.called_us, returned)
+        let is_disabling =
+            span.fault.kind().takes_down() || span.fault.kind().layer() == crate::fault::FaultLayer::Resource;
+        is_affected && is_disabling && span.overlaps(operation.called_us, returned_us)
     };
     !is_of_gateway && !spans.iter().any(disables_gateway)
 }
@@ -103,22 +106,24 @@ impl GroupOutages {
 
     /// Returns the groups that were unavailable from before the call until after its return.
     fn unavailable_throughout(&self, operation: &ClientOperation) -> impl Iterator<Item = GroupName> {
-        let called = operation.called_us;
-        let returned = operation.returned_us.unwrap_or(u64::MAX);
-        let covers = move |intervals: &Vec<(u64, u64)>| {
-            intervals.iter().any(|(from, until)| *from <= called && returned <= *until)
-        };
-        self.0.iter().filter(move |(_, intervals)| covers(intervals)).map(|(group, _)| *group)
+        let called_us = operation.called_us;
+        let returned_us = operation.returned_us.unwrap_or(u64::MAX);
+        let spans_call = move |&(from_us, until_us): &(u64, u64)| from_us <= called_us && returned_us <= until_us;
+        self.0.iter().filter(move |(_, intervals)| intervals.iter().any(spans_call)).map(|(group, _)| *group)
     }
 }
 
 /// Returns each user's shard, as far as the log positions of their events reveal it.
 fn shards_by_user(history: &History) -> BTreeMap<&str, GroupName> {
-    let shard_of = |operation: &'_ ClientOperation| match operation.response() {
-        Some(crate::history::CallResponse::Event { position, .. }) => position.map(|position| position.group),
-        _ => None,
-    };
-    history.operations.iter().filter_map(|operation| Some((operation.call.user()?, shard_of(operation)?))).collect()
+    let mut shards = BTreeMap::new();
+    for operation in &history.operations {
+        if let Some(user) = operation.call.user()
+            && let Some(CallResponse::Event { position: Some(position), .. }) = operation.response()
+        {
+            shards.insert(user, position.group);
+        }
+    }
+    shards
 }
 
 fn check_coverage(
@@ -201,20 +206,20 @@ mod tests {
         check(&builder.history, &Expectations::default())
     }
 
-    fn of(recommendation: RecordedRecommendation) -> Vec<String> {
+    fn violations_in(recommendation: RecordedRecommendation) -> Vec<String> {
         violation_kinds(&check_history(|builder| discard(builder.recommendation((5, 9), "u1", recommendation))))
     }
 
-    fn personal() -> RecordedRecommendation {
+    fn personalized() -> RecordedRecommendation {
         recorded_recommendation(RecordedItemSource::Model, &["i1", "i2"])
     }
 
     #[test]
     fn complete_responses_and_correctly_reported_partial_responses_pass() {
         for recommendation in [
-            personal(),
-            degraded(personal(), RecordedDegradationKind::MissingShard, "items/1"),
-            degraded(personal(), RecordedDegradationKind::StaleItems, "items/1"),
+            personalized(),
+            degraded(personalized(), RecordedDegradationKind::MissingShard, "items/1"),
+            degraded(personalized(), RecordedDegradationKind::StaleItems, "items/1"),
         ] {
             let verdict = check_history(|builder| discard(builder.recommendation((5, 9), "u1", recommendation)));
             assert!(verdict.is_pass(), "{verdict}");
@@ -223,33 +228,44 @@ mod tests {
 
     #[test]
     fn every_kind_of_malformed_response_is_detected() {
-        let covered = |asked, answered, items| Some(RecordedCoverage { asked, answered, items, degraded: Vec::new() });
-        assert_eq!(of(RecordedRecommendation { version: None, ..personal() }), ["no version"]);
-        assert_eq!(of(RecordedRecommendation { coverage: None, ..personal() }), ["no coverage"]);
+        let coverage = |asked, answered, items| Some(RecordedCoverage { asked, answered, items, degraded: Vec::new() });
+        assert_eq!(violations_in(RecordedRecommendation { version: None, ..personalized() }), ["no version"]);
+        assert_eq!(violations_in(RecordedRecommendation { coverage: None, ..personalized() }), ["no coverage"]);
         assert_eq!(
-            of(RecordedRecommendation { coverage: covered(2, 1, 0), ..personal() }),
+            violations_in(RecordedRecommendation { coverage: coverage(2, 1, 0), ..personalized() }),
             ["coverage does not add up"]
         );
-        assert_eq!(of(RecordedRecommendation { coverage: covered(1, 1, 0), ..personal() }), ["shard not asked"]);
-        assert_eq!(of(RecordedRecommendation { coverage: covered(2, 2, 9), ..personal() }), ["too few items"]);
-        assert_eq!(of(degraded(personal(), RecordedDegradationKind::UserState, "users/0")), ["coverage is false"]);
-        assert_eq!(of(recorded_recommendation(RecordedItemSource::Model, &["i1", "i1"])), ["repeated item"]);
         assert_eq!(
-            of(recorded_recommendation(RecordedItemSource::Model, &["i1", "i2", "i3", "i4"])),
+            violations_in(RecordedRecommendation { coverage: coverage(1, 1, 0), ..personalized() }),
+            ["shard not asked"]
+        );
+        assert_eq!(
+            violations_in(RecordedRecommendation { coverage: coverage(2, 2, 9), ..personalized() }),
+            ["too few items"]
+        );
+        assert_eq!(
+            violations_in(degraded(personalized(), RecordedDegradationKind::UserState, "users/0")),
+            ["coverage is false"]
+        );
+        assert_eq!(violations_in(recorded_recommendation(RecordedItemSource::Model, &["i1", "i1"])), ["repeated item"]);
+        assert_eq!(
+            violations_in(recorded_recommendation(RecordedItemSource::Model, &["i1", "i2", "i3", "i4"])),
             ["too many items"]
         );
-        let mut problems = personal();
-        problems.items.reverse();
-        assert_eq!(of(problems), ["out of order"]);
+        let mut reversed = personalized();
+        reversed.items.reverse();
+        assert_eq!(violations_in(reversed), ["out of order"]);
         let mut tied = recorded_recommendation(RecordedItemSource::Model, &["i2", "i1"]);
-        tied.items.iter_mut().for_each(|item| item.score = 1.0);
-        assert_eq!(of(tied), ["out of order"]);
+        for item in &mut tied.items {
+            item.score = 1.0;
+        }
+        assert_eq!(violations_in(tied), ["out of order"]);
         let excluding = check_history(|builder| {
             let mut call = recommend("u1");
             if let ClientCall::Recommend { exclude, .. } = &mut call {
                 exclude.insert("i2".to_owned());
             }
-            builder.call((5, 9), call, CallOutcome::Ok(crate::history::CallResponse::Listing(personal())));
+            builder.call((5, 9), call, CallOutcome::Ok(CallResponse::Listing(personalized())));
         });
         assert_eq!(violation_kinds(&excluding), ["excluded item shown"]);
     }
@@ -257,33 +273,33 @@ mod tests {
     #[test]
     fn a_score_outside_the_range_of_its_version_fails() {
         let range = |version, min, max| Observation::ScoreRange { version, min, max };
-        let told = |min, max| {
+        let verdict_for_range = |min, max| {
             check_history(|builder| {
-                discard(builder.observe(0, range(1, min, max)).recommendation((5, 9), "u1", personal()))
+                builder.observe(0, range(1, min, max)).recommendation((5, 9), "u1", personalized());
             })
         };
-        assert!(told(5.0, 20.0).is_pass());
-        assert_eq!(violation_kinds(&told(9.5, 20.0)), ["mixed versions"]);
+        assert!(verdict_for_range(5.0, 20.0).is_pass());
+        assert_eq!(violation_kinds(&verdict_for_range(9.5, 20.0)), ["mixed versions"]);
     }
 
     #[test]
     fn a_complete_response_must_match_the_oracle_exactly() {
-        let with = |change: fn(&mut Vec<RecordedItem>)| {
-            let mut oracle = personal().items;
+        let with_oracle = |change: fn(&mut Vec<RecordedItem>)| {
+            let mut oracle = personalized().items;
             change(&mut oracle);
-            RecordedRecommendation { oracle: Some(oracle), ..personal() }
+            RecordedRecommendation { oracle: Some(oracle), ..personalized() }
         };
-        assert!(check_history(|story| discard(story.recommendation((5, 9), "u1", with(|_| {})))).is_pass());
-        assert_eq!(of(with(|oracle| oracle[1].id = "i7".to_owned())), ["not the best"]);
-        assert_eq!(of(with(|oracle| oracle[0].score += 1e-6)), ["not the best"]);
-        assert_eq!(of(with(|oracle| drop(oracle.pop()))), ["not the best"]);
-        let partial = with(|oracle| drop(oracle.pop()));
+        assert!(check_history(|builder| discard(builder.recommendation((5, 9), "u1", with_oracle(|_| {})))).is_pass());
+        assert_eq!(violations_in(with_oracle(|oracle| oracle[1].id = "i7".to_owned())), ["not the best"]);
+        assert_eq!(violations_in(with_oracle(|oracle| oracle[0].score += 1e-6)), ["not the best"]);
+        assert_eq!(violations_in(with_oracle(|oracle| drop(oracle.pop()))), ["not the best"]);
+        let partial = with_oracle(|oracle| drop(oracle.pop()));
         let partial = RecordedRecommendation {
             oracle: partial.oracle,
-            ..degraded(personal(), RecordedDegradationKind::MissingShard, "items/0")
+            ..degraded(personalized(), RecordedDegradationKind::MissingShard, "items/0")
         };
         assert!(
-            check_history(|story| discard(story.recommendation((5, 9), "u1", partial))).is_pass(),
+            check_history(|builder| discard(builder.recommendation((5, 9), "u1", partial))).is_pass(),
             "a partial answer is not the best, and says so"
         );
     }
@@ -292,26 +308,25 @@ mod tests {
     fn an_unavailable_shard_must_be_reported() {
         let down = |group| Observation::Served { group, is_served: false };
         let up = |group| Observation::Served { group, is_served: true };
-        let items = |until: u64| {
+        let with_item_shard_down_until = |until_us: u64| {
             check_history(|builder| {
-                builder.observe(1, down(GroupName::Items(1))).observe(until, up(GroupName::Items(1))).recommendation(
-                    (5, 9),
-                    "u1",
-                    personal(),
-                );
+                builder.observe(1, down(GroupName::Items(1)));
+                builder.observe(until_us, up(GroupName::Items(1)));
+                builder.recommendation((5, 9), "u1", personalized());
             })
         };
-        assert_eq!(violation_kinds(&items(20)), ["coverage is false"]);
-        assert!(items(7).is_pass(), "it came back meanwhile");
-        let told = check_history(|builder| {
-            builder.observe(1, down(GroupName::Items(1))).recommendation(
+        assert_eq!(violation_kinds(&with_item_shard_down_until(20)), ["coverage is false"]);
+        assert!(with_item_shard_down_until(7).is_pass(), "it came back meanwhile");
+        let reported = check_history(|builder| {
+            builder.observe(1, down(GroupName::Items(1)));
+            builder.recommendation(
                 (5, 9),
                 "u1",
-                degraded(personal(), RecordedDegradationKind::MissingShard, "items/1"),
+                degraded(personalized(), RecordedDegradationKind::MissingShard, "items/1"),
             );
         });
-        assert!(told.is_pass(), "{told}");
-        let home = |recommendation: RecordedRecommendation| {
+        assert!(reported.is_pass(), "{reported}");
+        let with_user_shard_down = |recommendation: RecordedRecommendation| {
             check_history(|builder| {
                 builder
                     .event((0, 1), "a", RecordedEventOutcome::Accepted, "users/1@3")
@@ -319,9 +334,9 @@ mod tests {
                 builder.recommendation((5, 9), "u1", recommendation);
             })
         };
-        assert_eq!(violation_kinds(&home(personal())), ["coverage is false"]);
+        assert_eq!(violation_kinds(&with_user_shard_down(personalized())), ["coverage is false"]);
         assert!(
-            home(degraded(
+            with_user_shard_down(degraded(
                 recorded_recommendation(RecordedItemSource::Popular, &["i1"]),
                 RecordedDegradationKind::UserState,
                 "users/1"
@@ -332,39 +347,40 @@ mod tests {
 
     #[test]
     fn a_failed_query_is_a_violation_only_if_its_gateway_was_healthy() {
-        let failing = |builder: &mut HistoryBuilder| discard(builder.unknown((5, 9), recommend("u1")));
-        assert_eq!(violation_kinds(&check_history(failing)), ["query failed"]);
-        let dead = check_history(|builder| {
-            failing(builder);
+        let add_failed_query = |builder: &mut HistoryBuilder| discard(builder.unknown((5, 9), recommend("u1")));
+        assert_eq!(violation_kinds(&check_history(add_failed_query)), ["query failed"]);
+        let gateway_killed = check_history(|builder| {
+            add_failed_query(builder);
             builder.fault(4, "kill node-1", &[MemberName::node(1)]);
         });
-        assert!(dead.is_pass(), "{dead}");
-        let other = check_history(|builder| {
-            failing(builder);
+        assert!(gateway_killed.is_pass(), "{gateway_killed}");
+        let other_node_killed = check_history(|builder| {
+            add_failed_query(builder);
             builder.fault(4, "kill node-2", &[MemberName::node(2)]);
         });
-        assert_eq!(violation_kinds(&other), ["query failed"]);
-        let told = check_history(|builder| {
-            let error_response = CallError { is_of_gateway: true, ..CallError::new("reset", "") };
-            builder.call((5, 9), recommend("u1"), CallOutcome::Unknown(error_response));
+        assert_eq!(violation_kinds(&other_node_killed), ["query failed"]);
+        let gateway_error = check_history(|builder| {
+            let error = CallError { is_of_gateway: true, ..CallError::new("reset", "") };
+            builder.call((5, 9), recommend("u1"), CallOutcome::Unknown(error));
         });
-        assert!(told.is_pass(), "{told}");
+        assert!(gateway_error.is_pass(), "{gateway_error}");
         let mut builder = HistoryBuilder::new();
-        failing(&mut builder);
+        add_failed_query(&mut builder);
         assert!(check(&builder.history, &Expectations { queries_fail_max: 1, ..Expectations::default() }).is_pass());
     }
 
     #[test]
     fn latency_is_reported_by_fault_kind_and_slow_responses_fail() {
         let mut builder = HistoryBuilder::new();
-        builder.recommendation((0, 1_000), "u1", personal()).recommendation(
+        builder.recommendation((0, 1_000), "u1", personalized());
+        builder.recommendation(
             (10_000, 90_000),
             "u1",
-            degraded(personal(), RecordedDegradationKind::MissingShard, "items/0"),
+            degraded(personalized(), RecordedDegradationKind::MissingShard, "items/0"),
         );
         builder.fault(5_000, "kill node-2", &[MemberName::node(2)]).unknown((50_000, 60_000), recommend("u1"));
-        let classes = query_stats_by_fault(&builder.history);
-        let calm = FaultQueryStats {
+        let stats = query_stats_by_fault(&builder.history);
+        let fault_free = FaultQueryStats {
             kind: None,
             queries: 1,
             failed: 0,
@@ -373,16 +389,19 @@ mod tests {
             p99_us: 1_000,
             max_us: 1_000,
         };
-        assert_eq!(classes[0], calm);
-        let kill = classes[1];
-        assert_eq!((kill.queries, kill.failed, kill.degraded, kill.max_us), (2, 1, 1, 80_000));
-        let slow = |ms| {
+        assert_eq!(stats[0], fault_free);
+        let during_kill = stats[1];
+        assert_eq!(
+            (during_kill.queries, during_kill.failed, during_kill.degraded, during_kill.max_us),
+            (2, 1, 1, 80_000)
+        );
+        let verdict_for_limit = |ms| {
             check(
                 &builder.history,
                 &Expectations { p99_ms_max: Some(ms), queries_fail_max: 1, ..Expectations::default() },
             )
         };
-        assert!(slow(1).is_pass());
-        assert_eq!(violation_kinds(&slow(0)), ["slow"]);
+        assert!(verdict_for_limit(1).is_pass());
+        assert_eq!(violation_kinds(&verdict_for_limit(0)), ["slow"]);
     }
 }

@@ -94,7 +94,9 @@ fn group_acked_operations<K: Ord>(
             groups.entry(key).or_default().push(operation);
         }
     }
-    groups.values_mut().for_each(|operations| operations.sort_by_key(|operation| operation.called_us));
+    for operations in groups.values_mut() {
+        operations.sort_by_key(|operation| operation.called_us);
+    }
     groups
 }
 
@@ -126,17 +128,34 @@ fn for_each_regression<T: Ord + Copy>(
     }
 }
 
+/// Returns the index of the cluster metadata in an operation's response, if it has one.
+fn metadata_index(operation: &ClientOperation) -> Option<u64> {
+    match operation.response() {
+        Some(CallResponse::Catalog { index, .. }) => Some(*index),
+        _ => None,
+    }
+}
+
+/// Returns the schema's revision and its weight of a like, if the operation's response has a schema.
+fn schema_revision_and_weight(operation: &ClientOperation) -> Option<(u64, u32)> {
+    match operation.response() {
+        Some(CallResponse::Schema { revision, weight }) => Some((*revision, *weight)),
+        _ => None,
+    }
+}
+
+/// Returns the model version that a query's response names, if any.
+fn model_version(operation: &ClientOperation) -> Option<u64> {
+    operation.recommendation()?.version
+}
+
 /// Checks that a gateway's metadata index never decreases, unless the gateway may have restarted.
 fn check_metadata_monotonic(history: &History, spans: &[FaultSpan], violations: &mut ViolationCollector) {
-    let is_read =
+    let gateway_of_read =
         |operation: &ClientOperation| matches!(operation.call, ClientCall::ReadCatalog {}).then_some(operation.gateway);
-    for (gateway, operations) in group_acked_operations(history, is_read) {
+    for (gateway, operations) in group_acked_operations(history, gateway_of_read) {
         violations.checked_count += operations.len() as u64;
-        let index = |operation: &ClientOperation| match operation.response() {
-            Some(CallResponse::Catalog { index, .. }) => Some(*index),
-            _ => None,
-        };
-        for_each_regression(&operations, index, |earlier, newest, later, value_now| {
+        for_each_regression(&operations, metadata_index, |earlier, newest, later, value_now| {
             if !may_have_restarted(spans, gateway, earlier, later) {
                 let message = format!("{gateway} returned cluster metadata at index {value_now} after index {newest}");
                 violations.add("catalog went back", message, vec![earlier.id, later.id], later.returned_us);
@@ -151,19 +170,15 @@ const MAX_SCHEMA_PROPAGATION_US: u64 = 5_000_000;
 /// Checks that all gateways agree on the content of each schema revision, that a gateway's revision never decreases
 /// unless it lost its disk, and that every gateway learns the acked revision after healing.
 fn check_schemas_monotonic(history: &History, spans: &[FaultSpan], violations: &mut ViolationCollector) {
-    let schema_of = |operation: &ClientOperation| match operation.response() {
-        Some(CallResponse::Schema { revision, weight }) => Some((*revision, *weight)),
-        _ => None,
-    };
     let mut first_seen: BTreeMap<u64, (u32, u64)> = BTreeMap::new();
-    let is_read =
+    let gateway_of_read =
         |operation: &ClientOperation| matches!(operation.call, ClientCall::ReadSchema {}).then_some(operation.gateway);
     let healed_us = history.phase_start_us(RunPhase::Converge).unwrap_or(u64::MAX);
     let writes = history.operations.iter().filter(|operation| matches!(operation.call, ClientCall::SetSchema { .. }));
     let writes: Vec<(u64, &ClientOperation)> =
-        writes.filter_map(|operation| Some((schema_of(operation)?.0, operation))).collect();
+        writes.filter_map(|operation| Some((schema_revision_and_weight(operation)?.0, operation))).collect();
     for operation in &history.operations {
-        let Some((revision, weight)) = schema_of(operation) else { continue };
+        let Some((revision, weight)) = schema_revision_and_weight(operation) else { continue };
         violations.checked_count += 1;
         let (first, id) = *first_seen.entry(revision).or_insert((weight, operation.id));
         if first != weight {
@@ -181,10 +196,10 @@ fn check_schemas_monotonic(history: &History, spans: &[FaultSpan], violations: &
             violations.add("schema not known", message, vec![write.id, operation.id], operation.returned_us);
         }
     }
-    for (gateway, operations) in group_acked_operations(history, is_read) {
+    for (gateway, operations) in group_acked_operations(history, gateway_of_read) {
         for_each_regression(
             &operations,
-            |operation| schema_of(operation).map(|(revision, _)| revision),
+            |operation| schema_revision_and_weight(operation).map(|(revision, _)| revision),
             |earlier, newest, later, value_now| {
                 let until = later.returned_us.unwrap_or(u64::MAX);
                 if !spans.iter().any(|span| loses_disk(span, gateway) && span.overlaps(0, until)) {
@@ -233,15 +248,8 @@ fn may_have_restarted(
 /// Across gateways it must hold if the client sent its session token and no fault was active.
 fn check_versions_monotonic(history: &History, spans: &[FaultSpan], violations: &mut ViolationCollector) {
     let Some(order) = ActivationOrder::from_history(history) else { return };
-    let has_version = |operation: &ClientOperation| {
-        operation.recommendation().is_some_and(|recommendation| recommendation.version.is_some())
-    };
-    let rank = |operation: &ClientOperation| {
-        operation
-            .recommendation()
-            .and_then(|recommendation| recommendation.version)
-            .and_then(|version| order.rank(version))
-    };
+    let has_version = |operation: &ClientOperation| model_version(operation).is_some();
+    let rank = |operation: &ClientOperation| order.rank(model_version(operation)?);
     let client_and_gateway =
         |operation: &ClientOperation| has_version(operation).then_some((operation.client, operation.gateway));
     for ((client, gateway), operations) in group_acked_operations(history, client_and_gateway) {
@@ -252,11 +260,11 @@ fn check_versions_monotonic(history: &History, spans: &[FaultSpan], violations: 
             }
         });
     }
-    let sends_token = |operation: &ClientOperation| match &operation.call {
+    let client_with_token = |operation: &ClientOperation| match &operation.call {
         ClientCall::Recommend { session: Some(_), .. } if has_version(operation) => Some(operation.client),
         _ => None,
     };
-    for (client, operations) in group_acked_operations(history, sends_token) {
+    for (client, operations) in group_acked_operations(history, client_with_token) {
         for_each_regression(&operations, rank, |earlier, _, later, _| {
             let until = later.returned_us.unwrap_or(u64::MAX);
             let is_fault_free = !spans.iter().any(|span| span.overlaps(earlier.called_us, until));
@@ -273,14 +281,11 @@ fn report_version_regression(
     earlier: &ClientOperation,
     later: &ClientOperation,
 ) {
-    let version = |operation: &ClientOperation| {
-        operation.recommendation().and_then(|recommendation| recommendation.version).unwrap_or_default()
-    };
     let message = format!(
         "client {client} got model version {} from {} after version {} from {}",
-        version(later),
+        model_version(later).unwrap_or_default(),
         later.gateway,
-        version(earlier),
+        model_version(earlier).unwrap_or_default(),
         earlier.gateway
     );
     violations.add("version went back", message, vec![earlier.id, later.id], later.returned_us);
@@ -298,8 +303,10 @@ impl ActivationOrder {
     /// Returns `None` if the order is unknown: an older version may have been reactivated, and not every activation has
     /// a recorded response.
     fn from_history(history: &History) -> Option<ActivationOrder> {
-        let is_changed_by_fault =
-            history.faults.iter().any(|mark| matches!(mark.fault.kind(), FaultKind::Activate | FaultKind::RollBack));
+        let is_changed_by_fault = history
+            .faults
+            .iter()
+            .any(|record| matches!(record.fault.kind(), FaultKind::Activate | FaultKind::RollBack));
         let mut newest = 0;
         let mut calls: Vec<&ClientOperation> = history
             .operations
@@ -337,11 +344,11 @@ impl ActivationOrder {
 
 #[cfg(test)]
 mod tests {
-    use super::super::history_builder::{HistoryBuilder, discard, recommend, recorded_recommendation, violation_kinds};
+    use super::super::history_builder::{HistoryBuilder, recommend, recorded_recommendation, violation_kinds};
     use super::*;
     use crate::history::{CallOutcome, RecordedItemSource, RecordedRecommendation};
 
-    fn of_version(version: u64) -> RecordedRecommendation {
+    fn with_version(version: u64) -> RecordedRecommendation {
         RecordedRecommendation {
             version: Some(version),
             ..recorded_recommendation(RecordedItemSource::Popular, &["i1"])
@@ -357,106 +364,87 @@ mod tests {
     #[test]
     fn log_positions_must_rise_only_between_non_concurrent_writes() {
         let verdict = check_history(|builder| {
-            builder.event((0, 5), "a", RecordedEventOutcome::Accepted, "users/0@3").event(
-                (3, 9),
-                "b",
-                RecordedEventOutcome::Accepted,
-                "users/0@2",
-            );
-            builder.event((10, 12), "c", RecordedEventOutcome::Accepted, "users/0@4").event(
-                (10, 12),
-                "d",
-                RecordedEventOutcome::Accepted,
-                "users/1@1",
-            );
+            builder.event((0, 5), "a", RecordedEventOutcome::Accepted, "users/0@3");
+            builder.event((3, 9), "b", RecordedEventOutcome::Accepted, "users/0@2");
+            builder.event((10, 12), "c", RecordedEventOutcome::Accepted, "users/0@4");
+            builder.event((10, 12), "d", RecordedEventOutcome::Accepted, "users/1@1");
         });
         assert!(verdict.is_pass(), "{verdict}");
     }
 
     #[test]
-    fn a_position_behind_one_that_was_acked_before_fails() {
+    fn a_log_position_that_does_not_exceed_an_earlier_acked_one_fails() {
         let verdict = check_history(|builder| {
-            builder.event((0, 5), "a", RecordedEventOutcome::Accepted, "users/0@3").event(
-                (6, 9),
-                "b",
-                RecordedEventOutcome::Accepted,
-                "users/0@3",
-            );
+            builder.event((0, 5), "a", RecordedEventOutcome::Accepted, "users/0@3");
+            builder.event((6, 9), "b", RecordedEventOutcome::Accepted, "users/0@3");
         });
         assert_eq!(violation_kinds(&verdict), ["position went back"]);
     }
 
     #[test]
     fn a_metadata_regression_fails_unless_the_gateway_restarted() {
-        let catalog = |index| CallOutcome::Ok(CallResponse::Catalog { live_version: 1, index });
+        let metadata_response = |index| CallOutcome::Ok(CallResponse::Catalog { live_version: 1, index });
         let read = |builder: &mut HistoryBuilder| {
-            builder.call((0, 1), ClientCall::ReadCatalog {}, catalog(7)).call(
-                (10, 11),
-                ClientCall::ReadCatalog {},
-                catalog(6),
-            );
+            builder.call((0, 1), ClientCall::ReadCatalog {}, metadata_response(7));
+            builder.call((10, 11), ClientCall::ReadCatalog {}, metadata_response(6));
         };
         assert_eq!(violation_kinds(&check_history(read)), ["catalog went back"]);
-        let renewed = check_history(|builder| {
+        let after_restart = check_history(|builder| {
             read(builder);
             builder.fault(5, "restart node-1", &[MemberName::node(1)]);
         });
-        assert!(renewed.is_pass(), "{renewed}");
+        assert!(after_restart.is_pass(), "{after_restart}");
     }
 
     #[test]
-    fn a_client_that_is_answered_with_an_older_version_by_the_same_gateway_fails() {
-        let back = |builder: &mut HistoryBuilder| {
-            discard(builder.recommendation((0, 1), "u1", of_version(2)).recommendation((5, 6), "u1", of_version(1)))
+    fn a_version_regression_on_one_gateway_fails() {
+        let regression = |builder: &mut HistoryBuilder| {
+            builder.recommendation((0, 1), "u1", with_version(2)).recommendation((5, 6), "u1", with_version(1));
         };
-        assert_eq!(violation_kinds(&check_history(back)), ["version went back"]);
-        let beside = check_history(|builder| {
-            discard(builder.recommendation((0, 9), "u1", of_version(2)).recommendation((5, 6), "u1", of_version(1)))
+        assert_eq!(violation_kinds(&check_history(regression)), ["version went back"]);
+        let concurrent = check_history(|builder| {
+            builder.recommendation((0, 9), "u1", with_version(2)).recommendation((5, 6), "u1", with_version(1));
         });
-        assert!(beside.is_pass(), "{beside}");
-        let elsewhere = check_history(|builder| {
-            builder.recommendation((0, 1), "u1", of_version(2)).with_client(1, 2).recommendation(
-                (5, 6),
-                "u1",
-                of_version(1),
-            );
+        assert!(concurrent.is_pass(), "{concurrent}");
+        let other_gateway = check_history(|builder| {
+            builder.recommendation((0, 1), "u1", with_version(2));
+            builder.with_client(1, 2);
+            builder.recommendation((5, 6), "u1", with_version(1));
         });
-        assert!(elsewhere.is_pass(), "without a token another gateway may not have heard yet: {elsewhere}");
+        assert!(other_gateway.is_pass(), "without a token another gateway may not have heard yet: {other_gateway}");
     }
 
     #[test]
     fn a_session_token_applies_across_gateways_while_no_fault_is_active() {
-        let ask = |builder: &mut HistoryBuilder, times, version| {
+        let query_with_token = |builder: &mut HistoryBuilder, times, version| {
             let mut call = recommend("u1");
             if let ClientCall::Recommend { session, .. } = &mut call {
                 *session = Some("token".to_owned());
             }
-            builder.call(times, call, CallOutcome::Ok(CallResponse::Listing(of_version(version))));
+            builder.call(times, call, CallOutcome::Ok(CallResponse::Listing(with_version(version))));
         };
-        let back = |builder: &mut HistoryBuilder| {
-            ask(builder, (0, 1), 2);
+        let regression = |builder: &mut HistoryBuilder| {
+            query_with_token(builder, (0, 1), 2);
             builder.with_client(1, 2);
-            ask(builder, (5, 6), 1);
+            query_with_token(builder, (5, 6), 1);
         };
-        assert_eq!(violation_kinds(&check_history(back)), ["version went back"]);
-        let broken = check_history(|builder| {
-            back(builder);
+        assert_eq!(violation_kinds(&check_history(regression)), ["version went back"]);
+        let during_partition = check_history(|builder| {
+            regression(builder);
             builder.fault(2, "partition node-2 from rest", &[MemberName::node(2)]);
         });
-        assert!(broken.is_pass(), "{broken}");
+        assert!(during_partition.is_pass(), "{during_partition}");
     }
 
     #[test]
-    fn a_rollback_makes_the_older_version_the_newer() {
+    fn a_rollback_orders_the_reactivated_version_last() {
         let verdict = check_history(|builder| {
             let activated = |version, epoch| CallOutcome::Ok(CallResponse::Activated { version, epoch });
-            builder.call((0, 1), ClientCall::Activate { version: 2 }, activated(2, 2)).recommendation(
-                (2, 3),
-                "u1",
-                of_version(2),
-            );
-            builder.call((4, 5), ClientCall::RollBack {}, activated(1, 3)).recommendation((6, 7), "u1", of_version(1));
-            builder.recommendation((8, 9), "u1", of_version(2));
+            builder.call((0, 1), ClientCall::Activate { version: 2 }, activated(2, 2));
+            builder.recommendation((2, 3), "u1", with_version(2));
+            builder.call((4, 5), ClientCall::RollBack {}, activated(1, 3));
+            builder.recommendation((6, 7), "u1", with_version(1));
+            builder.recommendation((8, 9), "u1", with_version(2));
         });
         assert_eq!(violation_kinds(&verdict), ["version went back"]);
         let CheckVerdict::Fail { evidence, .. } = verdict else { panic!("checked above") };
@@ -470,42 +458,30 @@ mod tests {
     #[test]
     fn gateways_must_agree_on_each_schema_revision_and_never_regress() {
         let schema = |revision, weight| CallOutcome::Ok(CallResponse::Schema { revision, weight });
-        let told = |tell: &dyn Fn(&mut HistoryBuilder)| {
-            let mut builder = HistoryBuilder::new();
-            tell(&mut builder);
-            check(&builder.history)
-        };
-        let set = ClientCall::SetSchema { weight: 3 };
-        let second = 1_000_000;
-        let fine = told(&|builder| {
-            builder.call((0, 5), set.clone(), schema(2, 3)).call((6, 9), ClientCall::ReadSchema {}, schema(1, 1));
-            builder.phase(10, RunPhase::Converge).call(
-                (9 * second, 9 * second + 1),
-                ClientCall::ReadSchema {},
-                schema(2, 3),
-            );
+        let set_schema = ClientCall::SetSchema { weight: 3 };
+        let second_us = 1_000_000;
+        let consistent = check_history(|builder| {
+            builder.call((0, 5), set_schema.clone(), schema(2, 3));
+            builder.call((6, 9), ClientCall::ReadSchema {}, schema(1, 1));
+            builder.phase(10, RunPhase::Converge);
+            builder.call((9 * second_us, 9 * second_us + 1), ClientCall::ReadSchema {}, schema(2, 3));
         });
-        assert!(fine.is_pass(), "{fine}");
-        let two = told(&|builder| {
-            builder.call((0, 5), set.clone(), schema(2, 3)).with_client(1, 2).call(
-                (6, 9),
-                ClientCall::ReadSchema {},
-                schema(2, 1),
-            );
+        assert!(consistent.is_pass(), "{consistent}");
+        let conflicting = check_history(|builder| {
+            builder.call((0, 5), set_schema.clone(), schema(2, 3));
+            builder.with_client(1, 2);
+            builder.call((6, 9), ClientCall::ReadSchema {}, schema(2, 1));
         });
-        assert_eq!(violation_kinds(&two), ["two schemas of one revision"]);
-        let back = told(&|builder| {
-            builder.call((0, 5), ClientCall::ReadSchema {}, schema(2, 3)).call(
-                (6, 9),
-                ClientCall::ReadSchema {},
-                schema(1, 1),
-            );
+        assert_eq!(violation_kinds(&conflicting), ["two schemas of one revision"]);
+        let regression = check_history(|builder| {
+            builder.call((0, 5), ClientCall::ReadSchema {}, schema(2, 3));
+            builder.call((6, 9), ClientCall::ReadSchema {}, schema(1, 1));
         });
-        assert_eq!(violation_kinds(&back), ["schema went back"]);
-        let late = told(&|builder| {
-            builder.call((0, 5), set.clone(), schema(2, 3)).phase(6, RunPhase::Converge).with_client(1, 2);
-            builder.call((9 * second, 9 * second + 1), ClientCall::ReadSchema {}, schema(1, 1));
+        assert_eq!(violation_kinds(&regression), ["schema went back"]);
+        let stale = check_history(|builder| {
+            builder.call((0, 5), set_schema.clone(), schema(2, 3)).phase(6, RunPhase::Converge).with_client(1, 2);
+            builder.call((9 * second_us, 9 * second_us + 1), ClientCall::ReadSchema {}, schema(1, 1));
         });
-        assert_eq!(violation_kinds(&late), ["schema not known"]);
+        assert_eq!(violation_kinds(&stale), ["schema not known"]);
     }
 }

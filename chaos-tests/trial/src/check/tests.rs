@@ -11,12 +11,19 @@ use crate::names::{GroupName, MemberName};
 use crate::workload::Workload;
 use std::collections::{BTreeMap, BTreeSet};
 
+/// The state of one user in the model that produces the responses of [`large_history`].
+#[derive(Default)]
+struct ModelUser {
+    consent: RecordedConsent,
+    blocks: BTreeSet<String>,
+}
+
 /// Builds a valid history of 16 concurrent clients, in which each call takes effect halfway through its duration.
 fn large_history(count: u64) -> HistoryBuilder {
     let mut builder = HistoryBuilder { history: History::new(header()), client: 1, gateway: MemberName::node(1) };
     let workload = Workload { users: 200, items: 400, erase_percent: 1, ..Workload::default() };
-    let mut users: BTreeMap<String, (RecordedConsent, BTreeSet<String>, u64)> = BTreeMap::new();
-    let mut kept: BTreeMap<String, (String, String)> = BTreeMap::new();
+    let mut users: BTreeMap<String, ModelUser> = BTreeMap::new();
+    let mut stored_events: BTreeMap<String, (String, String)> = BTreeMap::new();
     builder.phase(0, RunPhase::Baseline).phase(count * 60 + 2_000_000, RunPhase::Converge);
     for number in 0..count {
         let call =
@@ -26,27 +33,26 @@ fn large_history(count: u64) -> HistoryBuilder {
         let state = users.entry(user.clone()).or_default();
         let response = match &call {
             ClientCall::Event { event_id, user, item, .. } => {
-                state.2 += 1;
-                kept.insert(event_id.clone(), (user.clone(), item.clone()));
+                stored_events.insert(event_id.clone(), (user.clone(), item.clone()));
                 let position =
                     Some(crate::RecordedLogPosition { group: GroupName::Users(0), index: number + 1, term: None });
                 CallResponse::Event { outcome: RecordedEventOutcome::Accepted, position }
             }
             ClientCall::SetConsent { consent, .. } => {
-                state.0 = *consent;
+                state.consent = *consent;
                 CallResponse::Done {}
             }
             ClientCall::SetBlocks { items, .. } => {
-                state.1 = items.clone();
+                state.blocks = items.clone();
                 CallResponse::Done {}
             }
             ClientCall::EraseUser { user } => {
-                *state = (state.0, BTreeSet::new(), 0);
-                kept.retain(|_, (of, _)| of != user);
+                state.blocks.clear();
+                stored_events.retain(|_, (owner, _)| owner != user);
                 CallResponse::Done {}
             }
-            ClientCall::ReadConsent { .. } => CallResponse::Consent(state.0),
-            ClientCall::ReadBlocks { .. } => CallResponse::Blocks(state.1.clone()),
+            ClientCall::ReadConsent { .. } => CallResponse::Consent(state.consent),
+            ClientCall::ReadBlocks { .. } => CallResponse::Blocks(state.blocks.clone()),
             ClientCall::ReadItem { .. } => CallResponse::Item { title: String::new(), is_taken_down: true, events: 0 },
             ClientCall::ReadCatalog {} => CallResponse::Catalog { live_version: 1, index: 5 },
             ClientCall::Recommend { .. } | ClientCall::Similar { .. } | ClientCall::Popular { .. } => {
@@ -71,18 +77,18 @@ fn large_history(count: u64) -> HistoryBuilder {
         };
         builder.history.operations.push(operation);
     }
-    for (event_id, (user, item)) in &kept {
+    for (event_id, (user, item)) in &stored_events {
         builder
             .observe(0, Observation::Exported { event_id: event_id.clone(), user: user.clone(), item: item.clone() });
     }
-    builder.observe(0, Observation::ExportEnd { events: kept.len() as u64 });
+    builder.observe(0, Observation::ExportEnd { events: stored_events.len() as u64 });
     builder
 }
 
 #[test]
-fn a_hundred_thousand_operations_are_judged_and_one_wrong_read_among_them_is_found() {
+fn one_wrong_read_among_a_hundred_thousand_operations_is_found() {
     let mut builder = large_history(100_000);
-    let verdict = |builder: &HistoryBuilder, checker| run_checker(checker, &builder.history, &Expectations::default());
+    let expect = Expectations::default();
     for checker in [
         CheckerKind::Events,
         CheckerKind::Sessions,
@@ -90,7 +96,7 @@ fn a_hundred_thousand_operations_are_judged_and_one_wrong_read_among_them_is_fou
         CheckerKind::Consent,
         CheckerKind::Linearizability,
     ] {
-        let verdict = verdict(&builder, checker);
+        let verdict = run_checker(checker, &builder.history, &expect);
         assert!(verdict.is_pass(), "{checker}: {verdict}");
     }
     // Corrupt the result of the last consent read.
@@ -100,26 +106,28 @@ fn a_hundred_thousand_operations_are_judged_and_one_wrong_read_among_them_is_fou
     });
     let read = read.unwrap();
     read.collect = !read.collect;
-    assert!(verdict(&builder, CheckerKind::Linearizability).is_fail());
+    assert!(run_checker(CheckerKind::Linearizability, &builder.history, &expect).is_fail());
 }
 
 #[test]
 fn a_run_passes_only_without_failed_or_unknown_verdicts() {
-    let of = |verdicts: &[CheckVerdict]| CheckResults {
-        verdicts: verdicts.iter().map(|one| (CheckerKind::Events, one.clone())).collect(),
+    let results = |verdicts: &[CheckVerdict]| CheckResults {
+        verdicts: verdicts.iter().map(|verdict| (CheckerKind::Events, verdict.clone())).collect(),
     };
     let pass = CheckVerdict::Pass { judged: 1 };
-    let none = CheckVerdict::NotApplicable { why: String::new() };
-    assert!(of(&[pass.clone(), none.clone()]).is_pass());
-    assert!(!of(&[none]).is_pass(), "nobody judged anything");
-    assert!(!of(&[pass.clone(), CheckVerdict::Unknown { why: String::new() }]).is_pass());
-    assert!(!of(&[pass, CheckVerdict::Fail { count: 1, evidence: Vec::new() }]).is_pass());
+    let not_applicable = CheckVerdict::NotApplicable { why: String::new() };
+    assert!(results(&[pass.clone(), not_applicable.clone()]).is_pass());
+    assert!(!results(&[not_applicable]).is_pass(), "nobody judged anything");
+    assert!(!results(&[pass.clone(), CheckVerdict::Unknown { why: String::new() }]).is_pass());
+    assert!(!results(&[pass, CheckVerdict::Fail { count: 1, evidence: Vec::new() }]).is_pass());
 }
 
 #[test]
 fn one_kind_of_violation_does_not_hide_another() {
     let mut violations = ViolationCollector::default();
-    (0..1_000).for_each(|number| violations.add("many", number.to_string(), Vec::new(), None));
+    for number in 0..1_000 {
+        violations.add("many", number.to_string(), Vec::new(), None);
+    }
     violations.add("rare", String::new(), Vec::new(), None);
     let CheckVerdict::Fail { count, evidence } = violations.into_verdict("") else { panic!("something is wrong") };
     assert_eq!((count, evidence.len()), (1_001, MAX_REPORTED_VIOLATIONS_PER_KIND + 1));
@@ -131,7 +139,7 @@ fn each_checker_of_the_scenario_runs_once() {
         checkers: vec![CheckerKind::Logs, CheckerKind::Events, CheckerKind::Logs],
         ..Expectations::default()
     };
-    let judgement = check_history(&HistoryBuilder::new().history, &expect);
-    let asked: Vec<CheckerKind> = judgement.verdicts.iter().map(|(checker, _)| *checker).collect();
-    assert_eq!(asked, [CheckerKind::Events, CheckerKind::Logs]);
+    let results = check_history(&HistoryBuilder::new().history, &expect);
+    let checkers_run: Vec<CheckerKind> = results.verdicts.iter().map(|(checker, _)| *checker).collect();
+    assert_eq!(checkers_run, [CheckerKind::Events, CheckerKind::Logs]);
 }

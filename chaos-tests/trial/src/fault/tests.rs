@@ -18,7 +18,7 @@ fn member() -> impl Strategy<Value = MemberName> {
 }
 
 fn target() -> impl Strategy<Value = FaultTarget> {
-    let one = prop_oneof![
+    let single = prop_oneof![
         member().prop_map(FaultTarget::Member),
         group().prop_map(FaultTarget::LeaderOf),
         group().prop_map(FaultTarget::FollowerOf),
@@ -38,8 +38,8 @@ fn target() -> impl Strategy<Value = FaultTarget> {
         Just(FaultTarget::AllCoordinators),
         Just(FaultTarget::Rest),
     ];
-    let sum = prop::collection::vec(one.clone(), 2..4).prop_map(FaultTarget::Many);
-    prop_oneof![4 => one, 1 => sum, 1 => Just(FaultTarget::Many(Vec::new()))]
+    let combined = prop::collection::vec(single.clone(), 2..4).prop_map(FaultTarget::Many);
+    prop_oneof![4 => single, 1 => combined, 1 => Just(FaultTarget::Many(Vec::new()))]
 }
 
 /// Builds a fault of the given kind, using whichever of the parameters it needs.
@@ -115,19 +115,19 @@ fn step() -> impl Strategy<Value = FaultStep> {
         Just(FaultTrigger::Staged),
     ];
     (0..1u64 << 40, prop::option::of(0..1u64 << 40), prop::option::of(trigger), fault())
-        .prop_map(|(at_ms, for_ms, when, fault)| FaultStep { at_ms, duration_ms: for_ms, trigger: when, fault })
+        .prop_map(|(at_ms, duration_ms, trigger, fault)| FaultStep { at_ms, duration_ms, trigger, fault })
 }
 
 proptest! {
     #[test]
-    fn a_fault_is_read_as_it_was_written(fault in fault()) {
+    fn a_fault_round_trips_through_text_and_json(fault in fault()) {
         prop_assert_eq!(fault.to_string().parse::<Fault>(), Ok(fault.clone()));
         let json = serde_json::to_string(&fault).unwrap();
         prop_assert_eq!(serde_json::from_str::<Fault>(&json).unwrap(), fault);
     }
 
     #[test]
-    fn a_schedule_is_read_as_it_was_written(seed in any::<u64>(), steps in prop::collection::vec(step(), 0..6)) {
+    fn a_schedule_round_trips_through_text_and_json(seed in any::<u64>(), steps in prop::collection::vec(step(), 0..6)) {
         let schedule = FaultSchedule::new(seed, steps);
         prop_assert_eq!(schedule.to_string().parse::<FaultSchedule>(), Ok(schedule.clone()));
         let json = serde_json::to_string(&schedule).unwrap();
@@ -146,7 +146,7 @@ proptest! {
 }
 
 #[test]
-fn the_kind_target_and_text_of_every_fault_fit() {
+fn every_fault_has_a_consistent_kind_target_and_text() {
     for kind in FaultKind::ALL {
         let on = FaultTarget::Member(MemberName::node(1));
         let fault = fault_of_kind(*kind, on.clone(), FaultTarget::Rest, GroupName::Users(0), 7, 9);
@@ -159,29 +159,30 @@ fn the_kind_target_and_text_of_every_fault_fit() {
 
 #[test]
 fn parse_errors_say_what_was_expected() {
-    let why = |line: &str| line.parse::<Fault>().unwrap_err().to_string();
-    assert!(why("explode node-1").contains("known are kill, pause"));
-    assert!(why("kill").contains("target"));
-    assert!(why("kill node-x").contains("leader-of-most-shards"));
-    assert!(why("loss node-1 101%").contains("more than 100%"));
-    assert!(why("delay node-1 5s").contains("ms"));
-    assert!(why("kill node-1 now").contains("`now`"));
-    assert!(why("partition node-1 node-2").contains("`from`"));
+    let parse_error = |line: &str| line.parse::<Fault>().unwrap_err().to_string();
+    assert!(parse_error("explode node-1").contains("known are kill, pause"));
+    assert!(parse_error("kill").contains("target"));
+    assert!(parse_error("kill node-x").contains("leader-of-most-shards"));
+    assert!(parse_error("loss node-1 101%").contains("more than 100%"));
+    assert!(parse_error("delay node-1 5s").contains("ms"));
+    assert!(parse_error("kill node-1 now").contains("`now`"));
+    assert!(parse_error("partition node-1 node-2").contains("`from`"));
 }
 
 #[test]
 fn the_inverse_of_a_fault_targets_the_affected_members() {
-    let hit: BTreeSet<MemberName> = [MemberName::node(2)].into();
-    let undone = |line: &str| line.parse::<Fault>().unwrap().inverse(&hit).map(|fault| fault.to_string());
-    assert_eq!(undone("kill leader-of-most-shards").as_deref(), Some("restart node-2"));
-    assert_eq!(undone("power-loss random(1)").as_deref(), Some("restart node-2"));
-    assert_eq!(undone("pause follower").as_deref(), Some("continue node-2"));
-    assert_eq!(undone("partition follower from rest").as_deref(), Some("heal node-2 network"));
-    assert_eq!(undone("disk-full follower").as_deref(), Some("heal node-2 disk"));
-    assert_eq!(undone("drain follower").as_deref(), Some("resume node-2"));
-    assert_eq!(undone("restart-with follower previous").as_deref(), Some("restart-with node-2 current"));
-    assert_eq!(undone("copy-disk follower").as_deref(), Some("restore-disk node-2"));
-    assert_eq!(undone("bit-rot follower 1bits"), None);
-    assert_eq!(undone("kill-for-good follower"), None);
-    assert_eq!(undone("train"), None);
+    let affected_members: BTreeSet<MemberName> = [MemberName::node(2)].into();
+    let inverse_of =
+        |line: &str| line.parse::<Fault>().unwrap().inverse(&affected_members).map(|fault| fault.to_string());
+    assert_eq!(inverse_of("kill leader-of-most-shards").as_deref(), Some("restart node-2"));
+    assert_eq!(inverse_of("power-loss random(1)").as_deref(), Some("restart node-2"));
+    assert_eq!(inverse_of("pause follower").as_deref(), Some("continue node-2"));
+    assert_eq!(inverse_of("partition follower from rest").as_deref(), Some("heal node-2 network"));
+    assert_eq!(inverse_of("disk-full follower").as_deref(), Some("heal node-2 disk"));
+    assert_eq!(inverse_of("drain follower").as_deref(), Some("resume node-2"));
+    assert_eq!(inverse_of("restart-with follower previous").as_deref(), Some("restart-with node-2 current"));
+    assert_eq!(inverse_of("copy-disk follower").as_deref(), Some("restore-disk node-2"));
+    assert_eq!(inverse_of("bit-rot follower 1bits"), None);
+    assert_eq!(inverse_of("kill-for-good follower"), None);
+    assert_eq!(inverse_of("train"), None);
 }

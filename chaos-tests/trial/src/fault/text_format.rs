@@ -7,37 +7,37 @@ use std::fmt;
 use std::str::FromStr;
 
 impl fmt::Display for Fault {
-    fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let verb = self.kind();
         match self {
-            Fault::Partition { side, from } => write!(to, "{verb} {side} from {from}"),
-            Fault::OneWay { from, to: other } => write!(to, "{verb} {from} to {other}"),
-            Fault::Bridge { side, from, through } => write!(to, "{verb} {side} from {from} through {through}"),
-            Fault::Loss { on, percent } | Fault::Reorder { on, percent } | Fault::Duplicate { on, percent } => {
-                write!(to, "{verb} {on} {percent}%")
-            }
-            Fault::Cpu { on, percent } => write!(to, "{verb} {on} {percent}%"),
+            Fault::Partition { side, from } => write!(f, "{verb} {side} from {from}"),
+            Fault::OneWay { from, to: other } => write!(f, "{verb} {from} to {other}"),
+            Fault::Bridge { side, from, through } => write!(f, "{verb} {side} from {from} through {through}"),
+            Fault::Loss { on, percent }
+            | Fault::Reorder { on, percent }
+            | Fault::Duplicate { on, percent }
+            | Fault::Cpu { on, percent } => write!(f, "{verb} {on} {percent}%"),
             Fault::Delay { on, ms } | Fault::Jitter { on, ms } | Fault::SlowSync { on, ms } => {
-                write!(to, "{verb} {on} {ms}ms")
+                write!(f, "{verb} {on} {ms}ms")
             }
-            Fault::Bandwidth { on, kbit } => write!(to, "{verb} {on} {kbit}kbit"),
-            Fault::BitRot { on, bits } => write!(to, "{verb} {on} {bits}bits"),
-            Fault::ClockJump { on, ms } => write!(to, "{verb} {on} {ms:+}ms"),
-            Fault::ClockDrift { on, ppm } => write!(to, "{verb} {on} {ppm:+}ppm"),
-            Fault::Memory { on, mib } => write!(to, "{verb} {on} {mib}MiB"),
+            Fault::Bandwidth { on, kbit } => write!(f, "{verb} {on} {kbit}kbit"),
+            Fault::BitRot { on, bits } => write!(f, "{verb} {on} {bits}bits"),
+            Fault::ClockJump { on, ms } => write!(f, "{verb} {on} {ms:+}ms"),
+            Fault::ClockDrift { on, ppm } => write!(f, "{verb} {on} {ppm:+}ppm"),
+            Fault::Memory { on, mib } => write!(f, "{verb} {on} {mib}MiB"),
             Fault::Join { zone: None } | Fault::Train | Fault::RollBack | Fault::Activate { version: None } => {
-                write!(to, "{verb}")
+                write!(f, "{verb}")
             }
-            Fault::Join { zone: Some(zone) } => write!(to, "{verb} {zone}"),
-            Fault::Activate { version: Some(version) } => write!(to, "{verb} {version}"),
-            Fault::MoveShard { shard, from, to: other } => write!(to, "{verb} {shard} from {from} to {other}"),
-            Fault::TransferLeader { group, to: other } => write!(to, "{verb} {group} to {other}"),
-            Fault::RestartWith { on, version } => write!(to, "{verb} {on} {version}"),
-            Fault::Heal { on, layer } => write!(to, "{verb} {on} {layer}"),
+            Fault::Join { zone: Some(zone) } => write!(f, "{verb} {zone}"),
+            Fault::Activate { version: Some(version) } => write!(f, "{verb} {version}"),
+            Fault::MoveShard { shard, from, to: other } => write!(f, "{verb} {shard} from {from} to {other}"),
+            Fault::TransferLeader { group, to: other } => write!(f, "{verb} {group} to {other}"),
+            Fault::RestartWith { on, version } => write!(f, "{verb} {on} {version}"),
+            Fault::Heal { on, layer } => write!(f, "{verb} {on} {layer}"),
             // The remaining faults have no parameter besides their target.
             other => match other.target() {
-                Some(target) => write!(to, "{verb} {target}"),
-                None => write!(to, "{verb}"),
+                Some(target) => write!(f, "{verb} {target}"),
+                None => write!(f, "{verb}"),
             },
         }
     }
@@ -116,9 +116,8 @@ fn parse_two_sided_fault(kind: FaultKind, words: &mut WordParser<'_>) -> Result<
 
 /// Parses a fault whose parameter names a zone, a version or a layer.
 fn parse_fault_with_name(kind: FaultKind, words: &mut WordParser<'_>) -> Result<Fault, TextParseError> {
-    let mut rest = words.clone();
-    let next = rest.next_word("").ok();
-    Ok(match (kind, next) {
+    let next_word = words.clone().next_word("").ok();
+    Ok(match (kind, next_word) {
         (FaultKind::Join, None) => Fault::Join { zone: None },
         (FaultKind::Join, Some(zone)) if is_valid_zone_name(zone) => {
             Fault::Join { zone: words.next_word("a zone").ok().map(str::to_owned) }

@@ -118,9 +118,9 @@ impl IdentityOperation {
 }
 
 impl fmt::Display for IdentityOperation {
-    fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let IdentityOperation { user, call, gateway, called_us, returned_us, .. } = self;
-        write!(to, "{call:?} under {user} ({gateway}, {} to {} ms)", called_us / 1_000, returned_us / 1_000)
+        write!(f, "{call:?} under {user} ({gateway}, {} to {} ms)", called_us / 1_000, returned_us / 1_000)
     }
 }
 

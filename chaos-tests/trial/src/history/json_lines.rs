@@ -29,17 +29,21 @@ pub enum HistoryReadError {
     },
 }
 
+fn invalid_record(line: usize, reason: String) -> HistoryReadError {
+    HistoryReadError::InvalidRecord { line, why: reason }
+}
+
 /// Reads records one at a time, keeping only the current line in memory.
 #[derive(Debug)]
 pub struct HistoryReader<R> {
-    from: R,
-    line: usize,
+    input: R,
+    line_number: usize,
     is_finished: bool,
 }
 
 impl<R: BufRead> HistoryReader<R> {
-    pub fn new(from: R) -> HistoryReader<R> {
-        HistoryReader { from, line: 0, is_finished: false }
+    pub fn new(input: R) -> HistoryReader<R> {
+        HistoryReader { input, line_number: 0, is_finished: false }
     }
 
     /// Reads all records into a history.
@@ -48,18 +52,18 @@ impl<R: BufRead> HistoryReader<R> {
     /// Fails with the line number if a line is unreadable or invalid, or if the header is missing, repeated or of
     /// another format version.
     pub fn read_history(mut self) -> Result<History, HistoryReadError> {
-        let bad = |line: usize, reason: String| HistoryReadError::InvalidRecord { line, why: reason };
-        let header = match self.next().transpose()? {
-            Some(HistoryRecord::Header(header)) => header,
-            _ => return Err(bad(1, "the first record is the header".to_owned())),
+        let Some(HistoryRecord::Header(header)) = self.next().transpose()? else {
+            return Err(invalid_record(1, "the first record is the header".to_owned()));
         };
         if header.format != HISTORY_FORMAT_VERSION {
-            return Err(bad(1, format!("its format is {}; known is {HISTORY_FORMAT_VERSION}", header.format)));
+            let reason = format!("its format is {}; known is {HISTORY_FORMAT_VERSION}", header.format);
+            return Err(invalid_record(1, reason));
         }
+
         let mut history = History::new(header);
         while let Some(record) = self.next().transpose()? {
             if matches!(record, HistoryRecord::Header(_)) {
-                return Err(bad(self.line, "there is one header".to_owned()));
+                return Err(invalid_record(self.line_number, "there is one header".to_owned()));
             }
             history.push(record);
         }
@@ -68,21 +72,22 @@ impl<R: BufRead> HistoryReader<R> {
 
     fn read_record(&mut self) -> Result<Option<HistoryRecord>, HistoryReadError> {
         loop {
-            self.line += 1;
+            self.line_number += 1;
+            let line = self.line_number;
             let mut bytes = Vec::new();
-            let mut bounded = io::Read::take(&mut self.from, MAX_LINE_BYTES as u64 + 1);
-            let count = bounded
-                .read_until(b'\n', &mut bytes)
-                .map_err(|source| HistoryReadError::Io { line: self.line, source })?;
-            let bad = |reason: String| HistoryReadError::InvalidRecord { line: self.line, why: reason };
-            if count == 0 {
+            let mut limited_input = io::Read::take(&mut self.input, MAX_LINE_BYTES as u64 + 1);
+            let bytes_read =
+                limited_input.read_until(b'\n', &mut bytes).map_err(|source| HistoryReadError::Io { line, source })?;
+
+            if bytes_read == 0 {
                 return Ok(None);
             }
-            if count > MAX_LINE_BYTES {
-                return Err(bad(format!("it is longer than {MAX_LINE_BYTES} bytes")));
+            if bytes_read > MAX_LINE_BYTES {
+                return Err(invalid_record(line, format!("it is longer than {MAX_LINE_BYTES} bytes")));
             }
             if !bytes.trim_ascii().is_empty() {
-                return serde_json::from_slice(&bytes).map(Some).map_err(|error| bad(error.to_string()));
+                let record = serde_json::from_slice(&bytes).map_err(|error| invalid_record(line, error.to_string()))?;
+                return Ok(Some(record));
             }
         }
     }
@@ -105,9 +110,9 @@ impl<R: BufRead> Iterator for HistoryReader<R> {
 ///
 /// # Errors
 /// Returns any error of the underlying writer.
-pub fn write_record(to: &mut impl Write, record: &HistoryRecord) -> io::Result<()> {
-    serde_json::to_writer(&mut *to, record)?;
-    to.write_all(b"\n")
+pub fn write_record(output: &mut impl Write, record: &HistoryRecord) -> io::Result<()> {
+    serde_json::to_writer(&mut *output, record)?;
+    output.write_all(b"\n")
 }
 
 impl History {
@@ -115,27 +120,30 @@ impl History {
     ///
     /// # Errors
     /// Returns any error of the underlying writer.
-    pub fn write(&self, to: &mut impl Write) -> io::Result<()> {
-        write_record(
-            to,
-            &HistoryRecord::Header(HistoryHeader { format: HISTORY_FORMAT_VERSION, ..self.header.clone() }),
-        )?;
-        self.phases.iter().try_for_each(|mark| write_record(to, &HistoryRecord::Phase(*mark)))?;
-        self.faults.iter().try_for_each(|mark| write_record(to, &HistoryRecord::Fault(mark.clone())))?;
-        self.operations
-            .iter()
-            .try_for_each(|operation| write_record(to, &HistoryRecord::Operation(operation.clone())))?;
-        self.observations
-            .iter()
-            .try_for_each(|observation| write_record(to, &HistoryRecord::Observed(observation.clone())))
+    pub fn write(&self, output: &mut impl Write) -> io::Result<()> {
+        let header = HistoryHeader { format: HISTORY_FORMAT_VERSION, ..self.header.clone() };
+        write_record(output, &HistoryRecord::Header(header))?;
+        for phase in &self.phases {
+            write_record(output, &HistoryRecord::Phase(*phase))?;
+        }
+        for fault in &self.faults {
+            write_record(output, &HistoryRecord::Fault(fault.clone()))?;
+        }
+        for operation in &self.operations {
+            write_record(output, &HistoryRecord::Operation(operation.clone()))?;
+        }
+        for observation in &self.observations {
+            write_record(output, &HistoryRecord::Observed(observation.clone()))?;
+        }
+        Ok(())
     }
 
     /// Reads a complete history.
     ///
     /// # Errors
     /// See [`HistoryReader::read_history`].
-    pub fn read(from: impl BufRead) -> Result<History, HistoryReadError> {
-        HistoryReader::new(from).read_history()
+    pub fn read(input: impl BufRead) -> Result<History, HistoryReadError> {
+        HistoryReader::new(input).read_history()
     }
 }
 
@@ -143,7 +151,7 @@ impl History {
 mod tests {
     use super::super::{
         CallError, CallOutcome, CallResponse, ClientCall, LogLevel, Observation, ObservationKind, RecordedEventOutcome,
-        TimedObservation,
+        RecordedItemSource, RecordedRecommendation, TimedObservation,
     };
     use super::*;
     use crate::backend::{InjectionResult, RunPhase};
@@ -152,40 +160,34 @@ mod tests {
     use crate::target::ClusterRoles;
     use proptest::prelude::*;
 
-    fn story() -> History {
-        let mut story = HistoryBuilder::new();
-        story.phase(0, RunPhase::Baseline).phase(5, RunPhase::Chaos).fault(
-            6,
-            "kill leader-of:users/1",
-            &[MemberName::node(2)],
-        );
-        story
+    fn sample_history() -> History {
+        let mut builder = HistoryBuilder::new();
+        builder.phase(0, RunPhase::Baseline).phase(5, RunPhase::Chaos);
+        builder.fault(6, "kill leader-of:users/1", &[MemberName::node(2)]);
+        builder
             .event((0, 1), "a", RecordedEventOutcome::Accepted, "users/0@1t4")
             .done((2, 3), consent(false))
             .done((2, 3), blocks(&["i1"]));
-        story.unknown((4, 5), event("b")).rejected((4, 5), ClientCall::RollBack {});
-        let scored = recorded_recommendation(super::super::RecordedItemSource::Model, &["i1", "i2"]);
-        story.recommendation(
-            (6, 7),
-            "u1",
-            super::super::RecordedRecommendation { oracle: Some(scored.items.clone()), ..scored },
-        );
-        story.call(
+        builder.unknown((4, 5), event("b")).rejected((4, 5), ClientCall::RollBack {});
+        let recommendation = recorded_recommendation(RecordedItemSource::Model, &["i1", "i2"]);
+        let oracle = Some(recommendation.items.clone());
+        builder.recommendation((6, 7), "u1", RecordedRecommendation { oracle, ..recommendation });
+        builder.call(
             (8, 9),
             ClientCall::ReadCatalog {},
             CallOutcome::Ok(CallResponse::Catalog { live_version: 1, index: 4 }),
         );
-        story.export(&["a"]);
+        builder.export(&["a"]);
         let group = GroupName::Metadata;
         let member = MemberName::coordinator(1);
-        story
+        builder
             .observe(9, Observation::Leader { group, term: 3, member })
             .observe(9, Observation::Seen { what: ObservationKind::Truncations, count: 2 });
-        story.observe(9, Observation::Log { member, level: LogLevel::Warn, line: "x \" y".to_owned() });
-        story
+        builder.observe(9, Observation::Log { member, level: LogLevel::Warn, line: "x \" y".to_owned() });
+        builder
             .observe(9, Observation::Scene { scene: ClusterRoles::default() })
             .observe(9, Observation::ScoreRange { version: 1, min: 0.1, max: 1e30 });
-        let mut history = story.history;
+        let mut history = builder.history;
         history.faults[0].applied = InjectionResult::indeterminate("no answer");
         history.operations[0].returned_us = None;
         history.operations[3].outcome =
@@ -194,8 +196,8 @@ mod tests {
     }
 
     #[test]
-    fn a_history_is_read_as_it_was_written() {
-        let history = story();
+    fn a_history_round_trips_through_json_lines() {
+        let history = sample_history();
         let mut lines = Vec::new();
         history.write(&mut lines).unwrap();
         assert_eq!(History::read(&lines[..]).unwrap(), history);
@@ -204,28 +206,28 @@ mod tests {
     /// External checkers rely on the encodings in `docs/histories.md`, so these must not change within a format
     /// version.
     #[test]
-    fn the_form_of_records_is_frozen() {
-        let line = |record: &HistoryRecord| serde_json::to_string(record).unwrap();
-        let mut history = story();
+    fn the_json_encoding_of_records_is_stable() {
+        let to_json = |record: &HistoryRecord| serde_json::to_string(record).unwrap();
+        let mut history = sample_history();
         let operation = HistoryRecord::Operation(history.operations.swap_remove(0));
         assert_eq!(
-            line(&operation),
+            to_json(&operation),
             r#"{"record":"operation","id":0,"client":1,"gateway":"node-1","call":{"do":"event","event_id":"a","user":"u1","item":"item-of-a","type":"click"},"called_us":0,"returned_us":null,"outcome":{"ok":{"event":{"outcome":"accepted","position":"users/0@1t4"}}}}"#
         );
         assert_eq!(
-            line(&HistoryRecord::Fault(history.faults.remove(0))),
+            to_json(&HistoryRecord::Fault(history.faults.remove(0))),
             r#"{"record":"fault","from_us":6,"at_us":6,"step":null,"fault":"kill leader-of:users/1","is_end":false,"applied":"indeterminate","why":"no answer"}"#
         );
-        let seen = TimedObservation {
+        let observation = TimedObservation {
             at_us: 9,
             what: Observation::Exported { event_id: "a".into(), user: "u".into(), item: "i".into() },
         };
         assert_eq!(
-            line(&HistoryRecord::Observed(seen)),
+            to_json(&HistoryRecord::Observed(observation)),
             r#"{"record":"observed","at_us":9,"seen":"exported","event_id":"a","user":"u","item":"i"}"#
         );
         assert_eq!(
-            line(&HistoryRecord::Phase(history.phases.remove(0))),
+            to_json(&HistoryRecord::Phase(history.phases.remove(0))),
             r#"{"record":"phase","at_us":0,"phase":"baseline"}"#
         );
     }
@@ -243,9 +245,9 @@ mod tests {
             (text(&[&header, "{\"record\":\"dance\"}"]), "line 2"),
             (text(&[&header, &header]), "one header"),
         ];
-        for (text, wanted) in cases {
+        for (text, expected) in cases {
             let error = History::read(text.as_bytes()).unwrap_err().to_string();
-            assert!(error.contains(wanted), "{error}");
+            assert!(error.contains(expected), "{error}");
         }
         let endless = std::io::BufReader::new(std::io::repeat(b'x'));
         assert!(History::read(endless).unwrap_err().to_string().contains("longer than"), "a line is bounded");
@@ -253,14 +255,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_reader_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..400), cut in 0..4_000usize, at in 0..4_000usize) {
-            let _any = History::read(&bytes[..]);
+        fn a_reader_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..400), length in 0..4_000usize, offset in 0..4_000usize) {
+            let _arbitrary = History::read(&bytes[..]);
             let mut lines = Vec::new();
-            story().write(&mut lines).unwrap();
-            lines.truncate(cut.max(1));
-            let place = at % lines.len();
-            lines[place] = bytes.first().copied().unwrap_or(b'{');
-            let _damaged = History::read(&lines[..]);
+            sample_history().write(&mut lines).unwrap();
+            lines.truncate(length.max(1));
+            let index = offset % lines.len();
+            lines[index] = bytes.first().copied().unwrap_or(b'{');
+            let _corrupted = History::read(&lines[..]);
         }
     }
 }

@@ -27,13 +27,16 @@ impl ClientOperation {
     /// Returns the time of the acknowledgement, by which the call has definitely taken effect, or `None` if there was
     /// none.
     pub fn acked_us(&self) -> Option<u64> {
-        matches!(self.outcome, CallOutcome::Ok(_)).then_some(self.returned_us).flatten()
+        match self.outcome {
+            CallOutcome::Ok(_) => self.returned_us,
+            CallOutcome::Rejected(_) | CallOutcome::Unknown(_) => None,
+        }
     }
 
     /// Returns the response if the call succeeded.
     pub fn response(&self) -> Option<&CallResponse> {
         match &self.outcome {
-            CallOutcome::Ok(answer) => Some(answer),
+            CallOutcome::Ok(response) => Some(response),
             _ => None,
         }
     }
@@ -41,14 +44,14 @@ impl ClientOperation {
     /// Returns the recommendation if the call was a successful query.
     pub fn recommendation(&self) -> Option<&RecordedRecommendation> {
         match self.response() {
-            Some(CallResponse::Listing(listing)) => Some(listing),
+            Some(CallResponse::Listing(recommendation)) => Some(recommendation),
             _ => None,
         }
     }
 
     /// Returns how long the client waited, or `None` if the call never returned.
     pub fn latency_us(&self) -> Option<u64> {
-        self.returned_us.map(|returned| returned.saturating_sub(self.called_us))
+        self.returned_us.map(|returned_us| returned_us.saturating_sub(self.called_us))
     }
 }
 
@@ -187,7 +190,7 @@ impl ClientCall {
 
     /// Returns true if the call changes no state.
     pub fn is_read(&self) -> bool {
-        let reads = matches!(
+        let is_lookup = matches!(
             self,
             ClientCall::ReadConsent { .. }
                 | ClientCall::ReadBlocks { .. }
@@ -196,22 +199,22 @@ impl ClientCall {
                 | ClientCall::ReadCatalog {}
                 | ClientCall::ReadSchema {}
         );
-        reads || self.is_query()
+        is_lookup || self.is_query()
     }
 
     /// Returns the user that the call concerns, if any.
     pub fn user(&self) -> Option<&str> {
         match self {
-            ClientCall::Event { user, .. } | ClientCall::SetConsent { user, .. } | ClientCall::ReadConsent { user } => {
-                Some(user)
-            }
-            ClientCall::SetBlocks { user, .. } | ClientCall::ReadBlocks { user } | ClientCall::PutUser { user, .. } => {
-                Some(user)
-            }
-            ClientCall::ReadUser { user } | ClientCall::EraseUser { user } | ClientCall::Recommend { user, .. } => {
-                Some(user)
-            }
-            ClientCall::TakeBack { user, .. } => Some(user),
+            ClientCall::Event { user, .. }
+            | ClientCall::TakeBack { user, .. }
+            | ClientCall::SetConsent { user, .. }
+            | ClientCall::ReadConsent { user }
+            | ClientCall::SetBlocks { user, .. }
+            | ClientCall::ReadBlocks { user }
+            | ClientCall::PutUser { user, .. }
+            | ClientCall::ReadUser { user }
+            | ClientCall::EraseUser { user }
+            | ClientCall::Recommend { user, .. } => Some(user),
             _ => None,
         }
     }
@@ -418,8 +421,8 @@ impl RecordedRecommendation {
     }
 
     /// Returns true if the response reports the given kind of degradation.
-    pub fn has_degradation(&self, what: RecordedDegradationKind) -> bool {
-        self.coverage.iter().flat_map(|coverage| &coverage.degraded).any(|degraded| degraded.what == what)
+    pub fn has_degradation(&self, kind: RecordedDegradationKind) -> bool {
+        self.coverage.iter().flat_map(|coverage| &coverage.degraded).any(|degradation| degradation.what == kind)
     }
 
     /// Returns true if every queried shard responded and no degradation is reported.

@@ -15,7 +15,7 @@ fn steps(lines: &[&str]) -> Vec<FaultStep> {
 /// A backend with three nodes that accepts every fault and records it.
 #[derive(Default)]
 struct FakeBackend {
-    done: Vec<String>,
+    injected: Vec<String>,
     is_staged: bool,
 }
 
@@ -29,8 +29,8 @@ impl FaultBackend for FakeBackend {
     }
 
     fn cluster_roles(&mut self) -> ClusterRoles {
-        let actor = |number| MemberRole::idle(MemberName::node(number), true);
-        ClusterRoles { actors: (1..=3).map(actor).collect(), ..ClusterRoles::default() }
+        let member = |number| MemberRole::idle(MemberName::node(number), true);
+        ClusterRoles { actors: (1..=3).map(member).collect(), ..ClusterRoles::default() }
     }
 
     fn is_triggered(&mut self, trigger: &FaultTrigger) -> Result<bool, String> {
@@ -41,7 +41,7 @@ impl FaultBackend for FakeBackend {
     }
 
     fn inject(&mut self, fault: &Fault, seed: u64) -> InjectionResult {
-        self.done.push(fault.to_string());
+        self.injected.push(fault.to_string());
         let roles = self.cluster_roles();
         InjectionResult::injected("done", fault.target().map(|target| target.resolve(&roles, seed)).unwrap_or_default())
     }
@@ -49,40 +49,40 @@ impl FaultBackend for FakeBackend {
 
 #[test]
 fn the_nemesis_injects_due_faults_and_undoes_expired_ones() {
-    let mut stage = FakeBackend::default();
+    let mut backend = FakeBackend::default();
     let lines = ["10ms for 20ms kill node-1+node-2", "15ms pause node-3", "40ms for 5ms train"];
-    let mut conductor = Nemesis::new(FaultSchedule::new(1, steps(&lines)));
-    assert_eq!(conductor.next_due_ms(), Some(10));
-    assert!(conductor.advance(&mut stage, 9).is_empty());
-    assert_eq!(conductor.advance(&mut stage, 16).len(), 2);
-    assert_eq!(conductor.next_due_ms(), Some(36), "it lasts from when it was done");
-    let ended = conductor.advance(&mut stage, 50);
+    let mut nemesis = Nemesis::new(FaultSchedule::new(1, steps(&lines)));
+    assert_eq!(nemesis.next_due_ms(), Some(10));
+    assert!(nemesis.advance(&mut backend, 9).is_empty());
+    assert_eq!(nemesis.advance(&mut backend, 16).len(), 2);
+    assert_eq!(nemesis.next_due_ms(), Some(36), "it lasts from when it was done");
+    let ended = nemesis.advance(&mut backend, 50);
     assert!(ended[0].is_end && ended[0].step == 0 && !ended[1].is_end);
-    assert_eq!(stage.done, ["kill node-1+node-2", "pause node-3", "restart node-1+node-2", "train"]);
-    assert!(conductor.is_finished() && conductor.finish().is_empty());
+    assert_eq!(backend.injected, ["kill node-1+node-2", "pause node-3", "restart node-1+node-2", "train"]);
+    assert!(nemesis.is_finished() && nemesis.finish().is_empty());
 }
 
 #[test]
-fn a_step_waits_for_its_trigger_and_is_skipped_where_it_never_comes_or_cannot_be_told() {
-    let mut stage = FakeBackend::default();
+fn a_step_waits_for_its_trigger_and_is_skipped_if_that_never_fires_or_is_unsupported() {
+    let mut backend = FakeBackend::default();
     let lines = ["0ms when model staged kill node-1", "5ms when move joint kill node-2", "900ms kill node-3"];
-    let mut conductor = Nemesis::new(FaultSchedule::new(1, steps(&lines)));
-    assert!(conductor.advance(&mut stage, 1).is_empty() && conductor.is_waiting());
-    let skipped = conductor.advance(&mut stage, 6);
+    let mut nemesis = Nemesis::new(FaultSchedule::new(1, steps(&lines)));
+    assert!(nemesis.advance(&mut backend, 1).is_empty() && nemesis.is_waiting());
+    let skipped = nemesis.advance(&mut backend, 6);
     assert!(
         matches!(&skipped[..], [NemesisAction { step: 1, result: InjectionResult::Skipped { why }, .. }] if why.contains("move joint"))
     );
-    stage.is_staged = true;
-    assert!(conductor.advance(&mut stage, 7)[0].result.is_injected());
-    let never = conductor.finish();
-    assert_eq!((never.len(), never[0].step, stage.done.len()), (1, 2, 1));
+    backend.is_staged = true;
+    assert!(nemesis.advance(&mut backend, 7)[0].result.is_injected());
+    let unfinished = nemesis.finish();
+    assert_eq!((unfinished.len(), unfinished[0].step, backend.injected.len()), (1, 2, 1));
 }
 
 #[test]
-fn a_step_draws_the_same_whatever_was_dropped_around_it() {
+fn the_seed_of_a_step_does_not_depend_on_other_steps() {
     let all = FaultSchedule::new(9, steps(&["0ms kill random(1)", "5ms pause random(1)"]));
-    let less = FaultSchedule::new(9, steps(&["5ms pause random(1)"]));
-    assert_eq!(all.seed_for_step(&all.steps[1]), less.seed_for_step(&less.steps[0]));
+    let shrunk = FaultSchedule::new(9, steps(&["5ms pause random(1)"]));
+    assert_eq!(all.seed_for_step(&all.steps[1]), shrunk.seed_for_step(&shrunk.steps[0]));
     assert_ne!(all.seed_for_step(&all.steps[0]), all.seed_for_step(&all.steps[1]));
 }
 
@@ -113,10 +113,10 @@ proptest! {
 }
 
 #[test]
-fn seeds_find_every_kind_of_fault_and_different_schedules() {
+fn different_seeds_give_different_schedules_and_cover_every_fault_kind() {
     let schedules: Vec<FaultSchedule> = (0..400).map(|seed| every_kind().generate(seed).unwrap()).collect();
     let kinds: BTreeSet<FaultKind> =
-        schedules.iter().flat_map(|one| &one.steps).map(|step| step.fault.kind()).collect();
+        schedules.iter().flat_map(|schedule| &schedule.steps).map(|step| step.fault.kind()).collect();
     let missing: Vec<&FaultKind> = FaultKind::ALL.iter().filter(|kind| !kinds.contains(kind)).collect();
     assert!(missing.is_empty(), "{missing:?}");
     let texts: BTreeSet<String> = schedules.iter().map(FaultSchedule::to_string).collect();
@@ -132,7 +132,7 @@ fn a_majority_is_never_down_at_once_unless_the_space_says_so() {
     assert!(allows(&["0ms for 9ms kill node-1", "10ms for 9ms kill node-2"], false));
     assert!(allows(&["0ms for 9ms kill node-1", "5ms for 9ms delay node-2 5ms"], false));
     assert!(allows(&["0ms for 9ms kill node-1", "5ms for 9ms kill coordinator-1"], false));
-    for both in [
+    for lines in [
         &["0ms for 9ms kill node-1", "5ms for 9ms pause leader-of-most-shards"][..],
         &["0ms kill node-1", "500ms for 9ms kill node-2"],
         &["0ms for 9ms kill all"],
@@ -141,42 +141,46 @@ fn a_majority_is_never_down_at_once_unless_the_space_says_so() {
         &["0ms for 9ms kill coordinator-majority"],
         &["0ms for 9ms kill node-1+node-2"],
     ] {
-        assert!(!allows(both, false) && allows(both, true), "{both:?}");
+        assert!(!allows(lines, false) && allows(lines, true), "{lines:?}");
     }
 }
 
 #[test]
 fn an_invalid_fault_space_is_rejected_by_field() {
-    let refused = |space: FaultSpace| space.generate(1).unwrap_err().field;
-    assert_eq!(refused(FaultSpace { kinds: Vec::new(), ..FaultSpace::default() }), "kinds");
-    assert_eq!(refused(FaultSpace { steps_min: 9, steps_max: 3, ..FaultSpace::default() }), "steps_min");
-    assert_eq!(refused(FaultSpace { fault_ms_max: 99_999, ..FaultSpace::default() }), "fault_ms_max");
-    assert_eq!(refused(FaultSpace { at_once: 0, ..FaultSpace::default() }), "at_once");
+    let invalid_field = |space: FaultSpace| space.generate(1).unwrap_err().field;
+    assert_eq!(invalid_field(FaultSpace { kinds: Vec::new(), ..FaultSpace::default() }), "kinds");
+    assert_eq!(invalid_field(FaultSpace { steps_min: 9, steps_max: 3, ..FaultSpace::default() }), "steps_min");
+    assert_eq!(invalid_field(FaultSpace { fault_ms_max: 99_999, ..FaultSpace::default() }), "fault_ms_max");
+    assert_eq!(invalid_field(FaultSpace { at_once: 0, ..FaultSpace::default() }), "at_once");
+}
+
+/// Returns true if packet loss begins on any member while node 2 is paused.
+fn has_loss_while_node_2_is_paused(schedule: &FaultSchedule) -> bool {
+    let roles = FakeBackend::default().cluster_roles();
+    for pause in schedule.steps.iter().filter(|step| step.fault.kind() == FaultKind::Pause) {
+        let pauses_node_2 =
+            pause.fault.target().is_some_and(|target| target.resolve(&roles, 1).contains(&MemberName::node(2)));
+        let paused_ms = pause.at_ms..pause.end_ms().unwrap_or(u64::MAX);
+        let mut losses = schedule.steps.iter().filter(|step| step.fault.kind() == FaultKind::Loss);
+        if pauses_node_2 && losses.any(|loss| paused_ms.contains(&loss.at_ms)) {
+            return true;
+        }
+    }
+    false
 }
 
 #[test]
 fn a_failing_schedule_shrinks_to_the_steps_that_matter() {
     let space =
         FaultSpace { steps_min: 12, steps_max: 12, at_once: 12, may_lose_majority: true, ..FaultSpace::default() };
-    let mut noise = space.generate(3).unwrap().steps;
-    noise.extend(steps(&["8000ms for 4000ms pause node-1+node-2", "9000ms for 900ms when model staged loss all 40%"]));
-    let large = FaultSchedule::new(5, noise);
-    // The run fails if packet loss begins on any member while node 2 is paused.
+    let mut all_steps = space.generate(3).unwrap().steps;
+    all_steps
+        .extend(steps(&["8000ms for 4000ms pause node-1+node-2", "9000ms for 900ms when model staged loss all 40%"]));
+    let large = FaultSchedule::new(5, all_steps);
     let mut tries = 0;
     let fails = |schedule: &FaultSchedule| {
-        let roles = FakeBackend::default().cluster_roles();
-        let hits = |step: &FaultStep, kind: FaultKind| {
-            let two = [MemberName::node(2)];
-            step.fault.kind() == kind
-                && step.fault.target().is_some_and(|on| two.iter().all(|one| on.resolve(&roles, 1).contains(one)))
-        };
         tries += 1;
-        let pauses = schedule.steps.iter().filter(|step| hits(step, FaultKind::Pause));
-        pauses.into_iter().any(|pause| {
-            let loses = |step: &&FaultStep| step.fault.kind() == FaultKind::Loss;
-            let end = pause.end_ms().unwrap_or(u64::MAX);
-            schedule.steps.iter().filter(loses).any(|loss| loss.at_ms >= pause.at_ms && loss.at_ms < end)
-        })
+        has_loss_while_node_2_is_paused(schedule)
     };
     let small = minimize(&large, fails, 10_000);
     assert!(small.is_minimal && small.tries == tries, "{small:?}");
@@ -185,7 +189,7 @@ fn a_failing_schedule_shrinks_to_the_steps_that_matter() {
 }
 
 #[test]
-fn shrinking_keeps_to_its_budget_and_to_what_fails() {
+fn shrinking_respects_its_budget_and_keeps_only_failing_schedules() {
     let large = every_kind().generate(8).unwrap();
     let mut tries = 0;
     let small = minimize(
@@ -198,10 +202,10 @@ fn shrinking_keeps_to_its_budget_and_to_what_fails() {
     );
     assert_eq!((small.schedule, small.is_minimal), (large.clone(), false));
     assert!(tries <= 7);
-    let nothing = minimize(&large, |_| true, 10_000);
-    assert!(nothing.schedule.steps.is_empty() && nothing.is_minimal);
-    let whole = minimize(&large, |_| false, 10_000);
-    assert_eq!((whole.schedule, whole.is_minimal), (large, true));
+    let always_failing = minimize(&large, |_| true, 10_000);
+    assert!(always_failing.schedule.steps.is_empty() && always_failing.is_minimal);
+    let never_failing = minimize(&large, |_| false, 10_000);
+    assert_eq!((never_failing.schedule, never_failing.is_minimal), (large, true));
 }
 
 #[test]
@@ -214,7 +218,7 @@ fn a_handwritten_schedule_is_parsed() {
         schedule.steps[1],
         FaultStep::with_duration(2_000, 500, Fault::Kill(FaultTarget::LeaderOf(GroupName::Users(3))))
     );
-    for problems in ["", "seed x", "seed 1\n5 kill node-1", "seed 1\n5ms", "seed 1\n5ms when night kill node-1"] {
-        assert!(problems.parse::<FaultSchedule>().is_err(), "{problems}");
+    for invalid_text in ["", "seed x", "seed 1\n5 kill node-1", "seed 1\n5ms", "seed 1\n5ms when night kill node-1"] {
+        assert!(invalid_text.parse::<FaultSchedule>().is_err(), "{invalid_text}");
     }
 }

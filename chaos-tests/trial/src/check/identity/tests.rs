@@ -32,9 +32,9 @@ impl IdentityHistoryBuilder {
         self.observe(Observation::IdentityOperation { operation })
     }
 
-    fn observe(&self, what: Observation) -> IdentityHistoryBuilder {
+    fn observe(&self, observation: Observation) -> IdentityHistoryBuilder {
         let mut history = self.history.clone();
-        history.observe(self.now_us, what);
+        history.observe(self.now_us, observation);
         IdentityHistoryBuilder { history, now_us: self.now_us + 10 }
     }
 
@@ -51,7 +51,7 @@ impl IdentityHistoryBuilder {
         self.call(user, IdentityCall::ReadUser {}, IdentityOutcome::User(state))
     }
 
-    fn read_answers(&self, user: &str, ids: &[&str]) -> IdentityHistoryBuilder {
+    fn read_recommendations(&self, user: &str, ids: &[&str]) -> IdentityHistoryBuilder {
         self.call(user, IdentityCall::ReadAnswers {}, StoredAnswers(ids.iter().map(|id| (*id).to_owned()).collect()))
     }
 
@@ -79,17 +79,17 @@ impl IdentityHistoryBuilder {
     }
 
     fn audit(&self) -> IdentityHistoryBuilder {
-        let mut script = self.clone();
-        script.history.phases.push(crate::history::PhaseRecord { at_us: self.now_us, phase: RunPhase::Audit });
-        script
+        let mut builder = self.clone();
+        builder.history.phases.push(crate::history::PhaseRecord { at_us: self.now_us, phase: RunPhase::Audit });
+        builder
     }
 
     fn violations(&self) -> Vec<String> {
         let verdicts = [check_merges(&self.history), check_backups(&self.history)];
-        let mut found: Vec<String> =
+        let mut kinds: Vec<String> =
             verdicts.iter().filter(|verdict| verdict.is_fail()).flat_map(violation_kinds).collect();
-        found.dedup();
-        found
+        kinds.dedup();
+        kinds
     }
 }
 
@@ -121,27 +121,27 @@ fn unknown() -> IdentityOutcome {
     IdentityOutcome::Unknown { message: String::new() }
 }
 
-fn plain() -> RecordedUserState {
+fn default_state() -> RecordedUserState {
     RecordedUserState::default()
 }
 
 fn alias_of(account: &str) -> RecordedUserState {
-    RecordedUserState { merged_into: Some(account.to_owned()), ..plain() }
+    RecordedUserState { merged_into: Some(account.to_owned()), ..default_state() }
 }
 
 fn account_with(visitor: &str) -> RecordedUserState {
-    RecordedUserState { merged: [visitor.to_owned()].into(), ..plain() }
+    RecordedUserState { merged: [visitor.to_owned()].into(), ..default_state() }
 }
 
-fn untrained(state: RecordedUserState) -> RecordedUserState {
+fn with_training_opt_out(state: RecordedUserState) -> RecordedUserState {
     RecordedUserState { consent: RecordedConsent { train: false, ..RecordedConsent::default() }, ..state }
 }
 
-fn blocking(state: RecordedUserState) -> RecordedUserState {
+fn with_block(state: RecordedUserState) -> RecordedUserState {
     RecordedUserState { blocks: ["i".to_owned()].into(), ..state }
 }
 
-fn linked() -> [(&'static str, RecordedUserState); 2] {
+fn linked_users() -> [(&'static str, RecordedUserState); 2] {
     [("v", alias_of("a")), ("a", account_with("v"))]
 }
 
@@ -149,10 +149,10 @@ fn linked() -> [(&'static str, RecordedUserState); 2] {
 fn an_opt_out_that_races_with_a_merge_must_reach_the_account() {
     let raced =
         IdentityHistoryBuilder::new().done("v", merge("a")).concurrently().done("v", opt_out(ConsentFlag::Train));
-    assert_eq!(raced.read("a", untrained(account_with("v"))).violations(), NO_VIOLATIONS);
+    assert_eq!(raced.read("a", with_training_opt_out(account_with("v"))).violations(), NO_VIOLATIONS);
     assert_eq!(raced.read("a", account_with("v")).violations(), ["opt-out lost"]);
     assert_eq!(raced.concurrently().read("a", account_with("v")).violations(), NO_VIOLATIONS);
-    assert_eq!(raced.backup(&linked(), &[]).violations(), ["opt-out lost"]);
+    assert_eq!(raced.backup(&linked_users(), &[]).violations(), ["opt-out lost"]);
 }
 
 #[test]
@@ -160,44 +160,44 @@ fn an_erasure_leaves_opt_outs_on_every_id_and_ends_the_link() {
     let erased =
         IdentityHistoryBuilder::new().done("v", merge("a")).done("a", opt_out(ConsentFlag::Train)).done("a", erase());
     assert_eq!(erased.call("v", IdentityCall::ReadUser {}, Absent {}).violations(), NO_VIOLATIONS);
-    assert_eq!(erased.read("v", untrained(plain())).violations(), NO_VIOLATIONS);
-    assert_eq!(erased.read("v", plain()).violations(), ["opt-out lost"]);
-    assert_eq!(erased.read("v", untrained(alias_of("a"))).violations(), ["erased link kept"]);
+    assert_eq!(erased.read("v", with_training_opt_out(default_state())).violations(), NO_VIOLATIONS);
+    assert_eq!(erased.read("v", default_state()).violations(), ["opt-out lost"]);
+    assert_eq!(erased.read("v", with_training_opt_out(alias_of("a"))).violations(), ["erased link kept"]);
     assert_eq!(erased.done("v", merge("b")).read("b", account_with("v")).violations(), ["opt-out lost"]);
-    let later =
+    let opted_out_after_erasure =
         IdentityHistoryBuilder::new().done("v", merge("a")).done("a", erase()).done("a", opt_out(ConsentFlag::Train));
-    assert_eq!(later.read("v", plain()).violations(), NO_VIOLATIONS);
+    assert_eq!(opted_out_after_erasure.read("v", default_state()).violations(), NO_VIOLATIONS);
 }
 
 #[test]
 fn blocks_follow_a_merge_until_the_person_is_erased() {
     let merged = IdentityHistoryBuilder::new().done("v", block()).done("v", merge("a"));
-    assert_eq!(merged.read("a", blocking(account_with("v"))).violations(), NO_VIOLATIONS);
+    assert_eq!(merged.read("a", with_block(account_with("v"))).violations(), NO_VIOLATIONS);
     assert_eq!(merged.read("a", account_with("v")).violations(), ["block lost"]);
     assert_eq!(merged.recommend("a").violations(), ["blocked item shown"]);
-    assert_eq!(merged.read("a", blocking(plain())).violations(), ["merge lost"]);
-    assert_eq!(merged.done("v", erase()).read("a", blocking(plain())).violations(), ["erased block kept"]);
-    let perhaps_erased = merged.call("v", erase(), unknown());
-    assert_eq!(perhaps_erased.read("a", plain()).violations(), NO_VIOLATIONS);
-    assert_eq!(perhaps_erased.read("a", blocking(account_with("v"))).violations(), NO_VIOLATIONS);
+    assert_eq!(merged.read("a", with_block(default_state())).violations(), ["merge lost"]);
+    assert_eq!(merged.done("v", erase()).read("a", with_block(default_state())).violations(), ["erased block kept"]);
+    let possibly_erased = merged.call("v", erase(), unknown());
+    assert_eq!(possibly_erased.read("a", default_state()).violations(), NO_VIOLATIONS);
+    assert_eq!(possibly_erased.read("a", with_block(account_with("v"))).violations(), NO_VIOLATIONS);
 }
 
 #[test]
-fn a_refused_merge_leaves_no_trace_and_one_of_unknown_outcome_may() {
+fn a_rejected_merge_has_no_effect_but_one_with_an_unknown_outcome_may() {
     let visitor =
         IdentityHistoryBuilder::new().done("v", block()).done("v", opt_out(ConsentFlag::Train)).done("w", merge("v"));
-    let traces = blocking(untrained(account_with("v")));
-    let refused = visitor.call("v", merge("a"), conflict());
-    assert_eq!(refused.read("a", plain()).violations(), NO_VIOLATIONS);
+    let traces = with_block(with_training_opt_out(account_with("v")));
+    let rejected = visitor.call("v", merge("a"), conflict());
+    assert_eq!(rejected.read("a", default_state()).violations(), NO_VIOLATIONS);
     assert_eq!(
-        refused.read("a", traces.clone()).violations(),
+        rejected.read("a", traces.clone()).violations(),
         ["foreign opt-out", "foreign block", "link without merge"]
     );
     assert_eq!(visitor.call("v", merge("a"), unknown()).read("a", traces).violations(), NO_VIOLATIONS);
 }
 
 #[test]
-fn only_a_contested_merge_may_be_refused() {
+fn only_a_conflicting_merge_may_be_rejected() {
     assert_eq!(IdentityHistoryBuilder::new().call("v", merge("a"), conflict()).violations(), ["legal call refused"]);
     let cycle = IdentityHistoryBuilder::new().call("v", merge("a"), conflict()).concurrently().call(
         "a",
@@ -210,52 +210,58 @@ fn only_a_contested_merge_may_be_refused() {
 }
 
 #[test]
-fn an_opt_out_stops_collection_and_personal_answers_under_an_alias() {
+fn an_opt_out_stops_collection_and_personalization_under_an_alias() {
     let merged = IdentityHistoryBuilder::new().done("v", event()).done("v", merge("a"));
     let not_collected = merged.done("a", opt_out(ConsentFlag::Collect));
     assert_eq!(not_collected.done("v", event()).violations(), NO_VIOLATIONS, "a repeat is a duplicate");
     let new_event = IdentityCall::Event { event_id: "new".to_owned() };
     assert_eq!(not_collected.done("v", new_event).violations(), ["collected after opt-out"]);
-    assert_eq!(not_collected.recommend("v").read_answers("a", &["r"]).violations(), ["answer stored after opt-out"]);
-    let impersonal = merged.done("a", opt_out(ConsentFlag::Recommend));
-    assert_eq!(impersonal.recommend("v").violations(), ["personal after opt-out"]);
+    assert_eq!(
+        not_collected.recommend("v").read_recommendations("a", &["r"]).violations(),
+        ["answer stored after opt-out"]
+    );
+    let not_personalized = merged.done("a", opt_out(ConsentFlag::Recommend));
+    assert_eq!(not_personalized.recommend("v").violations(), ["personal after opt-out"]);
 }
 
 #[test]
-fn stored_answers_move_with_a_merge_and_go_with_an_erasure() {
-    let merged = IdentityHistoryBuilder::new().recommend("v").read_answers("v", &["r"]).done("v", merge("a"));
-    assert_eq!(merged.read_answers("a", &["r"]).violations(), NO_VIOLATIONS);
-    assert_eq!(merged.read_answers("a", &[]).violations(), ["stored answer lost"]);
-    assert_eq!(merged.read_answers("b", &["r"]).violations(), ["foreign answer"]);
-    assert_eq!(merged.done("a", erase()).read_answers("v", &[]).violations(), NO_VIOLATIONS);
-    assert_eq!(merged.done("a", erase()).read_answers("v", &["r"]).violations(), ["erased answer kept"]);
+fn stored_recommendations_follow_a_merge_and_are_removed_by_an_erasure() {
+    let merged = IdentityHistoryBuilder::new().recommend("v").read_recommendations("v", &["r"]).done("v", merge("a"));
+    assert_eq!(merged.read_recommendations("a", &["r"]).violations(), NO_VIOLATIONS);
+    assert_eq!(merged.read_recommendations("a", &[]).violations(), ["stored answer lost"]);
+    assert_eq!(merged.read_recommendations("b", &["r"]).violations(), ["foreign answer"]);
+    assert_eq!(merged.done("a", erase()).read_recommendations("v", &[]).violations(), NO_VIOLATIONS);
+    assert_eq!(merged.done("a", erase()).read_recommendations("v", &["r"]).violations(), ["erased answer kept"]);
 }
 
 #[test]
 fn a_backup_during_a_merge_shows_it_done_or_not_begun() {
     let merging = IdentityHistoryBuilder::new().done("v", event()).done("v", merge("a")).concurrently();
-    assert_eq!(merging.backup(&[("v", plain())], &["v"]).violations(), NO_VIOLATIONS);
-    assert_eq!(merging.backup(&linked(), &["a"]).violations(), NO_VIOLATIONS);
-    assert_eq!(merging.backup(&linked(), &[]).violations(), ["event lost"]);
-    assert_eq!(merging.backup(&linked(), &["a", "v"]).violations(), ["event duplicated"]);
-    assert_eq!(merging.backup(&linked(), &["v"]).violations(), ["event misplaced"]);
-    assert_eq!(merging.backup(&[("v", plain()), ("a", account_with("v"))], &["v"]).violations(), ["half a link"]);
-    assert_eq!(merging.backup(&[("v", alias_of("a")), ("a", plain())], &["a"]).violations(), ["half a link"]);
+    assert_eq!(merging.backup(&[("v", default_state())], &["v"]).violations(), NO_VIOLATIONS);
+    assert_eq!(merging.backup(&linked_users(), &["a"]).violations(), NO_VIOLATIONS);
+    assert_eq!(merging.backup(&linked_users(), &[]).violations(), ["event lost"]);
+    assert_eq!(merging.backup(&linked_users(), &["a", "v"]).violations(), ["event duplicated"]);
+    assert_eq!(merging.backup(&linked_users(), &["v"]).violations(), ["event misplaced"]);
+    assert_eq!(
+        merging.backup(&[("v", default_state()), ("a", account_with("v"))], &["v"]).violations(),
+        ["half a link"]
+    );
+    assert_eq!(merging.backup(&[("v", alias_of("a")), ("a", default_state())], &["a"]).violations(), ["half a link"]);
     assert_eq!(IdentityHistoryBuilder::new().backup(&[], &["v"]).violations(), ["phantom event"]);
     let unreadable = Observation::UnreadableBackup { why: String::new() };
     assert_eq!(merging.observe(unreadable).violations(), ["backup cannot be restored"]);
 }
 
 #[test]
-fn a_backup_lacks_exactly_the_events_that_were_removed_or_refused() {
+fn a_backup_lacks_exactly_the_events_that_were_removed_or_rejected() {
     let merged = IdentityHistoryBuilder::new().done("v", event()).done("v", merge("a"));
     assert_eq!(merged.done("a", erase()).backup(&[], &[]).violations(), NO_VIOLATIONS);
     assert_eq!(merged.done("a", erase()).backup(&[], &["v"]).violations(), ["erased event kept"]);
-    let taken_back = merged.done("v", IdentityCall::TakeBack { event_id: "e".to_owned() });
-    assert_eq!(taken_back.backup(&linked(), &[]).violations(), NO_VIOLATIONS);
-    assert_eq!(taken_back.backup(&linked(), &["a"]).violations(), ["take-back lost"]);
+    let deleted = merged.done("v", IdentityCall::TakeBack { event_id: "e".to_owned() });
+    assert_eq!(deleted.backup(&linked_users(), &[]).violations(), NO_VIOLATIONS);
+    assert_eq!(deleted.backup(&linked_users(), &["a"]).violations(), ["take-back lost"]);
     let erased_before = IdentityHistoryBuilder::new().done("a", erase()).done("v", event()).done("v", merge("a"));
-    assert_eq!(erased_before.backup(&linked(), &[]).violations(), ["event lost"]);
+    assert_eq!(erased_before.backup(&linked_users(), &[]).violations(), ["event lost"]);
 
     let consent = RecordedConsent { collect: false, ..RecordedConsent::default() };
     let users = [("v", alias_of("a")), ("a", RecordedUserState { consent, ..account_with("v") })];
@@ -271,22 +277,29 @@ fn a_backup_lacks_exactly_the_events_that_were_removed_or_refused() {
 }
 
 #[test]
-fn at_rest_every_id_takes_writes_and_there_is_no_cycle() {
+fn during_the_audit_every_id_accepts_writes_and_merges_form_no_cycle() {
     let write = IdentityCall::SetAttribute {};
     let audit = IdentityHistoryBuilder::new().call("v", merge("a"), unknown()).call("a", merge("v"), unknown()).audit();
     let written = audit.done("v", write.clone()).done("a", write.clone());
     assert_eq!(written.read("v", alias_of("a")).read("a", account_with("v")).violations(), NO_VIOLATIONS);
-    let both = |other: &str| RecordedUserState { merged_into: Some(other.to_owned()), ..account_with(other) };
-    assert_eq!(written.read("v", both("a")).read("a", both("v")).violations(), ["chain of merges"]);
+    let merged_both_ways =
+        |other: &str| RecordedUserState { merged_into: Some(other.to_owned()), ..account_with(other) };
+    assert_eq!(
+        written.read("v", merged_both_ways("a")).read("a", merged_both_ways("v")).violations(),
+        ["chain of merges"]
+    );
     let frozen = audit.call("v", write.clone(), unknown()).done("a", write);
-    assert_eq!(frozen.read("v", plain()).read("a", plain()).violations(), ["unavailable at rest"]);
+    assert_eq!(frozen.read("v", default_state()).read("a", default_state()).violations(), ["unavailable at rest"]);
 }
 
 #[test]
-fn the_records_survive_a_history_file() {
-    let script =
-        IdentityHistoryBuilder::new().done("v", merge("a")).recommend("v").read("a", plain()).backup(&linked(), &["a"]);
+fn identity_records_round_trip_through_a_history_file() {
+    let builder = IdentityHistoryBuilder::new()
+        .done("v", merge("a"))
+        .recommend("v")
+        .read("a", default_state())
+        .backup(&linked_users(), &["a"]);
     let mut lines = Vec::new();
-    script.history.write(&mut lines).unwrap();
-    assert_eq!(History::read(&lines[..]).unwrap(), script.history);
+    builder.history.write(&mut lines).unwrap();
+    assert_eq!(History::read(&lines[..]).unwrap(), builder.history);
 }

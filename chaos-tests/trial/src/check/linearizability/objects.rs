@@ -78,24 +78,30 @@ impl SequentialSpec for EventCounterSpec {
         (0, BTreeSet::new())
     }
 
-    fn step(&self, (count, kept): &Self::State, action: &CounterAction) -> Option<Self::State> {
+    fn step(&self, (count, stored): &Self::State, action: &CounterAction) -> Option<Self::State> {
         match action {
-            CounterAction::SendOnce => Some((count + 1, kept.clone())),
-            CounterAction::SendAttempt { event, is_new } => match (kept.contains(event), is_new) {
-                (true, true) => None,
-                (true, false) => Some((*count, kept.clone())),
-                (false, _) => {
-                    let mut kept = kept.clone();
-                    kept.insert(*event);
-                    Some((count + 1, kept))
+            CounterAction::SendOnce => Some((count + 1, stored.clone())),
+            CounterAction::SendAttempt { event, is_new } if stored.contains(event) => {
+                if *is_new {
+                    None
+                } else {
+                    Some((*count, stored.clone()))
                 }
-            },
-            CounterAction::Delete { event, existed: is_there } => {
-                let mut kept = kept.clone();
-                let was_there = kept.remove(event);
-                is_there.is_none_or(|said| said == was_there).then(|| (count - u64::from(was_there), kept))
             }
-            CounterAction::Read(said) => (said == count).then(|| (*count, kept.clone())),
+            CounterAction::SendAttempt { event, .. } => {
+                let mut stored = stored.clone();
+                stored.insert(*event);
+                Some((count + 1, stored))
+            }
+            CounterAction::Delete { event, existed } => {
+                let mut stored = stored.clone();
+                let was_stored = stored.remove(event);
+                if existed.is_some_and(|existed| existed != was_stored) {
+                    return None;
+                }
+                Some((count - u64::from(was_stored), stored))
+            }
+            CounterAction::Read(reported_count) => (reported_count == count).then(|| (*count, stored.clone())),
             CounterAction::Erase => Some(self.initial_state()),
         }
     }
@@ -114,43 +120,48 @@ pub(super) enum ObjectHistory {
 }
 
 /// Converts an operation that may have taken effect into a call for the search.
-fn to_entry<A>(operation: &ClientOperation, action: A) -> ObjectCall<A> {
+fn to_object_call<A>(operation: &ClientOperation, action: A) -> ObjectCall<A> {
     ObjectCall { id: operation.id, called_us: operation.called_us, returned_us: operation.acked_us(), action }
 }
 
 /// Returns the name and the calls of each object that was read at least once. Rejected calls and reads without a
 /// response are omitted.
 pub(super) fn object_histories(history: &History) -> Vec<(String, ObjectHistory)> {
-    let mut users: BTreeMap<&str, Vec<&ClientOperation>> = BTreeMap::new();
+    let mut operations_by_user: BTreeMap<&str, Vec<&ClientOperation>> = BTreeMap::new();
     for operation in &history.operations {
-        let is_refused = matches!(operation.outcome, CallOutcome::Rejected(_));
-        let is_unread = operation.call.is_read() && operation.acked_us().is_none();
-        if let Some(user) = operation.call.user().filter(|_| !is_refused && !is_unread) {
-            users.entry(user).or_default().push(operation);
+        let is_rejected = matches!(operation.outcome, CallOutcome::Rejected(_));
+        let is_unanswered_read = operation.call.is_read() && operation.acked_us().is_none();
+        if is_rejected || is_unanswered_read {
+            continue;
+        }
+        if let Some(user) = operation.call.user() {
+            operations_by_user.entry(user).or_default().push(operation);
         }
     }
-    let mut questions = Vec::new();
-    for (user, operations) in users {
+
+    let mut histories = Vec::new();
+    for (user, operations) in operations_by_user {
         let is_erased = operations.iter().any(|operation| matches!(operation.call, ClientCall::EraseUser { .. }));
-        let consent = prune_unread_writes(
-            operations.iter().filter_map(|operation| consent_entry(operation, is_erased)).collect(),
-        );
-        let blocks = prune_unread_writes(operations.iter().filter_map(|operation| blocks_entry(operation)).collect());
-        let profile = prune_unread_writes(operations.iter().filter_map(|operation| profile_entry(operation)).collect());
-        let each = [
-            consent.map(|entries| ("consent", ObjectHistory::Consent(entries))),
-            blocks.map(|entries| ("blocks", ObjectHistory::Blocks(entries))),
-            profile.map(|entries| ("profile", ObjectHistory::Profile(entries))),
-            counter_entries(&operations).map(|entries| ("events", ObjectHistory::Count(entries))),
+        let consent =
+            prune_unread_writes(operations.iter().filter_map(|operation| consent_call(operation, is_erased)).collect());
+        let blocks = prune_unread_writes(operations.iter().filter_map(|operation| blocks_call(operation)).collect());
+        let profile = prune_unread_writes(operations.iter().filter_map(|operation| profile_call(operation)).collect());
+        let objects = [
+            consent.map(|calls| ("consent", ObjectHistory::Consent(calls))),
+            blocks.map(|calls| ("blocks", ObjectHistory::Blocks(calls))),
+            profile.map(|calls| ("profile", ObjectHistory::Profile(calls))),
+            counter_calls(&operations).map(|calls| ("events", ObjectHistory::Count(calls))),
         ];
-        questions.extend(each.into_iter().flatten().map(|(what, question)| (format!("{what} of {user}"), question)));
+        for (object_name, object_history) in objects.into_iter().flatten() {
+            histories.push((format!("{object_name} of {user}"), object_history));
+        }
     }
-    questions
+    histories
 }
 
 /// Maps an operation to an access of the consent register. An opt-out survives an erasure but cannot be read until the
 /// user has a record again, so "not found" reveals nothing about a user who is erased in the run.
-fn consent_entry(operation: &ClientOperation, is_erased: bool) -> Option<ObjectCall<RegisterAccess<RecordedConsent>>> {
+fn consent_call(operation: &ClientOperation, is_erased: bool) -> Option<ObjectCall<RegisterAccess<RecordedConsent>>> {
     let access = match (&operation.call, operation.response()) {
         (ClientCall::SetConsent { consent, .. }, _) => RegisterAccess::Write(*consent),
         (_, Some(CallResponse::Consent(consent) | CallResponse::User { consent, .. })) => {
@@ -161,10 +172,10 @@ fn consent_entry(operation: &ClientOperation, is_erased: bool) -> Option<ObjectC
         }
         _ => return None,
     };
-    Some(to_entry(operation, access))
+    Some(to_object_call(operation, access))
 }
 
-fn blocks_entry(operation: &ClientOperation) -> Option<ObjectCall<RegisterAccess<BTreeSet<String>>>> {
+fn blocks_call(operation: &ClientOperation) -> Option<ObjectCall<RegisterAccess<BTreeSet<String>>>> {
     let access = match (&operation.call, operation.response()) {
         (ClientCall::SetBlocks { items, .. }, _) => RegisterAccess::Write(items.clone()),
         (ClientCall::EraseUser { .. }, _) => RegisterAccess::Write(BTreeSet::new()),
@@ -176,10 +187,10 @@ fn blocks_entry(operation: &ClientOperation) -> Option<ObjectCall<RegisterAccess
         }
         _ => return None,
     };
-    Some(to_entry(operation, access))
+    Some(to_object_call(operation, access))
 }
 
-fn profile_entry(operation: &ClientOperation) -> Option<ObjectCall<RegisterAccess<BTreeMap<String, String>>>> {
+fn profile_call(operation: &ClientOperation) -> Option<ObjectCall<RegisterAccess<BTreeMap<String, String>>>> {
     let access = match (&operation.call, operation.response()) {
         (ClientCall::PutUser { attributes, .. }, _) => RegisterAccess::Write(attributes.clone()),
         (ClientCall::EraseUser { .. }, _) => RegisterAccess::Write(BTreeMap::new()),
@@ -187,54 +198,81 @@ fn profile_entry(operation: &ClientOperation) -> Option<ObjectCall<RegisterAcces
         (ClientCall::ReadUser { .. }, Some(CallResponse::Absent {})) => RegisterAccess::Read(BTreeMap::new()),
         _ => return None,
     };
-    Some(to_entry(operation, access))
+    Some(to_object_call(operation, access))
 }
 
 /// Removes writes with an unknown outcome whose value no read returned, since no linearization needs them. Returns
 /// `None` if there are no reads.
 fn prune_unread_writes<V: Ord + Clone>(
-    entries: Vec<ObjectCall<RegisterAccess<V>>>,
+    mut calls: Vec<ObjectCall<RegisterAccess<V>>>,
 ) -> Option<Vec<ObjectCall<RegisterAccess<V>>>> {
-    let read: BTreeSet<V> = entries
-        .iter()
-        .filter_map(|entry| match &entry.action {
-            RegisterAccess::Read(value) => Some(value.clone()),
-            RegisterAccess::Write(_) => None,
-        })
-        .collect();
-    let is_wanted = |entry: &ObjectCall<RegisterAccess<V>>| match &entry.action {
-        RegisterAccess::Write(value) => entry.returned_us.is_some() || read.contains(value),
+    let mut values_read = BTreeSet::new();
+    for call in &calls {
+        if let RegisterAccess::Read(value) = &call.action {
+            values_read.insert(value.clone());
+        }
+    }
+    if values_read.is_empty() {
+        return None;
+    }
+
+    calls.retain(|call| match &call.action {
+        RegisterAccess::Write(value) => call.returned_us.is_some() || values_read.contains(value),
         RegisterAccess::Read(_) => true,
-    };
-    (!read.is_empty()).then(|| entries.into_iter().filter(is_wanted).collect())
+    });
+    Some(calls)
+}
+
+/// How one event id is used in a user's operations.
+#[derive(Clone, Copy, Default)]
+struct EventUsage {
+    /// The number that identifies the event in a [`CounterAction`].
+    number: usize,
+    /// The number of calls that send or delete the event.
+    call_count: usize,
 }
 
 /// Returns the calls on a user's event counter, or `None` if the count was never read.
-fn counter_entries(operations: &[&ClientOperation]) -> Option<Vec<ObjectCall<CounterAction>>> {
-    let mut tries: BTreeMap<&str, (usize, usize)> = BTreeMap::new();
+fn counter_calls(operations: &[&ClientOperation]) -> Option<Vec<ObjectCall<CounterAction>>> {
+    let mut usage_by_event: BTreeMap<&str, EventUsage> = BTreeMap::new();
     for operation in operations {
         if let ClientCall::Event { event_id, .. } | ClientCall::TakeBack { event_id, .. } = &operation.call {
-            let fresh = tries.len();
-            tries.entry(event_id).or_insert((fresh, 0)).1 += 1;
+            let next_number = usage_by_event.len();
+            let usage = usage_by_event.entry(event_id).or_insert(EventUsage { number: next_number, call_count: 0 });
+            usage.call_count += 1;
         }
     }
-    let tally = |operation: &&ClientOperation| match (&operation.call, operation.response()) {
+
+    let mut calls = Vec::new();
+    for operation in operations {
+        if let Some(action) = counter_action(operation, &usage_by_event) {
+            calls.push(to_object_call(operation, action));
+        }
+    }
+    let has_read = calls.iter().any(|call| matches!(call.action, CounterAction::Read(_)));
+    has_read.then_some(calls)
+}
+
+/// Maps an operation to an action on the event counter, or to `None` if it neither changes nor reads the count.
+fn counter_action(operation: &ClientOperation, usage_by_event: &BTreeMap<&str, EventUsage>) -> Option<CounterAction> {
+    match (&operation.call, operation.response()) {
         (_, Some(CallResponse::Event { outcome, .. })) if !outcome.is_stored() => None,
         (ClientCall::Event { event_id, .. }, response) => {
-            let (event, count) = tries.get(event_id.as_str()).copied().unwrap_or_default();
+            let usage = usage_by_event.get(event_id.as_str()).copied().unwrap_or_default();
+            if usage.call_count == 1 {
+                return Some(CounterAction::SendOnce);
+            }
             let is_new = matches!(response, Some(CallResponse::Event { outcome: RecordedEventOutcome::Accepted, .. }));
-            Some(if count == 1 { CounterAction::SendOnce } else { CounterAction::SendAttempt { event, is_new } })
+            Some(CounterAction::SendAttempt { event: usage.number, is_new })
         }
         (ClientCall::TakeBack { event_id, .. }, response) => {
-            let exists = response.map(|response| !matches!(response, CallResponse::Absent {}));
-            tries.get(event_id.as_str()).map(|(event, _)| CounterAction::Delete { event: *event, existed: exists })
+            let usage = usage_by_event.get(event_id.as_str())?;
+            let existed = response.map(|response| !matches!(response, CallResponse::Absent {}));
+            Some(CounterAction::Delete { event: usage.number, existed })
         }
         (ClientCall::EraseUser { .. }, _) => Some(CounterAction::Erase),
         (_, Some(CallResponse::User { events, .. })) => Some(CounterAction::Read(*events)),
         (ClientCall::ReadUser { .. }, Some(CallResponse::Absent {})) => Some(CounterAction::Read(0)),
         _ => None,
-    };
-    let entries: Vec<ObjectCall<CounterAction>> =
-        operations.iter().filter_map(|operation| Some(to_entry(operation, tally(operation)?))).collect();
-    entries.iter().any(|entry| matches!(entry.action, CounterAction::Read(_))).then_some(entries)
+    }
 }

@@ -1,7 +1,7 @@
 //! Tests the linearizability search on handwritten histories, and compares it with stateright's tester.
 
 use super::super::history_builder::{
-    HistoryBuilder, blocks, consent, discard, event, first_violation, recorded_recommendation, violation_kinds,
+    HistoryBuilder, blocks, consent, event, first_violation, recorded_recommendation, violation_kinds,
 };
 use super::objects::{RegisterAccess, RegisterSpec};
 use super::search::{LinearizationResult, ObjectCall, search};
@@ -9,39 +9,43 @@ use super::*;
 use crate::history::{CallOutcome, ClientCall, RecordedConsent, RecordedEventOutcome, RecordedItemSource};
 use proptest::prelude::*;
 use proptest::strategy::ValueTree;
-use stateright::semantics::register::{Register as TheirRegister, RegisterOp, RegisterRet};
+use stateright::semantics::register::{Register as StaterightRegister, RegisterOp, RegisterRet};
 use stateright::semantics::{ConsistencyTester, LinearizabilityTester};
 use std::collections::BTreeSet;
 
-fn verdict_for(tell: impl FnOnce(&mut HistoryBuilder)) -> CheckVerdict {
+fn verdict_for(build: impl FnOnce(&mut HistoryBuilder)) -> CheckVerdict {
     let mut builder = HistoryBuilder::new();
-    tell(&mut builder);
+    build(&mut builder);
     check(&builder.history)
 }
 
-fn reads(builder: &mut HistoryBuilder, times: (u64, u64), recommend: bool) -> &mut HistoryBuilder {
-    let said = RecordedConsent { recommend, ..RecordedConsent::default() };
-    builder.call(times, ClientCall::ReadConsent { user: "u1".to_owned() }, CallOutcome::Ok(CallResponse::Consent(said)))
+fn read_consent(builder: &mut HistoryBuilder, times: (u64, u64), recommend: bool) -> &mut HistoryBuilder {
+    let consent = RecordedConsent { recommend, ..RecordedConsent::default() };
+    builder.call(
+        times,
+        ClientCall::ReadConsent { user: "u1".to_owned() },
+        CallOutcome::Ok(CallResponse::Consent(consent)),
+    )
 }
 
-fn counts(builder: &mut HistoryBuilder, times: (u64, u64), events: u64) -> &mut HistoryBuilder {
-    let said = CallResponse::User {
+fn read_event_count(builder: &mut HistoryBuilder, times: (u64, u64), events: u64) -> &mut HistoryBuilder {
+    let response = CallResponse::User {
         consent: RecordedConsent::default(),
         blocks: BTreeSet::new(),
         attributes: BTreeMap::new(),
         events,
     };
-    builder.call(times, ClientCall::ReadUser { user: "u1".to_owned() }, CallOutcome::Ok(said))
+    builder.call(times, ClientCall::ReadUser { user: "u1".to_owned() }, CallOutcome::Ok(response))
 }
 
 #[test]
-fn reads_that_some_order_explains_pass() {
+fn linearizable_reads_pass() {
     let verdict = verdict_for(|builder| {
-        reads(builder, (0, 1), true).done((2, 9), consent(false));
-        reads(builder, (3, 4), true);
-        reads(builder, (5, 6), false).unknown((10, 11), consent(true));
-        reads(builder, (12, 13), false);
-        reads(builder, (14, 15), true);
+        read_consent(builder, (0, 1), true).done((2, 9), consent(false));
+        read_consent(builder, (3, 4), true);
+        read_consent(builder, (5, 6), false).unknown((10, 11), consent(true));
+        read_consent(builder, (12, 13), false);
+        read_consent(builder, (14, 15), true);
     });
     assert!(verdict.is_pass(), "{verdict}");
 }
@@ -49,89 +53,91 @@ fn reads_that_some_order_explains_pass() {
 #[test]
 fn a_stale_read_fails_and_the_evidence_is_the_read_and_its_writes() {
     let verdict = verdict_for(|builder| {
-        (0..20).for_each(|time| discard(reads(builder, (time, time), true)));
+        for time in 0..20 {
+            read_consent(builder, (time, time), true);
+        }
         builder.done((20, 21), consent(false));
-        reads(builder, (22, 23), false);
-        reads(builder, (24, 25), true);
-        reads(builder, (26, 27), false);
+        read_consent(builder, (22, 23), false);
+        read_consent(builder, (24, 25), true);
+        read_consent(builder, (26, 27), false);
     });
     assert_eq!(violation_kinds(&verdict), ["not linearizable"]);
     assert_eq!(first_violation(&verdict).operations, [20, 22]);
 }
 
 #[test]
-fn values_that_go_there_and_back_fail_with_both_reads_as_evidence() {
+fn a_value_that_reverts_fails_with_both_reads_as_evidence() {
     let verdict = verdict_for(|builder| {
         builder.done((0, 100), consent(false));
-        reads(builder, (1, 2), false);
-        reads(builder, (3, 4), true);
+        read_consent(builder, (1, 2), false);
+        read_consent(builder, (3, 4), true);
     });
     assert_eq!(first_violation(&verdict).operations, [0, 1, 2]);
 }
 
 #[test]
-fn an_unknown_write_happens_once_and_a_refused_one_never() {
+fn an_unknown_write_applies_at_most_once_and_a_rejected_write_never() {
     let twice = verdict_for(|builder| {
         builder.unknown((0, 1), consent(false));
-        reads(builder, (2, 3), false).done((4, 5), consent(true));
-        reads(builder, (6, 7), false);
+        read_consent(builder, (2, 3), false).done((4, 5), consent(true));
+        read_consent(builder, (6, 7), false);
     });
     assert_eq!(violation_kinds(&twice), ["not linearizable"]);
-    let refused = verdict_for(|builder| {
+    let rejected = verdict_for(|builder| {
         builder.rejected((0, 1), consent(false));
-        reads(builder, (2, 3), false);
+        read_consent(builder, (2, 3), false);
     });
-    assert_eq!(violation_kinds(&refused), ["not linearizable"]);
+    assert_eq!(violation_kinds(&rejected), ["not linearizable"]);
 }
 
 #[test]
 fn a_block_list_that_is_lost_or_merged_fails() {
-    let told = |seen: &[&str]| {
-        let seen: BTreeSet<String> = seen.iter().map(|item| (*item).to_owned()).collect();
+    let verdict_after_reading = |items: &[&str]| {
+        let items: BTreeSet<String> = items.iter().map(|item| (*item).to_owned()).collect();
         verdict_for(|builder| {
             builder.done((0, 1), blocks(&["i1"])).done((2, 3), blocks(&["i2"]));
             builder.call(
                 (4, 5),
                 ClientCall::ReadBlocks { user: "u1".to_owned() },
-                CallOutcome::Ok(CallResponse::Blocks(seen)),
+                CallOutcome::Ok(CallResponse::Blocks(items)),
             );
         })
     };
-    assert!(told(&["i2"]).is_pass());
-    for problems in [&["i1"][..], &[], &["i1", "i2"]] {
-        assert_eq!(violation_kinds(&told(problems)), ["not linearizable"], "{problems:?}");
+    assert!(verdict_after_reading(&["i2"]).is_pass());
+    for wrong_list in [&["i1"][..], &[], &["i1", "i2"]] {
+        assert_eq!(violation_kinds(&verdict_after_reading(wrong_list)), ["not linearizable"], "{wrong_list:?}");
     }
 }
 
 #[test]
-fn a_count_has_every_acked_event_once() {
-    let told = |events| {
+fn the_event_count_includes_every_acked_event_once() {
+    let verdict_for_count = |events| {
         verdict_for(|builder| {
             builder.event((0, 1), "a", RecordedEventOutcome::Accepted, "").unknown((2, 3), event("b"));
             builder.event((4, 5), "b", RecordedEventOutcome::Duplicate, "").unknown((4, 5), event("c"));
-            counts(builder, (6, 7), events);
+            read_event_count(builder, (6, 7), events);
         })
     };
-    assert!(told(2).is_pass() && told(3).is_pass());
-    assert_eq!(violation_kinds(&told(1)), ["not linearizable"], "an acked event is not counted");
-    assert_eq!(violation_kinds(&told(4)), ["not linearizable"], "an event is counted twice");
+    assert!(verdict_for_count(2).is_pass() && verdict_for_count(3).is_pass());
+    assert_eq!(violation_kinds(&verdict_for_count(1)), ["not linearizable"], "an acked event is not counted");
+    assert_eq!(violation_kinds(&verdict_for_count(4)), ["not linearizable"], "an event is counted twice");
 }
 
 #[test]
-fn an_erasure_sets_everything_back() {
+fn an_erasure_resets_the_event_count() {
     let erase = || ClientCall::EraseUser { user: "u1".to_owned() };
-    let told = |events| {
+    let verdict_for_count = |events| {
         verdict_for(|builder| {
             builder.event((0, 1), "a", RecordedEventOutcome::Accepted, "").done((2, 3), erase());
-            counts(builder, (4, 5), events);
+            read_event_count(builder, (4, 5), events);
         })
     };
-    assert!(told(0).is_pass());
-    assert_eq!(violation_kinds(&told(1)), ["not linearizable"]);
+    assert!(verdict_for_count(0).is_pass());
+    assert_eq!(violation_kinds(&verdict_for_count(1)), ["not linearizable"]);
 }
 
 #[test]
-fn activations_are_entries_of_one_log() {
+fn activation_epochs_must_be_unique_and_increasing() {
     let activate = |builder: &mut HistoryBuilder, times, version, epoch| {
         builder.call(
             times,
@@ -139,72 +145,55 @@ fn activations_are_entries_of_one_log() {
             CallOutcome::Ok(CallResponse::Activated { version, epoch }),
         );
     };
-    let told = |second: (u64, u64, u64)| {
+    let with_second_activation = |called_us: u64, version: u64, epoch: u64| {
         verdict_for(|builder| {
             activate(builder, (0, 5), 1, 4);
-            activate(builder, (second.0, second.0 + 5), second.1, second.2);
+            activate(builder, (called_us, called_us + 5), version, epoch);
         })
     };
-    assert!(told((6, 2, 5)).is_pass() && told((3, 2, 3)).is_pass());
-    assert_eq!(violation_kinds(&told((6, 2, 3))), ["epoch went back"]);
-    assert_eq!(violation_kinds(&told((3, 2, 4))), ["two versions of an epoch"]);
+    assert!(with_second_activation(6, 2, 5).is_pass());
+    assert!(with_second_activation(3, 2, 3).is_pass());
+    assert_eq!(violation_kinds(&with_second_activation(6, 2, 3)), ["epoch went back"]);
+    assert_eq!(violation_kinds(&with_second_activation(3, 2, 4)), ["two versions of an epoch"]);
 }
 
 #[test]
 fn an_item_of_an_acked_event_is_not_shown_again() {
-    let ask = |tell: fn(&mut HistoryBuilder)| {
+    let verdict_after_event = |build: fn(&mut HistoryBuilder)| {
         verdict_for(|builder| {
             builder.event((0, 5), "a", RecordedEventOutcome::Accepted, "");
-            tell(builder);
+            build(builder);
         })
     };
-    let verdict = ask(|builder| {
-        discard(builder.with_client(2, 2).recommendation(
-            (6, 9),
-            "u1",
-            recorded_recommendation(RecordedItemSource::Popular, &["item-of-a"]),
-        ))
+    let verdict = verdict_after_event(|builder| {
+        builder.with_client(2, 2);
+        builder.recommendation((6, 9), "u1", recorded_recommendation(RecordedItemSource::Popular, &["item-of-a"]));
     });
     assert_eq!(violation_kinds(&verdict), ["seen item shown"]);
-    let free: [fn(&mut HistoryBuilder); 3] = [
+    let allowed_cases: [fn(&mut HistoryBuilder); 3] = [
         |builder| {
-            discard(builder.recommendation(
-                (4, 9),
-                "u1",
-                recorded_recommendation(RecordedItemSource::Popular, &["item-of-a"]),
-            ))
+            builder.recommendation((4, 9), "u1", recorded_recommendation(RecordedItemSource::Popular, &["item-of-a"]));
         },
         |builder| {
-            discard(builder.recommendation(
-                (6, 9),
-                "u2",
-                recorded_recommendation(RecordedItemSource::Popular, &["item-of-a"]),
-            ))
+            builder.recommendation((6, 9), "u2", recorded_recommendation(RecordedItemSource::Popular, &["item-of-a"]));
         },
         |builder| {
-            discard(builder.unknown((6, 7), consent(false)).recommendation(
-                (8, 9),
-                "u1",
-                recorded_recommendation(RecordedItemSource::Popular, &["item-of-a"]),
-            ))
+            builder.unknown((6, 7), consent(false));
+            builder.recommendation((8, 9), "u1", recorded_recommendation(RecordedItemSource::Popular, &["item-of-a"]));
         },
     ];
-    for tell in free {
-        assert!(!ask(tell).is_fail(), "{}", ask(tell));
+    for build in allowed_cases {
+        assert!(!verdict_after_event(build).is_fail(), "{}", verdict_after_event(build));
     }
 }
 
 #[test]
 fn a_search_over_its_budget_is_undecided() {
-    let write = |place: u64| ObjectCall {
-        id: place,
-        called_us: 0,
-        returned_us: Some(100 + place),
-        action: RegisterAccess::Write(place),
-    };
-    let mut entries: Vec<ObjectCall<RegisterAccess<u64>>> = (1..=12).map(write).collect();
-    entries.push(ObjectCall { id: 99, called_us: 200, returned_us: Some(300), action: RegisterAccess::Read(77) });
-    assert_eq!(search(&RegisterSpec::default(), &entries, &mut 1_000), LinearizationResult::BudgetExhausted);
+    let write =
+        |id: u64| ObjectCall { id, called_us: 0, returned_us: Some(100 + id), action: RegisterAccess::Write(id) };
+    let mut object_calls: Vec<ObjectCall<RegisterAccess<u64>>> = (1..=12).map(write).collect();
+    object_calls.push(ObjectCall { id: 99, called_us: 200, returned_us: Some(300), action: RegisterAccess::Read(77) });
+    assert_eq!(search(&RegisterSpec::default(), &object_calls, &mut 1_000), LinearizationResult::BudgetExhausted);
 }
 
 /// A read or write by one thread, with its call and return times.
@@ -220,60 +209,62 @@ struct ThreadCall {
 /// Generates calls of three threads on a register with three possible values. All times are distinct, so that both
 /// testers see the same order of events.
 fn thread_calls() -> impl Strategy<Value = Vec<ThreadCall>> {
-    let one = (0..3usize, any::<bool>(), 0..3u64, 1..9u64, 1..9u64, 0..10u8);
-    prop::collection::vec(one, 1..9).prop_map(|drawn| {
+    let call_parameters = (0..3usize, any::<bool>(), 0..3u64, 1..9u64, 1..9u64, 0..10u8);
+    prop::collection::vec(call_parameters, 1..9).prop_map(|parameters| {
         let mut now = [0u64; 3];
         let mut is_finished = [false; 3];
-        let mut turns = Vec::new();
-        for (place, (thread, is_write, value, pause, length, fate)) in drawn.into_iter().enumerate() {
+        let mut calls = Vec::new();
+        for (index, (thread, is_write, value, pause, duration, return_roll)) in parameters.into_iter().enumerate() {
             if is_finished[thread] {
                 continue;
             }
             // Adding the call's index makes all times distinct.
-            let called = (now[thread] + pause) * 100 + place as u64 * 2;
-            let returned = (now[thread] + pause + length) * 100 + place as u64 * 2 + 1;
-            now[thread] += pause + length + 1;
-            is_finished[thread] = fate == 0;
+            let called = (now[thread] + pause) * 100 + index as u64 * 2;
+            let returned = (now[thread] + pause + duration) * 100 + index as u64 * 2 + 1;
+            now[thread] += pause + duration + 1;
+            is_finished[thread] = return_roll == 0;
             let access = if is_write { RegisterAccess::Write(value) } else { RegisterAccess::Read(value) };
-            turns.push(ThreadCall { thread, called, returned: (fate > 0).then_some(returned), access });
+            calls.push(ThreadCall { thread, called, returned: (return_roll > 0).then_some(returned), access });
         }
-        turns
+        calls
     })
 }
 
-fn is_linearizable_by_stateright(turns: &[ThreadCall]) -> bool {
+fn is_linearizable_by_stateright(calls: &[ThreadCall]) -> bool {
     let mut events: Vec<(u64, bool, &ThreadCall)> = Vec::new();
-    for turn in turns {
-        events.push((turn.called, false, turn));
-        events.extend(turn.returned.map(|returned| (returned, true, turn)));
+    for call in calls {
+        events.push((call.called, false, call));
+        events.extend(call.returned.map(|returned| (returned, true, call)));
     }
-    events.sort_by_key(|(at, ..)| *at);
-    let mut tester = LinearizabilityTester::new(TheirRegister(0u64));
-    for (_, is_return, turn) in events {
-        let done = match (&turn.access, is_return) {
-            (RegisterAccess::Write(value), false) => tester.on_invoke(turn.thread, RegisterOp::Write(*value)),
-            (RegisterAccess::Read(_), false) => tester.on_invoke(turn.thread, RegisterOp::Read),
-            (RegisterAccess::Write(_), true) => tester.on_return(turn.thread, RegisterRet::WriteOk),
-            (RegisterAccess::Read(value), true) => tester.on_return(turn.thread, RegisterRet::ReadOk(*value)),
+    events.sort_by_key(|(time, ..)| *time);
+    let mut tester = LinearizabilityTester::new(StaterightRegister(0u64));
+    for (_, is_return, call) in events {
+        let result = match (&call.access, is_return) {
+            (RegisterAccess::Write(value), false) => tester.on_invoke(call.thread, RegisterOp::Write(*value)),
+            (RegisterAccess::Read(_), false) => tester.on_invoke(call.thread, RegisterOp::Read),
+            (RegisterAccess::Write(_), true) => tester.on_return(call.thread, RegisterRet::WriteOk),
+            (RegisterAccess::Read(value), true) => tester.on_return(call.thread, RegisterRet::ReadOk(*value)),
         };
-        assert!(done.is_ok(), "the threads take turns");
+        assert!(result.is_ok(), "the threads take turns");
     }
     tester.is_consistent()
 }
 
-fn is_linearizable_by_search(turns: &[ThreadCall]) -> bool {
-    let is_told = |turn: &&ThreadCall| turn.returned.is_some() || matches!(turn.access, RegisterAccess::Write(_));
-    let entry = |(id, turn): (usize, &ThreadCall)| ObjectCall {
+fn is_linearizable_by_search(calls: &[ThreadCall]) -> bool {
+    let has_effect_or_result =
+        |call: &&ThreadCall| call.returned.is_some() || matches!(call.access, RegisterAccess::Write(_));
+    let to_object_call = |(id, call): (usize, &ThreadCall)| ObjectCall {
         id: id as u64,
-        called_us: turn.called,
-        returned_us: turn.returned,
-        action: turn.access.clone(),
+        called_us: call.called,
+        returned_us: call.returned,
+        action: call.access.clone(),
     };
-    let entries: Vec<ObjectCall<RegisterAccess<u64>>> = turns.iter().filter(is_told).enumerate().map(entry).collect();
-    match search(&RegisterSpec::default(), &entries, &mut 1_000_000) {
+    let object_calls: Vec<ObjectCall<RegisterAccess<u64>>> =
+        calls.iter().filter(has_effect_or_result).enumerate().map(to_object_call).collect();
+    match search(&RegisterSpec::default(), &object_calls, &mut 1_000_000) {
         LinearizationResult::Linearizable => true,
         LinearizationResult::Violation(_) => false,
-        LinearizationResult::BudgetExhausted => panic!("so few calls are decided: {turns:?}"),
+        LinearizationResult::BudgetExhausted => panic!("so few calls are decided: {calls:?}"),
     }
 }
 
@@ -281,18 +272,18 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(3_000))]
 
     #[test]
-    fn the_search_agrees_with_stateright(turns in thread_calls()) {
-        prop_assert_eq!(is_linearizable_by_search(&turns), is_linearizable_by_stateright(&turns));
+    fn the_search_agrees_with_stateright(calls in thread_calls()) {
+        prop_assert_eq!(is_linearizable_by_search(&calls), is_linearizable_by_stateright(&calls));
     }
 }
 
 #[test]
-fn the_comparison_sees_both_verdicts() {
+fn the_generated_calls_include_both_linearizable_and_non_linearizable_cases() {
     let mut runner = proptest::test_runner::TestRunner::deterministic();
-    let mut seen = [0; 2];
+    let mut verdict_counts = [0; 2];
     for _ in 0..500 {
-        let turns = thread_calls().new_tree(&mut runner).unwrap().current();
-        seen[usize::from(is_linearizable_by_stateright(&turns))] += 1;
+        let calls = thread_calls().new_tree(&mut runner).unwrap().current();
+        verdict_counts[usize::from(is_linearizable_by_stateright(&calls))] += 1;
     }
-    assert!(seen.iter().all(|count| *count > 50), "linear and not: {seen:?}");
+    assert!(verdict_counts.iter().all(|count| *count > 50), "linear and not: {verdict_counts:?}");
 }

@@ -140,23 +140,23 @@ mod tests {
 
     #[test]
     fn entries_committed_just_before_the_audit_may_still_be_replicating() {
-        let at = |at_us| {
+        let with_commit_at = |at_us| {
             violation_kinds_of(|builder| {
-                discard(builder.observe(at_us, replica_report(1, 12, 12)).phase(2_000_000, RunPhase::Audit))
+                builder.observe(at_us, replica_report(1, 12, 12)).phase(2_000_000, RunPhase::Audit);
             })
         };
-        assert_eq!(at(1_990_000), Vec::<String>::new());
-        assert_eq!(at(1_000_000), ["replica left behind", "replica left behind"]);
+        assert_eq!(with_commit_at(1_990_000), Vec::<String>::new());
+        assert_eq!(with_commit_at(1_000_000), ["replica left behind", "replica left behind"]);
     }
 
     #[test]
     fn a_lagging_or_unreplaced_replica_is_reported() {
         assert_eq!(violation_kinds_of(|builder| discard(builder.observe(4, replica(2, 7)))), ["replica left behind"]);
-        let lost = |builder: &mut HistoryBuilder| {
+        let lose_node = |builder: &mut HistoryBuilder| {
             builder.history.header.nodes = 4;
             builder.fault(4, "kill-for-good node-3", &[MemberName::node(3)]);
         };
-        assert_eq!(violation_kinds_of(lost), ["replica not made anew"]);
+        assert_eq!(violation_kinds_of(lose_node), ["replica not made anew"]);
         assert!(
             violation_kinds_of(|builder| discard(builder.fault(4, "kill-for-good node-3", &[MemberName::node(3)])))
                 .is_empty()

@@ -36,27 +36,27 @@ struct QuerySamples {
 /// Returns query statistics for each kind of fault in a history. The entry for fault-free queries comes first.
 pub fn query_stats_by_fault(history: &History) -> Vec<FaultQueryStats> {
     let spans = fault_spans(history);
-    let mut classes: BTreeMap<Option<FaultKind>, QuerySamples> = BTreeMap::new();
+    let mut samples_by_kind: BTreeMap<Option<FaultKind>, QuerySamples> = BTreeMap::new();
     for operation in history.operations.iter().filter(|operation| operation.call.is_query()) {
         for kind in active_fault_kinds(operation, &spans) {
-            let class = classes.entry(kind).or_default();
+            let samples = samples_by_kind.entry(kind).or_default();
             match (operation.recommendation(), operation.latency_us()) {
-                (Some(listing), Some(took_us)) => {
-                    class.latencies_us.push(took_us);
-                    class.degraded += u64::from(!listing.has_full_coverage());
+                (Some(recommendation), Some(latency_us)) => {
+                    samples.latencies_us.push(latency_us);
+                    samples.degraded += u64::from(!recommendation.has_full_coverage());
                 }
-                _ => class.failed += u64::from(is_unexcused_failure(operation, &spans)),
+                _ => samples.failed += u64::from(is_unexcused_failure(operation, &spans)),
             }
         }
     }
-    classes.into_iter().map(|(kind, class)| summarize_samples(kind, class)).collect()
+    samples_by_kind.into_iter().map(|(kind, samples)| summarize_samples(kind, samples)).collect()
 }
 
 fn active_fault_kinds(operation: &ClientOperation, spans: &[FaultSpan]) -> Vec<Option<FaultKind>> {
-    let until = operation.returned_us.unwrap_or(operation.called_us);
+    let until_us = operation.returned_us.unwrap_or(operation.called_us);
     let mut kinds: Vec<Option<FaultKind>> = spans
         .iter()
-        .filter(|span| span.overlaps(operation.called_us, until))
+        .filter(|span| span.overlaps(operation.called_us, until_us))
         .map(|span| Some(span.fault.kind()))
         .collect();
     kinds.sort_unstable();
@@ -64,19 +64,22 @@ fn active_fault_kinds(operation: &ClientOperation, spans: &[FaultSpan]) -> Vec<O
     if kinds.is_empty() { vec![None] } else { kinds }
 }
 
-fn summarize_samples(kind: Option<FaultKind>, mut class: QuerySamples) -> FaultQueryStats {
-    class.latencies_us.sort_unstable();
-    let count = class.latencies_us.len();
-    // Nearest-rank method: the smallest sample that is at least as large as `percent` percent of the samples.
-    let percentile =
-        |percent: usize| class.latencies_us.get((count * percent).div_ceil(100).max(1) - 1).copied().unwrap_or(0);
+fn summarize_samples(kind: Option<FaultKind>, mut samples: QuerySamples) -> FaultQueryStats {
+    samples.latencies_us.sort_unstable();
     FaultQueryStats {
         kind,
-        queries: count as u64 + class.failed,
-        failed: class.failed,
-        degraded: class.degraded,
-        p50_us: percentile(50),
-        p99_us: percentile(99),
-        max_us: percentile(100),
+        queries: samples.latencies_us.len() as u64 + samples.failed,
+        failed: samples.failed,
+        degraded: samples.degraded,
+        p50_us: percentile(&samples.latencies_us, 50),
+        p99_us: percentile(&samples.latencies_us, 99),
+        max_us: percentile(&samples.latencies_us, 100),
     }
+}
+
+/// Returns the smallest sample that is at least as large as `percent` percent of the samples (the nearest-rank
+/// method), or 0 if there are none.
+fn percentile(sorted_samples: &[u64], percent: usize) -> u64 {
+    let rank = (sorted_samples.len() * percent).div_ceil(100).max(1);
+    sorted_samples.get(rank - 1).copied().unwrap_or(0)
 }

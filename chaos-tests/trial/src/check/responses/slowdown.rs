@@ -49,14 +49,18 @@ mod tests {
     use super::*;
     use crate::history::RecordedItemSource;
 
-    fn found(user: &str, took_us: u64) -> Vec<String> {
+    fn violations_with(user: &str, latency_us: u64) -> Vec<String> {
         let mut builder = HistoryBuilder::new();
         builder.phase(0, RunPhase::Baseline).phase(1_000_000, RunPhase::Chaos).phase(9_000_000, RunPhase::Heal);
-        for at in (0..2_000_000).step_by(10_000) {
-            builder.recommendation((at, at + 8_000), "u1", recorded_recommendation(RecordedItemSource::Model, &["i1"]));
-            if at >= 1_000_000 {
+        for called_us in (0..2_000_000).step_by(10_000) {
+            builder.recommendation(
+                (called_us, called_us + 8_000),
+                "u1",
+                recorded_recommendation(RecordedItemSource::Model, &["i1"]),
+            );
+            if called_us >= 1_000_000 {
                 builder.recommendation(
-                    (at, at + took_us),
+                    (called_us, called_us + latency_us),
                     user,
                     recorded_recommendation(RecordedItemSource::Model, &["i1"]),
                 );
@@ -64,13 +68,13 @@ mod tests {
         }
         let mut violations = ViolationCollector::default();
         check(&builder.history, 5.0, &mut violations);
-        violations.evidence.into_iter().map(|one| one.kind).collect()
+        violations.evidence.into_iter().map(|violation| violation.kind).collect()
     }
 
     #[test]
     fn a_slowdown_of_ordinary_queries_is_reported() {
-        assert_eq!(found("u2", 206_000), ["others slowed down"]);
-        assert!(found("u2", 30_000).is_empty() && found(CRAWLER_USER_ID, 206_000).is_empty());
+        assert_eq!(violations_with("u2", 206_000), ["others slowed down"]);
+        assert!(violations_with("u2", 30_000).is_empty() && violations_with(CRAWLER_USER_ID, 206_000).is_empty());
         let mut violations = ViolationCollector::default();
         check(&HistoryBuilder::new().history, 5.0, &mut violations);
         assert_eq!(violations.evidence[0].kind, "vacuous");

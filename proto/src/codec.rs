@@ -80,9 +80,9 @@ fn nested_list_path<U: 'static>() -> &'static [u32] {
 /// Counts the fields of a message and of those along `path`. Stops at malformed input, which decoding then reports.
 fn count_fields(mut message: &[u8], path: &[u32]) -> usize {
     let mut count = 0;
-    while let Ok((number, wire)) = decode_key(&mut message) {
+    while let Ok((field_number, wire_type)) = decode_key(&mut message) {
         count += 1;
-        let length = match wire {
+        let length = match wire_type {
             WireType::Varint => decode_varint(&mut message).map(|_| 0),
             WireType::LengthDelimited => decode_varint(&mut message),
             WireType::SixtyFourBit => Ok(8),
@@ -90,9 +90,11 @@ fn count_fields(mut message: &[u8], path: &[u32]) -> usize {
             // The fields inside a group are counted by the following iterations.
             WireType::StartGroup | WireType::EndGroup => Ok(0),
         };
-        let parts = length.ok().and_then(|length| message.split_at_checked(usize::try_from(length).ok()?));
-        let Some((value, rest)) = parts else { break };
-        count += path.strip_prefix(&[number]).map_or(0, |deeper| count_fields(value, deeper));
+        let Some(length) = length.ok().and_then(|length| usize::try_from(length).ok()) else { break };
+        let Some((value, rest)) = message.split_at_checked(length) else { break };
+        if let Some(nested_path) = path.strip_prefix(&[field_number]) {
+            count += count_fields(value, nested_path);
+        }
         message = rest;
     }
     count

@@ -39,23 +39,21 @@ pub fn absent_if_empty(text: String) -> Option<String> {
 
 /// Parses the item ids of a list field. An error names the field and the index, such as `exclude_ids[1]`.
 pub fn parse_item_ids(field: &str, ids: impl IntoIterator<Item = String>) -> Result<Vec<ItemId>> {
-    let parse = |(i, id): (usize, String)| {
-        ItemId::new(id).map_err(|error| Error { field: Some(format!("{field}[{i}]")), ..error })
-    };
-    ids.into_iter().enumerate().map(parse).collect()
+    ids.into_iter()
+        .enumerate()
+        .map(|(i, id)| ItemId::new(id).map_err(|error| Error { field: Some(format!("{field}[{i}]")), ..error }))
+        .collect()
 }
 
 /// Parses the text form of a [`ShardId`], such as `users/3`.
 pub fn parse_shard_id(text: &str) -> Result<ShardId> {
-    let parsed = text.split_once('/').and_then(|(space, index)| {
-        let keyspace = match space {
-            "users" => Keyspace::Users,
-            "items" => Keyspace::Items,
-            _ => return None,
-        };
-        Some(ShardId { keyspace, index: index.parse().ok()? })
-    });
-    parsed.ok_or_else(|| Error::invalid("shard", "a shard is named users/N or items/N"))
+    if let Some((keyspace, index)) = text.split_once('/')
+        && let Ok(keyspace) = parse_keyspace(keyspace)
+        && let Ok(index) = index.parse()
+    {
+        return Ok(ShardId { keyspace, index });
+    }
+    Err(Error::invalid("shard", "a shard is named users/N or items/N"))
 }
 
 /// Formats a log position, such as `users/3@42`.
@@ -65,9 +63,11 @@ pub fn format_log_position(position: LogPosition) -> String {
 
 /// Parses the output of [`format_log_position`].
 pub fn parse_log_position(text: &str) -> Result<LogPosition> {
-    let bad = || Error::invalid("position", "a position is a shard and a log index: users/3@42");
-    let (shard, index) = text.split_once('@').ok_or_else(bad)?;
-    Ok(LogPosition { shard: parse_shard_id(shard)?, index: index.parse().map_err(|_| bad())? })
+    let malformed_error = || Error::invalid("position", "a position is a shard and a log index: users/3@42");
+    let (shard, index) = text.split_once('@').ok_or_else(malformed_error)?;
+    let shard = parse_shard_id(shard)?;
+    let index = index.parse().map_err(|_| malformed_error())?;
+    Ok(LogPosition { shard, index })
 }
 
 /// Returns the name of a keyspace in the API.
@@ -92,12 +92,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shards_and_positions_survive_their_text() {
+    fn shard_ids_and_log_positions_round_trip_through_text() {
         for keyspace in [Keyspace::Users, Keyspace::Items] {
             let shard = ShardId { keyspace, index: 65_535 };
             assert_eq!(parse_shard_id(&shard.to_string()).unwrap(), shard);
-            let at = LogPosition { shard, index: u64::MAX };
-            assert_eq!(parse_log_position(&format_log_position(at)).unwrap(), at);
+            let position = LogPosition { shard, index: u64::MAX };
+            assert_eq!(parse_log_position(&format_log_position(position)).unwrap(), position);
         }
         for bad in ["", "users", "users/", "users/65536", "things/1", "users/-1"] {
             assert!(parse_shard_id(bad).is_err(), "{bad:?}");
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_id_in_a_list_is_named_by_its_place() {
+    fn the_error_for_an_invalid_id_names_its_index_in_the_list() {
         let error = parse_item_ids("exclude_ids", ["a".to_owned(), String::new()]).unwrap_err();
         assert_eq!(error.field.as_deref(), Some("exclude_ids[1]"));
     }

@@ -30,7 +30,7 @@ impl AvailabilityWindow {
         self.from_ms.is_none_or(|from| from <= now_ms) && self.until_ms.is_none_or(|until| now_ms < until)
     }
 
-    fn transition_times(self) -> impl Iterator<Item = i64> {
+    fn change_times(self) -> impl Iterator<Item = i64> {
         [self.from_ms, self.until_ms].into_iter().flatten()
     }
 }
@@ -55,13 +55,11 @@ impl AvailabilityTracker {
             until_ms: item.expires_ms,
             is_taken_down: state.is_taken_down,
         };
-        if window.transition_times().any(|time_ms| time_ms > self.now_ms) || !window.is_available(self.now_ms) {
-            self.upcoming_changes.extend(
-                window
-                    .transition_times()
-                    .filter(|time_ms| *time_ms > self.now_ms)
-                    .map(|time_ms| (time_ms, item.item_id.clone())),
-            );
+        let mut future_changes = window.change_times().filter(|time_ms| *time_ms > self.now_ms).peekable();
+        if future_changes.peek().is_some() || !window.is_available(self.now_ms) {
+            for time_ms in future_changes {
+                self.upcoming_changes.insert((time_ms, item.item_id.clone()));
+            }
             self.windows.insert(item.item_id.clone(), window);
         }
         !state.is_taken_down && window.is_available(self.now_ms)
@@ -69,7 +67,7 @@ impl AvailabilityTracker {
 
     fn remove_item(&mut self, id: &ItemId) {
         if let Some(window) = self.windows.remove(id) {
-            for time_ms in window.transition_times() {
+            for time_ms in window.change_times() {
                 self.upcoming_changes.remove(&(time_ms, id.clone()));
             }
         }
@@ -89,22 +87,27 @@ impl AvailabilityTracker {
             }
         }
 
-        let is_unavailable = |id: &ItemId| self.windows.get(id).is_some_and(|window| !window.is_available(self.now_ms));
         let hides_upserted_item = effects
             .items_upserted
             .iter()
             .zip(&visibility)
             .any(|(state, is_visible)| state.is_taken_down == *is_visible);
-        if !hides_upserted_item && !effects.items_restored.iter().any(is_unavailable) {
+        let restores_unavailable_item = effects.items_restored.iter().any(|id| self.is_unavailable(id));
+        if !hides_upserted_item && !restores_unavailable_item {
             return Cow::Borrowed(effects);
         }
 
         let mut adjusted = effects.clone();
-        adjusted.items_restored.retain(|id| !is_unavailable(id));
+        adjusted.items_restored.retain(|id| !self.is_unavailable(id));
         for (state, is_visible) in adjusted.items_upserted.iter_mut().zip(visibility) {
             state.is_taken_down = !is_visible;
         }
         Cow::Owned(adjusted)
+    }
+
+    /// Returns true if the item is outside its period of availability now.
+    fn is_unavailable(&self, id: &ItemId) -> bool {
+        self.windows.get(id).is_some_and(|window| !window.is_available(self.now_ms))
     }
 
     /// Advances to `now_ms` (milliseconds since 1970), and returns the items that became available or expired as
@@ -124,7 +127,7 @@ impl AvailabilityTracker {
             } else if !window.is_taken_down {
                 effects.items_restored.push(id.clone());
             }
-            if is_available && window.transition_times().all(|time_ms| time_ms <= self.now_ms) {
+            if is_available && window.change_times().all(|time_ms| time_ms <= self.now_ms) {
                 self.windows.remove(&id);
             }
         }
@@ -156,36 +159,36 @@ mod tests {
     }
 
     #[test]
-    fn an_item_is_shown_from_and_until_its_time() {
+    fn an_item_is_visible_only_within_its_availability_window() {
         let mut tracker = AvailabilityTracker::default();
         tracker.advance_to(100);
-        let put = |state| ApplyEffects { items_upserted: vec![state], ..ApplyEffects::default() };
-        assert_eq!(is_hidden_after_effects(&mut tracker, &put(state(Some(200), Some(300), false))), Some(true));
+        let upsert = |state| ApplyEffects { items_upserted: vec![state], ..ApplyEffects::default() };
+        assert_eq!(is_hidden_after_effects(&mut tracker, &upsert(state(Some(200), Some(300), false))), Some(true));
         assert_eq!(
-            [150, 200, 250, 300, 400].map(|at| is_hidden_after_advancing(&mut tracker, at)),
+            [150, 200, 250, 300, 400].map(|now_ms| is_hidden_after_advancing(&mut tracker, now_ms)),
             [None, Some(false), None, Some(true), None]
         );
         assert_eq!(
-            is_hidden_after_effects(&mut tracker, &put(state(None, Some(300), false))),
+            is_hidden_after_effects(&mut tracker, &upsert(state(None, Some(300), false))),
             Some(true),
             "it is over"
         );
-        assert_eq!(is_hidden_after_effects(&mut tracker, &put(state(None, Some(500), false))), Some(false));
-        assert_eq!(is_hidden_after_effects(&mut tracker, &put(state(None, None, false))), Some(false));
+        assert_eq!(is_hidden_after_effects(&mut tracker, &upsert(state(None, Some(500), false))), Some(false));
+        assert_eq!(is_hidden_after_effects(&mut tracker, &upsert(state(None, None, false))), Some(false));
         assert_eq!(is_hidden_after_advancing(&mut tracker, 600), None, "the time of before is forgotten");
         assert!(tracker.windows.is_empty() && tracker.upcoming_changes.is_empty());
     }
 
     #[test]
-    fn a_take_down_holds_when_the_time_has_come_and_a_restore_does_not_come_early() {
+    fn a_take_down_outlasts_the_start_of_the_window_and_a_restore_waits_for_it() {
         let mut tracker = AvailabilityTracker::default();
-        let id = || vec![ItemId::new("i").unwrap()];
-        let put = ApplyEffects { items_upserted: vec![state(Some(200), None, true)], ..ApplyEffects::default() };
-        assert_eq!(is_hidden_after_effects(&mut tracker, &put), Some(true));
+        let item_ids = || vec![ItemId::new("i").unwrap()];
+        let upsert = ApplyEffects { items_upserted: vec![state(Some(200), None, true)], ..ApplyEffects::default() };
+        assert_eq!(is_hidden_after_effects(&mut tracker, &upsert), Some(true));
         assert_eq!(is_hidden_after_advancing(&mut tracker, 200), None, "it is taken down");
-        let put = ApplyEffects { items_upserted: vec![state(Some(300), None, true)], ..ApplyEffects::default() };
-        tracker.adjust_effects(&put);
-        let restored = ApplyEffects { items_restored: id(), ..ApplyEffects::default() };
+        let upsert = ApplyEffects { items_upserted: vec![state(Some(300), None, true)], ..ApplyEffects::default() };
+        tracker.adjust_effects(&upsert);
+        let restored = ApplyEffects { items_restored: item_ids(), ..ApplyEffects::default() };
         assert_eq!(is_hidden_after_effects(&mut tracker, &restored), None, "its time has not come");
         assert_eq!(is_hidden_after_advancing(&mut tracker, 300), Some(false));
     }

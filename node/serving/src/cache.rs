@@ -45,8 +45,10 @@ impl HeapSize for Option<Arc<ItemState>> {
     fn heap_bytes(&self) -> usize {
         let Some(ItemState { item, .. }) = self.as_deref() else { return 0 };
         let texts = [&item.title, &item.description].into_iter().flatten().chain(&item.categories);
-        let attributes = item.attributes.iter().map(|(key, value)| 2 * size_of::<String>() + key.len() + value.len());
-        size_of::<ItemState>() + texts.map(|text| size_of::<String>() + text.len()).chain(attributes).sum::<usize>()
+        let text_bytes: usize = texts.map(|text| size_of::<String>() + text.len()).sum();
+        let attribute_bytes: usize =
+            item.attributes.iter().map(|(key, value)| 2 * size_of::<String>() + key.len() + value.len()).sum();
+        size_of::<ItemState>() + text_bytes + attribute_bytes
     }
 }
 
@@ -153,26 +155,26 @@ mod tests {
 
     const ONE: CacheVersion = CacheVersion { schema_revision: 1, model_version: 1 };
 
-    fn cache(bytes_max: u64) -> (Arc<ChangeTracker>, QueryCache) {
+    fn cache(max_bytes: u64) -> (Arc<ChangeTracker>, QueryCache) {
         let changes = Arc::new(ChangeTracker::new(10));
-        (changes.clone(), QueryCache::new(bytes_max, changes))
+        (changes.clone(), QueryCache::new(max_bytes, changes))
     }
 
     #[test]
-    fn a_query_made_before_a_change_is_not_kept() {
+    fn a_value_read_before_a_change_is_not_cached() {
         let (changes, queries) = cache(10_000);
         let user: Arc<str> = "u".into();
-        let begun = queries.start_read();
-        queries.put(begun, user.clone(), ONE, Some(EncodedQuery::new(&1u8)));
+        let token = queries.start_read();
+        queries.put(token, user.clone(), ONE, Some(EncodedQuery::new(&1u8)));
         assert!(queries.get(&user, ONE).is_some());
         changes.record(1, [user.clone()]);
         queries.invalidate([&user]);
         assert!(queries.get(&user, ONE).is_none());
-        queries.put(begun, user.clone(), ONE, Some(EncodedQuery::new(&1u8)));
+        queries.put(token, user.clone(), ONE, Some(EncodedQuery::new(&1u8)));
         assert!(queries.get(&user, ONE).is_none(), "the read began before the change");
-        let begun = queries.start_read();
+        let token = queries.start_read();
         queries.clear();
-        queries.put(begun, user.clone(), ONE, Some(EncodedQuery::new(&1u8)));
+        queries.put(token, user.clone(), ONE, Some(EncodedQuery::new(&1u8)));
         assert!(queries.get(&user, ONE).is_none(), "the read began before everything was forgotten");
         queries.put(queries.start_read(), user.clone(), ONE, Some(EncodedQuery::new(&1u8)));
         assert!(queries.get(&user, ONE).is_some());
@@ -180,15 +182,15 @@ mod tests {
     }
 
     #[test]
-    fn a_full_cache_keeps_to_its_bytes_and_those_who_are_asked_for() {
+    fn a_full_cache_stays_within_its_size_and_keeps_frequently_read_entries() {
         let (_, queries) = cache(100_000);
-        let user = |at: usize| -> Arc<str> { format!("u{at}").into() };
-        for at in 0..1_000 {
-            queries.put(queries.start_read(), user(at), ONE, Some(EncodedQuery::new(&vec![1.0f32; 64])));
+        let user = |number: usize| -> Arc<str> { format!("u{number}").into() };
+        for number in 0..1_000 {
+            queries.put(queries.start_read(), user(number), ONE, Some(EncodedQuery::new(&vec![1.0f32; 64])));
             queries.get(&user(0), ONE);
         }
         assert!(queries.entries.weight() <= 100_000);
-        let kept = (0..1_000).filter(|at| queries.get(&user(*at), ONE).is_some()).count();
+        let kept = (0..1_000).filter(|number| queries.get(&user(*number), ONE).is_some()).count();
         assert!((200..=250).contains(&kept), "{kept} of 418 bytes each");
         assert!(queries.get(&user(0), ONE).is_some(), "whoever is asked for all the time");
     }

@@ -75,7 +75,7 @@ impl ChangeTracker {
     /// Returns true if the id may have changed after log index `index`.
     pub fn has_changed_since(&self, id: &str, index: u64) -> bool {
         let inner = self.inner.lock();
-        index < inner.floor_index || inner.changed.get(id).is_some_and(|change| *change > index)
+        index < inner.floor_index || inner.changed.get(id).is_some_and(|change_index| *change_index > index)
     }
 
     /// Returns every id that changed after log index `from` and up to `to`, sorted. Ids that changed later may be
@@ -85,8 +85,11 @@ impl ChangeTracker {
     /// of the tracker.
     pub fn changed_between(&self, from: u64, to: u64) -> Option<Vec<Arc<str>>> {
         let inner = self.inner.lock();
-        let changed = inner.changed.iter().filter(|(_, change)| **change > from).map(|(id, _)| id.clone());
-        (from >= inner.floor_index && to <= inner.last_recorded_index).then(|| changed.collect())
+        if from < inner.floor_index || to > inner.last_recorded_index {
+            return None;
+        }
+        let changed = inner.changed.iter().filter(|(_, change_index)| **change_index > from);
+        Some(changed.map(|(id, _)| id.clone()).collect())
     }
 }
 
@@ -99,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn what_changed_since_an_index_is_told_once_with_its_newest_change() {
+    fn each_changed_id_is_reported_once_by_its_latest_change() {
         let changes = ChangeTracker::new(10);
         changes.record(5, ids("b a"));
         changes.record(7, ids("a"));
@@ -112,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_known_any_more_may_have_changed() {
+    fn any_id_may_have_changed_before_the_tracker_overflowed_or_was_reset() {
         let changes = ChangeTracker::new(2);
         changes.record(5, ids("a b"));
         changes.record(6, ids("c"));

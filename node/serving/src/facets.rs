@@ -19,14 +19,25 @@ use std::sync::Arc;
 #[derive(Debug, Default)]
 pub(crate) struct FacetIndex {
     item_numbers: HashMap<Arc<str>, u32>,
-    /// Each item's id and values, by item number.
-    items: Vec<(ItemId, Box<[FacetValue]>)>,
+    /// The items, by item number.
+    items: Vec<IndexedItem>,
     columns: BTreeMap<Arc<ItemField>, FacetColumn>,
     revision: u64,
 }
 
-/// A value of an item; both parts are shared with the column.
-type FacetValue = (Arc<ItemField>, Arc<str>);
+#[derive(Debug)]
+struct IndexedItem {
+    id: ItemId,
+    /// Empty if the item was deleted.
+    values: Box<[FacetValue]>,
+}
+
+/// One value of one of an item's fields. The field and the text are shared with the column.
+#[derive(Debug, PartialEq, Eq)]
+struct FacetValue {
+    field: Arc<ItemField>,
+    text: Arc<str>,
+}
 
 #[derive(Debug, Default)]
 struct FacetColumn {
@@ -55,10 +66,10 @@ fn is_list(text: &str) -> bool {
     text.is_empty() || text.contains(TAG_SEPARATOR) || text.trim().len() < text.len()
 }
 
-/// Returns the value of an attribute among an item's entries if it is a list, and otherwise the empty text.
-fn tag_list_value<'a>(entries: &'a [FacetValue], attribute: &ItemField) -> &'a str {
-    let entry = entries.iter().find(|(field, text)| **field == *attribute && is_list(text));
-    entry.map_or("", |(_, text)| text)
+/// Returns the text of an attribute among an item's values if it is a list, and otherwise the empty text.
+fn tag_list_value<'a>(values: &'a [FacetValue], attribute: &ItemField) -> &'a str {
+    let list = values.iter().find(|value| *value.field == *attribute && is_list(&value.text));
+    list.map_or("", |value| &value.text)
 }
 
 impl FacetColumn {
@@ -69,8 +80,13 @@ impl FacetColumn {
         match &clause.predicate {
             Predicate::TextIn(texts) => {
                 for text in texts {
-                    let term = self.term_indexes.get(text.as_str()).map(|term_index| &self.terms[*term_index]);
-                    matches.extend(term.filter(|term| !(is_tags && term.is_list)).map(|term| &*term.postings));
+                    if let Some(&term_index) = self.term_indexes.get(text.as_str()) {
+                        let term = &self.terms[term_index];
+                        // A list that is read as tags matches through its tags, not through its whole text.
+                        if !(is_tags && term.is_list) {
+                            matches.push(&term.postings);
+                        }
+                    }
                     if is_tags {
                         matches.push(self.tags.items_with(text));
                     }
@@ -84,42 +100,55 @@ impl FacetColumn {
             // Tags are never read as numbers or places.
             Predicate::NumberIn(_) | Predicate::Compare(..) | Predicate::Distance(..) if is_tags => {}
             _ => {
-                let passing = self.terms.iter().filter(|term| clause.matches(&term.text, term.numeric_value));
-                matches.extend(passing.map(|term| &*term.postings));
+                let matching_terms = self.terms.iter().filter(|term| clause.matches(&term.text, term.numeric_value));
+                matches.extend(matching_terms.map(|term| &*term.postings));
             }
         }
         matches
     }
 
-    fn add(&mut self, text: &str, number: u32) -> Arc<str> {
-        let term_index = self.term_indexes.get(text).copied().unwrap_or_else(|| {
-            let numeric_value = NumericValue::parse(text);
-            let kind = ValueKind::classify(text, numeric_value);
-            let term =
-                FacetTerm { text: text.into(), numeric_value, kind, is_list: is_list(text), postings: vec![number] };
-            self.terms_by_kind[kind as usize] += 1;
-            self.term_indexes.insert(term.text.clone(), self.terms.len());
-            self.terms.push(term);
-            self.terms.len() - 1
-        });
+    /// Records that an item has this value. Returns the column's shared copy of the text.
+    fn add(&mut self, text: &str, item_number: u32) -> Arc<str> {
+        let term_index = match self.term_indexes.get(text) {
+            Some(&term_index) => term_index,
+            None => self.add_term(text, item_number),
+        };
         let term = &mut self.terms[term_index];
-        if let Err(offset) = term.postings.binary_search(&number) {
-            term.postings.insert(offset, number);
+        if let Err(offset) = term.postings.binary_search(&item_number) {
+            term.postings.insert(offset, item_number);
         }
         term.text.clone()
     }
 
-    fn remove(&mut self, text: &str, number: u32) {
+    /// Creates the term for a value that no other item has. Returns its index in `terms`.
+    fn add_term(&mut self, text: &str, item_number: u32) -> usize {
+        let numeric_value = NumericValue::parse(text);
+        let kind = ValueKind::classify(text, numeric_value);
+        let term =
+            FacetTerm { text: text.into(), numeric_value, kind, is_list: is_list(text), postings: vec![item_number] };
+
+        let term_index = self.terms.len();
+        self.terms_by_kind[kind as usize] += 1;
+        self.term_indexes.insert(term.text.clone(), term_index);
+        self.terms.push(term);
+        term_index
+    }
+
+    /// Records that an item no longer has this value, and drops the term if no other item has it.
+    fn remove(&mut self, text: &str, item_number: u32) {
         let Some(&term_index) = self.term_indexes.get(text) else { return };
         let postings = &mut self.terms[term_index].postings;
-        if let Ok(offset) = postings.binary_search(&number) {
+        if let Ok(offset) = postings.binary_search(&item_number) {
             postings.remove(offset);
         }
         if postings.is_empty() {
             self.term_indexes.remove(text);
             let removed = self.terms.swap_remove(term_index);
             self.terms_by_kind[removed.kind as usize] -= 1;
-            self.term_indexes.extend(self.terms.get(term_index).map(|moved| (moved.text.clone(), term_index)));
+            // `swap_remove` has moved the last term into the gap.
+            if let Some(moved) = self.terms.get(term_index) {
+                self.term_indexes.insert(moved.text.clone(), term_index);
+            }
         }
     }
 }
@@ -127,61 +156,75 @@ impl FacetColumn {
 impl FacetIndex {
     /// Adds an item, or replaces its values.
     pub(crate) fn upsert_item(&mut self, item: &Item) {
-        let number = *self.item_numbers.entry(item.item_id.as_arc().clone()).or_insert_with(|| {
-            self.items.push((item.item_id.clone(), Box::default()));
+        let item_number = *self.item_numbers.entry(item.item_id.as_arc().clone()).or_insert_with(|| {
+            self.items.push(IndexedItem { id: item.item_id.clone(), values: Box::default() });
             self.revision += 1;
             self.items.len() as u32 - 1
         });
-        let mut entries: Vec<FacetValue> = Vec::new();
+
+        let mut values = Vec::new();
         for field in ItemField::all_for_item(item) {
             for text in field.text_values(item) {
-                let known = self.columns.get_key_value(&field).map(|(field, _)| field.clone());
-                let field = known.unwrap_or_else(|| Arc::new(field.clone()));
-                entries.push((field.clone(), self.columns.entry(field).or_default().add(&text, number)));
+                let shared_field = match self.columns.get_key_value(&field) {
+                    Some((shared_field, _)) => shared_field.clone(),
+                    None => Arc::new(field.clone()),
+                };
+                let column = self.columns.entry(shared_field.clone()).or_default();
+                let shared_text = column.add(&text, item_number);
+                values.push(FacetValue { field: shared_field, text: shared_text });
             }
         }
-        self.replace_values(number, entries.into());
+        self.replace_values(item_number, values.into());
     }
 
     /// Removes an item's values from the index.
     pub(crate) fn remove(&mut self, id: &ItemId) {
-        if let Some(number) = self.item_number(id.as_str()) {
-            self.replace_values(number, Box::default());
+        if let Some(item_number) = self.item_number(id.as_str()) {
+            self.replace_values(item_number, Box::default());
         }
     }
 
     /// Removes the values of all items.
     pub(crate) fn clear(&mut self) {
-        self.items.iter_mut().for_each(|(_, entries)| *entries = Box::default());
+        for item in &mut self.items {
+            item.values = Box::default();
+        }
         self.columns.clear();
         self.revision += 1;
     }
 
-    /// Takes an item out of the postings of the values that it no longer has.
-    fn replace_values(&mut self, number: u32, new: Box<[FacetValue]>) {
-        let old = &mut self.items[number as usize].1;
-        if *old == new {
+    /// Stores an item's new values, updates its tags, and takes it out of the postings of the values that it no longer
+    /// has. The caller has already added it to the postings of the new values.
+    fn replace_values(&mut self, item_number: u32, new_values: Box<[FacetValue]>) {
+        let old_values = &mut self.items[item_number as usize].values;
+        if *old_values == new_values {
             return;
         }
-        let is_attribute = |field: &ItemField| matches!(field, ItemField::Attribute(_));
-        for (field, _) in old.iter().chain(&new).filter(|(field, text)| is_attribute(field) && is_list(text)) {
-            let old_list = tag_list_value(old, field);
-            let new_list = tag_list_value(&new, field);
+
+        for FacetValue { field, text } in old_values.iter().chain(&new_values) {
+            let is_tag_list = matches!(**field, ItemField::Attribute(_)) && is_list(text);
+            if !is_tag_list {
+                continue;
+            }
+            let old_list = tag_list_value(old_values, field);
+            let new_list = tag_list_value(&new_values, field);
             // An attribute that is a list before and after comes up twice, and the second update changes nothing.
             if old_list != new_list
                 && let Some(column) = self.columns.get_mut(field)
             {
-                column.tags.update(number, old_list, new_list);
+                column.tags.update(item_number, old_list, new_list);
             }
         }
-        for (field, text) in old.iter().filter(|entry| !new.contains(entry)) {
+
+        for FacetValue { field, text } in old_values.iter().filter(|value| !new_values.contains(value)) {
             let Some(column) = self.columns.get_mut(field) else { continue };
-            column.remove(text, number);
+            column.remove(text, item_number);
             if column.terms.is_empty() {
                 self.columns.remove(field);
             }
         }
-        *old = new;
+
+        *old_values = new_values;
         self.revision += 1;
     }
 
@@ -199,8 +242,8 @@ impl FacetIndex {
         self.item_numbers.get(id).copied()
     }
 
-    pub(crate) fn item_id(&self, number: u32) -> &ItemId {
-        &self.items[number as usize].0
+    pub(crate) fn item_id(&self, item_number: u32) -> &ItemId {
+        &self.items[item_number as usize].id
     }
 
     /// Returns the kinds of values that items have for the field, or `None` if no item has the field.
@@ -209,22 +252,26 @@ impl FacetIndex {
         Some(ValueKind::ALL.into_iter().filter(|kind| column.terms_by_kind[*kind as usize] > 0).collect())
     }
 
-    /// Returns the items, among the first `len` numbers, whose metadata satisfies a clause.
-    pub(crate) fn matching_items(&self, clause: &FilterClause, len: usize) -> Bitmap {
+    /// Returns the items, among the first `item_count` numbers, whose metadata satisfies a clause.
+    pub(crate) fn matching_items(&self, clause: &FilterClause, item_count: usize) -> Bitmap {
         let field = &clause.operand.field;
-        match (field, self.columns.get(field), &clause.predicate) {
-            (ItemField::Id, _, Predicate::TextIn(ids)) => {
-                Bitmap::from_positions(len, ids.iter().filter_map(|id| self.item_number(id)))
-            }
-            (ItemField::Id, _, _) => Bitmap::from_positions(
-                len,
-                (0..len as u32).filter(|at| clause.matches(self.item_id(*at).as_str(), NumericValue::None)),
-            ),
-            (_, None, _) => Bitmap::none(len),
-            (_, Some(column), _) => {
-                Bitmap::from_positions(len, column.matching_postings(clause).into_iter().flatten().copied())
-            }
+        if *field == ItemField::Id {
+            return self.evaluate_id_clause(clause, item_count);
         }
+        let Some(column) = self.columns.get(field) else { return Bitmap::none(item_count) };
+        let item_numbers = column.matching_postings(clause).into_iter().flatten().copied();
+        Bitmap::from_positions(item_count, item_numbers)
+    }
+
+    /// Evaluates a clause on the item id, which has no column. Listed ids are looked up; any other predicate is tested
+    /// against every id.
+    fn evaluate_id_clause(&self, clause: &FilterClause, item_count: usize) -> Bitmap {
+        if let Predicate::TextIn(ids) = &clause.predicate {
+            return Bitmap::from_positions(item_count, ids.iter().filter_map(|id| self.item_number(id)));
+        }
+        let item_numbers =
+            (0..item_count as u32).filter(|number| clause.matches(self.item_id(*number).as_str(), NumericValue::None));
+        Bitmap::from_positions(item_count, item_numbers)
     }
 }
 
@@ -270,9 +317,15 @@ mod tests {
                 items.insert(item.item_id.clone(), item);
             }
             for is_tags in [false, true] {
-                for test in [Predicate::Exists, Predicate::TextIn([literal.clone()].into()), Predicate::StartsWith(literal.clone())] {
-                    let filter = ItemFilter::new(colours(is_tags), test.clone());
-                    let matching = facets.matching_items(&FilterClause { operand: colours(is_tags), predicate: test }, facets.len());
+                let predicates = [
+                    Predicate::Exists,
+                    Predicate::TextIn([literal.clone()].into()),
+                    Predicate::StartsWith(literal.clone()),
+                ];
+                for predicate in predicates {
+                    let filter = ItemFilter::new(colours(is_tags), predicate.clone());
+                    let clause = FilterClause { operand: colours(is_tags), predicate };
+                    let matching = facets.matching_items(&clause, facets.len());
                     for (id, item) in &items {
                         let number = facets.item_number(id.as_str()).unwrap();
                         prop_assert_eq!(matching.contains(number), filter.allows(item, 0.0), "{:?}", filter);

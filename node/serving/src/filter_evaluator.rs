@@ -32,10 +32,11 @@ pub fn is_quick_to_evaluate(encoded: &EncodedQuery) -> bool {
     if encoded.size_bytes() <= SHORT_FILTER_BYTES {
         return true;
     }
-    let is_simple = |scan_filter: ScanFilter| {
-        scan_filter.fields().count() <= MAX_QUICK_CLAUSES && scan_filter.boosts.len() <= MAX_QUICK_BOOSTS
-    };
-    encoded.size_bytes() <= MAX_QUICK_FILTER_BYTES && encoded.decode().is_ok_and(is_simple)
+    if encoded.size_bytes() > MAX_QUICK_FILTER_BYTES {
+        return false;
+    }
+    let Ok(scan_filter) = encoded.decode::<ScanFilter>() else { return false };
+    scan_filter.fields().count() <= MAX_QUICK_CLAUSES && scan_filter.boosts.len() <= MAX_QUICK_BOOSTS
 }
 
 /// Fails once the caller has stopped waiting for a search. It is called between steps that may each pass over all items
@@ -57,8 +58,15 @@ pub struct EvaluatedFilter {
     pub absent_attributes: Vec<String>,
     /// For each other attribute that it names, the bits of its [`docent_steering::value_kinds::ValueKinds`].
     pub value_kinds: Vec<(String, u8)>,
-    /// Revisions of the facets, and of popularity if a clause reads it.
-    source_revisions: (u64, Option<u64>),
+    source_revisions: SourceRevisions,
+}
+
+/// The revisions of the data from which a filter was evaluated. The result is valid while they stay the same.
+#[derive(Debug, PartialEq, Eq)]
+struct SourceRevisions {
+    facets: u64,
+    /// `None` if no clause reads popularity.
+    popularity: Option<u64>,
 }
 
 impl EvaluatedFilter {
@@ -68,14 +76,14 @@ impl EvaluatedFilter {
     }
 
     /// Returns the best `n` items by boosted score, given the best `n` of each tier.
-    pub(crate) fn merge_tiers(&self, lists: Vec<Vec<ScoredItem>>, n: usize) -> Vec<ScoredItem> {
-        let mut all = Vec::new();
-        for (list, (_, factor)) in lists.into_iter().zip(&self.boost_tiers) {
-            all.extend(list.into_iter().map(|item| ScoredItem { score: apply_boost(item.score, *factor), ..item }));
+    pub(crate) fn merge_tiers(&self, tier_lists: Vec<Vec<ScoredItem>>, n: usize) -> Vec<ScoredItem> {
+        let mut merged = Vec::new();
+        for (list, (_, factor)) in tier_lists.into_iter().zip(&self.boost_tiers) {
+            merged.extend(list.into_iter().map(|item| ScoredItem { score: apply_boost(item.score, *factor), ..item }));
         }
-        all.sort_by(compare_by_rank);
-        all.truncate(n);
-        all
+        merged.sort_by(compare_by_rank);
+        merged.truncate(n);
+        merged
     }
 }
 
@@ -85,8 +93,9 @@ struct EvaluatedFilterWeighter;
 impl Weighter<EncodedQuery, Arc<EvaluatedFilter>> for EvaluatedFilterWeighter {
     fn weight(&self, key: &EncodedQuery, evaluated: &Arc<EvaluatedFilter>) -> u64 {
         // A tier has its own bitmap and one for each of up to two segments.
-        let tiers = evaluated.boost_tiers.iter().map(|(subset, _)| 256 + 3 * size_of_val(subset.members().words()));
-        (256 + 2 * key.size_bytes() + tiers.sum::<usize>()) as u64
+        let tier_bytes: usize =
+            evaluated.boost_tiers.iter().map(|(subset, _)| 256 + 3 * size_of_val(subset.members().words())).sum();
+        (256 + 2 * key.size_bytes() + tier_bytes) as u64
     }
 }
 
@@ -130,8 +139,9 @@ impl FilterEvaluator {
         popularity: &RwLock<PopularityIndex>,
     ) -> Option<Arc<EvaluatedFilter>> {
         let evaluated = self.cache.lock().get(scan_filter)?.clone();
-        let popularity_revision = evaluated.source_revisions.1.map(|_| popularity.read().revision());
-        (evaluated.source_revisions == (self.facets().revision(), popularity_revision)).then_some(evaluated)
+        let popularity_revision = evaluated.source_revisions.popularity.map(|_| popularity.read().revision());
+        let current_revisions = SourceRevisions { facets: self.facets().revision(), popularity: popularity_revision };
+        (evaluated.source_revisions == current_revisions).then_some(evaluated)
     }
 
     /// Evaluates an encoded [`ScanFilter`]. Locks are held for one clause at a time, so that the log is not held up.
@@ -154,22 +164,25 @@ impl FilterEvaluator {
         &self,
         clause: &FilterClause,
         popularity: &RwLock<PopularityIndex>,
-        len: usize,
+        item_count: usize,
         deadline: Deadline,
     ) -> Result<Bitmap> {
-        let alone = ScanFilter::default()
-            .with_additional_filter(ItemFilter::new(clause.operand.clone(), clause.predicate.clone()));
-        let encoded = EncodedQuery::new(&alone);
+        let item_filter = ItemFilter::new(clause.operand.clone(), clause.predicate.clone());
+        let scan_filter = ScanFilter::default().with_additional_filter(item_filter);
+        let encoded = EncodedQuery::new(&scan_filter);
         let evaluated = match self.get_cached(&encoded, popularity) {
             Some(evaluated) => evaluated,
-            None => self.evaluate(&encoded, &alone, popularity, deadline)?,
+            None => self.evaluate(&encoded, &scan_filter, popularity, deadline)?,
         };
-        // Without boosts there is one tier. It is longer than `len` if items have arrived meanwhile.
-        let mut members = Bitmap::all(len);
-        members.intersect_with(evaluated.boost_tiers[0].0.members());
+
+        // Without boosts there is one tier. It is longer than `item_count` if items have arrived meanwhile.
+        let (subset, _) = &evaluated.boost_tiers[0];
+        let mut members = Bitmap::all(item_count);
+        members.intersect_with(subset.members());
         Ok(members)
     }
 
+    /// Evaluates a filter and caches the result under `encoded`, which must be its encoding.
     fn evaluate(
         &self,
         encoded: &EncodedQuery,
@@ -179,71 +192,102 @@ impl FilterEvaluator {
     ) -> Result<Arc<EvaluatedFilter>> {
         let fields: BTreeSet<&ItemField> = scan_filter.fields().collect();
         let popularity_revision = fields.contains(&ItemField::Popularity).then(|| popularity.read().revision());
+
         let facets = self.facets();
-        let as_of = (facets.revision(), popularity_revision);
-        let len = facets.len();
-        let mut absent = Vec::new();
+        let source_revisions = SourceRevisions { facets: facets.revision(), popularity: popularity_revision };
+        let item_count = facets.len();
+        let mut absent_attributes = Vec::new();
         let mut value_kinds = Vec::new();
         for field in fields {
             let ItemField::Attribute(name) = field else { continue };
             match facets.value_kinds(field) {
                 Some(kinds) => value_kinds.push((name.clone(), kinds.0)),
-                None => absent.push(name.clone()),
+                None => absent_attributes.push(name.clone()),
             }
         }
         drop(facets);
+
         let has_several_clauses = scan_filter.fields().count() > 1;
-        let matching = |clause: &FilterClause| {
-            check_deadline(deadline)?;
-            match clause.operand.field {
-                _ if has_several_clauses => self.evaluate_clause(clause, popularity, len, deadline),
-                ItemField::Popularity => Ok(self.evaluate_popularity_clause(clause, &popularity.read(), len)),
-                _ => Ok(self.facets().matching_items(clause, len)),
-            }
-        };
-        let allowed = |filter: &ItemFilter| Ok(filter.try_evaluate(matching)?.unwrap_or_else(|| Bitmap::all(len)));
-        let tiers = split_into_boost_tiers(scan_filter, allowed)?;
-        let tiers = tiers.map(|(members, factor)| (ItemSubset::new(self.facets.clone(), members), factor)).collect();
-        let evaluated = Arc::new(EvaluatedFilter {
-            boost_tiers: tiers,
-            absent_attributes: absent,
-            value_kinds,
-            source_revisions: as_of,
-        });
+        let tiers = split_into_boost_tiers(scan_filter, |filter| {
+            let matching = filter.try_evaluate(|clause: &FilterClause| {
+                check_deadline(deadline)?;
+                if has_several_clauses {
+                    self.evaluate_clause(clause, popularity, item_count, deadline)
+                } else {
+                    Ok(self.evaluate_clause_uncached(clause, popularity, item_count))
+                }
+            })?;
+            Ok(matching.unwrap_or_else(|| Bitmap::all(item_count)))
+        })?;
+        let boost_tiers =
+            tiers.map(|(members, factor)| (ItemSubset::new(self.facets.clone(), members), factor)).collect();
+
+        let evaluated = Arc::new(EvaluatedFilter { boost_tiers, absent_attributes, value_kinds, source_revisions });
         self.cache.lock().insert(encoded.clone(), evaluated.clone());
         Ok(evaluated)
     }
 
+    /// Evaluates one clause directly against popularity or the facets.
+    fn evaluate_clause_uncached(
+        &self,
+        clause: &FilterClause,
+        popularity: &RwLock<PopularityIndex>,
+        item_count: usize,
+    ) -> Bitmap {
+        match clause.operand.field {
+            ItemField::Popularity => self.evaluate_popularity_clause(clause, &popularity.read(), item_count),
+            _ => self.facets().matching_items(clause, item_count),
+        }
+    }
+
     /// Evaluates a clause on popularity. Most items score 0, so it looks up only those whose result differs from that
     /// of 0.
-    fn evaluate_popularity_clause(&self, clause: &FilterClause, popularity: &PopularityIndex, len: usize) -> Bitmap {
-        let holds = |score: f32| clause.matches("", NumericValue::Number(score.into()));
+    fn evaluate_popularity_clause(
+        &self,
+        clause: &FilterClause,
+        popularity: &PopularityIndex,
+        item_count: usize,
+    ) -> Bitmap {
+        let matches_score = |score: f32| clause.matches("", NumericValue::Number(score.into()));
         let facets = self.facets();
-        let holds_for_zero = holds(0.0);
-        let others = popularity.scores().filter(|(_, score)| holds(*score) != holds_for_zero);
-        let others = Bitmap::from_positions(len, others.filter_map(|(id, _)| facets.item_number(id.as_str())));
-        if holds_for_zero { !others } else { others }
+        let matches_zero = matches_score(0.0);
+        let exception_numbers = popularity
+            .scores()
+            .filter(|(_, score)| matches_score(*score) != matches_zero)
+            .filter_map(|(id, _)| facets.item_number(id.as_str()));
+        let exceptions = Bitmap::from_positions(item_count, exception_numbers);
+        if matches_zero { !exceptions } else { exceptions }
     }
 }
 
 /// Splits the allowed items by the product of the boosts that apply to them.
 fn split_into_boost_tiers(
     scan_filter: &ScanFilter,
-    items: impl Fn(&ItemFilter) -> Result<Bitmap>,
+    matching_items: impl Fn(&ItemFilter) -> Result<Bitmap>,
 ) -> Result<impl Iterator<Item = (Bitmap, f32)>> {
-    let mut tiers = BTreeMap::from([(1f32.to_bits(), items(&scan_filter.filter)?)]);
-    for (filter, factor) in &scan_filter.boosts {
-        let matching = items(filter)?;
-        for (bits, members) in std::mem::take(&mut tiers) {
-            let inside = ((f32::from_bits(bits) * factor).to_bits(), members.clone() & matching.clone());
-            let parts = [inside, (bits, members & !matching.clone())];
-            for (bits, part) in parts.into_iter().filter(|(_, part)| part.count() > 0) {
-                let joined = tiers.remove(&bits).into_iter().fold(part, |part, known| part | known);
-                tiers.insert(bits, joined);
-            }
+    // Tiers are keyed by the bits of their factor, because `f32` is not `Ord`.
+    let mut tiers = BTreeMap::from([(1f32.to_bits(), matching_items(&scan_filter.filter)?)]);
+    for (boost_filter, boost_factor) in &scan_filter.boosts {
+        let boosted = matching_items(boost_filter)?;
+        for (factor_bits, members) in std::mem::take(&mut tiers) {
+            let factor = f32::from_bits(factor_bits);
+            add_to_tier(&mut tiers, (factor * boost_factor).to_bits(), members.clone() & boosted.clone());
+            add_to_tier(&mut tiers, factor_bits, members & !boosted.clone());
         }
     }
-    Ok(tiers.into_iter().map(|(bits, members)| (members, f32::from_bits(bits))))
+    Ok(tiers.into_iter().map(|(factor_bits, members)| (members, f32::from_bits(factor_bits))))
+}
+
+/// Adds items to the tier with this factor. It creates no empty tier, because each tier costs a search.
+fn add_to_tier(tiers: &mut BTreeMap<u32, Bitmap>, factor_bits: u32, members: Bitmap) {
+    if members.count() == 0 {
+        return;
+    }
+    let merged = match tiers.remove(&factor_bits) {
+        Some(existing) => members | existing,
+        None => members,
+    };
+    tiers.insert(factor_bits, merged);
 }
 
 #[cfg(test)]

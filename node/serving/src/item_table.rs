@@ -21,7 +21,7 @@ use docent_types::{Error, ErrorKind, ItemId, Result, ShardId, SlotRange, TenantI
 use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard};
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -61,7 +61,7 @@ impl ItemTable {
         view: &dyn StateView,
         now_ms: i64,
     ) -> Result<ItemTable> {
-        let items = ItemTable {
+        let table = ItemTable {
             slots,
             settings,
             engine,
@@ -72,8 +72,8 @@ impl ItemTable {
             indexes: RwLock::default(),
             availability: Mutex::new(AvailabilityTracker::new(now_ms)),
         };
-        items.reload(view)?;
-        Ok(items)
+        table.reload(view)?;
+        Ok(table)
     }
 
     /// Rebuilds the state from `view`, at startup and after a snapshot was installed. Drops all indexes, which must be
@@ -86,14 +86,17 @@ impl ItemTable {
         let mut facets = self.filter_evaluator.facets_mut();
         facets.clear();
         scan_items(view, &TenantId::default(), self.slots, &mut |state| {
-            popularity.upsert_item(&state.item.item_id, availability.upsert_item(&state), &state.item.categories);
+            let is_visible = availability.upsert_item(&state);
+            popularity.upsert_item(&state.item.item_id, is_visible, &state.item.categories);
             facets.upsert_item(&state.item);
             Ok(ControlFlow::Continue(()))
         })?;
         scan_deleted_items(view, &TenantId::default(), self.slots, &mut |id| {
             popularity.set_status(&id, ItemStatus::Deleted)
         })?;
-        drop((facets, popularity));
+        drop(facets);
+        drop(popularity);
+
         self.indexes.write().clear();
         Ok(())
     }
@@ -106,35 +109,50 @@ impl ItemTable {
     /// Applies the effects of committed commands. A query that starts after this returns sees them.
     pub fn apply_effects(&self, effects: &[ApplyEffects]) {
         let mut availability = self.pause_effects();
-        let effects: Vec<Cow<'_, ApplyEffects>> =
-            effects.iter().map(|effects| availability.adjust_effects(effects)).collect();
-        self.apply_adjusted_effects(&effects);
+        let adjusted_effects: Vec<Cow<'_, ApplyEffects>> =
+            effects.iter().map(|effect| availability.adjust_effects(effect)).collect();
+        self.apply_adjusted_effects(&adjusted_effects);
     }
 
     /// Advances the clock: shows and hides items according to their availability, and decays older likes.
     pub fn advance_to(&self, now_ms: i64) {
         let mut availability = self.pause_effects();
-        self.apply_adjusted_effects(&[Cow::Owned(availability.advance_to(now_ms))]);
+        let effects = availability.advance_to(now_ms);
+        self.apply_adjusted_effects(&[Cow::Owned(effects)]);
         self.popularity.write().set_today(day_number(now_ms));
     }
 
     fn apply_adjusted_effects(&self, effects: &[Cow<'_, ApplyEffects>]) {
         // Facets are updated before an item is shown, or a filter could pass it on its old values. A deleted item loses
         // its facets only after it is hidden.
-        let upserted = effects.iter().flat_map(|effect| &effect.items_upserted);
-        upserted.for_each(|state| self.filter_evaluator.facets_mut().upsert_item(&state.item));
+        for state in effects.iter().flat_map(|effect| &effect.items_upserted) {
+            self.filter_evaluator.facets_mut().upsert_item(&state.item);
+        }
         let mut popularity = self.popularity.write();
         for effect in effects {
             for ItemState { item, is_taken_down, .. } in &effect.items_upserted {
                 popularity.upsert_item(&item.item_id, !is_taken_down, &item.categories);
             }
-            effect.items_taken_down.iter().for_each(|id| popularity.set_status(id, ItemStatus::Hidden));
-            effect.items_restored.iter().for_each(|id| popularity.set_status(id, ItemStatus::Visible));
-            effect.items_deleted.iter().for_each(|id| popularity.set_status(id, ItemStatus::Deleted));
+            for id in &effect.items_taken_down {
+                popularity.set_status(id, ItemStatus::Hidden);
+            }
+            for id in &effect.items_restored {
+                popularity.set_status(id, ItemStatus::Visible);
+            }
+            for id in &effect.items_deleted {
+                popularity.set_status(id, ItemStatus::Deleted);
+            }
         }
         drop(popularity);
+
         let indexes: Vec<Arc<ModelIndex>> = self.indexes.read().values().cloned().collect();
-        indexes.iter().for_each(|index| effects.iter().for_each(|effect| index.apply_effects(effect)));
+        for index in &indexes {
+            for effect in effects {
+                index.apply_effects(effect);
+            }
+        }
+
+        // A later effect of the same batch may have added a deleted item again, in which case it keeps its facets.
         for id in effects.iter().flat_map(|effect| &effect.items_deleted) {
             if self.popularity().status(id) == ItemStatus::Deleted {
                 self.filter_evaluator.facets_mut().remove(id);
@@ -145,8 +163,7 @@ impl ItemTable {
     /// Returns the index of a version. Fails with `Unavailable`, so that the caller tries another replica.
     pub fn index(&self, version: u64) -> Result<Arc<ModelIndex>> {
         let indexes = self.indexes.read();
-        let found = indexes.get(&version).cloned();
-        found.ok_or_else(|| {
+        indexes.get(&version).cloned().ok_or_else(|| {
             Error::new(ErrorKind::Unavailable, format!("model version {version} is not loaded for this shard"))
         })
     }
@@ -172,20 +189,25 @@ impl ItemTable {
         parts: Vec<PartBytes>,
         view: impl Fn() -> Result<Arc<dyn StateView>>,
     ) -> Result<()> {
-        let before = view()?;
-        let items = |visit: &mut dyn FnMut(&ItemState)| self.for_each_item(&*before, |state| visit(&state));
-        let slots = self.slots;
-        let engine = self.engine;
-        let settings = &self.settings;
-        let index = ModelIndex::build(model, parts, &ShardItems { slots, engine, settings, for_each_item: &items })?;
-        drop(before);
+        let initial_view = view()?;
+        let shard_items = ShardItems {
+            slots: self.slots,
+            engine: self.engine,
+            settings: &self.settings,
+            for_each_item: &|visit| self.for_each_item(&*initial_view, |state| visit(&state)),
+        };
+        let index = ModelIndex::build(model, parts, &shard_items)?;
+        drop(initial_view);
+
+        // Catch up with the changes that were applied during the build.
         let mut availability = self.pause_effects();
-        let mut known = BTreeSet::new();
+        let mut existing_ids = BTreeSet::new();
         self.for_each_item(&*view()?, |state| {
-            known.insert(state.item.item_id.to_string());
-            index.upsert_item(&ItemState { is_taken_down: !availability.upsert_item(&state), ..state });
+            existing_ids.insert(state.item.item_id.to_string());
+            let is_visible = availability.upsert_item(&state);
+            index.upsert_item(&ItemState { is_taken_down: !is_visible, ..state });
         })?;
-        index.retain_items(&known);
+        index.retain_items(&existing_ids);
         self.indexes.write().insert(version, Arc::new(index));
         Ok(())
     }
@@ -197,9 +219,9 @@ impl ItemTable {
         })
     }
 
-    /// Drops the indexes of all but these versions.
-    pub fn retain_versions(&self, keep: impl Fn(u64) -> bool) {
-        self.indexes.write().retain(|version, _| keep(*version));
+    /// Drops the index of every version for which `should_keep` returns false.
+    pub fn retain_versions(&self, should_keep: impl Fn(u64) -> bool) {
+        self.indexes.write().retain(|version, _| should_keep(*version));
     }
 
     /// Evaluates the filter and boosts of a search.
@@ -224,21 +246,31 @@ impl ItemTable {
         deadline: Deadline,
     ) -> Result<(Vec<Result<Vec<ScoredItem>>>, u64)> {
         let index = self.index(version)?;
-        let by_tier = searches.iter().flat_map(|(search, evaluated)| {
-            tier_subsets(*evaluated).map(|subset| RetrievalRequest { allowed_items: subset, ..*search })
-        });
-        let item = |hit: docent_index::ScoredItem| Ok(ScoredItem { item_id: ItemId::new(&hit.id)?, score: hit.score });
-        let mut found = Vec::new();
-        for pass in by_tier.collect::<Vec<_>>().chunks(SEARCHES_PER_PASS) {
-            check_deadline(deadline)?;
-            found.extend(index.search(pass, n));
+
+        // A search with boosts becomes one request for each boost tier.
+        let mut tier_requests = Vec::new();
+        for (search, evaluated) in searches {
+            for subset in tier_subsets(*evaluated) {
+                tier_requests.push(RetrievalRequest { allowed_items: subset, ..*search });
+            }
         }
-        let mut found = found.into_iter().map(|found| found?.into_iter().map(item).collect());
-        let lists = searches.iter().map(|(_, evaluated)| {
-            let own: Vec<Result<_>> = found.by_ref().take(tier_subsets(*evaluated).count()).collect();
-            Ok(merge_tier_results(*evaluated, own.into_iter().collect::<Result<_>>()?, n))
-        });
-        Ok((lists.collect(), index.retriever().len() as u64))
+
+        let mut tier_results = Vec::new();
+        for pass in tier_requests.chunks(SEARCHES_PER_PASS) {
+            check_deadline(deadline)?;
+            tier_results.extend(index.search(pass, n));
+        }
+
+        let mut remaining_results = tier_results.into_iter().map(|hits| to_scored_items(hits?));
+        let mut results = Vec::with_capacity(searches.len());
+        for (_, evaluated) in searches {
+            // All tiers of a search are consumed even if one has failed, or the next search would receive the rest.
+            let tier_count = tier_subsets(*evaluated).count();
+            let search_results: Vec<_> = remaining_results.by_ref().take(tier_count).collect();
+            let tier_lists: Result<Vec<_>> = search_results.into_iter().collect();
+            results.push(tier_lists.map(|tier_lists| merge_tier_results(*evaluated, tier_lists, n)));
+        }
+        Ok((results, index.retriever().len() as u64))
     }
 
     fn popularity(&self) -> RwLockReadGuard<'_, PopularityIndex> {
@@ -259,18 +291,24 @@ impl ItemTable {
         if !self.has_popularity_counts() {
             return Err(Error::new(ErrorKind::Unavailable, "what is popular is still being counted for this replica"));
         }
+
         // A time window has no precomputed ranking. The lock is taken for each tier separately, so that the log is not
         // held up.
         let depth = if filter.window_days.is_some() { usize::MAX } else { n };
-        let mut lists = Vec::new();
+        let mut tier_lists = Vec::new();
         for subset in tier_subsets(evaluated) {
             check_deadline(deadline)?;
-            lists.push(match subset.and_then(|subset| self.ids_if_sparse(subset, depth)) {
-                Some(ids) => self.popularity().top_items(n, &PopularityFilter { candidate_ids: Some(&ids), ..*filter }),
-                None => self.popularity().top_items(n, &PopularityFilter { allowed_items: subset, ..*filter }),
-            });
+            let sparse_ids = subset.and_then(|subset| self.ids_if_sparse(subset, depth));
+            let tier_filter = match &sparse_ids {
+                Some(ids) => PopularityFilter { candidate_ids: Some(ids), ..*filter },
+                None => PopularityFilter { allowed_items: subset, ..*filter },
+            };
+            let top_items = self.popularity().top_items(n, &tier_filter);
+            tier_lists.push(top_items);
         }
-        Ok((merge_tier_results(evaluated, lists, n), self.popularity().visible_count()))
+
+        let items = merge_tier_results(evaluated, tier_lists, n);
+        Ok((items, self.popularity().visible_count()))
     }
 
     /// Returns the ids in `subset` if it is so sparse that looking them up is cheaper than walking down the popularity
@@ -279,7 +317,10 @@ impl ItemTable {
         let members = subset.members();
         let facets = self.filter_evaluator.facets();
         let is_sparse = members.count().pow(2) <= n.saturating_mul(members.len());
-        is_sparse.then(|| members.positions().map(|number| facets.item_id(number).clone()).collect())
+        if !is_sparse {
+            return None;
+        }
+        Some(members.positions().map(|item_number| facets.item_id(item_number).clone()).collect())
     }
 
     /// Returns true once every user shard has sent its counts, or the missing ones have been waited for long enough.
@@ -289,9 +330,9 @@ impl ItemTable {
 
     /// Records a round of fetching counts. `is_complete` means that every user shard responded.
     pub fn record_count_fetch_round(&self, is_complete: bool) {
-        let rounds = self.count_fetch_rounds.load(Ordering::Relaxed);
-        self.count_fetch_rounds
-            .store(if is_complete { MAX_COUNT_FETCH_ROUNDS } else { rounds.saturating_add(1) }, Ordering::Relaxed);
+        let previous_rounds = self.count_fetch_rounds.load(Ordering::Relaxed);
+        let rounds = if is_complete { MAX_COUNT_FETCH_ROUNDS } else { previous_rounds.saturating_add(1) };
+        self.count_fetch_rounds.store(rounds, Ordering::Relaxed);
     }
 
     /// Returns those of `ids` that neither exist nor are known to be deleted.
@@ -311,16 +352,23 @@ impl ItemTable {
     }
 
     /// Returns true if a virtual worker's items belong to this shard.
-    pub fn has_virtual_worker(&self, worker: u16) -> bool {
-        (self.slots.first / SLOTS_PER_VIRTUAL_WORKER..self.slots.end / SLOTS_PER_VIRTUAL_WORKER).contains(&worker)
+    pub fn has_virtual_worker(&self, virtual_worker: u16) -> bool {
+        self.virtual_workers().contains(&virtual_worker)
+    }
+
+    /// Returns the virtual workers whose items belong to this shard.
+    fn virtual_workers(&self) -> Range<u16> {
+        self.slots.first / SLOTS_PER_VIRTUAL_WORKER..self.slots.end / SLOTS_PER_VIRTUAL_WORKER
     }
 
     /// Returns the digest of the counts received from a user shard for each virtual worker, or 0 where there are none.
-    pub fn received_count_digests(&self, from: ShardId) -> Vec<(u16, u64)> {
-        let received = self.received_counts.lock();
-        let digest = |worker| received.get(&(from, worker)).map_or(0, |chunk| chunk.digest);
-        (self.slots.first / SLOTS_PER_VIRTUAL_WORKER..self.slots.end / SLOTS_PER_VIRTUAL_WORKER)
-            .map(|worker| (worker, digest(worker)))
+    pub fn received_count_digests(&self, user_shard: ShardId) -> Vec<(u16, u64)> {
+        let received_counts = self.received_counts.lock();
+        self.virtual_workers()
+            .map(|virtual_worker| {
+                let chunk = received_counts.get(&(user_shard, virtual_worker));
+                (virtual_worker, chunk.map_or(0, |chunk| chunk.digest))
+            })
             .collect()
     }
 
@@ -328,38 +376,50 @@ impl ItemTable {
     ///
     /// # Errors
     /// `Corrupt` if the counts cannot be decoded, in which case nothing changes.
-    pub fn merge_counts(&self, from: ShardId, chunk: PopularityCountsChunk) -> Result<()> {
-        let mut received = self.received_counts.lock();
-        let before = received
-            .get(&(from, chunk.virtual_worker))
-            .map(|before| decode_counts(&before.items))
-            .transpose()?
-            .unwrap_or_default();
-        let now = decode_counts(&chunk.items)?;
-        let mut popularity = self.popularity.write();
-        let none = PopularityCounts::default();
-        let mut change = |id: &str, old, new| ItemId::new(id).map(|id| popularity.replace_counts(&id, old, new));
-        // Both lists are sorted by id and rarely differ, so one merging pass finds the changes.
-        let mut before = before.iter().peekable();
-        for (id, new) in &now {
-            while let Some((removed_id, old)) = before.next_if(|(old, _)| old < id) {
-                change(removed_id, old, &none)?;
-            }
-            let old = before.next_if(|(old, _)| old == id).map_or(&none, |(_, old)| old);
-            if old != new {
-                change(id, old, new)?;
-            }
-        }
-        before.try_for_each(|(removed_id, old)| change(removed_id, old, &none))?;
-        drop(popularity);
+    pub fn merge_counts(&self, user_shard: ShardId, chunk: PopularityCountsChunk) -> Result<()> {
+        let key = (user_shard, chunk.virtual_worker);
+        let mut received_counts = self.received_counts.lock();
+        let old_counts = match received_counts.get(&key) {
+            Some(old_chunk) => decode_counts(&old_chunk.items)?,
+            None => Vec::new(),
+        };
+        let new_counts = decode_counts(&chunk.items)?;
+        apply_count_changes(&mut self.popularity.write(), &old_counts, &new_counts)?;
 
         if chunk.items.is_empty() {
-            received.remove(&(from, chunk.virtual_worker));
+            received_counts.remove(&key);
         } else {
-            received.insert((from, chunk.virtual_worker), chunk);
+            received_counts.insert(key, chunk);
         }
         Ok(())
     }
+}
+
+/// Updates the popularity of the items whose counts differ between two reports of the same user shard. Both reports
+/// are sorted by item id and rarely differ, so one merging pass finds the changes.
+fn apply_count_changes(
+    popularity: &mut PopularityIndex,
+    old_counts: &[(&str, PopularityCounts)],
+    new_counts: &[(&str, PopularityCounts)],
+) -> Result<()> {
+    let no_counts = PopularityCounts::default();
+    let mut old_entries = old_counts.iter().peekable();
+    for (id, new) in new_counts {
+        while let Some((removed_id, old)) = old_entries.next_if(|(old_id, _)| old_id < id) {
+            popularity.replace_counts(&ItemId::new(*removed_id)?, old, &no_counts);
+        }
+        let old = match old_entries.next_if(|(old_id, _)| old_id == id) {
+            Some((_, old)) => old,
+            None => &no_counts,
+        };
+        if old != new {
+            popularity.replace_counts(&ItemId::new(*id)?, old, new);
+        }
+    }
+    for (removed_id, old) in old_entries {
+        popularity.replace_counts(&ItemId::new(*removed_id)?, old, &no_counts);
+    }
+    Ok(())
 }
 
 /// Decodes the counts of a chunk, which are sorted by item id.
@@ -367,20 +427,26 @@ fn decode_counts(items: &[u8]) -> Result<Vec<(&str, PopularityCounts)>> {
     if items.is_empty() { Ok(Vec::new()) } else { decode("part of a user shard's tallies", items) }
 }
 
+/// Converts the hits of an index, whose ids are plain strings, to scored items.
+fn to_scored_items(hits: Vec<docent_index::ScoredItem>) -> Result<Vec<ScoredItem>> {
+    hits.into_iter().map(|hit| Ok(ScoredItem { item_id: ItemId::new(&hit.id)?, score: hit.score })).collect()
+}
+
 /// Returns the item sets to search separately. `None` means all items.
 fn tier_subsets(evaluated: Option<&EvaluatedFilter>) -> impl Iterator<Item = Option<&ItemSubset>> {
     let tiers = evaluated.into_iter().flat_map(|evaluated| &evaluated.boost_tiers);
-    tiers.map(|(subset, _)| Some(subset)).chain(evaluated.is_none().then_some(None))
+    let all_items = if evaluated.is_none() { Some(None) } else { None };
+    tiers.map(|(subset, _)| Some(subset)).chain(all_items)
 }
 
 /// Merges the results for the [`tier_subsets`] into one list.
 fn merge_tier_results(
     evaluated: Option<&EvaluatedFilter>,
-    mut lists: Vec<Vec<ScoredItem>>,
+    mut tier_lists: Vec<Vec<ScoredItem>>,
     n: usize,
 ) -> Vec<ScoredItem> {
     match evaluated {
-        Some(evaluated) => evaluated.merge_tiers(lists, n),
-        None => lists.pop().unwrap_or_default(),
+        Some(evaluated) => evaluated.merge_tiers(tier_lists, n),
+        None => tier_lists.pop().unwrap_or_default(),
     }
 }

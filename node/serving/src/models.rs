@@ -19,17 +19,16 @@ pub struct LoadedModel {
 impl LoadedModel {
     /// Loads a version from its global part, using the algorithm called `name`.
     pub fn load(algorithms: &[&dyn ServableAlgorithm], name: &str, version: u64, global: &[u8]) -> Result<LoadedModel> {
-        let unknown = || {
-            Error::new(
+        let Some(algorithm) = algorithms.iter().find(|algorithm| algorithm.name() == name) else {
+            return Err(Error::new(
                 ErrorKind::Unsupported,
                 format!("model {version} is of the family {name:?}, which this node does not know; upgrade it"),
-            )
+            ));
         };
-        let algorithm = algorithms.iter().find(|algorithm| algorithm.name() == name).ok_or_else(unknown)?;
-        let unusable = |error: Error| {
+        let model = algorithm.load(global).map_err(|error| {
             Error::new(error.kind, format!("the global part of model {version} cannot be used: {error}"))
-        };
-        Ok(LoadedModel { version, model: algorithm.load(global).map_err(unusable)? })
+        })?;
+        Ok(LoadedModel { version, model })
     }
 }
 
@@ -43,8 +42,7 @@ impl LoadedModels {
     /// Returns a loaded version. Fails with `Unavailable`, so that the caller tries another replica.
     pub fn get(&self, version: u64) -> Result<Arc<LoadedModel>> {
         let versions = self.versions.read();
-        let found = versions.get(&version).cloned();
-        found.ok_or_else(|| {
+        versions.get(&version).cloned().ok_or_else(|| {
             Error::new(ErrorKind::Unavailable, format!("model version {version} is not loaded on this node"))
         })
     }
@@ -60,12 +58,12 @@ impl LoadedModels {
     }
 
     /// Adds or replaces a version.
-    pub fn insert(&self, version: Arc<LoadedModel>) {
-        self.versions.write().insert(version.version, version);
+    pub fn insert(&self, model: Arc<LoadedModel>) {
+        self.versions.write().insert(model.version, model);
     }
 
-    /// Unloads every version for which `keep` returns false.
-    pub fn retain(&self, keep: impl Fn(u64) -> bool) {
-        self.versions.write().retain(|version, _| keep(*version));
+    /// Unloads every version for which `should_keep` returns false.
+    pub fn retain(&self, should_keep: impl Fn(u64) -> bool) {
+        self.versions.write().retain(|version, _| should_keep(*version));
     }
 }

@@ -51,19 +51,23 @@ struct PrefixedItemId {
 
 impl From<&ItemId> for PrefixedItemId {
     fn from(id: &ItemId) -> PrefixedItemId {
-        let mut start = [0; size_of::<u128>()];
-        start.iter_mut().zip(id.as_str().bytes()).for_each(|(start, byte)| *start = byte);
-        PrefixedItemId { prefix: u128::from_be_bytes(start), id: id.clone() }
+        let mut prefix = [0; size_of::<u128>()];
+        for (prefix_byte, id_byte) in prefix.iter_mut().zip(id.as_str().bytes()) {
+            *prefix_byte = id_byte;
+        }
+        PrefixedItemId { prefix: u128::from_be_bytes(prefix), id: id.clone() }
     }
 }
 
 impl Ord for PrefixedItemId {
     fn cmp(&self, other: &PrefixedItemId) -> Ordering {
-        let length = self.id.as_str().len();
-        let others = other.id.as_str().len();
-        let is_whole = length.max(others) <= size_of::<u128>();
-        let rest = || if is_whole { length.cmp(&others) } else { self.id.cmp(&other.id) };
-        self.prefix.cmp(&other.prefix).then_with(rest)
+        self.prefix.cmp(&other.prefix).then_with(|| {
+            let length = self.id.as_str().len();
+            let other_length = other.id.as_str().len();
+            // Ids that fit into equal prefixes can differ only in trailing zero bytes, so their text need not be read.
+            let both_fit_prefix = length.max(other_length) <= size_of::<u128>();
+            if both_fit_prefix { length.cmp(&other_length) } else { self.id.cmp(&other.id) }
+        })
     }
 }
 
@@ -76,7 +80,8 @@ impl PartialEq for PrefixedItemId {
 impl Hash for PrefixedItemId {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
         hasher.write_u128(self.prefix);
-        hasher.write(self.id.as_str().as_bytes().get(size_of::<u128>()..).unwrap_or_default());
+        let suffix = self.id.as_str().as_bytes().get(size_of::<u128>()..).unwrap_or_default();
+        hasher.write(suffix);
     }
 }
 
@@ -113,6 +118,11 @@ impl PopularityEntry {
         self.status == ItemStatus::Visible
     }
 
+    /// Returns true if the item has events but no record.
+    fn is_orphan(&self) -> bool {
+        self.status == ItemStatus::Unknown && self.counts.event_count > 0
+    }
+
     /// Returns the entry's score in the ranking, or `None` if it is not in the ranking.
     fn ranking_score(&self) -> Option<i64> {
         (self.is_visible() && self.score != 0).then_some(self.score)
@@ -136,33 +146,56 @@ pub struct PopularityFilter<'a> {
     pub candidate_ids: Option<&'a [ItemId]>,
 }
 
+impl PopularityFilter<'_> {
+    /// Returns true if an item is visible and passes the filter. `category_number` is the number of `self.category`.
+    fn allows(&self, id: &ItemId, entry: &PopularityEntry, category_number: Option<u32>) -> bool {
+        entry.is_visible()
+            && category_number.is_none_or(|number| entry.categories.contains(&number))
+            && self.exclude.binary_search(id).is_err()
+            && !self.is_seen(id)
+            && self.allowed_items.is_none_or(|subset| subset.contains(id.as_str()))
+    }
+
+    fn is_seen(&self, id: &ItemId) -> bool {
+        !self.seen_fingerprints.is_empty() && self.seen_fingerprints.binary_search(&fingerprint(id.as_str())).is_ok()
+    }
+}
+
+/// Returns a day's likes minus its dislikes.
+fn net_likes(counts: &DailyCounts) -> i64 {
+    i64::from(counts.likes) - i64::from(counts.dislikes)
+}
+
 /// Sums daily likes minus dislikes, decayed by age. Future days, caused by clock skew, count as today.
 fn decayed_score(days: &[DailyCounts], today: i32) -> i64 {
-    let day_score = |day: &DailyCounts| {
-        let age = i64::from(today).saturating_sub(day.day.into()).max(0);
-        (i64::from(day.likes) - i64::from(day.dislikes))
-            * (SCORE_PER_LIKE * HALF_WEIGHT_AGE_DAYS / (HALF_WEIGHT_AGE_DAYS + age))
-    };
-    let sum: i64 = days.iter().map(day_score).sum();
+    let mut sum: i64 = 0;
+    for counts in days {
+        let age_days = i64::from(today).saturating_sub(counts.day.into()).max(0);
+        let decayed_score_per_like = SCORE_PER_LIKE * HALF_WEIGHT_AGE_DAYS / (HALF_WEIGHT_AGE_DAYS + age_days);
+        sum += net_likes(counts) * decayed_score_per_like;
+    }
     // Rounded to the precision of a response, so that this shard orders items as the merge of all shards does.
     sum as f32 as i64
 }
 
 impl PopularityIndex {
     /// Adds an item, or updates its categories and visibility.
-    pub fn upsert_item(&mut self, id: &ItemId, is_shown: bool, categories: &[String]) {
-        let mut numbers: Vec<u32> = Vec::with_capacity(categories.len());
-        for category in categories {
-            let next = self.category_numbers.len() as u32;
-            numbers.push(match self.category_numbers.get(category.as_str()) {
-                Some(number) => *number,
-                None => *self.category_numbers.entry(category.as_str().into()).or_insert(next),
-            });
-        }
+    pub fn upsert_item(&mut self, id: &ItemId, is_visible: bool, categories: &[String]) {
+        let category_numbers: Vec<u32> = categories.iter().map(|category| self.intern_category(category)).collect();
         self.update_entry(id, |entry| {
-            entry.categories = numbers.into();
-            entry.status = if is_shown { ItemStatus::Visible } else { ItemStatus::Hidden };
+            entry.categories = category_numbers.into();
+            entry.status = if is_visible { ItemStatus::Visible } else { ItemStatus::Hidden };
         });
+    }
+
+    /// Returns a category's number, and assigns the next free one if the category is new.
+    fn intern_category(&mut self, category: &str) -> u32 {
+        if let Some(number) = self.category_numbers.get(category) {
+            return *number;
+        }
+        let number = self.category_numbers.len() as u32;
+        self.category_numbers.insert(category.into(), number);
+        number
     }
 
     /// Sets whether an item exists and may be shown.
@@ -181,13 +214,17 @@ impl PopularityIndex {
 
     /// Recomputes all scores if the day has changed.
     pub fn set_today(&mut self, today: i32) {
-        if std::mem::replace(&mut self.today, today) != today {
-            self.items.values_mut().for_each(|entry| entry.score = decayed_score(&entry.counts.days, today));
-            let ranked =
-                self.items.iter().filter_map(|(id, entry)| Some((Reverse(entry.ranking_score()?), id.clone())));
-            self.ranked = ranked.collect();
-            self.revision += 1;
+        if self.today == today {
+            return;
         }
+        self.today = today;
+
+        for entry in self.items.values_mut() {
+            entry.score = decayed_score(&entry.counts.days, today);
+        }
+        self.ranked =
+            self.items.iter().filter_map(|(key, entry)| Some((Reverse(entry.ranking_score()?), key.clone()))).collect();
+        self.revision += 1;
     }
 
     /// Resets the record of which items exist, but retains their counts.
@@ -208,38 +245,51 @@ impl PopularityIndex {
         self.visible_count = 0;
     }
 
+    /// Applies `change` to an item's entry, which is created if necessary, and updates everything that is derived from
+    /// the entries.
     fn update_entry(&mut self, id: &ItemId, change: impl FnOnce(&mut PopularityEntry)) {
-        let mut found = match self.items.entry(id.into()) {
-            hash_map::Entry::Occupied(found) => found,
-            hash_map::Entry::Vacant(new) => {
-                self.ids.insert(new.key().clone());
-                new.insert_entry(PopularityEntry::default())
+        let mut occupied = match self.items.entry(id.into()) {
+            hash_map::Entry::Occupied(occupied) => occupied,
+            hash_map::Entry::Vacant(vacant) => {
+                self.ids.insert(vacant.key().clone());
+                vacant.insert_entry(PopularityEntry::default())
             }
         };
-        let was_shown = found.get().is_visible();
-        let ranked_before = found.get().ranking_score();
-        let was_orphan = is_orphan(found.get());
-        change(found.get_mut());
-        let entry = found.get();
-        self.visible_count = self.visible_count - u64::from(was_shown) + u64::from(entry.is_visible());
-        let ranked = entry.ranking_score();
-        let is_now_orphan = is_orphan(entry);
+        let was_visible = occupied.get().is_visible();
+        let was_orphan = occupied.get().is_orphan();
+        let old_score = occupied.get().ranking_score();
+
+        change(occupied.get_mut());
+
+        let entry = occupied.get();
         // Cloning the stored key shares its text, so each id is allocated only once.
-        let key = found.key();
-        if ranked_before != ranked {
+        let key = occupied.key();
+        self.visible_count = self.visible_count - u64::from(was_visible) + u64::from(entry.is_visible());
+
+        let new_score = entry.ranking_score();
+        if old_score != new_score {
             self.revision += 1;
-            let before = ranked_before.and_then(|score| self.ranked.take(&(Reverse(score), id.into())));
-            // The old key is moved if there is one, because a clone costs a cache miss on the reference count.
-            self.ranked
-                .extend(ranked.map(|score| (Reverse(score), before.map_or_else(|| key.clone(), |(_, key)| key))));
+            let removed = old_score.and_then(|score| self.ranked.take(&(Reverse(score), id.into())));
+            if let Some(score) = new_score {
+                // The old key is moved if there is one, because a clone costs a cache miss on the reference count.
+                let ranked_key = match removed {
+                    Some((_, old_key)) => old_key,
+                    None => key.clone(),
+                };
+                self.ranked.insert((Reverse(score), ranked_key));
+            }
         }
-        match (was_orphan, is_now_orphan) {
-            (false, true) => drop(self.orphan_items.insert(key.clone())),
-            (true, false) => drop(self.orphan_items.remove(key)),
-            _ => {}
+
+        let is_orphan = entry.is_orphan();
+        if is_orphan && !was_orphan {
+            self.orphan_items.insert(key.clone());
+        } else if was_orphan && !is_orphan {
+            self.orphan_items.remove(key);
         }
+
         if entry.status == ItemStatus::Unknown && entry.counts == PopularityCounts::default() {
-            self.ids.remove(&found.remove_entry().0);
+            let (removed_key, _) = occupied.remove_entry();
+            self.ids.remove(&removed_key);
         }
     }
 
@@ -263,41 +313,42 @@ impl PopularityIndex {
     /// The score is the number of users who like the item minus those who dislike it, decayed by age. With a time
     /// window there is no decay, and items without a positive score in the window are left out.
     pub fn top_items(&self, n: usize, filter: &PopularityFilter<'_>) -> Vec<ScoredItem> {
-        let category = filter.category.map(|category| self.category_numbers.get(category).copied());
-        if category == Some(None) {
-            return Vec::new();
-        }
-        let is_wanted = |id: &ItemId, entry: &PopularityEntry| {
-            let is_seen = || {
-                !filter.seen_fingerprints.is_empty()
-                    && filter.seen_fingerprints.binary_search(&fingerprint(id.as_str())).is_ok()
-            };
-            let has_category =
-                |category: Option<u32>| category.is_some_and(|category| entry.categories.contains(&category));
-            entry.is_visible()
-                && category.is_none_or(has_category)
-                && filter.exclude.binary_search(id).is_err()
-                && !is_seen()
-                && filter.allowed_items.is_none_or(|subset| subset.contains(id.as_str()))
+        let category_number = match filter.category {
+            Some(category) => match self.category_numbers.get(category) {
+                Some(number) => Some(*number),
+                None => return Vec::new(),
+            },
+            None => None,
         };
-        let is_kept = |(key, entry): &(&PrefixedItemId, &PopularityEntry)| is_wanted(&key.id, entry);
+
         if let Some(ids) = filter.candidate_ids {
-            let listed = ids.iter().filter_map(|id| self.items.get_key_value(&id.into()));
-            return self.top_by_sorting(n, filter.window_days, listed.filter(is_kept));
+            let candidates = ids
+                .iter()
+                .filter_map(|id| self.items.get_key_value(&id.into()))
+                .filter(|(key, entry)| filter.allows(&key.id, entry, category_number));
+            return self.top_by_sorting(n, filter.window_days, candidates);
         }
         if filter.window_days.is_some() {
-            return self.top_by_sorting(n, filter.window_days, self.items.iter().filter(is_kept));
+            let candidates = self.items.iter().filter(|(key, entry)| filter.allows(&key.id, entry, category_number));
+            return self.top_by_sorting(n, filter.window_days, candidates);
         }
-        let entry = |key: &PrefixedItemId| self.items.get(key);
+
+        // Items with a positive score come first, then those that score 0, then those with a negative score. `ids` also
+        // contains the ranked items, so each item is accepted only where it appears with its true score.
         let ranked = self.ranked.iter().map(|(Reverse(score), key)| (key, *score));
-        let liked = ranked.clone();
-        let disliked = ranked;
-        let rest = self.ids.iter().map(|key| (key, 0));
-        let all =
-            liked.take_while(|(_, score)| *score > 0).chain(rest).chain(disliked.skip_while(|(_, score)| *score > 0));
-        let found = all
-            .filter(|(key, score)| entry(key).is_some_and(|entry| entry.score == *score && is_wanted(&key.id, entry)));
-        found.take(n).map(|(key, score)| to_scored_item(&key.id, score)).collect()
+        let positive = ranked.clone().take_while(|(_, score)| *score > 0);
+        let zero = self.ids.iter().map(|key| (key, 0));
+        let negative = ranked.skip_while(|(_, score)| *score > 0);
+        positive
+            .chain(zero)
+            .chain(negative)
+            .filter(|(key, score)| {
+                let Some(entry) = self.items.get(*key) else { return false };
+                entry.score == *score && filter.allows(&key.id, entry, category_number)
+            })
+            .take(n)
+            .map(|(key, score)| to_scored_item(&key.id, score))
+            .collect()
     }
 
     /// Returns the best `n` of `items`, which may be in any order.
@@ -307,16 +358,25 @@ impl PopularityIndex {
         window_days: Option<u32>,
         items: impl Iterator<Item = (&'a PrefixedItemId, &'a PopularityEntry)>,
     ) -> Vec<ScoredItem> {
-        let score = |entry: &PopularityEntry| {
-            let Some(days) = window_days else { return Some(entry.score) };
-            let first = self.today.saturating_sub_unsigned(days.saturating_sub(1));
-            let within = entry.counts.days.iter().filter(|day| day.day >= first);
-            let net_likes: i64 = within.map(|day| i64::from(day.likes) - i64::from(day.dislikes)).sum();
-            (net_likes > 0).then_some(net_likes * SCORE_PER_LIKE)
-        };
-        let mut found: Vec<_> = items.filter_map(|(key, entry)| Some((Reverse(score(entry)?), key))).collect();
-        found.sort_unstable();
-        found.into_iter().take(n).map(|(Reverse(score), key)| to_scored_item(&key.id, score)).collect()
+        let mut ranking = Vec::new();
+        for (key, entry) in items {
+            let score = match window_days {
+                Some(window_days) => self.score_in_window(entry, window_days),
+                None => Some(entry.score),
+            };
+            if let Some(score) = score {
+                ranking.push((Reverse(score), key));
+            }
+        }
+        ranking.sort_unstable();
+        ranking.into_iter().take(n).map(|(Reverse(score), key)| to_scored_item(&key.id, score)).collect()
+    }
+
+    /// Returns an item's score over the last `window_days` days without decay, or `None` if it is not positive.
+    fn score_in_window(&self, entry: &PopularityEntry, window_days: u32) -> Option<i64> {
+        let first_day = self.today.saturating_sub_unsigned(window_days.saturating_sub(1));
+        let likes: i64 = entry.counts.days.iter().filter(|counts| counts.day >= first_day).map(net_likes).sum();
+        (likes > 0).then_some(likes * SCORE_PER_LIKE)
     }
 
     /// Returns the visible items whose score is not 0, with their scores as in [`PopularityIndex::top_items`].
@@ -333,10 +393,6 @@ impl PopularityIndex {
     pub fn visible_count(&self) -> u64 {
         self.visible_count
     }
-}
-
-fn is_orphan(entry: &PopularityEntry) -> bool {
-    entry.status == ItemStatus::Unknown && entry.counts.event_count > 0
 }
 
 fn score_in_likes(score: i64) -> f32 {
@@ -357,7 +413,7 @@ mod tests {
         ItemId::new(text).unwrap()
     }
 
-    /// A day with those who like and those who do not.
+    /// A day number with its counts of likes and dislikes.
     type DayRow = (i32, u32, u32);
 
     fn popularity_counts(days: &[DayRow]) -> PopularityCounts {
@@ -375,12 +431,12 @@ mod tests {
         popularity
     }
 
-    fn top(popularity: &PopularityIndex, n: usize, wanted: PopularityFilter<'_>) -> Vec<String> {
-        popularity.top_items(n, &wanted).into_iter().map(|item| item.item_id.to_string()).collect()
+    fn top(popularity: &PopularityIndex, n: usize, filter: PopularityFilter<'_>) -> Vec<String> {
+        popularity.top_items(n, &filter).into_iter().map(|item| item.item_id.to_string()).collect()
     }
 
     #[test]
-    fn what_people_like_comes_first_and_what_they_do_not_like_last() {
+    fn liked_items_rank_first_and_disliked_items_last() {
         let popularity = popularity(&[
             ("disliked", &[(TODAY, 0, 8)]),
             ("liked", &[(TODAY, 2, 0)]),
@@ -406,17 +462,20 @@ mod tests {
     #[test]
     fn a_window_and_a_category_narrow_the_list() {
         let popularity = popularity(&[("old", &[(TODAY - 7, 9, 0)]), ("new", &[(TODAY - 6, 3, 1)]), ("none", &[])]);
-        let within = |days| PopularityFilter { window_days: Some(days), ..PopularityFilter::default() };
-        assert_eq!(top(&popularity, 9, within(7)), ["new"]);
-        assert_eq!(top(&popularity, 9, within(8)), ["old", "new"]);
-        assert_eq!(popularity.top_items(1, &within(7))[0].score, 2.0);
-        let of = |category| PopularityFilter { category: Some(category), ..PopularityFilter::default() };
-        assert_eq!(top(&popularity, 9, of("of new")), ["new"]);
-        assert_eq!((top(&popularity, 9, of("all")).len(), top(&popularity, 9, of("no such")).len()), (3, 0));
+        let last_days = |days| PopularityFilter { window_days: Some(days), ..PopularityFilter::default() };
+        assert_eq!(top(&popularity, 9, last_days(7)), ["new"]);
+        assert_eq!(top(&popularity, 9, last_days(8)), ["old", "new"]);
+        assert_eq!(popularity.top_items(1, &last_days(7))[0].score, 2.0);
+        let in_category = |category| PopularityFilter { category: Some(category), ..PopularityFilter::default() };
+        assert_eq!(top(&popularity, 9, in_category("of new")), ["new"]);
+        assert_eq!(
+            (top(&popularity, 9, in_category("all")).len(), top(&popularity, 9, in_category("no such")).len()),
+            (3, 0)
+        );
     }
 
     #[test]
-    fn an_item_that_is_put_back_has_its_counts_and_a_stranger_is_told() {
+    fn a_re_added_item_keeps_its_counts_and_items_without_a_record_are_orphans() {
         let mut popularity = popularity(&[("a", &[(TODAY, 8, 0)])]);
         popularity.set_status(&id("a"), ItemStatus::Deleted);
         assert_eq!((popularity.visible_count(), popularity.top_items(1, &PopularityFilter::default()).len()), (0, 0));
@@ -439,7 +498,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_ordered_as_ids_are() {
+    fn prefixed_ids_are_ordered_like_plain_ids() {
         let texts = [
             "0123456789abcdef",
             "0123456789abcdef0",
@@ -458,7 +517,7 @@ mod tests {
     }
 
     #[test]
-    fn another_day_changes_the_order() {
+    fn decay_reorders_items_as_days_pass() {
         let mut popularity = popularity(&[("burst", &[(TODAY, 10, 0)]), ("steady", &[(TODAY - 60, 25, 0)])]);
         assert_eq!(top(&popularity, 2, PopularityFilter::default()), ["burst", "steady"]);
         popularity.set_today(TODAY + 300);

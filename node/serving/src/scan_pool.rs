@@ -29,11 +29,11 @@ pub struct ScanPool {
 impl ScanPool {
     /// Creates a pool that runs scans on this executor.
     pub fn new(executor: BlockingExecutor) -> ScanPool {
-        let size = executor.parallelism().max(2);
+        let thread_count = executor.parallelism().max(2);
         ScanPool {
             executor,
-            permits: Arc::new(Semaphore::new(size)),
-            low_priority_permits: Arc::new(Semaphore::new(size / 2)),
+            permits: Arc::new(Semaphore::new(thread_count)),
+            low_priority_permits: Arc::new(Semaphore::new(thread_count / 2)),
         }
     }
 
@@ -46,12 +46,15 @@ impl ScanPool {
         priority: ScanPriority,
         scan: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T> {
-        let low = match priority {
+        let low_priority_permit = match priority {
             ScanPriority::Inline => return Ok(scan()),
             ScanPriority::Normal => None,
             ScanPriority::Low => acquire_permit(&self.low_priority_permits).await,
         };
-        let permits = (low, acquire_permit(&self.permits).await);
+        let thread_permit = acquire_permit(&self.permits).await;
+
+        // The scan owns its permits, so that they stay taken until it ends even if the caller has gone.
+        let permits = (low_priority_permit, thread_permit);
         let work = move || {
             let _permits = permits;
             scan()
@@ -72,14 +75,15 @@ mod tests {
     use std::sync::OnceLock;
 
     #[tokio::test]
-    async fn a_usual_scan_gets_a_thread_however_many_long_ones_came_first() {
+    async fn a_normal_scan_gets_a_thread_however_many_low_priority_scans_came_first() {
         let pool = ScanPool::new(BlockingExecutor::Os);
         let gate = Arc::new(OnceLock::new());
-        // They end only after the usual one has run.
-        let long = vec![gate.clone(); 300].into_iter().map(|gate| pool.run(ScanPriority::Low, move || *gate.wait()));
-        let usual = pool.run(ScanPriority::Normal, move || *gate.get_or_init(|| std::thread::current().id()));
-        let (long, usual) = tokio::join!(join_all(long), usual);
-        assert!(long.iter().all(|seen| *seen == usual));
-        assert_ne!(usual.unwrap(), std::thread::current().id());
+        // The low-priority scans end only after the normal one has run.
+        let low_priority =
+            vec![gate.clone(); 300].into_iter().map(|gate| pool.run(ScanPriority::Low, move || *gate.wait()));
+        let normal = pool.run(ScanPriority::Normal, move || *gate.get_or_init(|| std::thread::current().id()));
+        let (low_priority, normal) = tokio::join!(join_all(low_priority), normal);
+        assert!(low_priority.iter().all(|result| *result == normal));
+        assert_ne!(normal.unwrap(), std::thread::current().id());
     }
 }

@@ -44,11 +44,11 @@ impl<Q: Send + 'static, A: Send + 'static> SearchBatcher<Q, A> {
             let batcher = self.clone();
             let run_batch = run_batch.clone();
             // The batch is taken only when a thread is free, so that it includes the searches that arrived meanwhile.
-            let turn = pool.run(ScanPriority::Normal, move || batcher.run_next_batch(run_batch));
+            let next_batch = pool.run(ScanPriority::Normal, move || batcher.run_next_batch(run_batch));
             let batch_size = tokio::select! {
                 biased;
                 result = &mut receiver => return result.map_err(|_| search_aborted_error()),
-                batch_size = turn => batch_size?,
+                batch_size = next_batch => batch_size?,
             };
             if batch_size == 0 {
                 // Another thread has taken this search into its batch.
@@ -95,29 +95,29 @@ mod tests {
     use futures::future::join_all;
 
     #[tokio::test]
-    async fn questions_that_wait_at_the_same_time_are_answered_together_and_each_has_its_own_answer() {
+    async fn concurrent_searches_run_in_batches_and_each_gets_its_own_result() {
         static SIZES: Mutex<Vec<usize>> = Mutex::new(Vec::new());
-        let together = Arc::new(SearchBatcher::default());
-        let on = &ScanPool::new(BlockingExecutor::Inline);
-        let answer = |questions: &[usize]| {
-            SIZES.lock().push(questions.len());
-            questions.iter().map(|question| question * 10).collect()
+        let batcher = Arc::new(SearchBatcher::default());
+        let pool = &ScanPool::new(BlockingExecutor::Inline);
+        let run_batch = |searches: &[usize]| {
+            SIZES.lock().push(searches.len());
+            searches.iter().map(|search| search * 10).collect()
         };
-        let answers = join_all((0..20).map(|question| together.submit(question, on, answer))).await;
-        assert_eq!(answers, (0..20).map(|question| Ok(question * 10)).collect::<Vec<_>>());
+        let results = join_all((0..20).map(|search| batcher.submit(search, pool, run_batch))).await;
+        assert_eq!(results, (0..20).map(|search| Ok(search * 10)).collect::<Vec<_>>());
         assert_eq!(*SIZES.lock(), [8, 8, 4]);
-        assert_eq!(together.submit(7, on, answer).await, Ok(70), "alone");
+        assert_eq!(batcher.submit(7, pool, run_batch).await, Ok(70), "alone");
     }
 
     #[tokio::test]
-    async fn nobody_answers_a_caller_who_has_gone_and_a_question_without_an_answer_is_told() {
-        let together = Arc::new(SearchBatcher::default());
-        let on = &ScanPool::new(BlockingExecutor::Inline);
-        assert!(together.submit(1, on, |_| vec![0]).now_or_never().is_none(), "it waits for others");
-        let answer = |questions: &[i32]| {
-            assert_eq!(questions, [2]);
+    async fn an_abandoned_search_is_skipped_and_a_missing_result_is_an_error() {
+        let batcher = Arc::new(SearchBatcher::default());
+        let pool = &ScanPool::new(BlockingExecutor::Inline);
+        assert!(batcher.submit(1, pool, |_| vec![0]).now_or_never().is_none(), "it waits for others");
+        let run_batch = |searches: &[i32]| {
+            assert_eq!(searches, [2]);
             Vec::<i32>::new()
         };
-        assert_eq!(together.submit(2, on, answer).await.unwrap_err().kind, ErrorKind::Internal);
+        assert_eq!(batcher.submit(2, pool, run_batch).await.unwrap_err().kind, ErrorKind::Internal);
     }
 }

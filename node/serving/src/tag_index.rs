@@ -28,8 +28,8 @@ impl TagIndex {
         if old.is_empty() {
             return;
         }
-        let kept: BTreeSet<&str> = split_tags(new).collect();
-        for tag in split_tags(old).filter(|tag| !kept.contains(tag)) {
+        let new_tags: BTreeSet<&str> = split_tags(new).collect();
+        for tag in split_tags(old).filter(|tag| !new_tags.contains(tag)) {
             let Some(items) = self.0.get_mut(tag) else { continue };
             if let Ok(position) = items.binary_search(&item) {
                 items.remove(position);

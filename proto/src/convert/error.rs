@@ -68,18 +68,25 @@ pub fn to_status(error: Error) -> Status {
 
 /// Converts a gRPC status to an error, whether it comes from Docent or from the transport.
 pub fn from_status(status: &Status) -> Error {
-    let text = |key: &str| status.metadata().get(key).and_then(|value| value.to_str().ok());
-    let kind = text(KIND_KEY).map_or_else(|| kind_for_code(status.code()), ErrorKind::from_name);
+    let kind = match metadata_text(status, KIND_KEY) {
+        Some(name) => ErrorKind::from_name(name),
+        None => kind_for_code(status.code()),
+    };
     Error {
         kind,
         message: status.message().to_owned(),
-        field: text(FIELD_KEY).map(str::to_owned),
-        retry_after_ms: text(RETRY_KEY).and_then(|value| value.parse().ok()),
+        field: metadata_text(status, FIELD_KEY).map(str::to_owned),
+        retry_after_ms: metadata_text(status, RETRY_KEY).and_then(|value| value.parse().ok()),
         hint: None,
     }
 }
 
-/// The error kind for a gRPC status that lacks our metadata.
+/// Returns a metadata value of a status, or `None` if it is absent or not printable ASCII.
+fn metadata_text<'a>(status: &'a Status, key: &str) -> Option<&'a str> {
+    status.metadata().get(key)?.to_str().ok()
+}
+
+/// Returns the error kind for a gRPC status that lacks Docent's metadata.
 fn kind_for_code(code: Code) -> ErrorKind {
     match code {
         Code::InvalidArgument | Code::OutOfRange => ErrorKind::Invalid,
@@ -100,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_error_survives_its_status_and_its_detail() {
+    fn an_error_round_trips_through_a_status_and_through_a_detail() {
         let errors = [
             Error::invalid("events[3].user_id", "user id is empty"),
             Error::overloaded("too many requests", 250),
@@ -115,14 +122,14 @@ mod tests {
     }
 
     #[test]
-    fn a_field_that_is_no_header_text_does_not_lose_the_error() {
-        let back = from_status(&to_status(Error::invalid("context.\u{e9}\n", "too long")));
-        assert_eq!(back.kind, ErrorKind::Invalid);
-        assert_eq!(back.field.as_deref(), Some("context.\\u{e9}\\n"));
+    fn a_field_name_that_is_not_valid_in_a_header_is_escaped() {
+        let error = from_status(&to_status(Error::invalid("context.\u{e9}\n", "too long")));
+        assert_eq!(error.kind, ErrorKind::Invalid);
+        assert_eq!(error.field.as_deref(), Some("context.\\u{e9}\\n"));
     }
 
     #[test]
-    fn a_status_of_the_transport_gets_a_kind() {
+    fn a_transport_status_gets_its_kind_from_its_code() {
         assert_eq!(from_status(&Status::unavailable("connection refused")).kind, ErrorKind::Unavailable);
         assert_eq!(from_status(&Status::out_of_range("too large")).kind, ErrorKind::Invalid);
     }

@@ -1,13 +1,14 @@
 //! Converts events losslessly in both directions. The gateway, not this module, fills in the fields that a client may
 //! omit.
 
+use super::absent_if_empty;
 use crate::v1;
 use docent_types::event::Event;
 use docent_types::{Error, EventId, ItemId, UserId};
+use std::sync::Arc;
 
 impl From<Event> for v1::Event {
     fn from(event: Event) -> v1::Event {
-        let text = |text: Option<std::sync::Arc<str>>| text.map(|text| text.as_ref().to_owned()).unwrap_or_default();
         v1::Event {
             event_id: event.event_id.into(),
             user_id: event.user_id.into(),
@@ -15,8 +16,8 @@ impl From<Event> for v1::Event {
             r#type: event.event_type.as_ref().to_owned(),
             value: event.value,
             timestamp_ms: Some(event.timestamp_ms),
-            session_id: text(event.session_id),
-            recommendation_id: text(event.recommendation_id),
+            session_id: event.session_id.as_deref().unwrap_or_default().to_owned(),
+            recommendation_id: event.recommendation_id.as_deref().unwrap_or_default().to_owned(),
             position: event.position,
             context: event.context,
             import: event.import.unwrap_or_default(),
@@ -29,7 +30,6 @@ impl TryFrom<v1::Event> for Event {
 
     /// Fails if an id or the timestamp is missing. [`Event::validate`] checks the ranges.
     fn try_from(event: v1::Event) -> Result<Event, Error> {
-        let text = |text: String| (!text.is_empty()).then(|| text.into());
         Ok(Event {
             event_id: EventId::new(event.event_id)?,
             user_id: UserId::new(event.user_id)?,
@@ -37,8 +37,8 @@ impl TryFrom<v1::Event> for Event {
             event_type: event.r#type.into(),
             value: event.value,
             timestamp_ms: event.timestamp_ms.ok_or_else(|| Error::invalid("timestamp", "timestamp is missing"))?,
-            session_id: text(event.session_id),
-            recommendation_id: text(event.recommendation_id),
+            session_id: absent_if_empty(event.session_id).map(Arc::from),
+            recommendation_id: absent_if_empty(event.recommendation_id).map(Arc::from),
             position: event.position,
             context: event.context,
             import: (event.import != 0).then_some(event.import),
@@ -52,7 +52,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     #[test]
-    fn an_event_survives_the_wire() {
+    fn an_event_round_trips_through_its_message() {
         let full = Event {
             event_id: EventId::new("e1").unwrap(),
             user_id: UserId::new("u1").unwrap(),
@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_field_is_named() {
+    fn the_error_for_a_missing_field_names_it() {
         let message =
             v1::Event { event_id: "e".into(), item_id: "i".into(), timestamp_ms: Some(1), ..Default::default() };
         assert_eq!(Event::try_from(message).unwrap_err().field.as_deref(), Some("user_id"));

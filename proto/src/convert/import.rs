@@ -1,4 +1,4 @@
-//! The register of imports, and the updates that imports make to items and users.
+//! Converts import records, and the updates that imports make to items and users.
 
 use crate::v1;
 use docent_types::import::{ImportEntry, ItemUpdate, MAX_REMOVED_FIELDS, UndoProgress, UpdateOutcome, UserUpdate};
@@ -44,6 +44,7 @@ impl TryFrom<v1::ItemUpdate> for ItemUpdate {
         }
         change.attributes.extend(update.removed_attributes.into_iter().map(|name| (name, None)));
 
+        // In a change, `None` leaves a field as it is, `Some(None)` removes it, and `Some(Some(_))` sets it.
         change.title = item.title.map(Some).or(change.title);
         change.description = item.description.map(Some).or(change.description);
         change.published_ms = item.published_ms.map(Some).or(change.published_ms);

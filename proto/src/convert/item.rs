@@ -65,7 +65,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     #[test]
-    fn an_item_survives_the_wire() {
+    fn an_item_round_trips_through_its_message() {
         let item = Item {
             item_id: ItemId::new("i").unwrap(),
             title: Some("Heat (1995)".to_owned()),

@@ -27,14 +27,14 @@ impl From<&ClusterMember> for v1::Member {
 
 /// Converts a replica that is being moved.
 fn active_move(shard: &ShardPlacement) -> Option<v1::ReplicaMove> {
-    let change = shard.active_move?;
-    let from = shard.replicas.iter().find(|replica| Some(replica.id) == change.old);
+    let replica_move = shard.active_move?;
+    let old_replica = shard.replicas.iter().find(|replica| Some(replica.id) == replica_move.old);
     Some(v1::ReplicaMove {
         shard: shard.id.to_string(),
-        from: from.map_or(0, |from| from.node.0),
-        to: change.new.node.0,
-        cause: change.cause.name().to_owned(),
-        is_cancelled: change.is_cancelled,
+        from: old_replica.map_or(0, |replica| replica.node.0),
+        to: replica_move.new.node.0,
+        cause: replica_move.cause.name().to_owned(),
+        is_cancelled: replica_move.is_cancelled,
     })
 }
 
@@ -145,28 +145,36 @@ impl From<ModelActivation> for v1::ActivateModelResponse {
 }
 
 impl From<RawSettings> for v1::TrainSettings {
-    fn from(given: RawSettings) -> v1::TrainSettings {
-        let kind = |value| match value {
-            SettingValue::Flag(flag) => Kind::Flag(flag),
-            SettingValue::Integer(whole) => Kind::Integer(whole),
-            SettingValue::Number(number) => Kind::Number(number),
-            SettingValue::Text(text) => Kind::Text(text),
-        };
-        let values = given.0.into_iter().map(|(key, value)| (key, v1::SettingValue { kind: Some(kind(value)) }));
-        v1::TrainSettings { values: values.collect() }
+    fn from(settings: RawSettings) -> v1::TrainSettings {
+        let values = settings.0.into_iter().map(|(key, value)| (key, setting_value_to_proto(value))).collect();
+        v1::TrainSettings { values }
     }
 }
 
+fn setting_value_to_proto(value: SettingValue) -> v1::SettingValue {
+    let kind = match value {
+        SettingValue::Flag(flag) => Kind::Flag(flag),
+        SettingValue::Integer(integer) => Kind::Integer(integer),
+        SettingValue::Number(number) => Kind::Number(number),
+        SettingValue::Text(text) => Kind::Text(text),
+    };
+    v1::SettingValue { kind: Some(kind) }
+}
+
 /// Converts a message's settings. A key without a value counts as absent, as `null` does in JSON.
-pub fn settings_from_proto(sent: Option<&v1::TrainSettings>) -> RawSettings {
-    let value = |kind| match kind {
+pub fn settings_from_proto(settings: Option<&v1::TrainSettings>) -> RawSettings {
+    let entries = settings.into_iter().flat_map(|settings| &settings.values);
+    let values = entries.filter_map(|(key, value)| Some((key.clone(), setting_value_from_proto(value)?)));
+    RawSettings(values.collect())
+}
+
+fn setting_value_from_proto(value: &v1::SettingValue) -> Option<SettingValue> {
+    Some(match value.kind.clone()? {
         Kind::Flag(flag) => SettingValue::Flag(flag),
-        Kind::Integer(whole) => SettingValue::Integer(whole),
+        Kind::Integer(integer) => SettingValue::Integer(integer),
         Kind::Number(number) => SettingValue::Number(number),
         Kind::Text(text) => SettingValue::Text(text),
-    };
-    let sent = sent.into_iter().flat_map(|sent| &sent.values);
-    RawSettings(sent.filter_map(|(key, sent)| Some((key.clone(), value(sent.kind.clone()?)))).collect())
+    })
 }
 
 impl From<&TrainSettings> for v1::TrainSettings {
@@ -208,42 +216,47 @@ impl From<&TrainingJob> for v1::Job {
 }
 
 /// Converts a job, with its progress history and what it is waiting for.
-pub fn job_to_proto(job: &TrainingJob, course: &[ProgressSample], waiting: Option<String>) -> v1::Job {
+pub fn job_to_proto(job: &TrainingJob, progress_history: &[ProgressSample], waiting_reason: Option<String>) -> v1::Job {
     v1::Job {
-        progress_history: course.iter().map(Into::into).collect(),
-        waiting_reason: waiting.unwrap_or_default(),
+        progress_history: progress_history.iter().map(Into::into).collect(),
+        waiting_reason: waiting_reason.unwrap_or_default(),
         ..job.into()
     }
 }
 
 impl From<&ProgressSample> for v1::ProgressSample {
-    fn from(step: &ProgressSample) -> v1::ProgressSample {
+    fn from(sample: &ProgressSample) -> v1::ProgressSample {
         v1::ProgressSample {
-            progress: Some((&step.progress).into()),
-            waited_seconds: step.waited_seconds,
-            workers: step.workers,
+            progress: Some((&sample.progress).into()),
+            waited_seconds: sample.waited_seconds,
+            workers: sample.workers,
         }
     }
 }
 
 /// Converts a schedule. Fails with `Invalid` for settings that no known algorithm accepts.
-pub fn schedule_from_proto(given: v1::Schedule, families: &AlgorithmRegistry) -> Result<TrainingSchedule> {
-    let mut settings = families.parse_settings(settings_from_proto(given.settings.as_ref()))?;
-    settings.algorithm.is_provisional |= given.is_default_algorithm;
-    Ok(TrainingSchedule { name: given.name, settings, every_ms: given.every_ms, after_events: given.after_events })
+pub fn schedule_from_proto(schedule: v1::Schedule, algorithms: &AlgorithmRegistry) -> Result<TrainingSchedule> {
+    let mut settings = algorithms.parse_settings(settings_from_proto(schedule.settings.as_ref()))?;
+    settings.algorithm.is_provisional |= schedule.is_default_algorithm;
+    Ok(TrainingSchedule {
+        name: schedule.name,
+        settings,
+        every_ms: schedule.every_ms,
+        after_events: schedule.after_events,
+    })
 }
 
 impl From<&ScheduleState> for v1::Schedule {
-    fn from(scheduled: &ScheduleState) -> v1::Schedule {
-        let schedule = &scheduled.schedule;
+    fn from(state: &ScheduleState) -> v1::Schedule {
+        let schedule = &state.schedule;
         v1::Schedule {
             name: schedule.name.clone(),
             settings: Some((&schedule.settings).into()),
             every_ms: schedule.every_ms,
             after_events: schedule.after_events,
-            runs: scheduled.runs,
-            last_job: scheduled.last_job.unwrap_or_default(),
-            since_ms: scheduled.since_ms,
+            runs: state.runs,
+            last_job: state.last_job.unwrap_or_default(),
+            since_ms: state.since_ms,
             is_default_algorithm: schedule.settings.algorithm.is_provisional,
         }
     }
@@ -254,8 +267,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn settings_come_back_from_the_wire() {
-        let given = RawSettings::from(&TrainSettings::default());
-        assert_eq!(settings_from_proto(Some(&given.clone().into())), given);
+    fn settings_round_trip_through_their_message() {
+        let settings = RawSettings::from(&TrainSettings::default());
+        assert_eq!(settings_from_proto(Some(&settings.clone().into())), settings);
     }
 }

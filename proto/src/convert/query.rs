@@ -40,15 +40,16 @@ pub const MAX_WINDOW_DAYS: u32 = 3_660;
 
 /// Parses a time window for popular items, given in days as in `7d` or in weeks as in `2w`.
 pub fn parse_window(text: &str) -> Result<u32> {
-    let (number, unit) = text.split_at_checked(text.len().saturating_sub(1)).unwrap_or_default();
-    let number = number.parse::<u32>().ok().filter(|_| number.bytes().all(|byte| byte.is_ascii_digit()));
-    let days = match unit {
-        "d" => number,
-        "w" => number.and_then(|weeks| weeks.checked_mul(7)),
+    let (digits, unit) = text.split_at_checked(text.len().saturating_sub(1)).unwrap_or_default();
+    // `parse` alone would accept a leading plus sign.
+    let has_only_digits = digits.bytes().all(|byte| byte.is_ascii_digit());
+    let days = match (digits.parse::<u32>(), unit) {
+        (Ok(days), "d") if has_only_digits => Some(days),
+        (Ok(weeks), "w") if has_only_digits => weeks.checked_mul(7),
         _ => None,
     };
-    let bad = || Error::invalid("window", "window must be days or weeks, as in 7d or 2w");
-    validate_window_days(days.ok_or_else(bad)?)
+    let days = days.ok_or_else(|| Error::invalid("window", "window must be days or weeks, as in 7d or 2w"))?;
+    validate_window_days(days)
 }
 
 /// Checks a time window for popular items, in days.
@@ -84,6 +85,27 @@ pub fn reserved_field_error(field: &str) -> Error {
     }
 }
 
+/// Parses a list of item ids, where an empty list means that the field is not set.
+fn parse_optional_item_ids(field: &str, ids: Vec<String>) -> Result<Option<Vec<ItemId>>> {
+    non_empty(ids).map(|ids| parse_item_ids(field, ids)).transpose()
+}
+
+/// Parses a user id, where the empty string means that the field is not set.
+fn parse_optional_user_id(user_id: String) -> Result<Option<UserId>> {
+    absent_if_empty(user_id).map(UserId::new).transpose()
+}
+
+/// Converts the events of a basket. An error names the index of the event.
+fn basket_events_from_proto(events: Vec<v1::BasketEvent>) -> Result<Vec<BasketEvent>> {
+    let mut basket = Vec::with_capacity(events.len());
+    for (i, event) in events.into_iter().enumerate() {
+        let v1::BasketEvent { item_id, r#type, value, timestamp_ms } = event;
+        let item_id = ItemId::new(item_id).map_err(|error| error.with_field_prefix(&format!("events[{i}]")))?;
+        basket.push(BasketEvent { item_id, event_type: absent_if_empty(r#type), value, timestamp_ms });
+    }
+    Ok(basket)
+}
+
 impl TryFrom<v1::RecommendRequest> for RecommendRequest {
     type Error = Error;
 
@@ -92,19 +114,16 @@ impl TryFrom<v1::RecommendRequest> for RecommendRequest {
         if request.min_coverage.is_some() {
             return Err(reserved_field_error("min_coverage"));
         }
-        let ids = |field, ids| non_empty(ids).map(|ids| parse_item_ids(field, ids)).transpose();
-        let event = |(i, v1::BasketEvent { item_id, r#type, value, timestamp_ms })| {
-            let item_id = ItemId::new(item_id).map_err(|error| error.with_field_prefix(&format!("events[{i}]")))?;
-            Ok(BasketEvent { item_id, event_type: absent_if_empty(r#type), value, timestamp_ms })
-        };
-        let events = non_empty(request.events.into_iter().enumerate().map(event).collect::<Result<_>>()?);
-        let user_id = absent_if_empty(request.user_id).map(UserId::new).transpose()?;
+
+        let events = non_empty(basket_events_from_proto(request.events)?);
+        let user_id = parse_optional_user_id(request.user_id)?;
+        let item_ids = parse_optional_item_ids("item_ids", request.item_ids)?;
         Ok(RecommendRequest {
-            subject: QuerySubject::from_request_fields(user_id, ids("item_ids", request.item_ids)?, events)?,
+            subject: QuerySubject::from_request_fields(user_id, item_ids, events)?,
             scenario: absent_if_empty(request.scenario),
             rules: rules_from_proto(request.n, request.filter, request.ranking_options)?,
             context: request.context.into_iter().collect(),
-            candidates: ids("candidates", request.candidates)?,
+            candidates: parse_optional_item_ids("candidates", request.candidates)?,
             cursor: absent_if_empty(request.cursor),
             exclude_ids: parse_exclude_ids(request.exclude_ids)?,
             explain: request.explain,
@@ -134,17 +153,16 @@ impl TryFrom<v1::PopularRequest> for RecommendRequest {
     type Error = Error;
 
     fn try_from(request: v1::PopularRequest) -> Result<RecommendRequest> {
-        let among = PopularityScope {
-            window_days: (request.window_days > 0).then(|| validate_window_days(request.window_days)).transpose()?,
-            category: absent_if_empty(request.category).map(validate_category).transpose()?,
-        };
+        let window_days = if request.window_days > 0 { Some(validate_window_days(request.window_days)?) } else { None };
+        let category = absent_if_empty(request.category).map(validate_category).transpose()?;
+        let scope = PopularityScope { window_days, category };
         Ok(RecommendRequest {
             scenario: absent_if_empty(request.scenario),
             rules: rules_from_proto(request.n, request.filter, request.ranking_options)?,
             cursor: absent_if_empty(request.cursor),
             exclude_ids: parse_exclude_ids(request.exclude_ids)?,
             deadline_ms: validate_deadline_ms(request.deadline_ms)?,
-            ..RecommendRequest::new(QuerySubject::Popular(among))
+            ..RecommendRequest::new(QuerySubject::Popular(scope))
         })
     }
 }
@@ -159,9 +177,7 @@ impl TryFrom<v1::OnboardingRequest> for RecommendRequest {
             cursor: absent_if_empty(request.cursor),
             exclude_ids: parse_exclude_ids(request.exclude_ids)?,
             deadline_ms: validate_deadline_ms(request.deadline_ms)?,
-            ..RecommendRequest::new(QuerySubject::Onboarding(
-                absent_if_empty(request.user_id).map(UserId::new).transpose()?,
-            ))
+            ..RecommendRequest::new(QuerySubject::Onboarding(parse_optional_user_id(request.user_id)?))
         })
     }
 }
@@ -203,13 +219,13 @@ impl From<ModelRef> for v1::ModelRef {
 }
 
 impl From<Degradation> for v1::Degradation {
-    fn from(degraded: Degradation) -> v1::Degradation {
-        let (what, shard, node) = match degraded {
+    fn from(degradation: Degradation) -> v1::Degradation {
+        let (kind, shard, node) = match degradation {
             Degradation::MissingShard { shard } => ("missing_shard", shard, NodeId(0)),
             Degradation::UserState { shard } => ("user_state", shard, NodeId(0)),
             Degradation::StaleItems { shard, node } => ("stale_items", shard, node),
         };
-        v1::Degradation { kind: what.to_owned(), shard: shard.to_string(), node: node.0 }
+        v1::Degradation { kind: kind.to_owned(), shard: shard.to_string(), node: node.0 }
     }
 }
 
@@ -217,12 +233,12 @@ impl TryFrom<v1::Degradation> for Degradation {
     type Error = Error;
 
     /// Rejects names that this binary does not know.
-    fn try_from(degraded: v1::Degradation) -> Result<Degradation> {
-        let shard = super::parse_shard_id(&degraded.shard)?;
-        match degraded.kind.as_str() {
+    fn try_from(degradation: v1::Degradation) -> Result<Degradation> {
+        let shard = super::parse_shard_id(&degradation.shard)?;
+        match degradation.kind.as_str() {
             "missing_shard" => Ok(Degradation::MissingShard { shard }),
             "user_state" => Ok(Degradation::UserState { shard }),
-            "stale_items" => Ok(Degradation::StaleItems { shard, node: NodeId(degraded.node) }),
+            "stale_items" => Ok(Degradation::StaleItems { shard, node: NodeId(degradation.node) }),
             other => Err(Error::invalid("kind", format!("unknown degradation {other:?}"))),
         }
     }
@@ -254,19 +270,23 @@ impl TryFrom<v1::Coverage> for Coverage {
 }
 
 impl From<RecommendResponse> for v1::RecommendResponse {
-    fn from(answer: RecommendResponse) -> v1::RecommendResponse {
+    fn from(response: RecommendResponse) -> v1::RecommendResponse {
         v1::RecommendResponse {
-            recommendation_id: answer.recommendation_id,
-            items: answer.items.into_iter().map(Into::into).collect(),
-            model: Some(answer.model.into()),
-            coverage: Some(answer.coverage.into()),
-            session: answer.session,
-            took_ms: answer.took_ms,
-            profile: answer.profile.into_iter().map(|(stage, ms)| v1::StageTime { stage: stage.into(), ms }).collect(),
-            cursor: answer.cursor.unwrap_or_default(),
-            scenario: answer.scenario.map(|(name, revision)| v1::ScenarioRef { name, revision }),
-            backfilled: answer.backfilled,
-            warnings: answer.warnings,
+            recommendation_id: response.recommendation_id,
+            items: response.items.into_iter().map(Into::into).collect(),
+            model: Some(response.model.into()),
+            coverage: Some(response.coverage.into()),
+            session: response.session,
+            took_ms: response.took_ms,
+            profile: response
+                .profile
+                .into_iter()
+                .map(|(stage, ms)| v1::StageTime { stage: stage.into(), ms })
+                .collect(),
+            cursor: response.cursor.unwrap_or_default(),
+            scenario: response.scenario.map(|(name, revision)| v1::ScenarioRef { name, revision }),
+            backfilled: response.backfilled,
+            warnings: response.warnings,
         }
     }
 }
@@ -274,35 +294,48 @@ impl From<RecommendResponse> for v1::RecommendResponse {
 impl From<Result<RecommendResponse>> for v1::RecommendResult {
     fn from(result: Result<RecommendResponse>) -> v1::RecommendResult {
         match result {
-            Ok(answer) => v1::RecommendResult { answer: Some(answer.into()), error: None },
+            Ok(response) => v1::RecommendResult { answer: Some(response.into()), error: None },
             Err(error) => v1::RecommendResult { answer: None, error: Some(error.into()) },
         }
     }
 }
 
+/// Returns the name of a verdict in the API.
+fn verdict_name(verdict: ExplainVerdict) -> &'static str {
+    match verdict {
+        ExplainVerdict::Recommended => "recommended",
+        ExplainVerdict::TakenDown => "taken_down",
+        ExplainVerdict::Unavailable => "unavailable",
+        ExplainVerdict::Blocked => "blocked",
+        ExplainVerdict::Excluded => "excluded",
+        ExplainVerdict::Seen => "seen",
+        ExplainVerdict::Own => "own",
+        ExplainVerdict::Filtered => "filtered",
+        ExplainVerdict::Fatigued => "fatigued",
+        ExplainVerdict::Capped => "capped",
+        ExplainVerdict::Outranked => "outranked",
+        ExplainVerdict::Unscored => "unscored",
+    }
+}
+
+fn feature_to_proto(feature: FeatureContribution) -> v1::Feature {
+    let FeatureContribution { name, value, contribution } = feature;
+    v1::Feature { name, value, contribution }
+}
+
 impl From<ItemExplanation> for v1::Explanation {
     fn from(explanation: ItemExplanation) -> v1::Explanation {
         let ItemExplanation { verdict, message, clause, rank, scored, features, model, coverage } = explanation;
-        let feature = |FeatureContribution { name, value, contribution }| v1::Feature { name, value, contribution };
-        let features = features.into_iter().map(feature).collect();
-        let verdict = match verdict {
-            ExplainVerdict::Recommended => "recommended",
-            ExplainVerdict::TakenDown => "taken_down",
-            ExplainVerdict::Unavailable => "unavailable",
-            ExplainVerdict::Blocked => "blocked",
-            ExplainVerdict::Excluded => "excluded",
-            ExplainVerdict::Seen => "seen",
-            ExplainVerdict::Own => "own",
-            ExplainVerdict::Filtered => "filtered",
-            ExplainVerdict::Fatigued => "fatigued",
-            ExplainVerdict::Capped => "capped",
-            ExplainVerdict::Outranked => "outranked",
-            ExplainVerdict::Unscored => "unscored",
-        };
-        let scored = scored.map(Into::into);
-        let model = Some(model.into());
-        let coverage = Some(coverage.into());
-        v1::Explanation { verdict: verdict.to_owned(), message, clause, rank, scored, features, model, coverage }
+        v1::Explanation {
+            verdict: verdict_name(verdict).to_owned(),
+            message,
+            clause,
+            rank,
+            scored: scored.map(Into::into),
+            features: features.into_iter().map(feature_to_proto).collect(),
+            model: Some(model.into()),
+            coverage: Some(coverage.into()),
+        }
     }
 }
 
@@ -316,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn n_of_zero_means_ten_and_other_values_are_checked() {
+    fn n_of_zero_is_unset_and_other_values_are_validated() {
         assert_eq!(RecommendRequest::try_from(request()).unwrap().rules.n, None);
         assert_eq!(
             RecommendRequest::try_from(v1::RecommendRequest { n: 1_000, ..request() }).unwrap().rules.n,
@@ -327,14 +360,14 @@ mod tests {
     }
 
     #[test]
-    fn a_reserved_field_is_refused_as_unsupported_by_name() {
+    fn a_reserved_field_is_rejected_as_unsupported_and_named() {
         let error =
             RecommendRequest::try_from(v1::RecommendRequest { min_coverage: Some(1.0), ..request() }).unwrap_err();
         assert_eq!((error.kind, error.field.as_deref()), (ErrorKind::Unsupported, Some("min_coverage")));
     }
 
     #[test]
-    fn coverage_survives_the_wire() {
+    fn coverage_round_trips_through_its_message() {
         let shard = ShardId { keyspace: Keyspace::Items, index: 2 };
         let coverage = Coverage {
             asked: 4,

@@ -6,13 +6,33 @@ use crate::v1;
 use docent_types::rules::{Boost, BusinessRules, Cap, Pin, Scenario, ScenarioChanges};
 use docent_types::{Error, ItemId, Result};
 
+/// Maps the empty list to `None`.
 pub(super) fn non_empty<T>(list: Vec<T>) -> Option<Vec<T>> {
     (!list.is_empty()).then_some(list)
 }
 
 /// Builds the business rules of a request. An `n` of 0 means that it is not set.
-pub(super) fn rules_from_proto(n: u32, filter: String, emphasis: Option<v1::RankingOptions>) -> Result<BusinessRules> {
-    v1::Scenario { revision: 0, n: (n > 0).then_some(n), filter, ranking_options: emphasis }.try_into()
+pub(super) fn rules_from_proto(
+    n: u32,
+    filter: String,
+    ranking_options: Option<v1::RankingOptions>,
+) -> Result<BusinessRules> {
+    let scenario = v1::Scenario { revision: 0, n: (n > 0).then_some(n), filter, ranking_options };
+    BusinessRules::try_from(scenario)
+}
+
+/// Converts pins. An error names the index of the pin.
+fn pins_from_proto(messages: Vec<v1::Pin>) -> Result<Vec<Pin>> {
+    let mut pins = Vec::with_capacity(messages.len());
+    for (i, pin) in messages.into_iter().enumerate() {
+        let item_id = ItemId::new(pin.item_id).map_err(|error| error.with_field_prefix(&format!("pins[{i}]")))?;
+        pins.push(Pin { item_id, position: pin.position });
+    }
+    Ok(pins)
+}
+
+fn pin_to_proto(pin: Pin) -> v1::Pin {
+    v1::Pin { item_id: pin.item_id.into(), position: pin.position }
 }
 
 impl TryFrom<v1::Scenario> for BusinessRules {
@@ -30,17 +50,11 @@ impl TryFrom<v1::Scenario> for BusinessRules {
             include_seen,
             backfill,
         } = scenario.ranking_options.unwrap_or_default();
-        let pin = |(i, v1::Pin { item_id, position })| {
-            Ok(Pin {
-                item_id: ItemId::new(item_id).map_err(|error| error.with_field_prefix(&format!("pins[{i}]")))?,
-                position,
-            })
-        };
-        let steering = BusinessRules {
+        let rules = BusinessRules {
             n: scenario.n,
             filter: absent_if_empty(scenario.filter),
             boost: non_empty(boost.into_iter().map(|v1::Boost { filter, factor }| Boost { filter, factor }).collect()),
-            pins: non_empty(pins.into_iter().enumerate().map(pin).collect::<Result<_>>()?),
+            pins: non_empty(pins_from_proto(pins)?),
             caps: non_empty(caps.into_iter().map(|v1::Cap { by, max, within }| Cap { by, max, within }).collect()),
             diversity,
             exploration,
@@ -49,12 +63,13 @@ impl TryFrom<v1::Scenario> for BusinessRules {
             include_seen,
             backfill,
         };
-        steering.validate().map(|()| steering)
+        rules.validate()?;
+        Ok(rules)
     }
 }
 
 impl From<Scenario> for v1::Scenario {
-    fn from(Scenario { revision, rules: steering }: Scenario) -> v1::Scenario {
+    fn from(scenario: Scenario) -> v1::Scenario {
         let BusinessRules {
             n,
             filter,
@@ -67,11 +82,10 @@ impl From<Scenario> for v1::Scenario {
             exclude_own,
             include_seen,
             backfill,
-        } = steering;
-        let pin = |Pin { item_id, position }| v1::Pin { item_id: item_id.into(), position };
-        let emphasis = v1::RankingOptions {
+        } = scenario.rules;
+        let ranking_options = v1::RankingOptions {
             boost: boost.into_iter().flatten().map(|Boost { filter, factor }| v1::Boost { filter, factor }).collect(),
-            pins: pins.into_iter().flatten().map(pin).collect(),
+            pins: pins.into_iter().flatten().map(pin_to_proto).collect(),
             caps: caps.into_iter().flatten().map(|Cap { by, max, within }| v1::Cap { by, max, within }).collect(),
             diversity,
             exploration,
@@ -80,13 +94,18 @@ impl From<Scenario> for v1::Scenario {
             include_seen,
             backfill,
         };
-        v1::Scenario { revision, n, filter: filter.unwrap_or_default(), ranking_options: Some(emphasis) }
+        v1::Scenario {
+            revision: scenario.revision,
+            n,
+            filter: filter.unwrap_or_default(),
+            ranking_options: Some(ranking_options),
+        }
     }
 }
 
 impl FromIterator<(String, Scenario)> for v1::Scenarios {
-    fn from_iter<I: IntoIterator<Item = (String, Scenario)>>(all: I) -> v1::Scenarios {
-        v1::Scenarios { scenarios: all.into_iter().map(|(name, scenario)| (name, scenario.into())).collect() }
+    fn from_iter<I: IntoIterator<Item = (String, Scenario)>>(scenarios: I) -> v1::Scenarios {
+        v1::Scenarios { scenarios: scenarios.into_iter().map(|(name, scenario)| (name, scenario.into())).collect() }
     }
 }
 
@@ -96,8 +115,8 @@ impl TryFrom<v1::ChangeScenariosRequest> for ScenarioChanges {
     fn try_from(request: v1::ChangeScenariosRequest) -> Result<ScenarioChanges> {
         let mut changes: ScenarioChanges = request.remove.into_iter().map(|name| (name, None)).collect();
         for (name, scenario) in request.set {
-            let steering = BusinessRules::try_from(scenario).map_err(|error| error.with_field_prefix(&name))?;
-            if changes.insert(name, Some(steering)).is_some() {
+            let rules = BusinessRules::try_from(scenario).map_err(|error| error.with_field_prefix(&name))?;
+            if changes.insert(name, Some(rules)).is_some() {
                 return Err(Error::invalid("remove", "a scenario is both set and removed"));
             }
         }

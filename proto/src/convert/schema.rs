@@ -11,20 +11,30 @@ const FEEDBACK_KINDS: [FeedbackKind; 4] =
     [FeedbackKind::Positive, FeedbackKind::Negative, FeedbackKind::Neutral, FeedbackKind::Impression];
 
 impl From<SchemaSpec> for v1::Schema {
-    fn from(form: SchemaSpec) -> v1::Schema {
-        let types = form.types.into_iter().map(|(name, declared)| (name, declared.into()));
-        let text = |(name, holding): (String, AttributeTypeSpec)| (name, holding.0.to_string());
-        let feature =
-            |(name, FeatureSpec { scope: of, measure, days })| (name, v1::DeclaredFeature { scope: of, measure, days });
+    fn from(spec: SchemaSpec) -> v1::Schema {
         v1::Schema {
-            revision: form.revision,
-            types: types.collect(),
-            item_attributes: form.item_attributes.into_iter().map(text).collect(),
-            user_attributes: form.user_attributes.into_iter().map(text).collect(),
-            features: form.features.into_iter().map(feature).collect(),
-            recommendations: form.recommendations.map(Into::into),
+            revision: spec.revision,
+            types: spec.types.into_iter().map(|(name, event_type)| (name, event_type.into())).collect(),
+            item_attributes: format_attribute_types(spec.item_attributes),
+            user_attributes: format_attribute_types(spec.user_attributes),
+            features: spec.features.into_iter().map(|(name, feature)| (name, feature_to_proto(feature))).collect(),
+            recommendations: spec.recommendations.map(Into::into),
         }
     }
+}
+
+fn format_attribute_types(attributes: BTreeMap<String, AttributeTypeSpec>) -> BTreeMap<String, String> {
+    attributes.into_iter().map(|(name, spec)| (name, spec.0.to_string())).collect()
+}
+
+fn feature_to_proto(feature: FeatureSpec) -> v1::DeclaredFeature {
+    let FeatureSpec { scope, measure, days } = feature;
+    v1::DeclaredFeature { scope, measure, days }
+}
+
+fn feature_from_proto(feature: v1::DeclaredFeature) -> FeatureSpec {
+    let v1::DeclaredFeature { scope, measure, days } = feature;
+    FeatureSpec { scope, measure, days }
 }
 
 impl From<&Schema> for v1::Schema {
@@ -34,16 +44,16 @@ impl From<&Schema> for v1::Schema {
 }
 
 impl From<EventTypeSpec> for v1::EventType {
-    fn from(form: EventTypeSpec) -> v1::EventType {
+    fn from(spec: EventTypeSpec) -> v1::EventType {
         v1::EventType {
-            meaning: form.meaning.name().to_owned(),
-            weight: form.weight,
-            scale_min: form.scale.map(|[min, _]| min),
-            scale_max: form.scale.map(|[_, max]| max),
-            likes_from: form.likes_from,
-            dislikes_below: form.dislikes_below,
-            hides: form.hides.map(|hides| hides.0.to_string()).unwrap_or_default(),
-            counts_as_popular: form.counts_as_popular,
+            meaning: spec.meaning.name().to_owned(),
+            weight: spec.weight,
+            scale_min: spec.scale.map(|[min, _]| min),
+            scale_max: spec.scale.map(|[_, max]| max),
+            likes_from: spec.likes_from,
+            dislikes_below: spec.dislikes_below,
+            hides: spec.hides.map(|hides| hides.0.to_string()).unwrap_or_default(),
+            counts_as_popular: spec.counts_as_popular,
         }
     }
 }
@@ -52,56 +62,61 @@ impl TryFrom<v1::Schema> for SchemaSpec {
     type Error = Error;
 
     fn try_from(schema: v1::Schema) -> Result<SchemaSpec> {
-        let declared = |(name, declared): (String, v1::EventType)| {
-            let form =
-                EventTypeSpec::try_from(declared).map_err(|error| error.with_field_prefix(&format!("types.{name}")))?;
-            Ok((name, form))
-        };
-        let feature =
-            |(name, v1::DeclaredFeature { scope: of, measure, days })| (name, FeatureSpec { scope: of, measure, days });
+        let mut types = BTreeMap::new();
+        for (name, event_type) in schema.types {
+            let spec = EventTypeSpec::try_from(event_type)
+                .map_err(|error| error.with_field_prefix(&format!("types.{name}")))?;
+            types.insert(name, spec);
+        }
         Ok(SchemaSpec {
             revision: schema.revision,
-            types: schema.types.into_iter().map(declared).collect::<Result<_>>()?,
+            types,
             item_attributes: parse_attribute_types("item_attributes", schema.item_attributes)?,
             user_attributes: parse_attribute_types("user_attributes", schema.user_attributes)?,
-            features: schema.features.into_iter().map(feature).collect(),
+            features: schema.features.into_iter().map(|(name, feature)| (name, feature_from_proto(feature))).collect(),
             recommendations: schema.recommendations.map(Into::into),
         })
     }
 }
 
+/// Parses the declared types of attributes. An error names `field` and the attribute.
 fn parse_attribute_types(
     field: &str,
-    declared: BTreeMap<String, String>,
+    attributes: BTreeMap<String, String>,
 ) -> Result<BTreeMap<String, AttributeTypeSpec>> {
-    let one = |(name, text): (String, String)| match text.parse() {
-        Ok(held) => Ok((name, AttributeTypeSpec(held))),
-        Err(why) => Err(Error::invalid(format!("{field}.{name}"), why)),
-    };
-    declared.into_iter().map(one).collect()
+    let mut specs = BTreeMap::new();
+    for (name, text) in attributes {
+        let attribute_type = text.parse().map_err(|reason| Error::invalid(format!("{field}.{name}"), reason))?;
+        specs.insert(name, AttributeTypeSpec(attribute_type));
+    }
+    Ok(specs)
 }
 
 impl TryFrom<v1::EventType> for EventTypeSpec {
     type Error = Error;
 
-    fn try_from(declared: v1::EventType) -> Result<EventTypeSpec> {
-        let meaning = FEEDBACK_KINDS.into_iter().find(|meaning| meaning.name() == declared.meaning);
-        let unknown = || Error::invalid("meaning", "meaning must be positive, negative, neutral or impression");
-        let scale = match (declared.scale_min, declared.scale_max) {
+    fn try_from(event_type: v1::EventType) -> Result<EventTypeSpec> {
+        let scale = match (event_type.scale_min, event_type.scale_max) {
             (Some(min), Some(max)) => Some([min, max]),
             (None, None) => None,
             _ => return Err(Error::invalid("scale", "a scale needs scale_min and scale_max")),
         };
-        let hides: Option<Result<HidePolicySpec, String>> =
-            (!declared.hides.is_empty()).then(|| declared.hides.parse());
+        let Some(meaning) = FEEDBACK_KINDS.into_iter().find(|kind| kind.name() == event_type.meaning) else {
+            return Err(Error::invalid("meaning", "meaning must be positive, negative, neutral or impression"));
+        };
+        let hides = if event_type.hides.is_empty() {
+            None
+        } else {
+            Some(event_type.hides.parse::<HidePolicySpec>().map_err(|reason| Error::invalid("hides", reason))?)
+        };
         Ok(EventTypeSpec {
-            meaning: meaning.ok_or_else(unknown)?,
-            weight: declared.weight,
+            meaning,
+            weight: event_type.weight,
             scale,
-            likes_from: declared.likes_from,
-            dislikes_below: declared.dislikes_below,
-            hides: hides.transpose().map_err(|why| Error::invalid("hides", why))?,
-            counts_as_popular: declared.counts_as_popular,
+            likes_from: event_type.likes_from,
+            dislikes_below: event_type.dislikes_below,
+            hides,
+            counts_as_popular: event_type.counts_as_popular,
         })
     }
 }
@@ -111,13 +126,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_schema_survives_the_wire_and_a_mistake_is_named() {
-        let form = SchemaSpec::from(&Schema::default());
-        assert_eq!(SchemaSpec::try_from(v1::Schema::from(form.clone())), Ok(form));
-        let field = |declared: v1::EventType| EventTypeSpec::try_from(declared).unwrap_err().field.unwrap();
+    fn a_schema_round_trips_and_an_error_names_the_invalid_field() {
+        let spec = SchemaSpec::from(&Schema::default());
+        assert_eq!(SchemaSpec::try_from(v1::Schema::from(spec.clone())), Ok(spec));
+        let invalid_field = |event_type: v1::EventType| EventTypeSpec::try_from(event_type).unwrap_err().field.unwrap();
         let positive = || v1::EventType { meaning: "positive".into(), ..v1::EventType::default() };
-        assert_eq!(field(v1::EventType::default()), "meaning");
-        assert_eq!(field(v1::EventType { scale_min: Some(1.0), ..positive() }), "scale");
-        assert_eq!(field(v1::EventType { hides: "soon".into(), ..positive() }), "hides");
+        assert_eq!(invalid_field(v1::EventType::default()), "meaning");
+        assert_eq!(invalid_field(v1::EventType { scale_min: Some(1.0), ..positive() }), "scale");
+        assert_eq!(invalid_field(v1::EventType { hides: "soon".into(), ..positive() }), "hides");
     }
 }

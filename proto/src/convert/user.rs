@@ -1,6 +1,6 @@
 //! Converts profiles, consent and users.
 
-use super::parse_item_ids;
+use super::{absent_if_empty, parse_item_ids};
 use crate::v1;
 use docent_types::limits::MAX_ERASED_EVENT_IDS;
 use docent_types::merge::ErasureMark;
@@ -60,7 +60,8 @@ impl TryFrom<v1::ChangeUserRequest> for UserChange {
         let mut attributes: BTreeMap<String, Option<String>> =
             request.attributes.into_iter().map(|(key, value)| (key, Some(value))).collect();
         for key in request.remove_attributes {
-            if attributes.insert(key, None).is_some_and(|given| given.is_some()) {
+            let previous = attributes.insert(key, None);
+            if matches!(previous, Some(Some(_))) {
                 return Err(Error::invalid("remove_attributes", "an attribute is both set and removed"));
             }
         }
@@ -86,7 +87,7 @@ impl TryFrom<v1::User> for User {
             consent: user.consent.map(Consent::from).ok_or_else(|| Error::invalid("consent", "consent is missing"))?,
             blocks: parse_item_ids("blocks", user.blocks)?,
             events: user.events,
-            merged_into: Some(user.merged_into).filter(|into| !into.is_empty()).map(UserId::new).transpose()?,
+            merged_into: absent_if_empty(user.merged_into).map(UserId::new).transpose()?,
             merged: user.merged.into_iter().map(UserId::new).collect::<Result<_, _>>()?,
             last_erased_ms: user.last_erased_ms,
         })
@@ -135,7 +136,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     #[test]
-    fn a_user_survives_the_wire() {
+    fn a_user_and_a_profile_round_trip_through_their_messages() {
         let user = User {
             user_id: UserId::new("u").unwrap(),
             attributes: BTreeMap::from([("country".to_owned(), "de".to_owned())]),

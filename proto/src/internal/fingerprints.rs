@@ -60,13 +60,13 @@ mod tests {
     use docent_types::codec;
 
     #[test]
-    fn fingerprints_come_back_in_order_and_others_are_refused() {
-        let prints = Fingerprints::new(vec![9, u64::MAX, 3]);
-        assert_eq!(prints.as_slice(), [3, 9, u64::MAX]);
-        let bytes = codec::encode(&prints);
-        assert_eq!(codec::decode("fingerprints", &bytes), Ok(prints));
-        let falling = codec::encode(&Fingerprints([9, 3].into()));
-        assert!(codec::decode::<Fingerprints>("fingerprints", &falling).is_err());
+    fn fingerprints_round_trip_sorted_and_unsorted_or_truncated_bytes_are_rejected() {
+        let fingerprints = Fingerprints::new(vec![9, u64::MAX, 3]);
+        assert_eq!(fingerprints.as_slice(), [3, 9, u64::MAX]);
+        let bytes = codec::encode(&fingerprints);
+        assert_eq!(codec::decode("fingerprints", &bytes), Ok(fingerprints));
+        let descending = codec::encode(&Fingerprints([9, 3].into()));
+        assert!(codec::decode::<Fingerprints>("fingerprints", &descending).is_err());
         assert!(codec::decode::<Fingerprints>("fingerprints", &bytes[..bytes.len() - 1]).is_err());
     }
 }

@@ -42,10 +42,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_query_comes_back_as_it_was_and_only_in_its_own_form() {
+    fn a_query_round_trips_and_decodes_only_as_its_own_type() {
         let query = EncodedQuery::new(&vec![0.5f32, -1.0]);
-        let sent: EncodedQuery = codec::decode("a test", &codec::encode(&query)).unwrap();
-        assert_eq!((&sent, sent.decode::<Vec<f32>>().unwrap()), (&query, vec![0.5, -1.0]));
-        assert!(sent.decode::<u8>().is_err());
+        let received: EncodedQuery = codec::decode("a test", &codec::encode(&query)).unwrap();
+        assert_eq!((&received, received.decode::<Vec<f32>>().unwrap()), (&query, vec![0.5, -1.0]));
+        assert!(received.decode::<u8>().is_err());
     }
 }

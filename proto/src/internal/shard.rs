@@ -515,7 +515,7 @@ mod tests {
     use docent_types::Keyspace;
 
     #[test]
-    fn a_command_is_cut_out_of_its_request_as_it_would_be_encoded() {
+    fn a_command_extracted_from_its_request_equals_its_own_encoding() {
         let tenant = TenantId::default();
         let user_id = UserId::new("ada").unwrap();
         let command = UserCommand::SetConsent { tenant, user_id, consent: Consent::default() };

@@ -1,4 +1,5 @@
-//! Random expressions, from their text to the hits of an index, against brute force that shares no code with them.
+//! Compares filter evaluation, from the text of random expressions to the hits of an index, with a brute-force
+//! implementation that shares no code with it.
 
 use super::*;
 use docent_index::{Exclusions, IndexSettings, ItemIndex, SearchEngineKind};
@@ -49,8 +50,8 @@ enum FilterExpression {
 }
 
 impl FilterExpression {
-    /// Its text, and its verdict on a product.
-    fn of(&self, product: &TestProduct) -> (String, bool) {
+    /// Returns the expression's text, and whether it holds for the product.
+    fn text_and_verdict(&self, product: &TestProduct) -> (String, bool) {
         let TestProduct { id, price, colours } = product;
         match self {
             FilterExpression::Leaf(0, k) => (format!("price < {k}"), price.is_some_and(|price| price < *k)),
@@ -66,22 +67,29 @@ impl FilterExpression {
             }
             FilterExpression::Leaf(..) => ("has(colours)".to_owned(), !colours.is_empty()),
             FilterExpression::Not(inner) => {
-                let (text, verdict) = inner.of(product);
+                let (text, verdict) = inner.text_and_verdict(product);
                 (format!("not ({text})"), !verdict)
             }
             FilterExpression::And(sides) => {
-                let [left, right] = sides.each_ref().map(|side| side.of(product));
-                (format!("{} and {}", left.0, right.0), left.1 && right.1)
+                let (left_text, left_holds) = sides[0].text_and_verdict(product);
+                let (right_text, right_holds) = sides[1].text_and_verdict(product);
+                (format!("{left_text} and {right_text}"), left_holds && right_holds)
             }
             FilterExpression::Or(sides) => {
-                let [left, right] = sides.each_ref().map(|side| side.of(product));
-                (format!("({} or {})", left.0, right.0), left.1 || right.1)
+                let (left_text, left_holds) = sides[0].text_and_verdict(product);
+                let (right_text, right_holds) = sides[1].text_and_verdict(product);
+                (format!("({left_text} or {right_text})"), left_holds || right_holds)
             }
         }
     }
 
+    fn holds_for(&self, product: &TestProduct) -> bool {
+        let (_, verdict) = self.text_and_verdict(product);
+        verdict
+    }
+
     fn filter(&self) -> ItemFilter {
-        let text = self.of(&TestProduct { id: 0, price: None, colours: Vec::new() }).0;
+        let (text, _) = self.text_and_verdict(&TestProduct { id: 0, price: None, colours: Vec::new() });
         let declared = [("colours".to_owned(), AttributeType::Tags)].into();
         combine_conjuncts(&parse(&text, ParseContext { attribute_types: &declared, now_ms: 0 }).unwrap().conjuncts)
     }
@@ -100,16 +108,22 @@ fn product() -> impl Strategy<Value = TestProduct> {
     parts.prop_map(|(id, price, colours)| TestProduct { id, price, colours })
 }
 
-/// Rows of all ids, the last ten in the overlay, and their popularity.
+/// Returns an index of all ids, with the last ten in its overlay, and their popularity.
 fn shard() -> (ItemIndex, RwLock<PopularityIndex>) {
-    let rows = (0..ITEMS - 10).map(|at| (id(at).to_string(), vec![score(at)])).collect();
+    let rows = (0..ITEMS - 10).map(|number| (id(number).to_string(), vec![score(number)])).collect();
     let index = ItemIndex::build(SearchEngineKind::Exact, &IndexSettings::default(), 1, rows).unwrap();
-    (ITEMS - 10..ITEMS).for_each(|at| index.upsert(id(at).as_str(), &[score(at)]).unwrap());
+    for number in ITEMS - 10..ITEMS {
+        index.upsert(id(number).as_str(), &[score(number)]).unwrap();
+    }
     let mut popularity = PopularityIndex::default();
-    for at in 0..ITEMS {
-        let days = [DailyCounts { day: 0, likes: likes(at).into(), dislikes: 0 }].into_iter().collect();
-        popularity.upsert_item(&id(at), true, &[]);
-        popularity.replace_counts(&id(at), &PopularityCounts::default(), &PopularityCounts { event_count: 1, days });
+    for number in 0..ITEMS {
+        let days = [DailyCounts { day: 0, likes: likes(number).into(), dislikes: 0 }].into_iter().collect();
+        popularity.upsert_item(&id(number), true, &[]);
+        popularity.replace_counts(
+            &id(number),
+            &PopularityCounts::default(),
+            &PopularityCounts { event_count: 1, days },
+        );
     }
     (index, RwLock::new(popularity))
 }
@@ -120,17 +134,17 @@ fn far_deadline() -> Deadline {
 
 #[test]
 fn a_filter_is_not_evaluated_after_its_deadline_and_leaves_no_partial_result() {
-    let selector = FilterEvaluator::default();
+    let evaluator = FilterEvaluator::default();
     let popularity = RwLock::default();
-    selector.facets_mut().upsert_item(&TestProduct { id: 1, price: Some(1), colours: vec![1] }.item());
+    evaluator.facets_mut().upsert_item(&TestProduct { id: 1, price: Some(1), colours: vec![1] }.item());
     let either = FilterExpression::Or(Box::new([FilterExpression::Leaf(0, 5), FilterExpression::Leaf(3, 2)]));
-    let selection = EncodedQuery::new(&ScanFilter::default().with_additional_filter(either.filter()));
+    let scan_filter = EncodedQuery::new(&ScanFilter::default().with_additional_filter(either.filter()));
 
-    let error = selector.get_or_evaluate(&selection, &popularity, Deadline::after(Duration::ZERO)).unwrap_err();
+    let error = evaluator.get_or_evaluate(&scan_filter, &popularity, Deadline::after(Duration::ZERO)).unwrap_err();
     assert_eq!(error.kind, ErrorKind::DeadlineExceeded);
 
-    let selected = selector.get_or_evaluate(&selection, &popularity, far_deadline()).unwrap();
-    assert_eq!(selected.boost_tiers[0].0.members().count(), 1);
+    let evaluated = evaluator.get_or_evaluate(&scan_filter, &popularity, far_deadline()).unwrap();
+    assert_eq!(evaluated.boost_tiers[0].0.members().count(), 1);
 }
 
 #[test]
@@ -152,30 +166,38 @@ proptest! {
         batches in prop::collection::vec(prop::collection::vec(product(), 0..60), 1..5),
         n in 1usize..60,
     ) {
-        let ((index, popularity), selector, mut products) = (shard(), FilterEvaluator::default(), BTreeMap::new());
-        let compiled = boosts.iter().map(|(boost, factor)| (boost.filter(), *factor)).collect();
-        let selection = ScanFilter { filter: filter.filter(), boosts: compiled };
+        let (index, popularity) = shard();
+        let evaluator = FilterEvaluator::default();
+        let mut products = BTreeMap::new();
+        let compiled_boosts = boosts.iter().map(|(boost, factor)| (boost.filter(), *factor)).collect();
+        let scan_filter = ScanFilter { filter: filter.filter(), boosts: compiled_boosts };
         for batch in batches {
             for product in batch {
-                let verdict = selection.filter.allows(&product.item(), likes(product.id).into());
-                prop_assert_eq!(verdict, filter.of(&product).1);
-                selector.facets_mut().upsert_item(&product.item());
+                let verdict = scan_filter.filter.allows(&product.item(), likes(product.id).into());
+                prop_assert_eq!(verdict, filter.holds_for(&product));
+                evaluator.facets_mut().upsert_item(&product.item());
                 products.insert(product.id, product);
             }
-            let selected = selector.get_or_evaluate(&EncodedQuery::new(&selection), &popularity, far_deadline()).unwrap();
-            let lists = selected.boost_tiers.iter().map(|(subset, _)| {
-                let hits = index.search(&[1.0], n, Exclusions { allowed_items: Some(subset), ..Exclusions::default() }).unwrap();
+
+            let encoded = EncodedQuery::new(&scan_filter);
+            let evaluated = evaluator.get_or_evaluate(&encoded, &popularity, far_deadline()).unwrap();
+            let tier_lists = evaluated.boost_tiers.iter().map(|(subset, _)| {
+                let exclusions = Exclusions { allowed_items: Some(subset), ..Exclusions::default() };
+                let hits = index.search(&[1.0], n, exclusions).unwrap();
                 hits.iter().map(|hit| ScoredItem { item_id: ItemId::new(&hit.id).unwrap(), score: hit.score }).collect()
             });
-            let scored = |product: &TestProduct| {
-                let factor: f32 = boosts.iter().filter(|boost| boost.0.of(product).1).map(|boost| boost.1).product();
-                let score = score(product.id);
-                ScoredItem { item_id: id(product.id), score: score * factor.powi(score.signum() as i32) }
-            };
-            let mut brute: Vec<_> = products.values().filter(|product| filter.of(product).1).map(scored).collect();
-            brute.sort_by(compare_by_rank);
-            brute.truncate(n);
-            prop_assert_eq!(selected.merge_tiers(lists.collect(), n), brute);
+
+            let mut expected = Vec::new();
+            for product in products.values().filter(|product| filter.holds_for(product)) {
+                let applied_boosts = boosts.iter().filter(|(boost, _)| boost.holds_for(product));
+                let factor: f32 = applied_boosts.map(|(_, factor)| *factor).product();
+                let base_score = score(product.id);
+                let boosted_score = base_score * factor.powi(base_score.signum() as i32);
+                expected.push(ScoredItem { item_id: id(product.id), score: boosted_score });
+            }
+            expected.sort_by(compare_by_rank);
+            expected.truncate(n);
+            prop_assert_eq!(evaluated.merge_tiers(tier_lists.collect(), n), expected);
         }
     }
 }

@@ -69,7 +69,7 @@ fn start_move(cluster: &TestCluster, id: &str, from: u64, to: u64) {
 /// Every second move reverses the previous one. Set `DOCENT_MOVES=200` for the full-length test.
 #[test]
 fn random_moves_under_load_lose_nothing_and_reuse_no_replica_id() {
-    let settings = "auto_balance = false\nmoves_at_once = 4";
+    let settings = "auto_balance = false\nmoves_in_flight_max = 4";
     let mut lab = TestCluster::start(&TestClusterOptions { nodes: 4, ..options(settings) }).unwrap();
     seed_and_train(&lab);
     let mut history = MoveTestHistory::default();

@@ -179,7 +179,7 @@ fn a_job_goes_on_from_the_live_version_with_what_came_since() {
     assert!(refused.contains("no model version 99"), "{refused}");
     let retired =
         cluster.run_cli(&["train", "--dim", "16", "--warm-epochs", "1", "--warm-from", "1"]).unwrap_err().to_string();
-    assert!(retired.contains("version 1 is not kept"), "{retired}");
+    assert!(retired.contains("version 1 is no longer stored"), "{retired}");
     let named = ["schedule", "set", "hourly", "--every", "1h", "--warm-epochs", "1", "--warm-from", "3"];
     assert!(cluster.run_cli(&named).unwrap_err().to_string().contains("warm_from"));
 }

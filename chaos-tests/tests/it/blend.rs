@@ -1,10 +1,11 @@
 //! Tests blends on a cluster: their scores match the documented formula, and they react to new events and take-downs.
 
 use crate::graph::{self, GraphFormula, GraphNormalization, source};
-use crate::sharding::{answered, dot, part_hashes};
+use crate::sharding::{dot, part_hashes, scored_items};
+use crate::support::start_cluster;
 use anyhow::{Context, Result, ensure};
 use docent_chaos::client::{NodeClient, item_ids};
-use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
+use docent_chaos::test_cluster::TestCluster;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
@@ -19,14 +20,15 @@ const FORMULA: GraphFormula =
     GraphFormula { exponents: [0.5, 0.75, 1.0, 1.25, 0.0, 0.0], idf_power: 0.0, norm: GraphNormalization::Positives };
 
 /// Returns the unit, weight and slope of a blend's channel, from the model's metrics.
-fn channel(shown: &Value, name: &str) -> Result<[f64; 3]> {
-    let figure = |figure: &str| shown["metrics"][format!("blend_{name}_{figure}")].as_f64();
-    let all = ["unit", "weight", "slope"].map(figure);
-    let [Some(unit), Some(weight), Some(slope)] = all else { anyhow::bail!("no channel {name}: {shown}") };
-    Ok([unit, weight, slope])
+fn channel_parameters(model: &Value, name: &str) -> Result<[f64; 3]> {
+    let metric = |suffix: &str| {
+        let key = format!("blend_{name}_{suffix}");
+        model["metrics"][&key].as_f64().with_context(|| format!("the metric {key} is missing: {model}"))
+    };
+    Ok([metric("unit")?, metric("weight")?, metric("slope")?])
 }
 
-fn live(cluster: &TestCluster) -> Result<Value> {
+fn live_model(cluster: &TestCluster) -> Result<Value> {
     let (_, body) = cluster.client(0).get("/v1/models")?;
     let models = body["models"].as_array().context("no models")?;
     models.iter().find(|model| model["state"] == "live").cloned().context("no live model")
@@ -37,45 +39,47 @@ fn live(cluster: &TestCluster) -> Result<Value> {
 /// `base + slope ln(h / 20)`.
 pub(crate) fn compare_with_formula(
     cluster: &TestCluster,
-    of_softmax: &VectorModelExport,
-    steps: &[&str],
+    softmax_export: &VectorModelExport,
+    softmax_flags: &[&str],
 ) -> Result<Vec<(u64, String)>> {
-    let of_graph = graph::flags(FORMULA);
+    let graph_flags = graph::flags(FORMULA);
     let mut command = vec!["train", "--force", "--wait", "--algorithm", "blend", "--blend-with", "softmax"];
-    command.extend(of_graph.iter().map(String::as_str).chain(steps.iter().copied()));
+    command.extend(graph_flags.iter().map(String::as_str).chain(softmax_flags.iter().copied()));
     cluster.run_cli(&command)?;
-    let shown = live(cluster)?;
-    let [graph, with, popularity] = ["graph", "with", "popularity"].map(|name| channel(&shown, name));
-    let ([unit, ..], [temperature, with, with_slope], [_, popular, popular_slope]) = (graph?, with?, popularity?);
-    ensure!([with, with_slope, popular, popular_slope] != [0.0; 4], "nothing was blended: {shown}");
+    let model = live_model(cluster)?;
+    let [unit, ..] = channel_parameters(&model, "graph")?;
+    let [temperature, with, with_slope] = channel_parameters(&model, "with")?;
+    let [_, popular, popular_slope] = channel_parameters(&model, "popularity")?;
+    ensure!([with, with_slope, popular, popular_slope] != [0.0; 4], "all blend weights are zero: {model}");
     let histories = graph::histories(cluster)?;
     let weights = graph::weights(&histories, FORMULA);
     let mut positives: BTreeMap<&str, f64> = BTreeMap::new();
     histories.values().flat_map(|user| &user.positives).for_each(|item| *positives.entry(item).or_default() += 1.0);
     let clients: Vec<NodeClient> = (0..cluster.nodes.len()).map(|i| cluster.client(i)).collect();
     let mut compared = 0;
-    let users = histories.iter().filter(|(user, _)| of_softmax.users.contains_key(*user)).take(60);
+    let users = histories.iter().filter(|(user, _)| softmax_export.users.contains_key(*user)).take(60);
     for (i, (user, history)) in users.enumerate() {
-        let entries = history.positives.len() as f64;
-        let long = (entries / 20.0).ln();
-        let of_graph = history.scores(&weights);
+        let history_length = history.positives.len() as f64;
+        let log_length = (history_length / 20.0).ln();
+        let graph_scores = history.scores(&weights);
         let score = |(item, row): (&String, &Vec<f32>)| -> f64 {
-            let neighbours = of_graph.get(item.as_str()).unwrap_or(&0.0);
-            let cosine = f64::from(dot(&of_softmax.users[user], row));
-            (1.0 + neighbours / (entries * unit)).ln()
-                + (with + with_slope * long) * cosine / temperature
-                + (popular + popular_slope * long) * (1.0 + positives.get(item.as_str()).unwrap_or(&0.0)).ln()
+            let neighbours = graph_scores.get(item.as_str()).unwrap_or(&0.0);
+            let cosine = f64::from(dot(&softmax_export.users[user], row));
+            (1.0 + neighbours / (history_length * unit)).ln()
+                + (with + with_slope * log_length) * cosine / temperature
+                + (popular + popular_slope * log_length) * (1.0 + positives.get(item.as_str()).unwrap_or(&0.0)).ln()
         };
-        let unseen = of_softmax.items.iter().filter(|(item, _)| !history.seen.contains(*item));
+        let unseen = softmax_export.items.iter().filter(|(item, _)| !history.seen.contains(*item));
         let scores: BTreeMap<&str, f64> = unseen.map(|item| (item.0.as_str(), score(item))).collect();
         let mut expected: Vec<f64> = scores.values().copied().collect();
         expected.sort_by(|a, b| b.total_cmp(a));
         let response = clients[i % clients.len()].recommend(user, 20)?;
         ensure!((0..20).all(|at| source(&response, at) == "model"), "user {user}: {response}");
-        for ((item, score), at_this_rank) in answered(&response).iter().zip(&expected) {
-            let of_formula = scores.get(item.as_str()).with_context(|| format!("user {user}: {item} has no score"))?;
+        for ((item, score), at_this_rank) in scored_items(&response).iter().zip(&expected) {
+            let formula_score =
+                scores.get(item.as_str()).with_context(|| format!("user {user}: {item} has no score"))?;
             // Items with nearly equal scores may swap positions.
-            for expected in [of_formula, at_this_rank] {
+            for expected in [formula_score, at_this_rank] {
                 let differs = (f64::from(*score) - expected).abs() > 1e-4 * (1.0 + expected.abs());
                 ensure!(!differs, "user {user}, item {item}: {score}, the formula says {expected}");
             }
@@ -87,8 +91,8 @@ pub(crate) fn compare_with_formula(
 }
 
 #[test]
-fn a_blend_follows_clicks_and_take_downs_explains_itself_and_says_what_it_weighs() {
-    let cluster = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
+fn a_blend_reacts_to_likes_and_take_downs_and_reports_its_reasons_and_channel_weights() {
+    let cluster = start_cluster();
     cluster
         .run_cli(&["import", "generated", "--users", "600", "--items", "300", "--events", "12000", "--seed", "5"])
         .unwrap();
@@ -107,12 +111,12 @@ fn a_blend_follows_clicks_and_take_downs_explains_itself_and_says_what_it_weighs
             "--wait",
         ])
         .unwrap();
-    let shown: Value = serde_json::from_str(&cluster.run_cli(&["--output", "json", "evaluate", "1"]).unwrap()).unwrap();
-    assert!(shown["metrics"]["ndcg@20"].as_f64().unwrap() > 0.05, "{shown}");
-    assert_eq!(channel(&shown, "graph").unwrap()[1..], [1.0, 0.0]);
+    let model: Value = serde_json::from_str(&cluster.run_cli(&["--output", "json", "evaluate", "1"]).unwrap()).unwrap();
+    assert!(model["metrics"]["ndcg@20"].as_f64().unwrap() > 0.05, "{model}");
+    assert_eq!(channel_parameters(&model, "graph").unwrap()[1..], [1.0, 0.0]);
     assert!(cluster.run_cli(&["evaluate", "1"]).unwrap().contains("channel of the blend"));
-    let settings = &shown["settings"];
-    assert_eq!((&settings["blend_with"], &settings["dim"]), (&json!("ials"), &json!(8)), "{shown}");
+    let settings = &model["settings"];
+    assert_eq!((&settings["blend_with"], &settings["dim"]), (&json!("ials"), &json!(8)), "{model}");
 
     let clients: Vec<NodeClient> = (0..3).map(|i| cluster.client(i)).collect();
     assert_eq!(source(&clients[0].recommend("newcomer", 5).unwrap(), 0), "popular");
@@ -144,9 +148,9 @@ fn a_blend_follows_clicks_and_take_downs_explains_itself_and_says_what_it_weighs
         (json!({ "algorithm": "blend", "batch": 4096 }), "batch"),
         (json!({ "algorithm": "graph", "blend_with": "ials" }), "blend_with"),
     ] {
-        let refused = clients[0].post("/v1/jobs", &settings).unwrap();
-        assert_eq!((refused.0, &refused.1["error"]["field"]), (400, &json!(field)), "{}", refused.1);
+        let (status, body) = clients[0].post("/v1/jobs", &settings).unwrap();
+        assert_eq!((status, &body["error"]["field"]), (400, &json!(field)), "{body}");
     }
-    let refused = cluster.run_cli(&["export", "vectors", "--keyspace", "users"]).unwrap_err().to_string();
-    assert!(refused.contains("ranks by more than vectors"), "{refused}");
+    let error = cluster.run_cli(&["export", "vectors", "--keyspace", "users"]).unwrap_err().to_string();
+    assert!(error.contains("ranks by more than vectors"), "{error}");
 }

@@ -21,7 +21,7 @@ const LOAD: TrafficSpec = TrafficSpec {
 /// The number of events per request.
 const BATCH: u64 = 50;
 /// A timeout far longer than any phase takes.
-const PATIENCE: Duration = Duration::from_secs(120);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
 fn rounds() -> u64 {
     let given = std::env::var("DOCENT_ROUNDS").ok().map(|text| text.parse().expect("DOCENT_ROUNDS: a number"));
@@ -34,14 +34,14 @@ fn job(client: &NodeClient, id: &Value) -> Option<Value> {
 }
 
 /// Waits until a job satisfies the condition, and returns it. Panics with the job's last state on timeout.
-fn wait_for(client: &NodeClient, id: &Value, is_there: impl Fn(&Value) -> bool) -> Value {
+fn wait_for_job(client: &NodeClient, id: &Value, condition: impl Fn(&Value) -> bool) -> Value {
     let start = Instant::now();
     loop {
         let job = job(client, id);
-        if let Some(job) = job.as_ref().filter(|job| is_there(job)) {
+        if let Some(job) = job.as_ref().filter(|job| condition(job)) {
             return job.clone();
         }
-        assert!(start.elapsed() < PATIENCE, "job {id} stays {job:?}");
+        assert!(start.elapsed() < WAIT_TIMEOUT, "timed out waiting for job {id}: {job:?}");
         std::thread::sleep(Duration::from_millis(20)); // between polls of another process
     }
 }
@@ -62,7 +62,7 @@ fn batch(round: u64, number: u64) -> Vec<Value> {
 }
 
 /// Sends events through every node, and kills the whole cluster once `job` is in the middle of training.
-fn killed_at_work(cluster: &mut TestCluster, traffic: &TrafficGenerator<'_>, round: u64, job: &Value) {
+fn kill_cluster_during_training(cluster: &mut TestCluster, traffic: &TrafficGenerator<'_>, round: u64, job: &Value) {
     let clients: Vec<NodeClient> = (0..cluster.nodes.len()).map(|i| cluster.client(i)).collect();
     let next = AtomicU64::new(0);
     let acked = AtomicU64::new(0);
@@ -83,9 +83,12 @@ fn killed_at_work(cluster: &mut TestCluster, traffic: &TrafficGenerator<'_>, rou
                 }
             });
         }
-        let is_at = |job: &Value| job["progress"]["epoch"].as_u64().is_some_and(|epoch| epoch > round % 7);
+        let has_reached_kill_epoch =
+            |job: &Value| job["progress"]["epoch"].as_u64().is_some_and(|epoch| epoch > round % 7);
         let outcome = std::panic::catch_unwind(AssertUnwindSafe(|| {
-            wait_for(&clients[0], job, |job| job["state"] != "queued" && (is_at(job) || job["state"] == "succeeded"));
+            wait_for_job(&clients[0], job, |job| {
+                job["state"] != "queued" && (has_reached_kill_epoch(job) || job["state"] == "succeeded")
+            });
             while acked.load(Ordering::Relaxed) < 20 {
                 std::thread::sleep(Duration::from_millis(1)); // between looks at the counter
             }
@@ -98,40 +101,43 @@ fn killed_at_work(cluster: &mut TestCluster, traffic: &TrafficGenerator<'_>, rou
 
 /// Set `DOCENT_ROUNDS=20` for the full-length test.
 #[test]
-fn rounds_of_kill_nine_of_everything_lose_nothing_and_end_with_a_trained_model() {
-    let mut lab = TestCluster::start(&TestClusterOptions::default()).unwrap();
+fn repeatedly_killing_the_whole_cluster_loses_no_event_and_training_completes() {
+    let mut cluster = TestCluster::start(&TestClusterOptions::default()).unwrap();
     let gateways = GatewayPool::new(&[]);
     let traffic = TrafficGenerator::new("before", &gateways, LOAD);
-    traffic.seed_histories(&lab.client(0), 20).unwrap();
-    let mut under_way = 0;
-    let mut retried = 0;
+    traffic.seed_histories(&cluster.client(0), 20).unwrap();
+    let mut interrupted_jobs = 0;
+    let mut resubmitted_jobs = 0;
     for round in 0..rounds() {
-        let id = start_job(&lab.client(0), round);
-        killed_at_work(&mut lab, &traffic, round, &id);
-        lab.members().try_for_each(|member| member.start()).unwrap();
-        lab.wait_ready(PATIENCE).unwrap();
-        traffic.acked_events().audit(&lab).unwrap_or_else(|error| panic!("round {round}: {error:#}"));
+        let id = start_job(&cluster.client(0), round);
+        kill_cluster_during_training(&mut cluster, &traffic, round, &id);
+        cluster.members().try_for_each(|member| member.start()).unwrap();
+        cluster.wait_ready(WAIT_TIMEOUT).unwrap();
+        traffic.acked_events().audit(&cluster).unwrap_or_else(|error| panic!("round {round}: {error:#}"));
         // Events with an unknown outcome can be resent with the same id, and must be stored only once.
         for number in 0..3 {
-            traffic.acked_events().send(&lab.client((number % 3) as usize), &batch(round, number)).unwrap();
+            traffic.acked_events().send(&cluster.client((number % 3) as usize), &batch(round, number)).unwrap();
         }
-        let ended = wait_for(&lab.client(1), &id, |job| job["state"] == "succeeded" || job["state"] == "failed");
-        under_way += u64::from(ended["attempt"].as_u64() > Some(1));
+        let ended =
+            wait_for_job(&cluster.client(1), &id, |job| job["state"] == "succeeded" || job["state"] == "failed");
+        interrupted_jobs += u64::from(ended["attempt"].as_u64() > Some(1));
         if ended["state"] == "failed" {
-            retried += 1;
+            resubmitted_jobs += 1;
             println!("round {round}: the job failed and is started again: {ended}");
-            let again = start_job(&lab.client(2), round);
-            let ended = wait_for(&lab.client(2), &again, |job| job["state"] == "succeeded" || job["state"] == "failed");
+            let retry_id = start_job(&cluster.client(2), round);
+            let ended = wait_for_job(&cluster.client(2), &retry_id, |job| {
+                job["state"] == "succeeded" || job["state"] == "failed"
+            });
             assert_eq!(ended["state"], "succeeded", "{ended}");
         }
     }
-    traffic.acked_events().audit(&lab).unwrap();
-    assert!(under_way > 0, "no training was hit by a kill: the test proves nothing");
+    traffic.acked_events().audit(&cluster).unwrap();
+    assert!(interrupted_jobs > 0, "no kill interrupted a training job, so the test proves nothing");
     println!(
-        "{} rounds, {under_way} trainings hit, {retried} of them started again, {} events acked",
+        "{} rounds, {interrupted_jobs} jobs interrupted, {resubmitted_jobs} of them started again, {} events acked",
         rounds(),
         traffic.acked_events().acked_count()
     );
-    let response = lab.client(2).recommend("u3", 10).unwrap();
+    let response = cluster.client(2).recommend("u3", 10).unwrap();
     assert!(response["model"]["version"].as_u64() > Some(0), "{response}");
 }

@@ -20,60 +20,67 @@ use std::sync::atomic::AtomicBool;
 
 const DOCUMENT: &str = "docs/drills.md";
 
-fn chaos(arguments: &[&str]) -> Output {
+fn run_chaos(arguments: &[&str]) -> Output {
     Command::new(env!("CARGO_BIN_EXE_docent-chaos")).args(arguments).output().unwrap()
 }
 
-fn said(output: &Output) -> String {
+fn combined_output(output: &Output) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr)
 }
 
 /// Runs a complete scenario with load, a killed leader, healing and an audit. Every applicable checker must pass, and
 /// checking the saved history must give the same result.
 #[test]
-fn the_death_of_a_leader_costs_nothing_that_was_acked_and_every_judge_says_so() {
+fn killing_a_leader_loses_no_acknowledged_write_and_passes_every_checker() {
     let scenario = scenarios::find("leader-loss").unwrap();
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("history.jsonl");
-    let mut world = LocalBackend::for_requirements(&scenario.cluster).unwrap();
+    let mut backend = LocalBackend::for_requirements(&scenario.cluster).unwrap();
     let is_cancelled = AtomicBool::new(false);
     let options =
         run::RunOptions { seed: 1, history: Some(&file), prefix: "", is_cancelled: &is_cancelled, is_verbose: false };
-    let trial = run::run(&mut world, &scenario, &options).unwrap();
+    let result = run::run(&mut backend, &scenario, &options).unwrap();
     // Only the simulation's workload has merges and backups.
     for checker in
         CheckerKind::ALL.iter().filter(|checker| !matches!(checker, CheckerKind::Merges | CheckerKind::Backups))
     {
-        let verdict = trial.judgement.verdict(*checker).unwrap();
-        assert!(verdict.is_pass(), "{checker}: {verdict}\n{}", world.cluster().log_tails(10));
+        let verdict = result.judgement.verdict(*checker).unwrap();
+        assert!(verdict.is_pass(), "{checker}: {verdict}\n{}", backend.cluster().log_tails(10));
     }
-    let ChaosRun { figures, history, judgement, .. } = trial;
+    let ChaosRun { figures, history, judgement, .. } = result;
     assert_eq!((figures.events_lost, figures.queries_failed), (Some(0), 0));
-    let death = &figures.faults[0];
-    assert!(death.led > 0 && death.detected_s.is_some() && death.recovered_s >= death.detected_s, "{death:?}");
-    let again = History::read(std::io::BufReader::new(std::fs::File::open(&file).unwrap())).unwrap();
-    assert_eq!(again.operations.len(), history.operations.len());
-    assert_eq!(run::check_recorded_run(&scenario, again).judgement, judgement, "the file is judged as the run was");
-    let checked = chaos(&["check", "--history", file.to_str().unwrap()]);
-    assert!(checked.status.success(), "{}", said(&checked));
+    let leader_kill = &figures.faults[0];
+    assert!(
+        leader_kill.led > 0 && leader_kill.detected_s.is_some() && leader_kill.recovered_s >= leader_kill.detected_s,
+        "{leader_kill:?}"
+    );
+    let saved_history = History::read(std::io::BufReader::new(std::fs::File::open(&file).unwrap())).unwrap();
+    assert_eq!(saved_history.operations.len(), history.operations.len());
+    assert_eq!(
+        run::check_recorded_run(&scenario, saved_history).judgement,
+        judgement,
+        "the saved history must get the same verdicts"
+    );
+    let checked = run_chaos(&["check", "--history", file.to_str().unwrap()]);
+    assert!(checked.status.success(), "{}", combined_output(&checked));
 }
 
 #[test]
-fn a_run_that_loses_an_acked_event_is_told_from_its_file() {
+fn checking_a_history_file_reports_a_lost_event() {
     let header = r#"{"record":"header","format":1,"world":"lab","scenario":"mine","seed":1,"nodes":3,"coordinators":3,"replication":3,"user_shards":8,"item_shards":4,"election_timeout_max_ms":1500}"#;
     let acked = r#"{"record":"operation","id":1,"client":1,"gateway":"node-1","call":{"do":"event","event_id":"e1","user":"u1","item":"i1","type":"click"},"called_us":1,"returned_us":2,"outcome":{"ok":{"event":{"outcome":"accepted","position":"users/1@4"}}}}"#;
     let end = r#"{"record":"observed","at_us":9,"seen":"export_end","events":0}"#;
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("h.jsonl");
     std::fs::write(&file, [header, acked, end].join("\n")).unwrap();
-    let checked = chaos(&["check", "--history", file.to_str().unwrap(), "--output", "json"]);
-    assert_eq!(checked.status.code(), Some(1), "{}", said(&checked));
-    let trial: Value = serde_json::from_slice(&checked.stdout).unwrap();
-    assert_eq!((&trial["is_passed"], &trial["figures"]["events_lost"]), (&Value::Bool(false), &Value::from(1)));
+    let checked = run_chaos(&["check", "--history", file.to_str().unwrap(), "--output", "json"]);
+    assert_eq!(checked.status.code(), Some(1), "{}", combined_output(&checked));
+    let result: Value = serde_json::from_slice(&checked.stdout).unwrap();
+    assert_eq!((&result["is_passed"], &result["figures"]["events_lost"]), (&Value::Bool(false), &Value::from(1)));
 }
 
 #[test]
-fn the_tool_refuses_what_it_cannot_mean_and_names_what_is_wrong() {
+fn invalid_arguments_and_files_are_rejected_with_a_clear_message() {
     let dir = tempfile::tempdir().unwrap();
     let write = |name: &str, text: &str| {
         let path = dir.path().join(name);
@@ -96,15 +103,19 @@ fn the_tool_refuses_what_it_cannot_mean_and_names_what_is_wrong() {
         (&["check", "--history", &nameless], "line 1 of the history is no record"),
     ];
     for (arguments, expected) in cases {
-        let output = chaos(arguments);
-        assert_eq!(output.status.code(), Some(2), "{arguments:?}: {}", said(&output));
-        assert!(said(&output).contains(expected), "{arguments:?}: {expected:?} is not in {}", said(&output));
+        let output = run_chaos(arguments);
+        assert_eq!(output.status.code(), Some(2), "{arguments:?}: {}", combined_output(&output));
+        assert!(
+            combined_output(&output).contains(expected),
+            "{arguments:?}: {expected:?} is not in {}",
+            combined_output(&output)
+        );
     }
 }
 
 #[test]
-fn the_list_counts_what_is_missing_as_missing() {
-    let output = chaos(&["list", "--output", "json"]);
+fn the_scenario_list_counts_and_explains_missing_scenarios() {
+    let output = run_chaos(&["list", "--output", "json"]);
     let list: Value = serde_json::from_slice(&output.stdout).unwrap();
     let rows = list["rows"].as_array().unwrap();
     let state = |name: &str, backend: &str| {
@@ -117,11 +128,14 @@ fn the_list_counts_what_is_missing_as_missing() {
     assert_eq!(state("training-duplicate-push", "lab"), "missing: feature");
     let missing = rows.iter().filter(|row| row["state"] != "built").count();
     assert_eq!(list["missing"], missing);
-    assert!(rows.iter().all(|row| (row["state"] == "built") == (row["why"] == "")), "what is missing says why");
+    assert!(
+        rows.iter().all(|row| (row["state"] == "built") == (row["why"] == "")),
+        "exactly the missing scenarios give a reason"
+    );
 }
 
 #[test]
-fn the_files_of_the_guide_are_files_and_its_commands_are_commands() {
+fn the_example_files_of_the_guide_parse_and_it_mentions_every_fault() {
     let names: Vec<String> = code_blocks(DOCUMENT).unwrap().into_iter().map(|block| block.name).collect();
     assert_eq!(names, ["cluster.toml", "dry", "drill", "check", "scenario.toml", "skip"]);
     let cluster = ClusterFile::parse(&code_block(DOCUMENT, "cluster.toml").unwrap()).unwrap();
@@ -131,13 +145,13 @@ fn the_files_of_the_guide_are_files_and_its_commands_are_commands() {
     // The guide must mention every kind of fault.
     let guide = std::fs::read_to_string(docent_chaos::docs::workspace_root().join(DOCUMENT)).unwrap();
     for kind in docent_trial::FaultKind::ALL {
-        assert!(guide.contains(&format!("`{kind}")), "{DOCUMENT} does not tell of {kind}");
+        assert!(guide.contains(&format!("`{kind}")), "{DOCUMENT} does not mention {kind}");
     }
 }
 
 /// Describes a test cluster in a cluster file as an operator would, with a pid file and a start command for each
 /// member.
-fn name_cluster(cluster: &TestCluster, dir: &Path) -> Result<String> {
+fn cluster_file_text(cluster: &TestCluster, dir: &Path) -> Result<String> {
     let id = cluster.client(0).get("/v1/cluster")?.1["cluster_id"].clone();
     let mut text = format!("cluster_id = {id}\ntool = {:?}\n", test_cluster::docent_binary()?);
     for member in cluster.coordinators.iter().chain(&cluster.nodes) {
@@ -173,7 +187,7 @@ impl Drop for ProcessCleanupGuard<'_> {
             .into_iter()
             .flatten()
             .flatten()
-            .filter(|one| one.path().extension().is_some_and(|e| e == "pid"))
+            .filter(|entry| entry.path().extension().is_some_and(|extension| extension == "pid"))
         {
             let pid = std::fs::read_to_string(entry.path()).ok().and_then(|text| text.trim().parse().ok());
             // It does not matter if the process has already exited.
@@ -183,45 +197,54 @@ impl Drop for ProcessCleanupGuard<'_> {
 }
 
 #[test]
-fn a_drill_breaks_the_named_cluster_only_when_told_to_heals_it_and_leaves_nothing_behind() {
+fn a_drill_needs_confirmation_heals_the_cluster_and_leaves_no_data_behind() {
     let test_cluster = TestCluster::start(&TestClusterOptions::default()).unwrap();
     let dir = tempfile::tempdir().unwrap();
-    let _ended = ProcessCleanupGuard(dir.path());
+    let _cleanup = ProcessCleanupGuard(dir.path());
     let cluster = dir.path().join("cluster.toml");
     let scenario = dir.path().join("scenario.toml");
     let report = dir.path().join("report.json");
-    let text = name_cluster(&test_cluster, dir.path()).unwrap();
+    let text = cluster_file_text(&test_cluster, dir.path()).unwrap();
     std::fs::write(&cluster, &text).unwrap();
     std::fs::write(&scenario, code_block(DOCUMENT, "scenario.toml").unwrap()).unwrap();
     let file = cluster.to_str().unwrap();
     let plan = scenario.to_str().unwrap();
-    let run = |more: &[&str]| chaos(&[&["run", "--scenario", plan, "--cluster", file], more].concat());
+    let run = |flags: &[&str]| run_chaos(&[&["run", "--scenario", plan, "--cluster", file], flags].concat());
 
-    let refused = run(&[]);
-    assert_eq!(refused.status.code(), Some(2), "{}", said(&refused));
-    assert!(said(&refused).contains("--yes-break-this-cluster"), "{}", said(&refused));
+    let unconfirmed = run(&[]);
+    assert_eq!(unconfirmed.status.code(), Some(2), "{}", combined_output(&unconfirmed));
+    assert!(combined_output(&unconfirmed).contains("--yes-break-this-cluster"), "{}", combined_output(&unconfirmed));
     let dry = run(&["--dry-run"]);
-    assert!(dry.status.success() && said(&dry).contains("leader-of-most-shards is now node-"), "{}", said(&dry));
+    assert!(
+        dry.status.success() && combined_output(&dry).contains("leader-of-most-shards is now node-"),
+        "{}",
+        combined_output(&dry)
+    );
     std::fs::write(&cluster, text.replace("cluster_id = \"", "cluster_id = \"another-")).unwrap();
-    let stranger = run(&["--yes-break-this-cluster"]);
-    assert!(!stranger.status.success() && said(&stranger).contains("`cluster_id` is another-"), "{}", said(&stranger));
+    let wrong_cluster = run(&["--yes-break-this-cluster"]);
+    assert!(
+        !wrong_cluster.status.success() && combined_output(&wrong_cluster).contains("`cluster_id` is another-"),
+        "{}",
+        combined_output(&wrong_cluster)
+    );
     std::fs::write(&cluster, text.replace("commands = {", "other = {")).unwrap();
-    assert!(said(&run(&["--yes-break-this-cluster"])).contains("unknown field `other`"));
+    assert!(combined_output(&run(&["--yes-break-this-cluster"])).contains("unknown field `other`"));
     std::fs::write(&cluster, &text).unwrap();
-    let unable = chaos(&["run", "--scenario", "partition-symmetric", "--cluster", file, "--yes-break-this-cluster"]);
-    assert_eq!(unable.status.code(), Some(2), "{}", said(&unable));
+    let unsupported =
+        run_chaos(&["run", "--scenario", "partition-symmetric", "--cluster", file, "--yes-break-this-cluster"]);
+    assert_eq!(unsupported.status.code(), Some(2), "{}", combined_output(&unsupported));
     assert!(
         test_cluster.coordinators.iter().chain(&test_cluster.nodes).all(|member| is_alive(member.pid().unwrap())),
-        "nobody was touched"
+        "a rejected drill must not stop any member"
     );
 
     let done = run(&["--yes-break-this-cluster", "--report", report.to_str().unwrap()]);
-    assert!(done.status.success(), "{}\n{}", said(&done), test_cluster.log_tails(10));
-    let trial: Value = serde_json::from_str(&std::fs::read_to_string(&report).unwrap()).unwrap();
-    assert_eq!((&trial["world"], &trial["is_passed"]), (&Value::from("drill"), &Value::Bool(true)), "{trial:#}");
-    assert_eq!(trial["figures"]["events_lost"], 0);
+    assert!(done.status.success(), "{}\n{}", combined_output(&done), test_cluster.log_tails(10));
+    let result: Value = serde_json::from_str(&std::fs::read_to_string(&report).unwrap()).unwrap();
+    assert_eq!((&result["world"], &result["is_passed"]), (&Value::from("drill"), &Value::Bool(true)), "{result:#}");
+    assert_eq!(result["figures"]["events_lost"], 0);
     let clients: Vec<NodeClient> = (0..3).map(|i| test_cluster.client(i)).collect();
-    assert!(clients.iter().all(NodeClient::is_ready), "everybody is back");
+    assert!(clients.iter().all(NodeClient::is_ready), "every node must be ready after the drill");
     assert_eq!(test_cluster.run_cli(&["export", "events"]).unwrap().lines().count(), 0, "the drill's users are erased");
 }
 

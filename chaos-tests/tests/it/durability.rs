@@ -1,5 +1,6 @@
 //! Checks that acknowledged writes survive crashes and restarts, and that the remaining nodes keep serving queries.
 
+use crate::support::start_cluster;
 use anyhow::{Context, Result, ensure};
 use docent_chaos::acked_events::AckedEvents;
 use docent_chaos::client::NodeClient;
@@ -16,21 +17,21 @@ fn event(number: u64) -> Value {
 }
 
 /// Sends a batch and records the outcomes. If the request fails, the outcome of all its events is unknown.
-fn send(client: &NodeClient, numbers: std::ops::Range<u64>, ledger: &mut AckedEvents) {
+fn send_events(client: &NodeClient, numbers: std::ops::Range<u64>, acked_events: &mut AckedEvents) {
     let events: Vec<Value> = numbers.clone().map(event).collect();
     let outcomes = client.ingest(&events).unwrap_or_else(|_| vec!["unknown".to_owned(); events.len()]);
-    numbers.zip(outcomes).for_each(|(number, outcome)| ledger.record(&format!("e{number}"), &outcome));
+    numbers.zip(outcomes).for_each(|(number, outcome)| acked_events.record(&format!("e{number}"), &outcome));
 }
 
-fn audit(cluster: &TestCluster, ledger: &AckedEvents) -> Result<()> {
+fn audit(cluster: &TestCluster, acked_events: &AckedEvents) -> Result<()> {
     let exported = cluster.run_cli(&["export", "events"])?;
     let events = exported.lines().map(serde_json::from_str::<Value>).collect::<Result<Vec<_>, _>>()?;
-    let violations = ledger.violations(events.into_iter());
+    let violations = acked_events.violations(events.into_iter());
     ensure!(
         violations.is_empty(),
         "{} of {} acked: {:#?}",
         violations.len(),
-        ledger.acked_count(),
+        acked_events.acked_count(),
         &violations[..violations.len().min(10)]
     );
     Ok(())
@@ -39,12 +40,12 @@ fn audit(cluster: &TestCluster, ledger: &AckedEvents) -> Result<()> {
 /// Kills all six processes with SIGKILL while four writers are sending. Each acknowledged event must be stored exactly
 /// once, both after the restart and after all events have been resent.
 #[test]
-fn kill_nine_of_all_processes_during_an_import_loses_and_doubles_nothing() {
+fn killing_all_processes_during_an_import_loses_and_duplicates_no_event() {
     let mut cluster = TestCluster::start(&TestClusterOptions::default()).unwrap();
     const BATCH: u64 = 50;
     const BATCHES: u64 = 60;
     let next = AtomicU64::new(0);
-    let mut ledger = AckedEvents::default();
+    let mut acked_events = AckedEvents::default();
     let stop = AtomicBool::new(false);
     let clients: Vec<NodeClient> = (0..4).map(|i| cluster.client(i % 3)).collect();
     std::thread::scope(|scope| {
@@ -52,15 +53,15 @@ fn kill_nine_of_all_processes_during_an_import_loses_and_doubles_nothing() {
             .iter()
             .map(|client| {
                 scope.spawn(|| {
-                    let mut ledger = AckedEvents::default();
+                    let mut acked_events = AckedEvents::default();
                     while !stop.load(Ordering::Relaxed) {
                         let batch = next.fetch_add(1, Ordering::Relaxed);
                         if batch >= BATCHES {
                             break;
                         }
-                        send(client, batch * BATCH..(batch + 1) * BATCH, &mut ledger);
+                        send_events(client, batch * BATCH..(batch + 1) * BATCH, &mut acked_events);
                     }
-                    ledger
+                    acked_events
                 })
             })
             .collect();
@@ -69,16 +70,16 @@ fn kill_nine_of_all_processes_during_an_import_loses_and_doubles_nothing() {
         }
         cluster.members().try_for_each(|member| member.kill()).unwrap();
         stop.store(true, Ordering::Relaxed);
-        writers.into_iter().for_each(|writer| ledger.merge(writer.join().unwrap()));
+        writers.into_iter().for_each(|writer| acked_events.merge(writer.join().unwrap()));
     });
-    assert!(ledger.acked_count() > 0, "nothing was acked before the kill: the test proves nothing");
+    assert!(acked_events.acked_count() > 0, "nothing was acked before the kill: the test proves nothing");
     cluster.members().try_for_each(|member| member.start()).unwrap();
     cluster.wait_ready(Duration::from_secs(90)).unwrap();
-    audit(&cluster, &ledger).unwrap();
+    audit(&cluster, &acked_events).unwrap();
     let client = cluster.client(1);
-    (0..BATCHES).for_each(|batch| send(&client, batch * BATCH..(batch + 1) * BATCH, &mut ledger));
-    assert_eq!(ledger.acked_count() as u64, BATCH * BATCHES);
-    audit(&cluster, &ledger).unwrap();
+    (0..BATCHES).for_each(|batch| send_events(&client, batch * BATCH..(batch + 1) * BATCH, &mut acked_events));
+    assert_eq!(acked_events.acked_count() as u64, BATCH * BATCHES);
+    audit(&cluster, &acked_events).unwrap();
 }
 
 /// Kills one of three nodes with SIGKILL under load. Every query through the other two must succeed, no acknowledged
@@ -86,45 +87,45 @@ fn kill_nine_of_all_processes_during_an_import_loses_and_doubles_nothing() {
 #[test]
 fn queries_through_two_nodes_succeed_while_the_third_is_dead() {
     let mut cluster = TestCluster::start(&TestClusterOptions::default()).unwrap();
-    let mut ledger = AckedEvents::default();
-    send(&cluster.client(0), 0..2_000, &mut ledger);
+    let mut acked_events = AckedEvents::default();
+    send_events(&cluster.client(0), 0..2_000, &mut acked_events);
     cluster.run_cli(&["train", "--algorithm", "ials", "--dim", "8", "--epochs", "2", "--force", "--wait"]).unwrap();
     let stop = AtomicBool::new(false);
-    let asked = AtomicU64::new(0);
+    let query_count = AtomicU64::new(0);
     let survivors = [cluster.client(0), cluster.client(1)];
     std::thread::scope(|scope| {
-        let ask = |client: &NodeClient| -> Result<()> {
+        let query_until_stopped = |client: &NodeClient| -> Result<()> {
             let mut user = 0;
             while !stop.load(Ordering::Relaxed) {
                 user = (user + 1) % 97;
                 let response = client.recommend(&format!("u{user}"), 10)?;
                 ensure!(response["items"].as_array().context("no items")?.len() == 10, "{response}");
-                asked.fetch_add(1, Ordering::Relaxed);
+                query_count.fetch_add(1, Ordering::Relaxed);
             }
             Ok(())
         };
-        let queries: Vec<_> = survivors.iter().map(|client| scope.spawn(move || ask(client))).collect();
-        wait_for(&asked, 100);
+        let queries: Vec<_> = survivors.iter().map(|client| scope.spawn(move || query_until_stopped(client))).collect();
+        wait_for_count(&query_count, 100);
         cluster.nodes[2].kill().unwrap();
         // Writes continue during the election. Those that are not acknowledged in time are resent below with the same
         // ids.
-        (40..60).for_each(|batch| send(&survivors[0], batch * 50..(batch + 1) * 50, &mut ledger));
-        wait_for(&asked, asked.load(Ordering::Relaxed) + 200);
+        (40..60).for_each(|batch| send_events(&survivors[0], batch * 50..(batch + 1) * 50, &mut acked_events));
+        wait_for_count(&query_count, query_count.load(Ordering::Relaxed) + 200);
         stop.store(true, Ordering::Relaxed);
         queries.into_iter().for_each(|query| query.join().unwrap().unwrap());
     });
-    (40..60).for_each(|batch| send(&survivors[1], batch * 50..(batch + 1) * 50, &mut ledger));
-    assert_eq!(ledger.acked_count(), 3_000);
+    (40..60).for_each(|batch| send_events(&survivors[1], batch * 50..(batch + 1) * 50, &mut acked_events));
+    assert_eq!(acked_events.acked_count(), 3_000);
     cluster.nodes[2].start().unwrap();
     cluster.wait_ready(Duration::from_secs(90)).unwrap();
-    audit(&cluster, &ledger).unwrap();
+    audit(&cluster, &acked_events).unwrap();
     // The restarted node has caught up, so it returns the same items as the others.
     let responses: Vec<Value> =
         (0..3).map(|i| cluster.client(i).recommend("u5", 10).unwrap()["items"].clone()).collect();
     assert!(responses.iter().all(|response| *response == responses[0]), "{responses:#?}");
 }
 
-fn wait_for(counter: &AtomicU64, value: u64) {
+fn wait_for_count(counter: &AtomicU64, value: u64) {
     while counter.load(Ordering::Relaxed) < value {
         std::thread::sleep(Duration::from_millis(1)); // between looks at the counter
     }
@@ -132,36 +133,34 @@ fn wait_for(counter: &AtomicU64, value: u64) {
 
 /// Every process shuts down gracefully and in time on SIGTERM, and no data is missing after the restart.
 #[test]
-fn a_graceful_stop_ends_with_success_and_loses_nothing() {
-    let mut cluster =
-        TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
-    let mut ledger = AckedEvents::default();
-    send(&cluster.client(0), 0..500, &mut ledger);
+fn a_graceful_shutdown_exits_with_success_and_loses_nothing() {
+    let mut cluster = start_cluster();
+    let mut acked_events = AckedEvents::default();
+    send_events(&cluster.client(0), 0..500, &mut acked_events);
     for member in cluster.nodes.iter_mut().chain(&mut cluster.coordinators) {
         let status = member.terminate().unwrap();
         assert!(status.success(), "{} ended with {status}:\n{}", member.name, member.log_tail(20));
     }
     cluster.members().try_for_each(|member| member.start()).unwrap();
     cluster.wait_ready(Duration::from_secs(90)).unwrap();
-    audit(&cluster, &ledger).unwrap();
+    audit(&cluster, &acked_events).unwrap();
 }
 
 /// Events and queries are still served without a coordinator quorum.
 #[test]
-fn events_and_queries_go_on_without_the_coordinators() {
-    let mut cluster =
-        TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
-    let mut ledger = AckedEvents::default();
-    send(&cluster.client(0), 0..200, &mut ledger);
+fn events_and_queries_are_served_without_the_coordinators() {
+    let mut cluster = start_cluster();
+    let mut acked_events = AckedEvents::default();
+    send_events(&cluster.client(0), 0..200, &mut acked_events);
     cluster.coordinators[0].kill().unwrap();
-    send(&cluster.client(1), 200..400, &mut ledger);
-    assert_eq!(ledger.acked_count(), 400);
+    send_events(&cluster.client(1), 200..400, &mut acked_events);
+    assert_eq!(acked_events.acked_count(), 400);
     (0..3).for_each(|i| drop(cluster.client(i).recommend("u1", 5).unwrap()));
-    audit(&cluster, &ledger).unwrap();
+    audit(&cluster, &acked_events).unwrap();
 }
 
 /// Returns the number of searches that a node has run on its local indexes.
-fn own_searches(client: &NodeClient) -> u64 {
+fn local_search_count(client: &NodeClient) -> u64 {
     client.metric("docent_index_search_seconds_count").unwrap() as u64
 }
 
@@ -169,8 +168,8 @@ fn own_searches(client: &NodeClient) -> u64 {
 #[test]
 fn a_restarted_cluster_answers_with_its_model_from_every_node() {
     let mut cluster = TestCluster::start(&TestClusterOptions::default()).unwrap();
-    let mut ledger = AckedEvents::default();
-    send(&cluster.client(0), 0..3_000, &mut ledger);
+    let mut acked_events = AckedEvents::default();
+    send_events(&cluster.client(0), 0..3_000, &mut acked_events);
     cluster.run_cli(&["train", "--algorithm", "ials", "--dim", "8", "--epochs", "2", "--force", "--wait"]).unwrap();
     let before = cluster.client(0).recommend("u3", 10).unwrap();
     assert_eq!(before["items"][0]["source"], "model");
@@ -178,16 +177,16 @@ fn a_restarted_cluster_answers_with_its_model_from_every_node() {
     for i in 0..3 {
         let client = cluster.client(i);
         let deadline = std::time::Instant::now() + Duration::from_secs(30);
-        while own_searches(&client) == 0 {
+        while local_search_count(&client) == 0 {
             assert!(
                 std::time::Instant::now() < deadline,
-                "node {i} has no index of its own:\n{}",
+                "node {i} does not search its local indexes:\n{}",
                 cluster.log_tails(20)
             );
             client.recommend("u3", 10).unwrap();
         }
         let after = client.recommend("u3", 10).unwrap();
-        assert_eq!(after["items"], before["items"], "node {i} answers otherwise than before the restart");
+        assert_eq!(after["items"], before["items"], "node {i} returns other items than before the restart");
         assert_eq!(after["model"], before["model"]);
     }
 }
@@ -195,26 +194,25 @@ fn a_restarted_cluster_answers_with_its_model_from_every_node() {
 /// A replica that was down during a take-down must not return the item after its restart, however far it lags.
 #[test]
 fn a_node_that_was_dead_during_a_take_down_never_shows_the_item() {
-    let mut cluster =
-        TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
-    let mut ledger = AckedEvents::default();
-    send(&cluster.client(0), 0..3_000, &mut ledger);
+    let mut cluster = start_cluster();
+    let mut acked_events = AckedEvents::default();
+    send_events(&cluster.client(0), 0..3_000, &mut acked_events);
     cluster.run_cli(&["train", "--algorithm", "ials", "--dim", "8", "--epochs", "2", "--force", "--wait"]).unwrap();
-    let victim = docent_chaos::client::item_ids(&cluster.client(0).recommend("u7", 1).unwrap())[0].clone();
+    let item_id = docent_chaos::client::item_ids(&cluster.client(0).recommend("u7", 1).unwrap())[0].clone();
     cluster.nodes[2].kill().unwrap();
     // The kill may break the connection that carries the write, leaving its outcome unknown. A take-down is safe to
     // retry.
     let mut status = 0;
     let mut body = Value::Null;
     for _ in 0..10 {
-        (status, body) = cluster.client(0).post(&format!("/v1/items/{victim}:take-down"), &json!({})).unwrap();
+        (status, body) = cluster.client(0).post(&format!("/v1/items/{item_id}:take-down"), &json!({})).unwrap();
         if status == 200 {
             break;
         }
         assert!([503, 504].contains(&status), "{status}: {body}");
     }
     assert_eq!(status, 200, "{body}");
-    (60..100).for_each(|batch| send(&cluster.client(1), batch * 50..(batch + 1) * 50, &mut ledger));
+    (60..100).for_each(|batch| send_events(&cluster.client(1), batch * 50..(batch + 1) * 50, &mut acked_events));
     cluster.nodes[2].start().unwrap();
     let client = cluster.client(2);
     let mut responses = 0;
@@ -225,8 +223,8 @@ fn a_node_that_was_dead_during_a_take_down_never_shows_the_item() {
             [client.recommend("u7", 50), client.get("/v1/popular?n=1000").map(|(_, body)| body)].into_iter().flatten()
         {
             assert!(
-                !docent_chaos::client::item_ids(&response).contains(&victim),
-                "{victim} is taken down and shown: {response}"
+                !docent_chaos::client::item_ids(&response).contains(&item_id),
+                "{item_id} is taken down and shown: {response}"
             );
             responses += 1;
         }

@@ -1,8 +1,9 @@
 //! Tests traffic splits, the recommendation store, fatigue and outcomes on a cluster.
 
+use crate::support::{must, start_cluster};
 use docent_chaos::client::{NodeClient, item_ids};
 use docent_chaos::docs;
-use docent_chaos::test_cluster::{self, TestCluster, TestClusterOptions};
+use docent_chaos::test_cluster::{self, TestCluster};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::fmt::Debug;
@@ -10,41 +11,34 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 const USERS: usize = 200;
-const PATIENCE: Duration = Duration::from_secs(60);
-
-#[track_caller]
-fn must(reply: anyhow::Result<(u16, Value)>) -> Value {
-    let (status, body) = reply.unwrap();
-    assert_eq!(status, 200, "{body}");
-    body
-}
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Polls `read` until its result satisfies the condition, and returns that result.
 #[track_caller]
-fn until<T: Debug>(read: impl Fn() -> T, is_wanted: impl Fn(&T) -> bool) -> T {
+fn poll_until<T: Debug>(read: impl Fn() -> T, condition: impl Fn(&T) -> bool) -> T {
     let start = Instant::now();
     loop {
         let found = read();
-        if is_wanted(&found) {
+        if condition(&found) {
             return found;
         }
-        assert!(start.elapsed() < PATIENCE, "still {found:?}");
+        assert!(start.elapsed() < WAIT_TIMEOUT, "timed out; the last value was {found:?}");
         std::thread::sleep(Duration::from_millis(100)); // between polls of other processes
     }
 }
 
 /// Waits until every node has caught up with the latest cluster metadata that any node has.
-fn settle(cluster: &TestCluster) {
+fn wait_for_metadata(cluster: &TestCluster) {
     let indexes =
         || [0, 1, 2].map(|node| must(cluster.client(node).get("/v1/cluster"))["metadata_index"].as_u64().unwrap());
     let newest = indexes().into_iter().max().unwrap();
-    until(indexes, |indexes| indexes.iter().all(|index| *index >= newest));
+    poll_until(indexes, |indexes| indexes.iter().all(|index| *index >= newest));
 }
 
 /// Starts a cluster with version 1 live and version 2 staged. Their dimensions differ, so a query vector of one version
 /// cannot be used with the other.
-fn shop() -> TestCluster {
-    let cluster = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
+fn start_shop() -> TestCluster {
+    let cluster = start_cluster();
     let like = |user: usize, k: usize| json!({ "user_id": format!("u{user}"), "item_id": format!("i{}", (user + k * k) % 53), "type": "like" });
     let events = (0..USERS).flat_map(|user| (0..8).map(move |k| like(user, k)));
     cluster.client(0).ingest(&events.collect::<Vec<_>>()).unwrap();
@@ -52,40 +46,40 @@ fn shop() -> TestCluster {
         let command = format!("train --wait --algorithm ials --holdout 0 {flags}");
         cluster.run_cli(&command.split(' ').collect::<Vec<_>>()).unwrap();
     }
-    settle(&cluster);
+    wait_for_metadata(&cluster);
     cluster
 }
 
-fn declare(cluster: &TestCluster, recommendations: Value) {
+fn set_recommendation_store(cluster: &TestCluster, recommendations: Value) {
     let mut schema = must(cluster.client(0).get("/v1/schema"));
     schema["recommendations"] = recommendations;
     must(cluster.client(0).put("/v1/schema", &schema));
-    settle(cluster);
+    wait_for_metadata(cluster);
 }
 
-fn split(cluster: &TestCluster, version: u64, percent: u32) {
+fn set_split(cluster: &TestCluster, version: u64, percent: u32) {
     must(cluster.client(0).put("/v1/split", &json!({ "version": version, "percent": percent })));
-    settle(cluster);
+    wait_for_metadata(cluster);
 }
 
 /// Requests recommendations for every user, and returns the users who were served by version 2.
-fn challengers(client: &NodeClient) -> BTreeSet<String> {
-    let is_challenger = |user: &String| {
+fn users_on_version_2(client: &NodeClient) -> BTreeSet<String> {
+    let is_on_version_2 = |user: &String| {
         let response = client.recommend(user, 5).unwrap();
         assert_eq!(response["items"][0]["source"], "model", "{response}");
         response["model"]["version"] == 2
     };
-    (0..USERS).map(|user| format!("u{user}")).filter(is_challenger).collect()
+    (0..USERS).map(|user| format!("u{user}")).filter(is_on_version_2).collect()
 }
 
 /// Waits until a user has `count` stored recommendations, and returns them.
 #[track_caller]
-fn history(client: &NodeClient, user: &str, count: usize) -> Value {
+fn wait_for_history(client: &NodeClient, user: &str, count: usize) -> Value {
     let read = || client.get(&format!("/v1/users/{user}/recommendations/history")).unwrap().1;
-    until(read, |body| body["recommendations"].as_array().map(Vec::len) == Some(count))["recommendations"].take()
+    poll_until(read, |body| body["recommendations"].as_array().map(Vec::len) == Some(count))["recommendations"].take()
 }
 
-fn react(client: &NodeClient, user: &str, kind: &str, response: &Value, index: usize) {
+fn send_feedback(client: &NodeClient, user: &str, kind: &str, response: &Value, index: usize) {
     let item = &response["items"][index]["id"];
     let id = &response["recommendation_id"];
     let event = json!({ "user_id": user, "item_id": item, "type": kind, "recommendation_id": id });
@@ -94,23 +88,23 @@ fn react(client: &NodeClient, user: &str, kind: &str, response: &Value, index: u
 
 /// Lists are fully randomized, and clicks depend only on position: position p is clicked in proportion to 1 / p.
 #[test]
-fn the_ranker_learns_from_stored_answers_how_much_a_position_counts() {
-    let cluster = shop();
+fn the_ranker_learns_the_position_bias_from_stored_recommendations() {
+    let cluster = start_shop();
     let client = cluster.client(0);
     let like = |user: usize, k: usize| json!({ "user_id": format!("v{user}"), "item_id": format!("i{}", (user + k * k) % 53), "type": "like" });
     client.ingest(&(0..600).flat_map(|user| (0..8).map(move |k| like(user, k))).collect::<Vec<_>>()).unwrap();
-    declare(&cluster, json!({ "keep_days": 1 }));
+    set_recommendation_store(&cluster, json!({ "keep_days": 1 }));
     let mut indexes = (0..6).flat_map(|index| std::iter::repeat_n(index, 60 / (index + 1))).cycle();
     for user in (0..600).map(|user| format!("v{user}")) {
         let response = client.recommend_with(json!({ "user_id": user, "n": 6, "exploration": 1 })).unwrap();
-        react(&client, &user, "like", &response, indexes.next().unwrap());
+        send_feedback(&client, &user, "like", &response, indexes.next().unwrap());
     }
-    (0..600).for_each(|user| drop(history(&client, &format!("v{user}"), 1)));
-    let error_response = json!({ "collect": true, "recommend": true, "train": false });
-    (0..12).for_each(|user| drop(must(client.put(&format!("/v1/users/v{user}/consent"), &error_response))));
+    (0..600).for_each(|user| drop(wait_for_history(&client, &format!("v{user}"), 1)));
+    let opt_out = json!({ "collect": true, "recommend": true, "train": false });
+    (0..12).for_each(|user| drop(must(client.put(&format!("/v1/users/v{user}/consent"), &opt_out))));
 
-    let said = cluster.run_cli(&["train", "--wait", "--force", "--dim", "8"]).unwrap();
-    assert!(said.contains("it read 588 stored answers, position bias"), "{said}");
+    let printed = cluster.run_cli(&["train", "--wait", "--force", "--dim", "8"]).unwrap();
+    assert!(printed.contains("it read 588 stored answers, position bias"), "{printed}");
     let models = must(client.get("/v1/models"));
     let trained = models["models"].as_array().unwrap().iter().find(|model| model["version"] == 3).unwrap();
     let bias = trained["metrics"]["ranker.position_bias"].as_f64().unwrap();
@@ -119,27 +113,27 @@ fn the_ranker_learns_from_stored_answers_how_much_a_position_counts() {
 
 #[test]
 fn a_split_is_sticky_and_each_version_gets_its_own_outcomes() {
-    let cluster = shop();
+    let cluster = start_shop();
     let client = cluster.client(0);
     for (version, percent, status) in [(2, 0, 400), (2, 100, 400), (1, 10, 409), (9, 10, 404)] {
         assert_eq!(client.put("/v1/split", &json!({ "version": version, "percent": percent })).unwrap().0, status);
     }
-    declare(&cluster, json!({ "keep_days": 1 }));
-    split(&cluster, 2, 20);
-    let few = challengers(&client);
-    assert!((12..=72).contains(&few.len()), "{} is five standard deviations from 40", few.len());
-    assert_eq!(challengers(&cluster.client(1)), few);
+    set_recommendation_store(&cluster, json!({ "keep_days": 1 }));
+    set_split(&cluster, 2, 20);
+    let fifth = users_on_version_2(&client);
+    assert!((12..=72).contains(&fifth.len()), "{} is five standard deviations from 40", fifth.len());
+    assert_eq!(users_on_version_2(&cluster.client(1)), fifth);
     cluster.run_cli(&["export", "recommendations"]).unwrap();
 
-    split(&cluster, 2, 50);
-    let half = challengers(&cluster.client(2));
-    assert!(half.is_superset(&few) && half.len() > few.len());
-    let user = few.first().unwrap();
+    set_split(&cluster, 2, 50);
+    let half = users_on_version_2(&cluster.client(2));
+    assert!(half.is_superset(&fifth) && half.len() > fifth.len());
+    let user = fifth.first().unwrap();
     must(client.put("/v1/scenarios/home", &json!({ "n": 4 })));
     must(client.post(&format!("/v1/users/{user}/merge"), &json!({ "from": "alias" })));
     let response = client.recommend_with(json!({ "user_id": "alias", "scenario": "home" })).unwrap();
     for (kind, index) in [("click", 0), ("click", 0), ("purchase", 1), ("dislike", 2)] {
-        react(&client, user, kind, &response, index);
+        send_feedback(&client, user, kind, &response, index);
     }
     let row = |group: &Value| {
         let fields = ["/version", "/scenario", "/impressions", "/clicks/count", "/purchases/count"];
@@ -147,78 +141,81 @@ fn a_split_is_sticky_and_each_version_gets_its_own_outcomes() {
     };
     let rows = || must(client.get("/v1/outcomes"))["groups"].as_array().unwrap().iter().map(row).collect::<Value>();
     let shown = 5 * half.len();
-    let wanted = json!([[1, null, 5 * USERS - shown, 0, 0], [2, null, shown, 0, 0], [2, "home", 4, 2, 1]]);
-    until(rows, |rows| *rows == wanted);
+    let expected = json!([[1, null, 5 * USERS - shown, 0, 0], [2, null, shown, 0, 0], [2, "home", 4, 2, 1]]);
+    poll_until(rows, |rows| *rows == expected);
 
     must(client.post("/v1/models/2:activate", &json!({})));
-    assert_eq!(challengers(&client).len(), USERS);
-    split(&cluster, 1, 50);
-    assert!(challengers(&client).len() < USERS);
+    assert_eq!(users_on_version_2(&client).len(), USERS);
+    set_split(&cluster, 1, 50);
+    assert!(users_on_version_2(&client).len() < USERS);
     must(client.delete("/v1/split"));
-    assert_eq!(challengers(&client).len(), USERS);
+    assert_eq!(users_on_version_2(&client).len(), USERS);
 }
 
-fn ignored_items_step_back(client: &NodeClient) {
+fn check_fatigue(client: &NodeClient) {
     let ranking = item_ids(&client.recommend("u1", 4).unwrap());
     let responses = [(); 2].map(|()| client.recommend("u1", 2).unwrap());
-    history(client, "u1", 3);
+    wait_for_history(client, "u1", 3);
     assert_eq!(item_ids(&client.recommend("u1", 2).unwrap()), ranking[2..]);
     let verdict = || must(client.get(&format!("/v1/explain/u1/{}", ranking[0])))["verdict"].take();
     assert_eq!(verdict(), "fatigued");
     let all = client.recommend_with(json!({ "user_id": "u1", "candidates": ranking })).unwrap();
     assert_eq!(item_ids(&all), [&ranking[2..], &ranking[..2]].concat());
-    react(client, "u1", "click", &responses[0], 0);
+    send_feedback(client, "u1", "click", &responses[0], 0);
     assert_ne!(verdict(), "fatigued");
 }
 
 #[test]
-fn answers_are_stored_with_their_user_until_erased_or_expired() {
-    let mut cluster = shop();
+fn recommendations_are_stored_with_their_user_until_erased_or_expired() {
+    let mut cluster = start_shop();
     let client = cluster.client(0);
     client.recommend("u0", 3).unwrap();
     assert_eq!(client.get("/v1/users/u0/recommendations/history").unwrap().0, 409);
-    declare(&cluster, json!({ "keep_days": 1, "fatigue": 3 }));
+    set_recommendation_store(&cluster, json!({ "keep_days": 1, "fatigue": 3 }));
     must(client.patch("/v1/users/u2", &json!({ "consent": { "collect": false } })));
-    let [_, _, _, first] = ["u2", "stranger", "u3", "u0"].map(|user| client.recommend(user, 3).unwrap());
-    history(&client, "u0", 1);
+    for user in ["u2", "stranger", "u3"] {
+        client.recommend(user, 3).unwrap();
+    }
+    let first = client.recommend("u0", 3).unwrap();
+    wait_for_history(&client, "u0", 1);
     let second = client.recommend_with(json!({ "user_id": "u0", "n": 3, "cursor": first["cursor"] })).unwrap();
-    react(&client, "u0", "click", &second, 1);
-    let stored = history(&cluster.client(1), "u0", 2);
+    send_feedback(&client, "u0", "click", &second, 1);
+    let stored = wait_for_history(&cluster.client(1), "u0", 2);
     let item = &stored[0]["items"][1];
     assert_eq!(
         json!([stored[0]["version"], item["item_id"], item["position"], item["events"][0]["type"]]),
         json!([1, second["items"][1]["id"], 5, "click"])
     );
-    ignored_items_step_back(&client);
+    check_fatigue(&client);
     must(client.put("/v1/items/new", &json!({})));
-    until(|| client.metric(r#"docent_freshness_seconds_count{write="item"}"#).unwrap(), |count| *count > 0.0);
+    poll_until(|| client.metric(r#"docent_freshness_seconds_count{write="item"}"#).unwrap(), |count| *count > 0.0);
 
-    history(&client, "u3", 1);
+    wait_for_history(&client, "u3", 1);
     client.recommend("u3", 3).unwrap();
     must(client.delete("/v1/users/u3"));
-    until(|| client.metric("docent_recommendations_written_total").unwrap(), |written| *written == 9.0);
+    poll_until(|| client.metric("docent_recommendations_written_total").unwrap(), |written| *written == 9.0);
     for (user, status) in [("u2", 200), ("u3", 404), ("stranger", 404)] {
-        history(&client, user, 0);
+        wait_for_history(&client, user, 0);
         assert_eq!(client.get(&format!("/v1/users/{user}")).unwrap().0, status);
     }
     must(client.post("/v1/users/u4/merge", &json!({ "from": "u0" })));
-    assert_eq!(history(&client, "u4", 2)[0]["items"][1]["events"][0]["type"], "click");
+    assert_eq!(wait_for_history(&client, "u4", 2)[0]["items"][1]["events"][0]["type"], "click");
     cluster.run_cli(&["verify"]).unwrap();
 
-    declare(&cluster, Value::Null);
+    set_recommendation_store(&cluster, Value::Null);
     let expired = |node| cluster.client(node).metric("docent_recommendations_expired_total").unwrap();
-    until(|| (0..3).map(expired).sum::<f64>(), |expired| *expired == 7.0);
-    declare(&cluster, json!({ "keep_days": 1 }));
-    history(&client, "u4", 0);
+    poll_until(|| (0..3).map(expired).sum::<f64>(), |expired| *expired == 7.0);
+    set_recommendation_store(&cluster, json!({ "keep_days": 1 }));
+    wait_for_history(&client, "u4", 0);
     client.recommend("u4", 3).unwrap();
-    let stored = history(&client, "u4", 1);
+    let stored = wait_for_history(&client, "u4", 1);
     cluster.kill_all_and_restart().unwrap();
-    assert_eq!(history(&cluster.client(2), "u0", 1), stored);
+    assert_eq!(wait_for_history(&cluster.client(2), "u0", 1), stored);
 }
 
 /// The code blocks of `docs/experiments.md`: each one's name, whether it may be retried because it only reads data
 /// written in the background, and its expected output.
-const GUIDE: &[(&str, bool, &[&str])] = &[
+const GUIDE_STEPS: &[(&str, bool, &[&str])] = &[
     ("shop", false, &["version 1 is live"]),
     ("store", false, &["not stored -> keep_days 30, fatigue 10"]),
     ("click", false, &["accepted"]),
@@ -232,17 +229,17 @@ const GUIDE: &[(&str, bool, &[&str])] = &[
 ];
 
 #[test]
-fn a_shop_runs_an_experiment_by_the_guide() {
+fn the_experiments_guide_works_as_written() {
     let blocks = docs::code_blocks("docs/experiments.md").unwrap();
-    assert!(blocks.iter().map(|block| &block.name).eq(GUIDE.iter().map(|(name, ..)| name)));
-    let cluster = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
+    assert!(blocks.iter().map(|block| &block.name).eq(GUIDE_STEPS.iter().map(|(name, ..)| name)));
+    let cluster = start_cluster();
     let path = format!(
         "{}:{}",
         test_cluster::docent_binary().unwrap().parent().unwrap().display(),
         std::env::var("PATH").unwrap()
     );
     let node = &cluster.addresses()[0];
-    for (block, (name, may_lag, wanted)) in blocks.iter().zip(GUIDE) {
+    for (block, (name, may_lag, expected)) in blocks.iter().zip(GUIDE_STEPS) {
         let run = || {
             let mut shell = Command::new("bash");
             shell.args(["-euo", "pipefail", "-c", &block.text.replace("127.0.0.1:7501", node)]);
@@ -252,8 +249,8 @@ fn a_shop_runs_an_experiment_by_the_guide() {
             assert!(output.status.success(), "{name}: {printed}");
             printed
         };
-        let is_right = |printed: &String| wanted.iter().all(|part| printed.contains(part));
-        let printed = until(run, |printed| is_right(printed) || !may_lag);
-        assert!(is_right(&printed), "{name}: {wanted:?}\n{printed}");
+        let is_expected = |printed: &String| expected.iter().all(|part| printed.contains(part));
+        let printed = poll_until(run, |printed| is_expected(printed) || !may_lag);
+        assert!(is_expected(&printed), "{name}: {expected:?}\n{printed}");
     }
 }

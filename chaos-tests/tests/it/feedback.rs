@@ -1,15 +1,16 @@
 //! Models learn the feedback that users gave: the latest event on an item counts, a dislike is not a like, and the
 //! schema defines both.
 
+use crate::support::start_cluster;
 use docent_chaos::client::NodeClient;
 use docent_chaos::jobs;
-use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
+use docent_chaos::test_cluster::TestCluster;
 use serde_json::{Value, json};
 use std::path::Path;
 use std::time::Duration;
 
 /// A timeout far longer than any of these jobs takes.
-const GUARD: Duration = Duration::from_secs(90);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 
 fn event(user: &str, item: &str, kind: &str, value: Option<f64>, day: u64) -> Value {
     let timestamp = 1_767_225_600_000 + day * 86_400_000;
@@ -21,8 +22,8 @@ fn ids(response: &Value) -> Vec<&str> {
 }
 
 #[test]
-fn disliked_items_are_not_recommended_first_and_a_like_can_be_taken_back() {
-    let cluster = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
+fn dislikes_rank_low_and_the_latest_rating_of_an_item_counts() {
+    let cluster = start_cluster();
     let client = cluster.client(0);
     let mut events = Vec::new();
     for number in 0..8 {
@@ -42,8 +43,8 @@ fn disliked_items_are_not_recommended_first_and_a_like_can_be_taken_back() {
     let train = || drop(cluster.run_cli(&["train", "--dim", "4", "--holdout", "0", "--wait"]).unwrap());
     train();
     let response = client.recommend("d9", 10).unwrap();
-    let place = |id: &str| ids(&response).iter().position(|found| *found == id).unwrap_or(usize::MAX);
-    assert!(place("cake") < place("mud"), "{response}");
+    let rank = |id: &str| ids(&response).iter().position(|found| *found == id).unwrap_or(usize::MAX);
+    assert!(rank("cake") < rank("mud"), "{response}");
     let reasons = |user: &str| {
         let response = client.recommend_with(json!({ "user_id": user, "n": 10, "explain": true })).unwrap();
         response["items"]
@@ -60,11 +61,12 @@ fn disliked_items_are_not_recommended_first_and_a_like_can_be_taken_back() {
     train();
     assert!(!reasons("m1").unwrap_or_default().contains("opera"));
     // After the later event is deleted, the earlier rating counts again.
-    let (_, kept) = client.get("/v1/users/m1/events?n=1").unwrap();
-    let (_, rest) = client.get(&format!("/v1/users/m1/events?after={}", kept["next"].as_str().unwrap())).unwrap();
+    let (_, first_page) = client.get("/v1/users/m1/events?n=1").unwrap();
+    let (_, second_page) =
+        client.get(&format!("/v1/users/m1/events?after={}", first_page["next"].as_str().unwrap())).unwrap();
     let all: Vec<&Value> =
-        kept["events"].as_array().unwrap().iter().chain(rest["events"].as_array().unwrap()).collect();
-    assert_eq!((all.len(), rest["next"].is_null()), (2, true), "{kept} {rest}");
+        first_page["events"].as_array().unwrap().iter().chain(second_page["events"].as_array().unwrap()).collect();
+    assert_eq!((all.len(), second_page["next"].is_null()), (2, true), "{first_page} {second_page}");
     let low = all.iter().find(|event| event["value"] == 1.0).unwrap()["event_id"].as_str().unwrap();
     let path = format!("/v1/users/m1/events/{low}");
     assert_eq!(client.delete(&path).unwrap(), (200, json!({ "events": 1 })));
@@ -75,33 +77,33 @@ fn disliked_items_are_not_recommended_first_and_a_like_can_be_taken_back() {
 }
 
 /// Replaces `from` with `to` in the schema and applies it. Returns the CLI's output for the dry run and the real one.
-fn reschema(cluster: &TestCluster, dir: &Path, from: &str, to: &str) -> String {
+fn edit_schema(cluster: &TestCluster, dir: &Path, from: &str, to: &str) -> String {
     let shown = cluster.run_cli(&["schema", "show"]).unwrap();
     assert!(shown.contains(from), "{shown}");
     let file = dir.join("schema.toml");
     std::fs::write(&file, shown.replace(from, to)).unwrap();
     let file = file.to_str().unwrap();
-    let tried = cluster.run_cli(&["schema", "apply", file, "--dry-run"]).unwrap();
-    assert!(tried.contains("nothing was changed") && !tried.contains("at least"), "{tried}");
-    tried + &cluster.run_cli(&["schema", "apply", file]).unwrap()
+    let dry_run = cluster.run_cli(&["schema", "apply", file, "--dry-run"]).unwrap();
+    assert!(dry_run.contains("nothing was changed") && !dry_run.contains("at least"), "{dry_run}");
+    dry_run + &cluster.run_cli(&["schema", "apply", file]).unwrap()
 }
 
-fn shows(client: &NodeClient, user: &str, item: &str) -> bool {
+fn is_recommended(client: &NodeClient, user: &str, item: &str) -> bool {
     ids(&client.recommend(user, 1_000).unwrap()).contains(&item)
 }
 
 /// Waits until a node recommends the new items to an unknown user. Its item replicas may briefly lag behind an
 /// acknowledged write, and a missing item would be mistaken for a hidden one.
-fn await_items(client: &NodeClient, items: &[&str]) {
+fn wait_for_items(client: &NodeClient, items: &[&str]) {
     let start = std::time::Instant::now();
-    while !items.iter().all(|item| shows(client, "stranger", item)) {
-        assert!(start.elapsed() < GUARD, "{items:?} never came");
+    while !items.iter().all(|item| is_recommended(client, "stranger", item)) {
+        assert!(start.elapsed() < WAIT_TIMEOUT, "{items:?} were never recommended");
     }
 }
 
 #[test]
-fn a_changed_schema_changes_hiding_and_the_next_training_at_once_and_changing_it_back_gives_the_same_model() {
-    let cluster = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
+fn a_schema_change_applies_immediately_and_reverting_it_gives_the_same_model() {
+    let cluster = start_cluster();
     let client = cluster.client(0);
     let dir = tempfile::tempdir().unwrap();
     // Ratings range from 3 to 5 in half stars, so a fifth of them are exactly 3.5.
@@ -118,30 +120,30 @@ fn a_changed_schema_changes_hiding_and_the_next_training_at_once_and_changing_it
     client.ingest(&[event("r", "just so", "rating", Some(3.5), 1)]).unwrap();
     let train = || {
         let job = jobs::start(&client, &json!({ "dim": 8, "epochs": 3, "holdout": 0.1 })).unwrap();
-        let ended = jobs::wait_for_success(&client, job, GUARD).unwrap();
+        let ended = jobs::wait_for_success(&client, job, WAIT_TIMEOUT).unwrap();
         (
             ended["schema_revision"].as_u64().unwrap(),
             jobs::part_hashes(&client, ended["version"].as_u64().unwrap()).unwrap(),
         )
     };
     let (revision, first) = train();
-    assert!(!shows(&client, "r", "just so"));
+    assert!(!is_recommended(&client, "r", "just so"));
 
-    let said = reschema(&cluster, dir.path(), "likes_from = 3.5", "likes_from = 4.0");
-    assert!(said.contains("positive from 3.5") && said.contains("-> positive from 4"), "{said}");
-    assert!(shows(&client, "r", "just so"), "neither a like nor a dislike");
+    let printed = edit_schema(&cluster, dir.path(), "likes_from = 3.5", "likes_from = 4.0");
+    assert!(printed.contains("positive from 3.5") && printed.contains("-> positive from 4"), "{printed}");
+    assert!(is_recommended(&client, "r", "just so"), "neither a like nor a dislike");
     let (next, stricter) = train();
     assert_eq!(next, revision + 1);
-    assert_ne!(stricter, first, "a fifth of the likes is none");
+    assert_ne!(stricter, first, "a fifth of the ratings no longer count as likes");
 
-    reschema(&cluster, dir.path(), "likes_from = 4.0", "likes_from = 3.5");
-    assert!(!shows(&client, "r", "just so"));
-    assert_eq!(train(), (revision + 2, first), "everything is as it was");
+    edit_schema(&cluster, dir.path(), "likes_from = 4.0", "likes_from = 3.5");
+    assert!(!is_recommended(&client, "r", "just so"));
+    assert_eq!(train(), (revision + 2, first), "the original schema must give the original model");
 }
 
 #[test]
-fn a_view_hides_nothing_a_purchase_does_for_a_time_and_a_dislike_for_good() {
-    let cluster = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
+fn a_view_hides_nothing_a_purchase_hides_temporarily_and_a_dislike_permanently() {
+    let cluster = start_cluster();
     let client = cluster.client(0);
     let now = |item: &str, kind: &str| json!({ "user_id": "vo", "item_id": item, "type": kind });
     let long_ago =
@@ -150,15 +152,15 @@ fn a_view_hides_nothing_a_purchase_does_for_a_time_and_a_dislike_for_good() {
     for node in 0..3 {
         let client = cluster.client(node);
         let items = ["shoes", "lamp", "mud", "coffee"];
-        await_items(&client, &items);
-        let shown = items.map(|item| shows(&client, "vo", item));
+        wait_for_items(&client, &items);
+        let shown = items.map(|item| is_recommended(&client, "vo", item));
         assert_eq!(shown, [true, false, false, true], "coffee was bought years ago");
     }
 }
 
 #[test]
-fn a_type_that_nobody_declared_is_told_everywhere_and_is_no_like() {
-    let cluster = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
+fn an_undeclared_event_type_causes_warnings_and_does_not_count_as_a_like() {
+    let cluster = start_cluster();
     let client = cluster.client(0);
     let dir = tempfile::tempdir().unwrap();
     let sniff = |n: u64| event(&format!("s{n}"), "truffle", "sniff", None, n);
@@ -166,39 +168,42 @@ fn a_type_that_nobody_declared_is_told_everywhere_and_is_no_like() {
     assert_eq!((status, &response["results"][1]["outcome"]), (200, &json!("accepted")), "{response}");
     let warnings = response["warnings"].as_array().unwrap();
     assert_eq!((warnings.len(), &warnings[0]["type"], &warnings[0]["events"]), (1, &json!("sniff"), &json!(2)));
-    await_items(&client, &["truffle"]);
-    assert!(shows(&client, "s1", "truffle"), "it hides nothing");
+    wait_for_items(&client, &["truffle"]);
+    assert!(is_recommended(&client, "s1", "truffle"), "an undeclared type must not hide the item");
 
     let file = dir.path().join("events.csv");
     std::fs::write(&file, "user_id,item_id,type\ns3,truffle,sniff\ns4,truffle,sniff\ns5,truffle,view\n").unwrap();
     let imported = cluster.run_cli(&["--output", "json", "import", "csv", file.to_str().unwrap()]).unwrap();
-    let remarks = serde_json::from_str::<Value>(&imported).unwrap()["sources"][0]["warnings"].to_string();
-    assert!(remarks.contains("sniff") && remarks.contains("is not declared") && remarks.contains(":2"), "{imported}");
+    let warnings = serde_json::from_str::<Value>(&imported).unwrap()["sources"][0]["warnings"].to_string();
+    assert!(
+        warnings.contains("sniff") && warnings.contains("is not declared") && warnings.contains(":2"),
+        "{imported}"
+    );
 
     let start = std::time::Instant::now();
-    let told = || cluster.run_cli(&["status"]).unwrap();
-    while !(told().contains("\"sniff\"") && told().contains("docent schema apply")) {
-        assert!(start.elapsed() < GUARD, "{}", told());
+    let status = || cluster.run_cli(&["status"]).unwrap();
+    while !(status().contains("\"sniff\"") && status().contains("docent schema apply")) {
+        assert!(start.elapsed() < WAIT_TIMEOUT, "{}", status());
     }
-    let refused = jobs::start(&client, &json!({ "dim": 4, "holdout": 0.0 }))
-        .and_then(|job| jobs::wait_for_success(&client, job, GUARD));
-    let users = |job: &Value| {
+    let job = jobs::start(&client, &json!({ "dim": 4, "holdout": 0.0 }))
+        .and_then(|job| jobs::wait_for_success(&client, job, WAIT_TIMEOUT));
+    let trained_users = |job: &Value| {
         let (_, listed) = client.get("/v1/models").unwrap();
         let models = listed["models"].as_array().unwrap().clone();
         models.into_iter().find(|model| model["version"] == job["version"]).unwrap()["metrics"]["users"].clone()
     };
-    assert_eq!(users(&refused.unwrap()), json!(1.0), "the one who viewed");
-    reschema(&cluster, dir.path(), "[types]\n", "[types]\nsniff = { meaning = \"positive\", hides = \"always\" }\n");
-    assert!(!shows(&client, "s1", "truffle"));
-    while told().contains("sniff") {
-        assert!(start.elapsed() < GUARD, "{}", told());
+    assert_eq!(trained_users(&job.unwrap()), json!(1.0), "only the user with a view is trained on");
+    edit_schema(&cluster, dir.path(), "[types]\n", "[types]\nsniff = { meaning = \"positive\", hides = \"always\" }\n");
+    assert!(!is_recommended(&client, "s1", "truffle"));
+    while status().contains("sniff") {
+        assert!(start.elapsed() < WAIT_TIMEOUT, "{}", status());
     }
 }
 
 /// There are two taste groups, and one user who likes items of both.
 #[test]
-fn what_is_like_something_disliked_is_shown_less() {
-    let cluster = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
+fn items_similar_to_a_disliked_one_rank_lower() {
+    let cluster = start_cluster();
     let client = cluster.client(0);
     let mut events = Vec::new();
     for (taste, fans) in [("jazz", 0..30), ("metal", 30..60)] {
@@ -212,28 +217,28 @@ fn what_is_like_something_disliked_is_shown_less() {
     client.ingest(&events).unwrap();
     for algorithm in ["ials", "graph", "blend", "hybrid"] {
         cluster.run_cli(&["train", "--algorithm", algorithm, "--wait", "--force"]).unwrap();
-        let shown = |taste: &str| {
+        let rank_weight = |taste: &str| {
             let response = client.recommend("both", 6).unwrap();
             ids(&response)
                 .iter()
                 .enumerate()
                 .filter(|(_, id)| id.starts_with(taste))
-                .map(|(place, _)| 6 - place)
+                .map(|(rank, _)| 6 - rank)
                 .sum::<usize>()
         };
-        let before = shown("metal");
-        let id = json!({ "event_id": "no", "user_id": "both", "item_id": "metal7", "type": "dislike" });
-        client.ingest(&[id]).unwrap();
-        let after = shown("metal");
+        let before = rank_weight("metal");
+        let dislike = json!({ "event_id": "no", "user_id": "both", "item_id": "metal7", "type": "dislike" });
+        client.ingest(&[dislike]).unwrap();
+        let after = rank_weight("metal");
         assert!(after < before, "{algorithm}: {before} and then {after}");
         assert_eq!(client.delete("/v1/users/both/events/no").unwrap().0, 200);
-        assert_eq!(shown("metal"), before, "{algorithm}: taken back");
+        assert_eq!(rank_weight("metal"), before, "{algorithm}: deleting the dislike must undo its effect");
     }
 }
 
 #[test]
-fn a_visitor_who_logs_in_brings_the_history_along_once() {
-    let cluster = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
+fn merging_a_visitor_into_an_account_moves_the_history_exactly_once() {
+    let cluster = start_cluster();
     let client = cluster.client(0);
     let like =
         |id: &str, user: &str, item: &str| json!({ "event_id": id, "user_id": user, "item_id": item, "type": "like" });
@@ -243,14 +248,18 @@ fn a_visitor_who_logs_in_brings_the_history_along_once() {
     let merge =
         |from: &str, into: &str| client.post(&format!("/v1/users/{into}/merge"), &json!({ "from": from })).unwrap();
     assert_eq!(merge("visitor", "anna"), (200, json!({ "events": 2, "not_collected": 0 })));
-    assert_eq!(merge("visitor", "anna"), (200, json!({ "events": 0, "not_collected": 0 })), "once");
+    assert_eq!(
+        merge("visitor", "anna"),
+        (200, json!({ "events": 0, "not_collected": 0 })),
+        "a repeated merge moves nothing"
+    );
     let user = |id: &str| client.get(&format!("/v1/users/{id}")).unwrap().1;
     assert_eq!((&user("anna")["events"], &user("anna")["blocks"]), (&json!(3), &json!(["mirror"])));
     assert_eq!((&user("visitor")["events"], &user("visitor")["merged_into"]), (&json!(0), &json!("anna")));
     assert_eq!(
         user("visitor/blocks"),
         json!({ "item_ids": ["mirror"] }),
-        "questions under the old name have the person's answers"
+        "reads under the alias must return the account's data"
     );
     assert_eq!(user("visitor/events"), user("anna/events"));
 
@@ -288,7 +297,7 @@ fn a_visitor_who_logs_in_brings_the_history_along_once() {
 
 #[test]
 fn attributes_hold_what_the_schema_declares_and_json_writes_them_as_it_likes() {
-    let cluster = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
+    let cluster = start_cluster();
     let client = cluster.client(0);
     let attributes = json!({ "price": 9.5, "new": true, "colours": ["red", "blue"], "where": [52.5, 13.4] });
     assert_eq!(client.put("/v1/items/lamp", &json!({ "attributes": attributes })).unwrap().0, 200);
@@ -301,8 +310,8 @@ fn attributes_hold_what_the_schema_declares_and_json_writes_them_as_it_likes() {
     let schema = cluster.run_cli(&["schema", "show"]).unwrap();
     std::fs::write(path("schema.toml"), schema.replace("[item_attributes]", "[item_attributes]\nprice = \"number\""))
         .unwrap();
-    let told = cluster.run_cli(&["schema", "apply", &path("schema.toml")]).unwrap();
-    assert!(told.contains("item attribute price: new, number"), "{told}");
+    let printed = cluster.run_cli(&["schema", "apply", &path("schema.toml")]).unwrap();
+    assert!(printed.contains("item attribute price: new, number"), "{printed}");
     let other = cluster.client(2);
     for (status, price) in [(200, json!(12)), (200, json!("13.5")), (400, json!("N/A")), (400, json!([1, 2]))] {
         let (answered, body) = other.patch("/v1/items/lamp", &json!({ "attributes": { "price": price } })).unwrap();

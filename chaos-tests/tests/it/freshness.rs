@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 /// Uses five nodes, so that the node that takes a write and the node that is queried rarely host the same replicas.
 #[test]
-fn what_one_node_acked_holds_in_the_next_answer_of_every_other() {
+fn a_write_acknowledged_by_one_node_applies_to_the_next_response_of_every_other() {
     let cluster =
         TestCluster::start(&TestClusterOptions { nodes: 5, coordinators: 1, ..TestClusterOptions::default() }).unwrap();
     cluster
@@ -16,23 +16,23 @@ fn what_one_node_acked_holds_in_the_next_answer_of_every_other() {
         .unwrap();
     cluster.run_cli(&["train", "--algorithm", "ials", "--dim", "16", "--epochs", "3", "--force", "--wait"]).unwrap();
     let clients: Vec<NodeClient> = (0..5).map(|i| cluster.client(i)).collect();
-    hide_all(&clients[0]);
-    let users = users(&cluster, &clients[0]);
+    make_every_event_hide(&clients[0]);
+    let users = exported_users(&cluster, &clients[0]);
     for (i, user) in users.iter().take(10).enumerate() {
         let writer = &clients[i % 5];
         let reader = &clients[(i + 1 + i % 3) % 5];
-        a_click_counts(writer, reader, user, i);
-        a_block_holds(writer, &clients, user);
+        check_like(writer, reader, user, i);
+        check_block(writer, &clients, user);
     }
-    a_new_item_is_found(&clients, &users[20]);
-    a_take_down_holds(&clients, &users[21]);
-    an_opt_out_holds(&clients, &users[22]);
-    an_erased_user_is_unknown(&clients, &users[23]);
+    check_new_item(&clients, &users[20]);
+    check_take_down(&clients, &users[21]);
+    check_opt_out(&clients, &users[22]);
+    check_erasure(&clients, &users[23]);
 }
 
 /// Makes every event type hide its item, even a view. Any recommended item is then new to its user, so liking it moves
 /// the vector.
-fn hide_all(client: &NodeClient) {
+fn make_every_event_hide(client: &NodeClient) {
     let (_, mut schema) = client.get("/v1/schema").unwrap();
     schema["types"].as_object_mut().unwrap().values_mut().for_each(|declared| declared["hides"] = json!("always"));
     let (status, body) = client.put("/v1/schema", &schema).unwrap();
@@ -41,7 +41,7 @@ fn hide_all(client: &NodeClient) {
 
 /// Returns all users that the model knows. It also checks that the export, which searches for many users in one batch,
 /// gives each user the same items as a single query.
-fn users(cluster: &TestCluster, client: &NodeClient) -> Vec<String> {
+fn exported_users(cluster: &TestCluster, client: &NodeClient) -> Vec<String> {
     let exported = cluster.run_cli(&["export", "recommendations", "-n", "3"]).unwrap();
     let lists: Vec<Vec<&str>> = exported.lines().map(|line| line.split(['\t', ' ']).collect()).collect();
     for list in &lists {
@@ -50,17 +50,17 @@ fn users(cluster: &TestCluster, client: &NodeClient) -> Vec<String> {
     lists.iter().map(|list| list[0].to_owned()).collect()
 }
 
-fn a_click_counts(writer: &NodeClient, reader: &NodeClient, user: &str, i: usize) {
+fn check_like(writer: &NodeClient, reader: &NodeClient, user: &str, i: usize) {
     let before = reader.recommend(user, 10).unwrap();
-    let clicked = item_ids(&before)[0].clone();
-    let event = json!({ "event_id": format!("click-{i}"), "user_id": user, "item_id": clicked, "type": "like" });
+    let liked = item_ids(&before)[0].clone();
+    let event = json!({ "event_id": format!("click-{i}"), "user_id": user, "item_id": liked, "type": "like" });
     assert_eq!(writer.ingest(&[event]).unwrap(), ["accepted"]);
     let after = reader.recommend(user, 10).unwrap();
-    assert!(!item_ids(&after).contains(&clicked), "{clicked} is liked and is shown again");
+    assert!(!item_ids(&after).contains(&liked), "{liked} is liked and is shown again");
     assert_ne!(before["items"][1]["score"], after["items"][0]["score"], "the user's vector did not move");
 }
 
-fn a_block_holds(writer: &NodeClient, readers: &[NodeClient], user: &str) {
+fn check_block(writer: &NodeClient, readers: &[NodeClient], user: &str) {
     let blocked = item_ids(&readers[0].recommend(user, 5).unwrap())[0].clone();
     let (status, body) = writer.put(&format!("/v1/users/{user}/blocks"), &json!({ "item_ids": [blocked] })).unwrap();
     assert_eq!(status, 200, "{body}");
@@ -70,7 +70,7 @@ fn a_block_holds(writer: &NodeClient, readers: &[NodeClient], user: &str) {
 }
 
 /// Asserts that a new item of a known category is soon recommended by the model, and not only as a popular item.
-fn a_new_item_is_found(clients: &[NodeClient], user: &str) {
+fn check_new_item(clients: &[NodeClient], user: &str) {
     let top = clients[0].recommend(user, 1).unwrap();
     let categories = top["items"][0]["item"]["categories"].clone();
     let (status, body) =
@@ -91,20 +91,23 @@ fn a_new_item_is_found(clients: &[NodeClient], user: &str) {
     println!("the new item was found through all five nodes {} ms after its ack", start.elapsed().as_millis());
 }
 
-fn a_take_down_holds(clients: &[NodeClient], user: &str) {
-    let shown = item_ids(&clients[1].recommend(user, 5).unwrap())[0].clone();
-    let (status, body) = clients[2].post(&format!("/v1/items/{shown}:take-down"), &json!({})).unwrap();
+fn check_take_down(clients: &[NodeClient], user: &str) {
+    let item_id = item_ids(&clients[1].recommend(user, 5).unwrap())[0].clone();
+    let (status, body) = clients[2].post(&format!("/v1/items/{item_id}:take-down"), &json!({})).unwrap();
     assert_eq!(status, 200, "{body}");
     for client in clients {
-        assert!(!item_ids(&client.recommend(user, 100).unwrap()).contains(&shown), "{shown} is taken down and shown");
         assert!(
-            !item_ids(&client.get("/v1/popular?n=1000").unwrap().1).contains(&shown),
-            "{shown} is taken down and popular"
+            !item_ids(&client.recommend(user, 100).unwrap()).contains(&item_id),
+            "{item_id} is taken down and shown"
+        );
+        assert!(
+            !item_ids(&client.get("/v1/popular?n=1000").unwrap().1).contains(&item_id),
+            "{item_id} is taken down and popular"
         );
     }
 }
 
-fn an_opt_out_holds(clients: &[NodeClient], user: &str) {
+fn check_opt_out(clients: &[NodeClient], user: &str) {
     let consent = json!({ "collect": false, "recommend": false, "train": false });
     let (status, body) = clients[3].put(&format!("/v1/users/{user}/consent"), &consent).unwrap();
     assert_eq!(status, 200, "{body}");
@@ -115,14 +118,14 @@ fn an_opt_out_holds(clients: &[NodeClient], user: &str) {
         };
         assert!(
             response["items"].as_array().unwrap().iter().all(is_popular),
-            "a personal answer after the opt-out: {response}"
+            "a personalized response after the opt-out: {response}"
         );
     }
     let event = json!({ "event_id": "late", "user_id": user, "item_id": "brand-new", "type": "click" });
     assert_eq!(clients[4].ingest(&[event]).unwrap(), ["not_collected"]);
 }
 
-fn an_erased_user_is_unknown(clients: &[NodeClient], user: &str) {
+fn check_erasure(clients: &[NodeClient], user: &str) {
     assert_eq!(clients[0].delete(&format!("/v1/users/{user}")).unwrap().0, 200);
     for client in clients {
         assert_eq!(client.get(&format!("/v1/users/{user}")).unwrap().0, 404);

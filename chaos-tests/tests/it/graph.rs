@@ -1,10 +1,11 @@
 //! Tests the graph filter on a cluster: its scores match the documented formula, and it reacts to new events and
 //! take-downs.
 
-use crate::sharding::{answered, part_hashes};
+use crate::sharding::{part_hashes, scored_items};
+use crate::support::start_cluster;
 use anyhow::{Context, Result, ensure};
 use docent_chaos::client::{NodeClient, item_ids};
-use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
+use docent_chaos::test_cluster::TestCluster;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,14 +21,14 @@ impl ReferenceHistories {
     /// Computes the documented score of each neighbour of a liked item: the sum of its weights from liked items, minus
     /// a quarter of its weights from disliked items. Only positive scores are returned.
     pub(crate) fn scores<'a>(&self, weights: &BTreeMap<&'a str, BTreeMap<&'a str, f64>>) -> BTreeMap<&'a str, f64> {
-        let of = |items: &BTreeSet<String>| {
+        let neighbour_sums = |items: &BTreeSet<String>| {
             let mut sums: BTreeMap<&str, f64> = BTreeMap::new();
             let reached = items.iter().filter_map(|item| weights.get(item.as_str())).flatten();
             reached.for_each(|(item, weight)| *sums.entry(item).or_default() += weight);
             sums
         };
-        let mut liked = of(&self.positives);
-        let disliked = of(&self.dislikes);
+        let mut liked = neighbour_sums(&self.positives);
+        let disliked = neighbour_sums(&self.dislikes);
         liked.iter_mut().for_each(|(item, score)| *score -= disliked.get(item).unwrap_or(&0.0) / 4.0);
         liked.retain(|_, score| *score > 0.0);
         liked
@@ -37,7 +38,7 @@ impl ReferenceHistories {
 pub(crate) fn histories(cluster: &TestCluster) -> Result<BTreeMap<String, ReferenceHistories>> {
     let mut histories: BTreeMap<String, ReferenceHistories> = BTreeMap::new();
     // The timestamps of the latest like and the latest dislike for each user and item.
-    let mut said: BTreeMap<(String, String), [i64; 2]> = BTreeMap::new();
+    let mut latest: BTreeMap<(String, String), [i64; 2]> = BTreeMap::new();
     for line in cluster.run_cli(&["export", "events"])?.lines() {
         let event: Value = serde_json::from_str(line)?;
         let text = |key: &str| event[key].as_str().unwrap_or_default().to_owned();
@@ -47,13 +48,18 @@ pub(crate) fn histories(cluster: &TestCluster) -> Result<BTreeMap<String, Refere
             history.seen.insert(text("item_id"));
         }
         // In the default schema a rating below 3.5 is a dislike, and every other generated event is a like.
-        let is_no = event["type"] == "rating" && event["value"].as_f64().is_some_and(|value| value < 3.5);
-        let newest = said.entry((text("user_id"), text("item_id"))).or_insert([-1; 2]);
-        newest[usize::from(is_no)] = newest[usize::from(is_no)].max(event["timestamp"].as_i64().unwrap_or_default());
+        let is_dislike = event["type"] == "rating" && event["value"].as_f64().is_some_and(|value| value < 3.5);
+        let newest = latest.entry((text("user_id"), text("item_id"))).or_insert([-1; 2]);
+        newest[usize::from(is_dislike)] =
+            newest[usize::from(is_dislike)].max(event["timestamp"].as_i64().unwrap_or_default());
     }
-    for ((user, item), [yes, no]) in said {
+    for ((user, item), [liked_at, disliked_at]) in latest {
         let history = histories.entry(user).or_default();
-        if yes > no { &mut history.positives } else { &mut history.dislikes }.insert(item);
+        if liked_at > disliked_at {
+            history.positives.insert(item);
+        } else {
+            history.dislikes.insert(item);
+        }
     }
     Ok(histories)
 }
@@ -124,8 +130,8 @@ pub(crate) fn weights(
         let unit = count.powf(-a) * idf.powf(idf_power);
         for i in items {
             *units.entry(i).or_default() += unit;
-            let of = sums.entry(i).or_default();
-            items.iter().filter(|j| *j != i).for_each(|j| *of.entry(j).or_default() += unit);
+            let row = sums.entry(i).or_default();
+            items.iter().filter(|j| *j != i).for_each(|j| *row.entry(j).or_default() += unit);
         }
     }
     let mean = degrees.values().sum::<f64>() / catalog;
@@ -134,16 +140,16 @@ pub(crate) fn weights(
         GraphNormalization::Weights => units[item],
         GraphNormalization::Length(share) => 1.0 - share + share * degrees[item] / mean,
     };
-    for (i, of) in &mut sums {
-        for (j, sum) in of.iter_mut() {
+    for (i, row) in &mut sums {
+        for (j, sum) in row.iter_mut() {
             *sum = (*sum * norm_of(i).powf(-b) * norm_of(j).powf(-c)).powf(power);
         }
-        let of_source: f64 = of.values().sum();
-        of.values_mut().for_each(|weight| *weight *= of_source.powf(-e));
+        let source_mass: f64 = row.values().sum();
+        row.values_mut().for_each(|weight| *weight *= source_mass.powf(-e));
     }
-    let mut of_targets: BTreeMap<&str, f64> = BTreeMap::new();
-    sums.values().flatten().for_each(|(j, weight)| *of_targets.entry(j).or_default() += weight);
-    sums.values_mut().flatten().for_each(|(j, weight)| *weight *= of_targets[j].powf(-f));
+    let mut target_masses: BTreeMap<&str, f64> = BTreeMap::new();
+    sums.values().flatten().for_each(|(j, weight)| *target_masses.entry(j).or_default() += weight);
+    sums.values_mut().flatten().for_each(|(j, weight)| *weight *= target_masses[j].powf(-f));
     sums
 }
 
@@ -175,7 +181,7 @@ fn compare(cluster: &TestCluster, formula: GraphFormula) -> Result<()> {
             scores.iter().filter(|(item, _)| !history.seen.contains(**item)).map(|(_, score)| *score).collect();
         expected.sort_by(|a, b| b.total_cmp(a));
         let response = clients[i % clients.len()].recommend(user, 20)?;
-        let found: Vec<(String, f32)> = answered(&response)
+        let found: Vec<(String, f32)> = scored_items(&response)
             .into_iter()
             .zip(response["items"].as_array().into_iter().flatten())
             .filter(|(_, item)| item["source"] == "model")
@@ -183,10 +189,11 @@ fn compare(cluster: &TestCluster, formula: GraphFormula) -> Result<()> {
             .collect();
         ensure!(found.len() == expected.len().min(20), "user {user}: {} items, {} scores", found.len(), expected.len());
         for ((item, score), at_this_rank) in found.iter().zip(&expected) {
-            let of_formula = scores.get(item.as_str()).with_context(|| format!("user {user}: {item} has no score"))?;
+            let formula_score =
+                scores.get(item.as_str()).with_context(|| format!("user {user}: {item} has no score"))?;
             ensure!(!history.seen.contains(item), "user {user} has seen {item}");
             // Items with nearly equal scores may swap positions.
-            for expected in [of_formula, at_this_rank] {
+            for expected in [formula_score, at_this_rank] {
                 let differs = (f64::from(*score) - expected).abs() > 1e-5 * expected;
                 ensure!(!differs, "user {user}, item {item}: {score}, the formula says {expected}");
             }
@@ -202,16 +209,16 @@ pub(crate) fn source(response: &Value, at: usize) -> &str {
 }
 
 #[test]
-fn a_graph_filter_follows_clicks_and_take_downs_explains_itself_and_gives_way_to_other_families() {
-    let cluster = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
+fn a_graph_filter_reacts_to_likes_and_take_downs_gives_reasons_and_can_be_replaced() {
+    let cluster = start_cluster();
     cluster
         .run_cli(&["import", "generated", "--users", "600", "--items", "300", "--events", "12000", "--seed", "5"])
         .unwrap();
     cluster.run_cli(&["train", "--algorithm", "graph", "--split", "random", "--force", "--wait"]).unwrap();
-    let shown: Value = serde_json::from_str(&cluster.run_cli(&["--output", "json", "evaluate", "1"]).unwrap()).unwrap();
-    let measured = shown["metrics"]["recall@20"].as_f64().unwrap();
-    assert!(measured > 0.1, "of 300 items of six kinds twenty by chance are 0.07: {shown}");
-    assert_eq!((&shown["settings"]["split"], &shown["settings"]["dim"]), (&json!("random"), &Value::Null));
+    let model: Value = serde_json::from_str(&cluster.run_cli(&["--output", "json", "evaluate", "1"]).unwrap()).unwrap();
+    let recall = model["metrics"]["recall@20"].as_f64().unwrap();
+    assert!(recall > 0.1, "a random top 20 of 300 items would have a recall of 0.07: {model}");
+    assert_eq!((&model["settings"]["split"], &model["settings"]["dim"]), (&json!("random"), &Value::Null));
 
     // A new user gets popular items until their first like, which takes effect immediately, also on another node.
     let clients: Vec<NodeClient> = (0..3).map(|i| cluster.client(i)).collect();
@@ -219,16 +226,20 @@ fn a_graph_filter_follows_clicks_and_take_downs_explains_itself_and_gives_way_to
     let clicked = item_ids(&clients[0].get("/v1/popular?n=1").unwrap().1).remove(0);
     let event = json!({ "event_id": "e", "user_id": "newcomer", "item_id": clicked, "type": "like" });
     clients[0].ingest(&[event]).unwrap();
-    let asked = json!({ "user_id": "newcomer", "n": 5, "explain": true });
-    let response = clients[1].recommend_with(asked).unwrap();
+    let request = json!({ "user_id": "newcomer", "n": 5, "explain": true });
+    let response = clients[1].recommend_with(request).unwrap();
     assert_eq!(source(&response, 0), "model", "{response}");
     let reasons = response["items"][0]["reasons"].as_array().unwrap();
     assert_eq!((reasons.len(), &reasons[0]["item_id"]), (1, &json!(clicked)), "{response}");
     let score = response["items"][0]["score"].as_f64();
     let share = reasons[0]["contribution"].as_f64();
-    assert_eq!(score, share, "one item of history makes the whole score");
+    assert_eq!(score, share, "the only item in the history must contribute the whole score");
     let similar = clients[2].get(&format!("/v1/items/{clicked}/similar?n=5")).unwrap().1;
-    assert_eq!(answered(&similar), answered(&response), "a history of one is what is similar to it");
+    assert_eq!(
+        scored_items(&similar),
+        scored_items(&response),
+        "a history of one item must give that item's similar items"
+    );
 
     // Once a take-down is acknowledged, no node may return the item.
     let best = item_ids(&response).remove(0);
@@ -241,8 +252,8 @@ fn a_graph_filter_follows_clicks_and_take_downs_explains_itself_and_gives_way_to
     let (status, body) = clients[0].post(&format!("/v1/items/{best}:restore"), &json!({})).unwrap();
     assert_eq!(status, 200, "{body}");
 
-    let refused = clients[0].post("/v1/jobs", &json!({ "algorithm": "graph", "dim": 8 })).unwrap();
-    assert_eq!((refused.0, &refused.1["error"]["field"]), (400, &json!("dim")), "{}", refused.1);
+    let (status, body) = clients[0].post("/v1/jobs", &json!({ "algorithm": "graph", "dim": 8 })).unwrap();
+    assert_eq!((status, &body["error"]["field"]), (400, &json!("dim")), "{body}");
     let refused = cluster.run_cli(&["export", "vectors", "--keyspace", "users"]).unwrap_err().to_string();
     assert!(refused.contains("ranks by more than vectors"), "{refused}");
 

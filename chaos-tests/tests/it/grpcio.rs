@@ -21,7 +21,7 @@ const LOAD: TrafficSpec = TrafficSpec {
     item_count: 400,
 };
 
-fn block(name: &str) -> String {
+fn guide_block(name: &str) -> String {
     docs::code_block("docs/clients.md", name).unwrap()
 }
 
@@ -33,9 +33,9 @@ struct PythonClientProcess {
 
 impl PythonClientProcess {
     fn start(cluster: &TestCluster, packages: &Path) -> PythonClientProcess {
-        assert!(!block("python").contains("retryPolicy"), "retries would hide errors");
-        std::fs::write(cluster.dir().join("example.py"), block("python")).unwrap();
-        let script = block("python-stubs") + r#"exec python3 "$DOCENT/chaos-tests/clients/steady.py""#;
+        assert!(!guide_block("python").contains("retryPolicy"), "retries would hide errors");
+        std::fs::write(cluster.dir().join("example.py"), guide_block("python")).unwrap();
+        let script = guide_block("python-stubs") + r#"exec python3 "$DOCENT/chaos-tests/clients/steady.py""#;
         let mut child = Command::new("bash")
             .args(["-ec", &script])
             .current_dir(cluster.dir())
@@ -52,7 +52,7 @@ impl PythonClientProcess {
         PythonClientProcess { lines: BufReader::new(child.stdout.take().unwrap()).lines(), child }
     }
 
-    fn ask(&mut self, command: &str) -> Value {
+    fn execute(&mut self, command: &str) -> Value {
         writeln!(self.child.stdin.as_ref().unwrap(), "{command}").unwrap();
         serde_json::from_str(&self.lines.next().expect("the client has ended").unwrap()).unwrap()
     }
@@ -60,26 +60,28 @@ impl PythonClientProcess {
     fn send_until(&mut self, goal: &str, mut is_reached: impl FnMut(&mut PythonClientProcess) -> bool) {
         let mut rounds = 0..120;
         while !is_reached(self) {
-            assert!(rounds.next().is_some(), "waited in vain for {goal}");
-            self.ask("send 50");
+            assert!(rounds.next().is_some(), "timed out waiting for {goal}");
+            self.execute("send 50");
         }
     }
 
     /// Waits until the channel uses all nodes.
-    fn spread(&mut self, cluster: &mut TestCluster) {
+    fn wait_until_balanced(&mut self, cluster: &mut TestCluster) {
         cluster.wait_ready(Duration::from_secs(60)).unwrap();
-        self.send_until("queries on every node", |_| (0..3).all(|node| answered(cluster, node) >= 30.0));
+        self.send_until("queries on every node", |_| (0..3).all(|node| served_queries(cluster, node) >= 30.0));
     }
 }
 
 impl Drop for PythonClientProcess {
     fn drop(&mut self) {
-        let _ended = (self.child.kill(), self.child.wait());
+        // The process may already have exited.
+        let _ignored = self.child.kill();
+        let _ignored = self.child.wait();
     }
 }
 
 /// Returns the number of queries that a node has served since it started.
-fn answered(cluster: &TestCluster, node: usize) -> f64 {
+fn served_queries(cluster: &TestCluster, node: usize) -> f64 {
     cluster.client(node).metric(r#"docent_requests_total{method="recommend",code="ok"}"#).unwrap()
 }
 
@@ -88,50 +90,51 @@ fn a_stock_client_sees_no_error_in_a_rolling_restart_and_loses_only_calls_in_fli
     let packages = docs::workspace_root().join("target/grpcio");
     assert!(Command::new(docs::workspace_root().join(".ci/grpcio")).arg(&packages).status().unwrap().success());
     let mut cluster =
-        TestCluster::start(&TestClusterOptions { node_settings: block("cors"), ..TestClusterOptions::default() })
+        TestCluster::start(&TestClusterOptions { node_settings: guide_block("cors"), ..TestClusterOptions::default() })
             .unwrap();
     TrafficGenerator::new("seed", &GatewayPool::new(&cluster.addresses()), LOAD)
         .seed_histories(&cluster.client(0), 8)
         .unwrap();
     cluster.run_cli(&["train", "--dim", "8", "--epochs", "2", "--holdout", "0", "--wait"]).unwrap();
     let mut python = PythonClientProcess::start(&cluster, &packages);
-    python.spread(&mut cluster);
+    python.wait_until_balanced(&mut cluster);
 
     for node in 0..3 {
         assert!(cluster.nodes[node].terminate().unwrap().success(), "{}", cluster.log_tails(20));
-        python.ask("send 50");
+        python.execute("send 50");
         cluster.nodes[node].start().unwrap();
-        python.spread(&mut cluster);
-        assert_eq!(python.ask("settle"), json!([]), "restart of node {node}");
+        python.wait_until_balanced(&mut cluster);
+        assert_eq!(python.execute("settle"), json!([]), "restart of node {node}");
     }
-    println!("rolling restart: {} queries, no error", python.ask("send 0"));
+    println!("rolling restart: {} queries, no error", python.execute("send 0"));
 
     // Pause the node before killing it, so that some calls are certain to be in flight on it.
     cluster.nodes[0].signal(Signal::SIGSTOP).unwrap();
-    python.ask("send 15");
+    python.execute("send 15");
     cluster.nodes[0].kill().unwrap();
-    python.ask("send 400");
+    python.execute("send 400");
     cluster.nodes[0].start().unwrap();
-    python.spread(&mut cluster);
-    let failures: Vec<Value> = serde_json::from_value(python.ask("settle")).unwrap();
+    python.wait_until_balanced(&mut cluster);
+    let failures: Vec<Value> = serde_json::from_value(python.execute("settle")).unwrap();
     println!("kill: {} errors", failures.len());
     let in_flight = failures[0]["in_flight"].as_array().unwrap();
     // Round robin gave that node every third call.
-    let turn = |failure: &Value| failure["number"].as_u64().unwrap() % 3;
+    let round_robin_slot = |failure: &Value| failure["number"].as_u64().unwrap() % 3;
     for failure in &failures {
-        let was_on_it = in_flight.contains(&failure["number"]) && turn(failure) == turn(&failures[0]);
-        assert!(failure["code"] == "UNAVAILABLE" && was_on_it, "{failure} after {}", failures[0]);
+        let was_on_killed_node =
+            in_flight.contains(&failure["number"]) && round_robin_slot(failure) == round_robin_slot(&failures[0]);
+        assert!(failure["code"] == "UNAVAILABLE" && was_on_killed_node, "{failure} after {}", failures[0]);
     }
 
     let health = format!("health {}", cluster.nodes[2].query_addr);
-    assert_eq!(python.ask(&health), "SERVING");
+    assert_eq!(python.execute(&health), "SERVING");
     cluster.nodes[..2].iter_mut().for_each(|node| node.kill().unwrap());
-    python.send_until("NOT_SERVING without a quorum", |python| python.ask(&health) == "NOT_SERVING");
-    python.send_until("the channel to heed its health watch", |python| {
-        python.ask("settle");
-        let before = answered(&cluster, 2);
-        python.ask("send 20");
-        let failures = python.ask("settle");
-        answered(&cluster, 2) == before && failures.to_string().contains("failing")
+    python.send_until("NOT_SERVING without a quorum", |python| python.execute(&health) == "NOT_SERVING");
+    python.send_until("the channel to avoid the unhealthy node", |python| {
+        python.execute("settle");
+        let before = served_queries(&cluster, 2);
+        python.execute("send 20");
+        let failures = python.execute("settle");
+        served_queries(&cluster, 2) == before && failures.to_string().contains("failing")
     });
 }

@@ -10,9 +10,9 @@ use docent_trial::{FaultBackend, FaultKind, InjectionResult};
 use std::fs;
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
-fn install(backend: &mut LocalBackend, fault: &str) {
+fn inject(backend: &mut LocalBackend, fault: &str) {
     let applied = backend.inject(&fault.parse().unwrap(), 7);
     assert!(matches!(applied, InjectionResult::Installed { .. }), "{fault}: {applied}");
 }
@@ -28,15 +28,15 @@ fn is_skipped(backend: &LocalBackend, kinds: &[FaultKind]) -> bool {
 }
 
 #[test]
-fn a_disk_runs_full_and_falls_back_to_read_only_and_both_are_mended() {
+fn a_disk_can_be_filled_made_read_only_and_repaired() {
     if let Err(reason) = &HostCapabilities::detect().disks {
         println!("SKIPPED: {reason}");
         return;
     }
-    let _only_one = test_cluster::lock_machine().unwrap();
+    let _machine_lock = test_cluster::lock_machine().unwrap();
     let dir = disk::create_work_dir().unwrap();
-    let shelf = DiskImages::mount(&dir.path().join("images")).unwrap();
-    let disk = shelf.create_disk(dir.path(), "full").unwrap();
+    let images = DiskImages::mount(&dir.path().join("images")).unwrap();
+    let disk = images.create_disk(dir.path(), "full").unwrap();
     let file = disk.root().join("x");
     disk.fill().unwrap();
     let full = fs::write(&file, vec![1; 1 << 16]).unwrap_err();
@@ -49,60 +49,63 @@ fn a_disk_runs_full_and_falls_back_to_read_only_and_both_are_mended() {
     assert_eq!(fs::write(&file, [2]).unwrap_err().kind(), std::io::ErrorKind::ReadOnlyFilesystem);
     disk.repair().unwrap();
     fs::write(&file, [2]).unwrap();
-    drop((disk, shelf));
+    drop((disk, images));
     assert_eq!(disk::leftovers_for_pid(std::process::id()), Vec::<String>::new());
 }
 
 /// Injects the faults one after another into the same cluster, which must recover each time.
 #[test]
-fn a_node_with_a_wrong_clock_a_slow_disk_and_little_processor_serves_and_one_whose_sync_fails_ends() {
-    let mut world =
+fn a_node_serves_with_a_wrong_clock_a_slow_disk_and_little_cpu_but_exits_when_a_sync_fails() {
+    let mut backend =
         LocalBackend::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
     if is_skipped(
-        &world,
+        &backend,
         &[FaultKind::ClockJump, FaultKind::SlowSync, FaultKind::SyncError, FaultKind::Cpu, FaultKind::DiskReadOnly],
     ) {
         return;
     }
-    install(&mut world, "clock-jump node-3 -86400000ms");
-    install(&mut world, "slow-sync node-3 20ms");
-    install(&mut world, "cpu node-3 30%");
-    let client = world.cluster().client(2);
+    inject(&mut backend, "clock-jump node-3 -86400000ms");
+    inject(&mut backend, "slow-sync node-3 20ms");
+    inject(&mut backend, "cpu node-3 30%");
+    let client = backend.cluster().client(2);
     let event = |id: &str, user: usize| serde_json::json!({ "event_id": id, "user_id": format!("u{user}"), "item_id": "i1", "type": "like" });
     let events: Vec<_> = (0..50).map(|n| event(&format!("local-{n}"), n)).collect();
     let outcomes = client.ingest(&events).unwrap();
     assert!(outcomes.iter().all(|outcome| outcome == "accepted"), "{outcomes:?}");
     // The gateway timestamps events that have no timestamp, which reveals its clock.
-    let exported = world.cluster().run_cli(&["export", "events"]).unwrap();
+    let exported = backend.cluster().run_cli(&["export", "events"]).unwrap();
     let times = exported
         .lines()
         .map(|line| serde_json::from_str::<serde_json::Value>(line).unwrap()["timestamp"].as_u64().unwrap());
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap().as_millis() as u64;
     assert!(
         times.clone().count() == 50 && times.clone().all(|time| time + 86_000_000 < now),
-        "a day ago: {:?}",
+        "the timestamps must be a day old: {:?}",
         times.max()
     );
-    install(&mut world, "heal node-3 everything");
+    inject(&mut backend, "heal node-3 everything");
     assert_eq!(client.ingest(&[event("healed", 1)]).unwrap(), ["accepted"]);
 
-    install(&mut world, "sync-error node-3");
+    inject(&mut backend, "sync-error node-3");
     let _refused = client.ingest(&events[..1]);
-    let status = wait_for_exit(&mut world.cluster_mut().nodes[2], PATIENCE).unwrap();
-    assert_eq!(status.code(), Some(1), "a failed sync ends the process");
-    let seen = world.observe();
+    let status = wait_for_exit(&mut backend.cluster_mut().nodes[2], WAIT_TIMEOUT).unwrap();
+    assert_eq!(status.code(), Some(1), "a failed sync must stop the process");
+    let seen = backend.observe();
     assert!(
         seen.iter().any(|one| matches!(one, Observation::Seen { what: ObservationKind::SyncErrors, .. })),
         "{seen:?}"
     );
-    install(&mut world, "heal all everything");
-    world.cluster_mut().wait_ready(PATIENCE).unwrap();
+    inject(&mut backend, "heal all everything");
+    backend.cluster_mut().wait_ready(WAIT_TIMEOUT).unwrap();
 
-    install(&mut world, "disk-read-only node-3");
-    let others = world.cluster().client(0);
+    inject(&mut backend, "disk-read-only node-3");
+    let healthy_client = backend.cluster().client(0);
     let more: Vec<_> = (0..50).map(|n| event(&format!("after-{n}"), n)).collect();
-    while !others.ingest(&more).is_ok_and(|outcomes| outcomes.iter().all(|o| o == "accepted" || o == "duplicate")) {}
-    install(&mut world, "heal all everything");
-    world.cluster_mut().wait_ready(PATIENCE).unwrap();
-    world.cluster().run_cli(&["verify"]).unwrap();
+    while !healthy_client
+        .ingest(&more)
+        .is_ok_and(|outcomes| outcomes.iter().all(|o| o == "accepted" || o == "duplicate"))
+    {}
+    inject(&mut backend, "heal all everything");
+    backend.cluster_mut().wait_ready(WAIT_TIMEOUT).unwrap();
+    backend.cluster().run_cli(&["verify"]).unwrap();
 }

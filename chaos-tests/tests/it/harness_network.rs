@@ -13,14 +13,14 @@ use std::io::{BufRead, BufReader, Read};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns true, and prints the reason, if this machine lacks the capability that a test needs.
-fn is_skipped(ability: &Result<(), String>) -> bool {
-    if let Err(reason) = ability {
+fn is_skipped(capability: &Result<(), String>) -> bool {
+    if let Err(reason) = capability {
         println!("SKIPPED: {reason}");
     }
-    ability.is_err()
+    capability.is_err()
 }
 
 /// A script that prints each UDP packet's number and latency in microseconds. It exits once its stdin is closed and no
@@ -70,13 +70,13 @@ except ConnectionError: print('reset')
 ";
 
 /// Starts a Python script in a network namespace, and waits until it prints `ready`.
-fn start(
-    home: &NetworkNamespace,
+fn start_script(
+    namespace: &NetworkNamespace,
     script: &str,
     argument: &str,
 ) -> (std::process::Child, BufReader<std::process::ChildStdout>) {
     let mut child = Command::new("nsenter")
-        .arg(format!("--net={}", home.path().display()))
+        .arg(format!("--net={}", namespace.path().display()))
         .args(["python3", "-c", script, argument])
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
@@ -89,7 +89,7 @@ fn start(
     (child, output)
 }
 
-fn rest(started: (std::process::Child, BufReader<std::process::ChildStdout>)) -> String {
+fn finish_script(started: (std::process::Child, BufReader<std::process::ChildStdout>)) -> String {
     let (mut child, mut output) = started;
     drop(child.stdin.take());
     let mut text = String::new();
@@ -99,34 +99,34 @@ fn rest(started: (std::process::Child, BufReader<std::process::ChildStdout>)) ->
 }
 
 /// Sends `count` packets and returns the sequence number and latency, in microseconds, of each that arrives.
-fn arrivals(from: &NetworkNamespace, to: &NetworkNamespace, count: usize) -> Vec<(usize, u64)> {
-    let listener = start(to, LISTEN, "");
+fn send_packets(from: &NetworkNamespace, to: &NetworkNamespace, count: usize) -> Vec<(usize, u64)> {
+    let listener = start_script(to, LISTEN, "");
     from.run(&["python3", "-c", SEND, &to.address.to_string(), &count.to_string()], "").unwrap();
     let pair = |line: &str| {
-        let (number, took) = line.split_once(' ').unwrap();
-        (number.parse().unwrap(), took.parse().unwrap())
+        let (number, latency_us) = line.split_once(' ').unwrap();
+        (number.parse().unwrap(), latency_us.parse().unwrap())
     };
-    rest(listener).lines().map(pair).collect()
+    finish_script(listener).lines().map(pair).collect()
 }
 
 fn network(count: usize) -> (tempfile::TempDir, BridgeNetwork, Vec<NetworkNamespace>) {
     let dir = tempfile::tempdir().unwrap();
     let mut network = BridgeNetwork::build(dir.path()).unwrap();
     (0..count).for_each(|_| drop(network.add_namespace().unwrap()));
-    let homes = network.namespaces().to_vec();
-    (dir, network, homes)
+    let namespaces = network.namespaces().to_vec();
+    (dir, network, namespaces)
 }
 
 #[test]
-fn a_cut_is_one_way_unless_both_are_asked_and_ends_with_its_rule() {
-    let abilities = HostCapabilities::detect();
-    if is_skipped(&abilities.network) {
+fn a_partition_blocks_only_the_given_directions_until_its_rule_is_removed() {
+    let capabilities = HostCapabilities::detect();
+    if is_skipped(&capabilities.network) {
         return;
     }
-    let _only_one = test_cluster::lock_machine().unwrap();
-    let (_dir, mut network, homes) = network(3);
-    let [a, b, c] = &homes[..] else { panic!("three were asked for") };
-    let count = |from: &NetworkNamespace, to: &NetworkNamespace| arrivals(from, to, 20).len();
+    let _machine_lock = test_cluster::lock_machine().unwrap();
+    let (_dir, mut network, namespaces) = network(3);
+    let [a, b, c] = &namespaces[..] else { panic!("three namespaces were created") };
+    let count = |from: &NetworkNamespace, to: &NetworkNamespace| send_packets(from, to, 20).len();
     assert_eq!((count(a, b), count(b, a)), (20, 20));
     network
         .set_rules(NetworkRules { partitioned: [(a.address, b.address)].into(), ..NetworkRules::default() })
@@ -138,59 +138,63 @@ fn a_cut_is_one_way_unless_both_are_asked_and_ends_with_its_rule() {
     assert_eq!((count(a, b), count(b, a)), (0, 0));
     network.set_rules(NetworkRules::default()).unwrap();
     assert_eq!((count(a, b), count(b, a)), (20, 20));
-    assert_eq!(network.dropped_packets().unwrap(), 60, "what rules dropped is counted also when they are gone");
+    assert_eq!(network.dropped_packets().unwrap(), 60, "packets dropped by removed rules must still be counted");
 }
 
 #[test]
-fn as_many_packets_are_lost_as_was_asked_and_a_bounded_sender_sends_no_more() {
+fn packet_loss_and_rate_limits_match_their_settings() {
     if is_skipped(&HostCapabilities::detect().network) {
         return;
     }
-    let _only_one = test_cluster::lock_machine().unwrap();
-    let (_dir, mut network, homes) = network(2);
-    let [a, b] = &homes[..] else { panic!("two were asked for") };
+    let _machine_lock = test_cluster::lock_machine().unwrap();
+    let (_dir, mut network, namespaces) = network(2);
+    let [a, b] = &namespaces[..] else { panic!("two namespaces were created") };
     network
         .set_rules(NetworkRules { loss_percent: [((a.address, b.address), 30)].into(), ..NetworkRules::default() })
         .unwrap();
-    let lost = 3_000 - arrivals(a, b, 3_000).len();
+    let lost = 3_000 - send_packets(a, b, 3_000).len();
     // Six standard deviations of a binomial distribution: 6 * sqrt(3000 * 0.3 * 0.7) = 151.
     assert!((749..=1_051).contains(&lost), "{lost} of 3000 were lost at 30 %");
     network.set_rules(NetworkRules { rate_limits: [(a.address, 50)].into(), ..NetworkRules::default() }).unwrap();
-    let arrived = arrivals(a, b, 3_000).len();
+    let arrived = send_packets(a, b, 3_000).len();
     assert!((5..1_500).contains(&arrived), "{arrived} of 3000 kB arrived at 50 kB/s");
-    assert_eq!(arrivals(b, a, 100).len(), 100, "the other one is not bounded");
+    assert_eq!(send_packets(b, a, 100).len(), 100, "the other direction has no rate limit");
 }
 
 #[test]
-fn late_packets_are_no_earlier_than_asked_come_in_order_and_overtake_and_repeat_only_where_asked() {
+fn delayed_packets_are_reordered_and_duplicated_only_on_request() {
     if is_skipped(&HostCapabilities::detect().packet_delay) {
         return;
     }
-    let _only_one = test_cluster::lock_machine().unwrap();
-    let (_dir, mut network, homes) = network(2);
-    let [a, b] = &homes[..] else { panic!("two were asked for") };
-    let mut with = |lag: PacketDelay| {
+    let _machine_lock = test_cluster::lock_machine().unwrap();
+    let (_dir, mut network, namespaces) = network(2);
+    let [a, b] = &namespaces[..] else { panic!("two namespaces were created") };
+    let mut set_delay = |delay: PacketDelay| {
         network
-            .set_rules(NetworkRules { delays: [((a.address, b.address), lag)].into(), ..NetworkRules::default() })
+            .set_rules(NetworkRules { delays: [((a.address, b.address), delay)].into(), ..NetworkRules::default() })
             .unwrap()
     };
-    with(PacketDelay { delay_ms: 40, jitter_ms: 10, ..PacketDelay::default() });
-    let late = arrivals(a, b, 300);
+    set_delay(PacketDelay { delay_ms: 40, jitter_ms: 10, ..PacketDelay::default() });
+    let late = send_packets(a, b, 300);
     assert_eq!(late.len(), 300);
     assert!(late.iter().all(|(_, us)| *us >= 30_000), "{late:?}");
     assert!(late.is_sorted_by_key(|(number, _)| *number), "jitter alone keeps the order");
-    assert!(arrivals(b, a, 20).len() == 20);
-    with(PacketDelay { delay_ms: 40, reorder_percent: 25, duplicate_percent: 25, ..PacketDelay::default() });
-    let mixed = arrivals(a, b, 400);
+    assert!(send_packets(b, a, 20).len() == 20);
+    set_delay(PacketDelay { delay_ms: 40, reorder_percent: 25, duplicate_percent: 25, ..PacketDelay::default() });
+    let mixed = send_packets(a, b, 400);
     // Six standard deviations: 6 * sqrt(400 * 0.25 * 0.75) = 52.
-    assert!((448..=552).contains(&mixed.len()), "{} of 400 with a quarter twice", mixed.len());
+    assert!(
+        (448..=552).contains(&mixed.len()),
+        "{} packets arrived, but a quarter of 400 should be duplicated",
+        mixed.len()
+    );
     let early = mixed.iter().filter(|(_, us)| *us < 40_000).count();
-    assert!(early > 0 && !mixed.is_sorted_by_key(|(number, _)| *number), "{early} overtook");
+    assert!(early > 0 && !mixed.is_sorted_by_key(|(number, _)| *number), "{early} packets arrived early");
     network.set_rules(NetworkRules::default()).unwrap();
     let (repeated, reordered) = network.duplicated_and_reordered();
     assert_eq!(repeated as usize, mixed.len() - 400);
     assert!(reordered > 0);
-    assert_eq!(arrivals(a, b, 50).len(), 50, "the way without a forwarder is open again");
+    assert_eq!(send_packets(a, b, 50).len(), 50, "packets must arrive without the proxy again");
 }
 
 #[test]
@@ -198,44 +202,48 @@ fn a_reset_ends_a_connection_at_both_of_its_ends() {
     if is_skipped(&HostCapabilities::detect().network) {
         return;
     }
-    let _only_one = test_cluster::lock_machine().unwrap();
-    let (_dir, network, homes) = network(2);
-    let [a, b] = &homes[..] else { panic!("two were asked for") };
-    let server = start(b, ACCEPT, "");
-    let client = start(a, CONNECT, &b.address.to_string());
+    let _machine_lock = test_cluster::lock_machine().unwrap();
+    let (_dir, network, namespaces) = network(2);
+    let [a, b] = &namespaces[..] else { panic!("two namespaces were created") };
+    let server = start_script(b, ACCEPT, "");
+    let client = start_script(a, CONNECT, &b.address.to_string());
     network.reset_connections(a).unwrap();
-    assert_eq!((rest(client).trim(), rest(server).trim()), ("reset", "reset"));
+    assert_eq!((finish_script(client).trim(), finish_script(server).trim()), ("reset", "reset"));
 }
 
 #[test]
-fn what_a_killed_lab_left_is_removed_by_the_next_one_and_what_lives_is_not() {
+fn a_new_network_removes_the_leftovers_of_killed_tests_but_not_live_networks() {
     if is_skipped(&HostCapabilities::detect().network) {
         return;
     }
-    let _only_one = test_cluster::lock_machine().unwrap();
-    let mut gone = Command::new("true").spawn().unwrap();
-    gone.wait().unwrap();
-    let dead = gone.id();
-    let space = format!("dl{}an0", gone.id());
-    run("ip", &["netns", "add", &space]).unwrap();
-    run("ip", &["link", "add", &format!("dl{dead}a"), "type", "bridge"]).unwrap();
-    let net = format!("--net=/run/netns/{space}");
+    let _machine_lock = test_cluster::lock_machine().unwrap();
+    let mut exited_process = Command::new("true").spawn().unwrap();
+    exited_process.wait().unwrap();
+    let dead_pid = exited_process.id();
+    let namespace = format!("dl{}an0", exited_process.id());
+    run("ip", &["netns", "add", &namespace]).unwrap();
+    run("ip", &["link", "add", &format!("dl{dead_pid}a"), "type", "bridge"]).unwrap();
+    let net = format!("--net=/run/netns/{namespace}");
     let mut member = Command::new("nsenter").args([&net, "sleep", "1000"]).spawn().unwrap();
-    let (_dir, living, _) = network(1);
-    assert_eq!(network::leftovers_for_pid(dead).unwrap(), Vec::<String>::new());
-    assert!(!member.wait().unwrap().success(), "a member of a killed lab is ended");
-    assert_eq!(network::leftovers_for_pid(std::process::id()).unwrap().len(), 3, "a namespace, its cable, a bridge");
-    drop(living);
+    let (_dir, live_network, _) = network(1);
+    assert_eq!(network::leftovers_for_pid(dead_pid).unwrap(), Vec::<String>::new());
+    assert!(!member.wait().unwrap().success(), "a process left by a killed test cluster must be stopped");
+    assert_eq!(
+        network::leftovers_for_pid(std::process::id()).unwrap().len(),
+        3,
+        "a namespace, its veth link and a bridge"
+    );
+    drop(live_network);
     assert_eq!(network::leftovers_for_pid(std::process::id()).unwrap(), Vec::<String>::new());
 }
 
-fn until<T>(what: &str, backend: &mut LocalBackend, mut look: impl FnMut(&mut LocalBackend) -> Option<T>) -> T {
+fn poll_until<T>(what: &str, backend: &mut LocalBackend, mut poll: impl FnMut(&mut LocalBackend) -> Option<T>) -> T {
     let start = Instant::now();
     loop {
-        if let Some(found) = look(backend) {
+        if let Some(found) = poll(backend) {
             return found;
         }
-        assert!(start.elapsed() < PATIENCE, "{what} did not happen\n{}", backend.cluster().log_tails(15));
+        assert!(start.elapsed() < WAIT_TIMEOUT, "{what} did not happen\n{}", backend.cluster().log_tails(15));
         std::thread::sleep(Duration::from_millis(100)); // between polls of other processes
     }
 }
@@ -245,7 +253,7 @@ fn leader(backend: &mut LocalBackend, group: GroupName) -> Option<MemberName> {
 }
 
 /// Parses and injects a fault, and returns the affected members.
-fn install(backend: &mut LocalBackend, fault: &str) -> Vec<MemberName> {
+fn inject(backend: &mut LocalBackend, fault: &str) -> Vec<MemberName> {
     match backend.inject(&fault.parse::<Fault>().unwrap(), 7) {
         InjectionResult::Installed { on, .. } => on.into_iter().collect(),
         other => panic!("{fault}: {other}"),
@@ -253,40 +261,40 @@ fn install(backend: &mut LocalBackend, fault: &str) -> Vec<MemberName> {
 }
 
 #[test]
-fn a_leader_that_is_cut_off_acks_nothing_is_replaced_and_follows_after_healing() {
+fn a_partitioned_leader_acknowledges_nothing_is_replaced_and_rejoins_after_healing() {
     if is_skipped(&HostCapabilities::detect().network) {
         return;
     }
-    let mut world = LocalBackend::start(&TestClusterOptions::default()).unwrap();
-    println!("{}", world.capabilities());
+    let mut backend = LocalBackend::start(&TestClusterOptions::default()).unwrap();
+    println!("{}", backend.capabilities());
     let group = GroupName::Users(0);
-    let old = until("a leader", &mut world, |world| leader(world, group));
-    install(&mut world, "partition leader-of:users/0 from rest");
-    let new = until("another leader", &mut world, |world| leader(world, group).filter(|now| *now != old));
+    let old = poll_until("a leader", &mut backend, |backend| leader(backend, group));
+    inject(&mut backend, "partition leader-of:users/0 from rest");
+    let new = poll_until("another leader", &mut backend, |backend| leader(backend, group).filter(|now| *now != old));
     // Clients can still reach the old leader, but it has no quorum, so it must not acknowledge any write.
-    let client = world.cluster().client(old.number as usize - 1);
+    let client = backend.cluster().client(old.number as usize - 1);
     let event = |user: usize| json!({ "event_id": format!("cut-{user}"), "user_id": format!("u{user}"), "item_id": "i1", "type": "like" });
     let events: Vec<_> = (0..40).map(event).collect();
     let (status, body) = client.post("/v1/events", &json!({ "events": events })).unwrap();
     let results = body["results"].as_array().cloned().unwrap_or_default();
     assert!(status != 200 || results.iter().all(|result| result["outcome"] != "accepted"), "{status} {body}");
-    let seen = world.observe();
+    let seen = backend.observe();
     assert!(
         seen.iter()
             .any(|one| matches!(one, Observation::Seen { what: ObservationKind::MessagesLost, count } if *count > 0)),
         "{seen:?}"
     );
-    install(&mut world, "heal all network");
-    world.cluster_mut().wait_ready(PATIENCE).unwrap();
-    until("its return", &mut world, |world| {
-        let gauges = world.cluster_roles();
+    inject(&mut backend, "heal all network");
+    backend.cluster_mut().wait_ready(WAIT_TIMEOUT).unwrap();
+    poll_until("the return of the old leader", &mut backend, |backend| {
+        let gauges = backend.cluster_roles();
         let is_back = gauges.actors.iter().any(|actor| actor.member == old && actor.holds.contains(&group));
-        (is_back && leader(world, group).is_some()).then_some(())
+        (is_back && leader(backend, group).is_some()).then_some(())
     });
-    world.cluster().run_cli(&["verify"]).unwrap();
+    backend.cluster().run_cli(&["verify"]).unwrap();
     println!("{old} was cut off, {new} led after it");
-    install(&mut world, "cpu node-1 50%");
-    drop(world);
+    inject(&mut backend, "cpu node-1 50%");
+    drop(backend);
     let pid = std::process::id();
     assert_eq!(network::leftovers_for_pid(pid).unwrap(), Vec::<String>::new());
     assert!(cgroup::leftovers_for_pid(pid).is_empty() && disk::leftovers_for_pid(pid).is_empty());

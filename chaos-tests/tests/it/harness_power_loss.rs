@@ -23,7 +23,7 @@ const LOAD: TrafficSpec = TrafficSpec {
     item_count: 300,
 };
 const BATCH: u64 = 10;
-const PATIENCE: Duration = Duration::from_secs(90);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// A script that appends numbered records to a file and acknowledges each on stdout, either after a sync or, as a
 /// faulty store would, without one.
@@ -40,20 +40,20 @@ while True:
     number += 1
 ";
 
-fn writer(path: &Path, how: &str) -> (Child, BufReader<ChildStdout>) {
+fn start_writer(path: &Path, sync_mode: &str) -> (Child, BufReader<ChildStdout>) {
     let mut child =
-        Command::new("python3").args(["-c", WRITER]).arg(path).arg(how).stdout(Stdio::piped()).spawn().unwrap();
+        Command::new("python3").args(["-c", WRITER]).arg(path).arg(sync_mode).stdout(Stdio::piped()).spawn().unwrap();
     let output = BufReader::new(child.stdout.take().unwrap());
     (child, output)
 }
 
 /// Returns the number of records that a writer acknowledged before a power loss, and the number that survived it.
-fn acked_and_kept(how: &str) -> (u64, u64) {
+fn acked_and_kept(sync_mode: &str) -> (u64, u64) {
     let dir = disk::create_work_dir().unwrap();
-    let shelf = DiskImages::mount(&dir.path().join("images")).unwrap();
-    let disk = shelf.create_disk(dir.path(), "fake").unwrap();
+    let images = DiskImages::mount(&dir.path().join("images")).unwrap();
+    let disk = images.create_disk(dir.path(), "fake").unwrap();
     let path = disk.root().join("records");
-    let (mut child, mut output) = writer(&path, how);
+    let (mut child, mut output) = start_writer(&path, sync_mode);
     let mut line = String::new();
     while line.trim() != "499" {
         line.clear();
@@ -63,18 +63,18 @@ fn acked_and_kept(how: &str) -> (u64, u64) {
     child.wait().unwrap();
     let acked = output.lines().map_while(Result::ok).last().map_or(499, |last| last.parse().unwrap()) + 1;
     let loss = disk.lose_power(false).unwrap();
-    assert!(how == "synced" || loss.damaged_files > 0, "the lab says what it took");
+    assert!(sync_mode == "synced" || loss.damaged_files > 0, "the power loss must report the files that it damaged");
     let kept = std::fs::read_to_string(&path).unwrap();
     (acked, kept.lines().count() as u64)
 }
 
 #[test]
-fn a_writer_that_acks_without_a_sync_is_caught_and_one_that_syncs_is_not() {
+fn a_power_loss_discards_unsynced_records_and_keeps_synced_ones() {
     if let Err(reason) = &HostCapabilities::detect().disks {
         println!("SKIPPED: {reason}");
         return;
     }
-    let _only_one = test_cluster::lock_machine().unwrap();
+    let _machine_lock = test_cluster::lock_machine().unwrap();
     let (acked, kept) = acked_and_kept("unsynced");
     assert!(kept < acked, "all {acked} records that were never synced survived the loss of power");
     let (acked, kept) = acked_and_kept("synced");
@@ -82,20 +82,20 @@ fn a_writer_that_acks_without_a_sync_is_caught_and_one_that_syncs_is_not() {
 }
 
 /// Returns the number of rounds: `DOCENT_ROUNDS` if it is set, and otherwise the given default.
-fn rounds(usually: u64) -> u64 {
+fn rounds(default: u64) -> u64 {
     let given = std::env::var("DOCENT_ROUNDS").ok().map(|text| text.parse().expect("DOCENT_ROUNDS: a number"));
-    given.unwrap_or(usually)
+    given.unwrap_or(default)
 }
 
-fn install(backend: &mut LocalBackend, fault: &str) {
+fn inject(backend: &mut LocalBackend, fault: &str) {
     let applied = backend.inject(&fault.parse().unwrap(), 7);
     assert!(matches!(applied, InjectionResult::Installed { .. }), "{fault}: {applied}");
 }
 
 /// Sends events through every node, and cuts the power while they are in flight. Returns the number of batches sent.
-fn lose_power_at_work(backend: &mut LocalBackend, traffic: &TrafficGenerator<'_>, round: u64) -> u64 {
+fn lose_power_under_load(backend: &mut LocalBackend, traffic: &TrafficGenerator<'_>, round: u64) -> u64 {
     let clients: Vec<NodeClient> =
-        (0..backend.cluster().nodes.len()).map(|place| backend.cluster().client(place)).collect();
+        (0..backend.cluster().nodes.len()).map(|index| backend.cluster().client(index)).collect();
     let next = AtomicU64::new(0);
     let acked = AtomicU64::new(0);
     std::thread::scope(|scope| {
@@ -118,9 +118,9 @@ fn lose_power_at_work(backend: &mut LocalBackend, traffic: &TrafficGenerator<'_>
         }
         // In every second round, the write in progress is torn.
         if round % 2 == 1 {
-            install(backend, "torn-write all");
+            inject(backend, "torn-write all");
         }
-        install(backend, "power-loss all");
+        inject(backend, "power-loss all");
     });
     next.load(Ordering::Relaxed)
 }
@@ -132,30 +132,30 @@ fn batch(round: u64, number: u64) -> Vec<serde_json::Value> {
 
 /// Set `DOCENT_ROUNDS=50` for the full-length test.
 #[test]
-fn the_whole_cluster_loses_its_power_again_and_again_and_nothing_that_was_acked() {
+fn repeated_power_loss_of_the_whole_cluster_loses_no_acknowledged_event() {
     if let Err(reason) = &HostCapabilities::detect().disks {
         println!("SKIPPED: {reason}");
         return;
     }
-    let mut world = LocalBackend::start(&TestClusterOptions::default()).unwrap();
+    let mut backend = LocalBackend::start(&TestClusterOptions::default()).unwrap();
     let gateways = GatewayPool::new(&[]);
     let traffic = TrafficGenerator::new("before", &gateways, LOAD);
-    traffic.seed_histories(&world.cluster().client(0), 4).unwrap();
+    traffic.seed_histories(&backend.cluster().client(0), 4).unwrap();
     let mut lost = 0;
     let mut torn = 0;
     for round in 0..rounds(2) {
-        let sent = lose_power_at_work(&mut world, &traffic, round);
-        install(&mut world, "restart all");
-        world.cluster_mut().wait_ready(PATIENCE).unwrap();
+        let sent = lose_power_under_load(&mut backend, &traffic, round);
+        inject(&mut backend, "restart all");
+        backend.cluster_mut().wait_ready(WAIT_TIMEOUT).unwrap();
         traffic
             .acked_events()
-            .audit(world.cluster())
-            .unwrap_or_else(|error| panic!("round {round}: {error:#}\n{}", world.cluster().log_tails(20)));
+            .audit(backend.cluster())
+            .unwrap_or_else(|error| panic!("round {round}: {error:#}\n{}", backend.cluster().log_tails(20)));
         // Events with an unknown outcome can be resent with the same id, and must be stored only once.
         for number in sent.saturating_sub(8)..sent {
-            traffic.acked_events().send(&world.cluster().client(number as usize % 3), &batch(round, number)).unwrap();
+            traffic.acked_events().send(&backend.cluster().client(number as usize % 3), &batch(round, number)).unwrap();
         }
-        for seen in world.observe() {
+        for seen in backend.observe() {
             match seen {
                 Observation::Seen { what: ObservationKind::LostUnsyncedWrites, count } => lost += count,
                 Observation::Seen { what: ObservationKind::TornWrites, count } => torn += count,
@@ -163,8 +163,8 @@ fn the_whole_cluster_loses_its_power_again_and_again_and_nothing_that_was_acked(
             }
         }
     }
-    traffic.acked_events().audit(world.cluster()).unwrap();
-    world.cluster().run_cli(&["verify"]).unwrap();
+    traffic.acked_events().audit(backend.cluster()).unwrap();
+    backend.cluster().run_cli(&["verify"]).unwrap();
     assert!(lost > 0, "no file lost anything: the test proves nothing");
     println!(
         "{} rounds, {lost} files lost what was not synced, {torn} torn, {} events acked",

@@ -1,17 +1,16 @@
 //! Tests the hybrid algorithm on a cluster, with new items, new users, event order and request context.
 
-use crate::business_rules::eventually;
 use crate::guide;
+use crate::support::{eventually, start_cluster};
 use docent_chaos::client::item_ids;
 use docent_chaos::corpus::seeded_random;
 use docent_chaos::jobs;
-use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 #[test]
-fn a_shop_learns_to_recommend_by_the_guide() {
+fn the_recommending_guide_works_as_written() {
     guide::run(
         "docs/recommending.md",
         &[
@@ -35,9 +34,9 @@ fn a_shop_learns_to_recommend_by_the_guide() {
 /// Items are popular for only a few days. The built-in 28-day windows cannot capture that, but a declared short window
 /// can.
 #[test]
-fn a_declared_window_is_learned_and_has_the_values_that_the_events_give() {
+fn a_declared_window_feature_improves_the_model_and_matches_the_events() {
     const DAY_MS: i64 = 86_400_000;
-    let cluster = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
+    let cluster = start_cluster();
     let client = cluster.client(0);
     // On each day 4 of 240 items are trending, and each trends for four days. Each user visits on six days.
     let like = |(user, visit): (u32, u32)| {
@@ -80,8 +79,8 @@ fn a_declared_window_is_learned_and_has_the_values_that_the_events_give() {
 /// Only its vector identifies a new item's kind, and all vectors point in nearly the same direction, as an encoder's
 /// embeddings do.
 #[test]
-fn a_new_item_finds_its_people_by_a_vector_of_768_numbers_alone() {
-    let cluster = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
+fn a_new_item_is_recommended_to_the_right_users_by_its_embedding_alone() {
+    let cluster = start_cluster();
     let client = cluster.client(0);
     let mut schema = client.get("/v1/schema").unwrap().1;
     schema["item_attributes"] = json!({ "image": "vector 768" });
@@ -123,34 +122,33 @@ fn a_new_item_finds_its_people_by_a_vector_of_768_numbers_alone() {
 
 #[test]
 fn a_hybrid_has_the_same_bytes_after_a_kill_and_obeys_consent_and_take_downs() {
-    let mut cluster =
-        TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
+    let mut cluster = start_cluster();
     cluster
         .run_cli(&["import", "generated", "--users", "600", "--items", "300", "--events", "15000", "--seed", "5"])
         .unwrap();
     cluster.run_cli(&["train", "--wait", "--force", "--dim", "16", "--time-context", "true"]).unwrap();
     let client = cluster.client(0);
-    let guard = Duration::from_secs(300);
+    let timeout = Duration::from_secs(300);
     let job = jobs::start(&client, &json!({ "dim": 16, "time_context": true, "activate": false })).unwrap();
-    jobs::wait_until(&client, job, "the job to be under way", guard, |job| job["progress"]["phase"].is_string())
+    jobs::wait_until(&client, job, "the job to be under way", timeout, |job| job["progress"]["phase"].is_string())
         .unwrap();
     cluster.nodes[2].kill().unwrap();
-    let job = jobs::wait_for_success(&client, job, guard).unwrap();
+    let job = jobs::wait_for_success(&client, job, timeout).unwrap();
     assert_eq!(jobs::part_hashes(&client, 1).unwrap(), jobs::part_hashes(&client, 2).unwrap(), "{job}");
 
     let liked = item_ids(&client.get("/v1/popular?n=1").unwrap().1).remove(0);
     client.ingest(&[json!({ "user_id": "zoe", "item_id": liked, "type": "like" })]).unwrap();
-    let ask = || {
+    let recommend = || {
         client
             .recommend_with(json!({ "user_id": "zoe", "explain": true, "context": { "hour": 9, "weekday": "" } }))
             .unwrap()
     };
-    let first = ask()["items"][0].take();
+    let first = recommend()["items"][0].take();
     assert_eq!(first["reasons"][0]["item_id"], json!(liked), "{first}");
     let id = first["id"].as_str().unwrap();
     let explain = || client.get(&format!("/v1/explain/zoe/{id}?context.hour=9&context.weekday=")).unwrap().1;
     let sum: f64 =
-        explain()["features"].as_array().unwrap().iter().map(|one| one["contribution"].as_f64().unwrap()).sum();
+        explain()["features"].as_array().unwrap().iter().map(|feature| feature["contribution"].as_f64().unwrap()).sum();
     assert!((sum - first["score"].as_f64().unwrap()).abs() < 1e-3, "{sum} of {first}");
 
     assert_eq!(client.post(&format!("/v1/items/{id}:take-down"), &json!({})).unwrap().0, 200);
@@ -164,7 +162,7 @@ fn a_hybrid_has_the_same_bytes_after_a_kill_and_obeys_consent_and_take_downs() {
         client.put("/v1/users/zoe/consent", &json!({ "collect": true, "recommend": false, "train": true })).unwrap().0,
         200
     );
-    assert_eq!((&ask()["items"][0]["source"], &explain()["features"]), (&json!("popular"), &Value::Null));
-    let (status, error_response) = client.get("/v1/users/zoe/recommendations?context.place=home").unwrap();
-    assert_eq!((status, &error_response["error"]["field"]), (400, &json!("context.place")));
+    assert_eq!((&recommend()["items"][0]["source"], &explain()["features"]), (&json!("popular"), &Value::Null));
+    let (status, body) = client.get("/v1/users/zoe/recommendations?context.place=home").unwrap();
+    assert_eq!((status, &body["error"]["field"]), (400, &json!("context.place")));
 }

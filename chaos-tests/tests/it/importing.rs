@@ -3,8 +3,9 @@
 //!
 //! The rows are invented. The columns and their quirks are as quoted by the datasets' publishers and users.
 
+use crate::support::start_cluster;
 use docent_chaos::docs::{code_block, workspace_root};
-use docent_chaos::test_cluster::{self, TestCluster, TestClusterOptions};
+use docent_chaos::test_cluster::{self, TestCluster};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use parquet::data_type::{ByteArray, ByteArrayType, DoubleType};
@@ -26,13 +27,13 @@ struct ImportCase {
     files: &'static [(&'static str, &'static [u8])],
     /// The shell commands to run. If empty, the test imports the dataset called `name`.
     commands: &'static str,
-    says: &'static [&'static str],
+    expected_output: &'static [&'static str],
     event: (&'static str, &'static str, &'static str, Option<f64>, u64),
 }
 
 /// The datasets of the guide, in the formats in which they are published. Cases without commands use `docent import
 /// dataset`.
-const FORMS: &[ImportCase] = &[
+const DATASET_CASES: &[ImportCase] = &[
     ImportCase {
         name: "amazon-reviews",
         files: &[
@@ -40,7 +41,7 @@ const FORMS: &[ImportCase] = &[
             ("Gift_Cards.jsonl.gz", br#"{"rating":5.0,"title":"Good","text":"Yes","images":[],"asin":"B00IX1I3G5","parent_asin":"B00IX1I3G6","user_id":"AHZ6","timestamp":1549866158332,"helpful_vote":0,"verified_purchase":true}"#),
         ],
         commands: "",
-        says: &["Gift_Cards.jsonl.gz: 1 line: the field verified_purchase is not used"],
+        expected_output: &["Gift_Cards.jsonl.gz: 1 line: the field verified_purchase is not used"],
         event: ("AHZ6", "B00IX1I3G6", "rating", Some(5.0), 1_549_866_158_332),
     },
     ImportCase {
@@ -51,7 +52,7 @@ const FORMS: &[ImportCase] = &[
             ("BX-Book-Ratings.csv", b"\"User-ID\";\"ISBN\";\"Book-Rating\"\n\"276725\";\"0195153448\";\"0\"\n"),
         ],
         commands: "",
-        says: &["BX-Books.csv ┆ items ┆ 1", "1 line: there is no rating: the event is of type interaction"],
+        expected_output: &["BX-Books.csv ┆ items ┆ 1", "1 line: there is no rating: the event is of type interaction"],
         event: ("276725", "0195153448", "interaction", None, 0),
     },
     ImportCase {
@@ -61,7 +62,7 @@ const FORMS: &[ImportCase] = &[
             ("goodreads_interactions_poetry.json.gz", br#"{"user_id":"8842281e","book_id":"5333265","review_id":"a5","is_read":false,"rating":0,"review_text_incomplete":"","date_added":"Wed Jan 09 10:33:32 -0800 2013","date_updated":"","read_at":"","started_at":""}"#),
         ],
         commands: "",
-        says: &["there is no rating"],
+        expected_output: &["there is no rating"],
         event: ("8842281e", "5333265", "interaction", None, 1_357_756_412_000),
     },
     ImportCase {
@@ -72,7 +73,7 @@ const FORMS: &[ImportCase] = &[
             ("feedback.jsonl", br#"{"FeedbackType":"read","UserId":"gu","ItemId":"gorse:repo","Value":0,"Timestamp":"2024-02-03T10:00:00Z","Comment":""}"#),
         ],
         commands: "",
-        says: &["users.jsonl ┆ users ┆ 1"],
+        expected_output: &["users.jsonl ┆ users ┆ 1"],
         event: ("gu", "gorse:repo", "read", Some(0.0), 1_706_954_400_000),
     },
     ImportCase {
@@ -83,7 +84,7 @@ const FORMS: &[ImportCase] = &[
             ("transactions_train.csv", b"t_dat,customer_id,article_id,price,sales_channel_id\n2018-09-20,00000db,0108775015,0.050830508,2\n"),
         ],
         commands: "",
-        says: &["title is prod_name", "not used: sales_channel_id"],
+        expected_output: &["title is prod_name", "not used: sales_channel_id"],
         event: ("00000db", "0108775015", "purchase", None, 1_537_401_600_000),
     },
     ImportCase {
@@ -93,7 +94,7 @@ const FORMS: &[ImportCase] = &[
             ("user_artists.dat", b"userID\tartistID\tweight\n2\t51\t13883\n"),
         ],
         commands: "",
-        says: &["no timestamp found"],
+        expected_output: &["no timestamp found"],
         event: ("2", "51", "listen", None, 0),
     },
     ImportCase {
@@ -103,7 +104,7 @@ const FORMS: &[ImportCase] = &[
             ("rating.parquet", b"user_id,item_id,rating,timestamp\nlk1,lk31,2.5,1260759144000\n"),
         ],
         commands: "",
-        says: &["has no user.parquet"],
+        expected_output: &["has no user.parquet"],
         event: ("lk1", "lk31", "rating", Some(2.5), 1_260_759_144_000),
     },
     ImportCase {
@@ -113,14 +114,14 @@ const FORMS: &[ImportCase] = &[
             ("behaviors.tsv", b"1\tU13740\t11/11/2019 9:05:58 AM\tN55189 N42782\tN55528-1 N19639-0\n"),
         ],
         commands: "",
-        says: &["news.tsv ┆ items ┆ 2", "behaviors.tsv ┆ events ┆ 2"],
+        expected_output: &["news.tsv ┆ items ┆ 2", "behaviors.tsv ┆ events ┆ 2"],
         event: ("U13740", "N19639", "impression", None, 1_573_463_158_000),
     },
     ImportCase {
         name: "movielens-1m",
         files: &[("movies.dat", b"1::Toy Story (1995)::Animation|Children's|Comedy\n73::Mis\xe9rables, Les (1995)::Drama|Musical\n"), ("ratings.dat", b"6040::73::4::956704746\n")],
         commands: "",
-        says: &["movies.dat ┆ items ┆ 2", "ratings.dat ┆ events ┆ 1"],
+        expected_output: &["movies.dat ┆ items ┆ 2", "ratings.dat ┆ events ┆ 1"],
         event: ("6040", "73", "rating", Some(4.0), 956_704_746_000),
     },
     ImportCase {
@@ -130,7 +131,7 @@ const FORMS: &[ImportCase] = &[
             ("anime.inter", b"user_id:token\titem_id:token\trating:float\n73516\t32281\t-1\n"),
         ],
         commands: "",
-        says: &["value is rating:float", "no timestamp found"],
+        expected_output: &["value is rating:float", "no timestamp found"],
         event: ("73516", "32281", "rating", Some(-1.0), 0),
     },
     ImportCase {
@@ -140,7 +141,7 @@ const FORMS: &[ImportCase] = &[
             b"event_time,event_type,product_id,category_id,category_code,brand,price,user_id,user_session\n2019-10-01 00:00:00 UTC,cart,44600062,2103807459595387724,,shiseido,35.79,541312140,72d76fde\n",
         )],
         commands: "",
-        says: &["not used: category_id, category_code"],
+        expected_output: &["not used: category_id, category_code"],
         event: ("541312140", "44600062", "cart", None, 1_569_888_000_000),
     },
     ImportCase {
@@ -151,21 +152,21 @@ const FORMS: &[ImportCase] = &[
             ("item_properties_part2.csv", b"timestamp,itemid,property,value\n1436065200000,1000,available,1\n1433041200000,1000,790,n32880.000\n"),
         ],
         commands: "",
-        says: &["user_id is visitorid", "an item that stands in several lines has the newest value of each"],
+        expected_output: &["user_id is visitorid", "an item that stands in several lines has the newest value of each"],
         event: ("2", "1000", "transaction", None, 1_439_694_000_000),
     },
     ImportCase {
         name: "yoochoose",
         files: &[("yoochoose-clicks.dat", b"11,2014-04-07T10:51:09.277Z,214536502,0\n")],
         commands: "",
-        says: &["yoochoose-clicks.dat ┆ events ┆ 1"],
+        expected_output: &["yoochoose-clicks.dat ┆ events ┆ 1"],
         event: ("11", "214536502", "click", None, 1_396_867_869_277),
     },
     ImportCase {
         name: "Amazon Personalize",
         files: &[("interactions.csv", b"USER_ID,ITEM_ID,TIMESTAMP,EVENT_TYPE,EVENT_VALUE\nuser123,item-xyz,1543631760,click,\n")],
         commands: "docent import csv interactions.csv",
-        says: &["interactions.csv ┆ events ┆ 1"],
+        expected_output: &["interactions.csv ┆ events ┆ 1"],
         event: ("user123", "item-xyz", "click", None, 1_543_631_760_000),
     },
     ImportCase {
@@ -175,32 +176,32 @@ const FORMS: &[ImportCase] = &[
             ("ratings.csv", b"userId,movieId,rating,timestamp\n610,7,3.5,1493848402\n"),
         ],
         commands: "docent import movielens .",
-        says: &["ratings.csv ┆ events ┆ 1"],
+        expected_output: &["ratings.csv ┆ events ┆ 1"],
         event: ("610", "7", "rating", Some(3.5), 1_493_848_402_000),
     },
 ];
 
 /// Import problems reported by users of recommenders.
-const TROUBLES: &[ImportCase] = &[
+const REPORTED_PROBLEM_CASES: &[ImportCase] = &[
     ImportCase {
         name: "a corrected file adds what was corrected and no more",
         files: &[("events.csv", b"user_id,item_id,timestamp\nfa1,fx,2026-01-01\nfa2,fx,2026-01-02\nfa3,fx,not yet\n")],
         commands: "docent import csv events.csv --max-errors 1; sed 's/not yet/2026-01-03/' events.csv > corrected.csv; docent import csv corrected.csv",
-        says: &["corrected.csv ┆ events ┆ 1 ┆ 2", "events.csv: no event type found: events are of type interaction"],
+        expected_output: &["corrected.csv ┆ events ┆ 1 ┆ 2", "events.csv: no event type found: events are of type interaction"],
         event: ("fa3", "fx", "interaction", None, 1_767_398_400_000),
     },
     ImportCase {
         name: "a rating is a rating whatever its column is called",
         files: &[("ratings.csv", b"User-ID;item_id;Book-Rating\nfr1;novel;1\n")],
         commands: "docent import csv ratings.csv --map value=Book-Rating",
-        says: &["user fr1, item novel, rating 1"],
+        expected_output: &["user fr1, item novel, rating 1"],
         event: ("fr1", "novel", "rating", Some(1.0), 0),
     },
     ImportCase {
-        name: "ratings of ten have a scale of their own",
+        name: "ratings from 1 to 10 get their own scale",
         files: &[("ten.csv", b"user_id,item_id,rating\nft1,bad,4\nft2,bad,9\n"), ("more.csv", b"user_id,item_id,rating\nft3,bad,70\n")],
         commands: "docent import csv ten.csv --dry-run; docent import csv ten.csv; docent import csv more.csv; docent schema show",
-        says: &[
+        expected_output: &[
             "the import would declare that",
             "rating is positive from 7.3, negative below 4.6, scale 1 to 10",
             "rating has values outside its scale, which is 1 to 10: 1 of the first 1",
@@ -213,79 +214,80 @@ const TROUBLES: &[ImportCase] = &[
         name: "a column with another name is the time",
         files: &[("events.csv", b"event_time,event_type,product_id,price,user_id\n2021-03-04 08:30:00 UTC,view,lamp,35.50,ft1\n")],
         commands: "docent import csv events.csv",
-        says: &["timestamp is event_time", "not used: price"],
+        expected_output: &["timestamp is event_time", "not used: price"],
         event: ("ft1", "lamp", "view", None, 1_614_846_600_000),
     },
     ImportCase {
         name: "dates have many forms",
         files: &[("events.tsv", b"32\tfv1\tSat Mar 09 07:15:42 +0900 2013\n32\tfv2\t2/28/2021 6:40:03 PM\n32\tfv3\t2023-05-01 12:00:00 UTC\n32\tfv4\t1682942400000000\n")],
         commands: "docent import csv events.tsv --no-header --map user_id=1,item_id=2,timestamp=3 --time-format '%m/%d/%Y %I:%M:%S %p'",
-        says: &["events.tsv ┆ events ┆ 4 ┆ 0"],
+        expected_output: &["events.tsv ┆ events ┆ 4 ┆ 0"],
         event: ("32", "fv2", "interaction", None, 1_614_537_603_000),
     },
     ImportCase {
-        name: "json lines in others' words have a map",
+        name: "JSON fields with other names can be mapped",
         files: &[("feedback.jsonl", br#"{"FeedbackType":"like","UserId":"fj2","ItemId":"repo:one","Value":1,"Timestamp":"2024-02-03T10:00:00Z","Comment":""}"#)],
         commands: "docent import jsonl feedback.jsonl --map user_id=UserId,item_id=ItemId,type=FeedbackType",
-        says: &["the field Comment is not used"],
+        expected_output: &["the field Comment is not used"],
         event: ("fj2", "repo:one", "like", Some(1.0), 1_706_954_400_000),
     },
     ImportCase {
-        name: "an item has all properties that a table has a line each for",
+        name: "a table with one line per property is merged into items",
         files: &[("item_properties.csv", b"timestamp,itemid,property,value\n1500000000000,fg1,available,0\n1500600000000,fg1,available,1\n1500000000000,fg1,colour,red\n")],
         commands: "docent import items item_properties.csv; docent items get fg1; echo '{\"user_id\":\"fg\",\"item_id\":\"fg1\",\"timestamp\":1500000000000}' > e.jsonl; docent import jsonl e.jsonl",
-        says: &["an item that stands in several lines", "item_properties.csv ┆ items ┆ 1", "red"],
+        expected_output: &["an item that stands in several lines", "item_properties.csv ┆ items ┆ 1", "red"],
         event: ("fg", "fg1", "interaction", None, 1_500_000_000_000),
     },
     ImportCase {
         name: "what an import added can be taken back",
         files: &[("stars.csv", b"user_id,item_id,stars\nfq1,fm1,1\nfq2,fm1,5\n")],
         commands: "docent import csv stars.csv --type view; docent import csv stars.csv --type view --undo; docent import csv stars.csv --type view --undo; docent import csv stars.csv",
-        says: &["deleted ┆ not there", "stars.csv ┆ events ┆ 2 ┆ 0", "stars.csv ┆ events ┆ 0 ┆ 2"],
+        expected_output: &["deleted ┆ not there", "stars.csv ┆ events ┆ 2 ┆ 0", "stars.csv ┆ events ┆ 0 ┆ 2"],
         event: ("fq2", "fm1", "rating", Some(5.0), 0),
     },
     ImportCase {
-        name: "columns between the others are passed over (github.com/NicolasHug/Surprise/issues/223)",
+        name: "unmapped columns are skipped (github.com/NicolasHug/Surprise/issues/223)",
         files: &[("shuffled.csv", b"9,film-1,sur1,x,4.5\n9,film-2,sur1,x,1\n")],
         commands: "docent import csv shuffled.csv --no-header --map item_id=2,user_id=3,value=5",
-        says: &["shuffled.csv ┆ events ┆ 2"],
+        expected_output: &["shuffled.csv ┆ events ┆ 2"],
         event: ("sur1", "film-1", "rating", Some(4.5), 0),
     },
     ImportCase {
-        name: "users who stand in several lines are told (github.com/recsyschallenge/2016/issues/10)",
+        name: "users with several lines are reported (github.com/recsyschallenge/2016/issues/10)",
         files: &[("users.csv", b"id\tjobroles\tcountry\nrc1\t1,2\tde\nrc1\t3\tat\n"), ("interactions.csv", b"user_id\titem_id\tinteraction_type\tcreated_at\nrc1\tjob7\tbookmark\t1447072091\n")],
         commands: "docent import users users.csv; docent import csv interactions.csv",
-        says: &["1 line: the line has the id of an earlier one"],
+        expected_output: &["1 line: the line has the id of an earlier one"],
         event: ("rc1", "job7", "bookmark", None, 1_447_072_091_000),
     },
     ImportCase {
-        name: "what divides the columns is seen (github.com/caserec/CaseRecommender/pull/41)",
+        name: "the delimiter is detected (github.com/caserec/CaseRecommender/pull/41)",
         files: &[("pipes.txt", b"user|item|rating\ncr1|cr-a|5\n"), ("tabs.txt", b"user\titem\trating\ncr1\tcr-b\t5\n")],
         commands: "docent import csv pipes.txt tabs.txt",
-        says: &["pipes.txt ┆ events ┆ 1", "tabs.txt ┆ events ┆ 1"],
+        expected_output: &["pipes.txt ┆ events ┆ 1", "tabs.txt ┆ events ┆ 1"],
         event: ("cr1", "cr-b", "rating", Some(5.0), 0),
     },
     ImportCase {
         name: "a corrected rating takes the place of the wrong one",
         files: &[("first.csv", b"user_id,item_id,rating,timestamp\nfc1,fy,1,2026-01-01\nfc2,fy,4,2026-01-01\n")],
         commands: "docent import csv first.csv; sed 's/fy,1/fy,5/' first.csv > right.csv; docent import csv right.csv; docent import csv right.csv; docent users events fc1",
-        says: &["right.csv ┆ events ┆ 1 ┆ 1", "right.csv ┆ events ┆ 0 ┆ 2"],
+        expected_output: &["right.csv ┆ events ┆ 1 ┆ 1", "right.csv ┆ events ┆ 0 ┆ 2"],
         event: ("fc1", "fy", "rating", Some(5.0), 1_767_225_600_000),
     },
     ImportCase {
         name: "a dry run sends nothing",
         files: &[("events.csv", b"user_id,item_id,type,timestamp\nnever,fx,view,2026-01-01\nfd1,fx,like,2026-01-01\n")],
         commands: "docent import csv events.csv --dry-run; grep -v never events.csv > rest.csv; docent import csv rest.csv; docent recommend -4410032 > answer",
-        says: &["nothing was sent", "events.csv ┆ events ┆ 2", "rest.csv ┆ events ┆ 1 ┆ 0"],
+        expected_output: &["nothing was sent", "events.csv ┆ events ┆ 2", "rest.csv ┆ events ┆ 1 ┆ 0"],
         event: ("fd1", "fx", "like", None, 1_767_225_600_000),
     },
 ];
 
 /// Writes a CSV table as a Parquet file. Columns that contain only numbers are stored as doubles.
-fn parquet(path: &Path, table: &[u8]) {
+fn write_parquet(path: &Path, table: &[u8]) {
     let text = std::str::from_utf8(table).unwrap();
     let mut lines = text.lines().map(|line| line.split(',').collect::<Vec<_>>());
-    let (names, rows): (Vec<&str>, Vec<Vec<&str>>) = (lines.next().unwrap(), lines.collect());
+    let names: Vec<&str> = lines.next().unwrap();
+    let rows: Vec<Vec<&str>> = lines.collect();
     let is_number = |column: usize| rows.iter().all(|row| row[column].parse::<f64>().is_ok());
     let column = |(at, name)| {
         if is_number(at) { format!("required double {name};") } else { format!("required binary {name} (UTF8);") }
@@ -309,9 +311,9 @@ fn parquet(path: &Path, table: &[u8]) {
     writer.close().unwrap();
 }
 
-fn write(dir: &Path, name: &str, bytes: &[u8]) {
+fn write_file(dir: &Path, name: &str, bytes: &[u8]) {
     if name.ends_with(".parquet") {
-        return parquet(&dir.join(name), bytes);
+        return write_parquet(&dir.join(name), bytes);
     }
     let bytes = if name.ends_with(".gz") {
         let mut gzip = GzEncoder::new(Vec::new(), Compression::fast());
@@ -337,12 +339,12 @@ pub(crate) fn run(cluster: &TestCluster, dir: &Path, name: &str, commands: &str)
 
 /// The undo works without the imported file, and retains events that came from other sources.
 #[test]
-fn an_import_is_taken_back_by_its_number() {
-    let cluster = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
+fn an_import_can_be_undone_by_its_number() {
+    let cluster = start_cluster();
     let dir = tempfile::tempdir().unwrap();
     for (name, user, items) in [("good.csv", "a", 3), ("bad.csv", "b", 5)] {
         let lines: String = (0..items).map(|item| format!("{user},item-{item},purchase\n")).collect();
-        write(dir.path(), name, format!("user_id,item_id,type\n{lines}").as_bytes());
+        write_file(dir.path(), name, format!("user_id,item_id,type\n{lines}").as_bytes());
         run(&cluster, dir.path(), name, &format!("docent import csv {name} --timestamp 2026-01-01; rm {name}"));
     }
     let client = cluster.client(1);
@@ -360,49 +362,53 @@ fn an_import_is_taken_back_by_its_number() {
     let (status, listed) = cluster.client(2).get("/v1/imports").unwrap();
     assert_eq!(status, 200, "{listed}");
     let imports = listed["imports"].as_array().unwrap();
-    let told: Vec<_> =
+    let printed: Vec<_> =
         imports.iter().map(|import| (&import["number"], &import["source"], &import["accepted"])).collect();
-    assert_eq!(told, [(&json!(1), &json!("csv good.csv"), &json!(3)), (&json!(2), &json!("csv bad.csv"), &json!(5))]);
+    assert_eq!(
+        printed,
+        [(&json!(1), &json!("csv good.csv"), &json!(3)), (&json!(2), &json!("csv bad.csv"), &json!(5))]
+    );
     assert!(imports[0]["undone_ms"].is_null() && imports[1]["undone_ms"].is_i64(), "{listed}");
-    let refused = run(&cluster, dir.path(), "unknown", "! docent imports undo 3");
-    assert!(refused.contains("there is no import 3"), "{refused}");
+    let error = run(&cluster, dir.path(), "unknown", "! docent imports undo 3");
+    assert!(error.contains("there is no import 3"), "{error}");
 }
 
 #[test]
-fn files_of_the_field_are_read_as_their_publishers_and_users_mean_them() {
+fn public_dataset_formats_and_problem_files_are_imported_correctly() {
     let document = std::fs::read_to_string(workspace_root().join(DOCUMENT)).unwrap();
     let documented = document.split("`docent import dataset ").skip(1).filter_map(|rest| rest.split_once(" DIR`"));
     let mut documented: Vec<&str> = documented.map(|(name, _)| name).filter(|name| *name != "NAME").collect();
     documented.sort_unstable();
-    let tried: Vec<&str> = FORMS.iter().filter(|case| case.commands.is_empty()).map(|case| case.name).collect();
-    assert_eq!(documented, tried);
-    let cluster = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
-    for case in FORMS.iter().chain(TROUBLES) {
+    let tested: Vec<&str> =
+        DATASET_CASES.iter().filter(|case| case.commands.is_empty()).map(|case| case.name).collect();
+    assert_eq!(documented, tested);
+    let cluster = start_cluster();
+    for case in DATASET_CASES.iter().chain(REPORTED_PROBLEM_CASES) {
         let dir = tempfile::tempdir().unwrap();
-        case.files.iter().for_each(|(name, bytes)| write(dir.path(), name, bytes));
+        case.files.iter().for_each(|(name, bytes)| write_file(dir.path(), name, bytes));
         let dataset = format!("docent import dataset {} .", case.name);
         let commands = if case.commands.is_empty() { &dataset } else { case.commands };
         let printed = run(&cluster, dir.path(), case.name, commands);
-        for text in case.says {
-            assert!(printed.contains(text), "{} does not say {text:?}:\n{printed}", case.name);
+        for text in case.expected_output {
+            assert!(printed.contains(text), "{} does not print {text:?}:\n{printed}", case.name);
         }
     }
     // Every dataset that the CLI supports must be documented.
     let known = cluster.run_cli(&["import", "dataset"]).unwrap();
     assert_eq!(known.lines().filter_map(|line| line.split_whitespace().next()).collect::<Vec<_>>(), documented);
-    let own = tempfile::tempdir().unwrap();
+    let custom_dir = tempfile::tempdir().unwrap();
     for (name, text) in [
         ("forms.toml", code_block(DOCUMENT, "forms").unwrap()),
         ("products-1.csv", "sku,title\nlamp-1,Lamp\n".to_owned()),
         ("orders-1.csv", "buyer,sku,time\nown1,lamp-1,2026-01-01\n".to_owned()),
     ] {
-        write(own.path(), name, text.as_bytes());
+        write_file(custom_dir.path(), name, text.as_bytes());
     }
-    run(&cluster, own.path(), "a data set of one's own", &code_block(DOCUMENT, "own").unwrap());
+    run(&cluster, custom_dir.path(), "a data set of one's own", &code_block(DOCUMENT, "own").unwrap());
 
     let exported = cluster.run_cli(&["export", "events"]).unwrap();
     let events: Vec<Value> = exported.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
-    for case in FORMS.iter().chain(TROUBLES) {
+    for case in DATASET_CASES.iter().chain(REPORTED_PROBLEM_CASES) {
         let (user, item, kind, value, at) = case.event;
         let event = events.iter().find(|event| event["user_id"] == user && event["item_id"] == item);
         let event = event.unwrap_or_else(|| panic!("{}: no event of {user}", case.name));
@@ -415,7 +421,7 @@ fn files_of_the_field_are_read_as_their_publishers_and_users_mean_them() {
     assert_eq!(item("73")["title"], "Mis\u{e9}rables, Les (1995)");
     assert_eq!(item("0195153448")["title"], "The \"Caf\u{e9}\"; a Tale");
     assert_eq!(item("N55528")["title"], "\"Things\" that royals buy");
-    assert_eq!(item("gorse:repo")["is_taken_down"], true, "what was hidden stays so");
+    assert_eq!(item("gorse:repo")["is_taken_down"], true, "a hidden item must be taken down");
     let rocket = item("1000");
     assert_eq!((&rocket["categories"][0], &rocket["attributes"]["available"]), (&json!("1338"), &json!("0")));
 }

@@ -1,6 +1,6 @@
 //! Requests whose cost could be out of proportion to their size, and filters over values of the wrong type.
 
-use crate::business_rules::{eventually, must};
+use crate::support::{eventually, must};
 use docent_chaos::client::{NodeClient, item_ids};
 use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
 use serde_json::{Value, json};

@@ -52,6 +52,7 @@ mod sharding;
 mod smoke;
 mod stale_data_dirs;
 mod storage;
+mod support;
 mod training;
 mod transitions;
 mod up;

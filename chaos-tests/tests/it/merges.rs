@@ -1,5 +1,6 @@
 //! Merges on a real cluster, together with opt-outs, erasure, backups, exports and crashes.
 
+use crate::support::must;
 use docent_chaos::client::NodeClient;
 use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
 use serde_json::{Value, json};
@@ -18,12 +19,6 @@ fn one_node() -> TestClusterOptions {
     }
 }
 
-fn must(reply: anyhow::Result<(u16, Value)>) -> Value {
-    let (status, body) = reply.unwrap();
-    assert_eq!(status, 200, "{body}");
-    body
-}
-
 fn event(user: &str, item: &str) -> Value {
     json!({ "event_id": item, "user_id": user, "item_id": item })
 }
@@ -38,7 +33,7 @@ fn user(client: &NodeClient, id: &str) -> Option<Value> {
     (status == 200).then_some(body)
 }
 
-fn refuse_everything() -> Value {
+fn full_opt_out() -> Value {
     json!({ "collect": false, "recommend": false, "train": false })
 }
 
@@ -55,13 +50,13 @@ fn exported(cluster: &TestCluster, what: &str) -> Vec<Value> {
 }
 
 #[test]
-fn a_person_is_one_under_all_ids_whatever_races_with_the_merge() {
+fn merged_ids_behave_as_one_user_despite_concurrent_requests() {
     let cluster = TestCluster::start(&one_node()).unwrap();
     let client = cluster.client(0);
     racing_opt_outs_are_acknowledged_and_hold(&client);
     merges_in_a_cycle_leave_everybody_erasable(&client);
     opt_outs_outlive_an_erasure_under_every_id(&client);
-    an_alias_adds_to_its_account_and_lifts_nothing(&client);
+    an_alias_can_add_restrictions_but_not_remove_them(&client);
     a_refused_merge_leaves_no_trace(&client);
     an_imported_line_under_an_alias_goes_to_the_account(&cluster);
 }
@@ -71,16 +66,16 @@ fn racing_opt_outs_are_acknowledged_and_hold(client: &NodeClient) {
         let visitor = format!("racing-visitor-{round}");
         let account = format!("racing-account-{round}");
         client.ingest(&[event(&visitor, "a"), event(&account, "b")]).unwrap();
-        let error_response = json!({ "consent": { "train": false }, "block": ["x"] });
+        let opt_out = json!({ "consent": { "train": false }, "block": ["x"] });
         std::thread::scope(|scope| {
             scope.spawn(|| assert_eq!(merge(client, &visitor, &account), 200));
-            scope.spawn(|| must(client.patch(&format!("/v1/users/{visitor}"), &error_response)));
+            scope.spawn(|| must(client.patch(&format!("/v1/users/{visitor}"), &opt_out)));
             scope.spawn(|| assert_eq!(client.ingest(&[event(&visitor, "c")]).unwrap(), ["accepted"]));
         });
-        let person = user(client, &account).unwrap();
-        assert_eq!(person["consent"]["train"], false, "{person}");
-        assert_eq!(person["blocks"], json!(["x"]), "{person}");
-        assert_eq!(person["events"], 3, "{person}");
+        let record = user(client, &account).unwrap();
+        assert_eq!(record["consent"]["train"], false, "{record}");
+        assert_eq!(record["blocks"], json!(["x"]), "{record}");
+        assert_eq!(record["events"], 3, "{record}");
     }
 }
 
@@ -110,32 +105,32 @@ fn opt_outs_outlive_an_erasure_under_every_id(client: &NodeClient) {
 
     client.ingest(&[event("phone", "a"), event("tablet", "a"), event("ada", "b")]).unwrap();
     assert_eq!([merge(client, "phone", "ada"), merge(client, "tablet", "ada")], [200, 200]);
-    must(client.put("/v1/users/ada/consent", &refuse_everything()));
+    must(client.put("/v1/users/ada/consent", &full_opt_out()));
     must(client.delete("/v1/users/phone"));
     assert_eq!(["phone", "tablet", "ada"].map(|id| user(client, id)), [None, None, None]);
     assert_eq!(client.ingest(&["phone", "tablet", "ada"].map(new_event)).unwrap(), ["not_collected"; 3]);
 
-    must(client.put("/v1/users/laptop/consent", &refuse_everything()));
+    must(client.put("/v1/users/laptop/consent", &full_opt_out()));
     must(client.delete("/v1/users/laptop"));
     assert_eq!(merge(client, "laptop", "ben"), 200);
     assert_eq!(client.ingest(&["laptop", "ben"].map(new_event)).unwrap(), ["not_collected"; 2]);
 }
 
-fn an_alias_adds_to_its_account_and_lifts_nothing(client: &NodeClient) {
+fn an_alias_can_add_restrictions_but_not_remove_them(client: &NodeClient) {
     let consent = json!({ "collect": true, "recommend": true, "train": false });
     must(client.put("/v1/users/cleo", &json!({ "attributes": { "a": "1" }, "consent": consent, "blocks": ["x"] })));
     assert_eq!(merge(client, "cookie", "cleo"), 200);
 
     let consent = json!({ "collect": true, "recommend": false, "train": true });
     must(client.put("/v1/users/cookie", &json!({ "attributes": { "b": "2" }, "consent": consent, "blocks": ["y"] })));
-    for lifting in [json!({ "consent": { "train": true } }), json!({ "unblock": ["x"] })] {
-        assert_eq!(client.patch("/v1/users/cookie", &lifting).unwrap().0, 409, "{lifting}");
+    for relaxation in [json!({ "consent": { "train": true } }), json!({ "unblock": ["x"] })] {
+        assert_eq!(client.patch("/v1/users/cookie", &relaxation).unwrap().0, 409, "{relaxation}");
     }
     for id in ["cleo", "cookie"] {
-        let person = user(client, id).unwrap();
-        assert_eq!(person["attributes"], json!({ "a": "1", "b": "2" }), "{id}");
-        assert_eq!(person["consent"], json!({ "collect": true, "recommend": false, "train": false }), "{id}");
-        assert_eq!(person["blocks"], json!(["x", "y"]), "{id}");
+        let record = user(client, id).unwrap();
+        assert_eq!(record["attributes"], json!({ "a": "1", "b": "2" }), "{id}");
+        assert_eq!(record["consent"], json!({ "collect": true, "recommend": false, "train": false }), "{id}");
+        assert_eq!(record["blocks"], json!(["x", "y"]), "{id}");
     }
 }
 
@@ -147,14 +142,14 @@ fn an_imported_line_under_an_alias_goes_to_the_account(cluster: &TestCluster) {
     let file = cluster.dir().join("users.jsonl");
     std::fs::write(&file, line.to_string()).unwrap();
     cluster.run_cli(&["import", "users", file.to_str().unwrap()]).unwrap();
-    let person = user(&client, "eve").unwrap();
-    assert_eq!(person["attributes"], json!({ "a": "1", "b": "2" }));
-    assert_eq!(person["consent"]["train"], false);
+    let record = user(&client, "eve").unwrap();
+    assert_eq!(record["attributes"], json!({ "a": "1", "b": "2" }));
+    assert_eq!(record["consent"]["train"], false);
 }
 
 fn a_refused_merge_leaves_no_trace(client: &NodeClient) {
     assert_eq!(merge(client, "first-cookie", "dan"), 200);
-    must(client.put("/v1/users/second-cookie", &json!({ "consent": refuse_everything(), "blocks": ["x"] })));
+    must(client.put("/v1/users/second-cookie", &json!({ "consent": full_opt_out(), "blocks": ["x"] })));
     let everybody = || ["first-cookie", "second-cookie", "dan", "unknown"].map(|id| user(client, id));
     let before = everybody();
     for (visitor, account) in [
@@ -169,7 +164,7 @@ fn a_refused_merge_leaves_no_trace(client: &NodeClient) {
 }
 
 const VISITORS: usize = 2_000;
-const EVENTS_EACH: usize = 2;
+const EVENTS_PER_VISITOR: usize = 2;
 
 /// Asserts that every visitor's events are stored exactly once, under the account if the two were merged, and that the
 /// visitor and the account agree about the merge.
@@ -182,11 +177,15 @@ fn assert_complete(cluster: &TestCluster, what: &str) {
         let visitor = &users[&format!("v{number}")];
         match users.get(&format!("u{number}")) {
             None => {
-                assert_eq!((&visitor["events"], &visitor["merged_into"]), (&json!(EVENTS_EACH), &Value::Null), "{what}")
+                assert_eq!(
+                    (&visitor["events"], &visitor["merged_into"]),
+                    (&json!(EVENTS_PER_VISITOR), &Value::Null),
+                    "{what}"
+                )
             }
             Some(account) => {
                 assert_eq!((&visitor["events"], &visitor["merged_into"]), (&json!(0), &account["user_id"]), "{what}");
-                assert_eq!(account["events"], EVENTS_EACH, "{what}: {account}");
+                assert_eq!(account["events"], EVENTS_PER_VISITOR, "{what}: {account}");
                 assert_eq!(account["merged"], json!([visitor["user_id"]]), "{what}");
             }
         }
@@ -197,8 +196,8 @@ fn assert_complete(cluster: &TestCluster, what: &str) {
 fn backups_exports_and_crashes_during_merges_lose_no_event() {
     let mut cluster = TestCluster::start(&one_node()).unwrap();
     let client = cluster.client(0);
-    let events =
-        (0..VISITORS * EVENTS_EACH).map(|n| event(&format!("v{}", n / EVENTS_EACH), &format!("i{}", n % EVENTS_EACH)));
+    let events = (0..VISITORS * EVENTS_PER_VISITOR)
+        .map(|n| event(&format!("v{}", n / EVENTS_PER_VISITOR), &format!("i{}", n % EVENTS_PER_VISITOR)));
     client.ingest(&events.collect::<Vec<_>>()).unwrap();
     let backups = cluster.dir().join("backups");
     let export = cluster.dir().join("export");
@@ -251,7 +250,7 @@ fn backups_exports_and_crashes_during_merges_lose_no_event() {
 }
 
 #[test]
-fn erasures_hold_against_old_files_and_come_along_with_an_export() {
+fn erasures_apply_to_old_files_and_survive_export_and_import() {
     let first = TestCluster::start(&one_node()).unwrap();
     let client = first.client(0);
     let in_a_minute = std::time::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64 + 60_000;
@@ -264,11 +263,11 @@ fn erasures_hold_against_old_files_and_come_along_with_an_export() {
 
     import_customers(&first);
     client.ingest(&ids.map(|id| event(id, "old"))).unwrap();
-    must(client.put("/v1/users/gone/consent", &refuse_everything()));
+    must(client.put("/v1/users/gone/consent", &full_opt_out()));
     for id in ids {
         must(client.delete(&format!("/v1/users/{id}")));
     }
-    must(client.put("/v1/users/opted-out/consent", &refuse_everything()));
+    must(client.put("/v1/users/opted-out/consent", &full_opt_out()));
     client.ingest(&[new_event("came-back")]).unwrap();
     must(client.put("/v1/users/came-back", &json!({ "attributes": { "mail": "new" } })));
 

@@ -1,43 +1,37 @@
 //! Checks that the `/metrics` pages of nodes and coordinators follow the Prometheus conventions.
 
+use crate::support::start_single_node;
 use docent_chaos::client::NodeClient;
-use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
 use serde_json::json;
 use std::io::Write;
 use std::process::{Command, Stdio};
 
 /// Lints a metrics page by the standard rules, adding promtool's output if it is installed.
-fn complaints(page: &str) -> Vec<String> {
+fn lint_problems(page: &str) -> Vec<String> {
     let names =
         |what: &str| page.lines().filter_map(|line| line.strip_prefix(what)?.split(' ').next()).collect::<Vec<_>>();
-    let helped = names("# HELP ");
-    let mut found: Vec<String> = names("# TYPE ")
+    let documented = names("# HELP ");
+    let mut problems: Vec<String> = names("# TYPE ")
         .into_iter()
-        .filter(|name| !helped.contains(name))
+        .filter(|name| !documented.contains(name))
         .map(|name| format!("{name}: no help"))
         .collect();
     let mut promtool = Command::new("promtool");
     promtool.args(["check", "metrics"]).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let Ok(mut promtool) = promtool.spawn() else {
-        println!("promtool (Debian's prometheus) is not there: help texts alone were looked at");
-        return found;
+        println!("promtool (Debian's prometheus) is not installed, so only the help texts were checked");
+        return problems;
     };
     promtool.stdin.take().unwrap().write_all(page.as_bytes()).unwrap();
     let output = promtool.wait_with_output().unwrap();
-    let said = [output.stdout, output.stderr].concat();
-    found.extend(String::from_utf8(said).unwrap().lines().map(str::to_owned));
-    found
+    let printed = [output.stdout, output.stderr].concat();
+    problems.extend(String::from_utf8(printed).unwrap().lines().map(str::to_owned));
+    problems
 }
 
 #[test]
-fn prometheus_has_nothing_to_say_about_metrics_of_nodes_and_coordinators() {
-    let cluster = TestCluster::start(&TestClusterOptions {
-        nodes: 1,
-        coordinators: 1,
-        replication: 1,
-        ..TestClusterOptions::default()
-    })
-    .unwrap();
+fn the_metrics_of_nodes_and_coordinators_pass_the_prometheus_linter() {
+    let cluster = start_single_node();
     cluster.client(0).ingest(&[json!({ "user_id": "u", "item_id": "i" })]).unwrap();
     cluster.client(0).recommend("u", 1).unwrap();
     let config = std::fs::read_to_string(cluster.dir().join("coordinator-1.toml")).unwrap();
@@ -58,7 +52,7 @@ fn prometheus_has_nothing_to_say_about_metrics_of_nodes_and_coordinators() {
             ["docent_coordinator_is_leader 1", "docent_raft_term{shard=\"metadata\"}", "docent_cluster_nodes 1"],
         ),
     ] {
-        assert_eq!(complaints(page), [""; 0], "{page}");
+        assert_eq!(lint_problems(page), [""; 0], "{page}");
         for name in names.into_iter().chain([
             "process_resident_memory_bytes ",
             "process_open_fds ",

@@ -1,17 +1,12 @@
 //! Tests migrating data to another cluster by export and import, which a format change requires (decision 0012).
 
+use crate::support::{must, start_cluster};
 use docent_chaos::client::NodeClient;
 use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
-use serde_json::{Value, json};
+use serde_json::json;
 use std::path::Path;
 
 const FILES: [&str; 3] = ["users.jsonl", "items.jsonl", "events.jsonl"];
-
-fn must(response: anyhow::Result<(u16, Value)>) -> Value {
-    let (status, body) = response.unwrap();
-    assert_eq!(status, 200, "{body}");
-    body
-}
 
 /// Creates users who opt out before and after their events, an item that is taken down, and one that is deleted.
 fn fill(client: &NodeClient) {
@@ -52,8 +47,8 @@ fn export(cluster: &TestCluster, dir: &Path) -> [Vec<String>; 3] {
 }
 
 #[test]
-fn everything_that_is_exported_from_one_cluster_is_in_the_next_and_nothing_refused_comes_back() {
-    let cluster = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
+fn export_and_import_migrate_all_data_and_keep_opt_outs_and_deletions() {
+    let cluster = start_cluster();
     fill(&cluster.client(0));
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
@@ -70,14 +65,14 @@ fn everything_that_is_exported_from_one_cluster_is_in_the_next_and_nothing_refus
         .unwrap();
     let source = dir.join("first");
     for round in ["once", "again, as after an interruption"] {
-        let said = next.run_cli(&["import", "all", source.to_str().unwrap(), "--output", "json"]).unwrap();
+        let printed = next.run_cli(&["import", "all", source.to_str().unwrap(), "--output", "json"]).unwrap();
         let found = export(&next, &dir.join(round));
         for ((found, first), file) in found.iter().zip(&first).zip(FILES) {
-            assert_eq!(found, first, "{file}, imported {round}: {said}");
+            assert_eq!(found, first, "{file}, imported {round}: {printed}");
         }
     }
     let client = next.client(0);
-    assert_eq!(must(client.get("/v1/schema"))["types"], types, "what the events mean");
+    assert_eq!(must(client.get("/v1/schema"))["types"], types, "the schema must be migrated");
     assert_eq!(must(client.get("/v1/scenarios/home")), home);
     let again = json!({ "events": [{ "event_id": "new", "user_id": "u1", "item_id": "i1" }] });
     assert_eq!(must(client.post("/v1/events", &again))["results"][0]["outcome"], "not_collected");

@@ -13,7 +13,7 @@ const DOCUMENT: &str = "docs/operations.md";
 /// The code blocks of the chapter about installing on several machines, which `readme.rs` runs.
 const INSTALLATION: &[&str] = &["secret", "coordinator.toml", "node.toml", "machines"];
 /// The blocks that are run, in order, and what each must print.
-const RUN: &[(&str, &[&str])] = &[
+const GUIDE_STEPS: &[(&str, &[&str])] = &[
     ("look", &["(ready)", "node 104", "users/7", "items/3"]),
     ("move", &["1 replica would move", "1 replica moved"]),
     ("drain", &["would move", "is empty"]),
@@ -33,13 +33,13 @@ const SKIPPED: &[(&str, &str)] = &[
     ("docent up --from-backup backups/nightly", "a second cluster: tests/it/backup.rs"),
     ("docent backup restore backups/nightly", "tests/it/backup.rs restores into one and five nodes"),
 ];
-const PATIENCE: Duration = Duration::from_secs(90);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 
 #[test]
 fn every_command_of_the_operations_guide_is_run_or_skipped_for_a_reason() {
     let blocks = code_blocks(DOCUMENT).unwrap();
     let run: Vec<&str> = blocks.iter().map(|block| block.name.as_str()).filter(|name| *name != "skip").collect();
-    assert_eq!(run, INSTALLATION.iter().copied().chain(RUN.iter().map(|(name, _)| *name)).collect::<Vec<_>>());
+    assert_eq!(run, INSTALLATION.iter().copied().chain(GUIDE_STEPS.iter().map(|(name, _)| *name)).collect::<Vec<_>>());
     let skipped: Vec<&str> = blocks.iter().filter(|block| block.name == "skip").flat_map(|b| b.text.lines()).collect();
     assert_eq!(skipped, SKIPPED.iter().map(|(command, _)| *command).collect::<Vec<_>>());
 }
@@ -56,19 +56,19 @@ fn run(cluster: &TestCluster, dir: &Path, name: &str) -> String {
     printed.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
-fn wait_for(cluster: &TestCluster, what: &str, is_there: impl Fn(&Value) -> bool) {
+fn wait_for(cluster: &TestCluster, what: &str, condition: impl Fn(&Value) -> bool) {
     let start = Instant::now();
     loop {
         let state = cluster.client(0).get("/v1/cluster").unwrap().1;
-        if is_there(&state) {
+        if condition(&state) {
             return;
         }
-        assert!(start.elapsed() < PATIENCE, "{what} did not happen: {state:#}");
+        assert!(start.elapsed() < WAIT_TIMEOUT, "{what} did not happen: {state:#}");
         std::thread::sleep(Duration::from_millis(100)); // between polls of another process
     }
 }
 
-fn is_at_rest(state: &Value) -> bool {
+fn is_fully_replicated(state: &Value) -> bool {
     state["shards"]
         .as_array()
         .unwrap()
@@ -77,19 +77,19 @@ fn is_at_rest(state: &Value) -> bool {
 }
 
 /// Maps a node id to its index in the test cluster. They can differ because ids are assigned in join order.
-fn place_of(cluster: &TestCluster, id: u64) -> usize {
+fn node_index(cluster: &TestCluster, id: u64) -> usize {
     let state = cluster.client(0).get("/v1/cluster").unwrap().1;
     let node = state["nodes"].as_array().unwrap().iter().find(|node| node["id"] == id).unwrap().clone();
     cluster.nodes.iter().position(|member| node["query_addr"] == member.query_addr.as_str()).unwrap()
 }
 
 #[test]
-fn an_operator_can_do_everything_the_guide_says() {
+fn the_operations_guide_works_as_written() {
     let mut cluster = TestCluster::start(&TestClusterOptions { nodes: 4, ..TestClusterOptions::default() }).unwrap();
     // Commands are sent to the first two nodes, so those must be nodes that the guide does not remove.
-    for (place, id) in [(0, 101), (1, 102)] {
-        let at = place_of(&cluster, id);
-        cluster.nodes.swap(place, at);
+    for (index, id) in [(0, 101), (1, 102)] {
+        let current_index = node_index(&cluster, id);
+        cluster.nodes.swap(index, current_index);
     }
     let load = TrafficSpec {
         events_per_s: 1.0,
@@ -102,23 +102,23 @@ fn an_operator_can_do_everything_the_guide_says() {
     TrafficGenerator::new("seed", &GatewayPool::new(&[]), load).seed_histories(&cluster.client(0), 5).unwrap();
     cluster.run_cli(&["train", "--dim", "8", "--epochs", "2", "--holdout", "0", "--wait"]).unwrap();
     let dir = tempfile::tempdir().unwrap();
-    for (name, expected) in RUN {
+    for (name, expected) in GUIDE_STEPS {
         match *name {
             "remove" => {
-                let place = place_of(&cluster, 104);
-                assert!(cluster.nodes[place].terminate().unwrap().success());
-                wait_for(&cluster, "the end of node 104", |state| is_silent(state, 104));
+                let index = node_index(&cluster, 104);
+                assert!(cluster.nodes[index].terminate().unwrap().success());
+                wait_for(&cluster, "the end of node 104", |state| is_marked_down(state, 104));
             }
             "replace" => {
                 cluster.add_node().unwrap();
-                let place = place_of(&cluster, 103);
-                cluster.nodes[place].kill().unwrap();
-                wait_for(&cluster, "the death of node 103", |state| is_silent(state, 103));
+                let index = node_index(&cluster, 103);
+                cluster.nodes[index].kill().unwrap();
+                wait_for(&cluster, "the death of node 103", |state| is_marked_down(state, 103));
             }
             "ready" => wait_for(&cluster, "the replacement", |state| {
-                is_at_rest(state) && state["nodes"].as_array().unwrap().len() == 3
+                is_fully_replicated(state) && state["nodes"].as_array().unwrap().len() == 3
             }),
-            _ => wait_for(&cluster, "rest", is_at_rest),
+            _ => wait_for(&cluster, "full replication", is_fully_replicated),
         }
         let printed = run(&cluster, dir.path(), name);
         for part in *expected {
@@ -127,6 +127,6 @@ fn an_operator_can_do_everything_the_guide_says() {
     }
 }
 
-fn is_silent(state: &Value, id: u64) -> bool {
+fn is_marked_down(state: &Value, id: u64) -> bool {
     state["nodes"].as_array().unwrap().iter().any(|node| node["id"] == id && node["is_alive"] == false)
 }

@@ -1,8 +1,9 @@
 //! Tests popularity: each user counts once per item, recent likes weigh more, and the counts stay correct after
 //! deletions and restarts.
 
+use crate::support::start_cluster;
 use docent_chaos::client::{NodeClient, item_ids};
-use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
+use docent_chaos::test_cluster::TestCluster;
 use serde_json::{Value, json};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -16,7 +17,7 @@ fn popular(client: &NodeClient, query: &str) -> Vec<String> {
 }
 
 /// Waits until the query returns the expected items. Popularity counts are recomputed only every few seconds.
-fn eventually(client: &NodeClient, query: &str, expected: &[&str]) {
+fn wait_for_popular(client: &NodeClient, query: &str, expected: &[&str]) {
     let start = Instant::now();
     while popular(client, query) != expected {
         assert!(start.elapsed() < Duration::from_secs(60), "{query}: {:?}, not {expected:?}", popular(client, query));
@@ -25,9 +26,8 @@ fn eventually(client: &NodeClient, query: &str, expected: &[&str]) {
 }
 
 #[test]
-fn popular_means_people_and_not_events() {
-    let mut cluster =
-        TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
+fn popularity_counts_users_and_not_events() {
+    let mut cluster = start_cluster();
     let client = cluster.client(0);
     for (item, category) in [("liked", "tea"), ("loud", "tea"), ("old", "tools"), ("mud", "tools"), ("new", "tools")] {
         assert_eq!(client.put(&format!("/v1/items/{item}"), &json!({ "categories": [category] })).unwrap().0, 200);
@@ -37,15 +37,15 @@ fn popular_means_people_and_not_events() {
     events.extend((0..4).map(|user| event(&format!("o{user}"), "old", "like", 40)));
     events.extend((0..8).map(|user| event(&format!("d{user}"), "mud", "dislike", 0)));
     client.ingest(&events).unwrap();
-    eventually(&client, "n=10", &["liked", "old", "loud", "new", "mud"]);
+    wait_for_popular(&client, "n=10", &["liked", "old", "loud", "new", "mud"]);
     for node in 0..3 {
         let client = cluster.client(node);
-        eventually(&client, "window=7d", &["liked", "loud"]);
-        eventually(&client, "window=6w&category=tools", &["old"]);
-        eventually(&client, "category=tea", &["liked", "loud"]);
+        wait_for_popular(&client, "window=7d", &["liked", "loud"]);
+        wait_for_popular(&client, "window=6w&category=tools", &["old"]);
+        wait_for_popular(&client, "category=tea", &["liked", "loud"]);
     }
-    let by_hand = cluster.run_cli(&["popular", "--window", "7d", "--category", "tea"]).unwrap();
-    assert!(by_hand.contains("liked") && !by_hand.contains("old"), "{by_hand}");
+    let cli_output = cluster.run_cli(&["popular", "--window", "7d", "--category", "tea"]).unwrap();
+    assert!(cli_output.contains("liked") && !cli_output.contains("old"), "{cli_output}");
     for (query, field) in [("window=7", "window"), ("window=0d", "window"), ("category=", "category")] {
         let (status, body) = client.get(&format!("/v1/popular?{query}")).unwrap();
         assert_eq!((status, body["error"]["field"].as_str()), (400, Some(field)), "{body}");
@@ -64,39 +64,38 @@ fn popular_means_people_and_not_events() {
     cluster.run_cli(&["users", "delete", "u1"]).unwrap();
     cluster.run_cli(&["users", "delete", "crawler"]).unwrap();
     let after = ["old", "liked", "loud", "new", "mud"];
-    eventually(&client, "n=10", &after);
+    wait_for_popular(&client, "n=10", &after);
     cluster.kill_all_and_restart().unwrap();
     assert_eq!(popular(&cluster.client(1), "n=10"), after);
 }
 
 #[test]
-fn an_item_is_shown_from_and_until_its_time() {
-    let mut cluster =
-        TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
+fn an_item_is_recommended_only_between_its_availability_and_expiry_times() {
+    let mut cluster = start_cluster();
     let file = cluster.dir().join("items.csv");
     let rows = "item_id,title,published,expires_at\nfilm,Next Year,2131-01-01,\nnews,Old News,2009-01-01,2009-02-01\nbook,Book,2009-01-01,\n";
     std::fs::write(&file, rows).unwrap();
     let output = cluster.run_cli_unchecked(&["import", "items", file.to_str().unwrap()]).unwrap();
-    let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-    assert!(said.contains("not shown yet") && said.contains("not shown any more"), "{said}");
+    let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    assert!(printed.contains("not shown yet") && printed.contains("not shown any more"), "{printed}");
     let client = cluster.client(0);
     let likes: Vec<Value> = ["film", "news", "book"].map(|item| event("u1", item, "like", 0)).to_vec();
     client.ingest(&likes).unwrap();
     cluster.run_cli(&["train", "--dim", "4", "--holdout", "0", "--wait"]).unwrap();
-    let shown = |cluster: &TestCluster, node: usize| {
+    let available_items = |cluster: &TestCluster, node: usize| {
         let client = cluster.client(node);
-        let mut shown = [popular(&client, "n=10"), item_ids(&client.recommend("somebody", 10).unwrap())];
-        shown.iter_mut().for_each(|ids| ids.sort());
-        assert_eq!(shown[0], shown[1]);
-        shown[0].clone()
+        let mut available_items = [popular(&client, "n=10"), item_ids(&client.recommend("somebody", 10).unwrap())];
+        available_items.iter_mut().for_each(|ids| ids.sort());
+        assert_eq!(available_items[0], available_items[1]);
+        available_items[0].clone()
     };
-    assert_eq!(shown(&cluster, 1), ["book"]);
+    assert_eq!(available_items(&cluster, 1), ["book"]);
     let soon = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis() as u64 + 3_000;
     assert_eq!(client.patch("/v1/items/film", &json!({ "available_from": soon })).unwrap().0, 200);
     assert_eq!(client.patch("/v1/items/book", &json!({ "expires_at": soon })).unwrap().0, 200);
-    eventually(&client, "n=10", &["film"]);
+    wait_for_popular(&client, "n=10", &["film"]);
     cluster.kill_all_and_restart().unwrap();
-    assert_eq!(shown(&cluster, 2), ["film"]);
+    assert_eq!(available_items(&cluster, 2), ["film"]);
     let (status, body) = client.patch("/v1/items/film", &json!({ "expires_at": soon })).unwrap();
     assert_eq!((status, body["error"]["field"].as_str()), (400, Some("expires_at")), "{body}");
 }

@@ -21,7 +21,7 @@ const LOAD: TrafficSpec = TrafficSpec {
 
 /// Returns the duration of the coordinator outage, which is well beyond the three seconds after which a node counts as
 /// down.
-fn outage() -> Duration {
+fn outage_duration() -> Duration {
     let seconds = std::env::var("DOCENT_OUTAGE_S").ok().map(|text| text.parse().expect("DOCENT_OUTAGE_S: seconds"));
     Duration::from_secs(seconds.unwrap_or(5))
 }
@@ -30,7 +30,7 @@ fn outage() -> Duration {
 /// is lost.
 fn under_load(
     cluster: &mut TestCluster,
-    ledger: &mut AckedEvents,
+    acked_events: &mut AckedEvents,
     version: u64,
     outage: impl FnOnce(&mut TestCluster),
 ) {
@@ -45,13 +45,13 @@ fn under_load(
         outcome.unwrap();
         report
     });
-    let TrafficReport { queries, events, failed_attempts: refused, .. } = &report;
-    assert!(queries.failures.is_empty() && events.failures.is_empty() && refused.is_empty(), "{report:#?}");
+    let TrafficReport { queries, events, failed_attempts, .. } = &report;
+    assert!(queries.failures.is_empty() && events.failures.is_empty() && failed_attempts.is_empty(), "{report:#?}");
     assert!(queries.latencies.len() > 50 && events.latencies.len() > 50, "there was no load: {report:#?}");
     let seed = version.to_string();
     cluster.run_cli(&["train", "--dim", "8", "--epochs", "2", "--holdout", "0", "--seed", &seed, "--wait"]).unwrap();
-    ledger.merge(std::mem::take(&mut *traffic.acked_events()));
-    ledger.audit(cluster).unwrap();
+    acked_events.merge(std::mem::take(&mut *traffic.acked_events()));
+    acked_events.audit(cluster).unwrap();
     for i in 0..cluster.nodes.len() {
         let response: Value = cluster.client(i).recommend("u7", 5).unwrap();
         assert_eq!(response["model"]["version"], version, "node {i}: {response}");
@@ -60,22 +60,22 @@ fn under_load(
 
 /// First pauses all three coordinators, and then kills two of them. Set `DOCENT_OUTAGE_S=60` for the full-length test.
 #[test]
-fn a_lost_coordinator_quorum_hurts_no_event_and_no_query_and_heals_by_itself() {
-    let mut lab = TestCluster::start(&TestClusterOptions::default()).unwrap();
-    let addresses = lab.addresses();
+fn losing_the_coordinator_quorum_fails_no_event_or_query_and_heals_automatically() {
+    let mut cluster = TestCluster::start(&TestClusterOptions::default()).unwrap();
+    let addresses = cluster.addresses();
     let gateways = GatewayPool::new(&addresses);
     let traffic = TrafficGenerator::new("before", &gateways, LOAD);
-    traffic.seed_histories(&lab.client(0), 8).unwrap();
-    let mut ledger = std::mem::take(&mut *traffic.acked_events());
-    lab.run_cli(&["train", "--dim", "8", "--epochs", "2", "--holdout", "0", "--wait"]).unwrap();
-    under_load(&mut lab, &mut ledger, 2, |lab| {
-        lab.coordinators.iter().try_for_each(|member| member.signal(Signal::SIGSTOP)).unwrap();
-        std::thread::sleep(outage()); // the outage itself
-        lab.coordinators.iter().try_for_each(|member| member.signal(Signal::SIGCONT)).unwrap();
+    traffic.seed_histories(&cluster.client(0), 8).unwrap();
+    let mut acked_events = std::mem::take(&mut *traffic.acked_events());
+    cluster.run_cli(&["train", "--dim", "8", "--epochs", "2", "--holdout", "0", "--wait"]).unwrap();
+    under_load(&mut cluster, &mut acked_events, 2, |cluster| {
+        cluster.coordinators.iter().try_for_each(|member| member.signal(Signal::SIGSTOP)).unwrap();
+        std::thread::sleep(outage_duration()); // the outage itself
+        cluster.coordinators.iter().try_for_each(|member| member.signal(Signal::SIGCONT)).unwrap();
     });
-    under_load(&mut lab, &mut ledger, 3, |lab| {
-        lab.coordinators[..2].iter_mut().try_for_each(|member| member.kill()).unwrap();
-        std::thread::sleep(outage()); // the outage itself
-        lab.coordinators[..2].iter_mut().try_for_each(|member| member.start()).unwrap();
+    under_load(&mut cluster, &mut acked_events, 3, |cluster| {
+        cluster.coordinators[..2].iter_mut().try_for_each(|member| member.kill()).unwrap();
+        std::thread::sleep(outage_duration()); // the outage itself
+        cluster.coordinators[..2].iter_mut().try_for_each(|member| member.start()).unwrap();
     });
 }

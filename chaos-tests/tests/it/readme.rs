@@ -25,7 +25,7 @@ const OPERATIONS: &str = "docs/operations.md";
 
 /// The tutorial's blocks after `up`, in order, with the texts that each must print. Consecutive whitespace counts as
 /// one space.
-const JOURNEY: &[(&str, &[&str])] = &[
+const TUTORIAL_STEPS: &[(&str, &[&str])] = &[
     ("data", &[]),
     ("import", &["(ready)", "books.csv ┆ items ┆ 7 ┆ 0", "reads.csv ┆ events ┆ 16 ┆ 0"]),
     (
@@ -132,7 +132,7 @@ impl ChildGuard {
     }
 
     /// Sends a signal, and waits up to 30 seconds for the process to exit.
-    fn end(&mut self, signal: Signal) -> Result<std::process::ExitStatus> {
+    fn stop(&mut self, signal: Signal) -> Result<std::process::ExitStatus> {
         kill(self.pid()?, signal)?;
         let start = Instant::now();
         while start.elapsed() < Duration::from_secs(30) {
@@ -149,7 +149,7 @@ impl Drop for ChildGuard {
     fn drop(&mut self) {
         // `docent up` stops its members on SIGTERM. If it has to be killed instead, the members exit too, because they
         // have requested a parent-death signal from the kernel.
-        if !matches!(self.0.try_wait(), Ok(Some(_))) && self.end(Signal::SIGTERM).is_err() {
+        if !matches!(self.0.try_wait(), Ok(Some(_))) && self.stop(Signal::SIGTERM).is_err() {
             let _gone = self.0.kill();
             let _gone = self.0.wait();
         }
@@ -208,7 +208,7 @@ fn printed(output: &Output) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr)
 }
 
-fn is_free(base: u16) -> bool {
+fn are_ports_free(base: u16) -> bool {
     let ports = [base - 100, base, base + 100].into_iter().flat_map(|first| (1..=3).map(move |n| first + n));
     ports.into_iter().all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok())
 }
@@ -217,8 +217,8 @@ fn is_free(base: u16) -> bool {
 fn every_command_of_the_readme_is_run_or_skipped_for_a_reason() {
     let blocks = blocks().unwrap();
     let run: Vec<&str> = blocks.iter().map(|block| block.name.as_str()).filter(|name| *name != "skip").collect();
-    let wanted: Vec<&str> = ["up"].into_iter().chain(JOURNEY.iter().map(|(name, _)| *name)).collect();
-    assert_eq!(run, wanted, "the blocks of {PAGES:?} that are run, in order");
+    let expected: Vec<&str> = ["up"].into_iter().chain(TUTORIAL_STEPS.iter().map(|(name, _)| *name)).collect();
+    assert_eq!(run, expected, "the blocks of {PAGES:?} that are run, in order");
     let skipped: Vec<&str> =
         blocks.iter().filter(|block| block.name == "skip").flat_map(|block| block.text.lines()).collect();
     let listed: Vec<&str> = SKIPPED.iter().map(|(command, _)| *command).collect();
@@ -233,18 +233,19 @@ fn every_command_of_the_readme_is_run_or_skipped_for_a_reason() {
 }
 
 #[test]
-fn a_stranger_gets_from_nothing_to_recommendations_from_their_own_csv() {
-    let _only_one = test_cluster::lock_machine().unwrap();
+fn the_tutorial_leads_from_a_csv_file_to_recommendations() {
+    let _machine_lock = test_cluster::lock_machine().unwrap();
     // Use the README's ports only if they are free, so that a developer's own cluster does not fail this test.
-    let base = [7_500, 17_500, 27_500].into_iter().find(|base| is_free(*base)).expect("no free ports for `docent up`");
-    let at = |text: &str| text.replace("127.0.0.1:75", &format!("127.0.0.1:{}", base / 100));
+    let base =
+        [7_500, 17_500, 27_500].into_iter().find(|base| are_ports_free(*base)).expect("no free ports for `docent up`");
+    let with_test_ports = |text: &str| text.replace("127.0.0.1:75", &format!("127.0.0.1:{}", base / 100));
     let shell = ReaderShell::new((base != 7_500).then(|| format!("127.0.0.1:{}", base + 1))).unwrap();
     let up = block("up").unwrap().trim().to_owned();
     let up = if base == 7_500 { up } else { format!("{up} --base-port {base}") };
     let mut cluster = shell.start(&up, "up.log").unwrap();
-    for (name, expected) in JOURNEY {
+    for (name, expected) in TUTORIAL_STEPS {
         let program: &[&str] = if *name == "python" { &["python3", "-c"] } else { &["bash", "-euo", "pipefail", "-c"] };
-        let printed = shell.run(program, &at(&block(name).unwrap())).unwrap_or_else(|error| {
+        let printed = shell.run(program, &with_test_ports(&block(name).unwrap())).unwrap_or_else(|error| {
             let log = std::fs::read_to_string(shell.dir.path().join("up.log")).unwrap_or_default();
             panic!("block {name}: {error}\ndocent up:\n{log}");
         });
@@ -252,16 +253,16 @@ fn a_stranger_gets_from_nothing_to_recommendations_from_their_own_csv() {
             assert!(printed.contains(part), "block {name}: {part:?} is not in\n{printed}");
         }
     }
-    let status = cluster.end(Signal::SIGINT).unwrap();
+    let status = cluster.stop(Signal::SIGINT).unwrap();
     assert!(status.success(), "docent up ended with {status}");
 }
 
 /// Adapts a documented settings file or command to one machine, with its own loopback address and directories. The
 /// documentation shows the first machine, `10.0.0.11`.
-fn of_machine(text: &str, machine: u16, dir: &Path) -> String {
-    let own = ["listen", "internal_listen", "query_listen"];
+fn adapt_to_machine(text: &str, machine: u16, dir: &Path) -> String {
+    let listen_keys = ["listen", "internal_listen", "query_listen"];
     let line = |line: &str| match line.split_once(" = ") {
-        Some((key, _)) if own.contains(&key) => line.replace("10.0.0.11:", &format!("10.0.0.1{machine}:")),
+        Some((key, _)) if listen_keys.contains(&key) => line.replace("10.0.0.11:", &format!("10.0.0.1{machine}:")),
         Some(("id", _)) => format!("id = {machine}"),
         Some(("zone", _)) => format!("zone = \"rack-{machine}\""),
         _ => line.to_owned(),
@@ -274,7 +275,7 @@ fn of_machine(text: &str, machine: u16, dir: &Path) -> String {
 }
 
 /// Copies a secret or a token, after checking that only its owner can read it.
-fn hand_over(from: &Path, to: &Path) -> Result<()> {
+fn copy_secret(from: &Path, to: &Path) -> Result<()> {
     let mode = std::fs::metadata(from)?.permissions().mode() & 0o777;
     ensure!(mode == 0o600, "{} has mode {mode:04o}", from.display());
     std::fs::copy(from, to)?;
@@ -282,7 +283,7 @@ fn hand_over(from: &Path, to: &Path) -> Result<()> {
 }
 
 #[test]
-fn settings_for_several_machines_need_the_word_insecure() {
+fn listening_on_a_network_address_requires_the_insecure_setting() {
     let shell = ReaderShell::new(None).unwrap();
     for kind in ["coordinator", "node"] {
         let text: String = docs::code_block(OPERATIONS, &format!("{kind}.toml"))
@@ -301,7 +302,7 @@ fn settings_for_several_machines_need_the_word_insecure() {
 
 #[test]
 fn a_cluster_on_several_machines_starts_from_the_documented_files() {
-    let _only_one = test_cluster::lock_machine().unwrap();
+    let _machine_lock = test_cluster::lock_machine().unwrap();
     let shell = ReaderShell::new(None).unwrap();
     let dir = shell.dir.path();
     shell.run(&["bash", "-euo", "pipefail", "-c"], &docs::code_block(OPERATIONS, "secret").unwrap()).unwrap();
@@ -315,21 +316,25 @@ fn a_cluster_on_several_machines_starts_from_the_documented_files() {
         let etc = dir.join(format!("machine-{machine}/etc"));
         std::fs::create_dir_all(&etc).unwrap();
         for file in ["coordinator.toml", "node.toml"] {
-            std::fs::write(etc.join(file), of_machine(&docs::code_block(OPERATIONS, file).unwrap(), machine, dir))
-                .unwrap();
+            std::fs::write(
+                etc.join(file),
+                adapt_to_machine(&docs::code_block(OPERATIONS, file).unwrap(), machine, dir),
+            )
+            .unwrap();
         }
-        hand_over(&dir.join("secret"), &etc.join("secret")).unwrap();
-        hand_over(&dir.join(format!("token-{machine}")), &etc.join("token")).unwrap();
-        nodes.push(shell.start(&of_machine(node, machine, dir), &format!("node-{machine}.log")).unwrap());
-        coordinators
-            .push(shell.start(&of_machine(coordinator, machine, dir), &format!("coordinator-{machine}.log")).unwrap());
+        copy_secret(&dir.join("secret"), &etc.join("secret")).unwrap();
+        copy_secret(&dir.join(format!("token-{machine}")), &etc.join("token")).unwrap();
+        nodes.push(shell.start(&adapt_to_machine(node, machine, dir), &format!("node-{machine}.log")).unwrap());
+        coordinators.push(
+            shell.start(&adapt_to_machine(coordinator, machine, dir), &format!("coordinator-{machine}.log")).unwrap(),
+        );
     }
-    let printed = shell.run(&["bash", "-euo", "pipefail", "-c"], &of_machine(status, 1, dir)).unwrap();
+    let printed = shell.run(&["bash", "-euo", "pipefail", "-c"], &adapt_to_machine(status, 1, dir)).unwrap();
     for part in ["(ready)", "127.0.0.11:7501", "127.0.0.12:7501", "127.0.0.13:7501", "rack-3 ┆ up"] {
         assert!(printed.contains(part), "{part:?} is not in\n{printed}");
     }
     for mut member in nodes.into_iter().chain(coordinators) {
-        let status = member.end(Signal::SIGTERM).unwrap();
+        let status = member.stop(Signal::SIGTERM).unwrap();
         assert!(status.success(), "a member ended with {status} on SIGTERM");
     }
 }

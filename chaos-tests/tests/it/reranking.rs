@@ -1,9 +1,8 @@
 //! Tests re-ranking options, onboarding and request profiles on a cluster. The items have no categories, so only their
 //! model vectors distinguish them. The test of the guide covers the fallback to categories.
 
-use crate::business_rules::{eventually, must};
+use crate::support::{eventually, must, start_cluster};
 use docent_chaos::client::{NodeClient, item_ids};
-use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
@@ -20,13 +19,13 @@ fn tastes(response: &Value) -> BTreeSet<usize> {
 
 /// Requests recommendations for a user of the last taste group, five by default. That group is the least popular, so
 /// serendipity can lead away from it only by using the user's history.
-fn ask(client: &NodeClient, mut request: Value) -> Value {
+fn recommend(client: &NodeClient, mut request: Value) -> Value {
     request["user_id"] = json!("u3-0");
     request.as_object_mut().unwrap().entry("n").or_insert(json!(5));
     client.recommend_with(request).unwrap()
 }
 
-fn stock(client: &NodeClient) {
+fn load_data(client: &NodeClient) {
     let item = |at: usize| json!({ "item_id": format!("i{at}"), "attributes": { "taste": at / 20 } });
     must(client.put("/v1/items", &json!({ "items": (0..80).map(item).collect::<Vec<_>>() })));
     let users = (0..4).flat_map(|taste| (0..USERS[taste]).map(move |user| (taste, user)));
@@ -37,62 +36,62 @@ fn stock(client: &NodeClient) {
         })
     });
     client.ingest(&events.collect::<Vec<_>>()).unwrap();
-    eventually("counted", || {
+    eventually("the popularity counts are complete", || {
         let (_, popular) = client.get("/v1/popular?n=80&window=7d").unwrap();
-        let people = popular["items"].as_array().into_iter().flatten().filter_map(|item| item["score"].as_f64());
-        people.sum::<f64>() >= (12 * USERS.iter().sum::<usize>()) as f64
+        let user_counts = popular["items"].as_array().into_iter().flatten().filter_map(|item| item["score"].as_f64());
+        user_counts.sum::<f64>() >= (12 * USERS.iter().sum::<usize>()) as f64
     });
 }
 
 #[test]
-fn dials_and_onboarding_use_the_models_rows_and_keep_every_rule() {
-    let cluster = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
+fn reranking_and_onboarding_use_the_model_vectors_and_obey_business_rules() {
+    let cluster = start_cluster();
     let client = &cluster.client(0);
-    stock(client);
-    let blind = ask(client, json!({ "diversity": 1 }));
-    assert!(blind["warnings"].to_string().contains("neither model vectors nor categories"), "{blind}");
+    load_data(client);
+    let without_model = recommend(client, json!({ "diversity": 1 }));
+    assert!(without_model["warnings"].to_string().contains("neither model vectors nor categories"), "{without_model}");
     cluster.run_cli(&["train", "--algorithm", "ials", "--dim", "4", "--split", "random", "--force", "--wait"]).unwrap();
-    eventually("live", || ask(client, json!({}))["items"][0]["source"] == "model");
-    dials(client);
-    rules(client);
-    onboarding(client);
-    let shown: Value = serde_json::from_str(&cluster.run_cli(&["--output", "json", "evaluate", "1"]).unwrap()).unwrap();
+    eventually("the model is live", || recommend(client, json!({}))["items"][0]["source"] == "model");
+    check_reranking_options(client);
+    check_business_rules(client);
+    check_onboarding(client);
+    let model: Value = serde_json::from_str(&cluster.run_cli(&["--output", "json", "evaluate", "1"]).unwrap()).unwrap();
     for name in ["intra_list_distance", "unexpectedness"] {
         // Only eight unseen items match a user's own taste, so a longer list contains more items of other tastes.
-        let [short, long] = [10, 20].map(|k| shown["metrics"][format!("{name}@{k}")].as_f64().unwrap());
+        let [short, long] = [10, 20].map(|k| model["metrics"][format!("{name}@{k}")].as_f64().unwrap());
         assert!(0.0 < short && short < long && long < 1.0, "{name}: {short}, {long}");
     }
 }
 
-fn dials(client: &NodeClient) {
-    let plain = ask(client, json!({}));
+fn check_reranking_options(client: &NodeClient) {
+    let plain = recommend(client, json!({}));
     assert_eq!(tastes(&plain), [3].into(), "{plain}");
     assert!(plain["profile"].is_null() && plain["items"][0]["probability"].is_null(), "{plain}");
     must(client.put("/v1/scenarios/wide", &json!({ "diversity": 1 })));
-    assert_eq!(ask(client, json!({ "scenario": "wide", "diversity": 0 }))["items"], plain["items"]);
-    let wide = ask(client, json!({ "scenario": "wide", "profile": true }));
+    assert_eq!(recommend(client, json!({ "scenario": "wide", "diversity": 0 }))["items"], plain["items"]);
+    let wide = recommend(client, json!({ "scenario": "wide", "profile": true }));
     assert!(tastes(&wide).len() >= 3 && wide["items"][0] == plain["items"][0], "{wide}");
     let stages: Vec<&Value> = wide["profile"].as_array().unwrap().iter().map(|time| &time["stage"]).collect();
     assert_eq!(stages, ["admission", "history", "retrieval", "vectors", "rerank", "metadata"]);
     let reason = must(client.get(&format!("/v1/explain/u3-0/{}?n=5&diversity=1", item_ids(&wide)[1])));
     assert!(reason["rank"] == 2 && reason["message"].to_string().contains("diversity"), "{reason}");
 
-    let surprising = ask(client, json!({ "serendipity": 1 }));
+    let surprising = recommend(client, json!({ "serendipity": 1 }));
     assert_ne!(tastes(&surprising), [3].into(), "{surprising}");
 
     let draw = |_| {
-        let drawn = ask(client, json!({ "exploration": 0.5 }));
+        let drawn = recommend(client, json!({ "exploration": 0.5 }));
         let first = item_ids(&drawn).remove(0);
-        let wanted = if first == item_ids(&plain)[0] { 0.51 } else { 0.01 };
-        assert!((drawn["items"][0]["probability"].as_f64().unwrap() - wanted).abs() < 1e-6, "{drawn}");
+        let expected = if first == item_ids(&plain)[0] { 0.51 } else { 0.01 };
+        assert!((drawn["items"][0]["probability"].as_f64().unwrap() - expected).abs() < 1e-6, "{drawn}");
         first
     };
     assert!((0..80).map(draw).collect::<BTreeSet<_>>().len() > 5);
 }
 
-fn rules(client: &NodeClient) {
+fn check_business_rules(client: &NodeClient) {
     must(client.put("/v1/users/u3-0/blocks", &json!({ "item_ids": ["i25"] })));
-    let mut allowed = item_ids(&ask(client, json!({ "filter": "taste != 0", "n": 100 })));
+    let mut allowed = item_ids(&recommend(client, json!({ "filter": "taste != 0", "n": 100 })));
     allowed.sort();
     assert_eq!(allowed.len(), 60 - 12 - 1);
     for caps in [json!([]), json!([{ "by": "taste", "max": 3, "within": 9 }])] {
@@ -102,33 +101,33 @@ fn rules(client: &NodeClient) {
         });
         let mut list = Vec::new();
         for _ in 0..10 {
-            let page = ask(client, request.clone());
-            let is_complete = |one: &Value| one["item"].is_object() && one["probability"].is_number();
+            let page = recommend(client, request.clone());
+            let is_complete = |item: &Value| item["item"].is_object() && item["probability"].is_number();
             assert!(page["items"].as_array().unwrap().iter().all(is_complete), "{page}");
             list.extend(item_ids(&page));
             request["cursor"] = page["cursor"].clone();
         }
         assert_eq!((list[1].as_str(), &request["cursor"]), ("i30", &Value::Null));
-        let is_even = (1..4).all(|wanted| list[..9].iter().filter(|id| taste(id) == wanted).count() == 3);
+        let is_even = (1..4).all(|expected| list[..9].iter().filter(|id| taste(id) == expected).count() == 3);
         assert!(is_even || caps == json!([]), "{list:?}");
         list.sort();
         assert_eq!(list, allowed);
     }
 }
 
-fn onboarding(client: &NodeClient) {
+fn check_onboarding(client: &NodeClient) {
     let get = |path: &str| must(client.get(path));
     assert_eq!(tastes(&get("/v1/popular?n=3")), [0].into());
     let questions = get("/v1/onboarding?n=4");
     assert_eq!(tastes(&questions).len(), 4, "{questions}");
     assert_eq!(tastes(&get("/v1/onboarding?n=4&filter=taste%3E1")), [2, 3].into());
     // A click counts as a response to an onboarding item, although it does not hide the item elsewhere.
-    let asked = item_ids(&questions);
-    let response = |(at, kind): (usize, &str)| json!({ "user_id": "new", "item_id": asked[at], "type": kind });
+    let offered = item_ids(&questions);
+    let response = |(at, kind): (usize, &str)| json!({ "user_id": "new", "item_id": offered[at], "type": kind });
     client.ingest(&[(0, "click"), (1, "dislike")].map(response)).unwrap();
     let rest = item_ids(&get("/v1/onboarding?n=80&user_id=new"));
-    assert!(rest.len() == 78 && !rest.contains(&asked[0]) && !rest.contains(&asked[1]), "{rest:?}");
-    assert_eq!(taste(&rest[0]), taste(&asked[2]));
+    assert!(rest.len() == 78 && !rest.contains(&offered[0]) && !rest.contains(&offered[1]), "{rest:?}");
+    assert_eq!(taste(&rest[0]), taste(&offered[2]));
     must(client.put("/v1/users/new/consent", &json!({ "collect": true, "recommend": false, "train": true })));
     assert_eq!(item_ids(&get("/v1/onboarding?n=80&user_id=new")).len(), 80, "the history must not be used");
 }

@@ -1,14 +1,9 @@
 //! Checks that everything a backup or an export writes can be read back, including schedules.
 
-use docent_chaos::client::{HttpResponse, NodeClient};
+use crate::support::must;
+use docent_chaos::client::NodeClient;
 use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
 use serde_json::{Value, json};
-
-fn must(reply: anyhow::Result<HttpResponse>) -> Value {
-    let (status, body) = reply.unwrap();
-    assert_eq!(status, 200, "{body}");
-    body
-}
 
 /// Returns the schedules without the times at which they were set.
 fn schedules(client: &NodeClient) -> Value {

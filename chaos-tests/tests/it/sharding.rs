@@ -1,5 +1,6 @@
 //! Checks that sharding changes neither the recommendations nor the trained model, compared with a single machine.
 
+use crate::support::start_cluster;
 use crate::{blend, graph};
 use anyhow::{Context, Result, ensure};
 use docent_chaos::client::item_ids;
@@ -15,7 +16,7 @@ const ORACLE_USERS: usize = 100;
 const TIED_ITEMS: usize = 40;
 
 /// Imports a generated dataset, and adds a group of items with tied scores.
-fn fill(cluster: &TestCluster) -> Result<()> {
+fn load_data(cluster: &TestCluster) -> Result<()> {
     cluster.run_cli(&[
         "import",
         "generated",
@@ -94,7 +95,7 @@ fn brute_force(
     scored
 }
 
-pub(crate) fn answered(response: &Value) -> Vec<(String, f32)> {
+pub(crate) fn scored_items(response: &Value) -> Vec<(String, f32)> {
     let items = response["items"].as_array().map(Vec::as_slice).unwrap_or_default();
     let pair = |item: &Value| {
         (item["id"].as_str().unwrap_or_default().to_owned(), item["score"].as_f64().unwrap_or(f64::NAN) as f32)
@@ -109,14 +110,14 @@ fn compare_with_oracle(cluster: &TestCluster) -> Result<usize> {
     let items = vectors(cluster, "items")?;
     let seen = seen(cluster)?;
     ensure!(items.len() >= 250 + TIED_ITEMS - 50, "only {} items have vectors", items.len());
-    let nothing = BTreeSet::new();
+    let empty = BTreeSet::new();
     let clients: Vec<_> = (0..cluster.nodes.len()).map(|i| cluster.client(i)).collect();
     let mut ties = 0;
     for (i, (user, vector)) in users.iter().take(ORACLE_USERS).enumerate() {
         let n = if i % 20 == 0 { 500 } else { 20 };
-        let expected = brute_force(vector, &items, seen.get(user).unwrap_or(&nothing), n);
+        let expected = brute_force(vector, &items, seen.get(user).unwrap_or(&empty), n);
         let response = clients[i % clients.len()].recommend(user, u32::try_from(n)?)?;
-        let found = answered(&response);
+        let found = scored_items(&response);
         ensure!(
             found == expected,
             "user {user} through node {}:\nfound    {found:?}\nexpected {expected:?}",
@@ -141,7 +142,7 @@ pub(crate) fn part_hashes(cluster: &TestCluster) -> Result<Vec<(u64, String)>> {
 
 /// Trains and checks several algorithms on a cluster of this size. Returns the hashes of their model parts, and the
 /// number of ties encountered.
-fn oracle_lab(nodes: usize) -> Result<(Vec<(u64, String)>, usize)> {
+fn train_and_check_on(nodes: usize) -> Result<(Vec<(u64, String)>, usize)> {
     let replication = nodes.min(3);
     let mut cluster = TestCluster::start(&TestClusterOptions {
         nodes,
@@ -149,7 +150,7 @@ fn oracle_lab(nodes: usize) -> Result<(Vec<(u64, String)>, usize)> {
         replication,
         ..TestClusterOptions::default()
     })?;
-    fill(&cluster)?;
+    load_data(&cluster)?;
     train(&cluster)?;
     let ties = compare_with_oracle(&cluster)?;
     let mut hashes = part_hashes(&cluster)?;
@@ -161,12 +162,12 @@ fn oracle_lab(nodes: usize) -> Result<(Vec<(u64, String)>, usize)> {
         compare_with_oracle(&cluster)?;
         hashes.extend(part_hashes(&cluster)?);
     }
-    let of_softmax =
+    let softmax_export =
         blend::VectorModelExport { users: vectors(&cluster, "users")?, items: vectors(&cluster, "items")? };
     hashes.extend(graph::compare_with_formula(&cluster)?);
-    hashes.extend(blend::compare_with_formula(&cluster, &of_softmax, &[&steps[..], &bias].concat())?);
-    let complaints = cluster.logged_problems();
-    ensure!(complaints.is_empty(), "{complaints:#?}");
+    hashes.extend(blend::compare_with_formula(&cluster, &softmax_export, &[&steps[..], &bias].concat())?);
+    let problems = cluster.logged_problems();
+    ensure!(problems.is_empty(), "{problems:#?}");
     cluster.members().try_for_each(|member| member.kill())?;
     Ok((hashes, ties))
 }
@@ -174,21 +175,21 @@ fn oracle_lab(nodes: usize) -> Result<(Vec<(u64, String)>, usize)> {
 /// With five nodes and three replicas, some gateway hosts neither the user's shard nor all item shards, so remote reads
 /// are tested too.
 #[test]
-fn one_and_five_nodes_give_the_answers_and_the_model_of_one_machine() {
-    let (one, ties) = oracle_lab(1).unwrap();
-    assert!(ties > 0, "no answer held a tie: the test proves less than it says");
-    let (five, _) = oracle_lab(5).unwrap();
+fn one_and_five_nodes_give_the_same_model_and_match_brute_force() {
+    let (one, ties) = train_and_check_on(1).unwrap();
+    assert!(ties > 0, "no response contained tied scores, so tie-breaking was not tested");
+    let (five, _) = train_and_check_on(5).unwrap();
     assert_eq!(five, one, "the model of five nodes differs from that of one");
 }
 
 /// The coverage of a popular-items response must report all items in a healthy cluster, and only the reachable ones
 /// after a shard is lost.
 #[test]
-fn a_lost_shard_is_told_in_coverage_by_its_true_share() {
+fn coverage_reports_lost_shards_and_the_number_of_reachable_items() {
     let mut cluster =
         TestCluster::start(&TestClusterOptions { coordinators: 1, replication: 1, ..TestClusterOptions::default() })
             .unwrap();
-    fill(&cluster).unwrap();
+    load_data(&cluster).unwrap();
     let healthy = cluster.client(0).get("/v1/popular?n=1000").unwrap().1;
     let total = healthy["coverage"]["items"].as_u64().unwrap();
     assert_eq!(healthy["coverage"]["answered"], healthy["coverage"]["asked"]);
@@ -196,14 +197,14 @@ fn a_lost_shard_is_told_in_coverage_by_its_true_share() {
 
     let victim = cluster.nodes.len() - 1;
     cluster.nodes[victim].kill().unwrap();
-    let broken = cluster.client(0).get("/v1/popular?n=1000&deadline_ms=3000").unwrap().1;
-    let coverage = &broken["coverage"];
+    let degraded = cluster.client(0).get("/v1/popular?n=1000&deadline_ms=3000").unwrap().1;
+    let coverage = &degraded["coverage"];
     let missing =
         coverage["degraded"].as_array().unwrap().iter().filter(|what| what["kind"] == "missing_shard").count() as u64;
     assert!(missing > 0, "{coverage}");
     assert_eq!(coverage["asked"].as_u64().unwrap(), coverage["answered"].as_u64().unwrap() + missing);
     // The response contains exactly the items of the shards that responded.
-    let left = item_ids(&broken);
+    let left = item_ids(&degraded);
     assert_eq!(left.len() as u64, coverage["items"].as_u64().unwrap());
     let all: BTreeSet<String> = item_ids(&healthy).into_iter().collect();
     assert!(left.len() < all.len() && left.iter().all(|id| all.contains(id)));
@@ -215,9 +216,9 @@ fn a_lost_shard_is_told_in_coverage_by_its_true_share() {
 
 /// Liked items are excluded however long the user's history is, and a new like takes effect immediately.
 #[test]
-fn an_account_with_thousands_of_items_gets_what_it_has_not_seen() {
+fn a_user_with_thousands_of_likes_gets_only_unseen_items() {
     const ITEMS: usize = 3_200;
-    let cluster = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
+    let cluster = start_cluster();
     let client = cluster.client(0);
     let like = |user: &str, item: usize| json!({ "event_id": format!("{user}-{item}"), "user_id": user, "item_id": format!("i{item}"), "type": "like" });
     let everybody = (0..ITEMS).map(|item| like(&format!("u{}", item % 150), item));
@@ -225,25 +226,25 @@ fn an_account_with_thousands_of_items_gets_what_it_has_not_seen() {
     for batch in everybody.chain(crawler).collect::<Vec<_>>().chunks(1_000) {
         client.ingest(batch).unwrap();
     }
-    let left = |client: &docent_chaos::client::NodeClient| -> BTreeSet<String> {
+    let recommended = |client: &docent_chaos::client::NodeClient| -> BTreeSet<String> {
         item_ids(&client.recommend("crawler", 20).unwrap()).into_iter().collect()
     };
     let expected = |from: usize| (from..ITEMS).map(|item| format!("i{item}")).collect::<BTreeSet<_>>();
     for algorithm in ["ials", "graph"] {
         cluster.run_cli(&["train", "--algorithm", algorithm, "--holdout", "0", "--wait"]).unwrap();
         for node in 0..3 {
-            assert_eq!(left(&cluster.client(node)), expected(ITEMS - 5), "{algorithm}");
+            assert_eq!(recommended(&cluster.client(node)), expected(ITEMS - 5), "{algorithm}");
         }
         // Training uses only 3,000 items of such a history, to avoid quadratic work. The model's metrics report the
         // truncation.
         let (_, listed) = client.get("/v1/models").unwrap();
         let live = listed["models"].as_array().unwrap().iter().find(|model| model["state"] == "live").unwrap();
-        let figure = |name: &str| live["metrics"][name].as_f64();
-        assert_eq!(figure("positives"), Some((ITEMS + 3_000) as f64), "{algorithm} trained on the whole history");
-        assert_eq!((figure("shortened_users"), figure("left_out_positives")), (Some(1.0), Some(195.0)), "{live}");
+        let metric = |name: &str| live["metrics"][name].as_f64();
+        assert_eq!(metric("positives"), Some((ITEMS + 3_000) as f64), "{algorithm} trained on the whole history");
+        assert_eq!((metric("shortened_users"), metric("left_out_positives")), (Some(1.0), Some(195.0)), "{live}");
     }
     client.ingest(&[like("crawler", ITEMS - 5)]).unwrap();
-    assert_eq!(left(&cluster.client(1)), expected(ITEMS - 4));
+    assert_eq!(recommended(&cluster.client(1)), expected(ITEMS - 4));
     let (_, user) = client.get("/v1/users/crawler").unwrap();
     assert_eq!(user["events"], ITEMS - 4, "{user}");
 }

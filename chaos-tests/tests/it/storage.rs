@@ -21,7 +21,7 @@ const LOAD: TrafficSpec = TrafficSpec {
     item_count: 300,
 };
 /// A timeout far longer than any step of these tests takes.
-const PATIENCE: Duration = Duration::from_secs(90);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 /// The zero-based index of the node whose disk fails.
 const VICTIM: usize = 2;
 /// Settings that keep files small, so that little data produces several of each kind. Periodic verification is off, so
@@ -33,17 +33,17 @@ fn options(node_settings: &str) -> TestClusterOptions {
 }
 
 /// Returns true, and prints the reason, if the test cannot run on this machine.
-fn skipped(reason: Option<String>) -> bool {
+fn is_skipped(reason: Option<String>) -> bool {
     if let Some(reason) = &reason {
         println!("SKIPPED: {reason}");
     }
     reason.is_some()
 }
 
-fn until(what: &str, cluster: &TestCluster, mut is_there: impl FnMut() -> bool) {
+fn wait_until(what: &str, cluster: &TestCluster, mut condition: impl FnMut() -> bool) {
     let start = Instant::now();
-    while !is_there() {
-        assert!(start.elapsed() < PATIENCE, "{what} did not happen\n{}", cluster.log_tails(20));
+    while !condition() {
+        assert!(start.elapsed() < WAIT_TIMEOUT, "{what} did not happen\n{}", cluster.log_tails(20));
         std::thread::sleep(Duration::from_millis(50)); // between polls of another process
     }
 }
@@ -60,9 +60,9 @@ fn under_load(
     let report = std::thread::scope(|scope| {
         let running = scope.spawn(|| traffic.run());
         let outcome = std::panic::catch_unwind(AssertUnwindSafe(|| {
-            more(&traffic, 60, cluster);
+            wait_for_more_acks(&traffic, 60, cluster);
             change(cluster, &traffic);
-            more(&traffic, 60, cluster);
+            wait_for_more_acks(&traffic, 60, cluster);
         }));
         traffic.stop();
         let report = running.join().unwrap().unwrap();
@@ -75,7 +75,7 @@ fn under_load(
         cluster.log_tails(10)
     );
     println!(
-        "{name}: {} events acked, {} tries refused meanwhile",
+        "{name}: {} events acked, {} attempts failed",
         traffic.acked_events().acked_count(),
         report.failed_attempts.len()
     );
@@ -84,9 +84,9 @@ fn under_load(
 }
 
 /// Waits until `events` more events have been acknowledged.
-fn more(traffic: &TrafficGenerator<'_>, events: usize, cluster: &TestCluster) {
+fn wait_for_more_acks(traffic: &TrafficGenerator<'_>, events: usize, cluster: &TestCluster) {
     let wanted = traffic.acked_events().acked_count() + events;
-    until("further acks", cluster, || traffic.acked_events().acked_count() >= wanted);
+    wait_until("further acks", cluster, || traffic.acked_events().acked_count() >= wanted);
 }
 
 fn seed(cluster: &TestCluster) {
@@ -94,53 +94,53 @@ fn seed(cluster: &TestCluster) {
     TrafficGenerator::new("seed", &gateways, LOAD).seed_histories(&cluster.client(0), 8).unwrap();
 }
 
-fn caught_up(cluster: &TestCluster) {
+fn wait_until_caught_up(cluster: &TestCluster) {
     let others: Vec<GaugesByGroup> =
         (0..VICTIM).map(|index| leaders::fetch_replica_gauges(&cluster.client(index)).unwrap()).collect();
-    until("catching up", cluster, || {
+    wait_until("catching up", cluster, || {
         leaders::fetch_replica_gauges(&cluster.client(VICTIM)).is_ok_and(|own| leaders::has_caught_up(&own, &others))
     });
 }
 
 /// Waits for the faulted node to catch up, and asserts that the replicas of every shard are identical.
-fn agrees(cluster: &TestCluster) {
-    caught_up(cluster);
+fn assert_replicas_agree(cluster: &TestCluster) {
+    wait_until_caught_up(cluster);
     cluster.run_cli(&["verify"]).unwrap();
 }
 
 #[test]
-fn a_failed_sync_ends_the_node_at_once_and_loses_nothing() {
-    if skipped(disk_faults::tracing_unavailable_reason()) {
+fn a_failed_sync_stops_the_node_immediately_and_loses_nothing() {
+    if is_skipped(disk_faults::tracing_unavailable_reason()) {
         return;
     }
-    let mut lab = TestCluster::start(&options("")).unwrap();
-    seed(&lab);
-    let trace = lab.dir().join("syncs");
-    under_load(&mut lab, "sync", |lab, traffic| {
-        let syncs = FailingSyncs::attach(lab.nodes[VICTIM].pid().unwrap(), trace).unwrap();
-        let status = disk_faults::wait_for_exit(&mut lab.nodes[VICTIM], PATIENCE).unwrap();
+    let mut cluster = TestCluster::start(&options("")).unwrap();
+    seed(&cluster);
+    let trace = cluster.dir().join("syncs");
+    under_load(&mut cluster, "sync", |cluster, traffic| {
+        let syncs = FailingSyncs::attach(cluster.nodes[VICTIM].pid().unwrap(), trace).unwrap();
+        let status = disk_faults::wait_for_exit(&mut cluster.nodes[VICTIM], WAIT_TIMEOUT).unwrap();
         let failed = syncs.failed_files().unwrap();
-        println!("{status}; failed syncs: {failed:?}\n{}", lab.nodes[VICTIM].log_tail(12));
+        println!("{status}; failed syncs: {failed:?}\n{}", cluster.nodes[VICTIM].log_tail(12));
         assert_eq!(status.code(), Some(1), "{status}");
         let journal: Vec<&String> = failed.iter().filter(|file| file.ends_with(".journal")).collect();
         assert_eq!(journal.len(), 1, "a sync that failed was tried again: {failed:?}");
-        assert!(lab.nodes[VICTIM].log_tail(40).contains("cannot sync"), "{}", lab.nodes[VICTIM].log_tail(40));
-        more(traffic, 200, lab);
+        assert!(cluster.nodes[VICTIM].log_tail(40).contains("cannot sync"), "{}", cluster.nodes[VICTIM].log_tail(40));
+        wait_for_more_acks(traffic, 200, cluster);
     });
-    lab.nodes[VICTIM].start().unwrap();
-    lab.wait_ready(PATIENCE).unwrap();
-    agrees(&lab);
+    cluster.nodes[VICTIM].start().unwrap();
+    cluster.wait_ready(WAIT_TIMEOUT).unwrap();
+    assert_replicas_agree(&cluster);
 }
 
-fn cluster(test_cluster: &TestCluster) -> Value {
-    test_cluster.client(0).get("/v1/cluster").unwrap().1
+fn cluster_status(cluster: &TestCluster) -> Value {
+    cluster.client(0).get("/v1/cluster").unwrap().1
 }
 
 /// Returns the faulted node's replica id for each shard, or `None` while a move is in progress.
-fn replicas(test_cluster: &TestCluster) -> Option<BTreeMap<String, u64>> {
-    let state = cluster(test_cluster);
+fn victim_replicas(cluster: &TestCluster) -> Option<BTreeMap<String, u64>> {
+    let state = cluster_status(cluster);
     // Node ids are assigned in join order, so find the node by its address.
-    let is_victim = |node: &&Value| node["query_addr"] == test_cluster.nodes[VICTIM].query_addr.as_str();
+    let is_victim = |node: &&Value| node["query_addr"] == cluster.nodes[VICTIM].query_addr.as_str();
     let victim = &state["nodes"].as_array()?.iter().find(is_victim).expect("the victim is a member")["id"];
     let mut found = BTreeMap::new();
     for shard in state["shards"].as_array()? {
@@ -153,53 +153,53 @@ fn replicas(test_cluster: &TestCluster) -> Option<BTreeMap<String, u64>> {
     Some(found)
 }
 
-fn victim_leads(cluster: &TestCluster) -> usize {
+fn victim_leader_count(cluster: &TestCluster) -> usize {
     leaders::led_groups(&leaders::fetch_replica_gauges(&cluster.client(VICTIM)).unwrap()).len()
 }
 
 /// Asserts that the faulted node itself still serves recommendations for an existing user.
-fn victim_reads(cluster: &TestCluster) {
+fn assert_victim_serves_reads(cluster: &TestCluster) {
     let response = cluster.client(VICTIM).recommend("u5", 10).unwrap();
     assert_eq!(response["items"].as_array().unwrap().len(), 10, "{response}");
 }
 
 #[test]
-fn a_full_disk_takes_no_writes_goes_on_reading_and_comes_back_by_itself() {
-    if skipped(disk_faults::mounting_unavailable_reason()) {
+fn a_node_with_a_full_disk_gives_up_leadership_serves_reads_and_recovers() {
+    if is_skipped(disk_faults::mounting_unavailable_reason()) {
         return;
     }
     const MIB: u64 = 1 << 20;
-    let mut lab = TestCluster::start(&options("")).unwrap();
-    seed(&lab);
-    lab.nodes[VICTIM].kill().unwrap();
-    let disk = SmallDisk::mount_over(&lab.dir().join(format!("node-{}", VICTIM + 1)), 512 * MIB).unwrap();
-    lab.nodes[VICTIM].start().unwrap();
-    lab.wait_ready(PATIENCE).unwrap();
+    let mut cluster = TestCluster::start(&options("")).unwrap();
+    seed(&cluster);
+    cluster.nodes[VICTIM].kill().unwrap();
+    let disk = SmallDisk::mount_over(&cluster.dir().join(format!("node-{}", VICTIM + 1)), 512 * MIB).unwrap();
+    cluster.nodes[VICTIM].start().unwrap();
+    cluster.wait_ready(WAIT_TIMEOUT).unwrap();
     // First the disk is nearly full, so the node can transfer its leaderships before it has to reject writes. Then the
     // disk fills completely, without warning.
     for (name, left) in [("full", 40 * MIB), ("brimful", 0)] {
-        until("leaderships of the victim", &lab, || victim_leads(&lab) > 0);
-        let pid = lab.nodes[VICTIM].pid();
-        under_load(&mut lab, name, |lab, traffic| {
+        wait_until("leaderships of the victim", &cluster, || victim_leader_count(&cluster) > 0);
+        let pid = cluster.nodes[VICTIM].pid();
+        under_load(&mut cluster, name, |cluster, traffic| {
             disk.fill_leaving(left).unwrap();
-            until("handing over", lab, || victim_leads(lab) == 0);
-            more(traffic, 200, lab);
-            victim_reads(lab);
+            wait_until("the transfer of leaderships", cluster, || victim_leader_count(cluster) == 0);
+            wait_for_more_acks(traffic, 200, cluster);
+            assert_victim_serves_reads(cluster);
             // The node with the full disk still works as a gateway, and the other replicas store the event.
             let event = docent_chaos::traffic::event(&format!("{name}-through-victim"), 5, 5);
-            traffic.acked_events().send(&lab.client(VICTIM), &[event]).unwrap();
-            assert_eq!(victim_leads(lab), 0);
+            traffic.acked_events().send(&cluster.client(VICTIM), &[event]).unwrap();
+            assert_eq!(victim_leader_count(cluster), 0);
             disk.remove_filler().unwrap();
         });
-        lab.wait_ready(PATIENCE).unwrap();
-        assert_eq!(lab.nodes[VICTIM].pid(), pid);
-        agrees(&lab);
+        cluster.wait_ready(WAIT_TIMEOUT).unwrap();
+        assert_eq!(cluster.nodes[VICTIM].pid(), pid);
+        assert_replicas_agree(&cluster);
     }
 }
 
 #[test]
-fn when_all_disks_are_full_writes_are_refused_in_plain_words_and_reads_go_on() {
-    if skipped(disk_faults::mounting_unavailable_reason()) {
+fn when_all_disks_are_full_writes_get_a_clear_error_and_reads_succeed() {
+    if is_skipped(disk_faults::mounting_unavailable_reason()) {
         return;
     }
     let mut cluster = TestCluster::start(&options("")).unwrap();
@@ -209,32 +209,28 @@ fn when_all_disks_are_full_writes_are_refused_in_plain_words_and_reads_go_on() {
         cluster.nodes[index].terminate().unwrap();
         disks.push(SmallDisk::mount_over(&cluster.dir().join(format!("node-{}", index + 1)), 512 << 20).unwrap());
         cluster.nodes[index].start().unwrap();
-        cluster.wait_ready(PATIENCE).unwrap();
+        cluster.wait_ready(WAIT_TIMEOUT).unwrap();
     }
     disks.iter().for_each(|disk| disk.fill_leaving(0).unwrap());
     let gateways = GatewayPool::new(&[]);
     let traffic = TrafficGenerator::new("all", &gateways, LOAD);
     let mut number = 0;
-    let mut refused = String::new();
-    until("a refusal", &cluster, || {
+    wait_until("a rejected write", &cluster, || {
         number += 1;
-        refused = traffic
-            .acked_events()
-            .send(&cluster.client(0), &[event(number)])
-            .err()
-            .map(|error| error.to_string())
-            .unwrap_or_default();
-        refused.contains("429") && refused.contains("full")
+        let result = traffic.acked_events().send(&cluster.client(0), &[event(number)]);
+        let message = result.err().map(|error| error.to_string()).unwrap_or_default();
+        message.contains("429") && message.contains("full")
     });
-    (0..3).for_each(|index| {
-        assert_eq!(cluster.client(index).recommend("u5", 10).unwrap()["items"].as_array().unwrap().len(), 10)
-    });
+    for index in 0..3 {
+        let response = cluster.client(index).recommend("u5", 10).unwrap();
+        assert_eq!(response["items"].as_array().unwrap().len(), 10);
+    }
     disks.iter().for_each(|disk| disk.remove_filler().unwrap());
-    until("an ack", &cluster, || {
+    wait_until("an ack", &cluster, || {
         number += 1;
         traffic.acked_events().send(&cluster.client(1), &[event(number)]).is_ok()
     });
-    agrees(&cluster);
+    assert_replicas_agree(&cluster);
     traffic.acked_events().audit_with_prefix(&cluster, "all").unwrap();
 }
 
@@ -245,32 +241,47 @@ fn event(number: usize) -> Value {
 /// A way to damage the files of a stopped node, and the expected result.
 struct CorruptionCase {
     name: &'static str,
-    of: fn(&Path),
+    corrupt: fn(&Path),
     /// The message expected from the node.
-    said: &'static str,
+    expected_log: &'static str,
     /// True if replicas must be recreated with new ids. Otherwise the node repairs them under their existing ids.
-    is_lost: bool,
+    loses_replicas: bool,
 }
 
-const DAMAGES: [CorruptionCase; 5] = [
-    CorruptionCase { name: "a torn tail", of: torn_tail, said: "cutting a torn, never synced tail", is_lost: false },
+const CORRUPTION_CASES: [CorruptionCase; 5] = [
+    CorruptionCase {
+        name: "a torn tail",
+        corrupt: tear_journal_tail,
+        expected_log: "cutting a torn, never synced tail",
+        loses_replicas: false,
+    },
     CorruptionCase {
         name: "flipped bytes in the journal",
-        of: flipped_journal,
-        said: "is damaged at byte",
-        is_lost: true,
+        corrupt: flip_journal_bits,
+        expected_log: "is damaged at byte",
+        loses_replicas: true,
     },
-    CorruptionCase { name: "a journal segment cut short", of: cut_journal, said: "is quarantined", is_lost: true },
-    CorruptionCase { name: "bad snapshots", of: bad_snapshots, said: "removing a damaged snapshot", is_lost: false },
+    CorruptionCase {
+        name: "a journal segment cut short",
+        corrupt: truncate_journal_segment,
+        expected_log: "is quarantined",
+        loses_replicas: true,
+    },
+    CorruptionCase {
+        name: "bad snapshots",
+        corrupt: corrupt_snapshots,
+        expected_log: "removing a damaged snapshot",
+        loses_replicas: false,
+    },
     CorruptionCase {
         name: "bad tables",
-        of: bad_tables,
-        said: "removed and rebuilt from snapshots and logs",
-        is_lost: false,
+        corrupt: corrupt_tables,
+        expected_log: "removed and rebuilt from snapshots and logs",
+        loses_replicas: false,
     },
 ];
 
-fn torn_tail(dir: &Path) {
+fn tear_journal_tail(dir: &Path) {
     let last = disk_faults::files_with_suffix(&dir.join("journal"), ".journal").unwrap().pop().unwrap();
     disk_faults::truncate_file(&last, disk_faults::written_length(&last).unwrap() - 5).unwrap();
 }
@@ -278,7 +289,7 @@ fn torn_tail(dir: &Path) {
 /// Corrupts bytes shortly before the end of the journal, where no Raft snapshot covers them yet. It skips a nearly
 /// empty segment, because no later record there proves that the first ones were synced, so the damage would look like a
 /// torn tail.
-fn flipped_journal(dir: &Path) {
+fn flip_journal_bits(dir: &Path) {
     let segments = disk_faults::files_with_suffix(&dir.join("journal"), ".journal").unwrap();
     let mut ends = segments.iter().rev().map(|segment| (segment, disk_faults::written_length(segment).unwrap()));
     let (segment, end) = ends.find(|(_, end)| *end > 8_192).expect("a segment with records in it");
@@ -286,14 +297,14 @@ fn flipped_journal(dir: &Path) {
 }
 
 /// Truncates the second-to-last segment. This is detectable because the next segment records its length.
-fn cut_journal(dir: &Path) {
+fn truncate_journal_segment(dir: &Path) {
     let segments = disk_faults::files_with_suffix(&dir.join("journal"), ".journal").unwrap();
     let segment = &segments[segments.len().checked_sub(2).expect("two segments at least")];
     disk_faults::truncate_file(segment, disk_faults::written_length(segment).unwrap() / 2).unwrap();
 }
 
 /// Deletes one Raft snapshot, corrupts a byte of another, and truncates a third.
-fn bad_snapshots(dir: &Path) {
+fn corrupt_snapshots(dir: &Path) {
     let snapshots = disk_faults::files_with_suffix(&dir.join("snapshots"), ".snap").unwrap();
     let length = |path: &Path| std::fs::metadata(path).unwrap().len();
     std::fs::remove_file(&snapshots[0]).unwrap();
@@ -301,7 +312,7 @@ fn bad_snapshots(dir: &Path) {
     disk_faults::truncate_file(&snapshots[2], length(&snapshots[2]) / 2).unwrap();
 }
 
-fn bad_tables(dir: &Path) {
+fn corrupt_tables(dir: &Path) {
     let tables: Vec<PathBuf> = disk_faults::files_with_suffix(&dir.join("state"), "")
         .unwrap()
         .into_iter()
@@ -316,61 +327,62 @@ fn bad_tables(dir: &Path) {
 }
 
 /// Starts the faulted node until it keeps running, and returns the number of times that it exited first.
-fn start_until_it_stays(cluster: &mut TestCluster) -> usize {
-    for ends in 0..3 {
+fn start_until_stable(cluster: &mut TestCluster) -> usize {
+    for exits in 0..3 {
         cluster.nodes[VICTIM].start().unwrap();
-        match cluster.wait_ready(PATIENCE) {
-            Ok(()) => return ends,
+        match cluster.wait_ready(WAIT_TIMEOUT) {
+            Ok(()) => return exits,
             Err(error) => println!("{}", error.to_string().lines().last().unwrap_or_default()),
         }
         // The process has already exited, so this only collects its status.
         let status = cluster.nodes[VICTIM].terminate().unwrap();
         assert_eq!(status.code(), Some(1), "{status}\n{}", cluster.nodes[VICTIM].log_tail(30));
     }
-    panic!("the node ends again and again:\n{}", cluster.nodes[VICTIM].log_tail(60));
+    panic!("the node keeps exiting:\n{}", cluster.nodes[VICTIM].log_tail(60));
 }
 
 #[test]
 fn damaged_files_are_found_and_rebuilt_without_an_operator() {
     let coordinator_settings = "moves_in_flight_max = 6".to_owned();
-    let mut lab = TestCluster::start(&TestClusterOptions { coordinator_settings, ..options(SMALL_FILES) }).unwrap();
-    seed(&lab);
-    for CorruptionCase { name, of, said, is_lost } in &DAMAGES {
-        let before = replicas(&lab).expect("nothing moves");
-        let lost_before = lost_so_far(&lab);
-        under_load(&mut lab, name, |lab, traffic| {
-            more(traffic, 300, lab);
-            lab.nodes[VICTIM].kill().unwrap();
-            of(&lab.dir().join(format!("node-{}", VICTIM + 1)));
-            more(traffic, 100, lab);
-            let ends = start_until_it_stays(lab);
-            assert!(ends <= 1, "{name}: {ends} ends");
-            until(name, lab, || {
-                let lost = lost_so_far(lab) - lost_before;
-                (lost > 0) == *is_lost && replicas(lab).is_some_and(|now| changed(&before, &now) == lost)
+    let mut cluster = TestCluster::start(&TestClusterOptions { coordinator_settings, ..options(SMALL_FILES) }).unwrap();
+    seed(&cluster);
+    for CorruptionCase { name, corrupt, expected_log, loses_replicas } in &CORRUPTION_CASES {
+        let before = victim_replicas(&cluster).expect("no move is in progress");
+        let lost_before = lost_replica_count(&cluster);
+        under_load(&mut cluster, name, |cluster, traffic| {
+            wait_for_more_acks(traffic, 300, cluster);
+            cluster.nodes[VICTIM].kill().unwrap();
+            corrupt(&cluster.dir().join(format!("node-{}", VICTIM + 1)));
+            wait_for_more_acks(traffic, 100, cluster);
+            let exits = start_until_stable(cluster);
+            assert!(exits <= 1, "{name}: the node exited {exits} times");
+            wait_until(name, cluster, || {
+                let lost = lost_replica_count(cluster) - lost_before;
+                (lost > 0) == *loses_replicas
+                    && victim_replicas(cluster).is_some_and(|now| recreated_count(&before, &now) == lost)
             });
             println!(
-                "{name}: {} of {} replicas made anew, {ends} ends",
-                changed(&before, &replicas(lab).unwrap_or_default()),
+                "{name}: {} of {} replicas recreated, {exits} exits",
+                recreated_count(&before, &victim_replicas(cluster).unwrap_or_default()),
                 before.len()
             );
         });
-        agrees(&lab);
-        let log = lab.nodes[VICTIM].log_tail(100_000);
-        assert!(log.contains(said) && !log.contains("panicked"), "{name}: {log}");
+        assert_replicas_agree(&cluster);
+        let log = cluster.nodes[VICTIM].log_tail(100_000);
+        assert!(log.contains(expected_log) && !log.contains("panicked"), "{name}: {log}");
     }
 }
 
 /// Counts the replicas that the faulted node has reported as lost because their logs are corrupt or truncated.
-fn lost_so_far(cluster: &TestCluster) -> usize {
+fn lost_replica_count(cluster: &TestCluster) -> usize {
     let log = cluster.nodes[VICTIM].log_tail(1_000_000);
     ["replica is lost and must be recreated", "lacks acknowledged entries and will be recreated"]
-        .map(|said| log.matches(said).count())
+        .map(|expected_log| log.matches(expected_log).count())
         .iter()
         .sum()
 }
 
-fn changed(before: &BTreeMap<String, u64>, now: &BTreeMap<String, u64>) -> usize {
+fn recreated_count(before: &BTreeMap<String, u64>, now: &BTreeMap<String, u64>) -> usize {
     before.iter().filter(|(shard, replica)| now.get(*shard) != Some(replica)).count()
 }
 
@@ -382,21 +394,21 @@ fn a_node_without_its_metadata_says_what_is_damaged_and_what_to_do() {
     cluster.nodes[VICTIM].kill().unwrap();
     let meta = cluster.dir().join(format!("node-{}", VICTIM + 1)).join("meta");
     let database = meta.join("db");
-    let whole = std::fs::read(&database).unwrap();
+    let original = std::fs::read(&database).unwrap();
     let damages: [(&str, &dyn Fn()); 3] = [
-        ("zeros", &|| std::fs::write(&database, vec![0; whole.len()]).unwrap()),
-        ("noise", &|| std::fs::write(&database, whole.iter().map(|byte| byte ^ 0xa5).collect::<Vec<u8>>()).unwrap()),
+        ("zeros", &|| std::fs::write(&database, vec![0; original.len()]).unwrap()),
+        ("noise", &|| std::fs::write(&database, original.iter().map(|byte| byte ^ 0xa5).collect::<Vec<u8>>()).unwrap()),
         ("gone", &|| std::fs::remove_dir_all(&meta).unwrap()),
     ];
     for (name, damage) in damages {
         damage();
         cluster.nodes[VICTIM].start().unwrap();
-        let status = disk_faults::wait_for_exit(&mut cluster.nodes[VICTIM], PATIENCE).unwrap();
-        let said = cluster.nodes[VICTIM].log_tail(3);
-        assert_eq!(status.code(), Some(1), "{name}: {said}");
+        let status = disk_faults::wait_for_exit(&mut cluster.nodes[VICTIM], WAIT_TIMEOUT).unwrap();
+        let log = cluster.nodes[VICTIM].log_tail(3);
+        assert_eq!(status.code(), Some(1), "{name}: {log}");
         assert!(
-            said.contains("node-3") && said.contains("nodes remove") && said.contains("docent token create"),
-            "{name}: {said}"
+            log.contains("node-3") && log.contains("nodes remove") && log.contains("docent token create"),
+            "{name}: {log}"
         );
     }
 }

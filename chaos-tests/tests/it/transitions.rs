@@ -1,27 +1,30 @@
 //! Tests the `transitions` algorithm on a cluster: recommendations follow the order in which users interacted with
 //! items.
 
+use crate::support::start_cluster;
 use docent_chaos::client::item_ids;
-use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
 use serde_json::{Value, json};
 
 /// Returns a user's likes, one minute apart. They are listed newest first, to check that timestamps determine their
 /// order and not the order of arrival.
-fn took(user: &str, items: &[&str]) -> Vec<Value> {
+fn likes_in_order(user: &str, items: &[&str]) -> Vec<Value> {
     let event = |(step, item): (usize, &&str)| json!({ "event_id": item, "user_id": user, "item_id": item, "type": "like", "timestamp": 1_700_000_000_000 + 60_000 * step });
     items.iter().enumerate().rev().map(event).collect()
 }
 
 #[test]
 fn the_next_item_follows_the_newest_one_by_the_documented_weights() {
-    let cluster = TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
+    let cluster = start_cluster();
     let series = [["tent", "mat", "stove", "pot"], ["rod", "line", "hook", "net"]];
-    let events: Vec<Value> = (0..8).flat_map(|user| took(&format!("u{user}"), &series[user % 2])).collect();
+    let events: Vec<Value> = (0..8).flat_map(|user| likes_in_order(&format!("u{user}"), &series[user % 2])).collect();
     cluster.client(0).ingest(&events).unwrap();
     let flags = "--algorithm transitions --window 2 --decay 0.5 --recency 0.25 --source-exponent 1 --target-exponent 0";
     cluster.run_cli(&format!("train --wait --holdout 0 {flags}").split(' ').collect::<Vec<_>>()).unwrap();
 
-    cluster.client(1).ingest(&[took("ada", &["tent", "rod"]), took("ben", &["rod", "tent"])].concat()).unwrap();
+    cluster
+        .client(1)
+        .ingest(&[likes_in_order("ada", &["tent", "rod"]), likes_in_order("ben", &["rod", "tent"])].concat())
+        .unwrap();
     for (user, expected) in [("ada", ["line", "hook", "mat", "stove"]), ("ben", ["mat", "stove", "line", "hook"])] {
         let (_, response) =
             cluster.client(2).get(&format!("/v1/users/{user}/recommendations?n=5&explain=true")).unwrap();
@@ -31,7 +34,7 @@ fn the_next_item_follows_the_newest_one_by_the_documented_weights() {
         }
         assert_eq!(response["items"][4]["source"], "popular", "three steps are beyond the window: {response}");
     }
-    cluster.client(0).ingest(&took("ada", &["tent", "rod", "stove"])).unwrap();
+    cluster.client(0).ingest(&likes_in_order("ada", &["tent", "rod", "stove"])).unwrap();
     assert_eq!(item_ids(&cluster.client(1).recommend("ada", 1).unwrap()), ["pot"], "a click counts at once");
     assert_eq!(item_ids(&cluster.client(1).get("/v1/items/rod/similar").unwrap().1), ["line", "hook"]);
 }

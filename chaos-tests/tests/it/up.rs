@@ -16,71 +16,71 @@ fn start(dir: &std::path::Path, base: u16) -> Child {
 }
 
 /// Returns the process ids of the cluster in `dir`, identified by the settings file on their command line.
-fn members(dir: &std::path::Path) -> Vec<i32> {
+fn member_pids(dir: &std::path::Path) -> Vec<i32> {
     let dir = dir.display().to_string();
-    let of = |entry: std::fs::DirEntry| {
+    let member_pid = |entry: std::fs::DirEntry| {
         let pid: i32 = entry.file_name().to_str()?.parse().ok()?;
         let line = std::fs::read_to_string(entry.path().join("cmdline")).ok()?;
         (line.contains(&dir) && line.contains("--config")).then_some(pid)
     };
-    std::fs::read_dir("/proc").unwrap().flatten().filter_map(of).collect()
+    std::fs::read_dir("/proc").unwrap().flatten().filter_map(member_pid).collect()
 }
 
-fn wait_until(what: &str, is_so: impl Fn() -> bool) {
+fn wait_until(what: &str, condition: impl Fn() -> bool) {
     let start = Instant::now();
-    while !is_so() {
-        assert!(start.elapsed() < Duration::from_secs(60), "not {what}");
+    while !condition() {
+        assert!(start.elapsed() < Duration::from_secs(60), "timed out waiting until {what}");
         std::thread::sleep(Duration::from_millis(20)); // between looks at other processes
     }
 }
 
 #[test]
-fn killing_up_leaves_no_orphans_and_a_dead_member_is_told() {
-    let _alone = lock_machine().unwrap();
+fn killing_up_leaves_no_orphans_and_a_dead_member_is_reported() {
+    let _machine_lock = lock_machine().unwrap();
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");
     let base = 18_500;
     let client = NodeClient::new(&format!("127.0.0.1:{}", base + 1));
 
     let mut up = start(&data, base);
-    wait_until("ready", || client.is_ready());
-    assert_eq!(members(&data).len(), 2);
+    wait_until("the cluster is ready", || client.is_ready());
+    assert_eq!(member_pids(&data).len(), 2);
     up.kill().unwrap();
     up.wait().unwrap();
-    wait_until("gone", || members(&data).is_empty());
+    wait_until("all members have exited", || member_pids(&data).is_empty());
 
     // The same directory can be started again, but a second `docent up` with a different node count is rejected.
     let mut up = start(&data, base);
-    wait_until("ready again", || client.is_ready());
+    wait_until("the cluster is ready again", || client.is_ready());
     let mut other = Command::new(docent_binary().unwrap());
     let refused = other.args(["up", "--nodes", "3", "--data-dir"]).arg(&data).output().unwrap();
     assert!(!refused.status.success());
 
-    let node = members(&data).into_iter().find(|pid| {
+    let node = member_pids(&data).into_iter().find(|pid| {
         std::fs::read_to_string(format!("/proc/{pid}/cmdline"))
             .is_ok_and(|line| line.split('\0').any(|word| word == "node"))
     });
     let node = nix::unistd::Pid::from_raw(node.unwrap());
-    let is_watching = AtomicBool::new(false);
-    let told = AtomicBool::new(false);
+    let has_reported_ready = AtomicBool::new(false);
+    let has_reported_exit = AtomicBool::new(false);
     let streams: [Box<dyn Read + Send>; 2] = [Box::new(up.stdout.take().unwrap()), Box::new(up.stderr.take().unwrap())];
     std::thread::scope(|scope| {
         for stream in streams {
             scope.spawn(|| {
                 for line in BufReader::new(stream).lines().map_while(Result::ok) {
-                    is_watching.fetch_or(line.contains("ready: gRPC and HTTP"), Ordering::Relaxed);
-                    told.fetch_or(line.contains("still run"), Ordering::Relaxed);
+                    has_reported_ready.fetch_or(line.contains("ready: gRPC and HTTP"), Ordering::Relaxed);
+                    has_reported_exit.fetch_or(line.contains("still run"), Ordering::Relaxed);
                 }
             });
         }
         // A node responds before `up` has seen all members ready. A kill before that would count as a failed start.
-        wait_until("told that all are ready", || is_watching.load(Ordering::Relaxed));
+        wait_until("`docent up` reports readiness", || has_reported_ready.load(Ordering::Relaxed));
         nix::sys::signal::kill(node, nix::sys::signal::Signal::SIGKILL).unwrap();
-        wait_until("told of the dead member", || told.load(Ordering::Relaxed));
-        assert_eq!(members(&data).len(), 1, "the rest goes on");
+        wait_until("`docent up` reports the dead member", || has_reported_exit.load(Ordering::Relaxed));
+        assert_eq!(member_pids(&data).len(), 1, "the other member must keep running");
         let pid = nix::unistd::Pid::from_raw(i32::try_from(up.id()).unwrap());
         nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGTERM).unwrap();
         assert!(!up.wait().unwrap().success(), "a run that lost a member must not end with success");
     });
-    wait_until("gone", || members(&data).is_empty());
+    wait_until("all members have exited", || member_pids(&data).is_empty());
 }

@@ -22,33 +22,38 @@ const LOAD: TrafficSpec = TrafficSpec {
     item_count: 400,
 };
 /// Queries per second from clients that are not notified of restarts.
-const UNWARNED: f64 = 30.0;
+const FAILOVER_QUERIES_PER_S: f64 = 30.0;
 /// The number of events to acknowledge between two restarts, which ensures that there is load during all of them.
-const BETWEEN: usize = 45;
+const EVENTS_BETWEEN_RESTARTS: usize = 45;
 /// A timeout far longer than a restart takes.
-const PATIENCE: Duration = Duration::from_secs(90);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Clients that are not notified of restarts. They try the next node if one refuses the connection or responds with
 /// 503.
 struct FailoverClients {
     nodes: Vec<NodeClient>,
-    is_over: AtomicBool,
-    sent_on: AtomicUsize,
+    is_stopped: AtomicBool,
+    failovers: AtomicUsize,
 }
 
 impl FailoverClients {
-    fn of(cluster: &TestCluster) -> FailoverClients {
+    fn new(cluster: &TestCluster) -> FailoverClients {
         let nodes = cluster.addresses().iter().map(|addr| NodeClient::new(addr)).collect();
-        FailoverClients { nodes, is_over: AtomicBool::new(false), sent_on: AtomicUsize::new(0) }
+        FailoverClients { nodes, is_stopped: AtomicBool::new(false), failovers: AtomicUsize::new(0) }
     }
 
     fn run(&self) -> anyhow::Result<LoadResult> {
-        open_loop_while(UNWARNED, 60, |_| !self.is_over.load(Ordering::SeqCst), |number| self.ask(number))
+        open_loop_while(
+            FAILOVER_QUERIES_PER_S,
+            60,
+            |_| !self.is_stopped.load(Ordering::SeqCst),
+            |number| self.query(number),
+        )
     }
 
-    fn ask(&self, number: usize) -> anyhow::Result<()> {
+    fn query(&self, number: usize) -> anyhow::Result<()> {
         let request = serde_json::json!({ "user_id": format!("u{}", number % LOAD.user_count), "n": LOAD.page_size });
-        let mut last = String::new();
+        let mut last_error = String::new();
         for attempt in 0..self.nodes.len() {
             match self.nodes[(number + attempt) % self.nodes.len()].post("/v1/recommend", &request) {
                 Ok((200, answer)) => {
@@ -56,13 +61,13 @@ impl FailoverClients {
                     anyhow::ensure!(items == LOAD.page_size, "{items} of {} items: {answer}", LOAD.page_size);
                     return Ok(());
                 }
-                Ok((503, why)) => last = why.to_string(),
-                Ok((status, why)) => anyhow::bail!("recommend answered {status}: {why}"),
-                Err(error) => last = error.to_string(),
+                Ok((503, body)) => last_error = body.to_string(),
+                Ok((status, body)) => anyhow::bail!("recommend answered {status}: {body}"),
+                Err(error) => last_error = error.to_string(),
             }
-            self.sent_on.fetch_add(1, Ordering::Relaxed);
+            self.failovers.fetch_add(1, Ordering::Relaxed);
         }
-        anyhow::bail!("no node took it, last: {last}")
+        anyhow::bail!("no node served the query; the last error was: {last_error}")
     }
 }
 
@@ -73,52 +78,57 @@ fn under_load(
     change: impl FnOnce(&mut TestCluster, &TrafficGenerator<'_>, &GatewayPool),
 ) {
     let gateways = GatewayPool::new(&cluster.addresses());
-    let unwarned = FailoverClients::of(cluster);
+    let failover_clients = FailoverClients::new(cluster);
     let traffic = TrafficGenerator::new(name, &gateways, LOAD);
     let start = Instant::now();
-    let (report, others) = std::thread::scope(|scope| {
+    let (report, failover_result) = std::thread::scope(|scope| {
         let running = scope.spawn(|| traffic.run());
-        let others = scope.spawn(|| unwarned.run());
+        let failover_result = scope.spawn(|| failover_clients.run());
         let outcome = std::panic::catch_unwind(AssertUnwindSafe(|| change(cluster, &traffic, &gateways)));
         traffic.stop();
-        unwarned.is_over.store(true, Ordering::SeqCst);
+        failover_clients.is_stopped.store(true, Ordering::SeqCst);
         let report = running.join().unwrap().unwrap();
-        let others = others.join().unwrap().unwrap();
+        let failover_result = failover_result.join().unwrap().unwrap();
         outcome.unwrap();
-        (report, others)
+        (report, failover_result)
     });
-    let TrafficReport { queries, events, failed_attempts: refused, non_personalized: impersonal, .. } = &report;
+    let TrafficReport { queries, events, failed_attempts, non_personalized, .. } = &report;
     println!(
-        "{name}: {:.0} s; {} queries ({impersonal} not personal, p99 {:.0} ms, max {:.0} ms), {} of unwarned clients ({} sent on), {} \
-         events acked in batches (p99 {:.0} ms, max {:.0} ms), {} tries refused",
+        "{name}: {:.0} s; {} queries ({non_personalized} not personalized, p99 {:.0} ms, max {:.0} ms), {} from failover clients ({} failovers), {} \
+         events acked in batches (p99 {:.0} ms, max {:.0} ms), {} failed attempts",
         start.elapsed().as_secs_f64(),
         queries.latencies.len(),
         queries.percentile_ms(0.99),
         queries.percentile_ms(1.0),
-        others.latencies.len(),
-        unwarned.sent_on.load(Ordering::Relaxed),
+        failover_result.latencies.len(),
+        failover_clients.failovers.load(Ordering::Relaxed),
         traffic.acked_events().acked_count(),
         events.percentile_ms(0.99),
         events.percentile_ms(1.0),
-        refused.len(),
+        failed_attempts.len(),
     );
-    let failures: Vec<&String> = queries.failures.iter().chain(&events.failures).chain(&others.failures).collect();
-    assert!(failures.is_empty() && refused.is_empty(), "{failures:#?}\n{refused:#?}\n{}", cluster.log_tails(10));
+    let failures: Vec<&String> =
+        queries.failures.iter().chain(&events.failures).chain(&failover_result.failures).collect();
+    assert!(
+        failures.is_empty() && failed_attempts.is_empty(),
+        "{failures:#?}\n{failed_attempts:#?}\n{}",
+        cluster.log_tails(10)
+    );
     assert!(queries.latencies.len() > 50 && events.latencies.len() > 50, "there was no load: {report:#?}");
     traffic.acked_events().audit_with_prefix(cluster, name).unwrap();
 }
 
 /// Waits until a further fixed number of events has been acknowledged.
-fn more(traffic: &TrafficGenerator<'_>) {
-    let wanted = traffic.acked_events().acked_count() + BETWEEN;
+fn wait_for_more_acks(traffic: &TrafficGenerator<'_>) {
+    let wanted = traffic.acked_events().acked_count() + EVENTS_BETWEEN_RESTARTS;
     let start = Instant::now();
     while traffic.acked_events().acked_count() < wanted {
-        assert!(start.elapsed() < PATIENCE, "no further acks");
+        assert!(start.elapsed() < WAIT_TIMEOUT, "no further acks");
         std::thread::sleep(Duration::from_millis(20)); // between looks at what the clients have
     }
 }
 
-fn applied(cluster: &TestCluster, index: usize) -> GaugesByGroup {
+fn replica_gauges(cluster: &TestCluster, index: usize) -> GaugesByGroup {
     leaders::fetch_replica_gauges(&cluster.client(index)).unwrap()
 }
 
@@ -129,26 +139,25 @@ fn restart_node(cluster: &mut TestCluster, gateways: &GatewayPool, index: usize,
     gateways.mark_down(index);
     let start = Instant::now();
     let status = cluster.nodes[index].terminate().unwrap();
-    let ended = start.elapsed();
+    let shutdown_time = start.elapsed();
     let log = cluster.nodes[index].log_tail(40);
     assert!(status.code() == Some(0) && !log.contains("did not end in order"), "{status}\n{log}");
     if let Some(binary) = binary {
         cluster.nodes[index].binary = binary.to_owned();
     }
     let others: Vec<GaugesByGroup> =
-        (0..cluster.nodes.len()).filter(|other| *other != index).map(|o| applied(cluster, o)).collect();
+        (0..cluster.nodes.len()).filter(|other| *other != index).map(|other| replica_gauges(cluster, other)).collect();
     cluster.nodes[index].start().unwrap();
-    cluster.wait_ready(PATIENCE).unwrap();
-    let own = applied(cluster, index);
-    assert!(leaders::has_caught_up(&own, &others), "ready and behind: {own:?}\n{others:?}");
+    cluster.wait_ready(WAIT_TIMEOUT).unwrap();
+    let own = replica_gauges(cluster, index);
+    assert!(leaders::has_caught_up(&own, &others), "the node is ready but has not caught up: {own:?}\n{others:?}");
     let response = cluster.client(index).recommend("u5", 10).unwrap();
     assert!(
         response["model"]["version"] == 1 && response["coverage"]["asked"] == response["coverage"]["answered"],
         "{response}"
     );
-    println!("node {}: ended in {:.1} s, ready {:.1} s after", index + 1, ended.as_secs_f64(), {
-        (start.elapsed() - ended).as_secs_f64()
-    });
+    let startup_time = start.elapsed() - shutdown_time;
+    println!("node {}: stopped in {shutdown_time:.1?}, ready {startup_time:.1?} later", index + 1);
     gateways.mark_up(index, &cluster.nodes[index].query_addr);
 }
 
@@ -160,29 +169,29 @@ fn restart_all(
     binary: Option<&Path>,
 ) {
     for index in 0..cluster.nodes.len() {
-        more(traffic);
+        wait_for_more_acks(traffic);
         restart_node(cluster, gateways, index, binary);
     }
     for index in 0..cluster.coordinators.len() {
-        more(traffic);
+        wait_for_more_acks(traffic);
         restart_coordinator(cluster, index, binary);
     }
-    more(traffic);
+    wait_for_more_acks(traffic);
 }
 
 fn restart_coordinator(cluster: &mut TestCluster, index: usize, binary: Option<&Path>) {
     let member = &mut cluster.coordinators[index];
-    let starts = |log: String| log.matches("coordinator started").count();
+    let count_starts = |log: String| log.matches("coordinator started").count();
     let status = member.terminate().unwrap();
     assert_eq!(status.code(), Some(0), "{}", member.log_tail(40));
     if let Some(binary) = binary {
         member.binary = binary.to_owned();
     }
-    let before = starts(member.log_tail(usize::MAX));
+    let before = count_starts(member.log_tail(usize::MAX));
     member.start().unwrap();
     let start = Instant::now();
-    while starts(cluster.coordinators[index].log_tail(usize::MAX)) == before {
-        assert!(start.elapsed() < PATIENCE, "{}", cluster.coordinators[index].log_tail(20));
+    while count_starts(cluster.coordinators[index].log_tail(usize::MAX)) == before {
+        assert!(start.elapsed() < WAIT_TIMEOUT, "{}", cluster.coordinators[index].log_tail(20));
         std::thread::sleep(Duration::from_millis(50)); // between looks at its log
     }
 }
@@ -195,10 +204,10 @@ fn seed_and_train(cluster: &TestCluster) {
 
 #[test]
 fn a_rolling_restart_under_load_fails_no_query_and_no_event() {
-    let mut lab = TestCluster::start(&TestClusterOptions::default()).unwrap();
-    seed_and_train(&lab);
-    under_load(&mut lab, "restart", |lab, traffic, gateways| restart_all(lab, traffic, gateways, None));
-    lab.run_cli(&["verify"]).unwrap();
+    let mut cluster = TestCluster::start(&TestClusterOptions::default()).unwrap();
+    seed_and_train(&cluster);
+    under_load(&mut cluster, "restart", |cluster, traffic, gateways| restart_all(cluster, traffic, gateways, None));
+    cluster.run_cli(&["verify"]).unwrap();
 }
 
 /// `make test-upgrade PREV=...` builds the previous binary and passes its path in `DOCENT_PREVIOUS`.
@@ -209,11 +218,13 @@ fn a_rolling_upgrade_under_load_fails_no_query_and_no_event() {
         return;
     };
     let ours = docent_chaos::test_cluster::docent_binary().unwrap();
-    let mut lab =
+    let mut cluster =
         TestCluster::start(&TestClusterOptions { binary: Some(previous), ..TestClusterOptions::default() }).unwrap();
-    seed_and_train(&lab);
-    under_load(&mut lab, "upgrade", |lab, traffic, gateways| restart_all(lab, traffic, gateways, Some(&ours)));
-    lab.run_cli(&["verify"]).unwrap();
-    lab.run_cli(&["train", "--dim", "8", "--epochs", "2", "--holdout", "0", "--wait"]).unwrap();
-    lab.kill_all_and_restart().unwrap();
+    seed_and_train(&cluster);
+    under_load(&mut cluster, "upgrade", |cluster, traffic, gateways| {
+        restart_all(cluster, traffic, gateways, Some(&ours))
+    });
+    cluster.run_cli(&["verify"]).unwrap();
+    cluster.run_cli(&["train", "--dim", "8", "--epochs", "2", "--holdout", "0", "--wait"]).unwrap();
+    cluster.kill_all_and_restart().unwrap();
 }

@@ -6,10 +6,10 @@ use crate::commands::{
 };
 use crate::error::{CliError, ExitStatusCode, Result};
 use crate::help;
-use crate::json;
 use crate::local_path;
 use crate::output::{self, OutputFormat};
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
+use docent_api::errors::ErrorResponse;
 use docent_client::ClusterClient;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -176,7 +176,8 @@ pub fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
             if is_json {
-                output::print_note(json::write::error(&failure.error).to_string());
+                let response = ErrorResponse { error: (*failure.error).into() };
+                output::print_note(serde_json::json!(response).to_string());
             } else {
                 output::print_note(format!("error: {failure}"));
             }

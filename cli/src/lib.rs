@@ -13,7 +13,7 @@
 //! | [`output_file`] | files that are either complete or absent |
 //! | `local_path`, `settings_file` | checks on the paths and small files that commands take |
 //! | [`schema`], [`scenarios`], [`schedules`], [`erasures`] | the file formats of these parts of a cluster's state |
-//! | [`json`] | the JSON form of the API's messages |
+//! | [`http_types`], [`json_lines`] | the JSON of `--output json`, and of exported and generated files |
 //! | [`import`] | the pipeline that sends files to a cluster |
 //! | [`backup`] | creating, verifying and restoring backups |
 //! | [`snapshot`], [`omissions`] | the consistent snapshot behind a backup or an export, and what both omit |
@@ -28,9 +28,10 @@ pub mod erasures;
 pub mod error;
 pub mod generate;
 mod help;
+pub mod http_types;
 pub mod import;
 mod job_progress;
-pub mod json;
+pub mod json_lines;
 pub mod local;
 mod local_path;
 pub mod omissions;

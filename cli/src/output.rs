@@ -2,6 +2,7 @@
 
 use comfy_table::{CellAlignment, ColumnConstraint, ContentArrangement, Table, Width, presets};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use serde::Serialize;
 use std::io::{IsTerminal, Write};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -35,8 +36,19 @@ pub fn print_note(text: impl AsRef<str>) {
 }
 
 /// Prints a JSON document.
-pub fn print_json(value: &serde_json::Value) {
-    print_line(format!("{value:#}"));
+pub fn print_json(value: &impl Serialize) {
+    match serde_json::to_string_pretty(value) {
+        Ok(text) => print_line(text),
+        Err(error) => print_note(format!("error: cannot format the output as JSON: {error}")),
+    }
+}
+
+/// Prints a value as one line of JSON.
+pub fn print_json_line(value: &impl Serialize) {
+    match serde_json::to_string(value) {
+        Ok(text) => print_line(text),
+        Err(error) => print_note(format!("error: cannot format the output as JSON: {error}")),
+    }
 }
 
 /// Builds a table whose columns named in `right_aligned` are aligned to the right.

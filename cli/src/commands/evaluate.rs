@@ -4,9 +4,10 @@ use crate::cli::GlobalFlags;
 use crate::commands::training_flags::{MODEL_FLAG_GROUP, ModelArgs};
 use crate::commands::{diversity_metrics, train};
 use crate::error::{CliError, Result};
-use crate::json;
+use crate::http_types;
 use crate::output;
 use docent_client::ClusterClient;
+use docent_proto::convert::metadata::settings_from_proto;
 use docent_proto::v1;
 
 /// Flags of `docent evaluate`.
@@ -59,7 +60,7 @@ pub async fn run(flags: &GlobalFlags, args: &EvaluateArgs) -> Result<()> {
         ));
     }
     if flags.is_json() {
-        output::print_json(&json::write::model(&model));
+        output::print_json(&http_types::model(&model)?);
         return Ok(());
     }
     output::print_line(format!("version {version}, {}", format_settings(&model)));
@@ -80,10 +81,9 @@ async fn find_model(cluster: &ClusterClient, version: u64) -> Result<v1::Model> 
 
 /// Formats the model's hyperparameters as one line.
 fn format_settings(model: &v1::Model) -> String {
-    let settings = json::write::settings(model.settings.as_ref());
-    let pairs = settings.as_object().into_iter().flatten();
-    let shown = pairs.filter(|(name, _)| !["activate", "refit"].contains(&name.as_str()));
-    shown.map(|(name, value)| format!("{name} {}", value.to_string().trim_matches('"'))).collect::<Vec<_>>().join(", ")
+    let settings = settings_from_proto(model.settings.as_ref());
+    let shown = settings.0.iter().filter(|(name, _)| !["activate", "refit"].contains(&name.as_str()));
+    shown.map(|(name, value)| format!("{name} {value}")).collect::<Vec<_>>().join(", ")
 }
 
 /// Returns the cutoffs (the k of recall@k) at which the model was evaluated, in ascending order.

@@ -3,12 +3,11 @@
 use crate::cli::GlobalFlags;
 use crate::commands::users::print_confirmation;
 use crate::error::Result;
-use crate::json::write;
+use crate::http_types;
 use crate::output;
 use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::v1;
 use docent_types::ErrorKind;
-use serde_json::{Value, json};
 
 /// Arguments of `docent models split`.
 #[derive(Debug, clap::Args)]
@@ -59,7 +58,7 @@ pub async fn run_history(flags: &GlobalFlags, cluster: &ClusterClient, args: &Hi
     let recommendations =
         cluster.call_idempotent(GrpcClient::get_recommendation_history, request).await?.recommendations;
     if flags.is_json() {
-        output::print_json(&json!({ "recommendations": write::array(&recommendations, stored_recommendation_json) }));
+        output::print_json(&http_types::recommendation_history(&recommendations));
         return Ok(());
     }
     let rows = recommendations
@@ -80,30 +79,6 @@ fn impression_row(recommendation: &v1::StoredRecommendation, item: &v1::Impressi
         item.probability.map(|probability| format!("{probability:.4}")).unwrap_or_default(),
         item.events.iter().map(|event| event.r#type.as_str()).collect::<Vec<_>>().join(", "),
     ]
-}
-
-fn stored_recommendation_json(recommendation: &v1::StoredRecommendation) -> Value {
-    json!({
-        "recommendation_id": recommendation.recommendation_id,
-        "timestamp_ms": recommendation.timestamp_ms,
-        "version": recommendation.version,
-        "scenario": recommendation.scenario,
-        "items": write::array(&recommendation.items, impression_json),
-    })
-}
-
-fn impression_json(impression: &v1::Impression) -> Value {
-    json!({
-        "item_id": impression.item_id,
-        "position": impression.position,
-        "probability": impression.probability.map(write::shortest_f32),
-        "events": write::array(&impression.events, attributed_event_json),
-    })
-}
-
-fn attributed_event_json(event: &v1::AttributedEvent) -> Value {
-    let value = event.value.map(write::shortest_f32);
-    json!({ "event_id": event.event_id, "type": event.r#type, "value": value, "timestamp_ms": event.timestamp_ms })
 }
 
 /// Fetches click and purchase rates. A failure only prints a note, because `docent models list` must keep working
@@ -139,20 +114,4 @@ pub fn print_outcomes(outcomes: &v1::Outcomes) {
 fn format_rate(rate: Option<v1::Rate>) -> String {
     let v1::Rate { rate, low, high, .. } = rate.unwrap_or_default();
     format!("{:.3}% ({:.3} to {:.3})", 100.0 * rate, 100.0 * low, 100.0 * high)
-}
-
-/// Converts the outcomes to the JSON that the HTTP API returns for them.
-pub fn outcomes_json(outcomes: &v1::Outcomes) -> Value {
-    json!({ "since_ms": outcomes.since_ms, "groups": write::array(&outcomes.groups, outcome_group_json) })
-}
-
-fn outcome_group_json(group: &v1::OutcomeGroup) -> Value {
-    json!({
-        "version": group.version, "scenario": group.scenario, "users": group.users, "impressions": group.impressions,
-        "clicks": group.clicks.map(rate_json), "purchases": group.purchases.map(rate_json),
-    })
-}
-
-fn rate_json(v1::Rate { count, rate, low, high }: v1::Rate) -> Value {
-    json!({ "count": count, "rate": rate, "low": low, "high": high })
 }

@@ -3,7 +3,8 @@
 use crate::cli::GlobalFlags;
 use crate::error::{CliError, Result};
 use crate::generate::event_writer::{EventFileFormat, EventWriter};
-use crate::json;
+use crate::http_types;
+use crate::json_lines::{ItemLine, write_line};
 use crate::output::{self, ProgressReporter};
 use crate::output_file::OutputFile;
 use crate::snapshot::with_snapshot;
@@ -196,8 +197,7 @@ async fn export_events(
 async fn export_items(cluster: &ClusterClient, target: &mut OutputFile) -> Result<u64> {
     let stream = cluster.call_idempotent(GrpcClient::export_items, v1::ExportRequest::default()).await?;
     for_each_page(stream, |page: v1::ItemPage| {
-        target
-            .write(|out| page.items.iter().try_for_each(|item| writeln!(out, "{}", json::write::item(item, true))))?;
+        target.write(|out| page.items.iter().try_for_each(|item| write_line(out, &ItemLine::from_stored(item))))?;
         Ok(page.items.len() as u64)
     })
     .await
@@ -226,7 +226,7 @@ async fn export_users(
     let request = v1::ExportRequest { snapshot: snapshot.cloned() };
     let stream = cluster.call_idempotent(GrpcClient::export_users, request).await?;
     for_each_page(stream, |page: v1::UserPage| {
-        target.write(|out| page.users.iter().try_for_each(|user| writeln!(out, "{}", json::write::user(user))))?;
+        target.write(|out| page.users.iter().try_for_each(|user| write_line(out, &http_types::user(user))))?;
         Ok(page.users.len() as u64)
     })
     .await
@@ -254,8 +254,8 @@ async fn export_vectors(
         }
         for vector in &page.vectors {
             let values = decode_vector(&vector.values, page.dim)?;
-            let line = serde_json::json!({ "id": vector.id, "values": values });
-            target.write(|out| writeln!(out, "{line}"))?;
+            let line = VectorLine { id: &vector.id, values };
+            target.write(|out| write_line(out, &line))?;
         }
         Ok(page.vectors.len() as u64)
     })
@@ -266,8 +266,15 @@ async fn export_vectors(
     Ok(lines)
 }
 
-/// Decodes `dim` little-endian `f32` values to JSON numbers that parse back to the same values.
-fn decode_vector(bytes: &[u8], dim: u32) -> Result<Vec<serde_json::Value>> {
+/// One line of `docent export vectors`.
+#[derive(serde::Serialize)]
+struct VectorLine<'a> {
+    id: &'a str,
+    values: Vec<f32>,
+}
+
+/// Decodes `dim` little-endian `f32` values.
+fn decode_vector(bytes: &[u8], dim: u32) -> Result<Vec<f32>> {
     let (values, rest) = bytes.as_chunks::<4>();
     if !rest.is_empty() || values.len() != dim as usize {
         return Err(CliError::failed(format!(
@@ -275,7 +282,7 @@ fn decode_vector(bytes: &[u8], dim: u32) -> Result<Vec<serde_json::Value>> {
             bytes.len()
         )));
     }
-    Ok(values.iter().map(|value| json::write::shortest_f32(f32::from_le_bytes(*value))).collect())
+    Ok(values.iter().map(|value| f32::from_le_bytes(*value)).collect())
 }
 
 async fn export_recommendations(cluster: &ClusterClient, n: u32, target: &mut OutputFile) -> Result<u64> {

@@ -5,11 +5,12 @@ use crate::generate::dataset::{GeneratorSettings, SyntheticDataset};
 use crate::generate::event_writer::{EventFileFormat, EventWriter};
 use crate::generate::events::EventGenerator;
 use crate::import::generated;
-use crate::json;
+use crate::json_lines::{ItemLine, write_line};
 use crate::output::{self, ProgressReporter};
 use crate::output_file::OutputFile;
+use docent_api::users::Profile;
 use docent_ingest::row::ImportSource;
-use docent_proto::v1;
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -58,11 +59,11 @@ pub fn run(args: &GenerateArgs) -> Result<()> {
         return write_events(&dataset, args.format, OutputFile::open(None)?);
     };
     std::fs::create_dir_all(dir).map_err(|error| CliError::io("create", dir, &error))?;
-    write_json_lines(&dir.join("items.jsonl"), generated::item_source(Arc::clone(&dataset)), |item| {
-        json::write::item(item, false)
+    write_json_lines(&dir.join("items.jsonl"), generated::item_source(Arc::clone(&dataset)), |out, item| {
+        write_line(out, &ItemLine::from_metadata(&item))
     })?;
-    write_json_lines(&dir.join("users.jsonl"), generated::user_source(Arc::clone(&dataset)), |user| {
-        json::write::profile(&v1::Profile { user_id: user.user_id.clone(), attributes: user.attributes.clone() })
+    write_json_lines(&dir.join("users.jsonl"), generated::user_source(Arc::clone(&dataset)), |out, user| {
+        write_line(out, &Profile { user_id: user.user_id, attributes: user.attributes })
     })?;
     let (name, import) = match args.format {
         EventFileFormat::Jsonl => ("events.jsonl", "jsonl"),
@@ -80,12 +81,12 @@ pub fn run(args: &GenerateArgs) -> Result<()> {
 fn write_json_lines<S: ImportSource>(
     path: &Path,
     mut source: S,
-    to_json: impl Fn(&S::Record) -> serde_json::Value,
+    write_record: impl Fn(&mut dyn Write, S::Record) -> std::io::Result<()>,
 ) -> Result<()> {
     let mut target = OutputFile::open(Some(path))?;
     while let Some(row) = source.next_row()? {
         if let Ok(record) = row.record {
-            target.write(|out| writeln!(out, "{}", to_json(&record)))?;
+            target.write(|out| write_record(out, record))?;
         }
     }
     target.finish()

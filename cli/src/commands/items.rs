@@ -3,7 +3,7 @@
 use crate::cli::GlobalFlags;
 use crate::commands::users::print_confirmation;
 use crate::error::Result;
-use crate::json;
+use crate::http_types;
 use crate::output;
 use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::v1;
@@ -72,7 +72,7 @@ async fn take_down(cluster: &ClusterClient, item: &str, restore: bool) -> Result
 
 fn print_item(flags: &GlobalFlags, item: &v1::Item) {
     if flags.is_json() {
-        output::print_json(&json::write::item(item, true));
+        output::print_json(&http_types::item(item));
         return;
     }
     let mut rows = vec![

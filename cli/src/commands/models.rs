@@ -5,7 +5,7 @@ use crate::commands::experiments;
 use crate::commands::train;
 use crate::commands::training_flags;
 use crate::error::Result;
-use crate::json;
+use crate::http_types;
 use crate::output;
 use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::v1;
@@ -64,8 +64,8 @@ async fn list_models(flags: &GlobalFlags, cluster: &ClusterClient) -> Result<()>
     let models = train::fetch_models(cluster).await?;
     let outcomes = experiments::fetch_outcomes(cluster, &models).await;
     if flags.is_json() {
-        let models: Vec<_> = models.iter().map(json::write::model).collect();
-        output::print_json(&json!({ "models": models, "outcomes": outcomes.as_ref().map(experiments::outcomes_json) }));
+        let models = http_types::convert_all(&models, http_types::model)?;
+        output::print_json(&json!({ "models": models, "outcomes": outcomes.as_ref().map(http_types::outcomes) }));
         return Ok(());
     }
     let header = ["version", "state", "algorithm", "dim", "metrics", "size", "job", "created"];

@@ -3,7 +3,7 @@
 use crate::cli::GlobalFlags;
 use crate::commands::status;
 use crate::error::{CliError, Result};
-use crate::json;
+use crate::http_types;
 use crate::local::readiness;
 use crate::output::{self, ProgressReporter};
 use docent_client::{ClusterClient, GrpcClient};
@@ -116,7 +116,7 @@ pub async fn run_shards(flags: &GlobalFlags, command: &ShardsCommand) -> Result<
 async fn print_listing(flags: &GlobalFlags, cluster: &ClusterClient, print: fn(&v1::Cluster)) -> Result<()> {
     let state = readiness::fetch_cluster_status(cluster).await?;
     if flags.is_json() {
-        output::print_json(&json::write::cluster(&state));
+        output::print_json(&http_types::cluster(&state)?);
     } else {
         print(&state);
     }
@@ -141,7 +141,7 @@ async fn change_placement(
         wait_for_moves(cluster, &change, Duration::from_secs(options.wait_timeout)).await?;
     }
     if flags.is_json() {
-        let moves: Vec<_> = moves.iter().map(json::write::replica_move).collect();
+        let moves = http_types::convert_all(&moves, http_types::replica_move)?;
         output::print_json(&json!({ "moves": moves, "dry_run": options.dry_run, "done": options.wait }));
         return Ok(());
     }

@@ -3,7 +3,7 @@
 use super::query_flags::{QueryFlags, UserQueryFlags};
 use crate::cli::GlobalFlags;
 use crate::error::Result;
-use crate::json;
+use crate::http_types;
 use crate::output;
 use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::v1;
@@ -80,7 +80,7 @@ pub async fn run_explain(flags: &GlobalFlags, args: &ExplainArgs) -> Result<()> 
         v1::ExplainRequest { query: Some(args.list.to_request(args.user.clone())), item_id: args.item.clone() };
     let explanation = flags.cluster_client()?.call_idempotent(GrpcClient::explain, request).await?;
     if flags.is_json() {
-        output::print_json(&json::write::explanation(&explanation));
+        output::print_json(&http_types::explanation(&explanation)?);
         return Ok(());
     }
     output::print_line(format!("{}: {}", explanation.verdict, explanation.message));
@@ -107,8 +107,7 @@ pub async fn run_recommend(flags: &GlobalFlags, args: &RecommendArgs) -> Result<
         ..args.list.to_request(args.user.clone().unwrap_or_default())
     };
     let response = request_recommendations(&flags.cluster_client()?, request).await?;
-    print_response(flags, &response, NO_ITEMS_MESSAGE);
-    Ok(())
+    print_response(flags, &response, NO_ITEMS_MESSAGE)
 }
 
 /// Sends one recommendation request.
@@ -127,8 +126,7 @@ pub async fn run_similar(flags: &GlobalFlags, args: &SimilarArgs) -> Result<()> 
     let request =
         v1::SimilarRequest { item_id, n, scenario, filter, ranking_options, exclude_ids, cursor, deadline_ms };
     let response = flags.cluster_client()?.call_idempotent(GrpcClient::similar, request).await?;
-    print_response(flags, &response, NO_ITEMS_MESSAGE);
-    Ok(())
+    print_response(flags, &response, NO_ITEMS_MESSAGE)
 }
 
 /// Shows the most popular items.
@@ -151,8 +149,7 @@ pub async fn run_popular(flags: &GlobalFlags, args: &PopularArgs) -> Result<()> 
     let is_restricted = args.window.is_some() || args.category.is_some();
     let empty_message =
         if is_restricted { "no items: nothing was liked in that category and time window" } else { NO_ITEMS_MESSAGE };
-    print_response(flags, &response, empty_message);
-    Ok(())
+    print_response(flags, &response, empty_message)
 }
 
 /// Shows the items to ask a new user about.
@@ -163,18 +160,17 @@ pub async fn run_onboarding(flags: &GlobalFlags, args: &OnboardingArgs) -> Resul
     let request =
         v1::OnboardingRequest { user_id, n, scenario, filter, ranking_options, exclude_ids, cursor, deadline_ms };
     let response = flags.cluster_client()?.call_idempotent(GrpcClient::onboarding, request).await?;
-    print_response(flags, &response, NO_ITEMS_MESSAGE);
-    Ok(())
+    print_response(flags, &response, NO_ITEMS_MESSAGE)
 }
 
 /// The message shown for a response without items.
 const NO_ITEMS_MESSAGE: &str = "no items: nothing has been imported yet, or everything is excluded";
 
 /// Prints a response, with `empty_message` in place of the table if it has no items.
-fn print_response(flags: &GlobalFlags, response: &v1::RecommendResponse, empty_message: &str) {
+fn print_response(flags: &GlobalFlags, response: &v1::RecommendResponse, empty_message: &str) -> Result<()> {
     if flags.is_json() {
-        output::print_json(&json::write::recommend_response(response));
-        return;
+        output::print_json(&http_types::recommend_response(response)?);
+        return Ok(());
     }
     if response.items.is_empty() {
         output::print_line(empty_message);
@@ -186,6 +182,7 @@ fn print_response(flags: &GlobalFlags, response: &v1::RecommendResponse, empty_m
         let rows = response.profile.iter().map(|time| vec![time.stage.clone(), format!("{:.3}", time.ms)]);
         output::print_table(&["stage", "ms"], &["ms"], rows);
     }
+    Ok(())
 }
 
 /// Builds the table of a response's items. The columns for probabilities and reasons appear only if they have content.

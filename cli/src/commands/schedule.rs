@@ -4,7 +4,7 @@ use crate::cli::GlobalFlags;
 use crate::commands::training_flags::{self, JobArgs};
 use crate::commands::users::print_confirmation;
 use crate::error::Result;
-use crate::json;
+use crate::http_types;
 use crate::output;
 use docent_client::GrpcClient;
 use docent_proto::v1;
@@ -66,7 +66,7 @@ pub async fn run(flags: &GlobalFlags, command: &ScheduleCommand) -> Result<()> {
             let request = v1::SetScheduleRequest { schedule: Some(schedule) };
             let stored = cluster.call_idempotent(GrpcClient::set_schedule, request).await?;
             if flags.is_json() {
-                output::print_json(&json::write::schedule(&stored));
+                output::print_json(&http_types::schedule(&stored));
             } else {
                 output::print_line(format!(
                     "schedule {} trains {} {}",
@@ -103,7 +103,7 @@ fn describe_triggers(schedule: &v1::Schedule) -> String {
 
 fn print_schedules(flags: &GlobalFlags, schedules: &[v1::Schedule]) {
     if flags.is_json() {
-        output::print_json(&json!({ "schedules": schedules.iter().map(json::write::schedule).collect::<Vec<_>>() }));
+        output::print_json(&json!({ "schedules": schedules.iter().map(http_types::schedule).collect::<Vec<_>>() }));
         return;
     }
     let rows = schedules.iter().map(|schedule| {

@@ -2,7 +2,7 @@
 
 use crate::cli::GlobalFlags;
 use crate::error::{CliError, Result};
-use crate::json;
+use crate::http_types;
 use crate::local::readiness;
 use crate::output::{self, ProgressReporter};
 use docent_client::ClusterClient;
@@ -33,7 +33,7 @@ pub async fn run(flags: &GlobalFlags, args: &StatusArgs) -> Result<()> {
         readiness::fetch_cluster_status(&cluster).await?
     };
     if flags.is_json() {
-        output::print_json(&json::write::cluster(&state));
+        output::print_json(&http_types::cluster(&state)?);
     } else {
         print_status(&state);
     }

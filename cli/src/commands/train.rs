@@ -4,8 +4,8 @@ use crate::cli::GlobalFlags;
 use crate::commands::models;
 use crate::commands::training_flags::JobArgs;
 use crate::error::{CliError, Result, is_transient};
+use crate::http_types;
 use crate::job_progress::{self, JobProgressPrinter};
-use crate::json;
 use crate::output::{self, ProgressReporter};
 use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::v1;
@@ -45,7 +45,7 @@ pub async fn run_train(flags: &GlobalFlags, args: &TrainArgs) -> Result<()> {
     let job = start_job(&cluster, args.job.settings()).await?;
     if !args.wait {
         if flags.is_json() {
-            output::print_json(&json::write::job(&job));
+            output::print_json(&http_types::job(&job)?);
         } else {
             output::print_line(format!("job {} is {}; follow it with `docent jobs`", job.id, job.state));
         }
@@ -65,7 +65,7 @@ pub async fn run_train(flags: &GlobalFlags, args: &TrainArgs) -> Result<()> {
         model = v1::Model { state: "live".to_owned(), held_back: String::new(), ..model };
     }
     if flags.is_json() {
-        output::print_json(&serde_json::json!({ "job": json::write::job(&job), "model": json::write::model(&model) }));
+        output::print_json(&serde_json::json!({ "job": http_types::job(&job)?, "model": http_types::model(&model)? }));
     } else {
         output::print_line(format_summary(&job, &model));
     }
@@ -199,7 +199,8 @@ pub async fn fetch_models(cluster: &ClusterClient) -> Result<Vec<v1::Model>, Err
 pub async fn run_jobs(flags: &GlobalFlags) -> Result<()> {
     let jobs = fetch_jobs(&flags.cluster_client()?).await?;
     if flags.is_json() {
-        output::print_json(&serde_json::json!({ "jobs": jobs.iter().map(json::write::job).collect::<Vec<_>>() }));
+        let jobs = http_types::convert_all(&jobs, http_types::job)?;
+        output::print_json(&serde_json::json!({ "jobs": jobs }));
         return Ok(());
     }
     let header = ["job", "state", "progress", "loss", "seconds", "bytes", "version", "created"];
@@ -235,7 +236,7 @@ pub async fn run_cancel(flags: &GlobalFlags, args: &CancelArgs) -> Result<()> {
     let request = v1::CancelJobRequest { job: args.job };
     let job = flags.cluster_client()?.call_idempotent(GrpcClient::cancel_job, request).await?;
     if flags.is_json() {
-        output::print_json(&json::write::job(&job));
+        output::print_json(&http_types::job(&job)?);
     } else {
         output::print_line(format!("job {} is {}", job.id, job.state));
     }

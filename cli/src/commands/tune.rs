@@ -5,7 +5,7 @@ use crate::commands::train;
 use crate::commands::training_flags::{self, JobArgs};
 use crate::commands::users::print_confirmation;
 use crate::error::{CliError, Result};
-use crate::json;
+use crate::http_types;
 use crate::output::{self, ProgressReporter};
 use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::v1;
@@ -86,7 +86,7 @@ pub async fn run(flags: &GlobalFlags, command: &TuneCommand) -> Result<()> {
         TuneCommand::List => {
             let studies = fetch_studies(&cluster).await?;
             if flags.is_json() {
-                output::print_json(&json!({ "studies": studies.iter().map(json::write::study).collect::<Vec<_>>() }));
+                output::print_json(&json!({ "studies": studies.iter().map(http_types::study).collect::<Vec<_>>() }));
             } else {
                 print_studies(&studies);
             }
@@ -114,7 +114,7 @@ async fn start_study(flags: &GlobalFlags, cluster: &ClusterClient, args: &StartS
     let started = cluster.call_idempotent(GrpcClient::start_study, request).await?;
     if !args.wait {
         if flags.is_json() {
-            output::print_json(&json::write::study(&started));
+            output::print_json(&http_types::study(&started));
         } else {
             output::print_line(format!(
                 "study {0} tries {1} settings; follow it with `docent tune show {0}`",
@@ -206,7 +206,7 @@ fn print_studies(studies: &[v1::Study]) {
 
 fn print_study(flags: &GlobalFlags, study: &v1::Study) {
     if flags.is_json() {
-        output::print_json(&json::write::study(study));
+        output::print_json(&http_types::study(study));
         return;
     }
     let mut trials: Vec<(usize, &v1::Trial)> = study.trial_results.iter().enumerate().collect();

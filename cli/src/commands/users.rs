@@ -3,7 +3,7 @@
 use crate::cli::GlobalFlags;
 use crate::commands::experiments;
 use crate::error::{CliError, Result};
-use crate::json;
+use crate::http_types;
 use crate::output;
 use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::v1;
@@ -179,7 +179,9 @@ async fn print_events(cluster: &ClusterClient, user: &str) -> Result<()> {
     loop {
         let request = v1::ListUserEventsRequest { user_id: user.to_owned(), after: after.clone(), n: 1_000 };
         let page = cluster.call_idempotent(GrpcClient::list_user_events, request).await?;
-        page.events.iter().for_each(|event| output::print_line(json::write::event(event).to_string()));
+        for event in &page.events {
+            output::print_json_line(&http_types::event(event));
+        }
         if page.next.is_empty() {
             return Ok(());
         }
@@ -221,7 +223,7 @@ pub fn print_confirmation(flags: &GlobalFlags, text: &str) {
 
 fn print_user(flags: &GlobalFlags, user: &v1::User) {
     if flags.is_json() {
-        output::print_json(&json::write::user(user));
+        output::print_json(&http_types::user(user));
         return;
     }
     let consent = user.consent.unwrap_or(v1::Consent { collect: true, recommend: true, train: true });

@@ -1,6 +1,6 @@
 //! Writes events as JSON Lines or CSV.
 
-use crate::json;
+use crate::{http_types, json_lines};
 use docent_proto::v1::Event;
 use std::io::Write;
 
@@ -48,7 +48,7 @@ impl EventWriter {
         let is_first = !self.has_started;
         self.has_started = true;
         match self.format {
-            EventFileFormat::Jsonl => writeln!(out, "{}", json::write::event(event)),
+            EventFileFormat::Jsonl => json_lines::write_line(out, &http_types::event(event)),
             EventFileFormat::Csv => {
                 if is_first {
                     writeln!(out, "{}", EVENT_COLUMNS.join(","))?;
@@ -113,6 +113,7 @@ mod tests {
     use docent_ingest::records::QuoteStyle;
     use docent_ingest::row::ImportSource;
     use docent_ingest::time::TimestampParser;
+    use serde_json::{Value, json};
     use std::sync::Arc;
 
     fn dataset() -> Arc<SyntheticDataset> {
@@ -129,14 +130,21 @@ mod tests {
     #[test]
     fn the_output_for_given_settings_never_changes() {
         assert_eq!(bytes(EventFileFormat::Jsonl), bytes(EventFileFormat::Jsonl));
+        // Records are hashed as JSON values, so that the order of the fields in a struct does not matter.
         let mut all = blake3::Hasher::new();
-        all.update(&bytes(EventFileFormat::Jsonl));
+        for line in String::from_utf8(bytes(EventFileFormat::Jsonl)).unwrap().lines() {
+            let event: Value = serde_json::from_str(line).unwrap();
+            all.update(format!("{event}\n").as_bytes());
+        }
         let dataset = dataset();
         for rank in 0..200 {
-            all.update(json::write::item(&dataset.item(rank), false).to_string().as_bytes());
+            let item = dataset.item(rank);
+            all.update(json!(json_lines::ItemLine::from_metadata(&item)).to_string().as_bytes());
         }
         for user in 0..40 {
-            all.update(json::write::profile(&dataset.profile(user)).to_string().as_bytes());
+            let profile = dataset.profile(user);
+            let profile = json!({ "user_id": profile.user_id, "attributes": profile.attributes });
+            all.update(profile.to_string().as_bytes());
         }
         // If this hash has to change, increase GENERATOR_VERSION too.
         assert_eq!(

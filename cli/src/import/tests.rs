@@ -1,6 +1,6 @@
 //! Checks that the import readers and the HTTP API both accept the lines that an export writes.
 
-use crate::json::write;
+use crate::http_types;
 use docent_ingest::json;
 use docent_ingest::row::RejectReason;
 use docent_proto::v1;
@@ -28,7 +28,7 @@ proptest! {
             event_id, user_id, item_id, session_id, value, timestamp_ms, position, context,
             r#type: "view".to_owned(), recommendation_id: String::new(), import: 0,
         };
-        let line = write::event(&sent).to_string();
+        let line = serde_json::to_string(&http_types::event(&sent)).unwrap();
         let taken: docent_api::events::Event = serde_json::from_str(&line).unwrap();
         prop_assert_eq!((&taken.user_id, taken.value, taken.position), (&sent.user_id, sent.value, sent.position));
         prop_assert_eq!(event(line.as_bytes()).unwrap(), sent);
@@ -44,7 +44,7 @@ proptest! {
         let consent = Some(v1::Consent { collect, recommend, train });
         let (merged_into, merged) = (blocks.first().cloned().unwrap_or_default(), blocks.clone());
         let sent = v1::User { user_id: "u".to_owned(), attributes, consent, blocks, events: 0, merged_into, merged, last_erased_ms: train.then_some(7) };
-        let line = write::user(&sent).to_string();
+        let line = serde_json::to_string(&http_types::user(&sent)).unwrap();
         let taken: docent_api::users::User = serde_json::from_str(&line).unwrap();
         prop_assert_eq!((taken.blocks.as_ref(), &taken.merged), (Some(&sent.blocks), &sent.merged));
         prop_assert_eq!(user(line.as_bytes()).unwrap(), sent);

@@ -4,8 +4,8 @@ use super::chart::CHART_SIZE;
 use super::progress_history::ReportChart;
 use crate::commands::train;
 use crate::commands::training_flags;
-use crate::json;
 use crate::output;
+use docent_proto::convert::metadata::settings_from_proto;
 use docent_proto::v1;
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
@@ -136,14 +136,13 @@ fn format_metric(value: f64) -> String {
 }
 
 fn render_settings(job: &v1::Job) -> Markup {
-    let settings = json::write::settings(job.settings.as_ref());
-    let pairs = settings.as_object().into_iter().flatten();
+    let settings = settings_from_proto(job.settings.as_ref());
     html! {
         h2 { "Settings" }
         div class="scroll" { table {
             thead { tr { th { "setting" } th { "value" } } }
             tbody {
-                @for (name, value) in pairs { tr { td { (name) } td { (value.to_string().trim_matches('"')) } } }
+                @for (name, value) in &settings.0 { tr { td { (name) } td { (value.to_string()) } } }
             }
         } }
     }

@@ -1,0 +1,68 @@
+//! Conversions of the cluster's status and of replica moves.
+
+use super::fields::{convert_all, narrow, non_empty, non_zero, parse_variant};
+use crate::error::Result;
+use docent_api::cluster::{Cluster, HealthProblem, Member, Replica, ReplicaMove, Shard};
+use docent_proto::v1;
+
+/// Converts the cluster's status.
+pub fn cluster(cluster: &v1::Cluster) -> Result<Cluster> {
+    Ok(Cluster {
+        cluster_id: non_empty(&cluster.cluster_id),
+        node: cluster.node,
+        is_ready: cluster.is_ready,
+        live_version: cluster.live_version,
+        replication: narrow(cluster.replication)?,
+        metadata_index: cluster.metadata_index,
+        format: cluster.format,
+        coordinators: convert_all(&cluster.coordinators, member)?,
+        nodes: convert_all(&cluster.nodes, member)?,
+        shards: convert_all(&cluster.shards, shard)?,
+        problems: convert_all(&cluster.problems, health_problem)?,
+    })
+}
+
+/// Converts a planned or running replica move.
+pub fn replica_move(replica_move: &v1::ReplicaMove) -> Result<ReplicaMove> {
+    Ok(ReplicaMove {
+        shard: replica_move.shard.clone(),
+        from: non_zero(replica_move.from),
+        to: replica_move.to,
+        cause: parse_variant(&replica_move.cause)?,
+        is_cancelled: replica_move.is_cancelled,
+    })
+}
+
+fn member(member: &v1::Member) -> Result<Member> {
+    // Only nodes have a state. Coordinators have none.
+    let state = if member.state.is_empty() { None } else { Some(parse_variant(&member.state)?) };
+    Ok(Member {
+        id: member.id,
+        internal_addr: member.internal_addr.clone(),
+        query_addr: member.query_addr.clone(),
+        zone: member.zone.clone(),
+        is_alive: member.is_alive,
+        state,
+    })
+}
+
+fn shard(shard: &v1::Shard) -> Result<Shard> {
+    Ok(Shard {
+        id: shard.id.clone(),
+        slot_first: narrow(shard.slot_first)?,
+        slot_end: narrow(shard.slot_end)?,
+        nodes: shard.nodes.clone(),
+        leader: non_zero(shard.leader),
+        active_move: shard.r#move.as_ref().map(replica_move).transpose()?,
+        replicas: shard.replicas.iter().map(|replica| Replica { id: replica.id, node: replica.node }).collect(),
+    })
+}
+
+fn health_problem(problem: &v1::HealthProblem) -> Result<HealthProblem> {
+    Ok(HealthProblem {
+        kind: parse_variant(&problem.kind)?,
+        shard: non_empty(&problem.shard),
+        member: non_zero(problem.member),
+        message: problem.message.clone(),
+    })
+}

@@ -1,0 +1,17 @@
+//! Converts gRPC messages to the serde types of the HTTP API, so that `--output json` has the shape that the OpenAPI
+//! document describes.
+//!
+//! gRPC writes an absent value as 0 or as the empty string, and the variant of an enum as its name. A conversion fails
+//! if it meets a name that this binary does not know.
+
+mod cluster;
+mod data;
+mod fields;
+mod recommendations;
+mod training;
+
+pub use cluster::{cluster, replica_move};
+pub use data::{event, item, user};
+pub use fields::convert_all;
+pub use recommendations::{explanation, outcomes, recommend_response, recommendation_history};
+pub use training::{job, model, schedule, study};

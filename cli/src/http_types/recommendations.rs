@@ -1,0 +1,134 @@
+//! Conversions of recommendations, explanations, stored recommendations and their outcomes.
+
+use super::data::item_metadata;
+use super::fields::{convert_all, non_empty, non_zero, parse_variant};
+use crate::error::Result;
+use docent_api::experiments::{
+    AttributedEvent, Impression, OutcomeGroup, Outcomes, Rate, RecommendationHistory, StoredRecommendation,
+};
+use docent_api::recommendations::{
+    Coverage, Degradation, Explanation, Feature, ModelRef, Reason, RecommendResponse, RecommendedItem, ScenarioRef,
+    StageTime,
+};
+use docent_proto::v1;
+
+/// Converts the response to a request for recommended, similar or popular items.
+pub fn recommend_response(response: &v1::RecommendResponse) -> Result<RecommendResponse> {
+    Ok(RecommendResponse {
+        recommendation_id: response.recommendation_id.clone(),
+        items: convert_all(&response.items, recommended_item)?,
+        model: model_ref(response.model.as_ref()),
+        coverage: coverage(response.coverage.as_ref())?,
+        session: response.session.clone(),
+        took_ms: response.took_ms,
+        profile: response.profile.iter().map(|time| StageTime { stage: time.stage.clone(), ms: time.ms }).collect(),
+        scenario: response.scenario.clone().map(|v1::ScenarioRef { name, revision }| ScenarioRef { name, revision }),
+        cursor: non_empty(&response.cursor),
+        backfilled: response.backfilled,
+        warnings: response.warnings.clone(),
+    })
+}
+
+/// Converts the explanation of why an item is or is not recommended.
+pub fn explanation(explanation: &v1::Explanation) -> Result<Explanation> {
+    Ok(Explanation {
+        verdict: parse_variant(&explanation.verdict)?,
+        message: explanation.message.clone(),
+        clause: explanation.clause.clone(),
+        rank: explanation.rank,
+        scored: explanation.scored.as_ref().map(recommended_item).transpose()?,
+        features: explanation.features.iter().map(feature).collect(),
+        model: model_ref(explanation.model.as_ref()),
+        coverage: coverage(explanation.coverage.as_ref())?,
+    })
+}
+
+fn recommended_item(item: &v1::RecommendedItem) -> Result<RecommendedItem> {
+    Ok(RecommendedItem {
+        id: item.id.clone(),
+        score: item.score,
+        source: parse_variant(&item.source)?,
+        reasons: item.reasons.iter().map(reason).collect(),
+        probability: item.probability,
+        item: item.item.as_ref().map(item_metadata),
+    })
+}
+
+fn reason(reason: &v1::Reason) -> Reason {
+    Reason { item_id: reason.item_id.clone(), title: non_empty(&reason.title), contribution: reason.contribution }
+}
+
+fn feature(feature: &v1::Feature) -> Feature {
+    Feature { name: feature.name.clone(), value: feature.value, contribution: feature.contribution }
+}
+
+fn model_ref(model: Option<&v1::ModelRef>) -> ModelRef {
+    ModelRef { version: model.map_or(0, |model| model.version) }
+}
+
+fn coverage(coverage: Option<&v1::Coverage>) -> Result<Coverage> {
+    let v1::Coverage { asked, answered, items, degraded } = coverage.cloned().unwrap_or_default();
+    Ok(Coverage { asked, answered, items, degraded: convert_all(&degraded, degradation)? })
+}
+
+fn degradation(degradation: &v1::Degradation) -> Result<Degradation> {
+    Ok(Degradation {
+        kind: parse_variant(&degradation.kind)?,
+        shard: degradation.shard.clone(),
+        node: non_zero(degradation.node),
+    })
+}
+
+/// Converts a user's stored recommendations.
+pub fn recommendation_history(recommendations: &[v1::StoredRecommendation]) -> RecommendationHistory {
+    RecommendationHistory { recommendations: recommendations.iter().map(stored_recommendation).collect() }
+}
+
+fn stored_recommendation(recommendation: &v1::StoredRecommendation) -> StoredRecommendation {
+    StoredRecommendation {
+        recommendation_id: recommendation.recommendation_id.clone(),
+        timestamp_ms: recommendation.timestamp_ms,
+        version: recommendation.version,
+        scenario: recommendation.scenario.clone(),
+        items: recommendation.items.iter().map(impression).collect(),
+    }
+}
+
+fn impression(impression: &v1::Impression) -> Impression {
+    Impression {
+        item_id: impression.item_id.clone(),
+        position: impression.position,
+        probability: impression.probability,
+        events: impression.events.iter().map(attributed_event).collect(),
+    }
+}
+
+fn attributed_event(event: &v1::AttributedEvent) -> AttributedEvent {
+    AttributedEvent {
+        event_id: event.event_id.clone(),
+        event_type: event.r#type.clone(),
+        value: event.value,
+        timestamp_ms: event.timestamp_ms,
+    }
+}
+
+/// Converts the click and purchase rates of each version and scenario.
+pub fn outcomes(outcomes: &v1::Outcomes) -> Outcomes {
+    Outcomes { since_ms: outcomes.since_ms, groups: outcomes.groups.iter().map(outcome_group).collect() }
+}
+
+fn outcome_group(group: &v1::OutcomeGroup) -> OutcomeGroup {
+    OutcomeGroup {
+        version: group.version,
+        scenario: group.scenario.clone(),
+        users: group.users,
+        impressions: group.impressions,
+        clicks: rate(group.clicks),
+        purchases: rate(group.purchases),
+    }
+}
+
+fn rate(rate: Option<v1::Rate>) -> Rate {
+    let v1::Rate { count, rate, low, high } = rate.unwrap_or_default();
+    Rate { count, rate, low, high }
+}

@@ -1,0 +1,107 @@
+//! Conversions of training jobs, model versions, schedules and studies.
+
+use super::fields::{convert_all, narrow, non_empty, non_zero, parse_variant};
+use crate::error::{CliError, Result};
+use docent_api::jobs::{Job, JobProgress};
+use docent_api::models::{Model, ModelPart};
+use docent_api::schedules::Schedule;
+use docent_api::studies::{SearchRangeSpec, Study, Trial};
+use docent_proto::convert::metadata::settings_from_proto;
+use docent_proto::v1;
+use jiff::SignedDuration;
+
+/// Converts a training job. Its progress history is omitted, because `docent report` presents it.
+pub fn job(job: &v1::Job) -> Result<Job> {
+    Ok(Job {
+        id: job.id,
+        state: parse_variant(&job.state)?,
+        settings: settings_from_proto(job.settings.as_ref()),
+        attempt: job.attempt,
+        driver: non_zero(job.driver),
+        progress: job.progress.clone().map(job_progress),
+        waiting_reason: non_empty(&job.waiting_reason),
+        error: non_empty(&job.error),
+        version: non_zero(job.version),
+        created_ms: job.created_ms,
+        schema_revision: job.schema_revision,
+        progress_history: Vec::new(),
+    })
+}
+
+fn job_progress(progress: v1::JobProgress) -> JobProgress {
+    let v1::JobProgress { phase, epoch, epochs, loss, seconds, bytes } = progress;
+    JobProgress { phase, epoch, epochs, loss, seconds, bytes }
+}
+
+/// Converts a model version.
+pub fn model(model: &v1::Model) -> Result<Model> {
+    let Some(global) = &model.global else {
+        return Err(CliError::failed(format!("the cluster sent version {} without its global part", model.version)));
+    };
+    Ok(Model {
+        version: model.version,
+        state: parse_variant(&model.state)?,
+        job: model.job,
+        settings: settings_from_proto(model.settings.as_ref()),
+        metrics: model.metrics.clone(),
+        created_ms: model.created_ms,
+        parts: convert_all(&model.parts, model_part)?,
+        global: model_part(global)?,
+        parent: non_zero(model.parent),
+        held_back: non_empty(&model.held_back),
+        comparison: non_empty(&model.comparison),
+        split_percent: model.split_percent,
+        error: non_empty(&model.error),
+    })
+}
+
+fn model_part(part: &v1::ModelPart) -> Result<ModelPart> {
+    Ok(ModelPart {
+        keyspace: parse_variant(&part.keyspace)?,
+        slot_first: narrow(part.slot_first)?,
+        slot_end: narrow(part.slot_end)?,
+        hash: part.hash.clone(),
+        bytes: part.bytes,
+    })
+}
+
+/// Converts a training schedule.
+pub fn schedule(schedule: &v1::Schedule) -> Schedule {
+    let every_ms = schedule.every_ms.and_then(|ms| i64::try_from(ms).ok());
+    Schedule {
+        name: schedule.name.clone(),
+        settings: settings_from_proto(schedule.settings.as_ref()),
+        every: every_ms.map(|ms| format!("{:#}", SignedDuration::from_millis(ms))),
+        after_events: schedule.after_events,
+        runs: schedule.runs,
+        last_job: non_zero(schedule.last_job),
+        since_ms: schedule.since_ms,
+    }
+}
+
+/// Converts a hyperparameter study.
+pub fn study(study: &v1::Study) -> Study {
+    Study {
+        name: study.name.clone(),
+        settings: settings_from_proto(study.settings.as_ref()),
+        space: study.space.iter().map(|dimension| (dimension.setting.clone(), search_range(dimension))).collect(),
+        trials: study.trials,
+        metric: study.metric.clone(),
+        trial_results: study.trial_results.iter().map(trial).collect(),
+        best_job: non_zero(study.best_job),
+        is_finished: study.is_finished,
+        created_ms: study.created_ms,
+    }
+}
+
+fn search_range(dimension: &v1::Dimension) -> SearchRangeSpec {
+    if dimension.one_of.is_empty() {
+        SearchRangeSpec { low: Some(dimension.low), high: Some(dimension.high), log: Some(dimension.log), one_of: None }
+    } else {
+        SearchRangeSpec { one_of: Some(dimension.one_of.clone()), ..SearchRangeSpec::default() }
+    }
+}
+
+fn trial(trial: &v1::Trial) -> Trial {
+    Trial { job: trial.job, values: trial.values.clone(), score: trial.score, is_finished: trial.is_finished }
+}

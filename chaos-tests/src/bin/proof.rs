@@ -1,8 +1,8 @@
 //! `make proof`: a five-minute fault-tolerance demonstration that is checked independently of Docent's code.
 //!
-//! This program runs a cluster of six processes and executes the commands of the audit client, `proof/sceptic.py`. It
+//! This program runs a cluster of six processes and executes the commands of the audit client, `proof/audit_client.py`. It
 //! starts a training job, kills a node with `kill -9` during the job, wipes that node's disk, and replaces it with a
-//! new node. The audit client records what it observes, and `proof/judge.py` checks that record. Neither script shares
+//! new node. The audit client records what it observes, and `proof/checker.py` checks that record. Neither script shares
 //! code with Docent. The exit code is 0 if the check passes.
 #![allow(clippy::disallowed_methods, reason = "the proof drives real processes in real time")]
 
@@ -67,11 +67,12 @@ fn main() -> Result<ExitCode> {
     std::fs::create_dir_all(&dir)?;
     let mut runner = AuditCommandRunner { cluster: test_cluster, target: args.victim, job: None };
     let is_audit_complete = runner.serve(&dir, args.short)?;
-    let has_passed = is_audit_complete && script("judge.py").arg(&dir).status().context("python3 judge.py")?.success();
+    let has_passed =
+        is_audit_complete && script("checker.py").arg(&dir).status().context("python3 checker.py")?.success();
     drop(runner);
     if let Some(dir) = args.keep {
         println!(
-            "the records are in {0}; check them again with `python3 chaos-tests/proof/judge.py {0}`",
+            "the records are in {0}; check them again with `python3 chaos-tests/proof/checker.py {0}`",
             dir.display()
         );
     }
@@ -100,12 +101,13 @@ impl AuditCommandRunner {
     /// Runs the audit client and executes its commands. Returns true if it exited successfully.
     fn serve(&mut self, dir: &Path, is_short: bool) -> Result<bool> {
         let nodes = self.cluster.nodes.iter().map(|node| format!("{}={}", node.name, node.query_addr));
-        let mut command = script("sceptic.py");
+        let mut command = script("audit_client.py");
         command.arg(dir).arg(test_cluster::docent_binary()?).args(nodes).stdin(Stdio::piped()).stdout(Stdio::piped());
         if is_short {
             command.env("SHORT", "1");
         }
-        let mut audit_client = ScriptProcess(command.spawn().context("python3 sceptic.py: is python3 installed?")?);
+        let mut audit_client =
+            ScriptProcess(command.spawn().context("python3 audit_client.py: is python3 installed?")?);
         let mut responses = audit_client.0.stdin.take().context("no pipe to the script")?;
         let commands = audit_client.0.stdout.take().context("no pipe from the script")?;
         for line in BufReader::new(commands).lines() {
@@ -119,7 +121,7 @@ impl AuditCommandRunner {
         }
         let status = audit_client.0.wait()?;
         if !status.success() {
-            println!("RED: the script ended with {status}");
+            println!("FAILED: the audit client exited with {status}");
         }
         Ok(status.success())
     }

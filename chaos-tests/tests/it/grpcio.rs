@@ -25,7 +25,7 @@ fn guide_block(name: &str) -> String {
     docs::code_block("docs/clients.md", name).unwrap()
 }
 
-/// A running `chaos-tests/clients/steady.py`.
+/// A running `chaos-tests/clients/grpcio_load.py`.
 struct PythonClientProcess {
     child: Child,
     lines: Lines<BufReader<ChildStdout>>,
@@ -35,7 +35,7 @@ impl PythonClientProcess {
     fn start(cluster: &TestCluster, packages: &Path) -> PythonClientProcess {
         assert!(!guide_block("python").contains("retryPolicy"), "retries would hide errors");
         std::fs::write(cluster.dir().join("example.py"), guide_block("python")).unwrap();
-        let script = guide_block("python-stubs") + r#"exec python3 "$DOCENT/chaos-tests/clients/steady.py""#;
+        let script = guide_block("python-stubs") + r#"exec python3 "$DOCENT/chaos-tests/clients/grpcio_load.py""#;
         let mut child = Command::new("bash")
             .args(["-ec", &script])
             .current_dir(cluster.dir())

@@ -1,20 +1,20 @@
 //! The query flags that `docent recommend`, `similar`, `popular`, `onboarding` and `explain` share.
 
+use clap::error::ErrorKind;
+use clap::{Arg, ArgAction, ArgMatches, Command};
 use docent_proto::v1;
+use docent_types::request_options::{AllowedValues, OptionScope, RequestOption};
+use docent_types::rules::{BusinessRules, Scenario};
 use std::str::FromStr;
 
 /// Flags of every command that returns a list of items.
 #[derive(Debug, clap::Args)]
 pub(super) struct QueryFlags {
-    /// Number of items, 1 to 1000 [default: the scenario's, or 10]
-    #[arg(short, value_parser = clap::value_parser!(u32).range(1..=1000))]
-    n: Option<u32>,
+    #[command(flatten)]
+    options: OptionFlags<false>,
     /// Start from the settings of this scenario
     #[arg(long, value_name = "NAME")]
     scenario: Option<String>,
-    /// Only items that satisfy this, as in 'category == "tea" and price < 20'
-    #[arg(long, value_name = "EXPRESSION")]
-    filter: Option<String>,
     /// Multiply the scores of some items, as in '1.5:on_sale'; may be repeated
     #[arg(long, value_name = "FACTOR:EXPRESSION", value_parser = parse_number_prefix::<f64>)]
     boost: Vec<(f64, String)>,
@@ -24,21 +24,9 @@ pub(super) struct QueryFlags {
     /// Limit the items of a page that share a value, as in 2:brand; may be repeated
     #[arg(long, value_name = "MAX:FIELD", value_parser = parse_number_prefix::<u32>)]
     cap: Vec<(u32, String)>,
-    /// Prefer items unlike those above them in the page
-    #[arg(long, value_name = "0..1")]
-    diversity: Option<f64>,
-    /// Share of positions that are drawn at random from the best candidates
-    #[arg(long, value_name = "0..1")]
-    exploration: Option<f64>,
-    /// Prefer items that are unlike the history and less popular
-    #[arg(long, value_name = "0..1")]
-    serendipity: Option<f64>,
     /// Exclude this item; may be repeated
     #[arg(long, value_name = "ITEM")]
     exclude: Vec<String>,
-    /// Fill a short list with popular items [default: true for recommendations only]
-    #[arg(long, value_name = "BOOL")]
-    backfill: Option<bool>,
     /// Continue after the page that gave this cursor (see --output json)
     #[arg(long)]
     cursor: Option<String>,
@@ -58,12 +46,63 @@ pub(super) struct UserQueryFlags {
     /// Rank only these items
     #[arg(long, value_name = "ITEM", num_args = 1.., allow_negative_numbers = true)]
     candidates: Vec<String>,
-    /// Allow items that the user has already seen
-    #[arg(long)]
-    include_seen: bool,
-    /// Exclude items that have the user's id in this attribute
-    #[arg(long, value_name = "ATTRIBUTE")]
-    exclude_own: Option<String>,
+    #[command(flatten)]
+    options: OptionFlags<true>,
+}
+
+/// The flags that are derived from the table of request options: either those that only apply to a user or a basket,
+/// or those that apply to all lists.
+#[derive(Debug, Default)]
+struct OptionFlags<const IS_FOR_USERS: bool>(BusinessRules);
+
+impl<const IS_FOR_USERS: bool> OptionFlags<IS_FOR_USERS> {
+    const SCOPE: OptionScope = if IS_FOR_USERS { OptionScope::UserLists } else { OptionScope::AllLists };
+}
+
+impl<const IS_FOR_USERS: bool> clap::Args for OptionFlags<IS_FOR_USERS> {
+    fn augment_args(command: Command) -> Command {
+        command.args(RequestOption::with_scope(Self::SCOPE).map(option_flag))
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        Self::augment_args(command)
+    }
+}
+
+impl<const IS_FOR_USERS: bool> clap::FromArgMatches for OptionFlags<IS_FOR_USERS> {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        let mut flags = Self::default();
+        flags.update_from_arg_matches(matches)?;
+        Ok(flags)
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        for option in RequestOption::with_scope(Self::SCOPE) {
+            if let Some(text) = matches.get_one::<String>(option.name) {
+                option
+                    .set_from_text(&mut self.0, text)
+                    .map_err(|error| clap::Error::raw(ErrorKind::ValueValidation, error.message))?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Declares the flag of a request option. A name of one letter gives a short flag, such as `-n`.
+fn option_flag(option: &RequestOption) -> Arg {
+    let flag = Arg::new(option.name).help(option.help()).action(ArgAction::Set);
+    let flag = match option.name.parse::<char>() {
+        Ok(letter) => flag.short(letter),
+        Err(_) => flag.long(option.name.replace('_', "-")),
+    };
+    match option.allowed {
+        AllowedValues::Switch => flag.num_args(0).default_missing_value("true"),
+        AllowedValues::Boolean => flag.value_name("BOOL"),
+        AllowedValues::Integer { .. } => flag.value_name("N"),
+        AllowedValues::Number { min, max } => flag.value_name(format!("{min}..{max}")),
+        AllowedValues::AttributeName => flag.value_name("ATTRIBUTE"),
+        AllowedValues::FilterExpression => flag.value_name("EXPRESSION"),
+    }
 }
 
 fn parse_key_value(text: &str) -> Result<(String, String), &'static str> {
@@ -79,20 +118,21 @@ fn parse_number_prefix<T: FromStr>(text: &str) -> Result<(T, String), &'static s
 impl QueryFlags {
     /// Builds a request from the flags. The caller sets the user or the items.
     pub(super) fn to_request(&self) -> v1::RecommendRequest {
+        self.to_request_with_options(self.options.0.clone())
+    }
+
+    fn to_request_with_options(&self, rules: BusinessRules) -> v1::RecommendRequest {
+        let v1::Scenario { n, filter, ranking_options, .. } = Scenario { revision: 0, rules }.into();
         let ranking_options = v1::RankingOptions {
             boost: self.boost.iter().cloned().map(|(factor, filter)| v1::Boost { filter, factor }).collect(),
             pins: self.pin.iter().cloned().map(|(position, item_id)| v1::Pin { item_id, position }).collect(),
             caps: self.cap.iter().cloned().map(|(max, by)| v1::Cap { by, max, within: None }).collect(),
-            diversity: self.diversity,
-            exploration: self.exploration,
-            serendipity: self.serendipity,
-            backfill: self.backfill,
-            ..v1::RankingOptions::default()
+            ..ranking_options.unwrap_or_default()
         };
         v1::RecommendRequest {
-            n: self.n.unwrap_or(0),
+            n: n.unwrap_or(0),
             scenario: self.scenario.clone().unwrap_or_default(),
-            filter: self.filter.clone().unwrap_or_default(),
+            filter,
             ranking_options: Some(ranking_options),
             exclude_ids: self.exclude.clone(),
             cursor: self.cursor.clone().unwrap_or_default(),
@@ -104,11 +144,44 @@ impl QueryFlags {
 impl UserQueryFlags {
     /// Builds a request from the flags. `user_id` is empty to recommend for the basket alone.
     pub(super) fn to_request(&self, user_id: String) -> v1::RecommendRequest {
-        let mut request = self.list.to_request();
+        let mut request = self.list.to_request_with_options(self.options.0.with_defaults(&self.list.options.0));
         request.context.extend(self.context.clone());
-        let ranking_options = request.ranking_options.get_or_insert_default();
-        ranking_options.include_seen = self.include_seen.then_some(true);
-        ranking_options.exclude_own = self.exclude_own.clone().unwrap_or_default();
         v1::RecommendRequest { user_id, item_ids: self.basket.clone(), candidates: self.candidates.clone(), ..request }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use clap::Parser;
+    use docent_types::query::RecommendRequest;
+    use docent_types::request_options::REQUEST_OPTIONS;
+
+    #[derive(Debug, Parser)]
+    struct TestCommand {
+        #[command(flatten)]
+        flags: UserQueryFlags,
+    }
+
+    #[test]
+    fn every_request_option_has_a_flag_that_reaches_the_request() {
+        for option in REQUEST_OPTIONS {
+            let dashes = if option.name.len() == 1 { "-" } else { "--" };
+            let mut arguments = vec!["recommend".to_owned(), format!("{dashes}{}", option.name.replace('_', "-"))];
+            if option.allowed != AllowedValues::Switch {
+                arguments.push(option.allowed.example());
+            }
+            let message = TestCommand::try_parse_from(arguments).unwrap().flags.to_request("ann".to_owned());
+
+            let mut expected = BusinessRules::default();
+            option.set_from_text(&mut expected, &option.allowed.example()).unwrap();
+            assert_eq!(RecommendRequest::try_from(message).unwrap().rules, expected);
+        }
+    }
+
+    #[test]
+    fn a_value_out_of_range_is_a_usage_error() {
+        let error = TestCommand::try_parse_from(["recommend", "-n", "0"]).unwrap_err();
+        assert!(error.to_string().contains("n is 0; it must be 1 to 1000"), "{error}");
     }
 }

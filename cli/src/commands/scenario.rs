@@ -4,6 +4,7 @@ use crate::cli::GlobalFlags;
 use crate::error::{CliError, Result};
 use crate::{output, scenarios};
 use docent_proto::v1;
+use docent_types::request_options::REQUEST_OPTIONS;
 use serde_json::json;
 use std::path::PathBuf;
 
@@ -15,8 +16,7 @@ pub enum ScenarioCommand {
     Show,
     /// Create or replace the scenarios of a file, all at once; others stay as they are
     Apply {
-        /// A TOML file with a table for each scenario. Keys: n, filter, boost, pins, caps, diversity, exploration,
-        /// serendipity, exclude_own, include_seen, backfill
+        #[arg(help = file_help())]
         file: PathBuf,
     },
     /// Remove a scenario; queries that name it fail from then on
@@ -24,6 +24,11 @@ pub enum ScenarioCommand {
         /// The scenario's name
         name: String,
     },
+}
+
+fn file_help() -> String {
+    let keys: Vec<&str> = REQUEST_OPTIONS.iter().map(|option| option.name).collect();
+    format!("A TOML file with a table for each scenario. Keys: {}, boost, pins, caps", keys.join(", "))
 }
 
 /// Runs the subcommand.

@@ -15,6 +15,7 @@
 //! | [`experiments`] | traffic splits, stored recommendations, outcomes |
 //! | [`cluster`] | members, shards, placement |
 //! | [`errors`] | the error body and HTTP statuses |
+//! | `request_options` | the fields and parameters that are derived from the table of request options |
 //! | `route` | the description of one HTTP route |
 //! | `document`, `reference` | the OpenAPI document and `docs/api.md` |
 //! | `external_schemas`, `serde_names` | schemas for JSON types that `docent-types` defines |
@@ -38,6 +39,7 @@ mod path;
 mod read_only;
 pub mod recommendations;
 mod reference;
+mod request_options;
 mod route;
 pub mod rules;
 pub mod schedules;

@@ -5,106 +5,74 @@ use crate::errors::ErrorDetail;
 use crate::external_schemas;
 use crate::items::Item;
 use crate::list;
+use crate::request_options::struct_with_rule_fields;
 use crate::rules::{Boost, Cap, Pin};
 use crate::time::Timestamp;
 use docent_types::ItemId;
 use docent_types::query::{self, ExplainVerdict, ItemSource};
+use docent_types::with_request_options;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use utoipa::ToSchema;
 
-/// Body of `POST /v1/recommend`.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-#[schema(examples(
-    json!({"user_id": "ann", "n": 5, "filter": "price < 20 and in_stock", "explain": true}),
-    json!({"item_ids": ["i7", "i9"], "caps": [{"by": "category", "max": 2}]})
-))]
-pub struct RecommendRequest {
-    /// Id of the user. A user without usable history gets popular items. Optional with `item_ids` or `events`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub user_id: Option<String>,
-    /// A basket to recommend for, instead of the user's history: at most 200 item ids, oldest first.
-    #[serde(default, deserialize_with = "list::optional", skip_serializing_if = "Option::is_none")]
-    #[schema(max_items = 200)]
-    pub item_ids: Option<Vec<String>>,
-    /// A session to recommend for, instead of `item_ids`: at most 200 events, oldest first. They are not stored.
-    #[serde(default, deserialize_with = "list::optional", skip_serializing_if = "Option::is_none")]
-    #[schema(max_items = 200)]
-    pub events: Option<Vec<BasketEvent>>,
-    /// Ids of the only items to rank, at most 1,000. `n` then defaults to their number.
-    #[serde(default, deserialize_with = "list::optional", skip_serializing_if = "Option::is_none")]
-    #[schema(max_items = 1000)]
-    pub candidates: Option<Vec<String>>,
-    /// Context of the request, with the same keys that events have. `place` is a latitude and a longitude.
-    #[serde(default, deserialize_with = "attributes::texts", skip_serializing_if = "BTreeMap::is_empty")]
-    #[schema(value_type = BTreeMap<String, AttributeValue>)]
-    pub context: BTreeMap<String, String>,
-    /// Name of a scenario. Its filter applies in addition to `filter`, and its other rules are defaults.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub scenario: Option<String>,
-    /// Expression that every item must satisfy, such as `price < 20 and in_stock`; at most 4,096 bytes.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub filter: Option<String>,
-    /// Factors for the scores of some items; at most 6.
-    #[serde(default, deserialize_with = "list::optional", skip_serializing_if = "Option::is_none")]
-    #[schema(max_items = 6)]
-    pub boost: Option<Vec<Boost>>,
-    /// Items in fixed positions; at most 50.
-    #[serde(default, deserialize_with = "list::optional", skip_serializing_if = "Option::is_none")]
-    #[schema(max_items = 50)]
-    pub pins: Option<Vec<Pin>>,
-    /// Limits on items that share a value; at most 4.
-    #[serde(default, deserialize_with = "list::optional", skip_serializing_if = "Option::is_none")]
-    #[schema(max_items = 4)]
-    pub caps: Option<Vec<Cap>>,
-    /// Prefers items that differ from those above them in the page; 0 to 1. Default: 0.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub diversity: Option<f64>,
-    /// Fraction of positions that are drawn at random from the best candidates; 0 to 1. Default: 0.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub exploration: Option<f64>,
-    /// Prefers items that differ from the history and are less popular; 0 to 1. Default: 0.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub serendipity: Option<f64>,
-    /// Name of an item attribute that holds user ids. Items whose attribute names the user are excluded.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub exclude_own: Option<String>,
-    /// Allows items that earlier events would hide. Default: false, but true with `candidates`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub include_seen: Option<bool>,
-    /// Fills a short list with popular items that pass the same rules. Default: true for recommendations only.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub backfill: Option<bool>,
-    /// The `cursor` of the previous page.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub cursor: Option<String>,
-    /// Number of items, 1 to 1,000. Default: 10.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(minimum = 1, maximum = 1000)]
-    pub n: Option<u32>,
-    /// Ids of items to leave out, at most 10,000.
-    #[serde(default, deserialize_with = "list::bounded", skip_serializing_if = "Vec::is_empty")]
-    #[schema(max_items = 10000)]
-    pub exclude_ids: Vec<String>,
-    /// Adds the reasons for each item: the items of the user's history that contributed most to its score.
-    #[serde(default)]
-    pub explain: bool,
-    /// Adds the milliseconds that each stage took.
-    #[serde(default)]
-    pub profile: bool,
-    /// Time limit in milliseconds, at most 60,000. The node caps it at `gateway.deadline_ms_max` (30,000 unless
-    /// configured). Default: `gateway.deadline_ms_default` (2,000).
-    #[serde(default)]
-    pub deadline_ms: u32,
-    /// The `session` of an earlier response. This response is then at least as fresh.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub session: Option<String>,
-    /// Reserved for future use, and rejected as `unsupported`.
-    #[serde(skip_serializing)]
-    #[schema(ignore)]
-    pub min_coverage: Option<IgnoredAny>,
+with_request_options! {
+    struct_with_rule_fields,
+    /// Body of `POST /v1/recommend`.
+    #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+    #[serde(deny_unknown_fields)]
+    #[schema(examples(
+        json!({"user_id": "ann", "n": 5, "filter": "price < 20 and in_stock", "explain": true}),
+        json!({"item_ids": ["i7", "i9"], "caps": [{"by": "category", "max": 2}]})
+    ))]
+    pub struct RecommendRequest {
+        /// Id of the user. A user without usable history gets popular items. Optional with `item_ids` or `events`.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub user_id: Option<String>,
+        /// A basket to recommend for, instead of the user's history: at most 200 item ids, oldest first.
+        #[serde(default, deserialize_with = "list::optional", skip_serializing_if = "Option::is_none")]
+        #[schema(max_items = 200)]
+        pub item_ids: Option<Vec<String>>,
+        /// A session to recommend for, instead of `item_ids`: at most 200 events, oldest first. They are not stored.
+        #[serde(default, deserialize_with = "list::optional", skip_serializing_if = "Option::is_none")]
+        #[schema(max_items = 200)]
+        pub events: Option<Vec<BasketEvent>>,
+        /// Ids of the only items to rank, at most 1,000. `n` then defaults to their number.
+        #[serde(default, deserialize_with = "list::optional", skip_serializing_if = "Option::is_none")]
+        #[schema(max_items = 1000)]
+        pub candidates: Option<Vec<String>>,
+        /// Context of the request, with the same keys that events have. `place` is a latitude and a longitude.
+        #[serde(default, deserialize_with = "attributes::texts", skip_serializing_if = "BTreeMap::is_empty")]
+        #[schema(value_type = BTreeMap<String, AttributeValue>)]
+        pub context: BTreeMap<String, String>,
+        /// Name of a scenario. Its filter applies in addition to `filter`, and its other rules are defaults.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub scenario: Option<String>,
+        /// The `cursor` of the previous page.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub cursor: Option<String>,
+        /// Ids of items to leave out, at most 10,000.
+        #[serde(default, deserialize_with = "list::bounded", skip_serializing_if = "Vec::is_empty")]
+        #[schema(max_items = 10000)]
+        pub exclude_ids: Vec<String>,
+        /// Adds the reasons for each item: the items of the user's history that contributed most to its score.
+        #[serde(default)]
+        pub explain: bool,
+        /// Adds the milliseconds that each stage took.
+        #[serde(default)]
+        pub profile: bool,
+        /// Time limit in milliseconds, at most 30,000 unless the node sets another `gateway.deadline_ms_max`. A longer
+        /// one is rejected. Default: `gateway.deadline_ms_default` (2,000).
+        #[serde(default)]
+        pub deadline_ms: u32,
+        /// The `session` of an earlier response. This response is then at least as fresh.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub session: Option<String>,
+        /// Reserved for future use, and rejected as `unsupported`.
+        #[serde(skip_serializing)]
+        #[schema(ignore)]
+        pub min_coverage: Option<IgnoredAny>,
+    }
 }
 
 impl RecommendRequest {

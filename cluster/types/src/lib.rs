@@ -9,6 +9,7 @@
 //! | [`event`], [`user`], [`item`] | the data that clients store |
 //! | [`schema`] | the meaning of event types, and the types of attributes |
 //! | [`query`], [`context`] | recommendation requests and responses |
+//! | [`request_options`] | the table of the options that requests and scenarios can set |
 //! | [`rules`] | business rules: filters, boosts, pins, caps and scenarios |
 //! | [`recommendation_store`] | stored recommendations and the events that followed them |
 //! | [`outcomes`] | click and purchase rates with confidence intervals |
@@ -44,6 +45,7 @@ pub mod placement;
 pub mod quality;
 pub mod query;
 pub mod recommendation_store;
+pub mod request_options;
 pub mod rules;
 pub mod sabotage;
 pub mod schedule;

@@ -1,14 +1,17 @@
 //! Business rules as clients specify them, in a query or in a named scenario. `docent-steering` compiles and applies
-//! them.
+//! them. The rules that are a single number, boolean or string are declared in [`crate::request_options`].
 
 use crate::error::{Error, Result};
 use crate::event;
 use crate::id::ItemId;
 use crate::limits::MAX_RESPONSE_ITEMS;
+use crate::request_options::REQUEST_OPTIONS;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::ops::RangeInclusive;
+
+pub use crate::request_options::BusinessRules;
 
 /// The maximum length of a filter expression.
 pub const MAX_FILTER_BYTES: usize = 4_096;
@@ -23,30 +26,6 @@ pub const MAX_CAPS: usize = 4;
 pub const MAX_CAP_POSITIONS: u32 = 100;
 /// The maximum number of scenarios in a cluster. Every member keeps all of them in memory.
 pub const MAX_SCENARIOS: usize = 100;
-
-/// The options that shape a list. A field that is `None` takes its value from the scenario, or else its default.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct BusinessRules {
-    /// The number of items per page, 1 to 1,000.
-    pub n: Option<u32>,
-    /// An expression that every item must satisfy.
-    pub filter: Option<String>,
-    pub boost: Option<Vec<Boost>>,
-    pub pins: Option<Vec<Pin>>,
-    pub caps: Option<Vec<Cap>>,
-    /// Prefers items unlike those above them in the page; 0 to 1.
-    pub diversity: Option<f64>,
-    /// Share of positions that are drawn at random from the best candidates; 0 to 1.
-    pub exploration: Option<f64>,
-    /// Prefers items that are unlike the history and less popular; 0 to 1.
-    pub serendipity: Option<f64>,
-    /// An item attribute that holds user ids: users do not get the items that name them.
-    pub exclude_own: Option<String>,
-    /// Allows items that the user's or the session's events would hide. Blocks still apply.
-    pub include_seen: Option<bool>,
-    /// Fills a short list with popular items that pass the same rules.
-    pub backfill: Option<bool>,
-}
 
 /// Multiplies the scores of the items that a filter allows.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -93,21 +72,12 @@ impl BusinessRules {
     /// # Errors
     /// `Invalid`, naming the field: `pins[2].position`.
     pub fn validate(&self) -> Result<()> {
-        if let Some(n) = self.n {
-            check_range("n", n, 1..=MAX_RESPONSE_ITEMS)?;
-        }
-        if let Some(filter) = &self.filter {
-            check_filter_size(filter)?;
-        }
-        check_range("diversity", self.diversity.unwrap_or(0.0), 0.0..=1.0)?;
-        check_range("exploration", self.exploration.unwrap_or(0.0), 0.0..=1.0)?;
-        check_range("serendipity", self.serendipity.unwrap_or(0.0), 0.0..=1.0)?;
-        if let Some(attribute) = &self.exclude_own {
-            event::validate_name("exclude_own", attribute)?;
+        for option in REQUEST_OPTIONS {
+            option.validate(self)?;
         }
 
         validate_list("boost", self.boost.as_deref(), MAX_BOOSTS, |boost, _| {
-            check_filter_size(&boost.filter)?;
+            check_filter_size("filter", &boost.filter)?;
             check_range("factor", boost.factor, 0.001..=1_000.0)
         })?;
         validate_list("caps", self.caps.as_deref(), MAX_CAPS, |cap, _| {
@@ -127,14 +97,14 @@ impl BusinessRules {
     }
 }
 
-fn check_filter_size(text: &str) -> Result<()> {
+pub(crate) fn check_filter_size(field: &str, text: &str) -> Result<()> {
     match text.len() {
         ..=MAX_FILTER_BYTES => Ok(()),
-        bytes => Err(Error::invalid("filter", format!("the filter has {bytes} bytes; at most {MAX_FILTER_BYTES}"))),
+        bytes => Err(Error::invalid(field, format!("the filter has {bytes} bytes; at most {MAX_FILTER_BYTES}"))),
     }
 }
 
-fn check_range<T: PartialOrd + Display>(field: &str, value: T, range: RangeInclusive<T>) -> Result<()> {
+pub(crate) fn check_range<T: PartialOrd + Display>(field: &str, value: T, range: RangeInclusive<T>) -> Result<()> {
     if range.contains(&value) {
         return Ok(());
     }

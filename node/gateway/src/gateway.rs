@@ -195,7 +195,19 @@ impl Gateway {
         &self.inner.settings
     }
 
-    /// Returns the deadline of a query from the client's `deadline_ms`, where 0 selects the default.
+    /// Rejects a client's `deadline_ms` if it is longer than this node allows.
+    pub(crate) fn check_deadline_ms(&self, deadline_ms: u32) -> Result<()> {
+        let max_ms = self.settings().deadline_ms_max;
+        if u64::from(deadline_ms) > max_ms {
+            let message =
+                format!("deadline_ms is {deadline_ms}; it must be at most {max_ms} (gateway.deadline_ms_max)");
+            return Err(Error::invalid("deadline_ms", message));
+        }
+        Ok(())
+    }
+
+    /// Returns the deadline of a query from its `deadline_ms`, where 0 selects the default. The node's own queries,
+    /// such as those of an export, are held to the same maximum as a client's.
     pub(crate) fn query_deadline(&self, deadline_ms: u32) -> Deadline {
         let timeout_ms = if deadline_ms == 0 { self.settings().deadline_ms_default } else { u64::from(deadline_ms) };
         Deadline::after(Duration::from_millis(timeout_ms.min(self.settings().deadline_ms_max)))

@@ -48,6 +48,7 @@ impl Gateway {
             QuerySubject::Onboarding(_) => Operation::Onboarding,
         };
         let work = async {
+            self.check_deadline_ms(request.deadline_ms)?;
             let deadline = self.query_deadline(request.deadline_ms);
             let backend = self.backend_for_requests(&[&request], deadline).await?;
             let context = QueryContext::new(&backend, &request, ResponseDetail::Full, deadline)?;
@@ -103,6 +104,7 @@ impl Gateway {
     /// Those of [`Gateway::recommend`]; `NotFound` for an unknown item.
     pub async fn explain(&self, request: RecommendRequest, item_id: ItemId) -> Result<ItemExplanation> {
         let work = async {
+            self.check_deadline_ms(request.deadline_ms)?;
             let deadline = self.query_deadline(request.deadline_ms);
             let backend = self.backend_for_requests(&[&request], deadline).await?;
             let context = QueryContext::new(&backend, &request, ResponseDetail::Full, deadline)?;
@@ -137,6 +139,7 @@ impl Gateway {
         batch_deadline: Deadline,
     ) -> Result<QueryContext<'a, GatewayBackend<'g>>> {
         let request = request.as_ref().map_err(Error::clone)?;
+        self.check_deadline_ms(request.deadline_ms)?;
         if batch_deadline.has_passed() {
             let message = "the deadline passed before this query was started; send smaller batches";
             return Err(Error::new(ErrorKind::DeadlineExceeded, message));

@@ -13,8 +13,8 @@ const MIN_MEMORY_BYTES: usize = 4 * MAX_REQUEST_BYTES;
 pub struct GatewaySettings {
     /// A query's deadline when the client sets none.
     pub deadline_ms_default: u64,
-    /// Upper bound on the deadline that a client may set. While a shard has no leader, each query waits this long and
-    /// counts towards `in_flight_max`.
+    /// The longest deadline that a client may set; a longer one is rejected. While a shard has no leader, a query can
+    /// wait this long and counts towards `in_flight_max`.
     pub deadline_ms_max: u64,
     /// Maximum time a write waits for its commit; long enough to span an election.
     pub write_deadline_ms: u64,

@@ -43,7 +43,6 @@ pub struct QueryContext<'a, B> {
     /// The items and cap counts of earlier pages.
     pub(crate) cursor: PageCursor,
     pub(crate) session: SessionToken,
-    pub(crate) rerank_options: RerankOptions<'a>,
     /// What the enabled re-rankers need, or `None` if the page is simply the top of the ranking.
     pub(crate) rerank_requirements: Option<RerankRequirements>,
 }
@@ -81,11 +80,9 @@ impl<'a, B: PipelineBackend> QueryContext<'a, B> {
             rules.warnings.push(warning.to_owned());
         }
 
-        let rerank_options = RerankOptions {
-            request: &request.rules,
-            scenario: scenario.map(|scenario| &scenario.rules),
-            is_onboarding: matches!(request.subject, QuerySubject::Onboarding(_)),
-        };
+        let is_onboarding = matches!(request.subject, QuerySubject::Onboarding(_));
+        let rerank_requirements =
+            rerankers::combined_requirements(RerankOptions { rules: &rules.options, is_onboarding });
         Ok(QueryContext {
             backend,
             request,
@@ -94,12 +91,11 @@ impl<'a, B: PipelineBackend> QueryContext<'a, B> {
             started_at,
             now_ms,
             scenario,
-            page_size: rules.n.unwrap_or(DEFAULT_PAGE_SIZE),
+            page_size: rules.options.n.unwrap_or(DEFAULT_PAGE_SIZE),
             rules,
             cursor,
             session: session.reset_if_foreign(metadata),
-            rerank_options,
-            rerank_requirements: rerankers::combined_requirements(rerank_options),
+            rerank_requirements,
         })
     }
 
@@ -124,7 +120,11 @@ impl<'a, B: PipelineBackend> QueryContext<'a, B> {
     }
 
     pub(crate) fn is_onboarding(&self) -> bool {
-        self.rerank_options.is_onboarding
+        matches!(self.request.subject, QuerySubject::Onboarding(_))
+    }
+
+    pub(crate) fn rerank_options(&self) -> RerankOptions<'_> {
+        RerankOptions { rules: &self.rules.options, is_onboarding: self.is_onboarding() }
     }
 
     /// Returns true if the response counts as a recommendation, so that fatigue applies and it may be stored. An export
@@ -165,8 +165,8 @@ fn compile_rules(
         rules.scan_filter = rules.scan_filter.with_additional_filter(ItemFilter::from_item_ids(candidates));
         // By default the client gets all of its candidates back in ranked order, even those that the user has seen.
         let distinct_count = BTreeSet::from_iter(candidates).len() as u32;
-        rules.n = Some(request.rules.n.unwrap_or(distinct_count));
-        rules.include_seen.get_or_insert(true);
+        rules.options.n = Some(request.rules.n.unwrap_or(distinct_count));
+        rules.options.include_seen.get_or_insert(true);
     }
     Ok(rules)
 }

@@ -261,7 +261,7 @@ fn fatigue_message(query: &PreparedQuery, item_id: &ItemId) -> Option<String> {
 
 /// Returns a note that the item's score was not the only criterion, if the item went through re-ranking.
 fn rerank_note(context: &QueryContext<'_, impl PipelineBackend>, item_id: &ItemId) -> Option<String> {
-    let names = rerankers::enabled_names(context.rerank_options);
+    let names = rerankers::enabled_names(context.rerank_options());
     let is_pinned = context.rules.pins.iter().any(|pin| pin.item_id == *item_id);
     if names.is_empty() || is_pinned {
         return None;

@@ -100,17 +100,16 @@ pub trait Reranker {
 /// The options of a request that enable and tune re-rankers.
 #[derive(Clone, Copy, Debug)]
 pub struct RerankOptions<'a> {
-    pub request: &'a BusinessRules,
-    /// The rules of the request's scenario, which supply defaults.
-    pub scenario: Option<&'a BusinessRules>,
+    /// The request's options, with those of its scenario as defaults.
+    pub rules: &'a BusinessRules,
     /// True if the page holds questions for a new user and not recommendations.
     pub is_onboarding: bool,
 }
 
 impl RerankOptions<'_> {
-    /// Returns the value of an option from 0 (off) to 1: the request's, or else the scenario's, or else 0.
+    /// Returns the value of an option from 0 (off) to 1. An option that is not set is off.
     pub fn strength(self, option: fn(&BusinessRules) -> Option<f64>) -> f32 {
-        option(self.request).or_else(|| self.scenario.and_then(option)).unwrap_or(0.0) as f32
+        option(self.rules).unwrap_or(0.0) as f32
     }
 }
 

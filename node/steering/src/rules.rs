@@ -13,8 +13,9 @@ use docent_types::{Error, Result};
 /// The business rules of one request. [`BusinessRules`] describes the settings.
 #[derive(Clone, Debug, Default)]
 pub struct CompiledRules {
-    /// The page size, if the request or the scenario sets one.
-    pub n: Option<u32>,
+    /// The value of each option: the request's, or else the scenario's. Do not read the filter from here, because both
+    /// filters apply.
+    pub options: BusinessRules,
     /// The operands of the filters' outermost `and`, so that an explanation can name the one that an item fails.
     pub conjuncts: Vec<FilterConjunct>,
     /// The filter and the boosts that shards apply.
@@ -25,8 +26,6 @@ pub struct CompiledRules {
     pub caps: Vec<(FieldOperand, Cap)>,
     /// The attribute that names an item's owner.
     pub owner_attribute: Option<FieldOperand>,
-    pub include_seen: Option<bool>,
-    pub backfill: Option<bool>,
     /// Warnings for the response. A scenario's filter that contradicts a later change of the schema gives a warning and
     /// not an error, because a change of the schema must not break a shop's lists.
     pub warnings: Vec<String>,
@@ -39,13 +38,8 @@ impl CompiledRules {
     /// `Invalid`, naming the field, such as `boost[1].filter`.
     pub fn new(request: &BusinessRules, scenario: &BusinessRules, context: ParseContext<'_>) -> Result<CompiledRules> {
         request.validate()?;
-        let mut rules = CompiledRules {
-            n: request.n.or(scenario.n),
-            pins: request.pins.as_ref().or(scenario.pins.as_ref()).cloned().unwrap_or_default(),
-            include_seen: request.include_seen.or(scenario.include_seen),
-            backfill: request.backfill.or(scenario.backfill),
-            ..CompiledRules::default()
-        };
+        let options = request.with_defaults(scenario);
+        let mut rules = CompiledRules { pins: options.pins.clone().unwrap_or_default(), ..CompiledRules::default() };
 
         for (filter, origin) in [(&scenario.filter, RuleOrigin::Scenario), (&request.filter, RuleOrigin::Request)] {
             if let Some(text) = filter
@@ -57,26 +51,23 @@ impl CompiledRules {
         }
         rules.scan_filter.filter = combine_conjuncts(&rules.conjuncts);
 
-        let (boosts, boost_origin) = match &request.boost {
-            Some(boosts) => (boosts.as_slice(), RuleOrigin::Request),
-            None => (scenario.boost.as_deref().unwrap_or_default(), RuleOrigin::Scenario),
-        };
-        for (index, boost) in boosts.iter().enumerate() {
+        let boost_origin = if request.boost.is_some() { RuleOrigin::Request } else { RuleOrigin::Scenario };
+        for (index, boost) in options.boost.iter().flatten().enumerate() {
             let conjuncts = rules
                 .parse_filter(&boost.filter, boost_origin, context)
                 .map_err(|error| error.with_field_prefix(&format!("boost[{index}]")))?;
             rules.scan_filter.boosts.push((combine_conjuncts(&conjuncts), boost.factor as f32));
         }
 
-        let caps = request.caps.as_deref().or(scenario.caps.as_deref()).unwrap_or_default();
-        for (index, cap) in caps.iter().enumerate() {
+        for (index, cap) in options.caps.iter().flatten().enumerate() {
             let operand = metadata_operand(&cap.by, &format!("caps[{index}].by"), context)?;
             rules.caps.push((operand, cap.clone()));
         }
 
-        if let Some(name) = request.exclude_own.as_ref().or(scenario.exclude_own.as_ref()) {
+        if let Some(name) = &options.exclude_own {
             rules.owner_attribute = Some(metadata_operand(name, "exclude_own", context)?);
         }
+        rules.options = options;
         Ok(rules)
     }
 

@@ -11,8 +11,6 @@ use docent_types::{Error, ErrorKind, ItemId, NodeId, Result, UserId, limits};
 
 /// The number of items in a response if neither the request nor its scenario sets `n`.
 pub const DEFAULT_PAGE_SIZE: u32 = 10;
-/// The longest deadline a client can ask for.
-pub const MAX_DEADLINE_MS: u32 = 60_000;
 
 /// Checks that the requested number of items is 1 to 1,000.
 pub fn validate_page_size(n: u32) -> Result<u32> {
@@ -25,14 +23,6 @@ pub fn validate_page_size(n: u32) -> Result<u32> {
 /// Checks the requested number of items. 0 means [`DEFAULT_PAGE_SIZE`], because proto3 cannot tell 0 from absent.
 pub fn page_size_or_default(n: u32) -> Result<u32> {
     if n == 0 { Ok(DEFAULT_PAGE_SIZE) } else { validate_page_size(n) }
-}
-
-/// Checks a client's deadline; 0 means the node's default.
-pub fn validate_deadline_ms(deadline_ms: u32) -> Result<u32> {
-    match deadline_ms {
-        0..=MAX_DEADLINE_MS => Ok(deadline_ms),
-        _ => Err(Error::invalid("deadline_ms", format!("deadline_ms is {deadline_ms}; at most {MAX_DEADLINE_MS}"))),
-    }
 }
 
 /// The longest time window for popular items: ten years.
@@ -128,7 +118,7 @@ impl TryFrom<v1::RecommendRequest> for RecommendRequest {
             exclude_ids: parse_exclude_ids(request.exclude_ids)?,
             explain: request.explain,
             profile: request.profile,
-            deadline_ms: validate_deadline_ms(request.deadline_ms)?,
+            deadline_ms: request.deadline_ms,
             session: absent_if_empty(request.session),
         })
     }
@@ -143,7 +133,7 @@ impl TryFrom<v1::SimilarRequest> for RecommendRequest {
             rules: rules_from_proto(request.n, request.filter, request.ranking_options)?,
             cursor: absent_if_empty(request.cursor),
             exclude_ids: parse_exclude_ids(request.exclude_ids)?,
-            deadline_ms: validate_deadline_ms(request.deadline_ms)?,
+            deadline_ms: request.deadline_ms,
             ..RecommendRequest::new(QuerySubject::Similar(ItemId::new(request.item_id)?))
         })
     }
@@ -161,7 +151,7 @@ impl TryFrom<v1::PopularRequest> for RecommendRequest {
             rules: rules_from_proto(request.n, request.filter, request.ranking_options)?,
             cursor: absent_if_empty(request.cursor),
             exclude_ids: parse_exclude_ids(request.exclude_ids)?,
-            deadline_ms: validate_deadline_ms(request.deadline_ms)?,
+            deadline_ms: request.deadline_ms,
             ..RecommendRequest::new(QuerySubject::Popular(scope))
         })
     }
@@ -176,7 +166,7 @@ impl TryFrom<v1::OnboardingRequest> for RecommendRequest {
             rules: rules_from_proto(request.n, request.filter, request.ranking_options)?,
             cursor: absent_if_empty(request.cursor),
             exclude_ids: parse_exclude_ids(request.exclude_ids)?,
-            deadline_ms: validate_deadline_ms(request.deadline_ms)?,
+            deadline_ms: request.deadline_ms,
             ..RecommendRequest::new(QuerySubject::Onboarding(parse_optional_user_id(request.user_id)?))
         })
     }

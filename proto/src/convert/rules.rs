@@ -4,7 +4,7 @@
 use super::absent_if_empty;
 use crate::v1;
 use docent_types::rules::{Boost, BusinessRules, Cap, Pin, Scenario, ScenarioChanges};
-use docent_types::{Error, ItemId, Result};
+use docent_types::{Error, ItemId, Result, with_request_options};
 
 /// Maps the empty list to `None`.
 pub(super) fn non_empty<T>(list: Vec<T>) -> Option<Vec<T>> {
@@ -35,71 +35,93 @@ fn pin_to_proto(pin: Pin) -> v1::Pin {
     v1::Pin { item_id: pin.item_id.into(), position: pin.position }
 }
 
+/// A field of a message that holds a request option of type `T`.
+trait OptionField<T> {
+    /// Moves the value out of the field, or returns `None` if the field is not set.
+    fn take_value(&mut self) -> Option<T>;
+
+    fn set_value(&mut self, value: Option<T>);
+}
+
+/// A field that is declared `optional`.
+impl<T> OptionField<T> for Option<T> {
+    fn take_value(&mut self) -> Option<T> {
+        self.take()
+    }
+
+    fn set_value(&mut self, value: Option<T>) {
+        *self = value;
+    }
+}
+
+/// A plain `string`, which is empty if it is not set.
+impl OptionField<String> for String {
+    fn take_value(&mut self) -> Option<String> {
+        absent_if_empty(std::mem::take(self))
+    }
+
+    fn set_value(&mut self, value: Option<String>) {
+        *self = value.unwrap_or_default();
+    }
+}
+
+/// Expands to the field of a `v1::Scenario` that holds an option. All but `n` and `filter` are in `RankingOptions`.
+macro_rules! option_field {
+    ($message:ident, n) => {
+        $message.n
+    };
+    ($message:ident, filter) => {
+        $message.filter
+    };
+    ($message:ident, $name:ident) => {
+        $message.ranking_options.get_or_insert_default().$name
+    };
+}
+
+/// Generates the conversions of all request options. They do not compile until `docent.proto` has a field for each.
+macro_rules! declare_option_conversions {
+    ([$($(#[doc = $doc:literal])+ $name:ident: $type:ident $details:tt)+]) => {
+        fn move_options_from_proto(message: &mut v1::Scenario, rules: &mut BusinessRules) {
+            $(rules.$name = option_field!(message, $name).take_value();)+
+        }
+
+        fn move_options_to_proto(rules: &mut BusinessRules, message: &mut v1::Scenario) {
+            $(option_field!(message, $name).set_value(rules.$name.take());)+
+        }
+    };
+}
+
+with_request_options!(declare_option_conversions);
+
 impl TryFrom<v1::Scenario> for BusinessRules {
     type Error = Error;
 
-    fn try_from(scenario: v1::Scenario) -> Result<BusinessRules> {
-        let v1::RankingOptions {
-            boost,
-            pins,
-            caps,
-            diversity,
-            exploration,
-            serendipity,
-            exclude_own,
-            include_seen,
-            backfill,
-        } = scenario.ranking_options.unwrap_or_default();
-        let rules = BusinessRules {
-            n: scenario.n,
-            filter: absent_if_empty(scenario.filter),
-            boost: non_empty(boost.into_iter().map(|v1::Boost { filter, factor }| Boost { filter, factor }).collect()),
-            pins: non_empty(pins_from_proto(pins)?),
-            caps: non_empty(caps.into_iter().map(|v1::Cap { by, max, within }| Cap { by, max, within }).collect()),
-            diversity,
-            exploration,
-            serendipity,
-            exclude_own: absent_if_empty(exclude_own),
-            include_seen,
-            backfill,
-        };
+    fn try_from(mut message: v1::Scenario) -> Result<BusinessRules> {
+        let mut rules = BusinessRules::default();
+        move_options_from_proto(&mut message, &mut rules);
+
+        let v1::RankingOptions { boost, pins, caps, .. } = message.ranking_options.unwrap_or_default();
+        rules.boost =
+            non_empty(boost.into_iter().map(|v1::Boost { filter, factor }| Boost { filter, factor }).collect());
+        rules.pins = non_empty(pins_from_proto(pins)?);
+        rules.caps = non_empty(caps.into_iter().map(|v1::Cap { by, max, within }| Cap { by, max, within }).collect());
         rules.validate()?;
         Ok(rules)
     }
 }
 
 impl From<Scenario> for v1::Scenario {
-    fn from(scenario: Scenario) -> v1::Scenario {
-        let BusinessRules {
-            n,
-            filter,
-            boost,
-            pins,
-            caps,
-            diversity,
-            exploration,
-            serendipity,
-            exclude_own,
-            include_seen,
-            backfill,
-        } = scenario.rules;
-        let ranking_options = v1::RankingOptions {
-            boost: boost.into_iter().flatten().map(|Boost { filter, factor }| v1::Boost { filter, factor }).collect(),
-            pins: pins.into_iter().flatten().map(pin_to_proto).collect(),
-            caps: caps.into_iter().flatten().map(|Cap { by, max, within }| v1::Cap { by, max, within }).collect(),
-            diversity,
-            exploration,
-            serendipity,
-            exclude_own: exclude_own.unwrap_or_default(),
-            include_seen,
-            backfill,
-        };
-        v1::Scenario {
-            revision: scenario.revision,
-            n,
-            filter: filter.unwrap_or_default(),
-            ranking_options: Some(ranking_options),
-        }
+    fn from(Scenario { revision, mut rules }: Scenario) -> v1::Scenario {
+        let mut message = v1::Scenario { revision, ..v1::Scenario::default() };
+        move_options_to_proto(&mut rules, &mut message);
+
+        let BusinessRules { boost, pins, caps, .. } = rules;
+        let lists = message.ranking_options.get_or_insert_default();
+        lists.boost =
+            boost.into_iter().flatten().map(|Boost { filter, factor }| v1::Boost { filter, factor }).collect();
+        lists.pins = pins.into_iter().flatten().map(pin_to_proto).collect();
+        lists.caps = caps.into_iter().flatten().map(|Cap { by, max, within }| v1::Cap { by, max, within }).collect();
+        message
     }
 }
 

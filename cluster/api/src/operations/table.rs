@@ -24,6 +24,7 @@ use crate::schema::{Schema, SchemaChange};
 use crate::studies::{ListStudiesResponse, StartStudyRequest, Study};
 use crate::users::{BlockList, Consent, MergeUserRequest, MergeUserResponse, PutUsersRequest, User, UserChange};
 use docent_types::ErrorKind::{Conflict, NotFound, Unsupported};
+use docent_types::request_options::OptionScope;
 
 const NO_SUCH_USER: &str = "There is no such user";
 const NO_SUCH_ITEM: &str = "There is no such item";
@@ -743,29 +744,23 @@ operations! {
 impl RouteSpec {
     /// Adds the query parameters that every list of items accepts.
     fn with_list_parameters(self) -> RouteSpec {
-        self.query::<u32>("n", "Number of items, 1 to 1,000. Default: 10")
+        self.with_request_options(OptionScope::AllLists)
             .query::<Vec<String>>("exclude_ids", "Id of an item to exclude; can be repeated up to 10,000 times")
             .query::<String>(
                 "scenario",
                 "Name of a scenario. Its filter also applies, and its other rules are defaults",
             )
-            .query::<String>("filter", "Expression that every item must satisfy, such as `price < 20 and in_stock`")
-            .query::<f64>("diversity", "Prefers items that differ from those above them in the page; 0 to 1")
-            .query::<f64>("exploration", "Fraction of positions drawn at random from the best candidates; 0 to 1")
-            .query::<f64>("serendipity", "Prefers items that differ from the history and are less popular; 0 to 1")
             .query::<String>("cursor", "`cursor` from the previous page")
-            .query::<bool>("backfill", "Fills a short list with popular items. Default: true for recommendations only")
             .query::<u32>(
                 "deadline_ms",
-                "Time limit in milliseconds, at most 60,000. The node caps it at `gateway.deadline_ms_max` (30,000 \
-                 unless configured). Default: 2,000",
+                "Time limit in milliseconds, at most 30,000 unless the node sets another `gateway.deadline_ms_max`. A \
+                 longer one is rejected. Default: 2,000",
             )
     }
 
     /// Adds the query parameters that apply only to recommendations for a user.
     fn with_user_parameters(self) -> RouteSpec {
-        self.query::<bool>("include_seen", "Allows items that the user's events would hide. Default: false")
-            .query::<String>("exclude_own", "Item attribute that holds user ids; excludes the user's own items")
+        self.with_request_options(OptionScope::UserLists)
             .query::<String>("context.place", "Latitude and longitude. Any other key of the context is `context.KEY`")
             .query::<bool>("explain", "Adds the reasons for each item. Default: false")
             .query::<bool>("profile", "Adds the milliseconds that each stage took. Default: false")

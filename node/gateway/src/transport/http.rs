@@ -21,6 +21,8 @@ mod json;
 mod preconditions;
 mod query;
 mod recommend;
+#[cfg(test)]
+mod request_option_tests;
 mod scenario;
 mod schedule;
 mod schema;

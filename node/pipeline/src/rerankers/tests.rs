@@ -32,7 +32,7 @@ fn candidates_in(categories: &str) -> (Vec<RecommendedItem>, ItemSimilarity) {
 }
 
 fn options(rules: &BusinessRules) -> RerankOptions<'_> {
-    RerankOptions { request: rules, scenario: None, is_onboarding: false }
+    RerankOptions { rules, is_onboarding: false }
 }
 
 /// Fills a page of three. Returns the items' original ranks and the product of their probabilities.
@@ -110,7 +110,7 @@ fn a_page_is_drawn_as_often_as_its_reported_probabilities_say_with_and_without_a
 fn a_request_overrides_the_options_of_its_scenario_and_zero_disables_a_reranker() {
     let scenario = BusinessRules { diversity: Some(0.5), serendipity: Some(0.5), ..BusinessRules::default() };
     let request = BusinessRules { diversity: Some(0.0), exploration: Some(0.1), ..BusinessRules::default() };
-    let merged = RerankOptions { scenario: Some(&scenario), ..options(&request) };
-    assert_eq!(enabled_names(merged), ["exploration", "serendipity"]);
+    let merged = request.with_defaults(&scenario);
+    assert_eq!(enabled_names(options(&merged)), ["exploration", "serendipity"]);
     assert!(combined_requirements(options(&BusinessRules::default())).is_none());
 }

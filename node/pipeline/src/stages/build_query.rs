@@ -85,7 +85,7 @@ pub(crate) async fn build_query(
         }
         QuerySubject::Basket(events, _) => {
             warn_about_undeclared_event_types(context, events, report);
-            let include_seen = context.rules.include_seen == Some(true);
+            let include_seen = context.rules.options.include_seen == Some(true);
             excluded.add(backend, basket::hidden_items(events, context.schema(), context.now_ms, include_seen))?;
 
             let mut model_query = None;
@@ -113,7 +113,7 @@ pub(crate) async fn build_query(
         report.warn("context had no effect: no model ranked this list");
     }
     // By default only the lists for users and baskets are backfilled.
-    if context.rules.backfill.unwrap_or(item_source == ItemSource::Model) {
+    if context.rules.options.backfill.unwrap_or(item_source == ItemSource::Model) {
         let retrieval_source = all_items_source(&request.subject);
         channels.push(CandidateChannel { retrieval_source, item_source: ItemSource::Popular, is_backfill: true });
     }

@@ -125,7 +125,7 @@ pub(crate) async fn load_user(
         should_store_recommendations: state.is_known && state.consent.collect && state.consent.recommend,
         fatigued_items: state.fatigued,
     };
-    let should_exclude_seen = state.consent.recommend && context.rules.include_seen != Some(true);
+    let should_exclude_seen = state.consent.recommend && context.rules.options.include_seen != Some(true);
     let history = UserHistory {
         can_personalize: state.consent.recommend && !state.has_fold_in_failed && model_version != 0,
         model_query: state.query,

@@ -107,7 +107,7 @@ fn run_rerankers(
         .count();
     let progress = block_in_place_if(candidates.len() > MAX_INLINE_POOL_SIZE, || {
         let seed = context.backend.next_seed();
-        let pool = RerankPool::new(context.rerank_options, candidates, similarity, &query.history_sample, seed);
+        let pool = RerankPool::new(context.rerank_options(), candidates, similarity, &query.history_sample, seed);
         rerankers::fill_page(page, &pool, preferred_count)
     });
     report.record_stage_time(context, "rerank");

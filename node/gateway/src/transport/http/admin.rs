@@ -2,9 +2,9 @@
 
 use super::body::{EmptyBody, StrictJson};
 use super::error::HttpError;
+use super::query::StrictQuery;
 use super::{HttpState, JsonResult, PathSegment, decode_segment};
-use axum::extract::rejection::QueryRejection;
-use axum::extract::{Query, State};
+use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use docent_api::cluster::{ChangePlacementRequest, ChangePlacementResponse, Cluster};
@@ -63,11 +63,9 @@ pub(super) struct ActivateParams {
 pub(super) async fn activate_model(
     State(app): State<HttpState>,
     path: PathSegment,
-    query: Result<Query<ActivateParams>, QueryRejection>,
+    StrictQuery(ActivateParams { force }): StrictQuery<ActivateParams>,
     _: EmptyBody,
 ) -> JsonResult<ActivateModelResponse> {
-    let Query(ActivateParams { force }) =
-        query.map_err(|_| Error::invalid("query", "the only parameter is force, true or false"))?;
     let version = parse_id_before_action(path, "version", ":activate")?;
     Ok(axum::Json(app.gateway.activate_model(version, force).await?.into()))
 }

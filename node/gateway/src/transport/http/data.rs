@@ -3,7 +3,7 @@
 use super::body::{EmptyBody, StrictJson};
 use super::error::HttpError;
 use super::preconditions::{self, IfMatch};
-use super::query::UserEventsParams;
+use super::query::{StrictQuery, UserEventsParams};
 use super::{HttpState, JsonResult, PathSegment, decode_segment};
 use crate::data::conditional_write::{DesiredUserState, ItemWrite};
 use crate::data::events::EventInput;
@@ -182,7 +182,7 @@ pub(super) async fn delete_user(
 pub(super) async fn get_events(
     State(app): State<HttpState>,
     path: PathSegment,
-    params: UserEventsParams,
+    StrictQuery(params): StrictQuery<UserEventsParams>,
 ) -> JsonResult<ListUserEventsResponse> {
     if params.item_id.is_some() {
         return Err(Error::invalid("item_id", "item_id is for DELETE; this path takes n and after").into());
@@ -198,7 +198,7 @@ pub(super) async fn get_events(
 pub(super) async fn delete_events_of_item(
     State(app): State<HttpState>,
     path: PathSegment,
-    params: UserEventsParams,
+    StrictQuery(params): StrictQuery<UserEventsParams>,
 ) -> JsonResult<DeleteEventsResponse> {
     let (Some(item_id), None, None) = (params.item_id, params.n, params.after) else {
         return Err(Error::invalid("item_id", "specify the item with ?item_id=ID and no other parameters").into());

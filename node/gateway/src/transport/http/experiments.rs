@@ -1,12 +1,12 @@
 //! Handlers for traffic splits, stored recommendations and outcomes.
 
 use super::body::{EmptyBody, StrictJson};
+use super::query::StrictQuery;
 use super::{HttpState, JsonResult, PathSegment, decode_segment};
-use axum::extract::rejection::QueryRejection;
-use axum::extract::{Query, State};
+use axum::extract::State;
 use docent_api::Empty;
 use docent_api::experiments::{Outcomes, RecommendationHistory, SetSplitRequest};
-use docent_types::{Error, UserId};
+use docent_types::UserId;
 use serde::Deserialize;
 
 pub(super) async fn set_split(
@@ -32,10 +32,8 @@ pub(super) struct HistoryParams {
 pub(super) async fn history(
     State(app): State<HttpState>,
     path: PathSegment,
-    query: Result<Query<HistoryParams>, QueryRejection>,
+    StrictQuery(HistoryParams { n }): StrictQuery<HistoryParams>,
 ) -> JsonResult<RecommendationHistory> {
-    let Query(HistoryParams { n }) =
-        query.map_err(|_| Error::invalid("query", "the only parameter is n, a whole number"))?;
     let history = app.gateway.recommendation_history(UserId::new(decode_segment(path)?)?, n).await?;
     Ok(axum::Json(RecommendationHistory { recommendations: history.into_iter().map(Into::into).collect() }))
 }

@@ -1,30 +1,98 @@
-//! Strict parsing of query strings. Unknown parameters are rejected, and only `exclude_ids` may be repeated.
-//!
-//! axum splits and decodes the pairs, but they are not deserialized into structs with serde. Its form deserializers do
-//! not report which parameter is invalid, cannot collect `context.KEY` alongside typed fields, and either reject
-//! repeated parameters or treat `user_id=` as absent.
+//! Strict parsing of query strings. Unknown parameters are rejected, only `exclude_ids` may be repeated, and an empty
+//! value is a value, so that `user_id=` is an invalid id and not an absent one. Every error names its parameter.
 
 use super::error::HttpError;
 use axum::extract::{FromRequestParts, Query};
+use axum::http::Uri;
 use axum::http::request::Parts;
 use docent_proto::convert::query;
 use docent_types::context::RequestContext;
 use docent_types::query::{PopularityScope, QuerySubject, RecommendRequest};
+use docent_types::request_options::{OptionScope, REQUEST_OPTIONS, RequestOption};
 use docent_types::rules::BusinessRules;
 use docent_types::{Error, Result};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use std::collections::BTreeSet;
+
+/// The only parameter that may be repeated.
+const EXCLUDE_IDS: &str = "exclude_ids";
+
+/// Extracts the query string into a struct, which must have `#[serde(deny_unknown_fields)]`.
+pub(crate) struct StrictQuery<T>(pub(crate) T);
+
+impl<T: DeserializeOwned, S: Send + Sync> FromRequestParts<S> for StrictQuery<T> {
+    type Rejection = HttpError;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<StrictQuery<T>, HttpError> {
+        Ok(StrictQuery(deserialize_pairs(&decode_pairs(&parts.uri)?, &[])?))
+    }
+}
+
+/// Returns the percent-decoded names and values of the query string, in order.
+pub(super) fn decode_pairs(uri: &Uri) -> Result<Vec<(String, String)>> {
+    let Query(pairs): Query<Vec<(String, String)>> =
+        Query::try_from_uri(uri).map_err(|_| Error::invalid("query", "the query string cannot be decoded"))?;
+    let mut names = BTreeSet::new();
+    for (name, value) in &pairs {
+        // The decoder replaces invalid UTF-8, and the result could be mistaken for another id.
+        if value.contains(char::REPLACEMENT_CHARACTER) {
+            return Err(Error::invalid(name, "the value is not UTF-8"));
+        }
+        if name != EXCLUDE_IDS && !names.insert(name) {
+            return Err(Error::invalid(name, format!("{name} is given twice")));
+        }
+    }
+    Ok(pairs)
+}
+
+/// Deserializes parameters into a struct. The error for an unknown one lists the struct's fields and `other_names`.
+fn deserialize_pairs<T: DeserializeOwned>(pairs: &[(String, String)], other_names: &[&str]) -> Result<T> {
+    // The deserializer reads only encoded text.
+    let encoded = form_urlencoded::Serializer::new(String::new()).extend_pairs(pairs).finish();
+    let deserializer = serde_urlencoded::Deserializer::new(form_urlencoded::parse(encoded.as_bytes()));
+    serde_path_to_error::deserialize(deserializer).map_err(|error| {
+        let name = error.path().to_string();
+        let cause = error.inner().to_string();
+        let message = match cause.strip_prefix("unknown field") {
+            Some(expected) if other_names.is_empty() => format!("unknown parameter{expected}"),
+            Some(expected) => format!("unknown parameter{expected}, `{}`", other_names.join("`, `")),
+            None => format!("{name} has a value of the wrong type: {cause}"),
+        };
+        Error::invalid(name, message)
+    })
+}
+
+/// The query parameters for listing or deleting a user's events.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct UserEventsParams {
+    pub(crate) n: Option<u32>,
+    pub(crate) after: Option<String>,
+    pub(crate) item_id: Option<String>,
+}
 
 /// The query parameters of a recommendation request.
-#[derive(Clone, Debug, Default, PartialEq)]
+#[derive(Debug, Default)]
 pub(crate) struct RecommendParams {
+    /// The parameters from the table of request options.
     rules: BusinessRules,
-    scenario: Option<String>,
-    cursor: Option<String>,
+    /// The parameters of the form `context.KEY`.
     context: RequestContext,
     exclude_ids: Vec<String>,
+    plain: PlainParams,
+}
+
+/// The parameters of a recommendation request that have a fixed name and one value, and that no scenario can set.
+#[derive(Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct PlainParams {
+    scenario: Option<String>,
+    cursor: Option<String>,
     deadline_ms: Option<u32>,
     explain: Option<bool>,
     profile: Option<bool>,
-    pub(super) user_id: Option<String>,
+    user_id: Option<String>,
     session: Option<String>,
     window: Option<String>,
     category: Option<String>,
@@ -34,149 +102,85 @@ impl<S: Send + Sync> FromRequestParts<S> for RecommendParams {
     type Rejection = HttpError;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<RecommendParams, HttpError> {
-        Ok(RecommendParams::parse(decode_pairs(parts)?)?)
+        Ok(RecommendParams::parse(decode_pairs(&parts.uri)?)?)
     }
-}
-
-/// The query parameters for listing or deleting a user's events.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct UserEventsParams {
-    pub(crate) n: Option<u32>,
-    pub(crate) after: Option<String>,
-    pub(crate) item_id: Option<String>,
-}
-
-impl<S: Send + Sync> FromRequestParts<S> for UserEventsParams {
-    type Rejection = HttpError;
-
-    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<UserEventsParams, HttpError> {
-        let mut params = UserEventsParams::default();
-        for (name, value) in decode_pairs(parts)? {
-            check_utf8(&name, &value)?;
-            match name.as_str() {
-                "n" => parse_once(&mut params.n, &name, &value)?,
-                "after" => parse_once(&mut params.after, &name, &value)?,
-                "item_id" => parse_once(&mut params.item_id, &name, &value)?,
-                _ => return Err(Error::invalid(name, "unknown parameter; known: n, after, item_id").into()),
-            }
-        }
-        Ok(params)
-    }
-}
-
-/// Returns the percent-decoded names and values of the query string, in order.
-fn decode_pairs(parts: &Parts) -> Result<Vec<(String, String)>> {
-    let Query(pairs) =
-        Query::try_from_uri(&parts.uri).map_err(|_| Error::invalid("query", "the query string cannot be decoded"))?;
-    Ok(pairs)
-}
-
-/// Rejects a value in which the decoder has replaced invalid UTF-8, because it could be mistaken for another id.
-fn check_utf8(name: &str, value: &str) -> Result<()> {
-    if value.contains(char::REPLACEMENT_CHARACTER) {
-        return Err(Error::invalid(name, "the value is not UTF-8"));
-    }
-    Ok(())
-}
-
-/// Parses `text` into `field`, and rejects the parameter if `field` is already set.
-fn parse_once<T: std::str::FromStr>(field: &mut Option<T>, name: &str, text: &str) -> Result<()> {
-    if field.is_some() {
-        return Err(Error::invalid(name, format!("{name} is given twice")));
-    }
-    let value = text.parse().map_err(|_| Error::invalid(name, format!("{name} has a value of the wrong type")))?;
-    *field = Some(value);
-    Ok(())
 }
 
 impl RecommendParams {
-    fn parse(pairs: Vec<(String, String)>) -> Result<RecommendParams> {
+    pub(super) fn parse(pairs: Vec<(String, String)>) -> Result<RecommendParams> {
         let mut params = RecommendParams::default();
+        let mut plain_pairs = Vec::new();
         for (name, value) in pairs {
-            check_utf8(&name, &value)?;
-            if let Some(key) = name.strip_prefix("context.") {
-                if params.context.insert(key.to_owned(), value).is_some() {
-                    return Err(Error::invalid(&name, format!("{name} is given twice")));
-                }
-                continue;
-            }
-            match name.as_str() {
-                "n" => parse_once(&mut params.rules.n, &name, &value)?,
-                "filter" => parse_once(&mut params.rules.filter, &name, &value)?,
-                "diversity" => parse_once(&mut params.rules.diversity, &name, &value)?,
-                "exploration" => parse_once(&mut params.rules.exploration, &name, &value)?,
-                "serendipity" => parse_once(&mut params.rules.serendipity, &name, &value)?,
-                "include_seen" => parse_once(&mut params.rules.include_seen, &name, &value)?,
-                "exclude_own" => parse_once(&mut params.rules.exclude_own, &name, &value)?,
-                "backfill" => parse_once(&mut params.rules.backfill, &name, &value)?,
-                "scenario" => parse_once(&mut params.scenario, &name, &value)?,
-                "cursor" => parse_once(&mut params.cursor, &name, &value)?,
-                "boost" | "pins" | "caps" => {
-                    return Err(Error::invalid(name, "put it in a scenario, or in the body of POST /v1/recommend"));
-                }
-                "deadline_ms" => parse_once(&mut params.deadline_ms, &name, &value)?,
-                "explain" => parse_once(&mut params.explain, &name, &value)?,
-                "profile" => parse_once(&mut params.profile, &name, &value)?,
-                "user_id" => parse_once(&mut params.user_id, &name, &value)?,
-                "session" => parse_once(&mut params.session, &name, &value)?,
-                "window" => parse_once(&mut params.window, &name, &value)?,
-                "category" => parse_once(&mut params.category, &name, &value)?,
-                "exclude_ids" => params.exclude_ids.push(value),
-                "min_coverage" => {
-                    return Err(query::reserved_field_error(&name));
-                }
-                _ => {
-                    return Err(Error::invalid(
-                        name,
-                        "unknown parameter; known: n, scenario, filter, cursor, exclude_ids, exclude_own, \
-                         diversity, exploration, serendipity, profile, user_id, context.KEY, \
-                         include_seen, backfill, explain, deadline_ms, session, window, category",
-                    ));
-                }
+            if let Some(option) = RequestOption::find(&name) {
+                option.set_from_text(&mut params.rules, &value)?;
+            } else if let Some(key) = name.strip_prefix("context.") {
+                params.context.insert(key.to_owned(), value);
+            } else if name == EXCLUDE_IDS {
+                params.exclude_ids.push(value);
+            } else if matches!(name.as_str(), "boost" | "pins" | "caps") {
+                return Err(Error::invalid(name, "put it in a scenario, or in the body of POST /v1/recommend"));
+            } else if name == "min_coverage" {
+                return Err(query::reserved_field_error(&name));
+            } else {
+                plain_pairs.push((name, value));
             }
         }
+
+        let mut other_names = vec![EXCLUDE_IDS, "context.KEY"];
+        other_names.extend(REQUEST_OPTIONS.iter().map(|option| option.name));
+        params.plain = deserialize_pairs(&plain_pairs, &other_names)?;
         Ok(params)
+    }
+
+    /// Returns the user whom onboarding is for.
+    pub(super) fn user_id(&self) -> Option<String> {
+        self.plain.user_id.clone()
     }
 
     /// Returns the time window and category to which popular items are restricted.
     pub(crate) fn popularity_scope(&self) -> Result<PopularityScope> {
         Ok(PopularityScope {
-            window_days: self.window.as_deref().map(query::parse_window).transpose()?,
-            category: self.category.clone().map(query::validate_category).transpose()?,
+            window_days: self.plain.window.as_deref().map(query::parse_window).transpose()?,
+            category: self.plain.category.clone().map(query::validate_category).transpose()?,
         })
     }
 
     /// Builds the request for `subject`, and rejects parameters that apply only to other subjects.
     pub(crate) fn into_request(self, subject: QuerySubject) -> Result<RecommendRequest> {
+        let RecommendParams { rules, context, exclude_ids, plain } = self;
         if !matches!(subject, QuerySubject::Popular(_)) {
-            reject_given("popular items", &[("window", self.window.is_some()), ("category", self.category.is_some())])?;
+            reject_given(
+                "popular items",
+                &[("window", plain.window.is_some()), ("category", plain.category.is_some())],
+            )?;
         }
         if !matches!(subject, QuerySubject::User(_)) {
-            let user_parameters = [
-                ("explain", self.explain.is_some()),
-                ("context", !self.context.is_empty()),
-                ("profile", self.profile.is_some()),
-                ("session", self.session.is_some()),
-                ("include_seen", self.rules.include_seen.is_some()),
-                ("exclude_own", self.rules.exclude_own.is_some()),
+            let mut user_parameters = vec![
+                ("explain", plain.explain.is_some()),
+                ("context", !context.is_empty()),
+                ("profile", plain.profile.is_some()),
+                ("session", plain.session.is_some()),
             ];
+            for option in RequestOption::with_scope(OptionScope::UserLists) {
+                user_parameters.push((option.name, option.get(&rules).is_some()));
+            }
             reject_given("recommendations to a user", &user_parameters)?;
         }
         if !matches!(subject, QuerySubject::Onboarding(_)) {
-            reject_given("onboarding", &[("user_id", self.user_id.is_some())])?;
+            reject_given("onboarding", &[("user_id", plain.user_id.is_some())])?;
         }
         Ok(RecommendRequest {
             subject,
-            scenario: self.scenario,
-            rules: self.rules,
-            context: self.context,
+            scenario: plain.scenario,
+            rules,
+            context,
             candidates: None,
-            exclude_ids: query::parse_exclude_ids(self.exclude_ids)?,
-            cursor: self.cursor,
-            explain: self.explain.unwrap_or(false),
-            profile: self.profile.unwrap_or(false),
-            deadline_ms: query::validate_deadline_ms(self.deadline_ms.unwrap_or(0))?,
-            session: self.session,
+            exclude_ids: query::parse_exclude_ids(exclude_ids)?,
+            cursor: plain.cursor,
+            explain: plain.explain.unwrap_or(false),
+            profile: plain.profile.unwrap_or(false),
+            deadline_ms: plain.deadline_ms.unwrap_or(0),
+            session: plain.session,
         })
     }
 }

@@ -7,7 +7,6 @@ use super::{HttpState, PathSegment, decode_segment};
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use docent_api::recommendations;
-use docent_api::rules::Scenario;
 use docent_proto::convert::{parse_item_ids, query};
 use docent_runtime::threads::block_in_place_if;
 use docent_types::query::{QuerySubject, RecommendRequest, RecommendResponse};
@@ -22,24 +21,13 @@ fn to_json_response(response: RecommendResponse) -> Response {
     })
 }
 
-fn to_recommend_request(body: recommendations::RecommendRequest) -> docent_types::Result<RecommendRequest> {
+pub(super) fn to_recommend_request(
+    mut body: recommendations::RecommendRequest,
+) -> docent_types::Result<RecommendRequest> {
     if let Some(field) = body.reserved_field() {
         return Err(query::reserved_field_error(field));
     }
-    let rules = Scenario {
-        revision: None,
-        n: body.n,
-        filter: body.filter,
-        boost: body.boost,
-        pins: body.pins,
-        caps: body.caps,
-        diversity: body.diversity,
-        exploration: body.exploration,
-        serendipity: body.serendipity,
-        exclude_own: body.exclude_own,
-        include_seen: body.include_seen,
-        backfill: body.backfill,
-    };
+    let rules = body.take_rules();
     let user_id = body.user_id.map(UserId::new).transpose()?;
     let item_ids = body.item_ids.map(|ids| parse_item_ids("item_ids", ids)).transpose()?;
     let events = body.events.map(|events| events.into_iter().map(Into::into).collect());
@@ -47,14 +35,14 @@ fn to_recommend_request(body: recommendations::RecommendRequest) -> docent_types
     Ok(RecommendRequest {
         subject: QuerySubject::from_request_fields(user_id, item_ids, events)?,
         scenario: body.scenario,
-        rules: rules.into(),
+        rules,
         context: body.context,
         candidates: body.candidates.map(|ids| parse_item_ids("candidates", ids)).transpose()?,
         exclude_ids: query::parse_exclude_ids(body.exclude_ids)?,
         cursor: body.cursor,
         explain: body.explain,
         profile: body.profile,
-        deadline_ms: query::validate_deadline_ms(body.deadline_ms)?,
+        deadline_ms: body.deadline_ms,
         session: body.session,
     })
 }
@@ -102,7 +90,7 @@ pub(super) async fn popular(State(app): State<HttpState>, params: RecommendParam
 }
 
 pub(super) async fn onboarding(State(app): State<HttpState>, params: RecommendParams) -> Result<Response, HttpError> {
-    let subject = QuerySubject::Onboarding(params.user_id.clone().map(UserId::new).transpose()?);
+    let subject = QuerySubject::Onboarding(params.user_id().map(UserId::new).transpose()?);
     Ok(to_json_response(app.gateway.recommend(params.into_request(subject)?).await?))
 }
 

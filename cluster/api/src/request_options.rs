@@ -1,0 +1,121 @@
+//! The JSON fields, query parameters and OpenAPI schemas of the request options, all derived from the table in
+//! [`docent_types::request_options`].
+
+use crate::route::{QueryParameter, RouteSpec};
+use docent_types::request_options::{AllowedValues, OptionScope, RequestOption};
+use docent_types::with_request_options;
+use utoipa::openapi::schema::{KnownFormat, ObjectBuilder, SchemaFormat, Type};
+use utoipa::openapi::{RefOr, Schema};
+
+/// Declares a JSON struct that has the fields of `BusinessRules` after its own. Pass it to `with_request_options!`.
+///
+/// `#[serde(flatten)]` cannot do this. It buffers values without a limit, and its errors do not name the field.
+macro_rules! struct_with_rule_fields {
+    (
+        [$($(#[doc = $doc:literal])+ $name:ident: $type:ident $details:tt)+]
+        $(#[$($attribute:tt)+])*
+        pub struct $struct_name:ident { $($own_fields:tt)* }
+    ) => {
+        $(#[$($attribute)+])*
+        pub struct $struct_name {
+            $($own_fields)*
+            $(
+                $(#[doc = $doc])+
+                #[serde(skip_serializing_if = "Option::is_none")]
+                #[schema(schema_with = crate::request_options::schemas::$name)]
+                pub $name: Option<$type>,
+            )+
+            /// Factors for the scores of some items; at most 6.
+            #[serde(default, deserialize_with = "crate::list::optional", skip_serializing_if = "Option::is_none")]
+            #[schema(max_items = 6)]
+            pub boost: Option<Vec<Boost>>,
+            /// Items in fixed positions; at most 50.
+            #[serde(default, deserialize_with = "crate::list::optional", skip_serializing_if = "Option::is_none")]
+            #[schema(max_items = 50)]
+            pub pins: Option<Vec<Pin>>,
+            /// Limits on items that share a value; at most 4.
+            #[serde(default, deserialize_with = "crate::list::optional", skip_serializing_if = "Option::is_none")]
+            #[schema(max_items = 4)]
+            pub caps: Option<Vec<Cap>>,
+        }
+
+        impl $struct_name {
+            /// Moves the business rules out of this value, without validating them.
+            pub fn take_rules(&mut self) -> docent_types::rules::BusinessRules {
+                docent_types::rules::BusinessRules {
+                    $($name: self.$name.take(),)+
+                    boost: crate::request_options::convert_list(self.boost.take()),
+                    pins: crate::request_options::convert_list(self.pins.take()),
+                    caps: crate::request_options::convert_list(self.caps.take()),
+                }
+            }
+
+            /// Replaces all business rules of this value.
+            pub fn set_rules(&mut self, rules: docent_types::rules::BusinessRules) {
+                $(self.$name = rules.$name;)+
+                self.boost = crate::request_options::convert_list(rules.boost);
+                self.pins = crate::request_options::convert_list(rules.pins);
+                self.caps = crate::request_options::convert_list(rules.caps);
+            }
+        }
+    };
+}
+pub(crate) use struct_with_rule_fields;
+
+pub(crate) fn convert_list<T, U: From<T>>(list: Option<Vec<T>>) -> Option<Vec<U>> {
+    list.map(|list| list.into_iter().map(U::from).collect())
+}
+
+/// Generates a schema function for each option, because utoipa and [`QueryParameter`] take functions without arguments.
+macro_rules! declare_schema_functions {
+    ([$($(#[doc = $doc:literal])+ $name:ident: $type:ident $details:tt)+]) => {
+        pub(crate) mod schemas {
+            $(pub(crate) fn $name() -> super::RefOr<super::Schema> {
+                super::option_schema(stringify!($name))
+            })+
+        }
+
+        /// The schema function of each option, in the order of the table.
+        const SCHEMA_FUNCTIONS: &[fn() -> RefOr<Schema>] = &[$(schemas::$name),+];
+    };
+}
+
+with_request_options!(declare_schema_functions);
+
+fn option_schema(name: &str) -> RefOr<Schema> {
+    let option = RequestOption::find(name).expect("the name comes from the table");
+    let schema = ObjectBuilder::new().description(Some(option.help()));
+    let schema = match option.allowed {
+        AllowedValues::Boolean | AllowedValues::Switch => schema.schema_type(Type::Boolean),
+        AllowedValues::Integer { min, max } => schema
+            .schema_type(Type::Integer)
+            .format(Some(SchemaFormat::KnownFormat(KnownFormat::Int32)))
+            .minimum(Some(min))
+            .maximum(Some(max)),
+        AllowedValues::Number { min, max } => schema
+            .schema_type(Type::Number)
+            .format(Some(SchemaFormat::KnownFormat(KnownFormat::Double)))
+            .minimum(Some(min))
+            .maximum(Some(max)),
+        AllowedValues::AttributeName => {
+            schema.schema_type(Type::String).min_length(Some(1)).max_length(Some(docent_types::limits::MAX_NAME_BYTES))
+        }
+        AllowedValues::FilterExpression => {
+            schema.schema_type(Type::String).max_length(Some(docent_types::rules::MAX_FILTER_BYTES))
+        }
+    };
+    schema.into()
+}
+
+impl RouteSpec {
+    /// Adds a query parameter for each request option that has this scope.
+    pub(crate) fn with_request_options(mut self, scope: OptionScope) -> RouteSpec {
+        for (option, &schema) in docent_types::request_options::REQUEST_OPTIONS.iter().zip(SCHEMA_FUNCTIONS) {
+            if option.scope == scope {
+                let RequestOption { name, description, .. } = *option;
+                self.query_parameters.push(QueryParameter { name, schema, is_required: false, description });
+            }
+        }
+        self
+    }
+}

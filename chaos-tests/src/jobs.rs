@@ -59,7 +59,7 @@ pub fn has_reached_fraction(job: &Value, fraction: f64) -> bool {
 pub fn epoch_durations(job: &Value) -> Result<(f64, Vec<f64>)> {
     let history = job["progress_history"].as_array().context("the job has no progress history")?;
     let seconds = |step: &Value| step["seconds"].as_f64().unwrap_or(0.0);
-    let shuffle_end_s = history.iter().rfind(|step| step["phase"] == "link").map(seconds);
+    let shuffle_end_s = history.iter().rfind(|step| step["phase"] == "shuffle").map(seconds);
     let shuffle_end_s = shuffle_end_s.context("the job has no shuffle phase")?;
     let epoch_ends_s: Vec<f64> = history.iter().filter(|step| step["phase"] == "train").map(seconds).collect();
     ensure!(epoch_ends_s.len() as u64 == job["settings"]["epochs"], "the progress history lacks epochs: {job}");

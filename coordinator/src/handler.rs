@@ -278,6 +278,7 @@ impl CoordinatorHandler {
         match report.update {
             JobUpdate::Progress(mut step) => {
                 truncate_utf8(&mut step.progress.phase, MAX_NAME_BYTES);
+                truncate_utf8(&mut step.progress.activity, MAX_NAME_BYTES);
                 CoordinatorCommand::RecordJobStep { attempt, step }
             }
             JobUpdate::LowCpuShare { node, percent } => CoordinatorCommand::SetLowCpuShare { attempt, node, percent },

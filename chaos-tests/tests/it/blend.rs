@@ -22,7 +22,7 @@ const FORMULA: GraphFormula =
 /// Returns the unit, weight and slope of a blend's channel, from the model's metrics.
 fn channel_parameters(model: &Value, name: &str) -> Result<[f64; 3]> {
     let metric = |suffix: &str| {
-        let key = format!("blend_{name}_{suffix}");
+        let key = format!("blend.{name}.{suffix}");
         model["metrics"][&key].as_f64().with_context(|| format!("the metric {key} is missing: {model}"))
     };
     Ok([metric("unit")?, metric("weight")?, metric("slope")?])

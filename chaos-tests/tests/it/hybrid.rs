@@ -23,7 +23,7 @@ fn the_recommending_guide_works_as_written() {
             ("order", &["1 ┆ tea-8", "1 ┆ tea-21"], &[]),
             ("context", &["1 ┆ cocoa-", "context.mood had no effect"], &["context.weather"]),
             ("place", &["1 ┆ tea-12"], &[]),
-            ("features", &["lift.context", "next.last"], &[]),
+            ("features", &["lift.context", "transitions.short_term"], &[]),
             ("windows", &["feature brand_loyalty: new", "version 2 is live"], &[]),
             ("counts", &["window.bestseller", "window.category_today ┆ 0.693"], &[]),
             ("dials", &["3 ┆"], &["warning"]),

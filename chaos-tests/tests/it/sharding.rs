@@ -241,7 +241,7 @@ fn a_user_with_thousands_of_likes_gets_only_unseen_items() {
         let live = listed["models"].as_array().unwrap().iter().find(|model| model["state"] == "live").unwrap();
         let metric = |name: &str| live["metrics"][name].as_f64();
         assert_eq!(metric("positives"), Some((ITEMS + 3_000) as f64), "{algorithm} trained on the whole history");
-        assert_eq!((metric("shortened_users"), metric("left_out_positives")), (Some(1.0), Some(195.0)), "{live}");
+        assert_eq!((metric("truncated_users"), metric("truncated_positives")), (Some(1.0), Some(195.0)), "{live}");
     }
     client.ingest(&[like("crawler", ITEMS - 5)]).unwrap();
     assert_eq!(recommended(&cluster.client(1)), expected(ITEMS - 4));

@@ -172,13 +172,13 @@ fn a_warm_start_continues_from_the_live_version() {
     let second = run(2, &["--dim", "16"]);
     assert_eq!(second["settings"]["warm_from"], 1, "{second}");
     assert_eq!(
-        (last_epoch(&second, "train to evaluate"), last_epoch(&second, "train")),
+        (last_epoch(&second, "train_for_evaluation"), last_epoch(&second, "train")),
         (Some(8), Some(2)),
         "{second}"
     );
     // With the same data and the same starting version, skipping the evaluation must produce the same model parts.
     let again = run(3, &["--dim", "16", "--warm-from", "1", "--holdout", "0"]);
-    assert_eq!(last_epoch(&again, "train to evaluate"), None);
+    assert_eq!(last_epoch(&again, "train_for_evaluation"), None);
     let hashes = |version: u64| jobs::part_hashes(&client, version).unwrap();
     assert_eq!(hashes(3), hashes(2));
     let wider = run(4, &["--dim", "8", "--holdout", "0"]);

@@ -119,7 +119,7 @@ fn format_metric(model: &v1::Model, name: &str) -> String {
 /// Returns a table of each blend channel's weight, slope and unit, or `None` for other algorithms.
 fn blend_channels_table(model: &v1::Model) -> Option<String> {
     let rows: Vec<Vec<String>> =
-        ["graph", "with", "popularity"].iter().filter_map(|channel| blend_channel_row(model, channel)).collect();
+        ["graph", "embeddings", "popularity"].iter().filter_map(|channel| blend_channel_row(model, channel)).collect();
     let header = ["channel of the blend", "weight", "slope per ln(history / 20)", "unit"];
     (!rows.is_empty()).then(|| output::build_table(&header, &header[1..], rows).to_string())
 }
@@ -127,7 +127,7 @@ fn blend_channels_table(model: &v1::Model) -> Option<String> {
 fn blend_channel_row(model: &v1::Model, channel: &str) -> Option<Vec<String>> {
     let mut row = vec![channel.to_owned()];
     for parameter in ["weight", "slope", "unit"] {
-        row.push(model.metrics.get(&format!("blend_{channel}_{parameter}"))?.to_string());
+        row.push(model.metrics.get(&format!("blend.{channel}.{parameter}"))?.to_string());
     }
     Some(row)
 }

@@ -29,8 +29,8 @@ pub fn job(job: &v1::Job) -> Result<Job> {
 }
 
 fn job_progress(progress: v1::JobProgress) -> JobProgress {
-    let v1::JobProgress { phase, epoch, epochs, loss, seconds, bytes } = progress;
-    JobProgress { phase, epoch, epochs, loss, seconds, bytes }
+    let v1::JobProgress { phase, step, steps, activity, epoch, epochs, loss, seconds, bytes } = progress;
+    JobProgress { phase, step, steps, activity, epoch, epochs, loss, seconds, bytes }
 }
 
 /// Converts a model version.

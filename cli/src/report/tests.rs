@@ -5,16 +5,17 @@ use docent_types::training::{RawSettings, SettingValue};
 
 fn step(phase: &str, epoch: u32, seconds: f64, loss: Option<f64>) -> v1::ProgressSample {
     let bytes = (seconds * 1e6) as u64;
-    let progress = v1::JobProgress { phase: phase.into(), epoch, epochs: 4, loss, seconds, bytes };
+    let progress =
+        v1::JobProgress { phase: phase.into(), epoch, epochs: 4, loss, seconds, bytes, ..Default::default() };
     v1::ProgressSample { progress: Some(progress), waited_seconds: seconds / 2.0, workers: 2 }
 }
 
 fn history() -> Vec<v1::ProgressSample> {
-    let mut history = vec![step("load", 0, 1.0, None), step("link", 0, 2.0, None)];
+    let mut history = vec![step("load", 0, 1.0, None), step("shuffle", 0, 2.0, None)];
     // The sample of the second epoch was dropped.
     history.extend(
         [(1, 4.0), (3, 6.0), (4, 7.0)]
-            .map(|(epoch, seconds)| step("train to evaluate", epoch, seconds, Some(1.0 / seconds))),
+            .map(|(epoch, seconds)| step("train_for_evaluation", epoch, seconds, Some(1.0 / seconds))),
     );
     history.push(step("evaluate", 4, 9.0, Some(1.0)));
     history.extend([(1, 10.0), (2, 11.0)].map(|(epoch, seconds)| step("train", epoch, seconds, Some(0.5 / seconds))));
@@ -33,8 +34,8 @@ fn curves_average_over_the_epochs_between_two_samples() {
         let found = charts[chart].curves.iter().find(|curve| curve.name == name);
         found.map(|curve| curve.points.clone()).unwrap_or_default()
     };
-    assert_eq!(curve(1, "train to evaluate"), [(1.0, 2.0), (3.0, 1.0), (4.0, 1.0)]);
-    assert_eq!(curve(2, "train to evaluate"), [(1.0, 500.0), (3.0, 1_000.0), (4.0, 1_000.0)]);
+    assert_eq!(curve(1, "train_for_evaluation"), [(1.0, 2.0), (3.0, 1.0), (4.0, 1.0)]);
+    assert_eq!(curve(2, "train_for_evaluation"), [(1.0, 500.0), (3.0, 1_000.0), (4.0, 1_000.0)]);
     assert_eq!(curve(1, "train"), [(1.0, 1.0), (2.0, 1.0)]);
     assert!(curve(0, "evaluate").is_empty() && curve(1, "evaluate").is_empty(), "no pass");
     assert_eq!(curve(0, "train"), [(1.0, 0.05), (2.0, 0.5 / 11.0)]);

@@ -50,8 +50,15 @@ pub struct Job {
 /// Progress of a job.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct JobProgress {
-    /// Phase: `load`, `train`, `evaluate`, `refit`, `publish` and others.
+    /// Phase: `load`, `shuffle`, `train_for_evaluation`, `count_pairs_for_evaluation`, `fit_ranker`, `evaluate`,
+    /// `train`, `count_pairs` or `publish`. Phases repeat for each model that the job trains.
     pub phase: String,
+    /// The step of the job, from 1. It never falls within an attempt.
+    pub step: u32,
+    /// The number of steps in the job.
+    pub steps: u32,
+    /// The step in words, such as "counting item pairs". The wording may change between releases.
+    pub activity: String,
     /// Epoch, from 1.
     pub epoch: u32,
     /// Number of epochs.
@@ -66,8 +73,8 @@ pub struct JobProgress {
 
 impl From<metadata::JobProgress> for JobProgress {
     fn from(progress: metadata::JobProgress) -> JobProgress {
-        let metadata::JobProgress { phase, epoch, epochs, loss, seconds, bytes } = progress;
-        JobProgress { phase, epoch, epochs, loss, seconds, bytes }
+        let metadata::JobProgress { phase, step, steps, activity, epoch, epochs, loss, seconds, bytes } = progress;
+        JobProgress { phase, step, steps, activity, epoch, epochs, loss, seconds, bytes }
     }
 }
 
@@ -75,6 +82,12 @@ impl From<metadata::JobProgress> for JobProgress {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct ProgressSample {
     pub phase: String,
+    /// The step of the job, from 1. It never falls within an attempt.
+    pub step: u32,
+    /// The number of steps in the job.
+    pub steps: u32,
+    /// The step in words, such as "counting item pairs". The wording may change between releases.
+    pub activity: String,
     /// Epoch, from 1.
     pub epoch: u32,
     /// Number of epochs.
@@ -94,8 +107,8 @@ pub struct ProgressSample {
 impl From<metadata::ProgressSample> for ProgressSample {
     fn from(sample: metadata::ProgressSample) -> ProgressSample {
         let metadata::ProgressSample { progress, waited_seconds, workers } = sample;
-        let metadata::JobProgress { phase, epoch, epochs, loss, seconds, bytes } = progress;
-        ProgressSample { phase, epoch, epochs, loss, seconds, bytes, waited_seconds, workers }
+        let metadata::JobProgress { phase, step, steps, activity, epoch, epochs, loss, seconds, bytes } = progress;
+        ProgressSample { phase, step, steps, activity, epoch, epochs, loss, seconds, bytes, waited_seconds, workers }
     }
 }
 

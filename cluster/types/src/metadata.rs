@@ -246,6 +246,12 @@ pub struct TrainingJob {
 pub struct JobProgress {
     /// The phase, such as `load`, `train`, `evaluate` or `publish`.
     pub phase: String,
+    /// The step of the job, from 1. It never falls within an attempt.
+    pub step: u32,
+    /// The number of steps in the job.
+    pub steps: u32,
+    /// The step in words, such as "counting item pairs". The wording may change between releases.
+    pub activity: String,
     /// The epoch, from 1.
     pub epoch: u32,
     /// Total number of epochs.
@@ -323,7 +329,7 @@ impl ClusterMetadata {
             return None;
         }
         if !self.nodes.values().any(|node| node.is_alive) {
-            return Some("the coordinators hear from no node; see `docent status`".to_owned());
+            return Some("no node is up; see `docent status`".to_owned());
         }
         if job.state == JobState::Running {
             let (node, percent) = job.low_cpu_shares.iter().min_by_key(|(_, percent)| **percent)?;

@@ -11,21 +11,26 @@ use crate::training::AlgorithmSettings;
 /// The metric by which versions are compared. Its 95 % interval is stored as `ndcg@20.low` and `ndcg@20.high`.
 pub const COMPARISON_METRIC: &str = "ndcg@20";
 /// The names of the metrics that make up a [`ModelComparison`], in the order of its fields.
-pub const LIVE_COMPARISON_METRICS: [&str; 5] =
-    ["beside.version", "beside.users", "beside.ndcg@20", "beside.ndcg@20.live", "beside.ndcg@20.error"];
+pub const LIVE_COMPARISON_METRICS: [&str; 5] = [
+    "live_comparison.live_version",
+    "live_comparison.users",
+    "live_comparison.ndcg@20",
+    "live_comparison.live_ndcg@20",
+    "live_comparison.standard_error",
+];
 
 /// The names of the popularity baseline's metrics, on the same users as the model: their number, [`COMPARISON_METRIC`],
 /// and the standard error of the difference.
-pub const BASELINE_METRICS: [&str; 3] = ["popularity.users", "popularity.ndcg@20", "popularity.ndcg@20.error"];
+pub const BASELINE_METRICS: [&str; 3] = ["popularity.users", "popularity.ndcg@20", "popularity.standard_error"];
 /// The suffix after an algorithm's name in the metric that a component model reaches on its own.
-pub const STANDALONE_SUFFIX: &str = ".alone.ndcg@20";
+pub const STANDALONE_SUFFIX: &str = ".standalone.ndcg@20";
 
 /// The names of a learned ranker's metrics: 1 if it is enabled, its number of trees, its gain in [`COMPARISON_METRIC`]
 /// over fixed weights, and that gain's standard error.
-pub const RANKER_METRICS: [&str; 4] = ["ranker.on", "ranker.trees", "ranker.gain", "ranker.gain.error"];
+pub const RANKER_METRICS: [&str; 4] = ["ranker.enabled", "ranker.trees", "ranker.gain", "ranker.gain.standard_error"];
 /// The names of two more ranker metrics: the number of stored recommendations among its training examples, and the
 /// position bias with which it weighted likes.
-pub const LOGGED_EXAMPLE_METRICS: [&str; 2] = ["ranker.answers", "ranker.position_bias"];
+pub const LOGGED_EXAMPLE_METRICS: [&str; 2] = ["ranker.stored_recommendations", "ranker.position_bias"];
 
 /// The minimum number of users for a comparison to count.
 const MIN_COMPARED_USERS: f64 = 30.0;

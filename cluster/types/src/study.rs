@@ -3,6 +3,10 @@
 use crate::error::{Error, Result};
 use crate::schedule::check_name;
 use crate::training::TrainSettings;
+use rand_xoshiro::{
+    SplitMix64,
+    rand_core::{Rng, SeedableRng},
+};
 use serde::{Deserialize, Serialize};
 
 /// The maximum number of studies in a cluster.
@@ -240,17 +244,9 @@ impl StudyState {
 fn hash_to_unit_interval(seed: u64, trial: u64, dimension: u64) -> f64 {
     let mut state = 0;
     for input in [seed, trial, dimension] {
-        state = splitmix64(input.wrapping_add(state));
+        state = SplitMix64::seed_from_u64(input.wrapping_add(state)).next_u64();
     }
     (state >> 11) as f64 / (1u64 << 53) as f64
-}
-
-/// Returns the first output of SplitMix64 (Steele, Lea and Flood 2014) for this seed.
-fn splitmix64(seed: u64) -> u64 {
-    let x = seed.wrapping_add(0x9e37_79b9_7f4a_7c15);
-    let x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    let x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    x ^ (x >> 31)
 }
 
 #[cfg(test)]

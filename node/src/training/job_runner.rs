@@ -384,27 +384,30 @@ fn record_progress_metrics(step: &TrainingProgress) {
     }
 }
 
-fn to_progress_sample(step: &TrainingProgress) -> ProgressSample {
-    let phase = match (step.phase, step.is_evaluation_run) {
+fn to_progress_sample(report: &TrainingProgress) -> ProgressSample {
+    let phase = match (report.phase, report.is_evaluation_run) {
         (TrainingPhase::Load, _) => "load",
-        (TrainingPhase::Link, _) => "link",
-        (TrainingPhase::Epoch, true) => "train to evaluate",
+        (TrainingPhase::Shuffle, _) => "shuffle",
+        (TrainingPhase::Epoch, true) => "train_for_evaluation",
         (TrainingPhase::Epoch, false) => "train",
-        (TrainingPhase::Count, true) => "count to evaluate",
-        (TrainingPhase::Count, false) => "count",
-        (TrainingPhase::Weigh, _) => "weigh",
+        (TrainingPhase::CountPairs, true) => "count_pairs_for_evaluation",
+        (TrainingPhase::CountPairs, false) => "count_pairs",
+        (TrainingPhase::FitRanker, _) => "fit_ranker",
         (TrainingPhase::Evaluate, _) => "evaluate",
         (TrainingPhase::Publish, _) => "publish",
     };
     let progress = JobProgress {
         phase: phase.to_owned(),
-        epoch: u32::from(step.epoch),
-        epochs: u32::from(step.epochs),
-        loss: step.loss,
-        seconds: step.seconds,
-        bytes: step.bytes_pulled,
+        step: report.step,
+        steps: report.steps,
+        activity: report.activity.clone(),
+        epoch: u32::from(report.epoch),
+        epochs: u32::from(report.epochs),
+        loss: report.loss,
+        seconds: report.seconds,
+        bytes: report.bytes_pulled,
     };
-    ProgressSample { progress, waited_seconds: step.waited_seconds, workers: step.worker_count }
+    ProgressSample { progress, waited_seconds: report.waited_seconds, workers: report.worker_count }
 }
 
 /// Describes a finished model for the coordinator. `global_hash` is the hash under which `driver` has stored its global
@@ -450,8 +453,8 @@ fn model_metrics(result: &JobResult) -> BTreeMap<String, f64> {
         ("bytes_exchanged".to_owned(), result.bytes_pulled as f64),
     ]);
     if counts.truncated_users > 0 {
-        metrics.insert("shortened_users".to_owned(), counts.truncated_users as f64);
-        metrics.insert("left_out_positives".to_owned(), counts.truncated_positives as f64);
+        metrics.insert("truncated_users".to_owned(), counts.truncated_users as f64);
+        metrics.insert("truncated_positives".to_owned(), counts.truncated_positives as f64);
     }
     if let Some(LiveComparison { version, users, candidate_ndcg, baseline_ndcg, standard_error }) = result.comparison {
         let values = [version as f64, users, candidate_ndcg, baseline_ndcg, standard_error];

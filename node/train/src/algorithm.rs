@@ -126,6 +126,11 @@ pub trait DriverTrainer: Send + Sync {
     /// Returns the number of epochs (or rounds) in the run, for progress reports.
     fn epochs(&self) -> u16;
 
+    /// Describes the run to a user who follows the job's progress, such as "counting item pairs".
+    fn activity(&self) -> &'static str {
+        "training embeddings"
+    }
+
     /// Runs all steps from `start` on. Returns the loss after each epoch, or nothing if the algorithm has no loss.
     async fn train(
         &mut self,

@@ -337,6 +337,12 @@ impl JobPlan {
 pub struct TrainingProgress {
     /// The phase just completed.
     pub phase: TrainingPhase,
+    /// The step of the job that the phase belongs to, counted from 1. It never falls within an attempt.
+    pub step: u32,
+    /// The number of steps in the job.
+    pub steps: u32,
+    /// Describes the step to a user, such as "counting item pairs".
+    pub activity: String,
     /// The number of completed epochs (or rounds) in this run. It restarts at 0 with each run.
     pub epoch: u16,
     /// The total number of epochs (or rounds) in this run.
@@ -361,13 +367,13 @@ pub enum TrainingPhase {
     /// The workers have loaded their users.
     Load,
     /// The shuffle is complete and the item rows are initialized.
-    Link,
+    Shuffle,
     /// One epoch is complete.
     Epoch,
     /// One round of counting item co-occurrences is complete.
-    Count,
+    CountPairs,
     /// The ranker, or the weights of an ensemble, are being fitted.
-    Weigh,
+    FitRanker,
     /// The model has been evaluated on the holdout.
     Evaluate,
     /// The model parts are stored.

@@ -187,6 +187,9 @@ impl From<&JobProgress> for v1::JobProgress {
     fn from(progress: &JobProgress) -> v1::JobProgress {
         v1::JobProgress {
             phase: progress.phase.clone(),
+            step: progress.step,
+            steps: progress.steps,
+            activity: progress.activity.clone(),
             epoch: progress.epoch,
             epochs: progress.epochs,
             loss: progress.loss,

@@ -83,9 +83,11 @@ async fn fit_and_evaluate(job: &mut JobContext<'_>, trained: &TrainedModel) -> R
             results.metrics.insert(format!("{name}{STANDALONE_SUFFIX}"), report.means.ndcg + gain);
         }
     }
-    for (name, BlendChannel { unit, weights, .. }) in ["graph", "with", "popularity"].into_iter().zip(&blend.channels) {
+    for (name, BlendChannel { unit, weights, .. }) in
+        ["graph", "embeddings", "popularity"].into_iter().zip(&blend.channels)
+    {
         for (metric, value) in [("unit", *unit), ("weight", weights.base), ("slope", weights.slope)] {
-            results.metrics.insert(format!("blend_{name}_{metric}"), f64::from(value));
+            results.metrics.insert(format!("blend.{name}.{metric}"), f64::from(value));
         }
     }
     results.learned_parameters = wire::encode(&blend);
@@ -159,7 +161,7 @@ async fn fit_weights(job: &mut JobContext<'_>, trained: &TrainedModel) -> Result
     } else {
         FittedWeights { blend: initial.clone(), cross_fitted: [initial.clone(), initial] }
     };
-    job.report_progress(TrainingPhase::Weigh, trained.trainer.epochs(), None);
+    job.report_progress(TrainingPhase::FitRanker, trained.trainer.epochs(), None);
     Ok(fitted)
 }
 

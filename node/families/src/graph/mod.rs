@@ -118,12 +118,9 @@ impl AlgorithmSpec for GraphAlgorithm {
 impl TrainableAlgorithm for GraphAlgorithm {
     fn driver_trainer(&self, request: &OpenSessionRequest) -> Result<Box<dyn DriverTrainer>, TrainError> {
         let settings = read_settings(&request.algorithm)?;
-        Ok(Box::new(NeighbourDriver(move |DatasetCounts { users, items, positives, .. }| GraphGlobal {
-            settings,
-            users,
-            items,
-            positives,
-        })))
+        let global_part =
+            move |DatasetCounts { users, items, positives, .. }| GraphGlobal { settings, users, items, positives };
+        Ok(Box::new(NeighbourDriver { activity: "counting item pairs", global_part }))
     }
 
     fn worker_trainer(&self, session: Arc<TrainingSession>) -> Result<Arc<dyn WorkerTrainer>, TrainError> {
@@ -167,14 +164,22 @@ impl PairCounting for CooccurrenceCounting {
     }
 }
 
-/// The driver's side of a neighbourhood model, which runs the counting rounds. The wrapped function builds the global
-/// part from the dataset's size.
-pub(crate) struct NeighbourDriver<F>(pub(crate) F);
+/// The driver's side of a neighbourhood model, which runs the counting rounds.
+pub(crate) struct NeighbourDriver<F> {
+    /// See [`DriverTrainer::activity`].
+    pub(crate) activity: &'static str,
+    /// Builds the global part from the dataset's size.
+    pub(crate) global_part: F,
+}
 
 #[async_trait]
 impl<G: GlobalPart, F: Fn(DatasetCounts) -> G + Send + Sync> DriverTrainer for NeighbourDriver<F> {
     fn epochs(&self) -> u16 {
         COUNT_ROUNDS
+    }
+
+    fn activity(&self) -> &'static str {
+        self.activity
     }
 
     async fn train(
@@ -187,7 +192,7 @@ impl<G: GlobalPart, F: Fn(DatasetCounts) -> G + Send + Sync> DriverTrainer for N
         for round in (0..COUNT_ROUNDS).skip(start.step as usize) {
             let count = GraphRequest::Count { items: input.item_counts.clone(), round }.to_request(input.key);
             job.exchange(&job.plan.assignment.item_nodes(), &count).await?;
-            job.report_progress(TrainingPhase::Count, round + 1, None);
+            job.report_progress(TrainingPhase::CountPairs, round + 1, None);
             job.save_checkpoint_if_due(input, u32::from(round) + 1, &()).await;
         }
         Ok(Vec::new())
@@ -199,6 +204,6 @@ impl<G: GlobalPart, F: Fn(DatasetCounts) -> G + Send + Sync> DriverTrainer for N
         input: &ShuffledInput,
         _: f64,
     ) -> Result<Vec<u8>, TrainError> {
-        self.0(input.counts).encode().map_err(part::PartFormatError::into_diverged)
+        (self.global_part)(input.counts).encode().map_err(part::PartFormatError::into_diverged)
     }
 }

@@ -94,7 +94,7 @@ async fn fit_and_evaluate(job: &mut JobContext<'_>, trained: &TrainedModel) -> R
     build_global_part(job, trained, HybridScorer::default()).await?;
     job.exchange(&user_nodes, &HybridRequest::Replay { items: trained.input.item_counts.clone() }.to_request(key))
         .await?;
-    job.report_progress(TrainingPhase::Weigh, trained.trainer.epochs(), None);
+    job.report_progress(TrainingPhase::FitRanker, trained.trainer.epochs(), None);
     let response = job.broadcast_and_decode(&[chief], &HybridRequest::FitRanker.to_request(key)).await?.pop();
     let (_, FittedRanker { scoring, cross_fitted, metrics }) = response.ok_or_else(|| unexpected_response(chief))?;
     job.exchange(&user_nodes, &HybridRequest::SetRankers(Box::new(cross_fitted)).to_request(key)).await?;

@@ -31,25 +31,25 @@ macro_rules! features {
 }
 
 features! {
-    Graph         "graph"            0.5 0.0
-    NextLast      "next.last"        0.1 0.0
-    NextLately    "next.lately"      0.1 0.0
-    Factors       "factors"          0.0 0.0
-    FactorsLog    "factors.log"      0.5 0.0
-    FactorsCosine "factors.cosine"   0.0 0.0
-    TasteLast     "taste.last"       0.0 0.0
-    TasteLately   "taste.lately"     0.0 0.0
-    Content       "content"          0.5 0.0
-    ContentLast   "content.last"     0.5 0.0
-    Popularity    "popularity"       0.0 1.0
-    Attributes    "lift.attributes"  0.0 1.0
-    Context       "lift.context"     0.5 0.0
-    NearPlace     "nearness.place"   1.0 0.0
-    NearHistory   "nearness.history" 0.3 0.0
-    History       "history"          0.0 0.0
-    Session       "history.hour"     0.0 0.0
-    Gap           "history.gap"      0.0 0.0
-    Trend         "lift.trend"       0.0 0.5
+    Graph         "graph"                  0.5 0.0
+    NextLast      "transitions.short_term" 0.1 0.0
+    NextLately    "transitions.long_term"  0.1 0.0
+    Factors       "embedding.dot"          0.0 0.0
+    FactorsLog    "embedding.log_dot"      0.5 0.0
+    FactorsCosine "embedding.cosine"       0.0 0.0
+    TasteLast     "embedding.short_term"   0.0 0.0
+    TasteLately   "embedding.long_term"    0.0 0.0
+    Content       "content"                0.5 0.0
+    ContentLast   "content.recent"         0.5 0.0
+    Popularity    "popularity"             0.0 1.0
+    Attributes    "lift.attributes"        0.0 1.0
+    Context       "lift.context"           0.5 0.0
+    NearPlace     "proximity.request"      1.0 0.0
+    NearHistory   "proximity.history"      0.3 0.0
+    History       "history.length"         0.0 0.0
+    Session       "history.last_hour"      0.0 0.0
+    Gap           "history.last_gap"       0.0 0.0
+    Trend         "lift.trend"             0.0 0.5
 }
 
 // The score units that `nats` divides by. A score below its unit carries little information.

@@ -66,7 +66,10 @@ impl AlgorithmSpec for TransitionsAlgorithm {
 impl TrainableAlgorithm for TransitionsAlgorithm {
     fn driver_trainer(&self, request: &OpenSessionRequest) -> Result<Box<dyn DriverTrainer>, TrainError> {
         let recency = TransitionsOptions::read(&request.algorithm)?.recency;
-        Ok(Box::new(NeighbourDriver(move |_| TransitionsModel { recency })))
+        Ok(Box::new(NeighbourDriver {
+            activity: "counting item transitions",
+            global_part: move |_| TransitionsModel { recency },
+        }))
     }
 
     fn worker_trainer(&self, session: Arc<TrainingSession>) -> Result<Arc<dyn WorkerTrainer>, TrainError> {

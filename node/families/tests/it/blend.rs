@@ -95,20 +95,31 @@ async fn a_blend_without_a_holdout_or_of_two_graph_filters_is_rejected() {
 async fn a_blend_reports_its_phases_and_stops_when_it_is_cancelled() {
     let data = TestDataset::planted(200, 60);
     let cluster = TrainingFixture::healthy(2, &data);
-    let phases = Mutex::new(Vec::new());
+    let reports = Mutex::new(Vec::new());
     let cancel = CancellationToken::new();
     let progress = |progress: docent_train::TrainingProgress| {
-        phases.lock().unwrap().push((progress.phase, progress.is_evaluation_run));
+        reports.lock().unwrap().push(progress.clone());
         if progress.phase == TrainingPhase::Evaluate {
             cancel.cancel();
         }
     };
     let outcome = cluster.run_until(blend_plan(random_assignment(2, 0)), progress, cancel.clone()).await;
     assert!(matches!(outcome, Err(TrainError::Cancelled)), "{outcome:?}");
-    let phases = phases.lock().unwrap();
-    let weigh = phases.iter().position(|(phase, _)| *phase == TrainingPhase::Weigh).unwrap();
-    assert!(phases[..weigh].iter().filter(|(phase, _)| *phase == TrainingPhase::Load).count() == 2);
-    assert!(phases.iter().all(|(_, is_evaluation)| *is_evaluation));
+    let reports = reports.lock().unwrap();
+    let fit_index = reports.iter().position(|report| report.phase == TrainingPhase::FitRanker).unwrap();
+    assert_eq!(reports[..fit_index].iter().filter(|report| report.phase == TrainingPhase::Load).count(), 2);
+    assert!(reports.iter().all(|report| report.is_evaluation_run));
+
+    let mut steps: Vec<(u32, &str)> = reports.iter().map(|report| (report.step, report.activity.as_str())).collect();
+    steps.dedup();
+    let expected = [
+        (1, "loading interactions"),
+        (2, "counting item pairs"),
+        (3, "training embeddings"),
+        (4, "training the ranker"),
+        (5, "evaluating on held-out data"),
+    ];
+    assert_eq!(steps, expected);
 }
 
 #[tokio::test]

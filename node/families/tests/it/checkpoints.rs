@@ -125,7 +125,7 @@ async fn a_finished_evaluation_is_not_repeated() {
 async fn a_hybrid_has_the_same_bytes_whether_a_worker_dies_before_or_after_the_ranker() {
     let data = TestDataset::planted(600, 120).cyclic();
     let expected = TrainingFixture::healthy(1, &data).run(hybrid_plan(WorkerAssignment::single_node(1))).await.unwrap();
-    assert_eq!(expected.metrics["ranker.on"], 1.0);
+    assert_eq!(expected.metrics["ranker.enabled"], 1.0);
     // Runs 0 to 2 come before the ranker is learned, and runs 3 to 5 after it.
     for dies_in in [0, 2, 4] {
         let (cluster, steps) = cluster_with_failing_node(&data, move |key, step| (key.run, step) == (dies_in, 2));

@@ -37,7 +37,7 @@ async fn a_model_is_compared_with_popularity_and_a_blend_with_its_models() {
     let ndcg = planted.reports[1].means.ndcg;
     assert_eq!((baseline.users, planted.reports[1].cutoff), (planted.reports[1].means.users, 20));
     assert!(baseline.ndcg > 0.0 && ndcg > baseline.ndcg + 2.0 * baseline.standard_error, "{ndcg} beside {baseline:?}");
-    let [graph, ials] = ["graph", "ials"].map(|name| planted.metrics[&format!("{name}.alone.ndcg@20")] - ndcg);
+    let [graph, ials] = ["graph", "ials"].map(|name| planted.metrics[&format!("{name}.standalone.ndcg@20")] - ndcg);
     assert!(graph < 0.05 && ials < 0.05 && ndcg + graph > 0.0 && ndcg + ials > 0.0, "{ndcg} beside {baseline:?}");
 
     let random = train(TestDataset::random(400, 120, 1), with_evaluation(plan(random_assignment(2, 0)), false)).await;

@@ -19,8 +19,12 @@ use std::time::Duration;
 async fn ranker_and_trees_have_the_same_bytes_on_one_and_on_three_workers() {
     let data = TestDataset::planted(1_500, 240).cyclic();
     let one = TrainingFixture::healthy(1, &data).run(hybrid_plan(WorkerAssignment::single_node(1))).await.unwrap();
-    assert_eq!([one.metrics["ranker.on"], one.metrics["ranker.trees"]], [1.0, 40.0], "{:?}", one.metrics);
-    assert!(one.metrics["ranker.answers"] > 1_000.0 && one.metrics["ranker.position_bias"] < 0.2, "{:?}", one.metrics);
+    assert_eq!([one.metrics["ranker.enabled"], one.metrics["ranker.trees"]], [1.0, 40.0], "{:?}", one.metrics);
+    assert!(
+        one.metrics["ranker.stored_recommendations"] > 1_000.0 && one.metrics["ranker.position_bias"] < 0.2,
+        "{:?}",
+        one.metrics
+    );
     let positives: usize = data.users.iter().map(|user| user.positives.len()).sum();
     assert_eq!(one.counts.positives, positives as u64, "newcomers are in the published model");
     let many = TrainingFixture::healthy(3, &data).doubling().run(hybrid_plan(random_assignment(3, 1))).await.unwrap();
@@ -32,7 +36,7 @@ async fn the_fitted_ranker_is_not_used_with_too_few_users() {
     let mut plan = hybrid_plan(random_assignment(2, 0));
     plan.settings.item_selection = ItemSelection { min_positives: 2, ..ItemSelection::default() };
     let outcome = TrainingFixture::healthy(2, &TestDataset::planted(25, 60).cyclic()).run(plan).await.unwrap();
-    assert_eq!([outcome.metrics["ranker.on"], outcome.metrics["ranker.trees"]], [0.0, 0.0]);
+    assert_eq!([outcome.metrics["ranker.enabled"], outcome.metrics["ranker.trees"]], [0.0, 0.0]);
 }
 
 /// Serving, on four shards, gets only the history before each replay point, so a feature that leaked the future would
@@ -54,7 +58,7 @@ async fn training_saw_the_features_that_serving_gives_at_the_same_moment() {
     let seen: Vec<_> = examples.map(|example| example.candidates[example.hits[0].0 as usize]).collect();
     assert!(seen.len() > 1_000, "{} examples", seen.len());
     let idle: Vec<usize> = (0..seen[0].len()).filter(|at| seen.iter().all(|values| values[*at] == 0.0)).collect();
-    assert_eq!(idle, [13], "only nearness.place, since no event has a place");
+    assert_eq!(idle, [13], "only proximity.request is unused, because no event has a location");
     for values in seen {
         assert!(served.contains(&values.map(f32::to_bits)[..]), "serving never gives {values:?}");
     }

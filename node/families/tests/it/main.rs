@@ -393,7 +393,7 @@ async fn a_cancelled_job_stops_and_frees_its_sessions() {
     assert_eq!(failed.unwrap_err(), TrainError::Cancelled);
     assert_eq!(
         *seen.lock().unwrap(),
-        [(TrainingPhase::Load, 0), (TrainingPhase::Link, 0), (TrainingPhase::Epoch, 1), (TrainingPhase::Epoch, 2)]
+        [(TrainingPhase::Load, 0), (TrainingPhase::Shuffle, 0), (TrainingPhase::Epoch, 1), (TrainingPhase::Epoch, 2)]
     );
     let key = SessionKey { job: 5, job_epoch: 1, run: 1 };
     for node in [1, 2] {

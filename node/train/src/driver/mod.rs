@@ -4,6 +4,7 @@
 mod checkpoint;
 mod dataset_size;
 mod item_selection;
+mod steps;
 
 pub use checkpoint::{ResumePoint, SavedCheckpoint};
 
@@ -27,6 +28,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
+use steps::JobSteps;
 use tokio_util::sync::CancellationToken;
 
 /// Returns the time elapsed since an arbitrary fixed point.
@@ -87,6 +89,8 @@ pub struct JobContext<'a> {
     run: u8,
     /// The number of epochs in that run.
     epochs: u16,
+    /// The [`DriverTrainer::activity`] of that run.
+    activity: &'static str,
     bytes_pulled: u64,
     /// See [`TrainingProgress::waited_seconds`], in microseconds.
     waited_us: AtomicU64,
@@ -142,6 +146,7 @@ impl<'a> JobContext<'a> {
             started_at,
             run: EVALUATION_RUN,
             epochs: 0,
+            activity: "",
             bytes_pulled: 0,
             waited_us: AtomicU64::new(0),
             last_checkpoint_at: started_at,
@@ -199,6 +204,7 @@ impl<'a> JobContext<'a> {
         let mut trainer = self.algorithm.driver_trainer(&request)?;
         self.run = run;
         self.epochs = trainer.epochs();
+        self.activity = trainer.activity();
 
         let counts = self.load_users(request).await?;
         self.report_progress(TrainingPhase::Load, 0, None);
@@ -209,7 +215,7 @@ impl<'a> JobContext<'a> {
         if counts.items == 0 {
             return Err(TrainError::Diverged("there is not a single positive in the training snapshot".into()));
         }
-        self.report_progress(TrainingPhase::Link, 0, None);
+        self.report_progress(TrainingPhase::Shuffle, 0, None);
 
         let input = ShuffledInput { key, counts, item_counts };
         let start = self.resume_or_start(&input, sums, saved).await?;
@@ -468,9 +474,27 @@ impl<'a> JobContext<'a> {
     /// Reports that a phase, or one epoch of it, is complete.
     pub fn report_progress(&self, phase: TrainingPhase, epoch: u16, loss: Option<f64>) {
         let seconds = (self.clock)().saturating_sub(self.started_at).as_secs_f64();
-        tracing::info!(job = self.plan.job, ?phase, epoch, loss, seconds, bytes_pulled = self.bytes_pulled, "training");
+        tracing::info!(
+            job = self.plan.job,
+            ?phase,
+            epoch,
+            loss,
+            seconds,
+            bytes_pulled = self.bytes_pulled,
+            "training progress"
+        );
+        let evaluation = self.plan.settings.evaluation.as_ref();
+        let steps = JobSteps {
+            model_count: self.algorithm.model_count(),
+            is_evaluated: evaluation.is_some(),
+            trains_on_all_data: evaluation.is_none_or(|evaluation| evaluation.retrain),
+        };
+        let step = steps.step_for(phase, self.run, self.activity);
         (self.progress)(TrainingProgress {
             phase,
+            step: step.number,
+            steps: step.step_count,
+            activity: step.activity,
             epoch,
             epochs: self.epochs,
             is_evaluation_run: self.is_evaluation_run(self.run),

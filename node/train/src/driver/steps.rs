@@ -1,0 +1,131 @@
+//! Numbers the steps of a job for progress reports, such as "step 2 of 6". Pure.
+//!
+//! A job loads the interactions, trains each of its models on the holdout split, trains a ranker if it combines several
+//! models, evaluates, trains each model on all data, and publishes. Steps that its settings do not need get no number.
+use crate::plan::TrainingPhase;
+
+/// What a job has to do, as far as it affects the numbering of its steps.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct JobSteps {
+    /// The number of models that the algorithm trains, each in a run of its own.
+    pub(super) model_count: u8,
+    pub(super) is_evaluated: bool,
+    /// False if the evaluated models are published without a refit.
+    pub(super) trains_on_all_data: bool,
+}
+
+/// One step of a job.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum JobStep {
+    Load,
+    /// Trains the model of the run with this number.
+    Train(u8),
+    FitRanker,
+    Evaluate,
+    Publish,
+}
+
+/// The position of a step in its job, and its description for users.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct NumberedStep {
+    /// Counted from 1.
+    pub(super) number: u32,
+    pub(super) step_count: u32,
+    pub(super) activity: String,
+}
+
+impl JobSteps {
+    /// Returns the step to which a phase of `run` belongs. `model_activity` describes how that run's model is trained.
+    pub(super) fn step_for(self, phase: TrainingPhase, run: u8, model_activity: &str) -> NumberedStep {
+        let first_run = if self.is_evaluated { 0 } else { self.model_count };
+        let step = match phase {
+            TrainingPhase::Load if run == first_run => JobStep::Load,
+            // Later runs load the data again. That counts as the start of their own step, so the number never falls.
+            TrainingPhase::Load | TrainingPhase::Shuffle | TrainingPhase::Epoch | TrainingPhase::CountPairs => {
+                JobStep::Train(run)
+            }
+            TrainingPhase::FitRanker => JobStep::FitRanker,
+            TrainingPhase::Evaluate => JobStep::Evaluate,
+            TrainingPhase::Publish => JobStep::Publish,
+        };
+        let activity = match step {
+            JobStep::Load => "loading interactions".to_owned(),
+            JobStep::Train(run) if self.is_evaluated && run >= self.model_count => {
+                format!("{model_activity} on all data")
+            }
+            JobStep::Train(_) => model_activity.to_owned(),
+            JobStep::FitRanker => "training the ranker".to_owned(),
+            JobStep::Evaluate => "evaluating on held-out data".to_owned(),
+            JobStep::Publish => "publishing the model".to_owned(),
+        };
+        let steps = self.in_order();
+        let index = steps.iter().position(|other| *other == step).unwrap_or_default();
+        NumberedStep { number: index as u32 + 1, step_count: steps.len() as u32, activity }
+    }
+
+    fn in_order(self) -> Vec<JobStep> {
+        let mut steps = vec![JobStep::Load];
+        if self.is_evaluated {
+            steps.extend((0..self.model_count).map(JobStep::Train));
+            if self.model_count > 1 {
+                steps.push(JobStep::FitRanker);
+            }
+            steps.push(JobStep::Evaluate);
+        }
+        if self.trains_on_all_data {
+            steps.extend((self.model_count..2 * self.model_count).map(JobStep::Train));
+        }
+        steps.push(JobStep::Publish);
+        steps
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use TrainingPhase::{CountPairs, Epoch, Evaluate, FitRanker, Load, Publish, Shuffle};
+
+    /// Returns the distinct lines that a user sees for these reports, each a phase and a run.
+    fn lines(steps: JobSteps, reports: &[(TrainingPhase, u8)]) -> Vec<String> {
+        let mut lines = Vec::new();
+        for (phase, run) in reports {
+            let NumberedStep { number, step_count, activity } = steps.step_for(*phase, *run, "training");
+            lines.push(format!("{number}/{step_count} {activity}"));
+        }
+        lines.dedup();
+        lines
+    }
+
+    #[test]
+    fn a_job_with_two_models_numbers_each_step_once() {
+        let steps = JobSteps { model_count: 2, is_evaluated: true, trains_on_all_data: true };
+        let evaluation =
+            [(Load, 0), (Shuffle, 0), (CountPairs, 0), (Load, 1), (Epoch, 1), (FitRanker, 1), (Evaluate, 1)];
+        let refit = [(Load, 2), (CountPairs, 2), (Load, 3), (Epoch, 3), (Publish, 3)];
+        let expected = [
+            "1/8 loading interactions",
+            "2/8 training",
+            "3/8 training",
+            "4/8 training the ranker",
+            "5/8 evaluating on held-out data",
+            "6/8 training on all data",
+            "7/8 training on all data",
+            "8/8 publishing the model",
+        ];
+        assert_eq!(lines(steps, &[&evaluation[..], &refit[..]].concat()), expected);
+    }
+
+    #[test]
+    fn a_job_without_a_holdout_has_three_steps() {
+        let steps = JobSteps { model_count: 1, is_evaluated: false, trains_on_all_data: true };
+        let reports = [(Load, 1), (Shuffle, 1), (Epoch, 1), (Publish, 1)];
+        assert_eq!(lines(steps, &reports), ["1/3 loading interactions", "2/3 training", "3/3 publishing the model"]);
+    }
+
+    #[test]
+    fn a_job_without_a_refit_publishes_after_the_evaluation() {
+        let steps = JobSteps { model_count: 1, is_evaluated: true, trains_on_all_data: false };
+        let reports = [(Evaluate, 0), (Publish, 0)];
+        assert_eq!(lines(steps, &reports), ["3/4 evaluating on held-out data", "4/4 publishing the model"]);
+    }
+}

@@ -142,8 +142,8 @@ impl DrillBackend {
 
     fn restart(&mut self, target: &FaultTarget, roles: &ClusterRoles, seed: u64) -> InjectionResult {
         let result = self.apply_to_processes(target, roles, seed, DrillProcess::restart);
-        if let InjectionResult::Installed { on, .. } = &result {
-            self.restarts += on.len() as u64;
+        if let InjectionResult::Injected { members, .. } = &result {
+            self.restarts += members.len() as u64;
         }
         result
     }
@@ -273,7 +273,9 @@ impl FaultBackend for DrillBackend {
             FaultKind::Train | FaultKind::Activate | FaultKind::RollBack => {
                 Err("a drill does not change which model is live".to_owned())
             }
-            _ => Err("a drill can only kill, pause, restart, drain and move; use `--world lab` for this".to_owned()),
+            _ => {
+                Err("a drill can only kill, pause, restart, drain and move; use `--backend local` for this".to_owned())
+            }
         }
     }
 
@@ -309,7 +311,7 @@ impl FaultBackend for DrillBackend {
                 // Use the members in the file, so that healing also works when no node can report the topology.
                 let all_members = self.processes.iter().map(|process| process.member).collect();
                 let on = if *on == FaultTarget::All { &all_members } else { on };
-                let roles = if roles.actors.is_empty() { self.members_without_roles() } else { roles };
+                let roles = if roles.members.is_empty() { self.members_without_roles() } else { roles };
                 self.heal(on, *layer, &roles, seed)
             }
             other => InjectionResult::skipped(format!("a drill cannot inject {}", other.kind())),
@@ -321,7 +323,7 @@ impl DrillBackend {
     fn members_without_roles(&self) -> ClusterRoles {
         let idle_role =
             |process: &DrillProcess| docent_trial::target::MemberRole::idle(process.member, process.is_up());
-        ClusterRoles { actors: self.processes.iter().map(idle_role).collect(), ..ClusterRoles::default() }
+        ClusterRoles { members: self.processes.iter().map(idle_role).collect(), ..ClusterRoles::default() }
     }
 }
 
@@ -341,8 +343,10 @@ impl ProcessBackend for DrillBackend {
             }
         }
         if self.restarts > 0 {
-            observations
-                .push(Observation::Seen { what: ObservationKind::Restarts, count: std::mem::take(&mut self.restarts) });
+            observations.push(Observation::Counter {
+                counter: ObservationKind::Restarts,
+                count: std::mem::take(&mut self.restarts),
+            });
         }
         observations
     }

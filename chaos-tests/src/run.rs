@@ -64,13 +64,13 @@ pub struct ChaosRun {
     /// The scenario's name.
     pub scenario: String,
     /// The property that the scenario demonstrates.
-    pub shows: String,
-    pub world: BackendKind,
+    pub description: String,
+    pub backend: BackendKind,
     /// The random seed of the fault schedule and the workload.
     pub seed: u64,
     /// Whether the history passed every checker that the scenario lists.
     pub is_passed: bool,
-    pub judgement: CheckResults,
+    pub check_results: CheckResults,
     pub figures: RunMetrics,
     /// The recorded operations, faults and observations.
     #[serde(skip)]
@@ -98,14 +98,14 @@ pub fn run(backend: &mut dyn ProcessBackend, scenario: &ChaosScenario, options: 
 pub fn check_recorded_run(scenario: &ChaosScenario, history: History) -> ChaosRun {
     let checkers = scenario.expect.checkers.iter();
     let verdicts = checkers.map(|&checker| (checker, run_checker(checker, &history, &scenario.expect))).collect();
-    let judgement = CheckResults { verdicts };
+    let check_results = CheckResults { verdicts };
     ChaosRun {
         scenario: scenario.name.clone(),
-        shows: scenario.shows.clone(),
-        world: history.header.world,
+        description: scenario.description.clone(),
+        backend: history.header.backend,
         seed: history.header.seed,
-        is_passed: judgement.is_pass(),
-        judgement,
+        is_passed: check_results.is_pass(),
+        check_results,
         figures: RunMetrics::from_history(&history),
         history,
     }
@@ -163,7 +163,7 @@ fn build_header(
     let item_shard_count = shards.iter().filter(|shard| matches!(shard.id, GroupName::Items(_))).count();
     HistoryHeader {
         format: HISTORY_FORMAT_VERSION,
-        world: backend.kind(),
+        backend: backend.kind(),
         scenario: scenario.name.clone(),
         seed: options.seed,
         schedule,

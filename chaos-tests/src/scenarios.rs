@@ -69,7 +69,7 @@ pub fn find(name_or_file: &str) -> Result<ChaosScenario> {
 pub fn available() -> Result<Vec<(String, BackendKind)>> {
     let mut available = Vec::new();
     for scenario in all()? {
-        available.extend(scenario.worlds.iter().map(|backend| (scenario.name.clone(), *backend)));
+        available.extend(scenario.backends.iter().map(|backend| (scenario.name.clone(), *backend)));
     }
     Ok(available)
 }

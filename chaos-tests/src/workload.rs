@@ -223,7 +223,7 @@ impl<'a> WorkloadRunner<'a> {
         if let ClientCall::Event { event_id, user, .. } = call
             && self.workload.should_delete_event(self.seed, number as u64)
         {
-            self.send_one(number + 2, &ClientCall::TakeBack { event_id, user });
+            self.send_one(number + 2, &ClientCall::DeleteEvent { event_id, user });
         }
         Ok(())
     }
@@ -311,7 +311,7 @@ impl<'a> WorkloadRunner<'a> {
             }) => {
                 self.last_ack_us.lock().insert(position.group, self.history_writer.now_us());
             }
-            CallOutcome::Ok(CallResponse::Listing(recommendation)) => {
+            CallOutcome::Ok(CallResponse::Recommendations(recommendation)) => {
                 client.session.clone_from(&recommendation.session)
             }
             _ => {}
@@ -334,7 +334,7 @@ impl<'a> WorkloadRunner<'a> {
         let add_prefix = |id: &mut String| id.insert_str(0, &self.prefix);
         match &mut call {
             ClientCall::Event { event_id, user, item, .. } => [event_id, user, item].into_iter().for_each(add_prefix),
-            ClientCall::TakeBack { event_id, user } => [event_id, user].into_iter().for_each(add_prefix),
+            ClientCall::DeleteEvent { event_id, user } => [event_id, user].into_iter().for_each(add_prefix),
             ClientCall::SetBlocks { user, items } => {
                 add_prefix(user);
                 *items = items.iter().map(|item| format!("{}{item}", self.prefix)).collect();
@@ -353,7 +353,7 @@ impl<'a> WorkloadRunner<'a> {
                 add_prefix(item)
             }
             ClientCall::Popular { .. }
-            | ClientCall::ReadCatalog {}
+            | ClientCall::ReadMetadata {}
             | ClientCall::SetSchema { .. }
             | ClientCall::ReadSchema {}
             | ClientCall::Activate { .. }
@@ -384,6 +384,8 @@ fn is_acked(outcome: &CallOutcome) -> bool {
 pub fn is_failed_query(operation: &ClientOperation) -> bool {
     match &operation.outcome {
         CallOutcome::Ok(_) => false,
-        CallOutcome::Rejected(error) | CallOutcome::Unknown(error) => operation.call.is_query() && !error.is_of_gateway,
+        CallOutcome::Rejected(error) | CallOutcome::Unknown(error) => {
+            operation.call.is_query() && !error.is_gateway_down
+        }
     }
 }

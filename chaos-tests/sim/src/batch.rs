@@ -76,7 +76,7 @@ pub struct BatchSummary {
     /// Coverage minimums that the batch missed, such as `elections: 3 of 20`.
     pub vacuous: Vec<String>,
     /// Observation counts over all runs.
-    pub sights: BTreeMap<ObservationKind, u64>,
+    pub observations: BTreeMap<ObservationKind, u64>,
     /// Fault counts over all runs.
     pub faults: BTreeMap<FaultKind, u64>,
     /// The number of client operations over all runs.
@@ -149,8 +149,8 @@ fn summarize(results: Vec<(u64, Result<SimReport>)>) -> BatchSummary {
         if !report.is_pass {
             summary.failed.push(seed);
         }
-        for (kind, count) in report.sights {
-            *summary.sights.entry(kind).or_default() += count;
+        for (kind, count) in report.observations {
+            *summary.observations.entry(kind).or_default() += count;
         }
         for (kind, count) in report.faults {
             *summary.faults.entry(kind).or_default() += count;
@@ -160,7 +160,7 @@ fn summarize(results: Vec<(u64, Result<SimReport>)>) -> BatchSummary {
     }
     if summary.seeds >= MIN_SEEDS_FOR_COVERAGE {
         let missing_observations = MIN_OBSERVATION_COUNTS.iter().filter_map(|(kind, required)| {
-            let seen = summary.sights.get(kind).copied().unwrap_or(0);
+            let seen = summary.observations.get(kind).copied().unwrap_or(0);
             (seen < *required).then(|| format!("{kind}: {seen} of {required}"))
         });
         let missing_faults = MIN_FAULT_COUNTS.iter().filter_map(|(kind, required)| {
@@ -285,7 +285,7 @@ pub fn shrink(
 
 /// Returns the names of the checkers that a run failed, plus `stuck` if the run could not finish.
 fn failed_checkers(report: &SimReport) -> Vec<String> {
-    let failed = report.judgement.verdicts.iter().filter(|(_, verdict)| verdict.is_fail());
+    let failed = report.check_results.verdicts.iter().filter(|(_, verdict)| verdict.is_fail());
     let stuck = report.stuck.iter().map(|_| "stuck".to_owned());
     failed.map(|(checker, _)| checker.to_string()).chain(stuck).collect()
 }

@@ -393,7 +393,7 @@ impl SimCluster {
 
     /// Returns the current role of each member, which is used to resolve fault targets.
     pub fn cluster_roles(&self) -> ClusterRoles {
-        let actors = self.hosts.iter().map(|(member, host)| {
+        let members = self.hosts.iter().map(|(member, host)| {
             let groups = host.handle.groups();
             let leads: BTreeSet<GroupName> =
                 groups.iter().filter(|status| status.is_leader()).map(|status| group_name(status.group)).collect();
@@ -406,7 +406,7 @@ impl SimCluster {
                 holds,
             }
         });
-        ClusterRoles { actors: actors.collect(), moving: self.moves.source_and_target(), driver: None }
+        ClusterRoles { members: members.collect(), moving: self.moves.source_and_target(), driver: None }
     }
 
     /// Appends a line to the trace at the current simulated time.

@@ -138,7 +138,7 @@ pub fn schedule_for_seed(seed: u64, shape: &SimTopology) -> Result<FaultSchedule
         kinds,
         steps_min: 3,
         steps_max: 7,
-        at_once: 2,
+        concurrent_faults_max: 2,
         fault_ms_min: 400,
         fault_ms_max: 4_000,
         length_ms: CHAOS_MS,

@@ -111,7 +111,9 @@ impl IdentityClient {
             result.map_err(|reason| format!("no {source} can be taken: {reason}"))?;
         }
         let ids = self.ids.borrow().clone();
-        for call in [IdentityCall::SetAttribute {}, IdentityCall::ReadUser {}, IdentityCall::ReadAnswers {}] {
+        for call in
+            [IdentityCall::SetAttribute {}, IdentityCall::ReadUser {}, IdentityCall::ReadStoredRecommendations {}]
+        {
             futures::stream::iter(&ids).for_each_concurrent(16, |user| self.call_with_retries(user, &call)).await;
         }
         Ok(())
@@ -176,7 +178,7 @@ impl IdentityClient {
                 Ok(contents) => contents,
                 Err(snapshots::SnapshotError::Failed(reason)) => return Err(reason),
                 Err(snapshots::SnapshotError::Unreadable(reason)) => {
-                    self.recorder.observe(now(), Observation::UnreadableBackup { why: reason.clone() });
+                    self.recorder.observe(now(), Observation::UnreadableBackup { reason: reason.clone() });
                     return Err(reason);
                 }
             };

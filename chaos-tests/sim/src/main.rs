@@ -152,13 +152,13 @@ fn run_one(args: &SimRunArgs) -> Result<ExitCode> {
 }
 
 fn print_report(report: &SimReport) {
-    for (checker, verdict) in &report.judgement.verdicts {
+    for (checker, verdict) in &report.check_results.verdicts {
         println!("{checker:>10}: {verdict}");
     }
     if let Some(reason) = &report.stuck {
         println!("     stuck: {reason}");
     }
-    for (kind, count) in &report.sights {
+    for (kind, count) in &report.observations {
         println!("{count:>10} {kind}");
     }
     let SimReport { seed, operations, simulated_s, trace, trace_lines, .. } = report;

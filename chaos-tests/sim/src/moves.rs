@@ -63,7 +63,7 @@ impl SimCluster {
             if self.moves.in_progress.insert(group, tracked).is_none() && previous_moves.get(&group) != Some(&tracked) {
                 self.observations.push((
                     now,
-                    Observation::Move { shard: group, from: tracked.from, to: tracked.to, is_over: false },
+                    Observation::Move { shard: group, from: tracked.from, to: tracked.to, is_finished: false },
                 ));
                 self.moves.last = Some((group, tracked));
             }
@@ -71,8 +71,10 @@ impl SimCluster {
         for (shard, tracked) in
             previous_moves.iter().filter(|(group, tracked)| self.moves.in_progress.get(group) != Some(tracked))
         {
-            self.observations
-                .push((now, Observation::Move { shard: *shard, from: tracked.from, to: tracked.to, is_over: true }));
+            self.observations.push((
+                now,
+                Observation::Move { shard: *shard, from: tracked.from, to: tracked.to, is_finished: true },
+            ));
         }
         self.moves.cluster_metadata = metadata;
     }

@@ -61,7 +61,7 @@ impl HistoryRecorder {
     /// Counts a member's log lines in the history.
     pub fn log_line_count(&self, member: MemberName) -> u64 {
         let history = self.history();
-        let is_line = |observation: &&TimedObservation| matches!(&observation.what, Observation::Log { member: one, .. } if *one == member);
+        let is_line = |observation: &&TimedObservation| matches!(&observation.fact, Observation::Log { member: one, .. } if *one == member);
         history.observations.iter().filter(is_line).count() as u64
     }
 

@@ -18,11 +18,11 @@ pub struct SimReport {
     pub seed: u64,
     /// True if all checkers passed and the run did not get stuck.
     pub is_pass: bool,
-    pub judgement: CheckResults,
+    pub check_results: CheckResults,
     /// The reason the run got stuck, if it did.
     pub stuck: Option<String>,
     /// Counts of observed events.
-    pub sights: BTreeMap<ObservationKind, u64>,
+    pub observations: BTreeMap<ObservationKind, u64>,
     /// Counts of injected faults.
     pub faults: BTreeMap<FaultKind, u64>,
     /// The number of client operations.
@@ -41,14 +41,14 @@ impl SimReport {
         let explained =
             EXPECTED_LOG_LINES.iter().filter(|(kind, _)| is_done(*kind)).map(|(_, line)| (*line).to_owned());
         let logs = explained.collect();
-        let expect = Expectations { queries_fail_max: u64::MAX, logs, ..Expectations::default() };
-        let judgement = check_history(&ran.history, &expect);
+        let expect = Expectations { failed_queries_max: u64::MAX, logs, ..Expectations::default() };
+        let check_results = check_history(&ran.history, &expect);
         SimReport {
             seed,
-            is_pass: judgement.is_pass() && ran.stuck_reason.is_none(),
-            judgement,
+            is_pass: check_results.is_pass() && ran.stuck_reason.is_none(),
+            check_results,
             stuck: ran.stuck_reason.clone(),
-            sights: coverage::observation_counts(&ran.history),
+            observations: coverage::observation_counts(&ran.history),
             faults: coverage::fault_counts(&ran.history),
             operations: ran.history.operations.len() as u64,
             trace: ran.trace.1.clone(),
@@ -61,7 +61,7 @@ impl SimReport {
     pub fn failure_lines(&self) -> Vec<String> {
         let is_well =
             |verdict: &CheckVerdict| matches!(verdict, CheckVerdict::Pass { .. } | CheckVerdict::NotApplicable { .. });
-        let problems = self.judgement.verdicts.iter().filter(|(_, verdict)| !is_well(verdict));
+        let problems = self.check_results.verdicts.iter().filter(|(_, verdict)| !is_well(verdict));
         let said = problems.map(|(checker, verdict)| format!("{checker}: {verdict}"));
         self.stuck.iter().map(|reason| format!("stuck: {reason}")).chain(said).collect()
     }

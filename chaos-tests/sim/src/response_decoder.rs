@@ -25,13 +25,13 @@ pub fn decode_outcome(call: &ClientCall, response: &http::HttpResponse) -> CallO
         ClientCall::ReadUser { .. } => decode_user(&response.body),
         ClientCall::ReadItem { .. } => decode_item(&response.body),
         ClientCall::Recommend { .. } | ClientCall::Similar { .. } | ClientCall::Popular { .. } => {
-            decode_recommendation(&response.body).map(CallResponse::Listing)
+            decode_recommendation(&response.body).map(CallResponse::Recommendations)
         }
         ClientCall::SetSchema { weight } => {
             response.body["revision"].as_u64().map(|revision| CallResponse::Schema { revision, weight: *weight })
         }
         ClientCall::ReadSchema {} => decode_schema(&response.body),
-        ClientCall::ReadCatalog {} => decode_cluster_metadata(&response.body),
+        ClientCall::ReadMetadata {} => decode_cluster_metadata(&response.body),
         ClientCall::Activate { .. } | ClientCall::RollBack {} => decode_activation(&response.body),
         ClientCall::Train {} => response.body["id"].as_u64().map(|job| CallResponse::Job { job }),
         _ => Some(CallResponse::Done {}),
@@ -132,9 +132,9 @@ pub(crate) fn decode_recommendation(body: &Value) -> Option<RecordedRecommendati
 
 fn decode_coverage(body: &Value) -> Option<RecordedCoverage> {
     let degraded = body["degraded"].as_array()?.iter().map(|degraded| {
-        let what = degraded["kind"].as_str()?.parse().ok()?;
+        let kind = degraded["kind"].as_str()?.parse().ok()?;
         let shard = degraded["shard"].as_str()?.parse().ok()?;
-        Some(RecordedDegradation { what, shard })
+        Some(RecordedDegradation { kind, shard })
     });
     Some(RecordedCoverage {
         asked: u32::try_from(body["asked"].as_u64()?).ok()?,
@@ -150,7 +150,7 @@ fn decode_schema(body: &Value) -> Option<CallResponse> {
 }
 
 fn decode_cluster_metadata(body: &Value) -> Option<CallResponse> {
-    Some(CallResponse::Catalog {
+    Some(CallResponse::Metadata {
         live_version: body["live_version"].as_u64()?,
         index: body["metadata_index"].as_u64()?,
     })

@@ -112,7 +112,7 @@ pub fn run(plan: &SimPlan) -> Result<SimResult> {
     let stuck_reason = run.run_phases(&plan.schedule)?;
     run.forward_pending();
     for (kind, count) in std::mem::take(&mut run.cluster.observation_counts) {
-        run.recorder.observe(run.cluster.now(), Observation::Seen { what: kind, count });
+        run.recorder.observe(run.cluster.now(), Observation::Counter { counter: kind, count });
     }
     run.close_logs();
     let simulated_time = run.cluster.now();
@@ -122,7 +122,7 @@ pub fn run(plan: &SimPlan) -> Result<SimResult> {
 fn header(plan: &SimPlan, topology: &SimTopology) -> HistoryHeader {
     HistoryHeader {
         format: HISTORY_FORMAT_VERSION,
-        world: BackendKind::Sim,
+        backend: BackendKind::Sim,
         scenario: "sim".to_owned(),
         seed: plan.seed,
         schedule: plan.schedule.to_string(),
@@ -268,7 +268,7 @@ impl SimRun {
         if now >= self.last_roles.0 + ROLES_POLL_INTERVAL {
             let roles = self.cluster.cluster_roles();
             if roles != self.last_roles.1 || now >= self.last_roles.0 + ROLES_RECORD_INTERVAL {
-                self.recorder.observe(now, Observation::Scene { scene: roles.clone() });
+                self.recorder.observe(now, Observation::Roles { roles: roles.clone() });
                 self.last_roles = (now, roles);
             }
         }
@@ -290,13 +290,13 @@ impl SimRun {
                 self.cluster.observations.push((now, Observation::Note { text: description }));
                 continue;
             };
-            let applied = match error {
+            let result = match error {
                 None => InjectionResult::injected(description, []),
                 Some(_) => InjectionResult::indeterminate(description),
             };
             let from_us = to_micros(sent_at);
             let at_us = to_micros(now);
-            self.recorder.record_fault(FaultRecord { from_us, at_us, step: None, fault, is_end: false, applied });
+            self.recorder.record_fault(FaultRecord { from_us, at_us, step: None, fault, is_end: false, result });
         }
         for (observed_at, observation) in std::mem::take(&mut self.cluster.observations) {
             self.recorder.observe(observed_at, observation);
@@ -320,8 +320,8 @@ impl SimRun {
 
     fn record_nemesis_actions(&mut self, actions: Vec<docent_trial::schedule::NemesisAction>) {
         let at_us = to_micros(self.cluster.now());
-        for docent_trial::schedule::NemesisAction { step, fault, is_end, result: applied } in actions {
-            self.recorder.record_fault(FaultRecord { from_us: at_us, at_us, step: Some(step), fault, is_end, applied });
+        for docent_trial::schedule::NemesisAction { step, fault, is_end, result } in actions {
+            self.recorder.record_fault(FaultRecord { from_us: at_us, at_us, step: Some(step), fault, is_end, result });
         }
     }
 
@@ -329,8 +329,8 @@ impl SimRun {
         let at_us = to_micros(self.cluster.now());
         for layer in [FaultLayer::Disk, FaultLayer::Clock, FaultLayer::Network, FaultLayer::Process] {
             let fault = Fault::Heal { on: FaultTarget::All, layer };
-            let applied = self.cluster.inject(&fault, 0);
-            self.recorder.record_fault(FaultRecord { from_us: at_us, at_us, step: None, fault, is_end: true, applied });
+            let result = self.cluster.inject(&fault, 0);
+            self.recorder.record_fault(FaultRecord { from_us: at_us, at_us, step: None, fault, is_end: true, result });
         }
         let lost = self.cluster.links.retransmitted_count();
         self.cluster.count(ObservationKind::MessagesLost, lost);

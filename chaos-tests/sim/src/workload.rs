@@ -107,7 +107,7 @@ impl SimClient {
                     let n = 5;
                     let call = ClientCall::Recommend { user, n, exclude: BTreeSet::new(), session: session_token };
                     let outcome = self.call(call).await;
-                    if let CallOutcome::Ok(CallResponse::Listing(recommendation)) = outcome {
+                    if let CallOutcome::Ok(CallResponse::Recommendations(recommendation)) = outcome {
                         session = recommendation.session;
                     }
                 }
@@ -138,7 +138,7 @@ impl SimClient {
         }
         let index = self.rng.below(self.acked.len() as u64) as usize;
         if let Some(ClientCall::Event { event_id, user, .. }) = self.acked.remove(index) {
-            self.call(ClientCall::TakeBack { event_id, user }).await;
+            self.call(ClientCall::DeleteEvent { event_id, user }).await;
         }
     }
 
@@ -265,7 +265,7 @@ impl SimClient {
     }
 
     fn failure_outcome(&self, failure: &HttpFailure, was_up: bool) -> CallOutcome {
-        let error = CallError { is_of_gateway: !was_up, ..CallError::new(failure.kind, "") };
+        let error = CallError { is_gateway_down: !was_up, ..CallError::new(failure.kind, "") };
         if failure.is_unsent { CallOutcome::Rejected(error) } else { CallOutcome::Unknown(error) }
     }
 }
@@ -288,7 +288,7 @@ fn encode_request(call: &ClientCall) -> (&'static str, String, Option<Value>) {
             let body = json!({ "collect": collect, "recommend": recommend, "train": train });
             ("PUT", format!("/v1/users/{user}/consent"), Some(body))
         }
-        ClientCall::TakeBack { event_id, user } => ("DELETE", format!("/v1/users/{user}/events/{event_id}"), None),
+        ClientCall::DeleteEvent { event_id, user } => ("DELETE", format!("/v1/users/{user}/events/{event_id}"), None),
         ClientCall::SetSchema { weight } => {
             let like = json!({ "meaning": "positive", "weight": weight, "hides": "always" });
             // Fatigue is off, because the checkers expect the items of a response to be sorted by score.
@@ -320,7 +320,7 @@ fn encode_request(call: &ClientCall) -> (&'static str, String, Option<Value>) {
         }
         ClientCall::Similar { item, n } => ("GET", format!("/v1/items/{item}/similar?n={n}"), None),
         ClientCall::Popular { n } => ("GET", format!("/v1/popular?n={n}"), None),
-        ClientCall::ReadCatalog {} => ("GET", "/v1/cluster".to_owned(), None),
+        ClientCall::ReadMetadata {} => ("GET", "/v1/cluster".to_owned(), None),
         ClientCall::Activate { version } => ("POST", format!("/v1/models/{version}:activate"), Some(json!({}))),
         ClientCall::RollBack {} => ("POST", "/v1/models:rollback".to_owned(), Some(json!({}))),
         ClientCall::Train {} => ("POST", "/v1/jobs".to_owned(), Some(json!({}))),

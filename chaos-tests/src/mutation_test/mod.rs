@@ -28,12 +28,12 @@ pub struct ProbeViolation {
     /// The checker responsible for the violated guarantee.
     pub checker: CheckerKind,
     /// A human-readable description.
-    pub what: String,
+    pub message: String,
 }
 
 impl ProbeViolation {
-    pub(crate) fn new(checker: CheckerKind, what: impl Into<String>) -> ProbeViolation {
-        ProbeViolation { checker, what: what.into() }
+    pub(crate) fn new(checker: CheckerKind, message: impl Into<String>) -> ProbeViolation {
+        ProbeViolation { checker, message: message.into() }
     }
 }
 

@@ -24,8 +24,8 @@ impl fmt::Display for DetectionMethod {
         match self {
             DetectionMethod::Sim => formatter.write_str("sim"),
             DetectionMethod::Theme(name) => write!(formatter, "sim, theme {name}"),
-            DetectionMethod::Scenario(name) => write!(formatter, "lab, scenario {name}"),
-            DetectionMethod::Probe(name) => write!(formatter, "lab, probe {name}"),
+            DetectionMethod::Scenario(name) => write!(formatter, "local, scenario {name}"),
+            DetectionMethod::Probe(name) => write!(formatter, "local, probe {name}"),
         }
     }
 }

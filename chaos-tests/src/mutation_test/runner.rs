@@ -23,7 +23,7 @@ pub struct MutationResult {
     /// The bug's name, or an empty string for a control run without a bug.
     pub bug: String,
     /// The detection method that caught the bug or ran as the control. If the bug was not caught, all methods tried.
-    pub world: String,
+    pub method: String,
     /// The checker that caught it.
     pub checker: Option<CheckerKind>,
     /// The first violation found.
@@ -56,7 +56,7 @@ impl fmt::Display for MutationReport {
             let [bug, caught, method, checker, runs, seconds] = cells;
             writeln!(formatter, "{bug:<30} {caught:<10} {method:<32} {checker:<10} {runs:>4} {seconds:>7}")
         };
-        write_row(formatter, ["bug", "", "world", "checker", "runs", "seconds"])?;
+        write_row(formatter, ["bug", "", "backend", "checker", "runs", "seconds"])?;
         for row in &self.rows {
             let caught = match (row.bug.is_empty(), row.is_good) {
                 (false, true) => "caught",
@@ -68,7 +68,7 @@ impl fmt::Display for MutationReport {
             let checker = row.checker.map(|checker| checker.to_string()).unwrap_or_default();
             let runs = row.runs.to_string();
             let seconds = format!("{:.0}", row.seconds);
-            write_row(formatter, [bug, caught, &row.world, &checker, &runs, &seconds])?;
+            write_row(formatter, [bug, caught, &row.method, &checker, &runs, &seconds])?;
             if !row.is_good {
                 writeln!(formatter, "    {}", row.evidence)?;
             }
@@ -110,7 +110,7 @@ fn unknown_bug_message(bug: &str) -> String {
 fn print_result(row: MutationResult) -> MutationResult {
     let bug = if row.bug.is_empty() { "no bug" } else { &row.bug };
     let outcome = if row.is_good { "ok" } else { "FAILED" };
-    eprintln!("{bug}: {outcome}: {} after {} runs, {:.0} s: {}", row.world, row.runs, row.seconds, row.evidence);
+    eprintln!("{bug}: {outcome}: {} after {} runs, {:.0} s: {}", row.method, row.runs, row.seconds, row.evidence);
     row
 }
 
@@ -131,11 +131,11 @@ fn run_control(binary: &Path, method: DetectionMethod) -> MutationResult {
     let (is_good, evidence, checker) = match outcome {
         Ok(violations) => match violations.into_iter().next() {
             None => (true, "nothing".to_owned(), None),
-            Some(first) => (false, first.what, Some(first.checker)),
+            Some(first) => (false, first.message, Some(first.checker)),
         },
         Err(error) => (false, format!("{error:#}"), None),
     };
-    MutationResult { bug: String::new(), world: method.to_string(), checker, evidence, runs: 1, seconds, is_good }
+    MutationResult { bug: String::new(), method: method.to_string(), checker, evidence, runs: 1, seconds, is_good }
 }
 
 fn search_for_bug(binary: &Path, plan: &DetectionPlan) -> MutationResult {
@@ -149,9 +149,9 @@ fn search_for_bug(binary: &Path, plan: &DetectionPlan) -> MutationResult {
                 Ok(Ok(first)) => {
                     return MutationResult {
                         bug: plan.bug.to_owned(),
-                        world: attempt.method.to_string(),
+                        method: attempt.method.to_string(),
                         checker: Some(first.checker),
-                        evidence: first.what,
+                        evidence: first.message,
                         runs,
                         seconds: start.elapsed().as_secs_f64(),
                         is_good: true,
@@ -165,7 +165,7 @@ fn search_for_bug(binary: &Path, plan: &DetectionPlan) -> MutationResult {
     let methods: Vec<String> = plan.attempts.iter().map(|attempt| attempt.method.to_string()).collect();
     MutationResult {
         bug: plan.bug.to_owned(),
-        world: methods.join("; "),
+        method: methods.join("; "),
         checker: None,
         evidence: if findings.is_empty() { "nothing was found".to_owned() } else { findings.join("; ") },
         runs,
@@ -186,14 +186,14 @@ fn try_to_catch(
     let (expected, others): (Vec<_>, Vec<_>) =
         violations.into_iter().partition(|violation: &ProbeViolation| plan.checkers.contains(&violation.checker));
     let mut findings: Vec<String> =
-        others.iter().map(|other| format!("{} (unexpected checker): {}", other.checker, other.what)).collect();
+        others.iter().map(|other| format!("{} (unexpected checker): {}", other.checker, other.message)).collect();
     if matches!(method, DetectionMethod::Sim | DetectionMethod::Theme(_)) && !expected.is_empty() {
         // The control run covers only one seed, so check that this seed passes without the bug.
         let control = run_once(binary, None, method, seed)?;
         if let Some(same) =
             control.into_iter().find(|control| expected.iter().any(|expected| expected.checker == control.checker))
         {
-            findings.push(format!("{} also fails seed {seed} without the bug: {}", same.checker, same.what));
+            findings.push(format!("{} also fails seed {seed} without the bug: {}", same.checker, same.message));
             return Ok(Err(findings));
         }
     }
@@ -247,17 +247,17 @@ fn run_once(binary: &Path, bug: Option<&str>, method: DetectionMethod, seed: u64
 fn violations_in_report(report: &[u8]) -> Result<Vec<ProbeViolation>> {
     #[derive(Deserialize)]
     struct Report {
-        judgement: CheckResults,
+        check_results: CheckResults,
         #[serde(default)]
         stuck: Option<String>,
     }
     let report: Report = serde_json::from_slice(report)?;
     let stuck = report.stuck.map(|reason| ProbeViolation::new(CheckerKind::Liveness, format!("stuck: {reason}")));
-    let failed = report.judgement.verdicts.into_iter().filter_map(|(checker, verdict)| match verdict {
+    let failed = report.check_results.verdicts.into_iter().filter_map(|(checker, verdict)| match verdict {
         CheckVerdict::Fail { evidence, .. } => {
             let first = evidence.into_iter().next();
             let description =
-                first.map_or_else(|| "fails".to_owned(), |first| format!("{}: {}", first.kind, first.what));
+                first.map_or_else(|| "fails".to_owned(), |first| format!("{}: {}", first.kind, first.message));
             Some(ProbeViolation::new(checker, description))
         }
         _ => None,

@@ -142,7 +142,7 @@ fn leader_changes(history: &History) -> (Vec<LeaderChange>, usize) {
     let mut changes = Vec::new();
     let mut change_count = 0;
     for observation in &history.observations {
-        let Observation::Leader { group, term, member } = observation.what else { continue };
+        let Observation::Leader { group, term, member } = observation.fact else { continue };
         let is_new_term = last.get(&group).is_none_or(|(last_term, _)| *last_term < term);
         if is_new_term && last.insert(group, (term, member)).is_some() {
             change_count += 1;
@@ -169,10 +169,10 @@ fn fault_end_s(history: &History, record: &FaultRecord, seconds: f64) -> f64 {
 fn fault_bars(history: &History, seconds: f64) -> Vec<FaultBar> {
     let mut bars: Vec<FaultBar> = Vec::new();
     for record in history.faults.iter().filter(|record| !record.is_end && record.fault.kind() != FaultKind::Heal) {
-        let InjectionResult::Installed { on, .. } = &record.applied else { continue };
+        let InjectionResult::Injected { members, .. } = &record.result else { continue };
         let from_s = micros_to_seconds(record.from_us);
         let until_s = fault_end_s(history, record, seconds);
-        for member in on.iter().copied().take(MAX_MARKS.saturating_sub(bars.len())) {
+        for member in members.iter().copied().take(MAX_MARKS.saturating_sub(bars.len())) {
             let overlaps = |bar: &&FaultBar| bar.member == member && bar.until_s >= from_s;
             let used_lanes: BTreeSet<usize> = bars.iter().filter(overlaps).map(|bar| bar.lane).collect();
             let lane = (0..).find(|lane| !used_lanes.contains(lane)).unwrap_or(0);

@@ -61,9 +61,9 @@ fn summary(run: &ChaosRun, name: &str) -> Markup {
         header {
             p class={ "verdict " (class) } { (verdict) }
             h1 { (name) }
-            p { (truncate(&run.shows, MAX_TEXT_CHARS)) }
+            p { (truncate(&run.description, MAX_TEXT_CHARS)) }
             p class="soft" {
-                (describe_backend(run.world)) ", seed " (run.seed) ", " (format!("{:.1}", run.figures.seconds)) " s: "
+                (describe_backend(run.backend)) ", seed " (run.seed) ", " (format!("{:.1}", run.figures.seconds)) " s: "
                 (header.nodes) " nodes, " (header.coordinators) " coordinators, " (header.replication) " replicas of each of "
                 (header.user_shards) " user and " (header.item_shards) " item shards."
             }
@@ -161,7 +161,7 @@ fn verdicts_section(run: &ChaosRun) -> Markup {
             h2 { "Verdicts" }
             div class="scroll" { table {
                 thead { tr { th { "checker" } th { "verdict" } th { "evidence" } } }
-                tbody { @for (checker, verdict) in &run.judgement.verdicts { (self::verdict_row(*checker, verdict)) } }
+                tbody { @for (checker, verdict) in &run.check_results.verdicts { (self::verdict_row(*checker, verdict)) } }
             } }
         }
     }
@@ -180,12 +180,12 @@ fn verdict_row(checker: CheckerKind, verdict: &CheckVerdict) -> Markup {
             td class=(class) { (word) }
             td {
                 @match verdict {
-                    CheckVerdict::Pass { judged } => { (judged) " checked" }
+                    CheckVerdict::Pass { checked } => { (checked) " checked" }
                     CheckVerdict::Fail { count, evidence } => {
                         (count) (if *count == 1 { " violation" } else { " violations" })
                         ul { @for violation in evidence { (violation_item(violation)) } }
                     }
-                    CheckVerdict::Unknown { why } | CheckVerdict::NotApplicable { why } => (truncate(why, MAX_TEXT_CHARS)),
+                    CheckVerdict::Unknown { reason } | CheckVerdict::NotApplicable { reason } => (truncate(reason, MAX_TEXT_CHARS)),
                 }
             }
         }
@@ -196,7 +196,7 @@ fn violation_item(violation: &Violation) -> Markup {
     let operations: Vec<String> = violation.operations.iter().take(8).map(u64::to_string).collect();
     html! {
         li {
-            b { (truncate(&violation.kind, MAX_TEXT_CHARS)) } ": " (truncate(&violation.what, MAX_TEXT_CHARS))
+            b { (truncate(&violation.kind, MAX_TEXT_CHARS)) } ": " (truncate(&violation.message, MAX_TEXT_CHARS))
             @if let Some(at_us) = violation.at_us { " (at " (format!("{:.3}", at_us as f64 / 1e6)) " s)" }
             @if !operations.is_empty() { span class="soft" { " operations " (operations.join(", ")) } }
         }
@@ -207,19 +207,19 @@ fn violation_item(violation: &Violation) -> Markup {
 fn skipped_section(run: &ChaosRun) -> Markup {
     let mut faults = Vec::new();
     for record in &run.history.faults {
-        let (status, reason) = match &record.applied {
-            InjectionResult::Installed { .. } => continue,
-            InjectionResult::Skipped { why } => ("skipped", why),
-            InjectionResult::Indeterminate { why } => ("may or may not have been injected", why),
+        let (status, reason) = match &record.result {
+            InjectionResult::Injected { .. } => continue,
+            InjectionResult::Skipped { reason } => ("skipped", reason),
+            InjectionResult::Indeterminate { reason } => ("may or may not have been injected", reason),
         };
         faults.push((record.fault.to_string(), status, reason));
     }
 
     let mut verdicts = Vec::new();
-    for (checker, verdict) in &run.judgement.verdicts {
+    for (checker, verdict) in &run.check_results.verdicts {
         match verdict {
-            CheckVerdict::Unknown { why } => verdicts.push((checker, "was inconclusive", why)),
-            CheckVerdict::NotApplicable { why } => verdicts.push((checker, "was not applicable", why)),
+            CheckVerdict::Unknown { reason } => verdicts.push((checker, "was inconclusive", reason)),
+            CheckVerdict::NotApplicable { reason } => verdicts.push((checker, "was not applicable", reason)),
             CheckVerdict::Pass { .. } | CheckVerdict::Fail { .. } => {}
         }
     }
@@ -260,7 +260,7 @@ fn shell_quote(word: &str) -> String {
 fn rerun_command(run: &ChaosRun) -> String {
     let name = shell_quote(&truncate(&run.scenario, MAX_TEXT_CHARS));
     let seed = run.seed;
-    match run.world {
+    match run.backend {
         BackendKind::Sim => format!("docent-sim run --seed {seed}"),
         BackendKind::Local => format!("docent-chaos run --scenario {name} --seed {seed}"),
         BackendKind::Drill => {

@@ -18,14 +18,14 @@ const HOSTILE: &str = "</title><script>alert(1)</script>\"'&";
 const MAX_PAGE_BYTES: usize = 400_000;
 
 fn scenario() -> ChaosScenario {
-    let text = "name = \"leader-loss\"\nshows = \"the death of a leader costs nothing\"\nsteps = [\"2s for 3s kill node-2\"]\n";
+    let text = "name = \"leader-loss\"\ndescription = \"the death of a leader costs nothing\"\nsteps = [\"2s for 3s kill node-2\"]\n";
     ChaosScenario::from_toml(text).unwrap()
 }
 
 fn history(seconds: u64, operations_per_s: u64) -> History {
     let header = HistoryHeader {
         format: HISTORY_FORMAT_VERSION,
-        world: BackendKind::Local,
+        backend: BackendKind::Local,
         scenario: "leader-loss".to_owned(),
         seed: 7,
         schedule: "seed 7\n2000ms for 3000ms kill node-2\n".to_owned(),
@@ -53,7 +53,7 @@ fn history(seconds: u64, operations_per_s: u64) -> History {
 
 fn operation(id: u64, called_us: u64) -> ClientOperation {
     let position = Some(RecordedLogPosition { group: GroupName::Users(3), index: id + 1, term: Some(1) });
-    let degraded = vec![RecordedDegradation { what: RecordedDegradationKind::UserState, shard: GroupName::Users(3) }];
+    let degraded = vec![RecordedDegradation { kind: RecordedDegradationKind::UserState, shard: GroupName::Users(3) }];
     let coverage = RecordedCoverage {
         asked: 4,
         answered: 3,
@@ -76,15 +76,15 @@ fn operation(id: u64, called_us: u64) -> ClientOperation {
             CallOutcome::Ok(CallResponse::Event { outcome: RecordedEventOutcome::Accepted, position }),
         ),
         2 if id % 80 == 2 => (recommend, CallOutcome::Unknown(CallError::new("timeout", HOSTILE))),
-        _ => (recommend, CallOutcome::Ok(CallResponse::Listing(recommendation))),
+        _ => (recommend, CallOutcome::Ok(CallResponse::Recommendations(recommendation))),
     };
     let returned_us = Some(called_us + 2_000 + id % 1_000);
     ClientOperation { id, client: 1, gateway: MemberName::node(1), call, called_us, returned_us, outcome }
 }
 
-fn fault_record(at_s: u64, step: usize, fault: &str, is_end: bool, applied: InjectionResult) -> FaultRecord {
+fn fault_record(at_s: u64, step: usize, fault: &str, is_end: bool, result: InjectionResult) -> FaultRecord {
     let at_us = at_s * 1_000_000;
-    FaultRecord { from_us: at_us, at_us, step: Some(step), fault: fault.parse::<Fault>().unwrap(), is_end, applied }
+    FaultRecord { from_us: at_us, at_us, step: Some(step), fault: fault.parse::<Fault>().unwrap(), is_end, result }
 }
 
 /// Builds a failed run with an injected fault, a skipped fault, a violation, and HTML injection payloads in its texts.
@@ -98,19 +98,19 @@ fn sample_run() -> ChaosRun {
     ]);
     for (at_us, term, member) in [(1, 1, node), (3_500_000, 2, MemberName::node(3))] {
         let observation = Observation::Leader { group: GroupName::Users(3), term, member };
-        history.observations.push(TimedObservation { at_us, what: observation });
+        history.observations.push(TimedObservation { at_us, fact: observation });
     }
     history.observe(6_000_000, Observation::Note { text: format!("note {HOSTILE}") });
     let mut run = check_recorded_run(&scenario(), history);
     let evidence =
-        Violation { kind: "lost".into(), what: format!("e8 {HOSTILE}"), operations: vec![8], at_us: Some(9) };
-    run.judgement.verdicts = vec![
+        Violation { kind: "lost".into(), message: format!("e8 {HOSTILE}"), operations: vec![8], at_us: Some(9) };
+    run.check_results.verdicts = vec![
         (CheckerKind::Events, CheckVerdict::Fail { count: 1, evidence: vec![evidence] }),
-        (CheckerKind::Responses, CheckVerdict::Pass { judged: 350 }),
-        (CheckerKind::Raft, CheckVerdict::Unknown { why: "no terms were seen".to_owned() }),
+        (CheckerKind::Responses, CheckVerdict::Pass { checked: 350 }),
+        (CheckerKind::Raft, CheckVerdict::Unknown { reason: "no terms were seen".to_owned() }),
     ];
     run.is_passed = false;
-    run.shows = HOSTILE.to_owned();
+    run.description = HOSTILE.to_owned();
     run
 }
 
@@ -193,11 +193,11 @@ fn the_page_size_is_bounded_for_a_long_history() {
     let mut history = history(2_000, 50);
     assert_eq!(history.operations.len(), 100_000);
     for step in 0..1_000 {
-        let applied = InjectionResult::injected("x".repeat(5_000), [MemberName::node(2)]);
-        history.faults.push(fault_record(step as u64, step, "pause node-2", false, applied));
+        let result = InjectionResult::injected("x".repeat(5_000), [MemberName::node(2)]);
+        history.faults.push(fault_record(step as u64, step, "pause node-2", false, result));
         let observation =
             Observation::Leader { group: GroupName::Users(1), term: step as u64, member: MemberName::node(1) };
-        history.observations.push(TimedObservation { at_us: step as u64 * 1_000_000, what: observation });
+        history.observations.push(TimedObservation { at_us: step as u64 * 1_000_000, fact: observation });
     }
     let page = render_page(&check_recorded_run(&scenario(), history)).unwrap();
     assert!(page.len() < MAX_PAGE_BYTES, "{} bytes", page.len());

@@ -157,7 +157,7 @@ impl GatewayTracker {
         let (output, faults) = inject();
         for (fault, result) in &faults {
             let affected = match result {
-                InjectionResult::Installed { on, .. } => on.clone(),
+                InjectionResult::Injected { members, .. } => members.clone(),
                 InjectionResult::Indeterminate { .. } => {
                     fault.target().map(|target| target.resolve(roles, 0)).unwrap_or_default()
                 }
@@ -260,7 +260,7 @@ impl GatewayTracker {
         };
         let fault_windows = self.fault_windows.read();
         let windows = fault_windows.get(&operation.gateway).map(Vec::as_slice).unwrap_or_default();
-        error.is_of_gateway = windows.iter().any(|window| window.overlaps(called_us, returned_us));
+        error.is_gateway_down = windows.iter().any(|window| window.overlaps(called_us, returned_us));
     }
 }
 
@@ -318,8 +318,8 @@ mod tests {
     use docent_trial::target::MemberRole;
 
     fn three_idle_nodes() -> ClusterRoles {
-        let actor = |number| MemberRole::idle(MemberName::node(number), true);
-        ClusterRoles { actors: (1..=3).map(actor).collect(), ..ClusterRoles::default() }
+        let role = |number| MemberRole::idle(MemberName::node(number), true);
+        ClusterRoles { members: (1..=3).map(role).collect(), ..ClusterRoles::default() }
     }
 
     fn failed(gateway: u32, called_us: u64) -> ClientOperation {
@@ -337,7 +337,7 @@ mod tests {
     fn is_blamed(tracker: &GatewayTracker, gateway: u32, called_us: u64) -> bool {
         let mut operation = failed(gateway, called_us);
         tracker.attribute_failure(&mut operation);
-        matches!(operation.outcome, CallOutcome::Unknown(error) if error.is_of_gateway)
+        matches!(operation.outcome, CallOutcome::Unknown(error) if error.is_gateway_down)
     }
 
     fn three_node_tracker() -> GatewayTracker {

@@ -112,7 +112,7 @@ impl HistoryWriter {
 
     /// Records an observation at the current time.
     pub fn record_observation(&self, observation: Observation) {
-        self.write(HistoryRecord::Observed(TimedObservation { at_us: self.now_us(), what: observation }));
+        self.write(HistoryRecord::Observation(TimedObservation { at_us: self.now_us(), fact: observation }));
     }
 
     /// Records that a phase starts at the current time.

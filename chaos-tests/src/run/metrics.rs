@@ -102,7 +102,7 @@ impl RunMetrics {
         let mut metrics = RunMetrics { seconds: end_us as f64 / SECOND_US as f64, ..RunMetrics::default() };
 
         for observation in &history.observations {
-            if let Observation::Note { text } = &observation.what {
+            if let Observation::Note { text } = &observation.fact {
                 metrics.notes.push(text.clone());
             }
         }
@@ -128,9 +128,9 @@ impl RunMetrics {
                     }
                 }
                 CallOutcome::Ok(_) => {}
-                CallOutcome::Rejected(error) => self.tries_failed += u64::from(!error.is_of_gateway),
+                CallOutcome::Rejected(error) => self.tries_failed += u64::from(!error.is_gateway_down),
                 CallOutcome::Unknown(error) => {
-                    self.tries_failed += u64::from(!error.is_of_gateway);
+                    self.tries_failed += u64::from(!error.is_gateway_down);
                     unknown.insert(event_id.as_str());
                 }
             }
@@ -138,7 +138,7 @@ impl RunMetrics {
         self.events_acked = acked.len() as u64;
         self.events_unknown = unknown.difference(&acked).count() as u64;
         let is_export_complete =
-            history.observations.iter().any(|observation| matches!(observation.what, Observation::ExportEnd { .. }));
+            history.observations.iter().any(|observation| matches!(observation.fact, Observation::ExportEnd { .. }));
         if is_export_complete {
             self.events_lost = Some(count_lost_events(history, &acked));
         }
@@ -147,7 +147,7 @@ impl RunMetrics {
     fn count_query(&mut self, query: &ClientOperation) {
         match &query.outcome {
             CallOutcome::Ok(_) => self.queries += 1,
-            CallOutcome::Rejected(error) | CallOutcome::Unknown(error) if error.is_of_gateway => {
+            CallOutcome::Rejected(error) | CallOutcome::Unknown(error) if error.is_gateway_down => {
                 self.queries_cut_off += 1
             }
             CallOutcome::Rejected(_) | CallOutcome::Unknown(_) => self.queries_failed += 1,
@@ -162,7 +162,7 @@ impl RunMetrics {
 /// Counts the acknowledged events that are missing from the export although no client tried to delete them.
 fn count_lost_events(history: &History, acked_ids: &BTreeSet<&str>) -> u64 {
     let exported_ids: BTreeSet<&str> =
-        history.observations.iter().filter_map(|observation| exported_event_id(&observation.what)).collect();
+        history.observations.iter().filter_map(|observation| exported_event_id(&observation.fact)).collect();
     let erased_users = erased_users(history);
     let deleted_ids = deleted_event_ids(history);
     let user_by_event_id: BTreeMap<&str, &str> =
@@ -202,7 +202,7 @@ fn erased_users(history: &History) -> BTreeSet<&str> {
 fn deleted_event_ids(history: &History) -> BTreeSet<&str> {
     let mut event_ids = BTreeSet::new();
     for operation in &history.operations {
-        if let ClientCall::TakeBack { event_id, .. } = &operation.call {
+        if let ClientCall::DeleteEvent { event_id, .. } = &operation.call {
             event_ids.insert(event_id.as_str());
         }
     }
@@ -242,7 +242,7 @@ struct ObservedLeader {
 fn fault_impacts(history: &History) -> Vec<FaultImpact> {
     let mut leaders: BTreeMap<GroupName, Vec<ObservedLeader>> = BTreeMap::new();
     for observation in &history.observations {
-        if let Observation::Leader { group, term, member } = observation.what {
+        if let Observation::Leader { group, term, member } = observation.fact {
             leaders.entry(group).or_default().push(ObservedLeader { at_us: observation.at_us, term, member });
         }
     }
@@ -262,9 +262,9 @@ fn fault_impact(
     leaders: &BTreeMap<GroupName, Vec<ObservedLeader>>,
     acks: &BTreeMap<GroupName, Vec<u64>>,
 ) -> FaultImpact {
-    let affected = match &fault_record.applied {
-        InjectionResult::Installed { on, .. } if fault_record.fault.kind().takes_down() && !fault_record.is_end => {
-            on.clone()
+    let affected = match &fault_record.result {
+        InjectionResult::Injected { members, .. } if fault_record.fault.kind().takes_down() && !fault_record.is_end => {
+            members.clone()
         }
         _ => BTreeSet::new(),
     };
@@ -305,7 +305,7 @@ fn fault_impact(
     FaultImpact {
         at_s: fault_record.at_us as f64 / 1e6,
         fault: fault_record.fault.to_string(),
-        applied: fault_record.applied.to_string(),
+        applied: fault_record.result.to_string(),
         is_end: fault_record.is_end,
         led: lost_leader_count,
         detected_s: detection_times.into_iter().min_by(f64::total_cmp),

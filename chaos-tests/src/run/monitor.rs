@@ -98,10 +98,10 @@ impl<'a> ClusterMonitor<'a> {
             .iter()
             .filter(|(shard, replica_move)| recorded.moves.get(shard) != Some(replica_move))
             .map(|(shard, replica_move)| (*shard, replica_move, false));
-        for (shard, replica_move, is_over) in finished.chain(started) {
+        for (shard, replica_move, is_finished) in finished.chain(started) {
             let Some(to) = cluster.member_for_node_id(replica_move.to, &gateways) else { continue };
             let from = replica_move.from.and_then(|from| cluster.member_for_node_id(from, &gateways));
-            self.history_writer.record_observation(Observation::Move { shard, from, to, is_over });
+            self.history_writer.record_observation(Observation::Move { shard, from, to, is_finished });
         }
         recorded.moves = current_moves;
         for shard in &cluster.shards {

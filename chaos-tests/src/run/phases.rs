@@ -71,13 +71,13 @@ impl FaultBackend for FaultInjector<'_> {
     fn inject(&mut self, fault: &Fault, seed: u64) -> InjectionResult {
         let roles = self.backend.cluster_roles();
         let from_us = self.history_writer.now_us();
-        let applied = self.gateway_tracker.track_injection(from_us, &roles, || {
-            let applied = self.backend.inject(fault, seed);
-            (applied.clone(), vec![(fault.clone(), applied)])
+        let result = self.gateway_tracker.track_injection(from_us, &roles, || {
+            let result = self.backend.inject(fault, seed);
+            (result.clone(), vec![(fault.clone(), result)])
         });
         let finished_us = self.history_writer.now_us();
         self.injection_times.push_back(InjectionTime { fault: fault.clone(), started_us: from_us, finished_us });
-        applied
+        result
     }
 }
 
@@ -111,8 +111,8 @@ impl<'a> PhaseRunner<'a> {
         self.run_chaos(schedule);
         self.start_phase(RunPhase::Heal);
         let heal_everything = Fault::Heal { on: FaultTarget::All, layer: FaultLayer::Everything };
-        let applied = self.injector.inject(&heal_everything, self.options.seed);
-        self.record_fault(NemesisAction { step: usize::MAX, fault: heal_everything, is_end: true, result: applied });
+        let result = self.injector.inject(&heal_everything, self.options.seed);
+        self.record_fault(NemesisAction { step: usize::MAX, fault: heal_everything, is_end: true, result });
         let healed_us = self.injector.history_writer.now_us();
         self.start_phase(RunPhase::Converge);
         self.converge(healed_us);
@@ -189,14 +189,14 @@ impl<'a> PhaseRunner<'a> {
     }
 
     fn record_fault(&mut self, action: NemesisAction) {
-        let NemesisAction { step, fault, is_end, result: applied } = action;
+        let NemesisAction { step, fault, is_end, result } = action;
         let now_us = self.injector.history_writer.now_us();
         let (from_us, at_us) = match self.injector.injection_times.pop_front() {
             Some(time) if time.fault == fault => (time.started_us, time.finished_us),
             // The fault was never passed to the backend, so it has no duration.
             _ => (now_us, now_us),
         };
-        self.print_progress(&format!("{fault}: {applied}"));
+        self.print_progress(&format!("{fault}: {result}"));
         let step = Some(step).filter(|step| *step != usize::MAX);
         self.injector.history_writer.write(HistoryRecord::Fault(FaultRecord {
             from_us,
@@ -204,7 +204,7 @@ impl<'a> PhaseRunner<'a> {
             step,
             fault,
             is_end,
-            applied,
+            result,
         }));
     }
 
@@ -223,15 +223,15 @@ impl<'a> PhaseRunner<'a> {
             history_writer.record_observation(observation);
         }
         let roles = backend.cluster_roles();
-        let groups = roles.actors.iter().flat_map(|actor| &actor.holds).copied();
+        let groups = roles.members.iter().flat_map(|role| &role.holds).copied();
         for group in groups.collect::<std::collections::BTreeSet<_>>() {
-            let is_served = roles.actors.iter().any(|actor| actor.is_up && actor.holds.contains(&group));
+            let is_served = roles.members.iter().any(|role| role.is_up && role.holds.contains(&group));
             if self.served.insert(group, is_served).unwrap_or(true) != is_served {
                 history_writer.record_observation(Observation::Served { group, is_served });
             }
         }
         if roles != self.roles {
-            history_writer.record_observation(Observation::Scene { scene: roles.clone() });
+            history_writer.record_observation(Observation::Roles { roles: roles.clone() });
             self.roles = roles;
         }
         self.last_polled = Instant::now();

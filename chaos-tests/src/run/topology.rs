@@ -158,20 +158,20 @@ impl ClusterTopology {
         is_up: impl Fn(MemberName) -> bool,
         coordinator_leader: Option<MemberName>,
     ) -> ClusterRoles {
-        let mut actors: Vec<MemberRole> =
+        let mut members: Vec<MemberRole> =
             gateways.iter().map(|(member, addr)| self.node_role(*member, addr, is_up(*member))).collect();
         for coordinator in &self.coordinators {
             let member = MemberName::coordinator(u32::try_from(coordinator.id).unwrap_or(u32::MAX));
             let leads = if coordinator_leader == Some(member) { [GroupName::Metadata].into() } else { BTreeSet::new() };
             let holds = [GroupName::Metadata].into();
-            actors.push(MemberRole { member, zone: String::new(), is_up: is_up(member), leads, holds });
+            members.push(MemberRole { member, zone: String::new(), is_up: is_up(member), leads, holds });
         }
         let moving = self.moves().into_values().next().map(|TopologyMove { from, to }| {
             (from.and_then(|from| self.member_for_node_id(from, gateways)), self.member_for_node_id(to, gateways))
         });
         let addrs = gateways.iter().filter(|(member, _)| is_up(*member)).map(|(_, addr)| addr.as_str());
         let driver = running_job(addrs).and_then(|job| self.member_for_node_id(job.driver?, gateways));
-        ClusterRoles { actors, moving, driver }
+        ClusterRoles { members, moving, driver }
     }
 
     fn node_role(&self, member: MemberName, addr: &str, is_up: bool) -> MemberRole {
@@ -258,7 +258,7 @@ mod tests {
         );
         let roles = view.cluster_roles(&gateways, |_| false, Some(MemberName::coordinator(1)));
         assert_eq!(roles.moving, Some((Some(MemberName::node(2)), Some(MemberName::node(1)))));
-        assert_eq!(roles.actors[1].holds, [GroupName::Users(3)].into());
-        assert_eq!(roles.actors[2].leads, [GroupName::Metadata].into());
+        assert_eq!(roles.members[1].holds, [GroupName::Users(3)].into());
+        assert_eq!(roles.members[2].leads, [GroupName::Metadata].into());
     }
 }

@@ -21,7 +21,7 @@ pub fn execute(client: &NodeClient, call: &ClientCall) -> CallOutcome {
     match send_request(client, call) {
         Ok((200, body)) => match parse_response(call, &body) {
             Ok(response) => CallOutcome::Ok(response),
-            Err(why) => unreadable_outcome(&format!("{why}: {body}")),
+            Err(reason) => unreadable_outcome(&format!("{reason}: {body}")),
         },
         Ok((404, _)) if can_be_absent(call) => CallOutcome::Ok(CallResponse::Absent {}),
         Ok((status, body)) => error_status_outcome(status, &body["error"]),
@@ -62,7 +62,7 @@ fn send_request(client: &NodeClient, call: &ClientCall) -> anyhow::Result<HttpRe
     let empty_body = json!({});
     match call {
         ClientCall::Event { .. } => client.post("/v1/events", &json!({ "events": [event_json(call)] })),
-        ClientCall::TakeBack { event_id, user } => client.delete(&format!("/v1/users/{user}/events/{event_id}")),
+        ClientCall::DeleteEvent { event_id, user } => client.delete(&format!("/v1/users/{user}/events/{event_id}")),
         ClientCall::SetSchema { weight } => client.put("/v1/schema", &schema(*weight)),
         ClientCall::ReadSchema {} => client.get("/v1/schema"),
         ClientCall::SetConsent { user, consent } => {
@@ -92,7 +92,7 @@ fn send_request(client: &NodeClient, call: &ClientCall) -> anyhow::Result<HttpRe
         }
         ClientCall::Similar { item, n } => client.get(&format!("/v1/items/{item}/similar?n={n}")),
         ClientCall::Popular { n } => client.get(&format!("/v1/popular?n={n}")),
-        ClientCall::ReadCatalog {} => client.get("/v1/cluster"),
+        ClientCall::ReadMetadata {} => client.get("/v1/cluster"),
         ClientCall::Activate { version } => client.post(&format!("/v1/models/{version}:activate"), &empty_body),
         ClientCall::RollBack {} => client.post("/v1/models:rollback", &empty_body),
         ClientCall::Train {} => client.post("/v1/jobs", &empty_body),
@@ -116,7 +116,7 @@ fn can_be_absent(call: &ClientCall) -> bool {
             | ClientCall::ReadConsent { .. }
             | ClientCall::ReadBlocks { .. }
             | ClientCall::EraseUser { .. }
-            | ClientCall::TakeBack { .. }
+            | ClientCall::DeleteEvent { .. }
             | ClientCall::Similar { .. }
             | ClientCall::Activate { .. }
     )
@@ -135,7 +135,7 @@ fn parse_response(call: &ClientCall, body: &Value) -> Result<CallResponse, serde
             CallResponse::Item { title, is_taken_down, events }
         }
         ClientCall::Recommend { .. } | ClientCall::Similar { .. } | ClientCall::Popular { .. } => {
-            CallResponse::Listing(to_recorded_recommendation(deserialize(body)?))
+            CallResponse::Recommendations(to_recorded_recommendation(deserialize(body)?))
         }
         ClientCall::SetSchema { weight } => {
             CallResponse::Schema { revision: deserialize::<RevisionBody>(body)?.revision, weight: *weight }
@@ -145,9 +145,9 @@ fn parse_response(call: &ClientCall, body: &Value) -> Result<CallResponse, serde
             let weight = types.get("like").and_then(|like| like.weight).map_or(1, |weight| weight as u32);
             CallResponse::Schema { revision, weight }
         }
-        ClientCall::ReadCatalog {} => {
+        ClientCall::ReadMetadata {} => {
             let ClusterBody { live_version, metadata_index } = deserialize(body)?;
-            CallResponse::Catalog { live_version, index: metadata_index }
+            CallResponse::Metadata { live_version, index: metadata_index }
         }
         ClientCall::Activate { .. } | ClientCall::RollBack {} => {
             let ActivationBody { version, epoch } = deserialize(body)?;
@@ -257,7 +257,7 @@ struct DegradationBody {
 
 fn to_recorded_coverage(body: CoverageBody) -> RecordedCoverage {
     let CoverageBody { asked, answered, items, degraded } = body;
-    let degraded = degraded.into_iter().map(|entry| RecordedDegradation { what: entry.kind, shard: entry.shard });
+    let degraded = degraded.into_iter().map(|entry| RecordedDegradation { kind: entry.kind, shard: entry.shard });
     RecordedCoverage { asked, answered, items, degraded: degraded.collect() }
 }
 
@@ -355,7 +355,9 @@ mod tests {
             "session": "01", "took_ms": 1.5, "recommendation_id": "x",
         });
         let recommend = ClientCall::Recommend { user: "u1".into(), n: 1, exclude: BTreeSet::new(), session: None };
-        let Ok(CallResponse::Listing(recommendation)) = parse_response(&recommend, &body) else { panic!("no listing") };
+        let Ok(CallResponse::Recommendations(recommendation)) = parse_response(&recommend, &body) else {
+            panic!("no listing")
+        };
         assert_eq!(
             (recommendation.version, recommendation.items.len(), recommendation.has_full_coverage()),
             (Some(3), 1, false)

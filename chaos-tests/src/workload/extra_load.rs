@@ -21,7 +21,7 @@ impl WorkloadRunner<'_> {
     /// Waits for the chaos phase, then writes the events of all new items.
     pub(super) fn add_new_items(&self) -> Result<()> {
         let events: Vec<ClientCall> =
-            (0..self.workload.newcomers * EVENTS_PER_NEW_ITEM).map(|number| self.new_item_event(number)).collect();
+            (0..self.workload.new_items * EVENTS_PER_NEW_ITEM).map(|number| self.new_item_event(number)).collect();
         if events.is_empty() || !self.wait_for_chaos() {
             return Ok(());
         }

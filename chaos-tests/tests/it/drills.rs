@@ -44,10 +44,10 @@ fn killing_a_leader_loses_no_acknowledged_write_and_passes_every_checker() {
     for checker in
         CheckerKind::ALL.iter().filter(|checker| !matches!(checker, CheckerKind::Merges | CheckerKind::Backups))
     {
-        let verdict = result.judgement.verdict(*checker).unwrap();
+        let verdict = result.check_results.verdict(*checker).unwrap();
         assert!(verdict.is_pass(), "{checker}: {verdict}\n{}", backend.cluster().log_tails(10));
     }
-    let ChaosRun { figures, history, judgement, .. } = result;
+    let ChaosRun { figures, history, check_results, .. } = result;
     assert_eq!((figures.events_lost, figures.queries_failed), (Some(0), 0));
     let leader_kill = &figures.faults[0];
     assert!(
@@ -57,8 +57,8 @@ fn killing_a_leader_loses_no_acknowledged_write_and_passes_every_checker() {
     let saved_history = History::read(std::io::BufReader::new(std::fs::File::open(&file).unwrap())).unwrap();
     assert_eq!(saved_history.operations.len(), history.operations.len());
     assert_eq!(
-        run::check_recorded_run(&scenario, saved_history).judgement,
-        judgement,
+        run::check_recorded_run(&scenario, saved_history).check_results,
+        check_results,
         "the saved history must get the same verdicts"
     );
     let checked = run_chaos(&["check", "--history", file.to_str().unwrap()]);
@@ -67,9 +67,9 @@ fn killing_a_leader_loses_no_acknowledged_write_and_passes_every_checker() {
 
 #[test]
 fn checking_a_history_file_reports_a_lost_event() {
-    let header = r#"{"record":"header","format":1,"world":"lab","scenario":"mine","seed":1,"nodes":3,"coordinators":3,"replication":3,"user_shards":8,"item_shards":4,"election_timeout_max_ms":1500}"#;
-    let acked = r#"{"record":"operation","id":1,"client":1,"gateway":"node-1","call":{"do":"event","event_id":"e1","user":"u1","item":"i1","type":"click"},"called_us":1,"returned_us":2,"outcome":{"ok":{"event":{"outcome":"accepted","position":"users/1@4"}}}}"#;
-    let end = r#"{"record":"observed","at_us":9,"seen":"export_end","events":0}"#;
+    let header = r#"{"record":"header","format":2,"backend":"local","scenario":"mine","seed":1,"nodes":3,"coordinators":3,"replication":3,"user_shards":8,"item_shards":4,"election_timeout_max_ms":1500}"#;
+    let acked = r#"{"record":"operation","id":1,"client":1,"gateway":"node-1","call":{"op":"event","event_id":"e1","user":"u1","item":"i1","type":"click"},"called_us":1,"returned_us":2,"outcome":{"ok":{"event":{"outcome":"accepted","position":"users/1@4"}}}}"#;
+    let end = r#"{"record":"observation","at_us":9,"kind":"export_end","events":0}"#;
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("h.jsonl");
     std::fs::write(&file, [header, acked, end].join("\n")).unwrap();
@@ -87,20 +87,20 @@ fn invalid_arguments_and_files_are_rejected_with_a_clear_message() {
         std::fs::write(&path, text).unwrap();
         path.to_str().unwrap().to_owned()
     };
-    let unknown = write("unknown.toml", "name = \"a\"\nshows = \"b\"\nstepz = []\n");
-    let late = write("late.toml", "name = \"a\"\nshows = \"b\"\nsteps = [\"90s kill node-1\"]\n");
-    let fault = write("fault.toml", "name = \"a\"\nshows = \"b\"\nsteps = [\"1s explode node-1\"]\n");
+    let unknown = write("unknown.toml", "name = \"a\"\ndescription = \"b\"\nstepz = []\n");
+    let late = write("late.toml", "name = \"a\"\ndescription = \"b\"\nsteps = [\"90s kill node-1\"]\n");
+    let fault = write("fault.toml", "name = \"a\"\ndescription = \"b\"\nsteps = [\"1s explode node-1\"]\n");
     let nameless = write("cluster.toml", "[[members]]\nname = \"node-1\"\n");
     let cases: &[(&[&str], &str)] = &[
         (&["run", "--scenario", "no-such-thing"], "there is no scenario `no-such-thing`"),
         (&["run", "--scenario", "training-duplicate-push"], "is missing (no scenario"),
         (&["run", "--scenario", &unknown], "unknown field `stepz`"),
-        (&["run", "--scenario", &late], "`steps[0]` of the scenario is not before the end"),
+        (&["run", "--scenario", &late], "`steps[0]` in the scenario must start before the end"),
         (&["run", "--scenario", &fault], "explode"),
-        (&["run", "--scenario", "leader-loss", "--world", "cluster"], "needs --cluster FILE"),
+        (&["run", "--scenario", "leader-loss", "--backend", "cluster"], "needs --cluster FILE"),
         (&["run", "--scenario", "leader-loss", "--cluster", &nameless], "`members[0].query` is missing"),
-        (&["run", "--scenario", "leader-loss", "--world", "lab", "--cluster", &nameless], "choose"),
-        (&["check", "--history", &nameless], "line 1 of the history is no record"),
+        (&["run", "--scenario", "leader-loss", "--backend", "local", "--cluster", &nameless], "choose"),
+        (&["check", "--history", &nameless], "line 1 of the history is not a valid record"),
     ];
     for (arguments, expected) in cases {
         let output = run_chaos(arguments);
@@ -120,16 +120,16 @@ fn the_scenario_list_counts_and_explains_missing_scenarios() {
     let rows = list["rows"].as_array().unwrap();
     let state = |name: &str, backend: &str| {
         rows.iter()
-            .find(|row| row["scenario"] == name && row["world"] == backend)
+            .find(|row| row["scenario"] == name && row["backend"] == backend)
             .map(|row| row["state"].clone())
             .unwrap()
     };
-    assert_eq!(state("leader-loss", "lab"), "built");
-    assert_eq!(state("training-duplicate-push", "lab"), "missing: feature");
+    assert_eq!(state("leader-loss", "local"), "built");
+    assert_eq!(state("training-duplicate-push", "local"), "missing: feature");
     let missing = rows.iter().filter(|row| row["state"] != "built").count();
     assert_eq!(list["missing"], missing);
     assert!(
-        rows.iter().all(|row| (row["state"] == "built") == (row["why"] == "")),
+        rows.iter().all(|row| (row["state"] == "built") == (row["reason"] == "")),
         "exactly the missing scenarios give a reason"
     );
 }
@@ -241,7 +241,7 @@ fn a_drill_needs_confirmation_heals_the_cluster_and_leaves_no_data_behind() {
     let done = run(&["--yes-break-this-cluster", "--report", report.to_str().unwrap()]);
     assert!(done.status.success(), "{}\n{}", combined_output(&done), test_cluster.log_tails(10));
     let result: Value = serde_json::from_str(&std::fs::read_to_string(&report).unwrap()).unwrap();
-    assert_eq!((&result["world"], &result["is_passed"]), (&Value::from("drill"), &Value::Bool(true)), "{result:#}");
+    assert_eq!((&result["backend"], &result["is_passed"]), (&Value::from("drill"), &Value::Bool(true)), "{result:#}");
     assert_eq!(result["figures"]["events_lost"], 0);
     let clients: Vec<NodeClient> = (0..3).map(|i| test_cluster.client(i)).collect();
     assert!(clients.iter().all(NodeClient::is_ready), "every node must be ready after the drill");

@@ -14,7 +14,7 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 fn inject(backend: &mut LocalBackend, fault: &str) {
     let applied = backend.inject(&fault.parse().unwrap(), 7);
-    assert!(matches!(applied, InjectionResult::Installed { .. }), "{fault}: {applied}");
+    assert!(matches!(applied, InjectionResult::Injected { .. }), "{fault}: {applied}");
 }
 
 /// Returns true if this machine cannot inject one of these kinds of fault, and prints the reasons.
@@ -92,7 +92,7 @@ fn a_node_serves_with_a_wrong_clock_a_slow_disk_and_little_cpu_but_exits_when_a_
     assert_eq!(status.code(), Some(1), "a failed sync must stop the process");
     let seen = backend.observe();
     assert!(
-        seen.iter().any(|one| matches!(one, Observation::Seen { what: ObservationKind::SyncErrors, .. })),
+        seen.iter().any(|one| matches!(one, Observation::Counter { counter: ObservationKind::SyncErrors, .. })),
         "{seen:?}"
     );
     inject(&mut backend, "heal all everything");

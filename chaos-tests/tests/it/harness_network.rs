@@ -249,13 +249,13 @@ fn poll_until<T>(what: &str, backend: &mut LocalBackend, mut poll: impl FnMut(&m
 }
 
 fn leader(backend: &mut LocalBackend, group: GroupName) -> Option<MemberName> {
-    backend.cluster_roles().actors.iter().find(|actor| actor.leads.contains(&group)).map(|actor| actor.member)
+    backend.cluster_roles().members.iter().find(|actor| actor.leads.contains(&group)).map(|actor| actor.member)
 }
 
 /// Parses and injects a fault, and returns the affected members.
 fn inject(backend: &mut LocalBackend, fault: &str) -> Vec<MemberName> {
     match backend.inject(&fault.parse::<Fault>().unwrap(), 7) {
-        InjectionResult::Installed { on, .. } => on.into_iter().collect(),
+        InjectionResult::Injected { members, .. } => members.into_iter().collect(),
         other => panic!("{fault}: {other}"),
     }
 }
@@ -280,15 +280,16 @@ fn a_partitioned_leader_acknowledges_nothing_is_replaced_and_rejoins_after_heali
     assert!(status != 200 || results.iter().all(|result| result["outcome"] != "accepted"), "{status} {body}");
     let seen = backend.observe();
     assert!(
-        seen.iter()
-            .any(|one| matches!(one, Observation::Seen { what: ObservationKind::MessagesLost, count } if *count > 0)),
+        seen.iter().any(
+            |one| matches!(one, Observation::Counter { counter: ObservationKind::MessagesLost, count } if *count > 0)
+        ),
         "{seen:?}"
     );
     inject(&mut backend, "heal all network");
     backend.cluster_mut().wait_ready(WAIT_TIMEOUT).unwrap();
     poll_until("the return of the old leader", &mut backend, |backend| {
         let gauges = backend.cluster_roles();
-        let is_back = gauges.actors.iter().any(|actor| actor.member == old && actor.holds.contains(&group));
+        let is_back = gauges.members.iter().any(|actor| actor.member == old && actor.holds.contains(&group));
         (is_back && leader(backend, group).is_some()).then_some(())
     });
     backend.cluster().run_cli(&["verify"]).unwrap();

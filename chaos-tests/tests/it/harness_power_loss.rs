@@ -89,7 +89,7 @@ fn rounds(default: u64) -> u64 {
 
 fn inject(backend: &mut LocalBackend, fault: &str) {
     let applied = backend.inject(&fault.parse().unwrap(), 7);
-    assert!(matches!(applied, InjectionResult::Installed { .. }), "{fault}: {applied}");
+    assert!(matches!(applied, InjectionResult::Injected { .. }), "{fault}: {applied}");
 }
 
 /// Sends events through every node, and cuts the power while they are in flight. Returns the number of batches sent.
@@ -157,8 +157,8 @@ fn repeated_power_loss_of_the_whole_cluster_loses_no_acknowledged_event() {
         }
         for seen in backend.observe() {
             match seen {
-                Observation::Seen { what: ObservationKind::LostUnsyncedWrites, count } => lost += count,
-                Observation::Seen { what: ObservationKind::TornWrites, count } => torn += count,
+                Observation::Counter { counter: ObservationKind::LostUnsyncedWrites, count } => lost += count,
+                Observation::Counter { counter: ObservationKind::TornWrites, count } => torn += count,
                 _ => {}
             }
         }

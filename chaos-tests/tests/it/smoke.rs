@@ -9,7 +9,7 @@ const NOT_POSSIBLE_HERE: i32 = 4;
 
 fn assert_scenario_passes(name: &str) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_docent-chaos"));
-    command.args(["run", "--scenario", name, "--world", "lab"]);
+    command.args(["run", "--scenario", name, "--backend", "local"]);
     let output = command.output().unwrap();
     let stdout = String::from_utf8_lossy(&output.stdout);
     let stderr = String::from_utf8_lossy(&output.stderr);
@@ -27,7 +27,7 @@ fn a_partitioned_node_acknowledges_nothing_alone_and_follows_again_afterwards() 
 
 #[test]
 fn replicas_agree_after_events_were_taken_back_and_the_schema_changed_while_nodes_died() {
-    assert_scenario_passes("second-thoughts");
+    assert_scenario_passes("event-deletion-and-schema-change");
 }
 
 #[test]

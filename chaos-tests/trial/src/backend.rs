@@ -10,11 +10,11 @@ use std::collections::BTreeSet;
 
 named! {
     /// The environment in which a chaos run takes place.
-    "world" BackendKind {
+    "backend" BackendKind {
         /// A whole cluster in one process, with simulated time and randomness. The same seed gives the same run.
         Sim = "sim",
         /// Real processes on one machine.
-        Local = "lab",
+        Local = "local",
         /// An existing cluster that an operator specifies.
         Drill = "drill",
     }
@@ -39,49 +39,49 @@ named! {
 /// The outcome of injecting a fault. A backend that cannot report one of these three must abort the run, which is then
 /// invalid.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(tag = "applied", rename_all = "snake_case")]
+#[serde(tag = "result", rename_all = "snake_case")]
 pub enum InjectionResult {
     /// The fault took effect.
-    Installed {
+    Injected {
         /// A description for reports, such as `killed node-2 (pid 4711)`.
-        what: String,
+        description: String,
         /// The affected members, as needed by [`Fault::inverse`].
-        on: BTreeSet<MemberName>,
+        members: BTreeSet<MemberName>,
     },
     /// Nothing was done, for example because no member has the targeted role or the backend lacks this fault.
-    Skipped { why: String },
+    Skipped { reason: String },
     /// The fault may or may not have taken effect. Checkers allow for both.
-    Indeterminate { why: String },
+    Indeterminate { reason: String },
 }
 
 impl InjectionResult {
     /// Creates the result of a fault that took effect on the given members.
     pub fn injected(description: impl Into<String>, members: impl IntoIterator<Item = MemberName>) -> InjectionResult {
-        InjectionResult::Installed { what: description.into(), on: members.into_iter().collect() }
+        InjectionResult::Injected { description: description.into(), members: members.into_iter().collect() }
     }
 
     /// Creates the result of a fault that was skipped.
     pub fn skipped(reason: impl Into<String>) -> InjectionResult {
-        InjectionResult::Skipped { why: reason.into() }
+        InjectionResult::Skipped { reason: reason.into() }
     }
 
     /// Creates the result of a fault whose effect is unknown.
     pub fn indeterminate(reason: impl Into<String>) -> InjectionResult {
-        InjectionResult::Indeterminate { why: reason.into() }
+        InjectionResult::Indeterminate { reason: reason.into() }
     }
 
     /// Returns true if the fault definitely took effect.
     pub fn is_injected(&self) -> bool {
-        matches!(self, InjectionResult::Installed { .. })
+        matches!(self, InjectionResult::Injected { .. })
     }
 }
 
 impl std::fmt::Display for InjectionResult {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            InjectionResult::Installed { what, .. } => f.write_str(what),
-            InjectionResult::Skipped { why } => write!(f, "skipped: {why}"),
-            InjectionResult::Indeterminate { why } => write!(f, "indeterminate: {why}"),
+            InjectionResult::Injected { description, .. } => f.write_str(description),
+            InjectionResult::Skipped { reason } => write!(f, "skipped: {reason}"),
+            InjectionResult::Indeterminate { reason } => write!(f, "indeterminate: {reason}"),
         }
     }
 }

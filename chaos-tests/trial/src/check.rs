@@ -33,13 +33,13 @@ named! {
         /// No acknowledged event is lost, no event is stored twice, and every stored event was sent.
         Events = "events",
         /// Consent, blocks, profiles, seen sets, counters and cluster metadata are linearizable per key.
-        Linearizability = "linear",
+        Linearizability = "linearizability",
         /// Versions and log positions never decrease for one client, and a client reads its own writes.
         Sessions = "sessions",
         /// Replicas have the same state at the same index.
         Replicas = "replicas",
         /// Every response reports its true version and coverage, and meets the availability and latency limits.
-        Responses = "answers",
+        Responses = "responses",
         /// No response contradicts an acknowledged opt-out, block or take-down.
         Consent = "consent",
         /// Consent, blocks, events, stored recommendations and erasures hold under all ids of a merged person.
@@ -65,7 +65,7 @@ pub struct Violation {
     /// A short name of its kind: `lost`, `duplicated`, `phantom`, ...
     pub kind: String,
     /// A human-readable description, with ids and times.
-    pub what: String,
+    pub message: String,
     /// The ids of the operations that demonstrate the violation.
     #[serde(default)]
     pub operations: Vec<u64>,
@@ -81,7 +81,7 @@ pub enum CheckVerdict {
     /// At least one case was checked, and no violation was found.
     Pass {
         /// Number of cases checked; never 0.
-        judged: u64,
+        checked: u64,
     },
     /// At least one violation was found.
     Fail {
@@ -91,11 +91,11 @@ pub enum CheckVerdict {
         evidence: Vec<Violation>,
     },
     /// The checker could not decide. This is not a pass.
-    Unknown { why: String },
+    Unknown { reason: String },
     /// The history contains nothing for this checker to check.
     NotApplicable {
         /// The missing precondition.
-        why: String,
+        reason: String,
     },
 }
 
@@ -117,16 +117,16 @@ impl CheckVerdict {
 impl fmt::Display for CheckVerdict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            CheckVerdict::Pass { judged } => write!(f, "pass ({judged} judged)"),
+            CheckVerdict::Pass { checked } => write!(f, "pass ({checked} checked)"),
             CheckVerdict::Fail { count, evidence } => {
                 write!(f, "FAIL ({count} violations)")?;
                 for violation in evidence {
-                    write!(f, "\n  {}: {}", violation.kind, violation.what)?;
+                    write!(f, "\n  {}: {}", violation.kind, violation.message)?;
                 }
                 Ok(())
             }
-            CheckVerdict::Unknown { why } => write!(f, "UNKNOWN: {why}"),
-            CheckVerdict::NotApplicable { why } => write!(f, "not applicable: {why}"),
+            CheckVerdict::Unknown { reason } => write!(f, "UNKNOWN: {reason}"),
+            CheckVerdict::NotApplicable { reason } => write!(f, "not applicable: {reason}"),
         }
     }
 }
@@ -197,7 +197,7 @@ impl ViolationCollector {
         self.violation_count += 1;
         let reported_count = self.evidence.iter().filter(|violation| violation.kind == kind).count();
         if reported_count < MAX_REPORTED_VIOLATIONS_PER_KIND && self.evidence.len() < MAX_REPORTED_VIOLATIONS {
-            self.evidence.push(Violation { kind: kind.to_owned(), what: message, operations, at_us });
+            self.evidence.push(Violation { kind: kind.to_owned(), message, operations, at_us });
         }
     }
 
@@ -205,8 +205,8 @@ impl ViolationCollector {
     /// given reason.
     fn into_verdict(self, inapplicable_reason: &str) -> CheckVerdict {
         match (self.violation_count, self.checked_count) {
-            (0, 0) => CheckVerdict::NotApplicable { why: inapplicable_reason.to_owned() },
-            (0, judged) => CheckVerdict::Pass { judged },
+            (0, 0) => CheckVerdict::NotApplicable { reason: inapplicable_reason.to_owned() },
+            (0, checked) => CheckVerdict::Pass { checked },
             (count, _) => CheckVerdict::Fail { count, evidence: self.evidence },
         }
     }

@@ -27,7 +27,7 @@ named! {
         Wipe = "wipe",
         /// Kills a process permanently. Healing restores neither it nor its disk, and no operator removes it from the
         /// cluster.
-        KillPermanently = "kill-for-good",
+        KillPermanently = "kill-permanently",
         /// Kills a process and discards its unsynced writes.
         PowerLoss = "power-loss",
         /// Drops all traffic between two sides, in both directions.
@@ -92,7 +92,7 @@ named! {
         /// Destroys nodes and their disks, then recovers as an operator would: each shard without a majority continues
         /// from the survivor with the longest log, and the nodes are removed. Acknowledged writes beyond that log are
         /// lost, which the `recovered` observation records.
-        LosePermanently = "lose-for-good",
+        LosePermanently = "lose-permanently",
         /// Moves a replica from one node to another.
         MoveShard = "move-shard",
         /// Transfers the leadership of a group.

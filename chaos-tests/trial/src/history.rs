@@ -31,7 +31,7 @@ use serde::{Deserialize, Serialize};
 pub struct HistoryHeader {
     /// The format version; see [`HISTORY_FORMAT_VERSION`].
     pub format: u32,
-    pub world: BackendKind,
+    pub backend: BackendKind,
     /// The scenario's name.
     pub scenario: String,
     /// The seed of the fault schedule and the workload.
@@ -65,7 +65,7 @@ pub enum HistoryRecord {
     /// A phase began.
     Phase(PhaseRecord),
     /// The backend made an observation.
-    Observed(TimedObservation),
+    Observation(TimedObservation),
 }
 
 /// Records that a fault was injected or undone.
@@ -83,7 +83,7 @@ pub struct FaultRecord {
     #[serde(default)]
     pub is_end: bool,
     #[serde(flatten)]
-    pub applied: InjectionResult,
+    pub result: InjectionResult,
 }
 
 /// Records the start of a phase.
@@ -99,7 +99,7 @@ pub struct PhaseRecord {
 pub struct TimedObservation {
     pub at_us: u64,
     #[serde(flatten)]
-    pub what: Observation,
+    pub fact: Observation,
 }
 
 /// All records of a run, grouped by type.
@@ -127,13 +127,13 @@ impl History {
             HistoryRecord::Operation(operation) => self.operations.push(operation),
             HistoryRecord::Fault(fault) => self.faults.push(fault),
             HistoryRecord::Phase(phase) => self.phases.push(phase),
-            HistoryRecord::Observed(observation) => self.observations.push(observation),
+            HistoryRecord::Observation(observation) => self.observations.push(observation),
         }
     }
 
     /// Adds an observation.
     pub fn observe(&mut self, at_us: u64, observation: Observation) {
-        self.observations.push(TimedObservation { at_us, what: observation });
+        self.observations.push(TimedObservation { at_us, fact: observation });
     }
 
     /// Returns the start time of a phase, or `None` if the run did not reach it.
@@ -149,8 +149,8 @@ impl History {
 
     /// Returns each recorded state of the members' roles, with its time in microseconds.
     pub fn cluster_roles(&self) -> impl Iterator<Item = (u64, &ClusterRoles)> {
-        self.observations.iter().filter_map(|observation| match &observation.what {
-            Observation::Scene { scene } => Some((observation.at_us, scene)),
+        self.observations.iter().filter_map(|observation| match &observation.fact {
+            Observation::Roles { roles } => Some((observation.at_us, roles)),
             _ => None,
         })
     }

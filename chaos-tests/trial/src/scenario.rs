@@ -2,14 +2,14 @@
 //!
 //! ```toml
 //! name = "leader-loss"
-//! shows = "the death of the node that leads most shards costs no acked event"
-//! worlds = ["sim", "lab", "drill"]
+//! description = "the death of the node that leads most shards costs no acked event"
+//! backends = ["sim", "local", "drill"]
 //! steps = ["2s for 8s kill leader-of-most-shards"]
 //!
 //! [phases]
 //! chaos_ms = 12000
 //!
-//! [expect.sights]
+//! [expect.observations]
 //! elections = 1
 //! ```
 
@@ -30,10 +30,10 @@ pub struct ChaosScenario {
     /// Lower-case words joined by `-`; one of [`crate::matrix::MATRIX`], or an operator's own.
     pub name: String,
     /// The guarantee that the scenario tests, in one sentence.
-    pub shows: String,
+    pub description: String,
     /// The backends on which it can run.
-    #[serde(default = "every_world")]
-    pub worlds: Vec<BackendKind>,
+    #[serde(default = "all_backends")]
+    pub backends: Vec<BackendKind>,
     /// A fixed schedule, timed from the start of the chaos phase. Set either this or `space`.
     #[serde(default)]
     pub steps: Vec<FaultStep>,
@@ -50,7 +50,7 @@ pub struct ChaosScenario {
     pub expect: Expectations,
 }
 
-fn every_world() -> Vec<BackendKind> {
+fn all_backends() -> Vec<BackendKind> {
     BackendKind::ALL.to_vec()
 }
 
@@ -109,18 +109,18 @@ impl Default for PhaseDurations {
 #[serde(deny_unknown_fields, default)]
 pub struct Expectations {
     /// The number of queries that may fail on healthy gateways.
-    pub queries_fail_max: u64,
+    pub failed_queries_max: u64,
     /// Maximum p99 latency of answered queries while no fault is active; `None` disables the check.
     pub p99_ms_max: Option<u64>,
     /// The maximum ratio of p90 query latency in the chaos phase to that in the baseline; `None` disables the check.
-    pub slower_max: Option<f64>,
+    pub slowdown_max: Option<f64>,
     /// The time allowed for new writes to succeed after healing, in addition to the time allowed for elections.
     pub writes_after_heal_ms: u64,
     /// If true, all replica moves must have finished by the end of the run.
-    pub moves_end: bool,
+    pub moves_must_finish: bool,
     pub checkers: Vec<CheckerKind>,
     /// Minimum counts of observed events. A run below them is vacuous and fails.
-    pub sights: BTreeMap<ObservationKind, u64>,
+    pub observations: BTreeMap<ObservationKind, u64>,
     /// Minimum counts of injected faults. A run below them is vacuous and fails.
     pub faults: BTreeMap<FaultKind, u64>,
     /// Substrings of log lines that are expected in this scenario, in addition to those that its faults explain.
@@ -130,13 +130,13 @@ pub struct Expectations {
 impl Default for Expectations {
     fn default() -> Expectations {
         Expectations {
-            queries_fail_max: 0,
+            failed_queries_max: 0,
             p99_ms_max: None,
-            slower_max: None,
+            slowdown_max: None,
             writes_after_heal_ms: 5_000,
-            moves_end: true,
+            moves_must_finish: true,
             checkers: CheckerKind::ALL.to_vec(),
-            sights: BTreeMap::new(),
+            observations: BTreeMap::new(),
             faults: BTreeMap::new(),
             logs: Vec::new(),
         }
@@ -192,8 +192,8 @@ impl ChaosScenario {
         let is_valid_name = (1..=64).contains(&self.name.len()) && self.name.bytes().all(is_name_char);
         let rules = [
             (is_valid_name, "name", "must be 1 to 64 lower-case letters, digits and -"),
-            (!self.shows.trim().is_empty(), "shows", "is empty: say which promise it attacks"),
-            (!self.worlds.is_empty(), "worlds", "is empty: name sim, lab or drill"),
+            (!self.description.trim().is_empty(), "description", "is empty: say which promise it attacks"),
+            (!self.backends.is_empty(), "backends", "is empty: name sim, local or drill"),
             (
                 self.steps.is_empty() != self.space.is_none() || self.is_fault_free(),
                 "steps",
@@ -274,8 +274,8 @@ mod tests {
 
     const FILE: &str = r#"
         name = "leader-loss"
-        shows = "the death of a leader costs nothing"
-        worlds = ["sim", "drill"]
+        description = "the death of a leader costs nothing"
+        backends = ["sim", "drill"]
         steps = ["2s for 8s kill leader-of-most-shards"]
         [cluster]
         nodes = 5
@@ -287,8 +287,8 @@ mod tests {
         surges = [{ at_ms = 1000, for_ms = 500, factor = 5.0 }]
         [expect]
         p99_ms_max = 800
-        checkers = ["events", "linear", "coverage"]
-        [expect.sights]
+        checkers = ["events", "linearizability", "coverage"]
+        [expect.observations]
         elections = 1
         [expect.faults]
         kill = 1
@@ -298,7 +298,7 @@ mod tests {
     fn a_scenario_round_trips_through_toml() {
         let scenario = ChaosScenario::from_toml(FILE).unwrap();
         assert_eq!((scenario.cluster.nodes, scenario.cluster.coordinators), (5, 3), "what is not said has its default");
-        assert_eq!(scenario.expect.sights.get(&ObservationKind::Elections), Some(&1));
+        assert_eq!(scenario.expect.observations.get(&ObservationKind::Elections), Some(&1));
         assert_eq!(scenario.schedule(9).unwrap().to_string(), "seed 9\n2000ms for 8000ms kill leader-of-most-shards\n");
         assert_eq!(scenario.workload.factor_at(1_200), 5.0);
         assert_eq!(ChaosScenario::from_toml(&scenario.to_toml().unwrap()).unwrap(), scenario);
@@ -306,7 +306,7 @@ mod tests {
 
     #[test]
     fn the_seed_determines_the_schedule_generated_from_a_fault_space() {
-        let text = "name = \"any\"\nshows = \"x\"\n[space]\nkinds = [\"kill\", \"partition\"]\n";
+        let text = "name = \"any\"\ndescription = \"x\"\n[space]\nkinds = [\"kill\", \"partition\"]\n";
         let scenario = ChaosScenario::from_toml(text).unwrap();
         assert_eq!(scenario.schedule(4).unwrap(), scenario.schedule(4).unwrap());
         assert!((0..9).any(|seed| scenario.schedule(seed).unwrap() != scenario.schedule(9).unwrap()));
@@ -330,13 +330,13 @@ mod tests {
             ("elections = 1", "ghosts = 1", "ghosts"),
             ("[expect]", "[space]\n[expect]", "`steps`"),
             ("\"linear\"", "\"linar\"", "linar"),
-            ("[\"sim\", \"drill\"]", "[]", "`worlds`"),
+            ("[\"sim\", \"drill\"]", "[]", "`backends`"),
         ];
         for (from, to, name) in cases {
             assert!(FILE.contains(from), "{from}");
             assert!(error_after_replacing(from, to).contains(name), "{to}: {}", error_after_replacing(from, to));
         }
-        let space = "name = \"any\"\nshows = \"x\"\n[space]\nfault_ms_min = 0\n";
+        let space = "name = \"any\"\ndescription = \"x\"\n[space]\nfault_ms_min = 0\n";
         assert!(ChaosScenario::from_toml(space).unwrap_err().to_string().contains("`space.fault_ms_min`"));
     }
 }

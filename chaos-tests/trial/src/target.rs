@@ -82,7 +82,7 @@ impl MemberRole {
 #[serde(deny_unknown_fields)]
 pub struct ClusterRoles {
     /// Every member known to the backend, including those that are down.
-    pub actors: Vec<MemberRole>,
+    pub members: Vec<MemberRole>,
     /// The source and destination of the replica move in progress, if any.
     #[serde(default)]
     pub moving: Option<(Option<MemberName>, Option<MemberName>)>,
@@ -94,19 +94,19 @@ pub struct ClusterRoles {
 impl ClusterRoles {
     fn running_members(&self, kind: MemberKind) -> impl Iterator<Item = &MemberRole> {
         let mut running: Vec<&MemberRole> =
-            self.actors.iter().filter(|role| role.is_up && role.member.role == kind).collect();
+            self.members.iter().filter(|role| role.is_up && role.member.role == kind).collect();
         running.sort_by_key(|role| role.member);
         running.into_iter()
     }
 
     fn leader(&self, group: GroupName) -> Option<MemberName> {
-        self.actors.iter().find(|role| role.is_up && role.leads.contains(&group)).map(|role| role.member)
+        self.members.iter().find(|role| role.is_up && role.leads.contains(&group)).map(|role| role.member)
     }
 
     /// Selects a majority of a group's replicas, preferring the leader and then running members.
     fn majority(&self, group: GroupName, kind: MemberKind) -> BTreeSet<MemberName> {
         let mut holders: Vec<&MemberRole> = self
-            .actors
+            .members
             .iter()
             .filter(|role| role.member.role == kind)
             .filter(|role| group == GroupName::Metadata || role.holds.contains(&group))
@@ -118,7 +118,7 @@ impl ClusterRoles {
     }
 
     fn members_matching(&self, is_wanted: impl Fn(&MemberRole) -> bool) -> BTreeSet<MemberName> {
-        self.actors.iter().filter(|role| is_wanted(role)).map(|role| role.member).collect()
+        self.members.iter().filter(|role| is_wanted(role)).map(|role| role.member).collect()
     }
 }
 
@@ -310,7 +310,7 @@ mod tests {
     }
 
     fn cluster_roles() -> ClusterRoles {
-        let actors = vec![
+        let members = vec![
             member_role(MemberName::node(1), "a", true, &[GroupName::Users(0)]),
             member_role(MemberName::node(2), "a", true, &[GroupName::Items(0), GroupName::Items(1)]),
             member_role(MemberName::node(3), "b", false, &[]),
@@ -318,7 +318,7 @@ mod tests {
             member_role(MemberName::coordinator(2), "b", true, &[GroupName::Metadata]),
             member_role(MemberName::coordinator(3), "b", true, &[]),
         ];
-        ClusterRoles { actors, moving: Some((Some(MemberName::node(1)), None)), driver: Some(MemberName::node(2)) }
+        ClusterRoles { members, moving: Some((Some(MemberName::node(1)), None)), driver: Some(MemberName::node(2)) }
     }
 
     fn resolve_to_names(target: &str) -> Vec<String> {

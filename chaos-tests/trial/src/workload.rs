@@ -29,17 +29,17 @@ pub struct Workload {
     /// The percentage of writes that erase a user.
     pub erase_percent: u8,
     /// The percentage of writes that delete an item or put it again.
-    pub delete_percent: u8,
+    pub delete_item_percent: u8,
     /// The percentage of writes that change the schema. The schema is cluster-wide, so leave this at 0 on a shared
     /// cluster.
     #[serde(skip_serializing_if = "is_zero")]
     pub schema_percent: u8,
     /// The percentage of events that are deleted after they are acknowledged.
-    pub take_back_percent: u8,
+    pub delete_event_percent: u8,
     /// The percentage of reads that fetch consent, block lists, users, items or cluster metadata. The rest are queries.
-    pub state_percent: u8,
+    pub lookup_percent: u8,
     /// The percentage of acknowledged events that are resent under the same id.
-    pub repeat_percent: u8,
+    pub resend_percent: u8,
     /// Periods of increased open-loop load.
     pub surges: Vec<LoadSurge>,
     /// An optional account with an abnormally long history.
@@ -47,7 +47,7 @@ pub struct Workload {
     pub crawler: Option<CrawlerSpec>,
     /// The number of new items that appear at the start of the chaos phase, with five events each.
     #[serde(skip_serializing_if = "is_none")]
-    pub newcomers: u32,
+    pub new_items: u32,
     /// The number of clients that request megabytes during the chaos phase and read one kilobyte per second.
     #[serde(skip_serializing_if = "is_none")]
     pub slow_readers: u32,
@@ -104,14 +104,14 @@ impl Default for Workload {
             take_down_percent: 2,
             profile_percent: 3,
             erase_percent: 0,
-            delete_percent: 0,
+            delete_item_percent: 0,
             schema_percent: 0,
-            take_back_percent: 3,
-            state_percent: 30,
-            repeat_percent: 5,
+            delete_event_percent: 3,
+            lookup_percent: 30,
+            resend_percent: 5,
             surges: Vec::new(),
             crawler: None,
-            newcomers: 0,
+            new_items: 0,
             slow_readers: 0,
             greedy_readers: 0,
         }
@@ -136,15 +136,15 @@ impl Workload {
             (self.items > 0, "items", "is 0"),
             ((1..=1_000).contains(&self.n), "n", "must be 1 to 1000"),
             (sum <= 100, "consent_percent", "and the other shares of writes are more than 100 together"),
-            (self.state_percent <= 100, "state_percent", "is more than 100"),
-            (self.repeat_percent <= 100, "repeat_percent", "is more than 100"),
-            (self.take_back_percent <= 100, "take_back_percent", "is more than 100"),
+            (self.lookup_percent <= 100, "lookup_percent", "is more than 100"),
+            (self.resend_percent <= 100, "resend_percent", "is more than 100"),
+            (self.delete_event_percent <= 100, "delete_event_percent", "is more than 100"),
             (
                 self.crawler.is_none_or(|crawler| is_rate(crawler.reads_per_s)),
                 "crawler",
                 "has reads_per_s that are not 0 to 1000000",
             ),
-            (self.newcomers <= 100_000, "newcomers", "must be at most 100000"),
+            (self.new_items <= 100_000, "new_items", "must be at most 100000"),
             (self.slow_readers <= 1_000, "slow_readers", "must be at most 1000"),
             (self.greedy_readers <= 1_000, "greedy_readers", "must be at most 1000"),
             (self.surges.iter().all(|surge| is_rate(surge.factor)), "surges", "have a factor that is not 0 to 1000000"),
@@ -163,7 +163,7 @@ impl Workload {
             self.take_down_percent,
             self.profile_percent,
             self.erase_percent,
-            self.delete_percent,
+            self.delete_item_percent,
             self.schema_percent,
         ]
     }
@@ -213,13 +213,13 @@ impl Workload {
         let mut rng = CallRng::new(seed, number, 2);
         let user = format!("u{}", rng.below(self.users));
         let item = format!("i{}", rng.below(self.items));
-        if rng.pick_bucket(&[self.state_percent]).is_some() {
+        if rng.pick_bucket(&[self.lookup_percent]).is_some() {
             return match rng.below(if self.schema_percent == 0 { 5 } else { 6 }) {
                 0 => ClientCall::ReadConsent { user },
                 1 => ClientCall::ReadBlocks { user },
                 2 => ClientCall::ReadUser { user },
                 3 => ClientCall::ReadItem { item },
-                4 => ClientCall::ReadCatalog {},
+                4 => ClientCall::ReadMetadata {},
                 _ => ClientCall::ReadSchema {},
             };
         }
@@ -232,12 +232,12 @@ impl Workload {
 
     /// Returns true if the event with this sequence number is to be resent after it is acknowledged.
     pub fn should_resend(&self, seed: u64, number: u64) -> bool {
-        CallRng::new(seed, number, 3).pick_bucket(&[self.repeat_percent]).is_some()
+        CallRng::new(seed, number, 3).pick_bucket(&[self.resend_percent]).is_some()
     }
 
     /// Returns true if the event with this sequence number is to be deleted after it is acknowledged.
     pub fn should_delete_event(&self, seed: u64, number: u64) -> bool {
-        CallRng::new(seed, number, 4).pick_bucket(&[self.take_back_percent]).is_some()
+        CallRng::new(seed, number, 4).pick_bucket(&[self.delete_event_percent]).is_some()
     }
 }
 
@@ -275,7 +275,7 @@ mod tests {
 
     #[test]
     fn a_seed_determines_the_calls_and_they_cover_every_kind() {
-        let workload = Workload { erase_percent: 1, delete_percent: 1, schema_percent: 1, ..Workload::default() };
+        let workload = Workload { erase_percent: 1, delete_item_percent: 1, schema_percent: 1, ..Workload::default() };
         let calls = |seed| -> Vec<ClientCall> {
             (0..3_000)
                 .flat_map(|number| [workload.generate_write(seed, "w", number), workload.generate_read(seed, number)])
@@ -303,7 +303,7 @@ mod tests {
             "read_blocks",
             "read_user",
             "read_item",
-            "read_catalog",
+            "read_metadata",
             "recommend",
             "similar",
             "popular",

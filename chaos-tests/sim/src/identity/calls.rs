@@ -30,7 +30,7 @@ pub(super) fn encode(user: &str, call: &IdentityCall) -> HttpRequest {
             });
             request("POST", "/v1/events".to_owned(), Some(json!({ "events": [event] })))
         }
-        IdentityCall::TakeBack { event_id } => request("DELETE", format!("{user_path}/events/{event_id}"), None),
+        IdentityCall::DeleteEvent { event_id } => request("DELETE", format!("{user_path}/events/{event_id}"), None),
         IdentityCall::Merge { account } => {
             request("POST", format!("/v1/users/{account}/merge"), Some(json!({ "from": user })))
         }
@@ -44,7 +44,9 @@ pub(super) fn encode(user: &str, call: &IdentityCall) -> HttpRequest {
             request("POST", "/v1/recommend".to_owned(), Some(json!({ "user_id": user, "n": RESPONSE_ITEMS })))
         }
         IdentityCall::ReadUser {} => request("GET", user_path, None),
-        IdentityCall::ReadAnswers {} => request("GET", format!("{user_path}/recommendations/history"), None),
+        IdentityCall::ReadStoredRecommendations {} => {
+            request("GET", format!("{user_path}/recommendations/history"), None)
+        }
     }
 }
 
@@ -59,12 +61,14 @@ pub(super) fn decode(call: &IdentityCall, response: &Result<http::HttpResponse, 
     let outcome = match (call, response.status) {
         (_, 409) => return IdentityOutcome::Conflict { message },
         (IdentityCall::Event { .. }, _) => Some(event_outcome(response)),
-        (IdentityCall::Erase {} | IdentityCall::TakeBack { .. } | IdentityCall::ReadUser {}, 404) => {
+        (IdentityCall::Erase {} | IdentityCall::DeleteEvent { .. } | IdentityCall::ReadUser {}, 404) => {
             Some(IdentityOutcome::Absent {})
         }
         (IdentityCall::ReadUser {}, 200) => user_state(body).map(IdentityOutcome::User),
         (IdentityCall::Recommend {}, 200) => decode_recommendation(body),
-        (IdentityCall::ReadAnswers {}, 200) => decode_stored_recommendations(body).map(IdentityOutcome::StoredAnswers),
+        (IdentityCall::ReadStoredRecommendations {}, 200) => {
+            decode_stored_recommendations(body).map(IdentityOutcome::StoredRecommendations)
+        }
         (_, 200) => Some(IdentityOutcome::Done {}),
         // Merges and erasures take several steps, so any other error may come after the first of them.
         _ => None,
@@ -92,7 +96,7 @@ fn user_state(body: &Value) -> Option<RecordedUserState> {
 
 fn decode_recommendation(body: &Value) -> Option<IdentityOutcome> {
     let recommendation = response_decoder::decode_recommendation(body)?;
-    Some(IdentityOutcome::Answer {
+    Some(IdentityOutcome::Recommendations {
         recommendation_id: body["recommendation_id"].as_str()?.to_owned(),
         is_personal: recommendation.is_personalized(),
         has_user_state: !recommendation.has_degradation(RecordedDegradationKind::UserState),

@@ -88,7 +88,10 @@ impl ScriptBuilder<'_> {
     fn before_merges(&mut self) -> Vec<ScriptStep> {
         let mut steps = vec![
             self.step(0, IdentityCall::Recommend {}),
-            ScriptStep { delay_ms: RECOMMENDATION_STORE_DELAY_MS, ..self.step(0, IdentityCall::ReadAnswers {}) },
+            ScriptStep {
+                delay_ms: RECOMMENDATION_STORE_DELAY_MS,
+                ..self.step(0, IdentityCall::ReadStoredRecommendations {})
+            },
         ];
         let index = self.any_index();
         if self.rng.with_probability_percent(40) {
@@ -151,14 +154,14 @@ impl ScriptBuilder<'_> {
             0..25 => self.opt_out(index),
             25..40 => self.new_block(index),
             40..50 => self.step(index, IdentityCall::Recommend {}),
-            50..55 => self.step(0, IdentityCall::ReadAnswers {}),
+            50..55 => self.step(0, IdentityCall::ReadStoredRecommendations {}),
             55..65 => self.step(index, IdentityCall::ReadUser {}),
             65..85 if !self.events.is_empty() => {
                 let (sender, event_id) = self.rng.pick(&self.events).clone();
                 if self.rng.with_probability_percent(50) {
                     self.step(sender, IdentityCall::Event { event_id })
                 } else {
-                    self.step(sender, IdentityCall::TakeBack { event_id })
+                    self.step(sender, IdentityCall::DeleteEvent { event_id })
                 }
             }
             _ => self.new_event(index),

@@ -48,5 +48,5 @@ pub(crate) fn scenario_for_history(history: &History) -> Result<ChaosScenario> {
         return Ok(scenario);
     }
     eprintln!("unknown scenario {}: running every checker with its defaults", history.header.scenario);
-    Ok(ChaosScenario::from_toml("name = \"unknown\"\nshows = \"what was recorded\"\n")?)
+    Ok(ChaosScenario::from_toml("name = \"unknown\"\ndescription = \"what was recorded\"\n")?)
 }

@@ -20,10 +20,10 @@ pub(crate) fn matrix_statuses() -> Result<Vec<ScenarioStatus>> {
 fn status_to_json(status: &ScenarioStatus) -> serde_json::Value {
     json!({
         "scenario": status.row.name,
-        "what": status.row.description,
-        "world": status.backend,
+        "description": status.row.description,
+        "backend": status.backend,
         "state": status.state,
-        "why": status.missing_reason(),
+        "reason": status.missing_reason(),
     })
 }
 
@@ -40,7 +40,10 @@ pub(crate) fn list(output: OutputFormat) -> Result<CommandVerdict> {
     }
     let built_in = scenarios::all()?;
     for scenario in built_in.iter().filter(|scenario| docent_trial::matrix::find(&scenario.name).is_none()) {
-        println!("{:<33} {:<6} {:<21} {}", scenario.name, scenario.worlds[0], "not in the matrix", scenario.shows);
+        println!(
+            "{:<33} {:<6} {:<21} {}",
+            scenario.name, scenario.backends[0], "not in the matrix", scenario.description
+        );
     }
     println!(
         "\n{} of {} rows are implemented; {missing_count} missing:",
@@ -48,7 +51,7 @@ pub(crate) fn list(output: OutputFormat) -> Result<CommandVerdict> {
         statuses.len()
     );
     for status in statuses.iter().filter(|status| status.state != ImplementationState::Implemented) {
-        println!("  {} in the {}: {}", status.row.name, status.backend, status.missing_reason());
+        println!("  {} on the {} backend: {}", status.row.name, status.backend, status.missing_reason());
     }
     Ok(CommandVerdict::Passed)
 }

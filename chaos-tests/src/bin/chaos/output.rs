@@ -13,13 +13,13 @@ pub(crate) fn print_run(run: &ChaosRun, output: OutputFormat) -> Result<()> {
         println!("{:#}", json!(run));
         return Ok(());
     }
-    let ChaosRun { scenario, shows, world, seed, judgement, figures, .. } = run;
-    println!("\n{scenario} in the {world}, seed {seed}: {}", if run.is_passed { "passed" } else { "FAILED" });
-    println!("  {shows}");
+    let ChaosRun { scenario, description, backend, seed, check_results, figures, .. } = run;
+    println!("\n{scenario} on the {backend} backend, seed {seed}: {}", if run.is_passed { "passed" } else { "FAILED" });
+    println!("  {description}");
     print_metrics(figures);
     println!("verdicts:");
-    for (checker, verdict) in &judgement.verdicts {
-        println!("  {checker:<9} {verdict}");
+    for (checker, verdict) in &check_results.verdicts {
+        println!("  {checker:<15} {verdict}");
     }
     Ok(())
 }

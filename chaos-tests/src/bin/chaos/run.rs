@@ -55,7 +55,7 @@ struct RunInvocation<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum BackendChoice {
     /// A new cluster that is started on this machine for the run
-    Lab,
+    Local,
     /// A simulated cluster whose topology, clients and random choices are determined by the seed
     Sim,
     /// The existing cluster given by --cluster
@@ -64,9 +64,9 @@ enum BackendChoice {
 
 #[derive(Debug, clap::Args)]
 struct BackendFlags {
-    /// Environment to run in [default: lab, or cluster if --cluster is given]
+    /// Environment to run in [default: local, or cluster if --cluster is given]
     #[arg(long, value_enum)]
-    world: Option<BackendChoice>,
+    backend: Option<BackendChoice>,
     /// File that lists the members of the target cluster and how to reach them (see docs/drills.md)
     #[arg(long, value_name = "FILE")]
     cluster: Option<PathBuf>,
@@ -98,7 +98,7 @@ pub(crate) fn run(args: &RunArgs, output: OutputFormat) -> Result<CommandVerdict
 pub(crate) fn replay(args: &ReplayArgs, output: OutputFormat) -> Result<CommandVerdict> {
     let history = read_history(&args.history).map_err(usage_error)?;
     let header = &history.header;
-    if header.world == BackendKind::Sim {
+    if header.backend == BackendKind::Sim {
         return Err(usage_error(anyhow!(
             "this history comes from the simulation: replay it with `docent-sim run --seed {}`",
             header.seed
@@ -113,20 +113,20 @@ pub(crate) fn replay(args: &ReplayArgs, output: OutputFormat) -> Result<CommandV
 impl RunInvocation<'_> {
     fn execute(&self, output: OutputFormat) -> Result<CommandVerdict> {
         let flags = self.flags;
-        let default_backend = if flags.cluster.is_some() { BackendChoice::Cluster } else { BackendChoice::Lab };
-        let result = match (flags.world.unwrap_or(default_backend), &flags.cluster) {
+        let default_backend = if flags.cluster.is_some() { BackendChoice::Cluster } else { BackendChoice::Local };
+        let result = match (flags.backend.unwrap_or(default_backend), &flags.cluster) {
             (BackendChoice::Cluster, Some(file)) => self.run_on_cluster(file)?,
             (BackendChoice::Cluster, None) => {
                 return Err(usage_error(anyhow!(
-                    "--world cluster needs --cluster FILE, which lists the members and how to reach them"
+                    "--backend cluster needs --cluster FILE, which lists the members and how to reach them"
                 )));
             }
-            (BackendChoice::Lab | BackendChoice::Sim, Some(_)) => {
+            (BackendChoice::Local | BackendChoice::Sim, Some(_)) => {
                 return Err(usage_error(anyhow!(
-                    "--world lab and --world sim start a new cluster: choose either them or --cluster"
+                    "--backend local and --backend sim start a new cluster: choose either them or --cluster"
                 )));
             }
-            (BackendChoice::Lab, None) => self.run_locally()?,
+            (BackendChoice::Local, None) => self.run_locally()?,
             (BackendChoice::Sim, None) => self.run_in_simulation()?,
         };
         let Some(result) = result else { return Ok(CommandVerdict::Passed) };
@@ -215,10 +215,10 @@ impl RunInvocation<'_> {
 }
 
 fn ensure_backend_supported(scenario: &ChaosScenario, backend: BackendKind) -> Result<()> {
-    if scenario.worlds.contains(&backend) {
+    if scenario.backends.contains(&backend) {
         return Ok(());
     }
-    let backends: Vec<&str> = scenario.worlds.iter().map(|backend| backend.name()).collect();
+    let backends: Vec<&str> = scenario.backends.iter().map(|backend| backend.name()).collect();
     Err(usage_error(anyhow!(
         "scenario {} does not run in the {backend}; it runs in: {}",
         scenario.name,
@@ -227,8 +227,8 @@ fn ensure_backend_supported(scenario: &ChaosScenario, backend: BackendKind) -> R
 }
 
 fn print_plan(scenario: &ChaosScenario, schedule: &FaultSchedule) {
-    let ChaosScenario { name, shows, phases, workload, .. } = scenario;
-    eprintln!("{name}: {shows}");
+    let ChaosScenario { name, description, phases, workload, .. } = scenario;
+    eprintln!("{name}: {description}");
     eprintln!(
         "  {:.0} writes/s and {:.0} reads/s; {:.1} s of baseline, {:.1} s of faults, then up to {:.1} s to recover",
         workload.writes_per_s,

@@ -54,6 +54,6 @@ pub(crate) fn run_scenario(scenario: &ChaosScenario, seed: u64, history: Option<
         read_history(history).with_context(|| format!("docent-sim ended with {}: {}", output.status, stderr.trim()))?;
     // The simulation does not record when a crashed gateway has recovered, so failed queries are checked only on local
     // clusters.
-    let expect = Expectations { queries_fail_max: u64::MAX, ..scenario.expect.clone() };
+    let expect = Expectations { failed_queries_max: u64::MAX, ..scenario.expect.clone() };
     Ok(run::check_recorded_run(&ChaosScenario { expect, ..scenario.clone() }, recorded))
 }

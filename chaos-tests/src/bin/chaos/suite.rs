@@ -18,7 +18,8 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 /// The local scenarios of the smoke profile, one for each of the layers that changes break most often.
-const SMOKE_SCENARIOS: &[&str] = &["leader-loss", "partition-symmetric", "second-thoughts", "whole-cluster-kill"];
+const SMOKE_SCENARIOS: &[&str] =
+    &["leader-loss", "partition-symmetric", "event-deletion-and-schema-change", "whole-cluster-kill"];
 /// A local scenario that runs for longer than this is considered hung.
 const SCENARIO_TIMEOUT: Duration = Duration::from_secs(300);
 /// The pause between checks of whether a child process has exited.
@@ -75,7 +76,7 @@ enum SuiteVerdict {
 #[derive(Debug, Serialize)]
 struct SuiteRow {
     scenario: String,
-    world: BackendKind,
+    backend: BackendKind,
     verdict: SuiteVerdict,
     seconds: f64,
     seen: String,
@@ -107,7 +108,7 @@ pub(crate) fn suite(args: &SuiteArgs, output: OutputFormat) -> Result<CommandVer
             println!("{:#}", json!({ "rows": rows, "missing": missing, "seconds": elapsed_s, "is_passed": is_passed }))
         }
         OutputFormat::Text => {
-            println!("\n{:<33} {:<6} {:<9} {:>7}  summary", "scenario", "world", "verdict", "seconds");
+            println!("\n{:<33} {:<7} {:<9} {:>7}  summary", "scenario", "backend", "verdict", "seconds");
             for row in &rows {
                 println!("{}", format_row(row));
             }
@@ -131,7 +132,7 @@ fn selected_scenarios(args: &SuiteArgs) -> Result<Vec<String>> {
         return Ok(SMOKE_SCENARIOS.iter().map(|name| (*name).to_owned()).collect());
     }
     let local_scenarios =
-        scenarios::all()?.into_iter().filter(|scenario| scenario.worlds.contains(&BackendKind::Local));
+        scenarios::all()?.into_iter().filter(|scenario| scenario.backends.contains(&BackendKind::Local));
     Ok(local_scenarios.map(|scenario| scenario.name).collect())
 }
 
@@ -146,12 +147,18 @@ fn format_row(row: &SuiteRow) -> String {
         SuiteVerdict::NotHere => "skipped",
         SuiteVerdict::NotRun => "not run",
     };
-    format!("{:<33} {:<6} {verdict:<9} {:>7.1}  {}", row.scenario, row.world, row.seconds, row.seen)
+    format!("{:<33} {:<7} {verdict:<9} {:>7.1}  {}", row.scenario, row.backend, row.seconds, row.seen)
 }
 
 fn not_run_row(name: &str) -> SuiteRow {
     let seen = "the suite reached its time limit".to_owned();
-    SuiteRow { scenario: name.to_owned(), world: BackendKind::Local, verdict: SuiteVerdict::NotRun, seconds: 0.0, seen }
+    SuiteRow {
+        scenario: name.to_owned(),
+        backend: BackendKind::Local,
+        verdict: SuiteVerdict::NotRun,
+        seconds: 0.0,
+        seen,
+    }
 }
 
 fn run_simulations(args: &SuiteArgs, timeout: Duration) -> SuiteRow {
@@ -165,7 +172,7 @@ fn run_simulations(args: &SuiteArgs, timeout: Duration) -> SuiteRow {
     };
     SuiteRow {
         scenario: format!("{seeds} seeds"),
-        world: BackendKind::Sim,
+        backend: BackendKind::Sim,
         verdict,
         seconds: start.elapsed().as_secs_f64(),
         seen,
@@ -204,7 +211,7 @@ fn run_local_scenario(name: &str, args: &SuiteArgs, time_left: Duration) -> Suit
     };
     SuiteRow {
         scenario: name.to_owned(),
-        world: BackendKind::Local,
+        backend: BackendKind::Local,
         verdict,
         seconds: start.elapsed().as_secs_f64(),
         seen,
@@ -213,7 +220,7 @@ fn run_local_scenario(name: &str, args: &SuiteArgs, time_left: Duration) -> Suit
 
 fn run_scenario_process(name: &str, dir: &Path, time_left: Duration) -> Result<(SuiteVerdict, String)> {
     let mut command = Command::new(std::env::current_exe()?);
-    command.args(["run", "--scenario", name, "--world", "lab", "--output", "json", "--history"]);
+    command.args(["run", "--scenario", name, "--backend", "local", "--output", "json", "--history"]);
     command.arg(dir.join(format!("{name}.jsonl"))).arg("--report").arg(dir.join(format!("{name}.html")));
     let output = run_with_timeout(command, time_left.min(SCENARIO_TIMEOUT))?;
     std::fs::write(dir.join(format!("{name}.log")), &output.stderr)?;
@@ -233,15 +240,15 @@ fn summarize_run(text: &str) -> String {
     let run: Value = serde_json::from_str(text).unwrap_or_default();
     let metrics = &run["figures"];
     let mut parts = Vec::new();
-    for pair in run["judgement"]["verdicts"].as_array().map(Vec::as_slice).unwrap_or_default() {
+    for pair in run["check_results"]["verdicts"].as_array().map(Vec::as_slice).unwrap_or_default() {
         let checker = pair[0].as_str().unwrap_or_default();
         let verdict = &pair[1];
         match verdict["verdict"].as_str() {
             Some("fail") => parts.push(format!(
                 "{checker}: {} violations, such as {}",
-                verdict["count"], verdict["evidence"][0]["what"]
+                verdict["count"], verdict["evidence"][0]["message"]
             )),
-            Some("unknown") => parts.push(format!("{checker} is inconclusive: {}", verdict["why"])),
+            Some("unknown") => parts.push(format!("{checker} is inconclusive: {}", verdict["reason"])),
             _ => {}
         }
     }

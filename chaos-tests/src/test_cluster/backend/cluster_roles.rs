@@ -19,7 +19,7 @@ impl LocalBackend {
     pub(super) fn members_without_roles(&self) -> ClusterRoles {
         let role =
             |member: MemberName| MemberRole { zone: self.zone(member), ..MemberRole::idle(member, self.is_up(member)) };
-        ClusterRoles { actors: self.members().into_iter().map(role).collect(), moving: None, driver: None }
+        ClusterRoles { members: self.members().into_iter().map(role).collect(), moving: None, driver: None }
     }
 
     fn zone(&self, name: MemberName) -> String {
@@ -36,7 +36,7 @@ impl LocalBackend {
         let mut roles = self.members_without_roles();
         let gauges = self.poll_replica_gauges();
         let coordinator_leader = self.observer.coordinator_leader();
-        for role in &mut roles.actors {
+        for role in &mut roles.members {
             if role.member.role == MemberKind::Coordinator {
                 role.holds.insert(GroupName::Metadata);
                 if role.is_up && Some(role.member) == coordinator_leader {
@@ -203,7 +203,7 @@ fn retain_highest_term_leaders(roles: &mut ClusterRoles, gauges: &BTreeMap<Membe
             }
         }
     }
-    for role in roles.actors.iter_mut().filter(|role| role.member.role == MemberKind::Node) {
+    for role in roles.members.iter_mut().filter(|role| role.member.role == MemberKind::Node) {
         role.leads.retain(|group| newest.get(group).is_none_or(|(_, member)| *member == role.member));
     }
 }

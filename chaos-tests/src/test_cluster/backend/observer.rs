@@ -165,7 +165,7 @@ impl LocalBackend {
         let failed_sync_count = shims.sum();
         self.observer.update_total(ObservationKind::SyncErrors, failed_sync_count);
         let counts = std::mem::take(&mut self.observer.counts);
-        observations.extend(counts.into_iter().map(|(what, count)| Observation::Seen { what, count }));
+        observations.extend(counts.into_iter().map(|(counter, count)| Observation::Counter { counter, count }));
         observations
     }
 }

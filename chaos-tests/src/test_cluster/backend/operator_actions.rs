@@ -76,7 +76,7 @@ impl LocalBackend {
         let replicas =
             shard_status.and_then(|entry| entry["replicas"].as_array()).map(Vec::as_slice).unwrap_or_default();
         let replica_id = |name: &MemberName| replica_id_on_node(replicas, *ids.get(name)?);
-        let is_up = |name: &&MemberName| roles.actors.iter().any(|role| role.member == **name && role.is_up);
+        let is_up = |name: &&MemberName| roles.members.iter().any(|role| role.member == **name && role.is_up);
 
         let source = from.iter().filter(|name| replica_id(name).is_some()).max_by_key(|name| replica_id(name));
         let target = to.iter().filter(is_up).find(|name| replica_id(name).is_none());
@@ -159,7 +159,7 @@ impl LocalBackend {
                 return Ok(result);
             }
             let roles = self.members_without_roles();
-            let zone = roles.actors.iter().find(|role| role.member == name).map(|role| role.zone.as_str());
+            let zone = roles.members.iter().find(|role| role.member == name).map(|role| role.zone.as_str());
             let (replacement, _is_ready) = self.join(zone.filter(|zone| !zone.is_empty()))?;
             affected.extend([name, replacement]);
         }

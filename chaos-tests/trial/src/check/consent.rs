@@ -95,7 +95,7 @@ pub(super) fn check(history: &History) -> CheckVerdict {
     for operation in &history.operations {
         let user = operation.call.user().unwrap_or_default();
         match operation.response() {
-            Some(CallResponse::Listing(recommendation)) => {
+            Some(CallResponse::Recommendations(recommendation)) => {
                 checker.check_personalization(operation, user, recommendation, &mut violations);
                 checker.check_blocks(operation, user, recommendation, &mut violations);
                 for item in &recommendation.items {

@@ -36,7 +36,7 @@ pub fn observation_counts(history: &History) -> BTreeMap<ObservationKind, u64> {
 /// Counts the faults that were definitely injected, by kind. Records that undo a fault are excluded.
 pub fn fault_counts(history: &History) -> BTreeMap<FaultKind, u64> {
     let mut faults: BTreeMap<FaultKind, u64> = BTreeMap::new();
-    for record in history.faults.iter().filter(|record| !record.is_end && record.applied.is_injected()) {
+    for record in history.faults.iter().filter(|record| !record.is_end && record.result.is_injected()) {
         *faults.entry(record.fault.kind()).or_default() += 1;
     }
     faults.remove(&FaultKind::Heal);
@@ -54,7 +54,7 @@ fn classify_operation(operation: &ClientOperation, healed_us: u64) -> Vec<Observ
         (ClientCall::SetBlocks { .. }, _) => vec![ObservationKind::Blocks],
         (ClientCall::TakeDown { .. }, _) => vec![ObservationKind::TakeDowns],
         (ClientCall::EraseUser { .. }, _) => vec![ObservationKind::Erasures],
-        (ClientCall::TakeBack { .. }, CallResponse::Done {}) => vec![ObservationKind::DeletedEvents],
+        (ClientCall::DeleteEvent { .. }, CallResponse::Done {}) => vec![ObservationKind::DeletedEvents],
         (ClientCall::SetSchema { .. }, CallResponse::Schema { .. }) => vec![ObservationKind::SchemaChanges],
         (ClientCall::DeleteItem { .. }, CallResponse::Done {}) => vec![ObservationKind::Deletions],
         (ClientCall::Activate { .. } | ClientCall::RollBack {}, CallResponse::Activated { .. }) => {
@@ -67,7 +67,7 @@ fn classify_operation(operation: &ClientOperation, healed_us: u64) -> Vec<Observ
             let fresh = (operation.called_us >= healed_us).then_some(ObservationKind::FreshWrites);
             [Some(ObservationKind::EventsAcked), duplicate, fresh].into_iter().flatten().collect()
         }
-        (_, CallResponse::Listing(recommendation)) => {
+        (_, CallResponse::Recommendations(recommendation)) => {
             let personalized = recommendation.is_personalized().then_some(ObservationKind::PersonalizedResponses);
             let degraded = (!recommendation.has_full_coverage()).then_some(ObservationKind::DegradedResponses);
             let oracle = recommendation.oracle.is_some().then_some(ObservationKind::OracleResponses);
@@ -82,7 +82,9 @@ fn classify_identity_operation(operation: &IdentityOperation) -> Option<(Observa
         (IdentityCall::Merge { .. }, IdentityOutcome::Done {}) => Some((ObservationKind::Merges, 1)),
         (IdentityCall::Merge { .. }, IdentityOutcome::Conflict { .. }) => Some((ObservationKind::RejectedMerges, 1)),
         (IdentityCall::Merge { .. }, IdentityOutcome::Unknown { .. }) => Some((ObservationKind::InterruptedMerges, 1)),
-        (_, IdentityOutcome::StoredAnswers(ids)) => Some((ObservationKind::StoredRecommendations, ids.len() as u64)),
+        (_, IdentityOutcome::StoredRecommendations(ids)) => {
+            Some((ObservationKind::StoredRecommendations, ids.len() as u64))
+        }
         _ => None,
     }
 }
@@ -92,15 +94,15 @@ fn count_backend_observations(history: &History) -> Vec<(ObservationKind, u64)> 
     let mut memberships = BTreeSet::new();
     let mut counts = Vec::new();
     for observation in &history.observations {
-        match &observation.what {
-            Observation::Seen { what, count } => counts.push((*what, *count)),
+        match &observation.fact {
+            Observation::Counter { counter, count } => counts.push((*counter, *count)),
             Observation::Leader { group, term, .. } => {
                 terms.entry(*group).or_default().insert(*term);
             }
             Observation::Membership { group, index, .. } => {
                 memberships.insert((*group, *index));
             }
-            Observation::Move { is_over: true, .. } => counts.push((ObservationKind::Moves, 1)),
+            Observation::Move { is_finished: true, .. } => counts.push((ObservationKind::Moves, 1)),
             Observation::Digest { .. } => counts.push((ObservationKind::Digests, 1)),
             Observation::IdentityOperation { operation } => counts.extend(classify_identity_operation(operation)),
             Observation::UserSnapshot { snapshot } if history.phase_at(snapshot.started_us) != RunPhase::Audit => {
@@ -127,7 +129,7 @@ pub(super) fn check(history: &History, expect: &Expectations) -> CheckVerdict {
             violations.add("vacuous", message, Vec::new(), None);
         }
     };
-    for (kind, required) in &expect.sights {
+    for (kind, required) in &expect.observations {
         require(kind.to_string(), *required, counts.get(kind).copied().unwrap_or(0));
     }
     for (kind, required) in &expect.faults {
@@ -160,7 +162,7 @@ mod tests {
             .observe(1, leader(1))
             .observe(7, leader(2))
             .observe(8, leader(2))
-            .observe(8, Observation::Seen { what: ObservationKind::Truncations, count: 2 });
+            .observe(8, Observation::Counter { counter: ObservationKind::Truncations, count: 2 });
         builder
     }
 
@@ -188,7 +190,7 @@ mod tests {
     #[test]
     fn a_run_without_the_required_observations_is_vacuous() {
         let requiring = |observations: &[(ObservationKind, u64)], faults: &[(FaultKind, u64)]| Expectations {
-            sights: observations.iter().copied().collect(),
+            observations: observations.iter().copied().collect(),
             faults: faults.iter().copied().collect(),
             ..Expectations::default()
         };

@@ -57,7 +57,7 @@ pub(super) fn check(history: &History) -> CheckVerdict {
             ClientCall::EraseUser { user } if may_have_removed_data(operation) => {
                 erasures.entry(user).or_default().push(operation);
             }
-            ClientCall::TakeBack { event_id, .. } if may_have_removed_data(operation) => {
+            ClientCall::DeleteEvent { event_id, .. } if may_have_removed_data(operation) => {
                 deletions.entry(event_id).or_default().push(operation);
             }
             _ => {}
@@ -69,7 +69,7 @@ pub(super) fn check(history: &History) -> CheckVerdict {
     };
     let exported = exported_events(history);
     let mut violations = ViolationCollector { checked_count: sent.len() as u64, ..ViolationCollector::default() };
-    let reported_count = history.observations.iter().rev().find_map(|observation| match &observation.what {
+    let reported_count = history.observations.iter().rev().find_map(|observation| match &observation.fact {
         Observation::ExportEnd { events } => Some(*events),
         _ => None,
     });
@@ -91,10 +91,12 @@ pub(super) fn check(history: &History) -> CheckVerdict {
     }
     match (violations.violation_count, reported_count) {
         (0, None) if violations.checked_count > 0 => CheckVerdict::Unknown {
-            why: "the history has no complete export (`export_end`) to compare the acks with".to_owned(),
+            reason: "the history has no complete export (`export_end`) to compare the acks with".to_owned(),
         },
         (0, Some(reported_count)) if reported_count != exported_count => CheckVerdict::Unknown {
-            why: format!("the export ended with {reported_count} events, but the history has {exported_count} of them"),
+            reason: format!(
+                "the export ended with {reported_count} events, but the history has {exported_count} of them"
+            ),
         },
         _ => violations.into_verdict("no event was sent"),
     }
@@ -104,7 +106,7 @@ pub(super) fn check(history: &History) -> CheckVerdict {
 fn exported_events(history: &History) -> BTreeMap<&str, Vec<(&str, &str)>> {
     let mut exported: BTreeMap<&str, Vec<(&str, &str)>> = BTreeMap::new();
     for observation in &history.observations {
-        if let Observation::Exported { event_id, user, item } = &observation.what {
+        if let Observation::Exported { event_id, user, item } = &observation.fact {
             exported.entry(event_id).or_default().push((user, item));
         }
     }
@@ -162,7 +164,7 @@ fn check_exported_copies(
         removed.iter().find(|removal| removal.acked_us().is_some() && removal.called_us > latest && !may_be_later);
     if let Some(removal) = removal {
         let (kind, cause) = match removal.call {
-            ClientCall::TakeBack { .. } => ("taken back but kept", "it was deleted"),
+            ClientCall::DeleteEvent { .. } => ("taken back but kept", "it was deleted"),
             _ => ("erased but kept", "its user was erased"),
         };
         let message = format!(
@@ -283,7 +285,7 @@ mod tests {
         let lost =
             |builder: &mut HistoryBuilder| discard(builder.event((0, 5), "a", Accepted, "users/0@1").export(&[]));
         assert_eq!(violation_kinds(&check_history(lost)), ["lost"]);
-        assert!(first_violation(&check_history(lost)).what.contains("users/0@1"));
+        assert!(first_violation(&check_history(lost)).message.contains("users/0@1"));
         let duplicated = |builder: &mut HistoryBuilder| {
             builder.event((0, 5), "a", Accepted, "users/0@1").export(&["a", "a"]);
         };
@@ -356,7 +358,7 @@ mod tests {
 
     #[test]
     fn a_deleted_event_stays_deleted_until_it_is_resent() {
-        let delete_event = || ClientCall::TakeBack { event_id: "a".to_owned(), user: "u1".to_owned() };
+        let delete_event = || ClientCall::DeleteEvent { event_id: "a".to_owned(), user: "u1".to_owned() };
         let deleted = check_history(|builder| {
             builder.event((0, 5), "a", Accepted, "").done((6, 9), delete_event()).export(&[]);
         });
@@ -391,7 +393,7 @@ mod tests {
     fn a_shard_recovery_excuses_only_earlier_acks_beyond_its_last_index() {
         let recovered = || Observation::Recovered { shard: crate::names::GroupName::Users(0), last: 1 };
         for (times, position, expected) in [
-            ((6, 9), "users/0@2", "pass (2 judged)"),
+            ((6, 9), "users/0@2", "pass (2 checked)"),
             ((6, 9), "users/0@1", "lost"),
             ((6, 9), "users/1@2", "lost"),
             ((11, 12), "users/0@2", "lost"),

@@ -35,8 +35,8 @@ pub fn fault_spans(history: &History) -> Vec<FaultSpan> {
     let healed_us = history.phase_start_us(RunPhase::Converge);
     let mut spans: Vec<(Option<usize>, FaultSpan)> = Vec::new();
     for record in &history.faults {
-        let (members, is_certain) = match &record.applied {
-            InjectionResult::Installed { on: members, .. } => (members.clone(), true),
+        let (members, is_certain) = match &record.result {
+            InjectionResult::Injected { members, .. } => (members.clone(), true),
             InjectionResult::Indeterminate { .. } => (BTreeSet::new(), false),
             InjectionResult::Skipped { .. } => continue,
         };
@@ -150,8 +150,8 @@ mod tests {
     fn indeterminate_faults_have_a_span_and_skipped_faults_do_not() {
         let mut builder = HistoryBuilder::new();
         builder.fault(3, "kill node-1", &[]).fault(4, "kill node-2", &[]);
-        builder.history.faults[0].applied = InjectionResult::indeterminate("no answer");
-        builder.history.faults[1].applied = InjectionResult::skipped("no such node");
+        builder.history.faults[0].result = InjectionResult::indeterminate("no answer");
+        builder.history.faults[1].result = InjectionResult::skipped("no such node");
         let spans = fault_spans(&builder.history);
         assert_eq!((spans.len(), spans[0].is_certain), (1, false));
     }

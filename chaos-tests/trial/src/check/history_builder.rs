@@ -20,7 +20,7 @@ pub(crate) struct HistoryBuilder {
 pub(crate) fn header() -> HistoryHeader {
     HistoryHeader {
         format: crate::history::HISTORY_FORMAT_VERSION,
-        world: BackendKind::Sim,
+        backend: BackendKind::Sim,
         scenario: "a-story".to_owned(),
         seed: 1,
         schedule: String::new(),
@@ -84,7 +84,7 @@ impl HistoryBuilder {
         user: &str,
         recommendation: RecordedRecommendation,
     ) -> &mut HistoryBuilder {
-        self.call(times, recommend(user), CallOutcome::Ok(CallResponse::Listing(recommendation)))
+        self.call(times, recommend(user), CallOutcome::Ok(CallResponse::Recommendations(recommendation)))
     }
 
     pub(crate) fn observe(&mut self, at_us: u64, observation: Observation) -> &mut HistoryBuilder {
@@ -108,9 +108,9 @@ impl HistoryBuilder {
     }
 
     pub(crate) fn fault(&mut self, at_us: u64, fault: &str, members: &[MemberName]) -> &mut HistoryBuilder {
-        let applied = InjectionResult::injected(fault, members.iter().copied());
+        let result = InjectionResult::injected(fault, members.iter().copied());
         let fault = fault.parse().unwrap();
-        self.history.faults.push(FaultRecord { from_us: at_us, at_us, step: None, fault, is_end: false, applied });
+        self.history.faults.push(FaultRecord { from_us: at_us, at_us, step: None, fault, is_end: false, result });
         self
     }
 }
@@ -169,7 +169,7 @@ pub(crate) fn degraded(
     let shard: GroupName = shard.parse().unwrap();
     let answered = if kind == RecordedDegradationKind::MissingShard { 1 } else { 2 };
     let coverage =
-        RecordedCoverage { asked: 2, answered, items: 0, degraded: vec![RecordedDegradation { what: kind, shard }] };
+        RecordedCoverage { asked: 2, answered, items: 0, degraded: vec![RecordedDegradation { kind, shard }] };
     RecordedRecommendation { coverage: Some(coverage), ..recommendation }
 }
 

@@ -48,15 +48,15 @@ pub(super) fn check_backups(history: &History) -> CheckVerdict {
         snapshots::check(&people, snapshot, &mut violations);
     }
     for observation in &history.observations {
-        if let Observation::UnreadableBackup { why } = &observation.what {
-            report(&mut violations, "backup cannot be restored", why.clone(), observation.at_us);
+        if let Observation::UnreadableBackup { reason } = &observation.fact {
+            report(&mut violations, "backup cannot be restored", reason.clone(), observation.at_us);
         }
     }
     violations.into_verdict("no backup was taken")
 }
 
 fn user_snapshots(history: &History) -> impl Iterator<Item = &RecordedUserSnapshot> {
-    history.observations.iter().filter_map(|observation| match &observation.what {
+    history.observations.iter().filter_map(|observation| match &observation.fact {
         Observation::UserSnapshot { snapshot } => Some(snapshot),
         _ => None,
     })
@@ -86,7 +86,7 @@ fn check_operation(
             records::check(person, &operation.user, None, &read, violations);
         }
         (IdentityCall::Recommend {}, _) => recommendations::check_response(person, operation, violations),
-        (IdentityCall::ReadAnswers {}, _) => recommendations::check_stored(person, operation, violations),
+        (IdentityCall::ReadStoredRecommendations {}, _) => recommendations::check_stored(person, operation, violations),
         (IdentityCall::Event { event_id }, IdentityOutcome::Done {}) => {
             // A repeat of an event that was stored before the opt-out is acknowledged as a duplicate.
             let first_sent_us = person.sends(event_id).map(|send| send.called_us).min().unwrap_or_default();

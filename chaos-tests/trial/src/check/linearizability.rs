@@ -46,7 +46,7 @@ pub(super) fn check(history: &History) -> CheckVerdict {
     seen_items::check(history, &mut violations);
     match (violations.violation_count, undecided.first()) {
         (0, Some(key)) => CheckVerdict::Unknown {
-            why: format!(
+            reason: format!(
                 "{} objects, such as {key}, were not decided within {MAX_SEARCH_STEPS} steps",
                 undecided.len()
             ),

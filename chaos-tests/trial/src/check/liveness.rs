@@ -16,7 +16,7 @@ const ELECTION_SLACK_US: u64 = 1_000_000;
 
 pub(super) fn check(history: &History, expect: &Expectations) -> CheckVerdict {
     let Some(healed_us) = history.phase_start_us(RunPhase::Converge) else {
-        return CheckVerdict::NotApplicable { why: "the run has no phase `converge`".to_owned() };
+        return CheckVerdict::NotApplicable { reason: "the run has no phase `converge`".to_owned() };
     };
     let leader_deadline_us =
         healed_us + history.header.election_timeout_max_ms * 1_000 * ALLOWED_ELECTION_TIMEOUTS + ELECTION_SLACK_US;
@@ -26,17 +26,17 @@ pub(super) fn check(history: &History, expect: &Expectations) -> CheckVerdict {
     let has_new_writes = check_writes_acked(history, healed_us, write_deadline_us, &mut violations);
     check_no_joint_membership(history, &mut violations);
     convergence::check(history, &mut violations);
-    if expect.moves_end {
+    if expect.moves_must_finish {
         check_moves_finished(history, &mut violations);
     }
     match (violations.violation_count, unobserved_groups.first(), has_new_writes) {
         (0, Some(group), _) => CheckVerdict::Unknown {
-            why: format!(
+            reason: format!(
                 "the leaders of {} group(s), such as {group}, were not observed after healing",
                 unobserved_groups.len()
             ),
         },
-        (0, None, false) => CheckVerdict::Unknown { why: "no event was sent after healing".to_owned() },
+        (0, None, false) => CheckVerdict::Unknown { reason: "no event was sent after healing".to_owned() },
         _ => violations.into_verdict("nothing was observed after healing"),
     }
 }
@@ -45,12 +45,12 @@ pub(super) fn check(history: &History, expect: &Expectations) -> CheckVerdict {
 fn observed_groups(history: &History) -> BTreeSet<GroupName> {
     let mut groups = BTreeSet::new();
     for observation in &history.observations {
-        match &observation.what {
+        match &observation.fact {
             Observation::Leader { group, .. } => {
                 groups.insert(*group);
             }
-            Observation::Scene { scene } => {
-                groups.extend(scene.actors.iter().flat_map(|member| member.leads.iter().copied()))
+            Observation::Roles { roles } => {
+                groups.extend(roles.members.iter().flat_map(|member| member.leads.iter().copied()))
             }
             _ => {}
         }
@@ -67,10 +67,10 @@ fn first_leader_times(history: &History, healed_us: u64) -> BTreeMap<GroupName, 
         *first = at_us.min(*first);
     };
     for observation in history.observations.iter().filter(|observation| observation.at_us >= healed_us) {
-        match &observation.what {
+        match &observation.fact {
             Observation::Leader { group, .. } => record_leader(*group, observation.at_us),
-            Observation::Scene { scene } => {
-                let running_members = scene.actors.iter().filter(|member| member.is_up);
+            Observation::Roles { roles } => {
+                let running_members = roles.members.iter().filter(|member| member.is_up);
                 for group in running_members.flat_map(|member| &member.leads) {
                     record_leader(*group, observation.at_us);
                 }
@@ -99,7 +99,7 @@ fn check_leaders_elected(
     // Backends record roles only when they change, so the last record before the deadline is still current.
     let last_roles = history.cluster_roles().filter(|(at_us, _)| *at_us <= deadline_us).max_by_key(|(at_us, _)| *at_us);
     let groups_led_at_deadline = last_roles.map(|(_, roles)| {
-        let running_members = roles.actors.iter().filter(|member| member.is_up);
+        let running_members = roles.members.iter().filter(|member| member.is_up);
         running_members.flat_map(|member| member.leads.iter().copied()).collect::<BTreeSet<GroupName>>()
     });
     let mut unobserved_groups = Vec::new();
@@ -201,7 +201,7 @@ fn check_writes_acked(
 fn check_no_joint_membership(history: &History, violations: &mut ViolationCollector) {
     let mut newest: BTreeMap<GroupName, (u64, bool, u64)> = BTreeMap::new();
     for observation in &history.observations {
-        if let Observation::Membership { group, index, is_joint, .. } = &observation.what {
+        if let Observation::Membership { group, index, is_joint, .. } = &observation.fact {
             let is_newest = newest.get(group).is_none_or(|(newest_index, ..)| index >= newest_index);
             if is_newest {
                 newest.insert(*group, (*index, *is_joint, observation.at_us));
@@ -220,7 +220,7 @@ fn check_no_joint_membership(history: &History, violations: &mut ViolationCollec
 fn check_moves_finished(history: &History, violations: &mut ViolationCollector) {
     let mut moves: BTreeMap<(GroupName, MemberName), (bool, u64)> = BTreeMap::new();
     for observation in &history.observations {
-        if let Observation::Move { shard, to, is_over: is_finished, .. } = &observation.what {
+        if let Observation::Move { shard, to, is_finished, .. } = &observation.fact {
             moves.insert((*shard, *to), (*is_finished, observation.at_us));
         }
     }
@@ -248,7 +248,7 @@ mod tests {
     fn roles_with_leader_of(leads: &[GroupName]) -> Observation {
         let leads = leads.iter().copied().collect();
         let member = MemberRole { leads, ..MemberRole::idle(MemberName::node(1), true) };
-        Observation::Scene { scene: ClusterRoles { actors: vec![member], ..ClusterRoles::default() } }
+        Observation::Roles { roles: ClusterRoles { members: vec![member], ..ClusterRoles::default() } }
     }
 
     /// Builds a history that is healed at 100 s, so that leaders are due by 105 s and writes by 110 s.
@@ -281,8 +281,7 @@ mod tests {
         let verdict = check_history(|builder| {
             add_timely_recovery(builder);
             let to = MemberName::node(2);
-            let moving =
-                |is_finished| Observation::Move { shard: GroupName::Users(0), from: None, to, is_over: is_finished };
+            let moving = |is_finished| Observation::Move { shard: GroupName::Users(0), from: None, to, is_finished };
             builder
                 .observe(SECOND_US, moving(false))
                 .observe(104 * SECOND_US, moving(true))
@@ -324,7 +323,7 @@ mod tests {
             builder.observe(2 * SECOND_US, roles_with_leader_of(&groups));
             builder.event((101 * SECOND_US, 102 * SECOND_US), "b", RecordedEventOutcome::Accepted, "users/0@2");
         });
-        assert!(unchanged_roles.is_pass(), "a scene that did not change still holds: {unchanged_roles}");
+        assert!(unchanged_roles.is_pass(), "roles that did not change still hold: {unchanged_roles}");
     }
 
     #[test]
@@ -355,13 +354,17 @@ mod tests {
         let add_stuck_move = |builder: &mut HistoryBuilder| {
             add_timely_recovery(builder);
             let to = MemberName::node(2);
-            builder
-                .observe(SECOND_US, Observation::Move { shard: GroupName::Users(0), from: None, to, is_over: false });
+            builder.observe(
+                SECOND_US,
+                Observation::Move { shard: GroupName::Users(0), from: None, to, is_finished: false },
+            );
         };
         assert_eq!(violation_kinds(&check_history(add_stuck_move)), ["move not finished"]);
         let mut builder = healed_history();
         add_stuck_move(&mut builder);
-        assert!(check(&builder.history, &Expectations { moves_end: false, ..Expectations::default() }).is_pass());
+        assert!(
+            check(&builder.history, &Expectations { moves_must_finish: false, ..Expectations::default() }).is_pass()
+        );
         assert!(matches!(
             check(&HistoryBuilder::new().history, &Expectations::default()),
             CheckVerdict::NotApplicable { .. }

@@ -103,11 +103,11 @@ pub(super) fn check(history: &History, expect: &Expectations) -> CheckVerdict {
     let injected = history
         .faults
         .iter()
-        .filter(|record| !matches!(record.applied, crate::backend::InjectionResult::Skipped { .. }));
+        .filter(|record| !matches!(record.result, crate::backend::InjectionResult::Skipped { .. }));
     let started: Vec<(u64, FaultKind)> = injected.map(|record| (record.from_us, record.fault.kind())).collect();
     let mut violations = ViolationCollector::default();
     for observation in &history.observations {
-        let (member, level, line) = match &observation.what {
+        let (member, level, line) = match &observation.fact {
             Observation::Log { member, level, line } => (member, level, line),
             Observation::LogEnd { .. } => {
                 violations.checked_count += 1;

@@ -25,7 +25,7 @@ type LeadersByTerm = BTreeMap<(GroupName, u64), MemberName>;
 fn check_election_safety(history: &History, violations: &mut ViolationCollector) -> LeadersByTerm {
     let mut leaders = LeadersByTerm::new();
     for observation in &history.observations {
-        let Observation::Leader { group, term, member } = &observation.what else { continue };
+        let Observation::Leader { group, term, member } = &observation.fact else { continue };
         violations.checked_count += 1;
         let first = *leaders.entry((*group, *term)).or_insert(*member);
         if first != *member {
@@ -50,7 +50,7 @@ type AppliedEntries<'a> = BTreeMap<(GroupName, u64), AppliedEntry<'a>>;
 fn check_state_machine_safety<'a>(history: &'a History, violations: &mut ViolationCollector) -> AppliedEntries<'a> {
     let mut entries = AppliedEntries::new();
     for observation in &history.observations {
-        let Observation::Applied { group, member, index, term, hash, .. } = &observation.what else { continue };
+        let Observation::Applied { group, member, index, term, hash, .. } = &observation.fact else { continue };
         violations.checked_count += 1;
         let entry = AppliedEntry { term: *term, hash, member: *member };
         let AppliedEntry { term: first_term, hash: first_hash, member: first } =
@@ -85,7 +85,7 @@ fn check_leader_completeness(
     violations: &mut ViolationCollector,
 ) {
     for observation in &history.observations {
-        let Observation::Replica { group, member, term, last, .. } = &observation.what else { continue };
+        let Observation::Replica { group, member, term, last, .. } = &observation.fact else { continue };
         let is_leader = leaders.get(&(*group, *term)) == Some(member);
         if !is_leader {
             continue;
@@ -112,7 +112,7 @@ fn check_term_and_commit_monotonic(history: &History, violations: &mut Violation
     observations.sort_by_key(|observation| observation.at_us);
     let mut last_reports: BTreeMap<ReplicaKey, (u64, u64, u64)> = BTreeMap::new();
     for observation in observations {
-        let Observation::Replica { group, member, replica, term, committed, .. } = &observation.what else { continue };
+        let Observation::Replica { group, member, replica, term, committed, .. } = &observation.fact else { continue };
         violations.checked_count += 1;
         let before = last_reports.insert((*group, *member, *replica), (*term, *committed, observation.at_us));
         let Some((term_before, committed_before, before_us)) = before else { continue };
@@ -164,7 +164,7 @@ fn restarts_process(kind: FaultKind) -> bool {
 /// lagging follower up to date when it is the leader.
 fn check_snapshots_cover_purged_log(history: &History, violations: &mut ViolationCollector) {
     for observation in &history.observations {
-        let Observation::Replica { group, member, purged: Some(purged), snapshot, .. } = &observation.what else {
+        let Observation::Replica { group, member, purged: Some(purged), snapshot, .. } = &observation.fact else {
             continue;
         };
         if Some(*purged) > *snapshot {

@@ -21,7 +21,7 @@ impl ShardRecoveries {
     pub(super) fn from_history(history: &History) -> ShardRecoveries {
         let mut recoveries = Vec::new();
         for observation in &history.observations {
-            if let Observation::Recovered { shard, last } = observation.what {
+            if let Observation::Recovered { shard, last } = observation.fact {
                 recoveries.push(ShardRecovery { shard, last_index: last, at_us: observation.at_us });
             }
         }

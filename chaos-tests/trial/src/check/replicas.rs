@@ -15,7 +15,7 @@ struct DigestReport<'a> {
 pub(super) fn check(history: &History) -> CheckVerdict {
     let mut digests: BTreeMap<(GroupName, u64), Vec<DigestReport<'_>>> = BTreeMap::new();
     for observation in &history.observations {
-        if let Observation::Digest { group, member, index, digest, .. } = &observation.what {
+        if let Observation::Digest { group, member, index, digest, .. } = &observation.fact {
             let report = DigestReport { digest, member: *member, at_us: observation.at_us };
             digests.entry((*group, *index)).or_default().push(report);
         }
@@ -44,10 +44,10 @@ pub(super) fn check(history: &History) -> CheckVerdict {
     let is_unreplicated = history.header.replication == 1;
     match (violations.violation_count, violations.checked_count, digests.is_empty()) {
         (0, 0, false) if is_unreplicated => {
-            CheckVerdict::NotApplicable { why: "every shard has one replica".to_owned() }
+            CheckVerdict::NotApplicable { reason: "every shard has one replica".to_owned() }
         }
         (0, 0, false) => {
-            CheckVerdict::Unknown { why: "no two replicas reported a digest for the same index".to_owned() }
+            CheckVerdict::Unknown { reason: "no two replicas reported a digest for the same index".to_owned() }
         }
         _ => violations.into_verdict("no replica reported a digest"),
     }
@@ -68,7 +68,7 @@ mod tests {
     fn replicas_that_agree_at_an_index_pass_and_others_fail() {
         let mut builder = HistoryBuilder::new();
         builder.observe(1, digest(1, 5, "x")).observe(2, digest(2, 5, "x")).observe(3, digest(3, 9, "y"));
-        assert_eq!(check(&builder.history), CheckVerdict::Pass { judged: 1 });
+        assert_eq!(check(&builder.history), CheckVerdict::Pass { checked: 1 });
         builder.observe(4, digest(2, 9, "z"));
         assert_eq!(violation_kinds(&check(&builder.history)), ["different state"]);
     }

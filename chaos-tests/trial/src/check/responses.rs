@@ -33,7 +33,7 @@ pub(super) fn check(history: &History, expect: &Expectations) -> CheckVerdict {
             None => {}
         }
     }
-    if failed.len() as u64 > expect.queries_fail_max {
+    if failed.len() as u64 > expect.failed_queries_max {
         for operation in failed {
             let reason = match &operation.outcome {
                 CallOutcome::Rejected(error) | CallOutcome::Unknown(error) => {
@@ -57,16 +57,16 @@ pub(super) fn check(history: &History, expect: &Expectations) -> CheckVerdict {
             violations.add("slow", message, Vec::new(), None);
         }
     }
-    if let Some(slower_max) = expect.slower_max {
-        slowdown::check(history, slower_max, &mut violations);
+    if let Some(slowdown_max) = expect.slowdown_max {
+        slowdown::check(history, slowdown_max, &mut violations);
     }
     violations.into_verdict("no recommendations were requested")
 }
 
 /// Returns true if a failed query counts against availability, which it does if its gateway was healthy throughout.
 fn is_unexcused_failure(operation: &ClientOperation, spans: &[FaultSpan]) -> bool {
-    let is_of_gateway = match &operation.outcome {
-        CallOutcome::Rejected(error) | CallOutcome::Unknown(error) => error.is_of_gateway,
+    let is_gateway_down = match &operation.outcome {
+        CallOutcome::Rejected(error) | CallOutcome::Unknown(error) => error.is_gateway_down,
         CallOutcome::Ok(response) => return !matches!(response, CallResponse::Absent {}),
     };
     let Some(returned_us) = operation.returned_us else { return false };
@@ -77,7 +77,7 @@ fn is_unexcused_failure(operation: &ClientOperation, spans: &[FaultSpan]) -> boo
             span.fault.kind().takes_down() || span.fault.kind().layer() == crate::fault::FaultLayer::Resource;
         is_affected && is_disabling && span.overlaps(operation.called_us, returned_us)
     };
-    !is_of_gateway && !spans.iter().any(disables_gateway)
+    !is_gateway_down && !spans.iter().any(disables_gateway)
 }
 
 /// The intervals, in microseconds, in which no replica of a group could serve.
@@ -87,7 +87,7 @@ impl GroupOutages {
     fn from_history(history: &History) -> GroupOutages {
         let mut observations: Vec<(u64, GroupName, bool)> = Vec::new();
         for observation in &history.observations {
-            if let Observation::Served { group, is_served } = &observation.what {
+            if let Observation::Served { group, is_served } = &observation.fact {
                 observations.push((observation.at_us, *group, *is_served));
             }
         }
@@ -143,7 +143,7 @@ fn check_coverage(
     let missing: BTreeSet<GroupName> = coverage
         .degraded
         .iter()
-        .filter(|degradation| degradation.what == RecordedDegradationKind::MissingShard)
+        .filter(|degradation| degradation.kind == RecordedDegradationKind::MissingShard)
         .map(|degradation| degradation.shard)
         .collect();
     let asked = u64::from(coverage.asked);
@@ -265,7 +265,7 @@ mod tests {
             if let ClientCall::Recommend { exclude, .. } = &mut call {
                 exclude.insert("i2".to_owned());
             }
-            builder.call((5, 9), call, CallOutcome::Ok(CallResponse::Listing(personalized())));
+            builder.call((5, 9), call, CallOutcome::Ok(CallResponse::Recommendations(personalized())));
         });
         assert_eq!(violation_kinds(&excluding), ["excluded item shown"]);
     }
@@ -360,13 +360,13 @@ mod tests {
         });
         assert_eq!(violation_kinds(&other_node_killed), ["query failed"]);
         let gateway_error = check_history(|builder| {
-            let error = CallError { is_of_gateway: true, ..CallError::new("reset", "") };
+            let error = CallError { is_gateway_down: true, ..CallError::new("reset", "") };
             builder.call((5, 9), recommend("u1"), CallOutcome::Unknown(error));
         });
         assert!(gateway_error.is_pass(), "{gateway_error}");
         let mut builder = HistoryBuilder::new();
         add_failed_query(&mut builder);
-        assert!(check(&builder.history, &Expectations { queries_fail_max: 1, ..Expectations::default() }).is_pass());
+        assert!(check(&builder.history, &Expectations { failed_queries_max: 1, ..Expectations::default() }).is_pass());
     }
 
     #[test]
@@ -398,7 +398,7 @@ mod tests {
         let verdict_for_limit = |ms| {
             check(
                 &builder.history,
-                &Expectations { p99_ms_max: Some(ms), queries_fail_max: 1, ..Expectations::default() },
+                &Expectations { p99_ms_max: Some(ms), failed_queries_max: 1, ..Expectations::default() },
             )
         };
         assert!(verdict_for_limit(1).is_pass());

@@ -131,7 +131,7 @@ fn for_each_regression<T: Ord + Copy>(
 /// Returns the index of the cluster metadata in an operation's response, if it has one.
 fn metadata_index(operation: &ClientOperation) -> Option<u64> {
     match operation.response() {
-        Some(CallResponse::Catalog { index, .. }) => Some(*index),
+        Some(CallResponse::Metadata { index, .. }) => Some(*index),
         _ => None,
     }
 }
@@ -151,8 +151,9 @@ fn model_version(operation: &ClientOperation) -> Option<u64> {
 
 /// Checks that a gateway's metadata index never decreases, unless the gateway may have restarted.
 fn check_metadata_monotonic(history: &History, spans: &[FaultSpan], violations: &mut ViolationCollector) {
-    let gateway_of_read =
-        |operation: &ClientOperation| matches!(operation.call, ClientCall::ReadCatalog {}).then_some(operation.gateway);
+    let gateway_of_read = |operation: &ClientOperation| {
+        matches!(operation.call, ClientCall::ReadMetadata {}).then_some(operation.gateway)
+    };
     for (gateway, operations) in group_acked_operations(history, gateway_of_read) {
         violations.checked_count += operations.len() as u64;
         for_each_regression(&operations, metadata_index, |earlier, newest, later, value_now| {
@@ -383,10 +384,10 @@ mod tests {
 
     #[test]
     fn a_metadata_regression_fails_unless_the_gateway_restarted() {
-        let metadata_response = |index| CallOutcome::Ok(CallResponse::Catalog { live_version: 1, index });
+        let metadata_response = |index| CallOutcome::Ok(CallResponse::Metadata { live_version: 1, index });
         let read = |builder: &mut HistoryBuilder| {
-            builder.call((0, 1), ClientCall::ReadCatalog {}, metadata_response(7));
-            builder.call((10, 11), ClientCall::ReadCatalog {}, metadata_response(6));
+            builder.call((0, 1), ClientCall::ReadMetadata {}, metadata_response(7));
+            builder.call((10, 11), ClientCall::ReadMetadata {}, metadata_response(6));
         };
         assert_eq!(violation_kinds(&check_history(read)), ["catalog went back"]);
         let after_restart = check_history(|builder| {
@@ -421,7 +422,7 @@ mod tests {
             if let ClientCall::Recommend { session, .. } = &mut call {
                 *session = Some("token".to_owned());
             }
-            builder.call(times, call, CallOutcome::Ok(CallResponse::Listing(with_version(version))));
+            builder.call(times, call, CallOutcome::Ok(CallResponse::Recommendations(with_version(version))));
         };
         let regression = |builder: &mut HistoryBuilder| {
             query_with_token(builder, (0, 1), 2);

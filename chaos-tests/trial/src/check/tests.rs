@@ -54,9 +54,9 @@ fn large_history(count: u64) -> HistoryBuilder {
             ClientCall::ReadConsent { .. } => CallResponse::Consent(state.consent),
             ClientCall::ReadBlocks { .. } => CallResponse::Blocks(state.blocks.clone()),
             ClientCall::ReadItem { .. } => CallResponse::Item { title: String::new(), is_taken_down: true, events: 0 },
-            ClientCall::ReadCatalog {} => CallResponse::Catalog { live_version: 1, index: 5 },
+            ClientCall::ReadMetadata {} => CallResponse::Metadata { live_version: 1, index: 5 },
             ClientCall::Recommend { .. } | ClientCall::Similar { .. } | ClientCall::Popular { .. } => {
-                CallResponse::Listing(recorded_recommendation(RecordedItemSource::Popular, &["x1", "x2"]))
+                CallResponse::Recommendations(recorded_recommendation(RecordedItemSource::Popular, &["x1", "x2"]))
             }
             _ => CallResponse::Done {},
         };
@@ -114,11 +114,11 @@ fn a_run_passes_only_without_failed_or_unknown_verdicts() {
     let results = |verdicts: &[CheckVerdict]| CheckResults {
         verdicts: verdicts.iter().map(|verdict| (CheckerKind::Events, verdict.clone())).collect(),
     };
-    let pass = CheckVerdict::Pass { judged: 1 };
-    let not_applicable = CheckVerdict::NotApplicable { why: String::new() };
+    let pass = CheckVerdict::Pass { checked: 1 };
+    let not_applicable = CheckVerdict::NotApplicable { reason: String::new() };
     assert!(results(&[pass.clone(), not_applicable.clone()]).is_pass());
-    assert!(!results(&[not_applicable]).is_pass(), "nobody judged anything");
-    assert!(!results(&[pass.clone(), CheckVerdict::Unknown { why: String::new() }]).is_pass());
+    assert!(!results(&[not_applicable]).is_pass(), "nobody checked anything");
+    assert!(!results(&[pass.clone(), CheckVerdict::Unknown { reason: String::new() }]).is_pass());
     assert!(!results(&[pass, CheckVerdict::Fail { count: 1, evidence: Vec::new() }]).is_pass());
 }
 

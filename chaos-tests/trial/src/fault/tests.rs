@@ -183,6 +183,6 @@ fn the_inverse_of_a_fault_targets_the_affected_members() {
     assert_eq!(inverse_of("restart-with follower previous").as_deref(), Some("restart-with node-2 current"));
     assert_eq!(inverse_of("copy-disk follower").as_deref(), Some("restore-disk node-2"));
     assert_eq!(inverse_of("bit-rot follower 1bits"), None);
-    assert_eq!(inverse_of("kill-for-good follower"), None);
+    assert_eq!(inverse_of("kill-permanently follower"), None);
     assert_eq!(inverse_of("train"), None);
 }

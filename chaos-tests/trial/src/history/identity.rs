@@ -33,12 +33,12 @@ impl RecordedConsent {
 /// A request under one user id. No call lifts a restriction, so only an erasure explains a missing block, and nothing
 /// explains a missing opt-out.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(tag = "do", rename_all = "snake_case", deny_unknown_fields)]
+#[serde(tag = "op", rename_all = "snake_case", deny_unknown_fields)]
 pub enum IdentityCall {
     /// Sends an event. Its id is unique in the run, and is only ever sent under one user id.
     Event { event_id: String },
     /// Deletes an event, under the user id that sent it.
-    TakeBack { event_id: String },
+    DeleteEvent { event_id: String },
     /// Merges the user, as a visitor, into `account`.
     Merge { account: String },
     /// Turns one consent flag off.
@@ -54,7 +54,7 @@ pub enum IdentityCall {
     /// Reads the user's record.
     ReadUser {},
     /// Reads the user's stored recommendations.
-    ReadAnswers {},
+    ReadStoredRecommendations {},
 }
 
 /// The result of an [`IdentityCall`].
@@ -74,9 +74,9 @@ pub enum IdentityOutcome {
     /// The user's record.
     User(RecordedUserState),
     /// A list of recommendations. `has_user_state` is false if it reports that the user's shard did not respond.
-    Answer { recommendation_id: String, items: Vec<String>, is_personal: bool, has_user_state: bool },
+    Recommendations { recommendation_id: String, items: Vec<String>, is_personal: bool, has_user_state: bool },
     /// The ids of the stored recommendations.
-    StoredAnswers(Vec<String>),
+    StoredRecommendations(Vec<String>),
 }
 
 /// A finished call of the identity workload.

@@ -4,7 +4,7 @@ use super::{History, HistoryHeader, HistoryRecord};
 use std::io::{self, BufRead, Write};
 
 /// The version of the history format. A history of any other version is rejected.
-pub const HISTORY_FORMAT_VERSION: u32 = 1;
+pub const HISTORY_FORMAT_VERSION: u32 = 2;
 /// Bounds the reader's memory use. It is far above the size of any real record.
 const MAX_LINE_BYTES: usize = 4 << 20;
 
@@ -13,11 +13,11 @@ const MAX_LINE_BYTES: usize = 4 << 20;
 #[non_exhaustive]
 pub enum HistoryReadError {
     /// A line is not a valid record.
-    #[error("line {line} of the history is no record: {why}")]
+    #[error("line {line} of the history is not a valid record: {reason}")]
     InvalidRecord {
         /// One-based line number.
         line: usize,
-        why: String,
+        reason: String,
     },
     /// The input could not be read.
     #[error("line {line} of the history cannot be read")]
@@ -30,7 +30,7 @@ pub enum HistoryReadError {
 }
 
 fn invalid_record(line: usize, reason: String) -> HistoryReadError {
-    HistoryReadError::InvalidRecord { line, why: reason }
+    HistoryReadError::InvalidRecord { line, reason }
 }
 
 /// Reads records one at a time, keeping only the current line in memory.
@@ -53,17 +53,18 @@ impl<R: BufRead> HistoryReader<R> {
     /// another format version.
     pub fn read_history(mut self) -> Result<History, HistoryReadError> {
         let Some(HistoryRecord::Header(header)) = self.next().transpose()? else {
-            return Err(invalid_record(1, "the first record is the header".to_owned()));
+            return Err(invalid_record(1, "the first record must be the header".to_owned()));
         };
         if header.format != HISTORY_FORMAT_VERSION {
-            let reason = format!("its format is {}; known is {HISTORY_FORMAT_VERSION}", header.format);
+            let reason =
+                format!("its format is {}, but this build reads only format {HISTORY_FORMAT_VERSION}", header.format);
             return Err(invalid_record(1, reason));
         }
 
         let mut history = History::new(header);
         while let Some(record) = self.next().transpose()? {
             if matches!(record, HistoryRecord::Header(_)) {
-                return Err(invalid_record(self.line_number, "there is one header".to_owned()));
+                return Err(invalid_record(self.line_number, "a history must have only one header".to_owned()));
             }
             history.push(record);
         }
@@ -133,7 +134,7 @@ impl History {
             write_record(output, &HistoryRecord::Operation(operation.clone()))?;
         }
         for observation in &self.observations {
-            write_record(output, &HistoryRecord::Observed(observation.clone()))?;
+            write_record(output, &HistoryRecord::Observation(observation.clone()))?;
         }
         Ok(())
     }
@@ -174,24 +175,24 @@ mod tests {
         builder.recommendation((6, 7), "u1", RecordedRecommendation { oracle, ..recommendation });
         builder.call(
             (8, 9),
-            ClientCall::ReadCatalog {},
-            CallOutcome::Ok(CallResponse::Catalog { live_version: 1, index: 4 }),
+            ClientCall::ReadMetadata {},
+            CallOutcome::Ok(CallResponse::Metadata { live_version: 1, index: 4 }),
         );
         builder.export(&["a"]);
         let group = GroupName::Metadata;
         let member = MemberName::coordinator(1);
         builder
             .observe(9, Observation::Leader { group, term: 3, member })
-            .observe(9, Observation::Seen { what: ObservationKind::Truncations, count: 2 });
+            .observe(9, Observation::Counter { counter: ObservationKind::Truncations, count: 2 });
         builder.observe(9, Observation::Log { member, level: LogLevel::Warn, line: "x \" y".to_owned() });
         builder
-            .observe(9, Observation::Scene { scene: ClusterRoles::default() })
+            .observe(9, Observation::Roles { roles: ClusterRoles::default() })
             .observe(9, Observation::ScoreRange { version: 1, min: 0.1, max: 1e30 });
         let mut history = builder.history;
-        history.faults[0].applied = InjectionResult::indeterminate("no answer");
+        history.faults[0].result = InjectionResult::indeterminate("no answer");
         history.operations[0].returned_us = None;
         history.operations[3].outcome =
-            CallOutcome::Unknown(CallError { is_of_gateway: true, ..CallError::new("reset", "gone") });
+            CallOutcome::Unknown(CallError { is_gateway_down: true, ..CallError::new("reset", "gone") });
         history
     }
 
@@ -212,19 +213,19 @@ mod tests {
         let operation = HistoryRecord::Operation(history.operations.swap_remove(0));
         assert_eq!(
             to_json(&operation),
-            r#"{"record":"operation","id":0,"client":1,"gateway":"node-1","call":{"do":"event","event_id":"a","user":"u1","item":"item-of-a","type":"click"},"called_us":0,"returned_us":null,"outcome":{"ok":{"event":{"outcome":"accepted","position":"users/0@1t4"}}}}"#
+            r#"{"record":"operation","id":0,"client":1,"gateway":"node-1","call":{"op":"event","event_id":"a","user":"u1","item":"item-of-a","type":"click"},"called_us":0,"returned_us":null,"outcome":{"ok":{"event":{"outcome":"accepted","position":"users/0@1t4"}}}}"#
         );
         assert_eq!(
             to_json(&HistoryRecord::Fault(history.faults.remove(0))),
-            r#"{"record":"fault","from_us":6,"at_us":6,"step":null,"fault":"kill leader-of:users/1","is_end":false,"applied":"indeterminate","why":"no answer"}"#
+            r#"{"record":"fault","from_us":6,"at_us":6,"step":null,"fault":"kill leader-of:users/1","is_end":false,"result":"indeterminate","reason":"no answer"}"#
         );
         let observation = TimedObservation {
             at_us: 9,
-            what: Observation::Exported { event_id: "a".into(), user: "u".into(), item: "i".into() },
+            fact: Observation::Exported { event_id: "a".into(), user: "u".into(), item: "i".into() },
         };
         assert_eq!(
-            to_json(&HistoryRecord::Observed(observation)),
-            r#"{"record":"observed","at_us":9,"seen":"exported","event_id":"a","user":"u","item":"i"}"#
+            to_json(&HistoryRecord::Observation(observation)),
+            r#"{"record":"observation","at_us":9,"kind":"exported","event_id":"a","user":"u","item":"i"}"#
         );
         assert_eq!(
             to_json(&HistoryRecord::Phase(history.phases.remove(0))),
@@ -236,7 +237,7 @@ mod tests {
     fn an_invalid_history_is_rejected_with_its_line_number() {
         let text = |lines: &[&str]| lines.join("\n");
         let header = serde_json::to_string(&HistoryRecord::Header(header())).unwrap();
-        let newer = header.replace("\"format\":1", "\"format\":9");
+        let newer = header.replace("\"format\":2", "\"format\":9");
         let cases = [
             (String::new(), "line 1"),
             (text(&["{}"]), "line 1"),

@@ -23,8 +23,8 @@ named! {
 named! {
     /// A kind of occurrence that a scenario can require, so that a run cannot pass vacuously.
     /// [`crate::check::coverage`] counts those that follow from the history; the backend reports the others with
-    /// [`Observation::Seen`].
-    "sight" ObservationKind {
+    /// [`Observation::Counter`].
+    "observation counter" ObservationKind {
         /// Elections after each group's first, counted from [`Observation::Leader`].
         Elections = "elections",
         /// Log truncations on followers.
@@ -66,15 +66,15 @@ named! {
         /// Resent events that were recognized as duplicates.
         Duplicates = "duplicates",
         /// Calls whose outcome is not known.
-        UnknownOutcomes = "unknowns",
+        UnknownOutcomes = "unknown-outcomes",
         /// Calls that were rejected.
-        Rejections = "refusals",
+        Rejections = "rejections",
         /// Queries that succeeded.
         Queries = "queries",
         /// Responses that were based on the user's own vector.
-        PersonalizedResponses = "personal-answers",
+        PersonalizedResponses = "personalized-responses",
         /// Responses that reported a degradation.
-        DegradedResponses = "degraded-answers",
+        DegradedResponses = "degraded-responses",
         /// Opt-outs that were acked.
         OptOuts = "opt-outs",
         /// Block lists that were acked.
@@ -84,13 +84,13 @@ named! {
         /// Erasures that were acked.
         Erasures = "erasures",
         /// Events that were deleted.
-        DeletedEvents = "taken-back",
+        DeletedEvents = "deleted-events",
         /// Changes of the schema that were acked.
         SchemaChanges = "schema-changes",
         /// Events of erased users that were resent and rejected.
         LateEvents = "late-events",
         /// Deletions of items that were acked.
-        Deletions = "deletions",
+        Deletions = "deleted-items",
         /// Activations and rollbacks that were acked.
         Activations = "activations",
         /// Distinct model versions that served responses.
@@ -100,15 +100,15 @@ named! {
         /// Replicas whose state was compared.
         Digests = "digests",
         /// Responses that were compared with a brute-force result.
-        OracleResponses = "oracle-answers",
+        OracleResponses = "oracle-responses",
         /// Merges that were acked.
         Merges = "merges",
         /// Merges that were rejected because they conflict with another.
-        RejectedMerges = "refused-merges",
+        RejectedMerges = "rejected-merges",
         /// Merges whose outcome the client did not learn.
         InterruptedMerges = "interrupted-merges",
         /// Recommendations that were read back from the store.
-        StoredRecommendations = "stored-answers",
+        StoredRecommendations = "stored-recommendations",
         /// Backups and exports that succeeded while clients were writing.
         SnapshotsUnderLoad = "snapshots-under-load",
     }
@@ -116,7 +116,7 @@ named! {
 
 /// A fact about the cluster that the backend records for the checkers.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(tag = "seen", rename_all = "snake_case")]
+#[serde(tag = "kind", rename_all = "snake_case")]
 pub enum Observation {
     /// A replica reports that it is the leader.
     Leader { group: GroupName, term: u64, member: MemberName },
@@ -184,7 +184,7 @@ pub enum Observation {
         from: Option<MemberName>,
         to: MemberName,
         /// True if the move has completed or was cancelled.
-        is_over: bool,
+        is_finished: bool,
     },
     /// A shard that permanently lost its majority was recovered from one surviving replica. Writes that were
     /// acknowledged beyond the end of the survivor's log are lost.
@@ -227,11 +227,11 @@ pub enum Observation {
     /// A backup or an export has succeeded.
     UserSnapshot { snapshot: RecordedUserSnapshot },
     /// A backup reported success and cannot be restored.
-    UnreadableBackup { why: String },
+    UnreadableBackup { reason: String },
     /// Adds `count` occurrences of a kind that cannot be derived from the other records.
-    Seen { what: ObservationKind, count: u64 },
+    Counter { counter: ObservationKind, count: u64 },
     /// The members' roles, recorded whenever they change.
-    Scene { scene: ClusterRoles },
+    Roles { roles: ClusterRoles },
     /// A remark for the reader of the report.
     Note { text: String },
 }

@@ -44,7 +44,7 @@ impl ClientOperation {
     /// Returns the recommendation if the call was a successful query.
     pub fn recommendation(&self) -> Option<&RecordedRecommendation> {
         match self.response() {
-            Some(CallResponse::Listing(recommendation)) => Some(recommendation),
+            Some(CallResponse::Recommendations(recommendation)) => Some(recommendation),
             _ => None,
         }
     }
@@ -76,7 +76,7 @@ impl Default for RecordedConsent {
 
 /// A client request.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(tag = "do", rename_all = "snake_case", deny_unknown_fields)]
+#[serde(tag = "op", rename_all = "snake_case", deny_unknown_fields)]
 pub enum ClientCall {
     /// Sends one event. Resending it under the same id is a separate operation.
     Event {
@@ -89,7 +89,7 @@ pub enum ClientCall {
         event_type: String,
     },
     /// Deletes an event.
-    TakeBack { event_id: String, user: String },
+    DeleteEvent { event_id: String, user: String },
     /// Sets all three of a user's consent flags.
     SetConsent { user: String, consent: RecordedConsent },
     /// Reads a user's consent flags.
@@ -143,8 +143,8 @@ pub enum ClientCall {
     },
     /// Reads the schema. Returns [`CallResponse::Schema`].
     ReadSchema {},
-    /// Reads the cluster metadata. Returns [`CallResponse::Catalog`].
-    ReadCatalog {},
+    /// Reads the cluster metadata. Returns [`CallResponse::Metadata`].
+    ReadMetadata {},
     /// Activates a model version. Returns [`CallResponse::Activated`].
     Activate { version: u64 },
     /// Reactivates the previous model version. Returns [`CallResponse::Activated`].
@@ -158,7 +158,7 @@ impl ClientCall {
     pub fn name(&self) -> &'static str {
         match self {
             ClientCall::Event { .. } => "event",
-            ClientCall::TakeBack { .. } => "take_back",
+            ClientCall::DeleteEvent { .. } => "delete_event",
             ClientCall::SetConsent { .. } => "set_consent",
             ClientCall::ReadConsent { .. } => "read_consent",
             ClientCall::SetBlocks { .. } => "set_blocks",
@@ -176,7 +176,7 @@ impl ClientCall {
             ClientCall::Popular { .. } => "popular",
             ClientCall::SetSchema { .. } => "set_schema",
             ClientCall::ReadSchema {} => "read_schema",
-            ClientCall::ReadCatalog {} => "read_catalog",
+            ClientCall::ReadMetadata {} => "read_metadata",
             ClientCall::Activate { .. } => "activate",
             ClientCall::RollBack {} => "roll_back",
             ClientCall::Train {} => "train",
@@ -196,7 +196,7 @@ impl ClientCall {
                 | ClientCall::ReadBlocks { .. }
                 | ClientCall::ReadUser { .. }
                 | ClientCall::ReadItem { .. }
-                | ClientCall::ReadCatalog {}
+                | ClientCall::ReadMetadata {}
                 | ClientCall::ReadSchema {}
         );
         is_lookup || self.is_query()
@@ -206,7 +206,7 @@ impl ClientCall {
     pub fn user(&self) -> Option<&str> {
         match self {
             ClientCall::Event { user, .. }
-            | ClientCall::TakeBack { user, .. }
+            | ClientCall::DeleteEvent { user, .. }
             | ClientCall::SetConsent { user, .. }
             | ClientCall::ReadConsent { user }
             | ClientCall::SetBlocks { user, .. }
@@ -244,13 +244,13 @@ pub struct CallError {
     pub message: String,
     /// True if the gateway itself was down, paused or partitioned. Such an error does not count against availability.
     #[serde(default)]
-    pub is_of_gateway: bool,
+    pub is_gateway_down: bool,
 }
 
 impl CallError {
     /// Creates an error that is not attributed to a fault of the gateway.
     pub fn new(kind: impl Into<String>, message: impl Into<String>) -> CallError {
-        CallError { kind: kind.into(), message: message.into(), is_of_gateway: false }
+        CallError { kind: kind.into(), message: message.into(), is_gateway_down: false }
     }
 }
 
@@ -313,9 +313,9 @@ pub enum CallResponse {
         events: u64,
     },
     /// Recommended items.
-    Listing(RecordedRecommendation),
-    /// The response to [`ClientCall::ReadCatalog`].
-    Catalog {
+    Recommendations(RecordedRecommendation),
+    /// The response to [`ClientCall::ReadMetadata`].
+    Metadata {
         /// The live model version; 0 for none.
         live_version: u64,
         /// The latest index of the cluster metadata that the node has seen.
@@ -377,7 +377,7 @@ named! {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RecordedDegradation {
-    pub what: RecordedDegradationKind,
+    pub kind: RecordedDegradationKind,
     pub shard: GroupName,
 }
 
@@ -422,7 +422,7 @@ impl RecordedRecommendation {
 
     /// Returns true if the response reports the given kind of degradation.
     pub fn has_degradation(&self, kind: RecordedDegradationKind) -> bool {
-        self.coverage.iter().flat_map(|coverage| &coverage.degraded).any(|degradation| degradation.what == kind)
+        self.coverage.iter().flat_map(|coverage| &coverage.degraded).any(|degradation| degradation.kind == kind)
     }
 
     /// Returns true if every queried shard responded and no degradation is reported.

@@ -19,7 +19,7 @@ pub struct FaultSpace {
     /// The maximum number of steps.
     pub steps_max: u32,
     /// The maximum number of faults that are active at the same time.
-    pub at_once: u32,
+    pub concurrent_faults_max: u32,
     /// Minimum duration of a fault.
     pub fault_ms_min: u64,
     /// Maximum duration of a fault.
@@ -43,7 +43,7 @@ impl Default for FaultSpace {
             kinds: vec![FaultKind::Kill, FaultKind::Pause, FaultKind::Partition, FaultKind::OneWay, FaultKind::Restart],
             steps_min: 1,
             steps_max: 6,
-            at_once: 2,
+            concurrent_faults_max: 2,
             fault_ms_min: 500,
             fault_ms_max: 5_000,
             length_ms: 20_000,
@@ -74,7 +74,7 @@ impl FaultSpace {
             (self.kinds.is_empty(), "kinds", "is empty: name at least one fault"),
             (self.steps_min > self.steps_max, "steps_min", "is above steps_max"),
             (self.steps_max > 1_000, "steps_max", "is above 1000"),
-            (self.at_once == 0, "at_once", "is 0: no fault could last"),
+            (self.concurrent_faults_max == 0, "concurrent_faults_max", "is 0: no fault could last"),
             (self.fault_ms_min == 0, "fault_ms_min", "is 0"),
             (self.fault_ms_min > self.fault_ms_max, "fault_ms_min", "is above fault_ms_max"),
             (self.fault_ms_max > self.length_ms, "fault_ms_max", "is above length_ms"),
@@ -140,7 +140,7 @@ impl FaultSpace {
 
         let keeps_majority =
             nodes_down <= (self.nodes.max(1) - 1) / 2 && coordinators_down <= (self.coordinators.max(1) - 1) / 2;
-        active_count <= self.at_once && (self.may_lose_majority || keeps_majority)
+        active_count <= self.concurrent_faults_max && (self.may_lose_majority || keeps_majority)
     }
 
     /// Returns the maximum numbers of nodes and coordinators that a fault takes down.

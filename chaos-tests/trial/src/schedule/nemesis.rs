@@ -92,7 +92,7 @@ impl Nemesis {
 
     fn skip_step(&self, step_index: usize, reason: String) -> NemesisAction {
         let fault = self.step(step_index).fault.clone();
-        NemesisAction { step: step_index, fault, is_end: false, result: InjectionResult::Skipped { why: reason } }
+        NemesisAction { step: step_index, fault, is_end: false, result: InjectionResult::Skipped { reason } }
     }
 
     fn start_step(
@@ -105,8 +105,8 @@ impl Nemesis {
         let fault = step.fault.clone();
         let duration_ms = step.duration_ms;
         let result = backend.inject(&fault, self.schedule.seed_for_step(step));
-        if let (InjectionResult::Installed { on, .. }, Some(duration_ms)) = (&result, duration_ms)
-            && let Some(end) = fault.inverse(on)
+        if let (InjectionResult::Injected { members, .. }, Some(duration_ms)) = (&result, duration_ms)
+            && let Some(end) = fault.inverse(members)
         {
             self.pending_undos.push((now_ms.saturating_add(duration_ms), step_index, end));
         }

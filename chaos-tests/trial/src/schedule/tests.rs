@@ -30,7 +30,7 @@ impl FaultBackend for FakeBackend {
 
     fn cluster_roles(&mut self) -> ClusterRoles {
         let member = |number| MemberRole::idle(MemberName::node(number), true);
-        ClusterRoles { actors: (1..=3).map(member).collect(), ..ClusterRoles::default() }
+        ClusterRoles { members: (1..=3).map(member).collect(), ..ClusterRoles::default() }
     }
 
     fn is_triggered(&mut self, trigger: &FaultTrigger) -> Result<bool, String> {
@@ -70,7 +70,7 @@ fn a_step_waits_for_its_trigger_and_is_skipped_if_that_never_fires_or_is_unsuppo
     assert!(nemesis.advance(&mut backend, 1).is_empty() && nemesis.is_waiting());
     let skipped = nemesis.advance(&mut backend, 6);
     assert!(
-        matches!(&skipped[..], [NemesisAction { step: 1, result: InjectionResult::Skipped { why }, .. }] if why.contains("move joint"))
+        matches!(&skipped[..], [NemesisAction { step: 1, result: InjectionResult::Skipped { reason }, .. }] if reason.contains("move joint"))
     );
     backend.is_staged = true;
     assert!(nemesis.advance(&mut backend, 7)[0].result.is_injected());
@@ -92,7 +92,7 @@ fn every_kind() -> FaultSpace {
         steps_min: 1,
         steps_max: 8,
         nodes: 5,
-        at_once: 3,
+        concurrent_faults_max: 3,
         ..FaultSpace::default()
     }
 }
@@ -125,7 +125,7 @@ fn different_seeds_give_different_schedules_and_cover_every_fault_kind() {
 
 #[test]
 fn a_majority_is_never_down_at_once_unless_the_space_says_so() {
-    let space = FaultSpace { at_once: 9, ..FaultSpace::default() };
+    let space = FaultSpace { concurrent_faults_max: 9, ..FaultSpace::default() };
     let allows = |lines: &[&str], may_lose_majority| {
         FaultSpace { may_lose_majority, ..space.clone() }.allows(&FaultSchedule::new(1, steps(lines)))
     };
@@ -151,7 +151,10 @@ fn an_invalid_fault_space_is_rejected_by_field() {
     assert_eq!(invalid_field(FaultSpace { kinds: Vec::new(), ..FaultSpace::default() }), "kinds");
     assert_eq!(invalid_field(FaultSpace { steps_min: 9, steps_max: 3, ..FaultSpace::default() }), "steps_min");
     assert_eq!(invalid_field(FaultSpace { fault_ms_max: 99_999, ..FaultSpace::default() }), "fault_ms_max");
-    assert_eq!(invalid_field(FaultSpace { at_once: 0, ..FaultSpace::default() }), "at_once");
+    assert_eq!(
+        invalid_field(FaultSpace { concurrent_faults_max: 0, ..FaultSpace::default() }),
+        "concurrent_faults_max"
+    );
 }
 
 /// Returns true if packet loss begins on any member while node 2 is paused.
@@ -171,8 +174,13 @@ fn has_loss_while_node_2_is_paused(schedule: &FaultSchedule) -> bool {
 
 #[test]
 fn a_failing_schedule_shrinks_to_the_steps_that_matter() {
-    let space =
-        FaultSpace { steps_min: 12, steps_max: 12, at_once: 12, may_lose_majority: true, ..FaultSpace::default() };
+    let space = FaultSpace {
+        steps_min: 12,
+        steps_max: 12,
+        concurrent_faults_max: 12,
+        may_lose_majority: true,
+        ..FaultSpace::default()
+    };
     let mut all_steps = space.generate(3).unwrap().steps;
     all_steps
         .extend(steps(&["8000ms for 4000ms pause node-1+node-2", "9000ms for 900ms when model staged loss all 40%"]));

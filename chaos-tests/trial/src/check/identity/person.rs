@@ -33,7 +33,7 @@ impl<'a> PersonHistories<'a> {
     pub(super) fn from_history(history: &'a History) -> PersonHistories<'a> {
         let mut operations = Vec::new();
         for observation in &history.observations {
-            if let Observation::IdentityOperation { operation } = &observation.what {
+            if let Observation::IdentityOperation { operation } = &observation.fact {
                 operations.push(operation);
             }
         }

@@ -14,7 +14,7 @@ pub(super) fn check_response(
     query: &IdentityOperation,
     violations: &mut ViolationCollector,
 ) {
-    let IdentityOutcome::Answer { items, is_personal, has_user_state, .. } = &query.outcome else { return };
+    let IdentityOutcome::Recommendations { items, is_personal, has_user_state, .. } = &query.outcome else { return };
     let record_read = RecordRead::from_operation(query);
     if *is_personal
         && let Some(opt_out) = person.opt_out_in_force(&query.user, ConsentFlag::Recommend, record_read.from_us)
@@ -39,12 +39,12 @@ pub(super) fn check_response(
 }
 
 pub(super) fn check_stored(person: &PersonHistory<'_>, read: &IdentityOperation, violations: &mut ViolationCollector) {
-    let IdentityOutcome::StoredAnswers(stored) = &read.outcome else { return };
+    let IdentityOutcome::StoredRecommendations(stored) = &read.outcome else { return };
     let record_read = RecordRead::from_operation(read);
     let mut unexplained = stored.len();
     let mut unknown_queries = 0;
     for query in person.calls(IdentityCall::Recommend {}) {
-        let IdentityOutcome::Answer { recommendation_id, .. } = &query.outcome else {
+        let IdentityOutcome::Recommendations { recommendation_id, .. } = &query.outcome else {
             unknown_queries += 1;
             continue;
         };
@@ -103,9 +103,9 @@ fn must_be_stored(
     recommendation_id: &String,
     read: &IdentityOperation,
 ) -> bool {
-    let was_stored = person.calls(IdentityCall::ReadAnswers {}).any(|earlier| {
+    let was_stored = person.calls(IdentityCall::ReadStoredRecommendations {}).any(|earlier| {
         let returned_recommendation =
-            matches!(&earlier.outcome, IdentityOutcome::StoredAnswers(ids) if ids.contains(recommendation_id));
+            matches!(&earlier.outcome, IdentityOutcome::StoredRecommendations(ids) if ids.contains(recommendation_id));
         returned_recommendation && person.has_reached(earlier, &read.user, read.called_us)
     });
     let may_have_opted_out =

@@ -85,7 +85,7 @@ fn check_stored_event(
     if let Some(erasure) = person.erasure_covering(last_send, read.from_us) {
         read.report(violations, "erased event kept", format!("event {event_id} is stored after {erasure}"));
     }
-    for deletion in person.calls(IdentityCall::TakeBack { event_id: event_id.to_owned() }) {
+    for deletion in person.calls(IdentityCall::DeleteEvent { event_id: event_id.to_owned() }) {
         if last_send.is_acked_before(deletion.called_us) && deletion.is_acked_before(read.from_us) {
             read.report(violations, "take-back lost", format!("event {event_id} is stored after {deletion}"));
         }
@@ -102,7 +102,7 @@ fn check_missing_event(
     // The event has the timestamp of the first call that stored it.
     let first_sent_us = person.sends(event_id).map(|send| send.called_us).min().unwrap_or_default();
     let may_be_deleted = person
-        .calls(IdentityCall::TakeBack { event_id: event_id.to_owned() })
+        .calls(IdentityCall::DeleteEvent { event_id: event_id.to_owned() })
         .any(|deletion| deletion.may_apply_within(first_sent_us, read.until_us));
     let may_be_erased = person.may_be_erased_by_timestamp(first_sent_us, read.until_us);
     if !may_be_deleted && !may_be_erased && !may_be_refused_by_account(person, send) {

@@ -4,7 +4,7 @@ use super::*;
 use crate::check::history_builder::{HistoryBuilder, violation_kinds};
 use crate::history::{RecordedConsent, RecordedUserState, SnapshotEvent};
 use crate::names::MemberName;
-use IdentityOutcome::{Absent, Done, StoredAnswers};
+use IdentityOutcome::{Absent, Done, StoredRecommendations};
 
 const NO_VIOLATIONS: [&str; 0] = [];
 
@@ -52,11 +52,15 @@ impl IdentityHistoryBuilder {
     }
 
     fn read_recommendations(&self, user: &str, ids: &[&str]) -> IdentityHistoryBuilder {
-        self.call(user, IdentityCall::ReadAnswers {}, StoredAnswers(ids.iter().map(|id| (*id).to_owned()).collect()))
+        self.call(
+            user,
+            IdentityCall::ReadStoredRecommendations {},
+            StoredRecommendations(ids.iter().map(|id| (*id).to_owned()).collect()),
+        )
     }
 
     fn recommend(&self, user: &str) -> IdentityHistoryBuilder {
-        let response = IdentityOutcome::Answer {
+        let response = IdentityOutcome::Recommendations {
             recommendation_id: "r".to_owned(),
             items: vec!["i".to_owned()],
             is_personal: true,
@@ -248,7 +252,7 @@ fn a_backup_during_a_merge_shows_it_done_or_not_begun() {
     );
     assert_eq!(merging.backup(&[("v", alias_of("a")), ("a", default_state())], &["a"]).violations(), ["half a link"]);
     assert_eq!(IdentityHistoryBuilder::new().backup(&[], &["v"]).violations(), ["phantom event"]);
-    let unreadable = Observation::UnreadableBackup { why: String::new() };
+    let unreadable = Observation::UnreadableBackup { reason: String::new() };
     assert_eq!(merging.observe(unreadable).violations(), ["backup cannot be restored"]);
 }
 
@@ -257,7 +261,7 @@ fn a_backup_lacks_exactly_the_events_that_were_removed_or_rejected() {
     let merged = IdentityHistoryBuilder::new().done("v", event()).done("v", merge("a"));
     assert_eq!(merged.done("a", erase()).backup(&[], &[]).violations(), NO_VIOLATIONS);
     assert_eq!(merged.done("a", erase()).backup(&[], &["v"]).violations(), ["erased event kept"]);
-    let deleted = merged.done("v", IdentityCall::TakeBack { event_id: "e".to_owned() });
+    let deleted = merged.done("v", IdentityCall::DeleteEvent { event_id: "e".to_owned() });
     assert_eq!(deleted.backup(&linked_users(), &[]).violations(), NO_VIOLATIONS);
     assert_eq!(deleted.backup(&linked_users(), &["a"]).violations(), ["take-back lost"]);
     let erased_before = IdentityHistoryBuilder::new().done("a", erase()).done("v", event()).done("v", merge("a"));

@@ -236,7 +236,7 @@ struct EventUsage {
 fn counter_calls(operations: &[&ClientOperation]) -> Option<Vec<ObjectCall<CounterAction>>> {
     let mut usage_by_event: BTreeMap<&str, EventUsage> = BTreeMap::new();
     for operation in operations {
-        if let ClientCall::Event { event_id, .. } | ClientCall::TakeBack { event_id, .. } = &operation.call {
+        if let ClientCall::Event { event_id, .. } | ClientCall::DeleteEvent { event_id, .. } = &operation.call {
             let next_number = usage_by_event.len();
             let usage = usage_by_event.entry(event_id).or_insert(EventUsage { number: next_number, call_count: 0 });
             usage.call_count += 1;
@@ -265,7 +265,7 @@ fn counter_action(operation: &ClientOperation, usage_by_event: &BTreeMap<&str, E
             let is_new = matches!(response, Some(CallResponse::Event { outcome: RecordedEventOutcome::Accepted, .. }));
             Some(CounterAction::SendAttempt { event: usage.number, is_new })
         }
-        (ClientCall::TakeBack { event_id, .. }, response) => {
+        (ClientCall::DeleteEvent { event_id, .. }, response) => {
             let usage = usage_by_event.get(event_id.as_str())?;
             let existed = response.map(|response| !matches!(response, CallResponse::Absent {}));
             Some(CounterAction::Delete { event: usage.number, existed })

@@ -12,7 +12,7 @@ pub(in super::super) fn check(history: &History, violations: &mut ViolationColle
     let mut consents: BTreeMap<&str, Vec<RegisterWrite<bool>>> = BTreeMap::new();
     let mut erased: BTreeSet<&str> = BTreeSet::new();
     let deleted_event_id = |operation: &'_ ClientOperation| match &operation.call {
-        ClientCall::TakeBack { event_id, .. } => Some(event_id.clone()),
+        ClientCall::DeleteEvent { event_id, .. } => Some(event_id.clone()),
         _ => None,
     };
     let deleted_events: BTreeSet<String> = history.operations.iter().filter_map(deleted_event_id).collect();

@@ -62,7 +62,7 @@ pub(super) fn check(history: &History, violations: &mut ViolationCollector) {
 fn last_progress(history: &History, end_us: u64) -> BTreeMap<(GroupName, MemberName), ReplicaProgress> {
     let mut progress_by_replica: BTreeMap<(GroupName, MemberName), ReplicaProgress> = BTreeMap::new();
     for observation in history.observations.iter().filter(|observation| observation.at_us < end_us) {
-        let Observation::Replica { group, member, committed, applied, .. } = observation.what else {
+        let Observation::Replica { group, member, committed, applied, .. } = observation.fact else {
             continue;
         };
         let progress = ReplicaProgress { at_us: observation.at_us, committed, applied };
@@ -78,7 +78,7 @@ fn last_progress(history: &History, end_us: u64) -> BTreeMap<(GroupName, MemberN
 fn latest_voters(history: &History) -> BTreeMap<GroupName, &BTreeSet<MemberName>> {
     let mut newest: BTreeMap<GroupName, ((u64, u64), &BTreeSet<MemberName>)> = BTreeMap::new();
     for observation in &history.observations {
-        if let Observation::Membership { group, index, voters, .. } = &observation.what {
+        if let Observation::Membership { group, index, voters, .. } = &observation.fact {
             let order = (*index, observation.at_us);
             let latest = newest.entry(*group).or_insert((order, voters));
             if latest.0 <= order {
@@ -92,8 +92,8 @@ fn latest_voters(history: &History) -> BTreeMap<GroupName, &BTreeSet<MemberName>
 /// Returns the nodes that were killed permanently.
 fn permanently_killed_nodes(history: &History) -> BTreeSet<MemberName> {
     let records = history.faults.iter().filter(|record| record.fault.kind() == FaultKind::KillPermanently);
-    let affected = records.filter_map(|record| match &record.applied {
-        crate::backend::InjectionResult::Installed { on, .. } => Some(on),
+    let affected = records.filter_map(|record| match &record.result {
+        crate::backend::InjectionResult::Injected { members, .. } => Some(members),
         _ => None,
     });
     affected.flatten().copied().filter(|member| member.role == MemberKind::Node).collect()
@@ -154,11 +154,11 @@ mod tests {
         assert_eq!(violation_kinds_of(|builder| discard(builder.observe(4, replica(2, 7)))), ["replica left behind"]);
         let lose_node = |builder: &mut HistoryBuilder| {
             builder.history.header.nodes = 4;
-            builder.fault(4, "kill-for-good node-3", &[MemberName::node(3)]);
+            builder.fault(4, "kill-permanently node-3", &[MemberName::node(3)]);
         };
         assert_eq!(violation_kinds_of(lose_node), ["replica not made anew"]);
         assert!(
-            violation_kinds_of(|builder| discard(builder.fault(4, "kill-for-good node-3", &[MemberName::node(3)])))
+            violation_kinds_of(|builder| discard(builder.fault(4, "kill-permanently node-3", &[MemberName::node(3)])))
                 .is_empty()
         );
     }

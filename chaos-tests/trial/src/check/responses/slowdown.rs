@@ -11,7 +11,7 @@ const NEGLIGIBLE_LATENCY_US: u64 = 40_000;
 /// The minimum number of responses for a meaningful 90th percentile.
 const MIN_RESPONSES: usize = 50;
 
-pub(super) fn check(history: &History, slower_max: f64, violations: &mut ViolationCollector) {
+pub(super) fn check(history: &History, slowdown_max: f64, violations: &mut ViolationCollector) {
     let phase_start_us = |phase| history.phase_start_us(phase).unwrap_or(u64::MAX);
     let chaos_start_us = phase_start_us(RunPhase::Chaos);
     let baseline_p90_us = p90_latency_us(history, phase_start_us(RunPhase::Baseline), chaos_start_us);
@@ -21,9 +21,9 @@ pub(super) fn check(history: &History, slower_max: f64, violations: &mut Violati
         return violations.add("vacuous", message, Vec::new(), None);
     };
 
-    if chaos_p90_us > NEGLIGIBLE_LATENCY_US && chaos_p90_us as f64 > baseline_p90_us as f64 * slower_max {
+    if chaos_p90_us > NEGLIGIBLE_LATENCY_US && chaos_p90_us as f64 > baseline_p90_us as f64 * slowdown_max {
         let message = format!(
-            "p90 query latency rose to {} ms from {} ms in the baseline; a factor of {slower_max} is allowed",
+            "p90 query latency rose to {} ms from {} ms in the baseline; a factor of {slowdown_max} is allowed",
             chaos_p90_us / 1_000,
             baseline_p90_us / 1_000
         );

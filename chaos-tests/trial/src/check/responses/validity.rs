@@ -24,7 +24,7 @@ impl<'a> ResponseValidator<'a> {
             removed_items: BTreeSet::new(),
         };
         for observation in &history.observations {
-            if let Observation::ScoreRange { version, min, max } = &observation.what {
+            if let Observation::ScoreRange { version, min, max } = &observation.fact {
                 validator.score_ranges.insert(*version, (*min, *max));
             }
         }

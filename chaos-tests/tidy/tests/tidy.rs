@@ -94,6 +94,7 @@ const OWNERS: &[(&str, &[&str])] = &[
     ("utoipa", &["docent-api"]),
     ("crc32c", &["docent-journal", "docent-store"]),
     ("axum", &["docent-gateway"]),
+    ("tower-http", &["docent-gateway"]),
     ("clap", &["docent", "docent-bench", "docent-chaos", "docent-sim"]),
     ("anyhow", &["docent", "docent-bench", "docent-chaos", "docent-sim"]),
     ("turmoil", &["docent-sim"]),

@@ -3,15 +3,19 @@
 //! Pages from the origins in `gateway.cors_origins` may call the routes that the table of operations opens to browsers.
 //! On all other routes they are treated like any other foreign page.
 //!
-//! This does not use `tower-http`'s `CorsLayer`, which responds to every `OPTIONS` request with 200, whatever its
-//! origin and path. Here only an allowed preflight succeeds, and the same decision exempts a request from the
-//! cross-site check in [`super::origin`].
+//! `tower-http` answers preflights and adds the response headers. It responds to every `OPTIONS` request with 200, but a
+//! browser proceeds only if that response names its origin. [`CorsPolicy`] decides whether it does, and the same
+//! decision exempts a request from the cross-site check in [`super::origin`].
 
-use axum::extract::Request;
-use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
-use axum::response::{IntoResponse, Response};
+use axum::http::{HeaderMap, Method, Uri, header};
 use docent_api::operations::{Route, RouteSpec};
 use docent_types::{Error, Result};
+use std::sync::Arc;
+use std::time::Duration;
+use tower_http::cors::{AllowOrigin, CorsLayer};
+
+/// How long a browser may reuse the response to a preflight.
+const PREFLIGHT_MAX_AGE: Duration = Duration::from_secs(600);
 
 /// The origins that may make cross-origin calls, and the routes that they may call.
 #[derive(Debug)]
@@ -30,22 +34,35 @@ impl CorsPolicy {
         Some(CorsPolicy { origins: origins.to_vec(), open_routes })
     }
 
-    /// Returns the request's origin if it is allowed and the request calls an open route, or is the preflight of such a
+    /// Returns whether a request comes from an allowed origin and calls an open route, or is the preflight of such a
     /// call.
-    pub(crate) fn allowed_origin(&self, request: &Request) -> Option<HeaderValue> {
-        let origin = request.headers().get(header::ORIGIN)?;
+    pub(crate) fn allows(&self, method: &Method, uri: &Uri, headers: &HeaderMap) -> bool {
+        let Some(origin) = headers.get(header::ORIGIN) else { return false };
         if !self.origins.iter().any(|allowed| allowed == origin) {
-            return None;
+            return false;
         }
-        let method = match request.method() {
-            &Method::OPTIONS => request.headers().get(header::ACCESS_CONTROL_REQUEST_METHOD)?.to_str().ok()?,
-            method => method.as_str(),
+        let called_method = if method == Method::OPTIONS {
+            headers.get(header::ACCESS_CONTROL_REQUEST_METHOD).and_then(|value| value.to_str().ok())
+        } else {
+            Some(method.as_str())
         };
-        let path = request.uri().path();
-        let is_open =
-            self.open_routes.iter().any(|route| route.method.as_str() == method && path_matches(route.path, path));
-        is_open.then(|| origin.clone())
+        self.open_routes
+            .iter()
+            .any(|route| Some(route.method.as_str()) == called_method && path_matches(route.path, uri.path()))
     }
+}
+
+/// Builds the middleware that answers preflights and lets allowed pages read responses.
+pub(crate) fn layer(policy: Arc<CorsPolicy>) -> CorsLayer {
+    let allow_origin =
+        AllowOrigin::predicate(move |_origin, request| policy.allows(&request.method, &request.uri, &request.headers));
+    // The open routes use only `GET` and `POST`, which need no `Access-Control-Allow-Methods`.
+    CorsLayer::new()
+        .allow_origin(allow_origin)
+        .allow_headers([header::CONTENT_TYPE, header::CONTENT_ENCODING])
+        .expose_headers([header::RETRY_AFTER])
+        .max_age(PREFLIGHT_MAX_AGE)
+        .vary([header::ORIGIN])
 }
 
 /// Returns whether `path` matches a template in which `{name}` represents any one segment.
@@ -59,24 +76,6 @@ fn path_matches(template: &str, path: &str) -> bool {
         }
     }
     segments.next().is_none()
-}
-
-/// Returns the response to an allowed preflight. `GET` and `POST` need no `Access-Control-Allow-Methods`.
-pub(crate) fn preflight_response() -> Response {
-    let headers = [
-        (header::ACCESS_CONTROL_ALLOW_HEADERS, "content-type, content-encoding"),
-        (header::ACCESS_CONTROL_MAX_AGE, "600"),
-    ];
-    (StatusCode::NO_CONTENT, headers).into_response()
-}
-
-/// Lets the allowed origin read a response, and keeps caches from serving one origin's response to another.
-pub(crate) fn add_response_headers(headers: &mut HeaderMap, allowed_origin: Option<HeaderValue>) {
-    headers.append(header::VARY, header::ORIGIN.into());
-    if let Some(origin) = allowed_origin {
-        headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
-        headers.insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, header::RETRY_AFTER.into());
-    }
 }
 
 /// Formats an origin as browsers send it: in lower case, without a path and without a default port.

@@ -11,7 +11,7 @@
 //! - With DNS rebinding, an attacker's host name points to this machine, and the browser treats its pages as
 //!   same-origin. Such requests are recognized by their `Host` header.
 
-use crate::transport::cors::{self, CorsPolicy};
+use crate::transport::cors::CorsPolicy;
 use crate::transport::http::error::HttpError;
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, Method, StatusCode, header};
@@ -51,17 +51,13 @@ pub(crate) struct OriginPolicy {
 
 /// Middleware that rejects requests that a foreign page may have sent, unless the CORS policy allows them.
 pub(crate) async fn check_origin(State(policy): State<OriginPolicy>, request: Request, next: Next) -> Response {
-    let allowed_origin = policy.cors.as_ref().and_then(|cors| cors.allowed_origin(&request));
-    let mut response = match rejection_for(&policy.hosts, &request, allowed_origin.is_some()) {
-        None if allowed_origin.is_some() && request.method() == Method::OPTIONS => cors::preflight_response(),
+    let is_allowed_by_cors =
+        policy.cors.as_ref().is_some_and(|cors| cors.allows(request.method(), request.uri(), request.headers()));
+    match rejection_for(&policy.hosts, &request, is_allowed_by_cors) {
         None => next.run(request).await,
         Some((error, _)) if is_grpc(request.headers()) => to_status(error).into_http(),
         Some((error, status)) => HttpError::with_status(error, status).into_response(),
-    };
-    if policy.cors.is_some() && !is_grpc(response.headers()) {
-        cors::add_response_headers(response.headers_mut(), allowed_origin);
     }
-    response
 }
 
 /// Returns whether the headers belong to a gRPC request or response.

@@ -3,7 +3,7 @@
 use crate::gateway::Gateway;
 use crate::settings::GatewaySettings;
 use crate::transport::connection_handler::ConnectionHandler;
-use crate::transport::cors::CorsPolicy;
+use crate::transport::cors::{self, CorsPolicy};
 use crate::transport::decoded_size;
 use crate::transport::grpc::{GrpcService, add_error_kind};
 use crate::transport::health::{self, GatewayServingState};
@@ -47,14 +47,20 @@ pub fn service(gateway: Gateway, render_metrics: RenderMetrics, hosts: AllowedHo
     let grpc = DocentServer::new(GrpcService { gateway: gateway.clone() })
         .max_decoding_message_size(MAX_REQUEST_BYTES)
         .max_encoding_message_size(MAX_RESPONSE_BYTES);
-    let origin_policy = OriginPolicy { hosts, cors: CorsPolicy::new(&gateway.settings().cors_origins).map(Arc::new) };
-    Routes::from(http::router(gateway.clone(), render_metrics).merge(reflection::router(gateway.clone())))
+    let cors_policy = CorsPolicy::new(&gateway.settings().cors_origins).map(Arc::new);
+    let origin_policy = OriginPolicy { hosts, cors: cors_policy.clone() };
+    let router = Routes::from(http::router(gateway.clone(), render_metrics).merge(reflection::router(gateway.clone())))
         .add_service(grpc)
         .add_service(health::service(gateway))
         .into_axum_router()
         .layer(middleware::from_fn(decoded_size::reserve_for_grpc))
         .layer(middleware::map_response(add_error_kind))
-        .layer(middleware::from_fn_with_state(origin_policy, origin::check_origin))
+        .layer(middleware::from_fn_with_state(origin_policy, origin::check_origin));
+    // CORS is the outermost layer, so that an allowed page can also read why its request was rejected.
+    match cors_policy {
+        Some(policy) => router.layer(cors::layer(policy)),
+        None => router,
+    }
 }
 
 /// Returns the limits of a query port that can afford at most `connections_max` connections.

@@ -339,7 +339,7 @@ async fn an_allowed_origin_can_query_and_read_errors() {
         [("POST /v1/recommend", 200), ("GET /v1/users/ann/recommendations?n=3", 200), ("GET /v1/popular?n=0", 400)];
     for (line, status) in calls {
         let [preflight, answer] = from_page(&node, SHOP, line).await;
-        assert_eq!([preflight.status(), answer.status()], [204, status], "{line}");
+        assert_eq!([preflight.status(), answer.status()], [200, status], "{line}");
         assert!(preflight.headers()["access-control-allow-headers"].to_str().unwrap().contains("content-type"));
         assert_eq!([&preflight.headers()[ALLOW_ORIGIN], &answer.headers()[ALLOW_ORIGIN]], [SHOP; 2]);
         assert_eq!(answer.headers()["vary"], "origin");
@@ -347,10 +347,20 @@ async fn an_allowed_origin_can_query_and_read_errors() {
     for line in ["POST /v1/recommend:batch", "GET /v1/explain/ann/i1"] {
         let [preflight, answer] = from_page(&node, SHOP, line).await;
         assert!(
-            preflight.status() == 204 && answer.status() != 403 && answer.headers()[ALLOW_ORIGIN] == SHOP,
+            preflight.status() == 200 && answer.status() != 403 && answer.headers()[ALLOW_ORIGIN] == SHOP,
             "{line}"
         );
     }
+}
+
+#[tokio::test]
+async fn an_allowed_origin_can_read_a_rejection_and_may_not_send_credentials() {
+    let node = GatewayFixture::start(&FakeCluster::new(), with_origin(SHOP)).await;
+    let response = node.send("POST /v1/recommend", &[("origin", SHOP), ("content-type", "text/plain")], QUERY).await;
+    assert_eq!(response.status(), 415);
+    assert_eq!(response.headers()[ALLOW_ORIGIN], SHOP);
+    assert_eq!(response.headers()["access-control-expose-headers"], "retry-after");
+    assert!(!response.headers().contains_key("access-control-allow-credentials"));
 }
 
 #[tokio::test]

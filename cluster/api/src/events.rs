@@ -52,7 +52,7 @@ pub struct Event {
     /// The `recommendation_id` of the response that recommended the item.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub recommendation_id: Option<String>,
-    /// Position of the item in that response, counted from 0.
+    /// Position of the item in that response, counted from 1 and across pages.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub position: Option<u32>,
     /// Context of the event, such as the device: at most 64 keys of 1 to 64 bytes. Values are stored as text.

@@ -241,7 +241,7 @@ pub fn event_from_object(object: Map<String, Value>) -> Result<v1::Event> {
             None => None,
             Some(value) => match value.as_u64().and_then(|n| u32::try_from(n).ok()) {
                 Some(position) => Some(position),
-                None => return Err(type_error("position", "a whole number of 0 or more", &value)),
+                None => return Err(type_error("position", "a whole number of 1 or more", &value)),
             },
         },
         context: fields.map("context")?,

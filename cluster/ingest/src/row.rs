@@ -294,6 +294,7 @@ pub fn check_event(event: &v1::Event, now_ms: i64) -> Result<(), RejectReason> {
     if event.value.is_some_and(|value| !value.is_finite()) {
         return Err(RejectReason::for_field("value", "must be a finite number"));
     }
+    event::validate_position(event.position)?;
     if let Some(timestamp_ms) = event.timestamp_ms {
         event::validate_timestamp(timestamp_ms, now_ms)?;
     }

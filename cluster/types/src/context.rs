@@ -25,7 +25,7 @@ pub struct EncodedContext {
     pub features: Vec<ContextFeature>,
     /// Latitude and longitude in degrees.
     pub location: Option<[f32; 2]>,
-    /// The position at which a liked item was shown, from 0.
+    /// The position at which a liked item was shown, counted from 1.
     pub position: Option<u32>,
 }
 

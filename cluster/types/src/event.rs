@@ -27,7 +27,7 @@ pub struct Event {
     pub session_id: Option<Arc<str>>,
     /// The id of the recommendation that showed the item.
     pub recommendation_id: Option<Arc<str>>,
-    /// The item's position in that recommendation, counted from 0.
+    /// The item's position in that recommendation, counted from 1.
     pub position: Option<u32>,
     /// Free context (device, weekday, ...).
     pub context: BTreeMap<String, String>,
@@ -47,6 +47,7 @@ impl Event {
         if self.import == Some(0) {
             return Err(Error::invalid("import", "import numbers start at 1"));
         }
+        validate_position(self.position)?;
         validate_timestamp(self.timestamp_ms, now_ms)?;
         for (field, text) in [("session_id", &self.session_id), ("recommendation_id", &self.recommendation_id)] {
             if let Some(text) = text
@@ -84,6 +85,14 @@ pub enum EventOutcome {
 pub fn validate_name(field: &str, text: &str) -> Result<()> {
     if text.is_empty() || text.len() > limits::MAX_NAME_BYTES {
         return Err(Error::invalid(field, format!("{field} must have 1 to {} bytes", limits::MAX_NAME_BYTES)));
+    }
+    Ok(())
+}
+
+/// Checks the position of an event's item in the list that the user saw, which counts from 1.
+pub fn validate_position(position: Option<u32>) -> Result<()> {
+    if position == Some(0) {
+        return Err(Error::invalid("position", "position is 0, but positions count from 1; give the first item 1"));
     }
     Ok(())
 }
@@ -170,6 +179,8 @@ mod tests {
         assert_eq!(field_of(Event { timestamp_ms: 86_410_000, ..event() }), None);
         assert_eq!(field_of(Event { event_type: "".into(), ..event() }).as_deref(), Some("type"));
         assert_eq!(field_of(Event { import: Some(0), ..event() }).as_deref(), Some("import"));
+        assert_eq!(field_of(Event { position: Some(0), ..event() }).as_deref(), Some("position"));
+        assert_eq!(field_of(Event { position: Some(1), ..event() }), None);
         let long = BTreeMap::from([("k".to_owned(), "v".repeat(3_000))]);
         assert_eq!(field_of(Event { context: long, ..event() }).as_deref(), Some("context.k"));
     }

@@ -91,7 +91,7 @@ pub struct EventRecord<'a> {
     /// The recommendation that showed the item.
     #[serde(borrow)]
     pub recommendation_id: Option<&'a str>,
-    /// The item's position in that recommendation, counted from 0.
+    /// The item's position in that recommendation, counted from 1.
     pub position: Option<u32>,
     /// Free-form context, sorted by key.
     #[serde(borrow)]

@@ -62,7 +62,7 @@ mod tests {
             timestamp_ms: 1_700_000_000_000,
             session_id: Some("s".into()),
             recommendation_id: Some("r".into()),
-            position: Some(0),
+            position: Some(1),
             context: BTreeMap::from([("device".to_owned(), "phone".to_owned())]),
             import: Some(3),
         };

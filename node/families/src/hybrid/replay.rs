@@ -133,9 +133,9 @@ impl<'a> TimelineView<'a> {
         Ok(index.candidates(query, Exclusions { fingerprints: &fingerprints, ..Exclusions::default() }, limit)?)
     }
 
-    /// Returns the list position, counted from 1, that a like's event recorded.
+    /// Returns the list position, counted from 1, that a like's event recorded. A like without one counts as the first.
     fn position(self, positive: &Positive) -> f32 {
-        1.0 + self.encoded_context(positive, false).position.unwrap_or(0) as f32
+        self.encoded_context(positive, false).position.unwrap_or(1) as f32
     }
 
     /// Converts a stored recommendation to an example. Returns `None` if the channels were trained on one of its clicks

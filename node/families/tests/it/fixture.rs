@@ -205,7 +205,7 @@ impl DatasetView {
             (
                 fingerprint(id),
                 EncodedContext {
-                    position: Some(3),
+                    position: Some(4),
                     ..context_features::encode_context([("device", device(id))].into_iter())
                 },
             )

@@ -15,5 +15,6 @@ mod operations;
 mod queries;
 mod routing;
 mod stock;
+mod values;
 mod verify;
 mod world;

@@ -21,7 +21,7 @@ const JSON: &str = "application/json";
 const ERROR_RESPONSE_NAME: &str = "Error";
 
 const DESCRIPTION: &str = "Any node serves any request. Ids are UTF-8 text; in a path they are percent-encoded, `/` \
-as `%2F`.
+as `%2F`. In a body, an id may also be an integer. Positions in a list count from 1.
 
 Bodies are strict JSON of at most 8 MiB: an unknown field is rejected with an error that names it, as is an \
 unexpected parameter or body. The `Content-Type` may be left out.";

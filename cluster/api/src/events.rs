@@ -3,7 +3,7 @@
 use crate::attributes::{self, AttributeValue};
 use crate::errors::ErrorDetail;
 use crate::time::Timestamp;
-use crate::{list, read_only};
+use crate::{ids, list, read_only};
 use serde::{Deserialize, Deserializer, Serialize};
 use std::collections::BTreeMap;
 use utoipa::ToSchema;
@@ -30,12 +30,17 @@ pub struct IngestEventsRequest {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Event {
-    /// Id of the event, 1 to 64 bytes. Default: a generated id, so a retried event counts twice.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    /// Id of the event. Default: a generated id, so a retried event counts twice.
+    #[serde(default, deserialize_with = "ids::optional", skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<ids::EventId>)]
     pub event_id: Option<String>,
-    /// Id of the user, 1 to 256 bytes.
+    /// Id of the user.
+    #[serde(deserialize_with = "ids::required")]
+    #[schema(value_type = ids::Id)]
     pub user_id: String,
-    /// Id of the item, 1 to 256 bytes.
+    /// Id of the item.
+    #[serde(deserialize_with = "ids::required")]
+    #[schema(value_type = ids::Id)]
     pub item_id: String,
     /// Event type, 1 to 64 bytes. The schema defines its meaning. Default: `view`.
     #[serde(rename = "type", skip_serializing_if = "Option::is_none")]
@@ -46,8 +51,9 @@ pub struct Event {
     /// Time of the event, from 1970 to one day in the future. Default: now. Responses give it in milliseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub timestamp: Option<Timestamp>,
-    /// Id of the client's session, 1 to 256 bytes.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    /// Id of the client's session.
+    #[serde(default, deserialize_with = "ids::optional", skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<ids::Id>)]
     pub session_id: Option<String>,
     /// The `recommendation_id` of the response that recommended the item.
     #[serde(skip_serializing_if = "Option::is_none")]

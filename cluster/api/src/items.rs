@@ -3,7 +3,7 @@
 use crate::attributes::{self, AttributeChange, AttributeValue};
 use crate::path::check_matches_path;
 use crate::time::{self, Timestamp};
-use crate::{list, read_only};
+use crate::{ids, list, read_only};
 use docent_types::{Error, ItemId, Result};
 use serde::{Deserialize, Deserializer, Serialize};
 use std::collections::BTreeMap;
@@ -20,8 +20,9 @@ use utoipa::ToSchema;
     "attributes": {"price": 9.5, "in_stock": true}
 })))]
 pub struct Item {
-    /// Id of the item, 1 to 256 bytes. Required in a batch. Otherwise it is optional and must match the path.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    /// Id of the item. Required in a batch. Otherwise it is optional and must match the path.
+    #[serde(default, deserialize_with = "ids::optional", skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<ids::Id>)]
     pub item_id: Option<String>,
     /// Title, at most 2,048 bytes.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -129,7 +130,8 @@ pub struct PutItemsRequest {
 #[schema(examples(json!({"attributes": {"price": 7.5, "stock": null}, "expires_at": "2027-01-31T00:00:00Z"})))]
 pub struct ItemChange {
     /// Id of the item. Required in a batch. Otherwise it is optional and must match the path.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(default, deserialize_with = "ids::optional", skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<ids::Id>)]
     pub item_id: Option<String>,
     /// New title.
     #[serde(default, deserialize_with = "given", skip_serializing_if = "Option::is_none")]

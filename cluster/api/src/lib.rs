@@ -19,7 +19,7 @@
 //! | `route` | the description of one HTTP route |
 //! | `document`, `reference` | the OpenAPI document and `docs/api.md` |
 //! | `external_schemas`, `serde_names` | schemas for JSON types that `docent-types` defines |
-//! | `attributes`, `list`, `path`, `read_only`, `time` | strict, bounded parsing of fields |
+//! | `attributes`, `ids`, `list`, `path`, `read_only`, `time` | strict, bounded parsing of fields |
 
 mod attributes;
 pub mod cluster;
@@ -29,6 +29,7 @@ pub mod errors;
 pub mod events;
 pub mod experiments;
 mod external_schemas;
+mod ids;
 pub mod imports;
 pub mod items;
 pub mod jobs;

@@ -3,6 +3,7 @@
 use crate::attributes::{self, AttributeValue};
 use crate::errors::ErrorDetail;
 use crate::external_schemas;
+use crate::ids;
 use crate::items::Item;
 use crate::list;
 use crate::request_options::struct_with_rule_fields;
@@ -27,19 +28,20 @@ with_request_options! {
     ))]
     pub struct RecommendRequest {
         /// Id of the user. A user without usable history gets popular items. Optional with `item_ids` or `events`.
-        #[serde(skip_serializing_if = "Option::is_none")]
+        #[serde(default, deserialize_with = "ids::optional", skip_serializing_if = "Option::is_none")]
+        #[schema(value_type = Option<ids::Id>)]
         pub user_id: Option<String>,
         /// A basket to recommend for, instead of the user's history: at most 200 item ids, oldest first.
-        #[serde(default, deserialize_with = "list::optional", skip_serializing_if = "Option::is_none")]
-        #[schema(max_items = 200)]
+        #[serde(default, deserialize_with = "ids::optional_list", skip_serializing_if = "Option::is_none")]
+        #[schema(value_type = Option<Vec<ids::Id>>)]
         pub item_ids: Option<Vec<String>>,
         /// A session to recommend for, instead of `item_ids`: at most 200 events, oldest first. They are not stored.
         #[serde(default, deserialize_with = "list::optional", skip_serializing_if = "Option::is_none")]
         #[schema(max_items = 200)]
         pub events: Option<Vec<BasketEvent>>,
         /// Ids of the only items to rank, at most 1,000. `n` then defaults to their number.
-        #[serde(default, deserialize_with = "list::optional", skip_serializing_if = "Option::is_none")]
-        #[schema(max_items = 1000)]
+        #[serde(default, deserialize_with = "ids::optional_list", skip_serializing_if = "Option::is_none")]
+        #[schema(value_type = Option<Vec<ids::Id>>)]
         pub candidates: Option<Vec<String>>,
         /// Context of the request, with the same keys that events have. `place` is a latitude and a longitude.
         #[serde(default, deserialize_with = "attributes::texts", skip_serializing_if = "BTreeMap::is_empty")]
@@ -52,8 +54,8 @@ with_request_options! {
         #[serde(skip_serializing_if = "Option::is_none")]
         pub cursor: Option<String>,
         /// Ids of items to leave out, at most 10,000.
-        #[serde(default, deserialize_with = "list::bounded", skip_serializing_if = "Vec::is_empty")]
-        #[schema(max_items = 10000)]
+        #[serde(default, deserialize_with = "ids::list", skip_serializing_if = "Vec::is_empty")]
+        #[schema(value_type = Vec<ids::Id>)]
         pub exclude_ids: Vec<String>,
         /// Adds the reasons for each item: the items of the user's history that contributed most to its score.
         #[serde(default)]
@@ -216,7 +218,8 @@ pub enum DegradationKind {
 #[serde(deny_unknown_fields)]
 pub struct BasketEvent {
     /// Id of the item.
-    #[schema(value_type = String)]
+    #[serde(deserialize_with = "ids::item_id")]
+    #[schema(value_type = ids::Id)]
     pub item_id: ItemId,
     /// Event type, whose meaning the schema defines. Default: a like that hides the item, as in `item_ids`.
     #[serde(rename = "type", skip_serializing_if = "Option::is_none")]

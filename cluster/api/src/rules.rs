@@ -1,5 +1,6 @@
 //! Business rules (boosts, pins and caps) and the scenarios that store them under a name.
 
+use crate::ids;
 use crate::request_options::struct_with_rule_fields;
 use docent_types::ItemId;
 use docent_types::rules::{self, BusinessRules};
@@ -42,7 +43,8 @@ pub struct Boost {
 #[serde(deny_unknown_fields)]
 pub struct Pin {
     /// Id of the item.
-    #[schema(value_type = String)]
+    #[serde(deserialize_with = "ids::item_id")]
+    #[schema(value_type = ids::Id)]
     pub item_id: ItemId,
     /// Position from 1 to 1,000, counted across pages.
     pub position: u32,

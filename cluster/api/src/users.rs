@@ -2,7 +2,7 @@
 
 use crate::attributes::{self, AttributeChange, AttributeValue};
 use crate::path::check_matches_path;
-use crate::{list, read_only};
+use crate::{ids, list, read_only};
 use docent_types::Result;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -19,8 +19,9 @@ use utoipa::ToSchema;
     "blocks": ["i3"]
 })))]
 pub struct User {
-    /// Id of the user, 1 to 256 bytes. In a request it is optional and must match the path.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    /// Id of the user. In a request it is optional and must match the path.
+    #[serde(default, deserialize_with = "ids::optional", skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<ids::Id>)]
     pub user_id: Option<String>,
     /// Attributes, such as the country: at most 64 names of 1 to 64 bytes.
     #[serde(default, deserialize_with = "attributes::texts")]
@@ -31,8 +32,8 @@ pub struct User {
     pub consent: Option<Consent>,
     /// Ids of items that are never recommended to the user, at most 10,000. A request that omits them leaves them
     /// unchanged.
-    #[serde(default, deserialize_with = "list::optional", skip_serializing_if = "Option::is_none")]
-    #[schema(max_items = 10000)]
+    #[serde(default, deserialize_with = "ids::optional_list", skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<Vec<ids::Id>>, max_items = 10000)]
     pub blocks: Option<Vec<String>>,
     /// Number of stored events.
     #[serde(default, deserialize_with = "read_only::number", skip_serializing_if = "Option::is_none")]
@@ -103,8 +104,8 @@ impl From<docent_types::user::Consent> for Consent {
 #[serde(deny_unknown_fields)]
 pub struct BlockList {
     /// Ids of the items, at most 10,000.
-    #[serde(deserialize_with = "list::bounded")]
-    #[schema(max_items = 10000)]
+    #[serde(deserialize_with = "ids::list")]
+    #[schema(value_type = Vec<ids::Id>, max_items = 10000)]
     pub item_ids: Vec<String>,
 }
 
@@ -122,7 +123,9 @@ pub struct PutUsersRequest {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Profile {
-    /// Id of the user, 1 to 256 bytes.
+    /// Id of the user.
+    #[serde(deserialize_with = "ids::required")]
+    #[schema(value_type = ids::Id)]
     pub user_id: String,
     /// Attributes, which replace all previous ones: at most 64 names of 1 to 64 bytes.
     #[serde(default, deserialize_with = "attributes::texts")]
@@ -143,12 +146,12 @@ pub struct UserChange {
     #[serde(default)]
     pub consent: ConsentChange,
     /// Ids of items to block, at most 10,000. An item that is in both lists is blocked.
-    #[serde(default, deserialize_with = "list::bounded", skip_serializing_if = "Vec::is_empty")]
-    #[schema(max_items = 10000)]
+    #[serde(default, deserialize_with = "ids::list", skip_serializing_if = "Vec::is_empty")]
+    #[schema(value_type = Vec<ids::Id>, max_items = 10000)]
     pub block: Vec<String>,
     /// Ids of items to unblock, at most 10,000.
-    #[serde(default, deserialize_with = "list::bounded", skip_serializing_if = "Vec::is_empty")]
-    #[schema(max_items = 10000)]
+    #[serde(default, deserialize_with = "ids::list", skip_serializing_if = "Vec::is_empty")]
+    #[schema(value_type = Vec<ids::Id>, max_items = 10000)]
     pub unblock: Vec<String>,
 }
 
@@ -172,6 +175,8 @@ pub struct ConsentChange {
 #[serde(deny_unknown_fields)]
 pub struct MergeUserRequest {
     /// Id of the visitor to merge into the user.
+    #[serde(deserialize_with = "ids::required")]
+    #[schema(value_type = ids::Id)]
     pub from: String,
 }
 

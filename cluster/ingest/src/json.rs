@@ -184,6 +184,19 @@ impl FieldReader {
         Ok(texts)
     }
 
+    /// Reads a list of ids, each of which may be text or a whole number.
+    fn ids(&mut self, field: &str) -> Result<Vec<String>> {
+        if let Some(Value::Array(entries)) = self.0.get_mut(field) {
+            for (index, entry) in entries.iter_mut().enumerate() {
+                let Value::Number(number) = entry else { continue };
+                let digits = integer_digits(number)
+                    .map_err(|message| RejectReason::for_field(format!("{field}[{index}]"), message))?;
+                *entry = Value::String(digits);
+            }
+        }
+        self.texts(field)
+    }
+
     fn reject_unknown_fields(self, known_fields: &str) -> Result<()> {
         match self.0.into_iter().next() {
             None => Ok(()),
@@ -294,10 +307,10 @@ pub fn user_from_object(object: Map<String, Value>) -> Result<v1::User> {
         user_id: fields.id("user_id")?,
         attributes: fields.map("attributes")?,
         consent: Some(consent),
-        blocks: fields.texts("blocks")?,
+        blocks: fields.ids("blocks")?,
         events: 0,
         merged_into: fields.text("merged_into")?,
-        merged: fields.texts("merged")?,
+        merged: fields.ids("merged")?,
         last_erased_ms: fields.time("last_erased_ms")?,
     };
     fields.take("events");
@@ -347,6 +360,7 @@ mod tests {
             assert!(reason.message.contains(message), "{line}: {}", reason.message);
         }
         assert_eq!(user(br#"{"user_id":7}"#).unwrap().user_id, "7");
+        assert_eq!(user(br#"{"user_id":7,"blocks":[8,"i9"]}"#).unwrap().blocks, ["8", "i9"]);
         let refused = user(br#"{"user_id":"u","consent":{"collect":0}}"#).unwrap_err();
         assert_eq!(refused.field.as_deref(), Some("collect"), "an opt-out is never read as consent");
         assert_eq!(item(br#"{"item_id":"i","categories":[1]}"#).unwrap_err().field.as_deref(), Some("categories[0]"));

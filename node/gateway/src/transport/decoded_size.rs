@@ -52,6 +52,14 @@ pub fn estimate_json(body: &[u8]) -> usize {
                 longest_string = longest_string.max(length);
                 bytes += STRING_BYTES;
             }
+            b'0'..=b'9' => {
+                let length = rest.iter().take_while(|byte| matches!(byte, b'0'..=b'9' | b'.')).count();
+                // An integer may be an id, which is decoded into a string.
+                if !rest[..length].contains(&b'.') {
+                    bytes += STRING_BYTES;
+                }
+                rest = &rest[length..];
+            }
             b':' => bytes += ENTRY_BYTES,
             b',' => bytes += COMMA_BYTES,
             b'{' => bytes += OBJECT_BYTES,

@@ -2,6 +2,7 @@
 
 use crate::http::send;
 use crate::world::*;
+use docent_types::EventId;
 use serde_json::json;
 
 #[tokio::test]
@@ -16,4 +17,59 @@ async fn the_position_of_an_event_counts_from_one() {
     let error = &response["results"][1]["error"];
     assert_eq!(error["field"], "events[1].position");
     assert!(error["message"].as_str().unwrap().contains("count from 1"), "{error}");
+}
+
+#[tokio::test]
+async fn an_integer_id_is_stored_as_its_exact_digits() {
+    let fake = FakeCluster::new();
+    let gateway = fake.gateway();
+    let above_f64 = (1_u64 << 53) + 1;
+    let body = json!({"events": [{"event_id": above_f64, "user_id": u64::MAX, "item_id": i64::MIN}]});
+    let (_, response) = send(&gateway, "POST", "/v1/events", body.to_string()).await;
+    assert_eq!(response["results"][0]["outcome"], "accepted", "{response}");
+    let event_key = (user_id("18446744073709551615"), EventId::new("9007199254740993").unwrap());
+    assert!(fake.state().kept.contains(&event_key));
+
+    let body = json!({"items": [{"item_id": above_f64}]});
+    assert_eq!(send(&gateway, "PUT", "/v1/items", body.to_string()).await.0, 200);
+    assert_eq!(send(&gateway, "GET", "/v1/items/9007199254740993", "").await.1["item_id"], "9007199254740993");
+}
+
+/// The method, the path, a body with the placeholder `ID`, and the field that holds it.
+const ID_FIELDS: &[(&str, &str, &str, &str)] = &[
+    ("POST", "/v1/events", r#"{"events":[{"user_id":"u","item_id":ID}]}"#, "events[0].item_id"),
+    ("POST", "/v1/events", r#"{"events":[{"user_id":"u","item_id":"i","session_id":ID}]}"#, "events[0].session_id"),
+    ("PUT", "/v1/items/7", r#"{"item_id":ID}"#, "item_id"),
+    ("PATCH", "/v1/items", r#"{"items":[{"item_id":ID}]}"#, "items[0].item_id"),
+    ("PUT", "/v1/users", r#"{"users":[{"user_id":ID}]}"#, "users[0].user_id"),
+    ("PUT", "/v1/users/7", r#"{"user_id":ID}"#, "user_id"),
+    ("PUT", "/v1/users/ann", r#"{"blocks":[ID]}"#, "blocks[0]"),
+    ("PUT", "/v1/users/ann/blocks", r#"{"item_ids":["i1",ID]}"#, "item_ids[1]"),
+    ("PATCH", "/v1/users/ann", r#"{"block":[ID]}"#, "block[0]"),
+    ("PATCH", "/v1/users/ann", r#"{"unblock":[ID]}"#, "unblock[0]"),
+    ("POST", "/v1/users/ann/merge", r#"{"from":ID}"#, "from"),
+    ("POST", "/v1/recommend", r#"{"user_id":ID}"#, "user_id"),
+    ("POST", "/v1/recommend", r#"{"item_ids":[ID]}"#, "item_ids[0]"),
+    ("POST", "/v1/recommend", r#"{"events":[{"item_id":ID}]}"#, "events[0].item_id"),
+    ("POST", "/v1/recommend", r#"{"user_id":"ann","exclude_ids":[ID]}"#, "exclude_ids[0]"),
+    ("POST", "/v1/recommend", r#"{"user_id":"ann","candidates":[ID]}"#, "candidates[0]"),
+    ("POST", "/v1/recommend", r#"{"user_id":"ann","pins":[{"item_id":ID,"position":1}]}"#, "pins[0].item_id"),
+    ("PUT", "/v1/scenarios/home", r#"{"pins":[{"item_id":ID,"position":1}]}"#, "pins[0].item_id"),
+];
+
+#[tokio::test]
+async fn every_id_field_takes_integers_and_rejects_other_numbers() {
+    let gateway = FakeCluster::new().gateway();
+    for (method, path, body, field) in ID_FIELDS {
+        // The fake cluster cannot carry out all of these requests, but only the gateway rejects one as invalid.
+        let (status, response) = send(&gateway, method, path, body.replace("ID", "7")).await;
+        assert_ne!(status, 400, "{method} {path} {body}: {response}");
+
+        for number in ["7.5", "7.0", "7e2", "18446744073709551616"] {
+            let (status, response) = send(&gateway, method, path, body.replace("ID", number)).await;
+            assert_eq!(status, 400, "{method} {path} {body} with {number}");
+            assert_eq!(response["error"]["field"], *field, "{response}");
+            assert!(response["error"]["message"].as_str().unwrap().contains("64-bit integer"), "{response}");
+        }
+    }
 }

@@ -187,7 +187,7 @@ mod tests {
     #[test]
     fn errors_name_the_field_and_the_line() {
         assert_eq!(
-            field_of(r#"{"events":[{"user_id":"u","item_id":"i"},{"user_id":5,"item_id":"i"}]}"#),
+            field_of(r#"{"events":[{"user_id":"u","item_id":"i"},{"user_id":5.5,"item_id":"i"}]}"#),
             "events[1].user_id"
         );
         assert_eq!(field_of(r#"{"events":[{"user_id":"u","item_id":"i","colour":1}]}"#), "events[0].colour");

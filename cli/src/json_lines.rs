@@ -2,7 +2,9 @@
 //!
 //! Events and users are written as the types of the HTTP API. Items have a format of their own, [`ItemLine`].
 
+use docent_api::attributes::{self, Attributes};
 use docent_proto::v1;
+use docent_types::schema::AttributeTypes;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -11,6 +13,26 @@ use std::io::Write;
 pub fn write_line(out: &mut dyn Write, value: &impl Serialize) -> std::io::Result<()> {
     serde_json::to_writer(&mut *out, value)?;
     out.write_all(b"\n")
+}
+
+/// Returns the declared types of those attributes that an import would restore exactly from their typed values. The
+/// others are exported as strings: the number `9.90`, for example, would come back as `9.9`.
+pub fn lossless_types(texts: &BTreeMap<String, String>, declared: &AttributeTypes) -> AttributeTypes {
+    let mut types = AttributeTypes::new();
+    for (name, text) in texts {
+        let Some(declared_type) = declared.get(name) else { continue };
+        let exported = attributes::to_json(text, Some(declared_type)).to_string();
+        if imported_text(&exported).as_ref() == Some(text) {
+            types.insert(name.clone(), *declared_type);
+        }
+    }
+    types
+}
+
+/// Returns the text that an import stores for an attribute's JSON.
+fn imported_text(json: &str) -> Option<String> {
+    let value = docent_ingest::json::parse_value(json.as_bytes()).ok()?;
+    docent_ingest::json::attribute_text(&value)
 }
 
 /// An item in a file. Unlike in the HTTP API, its times are in milliseconds since 1970, so that every stored value
@@ -30,8 +52,8 @@ pub struct ItemLine<'a> {
     available_from_ms: Option<i64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     expires_ms: Option<i64>,
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    attributes: &'a BTreeMap<String, String>,
+    #[serde(skip_serializing_if = "Attributes::is_empty")]
+    attributes: Attributes,
     #[serde(skip_serializing_if = "Option::is_none")]
     is_taken_down: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -49,15 +71,16 @@ impl<'a> ItemLine<'a> {
             published_ms: item.published_ms,
             available_from_ms: item.available_from_ms,
             expires_ms: item.expires_ms,
-            attributes: &item.attributes,
+            attributes: Attributes::new(item.attributes.clone(), &AttributeTypes::new()),
             is_taken_down: None,
             events: None,
         }
     }
 
     /// Creates the line of a stored item, including whether it is taken down and its number of events.
-    pub fn from_stored(item: &'a v1::Item) -> ItemLine<'a> {
-        ItemLine { is_taken_down: Some(item.is_taken_down), events: Some(item.events), ..ItemLine::from_metadata(item) }
+    pub fn from_stored(item: &'a v1::Item, declared: &AttributeTypes) -> ItemLine<'a> {
+        let attributes = Attributes::new(item.attributes.clone(), &lossless_types(&item.attributes, declared));
+        ItemLine { attributes, is_taken_down: Some(item.is_taken_down), events: Some(item.events), ..ItemLine::from_metadata(item) }
     }
 }
 
@@ -65,6 +88,22 @@ impl<'a> ItemLine<'a> {
 mod tests {
     use super::*;
     use proptest::prelude::*;
+    use serde_json::json;
+
+    #[test]
+    fn an_export_types_only_the_attributes_that_an_import_restores_exactly() {
+        let declared = [("price", "number"), ("weight", "number"), ("colours", "tags"), ("new", "flag")];
+        let declared = declared.map(|(name, type_name)| (name.to_owned(), type_name.parse().unwrap())).into();
+        let texts = [("price", "9.90"), ("weight", "2.5"), ("colours", "red|blue"), ("new", "false"), ("sku", "12")];
+        let attributes = texts.map(|(name, text)| (name.to_owned(), text.to_owned())).into();
+        let item = v1::Item { item_id: "lamp".to_owned(), attributes, ..v1::Item::default() };
+
+        let line = json!(ItemLine::from_stored(&item, &declared));
+        let expected = json!({"price": "9.90", "weight": 2.5, "colours": ["red", "blue"], "new": false, "sku": "12"});
+        assert_eq!(line["attributes"], expected);
+        let object = line.as_object().unwrap().clone();
+        assert_eq!(docent_ingest::json::item_from_object(object).unwrap(), item);
+    }
 
     proptest! {
         #[test]

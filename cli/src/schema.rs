@@ -4,6 +4,7 @@ use crate::error::{CliError, Result};
 use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::v1;
 use docent_types::Error;
+use docent_types::schema::AttributeSchema;
 use docent_types::schema::feature::FeatureSpec;
 use docent_types::schema::recommendation_store::RecommendationStoreSettings;
 use docent_types::schema::spec::{EventTypeSpec, SchemaSpec};
@@ -14,6 +15,11 @@ use std::path::Path;
 /// Fetches a cluster's schema, including its revision.
 pub async fn fetch(cluster: &ClusterClient) -> Result<SchemaSpec, Error> {
     cluster.call_idempotent(GrpcClient::get_schema, v1::GetSchemaRequest {}).await?.try_into()
+}
+
+/// Fetches the types that a cluster's schema declares for attributes.
+pub async fn fetch_attribute_types(cluster: &ClusterClient) -> Result<AttributeSchema, Error> {
+    Ok(fetch(cluster).await?.into_schema()?.attributes)
 }
 
 /// Replaces a cluster's schema and returns the changes. With `dry_run`, it only reports what would change.

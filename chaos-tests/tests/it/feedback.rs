@@ -318,12 +318,25 @@ fn attributes_hold_what_the_schema_declares_and_json_writes_them_as_it_likes() {
         assert_eq!(answered, status, "{price}: {body}");
         assert!(status == 200 || body["error"]["field"] == "attributes.price", "{body}");
     }
-    assert_eq!(lamp()["attributes"]["price"], "13.5");
+    assert_eq!(lamp()["attributes"]["price"], 13.5);
     assert_eq!(client.put("/v1/items/lamp", &lamp()).unwrap().0, 200, "what GET says PUT takes");
     std::fs::write(path("items.csv"), "item_id,price,colour\nrug,20,red\nvase,ask us,blue\n").unwrap();
     let refused = cluster.run_cli(&["import", "items", &path("items.csv")]).unwrap_err().to_string();
     for text in ["price (number, as declared)", "colour (text)", "items.csv:3: attributes.price", "must be a number"] {
         assert!(refused.contains(text), "{text}: {refused}");
     }
-    assert_eq!(client.get("/v1/items/rug").unwrap().1["attributes"]["price"], "20");
+    assert_eq!(client.get("/v1/items/rug").unwrap().1["attributes"]["price"], 20);
+    let printed = cluster.run_cli(&["--output", "json", "items", "get", "rug"]).unwrap();
+    let rug: serde_json::Value = serde_json::from_str(&printed).unwrap();
+    assert_eq!(rug["attributes"], json!({ "price": 20, "colour": "red" }));
+
+    // A user's value that predates its declaration is returned as text, and can be written back.
+    assert_eq!(client.put("/v1/users/ann", &json!({ "attributes": { "age": "adult", "visits": 3 } })).unwrap().0, 200);
+    let mut schema = client.get("/v1/schema").unwrap().1;
+    schema["user_attributes"] = json!({ "age": "number", "visits": "number" });
+    assert_eq!(client.put("/v1/schema", &schema).unwrap().0, 200);
+    let ann = client.get("/v1/users/ann").unwrap().1;
+    assert_eq!(ann["attributes"], json!({ "age": "adult", "visits": 3 }));
+    assert_eq!(client.put("/v1/users/ann", &ann).unwrap().0, 200);
+    assert_eq!(client.put("/v1/users/ann", &json!({ "attributes": { "age": "child" } })).unwrap().0, 400);
 }

@@ -4,7 +4,7 @@ use crate::cli::GlobalFlags;
 use crate::error::{CliError, Result};
 use crate::generate::event_writer::{EventFileFormat, EventWriter};
 use crate::http_types;
-use crate::json_lines::{ItemLine, write_line};
+use crate::json_lines::{ItemLine, lossless_types, write_line};
 use crate::output::{self, ProgressReporter};
 use crate::output_file::OutputFile;
 use crate::snapshot::with_snapshot;
@@ -195,9 +195,10 @@ async fn export_events(
 }
 
 async fn export_items(cluster: &ClusterClient, target: &mut OutputFile) -> Result<u64> {
+    let declared = schema::fetch_attribute_types(cluster).await?.items;
     let stream = cluster.call_idempotent(GrpcClient::export_items, v1::ExportRequest::default()).await?;
     for_each_page(stream, |page: v1::ItemPage| {
-        target.write(|out| page.items.iter().try_for_each(|item| write_line(out, &ItemLine::from_stored(item))))?;
+        target.write(|out| page.items.iter().try_for_each(|item| write_line(out, &ItemLine::from_stored(item, &declared))))?;
         Ok(page.items.len() as u64)
     })
     .await
@@ -224,9 +225,16 @@ async fn export_users(
     target: &mut OutputFile,
 ) -> Result<u64> {
     let request = v1::ExportRequest { snapshot: snapshot.cloned() };
+    let declared = schema::fetch_attribute_types(cluster).await?.users;
     let stream = cluster.call_idempotent(GrpcClient::export_users, request).await?;
     for_each_page(stream, |page: v1::UserPage| {
-        target.write(|out| page.users.iter().try_for_each(|user| write_line(out, &http_types::user(user))))?;
+        target.write(|out| {
+            for user in &page.users {
+                let types = lossless_types(&user.attributes, &declared);
+                write_line(out, &http_types::user(user, &types))?;
+            }
+            Ok(())
+        })?;
         Ok(page.users.len() as u64)
     })
     .await

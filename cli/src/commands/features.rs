@@ -4,7 +4,7 @@ use super::query_flags::UserQueryFlags;
 use super::recommend::request_recommendations;
 use crate::cli::GlobalFlags;
 use crate::error::{CliError, Result};
-use crate::{http_types, output};
+use crate::{http_types, output, schema};
 use docent_client::GrpcClient;
 use docent_proto::v1;
 
@@ -48,7 +48,8 @@ pub async fn run(flags: &GlobalFlags, FeaturesCommand::Show(args): &FeaturesComm
         return Err(CliError::failed(NO_FEATURES_MESSAGE));
     }
     if flags.is_json() {
-        output::print_json(&http_types::explanation(&explanation)?);
+        let types = schema::fetch_attribute_types(&cluster).await?.items;
+        output::print_json(&http_types::explanation(&explanation, &types)?);
         return Ok(());
     }
     let rows = explanation.features.iter().map(|feature| {

@@ -5,6 +5,7 @@ use crate::commands::users::print_confirmation;
 use crate::error::Result;
 use crate::http_types;
 use crate::output;
+use crate::schema;
 use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::v1;
 
@@ -45,7 +46,7 @@ pub async fn run(flags: &GlobalFlags, command: &ItemsCommand) -> Result<()> {
         ItemsCommand::Get { item } => {
             let request = v1::GetItemRequest { item_id: item.clone() };
             let item = cluster.call_idempotent(GrpcClient::get_item, request).await?;
-            print_item(flags, &item);
+            print_item(flags, &cluster, &item).await?;
         }
         ItemsCommand::TakeDown { item } => {
             take_down(&cluster, item, false).await?;
@@ -70,10 +71,11 @@ async fn take_down(cluster: &ClusterClient, item: &str, restore: bool) -> Result
     Ok(())
 }
 
-fn print_item(flags: &GlobalFlags, item: &v1::Item) {
+async fn print_item(flags: &GlobalFlags, cluster: &ClusterClient, item: &v1::Item) -> Result<()> {
     if flags.is_json() {
-        output::print_json(&http_types::item(item));
-        return;
+        let types = schema::fetch_attribute_types(cluster).await?.items;
+        output::print_json(&http_types::item(item, &types));
+        return Ok(());
     }
     let mut rows = vec![
         vec!["item".to_owned(), item.item_id.clone()],
@@ -88,4 +90,5 @@ fn print_item(flags: &GlobalFlags, item: &v1::Item) {
     ];
     rows.extend(item.attributes.iter().map(|(name, value)| vec![name.clone(), value.clone()]));
     output::print_table(&["field", "value"], &[], rows);
+    Ok(())
 }

@@ -5,6 +5,7 @@ use crate::cli::GlobalFlags;
 use crate::error::Result;
 use crate::http_types;
 use crate::output;
+use crate::schema;
 use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::v1;
 
@@ -78,9 +79,11 @@ pub struct ExplainArgs {
 pub async fn run_explain(flags: &GlobalFlags, args: &ExplainArgs) -> Result<()> {
     let request =
         v1::ExplainRequest { query: Some(args.list.to_request(args.user.clone())), item_id: args.item.clone() };
-    let explanation = flags.cluster_client()?.call_idempotent(GrpcClient::explain, request).await?;
+    let cluster = flags.cluster_client()?;
+    let explanation = cluster.call_idempotent(GrpcClient::explain, request).await?;
     if flags.is_json() {
-        output::print_json(&http_types::explanation(&explanation)?);
+        let types = schema::fetch_attribute_types(&cluster).await?.items;
+        output::print_json(&http_types::explanation(&explanation, &types)?);
         return Ok(());
     }
     output::print_line(format!("{}: {}", explanation.verdict, explanation.message));
@@ -106,8 +109,9 @@ pub async fn run_recommend(flags: &GlobalFlags, args: &RecommendArgs) -> Result<
         profile: args.profile,
         ..args.list.to_request(args.user.clone().unwrap_or_default())
     };
-    let response = request_recommendations(&flags.cluster_client()?, request).await?;
-    print_response(flags, &response, NO_ITEMS_MESSAGE)
+    let cluster = flags.cluster_client()?;
+    let response = request_recommendations(&cluster, request).await?;
+    print_response(flags, &cluster, &response, NO_ITEMS_MESSAGE).await
 }
 
 /// Sends one recommendation request.
@@ -125,8 +129,9 @@ pub async fn run_similar(flags: &GlobalFlags, args: &SimilarArgs) -> Result<()> 
     let item_id = args.item.clone();
     let request =
         v1::SimilarRequest { item_id, n, scenario, filter, ranking_options, exclude_ids, cursor, deadline_ms };
-    let response = flags.cluster_client()?.call_idempotent(GrpcClient::similar, request).await?;
-    print_response(flags, &response, NO_ITEMS_MESSAGE)
+    let cluster = flags.cluster_client()?;
+    let response = cluster.call_idempotent(GrpcClient::similar, request).await?;
+    print_response(flags, &cluster, &response, NO_ITEMS_MESSAGE).await
 }
 
 /// Shows the most popular items.
@@ -144,12 +149,13 @@ pub async fn run_popular(flags: &GlobalFlags, args: &PopularArgs) -> Result<()> 
         cursor,
         deadline_ms,
     };
-    let response = flags.cluster_client()?.call_idempotent(GrpcClient::popular, request).await?;
+    let cluster = flags.cluster_client()?;
+    let response = cluster.call_idempotent(GrpcClient::popular, request).await?;
 
     let is_restricted = args.window.is_some() || args.category.is_some();
     let empty_message =
         if is_restricted { "no items: nothing was liked in that category and time window" } else { NO_ITEMS_MESSAGE };
-    print_response(flags, &response, empty_message)
+    print_response(flags, &cluster, &response, empty_message).await
 }
 
 /// Shows the items to ask a new user about.
@@ -159,17 +165,19 @@ pub async fn run_onboarding(flags: &GlobalFlags, args: &OnboardingArgs) -> Resul
     let user_id = args.user.clone().unwrap_or_default();
     let request =
         v1::OnboardingRequest { user_id, n, scenario, filter, ranking_options, exclude_ids, cursor, deadline_ms };
-    let response = flags.cluster_client()?.call_idempotent(GrpcClient::onboarding, request).await?;
-    print_response(flags, &response, NO_ITEMS_MESSAGE)
+    let cluster = flags.cluster_client()?;
+    let response = cluster.call_idempotent(GrpcClient::onboarding, request).await?;
+    print_response(flags, &cluster, &response, NO_ITEMS_MESSAGE).await
 }
 
 /// The message shown for a response without items.
 const NO_ITEMS_MESSAGE: &str = "no items: nothing has been imported yet, or everything is excluded";
 
 /// Prints a response, with `empty_message` in place of the table if it has no items.
-fn print_response(flags: &GlobalFlags, response: &v1::RecommendResponse, empty_message: &str) -> Result<()> {
+async fn print_response(flags: &GlobalFlags, cluster: &ClusterClient, response: &v1::RecommendResponse, empty_message: &str) -> Result<()> {
     if flags.is_json() {
-        output::print_json(&http_types::recommend_response(response)?);
+        let types = schema::fetch_attribute_types(cluster).await?.items;
+        output::print_json(&http_types::recommend_response(response, &types)?);
         return Ok(());
     }
     if response.items.is_empty() {

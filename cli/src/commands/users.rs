@@ -5,6 +5,7 @@ use crate::commands::experiments;
 use crate::error::{CliError, Result};
 use crate::http_types;
 use crate::output;
+use crate::schema;
 use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::v1;
 use docent_types::{Error, ErrorKind};
@@ -100,7 +101,7 @@ pub async fn run(flags: &GlobalFlags, command: &UsersCommand) -> Result<()> {
     match command {
         UsersCommand::Get { user } => {
             let user = fetch_user(&cluster, user).await?;
-            print_user(flags, &user);
+            print_user(flags, &cluster, &user).await?;
         }
         UsersCommand::Delete { user } => {
             let request = v1::DeleteUserRequest { user_id: user.clone() };
@@ -119,7 +120,7 @@ pub async fn run(flags: &GlobalFlags, command: &UsersCommand) -> Result<()> {
                 };
                 change_user(&cluster, request).await?;
             }
-            print_user(flags, &fetch_user_or_default(&cluster, user).await?);
+            print_user(flags, &cluster, &fetch_user_or_default(&cluster, user).await?).await?;
         }
         UsersCommand::Events { user } => print_events(&cluster, user).await?,
         UsersCommand::History(args) => experiments::run_history(flags, &cluster, args).await?,
@@ -149,7 +150,7 @@ pub async fn run(flags: &GlobalFlags, command: &UsersCommand) -> Result<()> {
                 let request = v1::ChangeUserRequest { user_id: user.clone(), block, unblock, ..Default::default() };
                 change_user(&cluster, request).await?;
             }
-            print_user(flags, &fetch_user_or_default(&cluster, user).await?);
+            print_user(flags, &cluster, &fetch_user_or_default(&cluster, user).await?).await?;
         }
     }
     Ok(())
@@ -221,10 +222,11 @@ pub fn print_confirmation(flags: &GlobalFlags, text: &str) {
     }
 }
 
-fn print_user(flags: &GlobalFlags, user: &v1::User) {
+async fn print_user(flags: &GlobalFlags, cluster: &ClusterClient, user: &v1::User) -> Result<()> {
     if flags.is_json() {
-        output::print_json(&http_types::user(user));
-        return;
+        let types = schema::fetch_attribute_types(cluster).await?.users;
+        output::print_json(&http_types::user(user, &types));
+        return Ok(());
     }
     let consent = user.consent.unwrap_or(v1::Consent { collect: true, recommend: true, train: true });
     let mut rows = vec![
@@ -243,4 +245,5 @@ fn print_user(flags: &GlobalFlags, user: &v1::User) {
     }
     rows.extend(user.attributes.iter().map(|(name, value)| vec![name.clone(), value.clone()]));
     output::print_table(&["field", "value"], &[], rows);
+    Ok(())
 }

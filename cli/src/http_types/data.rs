@@ -2,10 +2,12 @@
 
 use super::fields::non_empty;
 use docent_api::Timestamp;
+use docent_api::attributes::Attributes;
 use docent_api::events::Event;
 use docent_api::items::Item;
 use docent_api::users::User;
 use docent_proto::v1;
+use docent_types::schema::AttributeTypes;
 use docent_types::user::Consent;
 
 /// Converts an event to the form that `POST /v1/events` and `docent import jsonl` accept.
@@ -27,12 +29,12 @@ pub fn event(event: &v1::Event) -> Event {
 }
 
 /// Converts an item, including whether it is taken down and its number of events.
-pub fn item(item: &v1::Item) -> Item {
-    Item { is_taken_down: Some(item.is_taken_down), events: Some(item.events), ..item_metadata(item) }
+pub fn item(item: &v1::Item, types: &AttributeTypes) -> Item {
+    Item { is_taken_down: Some(item.is_taken_down), events: Some(item.events), ..item_metadata(item, types) }
 }
 
 /// Converts only the fields of an item that a client writes.
-pub(super) fn item_metadata(item: &v1::Item) -> Item {
+pub(super) fn item_metadata(item: &v1::Item, types: &AttributeTypes) -> Item {
     Item {
         item_id: Some(item.item_id.clone()),
         title: non_empty(&item.title),
@@ -41,18 +43,18 @@ pub(super) fn item_metadata(item: &v1::Item) -> Item {
         published: item.published_ms.map(Timestamp),
         available_from: item.available_from_ms.map(Timestamp),
         expires_at: item.expires_ms.map(Timestamp),
-        attributes: item.attributes.clone(),
+        attributes: Attributes::new(item.attributes.clone(), types),
         is_taken_down: None,
         events: None,
     }
 }
 
 /// Converts a user. A user without recorded consent allows everything.
-pub fn user(user: &v1::User) -> User {
+pub fn user(user: &v1::User, types: &AttributeTypes) -> User {
     let consent = user.consent.map(Consent::from).unwrap_or_default();
     User {
         user_id: Some(user.user_id.clone()),
-        attributes: user.attributes.clone(),
+        attributes: Attributes::new(user.attributes.clone(), types),
         consent: Some(consent.into()),
         blocks: Some(user.blocks.clone()),
         events: Some(user.events),

@@ -3,6 +3,8 @@
 //!
 //! gRPC writes an absent value as 0 or as the empty string, and the variant of an enum as its name. A conversion fails
 //! if it meets a name that this binary does not know.
+//!
+//! gRPC carries attributes as text, so their conversions take the `types` that the schema declares.
 
 mod cluster;
 mod data;

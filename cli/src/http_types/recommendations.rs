@@ -11,12 +11,13 @@ use docent_api::recommendations::{
     StageTime,
 };
 use docent_proto::v1;
+use docent_types::schema::AttributeTypes;
 
 /// Converts the response to a request for recommended, similar or popular items.
-pub fn recommend_response(response: &v1::RecommendResponse) -> Result<RecommendResponse> {
+pub fn recommend_response(response: &v1::RecommendResponse, types: &AttributeTypes) -> Result<RecommendResponse> {
     Ok(RecommendResponse {
         recommendation_id: response.recommendation_id.clone(),
-        items: convert_all(&response.items, recommended_item)?,
+        items: convert_all(&response.items, |item| recommended_item(item, types))?,
         model: model_ref(response.model.as_ref()),
         coverage: coverage(response.coverage.as_ref())?,
         session: response.session.clone(),
@@ -30,27 +31,27 @@ pub fn recommend_response(response: &v1::RecommendResponse) -> Result<RecommendR
 }
 
 /// Converts the explanation of why an item is or is not recommended.
-pub fn explanation(explanation: &v1::Explanation) -> Result<Explanation> {
+pub fn explanation(explanation: &v1::Explanation, types: &AttributeTypes) -> Result<Explanation> {
     Ok(Explanation {
         verdict: parse_variant(&explanation.verdict)?,
         message: explanation.message.clone(),
         clause: explanation.clause.clone(),
         rank: explanation.rank,
-        scored: explanation.scored.as_ref().map(recommended_item).transpose()?,
+        scored: explanation.scored.as_ref().map(|item| recommended_item(item, types)).transpose()?,
         features: explanation.features.iter().map(feature).collect(),
         model: model_ref(explanation.model.as_ref()),
         coverage: coverage(explanation.coverage.as_ref())?,
     })
 }
 
-fn recommended_item(item: &v1::RecommendedItem) -> Result<RecommendedItem> {
+fn recommended_item(item: &v1::RecommendedItem, types: &AttributeTypes) -> Result<RecommendedItem> {
     Ok(RecommendedItem {
         id: item.id.clone(),
         score: item.score,
         source: parse_variant(&item.source)?,
         reasons: item.reasons.iter().map(reason).collect(),
         probability: item.probability,
-        item: item.item.as_ref().map(item_metadata),
+        item: item.item.as_ref().map(|metadata| item_metadata(metadata, types)),
     })
 }
 

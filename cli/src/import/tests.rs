@@ -44,7 +44,7 @@ proptest! {
         let consent = Some(v1::Consent { collect, recommend, train });
         let (merged_into, merged) = (blocks.first().cloned().unwrap_or_default(), blocks.clone());
         let sent = v1::User { user_id: "u".to_owned(), attributes, consent, blocks, events: 0, merged_into, merged, last_erased_ms: train.then_some(7) };
-        let line = serde_json::to_string(&http_types::user(&sent)).unwrap();
+        let line = serde_json::to_string(&http_types::user(&sent, &Default::default())).unwrap();
         let taken: docent_api::users::User = serde_json::from_str(&line).unwrap();
         prop_assert_eq!((taken.blocks.as_ref(), &taken.merged), (Some(&sent.blocks), &sent.merged));
         prop_assert_eq!(user(line.as_bytes()).unwrap(), sent);

@@ -1,14 +1,92 @@
-//! Parses the values of attributes and of event contexts. JSON values of any scalar or list type are stored as text:
-//! `9.5`, `true`, `red|blue`, `52.5,13.4`.
+//! The JSON form of the values of attributes and of event contexts.
+//!
+//! A value of any scalar or list type is stored as text: `9.5`, `true`, `red|blue`, `52.5,13.4`. In a response, an
+//! attribute gets the JSON type that corresponds to its declaration in the schema.
 
 use docent_types::limits::{MAX_TEXT_BYTES, MAX_VECTOR_BYTES};
+use docent_types::schema::AttributeTypes;
+use docent_types::schema::attribute::{AttributeType, NUMBER_SEPARATOR, TAG_SEPARATOR, parse_number};
 use serde::de::{Error, MapAccess, SeqAccess, Visitor};
-use serde::{Deserialize, Deserializer};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fmt;
 use utoipa::openapi::schema::{AnyOfBuilder, ArrayBuilder, ObjectBuilder, Type};
 use utoipa::openapi::{RefOr, Schema};
 use utoipa::{PartialSchema, ToSchema};
+
+/// The attributes of an item or a user. They are serialized in their declared types.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Attributes {
+    texts: BTreeMap<String, String>,
+    /// The types of those attributes in `texts` that the schema declares. Empty in a request.
+    types: AttributeTypes,
+}
+
+impl Attributes {
+    /// Combines stored values with the types that the schema declares.
+    pub fn new(texts: BTreeMap<String, String>, declared: &AttributeTypes) -> Attributes {
+        let types = texts.keys().filter_map(|name| Some((name.clone(), *declared.get(name)?))).collect();
+        Attributes { texts, types }
+    }
+
+    /// Returns true if there are no attributes.
+    pub fn is_empty(&self) -> bool {
+        self.texts.is_empty()
+    }
+
+    /// Returns the values as they are stored.
+    pub fn into_texts(self) -> BTreeMap<String, String> {
+        self.texts
+    }
+}
+
+impl Serialize for Attributes {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_map(self.texts.iter().map(|(name, text)| (name, to_json(text, self.types.get(name)))))
+    }
+}
+
+impl<'de> Deserialize<'de> for Attributes {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Attributes, D::Error> {
+        Ok(Attributes { texts: texts(deserializer)?, types: AttributeTypes::new() })
+    }
+}
+
+/// Converts a stored value to the JSON type of its declaration.
+///
+/// The value stays a string if it has no declaration, if it predates the declaration and does not match it, or if a
+/// JSON number would lose some of its digits.
+pub fn to_json(text: &str, declared: Option<&AttributeType>) -> Value {
+    let typed = match declared.filter(|declared| declared.check(text).is_ok()) {
+        None | Some(AttributeType::Text) => None,
+        Some(AttributeType::Flag) => Some(Value::Bool(text == "true")),
+        // A time that was given as a date or in RFC 3339 is not a number, and stays as it is.
+        Some(AttributeType::Number | AttributeType::Time) => number_to_json(text),
+        Some(AttributeType::Tags) => Some(text.split_terminator(TAG_SEPARATOR).collect()),
+        Some(AttributeType::Place | AttributeType::Vector(_)) => {
+            text.split(NUMBER_SEPARATOR).map(number_to_json).collect()
+        }
+    };
+    typed.unwrap_or_else(|| text.into())
+}
+
+/// Converts text to a JSON number. Returns `None` for an integer that has leading zeros or exceeds 64 bits, such as a
+/// postal code or a serial number, because it would not be the same when written back.
+fn number_to_json(text: &str) -> Option<Value> {
+    let text = text.trim();
+    let digits = text.strip_prefix(['-', '+']).unwrap_or(text);
+    if !digits.bytes().all(|byte| byte.is_ascii_digit()) {
+        return parse_number(text).map(Value::from);
+    }
+    if digits.len() > 1 && digits.starts_with('0') {
+        return None;
+    }
+    match text.parse::<i64>() {
+        Ok(integer) => Some(integer.into()),
+        Err(_) => text.parse::<u64>().ok().map(Value::from),
+    }
+}
 
 /// The schema of a value that [`texts`] parses.
 pub(crate) enum AttributeValue {}
@@ -28,9 +106,13 @@ fn value_schemas() -> AnyOfBuilder {
 
 impl PartialSchema for AttributeValue {
     fn schema() -> RefOr<Schema> {
-        let description = "A string of at most 2,048 bytes, a number, true or false, or a list of strings or of \
-                           numbers. An item's list of numbers may take 38,400 bytes as text. The value is stored and \
-                           returned as text: `9.5`, `true`, `red|blue`, `52.5,13.4`.";
+        let description = format!(
+            "A string, a number, true or false, or a list of strings or of numbers. It is stored as text (`9.5`, \
+             `true`, `red|blue`, `52.5,13.4`) of at most {MAX_TEXT_BYTES} bytes, or {MAX_VECTOR_BYTES} for an item's \
+             list of numbers. Responses give an attribute in the type that the schema declares. They give the stored \
+             text for a context, an undeclared attribute, a value that does not match its type, and an integer that \
+             has leading zeros or exceeds 64 bits."
+        );
         value_schemas().description(Some(description)).into()
     }
 }
@@ -196,6 +278,37 @@ impl Visitor<'_> for ListEntryVisitor {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn stored_text_gets_its_declared_type_unless_that_would_lose_something() {
+        for (declared, text, expected) in [
+            ("text", "12", r#""12""#),
+            ("flag", "false", "false"),
+            ("flag", "yes", r#""yes""#),
+            ("number", "20", "20"),
+            ("number", "0", "0"),
+            ("number", " -9.50", "-9.5"),
+            ("number", "9007199254740993", "9007199254740993"),
+            ("number", "18446744073709551615", "18446744073709551615"),
+            ("number", "18446744073709551616", r#""18446744073709551616""#),
+            ("number", "007", r#""007""#),
+            ("number", "N/A", r#""N/A""#),
+            ("time", "1500", "1500"),
+            ("time", "2026-01-02", r#""2026-01-02""#),
+            ("tags", "red|light blue", r#"["red","light blue"]"#),
+            ("tags", "", "[]"),
+            ("place", "52.5, 13", "[52.5,13]"),
+            ("vector 1", "7", "[7]"),
+            ("vector 3", "1,2", r#""1,2""#),
+        ] {
+            let declared_type: AttributeType = declared.parse().unwrap();
+            assert_eq!(to_json(text, Some(&declared_type)).to_string(), expected, "{declared}");
+            assert_eq!(to_json(text, None), text);
+
+            let written_back = serde_json::from_str::<AttributeText>(expected).unwrap().0;
+            assert_eq!(to_json(&written_back, Some(&declared_type)).to_string(), expected, "{declared}");
+        }
+    }
 
     #[test]
     fn json_values_become_canonical_text_and_mixed_lists_are_rejected() {

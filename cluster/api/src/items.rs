@@ -1,9 +1,10 @@
 //! Items and changes to their metadata.
 
-use crate::attributes::{self, AttributeChange, AttributeValue};
+use crate::attributes::{self, AttributeChange, AttributeValue, Attributes};
 use crate::path::check_matches_path;
 use crate::time::{self, Timestamp};
 use crate::{ids, list, read_only};
+use docent_types::schema::AttributeTypes;
 use docent_types::{Error, ItemId, Result};
 use serde::{Deserialize, Deserializer, Serialize};
 use std::collections::BTreeMap;
@@ -44,9 +45,9 @@ pub struct Item {
     #[serde(skip_serializing_if = "Option::is_none", serialize_with = "time::text")]
     pub expires_at: Option<Timestamp>,
     /// Attributes, such as the price: at most 64 names of 1 to 64 bytes.
-    #[serde(default, deserialize_with = "attributes::texts")]
+    #[serde(default)]
     #[schema(value_type = BTreeMap<String, AttributeValue>)]
-    pub attributes: BTreeMap<String, String>,
+    pub attributes: Attributes,
     /// Whether the item is taken down, which hides it from all recommendations until it is restored.
     #[serde(default, deserialize_with = "read_only::flag", skip_serializing_if = "Option::is_none")]
     pub is_taken_down: Option<bool>,
@@ -83,13 +84,12 @@ impl Item {
             published_ms: self.published.map(|time| time.0),
             available_from_ms: self.available_from.map(|time| time.0),
             expires_ms: self.expires_at.map(|time| time.0),
-            attributes: self.attributes,
+            attributes: self.attributes.into_texts(),
         }
     }
-}
 
-impl From<docent_types::item::Item> for Item {
-    fn from(item: docent_types::item::Item) -> Item {
+    /// Converts an item's metadata for a response. `types` are the schema's item attributes.
+    pub fn from_metadata(item: docent_types::item::Item, types: &AttributeTypes) -> Item {
         // A time outside the range of RFC 3339 is omitted, so that it cannot make the whole item unreadable.
         let [published, available_from, expires_at] = [item.published_ms, item.available_from_ms, item.expires_ms]
             .map(|ms| ms.and_then(Timestamp::from_ms_checked));
@@ -101,16 +101,16 @@ impl From<docent_types::item::Item> for Item {
             published,
             available_from,
             expires_at,
-            attributes: item.attributes,
+            attributes: Attributes::new(item.attributes, types),
             is_taken_down: None,
             events: None,
         }
     }
-}
 
-impl From<docent_types::item::ItemState> for Item {
-    fn from(state: docent_types::item::ItemState) -> Item {
-        Item { is_taken_down: Some(state.is_taken_down), events: Some(state.events), ..state.item.into() }
+    /// Converts an item with its status for a response. `types` are the schema's item attributes.
+    pub fn from_state(state: docent_types::item::ItemState, types: &AttributeTypes) -> Item {
+        let metadata = Item::from_metadata(state.item, types);
+        Item { is_taken_down: Some(state.is_taken_down), events: Some(state.events), ..metadata }
     }
 }
 

@@ -8,6 +8,7 @@
 //! |---|---|
 //! | [`operations`] | the table of operations: routes, gRPC methods, permissions |
 //! | [`events`], [`users`], [`items`], [`imports`] | stored data |
+//! | [`attributes`] | the JSON form of attribute values |
 //! | [`recommendations`] | recommendation requests and responses |
 //! | [`rules`] | business rules and scenarios |
 //! | [`schema`] | event types and attribute types |
@@ -19,9 +20,9 @@
 //! | `route` | the description of one HTTP route |
 //! | `document`, `reference` | the OpenAPI document and `docs/api.md` |
 //! | `external_schemas`, `serde_names` | schemas for JSON types that `docent-types` defines |
-//! | `attributes`, `ids`, `list`, `path`, `read_only`, `time` | strict, bounded parsing of fields |
+//! | `ids`, `list`, `path`, `read_only`, `time` | strict, bounded parsing of fields |
 
-mod attributes;
+pub mod attributes;
 pub mod cluster;
 mod document;
 mod empty;

@@ -11,6 +11,7 @@ use crate::rules::{Boost, Cap, Pin};
 use crate::time::Timestamp;
 use docent_types::ItemId;
 use docent_types::query::{self, ExplainVerdict, ItemSource};
+use docent_types::schema::AttributeTypes;
 use docent_types::with_request_options;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
@@ -306,23 +307,25 @@ impl From<BasketEvent> for query::BasketEvent {
     }
 }
 
-impl From<docent_types::Result<query::RecommendResponse>> for RecommendResult {
-    fn from(result: docent_types::Result<query::RecommendResponse>) -> RecommendResult {
+impl RecommendResult {
+    /// Converts the result of one query. `types` are the schema's item attributes.
+    pub fn new(result: docent_types::Result<query::RecommendResponse>, types: &AttributeTypes) -> RecommendResult {
         match result {
-            Ok(response) => RecommendResult { answer: Some(response.into()), error: None },
+            Ok(response) => RecommendResult { answer: Some(RecommendResponse::new(response, types)), error: None },
             Err(error) => RecommendResult { answer: None, error: Some(error.into()) },
         }
     }
 }
 
-impl From<query::ItemExplanation> for Explanation {
-    fn from(explanation: query::ItemExplanation) -> Explanation {
+impl Explanation {
+    /// Converts an explanation. `types` are the schema's item attributes.
+    pub fn new(explanation: query::ItemExplanation, types: &AttributeTypes) -> Explanation {
         let query::ItemExplanation { verdict, message, clause, rank, scored, features, model, coverage } = explanation;
         let features = features
             .into_iter()
             .map(|query::FeatureContribution { name, value, contribution }| Feature { name, value, contribution })
             .collect();
-        let scored = scored.map(Into::into);
+        let scored = scored.map(|item| RecommendedItem::new(item, types));
         let model = ModelRef { version: model.version };
         Explanation { verdict, message, clause, rank, scored, features, model, coverage: coverage.into() }
     }
@@ -351,24 +354,25 @@ impl From<query::RecommendationReason> for Reason {
     }
 }
 
-impl From<query::RecommendedItem> for RecommendedItem {
-    fn from(item: query::RecommendedItem) -> RecommendedItem {
+impl RecommendedItem {
+    fn new(item: query::RecommendedItem, types: &AttributeTypes) -> RecommendedItem {
         RecommendedItem {
             id: item.item_id.into(),
             score: item.score,
             source: item.source,
             probability: item.probability,
             reasons: item.reasons.into_iter().map(Into::into).collect(),
-            item: item.item.map(Into::into),
+            item: item.item.map(|metadata| Item::from_metadata(metadata, types)),
         }
     }
 }
 
-impl From<query::RecommendResponse> for RecommendResponse {
-    fn from(response: query::RecommendResponse) -> RecommendResponse {
+impl RecommendResponse {
+    /// Converts a response. `types` are the schema's item attributes.
+    pub fn new(response: query::RecommendResponse, types: &AttributeTypes) -> RecommendResponse {
         RecommendResponse {
             recommendation_id: response.recommendation_id,
-            items: response.items.into_iter().map(Into::into).collect(),
+            items: response.items.into_iter().map(|item| RecommendedItem::new(item, types)).collect(),
             model: ModelRef { version: response.model.version },
             coverage: response.coverage.into(),
             session: response.session,

@@ -1,9 +1,10 @@
 //! Users: attributes, consent, blocked items, and merges of visitors into accounts.
 
-use crate::attributes::{self, AttributeChange, AttributeValue};
+use crate::attributes::{self, AttributeChange, AttributeValue, Attributes};
 use crate::path::check_matches_path;
 use crate::{ids, list, read_only};
 use docent_types::Result;
+use docent_types::schema::AttributeTypes;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use utoipa::ToSchema;
@@ -24,9 +25,9 @@ pub struct User {
     #[schema(value_type = Option<ids::Id>)]
     pub user_id: Option<String>,
     /// Attributes, such as the country: at most 64 names of 1 to 64 bytes.
-    #[serde(default, deserialize_with = "attributes::texts")]
+    #[serde(default)]
     #[schema(value_type = BTreeMap<String, AttributeValue>)]
-    pub attributes: BTreeMap<String, String>,
+    pub attributes: Attributes,
     /// Consent flags. A request that omits them leaves them unchanged.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub consent: Option<Consent>,
@@ -57,13 +58,12 @@ impl User {
     pub fn check_matches_path(&self, id: &str) -> Result<()> {
         check_matches_path("user_id", self.user_id.as_deref(), id)
     }
-}
 
-impl From<docent_types::user::User> for User {
-    fn from(user: docent_types::user::User) -> User {
+    /// Converts a stored user for a response. `types` are the schema's user attributes.
+    pub fn from_state(user: docent_types::user::User, types: &AttributeTypes) -> User {
         User {
             user_id: Some(user.user_id.into()),
-            attributes: user.attributes,
+            attributes: Attributes::new(user.attributes, types),
             consent: Some(user.consent.into()),
             blocks: Some(user.blocks.into_iter().map(Into::into).collect()),
             events: Some(user.events),

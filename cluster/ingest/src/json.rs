@@ -1,7 +1,7 @@
 //! Converts JSON objects to events, items and users. Every error names the field at fault.
 //!
-//! The API's serde types are not used, because files need more lenient parsing: ids may be numbers, and times may be in
-//! many text formats.
+//! The API's serde types are not used, because files need more lenient parsing: an id may be a float such as `101.0`,
+//! and times may be in many text formats.
 
 use crate::row::RejectReason;
 use crate::time;
@@ -156,11 +156,9 @@ impl FieldReader {
             let text = match value {
                 Value::Null => continue,
                 Value::String(text) => text,
-                Value::Number(number) => number.to_string(),
-                Value::Bool(flag) => flag.to_string(),
                 other => {
                     let expected = "a text, a number, true or false, or a list of texts or of numbers";
-                    join_list(&other).ok_or_else(|| type_error(&format!("{field}.{key}"), expected, &other))?
+                    attribute_text(&other).ok_or_else(|| type_error(&format!("{field}.{key}"), expected, &other))?
                 }
             };
             map.insert(key, text);
@@ -205,6 +203,15 @@ impl FieldReader {
                 Err(RejectReason::for_field(field, message))
             }
         }
+    }
+}
+
+/// Returns the text that an import stores for the value of an attribute, or `None` if no attribute can have that value.
+pub fn attribute_text(value: &Value) -> Option<String> {
+    match value {
+        Value::String(text) => Some(text.clone()),
+        Value::Number(_) | Value::Bool(_) => Some(value.to_string()),
+        other => join_list(other),
     }
 }
 

@@ -8,10 +8,12 @@
 //! | [`merge`] | merges of visitors into accounts, and writes under aliases |
 //! | [`imports`], [`export`], [`snapshot`] | bulk transfers, and consistent snapshots of all user shards |
 //! | [`recommendation_store`], [`outcomes`] | stored recommendations, and their click and purchase rates |
+//! | `attribute_check` | checks replaced attributes against their declared types |
 //! | `known_items` | a cache of the items that need no stub |
 //! | `repeated_ids` | combines the entries of a batch that name the same user |
 //! | `freshness` | measures the time until a write affects recommendations |
 
+pub(crate) mod attribute_check;
 pub mod conditional_write;
 pub mod events;
 pub mod export;

@@ -8,7 +8,7 @@ use std::str::FromStr;
 /// The separator in a list of tags.
 pub const TAG_SEPARATOR: char = '|';
 /// The separator between the numbers of a location or a vector.
-const NUMBER_SEPARATOR: char = ',';
+pub const NUMBER_SEPARATOR: char = ',';
 /// The longest vector. Sentence and image encoders give 384 to 1,536 numbers.
 pub const MAX_VECTOR_LENGTH: u16 = 1_536;
 

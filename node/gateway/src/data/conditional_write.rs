@@ -1,6 +1,7 @@
 //! Conditional writes, which apply only if the user or item still has the revision that the client read.
 
 use crate::admin::schema::assigned_attributes;
+use crate::data::attribute_check::check_changed_attributes;
 use crate::data::items::no_such_item;
 use crate::data::users::no_such_user;
 use crate::gateway::Gateway;
@@ -66,8 +67,7 @@ impl Gateway {
         let schema = self.current_schema();
         let command = match write {
             ItemWrite::Put(item) => {
-                item.validate()?;
-                check_attributes(&schema.attributes.items, &item.attributes)?;
+                self.validate_item(&self.metadata_view()?, &item, self.write_deadline()).await?;
                 ItemCommand::Put { tenant: tenant.clone(), items: vec![item] }
             }
             ItemWrite::Change(change) => {
@@ -103,13 +103,13 @@ impl Gateway {
     /// The same as [`Gateway::write_item_if_revision`].
     pub async fn change_user_if_revision(&self, user_id: UserId, change: UserChange, revision: u64) -> Result<()> {
         change.validate()?;
+        check_attributes(&self.current_schema().attributes.users, assigned_attributes(&change.attributes))?;
         self.write_user_if_revision(user_id, change, revision).await
     }
 
     /// Writes the change without validating its size. A replacement lists both the old and the new attributes, so it
     /// can exceed the limits of a user. The shard validates the resulting user instead.
     async fn write_user_if_revision(&self, user_id: UserId, change: UserChange, revision: u64) -> Result<()> {
-        check_attributes(&self.current_schema().attributes.users, assigned_attributes(&change.attributes))?;
         let command_for = |target: &UserId| {
             if *target != user_id {
                 let message = "a conditional write is not possible under an alias; use the account that \
@@ -134,6 +134,8 @@ impl Gateway {
     /// The same as [`Gateway::write_item_if_revision`].
     pub async fn put_user_if_revision(&self, user_id: UserId, desired: DesiredUserState, revision: u64) -> Result<()> {
         let user = self.read_user_at_revision(&user_id, revision).await?;
+        let read_stored = async { Ok(user.attributes.clone()) };
+        check_changed_attributes(&self.current_schema().attributes.users, &desired.attributes, read_stored).await?;
         self.write_user_if_revision(user_id, desired.into_change(user), revision).await
     }
 

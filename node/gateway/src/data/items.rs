@@ -4,6 +4,7 @@
 //! has applied it or has stopped serving.
 
 use crate::admin::schema::assigned_attributes;
+use crate::data::attribute_check::check_changed_attributes;
 use crate::gateway::Gateway;
 use crate::recommend::hydrate;
 use crate::routing::batch;
@@ -55,10 +56,9 @@ impl Gateway {
             batch::check_size("items", items.len())?;
             let view = self.metadata_view()?;
             let deadline = self.write_deadline();
-            let attribute_types = &view.cluster_metadata.schema.attributes.items;
             for (index, item) in items.iter().enumerate() {
-                item.validate()
-                    .and_then(|()| check_attributes(attribute_types, &item.attributes))
+                self.validate_item(&view, item, deadline)
+                    .await
                     .map_err(|error| error.with_field_prefix(&format!("items[{index}]")))?;
             }
 
@@ -68,6 +68,13 @@ impl Gateway {
             join_all(writes).await.into_iter().collect()
         };
         self.admit(Operation::PutItems, work).await
+    }
+
+    /// Validates an item that replaces the stored one, including the types of its attributes.
+    pub(crate) async fn validate_item(&self, view: &MetadataView, item: &Item, deadline: Deadline) -> Result<()> {
+        item.validate()?;
+        let read_stored = async { Ok(self.find_item(view, &item.item_id, deadline).await?.item.attributes) };
+        check_changed_attributes(&view.cluster_metadata.schema.attributes.items, &item.attributes, read_stored).await
     }
 
     async fn put_items_in_shard(&self, shard: ShardId, items: Vec<Item>, deadline: Deadline) -> Result<()> {

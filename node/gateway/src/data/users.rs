@@ -6,6 +6,7 @@
 use crate::admin::schema::assigned_attributes;
 use crate::data::merge::protocol::{self, CONCURRENT_OPERATIONS};
 use crate::data::repeated_ids;
+use crate::data::attribute_check::check_changed_attributes;
 use crate::gateway::Gateway;
 use crate::routing::batch;
 use crate::routing::router::{RetryPolicy, unexpected_shard_response};
@@ -43,17 +44,23 @@ impl Gateway {
         let view = self.metadata_view()?;
         let tenant = self.tenant();
         let deadline = self.write_deadline();
-        let attribute_types = &view.cluster_metadata.schema.attributes.users;
         let mut users_by_shard: BTreeMap<ShardId, Vec<UserProfile>> = BTreeMap::new();
         for (index, profile) in profiles.into_iter().enumerate() {
-            profile
-                .validate()
-                .and_then(|()| check_attributes(attribute_types, &profile.attributes))
+            self.validate_profile(&profile, deadline)
+                .await
                 .map_err(|error| error.with_field_prefix(&format!("users[{index}]")))?;
             users_by_shard.entry(view.user_shard(&tenant, &profile.user_id)?).or_default().push(profile);
         }
         let writes = users_by_shard.into_iter().map(|(shard, profiles)| self.put_profiles(shard, profiles, deadline));
         join_all(writes).await.into_iter().collect()
+    }
+
+    /// Validates a profile that replaces the stored one, including the types of its attributes.
+    async fn validate_profile(&self, profile: &UserProfile, deadline: Deadline) -> Result<()> {
+        profile.validate()?;
+        let read_stored =
+            async { Ok(self.read_person(&profile.user_id, deadline).await?.ok_or_else(no_such_user)?.attributes) };
+        check_changed_attributes(&self.current_schema().attributes.users, &profile.attributes, read_stored).await
     }
 
     async fn put_profiles(&self, shard: ShardId, profiles: Vec<UserProfile>, deadline: Deadline) -> Result<()> {

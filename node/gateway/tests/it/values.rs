@@ -4,6 +4,7 @@ use crate::http::send;
 use crate::world::*;
 use docent_types::EventId;
 use serde_json::json;
+use std::sync::Arc;
 
 #[tokio::test]
 async fn the_position_of_an_event_counts_from_one() {
@@ -72,4 +73,49 @@ async fn every_id_field_takes_integers_and_rejects_other_numbers() {
             assert!(response["error"]["message"].as_str().unwrap().contains("64-bit integer"), "{response}");
         }
     }
+}
+
+/// Returns a cluster whose items all have the same attributes. `weight` does not match its type, and `sku` has none.
+fn cluster_with_declared_attributes() -> FakeCluster {
+    let fake = FakeCluster::new();
+    let declared = [("in_stock", "flag"), ("price", "number"), ("colours", "tags"), ("weight", "number")];
+    let types = declared.map(|(name, type_name)| (name.to_owned(), type_name.parse().unwrap()));
+    Arc::make_mut(&mut fake.state().catalog.schema).attributes.items = types.into();
+
+    let stored = [("in_stock", "false"), ("price", "9.5"), ("colours", "red|blue"), ("weight", "N/A"), ("sku", "12")];
+    for item in fake.state().things.values_mut() {
+        item.state.item.attributes = stored.map(|(name, text)| (name.to_owned(), text.to_owned())).into();
+    }
+    fake
+}
+
+#[tokio::test]
+async fn attributes_are_returned_in_their_declared_types() {
+    let gateway = cluster_with_declared_attributes().gateway();
+    let expected = json!({"in_stock": false, "price": 9.5, "colours": ["red", "blue"], "weight": "N/A", "sku": "12"});
+    for (method, path, body, pointer) in [
+        ("GET", "/v1/items/i1", "", "/attributes"),
+        ("GET", "/v1/popular", "", "/items/0/item/attributes"),
+        ("POST", "/v1/recommend", r#"{"user_id":"ann"}"#, "/items/0/item/attributes"),
+        ("POST", "/v1/recommend:batch", r#"{"queries":[{"user_id":"ann"}]}"#, "/results/0/answer/items/0/item/attributes"),
+    ] {
+        let (_, response) = send(&gateway, method, path, body).await;
+        assert_eq!(response.pointer(pointer), Some(&expected), "{path}: {response}");
+    }
+}
+
+#[tokio::test]
+async fn an_item_can_be_written_back_but_a_new_value_must_match_its_type() {
+    let fake = cluster_with_declared_attributes();
+    let gateway = fake.gateway();
+    let before = fake.state().things[&item_id("i1")].state.item.clone();
+    let (_, mut item) = send(&gateway, "GET", "/v1/items/i1", "").await;
+    assert_eq!(send(&gateway, "PUT", "/v1/items/i1", item.to_string()).await.0, 200);
+    assert_eq!(fake.state().things[&item_id("i1")].state.item, before);
+
+    item["attributes"]["weight"] = json!("heavy");
+    let (_, response) = send(&gateway, "PUT", "/v1/items/i1", item.to_string()).await;
+    assert_eq!(response["error"]["field"], "attributes.weight", "{response}");
+    let (_, response) = send(&gateway, "PUT", "/v1/items/new", r#"{"attributes":{"weight":"N/A"}}"#).await;
+    assert_eq!(response["error"]["field"], "attributes.weight", "{response}");
 }

@@ -5,6 +5,7 @@ use super::error::HttpError;
 use super::preconditions::{self, IfMatch};
 use super::query::{StrictQuery, UserEventsParams};
 use super::{HttpState, JsonResult, PathSegment, decode_segment};
+use crate::data::attribute_check::check_changed_attributes;
 use crate::data::conditional_write::{DesiredUserState, ItemWrite};
 use crate::data::events::EventInput;
 use axum::extract::State;
@@ -18,7 +19,6 @@ use docent_api::users::{BlockList, Consent, MergeUserRequest, MergeUserResponse,
 use docent_placement::hash::{item_revision, user_revision};
 use docent_proto::convert::parse_item_ids;
 use docent_types::command::EventSelector;
-use docent_types::schema::check_attributes;
 use docent_types::user::{self, UserProfile};
 use docent_types::{Error, ErrorKind, EventId, ItemId, UserId};
 
@@ -105,9 +105,10 @@ pub(super) async fn put_user(
 ) -> EmptyResult {
     let user_id = parse_user_id(path)?;
     body.check_matches_path(user_id.as_str())?;
-    let profile = UserProfile { user_id: user_id.clone(), attributes: body.attributes };
+    let profile = UserProfile { user_id: user_id.clone(), attributes: body.attributes.into_texts() };
     profile.validate()?;
-    check_attributes(&app.gateway.current_schema().attributes.users, &profile.attributes)?;
+    let read_stored = async { Ok(app.gateway.get_user(user_id.clone()).await?.attributes) };
+    check_changed_attributes(&app.gateway.current_schema().attributes.users, &profile.attributes, read_stored).await?;
     let blocks = body.blocks.map(|blocks| parse_item_ids("blocks", blocks)).transpose()?;
     if let Some(revision) = revision {
         let desired =
@@ -160,7 +161,8 @@ pub(super) async fn patch_user(
 
 pub(super) async fn get_user(State(app): State<HttpState>, path: PathSegment) -> JsonWithEtag<User> {
     let user = app.gateway.get_user(parse_user_id(path)?).await?;
-    Ok((preconditions::etag(user_revision(user.clone())), axum::Json(user.into())))
+    let etag = preconditions::etag(user_revision(user.clone()));
+    Ok((etag, axum::Json(User::from_state(user, &app.gateway.current_schema().attributes.users))))
 }
 
 pub(super) async fn delete_user(
@@ -312,7 +314,8 @@ pub(super) async fn patch_item(
 
 pub(super) async fn get_item(State(app): State<HttpState>, path: PathSegment) -> JsonWithEtag<Item> {
     let state = app.gateway.get_item(parse_item_id(path)?).await?;
-    Ok((preconditions::etag(item_revision(state.clone())), axum::Json(state.into())))
+    let etag = preconditions::etag(item_revision(state.clone()));
+    Ok((etag, axum::Json(Item::from_state(state, &app.gateway.current_schema().attributes.items))))
 }
 
 pub(super) async fn delete_item(

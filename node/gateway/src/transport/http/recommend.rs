@@ -15,9 +15,10 @@ use docent_types::{ItemId, UserId};
 /// Responses with more items are encoded off the async threads, because encoding them would delay other requests.
 const MAX_INLINE_ENCODED_ITEMS: usize = 64;
 
-fn to_json_response(response: RecommendResponse) -> Response {
+fn to_json_response(app: &HttpState, response: RecommendResponse) -> Response {
+    let schema = app.gateway.current_schema();
     block_in_place_if(response.items.len() > MAX_INLINE_ENCODED_ITEMS, || {
-        axum::Json(recommendations::RecommendResponse::from(response)).into_response()
+        axum::Json(recommendations::RecommendResponse::new(response, &schema.attributes.items)).into_response()
     })
 }
 
@@ -51,7 +52,7 @@ pub(super) async fn recommend(
     State(app): State<HttpState>,
     StrictJson(body): StrictJson<recommendations::RecommendRequest>,
 ) -> Result<Response, HttpError> {
-    Ok(to_json_response(app.gateway.recommend(to_recommend_request(body)?).await?))
+    Ok(to_json_response(&app, app.gateway.recommend(to_recommend_request(body)?).await?))
 }
 
 pub(super) async fn recommend_batch(
@@ -60,7 +61,8 @@ pub(super) async fn recommend_batch(
 ) -> Result<Response, HttpError> {
     let results = app.gateway.recommend_batch(body.queries.into_iter().map(to_recommend_request).collect()).await?;
     let item_count: usize = results.iter().flatten().map(|response| response.items.len()).sum();
-    let results = results.into_iter().map(Into::into);
+    let schema = app.gateway.current_schema();
+    let results = results.into_iter().map(|result| recommendations::RecommendResult::new(result, &schema.attributes.items));
     Ok(block_in_place_if(item_count > MAX_INLINE_ENCODED_ITEMS, || {
         axum::Json(recommendations::RecommendBatchResponse { results: results.collect() }).into_response()
     }))
@@ -72,7 +74,7 @@ pub(super) async fn recommendations(
     params: RecommendParams,
 ) -> Result<Response, HttpError> {
     let subject = QuerySubject::User(UserId::new(decode_segment(path)?)?);
-    Ok(to_json_response(app.gateway.recommend(params.into_request(subject)?).await?))
+    Ok(to_json_response(&app, app.gateway.recommend(params.into_request(subject)?).await?))
 }
 
 pub(super) async fn similar(
@@ -81,17 +83,17 @@ pub(super) async fn similar(
     params: RecommendParams,
 ) -> Result<Response, HttpError> {
     let subject = QuerySubject::Similar(ItemId::new(decode_segment(path)?)?);
-    Ok(to_json_response(app.gateway.recommend(params.into_request(subject)?).await?))
+    Ok(to_json_response(&app, app.gateway.recommend(params.into_request(subject)?).await?))
 }
 
 pub(super) async fn popular(State(app): State<HttpState>, params: RecommendParams) -> Result<Response, HttpError> {
     let subject = QuerySubject::Popular(params.popularity_scope()?);
-    Ok(to_json_response(app.gateway.recommend(params.into_request(subject)?).await?))
+    Ok(to_json_response(&app, app.gateway.recommend(params.into_request(subject)?).await?))
 }
 
 pub(super) async fn onboarding(State(app): State<HttpState>, params: RecommendParams) -> Result<Response, HttpError> {
     let subject = QuerySubject::Onboarding(params.user_id().map(UserId::new).transpose()?);
-    Ok(to_json_response(app.gateway.recommend(params.into_request(subject)?).await?))
+    Ok(to_json_response(&app, app.gateway.recommend(params.into_request(subject)?).await?))
 }
 
 pub(super) async fn explain(
@@ -101,5 +103,7 @@ pub(super) async fn explain(
 ) -> super::JsonResult<recommendations::Explanation> {
     let (user, item) = decode_segment(path)?;
     let request = params.into_request(QuerySubject::User(UserId::new(user)?))?;
-    Ok(axum::Json(app.gateway.explain(request, ItemId::new(item)?).await?.into()))
+    let explanation = app.gateway.explain(request, ItemId::new(item)?).await?;
+    let schema = app.gateway.current_schema();
+    Ok(axum::Json(recommendations::Explanation::new(explanation, &schema.attributes.items)))
 }

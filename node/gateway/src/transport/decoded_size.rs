@@ -53,11 +53,8 @@ pub fn estimate_json(body: &[u8]) -> usize {
                 bytes += STRING_BYTES;
             }
             b'0'..=b'9' => {
-                let length = rest.iter().take_while(|byte| matches!(byte, b'0'..=b'9' | b'.')).count();
-                // An integer may be an id, which is decoded into a string.
-                if !rest[..length].contains(&b'.') {
-                    bytes += STRING_BYTES;
-                }
+                let length = rest.iter().take_while(|byte| b"0123456789.eE+-".contains(byte)).count();
+                bytes += number_bytes(&rest[..length]);
                 rest = &rest[length..];
             }
             b':' => bytes += ENTRY_BYTES,
@@ -68,6 +65,18 @@ pub fn estimate_json(body: &[u8]) -> usize {
         }
     }
     bytes + QUOTED_STRING_FACTOR * longest_string
+}
+
+/// Returns the memory that a number adds to its text, given the text after its first digit.
+fn number_bytes(text: &[u8]) -> usize {
+    if text.iter().all(u8::is_ascii_digit) {
+        // An integer may be an id, which is decoded into a string.
+        STRING_BYTES
+    } else if text.iter().any(|byte| matches!(byte, b'e' | b'E')) {
+        EXPONENT_BYTES
+    } else {
+        0
+    }
 }
 
 /// Returns the bytes before the quote that closes a JSON string, or all of them if there is none.
@@ -139,6 +148,12 @@ async fn reserve_for_messages(resources: &RequestResources, layout: RequestLayou
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_integer_is_estimated_like_the_id_that_it_may_become() {
+        assert_eq!(estimate_json(b"[123]"), 5 + STRING_BYTES);
+        assert_eq!(estimate_json(b"[1.5]"), 5);
+    }
 
     #[test]
     fn only_structure_outside_of_strings_adds_to_the_estimate() {

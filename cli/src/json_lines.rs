@@ -80,7 +80,12 @@ impl<'a> ItemLine<'a> {
     /// Creates the line of a stored item, including whether it is taken down and its number of events.
     pub fn from_stored(item: &'a v1::Item, declared: &AttributeTypes) -> ItemLine<'a> {
         let attributes = Attributes::new(item.attributes.clone(), &lossless_types(&item.attributes, declared));
-        ItemLine { attributes, is_taken_down: Some(item.is_taken_down), events: Some(item.events), ..ItemLine::from_metadata(item) }
+        ItemLine {
+            attributes,
+            is_taken_down: Some(item.is_taken_down),
+            events: Some(item.events),
+            ..ItemLine::from_metadata(item)
+        }
     }
 }
 

@@ -198,7 +198,9 @@ async fn export_items(cluster: &ClusterClient, target: &mut OutputFile) -> Resul
     let declared = schema::fetch_attribute_types(cluster).await?.items;
     let stream = cluster.call_idempotent(GrpcClient::export_items, v1::ExportRequest::default()).await?;
     for_each_page(stream, |page: v1::ItemPage| {
-        target.write(|out| page.items.iter().try_for_each(|item| write_line(out, &ItemLine::from_stored(item, &declared))))?;
+        target.write(|out| {
+            page.items.iter().try_for_each(|item| write_line(out, &ItemLine::from_stored(item, &declared)))
+        })?;
         Ok(page.items.len() as u64)
     })
     .await

@@ -174,7 +174,12 @@ pub async fn run_onboarding(flags: &GlobalFlags, args: &OnboardingArgs) -> Resul
 const NO_ITEMS_MESSAGE: &str = "no items: nothing has been imported yet, or everything is excluded";
 
 /// Prints a response, with `empty_message` in place of the table if it has no items.
-async fn print_response(flags: &GlobalFlags, cluster: &ClusterClient, response: &v1::RecommendResponse, empty_message: &str) -> Result<()> {
+async fn print_response(
+    flags: &GlobalFlags,
+    cluster: &ClusterClient,
+    response: &v1::RecommendResponse,
+    empty_message: &str,
+) -> Result<()> {
     if flags.is_json() {
         let types = schema::fetch_attribute_types(cluster).await?.items;
         output::print_json(&http_types::recommend_response(response, &types)?);

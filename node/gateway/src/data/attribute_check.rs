@@ -18,7 +18,9 @@ pub(crate) async fn check_changed_attributes(
 ) -> Result<()> {
     let Err(mismatch) = check_attributes(types, attributes) else { return Ok(()) };
     match read_stored.await {
-        Ok(stored) => check_attributes(types, attributes.iter().filter(|(name, value)| stored.get(*name) != Some(value))),
+        Ok(stored) => {
+            check_attributes(types, attributes.iter().filter(|(name, value)| stored.get(*name) != Some(value)))
+        }
         Err(error) if error.kind == ErrorKind::NotFound => Err(mismatch),
         Err(error) => Err(error),
     }

@@ -4,9 +4,9 @@
 //! account.
 
 use crate::admin::schema::assigned_attributes;
+use crate::data::attribute_check::check_changed_attributes;
 use crate::data::merge::protocol::{self, CONCURRENT_OPERATIONS};
 use crate::data::repeated_ids;
-use crate::data::attribute_check::check_changed_attributes;
 use crate::gateway::Gateway;
 use crate::routing::batch;
 use crate::routing::router::{RetryPolicy, unexpected_shard_response};

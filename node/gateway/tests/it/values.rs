@@ -97,7 +97,12 @@ async fn attributes_are_returned_in_their_declared_types() {
         ("GET", "/v1/items/i1", "", "/attributes"),
         ("GET", "/v1/popular", "", "/items/0/item/attributes"),
         ("POST", "/v1/recommend", r#"{"user_id":"ann"}"#, "/items/0/item/attributes"),
-        ("POST", "/v1/recommend:batch", r#"{"queries":[{"user_id":"ann"}]}"#, "/results/0/answer/items/0/item/attributes"),
+        (
+            "POST",
+            "/v1/recommend:batch",
+            r#"{"queries":[{"user_id":"ann"}]}"#,
+            "/results/0/answer/items/0/item/attributes",
+        ),
     ] {
         let (_, response) = send(&gateway, method, path, body).await;
         assert_eq!(response.pointer(pointer), Some(&expected), "{path}: {response}");

@@ -62,7 +62,8 @@ pub(super) async fn recommend_batch(
     let results = app.gateway.recommend_batch(body.queries.into_iter().map(to_recommend_request).collect()).await?;
     let item_count: usize = results.iter().flatten().map(|response| response.items.len()).sum();
     let schema = app.gateway.current_schema();
-    let results = results.into_iter().map(|result| recommendations::RecommendResult::new(result, &schema.attributes.items));
+    let results =
+        results.into_iter().map(|result| recommendations::RecommendResult::new(result, &schema.attributes.items));
     Ok(block_in_place_if(item_count > MAX_INLINE_ENCODED_ITEMS, || {
         axum::Json(recommendations::RecommendBatchResponse { results: results.collect() }).into_response()
     }))

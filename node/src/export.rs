@@ -1,6 +1,6 @@
 //! Exports one shard as a stream of pages. The shard's leader serves the export.
 
-use crate::local_replica::{LocalReplicas, UserReplicaState};
+use crate::local_replica::{ItemReplicaState, LocalReplicas, UserReplicaState};
 use crate::user_query::UserQueryService;
 use crate::user_snapshots;
 use bytes::Bytes;
@@ -63,7 +63,10 @@ impl ExportService {
                 Ok(erasure_pages(view, tenant, replica.slots, users))
             }
             ExportKind::Events { import } => Ok(event_pages(view, tenant, replica.slots, import)),
-            ExportKind::Items => Ok(item_pages(view, tenant, replica.slots)),
+            ExportKind::Items => {
+                let (_, items) = self.replicas.item_replica(request.shard)?;
+                Ok(item_pages(view, tenant, replica.slots, items))
+            }
             ExportKind::UserIds => Ok(user_id_pages(view, tenant, replica.slots)),
             ExportKind::Users => {
                 let (_, users) = self.replicas.user_replica(request.shard)?;
@@ -182,11 +185,18 @@ fn slot_pages(
     flatten_pages(pages.boxed())
 }
 
-fn item_pages(view: Arc<dyn StateView>, tenant: TenantId, slots: SlotRange) -> ChunkStream {
+/// Streams items with their event counts, which are not stored in the shard but derived from the user shards.
+fn item_pages(
+    view: Arc<dyn StateView>,
+    tenant: TenantId,
+    slots: SlotRange,
+    replica_state: Arc<ItemReplicaState>,
+) -> ChunkStream {
     slot_pages(slots, move |slot| {
         let mut items: Vec<ItemState> = Vec::new();
         scan_items(&*view, &tenant, slot, &mut |state| {
-            items.push(state);
+            let events = replica_state.serving.event_count(&state.item.item_id);
+            items.push(ItemState { events, ..state });
             Ok(ControlFlow::Continue(()))
         })?;
         Ok(items.chunks(ITEMS_PER_PAGE).map(|page| ExportPage::Items(page.to_vec())).collect())

@@ -18,6 +18,7 @@
 //! | `replica_blocks` | reads a user's blocks while the shard has no leader |
 //! | [`histories`] | reads and caches users' histories |
 //! | [`item_rows`] | fetches a model's item rows from local or remote replicas |
+//! | `listing` | reads pages of items and users on the leader |
 //! | [`export`] | exports of a shard |
 //! | [`backup`] | streams a shard's state for a backup, and reports the status of a restore |
 //! | [`user_snapshots`] | pins a user shard's state for backups and exports |
@@ -41,6 +42,7 @@ pub mod export;
 pub mod histories;
 pub mod identity;
 pub mod item_rows;
+mod listing;
 pub mod local_replica;
 pub mod membership;
 mod membership_reconciler;

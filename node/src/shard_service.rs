@@ -4,6 +4,7 @@
 use crate::backup::{ensure_not_restoring, read_restore_status, restoring_error};
 use crate::digest::Digester;
 use crate::internal_error;
+use crate::listing;
 use crate::local_replica::{ItemReplicaState, LocalReplica, LocalReplicas, UserReplicaState};
 use crate::outcomes;
 use crate::popularity_counter::PopularityCounter;
@@ -194,6 +195,10 @@ impl ShardService {
                     outcomes::count_outcomes(replica, (tenant, since_ms), user_queries, self.threads, deadline).await?;
                 Ok(ShardResponse::Outcomes(counts))
             }
+
+            // Listings.
+            ShardRequest::ListItems(list) => listing::list_items(&self.replicas, list, self.threads, deadline).await,
+            ShardRequest::ListUsers(list) => listing::list_users(&self.replicas, list, self.threads, deadline).await,
 
             // Reads of item shards.
             ShardRequest::Search(search) => self.search(search, deadline).await,

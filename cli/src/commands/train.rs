@@ -187,7 +187,7 @@ pub fn tolerate_transient_error(error: Error, last_response_at: Instant) -> Resu
 
 /// Fetches all training jobs that the cluster remembers.
 pub async fn fetch_jobs(cluster: &ClusterClient) -> Result<Vec<v1::Job>, Error> {
-    Ok(cluster.call_idempotent(GrpcClient::list_jobs, v1::ListJobsRequest {}).await?.jobs)
+    Ok(cluster.call_idempotent(GrpcClient::list_jobs, v1::ListJobsRequest::default()).await?.jobs)
 }
 
 /// Fetches all model versions.

@@ -268,7 +268,7 @@ mod tests {
     async fn an_unreachable_cluster_is_reported_with_every_address() {
         let addresses = ["127.0.0.1:1".to_owned(), "127.0.0.1:2".to_owned()];
         let cluster = ClusterClient::new(&addresses, TIMEOUT).unwrap();
-        let error = cluster.call_idempotent(GrpcClient::list_jobs, v1::ListJobsRequest {}).await.unwrap_err();
+        let error = cluster.call_idempotent(GrpcClient::list_jobs, v1::ListJobsRequest::default()).await.unwrap_err();
         assert!(is_cluster_unreachable(&error), "{error}");
         assert!(addresses.iter().all(|address| error.message.contains(address)), "{error}");
     }

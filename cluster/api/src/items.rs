@@ -114,6 +114,16 @@ impl Item {
     }
 }
 
+/// A page of items.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct ListItemsResponse {
+    /// Items, in a fixed but arbitrary order.
+    pub items: Vec<Item>,
+    /// Value of `cursor` for the next page. It is absent on the last page, and only there.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub next_cursor: Option<String>,
+}
+
 /// Body of `PUT /v1/items`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]

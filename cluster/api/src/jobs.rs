@@ -6,11 +6,14 @@ use docent_types::training::RawSettings;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// The training jobs that the cluster retains.
+/// A page of the training jobs that the cluster retains.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct ListJobsResponse {
     /// Jobs, in the order in which they were queued.
     pub jobs: Vec<Job>,
+    /// Value of `cursor` for the next page. It is absent on the last page, and only there.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub next_cursor: Option<String>,
 }
 
 /// A training job with its settings and state.
@@ -29,7 +32,7 @@ pub struct Job {
     /// Progress of the attempt.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub progress: Option<JobProgress>,
-    /// What the job is waiting for, such as another job or a busy processor. Present only in the list of jobs.
+    /// What the job is waiting for, such as another job or a busy processor. Present only in responses to `GET`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub waiting_reason: Option<String>,
     /// Error of the last failed attempt.

@@ -17,6 +17,7 @@
 //! | [`cluster`] | members, shards, placement |
 //! | [`errors`] | the error body and HTTP statuses |
 //! | `request_options` | the fields and parameters that are derived from the table of request options |
+//! | `page_limit` | the schema of the `limit` parameter of a listing |
 //! | `route` | the description of one HTTP route |
 //! | `document`, `reference` | the OpenAPI document and `docs/api.md` |
 //! | `external_schemas`, `serde_names` | schemas for JSON types that `docent-types` defines |
@@ -37,6 +38,7 @@ pub mod jobs;
 mod list;
 pub mod models;
 pub mod operations;
+mod page_limit;
 mod path;
 mod read_only;
 pub mod recommendations;

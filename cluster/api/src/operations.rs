@@ -33,7 +33,7 @@ pub enum Permission {
     Read,
     /// Change anything.
     Write,
-    /// Read entire shards: exports, backups and replica verification.
+    /// Read entire shards: listings of items and users, exports, backups and replica verification.
     Export,
 }
 

@@ -4,6 +4,7 @@
 //! reference page all read it.
 
 use crate::errors::http_status;
+use crate::page_limit::PageLimit;
 use docent_types::ErrorKind;
 use std::borrow::Cow;
 use utoipa::openapi::{RefOr, Schema};
@@ -157,6 +158,12 @@ impl RouteSpec {
     ) -> RouteSpec {
         self.query_parameters.push(QueryParameter { name, schema: T::schema, is_required: true, description });
         self
+    }
+
+    /// Adds the query parameters of a listing.
+    pub(crate) fn with_page_parameters<const DEFAULT_LIMIT: u32>(self) -> RouteSpec {
+        self.query::<PageLimit<DEFAULT_LIMIT>>("limit", "Maximum number of entries in the page")
+            .query::<String>("cursor", "`next_cursor` from the previous page, on any node")
     }
 
     /// Accepts the `If-Match` header and adds the 412 response.

@@ -74,6 +74,16 @@ impl User {
     }
 }
 
+/// A page of users.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct ListUsersResponse {
+    /// Users, in a fixed but arbitrary order.
+    pub users: Vec<User>,
+    /// Value of `cursor` for the next page. It is absent on the last page, and only there.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub next_cursor: Option<String>,
+}
+
 /// A user's consent flags. A new user allows everything. All three are required, so that none is set by omission.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]

@@ -13,6 +13,7 @@
 //! | [`rules`] | business rules: filters, boosts, pins, caps and scenarios |
 //! | [`recommendation_store`] | stored recommendations and the events that followed them |
 //! | [`outcomes`] | click and purchase rates with confidence intervals |
+//! | [`listing`] | pages of items, users and jobs |
 //! | [`shard`] | keyspaces, slots, shards and log positions |
 //! | [`command`] | the commands of the shards' logs, and their outcomes |
 //! | [`merge`] | the steps of merges and erasures that span shards |
@@ -38,6 +39,7 @@ pub mod id;
 pub mod import;
 pub mod item;
 pub mod limits;
+pub mod listing;
 pub mod merge;
 pub mod metadata;
 pub mod outcomes;

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`events`], [`warnings`] | ingestion of events, and warnings about those that carry no signal |
 //! | [`users`], [`items`] | profiles, consent and erasure; item metadata, take-down and deletion |
+//! | [`listing`] | pages of items and users |
 //! | [`conditional_write`] | writes that apply only to a given revision |
 //! | [`merge`] | merges of visitors into accounts, and writes under aliases |
 //! | [`imports`], [`export`], [`snapshot`] | bulk transfers, and consistent snapshots of all user shards |
@@ -21,6 +22,7 @@ pub(crate) mod freshness;
 pub mod imports;
 pub mod items;
 pub(crate) mod known_items;
+pub mod listing;
 pub mod merge;
 pub mod outcomes;
 pub mod recommendation_store;

@@ -14,11 +14,13 @@
 //! | `routing` | finds leaders and replicas, with retries and hedging |
 //! | [`settings`] | the `[gateway]` table of a node's settings |
 //! | `id_generator` | event ids, recommendation ids and idempotency keys |
+//! | `list_cursor` | the cursors of listings |
 
 pub mod admin;
 pub mod data;
 pub mod gateway;
 mod id_generator;
+mod list_cursor;
 pub mod principal;
 pub mod recommend;
 mod routing;

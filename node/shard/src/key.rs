@@ -205,7 +205,8 @@ pub fn slot_bounds(keyspace: Keyspace, slots: SlotRange) -> (Vec<u8>, Vec<u8>) {
     (slot_start(keyspace, slots.first), slot_start(keyspace, slots.end))
 }
 
-fn slot_start(keyspace: Keyspace, slot: u16) -> Vec<u8> {
+/// Returns a key that sorts before all records of `slot`, and after those of earlier slots.
+pub(crate) fn slot_start(keyspace: Keyspace, slot: u16) -> Vec<u8> {
     let [high, low] = slot.to_be_bytes();
     vec![keyspace_byte(keyspace), high, low]
 }
@@ -239,7 +240,8 @@ pub fn event(user_prefix: &[u8], event_id: &EventId) -> Vec<u8> {
     [user_prefix, event_id.as_str().as_bytes()].concat()
 }
 
-fn append_id(mut key: Vec<u8>, id: &str) -> Vec<u8> {
+/// Appends an escaped and terminated id. The empty id gives a key before those of all real ids.
+pub(crate) fn append_id(mut key: Vec<u8>, id: &str) -> Vec<u8> {
     if id.as_bytes().contains(&0) {
         for byte in id.bytes() {
             if byte == 0 {

@@ -12,6 +12,7 @@
 //! | [`record`] | the layout of values, which is versioned |
 //! | [`user`] | [`UserShard`]: writes of profiles, consent, blocks and deduplicated events |
 //! | [`history`] | reads of users, histories and pages of events |
+//! | [`listing`] | reads of pages of items and users |
 //! | [`ingest_count`] | the number of events that a user shard has ever accepted |
 //! | [`possible_blocks`] | an upper bound on a user's blocks, for when the shard has no leader |
 //! | [`popularity_counts`] | daily counts of the users who like each item |
@@ -44,6 +45,7 @@ pub mod ingest_count;
 pub mod item;
 pub mod item_import;
 pub mod key;
+pub mod listing;
 pub mod merge;
 mod outcomes;
 pub mod popularity_counts;

@@ -9,6 +9,7 @@ use docent_types::command::{BackupId, ItemCommand, ItemOutcome, UserCommand, Use
 use docent_types::context::RequestContext;
 use docent_types::event::Event;
 use docent_types::item::ItemState;
+use docent_types::listing::{ListPosition, PageBudget, ShardPage};
 use docent_types::merge::{ErasureMark, MergeActivity, MergeState};
 use docent_types::metadata::ReplicaPlacement;
 use docent_types::outcomes::OutcomesByGroup;
@@ -129,6 +130,10 @@ pub enum ShardRequest {
     MergeState { shard: ShardId, tenant: TenantId, user_id: UserId },
     /// One step of taking or ending a snapshot of a user shard; leader only. Nothing is written to the log.
     Snapshot { shard: ShardId, snapshot_id: u64, step: SnapshotStep },
+    /// Reads an item shard's part of a page of items; leader only, linearizable.
+    ListItems(ListRequest),
+    /// Reads a user shard's part of a page of users; leader only, linearizable.
+    ListUsers(ListRequest),
 }
 
 impl ShardRequest {
@@ -141,6 +146,17 @@ impl ShardRequest {
         // The command follows the variant's number and the shard.
         codec::encoded_tail::<(u32, ShardId)>("a write to a user shard", body)
     }
+}
+
+/// A request for one shard's part of a page of a listing.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListRequest {
+    pub shard: ShardId,
+    pub tenant: TenantId,
+    /// The position of the first entry. The shard must own its slot.
+    pub from: ListPosition,
+    /// What the page can still take. If that is nothing, the shard only reports the position of its next entry.
+    pub budget: PageBudget,
 }
 
 /// A search of some shards' items.
@@ -299,6 +315,10 @@ pub enum ShardResponse {
     MergeState(MergeState),
     /// Reply to [`ShardRequest::Snapshot`].
     MergeActivity(MergeActivity),
+    /// Reply to `ListItems`.
+    ItemPage(ShardPage<ItemState>),
+    /// Reply to `ListUsers`.
+    UserPage(ShardPage<User>),
 }
 
 /// Like counts from one user shard for the items of one virtual worker.

@@ -12,7 +12,7 @@ use crate::events::{DeleteEventsResponse, IngestEventsRequest, IngestEventsRespo
 use crate::experiments::{Outcomes, RecommendationHistory, SetSplitRequest};
 use crate::external_schemas::TrainSettings;
 use crate::imports::ListImportsResponse;
-use crate::items::{ChangeItemsRequest, ChangeItemsResponse, Item, ItemChange, PutItemsRequest};
+use crate::items::{ChangeItemsRequest, ChangeItemsResponse, Item, ItemChange, ListItemsResponse, PutItemsRequest};
 use crate::jobs::{Job, ListJobsResponse};
 use crate::models::{ActivateModelResponse, ListModelsResponse};
 use crate::recommendations::{
@@ -22,13 +22,17 @@ use crate::rules::{ListScenariosResponse, Scenario};
 use crate::schedules::{ListSchedulesResponse, Schedule, SetScheduleRequest};
 use crate::schema::{Schema, SchemaChange};
 use crate::studies::{ListStudiesResponse, StartStudyRequest, Study};
-use crate::users::{BlockList, Consent, MergeUserRequest, MergeUserResponse, PutUsersRequest, User, UserChange};
+use crate::users::{
+    BlockList, Consent, ListUsersResponse, MergeUserRequest, MergeUserResponse, PutUsersRequest, User, UserChange,
+};
 use docent_types::ErrorKind::{Conflict, NotFound, Unsupported};
 use docent_types::request_options::OptionScope;
+use docent_types::listing::{DEFAULT_JOBS_PAGE_LIMIT, DEFAULT_PAGE_LIMIT};
 
 const NO_SUCH_USER: &str = "There is no such user";
 const NO_SUCH_ITEM: &str = "There is no such item";
 const NO_SUCH_EVENT: &str = "The user has no such event";
+const NO_SUCH_JOB: &str = "There is no such job";
 const NO_SUCH_SCENARIO: &str = "There is no such scenario";
 const NO_SUCH_VERSION: &str = "There is no such model version";
 const STORE_IS_OFF: &str = "The recommendation store is off";
@@ -118,6 +122,20 @@ operations! {
                 .summary("Read a user's blocked items")
                 .returns::<BlockList>("The blocked items")
                 .error(NotFound, NO_SUCH_USER),
+        }
+        /// Lists the users in pages.
+        ListUsers {
+            name: "list_users",
+            permission: Some(Export),
+            rpcs: ["ListUsers"],
+            ListUsers: get("/v1/users", "list_users")
+                .summary("List the users")
+                .description(
+                    "A user who exists throughout the listing appears exactly once. Erased users are not listed, and \
+                     aliases appear only in `merged` of their account. A page may be short without being the last.",
+                )
+                .with_page_parameters::<DEFAULT_PAGE_LIMIT>()
+                .returns::<ListUsersResponse>("A page of users"),
         }
         /// Changes some fields of a user.
         ChangeUser {
@@ -251,6 +269,20 @@ operations! {
                 .returns::<Item>("The item")
                 .with_etag()
                 .error(NotFound, NO_SUCH_ITEM),
+        }
+        /// Lists the items in pages.
+        ListItems {
+            name: "list_items",
+            permission: Some(Export),
+            rpcs: ["ListItems"],
+            ListItems: get("/v1/items", "list_items")
+                .summary("List the items")
+                .description(
+                    "An item that exists throughout the listing appears exactly once, even if it is taken down or known \
+                     only from events. Deleted items are not listed. A page may be short without being the last.",
+                )
+                .with_page_parameters::<DEFAULT_PAGE_LIMIT>()
+                .returns::<ListItemsResponse>("A page of items"),
         }
         /// Deletes an item.
         DeleteItem {
@@ -428,11 +460,10 @@ operations! {
                 .returns::<SchemaChange>("The changes")
                 .error(Conflict, "The schema revision does not match"),
         }
-        /// Previews a schema change that has `dry_run` set. Counting the affected events runs `export_events`, so it
-        /// also needs that operation's permission.
+        /// Previews a schema change that has `dry_run` set. It reads all events to count those that are affected.
         ApplySchemaDryRun {
             name: "apply_schema_dry_run",
-            permission: Some(Read),
+            permission: Some(Export),
             rpcs: [],
         }
     }
@@ -445,7 +476,18 @@ operations! {
             rpcs: ["ListJobs"],
             GetJobs: get("/v1/jobs", "get_jobs")
                 .summary("List the training jobs")
-                .returns::<ListJobsResponse>("The jobs"),
+                .with_page_parameters::<DEFAULT_JOBS_PAGE_LIMIT>()
+                .returns::<ListJobsResponse>("A page of jobs, oldest first"),
+        }
+        /// Reads a training job with its progress.
+        GetJob {
+            name: "get_job",
+            permission: Some(Read),
+            rpcs: ["GetJob"],
+            GetJob: get("/v1/jobs/{job}", "get_job")
+                .summary("Read a training job")
+                .returns::<Job>("The job")
+                .error(NotFound, NO_SUCH_JOB),
         }
         /// Queues a training job.
         StartTraining {
@@ -469,7 +511,7 @@ operations! {
             CancelJob: post("/v1/jobs/{job}:cancel", "cancel_job")
                 .summary("Cancel a training job")
                 .returns::<Job>("The cancelled job")
-                .error(NotFound, "There is no such job")
+                .error(NotFound, NO_SUCH_JOB)
                 .error(Conflict, "The job has already finished"),
         }
     }

@@ -2,16 +2,18 @@
 
 use crate::admin::cluster::{METADATA_PROPAGATION_TIMEOUT, unexpected_coordinator_response};
 use crate::gateway::Gateway;
+use crate::list_cursor::ListCursorCodec;
 use docent_api::operations::Operation;
 use docent_proto::internal::coordinator::{CoordinatorRequest, CoordinatorResponse};
-use docent_types::metadata::{JobState, ProgressSample, TrainingJob};
+use docent_types::listing::{DEFAULT_JOBS_PAGE_LIMIT, Page, PageRequest};
+use docent_types::metadata::{ClusterMetadata, JobState, ProgressSample, TrainingJob};
 use docent_types::schedule::{ScheduleState, TrainingSchedule, check_name};
 use docent_types::study::{Study, StudyState};
 use docent_types::training::RawSettings;
 use docent_types::{Error, ErrorKind, Result};
 
 /// A training job with its progress.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, serde::Serialize)]
 pub struct JobStatus {
     pub job: TrainingJob,
     /// The progress history, which only the latest jobs have.
@@ -20,22 +22,58 @@ pub struct JobStatus {
     pub waiting_reason: Option<String>,
 }
 
+impl JobStatus {
+    fn new(metadata: &ClusterMetadata, job: &TrainingJob) -> JobStatus {
+        JobStatus {
+            job: job.clone(),
+            progress_history: metadata.progress_history.get(&job.id).cloned().unwrap_or_default(),
+            waiting_reason: metadata.waiting_reason(job),
+        }
+    }
+}
+
 impl Gateway {
-    /// Lists all jobs in order of id.
+    /// Returns a page of jobs in order of id.
     ///
     /// # Errors
-    /// `Overloaded` if too many requests are in flight.
-    pub async fn list_jobs(&self) -> Result<Vec<JobStatus>> {
+    /// `Invalid` for a bad limit or cursor.
+    pub async fn list_jobs(&self, request: PageRequest) -> Result<Page<JobStatus>> {
         let work = async {
+            let mut budget = request.budget(DEFAULT_JOBS_PAGE_LIMIT)?;
+            let cursors = ListCursorCodec::new(self, Operation::ListJobs);
+            let first_id: u64 = match &request.cursor {
+                Some(cursor) => cursors.decode(cursor)?,
+                None => 0,
+            };
             let metadata = self.inner.router.cluster_metadata.borrow().clone();
-            let statuses = metadata.jobs.values().map(|job| JobStatus {
-                job: job.clone(),
-                progress_history: metadata.progress_history.get(&job.id).cloned().unwrap_or_default(),
-                waiting_reason: metadata.waiting_reason(job),
-            });
-            Ok(statuses.collect())
+            let mut page = Page { entries: Vec::new(), next_cursor: None };
+            for (id, job) in metadata.jobs.range(first_id..) {
+                if budget.is_exhausted() {
+                    page.next_cursor = Some(cursors.encode(id));
+                    break;
+                }
+                let status = JobStatus::new(&metadata, job);
+                budget.charge(&status);
+                page.entries.push(status);
+            }
+            Ok(page)
         };
         self.admit(Operation::ListJobs, work).await
+    }
+
+    /// Returns one job.
+    ///
+    /// # Errors
+    /// `NotFound` if this node's copy of the cluster metadata does not have the job.
+    pub async fn get_job(&self, id: u64) -> Result<JobStatus> {
+        let work = async {
+            let metadata = self.inner.router.cluster_metadata.borrow().clone();
+            match metadata.jobs.get(&id) {
+                Some(job) => Ok(JobStatus::new(&metadata, job)),
+                None => Err(Error::new(ErrorKind::NotFound, format!("the cluster does not know job {id}"))),
+            }
+        };
+        self.admit(Operation::GetJob, work).await
     }
 
     /// Queues a training job.

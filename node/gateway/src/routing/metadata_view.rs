@@ -2,7 +2,7 @@
 
 use docent_placement::SlotHasher;
 use docent_types::metadata::{ClusterMetadata, ShardPlacement};
-use docent_types::{Error, ErrorKind, ItemId, Keyspace, NodeId, Result, ShardId, TenantId, UserId};
+use docent_types::{Error, ErrorKind, ItemId, Keyspace, NodeId, Result, ShardId, Slot, TenantId, UserId};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -38,7 +38,11 @@ impl MetadataView {
     }
 
     fn shard_for_id(&self, keyspace: Keyspace, tenant: &TenantId, id: &str) -> Result<ShardId> {
-        let slot = self.hasher.slot(tenant, id);
+        self.shard_for_slot(keyspace, self.hasher.slot(tenant, id))
+    }
+
+    /// Returns the shard that owns a slot.
+    pub(crate) fn shard_for_slot(&self, keyspace: Keyspace, slot: Slot) -> Result<ShardId> {
         let shard = self.cluster_metadata.shard_for_slot(keyspace, slot).map(|shard| shard.id);
         shard.ok_or_else(|| {
             Error::new(ErrorKind::Unavailable, format!("slot {} has no shard in the cluster metadata", slot.0))

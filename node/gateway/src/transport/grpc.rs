@@ -127,6 +127,15 @@ impl Docent for GrpcService {
         to_grpc_response(self.gateway.get_user(user_id).await, Into::into)
     }
 
+    async fn list_users(&self, request: Request<v1::ListUsersRequest>) -> GrpcResult<v1::ListUsersResponse> {
+        let v1::ListUsersRequest { limit, cursor } = request.into_inner();
+        let result = self.gateway.list_users(convert::decode_page_request(limit, cursor)).await;
+        to_grpc_response(result, |page| v1::ListUsersResponse {
+            users: encode_list(page.entries),
+            next_cursor: page.next_cursor.unwrap_or_default(),
+        })
+    }
+
     async fn delete_user(&self, request: Request<v1::DeleteUserRequest>) -> GrpcResult<v1::DeleteUserResponse> {
         let user_id = parse_user_id(request.into_inner().user_id)?;
         to_grpc_response(self.gateway.delete_user(user_id).await, |()| v1::DeleteUserResponse {})
@@ -215,6 +224,15 @@ impl Docent for GrpcService {
     async fn get_item(&self, request: Request<v1::GetItemRequest>) -> GrpcResult<v1::Item> {
         let item_id = parse_item_id(request.into_inner().item_id)?;
         to_grpc_response(self.gateway.get_item(item_id).await, Into::into)
+    }
+
+    async fn list_items(&self, request: Request<v1::ListItemsRequest>) -> GrpcResult<v1::ListItemsResponse> {
+        let v1::ListItemsRequest { limit, cursor } = request.into_inner();
+        let result = self.gateway.list_items(convert::decode_page_request(limit, cursor)).await;
+        to_grpc_response(result, |page| v1::ListItemsResponse {
+            items: encode_list(page.entries),
+            next_cursor: page.next_cursor.unwrap_or_default(),
+        })
     }
 
     async fn delete_item(&self, request: Request<v1::DeleteItemRequest>) -> GrpcResult<v1::DeleteItemResponse> {
@@ -316,13 +334,17 @@ impl Docent for GrpcService {
         to_grpc_response(self.gateway.start_training(settings).await, |job| (&job).into())
     }
 
-    async fn list_jobs(&self, _request: Request<v1::ListJobsRequest>) -> GrpcResult<v1::ListJobsResponse> {
-        to_grpc_response(self.gateway.list_jobs().await, |statuses| {
-            let jobs = statuses
-                .into_iter()
-                .map(|status| metadata::job_to_proto(&status.job, &status.progress_history, status.waiting_reason));
-            v1::ListJobsResponse { jobs: jobs.collect() }
+    async fn list_jobs(&self, request: Request<v1::ListJobsRequest>) -> GrpcResult<v1::ListJobsResponse> {
+        let v1::ListJobsRequest { limit, cursor } = request.into_inner();
+        let result = self.gateway.list_jobs(convert::decode_page_request(limit, cursor)).await;
+        to_grpc_response(result, |page| v1::ListJobsResponse {
+            jobs: encode_list(page.entries),
+            next_cursor: page.next_cursor.unwrap_or_default(),
         })
+    }
+
+    async fn get_job(&self, request: Request<v1::GetJobRequest>) -> GrpcResult<v1::Job> {
+        to_grpc_response(self.gateway.get_job(request.into_inner().job).await, Into::into)
     }
 
     async fn cancel_job(&self, request: Request<v1::CancelJobRequest>) -> GrpcResult<v1::Job> {

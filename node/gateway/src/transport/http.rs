@@ -8,6 +8,7 @@
 //! | `body`, `query`, `preconditions` | extractors for strict JSON bodies, query strings and `If-Match` |
 //! | `error`, `json` | conversion of errors and results into responses |
 //! | `data` | handlers for events, users and items |
+//! | `listing` | handlers for pages of items, users and jobs |
 //! | `recommend` | handlers for recommendations |
 //! | `admin` | handlers for the cluster, models, jobs, imports and health |
 //! | `experiments`, `scenario`, `schedule`, `schema`, `study` | handlers for those resources |
@@ -18,6 +19,7 @@ mod data;
 pub(crate) mod error;
 mod experiments;
 mod json;
+mod listing;
 mod preconditions;
 mod query;
 mod recommend;
@@ -94,6 +96,7 @@ fn handler(route: Route, method: MethodFilter) -> MethodRouter<HttpState> {
         Route::PutUsers | Route::PostUsers => on(method, data::put_users),
         Route::PutUser => on(method, data::put_user),
         Route::GetUser => on(method, data::get_user),
+        Route::ListUsers => on(method, listing::users),
         Route::PatchUser => on(method, data::patch_user),
         Route::DeleteUser => on(method, data::delete_user),
         Route::MergeUser => on(method, data::merge_user),
@@ -107,6 +110,7 @@ fn handler(route: Route, method: MethodFilter) -> MethodRouter<HttpState> {
         Route::PatchItems => on(method, data::patch_items),
         Route::PatchItem => on(method, data::patch_item),
         Route::GetItem => on(method, data::get_item),
+        Route::ListItems => on(method, listing::items),
         Route::DeleteItem => on(method, data::delete_item),
         Route::TakeDownItem | Route::RestoreItem => on(method, data::item_action),
 
@@ -125,7 +129,8 @@ fn handler(route: Route, method: MethodFilter) -> MethodRouter<HttpState> {
         Route::GetSchema => on(method, schema::get),
         Route::PutSchema => on(method, schema::put),
 
-        Route::GetJobs => on(method, admin::jobs),
+        Route::GetJobs => on(method, listing::jobs),
+        Route::GetJob => on(method, admin::job),
         Route::StartTraining => on(method, admin::start_training),
         Route::CancelJob => on(method, admin::cancel_job),
         Route::GetSchedules => on(method, schedule::list),

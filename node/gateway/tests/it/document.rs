@@ -115,7 +115,7 @@ async fn the_document_is_served_and_the_validator_detects_mismatches() {
     }
 }
 
-fn job() -> TrainingJob {
+pub(crate) fn job() -> TrainingJob {
     TrainingJob {
         id: 7,
         state: JobState::Running,

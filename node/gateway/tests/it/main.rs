@@ -11,6 +11,7 @@ mod grpc;
 mod http;
 mod items;
 mod leaderless;
+mod listing;
 mod operations;
 mod queries;
 mod routing;

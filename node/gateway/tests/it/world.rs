@@ -1,6 +1,7 @@
 //! A fake cluster: item and user shards in memory behind the `PeerClient` trait, with faults by node and by shard.
 
 mod layout;
+mod listing;
 
 pub(crate) use layout::{fake_algorithms, fake_cluster_metadata};
 
@@ -211,6 +212,19 @@ impl FakeCluster {
     }
 }
 
+fn to_user(user_id: &UserId, state: &UserState) -> User {
+    User {
+        user_id: user_id.clone(),
+        attributes: BTreeMap::new(),
+        consent: state.consent,
+        blocks: state.blocks.clone(),
+        events: 1,
+        merged_into: None,
+        merged: Vec::new(),
+        last_erased_ms: None,
+    }
+}
+
 fn not_leader(world: &FakeClusterState, shard: ShardId, node: NodeId) -> Error {
     let hint = world.false_hints.get(&(shard, node)).or_else(|| world.leaders.get(&shard)).copied();
     Error::new(ErrorKind::NotLeader, format!("node {node} does not lead {shard}")).with_hint(hint)
@@ -391,16 +405,17 @@ impl FakeClusterState {
             }
             ShardRequest::GetUser { shard, user_id, .. } => {
                 self.check_leader(shard, node)?;
-                ShardResponse::User(self.users.get(&user_id).map(|state| User {
-                    user_id,
-                    attributes: BTreeMap::new(),
-                    consent: state.consent,
-                    blocks: state.blocks.clone(),
-                    events: 1,
-                    merged_into: None,
-                    merged: Vec::new(),
-                    last_erased_ms: None,
-                }))
+                ShardResponse::User(self.users.get(&user_id).map(|state| to_user(&user_id, state)))
+            }
+            ShardRequest::ListUsers(list) => {
+                self.check_leader(list.shard, node)?;
+                let users = self.users.iter().map(|(id, state)| (id.as_str(), to_user(id, state)));
+                ShardResponse::UserPage(self.shard_page(&list, users))
+            }
+            ShardRequest::ListItems(list) => {
+                self.check_leader(list.shard, node)?;
+                let items = self.things.iter().map(|(id, item)| (id.as_str(), item.state.clone()));
+                ShardResponse::ItemPage(self.shard_page(&list, items))
             }
             ShardRequest::Digest { shard, index } => {
                 self.check_serving(shard, node)?;

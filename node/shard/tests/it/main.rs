@@ -4,6 +4,7 @@
 
 mod imports;
 mod items;
+mod listing;
 mod merges;
 mod model;
 mod recommendation_store;

@@ -5,12 +5,14 @@
 use crate::admin::cluster::{ClusterStatus, ModelListing};
 use crate::admin::recovery::ReplicaLogStatus;
 use crate::admin::schema::SchemaChangeResult;
+use crate::admin::training::JobStatus;
 use crate::data::events::{EventInput, EventResult, IngestResponse};
 use crate::data::export::{RecommendationPage, VectorPage};
 use docent_proto::convert::error::to_status;
 use docent_proto::convert::{absent_if_empty, format_log_position, metadata};
 use docent_proto::v1;
 use docent_types::health::HealthProblem;
+use docent_types::listing::PageRequest;
 use docent_types::{Error, ItemId, UserId, codec};
 use tonic::Status;
 
@@ -107,6 +109,17 @@ pub(super) fn encode_cluster_status(status: &ClusterStatus) -> v1::Cluster {
         replication: cluster_metadata.cluster.as_ref().map_or(0, |cluster| cluster.replication.into()),
         format: codec::FORMAT_VERSION.into(),
         problems: status.problems.iter().map(encode_health_problem).collect(),
+    }
+}
+
+/// Decodes the fields of a request for a page, in which 0 and the empty text mean that a field is not set.
+pub(super) fn decode_page_request(limit: u32, cursor: String) -> PageRequest {
+    PageRequest { limit: (limit != 0).then_some(limit), cursor: absent_if_empty(cursor) }
+}
+
+impl From<JobStatus> for v1::Job {
+    fn from(status: JobStatus) -> v1::Job {
+        metadata::job_to_proto(&status.job, &status.progress_history, status.waiting_reason)
     }
 }
 

@@ -9,7 +9,7 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use docent_api::cluster::{ChangePlacementRequest, ChangePlacementResponse, Cluster};
 use docent_api::imports::ListImportsResponse;
-use docent_api::jobs::{Job, ListJobsResponse};
+use docent_api::jobs::Job;
 use docent_api::models::{ActivateModelResponse, ListModelsResponse};
 use docent_runtime::threads::block_in_place_if;
 use docent_types::Error;
@@ -34,9 +34,9 @@ pub(super) async fn models(State(app): State<HttpState>) -> JsonResult<ListModel
     Ok(axum::Json(ListModelsResponse { models: models.into_iter().map(Into::into).collect() }))
 }
 
-pub(super) async fn jobs(State(app): State<HttpState>) -> JsonResult<ListJobsResponse> {
-    let jobs = app.gateway.list_jobs().await?;
-    Ok(axum::Json(ListJobsResponse { jobs: jobs.into_iter().map(Into::into).collect() }))
+pub(super) async fn job(State(app): State<HttpState>, path: PathSegment) -> JsonResult<Job> {
+    let job_id = decode_segment(path)?.parse().map_err(|_| Error::invalid("job", "the id of a job is a number"))?;
+    Ok(axum::Json(app.gateway.get_job(job_id).await?.into()))
 }
 
 pub(super) async fn imports(State(app): State<HttpState>) -> JsonResult<ListImportsResponse> {

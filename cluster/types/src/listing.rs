@@ -1,0 +1,96 @@
+//! Paged listings of items, users and jobs.
+//!
+//! Items and users are listed by slot, and within a slot by id. An id never changes its slot, so this order does not
+//! depend on the number of shards or on the nodes that hold them.
+
+use crate::codec;
+use crate::error::{Error, Result};
+use crate::shard::Slot;
+use serde::{Deserialize, Serialize};
+
+/// The largest `limit` of a listing.
+pub const MAX_PAGE_LIMIT: u32 = 1_000;
+/// The `limit` of a listing of items or users that names none.
+pub const DEFAULT_PAGE_LIMIT: u32 = 100;
+/// The `limit` of a listing of jobs that names none. A cluster retains fewer jobs, so one page shows the newest too.
+pub const DEFAULT_JOBS_PAGE_LIMIT: u32 = MAX_PAGE_LIMIT;
+/// A page ends with the entry that brings its encoded size to this many bytes. Even with the largest possible entry, it
+/// then stays below the 4 MiB that gRPC clients accept by default.
+pub const PAGE_BYTES: usize = 1 << 20;
+
+/// A client's request for one page of a listing.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct PageRequest {
+    /// The maximum number of entries, or `None` for the listing's default.
+    pub limit: Option<u32>,
+    /// The [`Page::next_cursor`] of the previous page, or `None` for the first page.
+    pub cursor: Option<String>,
+}
+
+impl PageRequest {
+    /// Returns the limits of the requested page.
+    ///
+    /// # Errors
+    /// `Invalid` if `limit` is not from 1 to [`MAX_PAGE_LIMIT`].
+    pub fn budget(&self, default_limit: u32) -> Result<PageBudget> {
+        let limit = self.limit.unwrap_or(default_limit);
+        if !(1..=MAX_PAGE_LIMIT).contains(&limit) {
+            return Err(Error::invalid("limit", format!("limit is {limit}; it must be from 1 to {MAX_PAGE_LIMIT}")));
+        }
+        Ok(PageBudget { entries: limit as usize, bytes: PAGE_BYTES })
+    }
+}
+
+/// One page of a listing.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Page<T> {
+    pub entries: Vec<T>,
+    /// The cursor of the next page, or `None` if this page is the last.
+    pub next_cursor: Option<String>,
+}
+
+/// The number of entries and encoded bytes that a page can still take.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PageBudget {
+    pub entries: usize,
+    pub bytes: usize,
+}
+
+impl PageBudget {
+    /// Returns true if the page is full.
+    pub fn is_exhausted(self) -> bool {
+        self.entries == 0 || self.bytes == 0
+    }
+
+    /// Subtracts an entry that was added to the page.
+    pub fn charge(&mut self, entry: &impl Serialize) {
+        self.entries = self.entries.saturating_sub(1);
+        self.bytes = self.bytes.saturating_sub(codec::encoded_len(entry));
+    }
+}
+
+/// The place at which a listing of items or users continues.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListPosition {
+    pub slot: Slot,
+    /// The smallest id of the slot that is still to be listed. It need not exist.
+    pub first_id: String,
+}
+
+impl ListPosition {
+    /// Returns the position before all ids of a slot.
+    pub fn start_of_slot(slot: u16) -> ListPosition {
+        ListPosition { slot: Slot(slot), first_id: String::new() }
+    }
+}
+
+/// The entries that one shard contributes to a page.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ShardPage<T> {
+    pub entries: Vec<T>,
+    /// The first record that was not read or, if there is none, the start of the slot after the shard's last one.
+    pub next: ListPosition,
+    /// True if the page ends here. False if the shard has no more records, so that the next shard continues the page.
+    pub is_full: bool,
+}

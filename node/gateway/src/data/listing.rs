@@ -1,0 +1,98 @@
+//! Lists items and users in pages, in the order that [`docent_types::listing`] defines.
+//!
+//! A page is read from the leader of the shard that owns the cursor's slot, and continues on the following shards until
+//! it is full. No node keeps any state between pages. An item or user that exists throughout a listing appears exactly
+//! once, because its place in the order never changes.
+
+use crate::gateway::Gateway;
+use crate::list_cursor::ListCursorCodec;
+use crate::routing::router::{RetryPolicy, unexpected_shard_response};
+use docent_api::operations::Operation;
+use docent_proto::internal::shard::{ListRequest, ShardRequest, ShardResponse};
+use docent_types::item::ItemState;
+use docent_types::listing::{DEFAULT_PAGE_LIMIT, ListPosition, PAGE_BYTES, Page, PageRequest, ShardPage};
+use docent_types::user::User;
+use docent_types::{Keyspace, Result, SLOTS};
+use serde::Serialize;
+
+/// The memory that is reserved for a page, which is held once decoded and once encoded for the client.
+const PAGE_MEMORY_BYTES: usize = 2 * PAGE_BYTES;
+
+/// The parts in which the listings of items and of users differ.
+struct ShardListing<T> {
+    operation: Operation,
+    keyspace: Keyspace,
+    build_request: fn(ListRequest) -> ShardRequest,
+    extract_page: fn(ShardResponse) -> Option<ShardPage<T>>,
+}
+
+const ITEM_LISTING: ShardListing<ItemState> = ShardListing {
+    operation: Operation::ListItems,
+    keyspace: Keyspace::Items,
+    build_request: ShardRequest::ListItems,
+    extract_page: |response| match response {
+        ShardResponse::ItemPage(page) => Some(page),
+        _ => None,
+    },
+};
+
+const USER_LISTING: ShardListing<User> = ShardListing {
+    operation: Operation::ListUsers,
+    keyspace: Keyspace::Users,
+    build_request: ShardRequest::ListUsers,
+    extract_page: |response| match response {
+        ShardResponse::UserPage(page) => Some(page),
+        _ => None,
+    },
+};
+
+impl Gateway {
+    /// Returns a page of items. Stubs and items that are taken down are included, and deleted items are not.
+    ///
+    /// # Errors
+    /// `Invalid` for a bad limit or cursor; the error of any shard that the page needs.
+    pub async fn list_items(&self, request: PageRequest) -> Result<Page<ItemState>> {
+        self.admit(Operation::ListItems, self.read_page(ITEM_LISTING, request)).await
+    }
+
+    /// Returns a page of users. Erased users and aliases are not included.
+    ///
+    /// # Errors
+    /// The same as [`Gateway::list_items`].
+    pub async fn list_users(&self, request: PageRequest) -> Result<Page<User>> {
+        self.admit(Operation::ListUsers, self.read_page(USER_LISTING, request)).await
+    }
+
+    async fn read_page<T: Serialize>(&self, listing: ShardListing<T>, request: PageRequest) -> Result<Page<T>> {
+        let mut budget = request.budget(DEFAULT_PAGE_LIMIT)?;
+        let view = self.metadata_view()?;
+        let cursors = ListCursorCodec::new(self, listing.operation);
+        let mut position = match &request.cursor {
+            Some(cursor) => cursors.decode(cursor)?,
+            None => ListPosition::start_of_slot(0),
+        };
+        // The deadline of writes is long enough to wait for an election.
+        let deadline = self.write_deadline();
+        let reservation = self.inner.memory_budget.reserve(PAGE_MEMORY_BYTES, deadline).await?;
+
+        let mut page = Page { entries: Vec::new(), next_cursor: None };
+        // A page that is filled exactly at the end of a shard still asks the next one, to learn whether it is the last.
+        while position.slot.0 < SLOTS {
+            let shard = view.shard_for_slot(listing.keyspace, position.slot)?;
+            let request = (listing.build_request)(ListRequest { shard, tenant: self.tenant(), from: position, budget });
+            let response = self.inner.router.call_leader(shard, &request, RetryPolicy::Read, deadline).await?;
+            let shard_page = (listing.extract_page)(response).ok_or_else(|| unexpected_shard_response(shard))?;
+            for entry in shard_page.entries {
+                budget.charge(&entry);
+                page.entries.push(entry);
+            }
+            position = shard_page.next;
+            if shard_page.is_full {
+                page.next_cursor = Some(cursors.encode(&position));
+                break;
+            }
+        }
+        reservation.hold_until_response_is_sent();
+        Ok(page)
+    }
+}

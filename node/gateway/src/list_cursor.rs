@@ -1,0 +1,63 @@
+//! The opaque cursors of listings.
+//!
+//! A cursor holds a position and a message authentication code, in URL-safe Base64. The code covers the listing and the
+//! tenant, and its key is derived from the cluster's placement key. Any node of the cluster therefore accepts the
+//! cursor, whereas a damaged one, or one from elsewhere, is rejected instead of silently skipping entries.
+
+use crate::gateway::Gateway;
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use docent_api::operations::Operation;
+use docent_types::{Error, Result, codec};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+/// The length of the authentication code.
+const CODE_BYTES: usize = 12;
+/// No longer text is decoded. A cursor with the longest id has about 370 bytes.
+const MAX_CURSOR_BYTES: usize = 512;
+
+/// Encodes and decodes the cursors of one listing for one tenant.
+pub(crate) struct ListCursorCodec {
+    key: [u8; 32],
+}
+
+impl ListCursorCodec {
+    /// Creates the codec for the listing that `operation` performs for the gateway's caller.
+    pub(crate) fn new(gateway: &Gateway, operation: Operation) -> ListCursorCodec {
+        let placement_key =
+            gateway.inner.router.cluster_metadata.borrow().cluster.as_ref().map(|cluster| cluster.placement_key);
+        let key_material = codec::encode(&(placement_key, operation.name(), gateway.tenant()));
+        ListCursorCodec { key: blake3::derive_key("docent list cursor", &key_material) }
+    }
+
+    pub(crate) fn encode(&self, position: &impl Serialize) -> String {
+        let payload = codec::encode(position);
+        let code = blake3::keyed_hash(&self.key, &payload);
+        URL_SAFE_NO_PAD.encode([&code.as_bytes()[..CODE_BYTES], &payload].concat())
+    }
+
+    /// Returns the position in a client's cursor.
+    ///
+    /// # Errors
+    /// `Invalid` for any text that [`ListCursorCodec::encode`] did not produce for the same listing.
+    pub(crate) fn decode<P: DeserializeOwned>(&self, cursor: &str) -> Result<P> {
+        self.try_decode(cursor).ok_or_else(|| {
+            let message = "cursor is damaged, or belongs to another listing or cluster; pass next_cursor of the \
+                           previous page unchanged, or leave cursor out to get the first page";
+            Error::invalid("cursor", message)
+        })
+    }
+
+    fn try_decode<P: DeserializeOwned>(&self, cursor: &str) -> Option<P> {
+        if cursor.len() > MAX_CURSOR_BYTES {
+            return None;
+        }
+        let bytes = URL_SAFE_NO_PAD.decode(cursor).ok()?;
+        let (code, payload) = bytes.split_at_checked(CODE_BYTES)?;
+        if code != &blake3::keyed_hash(&self.key, payload).as_bytes()[..CODE_BYTES] {
+            return None;
+        }
+        codec::decode("a cursor", payload).ok()
+    }
+}

@@ -1,0 +1,36 @@
+//! Handlers for pages of items, users and jobs.
+
+use super::query::StrictQuery;
+use super::{HttpState, JsonResult};
+use axum::extract::State;
+use docent_api::items::ListItemsResponse;
+use docent_api::jobs::ListJobsResponse;
+use docent_api::users::ListUsersResponse;
+use docent_types::listing::PageRequest;
+
+pub(super) async fn items(
+    State(app): State<HttpState>,
+    StrictQuery(request): StrictQuery<PageRequest>,
+) -> JsonResult<ListItemsResponse> {
+    let page = app.gateway.list_items(request).await?;
+    let items = page.entries.into_iter().map(Into::into).collect();
+    Ok(axum::Json(ListItemsResponse { items, next_cursor: page.next_cursor }))
+}
+
+pub(super) async fn users(
+    State(app): State<HttpState>,
+    StrictQuery(request): StrictQuery<PageRequest>,
+) -> JsonResult<ListUsersResponse> {
+    let page = app.gateway.list_users(request).await?;
+    let users = page.entries.into_iter().map(Into::into).collect();
+    Ok(axum::Json(ListUsersResponse { users, next_cursor: page.next_cursor }))
+}
+
+pub(super) async fn jobs(
+    State(app): State<HttpState>,
+    StrictQuery(request): StrictQuery<PageRequest>,
+) -> JsonResult<ListJobsResponse> {
+    let page = app.gateway.list_jobs(request).await?;
+    let jobs = page.entries.into_iter().map(Into::into).collect();
+    Ok(axum::Json(ListJobsResponse { jobs, next_cursor: page.next_cursor }))
+}

@@ -38,10 +38,20 @@ impl AckedEvents {
     /// Records the outcomes of a batch and returns whether every event was acknowledged. `outcomes` is `None` if the
     /// request failed.
     pub fn record_batch(&mut self, events: &[Value], outcomes: Option<&[String]>) -> bool {
+        let event_ids = events.iter().map(|event| event["event_id"].as_str().unwrap_or_default());
+        self.record_outcomes(event_ids, outcomes)
+    }
+
+    /// Works like [`AckedEvents::record_batch`], but takes only the events' ids.
+    pub fn record_outcomes<'a>(
+        &mut self,
+        event_ids: impl Iterator<Item = &'a str>,
+        outcomes: Option<&[String]>,
+    ) -> bool {
         let mut are_all_acked = true;
-        for (index, event) in events.iter().enumerate() {
+        for (index, event_id) in event_ids.enumerate() {
             let outcome = outcomes.and_then(|outcomes| outcomes.get(index)).map_or("unknown", String::as_str);
-            self.record(event["event_id"].as_str().unwrap_or_default(), outcome);
+            self.record(event_id, outcome);
             are_all_acked &= is_ack(outcome);
         }
         are_all_acked

@@ -1,4 +1,6 @@
 //! An HTTP/JSON client for one node's query port. It uses only the public API, as an application would.
+//!
+//! Each request is a single attempt. Load that needs failover uses [`crate::grpc`].
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};

@@ -260,7 +260,7 @@ impl CorpusCluster {
 impl Drop for CorpusCluster {
     fn drop(&mut self) {
         for line in self.cluster.logged_problems() {
-            println!("  in a log: {line}");
+            println!("  problem in a log: {line}");
         }
     }
 }

@@ -4,12 +4,11 @@
 //! Some machines do not allow tracing or mounting. The checks for those return a reason, so that a test can say why it
 //! was skipped.
 
-use crate::test_cluster::MemberProcess;
 use anyhow::{Context, Result, bail, ensure};
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 /// The pause between polls of another process.
@@ -30,10 +29,10 @@ pub fn tracing_unavailable_reason() -> Option<String> {
         .stderr(Stdio::piped())
         .spawn();
     let reason = match spawned {
-        Err(error) => Some(format!("strace does not start ({error}): install it")),
+        Err(error) => Some(format!("cannot start strace ({error}): install it")),
         Ok(mut tracer) => match wait_until_attached(&mut tracer, tracee.id()) {
             Ok(()) => None,
-            Err(error) => Some(format!("strace may not trace here: {error:#}")),
+            Err(error) => Some(format!("strace is not permitted on this machine: {error:#}")),
         },
     };
     // An error is ignored, because the `sleep` process may already have exited.
@@ -101,7 +100,7 @@ pub fn mounting_unavailable_reason() -> Option<String> {
     let dir = tempfile::tempdir().ok()?;
     SmallDisk::mount_over(dir.path(), 1 << 20)
         .err()
-        .map(|error| format!("no tmpfs can be mounted (root can): {error:#}"))
+        .map(|error| format!("cannot mount a tmpfs, which needs root: {error:#}"))
 }
 
 impl SmallDisk {
@@ -156,7 +155,7 @@ impl SmallDisk {
     }
 
     fn filler_path(&self) -> PathBuf {
-        self.dir.join("filler-of-somebody-else")
+        self.dir.join("filler")
     }
 }
 
@@ -168,26 +167,9 @@ impl Drop for SmallDisk {
 }
 
 fn run_tool(name: &str, arguments: &[&std::ffi::OsStr]) -> Result<()> {
-    let output = Command::new(name).args(arguments).output().with_context(|| format!("{name} does not start"))?;
+    let output = Command::new(name).args(arguments).output().with_context(|| format!("cannot start {name}"))?;
     ensure!(output.status.success(), "{name}: {}", String::from_utf8_lossy(&output.stderr).trim());
     Ok(())
-}
-
-/// Waits until a member exits on its own, and returns its exit status.
-pub fn wait_for_exit(member: &mut MemberProcess, timeout: Duration) -> Result<ExitStatus> {
-    let pid = member.pid().context("not running")?;
-    let start = Instant::now();
-    while !is_zombie(pid)? {
-        ensure!(start.elapsed() < timeout, "{} still runs after {timeout:?}:\n{}", member.name, member.log_tail(20));
-        std::thread::sleep(POLL_INTERVAL);
-    }
-    // The process has already exited, so this call only collects its status.
-    member.terminate()
-}
-
-fn is_zombie(pid: i32) -> Result<bool> {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;
-    Ok(stat.rsplit(')').next().is_some_and(|rest| rest.trim_start().starts_with('Z')))
 }
 
 /// Returns the files under `dir` whose names end in `suffix`, sorted by path.

@@ -1,6 +1,7 @@
 //! Tracks which nodes clients may currently use, as a load balancer in front of the cluster would.
 
 use crate::client::NodeClient;
+use crate::grpc::BlockingClient;
 use anyhow::{Context, Result};
 use parking_lot::RwLock;
 use std::sync::Arc;
@@ -17,8 +18,10 @@ pub struct GatewayHandle {
     pub index: usize,
     /// The address of the node's query port.
     pub addr: String,
-    /// A client whose connections all belong to this run of the node's process.
+    /// An HTTP client whose connections all belong to this run of the node's process.
     pub client: NodeClient,
+    /// A gRPC client for this node alone.
+    pub grpc: BlockingClient,
     is_marked_down: AtomicBool,
 }
 
@@ -88,7 +91,8 @@ impl GatewayPool {
 
 fn new_handle(index: usize, addr: &str, timeout: Duration) -> Arc<GatewayHandle> {
     let client = NodeClient::with_timeout(addr, timeout);
-    Arc::new(GatewayHandle { index, addr: addr.to_owned(), client, is_marked_down: AtomicBool::new(false) })
+    let grpc = BlockingClient::new(&[addr.to_owned()], timeout);
+    Arc::new(GatewayHandle { index, addr: addr.to_owned(), client, grpc, is_marked_down: AtomicBool::new(false) })
 }
 
 #[cfg(test)]

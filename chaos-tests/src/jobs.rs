@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 pub fn start(client: &NodeClient, settings: &Value) -> Result<u64> {
     let (status, body) = client.post("/v1/jobs", settings)?;
     ensure!((200..300).contains(&status), "{status}: {body}");
-    body["id"].as_u64().with_context(|| format!("a job without an id: {body}"))
+    body["id"].as_u64().with_context(|| format!("the response has no job id: {body}"))
 }
 
 /// Returns a job's entry in `/v1/jobs`.
@@ -102,7 +102,7 @@ pub fn node_index(test_cluster: &TestCluster, client: &NodeClient, node: u64) ->
         .nodes
         .iter()
         .position(|member| addr == member.query_addr)
-        .with_context(|| format!("node {node} is not here"))
+        .with_context(|| format!("node {node} is not part of the test cluster"))
 }
 
 /// Returns the CPU seconds that each node has used since it started, or 0 for a node that is not running.

@@ -3,7 +3,8 @@
 //! | module | contents |
 //! |---|---|
 //! | [`test_cluster`] | a local cluster of processes, each optionally with its own network, disk and clock |
-//! | [`client`] | an HTTP client for one node's query port |
+//! | [`client`] | an HTTP client for one node, without retries |
+//! | [`grpc`] | a blocking interface to `docent-client`, which fails over between nodes |
 //! | [`item_lists`] | per-user item lists and their train/test splits |
 //! | [`corpus`] | loading a dataset with its metadata into a cluster, training on it, and validated queries |
 //! | [`docs`] | extraction of the code blocks that tests run from the documentation |
@@ -26,6 +27,7 @@ pub mod disk_faults;
 pub mod docs;
 pub mod drill;
 pub mod gateway_pool;
+pub mod grpc;
 pub mod item_lists;
 pub mod jobs;
 pub mod leaders;

@@ -1,11 +1,13 @@
 //! Sends events and queries on a fixed schedule through whichever nodes are alive, and records the outcome of every
-//! event.
+//! event. The traffic uses gRPC. It picks the node for each attempt itself, so that it can tell failures on healthy
+//! nodes from failures on a node that the test is stopping.
 
 use crate::acked_events::AckedEvents;
 use crate::client::NodeClient;
 use crate::gateway_pool::{GatewayHandle, GatewayPool};
 use crate::load::{LoadResult, open_loop_while};
 use anyhow::{Context, Result, anyhow, ensure};
+use docent_client::v1;
 use parking_lot::{Mutex, MutexGuard};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -19,6 +21,8 @@ const MAX_CONCURRENT_REQUESTS: usize = 320;
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// How long a batch is retried before it counts as failed. Any outage should be over by then.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
+/// The kind of degradation that a response reports when it could not be personalized.
+const MISSING_USER_STATE: &str = "user_state";
 
 /// Rates and sizes of the generated traffic.
 #[derive(Clone, Copy, Debug)]
@@ -117,7 +121,7 @@ pub fn event(id: &str, user: usize, item: usize) -> Value {
 /// Returns true unless the response reports that the user's state was unavailable.
 pub fn is_personalized(response: &Value) -> bool {
     let degraded = response["coverage"]["degraded"].as_array().map(Vec::as_slice).unwrap_or_default();
-    !degraded.iter().any(|part| part["kind"] == "user_state")
+    !degraded.iter().any(|part| part["kind"] == MISSING_USER_STATE)
 }
 
 impl<'a> TrafficGenerator<'a> {
@@ -162,7 +166,7 @@ impl<'a> TrafficGenerator<'a> {
             let outcomes: Vec<String> = results.iter().map(outcome).collect();
             ensure!(
                 self.acked_events.lock().record_batch(&events, Some(&outcomes)),
-                "an event of the seed was not acked"
+                "an event of the initial histories was not acknowledged"
             );
             for (user, result) in user_batch.iter().zip(results.iter().step_by(events_per_user)) {
                 let position = result["log_position"].as_str().context("an acked event has no position")?;
@@ -207,13 +211,22 @@ impl<'a> TrafficGenerator<'a> {
     fn write_batch(&self, number: usize) -> Result<()> {
         let start = Instant::now();
         let user = number.wrapping_mul(7_919) % self.load.user_count;
-        let event =
-            |i: usize| event(&format!("{}-{number}-{i}", self.name), user, self.item_for_user(user, number * 31 + i));
-        let events: Vec<Value> = (0..self.load.batch_size).map(event).collect();
+        let mut events = Vec::new();
+        for index in 0..self.load.batch_size {
+            events.push(v1::Event {
+                event_id: format!("{}-{number}-{index}", self.name),
+                user_id: format!("u{user}"),
+                item_id: format!("i{}", self.item_for_user(user, number * 31 + index)),
+                r#type: "like".to_owned(),
+                ..Default::default()
+            });
+        }
+
         for attempt in 0.. {
             let gateway = self.gateways.pick(number + attempt)?;
-            let response = gateway.client.ingest(&events);
-            if self.acked_events.lock().record_batch(&events, response.as_ref().ok().map(Vec::as_slice)) {
+            let response = gateway.grpc.ingest(&events);
+            let event_ids = events.iter().map(|event| event.event_id.as_str());
+            if self.acked_events.lock().record_outcomes(event_ids, response.as_deref().ok()) {
                 break;
             }
             self.record_failed_attempt(&gateway, format!("{response:?}"));
@@ -244,10 +257,13 @@ impl<'a> TrafficGenerator<'a> {
     }
 
     fn query_and_validate(&self, gateway: &GatewayHandle, user: usize) -> Result<()> {
-        let response = gateway.client.recommend(&format!("u{user}"), self.load.page_size as u32)?;
-        let items = response["items"].as_array().map_or(0, Vec::len);
-        ensure!(items == self.load.page_size, "{items} of {} items: {response}", self.load.page_size);
-        self.non_personalized.fetch_add(u64::from(!is_personalized(&response)), Ordering::Relaxed);
+        let response = gateway.grpc.recommend(&format!("u{user}"), self.load.page_size as u32)?;
+        let items = response.items.len();
+        ensure!(items == self.load.page_size, "{items} of {} items: {response:?}", self.load.page_size);
+        let degradations = response.coverage.unwrap_or_default().degraded;
+        if degradations.iter().any(|degradation| degradation.kind == MISSING_USER_STATE) {
+            self.non_personalized.fetch_add(1, Ordering::Relaxed);
+        }
         Ok(())
     }
 }

@@ -161,7 +161,10 @@ impl FailoverDrill<'_> {
             let mut probes_by_shard = Vec::new();
             for group in terms.keys() {
                 let shard = leaders::shard_name(*group);
-                let users = self.users_by_shard.get(&shard).with_context(|| format!("no user of {shard} is known"))?;
+                let users = self
+                    .users_by_shard
+                    .get(&shard)
+                    .with_context(|| format!("no test user belongs to shard {shard}"))?;
                 let mut probes = Vec::new();
                 for (survivor_index, addr) in survivors.iter().enumerate() {
                     let write_client = NodeClient::with_timeout(addr, PROBE_TIMEOUT);

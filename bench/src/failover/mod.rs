@@ -110,7 +110,7 @@ fn finish(mut cluster: TestCluster, traffic: &TrafficGenerator<'_>, mut problems
     }
     let log_problems = cluster.logged_problems();
     for line in log_problems.iter().take(10) {
-        println!("in a log: {line}");
+        println!("problem in a log: {line}");
     }
     println!("{} lines of WARN, ERROR or panic in the logs; load average {}", log_problems.len(), load_average());
     if !problems.is_empty() {

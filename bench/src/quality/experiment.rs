@@ -114,7 +114,7 @@ impl<'a> QualityExperiment<'a> {
         for (user, list) in lists {
             ensure!(
                 !list.iter().any(|item| user_has_item(&self.seen, *user, *item)),
-                "user {user} gets a training item"
+                "user {user} is recommended an item of their training data"
             );
         }
         Ok(score(lists, &self.ground_truth, self.k))

@@ -80,7 +80,7 @@ fn train_and_hash(cluster: &TestCluster, flags: &str) -> Result<ModelHashes> {
     let (_, listed) = cluster.client(0).get("/v1/models")?;
     let models = listed["models"].as_array().context("no models")?;
     let live = models.iter().find(|model| model["state"] == "live").context("no live model")?;
-    let hash = |part: &Value| part["hash"].as_str().map(str::to_owned).context("a part without a hash");
+    let hash = |part: &Value| part["hash"].as_str().map(str::to_owned).context("a model part has no hash");
     let parts =
         live["parts"].as_array().into_iter().flatten().chain([&live["global"]]).map(hash).collect::<Result<_>>()?;
     let top = cluster.dir().join("top");

@@ -21,7 +21,7 @@ use std::time::Instant;
 pub(crate) const K: usize = 20;
 
 pub(crate) fn run_section(args: &QualityArgs) -> Result<()> {
-    ensure!(!args.seeds.is_empty(), "name at least one seed");
+    ensure!(!args.seeds.is_empty(), "--seeds needs at least one value");
     let mut models = Vec::new();
     for algorithm in &args.algorithms {
         match algorithm.as_str() {
@@ -30,7 +30,11 @@ pub(crate) fn run_section(args: &QualityArgs) -> Result<()> {
             "softmax" => models.extend(args.dims.iter().map(|dim| ModelSearchSpec::softmax(*dim))),
             "tower" => models.extend(args.dims.iter().map(|dim| ModelSearchSpec::tower(*dim))),
             "blend" => models.extend(args.dims.iter().map(|dim| ModelSearchSpec::blend(*dim))),
-            other => bail!("unknown algorithm {other:?}; expected ials, graph, softmax, tower or blend"),
+            "transitions" => models.push(ModelSearchSpec::transitions()),
+            "hybrid" => models.extend(args.dims.iter().map(|dim| ModelSearchSpec::hybrid(*dim))),
+            other => {
+                bail!("unknown algorithm {other:?}; expected ials, graph, softmax, tower, blend, transitions or hybrid")
+            }
         }
     }
     let mut names = args.data.clone();
@@ -90,7 +94,7 @@ fn measure(
         }
     }
     for line in cluster.logged_problems() {
-        println!("in a log: {line}");
+        println!("problem in a log: {line}");
     }
     Ok(())
 }

@@ -40,7 +40,10 @@ pub(crate) fn citeulike(args: &QualityArgs, report: &mut QualityReport) -> Resul
     jobs::wait_until_idle(&experiment.cluster.cluster)?;
     let lists =
         recommend_for_users(&experiment.cluster, &experiment.ground_truth, |_| json!({ "n": K, "filter": "cold" }))?;
-    ensure!(lists.values().flatten().all(|item| cold.contains(item)), "a warm item passed the filter");
+    ensure!(
+        lists.values().flatten().all(|item| cold.contains(item)),
+        "an item with training events passed the filter for new items"
+    );
     let hybrid = experiment.score(&lists)?;
     report.print_title("1. New items", hybrid.len());
     for (metric, requirement) in

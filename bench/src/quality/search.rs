@@ -188,6 +188,39 @@ impl ModelSearchSpec {
         }
     }
 
+    /// Returns the spec for the transition model with its default settings.
+    pub(crate) fn transitions() -> ModelSearchSpec {
+        ModelSearchSpec::untuned("transitions")
+    }
+
+    /// Returns the spec for the hybrid with `dim` dimensions and otherwise default settings.
+    pub(crate) fn hybrid(dim: u32) -> ModelSearchSpec {
+        ModelSearchSpec {
+            name: format!("hybrid d={dim}"),
+            dim: Some(dim),
+            is_random: true,
+            needs_holdout: true,
+            ..ModelSearchSpec::untuned("hybrid")
+        }
+    }
+
+    /// Returns a spec that searches no settings and has no acceptance threshold.
+    fn untuned(algorithm: &str) -> ModelSearchSpec {
+        ModelSearchSpec {
+            name: algorithm.to_owned(),
+            algorithm: algorithm.to_owned(),
+            fixed_flags: vec![("--algorithm", algorithm.to_owned())],
+            dim: None,
+            search_dim: None,
+            search_space: Vec::new(),
+            gowalla_flags: Vec::new(),
+            min_gowalla_metrics: None,
+            is_random: false,
+            inherits_from: Vec::new(),
+            needs_holdout: false,
+        }
+    }
+
     /// Returns the flags for `docent train`. The settings come from a search if one is requested, and are otherwise
     /// those recorded for gowalla.
     pub(crate) fn choose_flags(

@@ -36,7 +36,7 @@ const ALL_FEATURES: RequestFactory = |number| {
 
 pub(crate) fn run(args: &QueryBenchArgs, dir: &Path) -> Result<()> {
     let split = DatasetSplit::gowalla_or_generated(dir, args.generated)?;
-    println!("8. Everything on; {} with synthetic metadata; three nodes a cluster, RF 3", split.name);
+    println!("8. All features enabled; {} with synthetic metadata; three nodes per cluster, RF 3", split.name);
     let (events, metadata) = synthesize(&item_lists::read(&split.train)?);
     let hybrid_flags = format!("--time-context true {}", args.train_args.as_deref().unwrap_or_default());
     let options = TestClusterOptions::default();

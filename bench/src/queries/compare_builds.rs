@@ -86,14 +86,14 @@ pub(crate) fn import_dataset(
 ) -> Result<Vec<String>> {
     let Some(items) = args.items else {
         let split = DatasetSplit::gowalla_or_generated(dir, args.generated)?;
-        println!("{}; three coordinators and three nodes a cluster, RF 3", split.name);
+        println!("{}; three coordinators and three nodes per cluster, RF 3", split.name);
         let file = split.train.to_str().context("path is not UTF-8")?;
         for (cluster, program) in builds {
             run_cli(cluster, program, &["import", "adjacency", file])?;
         }
         return Ok(item_lists::read(&split.train)?.into_keys().collect());
     };
-    println!("{items} generated items; three coordinators and three nodes a cluster, RF 3");
+    println!("{items} generated items; three coordinators and three nodes per cluster, RF 3");
     let out = GeneratedCatalog::generate(dir, items)?.dir.display().to_string();
     for (cluster, program) in builds {
         run_cli(cluster, program, &["import", "items", &format!("{out}/items.jsonl")])?;

@@ -96,7 +96,7 @@ pub(crate) fn run_command(args: QueryBenchArgs) -> Result<()> {
     measure_idle(&args, &cluster, &mut problems)?;
     measure_queries(&args, &cluster, &split, &mut problems)?;
     for line in cluster.logged_problems() {
-        println!("in a log: {line}");
+        println!("problem in a log: {line}");
     }
     if !problems.is_empty() {
         bail!("{}", problems.join("; "));
@@ -120,13 +120,13 @@ fn measure_imports(args: &QueryBenchArgs, split: &DatasetSplit, problems: &mut V
     }
     let cost = median(&costs);
     println!(
-        "  median: {:.0} events/s (aim 20,000), {cost:.1} CPU-us per event (at most {MAX_EVENT_CPU_US})",
+        "  median: {:.0} events/s (target 20,000), {cost:.1} CPU-us per event (at most {MAX_EVENT_CPU_US})",
         median(&rates)
     );
     if split.is_gowalla && cost > MAX_EVENT_CPU_US {
         problems.push(format!("an event costs {cost:.1} us of CPU, more than {MAX_EVENT_CPU_US}"));
     }
-    last_cluster.context("no import was made")
+    last_cluster.context("no import was measured")
 }
 
 /// Measures one import. Returns events per second, and CPU microseconds per event including the background work.
@@ -188,7 +188,7 @@ fn measure_queries(
     let train_s = start.elapsed().as_secs_f64();
     println!("\nqueries: docent train --wait --dim 64 --epochs 4 --holdout 0 --seed 1 ({train_s:.1} s), then");
     println!(
-        "  POST /v1/recommend {{\"user_id\": U, \"n\": 10}} at {}/s on a fixed schedule, {} s a node, users in turn",
+        "  POST /v1/recommend {{\"user_id\": U, \"n\": 10}} at {}/s on a fixed schedule, {} s per node, cycling through the users",
         args.rate, args.query_seconds
     );
     let users: Vec<String> = item_lists::read(&split.train)?.into_keys().collect();
@@ -200,7 +200,7 @@ fn measure_queries(
         let outcome = open_loop(args.rate, Duration::from_secs(args.query_seconds), send_query)?;
         let query_count = outcome.latencies.len() + outcome.failures.len();
         println!(
-            "  {}: p50 {:.1} ms, p99 {:.1} ms, max {:.1} ms; {} of {query_count} failed; {:.2} CPU-ms a query in the cluster; driver late by at most {:.1} ms; load average {}",
+            "  {}: p50 {:.1} ms, p99 {:.1} ms, max {:.1} ms; {} of {query_count} failed; {:.2} CPU-ms per query in the cluster; longest send delay {:.1} ms; load average {}",
             node.name,
             outcome.percentile_ms(0.5),
             outcome.percentile_ms(0.99),

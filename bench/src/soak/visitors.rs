@@ -77,7 +77,7 @@ impl<'a> VisitorLoad<'a> {
         self.gateways.pick(number + 1)?.client.recommend(&visitor, self.load.page_size as u32)?;
         let gateway = self.gateways.pick(number + 2)?;
         let (status, body) = gateway.client.post(&format!("/v1/users/{user}/merge"), &json!({ "from": visitor }))?;
-        ensure!(status == 200, "the merge of {visitor} into {user} answered {status}: {body}");
+        ensure!(status == 200, "the merge of {visitor} into {user} returned status {status}: {body}");
         self.send(number + 3, after_merge)?;
         let mut owners = self.owners.lock();
         owners.extend(event_ids.into_iter().map(|event_id| (event_id, user.clone())));

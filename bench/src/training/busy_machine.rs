@@ -57,7 +57,7 @@ pub(crate) fn run(args: &TrainingBenchArgs, movielens: &Path) -> Result<()> {
     }
     ensure!(
         worst_ratio <= MAX_RATIO,
-        "training takes {worst_ratio:.2} times as long on a busy machine; at most {MAX_RATIO}"
+        "training takes {worst_ratio:.2} times as long on a busy machine; the limit is {MAX_RATIO}"
     );
     Ok(())
 }

@@ -95,7 +95,7 @@ pub(crate) fn run(args: &TrainingBenchArgs, split: &DatasetSplit) -> Result<()> 
             matrix_products::run(args, &cluster)?;
         }
         for line in cluster.logged_problems() {
-            println!("in a log: {line}");
+            println!("problem in a log: {line}");
         }
     }
     Ok(())

@@ -83,6 +83,7 @@ fn measure_size(dim: u32, millions: u32) -> Result<(f64, f64)> {
 fn positive_count(cluster: &TestCluster, version: u64) -> Result<f64> {
     let (_, listed) = cluster.client(0).get("/v1/models")?;
     let models = listed["models"].as_array().context("no models")?;
-    let model = models.iter().find(|model| model["version"] == version).context("the job's version is not there")?;
-    model["metrics"]["positives"].as_f64().context("a model without its positives")
+    let model =
+        models.iter().find(|model| model["version"] == version).context("the job's model version is not listed")?;
+    model["metrics"]["positives"].as_f64().context("the model reports no count of positives")
 }

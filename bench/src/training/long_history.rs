@@ -64,11 +64,14 @@ pub(crate) fn run(args: &TrainingBenchArgs, split: &DatasetSplit) -> Result<()> 
         write_events(&file, &accounts(is_single_account), &items)?;
         cluster.run_cli(&["import", "csv", path_str(&file)?, "--type", "view"])?;
     }
-    println!("{EVENTS} events on {} items: of one account, and over {ACCOUNTS}", items.len());
+    println!(
+        "{EVENTS} events on {} items, first from one account and then spread over {ACCOUNTS} accounts",
+        items.len()
+    );
     let mut problems = measure_training(args, &cluster)?;
     problems.extend(measure_queries(args, &cluster, &users)?);
     for line in cluster.logged_problems() {
-        println!("in a log: {line}");
+        println!("problem in a log: {line}");
     }
     if !problems.is_empty() {
         bail!("{}", problems.join("; "));
@@ -138,7 +141,7 @@ fn measure_training(args: &TrainingBenchArgs, cluster: &TestCluster) -> Result<V
                 let before: f64 = jobs::node_cpu_seconds(cluster)?.iter().sum();
                 let job = jobs::wait_for_success(&client, jobs::start(&client, &settings)?, JOB_TIMEOUT)?;
                 let job_cpu_seconds = jobs::node_cpu_seconds(cluster)?.iter().sum::<f64>() - before;
-                let job_seconds = job["progress"]["seconds"].as_f64().context("a job without seconds")?;
+                let job_seconds = job["progress"]["seconds"].as_f64().context("the job reports no duration")?;
                 seconds[index][round][usize::from(is_single_account)] = job_seconds;
                 cpu_seconds[index][round][usize::from(is_single_account)] = job_cpu_seconds;
             }

@@ -101,9 +101,12 @@ impl TrainingBenchArgs {
 pub(crate) fn run_command(args: TrainingBenchArgs) -> Result<()> {
     ensure!(
         args.algorithms.is_empty() || args.kills || args.scaling || args.long,
-        "--algorithms goes with --kills, --long or --scaling"
+        "--algorithms requires --kills, --long or --scaling"
     );
-    ensure!(args.repeats > 0 && !args.dims.is_empty(), "name at least one repeat and one dimension");
+    ensure!(
+        args.repeats > 0 && !args.dims.is_empty(),
+        "--repeats must be above 0, and --dims needs at least one value"
+    );
     if let Some(movielens) = &args.busy {
         return busy_machine::run(&args, movielens);
     }

@@ -82,13 +82,13 @@ fn measure_cluster(args: &TrainingBenchArgs, split: &DatasetSplit, niceness: u8)
         );
         if median(&ratios) >= MAX_LATENCY_RATIO {
             problems.push(format!(
-                "d={dim}: p99 is {:.2} times the idle one, not under {MAX_LATENCY_RATIO}",
+                "d={dim}: p99 is {:.2} times the idle p99; it must be below {MAX_LATENCY_RATIO}",
                 median(&ratios)
             ));
         }
     }
     for line in cluster.logged_problems() {
-        println!("in a log: {line}");
+        println!("problem in a log: {line}");
     }
     Ok(problems)
 }

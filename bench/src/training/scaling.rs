@@ -66,7 +66,7 @@ pub(crate) fn run(args: &TrainingBenchArgs, split: &DatasetSplit) -> Result<()> 
         clusters.push(start_cluster(clusters.first(), nodes, split)?);
     }
     println!("RF 1, one coordinator; medians of {} rounds in turn, E(n) round by round", args.repeats);
-    println!("algorithm    d  nodes  CPU-us/sample  E(n) (min to max)     bytes/sample    min  ratio  peak MiB a node");
+    println!("algorithm    d  nodes  CPU-us/sample  E(n) (min to max)     bytes/sample    min  ratio  peak MiB/node");
     let mut problems = Vec::new();
     for algorithm in algorithms {
         for &dim in &args.dims {
@@ -172,7 +172,7 @@ fn measure_job(cluster: &TestCluster, algorithm: &AlgorithmCase, dim: u32, seed:
     let sent = bytes_sent(cluster)? - sent_before;
     let metric = |name: &str| report["model"]["metrics"][name].as_f64().with_context(|| format!("no {name}: {report}"));
     let samples = metric("positives")? * f64::from(algorithm.epochs);
-    ensure!(samples > 0.0, "nothing was trained on: {report}");
+    ensure!(samples > 0.0, "the job reports no training samples: {report}");
     jobs::wait_until_idle(cluster)?;
     Ok(CostPerSample {
         cpu_us: cost.member_seconds() * 1e6 / samples,
@@ -207,6 +207,6 @@ pub(crate) fn peak_mib(node: &MemberProcess) -> Result<f64> {
     let path = format!("/proc/{}/status", node.pid().context("not running")?);
     let text = std::fs::read_to_string(&path).with_context(|| path.clone())?;
     let line = text.lines().find_map(|line| line.strip_prefix("VmHWM:")).context("no VmHWM")?;
-    let kib: f64 = line.split_whitespace().next().and_then(|kib| kib.parse().ok()).context("VmHWM is no number")?;
+    let kib: f64 = line.split_whitespace().next().and_then(|kib| kib.parse().ok()).context("VmHWM is not a number")?;
     Ok(kib / 1024.0)
 }

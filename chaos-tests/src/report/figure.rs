@@ -2,9 +2,11 @@
 
 use super::chart::{ReportCharts, SvgContent, WIDTH};
 use super::chart_data::{ChartData, ChartPoint};
-use super::page::MAX_TABLE_ROWS;
 use crate::run::ChaosRun;
 use maud::{Markup, PreEscaped, html};
+
+/// The maximum number of rows in a list or table.
+pub(super) const MAX_TABLE_ROWS: usize = 200;
 
 /// A chart together with the text and table that make it accessible.
 struct ChartFigure<'a> {

@@ -2,15 +2,13 @@
 
 use super::chart::ReportCharts;
 use super::chart_data::ChartData;
-use super::figure::render_figures;
+use super::figure::{MAX_TABLE_ROWS, render_figures};
 use crate::run::ChaosRun;
 use crate::run::metrics::FaultImpact;
 use docent_trial::check::{CheckVerdict, CheckerKind, Violation};
 use docent_trial::{BackendKind, InjectionResult};
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
-/// The maximum number of rows in a list or table.
-pub(super) const MAX_TABLE_ROWS: usize = 200;
 /// The maximum length of external text, such as an error message, in characters.
 const MAX_TEXT_CHARS: usize = 300;
 const MAX_SCHEDULE_CHARS: usize = 20_000;

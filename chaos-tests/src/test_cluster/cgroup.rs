@@ -7,7 +7,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The start of every cgroup's name. The test's process id follows it.
-const PREFIX: &str = "docent-lab-";
+const PREFIX: &str = "docent-testcluster-";
 const ROOT: &str = "/sys/fs/cgroup";
 /// The CPU scheduler's period in microseconds, which is the default in both cgroup versions.
 const PERIOD_US: u64 = 100_000;

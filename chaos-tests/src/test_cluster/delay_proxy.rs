@@ -4,7 +4,7 @@
 //! when the test process dies and its input pipe closes.
 
 use crate::test_cluster::host_tools::{self, run};
-use crate::test_cluster::network::NetworkNamespace;
+use crate::test_cluster::namespace::NetworkNamespace;
 use crate::test_cluster::network_rules::LinkDirection;
 use anyhow::{Context, Result, ensure};
 use std::collections::BTreeSet;

@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 /// The capacity of a member's disk. The image is sparse, so only written blocks use memory.
 const DISK_BYTES: u64 = 1 << 30;
 /// Appears in the path of every mount point, followed by the test's process id.
-pub(crate) const PREFIX: &str = "docent-lab-";
+pub(crate) const PREFIX: &str = "docent-testcluster-";
 
 /// A mounted file system.
 #[derive(Debug)]
@@ -60,7 +60,7 @@ impl DiskImages {
     pub fn mount(dir: &Path) -> Result<DiskImages> {
         clean_up_leftovers();
         fs::create_dir_all(dir)?;
-        run("mount", &["-t", "tmpfs", "-o", "mode=0700", "docent-lab", path_str(dir)?])?;
+        run("mount", &["-t", "tmpfs", "-o", "mode=0700", "docent-testcluster", path_str(dir)?])?;
         Ok(DiskImages { dir: dir.to_owned() })
     }
 

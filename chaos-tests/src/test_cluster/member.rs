@@ -3,7 +3,7 @@
 use crate::test_cluster::cgroup::Cgroup;
 use crate::test_cluster::disk::LoopDisk;
 use crate::test_cluster::host_tools::{path_str, run};
-use crate::test_cluster::network::NetworkNamespace;
+use crate::test_cluster::namespace::NetworkNamespace;
 use crate::test_cluster::shim::PreloadShim;
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::{Signal, kill};
@@ -11,6 +11,7 @@ use nix::unistd::Pid;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
 
 /// A process's optional network namespace, disk, preloaded shim and cgroup.
 #[derive(Debug, Default)]
@@ -155,6 +156,24 @@ impl MemberProcess {
             self.child = None;
         }
         Ok(status)
+    }
+
+    /// Waits until the process exits on its own, and returns its exit status.
+    pub fn wait_for_exit(&mut self, timeout: Duration) -> Result<std::process::ExitStatus> {
+        ensure!(self.pid().is_some(), "{} is not running", self.name);
+        let start = Instant::now();
+        loop {
+            if let Some(status) = self.take_exit_status()? {
+                return Ok(status);
+            }
+            ensure!(
+                start.elapsed() < timeout,
+                "{} has not exited after {timeout:?}:\n{}",
+                self.name,
+                self.log_tail(20)
+            );
+            std::thread::sleep(Duration::from_millis(20));
+        }
     }
 
     /// Sends a signal.

@@ -29,6 +29,7 @@ pub mod disk;
 pub mod duplicating_proxy;
 pub mod host_tools;
 pub mod member;
+pub mod namespace;
 pub mod network;
 pub mod network_rules;
 pub mod ports;
@@ -143,7 +144,7 @@ pub fn docent_binary() -> Result<PathBuf> {
 /// A cluster with namespaces or disks takes this lock itself, so its caller must not hold it. A cluster on loopback
 /// ignores it.
 pub fn lock_machine() -> Result<Flock<File>> {
-    let file = File::create(std::env::temp_dir().join("docent-lab.lock"))?;
+    let file = File::create(std::env::temp_dir().join("docent-testcluster.lock"))?;
     Ok(Flock::lock(file, FlockArg::LockExclusive).map_err(|(_, error)| error)?)
 }
 

@@ -6,6 +6,7 @@
 
 use crate::test_cluster::delay_proxy::DelayProxy;
 use crate::test_cluster::host_tools::{self, is_process_alive, run, run_with_input};
+use crate::test_cluster::namespace::NetworkNamespace;
 use crate::test_cluster::network_rules::{LinkDirection, NetworkRules};
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::{Signal, kill};
@@ -19,14 +20,6 @@ const PREFIX: &str = "dl";
 /// The last octet of the first member's address. The bridge, from which clients connect, uses 1.
 const FIRST_HOST_OCTET: u8 = 11;
 
-/// A member's network namespace and address.
-#[derive(Clone, Debug)]
-pub struct NetworkNamespace {
-    /// The name of the namespace.
-    pub name: String,
-    pub address: Ipv4Addr,
-}
-
 /// A bridge and the namespaces on it.
 #[derive(Debug)]
 pub struct BridgeNetwork {
@@ -39,26 +32,6 @@ pub struct BridgeNetwork {
     delay_proxy: Option<DelayProxy>,
     /// The directory in which the delay proxy is compiled.
     work_dir: PathBuf,
-}
-
-impl NetworkNamespace {
-    /// Returns the path of the namespace's file under `/run/netns`.
-    pub fn path(&self) -> PathBuf {
-        Path::new("/run/netns").join(&self.name)
-    }
-
-    /// Returns the command prefix that runs a program in this namespace. `nsenter` execs the program, so the process id
-    /// stays the same.
-    pub fn command_prefix(&self) -> Vec<String> {
-        vec!["nsenter".to_owned(), format!("--net={}", self.path().display())]
-    }
-
-    /// Runs a system tool in this namespace and returns its standard output.
-    pub fn run(&self, arguments: &[&str], input: &str) -> Result<String> {
-        let net = format!("--net={}", self.path().display());
-        let all: Vec<&str> = std::iter::once(net.as_str()).chain(arguments.iter().copied()).collect();
-        run_with_input("nsenter", &all, input)
-    }
 }
 
 /// Returns the reason why network namespaces cannot be used on this machine, if any.

@@ -12,7 +12,7 @@ use std::net::Ipv4Addr;
 pub type LinkDirection = (Ipv4Addr, Ipv4Addr);
 
 /// The name of the nftables table in each member's namespace.
-const TABLE: &str = "inet docent_lab";
+const TABLE: &str = "inet docent_testcluster";
 
 /// Delay, reordering and duplication of packets in one direction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -125,7 +125,10 @@ mod tests {
                 && script.contains("counter reject with tcp reset")
                 && script.contains("numgen random mod 100 < 25 counter drop")
         );
-        assert_eq!(rules.nftables_script(address(11)), "table inet docent_lab\ndelete table inet docent_lab\n");
+        assert_eq!(
+            rules.nftables_script(address(11)),
+            "table inet docent_testcluster\ndelete table inet docent_testcluster\n"
+        );
     }
 
     #[test]

@@ -129,7 +129,7 @@ mod tests {
         };
         assert!(can_sync(&shim));
         shim.set(ShimSettings { syncs_fail: true, ..ShimSettings::default() }).unwrap();
-        assert!(!can_sync(&shim), "dd says so when its sync fails");
+        assert!(!can_sync(&shim), "dd must report the failed sync");
         assert_eq!(shim.failed_sync_count().unwrap(), 1);
         shim.set(ShimSettings::default()).unwrap();
         assert!(can_sync(&shim));

@@ -1,7 +1,6 @@
 //! Tests the disk, clock and CPU faults of the test cluster. Each must affect a real node as described, and end on
 //! healing.
 
-use docent_chaos::disk_faults::wait_for_exit;
 use docent_chaos::test_cluster::backend::LocalBackend;
 use docent_chaos::test_cluster::disk::{self, DiskImages};
 use docent_chaos::test_cluster::{self, HostCapabilities, TestClusterOptions};
@@ -88,7 +87,7 @@ fn a_node_serves_with_a_wrong_clock_a_slow_disk_and_little_cpu_but_exits_when_a_
 
     inject(&mut backend, "sync-error node-3");
     let _refused = client.ingest(&events[..1]);
-    let status = wait_for_exit(&mut backend.cluster_mut().nodes[2], WAIT_TIMEOUT).unwrap();
+    let status = backend.cluster_mut().nodes[2].wait_for_exit(WAIT_TIMEOUT).unwrap();
     assert_eq!(status.code(), Some(1), "a failed sync must stop the process");
     let seen = backend.observe();
     assert!(

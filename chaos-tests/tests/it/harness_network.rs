@@ -3,7 +3,8 @@
 
 use docent_chaos::test_cluster::backend::LocalBackend;
 use docent_chaos::test_cluster::host_tools::run;
-use docent_chaos::test_cluster::network::{self, BridgeNetwork, NetworkNamespace};
+use docent_chaos::test_cluster::namespace::NetworkNamespace;
+use docent_chaos::test_cluster::network::{self, BridgeNetwork};
 use docent_chaos::test_cluster::network_rules::{NetworkRules, PacketDelay};
 use docent_chaos::test_cluster::{self, HostCapabilities, TestClusterOptions, cgroup, disk};
 use docent_trial::history::{Observation, ObservationKind};

@@ -118,7 +118,7 @@ fn a_failed_sync_stops_the_node_immediately_and_loses_nothing() {
     let trace = cluster.dir().join("syncs");
     under_load(&mut cluster, "sync", |cluster, traffic| {
         let syncs = FailingSyncs::attach(cluster.nodes[VICTIM].pid().unwrap(), trace).unwrap();
-        let status = disk_faults::wait_for_exit(&mut cluster.nodes[VICTIM], WAIT_TIMEOUT).unwrap();
+        let status = cluster.nodes[VICTIM].wait_for_exit(WAIT_TIMEOUT).unwrap();
         let failed = syncs.failed_files().unwrap();
         println!("{status}; failed syncs: {failed:?}\n{}", cluster.nodes[VICTIM].log_tail(12));
         assert_eq!(status.code(), Some(1), "{status}");
@@ -403,7 +403,7 @@ fn a_node_without_its_metadata_says_what_is_damaged_and_what_to_do() {
     for (name, damage) in damages {
         damage();
         cluster.nodes[VICTIM].start().unwrap();
-        let status = disk_faults::wait_for_exit(&mut cluster.nodes[VICTIM], WAIT_TIMEOUT).unwrap();
+        let status = cluster.nodes[VICTIM].wait_for_exit(WAIT_TIMEOUT).unwrap();
         let log = cluster.nodes[VICTIM].log_tail(3);
         assert_eq!(status.code(), Some(1), "{name}: {log}");
         assert!(

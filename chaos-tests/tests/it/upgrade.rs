@@ -2,15 +2,15 @@
 //! turn is stopped with SIGTERM and restarted under load. No query or event may fail, and no acknowledged write may be
 //! lost.
 
-use docent_chaos::client::NodeClient;
 use docent_chaos::gateway_pool::GatewayPool;
+use docent_chaos::grpc::BlockingClient;
 use docent_chaos::leaders::{self, GaugesByGroup};
 use docent_chaos::load::{LoadResult, open_loop_while};
 use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
 use docent_chaos::traffic::{TrafficGenerator, TrafficReport, TrafficSpec};
 use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 const LOAD: TrafficSpec = TrafficSpec {
@@ -28,47 +28,19 @@ const EVENTS_BETWEEN_RESTARTS: usize = 45;
 /// A timeout far longer than a restart takes.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// Clients that are not notified of restarts. They try the next node if one refuses the connection or responds with
-/// 503.
-struct FailoverClients {
-    nodes: Vec<NodeClient>,
-    is_stopped: AtomicBool,
-    failovers: AtomicUsize,
-}
-
-impl FailoverClients {
-    fn new(cluster: &TestCluster) -> FailoverClients {
-        let nodes = cluster.addresses().iter().map(|addr| NodeClient::new(addr)).collect();
-        FailoverClients { nodes, is_stopped: AtomicBool::new(false), failovers: AtomicUsize::new(0) }
-    }
-
-    fn run(&self) -> anyhow::Result<LoadResult> {
-        open_loop_while(
-            FAILOVER_QUERIES_PER_S,
-            60,
-            |_| !self.is_stopped.load(Ordering::SeqCst),
-            |number| self.query(number),
-        )
-    }
-
-    fn query(&self, number: usize) -> anyhow::Result<()> {
-        let request = serde_json::json!({ "user_id": format!("u{}", number % LOAD.user_count), "n": LOAD.page_size });
-        let mut last_error = String::new();
-        for attempt in 0..self.nodes.len() {
-            match self.nodes[(number + attempt) % self.nodes.len()].post("/v1/recommend", &request) {
-                Ok((200, answer)) => {
-                    let items = answer["items"].as_array().map_or(0, Vec::len);
-                    anyhow::ensure!(items == LOAD.page_size, "{items} of {} items: {answer}", LOAD.page_size);
-                    return Ok(());
-                }
-                Ok((503, body)) => last_error = body.to_string(),
-                Ok((status, body)) => anyhow::bail!("recommend answered {status}: {body}"),
-                Err(error) => last_error = error.to_string(),
-            }
-            self.failovers.fetch_add(1, Ordering::Relaxed);
-        }
-        anyhow::bail!("no node served the query; the last error was: {last_error}")
-    }
+/// Sends queries until `is_stopped` is set. The client is not notified of restarts and relies on its own failover.
+fn query_with_failover(addresses: &[String], is_stopped: &AtomicBool) -> anyhow::Result<LoadResult> {
+    let client = BlockingClient::new(addresses, Duration::from_secs(30));
+    open_loop_while(
+        FAILOVER_QUERIES_PER_S,
+        60,
+        |_| !is_stopped.load(Ordering::SeqCst),
+        |number| {
+            let response = client.recommend(&format!("u{}", number % LOAD.user_count), LOAD.page_size as u32)?;
+            anyhow::ensure!(response.items.len() == LOAD.page_size, "the page is incomplete: {response:?}");
+            Ok(())
+        },
+    )
 }
 
 /// Runs `change` under load. Asserts that no query or event fails, and that every acknowledged event is stored.
@@ -77,16 +49,17 @@ fn under_load(
     name: &str,
     change: impl FnOnce(&mut TestCluster, &TrafficGenerator<'_>, &GatewayPool),
 ) {
-    let gateways = GatewayPool::new(&cluster.addresses());
-    let failover_clients = FailoverClients::new(cluster);
+    let addresses = cluster.addresses();
+    let gateways = GatewayPool::new(&addresses);
+    let is_stopped = AtomicBool::new(false);
     let traffic = TrafficGenerator::new(name, &gateways, LOAD);
     let start = Instant::now();
     let (report, failover_result) = std::thread::scope(|scope| {
         let running = scope.spawn(|| traffic.run());
-        let failover_result = scope.spawn(|| failover_clients.run());
+        let failover_result = scope.spawn(|| query_with_failover(&addresses, &is_stopped));
         let outcome = std::panic::catch_unwind(AssertUnwindSafe(|| change(cluster, &traffic, &gateways)));
         traffic.stop();
-        failover_clients.is_stopped.store(true, Ordering::SeqCst);
+        is_stopped.store(true, Ordering::SeqCst);
         let report = running.join().unwrap().unwrap();
         let failover_result = failover_result.join().unwrap().unwrap();
         outcome.unwrap();
@@ -94,14 +67,13 @@ fn under_load(
     });
     let TrafficReport { queries, events, failed_attempts, non_personalized, .. } = &report;
     println!(
-        "{name}: {:.0} s; {} queries ({non_personalized} not personalized, p99 {:.0} ms, max {:.0} ms), {} from failover clients ({} failovers), {} \
+        "{name}: {:.0} s; {} queries ({non_personalized} not personalized, p99 {:.0} ms, max {:.0} ms), {} from failover clients, {} \
          events acked in batches (p99 {:.0} ms, max {:.0} ms), {} failed attempts",
         start.elapsed().as_secs_f64(),
         queries.latencies.len(),
         queries.percentile_ms(0.99),
         queries.percentile_ms(1.0),
         failover_result.latencies.len(),
-        failover_clients.failovers.load(Ordering::Relaxed),
         traffic.acked_events().acked_count(),
         events.percentile_ms(0.99),
         events.percentile_ms(1.0),

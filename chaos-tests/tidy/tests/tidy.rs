@@ -74,7 +74,7 @@ const EDGES: &[(&str, &[&str])] = &[
             "trial",
         ],
     ),
-    ("docent-chaos", &["api", "model", "proto", "trial"]),
+    ("docent-chaos", &["api", "client", "model", "proto", "trial"]),
     ("docent-bench", &["model", "chaos"]),
     ("docent-fuzz", &["types", "api", "proto", "ingest", "steering", "gateway", "coordinator", "docent"]),
 ];

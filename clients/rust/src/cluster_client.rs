@@ -39,7 +39,8 @@ pub struct ClusterClient {
 impl ClusterClient {
     /// Creates a client for nodes given as `host:port` or `http://host:port`. Connections are opened on first use.
     ///
-    /// `timeout` limits each attempt, so a call that tries several nodes can take a multiple of it.
+    /// `timeout` limits each attempt, so a call that tries several nodes can take a multiple of it. A client
+    /// with a single address makes exactly one attempt for each call.
     ///
     /// # Errors
     /// Fails if `addresses` is empty or one of them is malformed.

@@ -23,6 +23,24 @@
 //! When a connection breaks during a call, the client cannot know whether the node executed it.
 //! [`ClusterClient::call_idempotent`] then sends the request to the next node. [`ClusterClient::call_at_most_once`]
 //! returns an error of kind [`ErrorKind::Unknown`] instead, and suits requests such as starting a training job.
+//!
+//! A call fails only after every node has been tried. This example runs without a cluster:
+//!
+//! ```
+//! use docent_client::{ClusterClient, GrpcClient, is_cluster_unreachable, v1};
+//! use std::time::Duration;
+//!
+//! # #[tokio::main(flavor = "current_thread")]
+//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! // Nothing listens on these ports.
+//! let nodes = ["127.0.0.1:1".to_owned(), "127.0.0.1:2".to_owned()];
+//! let cluster = ClusterClient::new(&nodes, Duration::from_secs(2))?;
+//!
+//! let result = cluster.call_idempotent(GrpcClient::recommend, v1::RecommendRequest::default()).await;
+//! assert!(result.is_err_and(|error| is_cluster_unreachable(&error)));
+//! # Ok(())
+//! # }
+//! ```
 
 mod cluster_client;
 mod error;

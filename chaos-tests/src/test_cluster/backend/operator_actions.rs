@@ -4,6 +4,7 @@ use super::{LocalBackend, ResolvedTargets, format_members};
 use crate::client::NodeClient;
 use crate::test_cluster::docent_binary;
 use anyhow::{Context, Result, bail, ensure};
+use docent_client::ErrorKind;
 use docent_trial::history::Observation;
 use docent_trial::{ClusterRoles, Fault, FaultTarget, GroupName, InjectionResult, MemberKind, MemberName};
 use serde_json::Value;
@@ -24,8 +25,8 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(6);
 /// Trains a small model for enough epochs that a later fault can interrupt the job.
 const TRAIN_ARGS: [&str; 7] = ["train", "--algorithm", "ials", "--dim", "32", "--epochs", "120"];
 
-/// Words in an error of the CLI which mean that the command may have been applied.
-const UNKNOWN_OUTCOME_MARKERS: [&str; 6] = ["unknown", "deadline", "timed out", "time-out", "reset", "closed"];
+/// The exit code of the CLI for an invalid command line, which it reports before it sends anything.
+const USAGE_EXIT_CODE: i32 = 2;
 
 impl LocalBackend {
     pub(super) fn apply_operator(
@@ -109,14 +110,14 @@ impl LocalBackend {
 
     /// Runs a CLI command and classifies it as applied, rejected or indeterminate.
     fn apply_cli_command(&self, arguments: &[&str], members: BTreeSet<MemberName>) -> Result<InjectionResult> {
-        let output = self.run_cli(arguments)?;
+        let output = self.run_cli(&[&["--output", "json"], arguments].concat())?;
         let command = format!("docent {}", arguments.join(" "));
         if output.status.success() {
             return Ok(InjectionResult::injected(command, members));
         }
 
         let stderr = String::from_utf8_lossy(&output.stderr).trim().to_owned();
-        if UNKNOWN_OUTCOME_MARKERS.iter().any(|marker| stderr.contains(marker)) {
+        if may_have_been_applied(output.status.code(), &stderr) {
             Ok(InjectionResult::indeterminate(format!("{command}: {stderr}")))
         } else {
             Ok(InjectionResult::skipped(format!("{command} was rejected: {stderr}")))
@@ -298,7 +299,37 @@ impl LocalBackend {
     }
 }
 
+/// Returns true unless the exit code or the JSON error of a failed CLI command proves that it had no effect.
+fn may_have_been_applied(exit_code: Option<i32>, stderr: &str) -> bool {
+    if exit_code == Some(USAGE_EXIT_CODE) {
+        return false;
+    }
+    let last_line = stderr.lines().last().unwrap_or_default();
+    let response: Value = serde_json::from_str(last_line).unwrap_or_default();
+    let Some(kind) = response["error"]["kind"].as_str() else { return true };
+    // The CLI also reports `unavailable` if it sent an idempotent request to every node and got no response.
+    matches!(
+        ErrorKind::from_name(kind),
+        ErrorKind::Unknown | ErrorKind::DeadlineExceeded | ErrorKind::Internal | ErrorKind::Unavailable
+    )
+}
+
 /// Returns the id of the replica on the given node, from a shard's `replicas` in the cluster status.
 fn replica_id_on_node(replicas: &[Value], node_id: u64) -> Option<u64> {
     replicas.iter().find(|replica| replica["node"] == node_id)?["id"].as_u64()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_error_kind_and_not_the_message_decides_whether_a_command_may_have_been_applied() {
+        let stderr = |kind: &str| format!(r#"{{"error":{{"kind":"{kind}","message":"unknown node"}}}}"#);
+        assert!(!may_have_been_applied(Some(1), &stderr("not_found")));
+        assert!(may_have_been_applied(Some(1), &stderr("unknown")));
+        assert!(may_have_been_applied(Some(3), &stderr("unavailable")));
+        assert!(!may_have_been_applied(Some(USAGE_EXIT_CODE), "error: unknown flag"));
+        assert!(may_have_been_applied(None, ""), "a killed CLI may have sent its request");
+    }
 }

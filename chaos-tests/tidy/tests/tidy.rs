@@ -362,7 +362,7 @@ fn planted_bugs_are_patches_that_still_apply() {
         let check = Command::new("git").args(["apply", "--check"]).arg(&path).current_dir(root()).output().unwrap();
         assert!(
             check.status.success(),
-            "{} no longer applies; docs/decisions/0014-sabotage.md says how to repair it:\n{}",
+            "{} no longer applies; docs/decisions/0014-planted-bugs.md says how to repair it:\n{}",
             path.display(),
             String::from_utf8_lossy(&check.stderr)
         );

@@ -75,7 +75,7 @@ pub fn parse_problem_line(member: MemberName, line: String) -> Option<Observatio
 
 /// Returns true if the log line announces that its coordinator has become the leader.
 pub fn announces_coordinator_leader(line: &str) -> bool {
-    line.contains("this coordinator leads")
+    line.contains("this coordinator became the leader")
 }
 
 #[cfg(test)]

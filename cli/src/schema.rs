@@ -216,7 +216,10 @@ mod tests {
                 "[types.rating]\nmeaning = \"positive\"\nscale = [1, 5]\nlikes_from = 7",
                 "s.toml:4: types.rating.likes_from: ",
             ),
-            ("[types]\n[item_attributes]\nprice = \"int\"", "s.toml:3: \"int\" is not text, tags, number"),
+            (
+                "[types]\n[item_attributes]\nprice = \"int\"",
+                "s.toml:3: \"int\" is not an attribute type; use text, tags, number",
+            ),
             ("[types]\nview = ", "s.toml:2:"),
         ] {
             assert!(refused(text).starts_with(expected), "{} is not {expected}", refused(text));

@@ -214,7 +214,7 @@ impl Coordinator {
     ) -> Result<()> {
         let proposer = CommandProposer::new(self.group.clone());
         let leader_view = Arc::new(LeaderView::new(self.state_machine.clone(), clock.monotonic()));
-        let drawn_key = entropy::bytes().map_err(|error| internal_error("draw a placement key", error))?;
+        let drawn_key = entropy::bytes().map_err(|error| internal_error("generate a placement key", error))?;
         let policy = Arc::new(self.settings.planner_policy(self.cluster, drawn_key)?);
         let request_handler = Arc::new(CoordinatorHandler {
             policy: policy.clone(),

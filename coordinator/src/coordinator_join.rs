@@ -110,7 +110,7 @@ impl CoordinatorPeers {
             let is_voter = is_local_voter(&status);
             if is_voter && !has_been_voter {
                 has_been_voter = true;
-                tracing::info!("this coordinator has a vote");
+                tracing::info!("this coordinator became a voter");
             }
             if status.is_closed || (is_voter && status.leader.is_some()) {
                 waiting_since = Instant::now();

@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_that_cannot_be_made_is_refused_by_path() {
+    fn a_directory_that_cannot_be_made_is_rejected_with_its_path() {
         let root = tempfile::tempdir().unwrap();
         let path = root.path().join("file");
         std::fs::write(&path, "").unwrap();

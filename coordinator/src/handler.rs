@@ -6,7 +6,7 @@ use crate::coordinator_join;
 use crate::leader_view::LeaderView;
 use crate::metadata::{CommandOutput, CoordinatorCommand, CoordinatorState, JobAttempt, JoinCommand};
 use crate::moves;
-use crate::planner::PlannerPolicy;
+use crate::planner_policy::PlannerPolicy;
 use crate::problems;
 use crate::proposer::CommandProposer;
 use crate::secret::ClusterSecret;
@@ -448,7 +448,10 @@ fn check_join(join: &JoinRequest) -> Result<()> {
         }
     }
     if join.zone.len() > MAX_NAME_BYTES {
-        return Err(Error::invalid("zone", format!("zone has {} bytes; at most {MAX_NAME_BYTES}", join.zone.len())));
+        return Err(Error::invalid(
+            "zone",
+            format!("zone has {} bytes; at most {MAX_NAME_BYTES} are allowed", join.zone.len()),
+        ));
     }
     Ok(())
 }
@@ -505,13 +508,17 @@ mod tests {
             ..Heartbeat::default()
         };
         let first = heartbeat_changes(&log.state, &beat).unwrap();
-        assert_eq!(first.len(), 2, "one staged, one refused; a forgotten version is none");
-        first.into_iter().for_each(|command| drop(log.expect_ok(command)));
+        assert_eq!(first.len(), 2, "expected one staged and one rejected version, and none for the unknown version");
+        for command in first {
+            log.expect_ok(command);
+        }
         assert_eq!(heartbeat_changes(&log.state, &beat).unwrap(), []);
         let restarted = Heartbeat { staged_versions: vec![], ..beat.clone() };
         let gone = heartbeat_changes(&log.state, &restarted).unwrap();
         assert!(matches!(gone[..], [CoordinatorCommand::Unstage { node: NodeId(101), .. }]), "{gone:?}");
-        gone.into_iter().for_each(|command| drop(log.expect_ok(command)));
+        for command in gone {
+            log.expect_ok(command);
+        }
         assert!(log.state.metadata().models[&version].staged.is_empty());
         assert_eq!(heartbeat_changes(&log.state, &restarted).unwrap(), []);
         let flood = Heartbeat { staged_versions: vec![(1, vec![]); MAX_HEARTBEAT_VERSIONS + 1], ..beat };
@@ -519,7 +526,7 @@ mod tests {
     }
 
     #[test]
-    fn a_join_with_a_bad_field_is_refused_by_name() {
+    fn a_join_with_an_invalid_field_is_rejected_with_its_name() {
         let join = JoinRequest {
             token: String::new(),
             nonce: 1,
@@ -529,11 +536,15 @@ mod tests {
             zone: "a".into(),
         };
         assert!(check_join(&join).is_ok());
-        let field = |join: JoinRequest| check_join(&join).unwrap_err().field.unwrap();
+        let invalid_field = |join: JoinRequest| check_join(&join).unwrap_err().field.unwrap();
         for addr in ["", ":1", "host", "host:", "host:0", "host:70000", &"h".repeat(300)] {
-            assert_eq!(field(JoinRequest { internal_addr: addr.into(), ..join.clone() }), "internal_addr", "{addr}");
-            assert_eq!(field(JoinRequest { query_addr: addr.into(), ..join.clone() }), "query_addr", "{addr}");
+            assert_eq!(
+                invalid_field(JoinRequest { internal_addr: addr.into(), ..join.clone() }),
+                "internal_addr",
+                "{addr}"
+            );
+            assert_eq!(invalid_field(JoinRequest { query_addr: addr.into(), ..join.clone() }), "query_addr", "{addr}");
         }
-        assert_eq!(field(JoinRequest { zone: "z".repeat(65), ..join.clone() }), "zone");
+        assert_eq!(invalid_field(JoinRequest { zone: "z".repeat(65), ..join.clone() }), "zone");
     }
 }

@@ -1,14 +1,15 @@
 //! The coordinator: replicates the cluster metadata and drives the cluster towards its desired state.
 //!
-//! The coordinators, usually three, keep the members, shard placement, model registry and training jobs in Raft group
-//! 0. Joins, training and model activation need them; queries and events do not. A pure core makes the decisions, and a
-//!   thin shell executes them.
+//! The coordinators, usually three, keep the members, shard placement, model registry and training jobs in Raft
+//! group 0. Joins, training and model activation need them; queries and events do not. A pure core makes the decisions,
+//! and a thin shell executes them.
 //!
 //! | module | responsibility |
 //! |---|---|
 //! | [`metadata`] | the replicated state and its commands (pure) |
 //! | [`liveness`] | the leader's observations of members, jobs and replicas (pure) |
 //! | [`planner`] | deciding which commands are due (pure) |
+//! | [`planner_policy`] | the timeouts and limits that planning uses |
 //! | `moves` | deciding which replica moves to start or cancel (pure) |
 //! | `problems` | detecting health problems for operators (pure) |
 //! | [`state_machine`] | the Raft state machine and its file |
@@ -35,6 +36,7 @@ pub mod metadata;
 pub mod metadata_watch;
 mod moves;
 pub mod planner;
+pub mod planner_policy;
 mod problems;
 pub mod proposer;
 mod reconciler;

@@ -132,10 +132,9 @@ impl LivenessTracker {
 
     fn observe_members(&mut self, metadata: &ClusterMetadata, now: Duration) {
         self.last_seen.retain(|member, _| metadata.member(*member).is_some());
-        let is_alive = |id: &NodeId| metadata.nodes.get(id).is_some_and(|node| node.is_alive);
-        self.replica_reports.retain(|node, _| is_alive(node));
-        self.limits_reached.retain(|node, _| is_alive(node));
-        self.undeclared_types.retain(|node, _| is_alive(node));
+        self.replica_reports.retain(|node, _| metadata.is_node_alive(*node));
+        self.limits_reached.retain(|node, _| metadata.is_node_alive(*node));
+        self.undeclared_types.retain(|node, _| metadata.is_node_alive(*node));
 
         self.dead_since.retain(|node, _| metadata.nodes.get(node).is_some_and(|node| !node.is_alive));
         for node in metadata.nodes.values().filter(|node| !node.is_alive) {
@@ -223,9 +222,7 @@ impl LivenessTracker {
             let Some(acknowledged_index) = self.acknowledged_indexes.get(&replica.id).copied() else { continue };
             let last_index = logs.iter().find(|(id, _)| *id == shard.id).map(|(_, last)| *last);
             let is_healthy_peer = |other: &&ReplicaPlacement| {
-                other.id != replica.id
-                    && metadata.nodes.get(&other.node).is_some_and(|node| node.is_alive)
-                    && !self.is_lost(other.id)
+                other.id != replica.id && metadata.is_node_alive(other.node) && !self.is_lost(other.id)
             };
             let healthy_peers = shard.replicas.iter().filter(is_healthy_peer).count();
             let has_majority_without_it = healthy_peers * 2 > shard.replicas.len();

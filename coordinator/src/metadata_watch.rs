@@ -54,7 +54,7 @@ fn metadata_stream(metadata: watch::Receiver<Arc<ClusterMetadata>>, after_index:
 mod tests {
     use super::*;
 
-    fn at(index: u64) -> Arc<ClusterMetadata> {
+    fn metadata_at(index: u64) -> Arc<ClusterMetadata> {
         Arc::new(ClusterMetadata { index, ..ClusterMetadata::default() })
     }
 
@@ -64,25 +64,25 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_watch_opens_with_the_present_and_never_goes_back() {
-        let (sender, receiver) = watch::channel(at(5));
+    async fn a_watch_starts_with_the_current_metadata_and_never_goes_back() {
+        let (sender, receiver) = watch::channel(metadata_at(5));
         let mut chunks = metadata_stream(receiver, 5);
         assert_eq!(next(&mut chunks).await, Some(5));
-        sender.send_replace(at(6));
-        sender.send_replace(at(9));
-        assert_eq!(next(&mut chunks).await, Some(9), "what was overtaken is skipped");
+        sender.send_replace(metadata_at(6));
+        sender.send_replace(metadata_at(9));
+        assert_eq!(next(&mut chunks).await, Some(9), "the watch should skip superseded versions");
         drop(sender);
         assert_eq!(next(&mut chunks).await, None);
     }
 
     #[tokio::test]
     async fn a_coordinator_that_lags_behind_its_watcher_waits() {
-        let (sender, receiver) = watch::channel(at(3));
+        let (sender, receiver) = watch::channel(metadata_at(3));
         let mut chunks = metadata_stream(receiver, 5);
         assert!(next(&mut chunks).now_or_never().is_none());
-        sender.send_replace(at(4));
+        sender.send_replace(metadata_at(4));
         assert!(next(&mut chunks).now_or_never().is_none());
-        sender.send_replace(at(6));
+        sender.send_replace(metadata_at(6));
         assert_eq!(next(&mut chunks).await, Some(6));
     }
 }

@@ -3,7 +3,7 @@
 
 use crate::liveness::LivenessTracker;
 use crate::metadata::{CoordinatorCommand, shards_on_node};
-use crate::planner::PlannerPolicy;
+use crate::planner_policy::PlannerPolicy;
 use docent_placement::initial::CandidateNode;
 use docent_placement::moves::{self, ShardAssignment};
 use docent_types::metadata::{ClusterMember, ClusterMetadata, JobState, ReplicaPlacement, ShardPlacement};
@@ -107,7 +107,7 @@ fn moves_to_start(
         }
         let DesiredMove { planned, replaced_replica } = redirect_to_alive_node(metadata, desired);
         let PlannedMove { shard, to, cause, .. } = planned;
-        let is_target_alive = metadata.nodes.get(&to).is_some_and(|node| node.is_alive);
+        let is_target_alive = metadata.is_node_alive(to);
         let is_allowed = cause != MoveCause::Balance || may_balance;
         let is_shard_ready = metadata
             .shards

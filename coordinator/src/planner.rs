@@ -8,9 +8,8 @@ use crate::metadata::{
     is_job_finished,
 };
 use crate::moves;
-use docent_types::metadata::{
-    ClusterConfig, ClusterMetadata, JobState, ModelState, RegisteredModel, ShardPlacement, TrainingJob,
-};
+use crate::planner_policy::PlannerPolicy;
+use docent_types::metadata::{ClusterMetadata, JobState, ModelState, RegisteredModel, ShardPlacement, TrainingJob};
 use docent_types::schedule::ScheduleState;
 use docent_types::study::StudyState;
 use docent_types::{NodeId, ShardId};
@@ -18,35 +17,6 @@ use std::time::Duration;
 
 /// A version fails if it is still not on enough replicas after this many stage timeouts.
 const MAX_STAGE_TIMEOUTS: u32 = 10;
-
-/// The settings that planning depends on.
-#[derive(Clone, Debug, PartialEq)]
-pub struct PlannerPolicy {
-    /// This coordinator's id.
-    pub local_id: NodeId,
-    /// The identity with which this coordinator would bootstrap a new cluster.
-    pub bootstrap_config: ClusterConfig,
-    /// The coordinators' ids and addresses.
-    pub coordinators: Vec<(NodeId, String)>,
-    /// A member is marked as down after this long without a heartbeat.
-    pub node_timeout: Duration,
-    /// How long to wait for the slowest replicas to stage a version.
-    pub stage_timeout: Duration,
-    /// Pause before a failed job's next attempt.
-    pub job_retry_delay: Duration,
-    /// A running attempt fails after this long without progress.
-    pub job_stall_timeout: Duration,
-    /// The number of staged versions to retain in addition to the live one.
-    pub staged_models_max: u32,
-    /// The number of retired and failed versions whose records are retained.
-    pub model_records_max: u32,
-    /// The maximum number of shards that may move a replica concurrently.
-    pub moves_in_flight_max: usize,
-    /// The replicas of a node that has been down for this long are rebuilt on other nodes.
-    pub repair_after: Duration,
-    /// Whether replicas are moved to balance the load, and not just for drains and repairs.
-    pub auto_balance: bool,
-}
 
 /// The time of a plan. Timeouts use the monotonic clock; schedules and timestamps use the wall clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -121,10 +91,6 @@ fn alive_nodes(metadata: &ClusterMetadata) -> impl Iterator<Item = NodeId> + '_ 
     metadata.nodes.values().filter(|node| node.is_alive).map(|node| node.id)
 }
 
-fn is_alive(metadata: &ClusterMetadata, node: NodeId) -> bool {
-    metadata.nodes.get(&node).is_some_and(|node| node.is_alive)
-}
-
 /// Plans a job for every schedule that is due and whose previous job has finished.
 fn plan_scheduled_jobs(
     metadata: &ClusterMetadata,
@@ -177,7 +143,7 @@ fn plan_job_assignment(
         Some(CoordinatorCommand::AssignJob { job: job.id, epoch: job.epoch + 1, driver })
     };
     if let Some(job) = metadata.jobs.values().find(|job| job.state == JobState::Running) {
-        let driver = job.driver.filter(|&driver| is_alive(metadata, driver));
+        let driver = job.driver.filter(|&driver| metadata.is_node_alive(driver));
         let Some(driver) = driver else { return assign(job) };
         let stalled_for = liveness.time_without_progress(job, now);
         return (stalled_for > policy.job_stall_timeout).then(|| CoordinatorCommand::FailJobAttempt {
@@ -259,7 +225,7 @@ fn count_alive_and_staged(
     model: &RegisteredModel,
     shard: &ShardPlacement,
 ) -> (usize, usize) {
-    let alive = shard.replicas.iter().filter(|replica| is_alive(metadata, replica.node));
+    let alive = shard.replicas.iter().filter(|replica| metadata.is_node_alive(replica.node));
     let staged = alive.clone().filter(|replica| model.staged.contains(&(shard.id, replica.node)));
     (alive.count(), staged.count())
 }

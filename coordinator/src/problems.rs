@@ -3,7 +3,7 @@
 
 use crate::liveness::LivenessTracker;
 use crate::metadata::CoordinatorState;
-use crate::planner::PlannerPolicy;
+use crate::planner_policy::PlannerPolicy;
 use docent_types::NodeId;
 use docent_types::health::{HealthProblem, HealthProblemKind};
 use docent_types::metadata::{ClusterMember, ClusterMetadata, ReplicaPlacement, ShardPlacement};
@@ -55,7 +55,7 @@ fn unhealthy_reason(
     liveness: &LivenessTracker,
     now: Duration,
 ) -> Option<&'static str> {
-    let is_alive = metadata.nodes.get(&replica.node).is_some_and(|node| node.is_alive);
+    let is_alive = metadata.is_node_alive(replica.node);
     if !is_alive {
         Some("is down")
     } else if liveness.is_lost(replica.id) {
@@ -121,8 +121,7 @@ fn lagging_replica_problems<'a>(
     liveness: &'a LivenessTracker,
     now: Duration,
 ) -> impl Iterator<Item = HealthProblem> + 'a {
-    let is_alive = |node: NodeId| metadata.nodes.get(&node).is_some_and(|node| node.is_alive);
-    let on_alive_nodes = shard.replicas.iter().filter(move |replica| is_alive(replica.node));
+    let on_alive_nodes = shard.replicas.iter().filter(move |replica| metadata.is_node_alive(replica.node));
     on_alive_nodes.filter_map(move |replica| {
         let lag = liveness.time_lagging(replica.id, now).filter(|lag| *lag > policy.node_timeout);
         let condition = if liveness.is_lost(replica.id) {

@@ -58,13 +58,10 @@ fn from_propose_error(error: ProposeError) -> Error {
             let message = "the coordinator has too many changes in flight; try again in a moment";
             Error::overloaded(message, u32::try_from(retry_after_ms).unwrap_or(u32::MAX))
         }
-        ProposeError::TooLarge { bytes, bytes_max, .. } => Error::new(
-            ErrorKind::Invalid,
-            format!("the change has {bytes} bytes; the coordinator takes at most {bytes_max}"),
-        ),
-        // Everything else may have been, or may yet be, committed; that is never reported as a failure.
-        error => {
-            Error::new(ErrorKind::Unknown, format!("the coordinator cannot say whether the change happened: {error}"))
+        ProposeError::TooLarge { bytes, bytes_max, .. } => {
+            Error::new(ErrorKind::Invalid, format!("the change has {bytes} bytes; at most {bytes_max} are allowed"))
         }
+        // Everything else may have been, or may yet be, committed; that is never reported as a failure.
+        error => Error::new(ErrorKind::Unknown, format!("the change may or may not have been applied: {error}")),
     }
 }

@@ -3,7 +3,8 @@
 use crate::leader_view::LeaderView;
 use crate::liveness::LivenessTracker;
 use crate::metadata::CoordinatorCommand;
-use crate::planner::{self, PlanTime, PlannerPolicy};
+use crate::planner::{self, PlanTime};
+use crate::planner_policy::PlannerPolicy;
 use crate::proposer::CommandProposer;
 use docent_proto::internal::ServiceId;
 use docent_proto::internal::coordinator::{CoordinatorRequest, Heartbeat};
@@ -52,7 +53,7 @@ impl ClusterReconciler {
             };
             metadata.mark_unchanged();
             if term != led_term && term.is_some() {
-                tracing::info!(coordinator = %self.policy.local_id, term, "this coordinator leads");
+                tracing::info!(coordinator = %self.policy.local_id, term, "this coordinator became the leader");
                 let now = self.clock.monotonic();
                 self.leader_view.with_liveness(|liveness| *liveness = LivenessTracker::new(now));
             }
@@ -161,18 +162,20 @@ fn log_command(command: &CoordinatorCommand, metadata: &ClusterMetadata) {
         CoordinatorCommand::QueueScheduledJob { name, run, .. } => {
             tracing::info!(schedule = name, run, "a scheduled job is due")
         }
-        CoordinatorCommand::StartTrial { name, trial, .. } => tracing::info!(study = name, trial, "a trial begins"),
+        CoordinatorCommand::StartTrial { name, trial, .. } => {
+            tracing::info!(study = name, trial, "starting a trial of a study")
+        }
         CoordinatorCommand::FailJobAttempt { attempt, error, .. } => {
             tracing::info!(job = attempt.job, error, "a job's attempt failed")
         }
-        CoordinatorCommand::Stage(version) => tracing::info!(version, "a version is staged"),
+        CoordinatorCommand::Stage(version) => tracing::info!(version, "a model version is staged"),
         CoordinatorCommand::AutoActivate(version) => {
             let comparison = metadata
                 .models
                 .get(version)
                 .and_then(|model| metadata.compare_with_live(model))
                 .map(QualityVerdict::into_text);
-            tracing::info!(version, comparison, "a version goes live");
+            tracing::info!(version, comparison, "activating a model version");
         }
         CoordinatorCommand::BeginMove { shard, old, to, cause } => {
             let old_replica = old.map(|replica| replica.0);
@@ -184,19 +187,19 @@ fn log_command(command: &CoordinatorCommand, metadata: &ClusterMetadata) {
             tracing::info!(%shard, index, ?nodes, "a shard's replicas changed");
         }
         CoordinatorCommand::RemoveNode(node) => tracing::info!(%node, "removing a node from the cluster"),
-        CoordinatorCommand::FailModel { version, error } => tracing::warn!(version, error, "a version failed"),
+        CoordinatorCommand::FailModel { version, error } => tracing::warn!(version, error, "a model version failed"),
         _ => {}
     }
 }
 
 fn update_gauges(metadata: &ClusterMetadata, is_leader: bool) {
-    let alive = |members: &std::collections::BTreeMap<NodeId, docent_types::metadata::ClusterMember>| {
+    let count_alive = |members: &std::collections::BTreeMap<NodeId, docent_types::metadata::ClusterMember>| {
         members.values().filter(|member| member.is_alive).count() as f64
     };
     metrics::gauge!("docent_coordinator_is_leader").set(f64::from(u8::from(is_leader)));
     metrics::gauge!("docent_cluster_nodes").set(metadata.nodes.len() as f64);
-    metrics::gauge!("docent_cluster_nodes_alive").set(alive(&metadata.nodes));
-    metrics::gauge!("docent_cluster_coordinators_alive").set(alive(&metadata.coordinators));
+    metrics::gauge!("docent_cluster_nodes_alive").set(count_alive(&metadata.nodes));
+    metrics::gauge!("docent_cluster_coordinators_alive").set(count_alive(&metadata.coordinators));
     metrics::gauge!("docent_cluster_models").set(metadata.models.len() as f64);
     metrics::gauge!("docent_cluster_live_version").set(metadata.live.map_or(0, |live| live.version) as f64);
 }

@@ -35,18 +35,18 @@ impl ClusterSecret {
     /// Generates a secret and writes it to a new file with mode 0600. An existing file is never replaced, because that
     /// would invalidate its tokens.
     pub fn create(path: &Path) -> Result<ClusterSecret> {
-        let error = |error| secret_file_error("create", path, &error);
-        let secret = ClusterSecret(entropy::bytes().map_err(error)?);
+        let create_error = |error| secret_file_error("create", path, &error);
+        let secret = ClusterSecret(entropy::bytes().map_err(create_error)?);
         let mut file =
-            std::fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(path).map_err(error)?;
-        file.write_all(format!("{}\n", encode_hex(&secret.0)).as_bytes()).map_err(error)?;
-        file.sync_all().map_err(error)?;
+            std::fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(path).map_err(create_error)?;
+        file.write_all(format!("{}\n", encode_hex(&secret.0)).as_bytes()).map_err(create_error)?;
+        file.sync_all().map_err(create_error)?;
         Ok(secret)
     }
 
     /// Reads a secret. Fails if the file is missing, malformed or accessible to other users.
     pub fn read(path: &Path) -> Result<ClusterSecret> {
-        let missing = |error: std::io::Error| match error.kind() {
+        let read_error = |error: std::io::Error| match error.kind() {
             std::io::ErrorKind::NotFound => Error::invalid(
                 "secret_file",
                 format!(
@@ -57,7 +57,7 @@ impl ClusterSecret {
             ),
             _ => secret_file_error("read", path, &error),
         };
-        let mode = std::fs::metadata(path).map_err(missing)?.permissions().mode() & 0o777;
+        let mode = std::fs::metadata(path).map_err(read_error)?.permissions().mode() & 0o777;
         if mode & 0o077 != 0 {
             let message = format!(
                 "secret file {} can be read by others (mode {mode:04o}); run `chmod 600` on it",
@@ -65,17 +65,17 @@ impl ClusterSecret {
             );
             return Err(Error::invalid("secret_file", message));
         }
-        let text = std::fs::read_to_string(path).map_err(missing)?;
+        let text = std::fs::read_to_string(path).map_err(read_error)?;
         decode_hex(text.trim()).map(ClusterSecret).ok_or_else(|| {
             let message = format!("secret file {} must hold 64 hexadecimal digits", path.display());
             Error::invalid("secret_file", message)
         })
     }
 
-    /// Draws a new token.
+    /// Generates a new join token, signed with this secret.
     pub fn create_token(&self) -> Result<JoinToken> {
         let id = entropy::u128()
-            .map_err(|error| Error::new(ErrorKind::Internal, format!("cannot draw a token: {error}")))?;
+            .map_err(|error| Error::new(ErrorKind::Internal, format!("cannot generate a join token: {error}")))?;
         Ok(JoinToken { id, mac: self.mac(id) })
     }
 
@@ -119,20 +119,20 @@ impl std::str::FromStr for JoinToken {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<JoinToken> {
-        let parse = || {
-            let (id, mac) = text.split_once('.')?;
-            Some(JoinToken {
-                id: u128::from_be_bytes(decode_hex(id)?),
-                mac: blake3::Hash::from_bytes(decode_hex(mac)?),
-            })
-        };
-        let refuse = || {
+        parse_token(text).ok_or_else(|| {
             let message =
                 "a join token is 32 hexadecimal digits, a dot and 64 more; create one with `docent token create`";
             Error { field: Some("token".to_owned()), ..Error::new(ErrorKind::Unauthenticated, message) }
-        };
-        parse().ok_or_else(refuse)
+        })
     }
+}
+
+/// Parses `ID.MAC`, where both parts are hexadecimal. It does not verify the MAC.
+fn parse_token(text: &str) -> Option<JoinToken> {
+    let (id, mac) = text.split_once('.')?;
+    let id = u128::from_be_bytes(decode_hex(id)?);
+    let mac = blake3::Hash::from_bytes(decode_hex(mac)?);
+    Some(JoinToken { id, mac })
 }
 
 fn secret_file_error(action: &str, path: &Path, error: &std::io::Error) -> Error {
@@ -151,8 +151,9 @@ pub(crate) fn decode_hex<const N: usize>(text: &str) -> Option<[u8; N]> {
     }
     let mut out = [0; N];
     for (byte, pair) in out.iter_mut().zip(digits.chunks_exact(2)) {
-        let digit = |d: u8| char::from(d).to_digit(16);
-        *byte = u8::try_from(digit(pair[0])? << 4 | digit(pair[1])?).ok()?;
+        let high = char::from(pair[0]).to_digit(16)?;
+        let low = char::from(pair[1]).to_digit(16)?;
+        *byte = u8::try_from(high << 4 | low).ok()?;
     }
     Some(out)
 }
@@ -198,20 +199,20 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_that_is_missing_malformed_or_open_to_others_is_refused_by_path() {
+    fn a_secret_that_is_missing_malformed_or_open_to_others_is_rejected_with_its_path() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("secret");
-        let refused = |word: &str| {
+        let assert_rejected_with = |word: &str| {
             let error = ClusterSecret::read(&path).unwrap_err();
             assert_eq!(error.field.as_deref(), Some("secret_file"));
             assert!(error.message.contains(word) && error.message.contains("secret"), "{error}");
         };
-        refused("does not exist");
+        assert_rejected_with("does not exist");
         ClusterSecret::create(&path).unwrap();
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o640)).unwrap();
-        refused("0640");
+        assert_rejected_with("0640");
         std::fs::write(&path, "short").unwrap();
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o600)).unwrap();
-        refused("64 hexadecimal");
+        assert_rejected_with("64 hexadecimal");
     }
 }

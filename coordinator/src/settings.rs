@@ -1,7 +1,7 @@
 //! A coordinator's settings. Keys end in their unit.
 
 use crate::metadata::MAX_COORDINATOR_ID;
-use crate::planner::PlannerPolicy;
+use crate::planner_policy::PlannerPolicy;
 use crate::secret::decode_hex;
 use docent_placement::initial::VIRTUAL_WORKERS;
 use docent_runtime::telemetry;
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn settings_that_cannot_work_are_refused_by_key() {
+    fn an_invalid_setting_is_rejected_with_its_key() {
         assert!(settings().validate().is_ok());
         type Change = fn(&mut CoordinatorSettings);
         let bad: [(&str, Change); 15] = [

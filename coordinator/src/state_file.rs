@@ -29,9 +29,9 @@ pub(crate) fn read<T: DeserializeOwned>(disk: &dyn Disk, path: &Path, subject: &
         Error::new(
             ErrorKind::Corrupt,
             format!(
-                "{} {symptom}: move the whole data_dir away and start this coordinator again; the others fill the new \
-                 one. Do not put an old copy in its place, and keep the directory if there is no other coordinator \
-                 (docs/operations.md)",
+                "{} {symptom}: move the whole data_dir away and start this coordinator again; it will copy the \
+                 cluster metadata from the other coordinators. Do not put an old copy in its place, and keep the \
+                 directory if there is no other coordinator (docs/operations.md)",
                 path.display()
             ),
         )

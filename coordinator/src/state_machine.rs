@@ -214,7 +214,7 @@ mod tests {
         MetadataStateMachine::open(disk.clone(), "/d/catalog.bin".into()).unwrap()
     }
 
-    fn at(index: u64) -> AppliedState {
+    fn applied_at(index: u64) -> AppliedState {
         AppliedState { last_entry: Some(LogEntryId { term: 1, index }), raft_state: Bytes::from_static(b"mark") }
     }
 
@@ -227,27 +227,30 @@ mod tests {
         let disk = disk();
         let first = machine(&disk);
         first
-            .apply(vec![entry(0, None), entry(1, Some(CoordinatorCommand::Bootstrap(cluster_config(1))))], at(1))
+            .apply(
+                vec![entry(0, None), entry(1, Some(CoordinatorCommand::Bootstrap(cluster_config(1))))],
+                applied_at(1),
+            )
             .unwrap();
         assert_eq!(first.flushed_index().unwrap(), None);
         first.flush().unwrap();
         assert_eq!(first.flushed_index().unwrap(), Some(1));
-        first.apply(vec![entry(2, Some(CoordinatorCommand::Join(join_command(1, 1))))], at(2)).unwrap();
+        first.apply(vec![entry(2, Some(CoordinatorCommand::Join(join_command(1, 1))))], applied_at(2)).unwrap();
         assert_eq!(first.flushed_index().unwrap(), Some(1));
         let second = machine(&disk);
-        assert_eq!(second.applied_state().unwrap(), at(1));
+        assert_eq!(second.applied_state().unwrap(), applied_at(1));
         assert_eq!(second.watch().borrow().index, 1);
         // The journal replays the rest.
-        second.apply(vec![entry(2, Some(CoordinatorCommand::Join(join_command(1, 1))))], at(2)).unwrap();
+        second.apply(vec![entry(2, Some(CoordinatorCommand::Join(join_command(1, 1))))], applied_at(2)).unwrap();
         assert_eq!(second.read(CoordinatorState::clone), first.read(CoordinatorState::clone));
     }
 
     #[test]
-    fn a_snapshot_makes_an_equal_machine_whatever_the_chunks() {
+    fn a_snapshot_restores_the_same_state_for_any_chunk_size() {
         let source = machine(&disk());
-        source.apply(vec![entry(1, Some(CoordinatorCommand::Bootstrap(cluster_config(1))))], at(1)).unwrap();
+        source.apply(vec![entry(1, Some(CoordinatorCommand::Bootstrap(cluster_config(1))))], applied_at(1)).unwrap();
         let mut view = source.snapshot().unwrap();
-        source.apply(vec![entry(2, Some(CoordinatorCommand::Join(join_command(1, 1))))], at(2)).unwrap();
+        source.apply(vec![entry(2, Some(CoordinatorCommand::Join(join_command(1, 1))))], applied_at(2)).unwrap();
         let mut chunks = Vec::new();
         while let Some(chunk) = view.next_chunk(5).unwrap() {
             chunks.push(Ok(chunk));
@@ -256,31 +259,34 @@ mod tests {
         let disk = disk();
         let target = machine(&disk);
         target.install_snapshot(view.applied_state().clone(), Box::new(chunks.into_iter())).unwrap();
-        assert_eq!(target.flushed_index().unwrap(), Some(1), "durable at once");
+        assert_eq!(target.flushed_index().unwrap(), Some(1), "an installed snapshot should be durable immediately");
         assert_eq!(machine(&disk).read(CoordinatorState::clone), target.read(CoordinatorState::clone));
         assert_eq!(target.watch().borrow().nodes.len(), 0, "later entries do not show in the view");
     }
 
     #[test]
-    fn a_command_of_a_newer_binary_is_refused_by_name() {
+    fn a_command_of_a_newer_binary_is_rejected_as_unsupported() {
         let machine = machine(&disk());
         let newer = Entry { index: 1, term: 1, payload: Some(Bytes::from_static(&[codec::FORMAT_VERSION + 1, 0])) };
-        assert!(matches!(machine.apply(vec![newer], at(1)), Err(StateMachineError::Unsupported { .. })));
+        assert!(matches!(machine.apply(vec![newer], applied_at(1)), Err(StateMachineError::Unsupported { .. })));
         let unknown = Entry { index: 1, term: 1, payload: Some(Bytes::from_static(&[codec::FORMAT_VERSION, 120])) };
-        assert!(matches!(machine.apply(vec![unknown], at(1)), Err(StateMachineError::Unsupported { .. })), "a variant");
+        assert!(
+            matches!(machine.apply(vec![unknown], applied_at(1)), Err(StateMachineError::Unsupported { .. })),
+            "a variant"
+        );
         let garbage = Entry { index: 1, term: 1, payload: Some(Bytes::from_static(&[codec::FORMAT_VERSION, 0xff])) };
-        assert!(matches!(machine.apply(vec![garbage], at(1)), Err(StateMachineError::Corrupt { .. })));
+        assert!(matches!(machine.apply(vec![garbage], applied_at(1)), Err(StateMachineError::Corrupt { .. })));
     }
 
     #[test]
-    fn a_refused_command_answers_and_wakes_no_watcher() {
+    fn a_rejected_command_returns_its_error_and_wakes_no_watcher() {
         let machine = machine(&disk());
         let mut watch = machine.watch();
-        let answers = machine.apply(vec![entry(1, Some(CoordinatorCommand::Rollback))], at(1)).unwrap();
+        let answers = machine.apply(vec![entry(1, Some(CoordinatorCommand::Rollback))], applied_at(1)).unwrap();
         let outcome: crate::metadata::CoordinatorOutcome = codec::decode("an outcome", &answers[0]).unwrap();
         assert_eq!(outcome.unwrap_err().kind, ErrorKind::Conflict);
         assert!(!watch.has_changed().unwrap());
-        machine.apply(vec![entry(2, Some(CoordinatorCommand::Bootstrap(cluster_config(1))))], at(2)).unwrap();
+        machine.apply(vec![entry(2, Some(CoordinatorCommand::Bootstrap(cluster_config(1))))], applied_at(2)).unwrap();
         assert!(watch.has_changed().unwrap());
         assert_eq!(watch.borrow_and_update().index, 2);
     }

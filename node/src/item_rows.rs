@@ -130,9 +130,8 @@ impl ItemRowFetcher {
         let mut by_node: BTreeMap<NodeId, Vec<(ShardId, Vec<ItemId>)>> = BTreeMap::new();
         for (shard, ids) in remote {
             let Some(replicas) = cluster_metadata.shards.get(shard).map(|shard| &shard.replicas) else { continue };
-            let is_alive = |node: NodeId| cluster_metadata.nodes.get(&node).is_some_and(|member| member.is_alive);
             let mut nodes: Vec<NodeId> = replicas.iter().map(|replica| replica.node).collect();
-            nodes.sort_by_key(|node| !is_alive(*node));
+            nodes.sort_by_key(|node| !cluster_metadata.is_node_alive(*node));
             if let Some(node) = nodes.get(attempt % nodes.len().max(1)) {
                 by_node.entry(*node).or_default().push((*shard, ids.clone()));
             }

@@ -266,7 +266,7 @@ impl MembershipReconciler {
         let preferred_leader = self.preferred_leaders.for_metadata(&cluster_metadata).get(&shard.id).copied();
         let is_leaving = cluster_metadata.nodes.get(&self.node).is_none_or(|node| node.state != NodeState::Active);
         let group = &self.local_replica.group;
-        let is_alive = |node: NodeId| cluster_metadata.nodes.get(&node).is_some_and(|node| node.is_alive);
+        let is_alive = |node: NodeId| cluster_metadata.is_node_alive(node);
         let step = next_step(status, shard, is_new_replica_ready, preferred_leader, is_leaving, is_alive);
         let started_at = Instant::now();
         let result = match &step {

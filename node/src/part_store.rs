@@ -288,7 +288,7 @@ mod tests {
         let dropped = parts.put(b"b").unwrap();
         let keep = part_file_name(&kept);
         parts.retain(|name| name == keep, Duration::from_secs(600)).unwrap();
-        assert!(parts.contains(&dropped), "a new part is spared");
+        assert!(parts.contains(&dropped), "a part within its grace period should be kept");
         parts.retain(|name| name == keep, Duration::ZERO).unwrap();
         assert!(parts.contains(&kept) && !parts.contains(&dropped));
     }

@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// While events keep arriving, counting may use one core's time divided by this number.
+/// While events keep arriving, recounting may use at most `1 / CPU_BUDGET_DIVISOR` of one core.
 const CPU_BUDGET_DIVISOR: u32 = 50;
 /// Burst allowance on top of that share, so that quick counts do not wait.
 const CPU_BURST_ALLOWANCE: Duration = Duration::from_secs(10);

@@ -513,7 +513,7 @@ fn ensure_recoverable(cluster_metadata: &ClusterMetadata, log: &ReplicaLog, requ
     let alive_nodes: Vec<String> = log
         .voters
         .iter()
-        .filter(|voter| cluster_metadata.nodes.get(&voter.node).is_some_and(|node| node.is_alive))
+        .filter(|voter| cluster_metadata.is_node_alive(voter.node))
         .map(|voter| voter.node.to_string())
         .collect();
     if alive_nodes.len() * 2 > log.voters.len() {

@@ -29,7 +29,7 @@ const MAX_PINNED_SNAPSHOTS: usize = 8;
 pub struct ReplicaSnapshots {
     /// The end of each snapshot's pause, by snapshot id.
     pauses: watch::Sender<BTreeMap<u64, Instant>>,
-    /// Oldest first.
+    /// The open snapshots, oldest first.
     pinned: Mutex<Vec<PinnedSnapshot>>,
 }
 

@@ -115,7 +115,7 @@ const KILL_TARGETS: [KillTarget; 4] =
 /// Returns the index of the coordinator whose log reports leadership in the highest term.
 fn leading_coordinator(cluster: &TestCluster) -> usize {
     let term = |text: String| -> Option<u64> {
-        let line = text.lines().rfind(|line| line.contains("this coordinator leads"))?.to_owned();
+        let line = text.lines().rfind(|line| line.contains("this coordinator became the leader"))?.to_owned();
         let term = line.split("term").nth(1)?;
         term.trim_matches(|c: char| !c.is_ascii_digit()).split(|c: char| !c.is_ascii_digit()).next()?.parse().ok()
     };

@@ -89,7 +89,7 @@ fn a_coordinator_with_an_empty_data_directory_rejoins_and_votes_again() {
     cluster.coordinators[2].start().unwrap();
     // The line is logged once at bootstrap, and once after this restart.
     let has_vote =
-        |_: &Value| cluster.coordinators[2].log_tail(10_000).matches("this coordinator has a vote").count() == 2;
+        |_: &Value| cluster.coordinators[2].log_tail(10_000).matches("this coordinator became a voter").count() == 2;
     wait_for(&cluster, "the coordinator's vote", has_vote);
     cluster.coordinators[0].kill().unwrap();
     wait_for(&cluster, "a coordinator's death", |state| {

@@ -252,7 +252,7 @@ const CORRUPTION_CASES: [CorruptionCase; 5] = [
     CorruptionCase {
         name: "a torn tail",
         corrupt: tear_journal_tail,
-        expected_log: "cutting a torn, never synced tail",
+        expected_log: "truncating an incomplete write",
         loses_replicas: false,
     },
     CorruptionCase {

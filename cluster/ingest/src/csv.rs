@@ -310,8 +310,8 @@ mod tests {
             (6, "value: "),
             (7, "value: \"many\""),
             (8, "timestamp: \"later\""),
-            (9, "timestamp: timestamp lies before 1970"),
-            (10, "timestamp: timestamp lies more than a day in the future"),
+            (9, "timestamp: timestamp is before 1970"),
+            (10, "timestamp: timestamp is more than a day in the future"),
             (11, "3 fields where the header has 4"),
         ];
         for (row, (line, start)) in rows[1..].iter().zip(want) {

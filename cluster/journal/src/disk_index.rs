@@ -226,12 +226,14 @@ mod tests {
     fn a_segment_is_dead_when_all_its_records_are_superseded_truncated_or_purged() {
         let mut disk_index = DiskIndex::default();
         put(&mut disk_index, JournalRecordKind::Vote, 0, 1);
-        (1..=4).for_each(|index| put(&mut disk_index, JournalRecordKind::Entry, index, 1));
+        for index in 1..=4 {
+            put(&mut disk_index, JournalRecordKind::Entry, index, 1);
+        }
         assert_eq!(disk_index.live_bytes(1), 5 * 64);
         put(&mut disk_index, JournalRecordKind::Vote, 0, 2);
         put(&mut disk_index, JournalRecordKind::Truncate, 4, 2);
         put(&mut disk_index, JournalRecordKind::Purge, 2, 2);
-        assert_eq!(disk_index.live_bytes(1), 64, "entry 3 alone");
+        assert_eq!(disk_index.live_bytes(1), 64, "only entry 3 should still be live");
         put(&mut disk_index, JournalRecordKind::RelocatedEntry, 3, 2);
         assert_eq!((disk_index.live_bytes(1), disk_index.live_bytes(2)), (0, 3 * 64));
         put(&mut disk_index, JournalRecordKind::Remove, 0, 3);

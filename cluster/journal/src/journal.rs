@@ -18,59 +18,10 @@ use crate::recovery::{self, RecoveredSegment};
 use crate::segment::ActiveSegment;
 use crate::stepped_writer::SteppedWriter;
 use crate::writer::{JournalOp, JournalWriter, PendingCompletion, QueuedWrite};
-use crate::{JournalError, JournalOptions};
-
-/// Identifies a Raft group on this node. Docent never reuses an id, although the journal allows it after a removal.
-pub type GroupId = u64;
-
-/// Called exactly once with the result of a write. `Ok` means that the write and all earlier writes of its group are
-/// durable. After `Err`, the write may or may not be durable.
-///
-/// It runs on the writer's thread, or on the caller's if the write is rejected immediately. It must therefore be quick,
-/// must not block and must not call the journal.
-pub type CompletionCallback = Box<dyn FnOnce(Result<(), JournalError>) + Send + 'static>;
+use crate::{CompletionCallback, GroupId, GroupLogState, JournalEntry, JournalError, JournalOptions};
 
 /// The maximum size of the entries in one queued write. A larger append is split into several.
 const MAX_APPEND_RUN_BYTES: usize = 4 * 1024 * 1024;
-
-/// An entry in a group's Raft log.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct JournalEntry {
-    /// The entry's index in its group's log. It must be less than `u64::MAX`.
-    pub index: u64,
-    /// The term of the leader that created the entry.
-    pub term: u64,
-    /// Opaque data of at most 16 MiB.
-    pub payload: Bytes,
-}
-
-/// The point through which a group's log was purged.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PurgePoint {
-    /// The highest purged index.
-    pub index: u64,
-    /// Opaque data supplied by the caller. Raft stores the encoded id of the last purged entry.
-    pub marker: Bytes,
-}
-
-/// The state of a group's log, including writes that are not yet durable. Right after [`Journal::open`], all of it is
-/// durable.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct GroupLogState {
-    /// The latest vote.
-    pub vote: Option<Bytes>,
-    /// The latest committed log id.
-    pub committed: Option<Bytes>,
-    /// The latest purge point.
-    pub purged: Option<PurgePoint>,
-    /// The index and term of the last entry, or `None` if the log has no entries, for example because all were purged.
-    pub last_entry: Option<(u64, u64)>,
-    /// The index of the first entry that has not been purged.
-    pub first_index: Option<u64>,
-    /// The reason that the group is unusable: synced records are corrupt or missing. Only [`Journal::remove_group`]
-    /// still works.
-    pub quarantine_reason: Option<String>,
-}
 
 /// A node's journal. Clones share it. It closes when the last clone and the last [`GroupLog`] have been dropped.
 #[derive(Clone)]
@@ -340,7 +291,7 @@ impl GroupLog {
         });
     }
 
-    /// Replaces the vote.
+    /// Stores the group's Raft vote, replacing the previous one.
     pub fn save_vote(&self, vote: Bytes, on_complete: CompletionCallback) {
         let id = self.id;
         self.submit(Some(on_complete), |state| {

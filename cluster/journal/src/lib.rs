@@ -6,7 +6,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `journal` | the public handles, [`Journal`] and [`GroupLog`] |
-//! | `options`, `error` | settings and errors |
+//! | `types`, `options`, `error` | entries and log state, settings, and errors |
 //! | `memory_index` | each group's log as callers see it, including unwritten entries, and the entry cache |
 //! | `queue` | the bounded queue from callers to the writer |
 //! | `writer` | the thread that writes and syncs batches |
@@ -28,9 +28,12 @@ mod record;
 mod recovery;
 mod segment;
 mod stepped_writer;
+mod types;
 mod writer;
 
 pub use error::{JournalError, JournalErrorKind};
-pub use journal::{CompletionCallback, GroupId, GroupLog, GroupLogState, Journal, JournalEntry, PurgePoint};
+pub use journal::{GroupLog, Journal};
 pub use options::JournalOptions;
 pub use stepped_writer::SteppedWriter;
+pub use types::{GroupId, GroupLogState, JournalEntry, PurgePoint};
+pub use writer::CompletionCallback;

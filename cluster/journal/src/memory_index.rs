@@ -372,30 +372,30 @@ impl MemoryIndexState {
         if range.is_empty() {
             return Ok(Vec::new());
         }
-        let missing = |index| JournalError::MissingEntry { group: id, index };
-        let group = self.groups.get(&id).ok_or_else(|| missing(range.start))?;
+        let missing_entry_error = |index| JournalError::MissingEntry { group: id, index };
+        let group = self.groups.get(&id).ok_or_else(|| missing_entry_error(range.start))?;
         if let Some(reason) = &group.quarantine_reason {
             return Err(JournalError::Quarantined { group: id, reason: reason.clone() });
         }
 
         // Check the bounds first, so that a huge range fails without allocating.
         if range.start < group.first_index {
-            return Err(missing(range.start));
+            return Err(missing_entry_error(range.start));
         }
         if range.end > group.end_index() {
-            return Err(missing(group.end_index().max(range.start)));
+            return Err(missing_entry_error(group.end_index().max(range.start)));
         }
 
         let mut located = Vec::with_capacity((range.end - range.start) as usize);
         for index in range {
-            let entry = group.entry(index).ok_or_else(|| missing(index))?;
+            let entry = group.entry(index).ok_or_else(|| missing_entry_error(index))?;
             let source = match (&entry.cached_payload, entry.location) {
                 (Some(payload), _) => PayloadSource::Memory(payload.clone()),
                 (None, Some(location)) => {
-                    let segment = self.segment(location.start.segment).ok_or_else(|| missing(index))?;
+                    let segment = self.segment(location.start.segment).ok_or_else(|| missing_entry_error(index))?;
                     PayloadSource::Disk(segment, location)
                 }
-                (None, None) => return Err(missing(index)),
+                (None, None) => return Err(missing_entry_error(index)),
             };
             located.push(LocatedEntry { index, term: entry.term, source });
         }

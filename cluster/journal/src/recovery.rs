@@ -120,7 +120,7 @@ fn truncate_torn_tail(segment: &Arc<SegmentFile>, bytes: &[u8], end: u64) -> Res
     let size = (bytes.len() as u64).max(end);
     let rest = usize::try_from(end).ok().and_then(|end| bytes.get(end..)).unwrap_or_default();
     if rest.iter().any(|byte| *byte != 0) {
-        tracing::info!(file = %segment.path.display(), end, "cutting a torn, never synced tail off the journal");
+        tracing::info!(file = %segment.path.display(), end, "truncating an incomplete write at the end of the journal; it was never acknowledged");
         segment.write_zeros(end, size)?;
     }
     segment.sync()?;

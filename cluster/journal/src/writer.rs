@@ -12,7 +12,14 @@ use crate::disk_index::{DiskIndex, LiveRecord, RecordLocation};
 use crate::memory_index::{EntryKey, MemoryIndex, TicketedEntry, WrittenEntry};
 use crate::record::{self, JournalRecordKind, RecordHeader, RecordOffset};
 use crate::segment::ActiveSegment;
-use crate::{CompletionCallback, GroupId, JournalError, JournalOptions};
+use crate::{GroupId, JournalError, JournalOptions};
+
+/// Called exactly once with the result of a write. `Ok` means that the write and all earlier writes of its group are
+/// durable. After `Err`, the write may or may not be durable.
+///
+/// It runs on the writer's thread, or on the caller's if the write is rejected immediately. It must therefore be quick,
+/// must not block and must not call the journal.
+pub type CompletionCallback = Box<dyn FnOnce(Result<(), JournalError>) + Send + 'static>;
 
 /// A batch takes no more writes once it has this size, which bounds the latency of its first write.
 const MAX_BATCH_BYTES: usize = 4 * 1024 * 1024;

@@ -86,7 +86,9 @@ mod tests {
 
     fn hasher() -> SlotHasher {
         let mut key = [0u8; 16];
-        key.iter_mut().zip(0..).for_each(|(byte, i)| *byte = i);
+        for (byte, i) in key.iter_mut().zip(0..) {
+            *byte = i;
+        }
         SlotHasher::new(&key)
     }
 
@@ -121,7 +123,9 @@ mod tests {
     fn the_published_vector_of_siphash_24_holds() {
         // Appendix A of the paper: key 00..0f, message 00..0e, a129ca6149be45e5.
         let mut key = [0u8; 16];
-        key.iter_mut().zip(0..).for_each(|(byte, i)| *byte = i);
+        for (byte, i) in key.iter_mut().zip(0..) {
+            *byte = i;
+        }
         let mut hasher = SipHasher24::new_with_key(&key);
         hasher.write(&(0..15).collect::<Vec<u8>>());
         assert_eq!(hasher.finish(), 0xa129_ca61_49be_45e5);
@@ -133,12 +137,12 @@ mod tests {
         assert_eq!(
             hasher().erasure_hash(&tenant, "user-42"),
             16_788_330_856_782_444_941,
-            "computed by another program"
+            "the hash differs from an independently computed value"
         );
         let agreeing = (0..10_000)
             .map(|i: u32| i.to_string())
             .filter(|id| hasher().erasure_hash(&tenant, id) >> 52 == u64::from(hasher().slot(&tenant, id).0));
-        assert!(agreeing.count() < 20, "as often as by chance: 1 in 4,096");
+        assert!(agreeing.count() < 20, "erasure hashes should match slots only by chance, 1 in 4,096");
     }
 
     #[test]
@@ -147,14 +151,16 @@ mod tests {
         let b = TenantId::new("b").unwrap();
         let differing =
             (0..100).filter(|i| hasher().slot(&a, &i.to_string()) != hasher().slot(&b, &i.to_string())).count();
-        assert!(differing > 90, "{differing} of 100 differ");
+        assert!(differing > 90, "only {differing} of 100 hashes differ");
     }
 
     #[test]
     fn ids_spread_evenly_over_shards() {
         let tenant = TenantId::default();
         let mut counts = [0u32; 8];
-        (0..80_000).for_each(|i: u32| counts[usize::from(hasher().slot(&tenant, &format!("user-{i}")).0) / 512] += 1);
+        for i in 0..80_000u32 {
+            counts[usize::from(hasher().slot(&tenant, &format!("user-{i}")).0) / 512] += 1;
+        }
         assert!(counts.iter().all(|&count| (9_500..10_500).contains(&count)), "{counts:?}");
     }
 }

@@ -41,10 +41,10 @@ pub fn slot_ranges(shard_count: u16) -> Result<Vec<SlotRange>, PlacementError> {
     if shard_count == 0 || shard_count > VIRTUAL_WORKERS {
         return Err(PlacementError::InvalidShardCount(shard_count));
     }
-    let boundary = |shard: u16| {
+    let first_slot_of = |shard: u16| {
         (u32::from(shard) * u32::from(VIRTUAL_WORKERS) / u32::from(shard_count)) as u16 * SLOTS_PER_VIRTUAL_WORKER
     };
-    Ok((0..shard_count).map(|shard| SlotRange { first: boundary(shard), end: boundary(shard + 1) }).collect())
+    Ok((0..shard_count).map(|shard| SlotRange { first: first_slot_of(shard), end: first_slot_of(shard + 1) }).collect())
 }
 
 /// Places the shards of both keyspaces on the candidates. The first replica of each shard is its preferred leader, and
@@ -160,7 +160,9 @@ mod tests {
         let shards = place_shards(8, 4, 3, &candidates(3, 1), 100).unwrap();
         assert_eq!(shards.len(), 12);
         let mut leaders = BTreeMap::<NodeId, u32>::new();
-        shards.iter().for_each(|shard| *leaders.entry(shard.replicas[0].node).or_default() += 1);
+        for shard in shards.iter() {
+            *leaders.entry(shard.replicas[0].node).or_default() += 1;
+        }
         assert_eq!(leaders.into_values().collect::<Vec<_>>(), [4, 4, 4]);
     }
 
@@ -202,12 +204,16 @@ mod tests {
                 prop_assert_eq!(on.len(), usize::from(replication));
                 let zones: BTreeSet<&str> = on.iter().map(|n| zone_of[n]).collect();
                 prop_assert_eq!(zones.len(), zone_count.min(usize::from(replication)));
-                shard.replicas.iter().for_each(|r| { ids.insert(r.id); *load.entry(r.node).or_default() += 1; });
+                for replica in &shard.replicas {
+                    ids.insert(replica.id);
+                    *load.entry(replica.node).or_default() += 1;
+                }
             }
             prop_assert_eq!(ids.len(), shards.len() * usize::from(replication), "replica ids are unique");
             if zone_count == 1 {
                 let loads: Vec<u32> = candidates.iter().map(|c| load.get(&c.node).copied().unwrap_or(0)).collect();
-                let (min, max) = (loads.iter().min().unwrap(), loads.iter().max().unwrap());
+                let min = loads.iter().min().unwrap();
+                let max = loads.iter().max().unwrap();
                 prop_assert!(max - min <= 1, "{:?}", loads);
             }
         }

@@ -59,8 +59,9 @@ mod tests {
     }
 
     fn counts(leaders: &Leaders, keyspaces: &[Keyspace], eligible: &BTreeSet<NodeId>) -> Vec<i64> {
-        let led = |node: &NodeId| leaders.iter().filter(|(s, n)| keyspaces.contains(&s.keyspace) && *n == node).count();
-        eligible.iter().map(|node| led(node) as i64).collect()
+        let count_shards_led_by =
+            |node: &NodeId| leaders.iter().filter(|(s, n)| keyspaces.contains(&s.keyspace) && *n == node).count();
+        eligible.iter().map(|node| count_shards_led_by(node) as i64).collect()
     }
 
     fn range(counts: &[i64]) -> i64 {
@@ -72,31 +73,39 @@ mod tests {
     /// Computes the objective of `preferred_leaders` independently: squared counts per keyspace, squared totals, and
     /// changes.
     fn objective(leaders: &Leaders, shards: &[ShardAssignment], eligible: &BTreeSet<NodeId>) -> [i64; 3] {
-        let squares = |keyspaces| counts(leaders, keyspaces, eligible).into_iter().map(|n| n * n).sum::<i64>();
+        let sum_of_squared_counts =
+            |keyspaces| counts(leaders, keyspaces, eligible).into_iter().map(|n| n * n).sum::<i64>();
         let first = first(shards, eligible);
         let changes = leaders.iter().filter(|(shard, node)| first[shard] != **node).count();
-        [squares(&BOTH[..1]) + squares(&BOTH[1..]), squares(&BOTH), changes as i64]
+        [
+            sum_of_squared_counts(&BOTH[..1]) + sum_of_squared_counts(&BOTH[1..]),
+            sum_of_squared_counts(&BOTH),
+            changes as i64,
+        ]
     }
 
     fn first(shards: &[ShardAssignment], eligible: &BTreeSet<NodeId>) -> Leaders {
-        let first =
+        let first_eligible_node =
             |assignment: &ShardAssignment| assignment.nodes.iter().copied().find(|node| eligible.contains(node));
-        shards.iter().filter_map(|assignment| Some((assignment.shard, first(assignment)?))).collect()
+        shards.iter().filter_map(|assignment| Some((assignment.shard, first_eligible_node(assignment)?))).collect()
     }
 
+    /// Enumerates every way to choose an eligible leader for each shard that has one.
     fn all_choices(shards: &[ShardAssignment], eligible: &BTreeSet<NodeId>) -> Vec<Leaders> {
-        shards.iter().fold(vec![Leaders::new()], |choices, assignment| {
-            let nodes: Vec<NodeId> = assignment.nodes.iter().copied().filter(|node| eligible.contains(node)).collect();
-            if nodes.is_empty() {
-                return choices;
+        let mut choices = vec![Leaders::new()];
+        for assignment in shards {
+            let mut extended = Vec::new();
+            for &node in assignment.nodes.iter().filter(|node| eligible.contains(node)) {
+                for mut leaders in choices.iter().cloned() {
+                    leaders.insert(assignment.shard, node);
+                    extended.push(leaders);
+                }
             }
-            let with = |leaders: &Leaders, node| {
-                let mut leaders = leaders.clone();
-                leaders.insert(assignment.shard, node);
-                leaders
-            };
-            choices.iter().flat_map(|leaders| nodes.iter().map(move |&node| with(leaders, node))).collect()
-        })
+            if !extended.is_empty() {
+                choices = extended;
+            }
+        }
+        choices
     }
 
     fn any_shards(shards: usize, nodes: u64) -> impl Strategy<Value = Vec<ShardAssignment>> {
@@ -166,9 +175,9 @@ mod tests {
             let eligible = eligible(1..=4);
             let leaders = preferred_leaders(&shards, &eligible);
             for keyspace in BOTH {
-                let spread = |l: &Leaders| range(&counts(l, &[keyspace], &eligible));
-                let possible = all_choices(&shards, &eligible).iter().any(|l| spread(l) <= 1);
-                prop_assert!(!possible || spread(&leaders) <= 1, "{:?}", leaders);
+                let count_range = |l: &Leaders| range(&counts(l, &[keyspace], &eligible));
+                let possible = all_choices(&shards, &eligible).iter().any(|l| count_range(l) <= 1);
+                prop_assert!(!possible || count_range(&leaders) <= 1, "{:?}", leaders);
             }
         }
 

@@ -120,8 +120,11 @@ struct BalanceStep {
 }
 
 impl ShardMovePlan {
+    /// Plans the steps that take one shard's replicas from the `current` nodes to the `target` nodes.
+    ///
+    /// The keys of `zones` are the candidates. A replica on any other node has to be evacuated.
     fn new(shard: ShardId, current: &NodeSet, target: &NodeSet, zones: &ZonesByNode<'_>) -> ShardMovePlan {
-        let (mut alive, lost): (NodeSet, NodeSet) = current.iter().partition(|node| zones.contains_key(node));
+        let (mut alive, to_evacuate): (NodeSet, NodeSet) = current.iter().partition(|node| zones.contains_key(node));
         let leaving: NodeSet = alive.difference(target).copied().collect();
         let mut arriving: NodeSet = target.difference(current).copied().collect();
         let mut plan = ShardMovePlan {
@@ -130,15 +133,16 @@ impl ShardMovePlan {
             grow: Vec::new(),
             balance: VecDeque::new(),
         };
-        // One arrival is reserved for each replica that leaves a candidate. The other arrivals first replace lost
-        // replicas and then add new ones.
-        let mut lost_nodes = lost.into_iter();
-        for _ in leaving.len()..arriving.len() {
-            let best = arriving.iter().copied().min_by_key(|&to| (count_in_same_zone(to, &alive, zones), to));
-            let Some(to) = best else { break };
+
+        // Balancing needs one arriving node for each leaving one. The other arriving nodes are used for repairs: they
+        // first take over the evacuated replicas, and then receive additional ones.
+        let repair_count = arriving.len().saturating_sub(leaving.len());
+        let mut to_evacuate = to_evacuate.into_iter();
+        for _ in 0..repair_count {
+            let Some(to) = node_in_least_used_zone(&arriving, &alive, zones) else { break };
             arriving.remove(&to);
             alive.insert(to);
-            match lost_nodes.next() {
+            match to_evacuate.next() {
                 Some(from) => plan.evacuate.push(MoveStep { shard, from: Some(from), to }),
                 None => plan.grow.push(MoveStep { shard, from: None, to }),
             }
@@ -178,6 +182,11 @@ impl ShardMovePlan {
             self.balance.push_back(BalanceStep { step: MoveStep { shard, from: Some(from), to }, zone_gain });
         }
     }
+}
+
+/// Returns the node among `choices` whose zone has the fewest of `replicas`. Ties go to the lowest node id.
+fn node_in_least_used_zone(choices: &NodeSet, replicas: &NodeSet, zones: &ZonesByNode<'_>) -> Option<NodeId> {
+    choices.iter().copied().min_by_key(|&node| (count_in_same_zone(node, replicas, zones), node))
 }
 
 /// Returns how many of `nodes`, other than `node` itself, are in the zone of `node`.

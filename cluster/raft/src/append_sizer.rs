@@ -145,7 +145,9 @@ mod tests {
     #[test]
     fn an_oversized_entry_is_sent_alone_with_a_sufficient_timeout() {
         let mut sizer = AppendSizer::new(2 * MIB);
-        (0..9).for_each(|_| sizer.record_failure());
+        for _ in 0..9 {
+            sizer.record_failure();
+        }
         assert_eq!(sizer.next_batch_size([4 * MIB, 10].into_iter()), (1, 4 * MIB));
         assert_eq!(sizer.next_batch_size([10, 4 * MIB].into_iter()), (1, 10));
         assert_eq!(sizer.next_batch_size(std::iter::empty()), (0, 0));

@@ -10,7 +10,7 @@ use docent_runtime::BlockingExecutor;
 use openraft::async_runtime::WatchReceiver;
 use tokio::sync::{Mutex, Semaphore};
 
-use crate::group::{self, SharedDiskReserve};
+use crate::disk_space::{self, SharedDiskReserve};
 use crate::lagging_replicas::{OutgoingSnapshots, min_replicated_index};
 use crate::log_store::JournalLogStore;
 use crate::raft_metrics::RaftMetrics;
@@ -49,7 +49,7 @@ impl LogCompactor {
         loop {
             tokio::time::sleep(Duration::from_millis(self.options.compaction_interval_ms)).await;
             if self.is_snapshot_due()
-                && !group::is_disk_low(&self.disk_reserve)
+                && !disk_space::is_disk_low(&self.disk_reserve)
                 && let Err(error) = self.build_snapshot().await
             {
                 self.metrics.snapshots_failed.increment(1);
@@ -199,17 +199,24 @@ mod tests {
 
     #[test]
     fn a_purge_keeps_the_margin_and_never_passes_the_snapshot() {
-        let limit = |snapshot, margin| last_purgeable_index(snapshot, margin, None, None, None);
-        assert_eq!((limit(9, 10), limit(10, 10), limit(10, 0)), (None, Some(0), Some(10)));
-        assert_eq!(last_purgeable_index(100, 50, Some(80), None, None), Some(80), "fifty entries are too many bytes");
+        let purge_limit = |snapshot, margin| last_purgeable_index(snapshot, margin, None, None, None);
+        assert_eq!((purge_limit(9, 10), purge_limit(10, 10), purge_limit(10, 0)), (None, Some(0), Some(10)));
+        assert_eq!(
+            last_purgeable_index(100, 50, Some(80), None, None),
+            Some(80),
+            "the byte limit should override the margin of 50 entries"
+        );
         assert_eq!(last_purgeable_index(100, 50, Some(20), None, None), Some(50));
     }
 
     #[test]
     fn a_purge_waits_for_a_lagging_replica_only_up_to_the_catch_up_limit() {
-        let limit = |replicated_index, catch_up_index| {
+        let purge_limit = |replicated_index, catch_up_index| {
             last_purgeable_index(100, 50, None, Some(replicated_index), catch_up_index)
         };
-        assert_eq!((limit(30, None), limit(30, Some(40)), limit(99, Some(40))), (Some(30), Some(40), Some(50)));
+        assert_eq!(
+            (purge_limit(30, None), purge_limit(30, Some(40)), purge_limit(99, Some(40))),
+            (Some(30), Some(40), Some(50))
+        );
     }
 }

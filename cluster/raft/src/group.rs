@@ -3,13 +3,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use docent_journal::{GroupLog, Journal};
-use docent_runtime::disk::{DiskReserve, DiskSpaceLevel};
+use docent_runtime::disk::DiskSpaceLevel;
 use openraft::ChangeMembers;
 use openraft::errors::{ClientWriteError, ForwardReason, InitializeError, RaftError};
 use openraft::raft::ClientWriteResult;
@@ -18,6 +18,7 @@ use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::time::{Instant, timeout_at};
 
 use crate::compaction::LogCompactor;
+use crate::disk_space::{SharedDiskReserve, is_disk_low};
 use crate::leader_contact::LeaderContact;
 use crate::raft_metrics::RaftMetrics;
 use crate::read_barrier::{self, ReadGuard};
@@ -98,15 +99,6 @@ impl DiskFullReplicas {
     fn is_empty(&self) -> bool {
         self.0.lock().is_empty()
     }
-}
-
-/// The process's disk reserve. It is empty until [`crate::MultiRaft::set_disk_reserve`] is called.
-pub(crate) type SharedDiskReserve = Arc<OnceLock<DiskReserve>>;
-
-/// Returns true if free disk space is below the reserve, so that this process should accept no more entries or
-/// snapshots.
-pub(crate) fn is_disk_low(disk_reserve: &SharedDiskReserve) -> bool {
-    disk_reserve.get().is_some_and(|reserve| reserve.space_level() <= DiskSpaceLevel::Low)
 }
 
 /// Checks for one group whether the journal has space for proposals.
@@ -392,11 +384,11 @@ impl RaftGroup {
             Err(_) => return Err(ProposeError::Overloaded { group, retry_after_ms: OVERLOAD_RETRY_AFTER_MS }),
         }
 
-        let unknown = |reason| ProposeError::Unknown { group, reason };
+        let unknown_outcome_error = |reason| ProposeError::Unknown { group, reason };
         let result = timeout_at(deadline, receiver)
             .await
-            .map_err(|_| unknown("timed out waiting for the commit"))?
-            .map_err(|_| unknown("the group stopped"))?;
+            .map_err(|_| unknown_outcome_error("timed out waiting for the commit"))?
+            .map_err(|_| unknown_outcome_error("the group stopped"))?;
         match result {
             Ok(response) => Ok(SubmitOutcome::Committed(CommittedProposal {
                 index: response.log_id.index,
@@ -407,9 +399,9 @@ impl RaftGroup {
                 ForwardReason::LeaseExpired => Ok(SubmitOutcome::LeaseExpired),
                 _ => Err(ProposeError::NotLeader { group, hint: leader_hint(forward) }),
             },
-            Err(ClientWriteError::LogEntryDiscarded(_)) => Err(unknown("leadership was lost")),
+            Err(ClientWriteError::LogEntryDiscarded(_)) => Err(unknown_outcome_error("leadership was lost")),
             // The other errors apply only to membership changes. Reporting an unknown outcome is always safe.
-            Err(_) => Err(unknown("raft returned an unexpected error")),
+            Err(_) => Err(unknown_outcome_error("raft returned an unexpected error")),
         }
     }
 

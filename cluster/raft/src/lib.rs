@@ -26,6 +26,7 @@ mod append_sizer;
 mod compaction;
 #[cfg(test)]
 mod conformance_suite;
+mod disk_space;
 mod error;
 mod fast_failover;
 mod group;

@@ -18,8 +18,9 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, timeout};
 
 use crate::compaction::LogCompactor;
+use crate::disk_space::{self, SharedDiskReserve};
 use crate::fast_failover::LeaderTerm;
-use crate::group::{self, DiskFullReplicas, JournalSpace, RaftGroup, RaftGroupInner, SharedDiskReserve};
+use crate::group::{DiskFullReplicas, JournalSpace, RaftGroup, RaftGroupInner};
 use crate::lagging_replicas::OutgoingSnapshots;
 use crate::leader_contact::LeaderContact;
 use crate::log_store::{self, JournalLogStore};
@@ -368,21 +369,21 @@ impl MultiRaft {
         chunks: BoxStream<'static, Result<Bytes, TransportError>>,
     ) -> Result<Bytes, GroupError> {
         let open_group = self.group_for_replica(group, to_replica)?;
-        if group::is_disk_low(&self.inner.disk_reserve) {
+        if disk_space::is_disk_low(&self.inner.disk_reserve) {
             return Err(GroupError::DiskFull { group });
         }
         let header: SnapshotStreamHeader = record::decode("snapshot message", &header)?;
 
-        let fatal = |message: String| GroupError::Fatal { group, message };
+        let fatal_error = |message: String| GroupError::Fatal { group, message };
         let _receive_permit =
-            self.inner.snapshot_receive_permits.acquire().await.map_err(|error| fatal(error.to_string()))?;
+            self.inner.snapshot_receive_permits.acquire().await.map_err(|error| fatal_error(error.to_string()))?;
         let file = self.receive_snapshot(group, &open_group.snapshots, &header, chunks).await?;
         let snapshot = RaftSnapshot { meta: header.meta, snapshot: file };
 
         // The leader counts the response as an acknowledgement, so it grants a read lease like any other.
         open_group.group.leases().grant(Instant::now(), lease_holder(&header.vote));
         let response = open_group.group.raft().install_full_snapshot(header.vote, snapshot).await;
-        response.map(|response| encode_snapshot_response(&response)).map_err(|error| fatal(error.to_string()))
+        response.map(|response| encode_snapshot_response(&response)).map_err(|error| fatal_error(error.to_string()))
     }
 
     /// Writes an incoming snapshot to a temporary file, and verifies it against its checksum and `header`.
@@ -401,11 +402,11 @@ impl MultiRaft {
         }
 
         let executor = self.inner.executor;
-        let storage = |error: std::io::Error| storage_error(group, error);
+        let to_storage_error = |error: std::io::Error| storage_error(group, error);
         let store = Arc::clone(snapshots);
         let size_bytes = header.size_bytes;
         let mut incoming =
-            executor.run_blocking(move || store.create_temp_file(size_bytes)).await.map_err(storage)??;
+            executor.run_blocking(move || store.create_temp_file(size_bytes)).await.map_err(to_storage_error)??;
         loop {
             let Ok(next) = timeout(SNAPSHOT_CHUNK_TIMEOUT, chunks.next()).await else {
                 let message = format!("no chunk arrived for {} s", SNAPSHOT_CHUNK_TIMEOUT.as_secs());
@@ -414,10 +415,10 @@ impl MultiRaft {
             let Some(chunk) = next else { break };
             let chunk = chunk.map_err(|error| record::malformed("snapshot", error))?;
             let pushed = executor.run_blocking(move || incoming.push(&chunk).map(|()| incoming)).await;
-            incoming = pushed.map_err(storage)??;
+            incoming = pushed.map_err(to_storage_error)??;
         }
 
-        let snapshot = executor.run_blocking(move || incoming.finish()).await.map_err(storage)??;
+        let snapshot = executor.run_blocking(move || incoming.finish()).await.map_err(to_storage_error)??;
         if snapshot.meta != header.meta || snapshot.size_bytes != header.size_bytes {
             return Err(record::malformed("snapshot", "the received file does not match the stream's header"));
         }

@@ -1,7 +1,7 @@
 //! Tracks the read leases that this replica has granted, and those that it must wait out when it becomes leader.
 //!
 //! By acknowledging a leader, a replica allows it to serve reads locally for `read_lease_ms`. Fast failover can elect a
-//! new leader before that time is up ([decision 0035](../../../docs/decisions/0035-death-on-evidence.md)). Each voter
+//! new leader before that time is up ([decision 0035](../../../docs/decisions/0035-fast-failover.md)). Each voter
 //! therefore reports the time left on its leases, and the new leader responds to no client until all of them have
 //! expired.
 
@@ -142,6 +142,7 @@ mod tests {
         ReadLeases::new(&RaftOptions { read_lease_ms: 300, ..RaftOptions::default() }, None)
     }
 
+    /// Returns a function from milliseconds since the start of the test to an instant.
     fn clock() -> impl Fn(u64) -> Instant {
         let start = Instant::now();
         move |ms| start + Duration::from_millis(ms)
@@ -155,12 +156,16 @@ mod tests {
         leases.grant(at(100), (1, 7));
         leases.campaign(at(150), (2, 8));
         leases.record_vote(at(160), 2, Duration::from_millis(270));
-        assert_eq!(leases.earliest_serving_time(at(170), 2), Some(at(430)), "the voter heard the old leader last");
+        assert_eq!(
+            leases.earliest_serving_time(at(170), 2),
+            Some(at(430)),
+            "the voter's later contact with the old leader should set the wait"
+        );
         leases.record_vote(at(180), 2, Duration::ZERO);
         assert_eq!(leases.earliest_serving_time(at(429), 2), Some(at(430)));
         assert_eq!(leases.earliest_serving_time(at(430), 2), None);
         leases.campaign(at(431), (3, 8));
-        assert_eq!(leases.earliest_serving_time(at(431), 3), None, "an election later");
+        assert_eq!(leases.earliest_serving_time(at(431), 3), None, "the wait of an earlier election should not apply");
         leases.grant(at(440), (4, 7));
         leases.campaign(at(450), (5, 8));
         leases.record_vote(at(451), 3, Duration::ZERO);

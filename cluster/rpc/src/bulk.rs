@@ -10,8 +10,8 @@
 //!
 //! TCP provides the flow control: the server produces the next chunk only after it has written the previous one.
 
+use crate::accepted_connection::AcceptedConnection;
 use crate::admission::MAX_NON_MEMBER_REQUEST_BYTES;
-use crate::connection_router::AcceptedConnection;
 use crate::peer_client::{BulkResponse, ChunkStream};
 use crate::server::RpcServer;
 use crate::wire;

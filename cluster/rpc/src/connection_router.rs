@@ -1,22 +1,19 @@
 //! Classifies each connection to the internal port by its first bytes, and routes it to the server for its protocol.
 
+use crate::accepted_connection::AcceptedConnection;
 use crate::bulk;
 use crate::metrics_endpoint::{self, MetricsEndpoint};
 use crate::wire::TRAINING_WINDOW_BYTES;
-use bytes::{Bytes, BytesMut};
+use bytes::BytesMut;
+use docent_runtime::LimitedListener;
 use docent_runtime::listener::EvictableSocket;
-use docent_runtime::net::Socket;
-use docent_runtime::{ConnectionHandle, LimitedListener};
 use futures::future::BoxFuture;
 use futures::stream::{BoxStream, FuturesUnordered};
 use futures::{Stream, StreamExt, stream};
-use std::io::{self, IoSlice};
-use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::io;
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
+use tokio::io::AsyncReadExt;
 use tokio::sync::mpsc;
-use tonic::transport::server::Connected;
 
 /// The HTTP/2 client preface (RFC 9113, section 3.4), which is followed by a SETTINGS frame.
 const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -30,14 +27,6 @@ const INITIAL_WINDOW_SIZE_SETTING: u16 = 4;
 const MAX_SETTINGS: usize = 32;
 /// The timeout for a client's first bytes.
 const FIRST_BYTES_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// An accepted connection that first replays the bytes that were read to classify it. It also implements tonic's
-/// `Connected`, which the orphan rule forbids for the runtime's socket type.
-pub(crate) struct AcceptedConnection {
-    peeked_bytes: Bytes,
-    socket: Box<dyn Socket>,
-    connection: ConnectionHandle,
-}
 
 /// A connection's purpose, detected from its first bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -120,8 +109,7 @@ async fn classify_and_dispatch(
 
     let consumed_bytes = if kind == ConnectionKind::Bulk { bulk::BULK_PREFACE.len() } else { 0 };
     let peeked_bytes = first_bytes.split_off(consumed_bytes).freeze();
-    let connection = socket.connection().clone();
-    let accepted = AcceptedConnection { peeked_bytes, socket: Box::new(socket), connection };
+    let accepted = AcceptedConnection::new(socket, peeked_bytes);
     match kind {
         ConnectionKind::Bulk => {
             // Waiting for the channel delays only this connection.
@@ -183,67 +171,6 @@ fn classify_http2_connection(frame: &[u8]) -> Option<ConnectionKind> {
         }
     }
     Some(ConnectionKind::General)
-}
-
-impl AcceptedConnection {
-    /// Returns the listener's handle for this connection.
-    pub(crate) fn connection(&self) -> &ConnectionHandle {
-        &self.connection
-    }
-
-    /// Moves the socket to the current runtime. See [`Socket::move_to_current_runtime`].
-    pub(crate) fn move_to_current_runtime(self) -> io::Result<AcceptedConnection> {
-        Ok(AcceptedConnection { socket: self.socket.move_to_current_runtime()?, ..self })
-    }
-}
-
-impl Connected for AcceptedConnection {
-    type ConnectInfo = ConnectionHandle;
-
-    fn connect_info(&self) -> ConnectionHandle {
-        self.connection.clone()
-    }
-}
-
-impl AsyncRead for AcceptedConnection {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        if self.peeked_bytes.is_empty() {
-            return Pin::new(&mut self.socket).poll_read(context, buffer);
-        }
-        let count = self.peeked_bytes.len().min(buffer.remaining());
-        buffer.put_slice(&self.peeked_bytes.split_to(count));
-        Poll::Ready(Ok(()))
-    }
-}
-
-impl AsyncWrite for AcceptedConnection {
-    fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.socket).poll_write(context, bytes)
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        slices: &[IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.socket).poll_write_vectored(context, slices)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.socket.is_write_vectored()
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.socket).poll_flush(context)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.socket).poll_shutdown(context)
-    }
 }
 
 #[cfg(test)]

@@ -1,12 +1,14 @@
 //! This process's identity and the addresses of the other members.
 
-use crate::wire::FORMAT_VERSION;
 use docent_types::metadata::ClusterMetadata;
-use docent_types::{ClusterId, Error, ErrorKind, NodeId, Result};
+use docent_types::{ClusterId, Error, ErrorKind, NodeId, Result, codec};
 use parking_lot::RwLock;
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, Ordering};
+
+/// The format version that this process sends with every message.
+pub(crate) const FORMAT_VERSION: u32 = codec::FORMAT_VERSION as u32;
 
 /// This process's cluster and node id, each set once (a new node learns them when it joins), and the address book.
 #[derive(Debug, Default)]

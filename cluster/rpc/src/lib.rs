@@ -16,6 +16,7 @@
 //! | `metrics_endpoint` | `GET /metrics` and `GET /healthz` on the internal port |
 //! | `wire` | conversions between transport messages and Docent's results, errors and deadlines |
 
+mod accepted_connection;
 pub mod admission;
 mod bulk;
 mod connection_router;

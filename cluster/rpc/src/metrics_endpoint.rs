@@ -1,6 +1,6 @@
 //! Serves `GET /metrics` and `GET /healthz` on the internal port, which is the only port that a coordinator has.
 
-use crate::connection_router::AcceptedConnection;
+use crate::accepted_connection::AcceptedConnection;
 use docent_runtime::net::is_local_host_name;
 use hyper::body::Incoming;
 use hyper::header::{CONTENT_TYPE, HOST, HeaderValue};

@@ -6,9 +6,9 @@
 
 use crate::admission;
 use crate::grpc_client::{GrpcPeerClient, TrafficClass, client};
+use crate::identity::FORMAT_VERSION;
 use crate::identity::ProcessIdentity;
 use crate::peer_exits::PeerExitDetector;
-use crate::wire::FORMAT_VERSION;
 use bytes::Bytes;
 use docent_proto::transport::{RaftFrame, Reply, SnapshotChunk};
 use docent_raft::{GroupTransport, RaftMember, RaftMessageKind, TransportError};

@@ -1,9 +1,10 @@
 //! The server of the internal port. It checks each request's cluster id, format version and deadline, and passes it to
 //! a service's handler or to Raft.
 
+use crate::accepted_connection::AcceptedConnection;
 use crate::admission::AdmissionService;
 use crate::bulk;
-use crate::connection_router::{self, AcceptedConnection};
+use crate::connection_router;
 use crate::handler::RpcHandler;
 use crate::identity::ProcessIdentity;
 use crate::metrics_endpoint::{MetricsEndpoint, MetricsRenderer};

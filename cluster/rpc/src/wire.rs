@@ -8,7 +8,7 @@ use docent_types::{Error, ErrorKind, Result, codec};
 use std::time::Duration;
 use tonic::{Code, Status};
 
-use crate::identity::ProcessIdentity;
+use crate::identity::{FORMAT_VERSION, ProcessIdentity};
 
 /// The maximum HTTP/2 frame size. A 1 MiB chunk then takes two frames, instead of 64 at the default of 16 KiB.
 pub(crate) const MAX_FRAME_BYTES: u32 = 512 << 10;
@@ -20,9 +20,6 @@ pub(crate) const BULK_WINDOW_BYTES: u32 = 256 << 10;
 pub(crate) const TRAINING_WINDOW_BYTES: u32 = 257 << 10;
 /// The flow-control window for all other traffic.
 pub(crate) const DEFAULT_WINDOW_BYTES: u32 = 4 << 20;
-
-/// The format version that this process sends with every message.
-pub(crate) const FORMAT_VERSION: u32 = codec::FORMAT_VERSION as u32;
 
 /// Wraps a request body with this process's cluster id and format version, and the time left until the deadline.
 pub(crate) fn build_envelope(

@@ -128,9 +128,13 @@ mod tests {
     #[test]
     fn yields_resume_soon_after_a_long_busy_time() {
         let mut budget = YieldBudget::new(30);
-        (0..10_000).for_each(|_| budget.record(interval_with_share(5)));
+        for _ in 0..10_000 {
+            budget.record(interval_with_share(5));
+        }
         assert!(!budget.allows_yielding());
-        (0..10).for_each(|_| budget.record(interval_with_share(100)));
+        for _ in 0..10 {
+            budget.record(interval_with_share(100));
+        }
         assert!(budget.allows_yielding());
     }
 

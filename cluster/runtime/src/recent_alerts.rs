@@ -80,7 +80,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn undeclared_types_are_reported_for_a_day_and_their_number_is_capped() {
         let alerts = RecentAlerts::default();
-        (0..MAX_TYPES + 9).for_each(|n| alerts.record_undeclared_type(&n.to_string()));
+        for n in 0..MAX_TYPES + 9 {
+            alerts.record_undeclared_type(&n.to_string());
+        }
         assert_eq!(alerts.undeclared_types().len(), MAX_TYPES);
         tokio::time::advance(TYPE_RETENTION).await;
         assert!(alerts.undeclared_types().is_empty());

@@ -80,7 +80,7 @@ impl Supervisor {
             let result = outcome.unwrap_or_else(|panic| Err(panic_to_error(&*panic)));
             supervisor.handle_exit(name, on_exit, result);
         };
-        #[allow(clippy::disallowed_methods, reason = "this is the one supervised spawn")]
+        #[allow(clippy::disallowed_methods, reason = "all other code spawns tasks through this supervisor")]
         let _detached = self.inner.tracker.spawn_on(supervised, runtime);
     }
 
@@ -135,7 +135,7 @@ impl Supervisor {
     /// Logs an error that the process cannot recover from and wakes [`Supervisor::wait_fatal`], which returns the first
     /// such message.
     pub fn fatal(&self, message: String) {
-        tracing::error!(%message, "fatal error: the process cannot go on and will exit");
+        tracing::error!(%message, "fatal error: the process will exit");
         self.inner.fatal.send_if_modified(|slot| {
             let is_first = slot.is_none();
             slot.get_or_insert(message);

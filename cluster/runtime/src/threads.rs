@@ -115,7 +115,7 @@ mod tests {
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn other_tasks_run_during_long_work() {
         let (sender, receiver) = std::sync::mpsc::sync_channel(1);
-        #[allow(clippy::disallowed_methods, reason = "a test has no supervisor")]
+        #[allow(clippy::disallowed_methods, reason = "tests spawn tasks without a supervisor")]
         let work = tokio::spawn(async move {
             let other_task = tokio::spawn(async move { sender.send(7).unwrap() });
             let received = block_in_place_if(true, || receiver.recv().unwrap());

@@ -2,7 +2,8 @@
 //!
 //! postcard is not self-describing, so a version stands for one exact set of types. Any change to a stored or sent
 //! layout must increase [`FORMAT_VERSION`]. Decoding rejects other versions and unknown variants, does work bounded by
-//! the input's length, and never panics. `docs/decisions/0012-versions.md` explains how data moves between formats.
+//! the input's length, and never panics. `docs/decisions/0012-format-version.md` explains how data moves between
+//! formats.
 
 use crate::error::{Error, ErrorKind, Result};
 use bytes::Bytes;
@@ -15,13 +16,13 @@ pub const FORMAT_VERSION: u8 = 26;
 /// Encodes `value`, starting with the format version.
 pub fn encode<T: Serialize>(value: &T) -> Bytes {
     let bytes = postcard::serialize_with_flavor(value, EncodeBuffer(vec![FORMAT_VERSION]));
-    Bytes::from(bytes.expect("postcard writes any value of our types to a growing buffer"))
+    Bytes::from(bytes.expect("encoding into a Vec cannot fail"))
 }
 
 /// Returns the length of [`encode`]'s result without allocating it.
 pub fn encoded_len<T: Serialize>(value: &T) -> usize {
     let size = postcard::serialize_with_flavor(value, postcard::ser_flavors::Size::default());
-    1 + size.expect("postcard measures any value of our types")
+    1 + size.expect("computing an encoded length cannot fail")
 }
 
 /// Extracts the last field of an encoded value, as if that field had been encoded alone. `Head` is the type of
@@ -39,8 +40,8 @@ pub fn encoded_tail<Head: DeserializeOwned>(subject: &str, bytes: &[u8]) -> Resu
 pub fn unsupported_format_error(subject: &str, found: u32) -> Error {
     let age = if found > FORMAT_VERSION.into() { "a newer" } else { "an older" };
     let message = format!(
-        "{subject} has format {found}, and this docent reads format {FORMAT_VERSION} alone: use {age} docent, or carry the data over by \
-         export and import (docs/operations.md)"
+        "{subject} has format {found}, but this binary reads only format {FORMAT_VERSION}: use {age} docent, \
+         or migrate the data by export and import (docs/operations.md)"
     );
     Error::new(ErrorKind::Unsupported, message)
 }
@@ -78,7 +79,7 @@ pub fn decode<T: DeserializeOwned>(subject: &str, bytes: &[u8]) -> Result<T> {
         Some((_, body)) => match postcard::take_from_bytes::<T>(body) {
             Ok((value, [])) => Ok(value),
             Ok((_, rest)) => {
-                Err(Error::new(ErrorKind::Corrupt, format!("{subject} has {} bytes too many", rest.len())))
+                Err(Error::new(ErrorKind::Corrupt, format!("{subject} has {} unexpected trailing bytes", rest.len())))
             }
             Err(error) => Err(decode_error(subject, &error)),
         },
@@ -93,7 +94,7 @@ fn decode_error(subject: &str, error: &postcard::Error) -> Error {
     match error {
         postcard::Error::SerdeDeCustom => Error::new(
             ErrorKind::Unsupported,
-            format!("{subject} has a known format but content that this docent does not recognise: run a newer docent"),
+            format!("{subject} contains a value that this binary does not know: run a newer docent"),
         ),
         _ => Error::new(ErrorKind::Corrupt, format!("{subject} cannot be decoded: {error}")),
     }
@@ -106,13 +107,12 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn another_format_is_refused_by_number_with_what_to_do() {
+    fn another_format_is_rejected_with_both_versions_and_a_remedy() {
         for (found, way_out) in
             [(FORMAT_VERSION + 1, "use a newer docent"), (FORMAT_VERSION - 1, "use an older docent")]
         {
             let error = decode::<u32>("user record", &[found, 0]).unwrap_err();
-            let numbers =
-                format!("user record has format {found}, and this docent reads format {FORMAT_VERSION} alone");
+            let numbers = format!("user record has format {found}, but this binary reads only format {FORMAT_VERSION}");
             assert_eq!(error.kind, ErrorKind::Unsupported);
             assert!(error.message.contains(&numbers) && error.message.contains(way_out), "{error}");
             assert!(error.message.contains("export and import"), "{error}");
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn a_variant_of_a_newer_binary_is_unknown_and_not_damage() {
+    fn an_unknown_variant_is_unsupported_and_not_corrupt() {
         for bytes in [&[FORMAT_VERSION, 99][..], &[FORMAT_VERSION, 99, 1, 2, 3]] {
             let user = decode::<UserCommand>("a command", bytes).unwrap_err();
             let item = decode::<ItemCommand>("a command", bytes).unwrap_err();
@@ -137,13 +137,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_decode_or_are_refused(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
+        fn decoding_arbitrary_bytes_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
             let _ = decode::<crate::command::UserCommand>("command", &bytes);
             let _ = decode::<crate::metadata::ClusterMetadata>("catalog", &bytes);
         }
 
         #[test]
-        fn what_was_written_is_read(texts in proptest::collection::vec(".{0,20}", 0..10)) {
+        fn encoding_round_trips(texts in proptest::collection::vec(".{0,20}", 0..10)) {
             prop_assert_eq!(decode::<Vec<String>>("texts", &encode(&texts)).unwrap(), texts);
         }
     }

@@ -19,7 +19,7 @@ pub enum UserCommand {
     /// Appends events, each at most once per `(user, event_id)`, if the user's consent allows it.
     Append {
         tenant: TenantId,
-        /// In the client's order.
+        /// The events, in the order in which the client sent them.
         events: Vec<Event>,
         /// The time of receipt by the proposer's clock, in milliseconds since 1970.
         received_ms: i64,
@@ -27,7 +27,7 @@ pub enum UserCommand {
     /// Creates users or replaces their attributes.
     PutProfiles {
         tenant: TenantId,
-        /// At most 10,000.
+        /// One command holds at most 10,000 entries.
         profiles: Vec<UserProfile>,
     },
     /// Sets all three consent flags, creating the user if necessary.
@@ -36,7 +36,7 @@ pub enum UserCommand {
     SetBlocks {
         tenant: TenantId,
         user_id: UserId,
-        /// At most 10,000.
+        /// One command holds at most 10,000 entries.
         blocks: Vec<ItemId>,
     },
     /// Changes some of a user's fields, creating the user if necessary.
@@ -67,7 +67,7 @@ pub enum UserCommand {
     /// Imports users from an export. It replaces their attributes and adds their opt-outs and blocks, but lifts none.
     ImportUsers {
         tenant: TenantId,
-        /// At most 10,000. Their event counts are ignored.
+        /// One command holds at most 10,000 entries. Their event counts are ignored.
         users: Vec<User>,
         /// Whether users who were erased in this cluster are recreated. Otherwise they are skipped.
         restore_deleted: bool,
@@ -86,7 +86,7 @@ pub enum UserCommand {
     /// must be wrapped in [`UserCommand::Idempotent`], or a delayed retry could bring an old value back.
     ReplaceEvents {
         tenant: TenantId,
-        /// In the client's order.
+        /// The events, in the order in which the client sent them.
         events: Vec<Event>,
     },
     /// Applies `command` only if the user's record still has the expected revision.
@@ -180,13 +180,13 @@ pub enum ItemCommand {
     /// Creates a stub for each item that neither exists nor was deleted.
     CreateStubs {
         tenant: TenantId,
-        /// At most 10,000.
+        /// One command holds at most 10,000 entries.
         item_ids: Vec<ItemId>,
     },
     /// Creates items or replaces their metadata. Take-downs and counts are preserved, even across a deletion.
     Put {
         tenant: TenantId,
-        /// At most 10,000.
+        /// One command holds at most 10,000 entries.
         items: Vec<Item>,
     },
     /// Takes an item down or lifts its take-down.
@@ -197,7 +197,7 @@ pub enum ItemCommand {
     /// are skipped; the other changes are applied atomically.
     Change {
         tenant: TenantId,
-        /// At most 10,000.
+        /// One command holds at most 10,000 entries.
         changes: Vec<(ItemId, ItemChange)>,
     },
     /// See [`UserCommand::Digest`].
@@ -209,7 +209,7 @@ pub enum ItemCommand {
     /// Imports items from an export. It acts like `Put` and also applies their take-downs, but never lifts one.
     Import {
         tenant: TenantId,
-        /// At most 10,000. Their event counts are ignored.
+        /// One command holds at most 10,000 entries. Their event counts are ignored.
         items: Vec<ItemState>,
         /// Whether items that were deleted in this cluster are recreated. Otherwise they are skipped.
         restore_deleted: bool,
@@ -217,7 +217,7 @@ pub enum ItemCommand {
     /// Applies the lines of an item import. Each is applied or rejected independently.
     ImportUpdates {
         tenant: TenantId,
-        /// At most 10,000.
+        /// One command holds at most 10,000 entries.
         updates: Vec<ItemUpdate>,
         options: UpdateOptions,
         /// The import's number, under which the overwritten values are kept for `UndoImport`.
@@ -228,7 +228,7 @@ pub enum ItemCommand {
     /// Marks items as deleted, unless they exist.
     CreateTombstones {
         tenant: TenantId,
-        /// At most 10,000.
+        /// One command holds at most 10,000 entries.
         item_ids: Vec<ItemId>,
     },
     /// Applies `command` only if the item's record still has the expected revision.
@@ -273,7 +273,7 @@ pub const IF_MATCH: &str = "if-match";
 
 /// Returns the error for a conditional write whose object has a different revision.
 pub fn revision_mismatch_error() -> Error {
-    let message = "it has changed since this revision: read it again";
+    let message = "the user or item has changed since the given revision; read it again and retry";
     Error { field: Some(IF_MATCH.to_owned()), ..Error::new(crate::ErrorKind::Conflict, message) }
 }
 

@@ -150,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_kind_survives_its_name() {
+    fn every_kind_round_trips_through_its_name() {
         for kind in [
             ErrorKind::Invalid,
             ErrorKind::Unknown,

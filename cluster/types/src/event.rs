@@ -45,7 +45,7 @@ impl Event {
             return Err(Error::invalid("value", "value must be a finite number"));
         }
         if self.import == Some(0) {
-            return Err(Error::invalid("import", "import numbers start at 1"));
+            return Err(Error::invalid("import", "import must be at least 1"));
         }
         validate_position(self.position)?;
         validate_timestamp(self.timestamp_ms, now_ms)?;
@@ -100,13 +100,10 @@ pub fn validate_position(position: Option<u32>) -> Result<()> {
 /// Checks a timestamp against the receiving node's clock.
 pub fn validate_timestamp(timestamp_ms: i64, now_ms: i64) -> Result<()> {
     if timestamp_ms < 0 {
-        return Err(Error::invalid("timestamp", "timestamp lies before 1970"));
+        return Err(Error::invalid("timestamp", "timestamp is before 1970"));
     }
     if timestamp_ms > now_ms.saturating_add(limits::MAX_FUTURE_MS) {
-        return Err(Error::invalid(
-            "timestamp",
-            "timestamp lies more than a day in the future; is it in milliseconds?",
-        ));
+        return Err(Error::invalid("timestamp", "timestamp is more than a day in the future; is it in milliseconds?"));
     }
     Ok(())
 }
@@ -125,20 +122,20 @@ pub(crate) fn validate_attributes_with_limit(
     if map.len() > limits::MAX_ATTRIBUTES {
         return Err(Error::invalid(
             field,
-            format!("{field} has {} entries; at most {}", map.len(), limits::MAX_ATTRIBUTES),
+            format!("{field} has {} entries; at most {} are allowed", map.len(), limits::MAX_ATTRIBUTES),
         ));
     }
     for (key, value) in map {
         if key.is_empty() || key.len() > limits::MAX_NAME_BYTES {
             return Err(Error::invalid(
                 field,
-                format!("a key of {field} must have 1 to {} bytes", limits::MAX_NAME_BYTES),
+                format!("each key of {field} must have 1 to {} bytes", limits::MAX_NAME_BYTES),
             ));
         }
         if value.len() > max_bytes(value) {
             return Err(Error::invalid(
                 format!("{field}.{key}"),
-                format!("the value has {} bytes; at most {}", value.len(), max_bytes(value)),
+                format!("the value has {} bytes; at most {} are allowed", value.len(), max_bytes(value)),
             ));
         }
     }
@@ -170,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_field_is_named() {
+    fn a_validation_error_names_the_invalid_field() {
         assert_eq!(field_of(event()), None);
         assert_eq!(field_of(Event { value: Some(f32::NAN), ..event() }).as_deref(), Some("value"));
         assert_eq!(field_of(Event { value: Some(f32::INFINITY), ..event() }).as_deref(), Some("value"));

@@ -155,7 +155,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_id_outside_its_limits_is_refused_by_field() {
+    fn an_id_outside_its_limits_is_rejected_with_its_field_name() {
         assert_eq!(UserId::new("").unwrap_err().field.as_deref(), Some("user_id"));
         assert!(ItemId::new("x".repeat(256)).is_ok());
         let error = ItemId::new("x".repeat(257)).unwrap_err();

@@ -67,13 +67,20 @@ impl Item {
             if let Some(text) = text
                 && text.len() > max_bytes
             {
-                return Err(Error::invalid(field, format!("{field} has {} bytes; at most {max_bytes}", text.len())));
+                return Err(Error::invalid(
+                    field,
+                    format!("{field} has {} bytes; at most {max_bytes} are allowed", text.len()),
+                ));
             }
         }
         if self.categories.len() > limits::MAX_CATEGORIES {
             return Err(Error::invalid(
                 "categories",
-                format!("{} categories; at most {}", self.categories.len(), limits::MAX_CATEGORIES),
+                format!(
+                    "the item has {} categories; at most {} are allowed",
+                    self.categories.len(),
+                    limits::MAX_CATEGORIES
+                ),
             ));
         }
         if let (Some(from), Some(until)) = (self.available_from_ms, self.expires_ms)
@@ -87,7 +94,9 @@ impl Item {
             ..=MAX_TOTAL_ATTRIBUTE_BYTES => Ok(()),
             bytes => Err(Error::invalid(
                 "attributes",
-                format!("the values have {bytes} bytes together; at most {MAX_TOTAL_ATTRIBUTE_BYTES}"),
+                format!(
+                    "the attribute values have {bytes} bytes in total; at most {MAX_TOTAL_ATTRIBUTE_BYTES} are allowed"
+                ),
             )),
         }
     }
@@ -158,15 +167,15 @@ mod tests {
 
     #[test]
     fn only_numbers_may_be_longer_than_a_text_and_all_attributes_together_stay_bounded() {
-        let refused = |values: &[&str]| {
+        let rejected_field = |values: &[&str]| {
             let attributes = ('a'..).zip(values).map(|(name, value)| (name.into(), (*value).to_owned())).collect();
             Item { attributes, ..Item::stub(ItemId::new("i").unwrap()) }.validate().err().and_then(|error| error.field)
         };
         let longest = vec!["-1.2345678901234567e-100"; 1_536].join(",");
-        assert_eq!(refused(&[&*longest; 3]), None);
-        assert_eq!(refused(&[&*longest; 4]).as_deref(), Some("attributes"));
+        assert_eq!(rejected_field(&[&*longest; 3]), None);
+        assert_eq!(rejected_field(&[&*longest; 4]).as_deref(), Some("attributes"));
         for wrong in [longest.repeat(2), "a,".repeat(1_025), "1".repeat(2_049)] {
-            assert_eq!(refused(&[&wrong]).as_deref(), Some("attributes.a"));
+            assert_eq!(rejected_field(&[&wrong]).as_deref(), Some("attributes.a"));
         }
     }
 }

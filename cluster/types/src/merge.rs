@@ -3,6 +3,7 @@
 //! A visitor and an account usually live on different shards, so neither operation can be one log entry. Decision 0054
 //! describes the protocol. `docent-shard` applies the steps, and `docent-gateway` sends them in order.
 
+use crate::error::{Error, ErrorKind};
 use crate::event::Event;
 use crate::id::{EventId, TenantId, UserId};
 use crate::user::{Consent, User};
@@ -142,4 +143,12 @@ pub struct ErasureMark {
     /// Hashes of the ids of the newest erased events, at most
     /// [`MAX_ERASED_EVENT_IDS`](crate::limits::MAX_ERASED_EVENT_IDS).
     pub event_hashes: Vec<[u8; 4]>,
+}
+
+/// The maximum number of times that one request follows a user id that is merged or erased while it is in flight.
+pub const MAX_REDIRECTS: usize = 6;
+
+/// Returns the error for a request that has used up its [`MAX_REDIRECTS`].
+pub fn too_many_redirects() -> Error {
+    Error::new(ErrorKind::Unavailable, "the user was merged or erased repeatedly during this request; try again")
 }

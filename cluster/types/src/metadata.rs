@@ -130,7 +130,7 @@ pub struct ModelActivation {
 pub struct TrafficSplit {
     /// A staged version, or the rollback target.
     pub version: u64,
-    /// Its share of the users, 1 to 99.
+    /// The percentage of users that this version serves, from 1 to 99.
     pub percent: u32,
     /// The time of the last change, by the proposer's clock.
     pub since_ms: i64,
@@ -148,7 +148,7 @@ pub enum ModelState {
     Live,
     /// Was live; parts are kept while it is the rollback target.
     Retired,
-    /// Cannot be used.
+    /// The version could not be staged and can never become live.
     Failed,
 }
 
@@ -256,7 +256,7 @@ pub struct JobProgress {
     pub epoch: u32,
     /// Total number of epochs.
     pub epochs: u32,
-    /// The objective's value.
+    /// The value of the training loss, if the algorithm reports one.
     pub loss: Option<f64>,
     /// The time since the attempt started.
     pub seconds: f64,
@@ -334,7 +334,7 @@ impl ClusterMetadata {
         if job.state == JobState::Running {
             let (node, percent) = job.low_cpu_shares.iter().min_by_key(|(_, percent)| **percent)?;
             return Some(format!(
-                "the processors of node {node} are busy: training gets {percent} % of the time that it asks for \
+                "the processors of node {node} are busy: training gets {percent} % of the CPU time that it needs \
                  (settings train.cpu_share_percent and train.niceness)"
             ));
         }
@@ -343,14 +343,21 @@ impl ClusterMetadata {
         match (running, earlier, &job.error) {
             (Some(running), 0, _) => Some(format!("job {} is running, and one job runs at a time", running.id)),
             (Some(running), _, _) => {
-                Some(format!("job {} is running, with {earlier} more ahead in the queue", running.id))
+                Some(format!("job {} is running, with {earlier} more ahead of this one in the queue", running.id))
             }
             (None, _, Some(error)) => {
                 Some(format!("attempt {} failed and the next starts shortly: {error}", job.epoch))
             }
             (None, 0, None) => None,
-            (None, _, None) => Some(format!("{earlier} ahead in the queue, and one job runs at a time")),
+            (None, _, None) => {
+                Some(format!("the queue has {earlier} more ahead of this job, and one job runs at a time"))
+            }
         }
+    }
+
+    /// Returns true if the node exists and the coordinators have not marked it as down.
+    pub fn is_node_alive(&self, node: NodeId) -> bool {
+        self.nodes.get(&node).is_some_and(|member| member.is_alive)
     }
 
     /// Returns the live model.

@@ -114,14 +114,20 @@ mod tests {
     /// The interval in thousandths, for 100 users who saw 10 items each.
     fn interval(clicks: impl Fn(u64) -> u64) -> [f64; 2] {
         let mut sums = OutcomeSums::default();
-        (0..100).for_each(|user| sums += OutcomeSums::for_user(10, clicks(user), 0));
+        for user in 0..100 {
+            sums += OutcomeSums::for_user(10, clicks(user), 0);
+        }
         [sums.clicks().low, sums.clicks().high].map(|end| (end * 1_000.0).round())
     }
 
     #[test]
     fn clicks_from_few_users_give_a_wider_interval() {
-        assert_eq!(interval(|_| 1), [83.0, 120.0], "Wilson's for 100 of 1,000");
-        assert_eq!(interval(|user| if user < 10 { 10 } else { 0 }), [55.0, 175.0], "for a tenth of 99");
-        assert_eq!(interval(|_| 0), [0.0, 37.0], "for 0 of 100");
+        assert_eq!(interval(|_| 1), [83.0, 120.0], "expected the Wilson interval for 100 clicks in 1,000 impressions");
+        assert_eq!(
+            interval(|user| if user < 10 { 10 } else { 0 }),
+            [55.0, 175.0],
+            "expected the Wilson interval for a rate of 10 % in 99 impressions"
+        );
+        assert_eq!(interval(|_| 0), [0.0, 37.0], "expected the Wilson interval for 0 clicks in 100 impressions");
     }
 }

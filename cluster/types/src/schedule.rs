@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 pub const MAX_SCHEDULES: usize = 100;
 /// The maximum length of a schedule's name.
 const MAX_NAME_BYTES: usize = 64;
-/// The shortest interval.
+/// The shortest allowed interval between two jobs of a schedule.
 const MIN_INTERVAL_MS: u64 = 1_000;
 /// The longest interval: a year.
 const MAX_INTERVAL_MS: u64 = 366 * 24 * 3_600_000;
@@ -37,7 +37,7 @@ pub struct ScheduleState {
     pub since_ms: i64,
     /// The number of events that the cluster had accepted at that time, or 0 before the first job.
     pub since_events: u64,
-    /// The last job.
+    /// The id of the job that the schedule queued most recently.
     pub last_job: Option<u64>,
 }
 
@@ -51,10 +51,10 @@ impl TrainingSchedule {
         self.settings.validate()?;
         self.settings.reject_fixed_warm_start()?;
         if self.every_ms.is_none() && self.after_events.is_none() {
-            return Err(Error::invalid("every", "a schedule needs every (a duration), after_events, or both"));
+            return Err(Error::invalid("every", "a schedule must set `every` (a duration), `after_events`, or both"));
         }
         if self.every_ms.is_some_and(|ms| !(MIN_INTERVAL_MS..=MAX_INTERVAL_MS).contains(&ms)) {
-            return Err(Error::invalid("every", "every must be between 1 second and 366 days"));
+            return Err(Error::invalid("every", "`every` must be between 1 second and 366 days"));
         }
         match self.after_events {
             Some(0) => Err(Error::invalid("after_events", "after_events must be at least 1")),
@@ -74,7 +74,7 @@ pub fn check_name(name: &str) -> Result<()> {
     }
     Err(Error::invalid(
         "name",
-        format!("a name must have 1 to {MAX_NAME_BYTES} characters from a-z, 0-9, - and _; this one is {name:?}"),
+        format!("the name {name:?} is invalid: it must have 1 to {MAX_NAME_BYTES} characters from a-z, 0-9, - and _"),
     ))
 }
 
@@ -104,24 +104,28 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_named() {
-        let field = |schedule: TrainingSchedule| schedule.validate().unwrap_err().field.unwrap();
+    fn a_validation_error_names_the_invalid_field() {
+        let invalid_field = |schedule: TrainingSchedule| schedule.validate().unwrap_err().field.unwrap();
         assert!(schedule().validate().is_ok());
         for name in ["", "Nightly", "a b", "ü", &"n".repeat(65)] {
-            assert_eq!(field(TrainingSchedule { name: name.into(), ..schedule() }), "name", "{name}");
+            assert_eq!(invalid_field(TrainingSchedule { name: name.into(), ..schedule() }), "name", "{name}");
         }
         for every_ms in [0, 999, MAX_INTERVAL_MS + 1, u64::MAX] {
-            assert_eq!(field(TrainingSchedule { every_ms: Some(every_ms), ..schedule() }), "every", "{every_ms}");
+            assert_eq!(
+                invalid_field(TrainingSchedule { every_ms: Some(every_ms), ..schedule() }),
+                "every",
+                "{every_ms}"
+            );
         }
-        assert_eq!(field(TrainingSchedule { every_ms: None, after_events: None, ..schedule() }), "every");
-        assert_eq!(field(TrainingSchedule { after_events: Some(0), ..schedule() }), "after_events");
+        assert_eq!(invalid_field(TrainingSchedule { every_ms: None, after_events: None, ..schedule() }), "every");
+        assert_eq!(invalid_field(TrainingSchedule { after_events: Some(0), ..schedule() }), "after_events");
         let settings = TrainSettings { holdout: 2.0, ..TrainSettings::default() };
-        assert_eq!(field(TrainingSchedule { settings, ..schedule() }), "holdout");
+        assert_eq!(invalid_field(TrainingSchedule { settings, ..schedule() }), "holdout");
         let mut warm = schedule();
         warm.settings.algorithm.values.insert("warm_epochs".into(), SettingValue::Integer(1));
         assert!(warm.validate().is_ok());
         warm.settings.algorithm.set_warm_from(1);
-        assert_eq!(field(warm), "warm_from");
+        assert_eq!(invalid_field(warm), "warm_from");
     }
 
     #[test]

@@ -128,7 +128,10 @@ impl Schema {
     /// `Invalid`, naming the field: `types.rating.weight`.
     pub fn validate(&self) -> Result<()> {
         if self.types.len() > MAX_TYPES {
-            return Err(Error::invalid("types", format!("there are {} types; at most {MAX_TYPES}", self.types.len())));
+            return Err(Error::invalid(
+                "types",
+                format!("the schema has {} event types; at most {MAX_TYPES} are allowed", self.types.len()),
+            ));
         }
         for (name, event_type) in &self.types {
             event::validate_name("types", name)?;
@@ -142,7 +145,7 @@ impl Schema {
             if declared.len() > MAX_TYPES {
                 return Err(Error::invalid(
                     field,
-                    format!("{field} has {} entries; at most {MAX_TYPES}", declared.len()),
+                    format!("{field} has {} entries; at most {MAX_TYPES} are allowed", declared.len()),
                 ));
             }
             declared.keys().try_for_each(|name| event::validate_name(field, name))?;
@@ -281,18 +284,20 @@ impl EventType {
             return Err(Error::invalid("weight", "weight must be a finite number above 0"));
         }
         if matches!(self.hides, HidePolicy::Days(days) if !(1..=MAX_HIDE_DAYS).contains(&days)) {
-            return Err(Error::invalid("hides", format!("hides must be never, always or 1 to {MAX_HIDE_DAYS} days")));
+            return Err(Error::invalid(
+                "hides",
+                format!("`hides` must be never, always, or a number of days from 1 to {MAX_HIDE_DAYS}"),
+            ));
         }
         if let Some(RatingScale { min, max }) = self.scale
             && !(min.is_finite() && max.is_finite() && min < max)
         {
-            return Err(Error::invalid("scale", "scale must be two numbers, a minimum and a greater maximum"));
+            return Err(Error::invalid("scale", "scale must be [MIN, MAX], two finite numbers with MIN below MAX"));
         }
         for (field, threshold) in [("likes_from", self.likes_from), ("dislikes_below", self.dislikes_below)] {
             let Some(threshold) = threshold else { continue };
             if self.meaning != FeedbackKind::Positive {
-                let message =
-                    format!("{field} needs meaning = \"positive\": it divides a type's likes from its dislikes");
+                let message = format!("{field} can be set only on an event type with meaning = \"positive\"");
                 return Err(Error::invalid(field, message));
             }
             if !threshold.is_finite() {
@@ -304,7 +309,7 @@ impl EventType {
         }
         match (self.likes_from, self.dislikes_below) {
             (Some(from), Some(below)) if below > from => {
-                let message = format!("dislikes_below is {below}, above likes_from, which is {from}");
+                let message = format!("dislikes_below ({below}) must not be greater than likes_from ({from})");
                 Err(Error::invalid("dislikes_below", message))
             }
             _ => Ok(()),

@@ -115,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_shard_survives_its_group_number() {
+    fn a_shard_id_round_trips_through_its_group_number() {
         for keyspace in [Keyspace::Users, Keyspace::Items] {
             for index in [0, 7, u16::MAX] {
                 let shard = ShardId { keyspace, index };

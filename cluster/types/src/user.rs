@@ -128,7 +128,7 @@ pub fn validate_blocks(blocks: &[ItemId]) -> Result<()> {
     if blocks.len() > limits::MAX_BLOCKS {
         return Err(Error::invalid(
             "blocks",
-            format!("{} blocked items; at most {}", blocks.len(), limits::MAX_BLOCKS),
+            format!("the block list has {} items; at most {} are allowed", blocks.len(), limits::MAX_BLOCKS),
         ));
     }
     Ok(())

@@ -48,29 +48,41 @@ fn leader_status(learners: &[u64]) -> GroupStatus {
 #[test]
 fn only_the_first_coordinator_bootstraps_and_only_if_none_has_a_log() {
     let empty = GroupStatus { replica: 101, ..GroupStatus::default() };
-    let bootstrapped = |me: u64, status: &GroupStatus, others: [Option<HandshakeResponse>; 2]| {
+    let bootstrap_members = |me: u64, status: &GroupStatus, others: [Option<HandshakeResponse>; 2]| {
         let nodes = (1..=3).filter(|id| *id != me).map(NodeId);
         coordinator_peers(me).bootstrap_members(status, &nodes.zip(others).collect::<Vec<_>>())
     };
-    let replicas = bootstrapped(1, &empty, [reply(202, false), reply(303, false)]).unwrap();
+    let replicas = bootstrap_members(1, &empty, [reply(202, false), reply(303, false)]).unwrap();
     assert_eq!(
         replicas.iter().map(|member| (member.node, member.replica)).collect::<Vec<_>>(),
         [(1, 101), (2, 202), (3, 303)]
     );
-    assert_eq!(bootstrapped(1, &empty, [reply(202, false), None]), None, "the silent one may have the metadata");
-    assert_eq!(bootstrapped(1, &empty, [reply(202, false), reply(303, true)]), None);
-    assert_eq!(bootstrapped(2, &empty, [reply(101, false), reply(303, false)]), None, "only the first bootstraps");
-    assert_eq!(bootstrapped(1, &leader_status(&[]), [reply(202, false), reply(303, false)]), None);
+    assert_eq!(
+        bootstrap_members(1, &empty, [reply(202, false), None]),
+        None,
+        "an unreachable coordinator may have the metadata"
+    );
+    assert_eq!(bootstrap_members(1, &empty, [reply(202, false), reply(303, true)]), None);
+    assert_eq!(
+        bootstrap_members(2, &empty, [reply(101, false), reply(303, false)]),
+        None,
+        "only coordinator 1 may bootstrap"
+    );
+    assert_eq!(bootstrap_members(1, &leader_status(&[]), [reply(202, false), reply(303, false)]), None);
 }
 
 #[test]
 fn a_new_replica_catches_up_before_it_replaces_its_predecessor_as_voter() {
     assert_eq!(next_join_step(&leader_status(&[]), 3, 403), JoinStep::AddLearner);
     let mut status = leader_status(&[403]);
-    assert_eq!(next_join_step(&status, 3, 403), JoinStep::Wait, "it has nothing yet");
+    assert_eq!(next_join_step(&status, 3, 403), JoinStep::Wait, "the new replica has not caught up yet");
     status.matched_indexes.insert(403, Some(480));
     assert_eq!(next_join_step(&status, 3, 403), JoinStep::ChangeVoters([101, 202, 403].into()));
-    assert_eq!(next_join_step(&status, 3, 503), JoinStep::RemoveLearner(403), "that directory is gone too");
+    assert_eq!(
+        next_join_step(&status, 3, 503),
+        JoinStep::RemoveLearner(403),
+        "the learner of an earlier empty directory should be removed"
+    );
     assert_eq!(next_join_step(&status, 2, 202), JoinStep::Wait);
     assert_eq!(next_join_step(&GroupStatus { role: RaftRole::Follower, ..status }, 3, 403), JoinStep::Wait);
 }
@@ -78,10 +90,10 @@ fn a_new_replica_catches_up_before_it_replaces_its_predecessor_as_voter() {
 #[test]
 fn stale_and_replaced_coordinators_are_distinguished_from_one_that_was_down() {
     let status = leader_status(&[]);
-    let verdict = |replica, last| staleness_reason(peer_record(&status, replica).unwrap(), last);
-    assert_eq!(verdict(303, 400), None, "it lacks what came since");
-    assert!(verdict(303, 399).unwrap().contains("old copy"));
-    assert!(verdict(203, 900).unwrap().contains("replaced"));
+    let reason_for_staleness = |replica, last| staleness_reason(peer_record(&status, replica).unwrap(), last);
+    assert_eq!(reason_for_staleness(303, 400), None, "a coordinator that only missed recent entries is not stale");
+    assert!(reason_for_staleness(303, 399).unwrap().contains("old copy"));
+    assert!(reason_for_staleness(203, 900).unwrap().contains("replaced"));
     assert_eq!(peer_record(&GroupStatus { role: RaftRole::Follower, ..leader_status(&[]) }, 303), None);
 }
 

@@ -33,7 +33,7 @@ pub enum CoordinatorCommand {
     /// Queues a training job.
     QueueJob {
         settings: TrainSettings,
-        /// The proposer's clock.
+        /// The proposer's wall-clock time, so that all replicas apply the same time.
         now_ms: i64,
     },
     /// Starts the next attempt of a job on a driver.
@@ -66,7 +66,7 @@ pub enum CoordinatorCommand {
     RegisterModel {
         attempt: JobAttempt,
         trained: TrainedModel,
-        /// The proposer's clock.
+        /// The proposer's wall-clock time, so that all replicas apply the same time.
         now_ms: i64,
     },
     /// Records that a node has loaded and verified a version for some of its shards.
@@ -121,7 +121,7 @@ pub enum CoordinatorCommand {
     /// Creates a training schedule, or replaces the one with the same name.
     SetSchedule {
         schedule: TrainingSchedule,
-        /// The proposer's clock.
+        /// The proposer's wall-clock time, so that all replicas apply the same time.
         now_ms: i64,
     },
     /// Deletes a training schedule.
@@ -131,7 +131,7 @@ pub enum CoordinatorCommand {
         name: String,
         /// The number of this run, one more than the last.
         run: u64,
-        /// The proposer's clock.
+        /// The proposer's wall-clock time, so that all replicas apply the same time.
         now_ms: i64,
         /// The cluster's total event count, if the proposer knows it.
         events: Option<u64>,
@@ -139,7 +139,7 @@ pub enum CoordinatorCommand {
     /// Creates a hyperparameter study.
     SetStudy {
         study: Study,
-        /// The proposer's clock.
+        /// The proposer's wall-clock time, so that all replicas apply the same time.
         now_ms: i64,
     },
     /// Deletes a study and cancels its running trial.
@@ -151,7 +151,7 @@ pub enum CoordinatorCommand {
         trial: u32,
         /// The values of the space's dimensions; empty for the settings as they were given.
         values: Vec<f64>,
-        /// The proposer's clock.
+        /// The proposer's wall-clock time, so that all replicas apply the same time.
         now_ms: i64,
     },
     /// Records the score of a trial whose job has finished.
@@ -175,9 +175,9 @@ pub struct JoinCommand {
     pub nonce: u128,
     /// The node's previous identity, read from its data directory.
     pub previous_identity: Option<(ClusterId, NodeId)>,
-    /// Its internal address.
+    /// The address at which other members reach the node.
     pub internal_addr: String,
-    /// Its query address.
+    /// The address at which clients reach the node.
     pub query_addr: String,
     /// Its failure zone.
     pub zone: String,

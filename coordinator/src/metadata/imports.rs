@@ -41,14 +41,17 @@ mod tests {
             log.apply(CoordinatorCommand::RecordImport(import))
         };
         assert_eq!(record(0), Ok(CommandOutput::Import(1)));
-        assert_eq!(record(7), Ok(CommandOutput::Import(7)), "of the backup");
-        assert_eq!(record(7), Ok(CommandOutput::Import(7)), "a restore that goes on");
+        assert_eq!(record(7), Ok(CommandOutput::Import(7)), "a restored import should keep its number");
+        assert_eq!(record(7), Ok(CommandOutput::Import(7)), "a resumed restore may record the same import again");
         assert_eq!(record(0), Ok(CommandOutput::Import(8)));
         for _ in 0..MAX_IMPORTS {
             record(0).unwrap();
         }
         let kept = &log.state.metadata().imports;
         assert_eq!((kept.len(), kept.keys().next()), (MAX_IMPORTS, Some(&9)));
-        assert!(log.apply(CoordinatorCommand::RecordImport(ImportEntry::default())).is_err(), "without a source");
+        assert!(
+            log.apply(CoordinatorCommand::RecordImport(ImportEntry::default())).is_err(),
+            "an import without a source should be rejected"
+        );
     }
 }

@@ -116,7 +116,7 @@ impl CoordinatorState {
         if epoch > MAX_JOB_EPOCHS {
             job.state = JobState::Failed;
             job.driver = None;
-            let last_error = job.error.take().unwrap_or_else(|| "its drivers were lost".to_owned());
+            let last_error = job.error.take().unwrap_or_else(|| "the nodes that ran it went down".to_owned());
             job.error = Some(format!("gave up after {MAX_JOB_EPOCHS} attempts: {last_error}"));
         } else {
             job.state = JobState::Running;
@@ -316,17 +316,17 @@ mod tests {
     #[test]
     fn a_job_warm_starts_from_the_version_that_was_live_when_it_was_queued() {
         let mut log = MetadataFixture::with_nodes(2);
-        assert_eq!(base(&mut log, warm(64, None)), Ok(None), "nothing is live");
+        assert_eq!(base(&mut log, warm(64, None)), Ok(None), "there is no live version to start from");
         for _ in 0..4 {
             log.train(warm(64, None));
         }
-        (1..=3).for_each(|version| {
+        for version in 1..=3 {
             log.expect_ok(CoordinatorCommand::Stage(version));
             log.expect_ok(CoordinatorCommand::AutoActivate(version));
-        });
+        }
         assert_eq!(base(&mut log, warm(64, None)), Ok(Some(3)));
         assert_eq!(base(&mut log, warm(64, Some(2))), Ok(Some(2)), "the rollback target is kept");
-        assert_eq!(base(&mut log, warm(32, None)), Ok(None), "of another dimension");
+        assert_eq!(base(&mut log, warm(32, None)), Ok(None), "the live version has a different dimension");
         assert_eq!(base(&mut log, TrainSettings::default()), Ok(None));
         let refused = [
             (64, 1, ErrorKind::Conflict),
@@ -342,7 +342,7 @@ mod tests {
         let version = log.train(other);
         log.expect_ok(CoordinatorCommand::Stage(version));
         log.expect_ok(CoordinatorCommand::AutoActivate(version));
-        assert_eq!(base(&mut log, warm(64, None)), Ok(None), "of another family");
+        assert_eq!(base(&mut log, warm(64, None)), Ok(None), "the live version has a different algorithm");
     }
 
     #[test]
@@ -353,24 +353,36 @@ mod tests {
         log.expect_ok(CoordinatorCommand::QueueJob { settings, now_ms: 0 });
         let driver = NodeId(101);
         log.expect_ok(CoordinatorCommand::AssignJob { job: 1, epoch: 1, driver });
-        let fitted = |weight| AlgorithmSettings {
+        let settings_with_weight = |weight| AlgorithmSettings {
             values: [("weight".into(), SettingValue::Integer(weight))].into(),
             ..open.clone()
         };
-        let mut decide = |epoch, algorithm: AlgorithmSettings| {
+        let mut resolve_settings = |epoch, algorithm: AlgorithmSettings| {
             let attempt = JobAttempt { job: 1, epoch, driver };
             log.apply(CoordinatorCommand::ResolveJobSettings { attempt, algorithm }).map_err(|error| error.kind)
         };
-        assert_eq!(decide(1, open.clone()), Err(ErrorKind::Invalid), "nothing is decided");
-        assert_eq!(decide(2, fitted(50)), Err(ErrorKind::Conflict), "another attempt's");
-        assert_eq!(decide(1, fitted(50)), Ok(CommandOutput::Done));
-        assert_eq!(decide(1, fitted(500)), Ok(CommandOutput::Done), "too late");
+        assert_eq!(
+            resolve_settings(1, open.clone()),
+            Err(ErrorKind::Invalid),
+            "settings that are still unresolved should be rejected"
+        );
+        assert_eq!(
+            resolve_settings(2, settings_with_weight(50)),
+            Err(ErrorKind::Conflict),
+            "settings from another attempt should be rejected"
+        );
+        assert_eq!(resolve_settings(1, settings_with_weight(50)), Ok(CommandOutput::Done));
+        assert_eq!(
+            resolve_settings(1, settings_with_weight(500)),
+            Ok(CommandOutput::Done),
+            "resolving the settings a second time should be ignored"
+        );
         let attempt = JobAttempt { job: 1, epoch: 1, driver };
         log.expect_ok(CoordinatorCommand::RegisterModel { attempt, trained: trained_model(), now_ms: 0 });
-        assert_eq!(log.state.metadata().models[&1].settings.algorithm, fitted(50));
+        assert_eq!(log.state.metadata().models[&1].settings.algorithm, settings_with_weight(50));
     }
 
-    fn at(phase: &str, epoch: u32) -> metadata::ProgressSample {
+    fn sample(phase: &str, epoch: u32) -> metadata::ProgressSample {
         let progress = JobProgress { phase: phase.into(), epoch, ..JobProgress::default() };
         metadata::ProgressSample { progress, ..Default::default() }
     }
@@ -378,21 +390,30 @@ mod tests {
     #[test]
     fn a_progress_history_has_the_last_sample_of_each_epoch_and_stays_short() {
         let mut history = Vec::new();
-        let early = metadata::ProgressSample { waited_seconds: 1.0, ..at("train", 1) };
-        [at("load", 0), early, at("train", 1), at("train", 2)]
-            .into_iter()
-            .for_each(|step| append_progress_step(&mut history, step));
-        assert_eq!(history, [at("load", 0), at("train", 1), at("train", 2)]);
-        (3..=1_000).for_each(|epoch| append_progress_step(&mut history, at("train", epoch)));
-        append_progress_step(&mut history, at("publish", 0));
+        let early = metadata::ProgressSample { waited_seconds: 1.0, ..sample("train", 1) };
+        for step in [sample("load", 0), early, sample("train", 1), sample("train", 2)] {
+            append_progress_step(&mut history, step);
+        }
+        assert_eq!(history, [sample("load", 0), sample("train", 1), sample("train", 2)]);
+        for epoch in 3..=1_000 {
+            append_progress_step(&mut history, sample("train", epoch));
+        }
+        append_progress_step(&mut history, sample("publish", 0));
         assert!((MAX_PROGRESS_STEPS / 2..=MAX_PROGRESS_STEPS).contains(&history.len()), "{}", history.len());
-        let is_there = |phase: &str, epoch| history.contains(&at(phase, epoch));
-        assert!(is_there("load", 0) && is_there("train", 1) && is_there("train", 1_000) && is_there("publish", 0));
+        let history_contains = |phase: &str, epoch| history.contains(&sample(phase, epoch));
+        assert!(
+            history_contains("load", 0)
+                && history_contains("train", 1)
+                && history_contains("train", 1_000)
+                && history_contains("publish", 0)
+        );
         assert!(
             history.windows(2).all(|pair| pair[0].progress.phase != pair[1].progress.phase
                 || pair[0].progress.epoch < pair[1].progress.epoch)
         );
-        (0..1_000).for_each(|n| append_progress_step(&mut history, at(&n.to_string(), 0)));
+        for n in 0..1_000 {
+            append_progress_step(&mut history, sample(&n.to_string(), 0));
+        }
         assert_eq!(history.len(), MAX_PROGRESS_STEPS);
     }
 }

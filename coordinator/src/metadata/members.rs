@@ -1,6 +1,6 @@
 //! Cluster membership: bootstrap, joins and restarts, liveness, and the initial shard placement.
 
-use super::placement::clear_cancelled_moves_to_dead_nodes;
+use super::placement::{REPLICA_ID_SHIFT, clear_cancelled_moves_to_dead_nodes};
 use super::{
     ApplyResult, Bookkeeping, CommandEffect, CommandOutput, CoordinatorState, JoinCommand, conflict, not_bootstrapped,
 };
@@ -13,9 +13,6 @@ use docent_types::{Error, ErrorKind, NodeId};
 pub const MAX_COORDINATOR_ID: u64 = 99;
 /// The first node's id. Later ids count up and are never reused.
 pub const FIRST_NODE_ID: u64 = 101;
-/// Replicas created at log index `i` get ids from `i << REPLICA_ID_SHIFT` upwards. Two keyspaces of 64 shards with 255
-/// replicas each fit in these 16 bits.
-pub(super) const REPLICA_ID_SHIFT: u32 = 16;
 
 impl CoordinatorState {
     pub(super) fn bootstrap(&mut self, cluster: ClusterConfig) -> ApplyResult {
@@ -132,10 +129,10 @@ impl CoordinatorState {
     }
 
     pub(super) fn set_alive(&mut self, changes: &[(NodeId, bool)]) -> CommandEffect {
-        let differs = |&(id, is_alive): &(NodeId, bool)| {
+        let changes_liveness = |&(id, is_alive): &(NodeId, bool)| {
             self.metadata.member(id).is_some_and(|member| member.is_alive != is_alive)
         };
-        if !changes.iter().any(differs) {
+        if !changes.iter().any(changes_liveness) {
             return CommandEffect::Unchanged(CommandOutput::Done);
         }
         let metadata = self.metadata_mut();

@@ -52,8 +52,8 @@ impl CoordinatorState {
         if model.state == ModelState::Failed {
             return Ok(CommandEffect::Unchanged(CommandOutput::Done));
         }
-        let hosts = |id: &ShardId| self.metadata.shards.get(id).is_some_and(|shard| shard.is_on_node(node));
-        let newly_staged = shards.iter().filter(|id| hosts(id) && !model.staged.contains(&(**id, node)));
+        let is_hosted_by_node = |id: &ShardId| self.metadata.shards.get(id).is_some_and(|shard| shard.is_on_node(node));
+        let newly_staged = shards.iter().filter(|id| is_hosted_by_node(id) && !model.staged.contains(&(**id, node)));
         let newly_staged: Vec<_> = newly_staged.map(|id| (*id, node)).collect();
         if let Some(rejections) = self.bookkeeping.version_rejections.get_mut(&version) {
             rejections.remove(&node);
@@ -89,7 +89,7 @@ impl CoordinatorState {
             ModelState::Staged => return Ok(CommandEffect::Unchanged(CommandOutput::Done)),
             state => {
                 return Err(conflict(format!(
-                    "version {version} is {}; only a validated one is staged",
+                    "version {version} is {}; only a validated version can be staged",
                     model_state_name(state)
                 )));
             }
@@ -104,7 +104,7 @@ impl CoordinatorState {
             ModelState::Failed => return Ok(CommandEffect::Unchanged(CommandOutput::Done)),
             state => {
                 return Err(conflict(format!(
-                    "version {version} is {}; it cannot fail any more",
+                    "version {version} is {}; it can no longer be marked as failed",
                     model_state_name(state)
                 )));
             }
@@ -134,9 +134,9 @@ impl CoordinatorState {
                 "version {version} is retired and its parts have been released; train again, or roll back to {}",
                 previous.map_or("none".to_owned(), |version| format!("version {version}"))
             ))),
-            ModelState::Validated => {
-                Err(conflict(format!("version {version} is not staged on its replicas yet; wait for that")))
-            }
+            ModelState::Validated => Err(conflict(format!(
+                "version {version} is not staged on its replicas yet; try again when `docent models list` shows it as staged"
+            ))),
             ModelState::Failed => {
                 let error = self.model(version)?.error.as_deref().unwrap_or("unknown");
                 Err(conflict(format!("version {version} failed and cannot be used: {error}")))

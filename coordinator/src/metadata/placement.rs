@@ -3,11 +3,14 @@
 //! Each shard's Raft membership is authoritative. The metadata records what it should become, and learns from the
 //! shard's leader what it is.
 
-use super::members::REPLICA_ID_SHIFT;
 use super::{ApplyResult, CommandEffect, CommandOutput, CoordinatorState, conflict, not_bootstrapped, not_found};
 use docent_types::metadata::{ClusterMember, ClusterMetadata, ReplicaPlacement, ShardPlacement};
 use docent_types::placement::{MoveCause, NodeState, PendingDeletion, ReplicaMove};
 use docent_types::{Error, NodeId, ReplicaId, ShardId};
+
+/// Replicas created at log index `i` get ids from `i << REPLICA_ID_SHIFT` upwards. Two keyspaces of 64 shards with 255
+/// replicas each fit in these 16 bits.
+pub(super) const REPLICA_ID_SHIFT: u32 = 16;
 
 impl CoordinatorState {
     /// Changes a node's state. The safety checks are here, because the state may have changed since the command was
@@ -49,7 +52,7 @@ impl CoordinatorState {
         }
         let moved = match old {
             Some(old) => Some(shard.replicas.iter().find(|replica| replica.id == old).ok_or_else(|| {
-                conflict(format!("shard {id} has no replica {old}; it may have moved since you looked"))
+                conflict(format!("shard {id} has no replica {old}; it may have been moved; see `docent shards list`"))
             })?),
             None => None,
         };
@@ -132,9 +135,9 @@ impl CoordinatorState {
     }
 
     pub(super) fn confirm_replicas_deleted(&mut self, node: NodeId, replicas: &[ReplicaId]) -> CommandEffect {
-        let is_here =
+        let is_on_this_node =
             |id: &ReplicaId| self.metadata.pending_deletions.get(id).is_some_and(|deletion| deletion.node == node);
-        let deleted: Vec<ReplicaId> = replicas.iter().copied().filter(is_here).collect();
+        let deleted: Vec<ReplicaId> = replicas.iter().copied().filter(is_on_this_node).collect();
         if deleted.is_empty() {
             return CommandEffect::Unchanged(CommandOutput::Done);
         }
@@ -151,7 +154,9 @@ impl CoordinatorState {
     pub(super) fn remove_node(&mut self, id: NodeId) -> ApplyResult {
         let Some(node) = self.metadata.nodes.get(&id) else { return Ok(CommandEffect::Unchanged(CommandOutput::Done)) };
         if node.state != NodeState::Removed || shards_on_node(&self.metadata, id).next().is_some() {
-            return Err(conflict(format!("node {id} still has replicas, or is not removed")));
+            return Err(conflict(format!(
+                "node {id} cannot be forgotten: it still has replicas, or has not been removed"
+            )));
         }
         self.bookkeeping.node_nonces.remove(&id);
         let metadata = self.metadata_mut();
@@ -245,11 +250,11 @@ fn check_removable(metadata: &ClusterMetadata, node: &ClusterMember) -> Result<(
         )));
     }
     let shard_without_majority = metadata.shards.values().find(|shard| {
-        let remains = |replica: &&ReplicaPlacement| {
+        let survives_removal = |replica: &&ReplicaPlacement| {
             replica.node != id && metadata.nodes.get(&replica.node).is_some_and(|node| node.state != NodeState::Removed)
         };
         shard.replicas.iter().any(|replica| replica.node == id)
-            && shard.replicas.iter().filter(remains).count() * 2 <= shard.replicas.len()
+            && shard.replicas.iter().filter(survives_removal).count() * 2 <= shard.replicas.len()
     });
     match shard_without_majority {
         Some(shard) => Err(conflict(format!(

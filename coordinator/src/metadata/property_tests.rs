@@ -137,7 +137,7 @@ fn a_repeated_join_gets_the_same_node_and_a_used_token_admits_no_other() {
     assert_eq!(
         log.expect_ok(CoordinatorCommand::Join(join_command(10, 1))),
         first,
-        "the nonce says that it is in already"
+        "a join with the same nonce should get the same node id"
     );
     assert_eq!(log.state.metadata().index, index, "nothing changed");
     let error = log.apply(CoordinatorCommand::Join(join_command(9, 2))).unwrap_err();
@@ -222,7 +222,7 @@ fn a_driver_of_an_older_attempt_is_told_to_stop() {
 }
 
 #[test]
-fn a_failing_job_is_tried_three_times_and_a_hopeless_one_once() {
+fn a_job_is_tried_three_times_unless_its_error_is_permanent() {
     let mut log = MetadataFixture::with_nodes(2);
     for (job, is_retryable, states) in
         [(1, true, vec![JobState::Queued, JobState::Queued, JobState::Failed]), (2, false, vec![JobState::Failed])]
@@ -239,7 +239,7 @@ fn a_failing_job_is_tried_three_times_and_a_hopeless_one_once() {
 }
 
 #[test]
-fn a_job_that_kills_its_drivers_ends_too() {
+fn a_job_fails_after_its_driver_is_lost_repeatedly() {
     let mut log = MetadataFixture::with_nodes(2);
     log.expect_ok(CoordinatorCommand::QueueJob { settings: TrainSettings::default(), now_ms: 0 });
     for epoch in 1..=MAX_JOB_EPOCHS + 1 {
@@ -297,7 +297,7 @@ fn only_a_staged_version_or_the_rollback_target_can_go_live() {
         assert_eq!(
             log.expect_ok(CoordinatorCommand::AutoActivate(version)),
             CommandOutput::Activated(expected),
-            "again changes nothing"
+            "activating the live version again should change nothing"
         );
     }
     assert!(log.apply(CoordinatorCommand::AutoActivate(1)).unwrap_err().message.contains("retired"));
@@ -312,7 +312,7 @@ fn only_a_staged_version_or_the_rollback_target_can_go_live() {
 }
 
 #[test]
-fn old_versions_go_but_never_the_live_one_nor_its_rollback_target() {
+fn old_versions_expire_except_the_live_one_and_its_rollback_target() {
     let mut log = MetadataFixture::with_nodes(2);
     for _ in 0..6 {
         let version = log.train(TrainSettings::default());
@@ -333,7 +333,10 @@ fn old_versions_go_but_never_the_live_one_nor_its_rollback_target() {
     ];
     assert_eq!(states, BTreeMap::from(expected));
     log.expect_ok(CoordinatorCommand::RetireOldVersions { staged_max: 2, records_max: 1 });
-    assert!(!log.state.metadata().models.contains_key(&3), "the oldest record goes once it is one too many");
+    assert!(
+        !log.state.metadata().models.contains_key(&3),
+        "the oldest record should be removed when the limit is exceeded"
+    );
     let index = log.state.metadata().index;
     log.expect_ok(CoordinatorCommand::RetireOldVersions { staged_max: 2, records_max: 1 });
     assert_eq!(log.state.metadata().index, index);
@@ -523,7 +526,7 @@ proptest! {
                 }
                 (Ok(CommandOutput::Bootstrapped(cluster)), _) => { births.insert(cluster.id); }
                 (Ok(CommandOutput::Joined { node, .. }), CoordinatorCommand::Join(join)) => {
-                    prop_assert_eq!(*nonce_of.entry(*node).or_insert(join.nonce), join.nonce, "a node id has one owner");
+                    prop_assert_eq!(*nonce_of.entry(*node).or_insert(join.nonce), join.nonce, "a node id was given to two nodes");
                     prop_assert!(node.0 >= FIRST_NODE_ID);
                 }
                 (Ok(CommandOutput::Version(version)), CoordinatorCommand::RegisterModel { attempt, .. }) => {
@@ -539,7 +542,7 @@ proptest! {
                 prop_assert_eq!(metadata.index, index);
             }
             let running = metadata.jobs.values().filter(|job| job.state == JobState::Running).count();
-            prop_assert!(running <= 1, "{} jobs run", running);
+            prop_assert!(running <= 1, "{} jobs are running at once", running);
             let now = metadata.live.map_or(0, |live| live.epoch);
             prop_assert!(now == epoch || now == epoch + 1, "the activation epoch goes from {} to {}", epoch, now);
             epoch = now;
@@ -549,7 +552,7 @@ proptest! {
     }
 
     #[test]
-    fn a_replay_gives_the_same_state_and_a_snapshot_may_stand_for_any_prefix(log in logs(), cut in 0usize..120) {
+    fn replaying_from_any_snapshot_gives_the_same_state(log in logs(), cut in 0usize..120) {
         let mut whole = CoordinatorState::default();
         let mut resumed = CoordinatorState::default();
         for (index, command) in (1u64..).zip(log) {
@@ -566,7 +569,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_a_command_or_are_refused(bytes in proptest::collection::vec(any::<u8>(), 0..100)) {
+    fn arbitrary_bytes_are_applied_or_rejected_without_a_panic(bytes in proptest::collection::vec(any::<u8>(), 0..100)) {
         if let Ok(command) = codec::decode::<CoordinatorCommand>("command", &bytes) {
             let _ = MetadataFixture::with_nodes(2).apply(command);
         }

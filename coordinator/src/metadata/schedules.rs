@@ -47,7 +47,7 @@ impl CoordinatorState {
     ) -> ApplyResult {
         let scheduled = self.metadata.schedules.get(name).ok_or_else(|| schedule_not_found(name))?;
         if run != scheduled.runs + 1 {
-            return Err(conflict(format!("run {run} of schedule {name} is not the next one")));
+            return Err(conflict(format!("cannot start run {run} of schedule {name}: it is out of sequence")));
         }
         if let Some(job) = scheduled.last_job.filter(|job| !is_job_finished(&self.metadata, *job)) {
             let state = state_name(self.job(job)?.state);

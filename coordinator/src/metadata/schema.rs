@@ -66,7 +66,7 @@ mod tests {
         assert!(error.message.contains("revision 2 and not 1"), "{error}");
         let index = log.state.metadata().index;
         declare(&mut log, "sniff", 1).unwrap();
-        assert_eq!(log.state.metadata().index, index, "an answer that was lost: what is asked for is there");
+        assert_eq!(log.state.metadata().index, index, "retrying a change that was already applied should succeed");
         declare(&mut log, "lick", 2).unwrap();
         assert_eq!(log.state.metadata().schema.revision, 3);
     }
@@ -80,7 +80,7 @@ mod tests {
         declare(&mut log, "lick", 2).unwrap();
         let metadata = log.state.metadata();
         assert_eq!(metadata.schema_at_revision(metadata.jobs[&1].schema_revision), Some(&first));
-        assert_eq!(metadata.schema_at_revision(2), None, "nobody reads by it");
+        assert_eq!(metadata.schema_at_revision(2), None, "a schema revision that no job uses should be dropped");
         log.expect_ok(CoordinatorCommand::CancelJob(1));
         declare(&mut log, "bite", 3).unwrap();
         assert!(log.state.metadata().earlier_schemas.is_empty());

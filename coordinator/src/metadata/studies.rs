@@ -47,7 +47,7 @@ impl CoordinatorState {
         let state = self.study(name)?;
         let is_best = trial == state.study.trials;
         if state.is_finished() || trial as usize != state.trials.len() {
-            return Err(conflict(format!("trial {trial} of study {name} is not the next one")));
+            return Err(conflict(format!("cannot start trial {trial} of study {name}: it is out of sequence")));
         }
         if let Some(running) = state.trials.iter().find(|trial| !trial.is_finished) {
             return Err(conflict(format!("job {} of study {name} has not finished", running.job)));
@@ -69,7 +69,7 @@ impl CoordinatorState {
     pub(super) fn finish_trial(&mut self, name: &str, trial: u32) -> ApplyResult {
         let state = self.study(name)?;
         let existing = state.trials.get(trial as usize).filter(|trial| !trial.is_finished);
-        let existing = existing.ok_or_else(|| conflict(format!("trial {trial} of study {name} is not under way")))?;
+        let existing = existing.ok_or_else(|| conflict(format!("trial {trial} of study {name} is not running")))?;
         if !is_job_finished(&self.metadata, existing.job) {
             return Err(conflict(format!("job {} of study {name} has not finished", existing.job)));
         }

@@ -10,8 +10,8 @@ impl CoordinatorState {
     /// Starts, changes or ends the traffic split. Repeating the current split changes nothing, so a retry does not
     /// restart the measurement.
     pub(super) fn set_traffic_split(&mut self, split: Option<TrafficSplit>) -> ApplyResult {
-        let terms = |split: TrafficSplit| (split.version, split.percent);
-        if split.map(terms) == self.metadata.split.map(terms) {
+        let version_and_percent = |split: TrafficSplit| (split.version, split.percent);
+        if split.map(version_and_percent) == self.metadata.split.map(version_and_percent) {
             return Ok(CommandEffect::Unchanged(CommandOutput::Done));
         }
         if let Some(split) = split {

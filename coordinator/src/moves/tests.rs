@@ -45,12 +45,11 @@ impl MovesFixture {
     /// alive nodes are reported as complete.
     fn report_with(&mut self, swap: bool) {
         let metadata = self.metadata();
-        let is_alive = |node: NodeId| metadata.nodes.get(&node).is_some_and(|node| node.is_alive);
         let mut reports: std::collections::BTreeMap<NodeId, Vec<ReplicaReport>> = std::collections::BTreeMap::new();
         for shard in metadata.shards.values() {
-            let is_swapped = swap && shard.active_move.is_some_and(|change| is_alive(change.new.node));
+            let is_swapped = swap && shard.active_move.is_some_and(|change| metadata.is_node_alive(change.new.node));
             let voters = if is_swapped { shard.target_replicas() } else { shard.replicas.clone() };
-            let Some(leader) = voters.iter().find(|replica| is_alive(replica.node)) else { continue };
+            let Some(leader) = voters.iter().find(|replica| metadata.is_node_alive(replica.node)) else { continue };
             let index = shard.membership_index + u64::from(is_swapped);
             let membership = membership(index, voters.clone());
             let condition = ReplicaCondition::Leader(membership);
@@ -80,7 +79,9 @@ impl MovesFixture {
 
     fn step(&mut self) -> Vec<CoordinatorCommand> {
         let due = self.due();
-        due.iter().for_each(|command| drop(self.log.expect_ok(command.clone())));
+        for command in &due {
+            self.log.expect_ok(command.clone());
+        }
         due
     }
 
@@ -92,8 +93,9 @@ impl MovesFixture {
             let due = self.step();
             begun.extend(due.iter().filter(|command| matches!(command, CoordinatorCommand::BeginMove { .. })).cloned());
             let metadata = self.metadata();
-            let is_alive = |node: NodeId| metadata.nodes.get(&node).is_some_and(|node| node.is_alive);
-            for (id, deletion) in metadata.pending_deletions.iter().filter(|(_, deletion)| is_alive(deletion.node)) {
+            for (id, deletion) in
+                metadata.pending_deletions.iter().filter(|(_, deletion)| metadata.is_node_alive(deletion.node))
+            {
                 self.log.expect_ok(CoordinatorCommand::ReplicasDeleted { node: deletion.node, replicas: vec![*id] });
             }
             let is_quiet = metadata.shards.values().all(|shard| shard.active_move.is_none());
@@ -151,7 +153,7 @@ fn a_drained_node_ends_empty_and_can_be_removed() {
     fixture.run_until_stable();
     assert!(
         fixture.log.apply(CoordinatorCommand::SetNodeState { node: leaving, state: NodeState::Removed }).is_err(),
-        "not empty"
+        "a node that still has replicas cannot be removed"
     );
     fixture.log.expect_ok(CoordinatorCommand::SetNodeState { node: leaving, state: NodeState::Draining });
     fixture.run_until_stable();
@@ -174,11 +176,11 @@ fn a_dead_node_is_repaired_after_the_delay_and_its_deletions_stay_pending() {
     fixture.kill_node(NodeId(101));
     let held = fixture.load(NodeId(101));
     assert!(held > 0);
-    assert_eq!(fixture.run_until_stable(), [], "it may come back");
+    assert_eq!(fixture.run_until_stable(), [], "the node is down but may still return");
     fixture.now += policy().repair_after.as_millis() as u64;
     assert_eq!(fixture.run_until_stable().len(), held);
     assert_eq!(fixture.load(NodeId(101)), 0);
-    assert_eq!(fixture.metadata().pending_deletions.len(), held, "it must destroy what it has before anything else");
+    assert_eq!(fixture.metadata().pending_deletions.len(), held, "a returning node must first delete its old replicas");
     fixture.log.expect_ok(CoordinatorCommand::SetNodeState { node: NodeId(101), state: NodeState::Removed });
     fixture.run_until_stable();
     assert!(fixture.metadata().pending_deletions.is_empty() && !fixture.metadata().nodes.contains_key(&NodeId(101)));
@@ -229,7 +231,11 @@ fn a_move_to_a_node_that_dies_is_cancelled_and_its_replica_deleted() {
     fixture.report();
     assert!(fixture.step().contains(&CoordinatorCommand::CancelMove(shard)));
     assert_eq!(fixture.metadata().pending_deletions[&target.id].node, new);
-    assert_eq!(fixture.metadata().shards[&shard].active_move, None, "a dead node says nothing of it");
+    assert_eq!(
+        fixture.metadata().shards[&shard].active_move,
+        None,
+        "the move to a dead node should be cancelled without its confirmation"
+    );
     fixture.log.expect_ok(CoordinatorCommand::ReplicasDeleted { node: new, replicas: vec![target.id] });
     assert!(!fixture.metadata().pending_deletions.contains_key(&target.id));
 }
@@ -248,10 +254,10 @@ fn a_membership_change_that_raced_a_cancellation_is_adopted() {
     assert_eq!(
         metadata.pending_deletions.keys().copied().collect::<Vec<_>>(),
         [old],
-        "the newcomer left its deletion, the old one has it"
+        "the old replica, and not the new one, should be pending deletion"
     );
     fixture.log.expect_ok(CoordinatorCommand::ObserveMembership { shard, index: 8, replicas: before.replicas });
-    assert_eq!(fixture.metadata(), metadata, "an old report says nothing");
+    assert_eq!(fixture.metadata(), metadata, "an outdated report should change nothing");
 }
 
 #[test]
@@ -301,16 +307,16 @@ fn two_moves_to_a_dead_node() -> (MovesFixture, NodeId) {
 }
 
 #[test]
-fn a_node_that_dies_while_two_replicas_are_on_their_way_to_it_holds_up_no_repair() {
+fn a_dead_target_of_two_moves_does_not_block_repairs() {
     let (mut fixture, new) = two_moves_to_a_dead_node();
     let spare = fixture.join();
-    assert_eq!(fixture.run_until_stable(), [], "it may come back");
+    assert_eq!(fixture.run_until_stable(), [], "the node is down but may still return");
     fixture.now += policy().repair_after.as_millis() as u64;
     fixture.run_until_stable();
     assert!(fixture.load(spare) > 0, "the next node gets its share");
     fixture.log.expect_ok(CoordinatorCommand::SetNodeState { node: NodeId(101), state: NodeState::Draining });
     fixture.run_until_stable();
-    assert_eq!(fixture.load(NodeId(101)), 0, "a drain ends");
+    assert_eq!(fixture.load(NodeId(101)), 0, "the drained node should have no replicas");
     fixture.log.expect_ok(CoordinatorCommand::SetNodeState { node: new, state: NodeState::Removed });
     fixture.run_until_stable();
     assert!(!fixture.metadata().nodes.contains_key(&new), "a dead node that holds nothing can be removed");
@@ -324,7 +330,7 @@ fn a_move_that_an_operator_cancels_ends_even_where_its_target_is_dead() {
     assert_eq!(fixture.metadata().shards[&shard].active_move, None);
     assert!(
         fixture.metadata().pending_deletions.values().any(|deletion| deletion.node == new && deletion.may_vote),
-        "it may come back"
+        "the node is down but may still return"
     );
 }
 
@@ -344,26 +350,34 @@ fn a_drain_does_not_wait_for_a_dead_node_that_may_come_back() {
 }
 
 #[test]
-fn shards_without_a_leader_and_endless_moves_hold_up_no_others() {
+fn leaderless_shards_and_overdue_moves_do_not_block_other_moves() {
     let mut fixture = MovesFixture::placed(3);
     let new = fixture.join();
     fixture.report();
     let begun = fixture.step().len();
     assert_eq!(begun, policy().moves_in_flight_max);
     fixture.report();
-    assert_eq!(fixture.step(), [], "the budget is used");
+    assert_eq!(fixture.step(), [], "the limit on concurrent moves is reached");
     // The leaders of the moving shards have not reported since.
     let moving: Vec<ShardId> =
         fixture.metadata().shards.values().filter(|shard| shard.active_move.is_some()).map(|shard| shard.id).collect();
     let lost = fixture.metadata().shards[&moving[0]].replicas[2];
-    let quiet = |fixture: &MovesFixture, liveness: &LivenessTracker| {
+    let count_moves_toward_limit = |fixture: &MovesFixture, liveness: &LivenessTracker| {
         let is_used = |shard: &&ShardPlacement| counts_toward_move_limit(&policy(), shard, liveness, MS(fixture.now));
         fixture.metadata().shards.values().filter(is_used).count()
     };
-    assert_eq!(quiet(&fixture, &fixture.liveness), 2);
-    assert_eq!(quiet(&fixture, &LivenessTracker::default()), 0, "nobody leads them");
+    assert_eq!(count_moves_toward_limit(&fixture, &fixture.liveness), 2);
+    assert_eq!(
+        count_moves_toward_limit(&fixture, &LivenessTracker::default()),
+        0,
+        "moves of leaderless shards should not count towards the limit"
+    );
     fixture.now += policy().repair_after.as_millis() as u64;
-    assert_eq!(quiet(&fixture, &fixture.liveness), 0, "they take too long");
+    assert_eq!(
+        count_moves_toward_limit(&fixture, &fixture.liveness),
+        0,
+        "overdue moves should not count towards the limit"
+    );
     assert!(fixture.metadata().shards[&moving[0]].has_replica(lost.id) && fixture.load(new) > 0);
 }
 
@@ -383,7 +397,10 @@ fn a_replica_promoted_despite_cancellation_supersedes_the_next_move() {
     fixture.log.expect_ok(CoordinatorCommand::ObserveMembership { shard, index: 9, replicas: late.clone() });
     let metadata = fixture.metadata();
     assert_eq!(metadata.shards[&shard].replicas.len(), late.len());
-    assert!(metadata.shards[&shard].active_move.is_some_and(|change| change.is_cancelled), "one too many");
+    assert!(
+        metadata.shards[&shard].active_move.is_some_and(|change| change.is_cancelled),
+        "the superseded move should be cancelled"
+    );
     assert!(
         metadata.pending_deletions[&second.id].may_vote
             && !metadata.pending_deletions.contains_key(&first.active_move.unwrap().new.id)
@@ -391,6 +408,7 @@ fn a_replica_promoted_despite_cancellation_supersedes_the_next_move() {
 }
 
 /// A cluster event that affects replica moves.
+/// A random event. Each `usize` selects a node or a shard, modulo their number.
 #[derive(Clone, Copy, Debug)]
 enum ClusterEvent {
     NodeDies(usize),
@@ -410,7 +428,7 @@ fn events() -> impl proptest::strategy::Strategy<Value = ClusterEvent> {
         2 => any.clone().prop_map(ClusterEvent::NodeDies),
         2 => any.clone().prop_map(ClusterEvent::NodeReturns),
         1 => Just(ClusterEvent::NodeJoins),
-        2 => (any.clone(), 0u8..3).prop_map(|(node, what)| ClusterEvent::NodeStateRequested(node, what)),
+        2 => (any.clone(), 0u8..3).prop_map(|(node, state_index)| ClusterEvent::NodeStateRequested(node, state_index)),
         1 => any.clone().prop_map(ClusterEvent::MoveCancelled),
         1 => any.prop_map(ClusterEvent::LateMembershipChange),
         6 => Just(ClusterEvent::TimePasses),
@@ -420,6 +438,7 @@ fn events() -> impl proptest::strategy::Strategy<Value = ClusterEvent> {
 /// Simulated Raft groups, whose memberships can differ from the metadata.
 struct FakeShardGroups {
     fixture: MovesFixture,
+    /// For each shard, the log index of its latest membership and the voters of that membership.
     groups: std::collections::BTreeMap<ShardId, (u64, Vec<ReplicaPlacement>)>,
     last_seen_targets: std::collections::BTreeMap<ShardId, Vec<ReplicaPlacement>>,
     dead: BTreeSet<NodeId>,
@@ -439,42 +458,45 @@ impl FakeShardGroups {
 
     /// Changes a group's voters, if both the old and the new set have a quorum.
     fn swap(&mut self, shard: ShardId, voters: Vec<ReplicaPlacement>) {
-        let group = self.groups[&shard].clone();
-        if voters != group.1 && self.has_majority(&group.1, &self.dead) && self.has_majority(&voters, &self.dead) {
-            self.groups.insert(shard, (group.0 + 2, voters));
+        let (index, old_voters) = self.groups[&shard].clone();
+        let has_quorums = self.has_majority(&old_voters, &self.dead) && self.has_majority(&voters, &self.dead);
+        if voters != old_voters && has_quorums {
+            // A membership change takes two log entries: the joint membership and the final one.
+            self.groups.insert(shard, (index + 2, voters));
         }
     }
 
     fn apply_event(&mut self, event: ClusterEvent) {
         let metadata = self.fixture.metadata();
-        let node = |at: usize| metadata.nodes.keys().copied().nth(at % metadata.nodes.len());
-        let shard = |at: usize| metadata.shards.keys().copied().nth(at % metadata.shards.len());
+        let node = |position: usize| metadata.nodes.keys().copied().nth(position % metadata.nodes.len());
+        let shard = |position: usize| metadata.shards.keys().copied().nth(position % metadata.shards.len());
         match event {
-            ClusterEvent::NodeDies(at) => {
-                let dead: BTreeSet<NodeId> = self.dead.iter().copied().chain(node(at)).collect();
+            ClusterEvent::NodeDies(position) => {
+                let dead: BTreeSet<NodeId> = self.dead.iter().copied().chain(node(position)).collect();
                 if self.groups.values().all(|(_, voters)| self.has_majority(voters, &dead)) {
                     self.dead = dead;
                     self.fixture.now += 2 * policy().node_timeout.as_millis() as u64;
                 }
             }
-            ClusterEvent::NodeReturns(at) => self.dead.retain(|dead| Some(*dead) != node(at)),
+            ClusterEvent::NodeReturns(position) => self.dead.retain(|dead| Some(*dead) != node(position)),
             ClusterEvent::NodeJoins if metadata.nodes.len() < 7 => {
                 let nonce = u128::from(self.fixture.log.index) + 100;
                 self.fixture.log.expect_ok(CoordinatorCommand::Join(join_command(nonce, nonce)));
             }
             ClusterEvent::NodeJoins => {}
-            ClusterEvent::NodeStateRequested(at, what) => {
-                let state = [NodeState::Draining, NodeState::Active, NodeState::Removed][usize::from(what)];
+            ClusterEvent::NodeStateRequested(position, state_index) => {
+                let state = [NodeState::Draining, NodeState::Active, NodeState::Removed][usize::from(state_index)];
                 // Many of these random commands are rejected, which is expected.
-                let _refused =
-                    node(at).map(|node| self.fixture.log.apply(CoordinatorCommand::SetNodeState { node, state }));
+                let _outcome =
+                    node(position).map(|node| self.fixture.log.apply(CoordinatorCommand::SetNodeState { node, state }));
             }
-            ClusterEvent::MoveCancelled(at) => {
-                let _refused = shard(at).map(|shard| self.fixture.log.apply(CoordinatorCommand::CancelMove(shard)));
+            ClusterEvent::MoveCancelled(position) => {
+                let _outcome =
+                    shard(position).map(|shard| self.fixture.log.apply(CoordinatorCommand::CancelMove(shard)));
             }
-            ClusterEvent::LateMembershipChange(at) => {
+            ClusterEvent::LateMembershipChange(position) => {
                 if let Some((shard, late)) =
-                    shard(at).and_then(|shard| Some((shard, self.last_seen_targets.get(&shard)?.clone())))
+                    shard(position).and_then(|shard| Some((shard, self.last_seen_targets.get(&shard)?.clone())))
                     && self.groups[&shard].1 == metadata.shards[&shard].replicas
                 {
                     self.swap(shard, late);
@@ -522,7 +544,7 @@ impl FakeShardGroups {
         let due = self.fixture.due();
         for command in &due {
             // A command may depend on an earlier one that failed. It is then planned again.
-            let _refused = self.fixture.log.apply(command.clone());
+            let _outcome = self.fixture.log.apply(command.clone());
         }
         due
     }
@@ -532,27 +554,31 @@ proptest::proptest! {
     #![proptest_config(proptest::prelude::ProptestConfig::with_cases(300))]
 
     #[test]
-    fn from_any_state_with_living_majorities_every_move_ends(
+    fn every_move_ends_if_each_shard_has_a_live_majority(
         replication in 1u8..4,
         nodes in 1u64..5,
         events in proptest::collection::vec(events(), 0..60),
     ) {
-        let mut world = FakeShardGroups::new(replication, nodes);
-        events.into_iter().for_each(|event| world.apply_event(event));
-        // Dead nodes stay dead, and their replicas are rebuilt after the repair delay.
-        (0..3).for_each(|_| drop(world.round()));
-        world.fixture.now += 2 * policy().repair_after.as_millis() as u64;
-        let mut quiet = 0;
-        for _ in 0..400 {
-            quiet = if world.round().is_empty() { quiet + 1 } else { 0 };
+        let mut cluster = FakeShardGroups::new(replication, nodes);
+        for event in events {
+            cluster.apply_event(event);
         }
-        let metadata = world.fixture.metadata();
+        // Dead nodes stay dead, and their replicas are rebuilt after the repair delay.
+        for _ in 0..3 {
+            cluster.round();
+        }
+        cluster.fixture.now += 2 * policy().repair_after.as_millis() as u64;
+        let mut idle_rounds = 0;
+        for _ in 0..400 {
+            idle_rounds = if cluster.round().is_empty() { idle_rounds + 1 } else { 0 };
+        }
+        let metadata = cluster.fixture.metadata();
         let moving: Vec<_> = metadata.shards.values().filter(|shard| shard.active_move.is_some()).collect();
         proptest::prop_assert!(moving.is_empty(), "moves that never end: {:?}", moving);
-        proptest::prop_assert!(quiet > 10, "there is always something to do: {:?}", world.fixture.due());
-        let wanted = desired_moves(&policy(), &metadata, &world.fixture.liveness, MS(world.fixture.now));
-        proptest::prop_assert!(wanted.is_empty(), "never begun: {:?} in {:?}", wanted, metadata.shards);
-        let buried = metadata.pending_deletions.values().all(|deletion| world.dead.contains(&deletion.node));
-        proptest::prop_assert!(buried, "never buried: {:?}", metadata.pending_deletions);
+        proptest::prop_assert!(idle_rounds > 10, "the placement never became stable: {:?}", cluster.fixture.due());
+        let wanted = desired_moves(&policy(), &metadata, &cluster.fixture.liveness, MS(cluster.fixture.now));
+        proptest::prop_assert!(wanted.is_empty(), "planned moves were never started: {:?} in {:?}", wanted, metadata.shards);
+        let only_dead_nodes_remain = metadata.pending_deletions.values().all(|deletion| cluster.dead.contains(&deletion.node));
+        proptest::prop_assert!(only_dead_nodes_remain, "replicas are still pending deletion: {:?}", metadata.pending_deletions);
     }
 }

@@ -45,7 +45,9 @@ impl PlannerFixture {
     }
 
     fn record_all_heartbeats(&mut self, at: u64) {
-        self.members().into_iter().for_each(|member| self.liveness.record_heartbeat(member, MS(at)));
+        for member in self.members() {
+            self.liveness.record_heartbeat(member, MS(at));
+        }
     }
 
     fn next(&mut self, at: u64) -> Vec<CoordinatorCommand> {
@@ -64,7 +66,7 @@ impl PlannerFixture {
                 self.log.expect_ok(command);
             }
         }
-        panic!("the plan never ends: {:?}", self.next(at));
+        panic!("the planner keeps issuing commands: {:?}", self.next(at));
     }
 
     fn queue(&mut self) {
@@ -84,7 +86,7 @@ fn a_new_cluster_bootstraps_then_registers_coordinators_then_places_shards() {
     assert_eq!(fixture.next(0), std::slice::from_ref(&register));
     fixture.log.expect_ok(register);
     fixture.log.expect_ok(CoordinatorCommand::Join(join_command(1, 1)));
-    assert_eq!(fixture.next(0), [], "one of two nodes");
+    assert_eq!(fixture.next(0), [], "shards should not be placed until both nodes have joined");
     fixture.log.expect_ok(CoordinatorCommand::Join(join_command(2, 2)));
     assert_eq!(fixture.next(0), [CoordinatorCommand::PlaceShards]);
     fixture.log.expect_ok(CoordinatorCommand::PlaceShards);
@@ -114,7 +116,7 @@ fn a_new_leader_gives_every_member_a_full_timeout_and_revives_none() {
     let mut fixture = PlannerFixture::placed(3);
     fixture.log.expect_ok(CoordinatorCommand::SetAlive(vec![(NodeId(103), false)]));
     fixture.liveness = LivenessTracker::new(MS(10_000));
-    assert_eq!(fixture.next(11_000), [], "the living are not yet silent, the dead one has not spoken");
+    assert_eq!(fixture.next(11_000), [], "no live node has timed out, and the dead node has sent no heartbeat");
     let dead = [2, 101, 102].map(|id| (NodeId(id), false));
     assert_eq!(fixture.next(11_001), [CoordinatorCommand::SetAlive(dead.to_vec())]);
 }
@@ -135,7 +137,7 @@ fn jobs_run_one_after_the_other_on_the_first_living_node() {
 }
 
 #[test]
-fn a_dead_drivers_job_goes_to_another_under_a_higher_epoch() {
+fn the_job_of_a_dead_driver_is_reassigned_with_a_higher_epoch() {
     let mut fixture = PlannerFixture::placed(3);
     fixture.queue();
     fixture.run_until_stable(0);
@@ -144,7 +146,7 @@ fn a_dead_drivers_job_goes_to_another_under_a_higher_epoch() {
     assert_eq!(fixture.next(0), [CoordinatorCommand::AssignJob { job: 1, epoch: 2, driver: NodeId(102) }]);
     fixture.log.expect_ok(CoordinatorCommand::SetAlive(vec![(NodeId(102), false), (NodeId(103), false)]));
     fixture.liveness = LivenessTracker::new(MS(0));
-    assert_eq!(fixture.next(0), [], "nobody is there to drive it");
+    assert_eq!(fixture.next(0), [], "no live node can drive the job");
 }
 
 #[test]
@@ -169,7 +171,7 @@ fn an_attempt_without_progress_fails() {
     let attempt = JobAttempt { job: 1, epoch: 1, driver: NodeId(101) };
     fixture.log.expect_ok(CoordinatorCommand::RecordJobStep { attempt, step });
     fixture.record_all_heartbeats(59_500);
-    assert_eq!(fixture.next(59_500), [], "the progress counts from when it was seen");
+    assert_eq!(fixture.next(59_500), [], "the stall timeout should restart when progress is observed");
     fixture.record_all_heartbeats(119_500);
     assert_eq!(fixture.next(119_500), []);
     let due = fixture.next(119_501);
@@ -185,7 +187,7 @@ fn a_version_is_staged_and_activated_when_every_living_replica_has_it() {
     for node in [101, 102] {
         fixture.log.expect_ok(CoordinatorCommand::MarkStaged { node: NodeId(node), version, shards: shards.clone() });
     }
-    assert_eq!(fixture.next(0), [], "node 103 is alive and has not");
+    assert_eq!(fixture.next(0), [], "node 103 is alive and has not staged the version");
     fixture.log.expect_ok(CoordinatorCommand::SetAlive(vec![(NodeId(103), false)]));
     fixture.liveness = LivenessTracker::new(MS(0));
     assert_eq!(fixture.next(0), [CoordinatorCommand::Stage(version)]);
@@ -203,13 +205,13 @@ fn two_replicas_per_shard_suffice_for_staging_after_the_timeout() {
     assert_eq!(fixture.next(0), []);
     fixture.log.expect_ok(CoordinatorCommand::MarkStaged { node: NodeId(101), version, shards: shards.clone() });
     fixture.record_all_heartbeats(6_000);
-    assert_eq!(fixture.next(6_000), [], "one of three is not enough");
+    assert_eq!(fixture.next(6_000), [], "one staged replica of three is not enough");
     fixture.log.expect_ok(CoordinatorCommand::MarkStaged { node: NodeId(102), version, shards: shards[1..].to_vec() });
-    assert_eq!(fixture.next(6_000), [], "nor for one shard");
+    assert_eq!(fixture.next(6_000), [], "every shard needs two staged replicas");
     fixture.log.expect_ok(CoordinatorCommand::MarkStaged { node: NodeId(102), version, shards });
     assert_eq!(fixture.next(6_000), [CoordinatorCommand::Stage(version)]);
     fixture.run_until_stable(6_000);
-    assert!(fixture.log.state.metadata().live.is_none(), "it was not to be activated");
+    assert!(fixture.log.state.metadata().live.is_none(), "the job did not request activation");
 }
 
 #[test]
@@ -225,10 +227,11 @@ fn a_shard_with_one_replica_needs_only_that_one_to_stage() {
 fn a_version_that_too_many_nodes_reject_fails_and_names_a_node() {
     let mut fixture = PlannerFixture::placed(3);
     let version = fixture.log.train(TrainSettings::default());
-    let refuse = |node| CoordinatorCommand::RejectVersion { node: NodeId(node), version, error: "no memory".into() };
-    fixture.log.expect_ok(refuse(101));
-    assert_eq!(fixture.next(0), [], "two of three may still do");
-    fixture.log.expect_ok(refuse(102));
+    let reject_version =
+        |node| CoordinatorCommand::RejectVersion { node: NodeId(node), version, error: "no memory".into() };
+    fixture.log.expect_ok(reject_version(101));
+    assert_eq!(fixture.next(0), [], "the other two replicas can still stage the version");
+    fixture.log.expect_ok(reject_version(102));
     let due = fixture.next(0);
     let [CoordinatorCommand::FailModel { error, .. }] = &due[..] else { panic!("{due:?}") };
     assert!(error.contains("node 101: no memory"), "{error}");
@@ -264,58 +267,60 @@ fn a_late_version_never_replaces_a_newer_one_nor_undoes_a_rollback() {
     assert_eq!(fixture.log.state.metadata().live.map(|live| live.version), Some(second));
 }
 
+fn live_version(fixture: &PlannerFixture) -> Option<u64> {
+    fixture.log.state.metadata().live.map(|live| live.version)
+}
+
+/// Trains and stages a version with this NDCG, lets the planner act on it, and returns its number.
+fn train_with_ndcg(fixture: &mut PlannerFixture, ndcg: f64) -> u64 {
+    let metrics = [("ndcg@20", ndcg), ("ndcg@20.low", ndcg - 0.01), ("ndcg@20.high", ndcg + 0.01)];
+    let version = fixture.log.train_with_metrics(TrainSettings::default(), &metrics);
+    fixture.log.stage_everywhere(version);
+    fixture.run_until_stable(0);
+    version
+}
+
 #[test]
 fn a_version_worse_than_the_live_one_is_held_back_also_after_a_rollback() {
     let mut fixture = PlannerFixture::placed(3);
-    let live = |fixture: &PlannerFixture| fixture.log.state.metadata().live.map(|live| live.version);
-    let train = |fixture: &mut PlannerFixture, ndcg: f64| {
-        let figures = [("ndcg@20", ndcg), ("ndcg@20.low", ndcg - 0.01), ("ndcg@20.high", ndcg + 0.01)];
-        let version = fixture.log.train_with_metrics(TrainSettings::default(), &figures);
-        fixture.log.stage_everywhere(version);
-        fixture.run_until_stable(0);
-        version
-    };
-    let first = train(&mut fixture, 0.10);
-    let worse = train(&mut fixture, 0.08);
-    assert_eq!(live(&fixture), Some(first));
+    let first = train_with_ndcg(&mut fixture, 0.10);
+    let worse = train_with_ndcg(&mut fixture, 0.08);
+    assert_eq!(live_version(&fixture), Some(first));
     assert_eq!(
         fixture.log.state.metadata().models[&worse].state,
         ModelState::Staged,
         "it can still be activated by hand"
     );
-    let best = train(&mut fixture, 0.20);
-    assert_eq!(live(&fixture), Some(best));
-    train(&mut fixture, 0.15);
+    let best = train_with_ndcg(&mut fixture, 0.20);
+    assert_eq!(live_version(&fixture), Some(best));
+    train_with_ndcg(&mut fixture, 0.15);
     fixture.log.expect_ok(CoordinatorCommand::Rollback);
     fixture.run_until_stable(0);
-    assert_eq!(live(&fixture), Some(first), "better than the live one, but it would undo a rollback");
-    let later = train(&mut fixture, 0.15);
-    assert_eq!(live(&fixture), Some(later));
+    assert_eq!(live_version(&fixture), Some(first), "better than the live one, but it would undo a rollback");
+    let later = train_with_ndcg(&mut fixture, 0.15);
+    assert_eq!(live_version(&fixture), Some(later));
 }
 
 /// A held-back version must not replace one that an operator has just activated, or the rollback target is lost.
 #[test]
-fn a_version_that_somebody_forced_stays_live_and_the_one_before_it_can_be_rolled_back_to() {
+fn a_forced_version_stays_live_and_can_be_rolled_back() {
     let mut fixture = PlannerFixture::placed(3);
-    let live = |fixture: &PlannerFixture| fixture.log.state.metadata().live.map(|live| live.version);
-    let train = |fixture: &mut PlannerFixture, ndcg: f64| {
-        let figures = [("ndcg@20", ndcg), ("ndcg@20.low", ndcg - 0.01), ("ndcg@20.high", ndcg + 0.01)];
-        let version = fixture.log.train_with_metrics(TrainSettings::default(), &figures);
-        fixture.log.stage_everywhere(version);
-        fixture.run_until_stable(0);
-        version
-    };
-    let first = train(&mut fixture, 0.10);
-    let [wanted, other] = [train(&mut fixture, 0.05), train(&mut fixture, 0.05)];
-    assert_eq!(live(&fixture), Some(first), "both are held back");
+    let first = train_with_ndcg(&mut fixture, 0.10);
+    let wanted = train_with_ndcg(&mut fixture, 0.05);
+    let other = train_with_ndcg(&mut fixture, 0.05);
+    assert_eq!(live_version(&fixture), Some(first), "both are held back");
     fixture.log.expect_ok(CoordinatorCommand::ActivateManually(wanted));
     fixture.run_until_stable(0);
-    assert_eq!(live(&fixture), Some(wanted), "version {other} is no worse than that, and newer");
+    assert_eq!(live_version(&fixture), Some(wanted), "the held-back version {other} must not replace the forced one");
     fixture.log.expect_ok(CoordinatorCommand::Rollback);
     fixture.run_until_stable(0);
-    assert_eq!(live(&fixture), Some(first));
-    let later = train(&mut fixture, 0.10);
-    assert_eq!(live(&fixture), Some(later), "what is trained after that goes live as ever");
+    assert_eq!(live_version(&fixture), Some(first));
+    let later = train_with_ndcg(&mut fixture, 0.10);
+    assert_eq!(
+        live_version(&fixture),
+        Some(later),
+        "a version trained after the rollback should be activated normally"
+    );
 }
 
 #[test]
@@ -348,7 +353,9 @@ fn a_split_keeps_its_two_versions_until_it_ends() {
     train(&mut fixture, true);
     train(&mut fixture, false);
     fixture.log.expect_ok(split(2));
-    (0..3).for_each(|_| train(&mut fixture, true));
+    for _ in 0..3 {
+        train(&mut fixture, true);
+    }
     let states = [1, 2, 3].map(|version| state(&fixture, version));
     assert_eq!(states, [ModelState::Live, ModelState::Staged, ModelState::Retired]);
 
@@ -410,34 +417,34 @@ fn a_schedule_queues_its_next_job_when_the_time_has_passed_and_the_last_one_is_o
 #[test]
 fn a_schedule_counts_events_from_its_last_job_even_under_a_new_leader() {
     let mut fixture = scheduled(None, Some(100));
-    assert_eq!(fixture.run_due(0), None, "nobody has said how many there are");
+    assert_eq!(fixture.run_due(0), None, "no node has reported an event count yet");
     let users: Vec<_> =
         fixture.log.state.metadata().shards_in_keyspace(docent_types::Keyspace::Users).map(|shard| shard.id).collect();
     // All events are on the first shard; only the total over all shards matters.
-    let count = |fixture: &mut PlannerFixture, events| {
-        (0..)
-            .zip(&users)
-            .for_each(|(at, shard)| fixture.liveness.record_event_count(*shard, if at == 0 { events } else { 0 }));
+    let report_event_counts = |fixture: &mut PlannerFixture, events| {
+        for (index, shard) in users.iter().enumerate() {
+            fixture.liveness.record_event_count(*shard, if index == 0 { events } else { 0 });
+        }
     };
-    count(&mut fixture, 99);
+    report_event_counts(&mut fixture, 99);
     assert_eq!(fixture.run_due(0), None);
-    count(&mut fixture, 130);
+    report_event_counts(&mut fixture, 130);
     let run = fixture.run_due(0).unwrap();
     fixture.log.expect_ok(run);
     fixture.end_job(1);
     fixture.liveness = LivenessTracker::new(MS(0));
     fixture.record_all_heartbeats(0);
-    assert_eq!(fixture.run_due(0), None, "the new leader was told nothing yet");
-    count(&mut fixture, 229);
+    assert_eq!(fixture.run_due(0), None, "the new leader has received no event count yet");
+    report_event_counts(&mut fixture, 229);
     assert_eq!(fixture.run_due(0), None);
-    count(&mut fixture, 230);
+    report_event_counts(&mut fixture, 230);
     assert!(fixture.run_due(0).is_some());
     // A replaced schedule continues to count from its last job.
     let mut replaced = fixture.log.state.metadata().schedules["s"].schedule.clone();
     replaced.after_events = Some(101);
     fixture.log.expect_ok(CoordinatorCommand::SetSchedule { schedule: replaced, now_ms: 7 });
     assert_eq!(fixture.run_due(0), None);
-    count(&mut fixture, 231);
+    report_event_counts(&mut fixture, 231);
     assert!(fixture.run_due(0).is_some());
 }
 
@@ -456,17 +463,17 @@ fn a_study_tries_settings_one_after_the_other_and_ends_with_the_best() {
         metric: "ndcg@20".into(),
     };
     fixture.log.expect_ok(CoordinatorCommand::SetStudy { study, now_ms: 0 });
-    let begun = |fixture: &mut PlannerFixture| {
+    let start_next_trial = |fixture: &mut PlannerFixture| {
         let next = fixture.next(0).into_iter().find(|command| matches!(command, CoordinatorCommand::StartTrial { .. }));
         let next = next.expect("a trial");
         fixture.log.expect_ok(next.clone());
-        assert!(fixture.log.apply(next).is_err(), "a trial begins once");
+        assert!(fixture.log.apply(next).is_err(), "a trial must not start twice");
         let metadata = fixture.log.state.metadata();
         metadata.jobs.values().last().unwrap().clone()
     };
     // The second trial is the best, the third fails.
     for (trial, score) in [Some(0.1), Some(0.2), None].into_iter().enumerate() {
-        let job = begun(&mut fixture);
+        let job = start_next_trial(&mut fixture);
         assert!(!job.settings.activate && !job.settings.refit);
         assert!(!fixture.next(0).iter().any(|command| matches!(
             command,
@@ -490,7 +497,7 @@ fn a_study_tries_settings_one_after_the_other_and_ends_with_the_best() {
         assert!(fixture.next(0).contains(&end));
         fixture.log.expect_ok(end);
     }
-    let best = begun(&mut fixture);
+    let best = start_next_trial(&mut fixture);
     assert!(best.settings.activate && best.settings.refit);
     let studied = fixture.log.state.metadata().studies["s"].clone();
     let scores: Vec<_> = studied.trials.iter().map(|trial| trial.score).collect();
@@ -499,7 +506,7 @@ fn a_study_tries_settings_one_after_the_other_and_ends_with_the_best() {
     assert!(studied.is_finished() && studied.best_job == Some(best.id));
     assert!(!fixture.next(0).iter().any(|command| matches!(command, CoordinatorCommand::StartTrial { .. })));
     fixture.log.expect_ok(CoordinatorCommand::RemoveStudy("s".into()));
-    assert!(!fixture.log.state.metadata().jobs[&best.id].state.is_finished(), "the last job goes on");
+    assert!(!fixture.log.state.metadata().jobs[&best.id].state.is_finished(), "the last job should keep running");
 }
 
 #[test]
@@ -526,26 +533,28 @@ fn removing_a_study_cancels_its_trial() {
 }
 
 #[test]
-fn a_job_that_waits_says_why() {
+fn a_waiting_job_reports_its_reason() {
     let mut fixture = PlannerFixture::placed(2);
     let reason = |fixture: &PlannerFixture, job: u64| {
         let metadata = fixture.log.state.metadata();
         metadata.waiting_reason(&metadata.jobs[&job]).unwrap_or_default()
     };
-    (0..3).for_each(|_| fixture.queue());
+    for _ in 0..3 {
+        fixture.queue();
+    }
     fixture.run_until_stable(0);
     assert_eq!(reason(&fixture, 1), "");
     assert!(reason(&fixture, 2).contains("job 1 is running"));
     assert!(reason(&fixture, 3).contains("1 more ahead"));
 
     let attempt = JobAttempt { job: 1, epoch: 1, driver: NodeId(101) };
-    let share = |percent| CoordinatorCommand::SetLowCpuShare { attempt, node: NodeId(102), percent };
-    fixture.log.expect_ok(share(Some(12)));
+    let report_cpu_share = |percent| CoordinatorCommand::SetLowCpuShare { attempt, node: NodeId(102), percent };
+    fixture.log.expect_ok(report_cpu_share(Some(12)));
     assert!(reason(&fixture, 1).contains("node 102 are busy: training gets 12 %"));
-    fixture.log.expect_ok(share(None));
+    fixture.log.expect_ok(report_cpu_share(None));
     assert_eq!(reason(&fixture, 1), "");
 
-    fixture.log.expect_ok(share(Some(12)));
+    fixture.log.expect_ok(report_cpu_share(Some(12)));
     fixture.log.expect_ok(CoordinatorCommand::FailJobAttempt {
         attempt,
         error: "disk full".into(),
@@ -553,11 +562,11 @@ fn a_job_that_waits_says_why() {
     });
     assert!(reason(&fixture, 1).contains("attempt 1 failed"));
     fixture.log.expect_ok(CoordinatorCommand::AssignJob { job: 1, epoch: 2, driver: NodeId(101) });
-    assert_eq!(reason(&fixture, 1), "", "a new attempt is measured anew");
+    assert_eq!(reason(&fixture, 1), "", "a new attempt should not inherit the CPU shares of the last one");
 }
 
 #[test]
-fn trials_and_measurements_do_not_retire_a_version_that_waits_for_a_person() {
+fn trials_and_evaluations_do_not_retire_a_version_awaiting_manual_activation() {
     use docent_types::study::{SearchDimension, SearchRange, Study};
     let mut fixture = PlannerFixture::placed(2);
     let mut staged_version = |refit| {
@@ -595,7 +604,7 @@ fn trials_and_measurements_do_not_retire_a_version_that_waits_for_a_person() {
 }
 
 #[test]
-fn a_pause_of_the_coordinator_counts_against_nobody() {
+fn a_pause_of_the_coordinator_does_not_count_towards_timeouts() {
     let interval = MS(100);
     let mut fixture = PlannerFixture::placed(3);
     fixture.log.train(TrainSettings::default());

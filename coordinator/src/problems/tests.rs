@@ -86,10 +86,10 @@ fn one_failure_under_replicates_the_shards_and_a_second_stops_writes() {
 #[test]
 fn lasting_lag_is_reported_and_brief_lag_is_not() {
     let mut fixture = ProblemsFixture::placed();
-    let stuck = |node| if node == NodeId(103) { 60 } else { 100 };
-    fixture.report(1_000, stuck);
+    let applied_index_with_103_behind = |node| if node == NodeId(103) { 60 } else { 100 };
+    fixture.report(1_000, applied_index_with_103_behind);
     assert_eq!(fixture.problems(1_500), []);
-    fixture.report(9_000, stuck);
+    fixture.report(9_000, applied_index_with_103_behind);
     let problems = fixture.problems(9_000);
     assert!(
         problems.iter().any(|(_, why)| why.contains("node 103 has been lagging behind its leader for 8 s")),
@@ -104,21 +104,29 @@ fn lasting_lag_is_reported_and_brief_lag_is_not() {
 fn stale_replicas_count_as_lost_unless_their_shard_needs_them_for_a_majority() {
     let mut fixture = ProblemsFixture::placed();
     let metadata = fixture.log.state.metadata().clone();
-    let logs = |last: u64| metadata.shards.keys().map(|shard| (*shard, last)).collect::<Vec<_>>();
+    let logs_ending_at = |last: u64| metadata.shards.keys().map(|shard| (*shard, last)).collect::<Vec<_>>();
     let old = NodeId(102);
     let whole = NodeId(103);
-    assert_eq!(fixture.liveness.detect_stale_replicas(&metadata, old, &logs(100)), (vec![], false), "it was only away");
-    let (found, is_open) = fixture.liveness.detect_stale_replicas(&metadata, old, &logs(99));
+    assert_eq!(
+        fixture.liveness.detect_stale_replicas(&metadata, old, &logs_ending_at(100)),
+        (vec![], false),
+        "a node that was only offline has no stale replicas"
+    );
+    let (found, is_open) = fixture.liveness.detect_stale_replicas(&metadata, old, &logs_ending_at(99));
     assert_eq!((found.len(), is_open), (metadata.shards.len(), false));
     let replica: ReplicaId = found[0].1;
     assert!(fixture.liveness.is_lost(replica) && found[0].2 == 100);
     assert_eq!(
-        fixture.liveness.detect_stale_replicas(&metadata, whole, &logs(50)).0,
+        fixture.liveness.detect_stale_replicas(&metadata, whole, &logs_ending_at(50)).0,
         [],
-        "one of three is left: this one goes on as it is"
+        "a stale replica should be kept when its shard needs it for a majority"
     );
     let (found, is_open) = fixture.liveness.detect_stale_replicas(&metadata, old, &[]);
-    assert_eq!((found.len(), is_open), (metadata.shards.len(), false), "its logs are gone altogether");
+    assert_eq!(
+        (found.len(), is_open),
+        (metadata.shards.len(), false),
+        "all replicas of a node without logs should be stale"
+    );
 }
 
 #[test]
@@ -138,8 +146,11 @@ fn undeclared_types_are_reported_until_they_are_declared() {
     fixture.liveness.record_undeclared_types(NodeId(101), vec!["sniff".to_owned(), "view".to_owned()]);
     fixture.liveness.record_undeclared_types(NodeId(102), vec!["sniff".to_owned()]);
     let problems = fixture.problems(1_000);
-    let is_told = |why: &str| why.contains(": \"sniff\"; declare") && why.contains("docent schema apply");
-    assert!(matches!(&problems[..], [(HealthProblemKind::UndeclaredTypes, why)] if is_told(why)), "{problems:?}");
+    let names_type_and_remedy = |why: &str| why.contains(": \"sniff\"; declare") && why.contains("docent schema apply");
+    assert!(
+        matches!(&problems[..], [(HealthProblemKind::UndeclaredTypes, why)] if names_type_and_remedy(why)),
+        "{problems:?}"
+    );
     let mut schema = Schema::clone(&fixture.log.state.metadata().schema);
     schema.types.insert("sniff".to_owned(), EventType::new(FeedbackKind::Neutral, HidePolicy::Never));
     fixture.log.expect_ok(CoordinatorCommand::SetSchema(schema));

@@ -20,7 +20,7 @@ use std::time::Duration;
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
-/// Nothing here takes this long; a test that waits longer has failed.
+/// The time after which a waiting test fails. It is far longer than any correct run needs.
 pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) struct CoordinatorProcess {
@@ -84,34 +84,36 @@ impl CoordinatorTestCluster {
         CoordinatorTestCluster { dir, secret, settings, processes, runtime: runtime(), client }
     }
 
-    /// Restarts the coordinator at index `at` from its data directory.
-    pub(crate) fn restart(&mut self, at: usize) {
-        self.processes[at] = Some(start_process(None, &self.settings[at]).unwrap());
+    /// Restarts the coordinator at `position` from its data directory.
+    pub(crate) fn restart(&mut self, position: usize) {
+        self.processes[position] = Some(start_process(None, &self.settings[position]).unwrap());
     }
 
     /// Kills a coordinator without flushing its state or transferring leadership.
-    pub(crate) fn kill(&mut self, at: usize) {
-        let CoordinatorProcess { runtime, coordinator } = self.processes[at].take().unwrap();
+    pub(crate) fn kill(&mut self, position: usize) {
+        let CoordinatorProcess { runtime, coordinator } = self.processes[position].take().unwrap();
         runtime.shutdown_timeout(TEST_TIMEOUT);
         drop(coordinator);
     }
 
     /// Stops a coordinator gracefully. Not every task stops in time, because an incoming Raft stream ends only when the
     /// other side closes it, so the result is ignored.
-    pub(crate) fn stop(&mut self, at: usize) {
-        let CoordinatorProcess { runtime, coordinator } = self.processes[at].take().unwrap();
+    pub(crate) fn stop(&mut self, position: usize) {
+        let CoordinatorProcess { runtime, coordinator } = self.processes[position].take().unwrap();
         let _is_orderly = runtime.block_on(coordinator.shutdown(Duration::from_secs(2)));
         runtime.shutdown_timeout(TEST_TIMEOUT);
     }
 
     fn running(&self) -> impl Iterator<Item = (usize, &Coordinator)> {
         let running = self.processes.iter().enumerate();
-        running.filter_map(|(at, process)| process.as_ref().map(|process| (at, &process.coordinator)))
+        running.filter_map(|(position, process)| process.as_ref().map(|process| (position, &process.coordinator)))
     }
 
     /// Waits until some running coordinator leads.
     pub(crate) fn leader(&self) -> usize {
-        self.poll("a leader", || self.running().find(|(_, c)| c.group().status().is_leader()).map(|(at, _)| at))
+        self.poll("a leader", || {
+            self.running().find(|(_, c)| c.group().status().is_leader()).map(|(position, _)| position)
+        })
     }
 
     /// Waits until the metadata of every running coordinator satisfies the condition, and returns one copy.
@@ -128,7 +130,7 @@ impl CoordinatorTestCluster {
             if let Some(value) = ready() {
                 return value;
             }
-            assert!(!deadline.has_passed(), "{what} did not come");
+            assert!(!deadline.has_passed(), "timed out waiting for {what}");
             // Poll, because the coordinators share no event to wait for.
             std::thread::sleep(Duration::from_millis(10));
         }
@@ -137,10 +139,10 @@ impl CoordinatorTestCluster {
     /// Sends a request to one coordinator, without following leader hints.
     pub(crate) fn call_coordinator(
         &self,
-        at: usize,
+        position: usize,
         request: &CoordinatorRequest,
     ) -> Result<CoordinatorResponse, Error> {
-        let addr = &self.settings[at].coordinators[at];
+        let addr = &self.settings[position].coordinators[position];
         let body = codec::encode(request);
         let deadline = Deadline::after(Duration::from_secs(5));
         let answer = self.runtime.block_on(self.client.call_address(addr, ServiceId::Coordinator, body, deadline))?;
@@ -150,17 +152,17 @@ impl CoordinatorTestCluster {
     /// Sends a request to the leader, following hints and retrying as a member does.
     pub(crate) fn request(&self, request: &CoordinatorRequest) -> Result<CoordinatorResponse, Error> {
         let deadline = Deadline::after(TEST_TIMEOUT);
-        let mut at = 0;
+        let mut position = 0;
         loop {
-            match self.call_coordinator(at, request) {
+            match self.call_coordinator(position, request) {
                 Err(error)
                     if error.kind.is_retryable()
                         || error.kind == ErrorKind::Unknown
                         || error.kind == ErrorKind::DeadlineExceeded =>
                 {
-                    assert!(!deadline.has_passed(), "nobody takes {request:?}: {error}");
+                    assert!(!deadline.has_passed(), "no coordinator accepted {request:?}: {error}");
                     let hint = error.hint.map(|node| node.0 as usize - 1);
-                    at = hint.filter(|&hint| hint != at).unwrap_or((at + 1) % self.settings.len());
+                    position = hint.filter(|&hint| hint != position).unwrap_or((position + 1) % self.settings.len());
                     std::thread::sleep(Duration::from_millis(20));
                 }
                 answer => return answer,
@@ -199,10 +201,10 @@ impl CoordinatorTestCluster {
     }
 
     /// Opens a metadata watch at one coordinator.
-    pub(crate) fn watch(&self, at: usize, after: u64) -> Result<ChunkStream, Error> {
+    pub(crate) fn watch(&self, position: usize, after: u64) -> Result<ChunkStream, Error> {
         let body = codec::encode(&WatchRequest { after_index: after });
         let deadline = Deadline::after(Duration::from_secs(5));
-        let addr = &self.settings[at].coordinators[at];
+        let addr = &self.settings[position].coordinators[position];
         self.runtime.block_on(self.client.fetch_address(addr, ServiceId::MetadataWatch, body, deadline))
     }
 
@@ -210,7 +212,7 @@ impl CoordinatorTestCluster {
     pub(crate) fn next_metadata(&self, chunks: &mut ChunkStream) -> Option<ClusterMetadata> {
         let next = async { tokio::time::timeout(TEST_TIMEOUT, chunks.next()).await };
         let chunk: Option<Result<Bytes, Error>> =
-            self.runtime.block_on(next).expect("a watch says something or breaks");
+            self.runtime.block_on(next).expect("the watch should deliver an update or fail in time");
         chunk?.ok().map(|bytes| codec::decode("a metadata", &bytes).unwrap())
     }
 }

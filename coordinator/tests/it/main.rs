@@ -1,6 +1,6 @@
 //! Integration tests of a coordinator group, over real sockets, journals and disks.
 
-#![allow(clippy::unwrap_used, reason = "a test fails by it")]
+#![allow(clippy::unwrap_used, reason = "tests report failures by panicking")]
 
 mod cluster;
 mod replaced;
@@ -42,23 +42,23 @@ fn a_join_is_idempotent_and_a_token_admits_one_node() {
     let joined = cluster.request(&CoordinatorRequest::Join(join.clone())).unwrap();
     assert_eq!(joined, CoordinatorResponse::Joined { cluster: cluster.cluster(), node: NodeId(101) });
     assert_eq!(cluster.request(&CoordinatorRequest::Join(join.clone())).unwrap(), joined);
-    let refused = |join: JoinRequest| cluster.request(&CoordinatorRequest::Join(join)).unwrap_err();
-    let error = refused(JoinRequest { nonce: 2, ..join.clone() });
+    let expect_error = |join: JoinRequest| cluster.request(&CoordinatorRequest::Join(join)).unwrap_err();
+    let error = expect_error(JoinRequest { nonce: 2, ..join.clone() });
     assert_eq!(error.kind, ErrorKind::Conflict);
     assert!(error.message.contains("used by node 101"), "{error}");
     let stranger = ClusterId(5);
-    let error = refused(JoinRequest { previous: Some((stranger, NodeId(101))), ..join.clone() });
+    let error = expect_error(JoinRequest { previous: Some((stranger, NodeId(101))), ..join.clone() });
     assert!(error.message.contains(&stranger.to_string()) && error.message.contains(&cluster.cluster().to_string()));
-    assert_eq!(refused(JoinRequest { token: "0".repeat(97), ..join.clone() }).kind, ErrorKind::Unauthenticated);
+    assert_eq!(expect_error(JoinRequest { token: "0".repeat(97), ..join.clone() }).kind, ErrorKind::Unauthenticated);
     assert_eq!(
-        refused(JoinRequest { internal_addr: "nowhere".into(), ..join }).field.as_deref(),
+        expect_error(JoinRequest { internal_addr: "nowhere".into(), ..join }).field.as_deref(),
         Some("internal_addr")
     );
     assert_eq!(cluster.join(2), NodeId(102));
 }
 
 #[test]
-fn a_coordinator_that_does_not_lead_names_the_one_that_does() {
+fn a_follower_rejects_a_request_with_a_leader_hint() {
     let cluster = CoordinatorTestCluster::start(3, default_settings);
     cluster.wait("the bootstrap", |metadata| metadata.cluster.is_some());
     let leader = cluster.leader();
@@ -107,18 +107,22 @@ fn killing_the_leader_loses_nothing_and_no_watch_goes_back() {
     assert_eq!(metadata.nodes.keys().copied().collect::<Vec<_>>(), [joined, vec![fourth]].concat());
     assert_eq!(fourth, NodeId(104), "no id is given twice");
     cluster.restart(leader);
-    cluster.wait("the killed one to catch up", |metadata| metadata.nodes.len() == 4);
+    cluster.wait("the killed coordinator to catch up", |metadata| metadata.nodes.len() == 4);
 }
 
 #[test]
-fn everything_is_there_after_all_were_killed_at_once() {
+fn the_metadata_survives_killing_all_coordinators_at_once() {
     let mut cluster = CoordinatorTestCluster::start(3, default_settings);
     for nonce in 1..=3 {
         cluster.join(nonce);
     }
     let before = cluster.wait("the placement", |metadata| metadata.shards.len() == 12);
-    (0..3).for_each(|at| cluster.kill(at));
-    (0..3).for_each(|at| cluster.restart(at));
+    for position in 0..3 {
+        cluster.kill(position);
+    }
+    for position in 0..3 {
+        cluster.restart(position);
+    }
     let after = cluster.wait("the metadata", |metadata| metadata.index >= before.index);
     assert_eq!((&after.nodes, &after.shards, &after.cluster), (&before.nodes, &before.shards, &before.cluster));
     assert_eq!(cluster.join(2), NodeId(102));
@@ -213,14 +217,15 @@ fn a_member_without_heartbeats_is_marked_down_and_a_heartbeat_revives_it() {
         settings.expect_nodes = 1;
     });
     let node = cluster.join(1);
-    cluster.wait("silence", |metadata| metadata.nodes.get(&node).is_some_and(|node| !node.is_alive));
+    cluster
+        .wait("a member to be marked as down", |metadata| metadata.nodes.get(&node).is_some_and(|node| !node.is_alive));
     cluster.send_heartbeat(node);
-    cluster.wait("a word", |metadata| metadata.nodes[&node].is_alive);
-    assert!(cluster.wait("everybody", |_| true).coordinators.values().all(|member| member.is_alive));
+    cluster.wait("the node to be marked as alive", |metadata| metadata.nodes[&node].is_alive);
+    assert!(cluster.wait("the current metadata", |_| true).coordinators.values().all(|member| member.is_alive));
     let follower = (cluster.leader() + 1) % 3;
     cluster.kill(follower);
     let id = NodeId(follower as u64 + 1);
-    cluster.wait("a dead coordinator", |metadata| !metadata.coordinators[&id].is_alive);
+    cluster.wait("the coordinator to be marked as down", |metadata| !metadata.coordinators[&id].is_alive);
     let stranger = CoordinatorRequest::Heartbeat(Heartbeat { node: NodeId(150), ..Heartbeat::default() });
     assert_eq!(cluster.request(&stranger).unwrap_err().kind, ErrorKind::NotFound);
 }
@@ -240,27 +245,27 @@ fn concurrent_requests_never_deadlock_a_coordinator() {
 }
 
 #[test]
-fn a_start_that_cannot_work_says_what_to_change() {
+fn a_startup_error_names_the_setting_to_change() {
     let mut cluster = CoordinatorTestCluster::start(1, default_settings);
     let settings = cluster.settings[0].clone();
-    let refused = |settings: CoordinatorSettings| {
+    let expect_error = |settings: CoordinatorSettings| {
         let error = start_process(None, &settings).err().unwrap();
         (error.field.unwrap_or_default(), error.message)
     };
-    let (field, message) = refused(settings.clone());
+    let (field, message) = expect_error(settings.clone());
     assert_eq!(field, "listen");
     assert!(message.contains("in use"), "{message}");
     cluster.kill(0);
     let other = docent_coordinator::ClusterSecret::create(&cluster.dir.path().join("other")).unwrap();
     let (field, message) =
-        refused(CoordinatorSettings { secret_file: cluster.dir.path().join("other"), ..settings.clone() });
+        expect_error(CoordinatorSettings { secret_file: cluster.dir.path().join("other"), ..settings.clone() });
     assert_eq!(field, "data_dir");
     assert!(message.contains(&other.cluster_id().to_string()) && message.contains(&cluster.cluster().to_string()));
     let elsewhere = vec!["127.0.0.1:1".to_owned(), settings.listen.clone()];
-    let (_, message) = refused(CoordinatorSettings { id: 2, coordinators: elsewhere, ..settings.clone() });
+    let (_, message) = expect_error(CoordinatorSettings { id: 2, coordinators: elsewhere, ..settings.clone() });
     assert!(message.contains("belongs to coordinator 1"), "{message}");
     let (field, message) =
-        refused(CoordinatorSettings { secret_file: "/nonexistent/secret".into(), ..settings.clone() });
+        expect_error(CoordinatorSettings { secret_file: "/nonexistent/secret".into(), ..settings.clone() });
     assert_eq!(field, "secret_file");
     assert!(message.contains("/nonexistent/secret"), "{message}");
     cluster.restart(0);

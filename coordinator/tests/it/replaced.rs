@@ -25,12 +25,12 @@ fn copy(from: &Path, to: &Path) {
 }
 
 impl CoordinatorTestCluster {
-    fn wipe(&self, at: usize) {
-        std::fs::remove_dir_all(&self.settings[at].data_dir).unwrap();
+    fn wipe(&self, position: usize) {
+        std::fs::remove_dir_all(&self.settings[position].data_dir).unwrap();
     }
 
-    fn replica(&self, at: usize) -> u64 {
-        self.processes[at].as_ref().unwrap().coordinator.group().replica_id()
+    fn replica(&self, position: usize) -> u64 {
+        self.processes[position].as_ref().unwrap().coordinator.group().replica_id()
     }
 
     /// Waits until the voters are exactly the running coordinators, and that membership is committed and not joint.
@@ -67,10 +67,10 @@ fn an_acknowledged_change_outlives_an_emptied_coordinator_while_another_one_is_d
     // These two would form a majority if the empty one still counted as its old replica.
     std::thread::sleep(ELECTION_WAIT);
     let outcome = cluster.call_coordinator(0, &CoordinatorRequest::Join(cluster.join_request(3)));
-    assert!(outcome.is_err(), "nobody knows of node 102, and {outcome:?} was admitted");
+    assert!(outcome.is_err(), "no running coordinator knows node 102, yet a join returned {outcome:?}");
     cluster.restart(1);
     cluster.wait_voters();
-    let metadata = cluster.wait("everything", |metadata| metadata.nodes.len() == 2);
+    let metadata = cluster.wait("all nodes to appear in the metadata", |metadata| metadata.nodes.len() == 2);
     assert!(metadata.nodes.contains_key(&NodeId(102)));
     assert_eq!(cluster.join(4), NodeId(103), "no id is given twice");
 }
@@ -85,7 +85,7 @@ fn a_coordinator_is_replaced_by_one_on_an_empty_directory() {
     cluster.kill(leader);
     cluster.wipe(leader);
     cluster.restart(leader);
-    assert_ne!(cluster.replica(leader), before, "it is another replica");
+    assert_ne!(cluster.replica(leader), before, "the coordinator should have a new replica id");
     cluster.wait_voters();
     // The replacement is a voter: together with one other coordinator it forms a quorum.
     cluster.kill((leader + 1) % 3);
@@ -108,19 +108,23 @@ fn a_coordinator_with_a_stale_directory_rejoins_as_a_new_replica() {
     for nonce in 2..=4 {
         cluster.join(nonce);
     }
-    cluster.wait("the others", |metadata| metadata.nodes.len() == 4);
+    cluster.wait("four nodes", |metadata| metadata.nodes.len() == 4);
     cluster.stop(follower);
     cluster.restart(follower);
-    assert_eq!(cluster.replica(follower), before, "a restart is no reason");
-    cluster.wait("it to catch up", |metadata| metadata.nodes.len() == 4);
+    assert_eq!(cluster.replica(follower), before, "a restart should not change the replica id");
+    cluster.wait("the restarted coordinator to catch up", |metadata| metadata.nodes.len() == 4);
     cluster.kill(follower);
     cluster.wipe(follower);
     copy(&saved, &dir);
     cluster.leader();
     cluster.restart(follower);
-    assert_ne!(cluster.replica(follower), before, "it has forgotten what it had acknowledged");
+    assert_ne!(
+        cluster.replica(follower),
+        before,
+        "a coordinator that lost acknowledged entries should get a new replica id"
+    );
     cluster.wait_voters();
-    cluster.wait("everything", |metadata| metadata.nodes.len() == 4);
+    cluster.wait("all nodes to appear in the metadata", |metadata| metadata.nodes.len() == 4);
 }
 
 #[test]
@@ -129,25 +133,27 @@ fn the_last_coordinator_with_metadata_can_recover_alone_and_replicate_to_the_oth
     let node = cluster.join(1);
     cluster.wait("the node", |metadata| metadata.nodes.contains_key(&node));
     cluster.wait_voters();
-    let recover = |cluster: &CoordinatorTestCluster, at: usize| {
+    let recover = |cluster: &CoordinatorTestCluster, position: usize| {
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
-        let settings = cluster.settings[at].clone();
+        let settings = cluster.settings[position].clone();
         runtime.block_on(Coordinator::recover(settings, Platform::real(), Supervisor::new()))
     };
     cluster.stop(0);
     let error = recover(&cluster, 0).unwrap_err();
     assert!(error.message.contains("start this one too"), "{error}");
-    for at in [1, 2] {
-        cluster.kill(at);
-        cluster.wipe(at);
+    for position in [1, 2] {
+        cluster.kill(position);
+        cluster.wipe(position);
     }
     recover(&cluster, 0).unwrap();
-    (0..3).for_each(|at| cluster.restart(at));
+    for position in 0..3 {
+        cluster.restart(position);
+    }
     cluster.wait_voters();
     cluster.wait("the metadata", |metadata| metadata.nodes.contains_key(&node));
     assert_ne!(cluster.join(2), node);
     let Ok(CoordinatorResponse::Problems(problems)) = cluster.request(&CoordinatorRequest::ListProblems) else {
-        panic!("no answer")
+        panic!("the coordinator did not return the list of problems")
     };
     assert!(problems.iter().all(|problem| problem.shard.is_none()), "{problems:?}");
 }
@@ -156,16 +162,18 @@ fn the_last_coordinator_with_metadata_can_recover_alone_and_replicate_to_the_oth
 fn one_coordinator_becomes_three() {
     let mut cluster = CoordinatorTestCluster::start(3, default_settings);
     let all = cluster.settings[0].coordinators.clone();
-    for at in 0..3 {
-        cluster.kill(at);
-        cluster.wipe(at);
+    for position in 0..3 {
+        cluster.kill(position);
+        cluster.wipe(position);
     }
     cluster.settings[0].coordinators.truncate(1);
     cluster.restart(0);
     let node = cluster.join(1);
     cluster.stop(0);
     cluster.settings[0].coordinators = all;
-    (0..3).for_each(|at| cluster.restart(at));
+    for position in 0..3 {
+        cluster.restart(position);
+    }
     cluster.wait_voters();
     cluster.wait("the metadata", |metadata| metadata.nodes.contains_key(&node) && metadata.coordinators.len() == 3);
 }

@@ -3,6 +3,8 @@
 //! The ids are unique without coordination between nodes. They are hard to guess, but not cryptographically secure.
 
 use docent_runtime::{Clock, entropy};
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{Rng, SeedableRng};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Generates 128-bit ids from a random seed and a counter.
@@ -25,21 +27,18 @@ impl IdGenerator {
         let high = (self.seed >> 64) as u64;
         let low = self.seed as u64;
         // The low half is a bijection of the counter, so one process never generates the same id twice.
-        format!("{:016x}{:016x}", splitmix64(high ^ splitmix64(count)), splitmix64(low.wrapping_add(count)))
+        format!("{:016x}{:016x}", scramble(high ^ scramble(count)), scramble(low.wrapping_add(count)))
     }
 
     /// Returns a new pseudo-random number, for idempotency keys and for breaking ties.
     pub(crate) fn next_u64(&self) -> u64 {
-        splitmix64(self.seed as u64 ^ self.counter.fetch_add(1, Ordering::Relaxed))
+        scramble(self.seed as u64 ^ self.counter.fetch_add(1, Ordering::Relaxed))
     }
 }
 
-/// The finaliser of SplitMix64 (Steele, Lea, Flood, OOPSLA 2014), a bijection.
-fn splitmix64(x: u64) -> u64 {
-    let x = x.wrapping_add(0x9e37_79b9_7f4a_7c15);
-    let x = (x ^ x >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    let x = (x ^ x >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
-    x ^ x >> 31
+/// Scrambles a number with one step of SplitMix64. Different inputs give different outputs.
+pub(crate) fn scramble(value: u64) -> u64 {
+    SplitMix64::seed_from_u64(value).next_u64()
 }
 
 #[cfg(test)]

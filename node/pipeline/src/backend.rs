@@ -19,6 +19,8 @@ pub trait PipelineBackend: Sync {
     /// Memory reserved for item metadata. Dropping it releases the memory.
     type Reservation: Send;
 
+    // The node and the caller.
+
     /// Returns the caller's tenant.
     fn tenant(&self) -> TenantId;
 
@@ -33,6 +35,8 @@ pub trait PipelineBackend: Sync {
 
     /// Returns a new seed for random choices.
     fn next_seed(&self) -> u64;
+
+    // Lookups in the cluster metadata. They make no network calls.
 
     /// Returns the snapshot of the cluster metadata.
     fn metadata(&self) -> &ClusterMetadata;
@@ -49,6 +53,8 @@ pub trait PipelineBackend: Sync {
     /// Returns the model version that serves a user: that of the traffic split if the user falls into it, otherwise the
     /// live version, or 0 if no model is live.
     fn version_for_user(&self, user_id: &UserId) -> u64;
+
+    // Reads from shards.
 
     /// Sends a read to the leader of a shard, and retries until the deadline.
     fn read_from_leader(
@@ -85,6 +91,8 @@ pub trait PipelineBackend: Sync {
 
     /// Shrinks a reservation to what `items` need, and holds it until the response has been sent.
     fn retain_reservation(&self, reservation: Self::Reservation, items: &[RecommendedItem]);
+
+    // The recommendation store.
 
     /// Queues a recommendation for the user's shard without waiting. Returns false if the queue is full.
     fn enqueue_recommendation(&self, shard: ShardId, user_id: UserId, recommendation: StoredRecommendation) -> bool;
@@ -163,11 +171,11 @@ pub(crate) async fn read_one_shard<T: Send>(
     let mut results = backend.read_from_replicas(read, deadline).await;
     match results.replies.pop() {
         Some(reply) => Ok(reply.value),
-        None => Err(results.missing.remove(&shard).unwrap_or_else(|| unexpected_response(shard))),
+        None => Err(results.missing.remove(&shard).unwrap_or_else(|| unexpected_shard_response(shard))),
     }
 }
 
 /// Returns the error for a response whose type does not match the request.
-pub(crate) fn unexpected_response(shard: ShardId) -> Error {
+pub fn unexpected_shard_response(shard: ShardId) -> Error {
     Error::new(ErrorKind::Internal, format!("shard {shard} sent an unexpected response"))
 }

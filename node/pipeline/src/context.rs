@@ -76,7 +76,7 @@ impl<'a, B: PipelineBackend> QueryContext<'a, B> {
         let session = SessionToken::parse(request.session.as_deref())?;
         if session.is_foreign(metadata) {
             let warning =
-                "the session is of another cluster, or from before a restore; go on with this answer's session";
+                "the session token is from another cluster or from before a restore; use the token in this response";
             rules.warnings.push(warning.to_owned());
         }
 
@@ -159,7 +159,8 @@ fn compile_rules(
 
     if let Some(candidates) = &request.candidates {
         if candidates.len() > MAX_RESPONSE_ITEMS as usize {
-            let message = format!("candidates has {} entries; at most {MAX_RESPONSE_ITEMS}", candidates.len());
+            let message =
+                format!("candidates has {} entries; at most {MAX_RESPONSE_ITEMS} are allowed", candidates.len());
             return Err(Error::invalid("candidates", message));
         }
         rules.scan_filter = rules.scan_filter.with_additional_filter(ItemFilter::from_item_ids(candidates));

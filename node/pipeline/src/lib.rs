@@ -28,6 +28,7 @@
 //! | [`backend`] | the interface to the cluster, which the gateway implements |
 //! | [`session`] | the session token |
 //! | `context`, `report`, `coverage` | a request's immutable inputs, and what is observed while it runs |
+//! | `page` | the results, as the stages pass them to each other |
 //! | `basket`, `exclusions` | the meaning of a basket's events, and the items that a scan must skip |
 
 pub mod backend;
@@ -36,6 +37,7 @@ mod context;
 mod coverage;
 mod exclusions;
 mod item_explanation;
+mod page;
 mod pipeline;
 mod report;
 pub mod rerankers;

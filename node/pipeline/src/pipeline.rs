@@ -2,12 +2,12 @@
 
 use crate::backend::PipelineBackend;
 use crate::context::QueryContext;
+use crate::page::{FilledPage, FinishedPage, item_ids};
 use crate::report::QueryReport;
 use crate::stages::build_query::{self, PreparedQuery};
 use crate::stages::{business_rules, explain, hydrate, load_user, record, rerank, respond, retrieve};
-use docent_steering::cursor::PageCursor;
-use docent_steering::page::{FillProgress, PageBuilder};
-use docent_types::query::{RecommendResponse, RecommendedItem};
+use docent_steering::page::FillProgress;
+use docent_types::query::RecommendResponse;
 use docent_types::{Error, ErrorKind, ItemId, Result};
 use std::collections::BTreeMap;
 
@@ -123,22 +123,8 @@ pub(crate) async fn fill_page<B: PipelineBackend>(
         }
     }
 
-    report.warn("the page is short because too many candidates were passed over; the cursor continues it");
+    report.warn("the page is short because too many candidates were filtered out; use the cursor to get more");
     Ok(FilledPage { page, is_exhausted: false })
-}
-
-/// The result of [`fill_page`].
-pub(crate) struct FilledPage {
-    pub(crate) page: PageBuilder,
-    /// True if no eligible item is left for a next page.
-    pub(crate) is_exhausted: bool,
-}
-
-/// The items of a response.
-pub(crate) struct FinishedPage {
-    pub(crate) items: Vec<RecommendedItem>,
-    /// The cursor of the next page, or `None` at the end of the list.
-    pub(crate) next_cursor: Option<PageCursor>,
 }
 
 impl FilledPage {
@@ -154,8 +140,4 @@ impl FilledPage {
         }
         Ok(FinishedPage { items, next_cursor: (!self.is_exhausted).then_some(next_cursor) })
     }
-}
-
-pub(crate) fn item_ids(items: &[RecommendedItem]) -> impl Iterator<Item = &ItemId> {
-    items.iter().map(|item| &item.item_id)
 }

@@ -118,7 +118,7 @@ impl RerankOptions<'_> {
 pub struct RerankRequirements {
     /// Fill [`RerankPool::similarity`] and [`RerankPool::vectors`], at the cost of one more round trip to the shards.
     pub needs_similarity: bool,
-    /// Fill [`RerankPool::history`].
+    /// True if the pipeline must fill [`RerankPool::history`] for this re-ranker.
     pub needs_history: bool,
     /// The re-ranker chooses at random, so every item of the page must report its probability.
     pub is_randomized: bool,

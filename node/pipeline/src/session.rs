@@ -32,7 +32,7 @@ impl SessionToken {
         let Some(token) = token else { return Ok(SessionToken::default()) };
         decode_hex(token)
             .and_then(|bytes| codec::decode("session", &bytes).ok())
-            .ok_or_else(|| Error::invalid("session", "session is not a token from an earlier answer; leave it out"))
+            .ok_or_else(|| Error::invalid("session", "session is not a token from an earlier response; leave it out"))
     }
 
     /// Returns the epoch of the model activation that served the session's previous response, or 0.

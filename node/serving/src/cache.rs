@@ -118,11 +118,6 @@ impl<V: Clone + HeapSize> VersionedCache<V> {
         self.entries.get(id).filter(|entry| entry.version == version).map(|entry| entry.value)
     }
 
-    /// Returns the cached value regardless of schema and version. Only the planted bug that mixes versions calls this.
-    pub fn get_ignoring_version(&self, id: &Arc<str>) -> Option<V> {
-        self.entries.get(id).map(|entry| entry.value)
-    }
-
     /// Caches a value, unless its id has changed or the cache was cleared since `token` was taken.
     pub fn put(&self, token: CacheReadToken, id: Arc<str>, version: CacheVersion, value: V) {
         // The lock covers both the check and the insertion, so a change recorded after the check still removes the

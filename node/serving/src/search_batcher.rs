@@ -84,7 +84,7 @@ impl<Q: Send + 'static, A: Send + 'static> SearchBatcher<Q, A> {
 }
 
 fn search_aborted_error() -> Error {
-    Error::new(ErrorKind::Internal, "a search broke off")
+    Error::new(ErrorKind::Internal, "a search was interrupted")
 }
 
 #[cfg(test)]

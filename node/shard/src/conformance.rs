@@ -35,7 +35,7 @@ fn scan_range(view: &dyn StateView, from: &[u8], to: Option<&[u8]>) -> Vec<(Vec<
 /// If the subject breaks the contract of [`StateView`].
 pub fn check(subject: &mut dyn StoreUnderTest) {
     let keys: [&[u8]; 7] = [b"\x01a", b"\x01a\x00", b"\x01a\xff", b"\x01b", b"\x02", b"\x02\xff\xff", b"\x03"];
-    assert_eq!(contents(&*subject.view()), [], "the subject is not empty");
+    assert_eq!(contents(&*subject.view()), [], "the store under test must start empty");
     let mut batch = WriteBatch::default();
     for (i, key) in keys.iter().enumerate() {
         batch.put(key.to_vec(), Bytes::from(vec![i as u8; i]));
@@ -73,10 +73,10 @@ fn check_scan_stops_early(view: &dyn StateView) {
         visit_count += 1;
         Ok(if visit_count == 2 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
     });
-    assert_eq!((scanned, visit_count), (Ok(()), 2), "a break ends a scan");
-    let error = Error::new(ErrorKind::Corrupt, "the visitor's");
+    assert_eq!((scanned, visit_count), (Ok(()), 2), "a scan should stop when its callback breaks");
+    let error = Error::new(ErrorKind::Corrupt, "error from the callback");
     let scanned = view.scan(b"", None, &mut |_, _| Err(error.clone()));
-    assert_eq!(scanned, Err(error), "a visitor's error comes out");
+    assert_eq!(scanned, Err(error), "a scan should return its callback's error");
 }
 
 /// Checks that a transaction reads its own writes wherever they fall in a scan, and that other readers see them only
@@ -123,7 +123,7 @@ fn check_transactions(subject: &mut dyn StoreUnderTest, model: &mut InMemoryView
         expected.commit(expected_writes);
         assert_same_reads(&tx, &expected, keys);
         check_scan_stops_early(&tx);
-        assert_eq!(contents(&*view), before, "a transaction leaks before its commit");
+        assert_eq!(contents(&*view), before, "uncommitted writes are visible outside the transaction");
         *model = expected;
         tx.into_batch()
     };

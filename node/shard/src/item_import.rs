@@ -35,7 +35,7 @@ pub(crate) fn overload_rejection(index: u32) -> RejectedUpdate {
 /// The undo log of one item.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct UndoRecord {
-    /// Oldest first, at most [`UNDO_DEPTH`].
+    /// One entry for each of the last [`UNDO_DEPTH`] imports that changed the item, oldest first.
     entries: Vec<UndoEntry>,
     /// Imports whose entries were dropped to make room, so that their undo can report it. At most [`MAX_IMPORTS`].
     expired_imports: Vec<u32>,
@@ -190,28 +190,18 @@ impl UndoRecord {
         }
     }
 
-    /// Removes the entry at `position` and reverts its changes to `record`.
+    /// Removes the entry at `position` and reverts that import's changes to `record`. Values that were written after
+    /// the import are kept.
     fn undo(&mut self, position: usize, record: &mut ItemRecord) -> UndoResult {
         let entry = self.entries.remove(position);
         let later_entries = &mut self.entries[position..];
         let mut item = record.item.clone();
-        let mut is_changed_since = false;
+        let mut all_fields_reverted = true;
         for (field, undo) in entry.fields {
-            // A later import overwrote this field, so the item keeps its value. If that import replaced the value
-            // written here, it inherits this entry's previous value, so that undoing it does not restore the undone
-            // one.
-            if let Some(later) = later_entries.iter_mut().find_map(|later| later.fields.get_mut(&field)) {
-                if later.previous.hash() == undo.written_hash {
-                    later.previous = undo.previous;
-                }
-                is_changed_since = true;
-            } else if field.get(&item).hash() == undo.written_hash {
-                field.set(&mut item, undo.previous);
-            } else {
-                is_changed_since = true;
-            }
+            all_fields_reverted &= revert_field(&mut item, &field, undo, later_entries);
         }
-        // Earlier values and later ones may not fit together, for example if they are too many attributes.
+        // The restored values and the kept ones can be invalid together, for example if they exceed the number of
+        // attributes. The item then stays as it is.
         if item.validate().is_err() {
             return UndoResult::ChangedSince;
         }
@@ -220,16 +210,41 @@ impl UndoRecord {
             record.is_taken_down = false;
         }
 
-        if entry.prior_state != PriorState::Present {
-            if let Some(next) = later_entries.first_mut() {
-                next.prior_state = entry.prior_state;
-            } else if record.item == Item::stub(record.item.item_id.clone()) {
-                return UndoResult::Delete { was_deleted: entry.prior_state == PriorState::Deleted };
-            }
+        if entry.prior_state == PriorState::Present {
+            return if all_fields_reverted { UndoResult::Reverted } else { UndoResult::ChangedSince };
+        }
+
+        // The import created the item. If a later import also wrote to it, that import now counts as its creator.
+        if let Some(next_entry) = later_entries.first_mut() {
+            next_entry.prior_state = entry.prior_state;
             return UndoResult::ChangedSince;
         }
-        if is_changed_since { UndoResult::ChangedSince } else { UndoResult::Reverted }
+        let has_no_metadata_left = record.item == Item::stub(record.item.item_id.clone());
+        if has_no_metadata_left {
+            UndoResult::Delete { was_deleted: entry.prior_state == PriorState::Deleted }
+        } else {
+            UndoResult::ChangedSince
+        }
     }
+}
+
+/// Restores the value that `field` had before an import. Returns false, and leaves `item` unchanged, if the field has
+/// been written since, either by one of `later_entries` or outside any import.
+fn revert_field(item: &mut Item, field: &FieldName, undo: FieldUndo, later_entries: &mut [UndoEntry]) -> bool {
+    let next_undo = later_entries.iter_mut().find_map(|entry| entry.fields.get_mut(field));
+    if let Some(next_undo) = next_undo {
+        // Suppose import 1 changed A to B, and import 2 changed B to C. Once import 1 is undone, undoing import 2 must
+        // restore A and not B.
+        if next_undo.previous.hash() == undo.written_hash {
+            next_undo.previous = undo.previous;
+        }
+        return false;
+    }
+    if field.get(item).hash() != undo.written_hash {
+        return false;
+    }
+    field.set(item, undo.previous);
+    true
 }
 
 impl ItemShard {

@@ -35,7 +35,7 @@ pub struct DailyCounts {
 pub struct PopularityCounts {
     /// The number of stored events of any type.
     pub event_count: u64,
-    /// Sorted by day.
+    /// The counts of each day, sorted by day.
     pub days: Vec<DailyCounts>,
 }
 
@@ -196,7 +196,7 @@ mod tests {
         assert_eq!(
             count(&[event(today, Some(true)); 5_000]),
             (5_000, vec![(today, 1, 0)]),
-            "one visitor is one visitor"
+            "repeated events of one user should count once"
         );
         assert_eq!(count(&[event(today - 3, Some(true)), event(today - 1, Some(false))]), (2, vec![(today - 1, 0, 1)]));
         assert_eq!(count(&[event(today - 1, Some(true)), event(today - 3, Some(false))]), (2, vec![(today - 1, 1, 0)]));

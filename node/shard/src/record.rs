@@ -157,7 +157,7 @@ pub fn encode<T: Serialize>(record: &T) -> Bytes {
     let mut bytes = Vec::with_capacity(64);
     bytes.push(FORMAT_VERSION);
     let bytes = postcard::to_extend(record, bytes);
-    Bytes::from(bytes.expect("postcard writes any record to a growing buffer"))
+    Bytes::from(bytes.expect("encoding into a Vec cannot fail"))
 }
 
 /// Decodes a record. `description` names it in error messages.

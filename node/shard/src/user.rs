@@ -378,7 +378,7 @@ impl UserShard {
             union.extend(user.blocks.iter().cloned());
             if union.len() > MAX_BLOCKS {
                 let message =
-                    format!("{} blocked items, counting the existing ones; at most {MAX_BLOCKS}", union.len());
+                    format!("the block list would have {} items; at most {MAX_BLOCKS} are allowed", union.len());
                 return Ok(Some(Error::invalid(format!("users[{index}].blocks"), message)));
             }
         }

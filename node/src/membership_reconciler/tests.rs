@@ -87,8 +87,16 @@ fn a_leader_that_is_being_removed_transfers_leadership_first() {
 fn the_only_replica_of_a_shard_can_move() {
     let moving = shard(&[1], Some((2, Some(1))));
     assert_eq!(step(&leader_status(&[1], &[]), &moving), ReconcileStep::AddLearner(replica(2)));
-    assert_eq!(step(&leader_status(&[1], &[2]), &moving), ReconcileStep::ChangeVoters([1, 2].into()), "it votes first");
-    assert_eq!(step(&leader_status(&[1, 2], &[]), &moving), ReconcileStep::Wait, "the metadata is behind");
+    assert_eq!(
+        step(&leader_status(&[1], &[2]), &moving),
+        ReconcileStep::ChangeVoters([1, 2].into()),
+        "the new replica should become a voter first"
+    );
+    assert_eq!(
+        step(&leader_status(&[1, 2], &[]), &moving),
+        ReconcileStep::Wait,
+        "the metadata has not recorded the new voter yet"
+    );
     let half = shard(&[1, 2], Some((2, Some(1))));
     assert_eq!(step(&leader_status(&[1, 2], &[]), &half), ReconcileStep::TransferLeadership(2));
     let taken_over =
@@ -109,7 +117,11 @@ fn joint_consensus_is_finished_regardless_of_the_metadata() {
     let joint = GroupStatus { is_joint: true, voters: [1, 2, 4].into(), ..leader_status(&[1, 2, 3, 4], &[]) };
     assert_eq!(step(&joint, &shard(&[1, 2, 3], None)), ReconcileStep::FinishJointConsensus([1, 2, 4].into()));
     let uncommitted = GroupStatus { membership_index: Some(101), ..joint };
-    assert_eq!(step(&uncommitted, &shard(&[1, 2, 3], None)), ReconcileStep::Wait, "openraft is still at it");
+    assert_eq!(
+        step(&uncommitted, &shard(&[1, 2, 3], None)),
+        ReconcileStep::Wait,
+        "the membership change is not committed yet"
+    );
 }
 
 #[test]

@@ -33,7 +33,7 @@ impl PageCursor {
     /// `Invalid` for anything but a token of this format.
     pub fn parse(token: &str) -> Result<PageCursor> {
         Self::decode(token).ok_or_else(|| {
-            Error::invalid("cursor", "cursor is not from an earlier answer; leave it out to get the first page")
+            Error::invalid("cursor", "cursor is not from an earlier response; leave it out to get the first page")
         })
     }
 

@@ -56,13 +56,13 @@ impl ItemField {
 
     /// Returns the item's values for this field as text. Popularity is not part of the metadata, and has none.
     pub fn text_values<'a>(&self, item: &'a Item) -> Vec<Cow<'a, str>> {
-        let time = |ms: Option<i64>| ms.iter().map(|ms| ms.to_string().into()).collect();
+        let time_values = |ms: Option<i64>| ms.iter().map(|ms| ms.to_string().into()).collect();
         match self {
             ItemField::Id => vec![item.item_id.as_str().into()],
             ItemField::Category => item.categories.iter().map(Cow::from).collect(),
-            ItemField::Published => time(item.published_ms),
-            ItemField::AvailableFrom => time(item.available_from_ms),
-            ItemField::ExpiresAt => time(item.expires_ms),
+            ItemField::Published => time_values(item.published_ms),
+            ItemField::AvailableFrom => time_values(item.available_from_ms),
+            ItemField::ExpiresAt => time_values(item.expires_ms),
             ItemField::Popularity => Vec::new(),
             ItemField::Attribute(name) => {
                 item.attributes.get(name).map(|text| truncate_value(text).into()).into_iter().collect()

@@ -339,20 +339,39 @@ mod tests {
         RecommendedItem { item_id, score: 0.0, source: ItemSource::Model, item, reasons: Vec::new(), probability: None }
     }
 
-    /// The reference implementation: item 0 is pinned, and every other position considers the whole ranking. Each cap
-    /// is `(max, within)`.
-    fn walk(ranking: &[[u8; 2]], caps: [(usize, usize); 2], pin: usize) -> Vec<usize> {
+    /// The reference implementation. Returns the ranks of the listed items: item 0 at the position `pin`, and at every
+    /// other position the best unused item that no cap excludes.
+    ///
+    /// `ranking` holds each item's values of [`FIELDS`], and `caps` holds `(max, within)` for each field.
+    fn reference_list(ranking: &[[u8; 2]], caps: [(usize, usize); 2], pin: usize) -> Vec<usize> {
         let mut list: Vec<usize> = Vec::new();
         loop {
-            let fits = |rank: usize, by: usize| {
-                let counted = list.iter().filter(|other| **other != 0).chain((pin <= caps[by].1).then_some(&0));
-                list.len() >= caps[by].1
-                    || counted.filter(|other| ranking[**other][by] == ranking[rank][by]).count() < caps[by].0
-            };
-            let best = (1..ranking.len()).find(|rank| !list.contains(rank) && fits(*rank, 0) && fits(*rank, 1));
-            let Some(next) = (list.len() + 1 == pin).then_some(0).or(best) else { return list };
-            list.push(next);
+            if list.len() + 1 == pin {
+                list.push(0);
+                continue;
+            }
+            let mut unused = (1..ranking.len()).filter(|rank| !list.contains(rank));
+            match unused.find(|&rank| fits_all_caps(ranking, caps, pin, &list, rank)) {
+                Some(rank) => list.push(rank),
+                None => return list,
+            }
         }
+    }
+
+    /// Returns true if the item at `rank` may be appended to `list`.
+    fn fits_all_caps(ranking: &[[u8; 2]], caps: [(usize, usize); 2], pin: usize, list: &[usize], rank: usize) -> bool {
+        for (field, (max, within)) in caps.into_iter().enumerate() {
+            let mut counted: Vec<usize> = list.iter().copied().filter(|&other| other != 0).collect();
+            // The pinned item counts from the start, even before its position is reached.
+            if pin <= within {
+                counted.push(0);
+            }
+            let same_value = counted.iter().filter(|&&other| ranking[other][field] == ranking[rank][field]).count();
+            if list.len() < within && same_value >= max {
+                return false;
+            }
+        }
+        true
     }
 
     proptest! {
@@ -360,7 +379,7 @@ mod tests {
         fn pages_of_any_size_from_batches_of_any_size_equal_a_walk_down_the_ranking(
             ranking in prop::collection::vec([0u8..4, 0..6], 1..40),
             limits in [(1usize..4, 1usize..12), (1..4, 1..12)],
-            (pin, n, depth) in (1usize..9, 1usize..12, 1usize..9),
+            (pin, page_size, batch_size) in (1usize..9, 1usize..12, 1usize..9),
             has_chooser in any::<bool>(),
         ) {
             let caps = [0, 1].map(|by| {
@@ -368,15 +387,17 @@ mod tests {
                 (FieldOperand::from_name(FIELDS[by], &BTreeMap::new()), cap)
             });
             let all: Vec<RecommendedItem> = ranking.iter().enumerate().map(candidate).collect();
-            let (mut list, mut cursor, mut progress) = (Vec::new(), PageCursor::default(), FillProgress::Full);
+            let mut list = Vec::new();
+            let mut cursor = PageCursor::default();
+            let mut progress = FillProgress::Full;
             while progress == FillProgress::Full {
                 let pins = (pin > list.len()).then(|| (pin, all[0].clone())).into_iter().collect();
-                let mut page = PageBuilder::new(n, cursor, &caps, pins);
+                let mut page = PageBuilder::new(page_size, cursor, &caps, pins);
                 loop {
                     let unused = all[1..].iter().filter(|item| !list.contains(*item) && !page.items().contains(item));
                     let uncapped = unused.filter(|item| page.uncapped_filter().allows(item.item.as_ref().unwrap(), 0.0));
-                    let batch: Vec<_> = uncapped.take(depth).cloned().collect();
-                    let is_last = batch.len() < depth;
+                    let batch: Vec<_> = uncapped.take(batch_size).cloned().collect();
+                    let is_last = batch.len() < batch_size;
                     progress = if has_chooser {
                         page.fill_by_choice(&batch, |_, open| Some(Choice { candidate: *open.first()?, probability: None }))
                     } else {
@@ -391,7 +412,7 @@ mod tests {
                 cursor = PageCursor::parse(&next.to_token().unwrap()).unwrap();
             }
             let ranks: Vec<usize> = list.iter().map(|item| item.item_id.as_str().parse().unwrap()).collect();
-            prop_assert_eq!(ranks, walk(&ranking, limits, pin));
+            prop_assert_eq!(ranks, reference_list(&ranking, limits, pin));
         }
     }
 }

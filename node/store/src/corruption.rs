@@ -149,7 +149,7 @@ mod tests {
 
     /// Regression test: this error once marked the store as failed, and the next start deleted it.
     #[test]
-    fn a_store_that_met_too_many_open_files_goes_on_and_keeps_its_data() {
+    fn a_store_keeps_working_after_running_out_of_file_descriptors() {
         const EMFILE: i32 = 24;
         let dir = tempfile::tempdir().unwrap();
         let state = dir.path().join("state");

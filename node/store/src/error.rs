@@ -137,7 +137,7 @@ mod tests {
         for code in [1, 4, 11, 12, 13, 23, 24, 30] {
             assert!(matches!(classify(code), StoreError::Io { .. }), "{}", classify(code));
         }
-        assert!(matches!(classify(5), StoreError::Corrupt { .. }), "a device that cannot read a sector");
+        assert!(matches!(classify(5), StoreError::Corrupt { .. }), "EIO should be classified as corruption");
         assert!(matches!(
             StoreError::from_fjall(Path::new("/data/state"), fjall::Error::InvalidTrailer),
             StoreError::Corrupt { .. }
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_disk_is_named() {
+    fn a_full_disk_is_reported_with_its_directory() {
         let dir = Path::new("/data/state");
         for error in [
             fjall::Error::Io(std::io::ErrorKind::StorageFull.into()),

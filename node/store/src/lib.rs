@@ -32,9 +32,10 @@ pub mod store;
 pub mod view;
 
 pub use digest::{DigestCache, PinnedState};
+pub use engine::StoreUsage;
 pub use error::{Result, StoreError};
 pub use options::StoreOptions;
 pub use shard::ShardStore;
 pub use snapshot::StoreSnapshot;
-pub use store::{StateStore, StoreUsage};
+pub use store::StateStore;
 pub use view::ShardView;

@@ -28,15 +28,20 @@ struct ShardStoreInner {
     /// Serializes flushes. It is shared with all shards of the store.
     flush_lock: Arc<Mutex<()>>,
     /// `None` once the shard is deleted. This lock is held only briefly, so taking a view never waits for a commit.
-    active_range: Mutex<Option<ActiveRange>>,
+    progress: Mutex<Option<ShardProgress>>,
     digests: DigestCache,
 }
 
-/// The shard's current key range, with its latest applied mark and its latest durable one.
+/// Where a shard's records are stored, and how far its Raft log has been applied and made durable.
+///
+/// The fields share one lock, because installing a snapshot replaces all three at once.
 #[derive(Clone)]
-pub(crate) struct ActiveRange {
+pub(crate) struct ShardProgress {
+    /// The prefix of the shard's keys. Each snapshot is installed under a new prefix.
     store_id: StoreId,
+    /// The log position of the latest commit, as the caller of [`ShardStore::commit`] encoded it.
     applied: Option<Bytes>,
+    /// The latest value of `applied` that is known to survive a power loss.
     flushed: Option<Bytes>,
 }
 
@@ -51,13 +56,13 @@ impl ShardStore {
     ) -> Result<ShardStore> {
         let view = ShardView { database: database.clone(), snapshot: database.engine.snapshot(), store_id };
         let applied = view.applied()?;
-        let active = ActiveRange { store_id, flushed: applied.clone(), applied };
+        let progress = ShardProgress { store_id, flushed: applied.clone(), applied };
         let inner = ShardStoreInner {
             database,
             id,
             write_lock: Mutex::default(),
             flush_lock,
-            active_range: Mutex::new(Some(active)),
+            progress: Mutex::new(Some(progress)),
             digests: DigestCache::default(),
         };
         Ok(ShardStore { inner: Arc::new(inner) })
@@ -69,10 +74,10 @@ impl ShardStore {
 
     /// Returns a view of the current state that later commits and installations do not affect.
     pub fn view(&self) -> Result<ShardView> {
-        let active = self.inner.active_range.lock();
-        let store_id = active.as_ref().ok_or(StoreError::ShardDeleted(self.inner.id))?.store_id;
+        let progress = self.inner.progress.lock();
+        let store_id = progress.as_ref().ok_or(StoreError::ShardDeleted(self.inner.id))?.store_id;
         // Take the snapshot under the lock. An installation deletes the old range only after it has switched
-        // `active_range`.
+        // `progress`.
         let snapshot = self.inner.database.engine.snapshot();
         Ok(ShardView { database: self.inner.database.clone(), snapshot, store_id })
     }
@@ -85,10 +90,10 @@ impl ShardStore {
         let bytes = batch.len() * RECORD_OVERHEAD_BYTES + batch.size_bytes();
         self.inner.database.wait_for_free_space(bytes as u64)?;
         let _write_guard = self.inner.write_lock.lock();
-        let store_id = self.active_range().ok_or(StoreError::ShardDeleted(self.inner.id))?.store_id;
+        let store_id = self.progress().ok_or(StoreError::ShardDeleted(self.inner.id))?.store_id;
         self.write(store_id, batch, Some(applied))?;
-        if let Some(active) = self.inner.active_range.lock().as_mut() {
-            active.applied = Some(Bytes::copy_from_slice(applied));
+        if let Some(progress) = self.inner.progress.lock().as_mut() {
+            progress.applied = Some(Bytes::copy_from_slice(applied));
         }
         Ok(())
     }
@@ -96,19 +101,19 @@ impl ShardStore {
     /// Returns the applied mark (see [`ShardStore::commit`]) of the latest commit or installation, or `None` before the
     /// first.
     pub fn applied(&self) -> Option<Bytes> {
-        self.active_range().and_then(|active| active.applied)
+        self.progress().and_then(|progress| progress.applied)
     }
 
     /// Returns the latest applied mark that is known to survive a power loss, if any.
     pub fn flushed_mark(&self) -> Option<Bytes> {
-        self.active_range().and_then(|active| active.flushed)
+        self.progress().and_then(|progress| progress.flushed)
     }
 
     /// Makes everything committed so far durable.
     pub fn flush(&self) -> Result<()> {
         let _flush_guard = self.inner.flush_lock.lock();
-        let before_sync = self.active_range();
-        if before_sync.as_ref().is_some_and(|active| active.applied != active.flushed) {
+        let before_sync = self.progress();
+        if before_sync.as_ref().is_some_and(|progress| progress.applied != progress.flushed) {
             self.inner.database.sync()?;
             self.record_flushed(before_sync);
         }
@@ -131,7 +136,7 @@ impl ShardStore {
     /// step leaves the old state in place.
     pub fn install(&self, applied: &[u8], chunks: impl IntoIterator<Item = docent_types::Result<Bytes>>) -> Result<()> {
         let _write_guard = self.inner.write_lock.lock();
-        let old_store_id = self.active_range().ok_or(StoreError::ShardDeleted(self.inner.id))?.store_id;
+        let old_store_id = self.progress().ok_or(StoreError::ShardDeleted(self.inner.id))?.store_id;
         let new_store_id = self.inner.database.allocate_store_id(self.inner.id.keyspace)?;
         if let Err(error) = self.write_snapshot_chunks(new_store_id, applied, chunks) {
             // If this fails too, the next start deletes the range.
@@ -140,8 +145,7 @@ impl ShardStore {
         }
         self.inner.database.set_shard_store_id(self.inner.id, Some(new_store_id))?;
         let applied = Some(Bytes::copy_from_slice(applied));
-        *self.inner.active_range.lock() =
-            Some(ActiveRange { store_id: new_store_id, flushed: applied.clone(), applied });
+        *self.inner.progress.lock() = Some(ShardProgress { store_id: new_store_id, flushed: applied.clone(), applied });
         tracing::info!(shard = %self.inner.id, store_id = new_store_id.0, "installed a snapshot");
         self.inner.database.delete_range(old_store_id)
     }
@@ -172,18 +176,18 @@ impl ShardStore {
         database.commit(store_id, writes)
     }
 
-    pub(crate) fn active_range(&self) -> Option<ActiveRange> {
-        self.inner.active_range.lock().clone()
+    pub(crate) fn progress(&self) -> Option<ShardProgress> {
+        self.inner.progress.lock().clone()
     }
 
     /// Records that the mark in `before_sync`, which was read before a sync, is now durable. It is ignored if a
     /// snapshot was installed in the meantime.
-    pub(crate) fn record_flushed(&self, before_sync: Option<ActiveRange>) {
-        if let Some(active) = self.inner.active_range.lock().as_mut()
+    pub(crate) fn record_flushed(&self, before_sync: Option<ShardProgress>) {
+        if let Some(progress) = self.inner.progress.lock().as_mut()
             && let Some(before_sync) = before_sync
-            && active.store_id == before_sync.store_id
+            && progress.store_id == before_sync.store_id
         {
-            active.flushed = before_sync.applied;
+            progress.flushed = before_sync.applied;
         }
     }
 
@@ -191,7 +195,7 @@ impl ShardStore {
     /// while it deletes the data.
     pub(crate) fn close(&self) -> MutexGuard<'_, ()> {
         let write_guard = self.inner.write_lock.lock();
-        *self.inner.active_range.lock() = None;
+        *self.inner.progress.lock() = None;
         self.inner.digests.clear();
         write_guard
     }

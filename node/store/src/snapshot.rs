@@ -178,7 +178,7 @@ mod tests {
             let error = decoder.decode(&bytes).unwrap_err().to_string();
             assert!(error.contains(message), "{error}");
         }
-        assert!(decoder.finish().is_err(), "no last chunk");
+        assert!(decoder.finish().is_err(), "a snapshot without its last chunk should be rejected");
     }
 
     proptest! {

@@ -13,10 +13,10 @@
 //! when the store is opened.
 
 use crate::corruption::{self, CorruptionKind};
-use crate::engine::{FjallEngine, InMemoryEngine, KeyRange, RecordWrite, StorageEngine, TableKind};
+use crate::engine::{FjallEngine, InMemoryEngine, KeyRange, RecordWrite, StorageEngine, StoreUsage, TableKind};
 use crate::error::{Result, StoreError};
 use crate::options::StoreOptions;
-use crate::shard::{ActiveRange, ShardStore};
+use crate::shard::{ShardProgress, ShardStore};
 use crate::view::StoreId;
 use bytes::Bytes;
 use docent_runtime::disk::{Disk, DiskReserve};
@@ -44,17 +44,6 @@ pub struct StateStore {
     shards: Arc<Mutex<BTreeMap<ShardId, ShardStore>>>,
     /// Serializes flushes, so that an older flushed mark never overwrites a newer one.
     flush_lock: Arc<Mutex<()>>,
-}
-
-/// Memory and disk usage of the state.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct StoreUsage {
-    /// The size of the tables and journals on disk.
-    pub disk_bytes: u64,
-    /// The size of the memtables (write buffers) in memory.
-    pub memtable_bytes: u64,
-    /// The size of the cached blocks in memory.
-    pub cache_bytes: u64,
 }
 
 /// The storage engine, and the state that all shards share.
@@ -180,7 +169,7 @@ impl StateStore {
     pub fn flush(&self) -> Result<()> {
         let shards: Vec<ShardStore> = self.shards.lock().values().cloned().collect();
         let _flush_guard = self.flush_lock.lock();
-        let marks: Vec<Option<ActiveRange>> = shards.iter().map(ShardStore::active_range).collect();
+        let marks: Vec<Option<ShardProgress>> = shards.iter().map(ShardStore::progress).collect();
         self.database.sync()?;
         for (shard, mark) in shards.iter().zip(marks) {
             shard.record_flushed(mark);
@@ -314,9 +303,9 @@ impl Database {
     /// cannot cause its reuse.
     pub(crate) fn allocate_store_id(&self, keyspace: Keyspace) -> Result<StoreId> {
         let mut next_store_id = self.next_store_id.lock();
-        let exhausted = || self.corrupt_error("all store ids are used up".to_owned());
-        let id = StoreId::next_for_keyspace(keyspace, *next_store_id).ok_or_else(exhausted)?;
-        let following_id = id.0.checked_add(1).ok_or_else(exhausted)?;
+        let ids_exhausted_error = || self.corrupt_error("all store ids are used up".to_owned());
+        let id = StoreId::next_for_keyspace(keyspace, *next_store_id).ok_or_else(ids_exhausted_error)?;
+        let following_id = id.0.checked_add(1).ok_or_else(ids_exhausted_error)?;
 
         self.wait_for_free_space(0)?;
         self.write_meta_number(NEXT_STORE_ID_KEY, Some(following_id))?;
@@ -378,7 +367,7 @@ impl Database {
 
     /// Reads the store id of every shard from the `meta` table.
     fn shards(&self) -> Result<BTreeMap<ShardId, StoreId>> {
-        let malformed = || StoreError::Corrupt {
+        let malformed_record_error = || StoreError::Corrupt {
             subject: format!("the shard table in {}", self.dir.display()),
             message: "a record is malformed".to_owned(),
         };
@@ -395,11 +384,12 @@ impl Database {
             .snapshot()
             .scan(TableKind::Meta, range, &mut visit)
             .map_err(|error| self.handle_engine_error(error))?;
-        let parse = |(group, id): (Vec<u8>, Vec<u8>)| {
-            let shard = ShardId::from_group(u64::from_be_bytes(group.try_into().ok()?))?;
-            Some((shard, StoreId(u32::from_be_bytes(id.try_into().ok()?))))
-        };
-        records.into_iter().map(|record| parse(record).ok_or_else(malformed)).collect()
+        let mut shards = BTreeMap::new();
+        for (group, store_id) in records {
+            let (shard, store_id) = parse_shard_record(&group, &store_id).ok_or_else(malformed_record_error)?;
+            shards.insert(shard, store_id);
+        }
+        Ok(shards)
     }
 
     fn read_meta_number(&self, key: &[u8]) -> Result<Option<u32>> {
@@ -411,6 +401,13 @@ impl Database {
         };
         Ok(Some(u32::from_be_bytes(bytes)))
     }
+}
+
+/// Parses the big-endian Raft group number and store id of a `shard` record.
+fn parse_shard_record(group: &[u8], store_id: &[u8]) -> Option<(ShardId, StoreId)> {
+    let group = u64::from_be_bytes(group.try_into().ok()?);
+    let store_id = u32::from_be_bytes(store_id.try_into().ok()?);
+    Some((ShardId::from_group(group)?, StoreId(store_id)))
 }
 
 #[cfg(test)]

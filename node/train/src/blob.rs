@@ -249,7 +249,7 @@ where
     let mut attempt = 1;
     loop {
         let previous_offset = offset;
-        let error = match consume_stream(node, record_bytes, open(offset), &mut offset, &mut consume).await {
+        let error = match read_records_from_stream(node, record_bytes, open(offset), &mut offset, &mut consume).await {
             Err(error) if error.is_retryable() => error,
             outcome => return outcome,
         };
@@ -258,8 +258,12 @@ where
     }
 }
 
-/// Consumes one stream that starts at `offset`, and advances `offset` past every record that it delivers.
-async fn consume_stream(
+/// Makes one attempt of [`fetch_chunks`]: opens a stream at `offset`, passes its records to `consume`, and returns the
+/// blob's length.
+///
+/// The stream's pages can end in the middle of a record, but `consume` receives only whole records. `offset` is
+/// advanced past each of them, so that after an error it tells where the next attempt must start.
+async fn read_records_from_stream(
     node: u64,
     record_bytes: usize,
     open: impl Future<Output = Result<BlobStream, TrainError>>,
@@ -282,7 +286,9 @@ async fn consume_stream(
         }
         // Only a record that spans two pages is copied. All others are passed on as slices of their page.
         if !partial_record.is_empty() {
-            partial_record.extend_from_slice(&page.split_to(page.len().min(record_bytes - partial_record.len())));
+            let missing_bytes = record_bytes - partial_record.len();
+            let continuation = page.split_to(missing_bytes.min(page.len()));
+            partial_record.extend_from_slice(&continuation);
         }
         if partial_record.len() == record_bytes {
             consume(*offset, total_bytes, partial_record.split().freeze())?;
@@ -294,6 +300,7 @@ async fn consume_stream(
             *offset += whole_records.len() as u64;
             consume(chunk_offset, total_bytes, whole_records)?;
         }
+        // What is left of the page is the beginning of the next record.
         partial_record.extend_from_slice(&page);
     }
     if *offset == total_bytes { Ok(total_bytes) } else { Err(malformed("fewer bytes than were announced")) }

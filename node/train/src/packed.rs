@@ -13,15 +13,22 @@ thread_local! {
 
 /// Runs `decode` on the bytes of `message`. Decoded byte fields are slices of `message` and keep all of it alive.
 pub fn with_shared_buffer<T>(message: &Bytes, decode: impl FnOnce(&[u8]) -> T) -> T {
-    /// Restores the previous message, even if `decode` panics.
-    struct Restore(Option<Bytes>);
-    impl Drop for Restore {
-        fn drop(&mut self) {
-            MESSAGE.set(self.0.take());
-        }
-    }
-    let _restore = Restore(MESSAGE.replace(Some(message.clone())));
+    let previous = MESSAGE.replace(Some(message.clone()));
+    let _guard = MessageGuard { previous };
     decode(message)
+}
+
+/// Resets [`MESSAGE`] when it is dropped, so that a panic during decoding does not leave the message in the
+/// thread-local.
+struct MessageGuard {
+    /// The value of [`MESSAGE`] before this decoding began. It is `None` unless calls are nested.
+    previous: Option<Bytes>,
+}
+
+impl Drop for MessageGuard {
+    fn drop(&mut self) {
+        MESSAGE.set(self.previous.take());
+    }
 }
 
 /// Returns `bytes` as a slice of the current message if it lies inside that message, and as a copy otherwise.

@@ -108,5 +108,5 @@ impl<'a> ByteReader<'a> {
 
 /// Encodes a value with postcard.
 pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
-    postcard::to_stdvec(value).expect("postcard writes any value of our types to a growing buffer")
+    postcard::to_stdvec(value).expect("encoding into a Vec cannot fail")
 }

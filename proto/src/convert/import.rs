@@ -70,7 +70,8 @@ impl TryFrom<v1::UserUpdate> for UserUpdate {
 
 fn check_removed_attributes(names: &[String]) -> Result<(), Error> {
     if names.len() > MAX_REMOVED_FIELDS {
-        let message = format!("{} attributes are removed; at most {MAX_REMOVED_FIELDS}", names.len());
+        let message =
+            format!("the update removes {} attributes; at most {MAX_REMOVED_FIELDS} are allowed", names.len());
         return Err(Error::invalid("removed_attributes", message));
     }
     names.iter().try_for_each(|name| event::validate_name("removed_attributes", name))

@@ -56,9 +56,9 @@ impl From<PlannedMove> for v1::ReplicaMove {
 /// `Invalid` naming the field.
 pub fn placement_change(request: v1::ChangePlacementRequest) -> Result<PlacementChange> {
     use v1::change_placement_request::Change;
-    let change = request
-        .change
-        .ok_or_else(|| Error::invalid("change", "say what to change: drain, resume, remove, move or cancel"))?;
+    let change = request.change.ok_or_else(|| {
+        Error::invalid("change", "the request must specify an action: drain, resume, remove, move or cancel")
+    })?;
     Ok(match change {
         Change::Drain(node) => PlacementChange::Drain(NodeId(node)),
         Change::Resume(node) => PlacementChange::Resume(NodeId(node)),

@@ -115,7 +115,10 @@ impl TryFrom<v1::Erasure> for ErasureMark {
             return Err(Error::invalid("hash_key", "hash_key must have 16 bytes"));
         };
         if erasure.event_hashes.len() > MAX_ERASED_EVENT_IDS {
-            let message = format!("{} event hashes; at most {MAX_ERASED_EVENT_IDS}", erasure.event_hashes.len());
+            let message = format!(
+                "the erasure has {} event hashes; at most {MAX_ERASED_EVENT_IDS} are allowed",
+                erasure.event_hashes.len()
+            );
             return Err(Error::invalid("event_hashes", message));
         }
         let consent = erasure.consent.ok_or_else(|| Error::invalid("consent", "consent is missing"))?;

@@ -45,7 +45,7 @@ pub enum CoordinatorRequest {
     /// waiting for events.
     ReportEventCounts {
         node: NodeId,
-        /// By user shard.
+        /// The number of events in each user shard.
         events: Vec<(ShardId, u64)>,
     },
     /// Creates or replaces a hyperparameter study.
@@ -82,9 +82,9 @@ pub struct JoinRequest {
     pub nonce: u128,
     /// The node's previous identity, read from its data directory.
     pub previous: Option<(ClusterId, NodeId)>,
-    /// Its internal address.
+    /// The address at which other members reach the node.
     pub internal_addr: String,
-    /// Its query address.
+    /// The address at which clients reach the node.
     pub query_addr: String,
     /// Its failure zone.
     pub zone: String,
@@ -121,7 +121,7 @@ pub struct ReplicaReport {
 pub enum ReplicaCondition {
     /// Running, but not the leader.
     Follower,
-    /// Leads its group.
+    /// The replica is the leader of its Raft group, which has this membership.
     Leader(GroupMembership),
     /// The replica can never rejoin its group, because its log or state is corrupt or missing. Holds the reason.
     Lost(String),

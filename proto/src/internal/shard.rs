@@ -238,7 +238,7 @@ pub struct ReplicaLog {
     pub last_index: u64,
     /// The term of that entry.
     pub last_term: u64,
-    /// The last entry that it knows to be committed.
+    /// The index of the last log entry that the replica knows to be committed.
     pub commit_index: u64,
     /// The leader known to this replica.
     pub leader: Option<NodeId>,
@@ -487,7 +487,7 @@ pub enum ExportKind {
 /// A page of an export, at most 1 MiB of payload.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum ExportPage {
-    /// Events, by user.
+    /// Events, grouped by user.
     Events(Vec<Event>),
     /// Items, by id.
     Items(Vec<ItemState>),
@@ -525,7 +525,7 @@ pub struct FoldInResponse {
     pub query: Option<EncodedQuery>,
     /// Keys of the context that had no effect.
     pub ignored_context_keys: Vec<String>,
-    /// As [`ShardResponse::Contributions`].
+    /// The reasons for each item, in the same form as [`ShardResponse::Contributions`].
     pub reasons: Vec<Vec<(ItemId, f32)>>,
 }
 

@@ -106,7 +106,7 @@ impl ClusterObserver {
         if let Some(level) = level {
             self.pending.push(Observation::Log { member: name, level, line: line.to_owned() });
         }
-        if line.contains("this coordinator leads") {
+        if line.contains("this coordinator became the leader") {
             let term = log_field(line, "term=").and_then(|term| term.parse().ok()).unwrap_or(0);
             self.coordinator_leader = self.coordinator_leader.max(Some((term, name)));
         }
@@ -193,11 +193,11 @@ mod tests {
         let mut observer = ClusterObserver::default();
         observer.process_line(
             MemberName::coordinator(1),
-            "x  INFO docent_coordinator::reconcile: this coordinator leads coordinator=1 term=4",
+            "x  INFO docent_coordinator::reconcile: this coordinator became the leader coordinator=1 term=4",
         );
         observer.process_line(
             MemberName::coordinator(2),
-            "x  INFO docent_coordinator::reconcile: this coordinator leads coordinator=2 term=3",
+            "x  INFO docent_coordinator::reconcile: this coordinator became the leader coordinator=2 term=3",
         );
         observer.process_line(
             MemberName::node(1),

@@ -54,7 +54,7 @@ const EXPECTED_LOG_LINES: &[(&str, LogLineCause)] = &[
     ("cannot build a raft snapshot; will retry", ANY_FAULT),
     ("cannot purge the raft log; will retry", ANY_FAULT),
     ("the journal stops", WRITE_FAILURES),
-    ("cannot go on", CORRUPTION_FAULTS),
+    ("the process will exit", CORRUPTION_FAULTS),
     ("the disk is full: this node rejects writes but serves reads", LogLineCause::Kinds(&[FaultKind::DiskFull])),
     // Logged by sled, which reinitializes a store that was created but never flushed.
     ("sled::config: empty/corrupt configuration file found", UNSYNCED_WRITE_FAULTS),

@@ -14,7 +14,9 @@ fn segments_without_live_records_are_deleted() {
     let disk = MemDisk::new();
     let journal = open(&disk);
     let log = journal.group(1);
-    (0..15).for_each(|run| append(&log, 1 + run * 20, 20 + run * 20));
+    for run in 0..15 {
+        append(&log, 1 + run * 20, 20 + run * 20);
+    }
     let full = segments(&disk).len();
     assert!(full >= 8, "{full}");
     purge(&log, 299);

@@ -14,7 +14,10 @@ fn find(disk: &MemDisk, path: &Path, needle: &[u8]) -> u64 {
     let file = disk.open(path).unwrap();
     let mut bytes = vec![0; file.size().unwrap() as usize];
     file.read_at(&mut bytes, 0).unwrap();
-    bytes.windows(needle.len()).position(|window| window == needle).expect("the bytes are there") as u64
+    bytes
+        .windows(needle.len())
+        .position(|window| window == needle)
+        .expect("the journal should contain the bytes to corrupt") as u64
 }
 
 fn vote(journal: &Journal, group: u64, vote: &'static [u8]) -> Result<(), JournalError> {
@@ -121,11 +124,11 @@ fn a_corrupt_header_quarantines_every_group_that_may_have_lost_a_record() {
     // Corrupt the group id, which is 8 bytes into the 48-byte header.
     disk.corrupt(&path, find(&disk, &path, b"the damaged one") - 40, 1);
     let journal = open(&disk);
-    let quarantined = |group| journal.group(group).state().quarantine_reason.is_some();
-    assert!(!quarantined(1), "its next record has the expected sequence number");
-    assert!(!quarantined(5), "its first record comes after the corruption");
-    assert!(quarantined(2), "its next record shows the gap");
-    assert!(quarantined(4), "the lost record could have belonged to it");
+    let is_quarantined = |group| journal.group(group).state().quarantine_reason.is_some();
+    assert!(!is_quarantined(1), "its next record has the expected sequence number");
+    assert!(!is_quarantined(5), "its first record comes after the corruption");
+    assert!(is_quarantined(2), "its next record shows the gap");
+    assert!(is_quarantined(4), "the lost record could have belonged to it");
     assert_eq!(journal.group(1).read(1..7).unwrap(), entries(1, 6, 100));
 }
 
@@ -153,7 +156,9 @@ fn corruption_below_the_sync_floor_is_not_mistaken_for_a_torn_tail() {
     let path = segments(&disk).remove(0);
     // Corrupt all of the last entry. Without the sync-floor record after it, this would look like a torn tail.
     let offset = find(&disk, &path, &[5; 100]);
-    (offset - 48..offset + 100).for_each(|byte| disk.corrupt(&path, byte, 0xFF));
+    for byte in offset - 48..offset + 100 {
+        disk.corrupt(&path, byte, 0xFF);
+    }
     assert!(open(&disk).group(1).state().quarantine_reason.is_some());
 }
 
@@ -173,7 +178,9 @@ fn corruption_found_by_a_read_quarantines_the_group() {
 fn a_missing_segment_quarantines_the_affected_groups() {
     let disk = MemDisk::new();
     let journal = open(&disk);
-    (0..10).for_each(|run| append(&journal.group(1), 1 + run * 20, 20 + run * 20));
+    for run in 0..10 {
+        append(&journal.group(1), 1 + run * 20, 20 + run * 20);
+    }
     append(&journal.group(2), 1, 2);
     journal.close();
     let paths = segments(&disk);
@@ -204,7 +211,7 @@ fn a_failed_sync_fails_every_waiting_and_later_call() {
     let error = vote(&journal, 2, b"v").unwrap_err();
     assert!(matches!(&error, JournalError::Poisoned { reason } if reason.contains("injected")), "{error}");
     assert!(journal.failure().is_some());
-    assert_eq!(log.read(1..3).unwrap(), entries(1, 2, 100), "reads go on");
+    assert_eq!(log.read(1..3).unwrap(), entries(1, 2, 100), "reads should still work");
     journal.close();
     disk.crash(CrashKind::DropUnsynced);
     drop(log);
@@ -228,13 +235,13 @@ fn a_full_disk_is_reported_before_writes_fail_with_disk_full() {
     vote(&journal, 1, b"still fits").unwrap();
     disk.set_capacity(None);
     append(&log, index, index);
-    assert!(!journal.is_full(), "room again");
+    assert!(!journal.is_full(), "space was freed");
     disk.set_capacity(Some(disk.used_bytes()));
     let error =
         (index + 1..).find_map(|index| wait(|done| log.append(entries(index, index, 100), done)).err()).unwrap();
     assert!(matches!(&error, JournalError::DiskFull { path } if path.starts_with("/journal")), "{error}");
     let last = log.read(1..index + 1).unwrap();
-    assert_eq!(last, entries(1, index, 100), "reads go on");
+    assert_eq!(last, entries(1, index, 100), "reads should still work");
     journal.close();
     disk.set_capacity(None);
     drop((log, journal));
@@ -292,7 +299,9 @@ fn a_segment_created_just_before_a_kill_survives_a_later_power_loss() {
 fn random_corruption_never_causes_a_panic() {
     let disk = MemDisk::new();
     let journal = open(&disk);
-    (0..3).for_each(|run| append(&journal.group(1), 1 + run * 40, 40 + run * 40));
+    for run in 0..3 {
+        append(&journal.group(1), 1 + run * 40, 40 + run * 40);
+    }
     vote(&journal, 2, b"vote").unwrap();
     journal.close();
     let paths = segments(&disk);

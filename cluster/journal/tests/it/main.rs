@@ -1,6 +1,6 @@
 //! Tests of the journal's guarantees. Most use the fake disk, which can discard unsynced writes.
 
-#![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+#![allow(clippy::unwrap_used, reason = "tests report failures by panicking")]
 
 mod collection;
 mod faults;

@@ -17,9 +17,9 @@ const GROUPS: u64 = 4;
 enum ModelStep {
     Append { group: u64, entries: usize, payload_bytes: usize },
     Vote { group: u64 },
-    Committed { group: u64, is_waited: bool },
-    Truncate { group: u64, back: u64 },
-    Purge { group: u64, keep: u64 },
+    Committed { group: u64, has_callback: bool },
+    Truncate { group: u64, removed_entries: u64 },
+    Purge { group: u64, kept_entries: u64 },
     Remove { group: u64 },
     WaitForAll,
     Crash(CrashKind),
@@ -32,9 +32,9 @@ fn step() -> impl Strategy<Value = ModelStep> {
         12 => (group.clone(), 1usize..12, 0usize..600)
             .prop_map(|(group, entries, payload_bytes)| ModelStep::Append { group, entries, payload_bytes }),
         4 => group.clone().prop_map(|group| ModelStep::Vote { group }),
-        4 => (group.clone(), any::<bool>()).prop_map(|(group, is_waited)| ModelStep::Committed { group, is_waited }),
-        3 => (group.clone(), 0u64..8).prop_map(|(group, back)| ModelStep::Truncate { group, back }),
-        5 => (group.clone(), 0u64..8).prop_map(|(group, keep)| ModelStep::Purge { group, keep }),
+        4 => (group.clone(), any::<bool>()).prop_map(|(group, has_callback)| ModelStep::Committed { group, has_callback }),
+        3 => (group.clone(), 0u64..8).prop_map(|(group, removed_entries)| ModelStep::Truncate { group, removed_entries }),
+        5 => (group.clone(), 0u64..8).prop_map(|(group, kept_entries)| ModelStep::Purge { group, kept_entries }),
         1 => group.prop_map(|group| ModelStep::Remove { group }),
         3 => Just(ModelStep::WaitForAll),
         1 => Just(ModelStep::Crash(CrashKind::KillProcess)),
@@ -74,15 +74,27 @@ impl GroupModel {
         }
     }
 
-    fn end(&self) -> u64 {
-        let purged = self.purged.as_ref().map_or(1, |(index, _)| index + 1);
-        self.entries.keys().next_back().map_or(purged, |last| last + 1)
+    /// Returns the index that the next appended entry gets.
+    fn next_index(&self) -> u64 {
+        let last_index = self.entries.keys().next_back().copied().unwrap_or(self.purged_index());
+        last_index + 1
+    }
+
+    /// Returns the highest purged index, or 0 if nothing was purged.
+    fn purged_index(&self) -> u64 {
+        self.purged.as_ref().map_or(0, |(index, _)| *index)
     }
 }
 
-/// The states that a group has gone through since the journal was opened, each with the completion that acknowledges
-/// it.
-struct GroupHistory(Vec<(GroupModel, Option<CompletionReceiver>)>);
+/// The state of a group after one write.
+struct GroupVersion {
+    state: GroupModel,
+    /// Receives the write's acknowledgement. It is `None` if the write has no callback or is known to be durable.
+    completion: Option<CompletionReceiver>,
+}
+
+/// The states that a group has gone through since the journal was opened, oldest first.
+type GroupHistory = Vec<GroupVersion>;
 
 type CompletionReceiver = Receiver<Result<(), JournalError>>;
 
@@ -95,84 +107,79 @@ struct ModelRun {
     disk: MemDisk,
     journal: Journal,
     groups: Vec<GroupHistory>,
-    unique: u64,
+    payload_counter: u64,
 }
 
 impl ModelRun {
     fn new() -> Self {
         let disk = MemDisk::new();
         let journal = open(&disk);
-        let groups = (0..GROUPS).map(|_| GroupHistory(vec![(GroupModel::default(), None)])).collect();
-        Self { disk, journal, groups, unique: 0 }
+        let groups =
+            (0..GROUPS).map(|_| vec![GroupVersion { state: GroupModel::default(), completion: None }]).collect();
+        Self { disk, journal, groups, payload_counter: 0 }
     }
 
     fn unique_payload(&mut self, bytes: usize) -> Bytes {
-        self.unique += 1;
-        let seed = self.unique.to_le_bytes();
+        self.payload_counter += 1;
+        let seed = self.payload_counter.to_le_bytes();
         seed.iter().copied().cycle().take(bytes.max(8)).collect()
     }
 
     fn current_state(&self, group: u64) -> GroupModel {
-        self.groups[group as usize].0.last().unwrap().0.clone()
+        self.groups[group as usize].last().unwrap().state.clone()
     }
 
     fn push_state(&mut self, group: u64, state: GroupModel, completion: Option<CompletionReceiver>) {
-        self.groups[group as usize].0.push((state, completion));
+        self.groups[group as usize].push(GroupVersion { state, completion });
     }
 
     fn apply_step(&mut self, step: &ModelStep) {
-        let (done, completion) = completion_channel();
+        let (on_complete, completion) = completion_channel();
         match *step {
             ModelStep::Append { group, entries, payload_bytes } => {
                 let mut state = self.current_state(group);
-                let from = state.end();
-                let run: Vec<JournalEntry> = (from..from + entries as u64)
-                    .map(|index| JournalEntry {
-                        index,
-                        term: self.unique + 1,
-                        payload: self.unique_payload(payload_bytes),
-                    })
-                    .collect();
-                let mut completion = Some(completion);
-                for (left, entry) in (0..run.len()).rev().zip(&run) {
+                let first_index = state.next_index();
+                let mut batch = Vec::new();
+                for index in first_index..first_index + entries as u64 {
+                    let term = self.payload_counter + 1;
+                    let entry = JournalEntry { index, term, payload: self.unique_payload(payload_bytes) };
                     // Until the append is acknowledged, a crash may keep any prefix of it.
-                    state.entries.insert(entry.index, entry.clone());
-                    let completion = if left == 0 { completion.take() } else { None };
-                    self.push_state(group, state.clone(), completion);
+                    state.entries.insert(index, entry.clone());
+                    self.push_state(group, state.clone(), None);
+                    batch.push(entry);
                 }
-                self.journal.group(group).append(run, done);
+                self.groups[group as usize].last_mut().unwrap().completion = Some(completion);
+                self.journal.group(group).append(batch, on_complete);
             }
             ModelStep::Vote { group } => {
                 let vote = self.unique_payload(20);
-                self.journal.group(group).save_vote(vote.clone(), done);
+                self.journal.group(group).save_vote(vote.clone(), on_complete);
                 self.push_state(group, GroupModel { vote: Some(vote), ..self.current_state(group) }, Some(completion));
             }
-            ModelStep::Committed { group, is_waited } => {
+            ModelStep::Committed { group, has_callback } => {
                 let committed = self.unique_payload(20);
-                self.journal.group(group).save_committed(committed.clone(), is_waited.then_some(done));
+                self.journal.group(group).save_committed(committed.clone(), has_callback.then_some(on_complete));
                 let state = GroupModel { committed: Some(committed), ..self.current_state(group) };
-                self.push_state(group, state, is_waited.then_some(completion));
+                self.push_state(group, state, has_callback.then_some(completion));
             }
-            ModelStep::Truncate { group, back } => {
+            ModelStep::Truncate { group, removed_entries } => {
                 let mut state = self.current_state(group);
-                let purged = state.purged.as_ref().map_or(0, |(index, _)| *index);
-                let keep = state.end().saturating_sub(1 + back).max(purged);
-                state.entries.split_off(&(keep + 1));
-                self.journal.group(group).truncate_after(keep, done);
+                let last_kept = state.next_index().saturating_sub(1 + removed_entries).max(state.purged_index());
+                state.entries.retain(|index, _| *index <= last_kept);
+                self.journal.group(group).truncate_after(last_kept, on_complete);
                 self.push_state(group, state, Some(completion));
             }
-            ModelStep::Purge { group, keep } => {
+            ModelStep::Purge { group, kept_entries } => {
                 let mut state = self.current_state(group);
-                let purged = state.purged.as_ref().map_or(0, |(index, _)| *index);
-                let through = state.end().saturating_sub(1 + keep).max(purged);
+                let through = state.next_index().saturating_sub(1 + kept_entries).max(state.purged_index());
                 let marker = self.unique_payload(10);
                 state.entries = state.entries.split_off(&(through + 1));
                 state.purged = Some((through, marker.clone()));
-                self.journal.group(group).purge_to(through, marker, done);
+                self.journal.group(group).purge_to(through, marker, on_complete);
                 self.push_state(group, state, Some(completion));
             }
             ModelStep::Remove { group } => {
-                self.journal.remove_group(group, done);
+                self.journal.remove_group(group, on_complete);
                 self.push_state(group, GroupModel::default(), Some(completion));
             }
             ModelStep::WaitForAll => self.wait_for_all(),
@@ -192,14 +199,14 @@ impl ModelRun {
     }
 
     fn wait_for_all(&mut self) {
-        for GroupHistory(states) in &mut self.groups {
-            for completion in states.iter().filter_map(|(_, completion)| completion.as_ref()) {
+        for history in &mut self.groups {
+            for completion in history.iter().filter_map(|version| version.completion.as_ref()) {
                 completion.recv().unwrap().unwrap();
             }
             // The last acknowledged state is durable, so recovery can no longer return to an earlier one.
-            let last_acknowledged = states.iter().rposition(|(_, completion)| completion.is_some()).unwrap_or(0);
-            states.drain(..last_acknowledged);
-            states[0].1 = None;
+            let last_acknowledged = history.iter().rposition(|version| version.completion.is_some()).unwrap_or(0);
+            history.drain(..last_acknowledged);
+            history[0].completion = None;
         }
     }
 
@@ -207,18 +214,18 @@ impl ModelRun {
     fn reopen(&mut self) {
         self.journal.close();
         self.journal = open(&self.disk);
-        for (id, GroupHistory(states)) in (0..GROUPS).zip(&mut self.groups) {
-            let last_acknowledged = states
+        for (id, history) in (0..GROUPS).zip(&mut self.groups) {
+            let last_acknowledged = history
                 .iter()
-                .rposition(|(_, completion)| completion.as_ref().is_some_and(is_acknowledged))
+                .rposition(|version| version.completion.as_ref().is_some_and(is_acknowledged))
                 .unwrap_or(0);
             let found = GroupModel::from_journal(&self.journal, id);
             assert!(
-                states[last_acknowledged..].iter().any(|(state, _)| *state == found),
+                history[last_acknowledged..].iter().any(|version| version.state == found),
                 "group {id} lost an acknowledged write or mixes two states:\nfound {found:?}\nwant at least {:?}",
-                states[last_acknowledged].0
+                history[last_acknowledged].state
             );
-            *states = vec![(found, None)];
+            *history = vec![GroupVersion { state: found, completion: None }];
         }
     }
 }
@@ -227,9 +234,9 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 150, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn acknowledged_writes_survive_any_crash(writer in prop::collection::vec(step(), 1..80)) {
+    fn acknowledged_writes_survive_any_crash(steps in prop::collection::vec(step(), 1..80)) {
         let mut run = ModelRun::new();
-        for step in &writer {
+        for step in &steps {
             run.apply_step(step);
             if let ModelStep::Append { group, .. } = step {
                 let visible = GroupModel::from_journal(&run.journal, *group);

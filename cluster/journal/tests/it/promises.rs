@@ -52,7 +52,7 @@ fn a_write_is_acknowledged_only_after_the_sync() {
             done(result);
         }),
     );
-    assert_eq!(log.read(1..2).unwrap(), [entry(1, 10)], "visible before it is durable");
+    assert_eq!(log.read(1..2).unwrap(), [entry(1, 10)], "an entry should be readable before it is durable");
     assert!(completion.is_empty());
     disk.hold_syncs(false);
     completion.recv().unwrap().unwrap();
@@ -187,7 +187,9 @@ fn entries_appended_after_a_truncation_are_not_confused_with_the_old_ones() {
         completions.push(completion);
     }
     disk.hold_syncs(false);
-    completions.iter().for_each(|completion| completion.recv().unwrap().unwrap());
+    for completion in &completions {
+        completion.recv().unwrap().unwrap();
+    }
     // The cache is smaller than the log, so some entries are read from disk.
     assert!(log.read(1..4).unwrap().iter().all(|entry| entry.term == 5));
     wait(|done| log.truncate_all(done)).unwrap();
@@ -217,11 +219,11 @@ fn first_index_within_bytes_counts_the_size_on_disk() {
     let log = journal.group(1);
     append(&log, 1, 10);
     // Each record has a 48-byte header and 100 bytes of payload, and is padded to 152 bytes.
-    let first = |log: &docent_journal::GroupLog| {
+    let first_indexes_by_byte_limit = |log: &docent_journal::GroupLog| {
         [0, 151, 152, 3 * 152, 9_999].map(|bytes| log.first_index_within_bytes(8, bytes))
     };
-    assert_eq!(first(&log), [9, 9, 8, 6, 1]);
+    assert_eq!(first_indexes_by_byte_limit(&log), [9, 9, 8, 6, 1]);
     assert_eq!((log.first_index_within_bytes(99, 152), journal.group(2).first_index_within_bytes(8, 9_999)), (10, 0));
     drop((log, journal));
-    assert_eq!(first(&open(&disk).group(1)), [9, 9, 8, 6, 1]);
+    assert_eq!(first_indexes_by_byte_limit(&open(&disk).group(1)), [9, 9, 8, 6, 1]);
 }

@@ -24,7 +24,7 @@ impl PlacementFixture {
 
     /// Executes a step as a coordinator would, and checks that it is possible.
     fn apply(&mut self, change: MoveStep) {
-        assert!(self.zone(change.to).is_some(), "{change:?} goes to a candidate");
+        assert!(self.zone(change.to).is_some(), "{change:?} targets a node that is not a candidate");
         let assignment = self.shards.iter_mut().find(|assignment| assignment.shard == change.shard).unwrap();
         assert!(!assignment.nodes.contains(&change.to), "{change:?}: two replicas on a node");
         match change.from {
@@ -36,9 +36,12 @@ impl PlacementFixture {
         }
     }
 
+    /// Returns a copy of the placement in which the steps have been executed.
     fn after(&self, changes: &[MoveStep]) -> PlacementFixture {
         let mut cluster = self.clone();
-        changes.iter().for_each(|&change| cluster.apply(change));
+        for &change in changes {
+            cluster.apply(change);
+        }
         cluster
     }
 
@@ -48,31 +51,37 @@ impl PlacementFixture {
 
     /// Returns the number of replicas on each candidate.
     fn loads(&self, keyspaces: &[Keyspace]) -> Vec<i64> {
-        let of = |node| {
-            let holds = |assignment: &&ShardAssignment| {
-                keyspaces.contains(&assignment.shard.keyspace) && assignment.nodes.contains(&node)
-            };
-            self.shards.iter().filter(holds).count() as i64
-        };
-        self.candidates.iter().map(|candidate| of(candidate.node)).collect()
+        let mut loads = Vec::new();
+        for candidate in &self.candidates {
+            let hosted = self.shards_in(keyspaces).filter(|assignment| assignment.nodes.contains(&candidate.node));
+            loads.push(hosted.count() as i64);
+        }
+        loads
+    }
+
+    fn shards_in(&self, keyspaces: &[Keyspace]) -> impl Iterator<Item = &ShardAssignment> {
+        self.shards.iter().filter(|assignment| keyspaces.contains(&assignment.shard.keyspace))
+    }
+
+    fn sum_of_squared_loads(&self, keyspaces: &[Keyspace]) -> i64 {
+        self.loads(keyspaces).into_iter().map(|load| load * load).sum()
     }
 
     /// Returns the number of pairs of a shard's replicas on candidates that share a zone.
     fn pairs(&self, assignment: &ShardAssignment) -> i64 {
         let mut zones = BTreeMap::<&str, i64>::new();
-        assignment
-            .nodes
-            .iter()
-            .filter_map(|&node| self.zone(node))
-            .for_each(|zone| *zones.entry(zone).or_default() += 1);
+        for zone in assignment.nodes.iter().filter_map(|&node| self.zone(node)) {
+            *zones.entry(zone).or_default() += 1;
+        }
         zones.values().map(|n| n * (n - 1) / 2).sum()
     }
 
     /// The objective that a stable placement minimizes: shared zones, squared loads per keyspace, squared total loads.
     fn imbalance(&self) -> [i64; 3] {
-        let squares = |keyspaces: &[Keyspace]| self.loads(keyspaces).into_iter().map(|n| n * n).sum::<i64>();
-        let pairs = self.shards.iter().map(|assignment| self.pairs(assignment)).sum();
-        [pairs, squares(&[USERS]) + squares(&[ITEMS]), squares(&[USERS, ITEMS])]
+        let shared_zones = self.shards.iter().map(|assignment| self.pairs(assignment)).sum();
+        let per_keyspace = self.sum_of_squared_loads(&[USERS]) + self.sum_of_squared_loads(&[ITEMS]);
+        let total = self.sum_of_squared_loads(&[USERS, ITEMS]);
+        [shared_zones, per_keyspace, total]
     }
 
     /// Returns the number of replicas that a shard should end up with on candidates.
@@ -93,64 +102,93 @@ fn candidates(nodes: u64, zones: u64) -> Vec<CandidateNode> {
     (1..=nodes).map(|node| CandidateNode { node: NodeId(node), zone: format!("z{}", node % zones) }).collect()
 }
 
-fn fresh(users: u16, items: u16, replication: u8, candidates: Vec<CandidateNode>) -> PlacementFixture {
-    let shards = place_shards(users, items, replication, &candidates, 1).unwrap();
-    let assignment = |nodes: Vec<NodeId>, shard| ShardAssignment { shard, nodes };
-    let shards = shards.iter().map(|s| assignment(s.replicas.iter().map(|r| r.node).collect(), s.id)).collect();
+/// Returns the initial placement of a cluster with these numbers of user and item shards.
+fn new_cluster(
+    user_shards: u16,
+    item_shards: u16,
+    replication: u8,
+    candidates: Vec<CandidateNode>,
+) -> PlacementFixture {
+    let mut shards = Vec::new();
+    for placement in place_shards(user_shards, item_shards, replication, &candidates, 1).unwrap() {
+        let nodes = placement.replicas.iter().map(|replica| replica.node).collect();
+        shards.push(ShardAssignment { shard: placement.id, nodes });
+    }
     PlacementFixture { shards, candidates, replication }
 }
 
+/// Returns a placement from each shard's keyspace and the nodes of its replicas.
 fn cluster(shards: &[(Keyspace, &[u64])], candidates: Vec<CandidateNode>, replication: u8) -> PlacementFixture {
-    let assignment = |(index, (keyspace, nodes)): (u16, &(Keyspace, &[u64]))| ShardAssignment {
-        shard: ShardId { keyspace: *keyspace, index },
-        nodes: nodes.iter().copied().map(NodeId).collect(),
-    };
-    PlacementFixture { shards: (0..).zip(shards).map(assignment).collect(), candidates, replication }
+    let mut assignments = Vec::new();
+    for (index, &(keyspace, nodes)) in (0..).zip(shards) {
+        let nodes = nodes.iter().copied().map(NodeId).collect();
+        assignments.push(ShardAssignment { shard: ShardId { keyspace, index }, nodes });
+    }
+    PlacementFixture { shards: assignments, candidates, replication }
 }
 
-fn spread(loads: &[i64]) -> i64 {
+/// Returns the difference between the highest and the lowest load.
+fn load_range(loads: &[i64]) -> i64 {
     loads.iter().max().unwrap_or(&0) - loads.iter().min().unwrap_or(&0)
+}
+
+/// Returns all subsets of `nodes` that have `size` elements.
+fn subsets_of_size(nodes: &[NodeId], size: usize) -> Vec<Vec<NodeId>> {
+    let mut subsets = Vec::new();
+    for mask in 0u32..1 << nodes.len() {
+        if mask.count_ones() as usize == size {
+            let positions = (0..nodes.len()).filter(|position| mask & (1 << position) != 0);
+            subsets.push(positions.map(|position| nodes[position]).collect());
+        }
+    }
+    subsets
 }
 
 /// Returns the fewest steps to a stable placement, by enumerating all placements.
 fn fewest_by_brute_force(cluster: &PlacementFixture) -> usize {
-    let nodes: Vec<NodeId> = cluster.candidates.iter().map(|c| c.node).collect();
-    let mut ends = vec![(cluster.clone(), 0)];
-    for i in 0..cluster.shards.len() {
-        let assignment = &cluster.shards[i];
-        let wanted = cluster.target_replica_count(&cluster.shards[i]);
-        let subsets = (0u32..1 << nodes.len()).filter(|bits| bits.count_ones() as usize == wanted);
-        let choices = subsets.map(|bits| (0..nodes.len()).filter(|n| bits & (1 << n) != 0).map(|n| nodes[n]).collect());
-        let choices: Vec<Vec<NodeId>> = choices.collect();
-        let with = |(end, changes): &(PlacementFixture, usize), choice: &Vec<NodeId>| {
-            let mut end = end.clone();
-            end.shards[i].nodes = choice.clone();
-            (end, changes + choice.iter().filter(|node| !assignment.nodes.contains(node)).count())
-        };
-        ends = ends.iter().flat_map(|end| choices.iter().map(move |choice| with(end, choice))).collect();
+    let nodes: Vec<NodeId> = cluster.candidates.iter().map(|candidate| candidate.node).collect();
+    // Every way to place the shards visited so far, with the number of steps that lead to it.
+    let mut placements = vec![(cluster.clone(), 0)];
+    for (index, assignment) in cluster.shards.iter().enumerate() {
+        let mut extended = Vec::new();
+        for choice in subsets_of_size(&nodes, cluster.target_replica_count(assignment)) {
+            let new_replicas = choice.iter().filter(|node| !assignment.nodes.contains(node)).count();
+            for (placement, steps) in &placements {
+                let mut placement = placement.clone();
+                placement.shards[index].nodes = choice.clone();
+                extended.push((placement, steps + new_replicas));
+            }
+        }
+        placements = extended;
     }
-    ends.iter().map(|(end, changes)| (end.imbalance(), *changes)).min().unwrap().1
+    let (_, steps) = placements.iter().map(|(placement, steps)| (placement.imbalance(), *steps)).min().unwrap();
+    steps
 }
 
-/// Returns a lower bound on the number of steps. Evacuated and missing replicas must be created, overloaded nodes must
-/// lose their surplus, and underloaded nodes must be filled.
+/// Returns a lower bound on the number of steps. The loads must be even both per keyspace and in total.
 fn fewest_by_counting(cluster: &PlacementFixture) -> i64 {
-    let nodes = cluster.candidates.len() as i64;
-    let alive =
-        |assignment: &ShardAssignment| assignment.nodes.iter().filter(|node| cluster.zone(**node).is_some()).count();
-    let bound = |keyspaces: &[Keyspace]| {
-        let of = || cluster.shards.iter().filter(|assignment| keyspaces.contains(&assignment.shard.keyspace));
-        let created: i64 =
-            of().map(|assignment| cluster.target_replica_count(assignment) as i64 - alive(assignment) as i64).sum();
-        let all: i64 = of().map(|assignment| cluster.target_replica_count(assignment) as i64).sum();
-        let floor = all / nodes;
-        let ceil = (all + nodes - 1) / nodes;
-        let loads = cluster.loads(keyspaces);
-        let surplus: i64 = loads.iter().map(|load| (load - ceil).max(0)).sum();
-        let short: i64 = loads.iter().map(|load| (floor - load).max(0)).sum();
-        (created + surplus).max(short)
-    };
-    bound(&[USERS, ITEMS]).max(bound(&[USERS]) + bound(&[ITEMS]))
+    let in_total = fewest_to_balance(cluster, &[USERS, ITEMS]);
+    let per_keyspace = fewest_to_balance(cluster, &[USERS]) + fewest_to_balance(cluster, &[ITEMS]);
+    in_total.max(per_keyspace)
+}
+
+/// Returns a lower bound on the steps for the shards of `keyspaces`. Evacuated and missing replicas must be created,
+/// overloaded nodes must lose their surplus, and underloaded nodes must be filled.
+fn fewest_to_balance(cluster: &PlacementFixture, keyspaces: &[Keyspace]) -> i64 {
+    let mut target_replicas = 0;
+    let mut alive_replicas = 0;
+    for assignment in cluster.shards_in(keyspaces) {
+        target_replicas += cluster.target_replica_count(assignment) as i64;
+        alive_replicas += assignment.nodes.iter().filter(|node| cluster.zone(**node).is_some()).count() as i64;
+    }
+    let node_count = cluster.candidates.len() as i64;
+    let min_load = target_replicas / node_count;
+    let max_load = (target_replicas + node_count - 1) / node_count;
+    let loads = cluster.loads(keyspaces);
+    let surplus: i64 = loads.iter().map(|load| (load - max_load).max(0)).sum();
+    let deficit: i64 = loads.iter().map(|load| (min_load - load).max(0)).sum();
+    let to_create = target_replicas - alive_replicas;
+    (to_create + surplus).max(deficit)
 }
 
 /// Generates clusters in any state: with failed or draining nodes (not candidates), new nodes (candidates without
@@ -171,15 +209,15 @@ fn any_cluster(shards: usize, nodes: u64, zones: u64, replication: u8) -> impl S
 #[test]
 fn nothing_to_plan_is_an_empty_plan() {
     assert_eq!(plan(&[], &candidates(3, 1), 3), []);
-    assert_eq!(fresh(8, 4, 3, candidates(3, 1)).after(&[]).plan(), []);
-    let mut nowhere = fresh(8, 4, 3, candidates(3, 1));
+    assert_eq!(new_cluster(8, 4, 3, candidates(3, 1)).after(&[]).plan(), []);
+    let mut nowhere = new_cluster(8, 4, 3, candidates(3, 1));
     nowhere.candidates.clear();
     assert_eq!(nowhere.plan(), []);
 }
 
 #[test]
 fn a_replica_without_an_eligible_destination_stays() {
-    let mut cluster = fresh(8, 4, 3, candidates(3, 1));
+    let mut cluster = new_cluster(8, 4, 3, candidates(3, 1));
     cluster.drain(2);
     assert_eq!(cluster.plan(), []);
     cluster.join(4, "z0");
@@ -189,7 +227,7 @@ fn a_replica_without_an_eligible_destination_stays() {
 }
 
 #[test]
-fn the_most_urgent_come_first() {
+fn the_most_urgent_moves_come_first() {
     // Nodes 8 and 9 are down. Shard 1 has no alive replica, shard 0 has one, shard 2 is missing one, and node 1 holds
     // the most.
     let cluster = cluster(
@@ -216,15 +254,19 @@ fn another_replica_moves_when_the_only_underloaded_node_already_holds_the_shard(
 
 #[test]
 fn the_plan_for_the_largest_cluster_reaches_a_stable_placement() {
-    let mut cluster = fresh(64, 64, 5, candidates(50, 5));
-    (1..=5).for_each(|node| cluster.drain(node));
-    (51..=60).for_each(|node| cluster.join(node, &format!("z{}", node % 5)));
+    let mut cluster = new_cluster(64, 64, 5, candidates(50, 5));
+    for node in 1..=5 {
+        cluster.drain(node);
+    }
+    for node in 51..=60 {
+        cluster.join(node, &format!("z{}", node % 5));
+    }
     let plan = cluster.plan();
     assert_eq!(plan.len() as i64, fewest_by_counting(&cluster));
     let after = cluster.after(&plan);
     assert_eq!(after.plan(), []);
-    assert!(spread(&after.loads(&[USERS, ITEMS])) <= 1);
-    assert_eq!(after.imbalance()[0], 0, "five zones, five replicas");
+    assert!(load_range(&after.loads(&[USERS, ITEMS])) <= 1);
+    assert_eq!(after.imbalance()[0], 0, "with five zones, no two of five replicas should share one");
 }
 
 proptest! {
@@ -239,7 +281,7 @@ proptest! {
     }
 
     #[test]
-    fn after_any_prefix_the_rest_of_the_plan_remains(cluster in any_cluster(14, 9, 1, 4)) {
+    fn replanning_after_any_prefix_gives_the_remaining_steps(cluster in any_cluster(14, 9, 1, 4)) {
         let plan = cluster.plan();
         prop_assert!(plan.len() as i64 >= fewest_by_counting(&cluster));
         for done in 0..=plan.len() {
@@ -248,7 +290,7 @@ proptest! {
     }
 
     #[test]
-    fn with_zones_too_the_rest_of_the_plan_remains(cluster in any_cluster(14, 9, 3, 5)) {
+    fn with_zones_replanning_after_any_prefix_gives_the_remaining_steps(cluster in any_cluster(14, 9, 3, 5)) {
         let plan = cluster.plan();
         for done in 0..=plan.len() {
             prop_assert_eq!(cluster.after(&plan[..done]).plan().len(), plan.len() - done);
@@ -264,7 +306,7 @@ proptest! {
             prop_assert!(assignment.nodes.len() <= before.nodes.len().max(usize::from(cluster.replication)));
         }
         for keyspaces in [&[USERS][..], &[ITEMS], &[USERS, ITEMS]] {
-            prop_assert!(spread(&after.loads(keyspaces)) <= 1, "{:?}: {:?}", keyspaces, after.loads(keyspaces));
+            prop_assert!(load_range(&after.loads(keyspaces)) <= 1, "{:?}: {:?}", keyspaces, after.loads(keyspaces));
         }
     }
 
@@ -286,20 +328,20 @@ proptest! {
             cluster.apply(change);
             let after = cluster.pairs(&cluster.shards[i]);
             if balances {
-                prop_assert!(after <= before, "{:?}: {} pairs, then {}", change, before, after);
+                prop_assert!(after <= before, "step {:?} raised the replica pairs that share a zone from {} to {}", change, before, after);
             } else {
                 let least = cluster.candidates.iter().filter(|c| !nodes.contains(&c.node)).map(|c| {
                     let with = nodes.iter().copied().filter(|n| Some(*n) != change.from).chain([c.node]);
                     cluster.pairs(&ShardAssignment { shard: change.shard, nodes: with.collect() })
                 });
-                prop_assert_eq!(Some(after), least.min(), "{:?} goes where it shares least", change);
+                prop_assert_eq!(Some(after), least.min(), "step {:?} should target the zone with the fewest replicas", change);
             }
         }
     }
 
     #[test]
     fn a_new_cluster_is_stable(users in 1u16..=64, items in 1u16..=64, replication in 1u8..=5, more in 0u64..=8) {
-        let cluster = fresh(users, items, replication, candidates(u64::from(replication) + more, 1));
+        let cluster = new_cluster(users, items, replication, candidates(u64::from(replication) + more, 1));
         prop_assert_eq!(cluster.plan(), []);
     }
 
@@ -307,7 +349,7 @@ proptest! {
     fn a_join_moves_the_new_nodes_share_and_no_more(
         users in 1u16..=64, items in 1u16..=64, replication in 1u8..=5, more in 0u64..=8,
     ) {
-        let mut cluster = fresh(users, items, replication, candidates(u64::from(replication) + more, 1));
+        let mut cluster = new_cluster(users, items, replication, candidates(u64::from(replication) + more, 1));
         cluster.join(100, "z0");
         let plan = cluster.plan();
         let share = usize::from(users + items) * usize::from(replication) / cluster.candidates.len();
@@ -320,7 +362,9 @@ proptest! {
         let mut reversed = cluster.clone();
         reversed.shards.reverse();
         reversed.candidates.reverse();
-        reversed.shards.iter_mut().for_each(|assignment| assignment.nodes.reverse());
+        for assignment in &mut reversed.shards {
+            assignment.nodes.reverse();
+        }
         prop_assert_eq!(cluster.plan(), reversed.plan());
     }
 }

@@ -140,7 +140,7 @@ async fn a_replica_killed_on_a_slow_disk_can_lead_and_bring_a_new_one_up_to_date
     let first = propose(&nodes, "in the snapshot").await;
     nodes[2].wait_applied(first.index).await;
     let snapshot = nodes[2].group.snapshot_now().await.unwrap();
-    nodes[2].wait("the purge", |status| status.purged_index == snapshot).await;
+    nodes[2].wait("the log to be purged", |status| status.purged_index == snapshot).await;
 
     // Node 3 receives entries that the others have already committed, while its journal is stuck syncing another group.
     cluster.net.drop_appends_to(3);
@@ -151,7 +151,7 @@ async fn a_replica_killed_on_a_slow_disk_can_lead_and_bring_a_new_one_up_to_date
         last = propose(&nodes[..2], &format!("p{n}")).await.index;
     }
     cluster.net.heal();
-    nodes[2].wait("the commit", |status| status.commit_index >= Some(last)).await;
+    nodes[2].wait("the entry to be committed", |status| status.commit_index >= Some(last)).await;
 
     // Allow enough time for a replica that does not wait for its disk to apply the entries.
     let leader_id = leader(&nodes[..2]).await as u64 + 1;
@@ -200,7 +200,7 @@ async fn a_state_machine_error_stops_the_group_and_is_reported_as_fatal() {
     nodes[0].state_machine.fail.store(true, std::sync::atomic::Ordering::SeqCst);
     let error = nodes[0].propose("fatal").await.unwrap_err();
     assert!(error.is_outcome_unknown(), "{error}");
-    nodes[0].wait("the end", |status: &GroupStatus| status.fatal_error.is_some()).await;
+    nodes[0].wait("the group to stop", |status: &GroupStatus| status.fatal_error.is_some()).await;
     let message = nodes[0].supervisor.wait_fatal().await;
     assert!(message.contains("raft group 7"), "{message}");
     let error = nodes[0].propose("after").await.unwrap_err();
@@ -222,7 +222,7 @@ fn copy_dir(from: &Path, to: &Path) {
 /// Regression test. After a node was restored from a machine snapshot, the leader trusted its earlier acknowledgements
 /// and never sent the missing entries.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_on_an_old_copy_of_its_log_is_filled_again() {
+async fn a_follower_with_an_old_copy_of_its_log_catches_up_again() {
     let cluster = RaftTestCluster::new(options());
     let mut nodes = cluster.start_with_leader(3).await;
     let first = propose(&nodes, "first").await;

@@ -36,7 +36,7 @@ async fn a_follower_that_gets_heartbeats_but_no_entries_grows_stale() {
     let min_staleness = since.elapsed() - Duration::from_millis(1);
     assert!(
         staleness(starved).unwrap() >= min_staleness,
-        "heard for {min_staleness:?}, but caught up {:?} ago",
+        "the staleness should be at least {min_staleness:?}, but the replica caught up {:?} ago",
         staleness(starved)
     );
     cluster.net.heal();

@@ -18,7 +18,7 @@ async fn an_isolated_follower_that_comes_back_does_not_raise_the_term() {
     let leader_index = leader(&nodes).await;
     let term = nodes[leader_index].group.status().term;
     let flapping = &nodes[(leader_index + 1) % 3];
-    flapping.wait("the leader", |status| status.leader.is_some()).await;
+    flapping.wait("a known leader", |status| status.leader.is_some()).await;
     let votes = cluster.net.count(flapping.id, RaftMessageKind::Vote);
     for round in 1..=2 {
         let pre_votes = cluster.net.count(flapping.id, RaftMessageKind::PreVote);
@@ -49,7 +49,7 @@ async fn transfer_leader_moves_the_leader_without_waiting_for_an_election_timer(
         nodes[from].group.transfer_leadership(nodes[to].id, TEST_TIMEOUT).await.unwrap();
         nodes[to].wait("leadership", GroupStatus::is_leader).await;
         nodes[to].propose("y").await.unwrap();
-        nodes[from].wait("stepping down", |status| !status.is_leader()).await;
+        nodes[from].wait("the leader to step down", |status| !status.is_leader()).await;
     }
 }
 
@@ -59,13 +59,13 @@ async fn only_the_leader_can_transfer_leadership_and_only_to_a_voter() {
     let nodes = cluster.start_all(3).await;
     let leader_index = leader(&nodes).await;
     let follower = &nodes[(leader_index + 1) % 3];
-    follower.wait("the leader", |status| status.leader.is_some()).await;
+    follower.wait("a known leader", |status| status.leader.is_some()).await;
     let error = follower.group.transfer_leadership(follower.id, TEST_TIMEOUT).await.unwrap_err();
     assert!(matches!(error, GroupError::NotLeader { hint: Some(_), .. }), "{error}");
     let short = std::time::Duration::from_millis(200);
     let error = nodes[leader_index].group.transfer_leadership(99, short).await.unwrap_err();
     assert!(matches!(error, GroupError::Membership { .. } | GroupError::TimedOut { .. }), "{error}");
-    nodes[leader_index].propose("still leading").await.unwrap();
+    nodes[leader_index].propose("the replica to still be the leader").await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -73,7 +73,7 @@ async fn a_full_disk_rejects_proposals_without_stopping_the_group_until_space_is
     assert!(nodes[0].group.read_barrier(TEST_TIMEOUT).await.unwrap().is_still_leader().await, "reads still work");
     disk.set_capacity(None);
     loop {
-        match nodes[0].propose("room again").await {
+        match nodes[0].propose("space was freed").await {
             Ok(_) => break,
             Err(ProposeError::Overloaded { retry_after_ms, .. }) => {
                 tokio::time::sleep(Duration::from_millis(retry_after_ms)).await;

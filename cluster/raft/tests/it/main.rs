@@ -1,7 +1,7 @@
 //! Tests of whole Raft groups, with real journals, an in-memory network that can be partitioned, and a state machine
 //! that can lose power.
 
-#![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+#![allow(clippy::unwrap_used, reason = "tests report failures by panicking")]
 
 mod cluster;
 mod durability;

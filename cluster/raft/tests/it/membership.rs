@@ -26,9 +26,9 @@ async fn a_learner_is_promoted_and_the_voter_that_it_replaces_is_removed() {
         status.members.iter().all(|member| member.is_voter)
             && status.members.iter().map(|member| member.member.replica).collect::<BTreeSet<_>>() == voters
     };
-    let status = leader_node.wait("the new voters", is_new).await;
+    let status = leader_node.wait("the new voters to take effect", is_new).await;
     assert!(!status.is_joint);
-    new.wait("the new voters", is_new).await;
+    new.wait("the new voters to take effect", is_new).await;
     // Repeating the change is harmless.
     leader_node.group.change_voters(voters, TEST_TIMEOUT).await.unwrap();
     leader_node.propose("after").await.unwrap();
@@ -103,7 +103,7 @@ async fn the_survivor_of_a_lost_majority_can_lead_alone_and_add_voters() {
     assert_eq!(index, end + 1);
     let state_machine = survivor.stop(&cluster.net).await;
     let alone = cluster.start(1, state_machine).await;
-    alone.wait("to lead alone", |status| status.is_leader() && status.members.len() == 1).await;
+    alone.wait("the only replica to become the leader", |status| status.is_leader() && status.members.len() == 1).await;
     alone.propose("after").await.unwrap();
     assert!(alone.state_machine.payloads().iter().any(|payload| payload == "before"));
     let new = cluster.start(4, recorder()).await;

@@ -77,7 +77,11 @@ async fn a_restarted_follower_catches_up_from_the_log() {
     let returned = cluster.start(id, state_machine).await;
     returned.wait_applied(last).await;
     assert_eq!(returned.state_machine.payloads(), nodes[0].state_machine.payloads());
-    assert_eq!(returned.state_machine.installs.load(std::sync::atomic::Ordering::SeqCst), 0, "the log was enough");
+    assert_eq!(
+        returned.state_machine.installs.load(std::sync::atomic::Ordering::SeqCst),
+        0,
+        "the follower should catch up without a snapshot"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -95,7 +99,7 @@ async fn a_read_after_the_barrier_sees_every_acknowledged_write() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_isolated_leader_gives_no_reads_and_takes_back_those_it_began() {
+async fn an_isolated_leader_rejects_new_reads_and_invalidates_running_ones() {
     let cluster = RaftTestCluster::new(options());
     let nodes = cluster.start_all(3).await;
     let leader_index = leader(&nodes).await;
@@ -124,7 +128,7 @@ async fn an_isolated_leader_gives_no_reads_and_takes_back_those_it_began() {
 
 /// Regression test. Messages of 2 MiB timed out after 1.5 s and were resent forever.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_on_a_slow_line_catches_up() {
+async fn a_follower_on_a_slow_link_catches_up() {
     let cluster = RaftTestCluster::new(options());
     let mut nodes = cluster.start_all(3).await;
     let leader_index = leader(&nodes).await;

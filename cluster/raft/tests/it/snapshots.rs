@@ -25,7 +25,7 @@ async fn a_follower_that_needs_purged_entries_gets_a_snapshot_that_survived_a_re
     // The two remaining nodes purge all entries that the stopped one needs.
     for node in &nodes {
         let index = node.group.snapshot_now().await.unwrap().unwrap();
-        node.wait("the purge", |status| status.purged_index == Some(index)).await;
+        node.wait("the log to be purged", |status| status.purged_index == Some(index)).await;
     }
     let last = propose(&nodes, "after the snapshot").await;
     for node in &nodes {
@@ -61,7 +61,7 @@ async fn entries_are_purged_only_after_the_state_machine_has_flushed_them() {
     assert_eq!(node.group.status().purged_index, None);
     node.state_machine.never_flush.store(false, Ordering::SeqCst);
     assert_eq!(node.group.snapshot_now().await.unwrap(), Some(index));
-    node.wait("the purge", |status| status.purged_index == Some(index)).await;
+    node.wait("the log to be purged", |status| status.purged_index == Some(index)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -112,7 +112,7 @@ async fn malformed_messages_are_rejected_and_leave_no_files() {
     }
     nodes[0].wait_applied(committed.index).await;
     let names = std::fs::read_dir(cluster.dir(1).join("snapshots")).unwrap().count();
-    assert_eq!(names, 0, "nothing is left behind");
+    assert_eq!(names, 0, "rejected snapshots should leave no files");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -128,7 +128,7 @@ async fn corrupt_and_truncated_snapshots_are_rejected_and_the_next_intact_one_is
     }
     for node in &nodes {
         let index = node.group.snapshot_now().await.unwrap().unwrap();
-        node.wait("the purge", |status| status.purged_index == Some(index)).await;
+        node.wait("the log to be purged", |status| status.purged_index == Some(index)).await;
     }
     *cluster.net.snapshot_faults.lock() = vec![SnapshotFault::Truncate, SnapshotFault::FlipBit];
     let returned = cluster.start(id, state_machine).await;
@@ -189,5 +189,5 @@ async fn a_log_of_large_entries_is_purged_by_its_bytes() {
         propose(&nodes, &"x".repeat(30 << 10)).await;
     }
     let last = nodes[0].group.snapshot_now().await.unwrap().unwrap();
-    nodes[0].wait("the purge", |status| status.purged_index == Some(last - 3)).await;
+    nodes[0].wait("the log to be purged", |status| status.purged_index == Some(last - 3)).await;
 }

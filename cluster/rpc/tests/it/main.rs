@@ -1,5 +1,5 @@
 //! Tests over real sockets. This file covers bulk reads, and which runtime serves each kind of call.
-#![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+#![allow(clippy::unwrap_used, reason = "tests report failures by panicking")]
 
 mod peer_exits;
 mod raft;
@@ -123,12 +123,13 @@ async fn a_bulk_read_returns_the_header_and_all_bytes_in_order() {
 #[tokio::test]
 async fn rejected_and_aborted_bulk_reads_return_errors() {
     let (_supervisor, peers, _) = serve(ClusterId(1)).await;
-    let kind = async |service, body| read(&peers, service, body).await.err().map(|error| error.kind);
-    assert_eq!(kind(ServiceId::Train, b"refused").await, Some(ErrorKind::NotFound));
-    assert_eq!(kind(ServiceId::Parts, b"all").await, Some(ErrorKind::Unsupported), "the service has no handler");
+    let error_kind = async |service, body| read(&peers, service, body).await.err().map(|error| error.kind);
+    assert_eq!(error_kind(ServiceId::Train, b"refused").await, Some(ErrorKind::NotFound));
+    assert_eq!(error_kind(ServiceId::Parts, b"all").await, Some(ErrorKind::Unsupported), "the service has no handler");
     // When the connection breaks, earlier chunks and even the header may be lost.
-    let all = async || read(&peers, ServiceId::Train, b"breaks").await?.chunks.try_collect::<Vec<_>>().await;
-    assert_eq!(all().await.unwrap_err().kind, ErrorKind::Unknown);
+    let read_all_chunks =
+        async || read(&peers, ServiceId::Train, b"breaks").await?.chunks.try_collect::<Vec<_>>().await;
+    assert_eq!(read_all_chunks().await.unwrap_err().kind, ErrorKind::Unknown);
     let (_supervisor, stranger, _) = serve(ClusterId(2)).await;
     assert!(read(&stranger, ServiceId::Train, b"all").await.is_err(), "the client belongs to another cluster");
 }
@@ -136,17 +137,17 @@ async fn rejected_and_aborted_bulk_reads_return_errors() {
 #[tokio::test]
 async fn bulk_reads_work_again_after_the_server_restarts() {
     let (supervisor, peers, _) = serve(ClusterId(1)).await;
-    let all = async || read(&peers, ServiceId::Train, b"all").await?.chunks.try_collect::<Vec<_>>().await;
-    assert!(all().await.is_ok());
+    let read_all_chunks = async || read(&peers, ServiceId::Train, b"all").await?.chunks.try_collect::<Vec<_>>().await;
+    assert!(read_all_chunks().await.is_ok());
     assert!(supervisor.shutdown(TEST_TIMEOUT).await);
-    assert_eq!(all().await.unwrap_err().kind, ErrorKind::Unavailable);
+    assert_eq!(read_all_chunks().await.unwrap_err().kind, ErrorKind::Unavailable);
     let address = peers.identity().address(SERVER).unwrap();
     let (supervisor, ..) = serve_at(&address, &BackgroundRuntime::default()).await;
-    assert!(all().await.is_ok());
+    assert!(read_all_chunks().await.is_ok());
     assert!(supervisor.shutdown(TEST_TIMEOUT).await);
     // The last read's connection is still in the pool, but the server has closed it.
     let (_supervisor, ..) = serve_at(&address, &BackgroundRuntime::default()).await;
-    assert!(all().await.is_ok());
+    assert!(read_all_chunks().await.is_ok());
 }
 
 #[tokio::test]
@@ -156,16 +157,16 @@ async fn a_stalled_reader_applies_backpressure_to_the_server() {
     const MAX_AHEAD_BYTES: usize = 8 << 20;
     let (_supervisor, peers, produced_count) = serve(ClusterId(1)).await;
     let held = read(&peers, ServiceId::Train, b"held").await.unwrap().chunks;
-    let bytes = async |chunks: ChunkStream| {
+    let count_bytes = async |chunks: ChunkStream| {
         let sum = chunks.try_fold(0, |sum, chunk| futures::future::ok(sum + chunk.len()));
         tokio::time::timeout(TEST_TIMEOUT, sum).await.unwrap().unwrap()
     };
     // Reading another stream in full gives the server time to run ahead on the held one.
     let other = read(&peers, ServiceId::Train, b"all").await.unwrap().chunks;
-    assert_eq!(bytes(other).await, CHUNKS * CHUNK_BYTES);
+    assert_eq!(count_bytes(other).await, CHUNKS * CHUNK_BYTES);
     let ahead = *produced_count.borrow() * CHUNK_BYTES;
-    assert!(ahead <= MAX_AHEAD_BYTES, "{ahead} bytes ahead of a reader that took none");
-    assert_eq!(bytes(held).await, CHUNKS * CHUNK_BYTES);
+    assert!(ahead <= MAX_AHEAD_BYTES, "the server produced {ahead} bytes although the client read none");
+    assert_eq!(count_bytes(held).await, CHUNKS * CHUNK_BYTES);
     assert_eq!(*produced_count.borrow(), CHUNKS);
 }
 

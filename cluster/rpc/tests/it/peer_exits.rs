@@ -70,7 +70,7 @@ async fn a_process_exit_is_detected_but_a_broken_connection_is_not_mistaken_for_
             break;
         }
     }
-    assert!((&mut peer_exit).now_or_never().is_none(), "the port still accepts");
+    assert!((&mut peer_exit).now_or_never().is_none(), "no exit should be reported while the peer accepts connections");
 
     assert!(process.shutdown(TEST_TIMEOUT).await);
     breaker.send_replace(());

@@ -80,7 +80,7 @@ impl AsyncWrite for CongestedSocket {
 }
 
 #[tokio::test]
-async fn a_heartbeat_does_not_wait_behind_log_entries_on_a_full_line() {
+async fn a_heartbeat_does_not_wait_behind_log_entries_on_a_congested_link() {
     let (_server, address, _) = serve_at("127.0.0.1:0", &BackgroundRuntime::default()).await;
     let identity = ProcessIdentity::default();
     identity.set_cluster(ClusterId(1)).unwrap();

@@ -59,7 +59,7 @@ fn names_are_created_renamed_listed_and_removed() {
         disk.sync_dir(dir).unwrap();
         assert_eq!(disk.list(dir).unwrap(), ["c"]);
         disk.remove(&c).unwrap();
-        assert_eq!(open.read_at(&mut [0], 0).unwrap(), 1, "an open file outlives its name");
+        assert_eq!(open.read_at(&mut [0], 0).unwrap(), 1, "a removed file should stay readable while it is open");
         for result in [disk.remove(&c), disk.open(&c).map(drop), disk.rename(&c, &a)] {
             assert_eq!(result.err().unwrap().kind(), io::ErrorKind::NotFound);
         }
@@ -78,7 +78,7 @@ fn a_lock_has_one_holder_until_it_is_dropped() {
 }
 
 #[test]
-fn the_fake_loses_what_was_not_synced() {
+fn the_in_memory_disk_loses_unsynced_writes_in_a_crash() {
     let disk = MemDisk::new();
     let dir = Path::new("/d");
     let process = disk.process_handle();
@@ -89,7 +89,10 @@ fn the_fake_loses_what_was_not_synced() {
     file.write_at(b"lost", 2).unwrap();
     process.create(&dir.join("g")).unwrap().sync().unwrap();
     disk.crash(CrashKind::DropUnsynced);
-    assert!(file.sync().is_err() && process.list(dir).is_err(), "the process is dead");
+    assert!(
+        file.sync().is_err() && process.list(dir).is_err(),
+        "disk operations should fail after the simulated crash"
+    );
     assert_eq!(disk.list(dir).unwrap(), ["f"]);
     let mut bytes = [0; 6];
     assert_eq!(disk.open(&dir.join("f")).unwrap().read_at(&mut bytes, 0).unwrap(), 4);
@@ -98,7 +101,7 @@ fn the_fake_loses_what_was_not_synced() {
 
 #[test]
 fn the_fake_tears_unsynced_writes_at_sector_boundaries_deterministically() {
-    let torn = |seed| {
+    let contents_after_torn_crash = |seed| {
         let disk = MemDisk::new();
         let file = disk.create(Path::new("/f")).unwrap();
         disk.sync_dir(Path::new("/")).unwrap();
@@ -109,11 +112,11 @@ fn the_fake_tears_unsynced_writes_at_sector_boundaries_deterministically() {
         file.read_at(&mut bytes, 0).unwrap();
         bytes
     };
-    let bytes = torn(1);
+    let bytes = contents_after_torn_crash(1);
     assert!(bytes.chunks(512).all(|sector| sector.iter().all(|byte| *byte == sector[0])));
     assert!(bytes.contains(&0) && bytes.contains(&1));
-    assert_eq!(bytes, torn(1));
-    assert_ne!(bytes, torn(2));
+    assert_eq!(bytes, contents_after_torn_crash(1));
+    assert_ne!(bytes, contents_after_torn_crash(2));
 }
 
 #[test]

@@ -200,8 +200,8 @@ impl MemDisk {
     pub fn corrupt(&self, path: &Path, offset: u64, mask: u8) {
         let mut state = self.state();
         let id = *state.names.get(path).expect("the file to corrupt exists");
-        let inode = state.inodes.get_mut(&id).expect("a named inode exists");
-        let index = usize::try_from(offset).expect("the offset fits memory");
+        let inode = state.inodes.get_mut(&id).expect("every directory entry should have an inode");
+        let index = usize::try_from(offset).expect("the offset should fit in usize");
         inode.current[index] ^= mask;
         if let Some(byte) = inode.durable.get_mut(index) {
             *byte ^= mask;

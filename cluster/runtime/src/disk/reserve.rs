@@ -31,7 +31,7 @@ pub enum DiskSpaceLevel {
     Exhausted,
     /// Less than the reserve is free. The member accepts no new data from others and transfers its leaderships.
     Low,
-    /// At least the reserve is free.
+    /// The free space is at least as large as the reserve.
     Enough,
 }
 
@@ -350,7 +350,7 @@ mod tests {
         assert_eq!(
             (reserve.space_level(), fake.used_bytes()),
             (DiskSpaceLevel::Exhausted, 120 * MIB),
-            "the ballast is gone"
+            "the ballast file should be deleted"
         );
         disk.remove(Path::new("/other")).unwrap();
         reserve.poll().unwrap();

@@ -156,7 +156,9 @@ mod tests {
     fn every_metric_has_a_help_text() {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).unwrap();
         let mut names = BTreeSet::new();
-        ["cluster", "coordinator", "node"].iter().for_each(|dir| collect_metric_names(&root.join(dir), &mut names));
+        for dir in ["cluster", "coordinator", "node"] {
+            collect_metric_names(&root.join(dir), &mut names);
+        }
         let described: BTreeSet<String> = METRICS.iter().map(|(name, ..)| (*name).to_owned()).collect();
         assert!(names.len() > 40 && names.is_subset(&described), "{:?}", names.difference(&described));
     }

@@ -16,7 +16,7 @@ pub const MAX_VECTOR_LENGTH: u16 = 1_536;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AttributeType {
     Text,
-    /// Several words: `red|blue`.
+    /// A list of tags separated by `|`, such as `red|blue`.
     Tags,
     /// A finite number: `9.5`.
     Number,
@@ -54,7 +54,7 @@ impl AttributeType {
             AttributeType::Time => "a time: RFC 3339, a date or milliseconds since 1970",
             AttributeType::Flag => "true or false",
             AttributeType::Place => "a place: latitude and longitude in degrees, as in \"52.5,13.4\"",
-            AttributeType::Vector(_) => "a vector of as many numbers as declared, as in \"0.1,-2,3.5\"",
+            AttributeType::Vector(_) => "a vector of the declared length, as in \"0.1,-2,3.5\"",
         };
         if is_valid { Ok(()) } else { Err(format!("must be {expected}")) }
     }
@@ -66,7 +66,8 @@ impl AttributeType {
         let label = match self {
             AttributeType::Tags => return value.split(TAG_SEPARATOR).filter_map(normalize).collect(),
             AttributeType::Text | AttributeType::Flag => normalize(value),
-            // Sign, exponent and the first bit of the mantissa.
+            // The label is the sign, the exponent and the first bit of the mantissa, which give two buckets for each
+            // power of two.
             AttributeType::Number => parse_number(value).map(|number| (number.to_bits() >> 51).to_string()),
             AttributeType::Place => parse_location(value).map(|[lat, lon]| format!("{},{}", lat.floor(), lon.floor())),
             AttributeType::Time | AttributeType::Vector(_) => None,
@@ -141,16 +142,19 @@ impl FromStr for AttributeType {
 
     fn from_str(text: &str) -> Result<AttributeType, String> {
         use AttributeType::{Flag, Number, Place, Tags, Text, Time};
-        let plain = [Text, Tags, Number, Time, Flag, Place].into_iter().find(|plain| plain.to_string() == text.trim());
-        let vector = || {
-            let length = text.trim().strip_prefix("vector ")?.trim().parse().ok()?;
-            (1..=MAX_VECTOR_LENGTH).contains(&length).then_some(AttributeType::Vector(length))
-        };
-        plain.or_else(vector).ok_or_else(|| {
-            format!(
-                "{text:?} is not text, tags, number, time, flag, place or vector N with N of 1 to {MAX_VECTOR_LENGTH}"
-            )
-        })
+        let name = text.trim();
+        if let Some(simple) = [Text, Tags, Number, Time, Flag, Place].into_iter().find(|ty| ty.to_string() == name) {
+            return Ok(simple);
+        }
+        if let Some(length) = name.strip_prefix("vector ")
+            && let Ok(length @ 1..=MAX_VECTOR_LENGTH) = length.trim().parse()
+        {
+            return Ok(AttributeType::Vector(length));
+        }
+        Err(format!(
+            "{text:?} is not an attribute type; use text, tags, number, time, flag, place or `vector N`, where N is 1 \
+             to {MAX_VECTOR_LENGTH}"
+        ))
     }
 }
 
@@ -159,8 +163,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_type_takes_its_own_values_and_no_others() {
-        for (declared, right, wrong) in [
+    fn each_type_accepts_only_its_own_values() {
+        for (declared, valid, invalid) in [
             ("tags", "red|light blue", "red||blue"),
             ("tags", "", "|"),
             ("number", "-9.5e3", "N/A"),
@@ -173,23 +177,23 @@ mod tests {
             ("vector 1", "7", "inf"),
         ] {
             let attribute_type: AttributeType = declared.parse().unwrap();
-            assert_eq!((attribute_type.to_string().as_str(), attribute_type.check(right)), (declared, Ok(())));
-            assert!(attribute_type.check(wrong).is_err(), "{declared}: {wrong}");
+            assert_eq!((attribute_type.to_string().as_str(), attribute_type.check(valid)), (declared, Ok(())));
+            assert!(attribute_type.check(invalid).is_err(), "{declared}: {invalid}");
         }
         assert!(["vector 0", "vector 1537", "vector", "int"].iter().all(|text| text.parse::<AttributeType>().is_err()));
     }
 
     #[test]
     fn the_type_of_a_column_is_the_narrowest_that_fits_all() {
-        let of =
+        let inferred_type =
             |values: &[&str]| AttributeType::infer_from_values(values.iter().copied()).map(|found| found.to_string());
-        assert_eq!(of(&["true", "false"]).as_deref(), Some("flag"));
-        assert_eq!(of(&["1", "9.5"]).as_deref(), Some("number"));
-        assert_eq!(of(&["1", "n/a"]).as_deref(), Some("text"));
-        assert_eq!(of(&["2026-01-02", "2026-01-02T03:04:05Z"]).as_deref(), Some("time"));
-        assert_eq!(of(&["52.5,13.4"]).as_deref(), Some("place"));
-        assert_eq!(of(&["1,2,3", "4,5,6"]).as_deref(), Some("vector 3"));
-        assert_eq!(of(&["red|blue", "red"]).as_deref(), Some("tags"));
-        assert_eq!(of(&[]), None);
+        assert_eq!(inferred_type(&["true", "false"]).as_deref(), Some("flag"));
+        assert_eq!(inferred_type(&["1", "9.5"]).as_deref(), Some("number"));
+        assert_eq!(inferred_type(&["1", "n/a"]).as_deref(), Some("text"));
+        assert_eq!(inferred_type(&["2026-01-02", "2026-01-02T03:04:05Z"]).as_deref(), Some("time"));
+        assert_eq!(inferred_type(&["52.5,13.4"]).as_deref(), Some("place"));
+        assert_eq!(inferred_type(&["1,2,3", "4,5,6"]).as_deref(), Some("vector 3"));
+        assert_eq!(inferred_type(&["red|blue", "red"]).as_deref(), Some("tags"));
+        assert_eq!(inferred_type(&[]), None);
     }
 }

@@ -11,7 +11,7 @@ use std::fmt;
 /// The maximum number of declared features. Each adds a column to the ranker's examples, which one worker holds in
 /// memory.
 pub const MAX_FEATURES: usize = 8;
-/// The longest window: ten years.
+/// The longest allowed time window, which is ten years.
 pub const MAX_WINDOW_DAYS: u32 = 3_650;
 
 /// Declared features by name.
@@ -51,8 +51,16 @@ pub enum FeatureMeasure {
     Recency,
 }
 
-const MEASURES: [(&str, FeatureMeasure); 3] =
-    [("count", FeatureMeasure::Count), ("rate", FeatureMeasure::Rate), ("recency", FeatureMeasure::Recency)];
+impl FeatureMeasure {
+    /// Returns the measure's name in a schema file.
+    fn name(self) -> &'static str {
+        match self {
+            FeatureMeasure::Count => "count",
+            FeatureMeasure::Rate => "rate",
+            FeatureMeasure::Recency => "recency",
+        }
+    }
+}
 
 /// A [`WindowFeature`] as users write it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -76,8 +84,12 @@ impl TryFrom<FeatureSpec> for WindowFeature {
             (_, Some(name)) => FeatureScope::UserByAttribute(name.to_owned()),
             _ => return Err(Error::invalid("scope", "scope must be item, user, user x category or user x ATTRIBUTE")),
         };
-        let named = MEASURES.into_iter().find(|(name, _)| *name == measure);
-        let (_, measure) = named.ok_or_else(|| Error::invalid("measure", "measure must be count, rate or recency"))?;
+        let measure = match measure.as_str() {
+            "count" => FeatureMeasure::Count,
+            "rate" => FeatureMeasure::Rate,
+            "recency" => FeatureMeasure::Recency,
+            _ => return Err(Error::invalid("measure", "measure must be count, rate or recency")),
+        };
         Ok(WindowFeature { scope, measure, days })
     }
 }
@@ -90,8 +102,7 @@ impl From<&WindowFeature> for FeatureSpec {
             FeatureScope::UserByCategory => "user x category".to_owned(),
             FeatureScope::UserByAttribute(name) => format!("user x {name}"),
         };
-        let measure = MEASURES.into_iter().filter(|(_, named)| named == measure).map(|(name, _)| name).collect();
-        FeatureSpec { scope, measure, days: *days }
+        FeatureSpec { scope, measure: measure.name().to_owned(), days: *days }
     }
 }
 
@@ -110,9 +121,9 @@ impl WindowFeature {
         let FeatureScope::UserByAttribute(name) = &self.scope else { return Ok(()) };
         let reason = match attributes.get(name) {
             // A misspelt name would otherwise give a feature that is always 0.
-            None => format!("`{name:.64}` is not among the item_attributes; declare it there"),
+            None => format!("`{name:.64}` is not a declared item attribute; add it to item_attributes"),
             Some(kind @ (AttributeType::Time | AttributeType::Vector(_))) => {
-                format!("`{name}` is a {kind}, and items cannot be grouped by one")
+                format!("a feature cannot group items by `{name}`, because its type is {kind}")
             }
             Some(_) => return Ok(()),
         };
@@ -125,7 +136,7 @@ pub(super) fn validate(features: &WindowFeatures, attributes: &AttributeTypes) -
     if features.len() > MAX_FEATURES {
         return Err(Error::invalid(
             "features",
-            format!("there are {} features; at most {MAX_FEATURES}", features.len()),
+            format!("the schema has {} features; at most {MAX_FEATURES} are allowed", features.len()),
         ));
     }
     for (name, feature) in features {
@@ -142,7 +153,7 @@ mod tests {
     use crate::schema::spec::{AttributeTypeSpec, SchemaSpec};
 
     /// Returns a schema with `count` identical features.
-    fn form(count: usize, scope: &str, measure: &str, days: u32) -> SchemaSpec {
+    fn spec_with_features(count: usize, scope: &str, measure: &str, days: u32) -> SchemaSpec {
         let feature = FeatureSpec { scope: scope.into(), measure: measure.into(), days };
         let attributes = [("brand", AttributeType::Text), ("launch", AttributeType::Time)];
         SchemaSpec {
@@ -153,29 +164,29 @@ mod tests {
     }
 
     #[test]
-    fn a_feature_comes_back_as_written_and_a_change_is_told() {
+    fn a_feature_round_trips_and_is_listed_among_the_changes() {
         for (scope, measure) in
             [("item", "count"), ("user", "rate"), ("user x category", "recency"), ("user x brand", "rate")]
         {
-            let declared = form(1, scope, measure, 7).into_schema().unwrap();
-            assert_eq!(SchemaSpec::from(&declared).features, form(1, scope, measure, 7).features);
+            let declared = spec_with_features(1, scope, measure, 7).into_schema().unwrap();
+            assert_eq!(SchemaSpec::from(&declared).features, spec_with_features(1, scope, measure, 7).features);
             let changes = Schema { features: WindowFeatures::new(), ..declared.clone() }.describe_changes(&declared);
             assert_eq!(changes, [format!("feature f0: new, {measure} of {scope} in 7 days")]);
         }
     }
 
     #[test]
-    fn a_mistake_is_refused_by_its_field() {
-        for (form, field) in [
-            (form(1, "shop", "count", 7), "features.f0.scope"),
-            (form(1, "user x brnad", "count", 7), "features.f0.scope"),
-            (form(1, "user x launch", "count", 7), "features.f0.scope"),
-            (form(1, "item", "sum", 7), "features.f0.measure"),
-            (form(1, "item", "count", 0), "features.f0.days"),
-            (form(1, "item", "count", 3_651), "features.f0.days"),
-            (form(9, "item", "count", 7), "features"),
+    fn a_validation_error_names_the_invalid_field() {
+        for (spec, field) in [
+            (spec_with_features(1, "shop", "count", 7), "features.f0.scope"),
+            (spec_with_features(1, "user x brnad", "count", 7), "features.f0.scope"),
+            (spec_with_features(1, "user x launch", "count", 7), "features.f0.scope"),
+            (spec_with_features(1, "item", "sum", 7), "features.f0.measure"),
+            (spec_with_features(1, "item", "count", 0), "features.f0.days"),
+            (spec_with_features(1, "item", "count", 3_651), "features.f0.days"),
+            (spec_with_features(9, "item", "count", 7), "features"),
         ] {
-            assert_eq!(form.into_schema().unwrap_err().field.as_deref(), Some(field));
+            assert_eq!(spec.into_schema().unwrap_err().field.as_deref(), Some(field));
         }
     }
 }

@@ -48,7 +48,10 @@ impl RecommendationStoreSettings {
             return Err(Error::invalid("keep_days", format!("keep_days must be 1 to {MAX_STORED_DAYS}")));
         }
         if self.fatigue > MAX_STORED_RECOMMENDATIONS {
-            return Err(Error::invalid("fatigue", format!("fatigue must be 0 (off) to {MAX_STORED_RECOMMENDATIONS}")));
+            return Err(Error::invalid(
+                "fatigue",
+                format!("fatigue must be 1 to {MAX_STORED_RECOMMENDATIONS} impressions, or 0 to turn it off"),
+            ));
         }
         if !(1..=MAX_TYPES).contains(&self.purchases.len()) {
             return Err(Error::invalid("purchases", format!("purchases must name 1 to {MAX_TYPES} event types")));

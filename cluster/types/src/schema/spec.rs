@@ -10,14 +10,14 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
-/// A whole schema.
+/// A schema as an operator writes it, before it is validated.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SchemaSpec {
     /// The revision that this schema must replace. If absent, it replaces any revision.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revision: Option<u64>,
-    /// By event type.
+    /// The declaration of each event type, by its name.
     pub types: BTreeMap<String, EventTypeSpec>,
     /// Types of item attributes: text, tags, number, time, flag, place or vector N.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -64,7 +64,7 @@ fn to_attribute_specs(types: &AttributeTypes) -> BTreeMap<String, AttributeTypeS
 pub struct EventTypeSpec {
     /// The only required field.
     pub meaning: FeedbackKind,
-    /// 1 when left out.
+    /// The strength of the signal of one event. The default is 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub weight: Option<f64>,
     /// The lowest and the highest value.
@@ -97,7 +97,7 @@ impl FromStr for HidePolicySpec {
             ("never", _) => Ok(HidePolicySpec(HidePolicy::Never)),
             ("always", _) => Ok(HidePolicySpec(HidePolicy::Always)),
             (_, Ok(days)) => Ok(HidePolicySpec(HidePolicy::Days(days))),
-            _ => Err(format!("{text:?} is not never, always or 1 to {MAX_HIDE_DAYS} days")),
+            _ => Err(format!("expected never, always or 1 to {MAX_HIDE_DAYS} days, but found {text:?}")),
         }
     }
 }

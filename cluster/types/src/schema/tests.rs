@@ -3,13 +3,13 @@
 use super::spec::{EventTypeSpec, SchemaSpec};
 use super::*;
 
-fn plain(meaning: FeedbackKind) -> EventTypeSpec {
+fn spec_with_meaning(meaning: FeedbackKind) -> EventTypeSpec {
     let spec = EventTypeSpec::from(&EventType::new(meaning, HidePolicy::Never));
     EventTypeSpec { hides: None, ..spec }
 }
 
-fn scaled(min: f64, max: f64) -> EventType {
-    EventTypeSpec { scale: Some([min, max]), ..plain(FeedbackKind::Positive) }.into()
+fn type_with_scale(min: f64, max: f64) -> EventType {
+    EventTypeSpec { scale: Some([min, max]), ..spec_with_meaning(FeedbackKind::Positive) }.into()
 }
 
 #[test]
@@ -27,13 +27,14 @@ fn default_event_types_have_their_usual_meanings() {
         ("rating", None, 0.0, 0, false),
         ("dislike", None, -1.0, 10_000, false),
         ("impression", None, 0.0, 0, false),
-        ("nobody's", None, 0.0, 0, false),
+        ("undeclared", None, 0.0, 0, false),
     ] {
         let actual = (schema.signal(event_type, value), schema.counts_as_popular(event_type, value));
         assert_eq!(actual, (signal, is_popular), "{event_type} {value:?}");
         for days in [1, 89, 91, 9_999] {
-            let hidden = |declared: &EventType| declared.hidden_until(value, now - days * DAY_MS, now).is_some();
-            let is_hidden = schema.types.get(event_type).is_some_and(hidden);
+            let timestamp_ms = now - days * DAY_MS;
+            let declared = schema.types.get(event_type);
+            let is_hidden = declared.is_some_and(|declared| declared.hidden_until(value, timestamp_ms, now).is_some());
             assert_eq!(is_hidden, days < hides_days, "{event_type} {value:?} after {days} days");
         }
     }
@@ -49,10 +50,12 @@ fn thresholds_follow_from_the_scale() {
         ((1.0, 10.0), vec![8.0, 10.0], vec![1.0, 4.0], vec![5.0, 7.0]),
         ((0.0, 100.0), vec![70.0], vec![39.0], vec![40.0, 69.0]),
     ] {
-        let declared = scaled(min, max);
+        let declared = type_with_scale(min, max);
         assert_eq!(declared.validate(), Ok(()), "{declared}");
         for (values, signal) in [(likes, 1.0), (dislikes, -1.0), (neutral, 0.0)] {
-            values.iter().for_each(|value| assert_eq!(declared.signal(Some(*value)), signal, "{value} of {declared}"));
+            for value in values {
+                assert_eq!(declared.signal(Some(value)), signal, "signal of value {value} for the type `{declared}`");
+            }
         }
     }
 }
@@ -77,34 +80,34 @@ fn a_scale_is_inferred_from_a_sample() {
 
 #[test]
 fn a_validation_error_names_its_field() {
-    let field = |change: &dyn Fn(&mut EventTypeSpec)| {
-        let mut spec = EventTypeSpec { scale: Some([1.0, 5.0]), ..plain(FeedbackKind::Positive) };
+    let validate_changed = |change: &dyn Fn(&mut EventTypeSpec)| {
+        let mut spec = EventTypeSpec { scale: Some([1.0, 5.0]), ..spec_with_meaning(FeedbackKind::Positive) };
         change(&mut spec);
         let types = BTreeMap::from([("x".to_owned(), spec)]);
         SchemaSpec { types, ..SchemaSpec::default() }.into_schema().map(drop).map_err(|error| error.field.unwrap())
     };
-    assert_eq!(field(&|_| ()), Ok(()));
-    let wrong = |change: &dyn Fn(&mut EventTypeSpec)| field(change).unwrap_err();
-    assert_eq!(wrong(&|spec| spec.weight = Some(0.0)), "types.x.weight");
-    assert_eq!(wrong(&|spec| spec.weight = Some(1e300)), "types.x.weight");
-    assert_eq!(wrong(&|spec| spec.scale = Some([5.0, 1.0])), "types.x.scale");
-    assert_eq!(wrong(&|spec| spec.likes_from = Some(7.0)), "types.x.likes_from");
-    assert_eq!(wrong(&|spec| spec.hides = Some(spec::HidePolicySpec(HidePolicy::Days(0)))), "types.x.hides");
+    assert_eq!(validate_changed(&|_| ()), Ok(()));
+    let invalid_field = |change: &dyn Fn(&mut EventTypeSpec)| validate_changed(change).unwrap_err();
+    assert_eq!(invalid_field(&|spec| spec.weight = Some(0.0)), "types.x.weight");
+    assert_eq!(invalid_field(&|spec| spec.weight = Some(1e300)), "types.x.weight");
+    assert_eq!(invalid_field(&|spec| spec.scale = Some([5.0, 1.0])), "types.x.scale");
+    assert_eq!(invalid_field(&|spec| spec.likes_from = Some(7.0)), "types.x.likes_from");
+    assert_eq!(invalid_field(&|spec| spec.hides = Some(spec::HidePolicySpec(HidePolicy::Days(0)))), "types.x.hides");
     assert_eq!(
-        wrong(&|spec| (spec.likes_from, spec.dislikes_below) = (Some(2.0), Some(3.0))),
+        invalid_field(&|spec| (spec.likes_from, spec.dislikes_below) = (Some(2.0), Some(3.0))),
         "types.x.dislikes_below"
     );
     assert_eq!(
-        wrong(&|spec| (spec.meaning, spec.likes_from) = (FeedbackKind::Negative, Some(2.0))),
+        invalid_field(&|spec| (spec.meaning, spec.likes_from) = (FeedbackKind::Negative, Some(2.0))),
         "types.x.likes_from",
-        "a condition divides likes from dislikes"
+        "a threshold requires a positive event type"
     );
-    let types = (0..=MAX_TYPES).map(|n| (n.to_string(), plain(FeedbackKind::Neutral))).collect();
+    let types = (0..=MAX_TYPES).map(|n| (n.to_string(), spec_with_meaning(FeedbackKind::Neutral))).collect();
     assert_eq!(
         SchemaSpec { types, ..SchemaSpec::default() }.into_schema().unwrap_err().field.as_deref(),
         Some("types")
     );
-    let types = BTreeMap::from([(String::new(), plain(FeedbackKind::Neutral))]);
+    let types = BTreeMap::from([(String::new(), spec_with_meaning(FeedbackKind::Neutral))]);
     assert_eq!(
         SchemaSpec { types, ..SchemaSpec::default() }.into_schema().unwrap_err().field.as_deref(),
         Some("types")

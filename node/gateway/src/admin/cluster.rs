@@ -84,7 +84,8 @@ impl Gateway {
         {
             Ok(CoordinatorResponse::Problems(problems)) => problems,
             _ => {
-                let message = "the coordinators have no reachable leader: nothing is repaired, trained or activated";
+                let message =
+                    "the coordinators have no reachable leader: repairs, training and model activation are paused";
                 vec![HealthProblem {
                     kind: HealthProblemKind::UnderReplicated,
                     shard: None,

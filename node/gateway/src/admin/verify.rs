@@ -183,7 +183,7 @@ impl Gateway {
         let body = codec::encode(&ShardRequest::Digest { shard, index });
         let call = self.inner.router.peer_client.call(replica.node, ServiceId::Shard, body, deadline);
         let response = deadline.run_with_timeout("the digest of a replica", call).await?;
-        match codec::decode::<ShardResponse>("the shard's answer", &response)? {
+        match codec::decode::<ShardResponse>("the call to the shard", &response)? {
             ShardResponse::Digest(digest) => Ok(digest),
             _ => Err(unexpected_shard_response(shard)),
         }
@@ -211,25 +211,28 @@ mod tests {
 
     #[test]
     fn a_replica_that_differs_from_the_majority_is_named() {
-        let nodes = |verdict: &ShardVerification| {
+        let divergent_nodes = |verdict: &ShardVerification| {
             let found = verdict.divergence()?;
             Some((found.majority.is_some(), found.replicas.iter().map(|replica| replica.node.0).collect::<Vec<_>>()))
         };
         let agreed = verdict(vec![digest(1), digest(1), digest(1)]);
-        assert_eq!((agreed.is_consistent(), nodes(&agreed)), (true, None));
+        assert_eq!((agreed.is_consistent(), divergent_nodes(&agreed)), (true, None));
         let one = verdict(vec![digest(1), digest(2), digest(1)]);
-        assert_eq!((one.is_consistent(), nodes(&one)), (false, Some((true, vec![2]))));
+        assert_eq!((one.is_consistent(), divergent_nodes(&one)), (false, Some((true, vec![2]))));
         let missing = verdict(vec![digest(1), unreachable_replica(), digest(1)]);
-        assert_eq!((missing.is_consistent(), missing.has_missing_digests(), nodes(&missing)), (false, true, None));
+        assert_eq!(
+            (missing.is_consistent(), missing.has_missing_digests(), divergent_nodes(&missing)),
+            (false, true, None)
+        );
         let tie = verdict(vec![digest(1), unreachable_replica(), digest(2)]);
-        assert_eq!(nodes(&tie), Some((false, vec![1, 3])), "nobody can say who is right");
+        assert_eq!(divergent_nodes(&tie), Some((false, vec![1, 3])), "in a tie, both replicas should be reported");
         let nobody = verdict(vec![unreachable_replica(), unreachable_replica()]);
-        assert_eq!((nobody.is_consistent(), nodes(&nobody)), (false, None));
+        assert_eq!((nobody.is_consistent(), divergent_nodes(&nobody)), (false, None));
         // A difference in the stored representation counts, even if the logical content is equal.
         let mut state_only = verdict(vec![digest(1), digest(1), digest(1)]);
         if let (_, Ok(third)) = &mut state_only.replicas[2] {
             third.state = [9; 32];
         }
-        assert_eq!(nodes(&state_only), Some((true, vec![3])));
+        assert_eq!(divergent_nodes(&state_only), Some((true, vec![3])));
     }
 }

@@ -4,7 +4,7 @@
 //! if one would be too large), and finally creates stubs for items that it has not seen before. Each event has its own
 //! outcome, and a rejected event has no side effects.
 
-use crate::data::merge::protocol::{self, CONCURRENT_OPERATIONS, MAX_REDIRECTS, too_many_redirects, waiting_for_merge};
+use crate::data::merge::protocol::{self, CONCURRENT_OPERATIONS, waiting_for_merge};
 use crate::data::warnings::{EventWarning, FlaggedEvents};
 use crate::gateway::Gateway;
 use crate::id_generator::IdGenerator;
@@ -16,7 +16,7 @@ use docent_proto::internal::shard::{ShardRequest, ShardResponse};
 use docent_runtime::Deadline;
 use docent_types::command::{ItemCommand, UserCommand, UserOutcome};
 use docent_types::event::{Event, EventOutcome};
-use docent_types::merge::MergeLink;
+use docent_types::merge::{MAX_REDIRECTS, MergeLink, too_many_redirects};
 use docent_types::{Error, ErrorKind, EventId, ItemId, LogPosition, Result, ShardId, TenantId, UserId};
 use futures::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};

@@ -279,5 +279,5 @@ fn check_complete(response: &RecommendResponse) -> Result<()> {
 }
 
 fn unexpected_page_error() -> Error {
-    Error::new(ErrorKind::Internal, "a shard sent a page of the wrong export")
+    Error::new(ErrorKind::Internal, "a shard sent an export page of an unexpected type")
 }

@@ -268,7 +268,7 @@ impl Gateway {
                 call_deadline
                     .run_with_timeout("the item", call)
                     .await
-                    .and_then(|bytes| codec::decode::<ShardResponse>("the shard's answer", &bytes))
+                    .and_then(|bytes| codec::decode::<ShardResponse>("the call to the shard", &bytes))
             }
         });
         for response in join_all(calls).await.into_iter().flatten() {
@@ -390,7 +390,7 @@ impl Gateway {
         let call_deadline = deadline.at_most(Duration::from_millis(self.settings().force_hedge_after_ms));
         let call = self.inner.router.peer_client.call(node, ServiceId::Shard, body, call_deadline);
         let response = call_deadline.run_with_timeout("the applied index", call).await.map_err(|error| error.kind)?;
-        match codec::decode::<ShardResponse>("the shard's answer", &response).map_err(|error| error.kind)? {
+        match codec::decode::<ShardResponse>("the call to the shard", &response).map_err(|error| error.kind)? {
             ShardResponse::AppliedIndexes(shards) => {
                 let found = shards.into_iter().find(|(reported_shard, _)| *reported_shard == shard);
                 found.map_or(Err(ErrorKind::Internal), |(_, applied)| applied.map_err(|error| error.kind))

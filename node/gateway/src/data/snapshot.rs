@@ -85,7 +85,7 @@ impl Gateway {
     pub(crate) async fn clean_up_snapshot(&self, snapshot_id: u64, step: SnapshotStep) {
         let shards = self.user_shards(Deadline::after(CLEAN_UP_TIMEOUT));
         if let Err(error) = protocol::on_all_shards(&shards, snapshot_id, step).await {
-            tracing::debug!(%error, ?step, "a shard missed the end of a snapshot and will end it by its timeout");
+            tracing::debug!(%error, ?step, "could not release a shard's snapshot; it will be released when it times out");
         }
     }
 

@@ -3,13 +3,13 @@
 //! An acknowledged block is in the log of a majority of the voters. A single follower may be missing it, but a set of
 //! replicas that intersects every majority includes one that has it, so the union of their responses is complete.
 
-use crate::data::merge::protocol::{MAX_REDIRECTS, too_many_redirects};
 use crate::gateway::Gateway;
 use crate::routing::metadata_view::MetadataView;
 use crate::routing::router::unexpected_shard_response;
 use docent_proto::internal::ServiceId;
 use docent_proto::internal::shard::{ReplicaBlocks, ShardRequest, ShardResponse};
 use docent_runtime::Deadline;
+use docent_types::merge::{MAX_REDIRECTS, too_many_redirects};
 use docent_types::{Error, ErrorKind, ItemId, NodeId, Result, ShardId, UserId, codec};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -61,7 +61,7 @@ impl Gateway {
         while let Some(outcome) = calls.next().await {
             match outcome {
                 Ok(reply) => replies.push(reply),
-                Err(error) => tracing::debug!(%shard, %error, "a replica did not tell a user's blocks"),
+                Err(error) => tracing::debug!(%shard, %error, "could not read a user's blocks from a replica"),
             }
             if is_read_quorum(&replies) {
                 return Ok(replies);
@@ -132,7 +132,10 @@ mod tests {
         assert!(is_read_quorum(&[old(2), joint(3)]));
         assert!(is_read_quorum(&[joint(1), joint(3), new(4)]));
         assert!(is_read_quorum(&[old(1), new(3), new(4)]));
-        assert!(!is_read_quorum(&[joint(1), joint(3)]), "replicas 2 and 4 may have gone on by themselves");
+        assert!(
+            !is_read_quorum(&[joint(1), joint(3)]),
+            "replicas 2 and 4 may have committed a write under the new membership"
+        );
         assert!(!is_read_quorum(&[joint(3), joint(4)]), "replicas 1 and 2 may never have seen the change");
     }
 

@@ -77,7 +77,7 @@ impl MetadataView {
     /// Returns whether the coordinators consider the node alive. This is only a hint, because it is not updated while
     /// they have no quorum.
     pub(crate) fn is_alive(&self, node: NodeId) -> bool {
-        self.cluster_metadata.nodes.get(&node).is_some_and(|member| member.is_alive)
+        self.cluster_metadata.is_node_alive(node)
     }
 
     /// Returns the version that serves a user: the traffic split's if the user falls into it, otherwise the live one.

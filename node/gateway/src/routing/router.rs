@@ -32,6 +32,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
+pub(crate) use docent_pipeline::backend::unexpected_shard_response;
+
 /// The retry policy for a request whose outcome is unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RetryPolicy {
@@ -98,7 +100,7 @@ impl ShardRouter {
             self.peer_client.call(node, ServiceId::Shard, body.clone(), attempt_deadline)
         };
         let bytes = self.call_with_leader_search(shard, retry_policy, deadline, call).await?;
-        codec::decode("the shard's answer", &bytes)
+        codec::decode("the call to the shard", &bytes)
     }
 
     /// Opens a stream from the leader of `shard`. A failure before the first chunk is retried like a read.
@@ -156,7 +158,8 @@ impl ShardRouter {
             // One attempt gets a third of the remaining time, so that a hanging node leaves time to try the others.
             let attempt_deadline = deadline.at_most((deadline.remaining() / 3).max(MIN_ATTEMPT_TIMEOUT));
             let in_flight = self.peer_health.start_call(target);
-            let result = attempt_deadline.run_with_timeout("the shard's answer", call(target, attempt_deadline)).await;
+            let result =
+                attempt_deadline.run_with_timeout("the call to the shard", call(target, attempt_deadline)).await;
             drop(in_flight);
             let error = match result {
                 Ok(response) => {
@@ -297,9 +300,4 @@ impl LeaderSearch {
             },
         }
     }
-}
-
-/// Returns the error for a response of a different type than the request calls for.
-pub(crate) fn unexpected_shard_response(shard: ShardId) -> Error {
-    Error::new(ErrorKind::Internal, format!("shard {shard} sent an unexpected response"))
 }

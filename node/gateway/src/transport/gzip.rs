@@ -37,7 +37,7 @@ pub(crate) enum ResponseCompression {
     Identity,
     /// HTTP: the whole body.
     HttpBody,
-    /// gRPC: each message.
+    /// Each gRPC message is compressed separately.
     GrpcMessages,
     /// gRPC with another algorithm, which tonic rejects.
     Unsupported,

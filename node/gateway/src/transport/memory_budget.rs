@@ -416,8 +416,12 @@ mod tests {
         let client = connection().await;
         let unread = memory.reserve_for_response_body(3 << 20, &client);
         let body = memory.reserve_for_request_body(&client);
-        assert_eq!(body.grow(1 << 20).unwrap_err().kind, ErrorKind::Overloaded, "it may yet be read");
-        assert!(body.grow(SMALL_REQUEST_BYTES).is_ok(), "small requests have room of their own");
+        assert_eq!(
+            body.grow(1 << 20).unwrap_err().kind,
+            ErrorKind::Overloaded,
+            "a recent response must not be evicted"
+        );
+        assert!(body.grow(SMALL_REQUEST_BYTES).is_ok(), "small requests have a separate budget");
         tokio::time::advance(GRACE_PERIOD).await;
         assert!(body.grow(1 << 20).is_ok());
         drop(unread);
@@ -442,7 +446,7 @@ mod tests {
         unknown.mark_response_ready(&memory, 0, &client);
         assert_eq!(memory.lock_table().used_bytes, (1 << 20) + (1 << 19));
         tokio::time::advance(GRACE_PERIOD).await;
-        assert!(memory.reserve(3 << 20, deadline).await.is_ok(), "both made room");
+        assert!(memory.reserve(3 << 20, deadline).await.is_ok(), "both unread responses should be evicted");
     }
 
     #[tokio::test(start_paused = true)]
@@ -459,7 +463,7 @@ mod tests {
         assert_eq!(memory.lock_table().used_bytes, 2_000);
         tokio::time::advance(Duration::from_secs(1)).await;
         memory.evict_stalled_clients();
-        assert_eq!(memory.lock_table().used_bytes, 1_000, "the server's own time is not the client's");
+        assert_eq!(memory.lock_table().used_bytes, 1_000, "time spent in the server must not count as a client stall");
     }
 
     #[tokio::test(start_paused = true)]
@@ -504,7 +508,7 @@ mod tests {
         assert_eq!(none.err().unwrap().kind, ErrorKind::Overloaded);
         assert!(
             memory.reserve((4 << 20) / SMALL_RESPONSE_BUDGET_DIVISOR, deadline).await.is_ok(),
-            "a usual answer has room still"
+            "a small response should still get memory"
         );
         let (second, ()) = tokio::join!(memory.reserve(1 << 20, deadline), async { drop(first) });
         assert!(second.is_ok());
@@ -518,6 +522,6 @@ mod tests {
         let mut waits: Vec<_> = (0..=MAX_WAITERS).map(|_| Box::pin(memory.reserve(1 << 20, deadline))).collect();
         let rejections = waits.iter_mut().filter_map(|wait| wait.as_mut().now_or_never());
         let rejections: Vec<ErrorKind> = rejections.map(|outcome| outcome.err().unwrap().kind).collect();
-        assert_eq!(rejections, [ErrorKind::Overloaded], "the one beyond");
+        assert_eq!(rejections, [ErrorKind::Overloaded], "only the response over the limit should be rejected");
     }
 }

@@ -202,7 +202,7 @@ async fn grpc_refuses_bombs_broken_gzip_and_other_algorithms() {
         (message(1, &gzip(&docent_proto::to_bytes(&half))).repeat(2), "smaller batches"),
         (vec![1, 255, 255, 255, 255], "smaller batches"),
         (message(1, QUERY), "not valid gzip"),
-        (vec![1, 0, 0, 0, 9, 0], "broke off"),
+        (vec![1, 0, 0, 0, 9, 0], "is truncated"),
     ];
     for (body, words) in cases {
         let status = Status::from_header_map(node.call(RECOMMEND, "gzip", &body).await.headers()).unwrap();

@@ -2,7 +2,7 @@
 //! history or are popular.
 
 use super::{OpenPosition, RerankOptions, RerankPool, RerankRequirements, Reranker, min_max_normalize, penalty_weight};
-use crate::pipeline::item_ids;
+use crate::page::item_ids;
 use crate::similarity::dot;
 
 pub(super) struct Serendipity {

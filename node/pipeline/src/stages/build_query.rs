@@ -32,7 +32,7 @@ pub(crate) struct PreparedQuery {
 
 /// A source of candidates.
 pub(crate) struct CandidateChannel {
-    /// What the item shards rank by.
+    /// The source of the scores by which the item shards rank their items.
     pub(crate) retrieval_source: RetrievalSource,
     /// How the response labels the channel's items.
     pub(crate) item_source: ItemSource,

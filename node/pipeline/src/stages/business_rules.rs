@@ -3,30 +3,22 @@
 //! | rule | where it acts |
 //! |---|---|
 //! | filters, boosts | inside the shards' scans, so that they see all items and not only the best |
-//! | fatigue | retrieval ranks the [`fatigued_items`] after all others |
+//! | fatigue | retrieval ranks fatigued items after all others |
 //! | pins | [`fetch_pinned_items`] runs before the first fetch round |
 //! | caps | the [`PageBuilder`] skips capped candidates, and narrows the scans of the next round |
 
 use crate::backend::PipelineBackend;
 use crate::context::QueryContext;
-use crate::pipeline::FilledPage;
+use crate::page::FilledPage;
 use crate::report::QueryReport;
 use crate::stages::build_query::{PreparedQuery, all_items_source};
 use crate::stages::hydrate;
 use crate::stages::retrieve::{ScanRequest, scan_item_shards, to_candidate};
 use docent_steering::filter::{ItemFilter, ScanFilter};
 use docent_steering::page::{FillProgress, PageBuilder};
+use docent_types::Result;
 use docent_types::query::{ItemSource, RecommendedItem};
-use docent_types::{ItemId, Result};
 use std::collections::BTreeMap;
-
-/// Returns the items to demote because the user was shown them too often without a positive event.
-pub(crate) fn fatigued_items(context: &QueryContext<'_, impl PipelineBackend>, query: &PreparedQuery) -> Vec<ItemId> {
-    match &query.user.resolved {
-        Some(user) if context.is_recommendation() => user.fatigued_items.keys().cloned().collect(),
-        _ => Vec::new(),
-    }
-}
 
 /// Returns the eligible pinned items by their position, which counts from 1, and warns about the others.
 ///

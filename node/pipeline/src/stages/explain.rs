@@ -1,7 +1,7 @@
 //! Stage: gives each item that the model chose its reasons, which are the history items that contributed most to its
 //! score. It runs only if the request sets `explain`.
 
-use crate::backend::{PipelineBackend, unexpected_response};
+use crate::backend::{PipelineBackend, unexpected_shard_response};
 use crate::context::QueryContext;
 use crate::stages::build_query::{PreparedQuery, fold_in_basket};
 use crate::stages::hydrate::is_visible;
@@ -74,6 +74,6 @@ async fn fetch_contributions(
     };
     match context.backend.read_from_leader(user.shard, &request, context.partial_deadline(60)).await? {
         ShardResponse::Contributions(contributions) => Ok(contributions),
-        _ => Err(unexpected_response(user.shard)),
+        _ => Err(unexpected_shard_response(user.shard)),
     }
 }

@@ -4,7 +4,7 @@
 
 use crate::backend::{FetchedItems, PipelineBackend};
 use crate::context::{QueryContext, ResponseDetail};
-use crate::pipeline::item_ids;
+use crate::page::item_ids;
 use crate::report::QueryReport;
 use crate::stages::build_query::PreparedQuery;
 use docent_runtime::Deadline;

@@ -3,23 +3,22 @@
 //! If the leader is unreachable, consent is unknown, so nothing personal is used and the coverage says so. Blocks must
 //! hold even then, and are read from a quorum of replicas.
 
-use crate::backend::{PipelineBackend, unexpected_response};
+use crate::backend::{PipelineBackend, unexpected_shard_response};
 use crate::context::{QueryContext, ResponseDetail};
 use crate::report::QueryReport;
 use docent_proto::internal::fingerprints::Fingerprints;
 use docent_proto::internal::query::EncodedQuery;
 use docent_proto::internal::shard::{ShardRequest, ShardResponse, UserState};
 use docent_steering::filter::{ItemFilter, Predicate};
+use docent_types::merge::{MAX_REDIRECTS, too_many_redirects};
 use docent_types::query::QuerySubject;
-use docent_types::{Error, ErrorKind, ItemId, LogPosition, Result, ShardId, UserId};
+use docent_types::{ItemId, LogPosition, Result, ShardId, UserId};
 use std::collections::BTreeMap;
 
 /// The maximum number of history items that re-rankers compare candidates with. Each costs the read of one model row.
 pub(crate) const MAX_HISTORY_SAMPLE: usize = 24;
 /// The most liked or disliked items that onboarding skips even though their events do not hide them.
 const MAX_ONBOARDING_INTERACTIONS: u32 = 1_000;
-/// The maximum number of reads of one user. Each merge of the user into an account costs one more.
-const MAX_USER_READS: usize = 6;
 
 /// What all later stages know about the user. A request without a user has one too.
 pub(crate) struct UserContext {
@@ -176,7 +175,7 @@ async fn read_state_following_merges(
     route: &mut UserRoute,
 ) -> Result<UserState> {
     let deadline = context.partial_deadline(50);
-    for _ in 0..MAX_USER_READS {
+    for _ in 0..MAX_REDIRECTS {
         let request = ShardRequest::UserState {
             shard: route.shard,
             tenant: context.backend.tenant(),
@@ -187,13 +186,13 @@ async fn read_state_following_merges(
             context: context.request.context.clone(),
         };
         let response = context.backend.read_from_leader(route.shard, &request, deadline).await?;
-        let ShardResponse::UserState(state) = response else { return Err(unexpected_response(route.shard)) };
+        let ShardResponse::UserState(state) = response else { return Err(unexpected_shard_response(route.shard)) };
         match &state.merged_into {
             Some(account_id) => *route = route_user(context, account_id.clone())?,
             None => return Ok(state),
         }
     }
-    Err(Error::new(ErrorKind::Unavailable, "the user was merged or erased repeatedly during this request; try again"))
+    Err(too_many_redirects())
 }
 
 /// Returns the number of interactions to request from the user's shard.

@@ -60,7 +60,7 @@ fn enqueue_if_user_consents(
     let is_queued = context.backend.enqueue_recommendation(user.shard, user.id.clone(), recommendation);
     if !is_queued {
         context.backend.count_dropped_recommendation("queue_full");
-        report.warn("this answer was not stored: the queue of the recommendation store is full");
+        report.warn("this recommendation was not stored: the queue of the recommendation store is full");
     } else if items.len() > MAX_STORED_ITEMS {
         report.warn(format!("the recommendation store keeps only the first {MAX_STORED_ITEMS} items"));
     }

@@ -5,7 +5,7 @@
 
 use crate::backend::{PipelineBackend, ReplicaRead, group_by_shard};
 use crate::context::QueryContext;
-use crate::pipeline::item_ids;
+use crate::page::item_ids;
 use crate::report::QueryReport;
 use crate::rerankers::{self, RerankPool, RerankRequirements};
 use crate::similarity::ItemSimilarity;

@@ -2,7 +2,7 @@
 
 use crate::backend::PipelineBackend;
 use crate::context::QueryContext;
-use crate::pipeline::{FinishedPage, item_ids};
+use crate::page::{FinishedPage, item_ids};
 use crate::report::QueryReport;
 use crate::stages::build_query::PreparedQuery;
 use docent_steering::cursor::PageCursor;

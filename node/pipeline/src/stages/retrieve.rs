@@ -9,10 +9,9 @@ use crate::backend::{PipelineBackend, ReplicaRead};
 use crate::context::{QueryContext, ResponseDetail};
 use crate::coverage::CoverageTracker;
 use crate::exclusions::ExcludedItems;
-use crate::pipeline::item_ids;
+use crate::page::item_ids;
 use crate::report::QueryReport;
 use crate::stages::build_query::PreparedQuery;
-use crate::stages::business_rules;
 use docent_proto::internal::query::EncodedQuery;
 use docent_proto::internal::shard::{RetrievalSource, SearchRequest, ShardRequest, ShardResponse};
 use docent_runtime::Deadline;
@@ -57,7 +56,7 @@ pub(crate) async fn retrieve_candidates(
     limit: u32,
     report: &mut QueryReport,
 ) -> Result<Vec<RecommendedItem>> {
-    let fatigued_ids = business_rules::fatigued_items(context, query);
+    let fatigued_ids = fatigued_items(context, query);
     if fatigued_ids.is_empty() {
         return scan_channels(context, query, filter, skipped_ids, limit, report).await;
     }
@@ -180,6 +179,14 @@ pub(crate) async fn scan_item_shards(
         rankings.push(reply.value.hits);
     }
     merge::top_n(scan.limit as usize, rankings)
+}
+
+/// Returns the items to demote because the user was shown them too often without a positive event.
+fn fatigued_items(context: &QueryContext<'_, impl PipelineBackend>, query: &PreparedQuery) -> Vec<ItemId> {
+    match &query.user.resolved {
+        Some(user) if context.is_recommendation() => user.fatigued_items.keys().cloned().collect(),
+        _ => Vec::new(),
+    }
 }
 
 #[cfg(test)]

@@ -37,7 +37,7 @@ struct OneItem(InMemoryView);
 
 impl OneItem {
     fn apply(&mut self, command: ItemCommand) -> ItemOutcome {
-        apply_items(&mut self.0, &[command], 1).remove(0).0
+        apply_items(&mut self.0, &[command], 1).remove(0).outcome
     }
 
     fn import_updates(&mut self, import: u32, options: UpdateOptions, updates: Vec<ItemUpdate>) -> UpdateOutcome {
@@ -212,7 +212,7 @@ fn a_user_update_keeps_other_attributes_and_lifts_no_opt_out() {
         import(MERGE, &too_many_with_one_more()),
     ];
     let outcomes = apply_users(&mut state, 1, &commands, 2);
-    assert!(matches!(&outcomes[3].0, UserOutcome::Updated(outcome) if outcome.rejected.len() == 1));
+    assert!(matches!(&outcomes[3].outcome, UserOutcome::Updated(outcome) if outcome.rejected.len() == 1));
     assert_eq!(describe(&user(&state).unwrap().attributes), "age=31 city=Bonn");
     assert_eq!(user(&state).unwrap().consent, opted_out);
 
@@ -221,12 +221,12 @@ fn a_user_update_keeps_other_attributes_and_lifts_no_opt_out() {
 
     let erase = UserCommand::DeleteUser { tenant: tenant(), user_id: user_id(0), erased_ms: 1 };
     let outcomes = apply_users(&mut state, 6, &[erase, import(MERGE, "age=33")], 1);
-    assert!(matches!(&outcomes[1].0, UserOutcome::Updated(outcome) if outcome.skipped == [0]));
+    assert!(matches!(&outcomes[1].outcome, UserOutcome::Updated(outcome) if outcome.skipped == [0]));
     assert_eq!(user(&state), None);
 }
 
 #[test]
-fn small_updates_of_a_large_item_do_not_hold_the_shard() {
+fn small_updates_of_a_large_item_do_not_block_the_shard() {
     let mut shard = OneItem::default();
     let large: String = (0..60).map(|number| format!("x{number}={} ", "v".repeat(2_000))).collect();
     shard.import(1, MERGE, &[&large]);

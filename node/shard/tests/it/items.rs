@@ -1,6 +1,6 @@
 //! Item shards: stubs, metadata, take-down, deletion.
 
-use crate::support::{ALL_SLOTS, apply_items, item_id, item_shard, tenant};
+use crate::support::{ALL_SLOTS, Applied, apply_items, item_id, item_shard, tenant};
 use docent_shard::{ApplyEffects, InMemoryView, item};
 use docent_types::ItemId;
 use docent_types::command::{ItemCommand, ItemOutcome};
@@ -77,12 +77,12 @@ fn model(items: &mut BTreeMap<ItemId, ModelItem>, command: ItemCommand) -> ItemO
             }
         }
         ItemCommand::ImportUpdates { .. } | ItemCommand::UndoImport { .. } => {
-            unreachable!("imports.rs has their tests")
+            unreachable!("these commands are tested in imports.rs")
         }
         ItemCommand::Digest => {}
         ItemCommand::Idempotent { command, .. } => return model(items, *command),
         ItemCommand::Restore(_) | ItemCommand::RestoreDone(_) | ItemCommand::IfRevision { .. } => {
-            unreachable!("restore.rs and users.rs have their tests")
+            unreachable!("these commands are tested in restore.rs and users.rs")
         }
     }
     ItemOutcome::Done
@@ -158,7 +158,7 @@ proptest! {
         let results = apply_items(&mut state, &commands, batch_size);
         apply_items(&mut single_batch, &commands, commands.len());
         prop_assert_eq!(&state, &single_batch);
-        prop_assert_eq!(results.iter().map(|(outcome, _)| outcome.clone()).collect::<Vec<_>>(), outcomes);
+        prop_assert_eq!(results.iter().map(|applied| applied.outcome.clone()).collect::<Vec<_>>(), outcomes);
         let existing = expected.into_iter().filter(|(_, item)| !item.is_deleted);
         let expected: BTreeMap<ItemId, ItemState> = existing.map(|(item_id, item)| {
             let is_taken_down = item.is_taken_down;
@@ -170,7 +170,7 @@ proptest! {
             prop_assert_eq!(item.as_ref(), expected.get(&id));
         }
         let mut copy = BTreeMap::new();
-        for (_, effects) in results {
+        for Applied { effects, .. } in results {
             apply_effects(&mut copy, effects);
         }
         prop_assert_eq!(copy, expected, "the effects describe every change");
@@ -201,15 +201,15 @@ fn neither_events_nor_an_import_bring_a_deleted_item_back() {
     let create_stub = ItemCommand::CreateStubs { tenant: tenant(), item_ids: vec![item_id(1)] };
     let commands = [put("a"), delete(), create_stub, import("b", false)];
     let results = apply_items(&mut state, &commands, 2);
-    assert_eq!(results[3].0, ItemOutcome::Skipped(vec![0]));
-    assert!(results[2..].iter().all(|(_, effects)| effects.items_upserted.is_empty()));
+    assert_eq!(results[3].outcome, ItemOutcome::Skipped(vec![0]));
+    assert!(results[2..].iter().all(|applied| applied.effects.items_upserted.is_empty()));
     assert_eq!(all_items(&state), BTreeMap::new());
     let mut deleted = Vec::new();
     item::scan_deleted_items(&state, &tenant(), ALL_SLOTS, &mut |id| deleted.push(id)).unwrap();
     assert_eq!(deleted, [item_id(1)]);
     for recreate in [put("c"), import("d", true)] {
         let results = apply_items(&mut state, &[recreate, delete()], 1);
-        assert_eq!(results[0].1.items_upserted.len(), 1);
+        assert_eq!(results[0].effects.items_upserted.len(), 1);
     }
 }
 
@@ -224,7 +224,7 @@ fn a_change_keeps_other_fields_and_an_invalid_batch_is_rejected_entirely() {
     let changes = |changes| ItemCommand::Change { tenant: tenant(), changes };
     let commands = [put("a"), changes(vec![priced, sold_out.clone()]), changes(vec![sold_out, nameless])];
     let results = apply_items(&mut state, &commands, 3);
-    assert!(matches!(&results[2].0, ItemOutcome::Rejected(1, _)), "{:?}", results[2].0);
+    assert!(matches!(&results[2].outcome, ItemOutcome::Rejected(1, _)), "{:?}", results[2].outcome);
     let item = &all_items(&state)[&item_id(1)].item;
     assert_eq!((item.title.as_deref(), &*item.attributes["price"], item.expires_ms), (Some("a"), "9.90", Some(7)));
 }
@@ -233,17 +233,17 @@ fn a_change_keeps_other_fields_and_an_invalid_batch_is_rejected_entirely() {
 fn a_deletion_does_not_lift_a_take_down() {
     let mut state = InMemoryView::default();
     let results = apply_items(&mut state, &[put("a"), take_down(), delete(), take_down(), put("b")], 1);
-    assert_eq!(results[3].0, ItemOutcome::NotFound);
+    assert_eq!(results[3].outcome, ItemOutcome::NotFound);
     assert!(all_items(&state)[&item_id(1)].is_taken_down);
 }
 
 #[test]
-fn new_metadata_leaves_a_take_down_alone() {
+fn new_metadata_does_not_lift_a_take_down() {
     let mut state = InMemoryView::default();
     let results = apply_items(&mut state, &[put("a"), take_down(), put("b")], 1);
     let expected = ItemState { item: titled(item_id(1), Some("b".into())), is_taken_down: true, events: 0 };
     assert_eq!(all_items(&state)[&item_id(1)], expected);
-    assert_eq!(results[2].1.items_upserted, [expected]);
+    assert_eq!(results[2].effects.items_upserted, [expected]);
 }
 
 #[test]
@@ -255,7 +255,7 @@ fn a_retried_take_down_does_not_undo_a_later_restore() {
     };
     let put = ItemCommand::Put { tenant: tenant(), items: vec![titled(item_id(1), None)] };
     let results = apply_items(&mut state, &[put, idempotent(1, true), idempotent(2, false), idempotent(1, true)], 4);
-    assert_eq!((&results[3].0, results[3].1.items_taken_down.len()), (&ItemOutcome::Done, 0));
+    assert_eq!((&results[3].outcome, results[3].effects.items_taken_down.len()), (&ItemOutcome::Done, 0));
     assert!(!all_items(&state)[&item_id(1)].is_taken_down);
 }
 
@@ -265,7 +265,7 @@ fn an_item_that_a_batch_names_several_times_is_validated_once_at_the_end() {
     let retitle = |title: String| (item_id(1), ItemChange { title: Some(Some(title)), ..ItemChange::default() });
     let changes = vec![retitle("x".repeat(3_000)), retitle("b".to_owned())];
     let results = apply_items(&mut state, &[put("a"), ItemCommand::Change { tenant: tenant(), changes }], 1);
-    assert_eq!(results[1].0, ItemOutcome::Done);
+    assert_eq!(results[1].outcome, ItemOutcome::Done);
     assert_eq!(all_items(&state)[&item_id(1)].item.title.as_deref(), Some("b"));
 }
 
@@ -284,7 +284,7 @@ fn a_change_of_too_many_large_items_changes_nothing_and_reports_how_many_fit() {
     };
     let put = ItemCommand::Put { tenant: tenant(), items: (0..count).map(large).collect() };
     let results = apply_items(&mut state, &[put, retitle(count)], 1);
-    let ItemOutcome::Rejected(fitting, _) = results[1].0 else { panic!("{:?}", results[1].0) };
+    let ItemOutcome::Rejected(fitting, _) = results[1].outcome else { panic!("{:?}", results[1].outcome) };
     assert!(all_items(&state).values().all(|state| state.item.title.is_none()));
-    assert_eq!(apply_items(&mut state, &[retitle(fitting as usize)], 1)[0].0, ItemOutcome::Done);
+    assert_eq!(apply_items(&mut state, &[retitle(fitting as usize)], 1)[0].outcome, ItemOutcome::Done);
 }

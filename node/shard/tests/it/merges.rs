@@ -16,7 +16,7 @@ const ACCOUNT: u8 = 1;
 const NO_COLLECTION: Consent = Consent { collect: false, recommend: true, train: true };
 
 fn apply(state: &mut InMemoryView, command: UserCommand) -> UserOutcome {
-    apply_users(state, 1, &[command], 1).remove(0).0
+    apply_users(state, 1, &[command], 1).remove(0).outcome
 }
 
 fn step(state: &mut InMemoryView, step: MergeStep) -> UserOutcome {
@@ -39,7 +39,7 @@ fn merge(state: &mut InMemoryView) -> MergeCounts {
     assert_eq!(freeze_and_accept(state), UserOutcome::Done);
     let events = vec![event(ACCOUNT, 1, 1, 0, None, 5)];
     let UserOutcome::Copied(progress) = step(state, MergeStep::CopyEvents { after: None, events, next: None }) else {
-        panic!("the account did not take the page");
+        panic!("the account rejected the page of events");
     };
     progress.counts
 }

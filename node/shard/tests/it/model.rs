@@ -127,17 +127,19 @@ impl Model {
                 self.erased.insert(user_id.clone(), mark);
                 if self.users.remove(&user_id).is_some() { UserOutcome::Done } else { UserOutcome::NotFound }
             }
-            UserCommand::ImportUpdates { .. } => unreachable!("imports.rs has its tests"),
+            UserCommand::ImportUpdates { .. } => unreachable!("this command is tested in imports.rs"),
             UserCommand::Digest => UserOutcome::Done,
             UserCommand::Idempotent { command, .. } => self.apply(log_index, *command),
-            UserCommand::IfRevision { .. } => unreachable!("users.rs has its tests"),
+            UserCommand::IfRevision { .. } => unreachable!("this command is tested in users.rs"),
             UserCommand::Merge { .. } | UserCommand::Forwarded { .. } | UserCommand::ImportErasures { .. } => {
-                unreachable!("merges.rs has their tests")
+                unreachable!("these commands are tested in merges.rs")
             }
             UserCommand::StoreRecommendations { .. } | UserCommand::ExpireRecommendations { .. } => {
-                unreachable!("recommendation_store.rs has their tests")
+                unreachable!("these commands are tested in recommendation_store.rs")
             }
-            UserCommand::Restore(_) | UserCommand::RestoreDone(_) => unreachable!("restore.rs has their tests"),
+            UserCommand::Restore(_) | UserCommand::RestoreDone(_) => {
+                unreachable!("these commands are tested in restore.rs")
+            }
         }
     }
 

@@ -44,7 +44,7 @@ fn stored_timestamps(state: &InMemoryView) -> Vec<i64> {
 #[test]
 fn stored_recommendations_are_bounded_and_deduplicated_and_do_not_invalidate_caches() {
     let mut state = state_after(&[]);
-    assert_eq!(apply_users(&mut state, 2, &[store(0..250)], 1)[0].1.users_changed, []);
+    assert_eq!(apply_users(&mut state, 2, &[store(0..250)], 1)[0].effects.users_changed, []);
     assert_eq!((stored_timestamps(&state), state.len()), ((150..250).rev().collect(), 102));
     assert_eq!(stored_timestamps(&state_after(&[store([1, 2]), store([1, 2])])), [2, 1]);
 }
@@ -55,8 +55,9 @@ fn expired_recommendations_leave_no_record() {
         |before_ms| UserCommand::ExpireRecommendations { tenant: tenant(), user_ids: vec![user_id(0)], before_ms };
     let state = state_after(&[store([9, 1, 5]), expire(5)]);
     assert_eq!(stored_timestamps(&state), [9, 5]);
-    let due = |before_ms, schema| users_due_for_expiry(&state, &tenant(), ALL_SLOTS, before_ms, schema).unwrap().len();
-    assert_eq!([due(5, 2), due(6, 2), due(6, 1)], [0, 1, 0]);
+    let count_users_due =
+        |before_ms, schema| users_due_for_expiry(&state, &tenant(), ALL_SLOTS, before_ms, schema).unwrap().len();
+    assert_eq!([count_users_due(5, 2), count_users_due(6, 2), count_users_due(6, 1)], [0, 1, 0]);
     assert_eq!(state_after(&[store([9, 1, 5]), expire(5), expire(10)]), state_after(&[]));
 }
 
@@ -83,9 +84,9 @@ fn stored_recommendations_are_compared_between_replicas_but_not_backed_up() {
 #[test]
 fn a_positive_event_restarts_the_count_towards_fatigue() {
     let recommendations = [4, 3, 2, 1].map(recommendation);
-    let count = |last_ms| {
+    let fatigue_after_like_at = |last_ms| {
         let liked = [Interaction { item_id: item_id(0), confidence: 1.0, last_ms }];
         fatigued_items(&recommendations, &liked, 3).into_values().next()
     };
-    assert_eq!([0, 1, 2].map(count), [Some(4), Some(3), None]);
+    assert_eq!([0, 1, 2].map(fatigue_after_like_at), [Some(4), Some(3), None]);
 }

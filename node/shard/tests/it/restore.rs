@@ -2,7 +2,8 @@
 //! once and in order.
 
 use crate::support::{
-    any_event, apply_items, apply_users, event, event_counts_by_item, item_id, item_shard, tenant, user_id, user_shard,
+    Applied, any_event, apply_items, apply_users, event, event_counts_by_item, item_id, item_shard, tenant, user_id,
+    user_shard,
 };
 use docent_placement::SlotHasher;
 use docent_shard::digest::compute_digest;
@@ -56,7 +57,7 @@ fn end(backup: [u8; 16], chunk_count: usize, max_sequence: u64, digest: ShardDig
 
 /// Applies one command to a user shard at log index `index`.
 fn apply_user_command(state: &mut InMemoryView, index: u64, command: UserCommand) -> UserOutcome {
-    apply_users(state, index, &[command], 1).remove(0).0
+    apply_users(state, index, &[command], 1).remove(0).outcome
 }
 
 fn restore_chunk(state: &mut InMemoryView, chunk: RestoreChunk) -> RestoreOutcome {
@@ -132,7 +133,11 @@ fn while_a_shard_is_being_restored_every_other_write_is_rejected() {
     assert_eq!(finish(&mut state, wrong), RestoreOutcome::WrongDigest);
     assert_eq!(finish(&mut state, end(BACKUP, 1, 103, digest)), RestoreOutcome::WrongDigest, "too few chunks");
     assert_eq!(finish(&mut state, end(BACKUP, 3, 103, digest)), RestoreOutcome::OutOfOrder(2));
-    assert_eq!(apply_user_command(&mut state, 9, append(Vec::new())), UserOutcome::Restoring, "still closed");
+    assert_eq!(
+        apply_user_command(&mut state, 9, append(Vec::new())),
+        UserOutcome::Restoring,
+        "the shard should still reject writes"
+    );
     assert_eq!(finish(&mut state, end(BACKUP, 2, 103, digest)), RestoreOutcome::Complete);
     assert_eq!(restore_status(&state, Keyspace::Users).unwrap(), StoredRestoreStatus::Restored(BACKUP));
     assert_eq!(apply_user_command(&mut state, 10, append(Vec::new())), UserOutcome::Events(Vec::new()), "alive");
@@ -162,7 +167,7 @@ fn a_shard_with_records_or_with_another_backup_rejects_a_restore() {
     assert_eq!(
         restore_chunk(&mut state, chunk(OTHER, 0, &[])),
         RestoreOutcome::NotEmpty,
-        "a restored shard is a live one"
+        "a restored shard should reject another restore"
     );
     assert_eq!(restore_chunk(&mut state, chunk(BACKUP, 1, &records)), RestoreOutcome::Complete);
 }
@@ -179,9 +184,17 @@ fn writes_after_a_restore_are_ordered_after_everything_restored() {
     let outcome =
         apply_user_command(&mut state, 5, append(vec![event(0, 200, 7, 0, None, 1), event(0, 0, 0, 0, None, 0)]));
     let expected = [docent_types::event::EventOutcome::Accepted, docent_types::event::EventOutcome::Duplicate];
-    assert_eq!(outcome, UserOutcome::Events(expected.to_vec()), "dedupe holds over a restore");
+    assert_eq!(
+        outcome,
+        UserOutcome::Events(expected.to_vec()),
+        "restored events should still be detected as duplicates"
+    );
     let erased = apply_user_command(&mut state, 6, append(vec![event(4, 4, 4, 4, None, 4)]));
-    assert_eq!(erased, UserOutcome::Events(vec![docent_types::event::EventOutcome::Erased]), "and so does an erasure");
+    assert_eq!(
+        erased,
+        UserOutcome::Events(vec![docent_types::event::EventOutcome::Erased]),
+        "a restored erasure should still reject old events"
+    );
     let events = user_shard().user_events(&state, &tenant(), &user_id(0)).unwrap();
     assert_eq!(events.last().unwrap().event.event_id.as_str(), "e200");
     assert_eq!(read_lineage(&state, Keyspace::Users).unwrap().unwrap().sequence_base, 103);
@@ -216,16 +229,16 @@ fn a_chunk_with_an_invalid_record_is_rejected_entirely() {
 
     // A shard of the other keyspace.
     let mut items = InMemoryView::default();
-    let outcome = apply_items(&mut items, &[ItemCommand::Restore(chunk(BACKUP, 0, &records))], 1).remove(0).0;
+    let outcome = apply_items(&mut items, &[ItemCommand::Restore(chunk(BACKUP, 0, &records))], 1).remove(0).outcome;
     assert_eq!(outcome, ItemOutcome::Restore(RestoreOutcome::CorruptRecord(0)));
 }
 
 #[test]
 fn an_item_shard_is_restored_with_its_take_downs_tombstones_and_undo_logs() {
-    let put = |i: u8| Item { title: Some(format!("T{i}")), ..Item::stub(item_id(i)) };
+    let titled_item = |i: u8| Item { title: Some(format!("T{i}")), ..Item::stub(item_id(i)) };
     let mut source = InMemoryView::default();
     let commands = [
-        ItemCommand::Put { tenant: tenant(), items: (0..7).map(put).collect() },
+        ItemCommand::Put { tenant: tenant(), items: (0..7).map(titled_item).collect() },
         ItemCommand::SetTakenDown { tenant: tenant(), item_id: item_id(2), is_taken_down: true },
         ItemCommand::Delete { tenant: tenant(), item_id: item_id(6) },
         // This leaves an undo log, which is part of a backup.
@@ -246,18 +259,18 @@ fn an_item_shard_is_restored_with_its_take_downs_tombstones_and_undo_logs() {
     steps.push(ItemCommand::RestoreDone(end(BACKUP, pages.len(), 77, digest)));
     let mut state = InMemoryView::default();
     let outcomes = apply_items(&mut state, &steps, 2);
-    assert_eq!(outcomes[2].0, ItemOutcome::Restoring);
-    let (last, effects) = outcomes.last().unwrap();
+    assert_eq!(outcomes[2].outcome, ItemOutcome::Restoring);
+    let Applied { outcome: last, effects } = outcomes.last().unwrap();
     assert_eq!((last, effects.is_restored), (&ItemOutcome::Restore(RestoreOutcome::Complete), true));
     assert_eq!(digest_state(&state).content, digest.content);
     let item = |state: &InMemoryView, i: u8| item_shard().item(state, &tenant(), &item_id(i)).unwrap();
     assert!(item(&state, 2).unwrap().is_taken_down);
-    assert_eq!((item(&state, 6), item(&state, 7)), (None, None), "what was deleted stays so");
+    assert_eq!((item(&state, 6), item(&state, 7)), (None, None), "deleted items should stay deleted after a restore");
 }
 
 proptest! {
     #[test]
-    fn a_random_state_comes_back_with_the_same_digest(
+    fn a_random_state_is_restored_with_the_same_digest(
         batches in proptest::collection::vec(proptest::collection::vec(any_event(), 0..12), 0..12),
         erased in any::<u8>(), max_bytes in 1usize..2_000,
     ) {

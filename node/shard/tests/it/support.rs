@@ -46,6 +46,7 @@ pub(crate) fn item_id(i: u8) -> ItemId {
     ItemId::new(format!("i{}", i % 8)).unwrap()
 }
 
+/// Returns an event from small numbers. `kind` selects the type: 0 is a view, 1 a rating and 2 a purchase.
 pub(crate) fn event(user: u8, id: u8, item: u8, kind: u8, value: Option<f32>, timestamp_ms: i64) -> Event {
     Event {
         event_id: EventId::new(format!("e{id}")).unwrap(),
@@ -83,20 +84,27 @@ pub(crate) fn item_shard() -> ItemShard {
     ItemShard::new(hasher())
 }
 
+/// The result of applying one command.
+pub(crate) struct Applied<O> {
+    pub(crate) outcome: O,
+    pub(crate) effects: ApplyEffects,
+}
+
 /// Applies commands at consecutive log indexes from `first_index`, committing after every `batch_size` commands.
 pub(crate) fn apply_users(
     state: &mut InMemoryView,
     first_index: u64,
     commands: &[UserCommand],
     batch_size: usize,
-) -> Vec<(UserOutcome, ApplyEffects)> {
+) -> Vec<Applied<UserOutcome>> {
     let mut results = Vec::new();
     let mut log_index = first_index;
     for commands in commands.chunks(batch_size) {
         let batch: WriteBatch = {
             let mut tx = Transaction::new(state);
             for command in commands {
-                results.push(user_shard().apply(&mut tx, log_index, command.clone()).unwrap());
+                let (outcome, effects) = user_shard().apply(&mut tx, log_index, command.clone()).unwrap();
+                results.push(Applied { outcome, effects });
                 log_index += 1;
             }
             tx.into_batch()
@@ -111,7 +119,7 @@ pub(crate) fn apply_items(
     state: &mut InMemoryView,
     commands: &[ItemCommand],
     batch_size: usize,
-) -> Vec<(ItemOutcome, ApplyEffects)> {
+) -> Vec<Applied<ItemOutcome>> {
     let mut results = Vec::new();
     let mut log_index = 0;
     for commands in commands.chunks(batch_size) {
@@ -119,7 +127,8 @@ pub(crate) fn apply_items(
             let mut tx = Transaction::new(state);
             for command in commands {
                 log_index += 1;
-                results.push(item_shard().apply(&mut tx, log_index, command.clone()).unwrap());
+                let (outcome, effects) = item_shard().apply(&mut tx, log_index, command.clone()).unwrap();
+                results.push(Applied { outcome, effects });
             }
             tx.into_batch()
         };

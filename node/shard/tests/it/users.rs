@@ -6,7 +6,7 @@ use crate::support::{
 };
 use docent_placement::hash::user_revision;
 use docent_shard::history::{self, SequencedEvent, UserHistoryView};
-use docent_shard::training::{PositivePair, TrainingUser, scan_training_users};
+use docent_shard::training::{PositivePair, scan_training_users};
 use docent_shard::{EventInterpretation, InMemoryView, Interaction, StateView, key};
 use docent_types::command::{UserCommand, UserOutcome};
 use docent_types::event::{Event, EventOutcome};
@@ -31,35 +31,34 @@ fn read_history(state: &InMemoryView, user_id: &UserId, schema: &Schema) -> Opti
 fn training(state: &InMemoryView) -> Training {
     let mut users = Vec::new();
     let mut items = Vec::new();
-    let number = &mut |item: &str| {
-        let known = items.iter().position(|known| *known == ItemId::new(item).unwrap());
-        Ok(known.unwrap_or_else(|| {
-            items.push(ItemId::new(item).unwrap());
-            items.len() - 1
-        }) as u32)
+    let item_number = &mut |item: &str| {
+        let item_id = ItemId::new(item).unwrap();
+        if !items.contains(&item_id) {
+            items.push(item_id.clone());
+        }
+        Ok(items.iter().position(|known| *known == item_id).unwrap() as u32)
     };
     let schema = Schema::default();
-    let visited = scan_training_users(state, &tenant(), ALL_SLOTS, &schema, number, &mut |user| {
+    let visited = scan_training_users(state, &tenant(), ALL_SLOTS, &schema, item_number, &mut |user| {
         assert!(user.positives.is_sorted_by(|a, b| a.item < b.item));
         users.push(user);
         Ok(ControlFlow::Continue(()))
     });
     assert_eq!(visited, Ok(()));
     for id in (0..5).map(user_id) {
-        let alone = user_shard().training_user(state, &tenant(), &id, &schema, number).unwrap();
-        assert_eq!(alone.as_ref(), users.iter().find(|user| user.user_id == id));
+        let read_individually = user_shard().training_user(state, &tenant(), &id, &schema, item_number).unwrap();
+        assert_eq!(read_individually.as_ref(), users.iter().find(|user| user.user_id == id));
     }
-    let positive = |pair: &PositivePair| Interaction {
-        item_id: items[pair.item as usize].clone(),
-        confidence: pair.confidence,
-        last_ms: pair.last_ms,
-    };
-    let with_ids = |user: TrainingUser| {
-        let mut positives: Vec<Interaction> = user.positives.iter().map(positive).collect();
+    let mut training = Vec::new();
+    for user in users {
+        let mut positives = Vec::new();
+        for PositivePair { item, confidence, last_ms, .. } in user.positives {
+            positives.push(Interaction { item_id: items[item as usize].clone(), confidence, last_ms });
+        }
         positives.sort_by(|a, b| a.item_id.cmp(&b.item_id));
-        (user.slot, user.user_id, positives)
-    };
-    users.into_iter().map(with_ids).collect()
+        training.push((user.slot, user.user_id, positives));
+    }
+    training
 }
 
 fn all_events(state: &InMemoryView, max_bytes: usize) -> Vec<SequencedEvent> {
@@ -75,7 +74,7 @@ fn all_events(state: &InMemoryView, max_bytes: usize) -> Vec<SequencedEvent> {
     }
 }
 
-fn assert_same(state: &InMemoryView, model: &Model) {
+fn assert_matches_model(state: &InMemoryView, model: &Model) {
     let shard = user_shard();
     let mut known = BTreeSet::new();
     let visited = history::scan_users(state, &tenant(), ALL_SLOTS, &mut |user, consent| {
@@ -129,29 +128,38 @@ fn assert_same(state: &InMemoryView, model: &Model) {
 /// days, and a view not at all. A low rating stops hiding once the item is liked again.
 fn hidden(user: &ModelUser) -> Vec<ItemId> {
     let liked = positives(user);
-    let hides = |event: &Event| match &*event.event_type {
-        "rating" => {
-            let is_liked = liked.iter().any(|like| like.item_id == event.item_id);
-            event.value.is_some_and(|value| value >= 3.5 || !is_liked)
+    let mut hidden = BTreeSet::new();
+    for SequencedEvent { event, .. } in user.events.values() {
+        let hides_item = match &*event.event_type {
+            "rating" => {
+                let is_liked = liked.iter().any(|like| like.item_id == event.item_id);
+                event.value.is_some_and(|value| value >= 3.5 || !is_liked)
+            }
+            "purchase" => event.timestamp_ms > NOW_MS - 90 * 86_400_000,
+            _ => false,
+        };
+        if hides_item {
+            hidden.insert(event.item_id.clone());
         }
-        "purchase" => event.timestamp_ms > 4,
-        _ => false,
-    };
-    let events = user.events.values().map(|stored| &stored.event).filter(|event| hides(event));
-    events.map(|event| event.item_id.clone()).collect::<BTreeSet<_>>().into_iter().collect()
+    }
+    hidden.into_iter().collect()
+}
+
+/// Returns true if the user gave the event's item a low rating at the time of the event or later.
+fn is_overridden_by_low_rating(user: &ModelUser, event: &Event) -> bool {
+    user.events.values().any(|SequencedEvent { event: other, .. }| {
+        let is_low_rating = &*other.event_type == "rating" && other.value.is_some_and(|value| value < 3.5);
+        is_low_rating && other.item_id == event.item_id && other.timestamp_ms >= event.timestamp_ms
+    })
 }
 
 /// Restates the default schema's rules for positives: a view, a purchase or a rating of at least 3.5, with no lower
 /// rating at the same time or later.
 fn positives(user: &ModelUser) -> Vec<Interaction> {
     let mut newest: BTreeMap<ItemId, i64> = BTreeMap::new();
-    let is_low = |event: &Event| &*event.event_type == "rating" && event.value.is_some_and(|value| value < 3.5);
-    let is_overridden = |event: &Event| {
-        let later = |other: &Event| other.item_id == event.item_id && other.timestamp_ms >= event.timestamp_ms;
-        user.events.values().any(|stored| is_low(&stored.event) && later(&stored.event))
-    };
-    for SequencedEvent { event, .. } in user.events.values().filter(|stored| !is_overridden(&stored.event)) {
-        if &*event.event_type != "rating" || event.value.is_some_and(|value| value >= 3.5) {
+    for SequencedEvent { event, .. } in user.events.values() {
+        let is_like = &*event.event_type != "rating" || event.value.is_some_and(|value| value >= 3.5);
+        if is_like && !is_overridden_by_low_rating(user, event) {
             let last_ms = newest.entry(event.item_id.clone()).or_insert(event.timestamp_ms);
             *last_ms = event.timestamp_ms.max(*last_ms);
         }
@@ -172,14 +180,16 @@ proptest! {
             (1..).zip(&commands).map(|(index, command)| model.apply(index, command.clone())).collect();
         let mut state = InMemoryView::default();
         let outcomes: Vec<UserOutcome> =
-            apply_users(&mut state, 1, &commands, batch_size).into_iter().map(|(outcome, _)| outcome).collect();
+            apply_users(&mut state, 1, &commands, batch_size).into_iter().map(|applied| applied.outcome).collect();
         prop_assert_eq!(outcomes, expected);
-        assert_same(&state, &model);
+        assert_matches_model(&state, &model);
     }
 
     #[test]
     fn a_replay_from_any_snapshot_gives_the_same_bytes(
-        commands in proptest::collection::vec(any_command(), 1..20), split in any::<prop::sample::Index>(), batch_size in 1usize..6,
+        commands in proptest::collection::vec(any_command(), 1..20),
+        split in any::<prop::sample::Index>(),
+        batch_size in 1usize..6,
     ) {
         let mut single_batch = InMemoryView::default();
         apply_users(&mut single_batch, 1, &commands, commands.len());
@@ -200,24 +210,26 @@ proptest! {
         let mut shuffled = distinct.clone();
         shuffled.sort_by_key(|event| (event.timestamp_ms as u64).wrapping_mul(seed | 1) ^ event.event_id.as_str().len() as u64);
         let append = |events: &[Event]| UserCommand::Append { tenant: tenant(), events: events.to_vec(), received_ms: 1 };
-        let (mut a, mut b) = (InMemoryView::default(), InMemoryView::default());
-        apply_users(&mut a, 1, &[append(&distinct)], 1);
-        apply_users(&mut b, 9, &shuffled.chunks(batch_size).map(append).collect::<Vec<_>>(), 1);
-        prop_assert_eq!(training(&a), training(&b));
-        prop_assert_eq!(event_counts_by_item(&a), event_counts_by_item(&b));
+        let mut in_order = InMemoryView::default();
+        apply_users(&mut in_order, 1, &[append(&distinct)], 1);
+        let mut out_of_order = InMemoryView::default();
+        apply_users(&mut out_of_order, 9, &shuffled.chunks(batch_size).map(append).collect::<Vec<_>>(), 1);
+        prop_assert_eq!(training(&in_order), training(&out_of_order));
+        prop_assert_eq!(event_counts_by_item(&in_order), event_counts_by_item(&out_of_order));
     }
 
     #[test]
     fn every_user_whose_training_input_changes_is_reported_as_changed(
         commands in proptest::collection::vec(any_command(), 1..25),
     ) {
-        let (mut state, mut before) = (InMemoryView::default(), Vec::new());
+        let mut state = InMemoryView::default();
+        let mut before = Vec::new();
         for (index, command) in (1..).zip(commands) {
-            let effects = &apply_users(&mut state, index, &[command], 1)[0].1;
+            let effects = &apply_users(&mut state, index, &[command], 1)[0].effects;
             let after = training(&state);
-            let has_changed = |user: &&(Slot, UserId, Vec<Interaction>)| !before.contains(*user) || !after.contains(*user);
-            for (_, user_id, _) in before.iter().chain(&after).filter(has_changed) {
-                prop_assert!(effects.users_changed.contains(user_id), "{user_id:?} of {effects:?}");
+            let changed = before.iter().chain(&after).filter(|user| !before.contains(*user) || !after.contains(*user));
+            for (_, user_id, _) in changed {
+                prop_assert!(effects.users_changed.contains(user_id), "{user_id:?} is missing from {effects:?}");
             }
             before = after;
         }
@@ -238,6 +250,11 @@ fn append(events: Vec<Event>) -> UserCommand {
     UserCommand::Append { tenant: tenant(), events, received_ms: 0 }
 }
 
+/// Returns a view of an item by user 0.
+fn view(id: u8, item: u8, timestamp_ms: i64) -> Event {
+    event(0, id, item, 0, None, timestamp_ms)
+}
+
 fn consent(user: u8, collect: bool, train: bool) -> UserCommand {
     let consent = Consent { collect, recommend: true, train };
     UserCommand::SetConsent { tenant: tenant(), user_id: user_id(user), consent }
@@ -246,24 +263,28 @@ fn consent(user: u8, collect: bool, train: bool) -> UserCommand {
 #[test]
 fn an_event_repeated_in_a_batch_or_later_counts_once() {
     let mut state = InMemoryView::default();
-    let one = event(0, 1, 1, 0, None, 1);
-    let other_item = event(0, 1, 2, 0, None, 2);
+    let one = view(1, 1, 1);
+    let other_item = view(1, 2, 2);
     let results =
         apply_users(&mut state, 1, &[append(vec![one.clone(), one.clone()]), append(vec![one, other_item])], 2);
     use EventOutcome::{Accepted, Duplicate};
-    assert_eq!(results[0].0, UserOutcome::Events(vec![Accepted, Duplicate]));
-    assert_eq!(results[1].0, UserOutcome::Events(vec![Duplicate, Duplicate]));
-    assert_eq!((results[0].1.users_changed.len(), results[1].1.users_changed.len()), (1, 0));
+    assert_eq!(results[0].outcome, UserOutcome::Events(vec![Accepted, Duplicate]));
+    assert_eq!(results[1].outcome, UserOutcome::Events(vec![Duplicate, Duplicate]));
+    assert_eq!((results[0].effects.users_changed.len(), results[1].effects.users_changed.len()), (1, 0));
     assert_eq!(event_counts_by_item(&state), BTreeMap::from([(item_id(1).to_string(), 1)]));
 }
 
 #[test]
 fn after_an_opt_out_nothing_is_collected_and_earlier_events_stay() {
     let mut state = InMemoryView::default();
-    let events = |id| append(vec![event(0, id, id, 0, None, 1)]);
+    let events = |id| append(vec![view(id, id, 1)]);
     let results = apply_users(&mut state, 1, &[events(1), consent(0, false, true), events(2), events(1)], 3);
-    assert_eq!(results[2].0, UserOutcome::Events(vec![EventOutcome::NotCollected]));
-    assert_eq!(results[3].0, UserOutcome::Events(vec![EventOutcome::Duplicate]), "a repeat of what was kept");
+    assert_eq!(results[2].outcome, UserOutcome::Events(vec![EventOutcome::NotCollected]));
+    assert_eq!(
+        results[3].outcome,
+        UserOutcome::Events(vec![EventOutcome::Duplicate]),
+        "an event stored before the opt-out should be reported as a duplicate"
+    );
     assert_eq!(user_shard().user(&state, &tenant(), &user_id(0)).unwrap().unwrap().events, 1);
 }
 
@@ -274,14 +295,14 @@ fn a_retried_opt_in_does_not_undo_a_later_opt_out() {
     let opt_in = idempotent(1, consent(0, true, true));
     let opt_out = idempotent(2, consent(0, false, true));
     let results = apply_users(&mut state, 1, &[opt_in.clone(), opt_out, opt_in], 3);
-    assert_eq!((&results[2].0, results[2].1.users_changed.len()), (&UserOutcome::Done, 0));
+    assert_eq!((&results[2].outcome, results[2].effects.users_changed.len()), (&UserOutcome::Done, 0));
     assert!(!user_shard().user(&state, &tenant(), &user_id(0)).unwrap().unwrap().consent.collect);
 }
 
 #[test]
 fn a_user_who_opts_out_of_training_is_not_in_the_training_input() {
     let mut state = InMemoryView::default();
-    let events = vec![event(0, 1, 1, 0, None, 1), event(1, 1, 1, 0, None, 1)];
+    let events = vec![view(1, 1, 1), event(1, 1, 1, 0, None, 1)];
     apply_users(&mut state, 1, &[append(events), consent(0, true, false)], 1);
     assert_eq!(training(&state).into_iter().map(|(_, user, _)| user).collect::<Vec<_>>(), [user_id(1)]);
     apply_users(&mut state, 3, &[consent(0, true, true)], 1);
@@ -292,8 +313,7 @@ fn a_user_who_opts_out_of_training_is_not_in_the_training_input() {
 fn the_training_scan_separates_users_of_one_slot_and_skips_other_tenants() {
     let slot = |user: u32| hasher().slot(&tenant(), &format!("u{user}"));
     let same_slot: Vec<u32> = (0..100_000).filter(|user| slot(*user) == slot(0)).take(6).collect();
-    let event_for =
-        |user: &u32| Event { user_id: UserId::new(format!("u{user}")).unwrap(), ..event(0, 1, 1, 0, None, 1) };
+    let event_for = |user: &u32| Event { user_id: UserId::new(format!("u{user}")).unwrap(), ..view(1, 1, 1) };
     let mut commands = vec![append(same_slot.iter().map(event_for).collect())];
     commands.push(UserCommand::Append {
         tenant: TenantId::new("another").unwrap(),
@@ -316,10 +336,10 @@ fn the_training_scan_separates_users_of_one_slot_and_skips_other_tenants() {
 #[test]
 fn nothing_readable_is_left_of_an_erased_user() {
     let mut state = InMemoryView::default();
-    let events = vec![event(0, 1, 1, 0, None, 1), event(1, 1, 1, 0, None, 1)];
+    let events = vec![view(1, 1, 1), event(1, 1, 1, 0, None, 1)];
     let blocks = UserCommand::SetBlocks { tenant: tenant(), user_id: user_id(0), blocks: vec![item_id(3)] };
     let results = apply_users(&mut state, 1, &[append(events), blocks, erase(0, 5), erase(0, 5)], 2);
-    assert_eq!((&results[2].0, &results[3].0), (&UserOutcome::Done, &UserOutcome::NotFound));
+    assert_eq!((&results[2].outcome, &results[3].outcome), (&UserOutcome::Done, &UserOutcome::NotFound));
     assert_eq!(read_history(&state, &user_id(0), &Schema::default()), None);
     assert_eq!(event_counts_by_item(&state), BTreeMap::from([(item_id(1).to_string(), 1)]));
     let slot = hasher().slot(&tenant(), user_id(0).as_str());
@@ -330,23 +350,26 @@ fn nothing_readable_is_left_of_an_erased_user() {
         Ok(ControlFlow::Continue(()))
     });
     assert_eq!((visited, left.len()), (Ok(()), 1));
-    assert!(left[0] <= 35, "{} bytes stay of an erased user with one event", left[0]);
+    assert!(left[0] <= 35, "{} bytes remain after erasing a user with one event", left[0]);
 }
 
 #[test]
 fn old_events_of_an_erased_user_are_rejected_and_do_not_recreate_the_user() {
     use EventOutcome::{Accepted, Erased};
     let mut state = InMemoryView::default();
-    let event_at = |id, timestamp_ms| event(0, id, id, 0, None, timestamp_ms);
+    let event_at = |id, timestamp_ms| view(id, id, timestamp_ms);
     // The erasure's time is earlier than the events because of a slow clock. They must be rejected nevertheless.
     apply_users(&mut state, 1, &[append(vec![event_at(1, 70), event_at(2, 80)]), erase(0, 50)], 1);
     let again = apply_users(&mut state, 3, &[append(vec![event_at(1, 70), event_at(2, 80), event_at(3, 10)])], 1);
-    assert_eq!(again[0].0, UserOutcome::Events(vec![Erased; 3]));
+    assert_eq!(again[0].outcome, UserOutcome::Events(vec![Erased; 3]));
     assert_eq!(user_shard().user(&state, &tenant(), &user_id(0)).unwrap(), None);
     assert_eq!(event_counts_by_item(&state), BTreeMap::new());
     // A new event begins a new history, and the old ones stay out of it.
     let new = apply_users(&mut state, 4, &[append(vec![event_at(4, 81)]), append(vec![event_at(1, 70)])], 1);
-    assert_eq!([&new[0].0, &new[1].0], [&UserOutcome::Events(vec![Accepted]), &UserOutcome::Events(vec![Erased])]);
+    assert_eq!(
+        [&new[0].outcome, &new[1].outcome],
+        [&UserOutcome::Events(vec![Accepted]), &UserOutcome::Events(vec![Erased])]
+    );
     assert_eq!(user_shard().user(&state, &tenant(), &user_id(0)).unwrap().unwrap().events, 1);
 }
 
@@ -355,34 +378,38 @@ fn an_erased_event_is_rejected_even_if_its_client_sends_no_timestamp() {
     use EventOutcome::{Accepted, Erased};
     let mut state = InMemoryView::default();
     // The gateway fills in a missing timestamp from its clock, so the same event is later on each retry.
-    let event_at = |id, timestamp_ms| event(0, id, id, 0, None, timestamp_ms);
+    let event_at = |id, timestamp_ms| view(id, id, timestamp_ms);
     let commands =
         [append(vec![event_at(1, 1)]), erase(0, 5), append(vec![event_at(1, 6), event_at(2, 7)]), erase(0, 8)];
     let results = apply_users(&mut state, 1, &commands, 1);
-    assert_eq!(results[2].0, UserOutcome::Events(vec![Erased, Accepted]));
+    assert_eq!(results[2].outcome, UserOutcome::Events(vec![Erased, Accepted]));
     let results =
         apply_users(&mut state, 5, &[append(vec![event_at(1, 9), event_at(2, 9), event_at(3, 9), event_at(2, 9)])], 1);
-    assert_eq!(results[0].0, UserOutcome::Events(vec![Erased, Erased, Accepted, Erased]), "of both erasures");
+    assert_eq!(
+        results[0].outcome,
+        UserOutcome::Events(vec![Erased, Erased, Accepted, Erased]),
+        "the events of both erasures should be rejected"
+    );
 }
 
 #[test]
 fn events_in_flight_are_rejected_even_if_the_erased_user_was_unknown() {
     let mut state = InMemoryView::default();
-    let results = apply_users(&mut state, 1, &[erase(0, 50), append(vec![event(0, 1, 1, 0, None, 50)])], 1);
-    assert_eq!(results[0].0, UserOutcome::NotFound);
-    assert_eq!(results[1].0, UserOutcome::Events(vec![EventOutcome::Erased]));
+    let results = apply_users(&mut state, 1, &[erase(0, 50), append(vec![view(1, 1, 50)])], 1);
+    assert_eq!(results[0].outcome, UserOutcome::NotFound);
+    assert_eq!(results[1].outcome, UserOutcome::Events(vec![EventOutcome::Erased]));
 }
 
 #[test]
 fn an_opt_out_outlives_the_erasure() {
     let mut state = InMemoryView::default();
-    let event = |id, at| append(vec![event(0, id, 1, 0, None, at)]);
+    let event = |id, timestamp_ms| append(vec![view(id, 1, timestamp_ms)]);
     let results = apply_users(&mut state, 1, &[event(1, 1), consent(0, false, false), erase(0, 5), event(2, 6)], 2);
-    assert_eq!(results[3].0, UserOutcome::Events(vec![EventOutcome::NotCollected]));
+    assert_eq!(results[3].outcome, UserOutcome::Events(vec![EventOutcome::NotCollected]));
     assert_eq!(user_shard().user(&state, &tenant(), &user_id(0)).unwrap(), None);
     let results = apply_users(&mut state, 5, &[consent(0, true, false), event(2, 6), event(1, 1)], 1);
-    assert_eq!(results[1].0, UserOutcome::Events(vec![EventOutcome::Accepted]));
-    assert_eq!(results[2].0, UserOutcome::Events(vec![EventOutcome::Erased]));
+    assert_eq!(results[1].outcome, UserOutcome::Events(vec![EventOutcome::Accepted]));
+    assert_eq!(results[2].outcome, UserOutcome::Events(vec![EventOutcome::Erased]));
 }
 
 #[test]
@@ -406,7 +433,7 @@ fn an_import_skips_erased_users_unless_it_is_told_to_restore_them() {
     };
     let results =
         apply_users(&mut state, 1, &[import(false), erase(1, 5), import(false), import(true), import(false)], 1);
-    let outcomes: Vec<&UserOutcome> = results.iter().map(|(outcome, _)| outcome).collect();
+    let outcomes: Vec<&UserOutcome> = results.iter().map(|applied| &applied.outcome).collect();
     use UserOutcome::Done;
     let skipped = UserOutcome::Partial { erased: vec![1], redirected: Vec::new() };
     assert_eq!(outcomes, [&Done, &Done, &skipped, &Done, &Done]);
@@ -425,7 +452,11 @@ fn the_strongest_event_sets_the_confidence_and_the_last_hiding_event_sets_the_ex
         assert_eq!((history.hidden, history.hidden_until_ms), (vec![item_id(1)], NOW_MS + 7));
     }
     schema.types.remove("view");
-    assert_eq!(read_history(&state, &user_id(0), &schema).unwrap().positives[0].last_ms, 11, "nobody declares views");
+    assert_eq!(
+        read_history(&state, &user_id(0), &schema).unwrap().positives[0].last_ms,
+        11,
+        "events of an undeclared type should be ignored"
+    );
 }
 
 #[test]
@@ -442,7 +473,7 @@ fn a_conditional_write_applies_only_at_the_expected_revision() {
     apply_users(&mut state, 1, &[consent(0, true, true)], 1);
     let first = current_revision(&state);
     // Events do not change the revision.
-    apply_users(&mut state, 2, &[append(vec![event(0, 1, 1, 0, None, 1)])], 1);
+    apply_users(&mut state, 2, &[append(vec![view(1, 1, 1)])], 1);
     assert_eq!(current_revision(&state), first);
     let results = apply_users(
         &mut state,
@@ -450,8 +481,10 @@ fn a_conditional_write_applies_only_at_the_expected_revision() {
         &[if_revision(first, consent(0, true, false)), if_revision(first, consent(0, true, true))],
         1,
     );
-    assert_eq!(results[0].0, UserOutcome::Done);
-    assert!(matches!(&results[1].0, UserOutcome::Rejected(error) if error.kind == docent_types::ErrorKind::Conflict));
+    assert_eq!(results[0].outcome, UserOutcome::Done);
+    assert!(
+        matches!(&results[1].outcome, UserOutcome::Rejected(error) if error.kind == docent_types::ErrorKind::Conflict)
+    );
     assert!(!user_shard().user(&state, &tenant(), &user_id(0)).unwrap().unwrap().consent.train);
 }
 
@@ -471,7 +504,7 @@ fn a_later_like_undoes_the_hiding_by_a_dislike() {
     assert!(is_hidden(&[("skip", 1), ("play", 2), ("skip", 3)]));
     assert!(is_hidden(&[("skip", 2), ("play", 2)]), "at the same moment the dislike wins");
     assert!(is_hidden(&[("skip", 1), ("impression", 2)]));
-    assert!(is_hidden(&[("skip", 1), ("like", 2)]), "this like hides its item itself");
+    assert!(is_hidden(&[("skip", 1), ("like", 2)]), "this type of like also hides its item");
 }
 
 #[test]

@@ -1,8 +1,8 @@
 //! The production storage engine, which keeps the tables in the LSM database fjall.
 
+use super::StoreUsage;
 use super::pinned_table::PinnedTable;
 use super::{EngineSnapshot, KeyRange, RecordVisitor, RecordWrite, Result, StorageEngine, TableKind};
-use crate::StoreUsage;
 use crate::corruption::{self, CorruptionKind};
 use crate::options::StoreOptions;
 use bytes::Bytes;

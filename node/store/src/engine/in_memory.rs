@@ -10,8 +10,8 @@
 //! - The *commits* file holds the commits since the image. Each is a `[length u32 LE]` followed by data in the image's
 //!   format and with its generation. A deleted key has the value length `u32::MAX`.
 
+use super::StoreUsage;
 use super::{EngineSnapshot, KeyRange, RecordVisitor, RecordWrite, Result, StorageEngine, TableKind};
-use crate::StoreUsage;
 use crate::corruption::CorruptionKind;
 use bytes::Bytes;
 use docent_runtime::disk::{Disk, DiskFile, atomic_file};
@@ -293,7 +293,9 @@ mod tests {
             let disk = MemDisk::default();
             let open = || InMemoryEngine::open(Arc::new(disk.process_handle()), Path::new("/d/state")).unwrap();
             let engine = open();
-            (0..4).for_each(|n| engine.commit(TableKind::Users, vec![(key(n), Some(Bytes::new()))]).unwrap());
+            for n in 0..4 {
+                engine.commit(TableKind::Users, vec![(key(n), Some(Bytes::new()))]).unwrap();
+            }
             disk.crash(CrashKind::Tear(seed));
             let view = open().snapshot();
             let survived: Vec<bool> = (0..4).map(|n| contains(&*view, &key(n))).collect();

@@ -90,3 +90,14 @@ pub(crate) trait EngineSnapshot: Send + Sync {
         visit: &mut dyn FnMut(&[u8]) -> ControlFlow<()>,
     ) -> Result<()>;
 }
+
+/// Memory and disk usage of the state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StoreUsage {
+    /// The size of the tables and journals on disk.
+    pub disk_bytes: u64,
+    /// The size of the memtables (write buffers) in memory.
+    pub memtable_bytes: u64,
+    /// The size of the cached blocks in memory.
+    pub cache_bytes: u64,
+}

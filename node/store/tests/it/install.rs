@@ -86,7 +86,7 @@ fn a_bad_stream_leaves_the_old_state() {
 
 /// The crash is simulated by copying the directory in the middle of the installation.
 #[test]
-fn after_a_crash_in_an_installation_the_old_state_stands_and_the_new_one_is_removed() {
+fn a_crash_during_installation_keeps_the_old_state_and_removes_the_new_one() {
     let dir = tempfile::tempdir().unwrap();
     let crashed = tempfile::tempdir().unwrap();
     let store = open(dir.path());

@@ -69,7 +69,7 @@ fn data_and_applied_mark_survive_a_restart() {
         let state = store.shard(shard(3)).unwrap();
         assert_eq!(shard_state(&state), before);
         assert_eq!(state.applied().unwrap(), 25u64.to_be_bytes()[..]);
-        assert_eq!(state.flushed_mark(), state.applied(), "what an open finds is made durable");
+        assert_eq!(state.flushed_mark(), state.applied(), "opening the store should flush its contents");
         // Applying the rest of the log must give the state of a replica that never restarted.
         apply(&state, &log, 25, 40, 3);
         let reference = store.shard(shard(4)).unwrap();
@@ -147,12 +147,20 @@ fn a_digest_is_of_the_state_at_its_entry_and_survives_later_writes() {
     b.digests().pin(20, &view, batch);
     drop(view);
     apply(&b, &log, 18, 30, 5);
-    assert_eq!(b.digests().get_or_compute(19, &|| false).unwrap(), None, "never pinned");
-    assert_eq!(b.digests().get_or_compute(20, &|| true).unwrap(), None, "broken off");
+    assert_eq!(
+        b.digests().get_or_compute(19, &|| false).unwrap(),
+        None,
+        "there is no digest for an index that was never pinned"
+    );
+    assert_eq!(
+        b.digests().get_or_compute(20, &|| true).unwrap(),
+        None,
+        "a cancelled computation should return no digest"
+    );
     assert_eq!(b.digests().get_or_compute(20, &|| false).unwrap(), at_20);
     b.digests().expire_pins();
     b.digests().expire_pins();
-    assert_eq!(b.digests().get_or_compute(20, &|| true).unwrap(), at_20, "a digest once taken stays");
+    assert_eq!(b.digests().get_or_compute(20, &|| true).unwrap(), at_20, "a computed digest should stay cached");
     let now = docent_shard::digest::compute_digest(&b.view().unwrap(), &|| false).unwrap();
     assert_ne!(now, at_20);
     b.digests().pin(30, &b.view().unwrap(), WriteBatch::default());

@@ -52,7 +52,9 @@ pub(crate) fn shard_state(shard: &ShardStore) -> (Option<Bytes>, Vec<(Vec<u8>, B
 
 pub(crate) fn batch(records: &[(&[u8], &[u8])]) -> WriteBatch {
     let mut batch = WriteBatch::default();
-    records.iter().for_each(|(key, value)| batch.put(key.to_vec(), Bytes::copy_from_slice(value)));
+    for (key, value) in records.iter() {
+        batch.put(key.to_vec(), Bytes::copy_from_slice(value));
+    }
     batch
 }
 

@@ -307,7 +307,7 @@ impl UserShards for ScriptedShards<'_> {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct ModelState {
     shards: ShardStates,
-    /// What the scenario's snapshot has pinned.
+    /// The state of each shard at the time that the scenario's snapshot pinned it.
     pinned: ShardStates,
     operations: Vec<OperationProgress>,
 }
@@ -422,7 +422,7 @@ impl MergeScenario {
                 shards.run_alone(Erase(id), 30 + id).unwrap();
             }
             if IDS.into_iter().any(|id| shards.user(id).is_some()) {
-                return Some("somebody cannot be erased".to_owned());
+                return Some("a user cannot be erased".to_owned());
             }
         }
         None
@@ -482,7 +482,7 @@ fn an_opt_out_during_a_merge_is_acknowledged_and_holds_for_the_person() {
 }
 
 #[test]
-fn merges_that_meet_form_no_chain_and_no_cycle() {
+fn concurrent_merges_form_no_chain_and_no_cycle() {
     check(&[], &[merge(A, B), merge(B, C)]);
     check(&[], &[merge(A, B), merge(B, A)]);
     check(&[], &[merge(A, B), merge(B, C), merge(C, A)]);

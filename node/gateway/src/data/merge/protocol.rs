@@ -10,15 +10,14 @@ use docent_proto::internal::shard::SnapshotStep;
 use docent_types::command::{UserCommand, UserOutcome};
 use docent_types::event::Event;
 use docent_types::merge::{
-    MergeActivity, MergeCounts, MergeLink, MergeState, MergeStep, PendingAliasErasure, VisitorState,
+    MAX_REDIRECTS, MergeActivity, MergeCounts, MergeLink, MergeState, MergeStep, PendingAliasErasure, VisitorState,
+    too_many_redirects,
 };
 use docent_types::user::User;
 use docent_types::{Error, ErrorKind, EventId, Result, ShardId, TenantId, UserId};
 use futures::future::{join_all, try_join_all};
 use std::collections::BTreeMap;
 
-/// Maximum number of times that a request follows an id that is merged or erased while the request is in flight.
-pub(crate) const MAX_REDIRECTS: usize = 6;
 /// Number of independent merges or erasures that one request works on concurrently.
 pub(crate) const CONCURRENT_OPERATIONS: usize = 16;
 /// Maximum attempts at a snapshot. With merges paused, an attempt fails only if a merge step was already proposed.
@@ -254,7 +253,10 @@ pub(crate) async fn between_merges<T, Capture: Future<Output = Result<T>>>(
             return Ok((captured, versions));
         }
     }
-    Err(Error::new(ErrorKind::Unavailable, "could not read all shards at a moment between merges; try again"))
+    Err(Error::new(
+        ErrorKind::Unavailable,
+        "could not take a consistent snapshot, because user merges were in progress; try again",
+    ))
 }
 
 /// Sends a snapshot step to all user shards concurrently, and returns their merge activity.
@@ -287,10 +289,6 @@ pub(crate) fn moved_event_id(visitor: &UserId, event_id: &EventId) -> Result<Eve
 pub(crate) fn moved_event(event: Event, account: &UserId) -> Result<Event> {
     let event_id = moved_event_id(&event.user_id, &event.event_id)?;
     Ok(Event { event_id, user_id: account.clone(), ..event })
-}
-
-pub(crate) fn too_many_redirects() -> Error {
-    Error::new(ErrorKind::Unavailable, "the user was merged or erased repeatedly during this request; try again")
 }
 
 fn unexpected_outcome() -> Error {

@@ -137,7 +137,11 @@ mod tests {
         let seen = leaders.leader_discovery_count(shard);
         leaders.record_hint(shard, NodeId(2));
         leaders.confirm(shard, NodeId(1), false);
-        assert_eq!(leaders.leader_discovery_count(shard), seen, "what was known is no news");
+        assert_eq!(
+            leaders.leader_discovery_count(shard),
+            seen,
+            "confirming the known leader should not count as a discovery"
+        );
         let ((), ()) =
             tokio::join!(leaders.wait_for_discovery(shard, seen), async { leaders.confirm(shard, NodeId(2), false) });
         let seen = leaders.leader_discovery_count(shard);

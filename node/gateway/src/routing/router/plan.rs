@@ -1,5 +1,6 @@
 //! Chooses which node serves which shards of a scatter.
 
+use crate::id_generator::scramble;
 use docent_types::{NodeId, ShardId};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,8 +36,7 @@ pub(crate) fn assign_shards_to_nodes(
 
         let best = shards_by_node.into_iter().min_by_key(|(node, shards)| {
             let call_count = calls_in_flight.get(node).copied().unwrap_or(0);
-            // Any odd multiplier would spread the ties. This one is derived from the golden ratio.
-            let tie_breaker = (node.0 ^ salt).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+            let tie_breaker = scramble(node.0 ^ salt);
             (std::cmp::Reverse(shards.len()), call_count, tie_breaker)
         });
         let Some((node, shards)) = best else { return plan };
@@ -85,7 +85,7 @@ mod tests {
                 assign_shards_to_nodes(&wanted(&[&[1, 2, 3]]), NodeId(9), &BTreeMap::new(), salt).into_keys()
             })
             .collect();
-        assert_eq!(chosen.len(), 3, "ties spread over all");
+        assert_eq!(chosen.len(), 3, "different salts should choose each of the tied nodes");
     }
 
     proptest! {
@@ -100,7 +100,7 @@ mod tests {
             for (node, shards) in &plan {
                 for shard in shards {
                     prop_assert!(wanted[shard].contains(node));
-                    prop_assert!(placed.insert(*shard), "asked once");
+                    prop_assert!(placed.insert(*shard), "a shard was assigned to two nodes");
                     prop_assert!(*node == NodeId(me) || !wanted[shard].contains(&NodeId(me)));
                 }
             }

@@ -226,7 +226,7 @@ impl<T> ScatterState<'_, '_, T> {
         let node = self.calls[call].node;
         let shard_results = outcome.and_then(|bytes| {
             let response: ShardResponse = block_in_place_if(bytes.len() > MAX_INLINE_DECODE_BYTES, || {
-                codec::decode("the shards' answer", &bytes)
+                codec::decode("the call to the shards", &bytes)
             })?;
             (self.request.extract_results)(response)
                 .ok_or_else(|| Error::new(ErrorKind::Internal, "a shard sent an unexpected response"))

@@ -88,7 +88,7 @@ impl GrpcMessageReader {
             match self.chunks.try_next().await? {
                 Some(chunk) => self.buffer.extend_from_slice(&chunk),
                 None if self.buffer.is_empty() => return Ok(None),
-                None => return Err(tonic::Status::invalid_argument("the message broke off").into()),
+                None => return Err(tonic::Status::invalid_argument("the message is truncated").into()),
             }
         };
         let plain = if message[0] == COMPRESSED {

@@ -80,7 +80,9 @@ mod tests {
             brute.sort_by(compare_by_rank);
             brute.truncate(n);
             if !shuffled {
-                lists.iter_mut().for_each(|list| list.sort_by(compare_by_rank));
+                for list in &mut lists {
+                    list.sort_by(compare_by_rank);
+                }
             }
             let merged = top_n(n, lists);
             let bits = |items: &[ScoredItem]| items.iter().map(|i| (i.item_id.clone(), i.score.to_bits())).collect::<Vec<_>>();

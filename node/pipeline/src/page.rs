@@ -1,0 +1,24 @@
+//! The page of results, as the stages pass it to each other.
+
+use docent_steering::cursor::PageCursor;
+use docent_steering::page::PageBuilder;
+use docent_types::ItemId;
+use docent_types::query::RecommendedItem;
+
+/// A page whose items have been chosen, before their reasons and the cursor are added.
+pub(crate) struct FilledPage {
+    pub(crate) page: PageBuilder,
+    /// True if no eligible item is left for a next page.
+    pub(crate) is_exhausted: bool,
+}
+
+/// The items of a response.
+pub(crate) struct FinishedPage {
+    pub(crate) items: Vec<RecommendedItem>,
+    /// The cursor of the next page, or `None` at the end of the list.
+    pub(crate) next_cursor: Option<PageCursor>,
+}
+
+pub(crate) fn item_ids(items: &[RecommendedItem]) -> impl Iterator<Item = &ItemId> {
+    items.iter().map(|item| &item.item_id)
+}

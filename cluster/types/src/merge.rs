@@ -40,7 +40,7 @@ pub enum MergeStep {
         after: Option<EventId>,
         /// The events, already under the account's id and with their new event ids.
         events: Vec<Event>,
-        /// The `after` of the next page; `None` if this page is the last.
+        /// The visitor's event id after which the next page starts; `None` if this page is the last.
         next: Option<EventId>,
     },
     /// On the visitor's shard: deletes the visitor's data and makes the id an alias of the account.

@@ -64,7 +64,7 @@ pub struct EventType {
     pub meaning: FeedbackKind,
     /// Training weight, finite and above 0. Among several events for one item, the largest weight counts.
     pub weight: f32,
-    /// The range of values.
+    /// The range of the events' values, such as 1 to 5 stars.
     pub scale: Option<RatingScale>,
     /// Values at or above this threshold are likes. If either threshold is set, an event without a value is neutral.
     pub likes_from: Option<f32>,

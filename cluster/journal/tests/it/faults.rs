@@ -91,10 +91,10 @@ fn a_corrupt_payload_quarantines_only_its_own_group() {
     let journal = open(&disk);
     append(&journal.group(1), 1, 5);
     append(&journal.group(2), 1, 5);
-    vote(&journal, 3, b"a precious vote").unwrap();
+    vote(&journal, 3, b"vote to corrupt").unwrap();
     journal.close();
     let path = segments(&disk).remove(0);
-    disk.corrupt(&path, find(&disk, &path, b"a precious vote"), 0x40);
+    disk.corrupt(&path, find(&disk, &path, b"vote to corrupt"), 0x40);
     let journal = open(&disk);
     assert!(journal.group(3).state().quarantine_reason.unwrap().contains("0000000000000001.journal"));
     assert!(matches!(vote(&journal, 3, b"v"), Err(JournalError::Quarantined { group: 3, .. })));
@@ -103,10 +103,10 @@ fn a_corrupt_payload_quarantines_only_its_own_group() {
         append(&journal.group(intact_group), 6, 6);
     }
     wait(|done| journal.remove_group(3, done)).unwrap();
-    vote(&journal, 3, b"a new life").unwrap();
+    vote(&journal, 3, b"fresh vote").unwrap();
     journal.close();
     let state = open(&disk).group(3).state();
-    assert_eq!((state.quarantine_reason, state.vote), (None, Some(Bytes::from_static(b"a new life"))));
+    assert_eq!((state.quarantine_reason, state.vote), (None, Some(Bytes::from_static(b"fresh vote"))));
 }
 
 #[test]

@@ -62,7 +62,7 @@ fn to_attribute_specs(types: &AttributeTypes) -> BTreeMap<String, AttributeTypeS
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct EventTypeSpec {
-    /// The only required field.
+    /// What an event of this type says about the item. This is the only required field.
     pub meaning: FeedbackKind,
     /// The strength of the signal of one event. The default is 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -70,13 +70,13 @@ pub struct EventTypeSpec {
     /// The lowest and the highest value.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scale: Option<[f64; 2]>,
-    /// Follows from the scale when left out.
+    /// The lowest value that counts as a like. By default it is derived from the scale.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub likes_from: Option<f64>,
-    /// Follows from the scale when left out.
+    /// Values below this one count as dislikes. By default it is derived from the scale.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dislikes_below: Option<f64>,
-    /// `never` when left out.
+    /// How long an event hides its item from the user's recommendations. The default is `never`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hides: Option<HidePolicySpec>,
     /// Defaults to true for positive types and to false for all others.

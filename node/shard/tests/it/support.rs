@@ -14,6 +14,7 @@ pub(crate) const ALL_SLOTS: SlotRange = SlotRange { first: 0, end: SLOTS };
 
 /// Returns the number of stored events on each item, as the popularity scan counts them.
 pub(crate) fn event_counts_by_item(state: &InMemoryView) -> BTreeMap<String, u64> {
+    // The scan identifies items by numbers. An item's number is its first position in `ids`.
     let mut ids: Vec<String> = Vec::new();
     let mut item_number = |id: &str| {
         ids.push(id.to_owned());

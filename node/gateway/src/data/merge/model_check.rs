@@ -152,7 +152,7 @@ impl ShardStates {
         machine().user(&self.0[id], &TenantId::default(), &user_id(id)).unwrap()
     }
 
-    /// Returns the id that holds the data of `id`.
+    /// Returns the account into which `id` was merged, or `id` itself if it was not merged.
     fn holder(&self, id: ModelUserId) -> ModelUserId {
         self.user(id).and_then(|user| user.merged_into).map_or(id, |account| id_of(&account))
     }

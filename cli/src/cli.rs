@@ -1,8 +1,8 @@
 //! The command line: its global flags, the dispatch to each command, and the final error message and exit code.
 
 use crate::commands::{
-    backup, completions, demo, evaluate, export, features, generate, import, imports, items, member, models, placement,
-    recommend, recover, report, scenario, schedule, schema, secret, status, train, tune, up, users, verify,
+    backup, completions, demo, evaluate, export, features, generate, import, imports, items, jobs, member, models,
+    placement, recommend, recover, report, scenario, schedule, schema, secret, status, train, tune, up, users, verify,
 };
 use crate::error::{CliError, ExitStatusCode, Result};
 use crate::help;
@@ -127,8 +127,11 @@ enum CliCommand {
     Train(train::TrainArgs),
     /// Evaluate a model version, or trial settings, on held-out data
     Evaluate(evaluate::EvaluateArgs),
-    /// List training jobs
-    Jobs,
+    /// List training jobs, or show one
+    Jobs {
+        #[command(subcommand)]
+        command: Option<jobs::JobsCommand>,
+    },
     /// Search for the best hyperparameters on held-out data
     #[command(subcommand)]
     Tune(tune::TuneCommand),
@@ -150,7 +153,7 @@ enum CliCommand {
     /// Manage users: profile, events, consent, blocked items, erasure
     #[command(subcommand)]
     Users(users::UsersCommand),
-    /// Show, take down, restore or delete items
+    /// List, show, take down, restore or delete items
     #[command(subcommand)]
     Items(items::ItemsCommand),
     /// Export events, items, users, vectors or recommendations
@@ -230,7 +233,7 @@ async fn dispatch(cli: Cli) -> Result<()> {
         CliCommand::Onboarding(args) => recommend::run_onboarding(flags, &args).await,
         CliCommand::Train(args) => train::run_train(flags, &args).await,
         CliCommand::Evaluate(args) => evaluate::run(flags, &args).await,
-        CliCommand::Jobs => train::run_jobs(flags).await,
+        CliCommand::Jobs { command } => jobs::run(flags, command).await,
         CliCommand::Tune(command) => tune::run(flags, &command).await,
         CliCommand::Report(args) => report::run(flags, &args).await,
         CliCommand::Cancel(args) => train::run_cancel(flags, &args).await,

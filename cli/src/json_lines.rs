@@ -56,8 +56,6 @@ pub struct ItemLine<'a> {
     attributes: Attributes,
     #[serde(skip_serializing_if = "Option::is_none")]
     is_taken_down: Option<bool>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    events: Option<u64>,
 }
 
 impl<'a> ItemLine<'a> {
@@ -73,17 +71,16 @@ impl<'a> ItemLine<'a> {
             expires_ms: item.expires_ms,
             attributes: Attributes::new(item.attributes.clone(), &AttributeTypes::new()),
             is_taken_down: None,
-            events: None,
         }
     }
 
-    /// Creates the line of a stored item, including whether it is taken down and its number of events.
+    /// Creates the line of a stored item, including whether it is taken down. Its number of events is left out,
+    /// because a cluster derives it from the events and an import ignores it.
     pub fn from_stored(item: &'a v1::Item, declared: &AttributeTypes) -> ItemLine<'a> {
         let attributes = Attributes::new(item.attributes.clone(), &lossless_types(&item.attributes, declared));
         ItemLine {
             attributes,
             is_taken_down: Some(item.is_taken_down),
-            events: Some(item.events),
             ..ItemLine::from_metadata(item)
         }
     }

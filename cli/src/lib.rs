@@ -10,6 +10,7 @@
 //! | [`commands`] | one file for each command |
 //! | [`error`] | error messages, hints and exit codes |
 //! | [`output`], `job_progress` | tables, JSON output and progress reports |
+//! | [`paging`] | the flags of commands that list in pages |
 //! | [`output_file`] | files that are either complete or absent |
 //! | `local_path`, `settings_file` | checks on the paths and small files that commands take |
 //! | [`schema`], [`scenarios`], [`schedules`], [`erasures`] | the file formats of these parts of a cluster's state |
@@ -37,6 +38,7 @@ mod local_path;
 pub mod omissions;
 pub mod output;
 pub mod output_file;
+pub mod paging;
 pub mod report;
 pub mod scenarios;
 pub mod schedules;

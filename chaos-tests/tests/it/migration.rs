@@ -3,7 +3,7 @@
 use crate::support::{must, start_cluster};
 use docent_chaos::client::NodeClient;
 use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
-use serde_json::json;
+use serde_json::{Value, json};
 use std::path::Path;
 
 const FILES: [&str; 3] = ["users.jsonl", "items.jsonl", "events.jsonl"];
@@ -46,6 +46,34 @@ fn export(cluster: &TestCluster, dir: &Path) -> [Vec<String>; 3] {
     })
 }
 
+/// Follows the cursors of a listing, asking two nodes in turn, and returns all entries.
+fn list_all(cluster: &TestCluster, collection: &str) -> Vec<Value> {
+    let mut entries = Vec::new();
+    let mut path = format!("/v1/{collection}?limit=7");
+    for node in [0, 1].into_iter().cycle() {
+        let page = must(cluster.client(node).get(&path));
+        entries.extend_from_slice(page[collection].as_array().unwrap());
+        let Some(cursor) = page["next_cursor"].as_str() else { break };
+        path = format!("/v1/{collection}?limit=7&cursor={cursor}");
+    }
+    entries
+}
+
+/// Checks that HTTP and the command line list the ids of an exported file, in the same order as each other.
+fn assert_listing_matches_export(cluster: &TestCluster, collection: &str, id_key: &str, exported_lines: &[String]) {
+    let ids = |entries: &[Value]| -> Vec<String> { entries.iter().map(|entry| entry[id_key].to_string()).collect() };
+    let mut listed_ids = ids(&list_all(cluster, collection));
+    let printed = cluster.run_cli(&[collection, "list", "--all", "--output", "json"]).unwrap();
+    let printed: Value = serde_json::from_str(&printed).unwrap();
+    assert_eq!(ids(printed[collection].as_array().unwrap()), listed_ids);
+
+    let exported: Vec<Value> = exported_lines.iter().map(|line| serde_json::from_str(line).unwrap()).collect();
+    let mut exported_ids = ids(&exported);
+    exported_ids.sort();
+    listed_ids.sort();
+    assert_eq!(listed_ids, exported_ids);
+}
+
 #[test]
 fn export_and_import_migrate_all_data_and_keep_opt_outs_and_deletions() {
     let cluster = start_cluster();
@@ -59,6 +87,9 @@ fn export_and_import_migrate_all_data_and_keep_opt_outs_and_deletions() {
     let home = must(cluster.client(0).put("/v1/scenarios/home", &home));
     let first = export(&cluster, &dir.join("first"));
     assert_eq!((first[0].len(), first[1].len(), first[2].len()), (41, 29, 1_000));
+    assert_listing_matches_export(&cluster, "users", "user_id", &first[0]);
+    assert_listing_matches_export(&cluster, "items", "item_id", &first[1]);
+    assert!(first[1].iter().all(|line| !line.contains("\"events\"")), "derived counts are not exported");
 
     let next = cluster
         .start_another(&TestClusterOptions { coordinators: 1, nodes: 1, ..TestClusterOptions::default() })
@@ -102,4 +133,11 @@ fn an_item_that_was_taken_down_stays_so_after_export_items_and_import_items() {
     next.run_cli(&["import", "items", file.to_str().unwrap()]).unwrap();
     let item = must(next.client(0).get("/v1/items/lamp"));
     assert_eq!(item["is_taken_down"], true, "{item}");
+
+    // The cluster has no users and no events, so these exports are empty files.
+    for (export_command, import_command) in [("users", "users"), ("events", "jsonl")] {
+        let file = cluster.dir().join(format!("{export_command}.jsonl"));
+        cluster.run_cli(&["export", export_command, "--out", file.to_str().unwrap()]).unwrap();
+        next.run_cli(&["import", import_command, file.to_str().unwrap()]).unwrap();
+    }
 }

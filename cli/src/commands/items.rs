@@ -1,4 +1,4 @@
-//! `docent items get|take-down|restore|delete`.
+//! `docent items list|get|take-down|restore|delete`.
 
 use crate::cli::GlobalFlags;
 use crate::commands::users::print_confirmation;
@@ -6,12 +6,21 @@ use crate::error::Result;
 use crate::http_types;
 use crate::output;
 use crate::schema;
+use crate::paging::{self, PageFlags};
+use docent_api::items::ListItemsResponse;
 use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::v1;
+
+/// The longest title in a list of items, in characters.
+const MAX_TITLE_CHARS: usize = 40;
+/// The longest list of categories in a list of items, in characters.
+const MAX_CATEGORIES_CHARS: usize = 24;
 
 /// Subcommands of `docent items`.
 #[derive(Debug, clap::Subcommand)]
 pub enum ItemsCommand {
+    /// List the items in a fixed but arbitrary order, including those that are taken down
+    List(PageFlags),
     /// Show an item
     Get {
         /// The item's id
@@ -43,6 +52,7 @@ pub enum ItemsCommand {
 pub async fn run(flags: &GlobalFlags, command: &ItemsCommand) -> Result<()> {
     let cluster = flags.cluster_client()?;
     match command {
+        ItemsCommand::List(page_flags) => list_items(flags, &cluster, page_flags).await?,
         ItemsCommand::Get { item } => {
             let request = v1::GetItemRequest { item_id: item.clone() };
             let item = cluster.call_idempotent(GrpcClient::get_item, request).await?;
@@ -63,6 +73,36 @@ pub async fn run(flags: &GlobalFlags, command: &ItemsCommand) -> Result<()> {
         }
     }
     Ok(())
+}
+
+async fn list_items(flags: &GlobalFlags, cluster: &ClusterClient, page_flags: &PageFlags) -> Result<()> {
+    let page = page_flags
+        .fetch(async |limit, cursor| {
+            let response =
+                cluster.call_idempotent(GrpcClient::list_items, v1::ListItemsRequest { limit, cursor }).await?;
+            Ok((response.items, response.next_cursor))
+        })
+        .await?;
+    if flags.is_json() {
+        let types = schema::fetch_attribute_types(cluster).await?.items;
+        let items = page.entries.iter().map(|item| http_types::item(item, &types)).collect();
+        output::print_json(&ListItemsResponse { items, next_cursor: page.next_cursor });
+    } else {
+        let header = ["item", "title", "categories", "events", "taken down"];
+        output::print_table(&header, &["events"], page.entries.iter().map(item_row));
+        paging::print_next_page_hint(&page);
+    }
+    Ok(())
+}
+
+fn item_row(item: &v1::Item) -> Vec<String> {
+    vec![
+        item.item_id.clone(),
+        paging::abbreviate(&item.title, MAX_TITLE_CHARS),
+        paging::abbreviate(&item.categories.join(", "), MAX_CATEGORIES_CHARS),
+        output::format_count(item.events),
+        output::yes_no(item.is_taken_down),
+    ]
 }
 
 async fn take_down(cluster: &ClusterClient, item: &str, restore: bool) -> Result<()> {

@@ -12,6 +12,7 @@ pub mod generate;
 pub mod import;
 pub mod imports;
 pub mod items;
+pub mod jobs;
 pub mod member;
 pub mod models;
 pub mod placement;

@@ -1,7 +1,7 @@
 //! `docent report`: writes an HTML report on a training job.
 
 use crate::cli::GlobalFlags;
-use crate::commands::train;
+use crate::commands::{jobs, train};
 use crate::error::{CliError, Result};
 use crate::output;
 use crate::output_file::OutputFile;
@@ -21,9 +21,7 @@ pub struct ReportArgs {
 /// Writes the report on a job to a file or to stdout.
 pub async fn run(flags: &GlobalFlags, args: &ReportArgs) -> Result<()> {
     let cluster = flags.cluster_client()?;
-    let jobs = train::fetch_jobs(&cluster).await?;
-    let job = jobs.into_iter().find(|job| job.id == args.job);
-    let job = job.ok_or_else(|| CliError::failed(format!("the cluster does not know job {}", args.job)))?;
+    let job = jobs::fetch_job(&cluster, args.job).await?;
     let models = train::fetch_models(&cluster).await?;
     // A job without a model has version 0, which matches no model.
     let model = models.into_iter().find(|model| model.version == job.version);

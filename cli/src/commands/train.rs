@@ -1,11 +1,11 @@
-//! `docent train`, `jobs`, `cancel`.
+//! `docent train` and `docent cancel`.
 
 use crate::cli::GlobalFlags;
-use crate::commands::models;
 use crate::commands::training_flags::JobArgs;
+use crate::commands::{jobs, models};
 use crate::error::{CliError, Result, is_transient};
 use crate::http_types;
-use crate::job_progress::{self, JobProgressPrinter};
+use crate::job_progress::JobProgressPrinter;
 use crate::output::{self, ProgressReporter};
 use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::v1;
@@ -159,11 +159,9 @@ async fn wait_for_job(cluster: &ClusterClient, id: u64) -> Result<v1::Job> {
     let mut printer = JobProgressPrinter::new();
     let mut last_response_at = Instant::now();
     loop {
-        match fetch_jobs(cluster).await {
-            Ok(jobs) => {
+        match jobs::fetch_job(cluster, id).await {
+            Ok(job) => {
                 last_response_at = Instant::now();
-                let job = jobs.into_iter().find(|job| job.id == id);
-                let job = job.ok_or_else(|| CliError::failed(format!("the cluster does not know job {id}")))?;
                 printer.update(&job);
                 match job.state.as_str() {
                     "succeeded" => return Ok(job),
@@ -185,50 +183,9 @@ pub fn tolerate_transient_error(error: Error, last_response_at: Instant) -> Resu
     if is_transient(&error) && last_response_at.elapsed() < RETRY_TIMEOUT { Ok(()) } else { Err(error.into()) }
 }
 
-/// Fetches all training jobs that the cluster remembers.
-pub async fn fetch_jobs(cluster: &ClusterClient) -> Result<Vec<v1::Job>, Error> {
-    Ok(cluster.call_idempotent(GrpcClient::list_jobs, v1::ListJobsRequest::default()).await?.jobs)
-}
-
 /// Fetches all model versions.
 pub async fn fetch_models(cluster: &ClusterClient) -> Result<Vec<v1::Model>, Error> {
     Ok(cluster.call_idempotent(GrpcClient::list_models, v1::ListModelsRequest {}).await?.models)
-}
-
-/// Lists the jobs.
-pub async fn run_jobs(flags: &GlobalFlags) -> Result<()> {
-    let jobs = fetch_jobs(&flags.cluster_client()?).await?;
-    if flags.is_json() {
-        let jobs = http_types::convert_all(&jobs, http_types::job)?;
-        output::print_json(&serde_json::json!({ "jobs": jobs }));
-        return Ok(());
-    }
-    let header = ["job", "state", "progress", "loss", "seconds", "bytes", "version", "created"];
-    output::print_table(&header, &["job", "loss", "seconds", "version"], jobs.iter().map(job_row));
-    // These sentences are too long for a column.
-    for job in &jobs {
-        if !job.error.is_empty() {
-            output::print_line(format!("job {}: {}", job.id, job.error));
-        }
-        if !job.waiting_reason.is_empty() {
-            output::print_line(format!("job {} is waiting: {}", job.id, job.waiting_reason));
-        }
-    }
-    Ok(())
-}
-
-fn job_row(job: &v1::Job) -> Vec<String> {
-    let progress = job.progress.clone().unwrap_or_default();
-    vec![
-        job.id.to_string(),
-        job.state.clone(),
-        if job.state == "succeeded" { "done".to_owned() } else { job_progress::describe_activity(&progress) },
-        progress.loss.map(|loss| format!("{loss:.5}")).unwrap_or_default(),
-        format!("{:.1}", progress.seconds),
-        output::format_bytes(progress.bytes),
-        if job.version == 0 { String::new() } else { job.version.to_string() },
-        output::format_time(job.created_ms),
-    ]
 }
 
 /// Cancels a job.

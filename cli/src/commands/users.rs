@@ -1,4 +1,4 @@
-//! `docent users get|delete|consent|events|history|delete-events|merge|block`.
+//! `docent users list|get|delete|consent|events|history|delete-events|merge|block`.
 
 use crate::cli::GlobalFlags;
 use crate::commands::experiments;
@@ -6,6 +6,8 @@ use crate::error::{CliError, Result};
 use crate::http_types;
 use crate::output;
 use crate::schema;
+use crate::paging::{self, PageFlags};
+use docent_api::users::ListUsersResponse;
 use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::v1;
 use docent_types::{Error, ErrorKind};
@@ -13,6 +15,8 @@ use docent_types::{Error, ErrorKind};
 /// Subcommands of `docent users`.
 #[derive(Debug, clap::Subcommand)]
 pub enum UsersCommand {
+    /// List the users in a fixed but arbitrary order, without erased users and aliases
+    List(PageFlags),
     /// Show the data stored about a user
     Get {
         /// The user's id
@@ -99,6 +103,7 @@ pub enum ConsentSwitch {
 pub async fn run(flags: &GlobalFlags, command: &UsersCommand) -> Result<()> {
     let cluster = flags.cluster_client()?;
     match command {
+        UsersCommand::List(page_flags) => list_users(flags, &cluster, page_flags).await?,
         UsersCommand::Get { user } => {
             let user = fetch_user(&cluster, user).await?;
             print_user(flags, &cluster, &user).await?;
@@ -154,6 +159,40 @@ pub async fn run(flags: &GlobalFlags, command: &UsersCommand) -> Result<()> {
         }
     }
     Ok(())
+}
+
+async fn list_users(flags: &GlobalFlags, cluster: &ClusterClient, page_flags: &PageFlags) -> Result<()> {
+    let page = page_flags
+        .fetch(async |limit, cursor| {
+            let response =
+                cluster.call_idempotent(GrpcClient::list_users, v1::ListUsersRequest { limit, cursor }).await?;
+            Ok((response.users, response.next_cursor))
+        })
+        .await?;
+    if flags.is_json() {
+        let types = schema::fetch_attribute_types(cluster).await?.users;
+        let users = page.entries.iter().map(|user| http_types::user(user, &types)).collect();
+        output::print_json(&ListUsersResponse { users, next_cursor: page.next_cursor });
+    } else {
+        let header = ["user", "events", "attributes", "blocks", "aliases", "opted out of"];
+        output::print_table(&header, &["events", "attributes", "blocks", "aliases"], page.entries.iter().map(user_row));
+        paging::print_next_page_hint(&page);
+    }
+    Ok(())
+}
+
+fn user_row(user: &v1::User) -> Vec<String> {
+    let consent = user.consent.map(docent_types::user::Consent::from).unwrap_or_default();
+    let purposes = [("collect", consent.collect), ("recommend", consent.recommend), ("train", consent.train)];
+    let opt_outs: Vec<&str> = purposes.iter().filter(|(_, is_allowed)| !is_allowed).map(|(name, _)| *name).collect();
+    vec![
+        user.user_id.clone(),
+        output::format_count(user.events),
+        user.attributes.len().to_string(),
+        output::format_count(user.blocks.len() as u64),
+        output::format_count(user.merged.len() as u64),
+        opt_outs.join(", "),
+    ]
 }
 
 async fn merge_visitor(flags: &GlobalFlags, cluster: &ClusterClient, visitor: &str, user: &str) -> Result<()> {

@@ -3,9 +3,9 @@
 use super::query::StrictQuery;
 use super::{HttpState, JsonResult};
 use axum::extract::State;
-use docent_api::items::ListItemsResponse;
+use docent_api::items::{Item, ListItemsResponse};
 use docent_api::jobs::ListJobsResponse;
-use docent_api::users::ListUsersResponse;
+use docent_api::users::{User, ListUsersResponse};
 use docent_types::listing::PageRequest;
 
 pub(super) async fn items(
@@ -13,7 +13,8 @@ pub(super) async fn items(
     StrictQuery(request): StrictQuery<PageRequest>,
 ) -> JsonResult<ListItemsResponse> {
     let page = app.gateway.list_items(request).await?;
-    let items = page.entries.into_iter().map(Into::into).collect();
+    let schema = app.gateway.current_schema();
+    let items = page.entries.into_iter().map(|item| Item::from_state(item, &schema.attributes.items)).collect();
     Ok(axum::Json(ListItemsResponse { items, next_cursor: page.next_cursor }))
 }
 
@@ -22,7 +23,8 @@ pub(super) async fn users(
     StrictQuery(request): StrictQuery<PageRequest>,
 ) -> JsonResult<ListUsersResponse> {
     let page = app.gateway.list_users(request).await?;
-    let users = page.entries.into_iter().map(Into::into).collect();
+    let schema = app.gateway.current_schema();
+    let users = page.entries.into_iter().map(|user| User::from_state(user, &schema.attributes.users)).collect();
     Ok(axum::Json(ListUsersResponse { users, next_cursor: page.next_cursor }))
 }
 

@@ -17,6 +17,7 @@ use docent_proto::internal::coordinator::{
 };
 use docent_raft::RaftMember;
 use docent_runtime::{Clock, Deadline};
+use docent_types::health::HealthReport;
 use docent_types::limits::{MAX_NAME_BYTES, MAX_TEXT_BYTES};
 use docent_types::metadata::ClusterMetadata;
 use docent_types::placement::{MoveCause, NodeState, PlacementChange, PlannedMove};
@@ -229,10 +230,11 @@ impl CoordinatorHandler {
     fn problems(&self) -> Result<CoordinatorResponse> {
         self.proposer.check_leader()?;
         let now = self.clock.monotonic();
-        let problems = self
-            .leader_view
-            .with_state_and_liveness(|state, liveness| problems::detect(&self.policy, state, liveness, now));
-        Ok(CoordinatorResponse::Problems(problems))
+        let report = self.leader_view.with_state_and_liveness(|state, liveness| HealthReport {
+            problems: problems::detect(&self.policy, state, liveness, now),
+            seconds_since_last_seen: problems::seconds_since_last_seen(state.metadata(), liveness, now),
+        });
+        Ok(CoordinatorResponse::Problems(report))
     }
 
     /// Records a heartbeat. Only changes are proposed, so a routine heartbeat adds no log entry.

@@ -8,6 +8,7 @@ use docent_types::NodeId;
 use docent_types::health::{HealthProblem, HealthProblemKind};
 use docent_types::metadata::{ClusterMember, ClusterMetadata, ReplicaPlacement, ShardPlacement};
 use docent_types::placement::NodeState;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The most undeclared event types that a message lists.
@@ -45,6 +46,15 @@ pub(crate) fn detect(
     problems.extend(undeclared_types_problem(metadata, liveness));
     problems.sort();
     problems
+}
+
+/// Returns the age of the last heartbeat of each member that is down, unless this leader has never had one from it.
+pub(crate) fn seconds_since_last_seen(metadata: &ClusterMetadata, liveness: &LivenessTracker, now: Duration) -> BTreeMap<NodeId, u64> {
+    let members = metadata.coordinators.values().chain(metadata.nodes.values());
+    members
+        .filter(|member| !member.is_alive && liveness.has_seen(member.id))
+        .map(|member| (member.id, liveness.time_since_last_seen(member.id, now).as_secs()))
+        .collect()
 }
 
 /// Returns why a replica cannot help to commit writes, or `None` if it can.

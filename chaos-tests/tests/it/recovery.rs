@@ -80,6 +80,7 @@ fn a_shard_can_be_recovered_from_one_survivor_and_regains_its_replicas() {
     });
     for node in cluster.client(0).get("/v1/cluster").unwrap().1["nodes"].as_array().unwrap() {
         if node["is_alive"] == false {
+            assert!(node["seconds_since_last_seen"].is_u64(), "{node}");
             cluster.run_cli(&["nodes", "remove", &node["id"].to_string()]).unwrap();
         }
     }

@@ -42,6 +42,7 @@ fn member(member: &v1::Member) -> Result<Member> {
         query_addr: member.query_addr.clone(),
         zone: member.zone.clone(),
         is_alive: member.is_alive,
+        seconds_since_last_seen: member.seconds_since_last_seen,
         state,
     })
 }

@@ -74,6 +74,9 @@ pub struct Member {
     pub zone: String,
     /// Whether the coordinators have recently received a heartbeat from it.
     pub is_alive: bool,
+    /// For a member that is down, the age of its last heartbeat. Absent if the leading coordinator has never had one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub seconds_since_last_seen: Option<u64>,
     /// Whether replicas may be placed on it. Only nodes have a state.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<external_schemas::NodeState>)]
@@ -88,6 +91,7 @@ impl From<&metadata::ClusterMember> for Member {
             query_addr: member.query_addr.clone(),
             zone: member.zone.clone(),
             is_alive: member.is_alive,
+            seconds_since_last_seen: None,
             state: (!member.query_addr.is_empty()).then_some(member.state),
         }
     }

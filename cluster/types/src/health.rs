@@ -3,6 +3,7 @@
 use crate::id::NodeId;
 use crate::shard::ShardId;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 /// Kinds of problem, most severe first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -43,6 +44,15 @@ impl HealthProblemKind {
             HealthProblemKind::UndeclaredTypes => "undeclared_types",
         }
     }
+}
+
+/// The health of the cluster, as the coordinators' leader observes it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HealthReport {
+    /// The most severe first.
+    pub problems: Vec<HealthProblem>,
+    /// The age of the last heartbeat of each member that is down, unless this leader has never had one from it.
+    pub seconds_since_last_seen: BTreeMap<NodeId, u64>,
 }
 
 /// A condition that needs an operator's attention.

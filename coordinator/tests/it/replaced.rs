@@ -152,10 +152,10 @@ fn the_last_coordinator_with_metadata_can_recover_alone_and_replicate_to_the_oth
     cluster.wait_voters();
     cluster.wait("the metadata", |metadata| metadata.nodes.contains_key(&node));
     assert_ne!(cluster.join(2), node);
-    let Ok(CoordinatorResponse::Problems(problems)) = cluster.request(&CoordinatorRequest::ListProblems) else {
+    let Ok(CoordinatorResponse::Problems(report)) = cluster.request(&CoordinatorRequest::ListProblems) else {
         panic!("the coordinator did not return the list of problems")
     };
-    assert!(problems.iter().all(|problem| problem.shard.is_none()), "{problems:?}");
+    assert!(report.problems.iter().all(|problem| problem.shard.is_none()), "{report:?}");
 }
 
 #[test]

@@ -20,6 +20,7 @@ impl From<&ClusterMember> for v1::Member {
             query_addr: member.query_addr.clone(),
             zone: member.zone.clone(),
             is_alive: member.is_alive,
+            seconds_since_last_seen: None,
             state: if member.query_addr.is_empty() { String::new() } else { member.state.name().to_owned() },
         }
     }

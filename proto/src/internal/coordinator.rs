@@ -1,7 +1,7 @@
 //! Requests from members to the coordinator. Any coordinator accepts a request; a follower responds with `NotLeader`
 //! and a leader hint.
 
-use docent_types::health::HealthProblem;
+use docent_types::health::HealthReport;
 use docent_types::import::ImportEntry;
 use docent_types::metadata::{ModelActivation, ModelPart, ProgressSample, ReplicaPlacement, TrafficSplit, TrainingJob};
 use docent_types::placement::{PlacementChange, PlannedMove};
@@ -246,8 +246,8 @@ pub enum CoordinatorResponse {
     },
     /// Reply to `Handshake`.
     Handshake(HandshakeResponse),
-    /// Reply to `ListProblems`, with the most severe first.
-    Problems(Vec<HealthProblem>),
+    /// Reply to `ListProblems`.
+    Problems(HealthReport),
     /// Reply to `SetSchema`, with the resulting revision.
     SchemaRevision(u64),
     /// Reply to `RecordImport`, with the import's number.

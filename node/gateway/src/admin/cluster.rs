@@ -7,7 +7,7 @@ use docent_proto::internal::coordinator::{CoordinatorRequest, CoordinatorRespons
 use docent_proto::internal::shard::ShardRequest;
 use docent_runtime::Deadline;
 use docent_types::command::ItemCommand;
-use docent_types::health::{HealthProblem, HealthProblemKind};
+use docent_types::health::{HealthProblem, HealthProblemKind, HealthReport};
 use docent_types::metadata::{ClusterMetadata, ModelActivation, RegisteredModel, TrafficSplit};
 use docent_types::placement::{PlacementChange, PlannedMove};
 use docent_types::{Error, ErrorKind, Keyspace, NodeId, Result, ShardId, UserId};
@@ -29,6 +29,8 @@ pub struct ClusterStatus {
     pub is_ready: bool,
     /// Problems that need an operator's attention, most severe first.
     pub problems: Vec<HealthProblem>,
+    /// The age of the last heartbeat of each member that is down, where the coordinators know it.
+    pub seconds_since_last_seen: BTreeMap<NodeId, u64>,
 }
 
 /// A model version with its evaluation against the live version.
@@ -57,7 +59,8 @@ impl Gateway {
     /// `Overloaded` if too many requests are in flight.
     pub async fn cluster_status(&self) -> Result<ClusterStatus> {
         let work = async {
-            let (not_ready_reason, problems) = tokio::join!(self.not_ready_reason(), self.fetch_health_problems());
+            let (not_ready_reason, health) = tokio::join!(self.not_ready_reason(), self.fetch_health_report());
+ let HealthReport { problems, seconds_since_last_seen } = health;
             let is_ready = not_ready_reason.is_none()
                 && !problems.iter().any(|problem| problem.kind == HealthProblemKind::NoWrites);
             let cluster_metadata = self.inner.router.cluster_metadata.borrow().clone();
@@ -69,29 +72,31 @@ impl Gateway {
                 node_id: self.inner.router.local_node_id,
                 leaders,
                 problems,
+ seconds_since_last_seen,
             })
         };
         self.admit(Operation::GetCluster, work).await
     }
 
     /// Fetches the current problems from the coordinators.
-    async fn fetch_health_problems(&self) -> Vec<HealthProblem> {
+    async fn fetch_health_report(&self) -> HealthReport {
         match self
             .inner
             .coordinators
             .call(CoordinatorRequest::ListProblems, Deadline::after(PROBLEMS_FETCH_TIMEOUT))
             .await
         {
-            Ok(CoordinatorResponse::Problems(problems)) => problems,
+            Ok(CoordinatorResponse::Problems(report)) => report,
             _ => {
                 let message =
                     "the coordinators have no reachable leader: repairs, training and model activation are paused";
-                vec![HealthProblem {
+                let problem = HealthProblem {
                     kind: HealthProblemKind::UnderReplicated,
                     shard: None,
                     member: None,
                     message: message.to_owned(),
-                }]
+                };
+HealthReport { problems: vec![problem], ..HealthReport::default() }
             }
         }
     }

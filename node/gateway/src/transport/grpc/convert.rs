@@ -12,6 +12,7 @@ use docent_proto::convert::error::to_status;
 use docent_proto::convert::{absent_if_empty, format_log_position, metadata};
 use docent_proto::v1;
 use docent_types::health::HealthProblem;
+use docent_types::metadata::ClusterMember;
 use docent_types::listing::PageRequest;
 use docent_types::{Error, ItemId, UserId, codec};
 use tonic::Status;
@@ -95,8 +96,8 @@ pub(super) fn encode_cluster_status(status: &ClusterStatus) -> v1::Cluster {
     let cluster_metadata = &status.cluster_metadata;
     v1::Cluster {
         cluster_id: cluster_metadata.cluster.as_ref().map(|cluster| cluster.id.to_string()).unwrap_or_default(),
-        coordinators: cluster_metadata.coordinators.values().map(Into::into).collect(),
-        nodes: cluster_metadata.nodes.values().map(Into::into).collect(),
+        coordinators: cluster_metadata.coordinators.values().map(|member| encode_member(member, status)).collect(),
+        nodes: cluster_metadata.nodes.values().map(|member| encode_member(member, status)).collect(),
         shards: cluster_metadata
             .shards
             .values()
@@ -110,6 +111,10 @@ pub(super) fn encode_cluster_status(status: &ClusterStatus) -> v1::Cluster {
         format: codec::FORMAT_VERSION.into(),
         problems: status.problems.iter().map(encode_health_problem).collect(),
     }
+}
+
+fn encode_member(member: &ClusterMember, status: &ClusterStatus) -> v1::Member {
+    v1::Member { seconds_since_last_seen: status.seconds_since_last_seen.get(&member.id).copied(), ..member.into() }
 }
 
 /// Decodes the fields of a request for a page, in which 0 and the empty text mean that a field is not set.

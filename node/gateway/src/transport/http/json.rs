@@ -5,13 +5,14 @@ use crate::admin::schema;
 use crate::admin::training::JobStatus;
 use crate::data::events::{self, IngestResponse};
 use crate::data::warnings;
-use docent_api::cluster::{Cluster, Shard};
+use docent_api::cluster::{Cluster, Member, Shard};
 use docent_api::events::{EventResult, EventWarning, IngestEventsResponse, IngestOutcome};
 use docent_api::jobs::Job;
 use docent_api::models::Model;
 use docent_api::schema::{SchemaChange, SchemaEffect};
 use docent_proto::convert::format_log_position;
 use docent_types::codec;
+use docent_types::metadata::ClusterMember;
 
 impl From<&events::IngestOutcome> for IngestOutcome {
     fn from(outcome: &events::IngestOutcome) -> IngestOutcome {
@@ -75,12 +76,16 @@ impl From<ClusterStatus> for Cluster {
             replication: metadata.cluster.as_ref().map_or(0, |cluster| cluster.replication),
             metadata_index: metadata.index,
             format: codec::FORMAT_VERSION.into(),
-            coordinators: metadata.coordinators.values().map(Into::into).collect(),
-            nodes: metadata.nodes.values().map(Into::into).collect(),
+            coordinators: metadata.coordinators.values().map(|member| to_member(member, &status)).collect(),
+            nodes: metadata.nodes.values().map(|member| to_member(member, &status)).collect(),
             shards: shards.map(|shard| Shard::new(shard, status.leaders.get(&shard.id).copied())).collect(),
             problems: status.problems.into_iter().map(Into::into).collect(),
         }
     }
+}
+
+fn to_member(member: &ClusterMember, status: &ClusterStatus) -> Member {
+    Member { seconds_since_last_seen: status.seconds_since_last_seen.get(&member.id).copied(), ..member.into() }
 }
 
 impl From<ModelListing> for Model {

@@ -48,9 +48,12 @@ pub(crate) fn compare_with_formula(
     cluster.run_cli(&command)?;
     let model = live_model(cluster)?;
     let [unit, ..] = channel_parameters(&model, "graph")?;
-    let [temperature, with, with_slope] = channel_parameters(&model, "with")?;
+    let [temperature, embedding_weight, embedding_slope] = channel_parameters(&model, "embeddings")?;
     let [_, popular, popular_slope] = channel_parameters(&model, "popularity")?;
-    ensure!([with, with_slope, popular, popular_slope] != [0.0; 4], "all blend weights are zero: {model}");
+    ensure!(
+        [embedding_weight, embedding_slope, popular, popular_slope] != [0.0; 4],
+        "all blend weights are zero: {model}"
+    );
     let histories = graph::histories(cluster)?;
     let weights = graph::weights(&histories, FORMULA);
     let mut positives: BTreeMap<&str, f64> = BTreeMap::new();
@@ -66,7 +69,7 @@ pub(crate) fn compare_with_formula(
             let neighbours = graph_scores.get(item.as_str()).unwrap_or(&0.0);
             let cosine = f64::from(dot(&softmax_export.users[user], row));
             (1.0 + neighbours / (history_length * unit)).ln()
-                + (with + with_slope * log_length) * cosine / temperature
+                + (embedding_weight + embedding_slope * log_length) * cosine / temperature
                 + (popular + popular_slope * log_length) * (1.0 + positives.get(item.as_str()).unwrap_or(&0.0)).ln()
         };
         let unseen = softmax_export.items.iter().filter(|(item, _)| !history.seen.contains(*item));

@@ -84,8 +84,8 @@ impl ModelComparison {
         let ModelComparison { version, users, candidate_ndcg, baseline_ndcg, standard_error } = self;
         let margin = SIGNIFICANCE_STANDARD_ERRORS * standard_error;
         let text = format!(
-            "its {COMPARISON_METRIC} is {candidate_ndcg:.4}, that of version {version} {baseline_ndcg:.4} \
-             (difference +-{margin:.4}), on what {users} users did since that was trained"
+            "its {COMPARISON_METRIC} is {candidate_ndcg:.4}, against {baseline_ndcg:.4} for version {version} \
+             (margin +-{margin:.4}), measured on the events of {users} users since version {version} was trained"
         );
         if self.is_worse() { QualityVerdict::Worse(text) } else { QualityVerdict::NotWorse(text) }
     }
@@ -144,13 +144,15 @@ impl RegisteredModel {
         let gain =
             format!("{:+.4} (+-{:.4}) over the best fixed weights", gain?, SIGNIFICANCE_STANDARD_ERRORS * error?);
         let logged = match LOGGED_EXAMPLE_METRICS.map(|name| self.metric(name)) {
-            [Some(count @ 1.0..), Some(bias)] => format!("; it read {count} stored answers, position bias {bias:.2}"),
+            [Some(count @ 1.0..), Some(bias)] => {
+                format!("; it read {count} stored recommendations, position bias {bias:.2}")
+            }
             _ => String::new(),
         };
         if is_on? > 0.0 {
             Some(format!("; the learned ranker is on, with {} trees: {gain}{logged}", trees?))
         } else {
-            Some(format!("; the learned ranker is off, because {gain} proves no gain{logged}"))
+            Some(format!("; the learned ranker is off, because its gain of {gain} is not significant{logged}"))
         }
     }
 
@@ -163,7 +165,7 @@ impl RegisteredModel {
         (users >= MIN_COMPARED_USERS && ndcg <= popularity).then(|| {
             format!(
                 "its {COMPARISON_METRIC} of {ndcg:.4} does not beat that of the most popular items, {popularity:.4}, \
-                         for the {users} users with something held out"
+                measured on {users} users with held-out interactions"
             )
         })
     }
@@ -191,13 +193,16 @@ impl ClusterMetadata {
         }
         let Some(live) = self.live else { return model.below_popularity_reason() };
         if live.version > model.version {
-            return Some(format!("version {}, which is newer, is live", live.version));
+            return Some(format!("the newer version {} is already live", live.version));
         }
         if live.auto_activate_above >= model.version {
-            return Some(format!("version {} was made live by hand after this one was trained", live.version));
+            return Some(format!("version {} was activated manually after this one was trained", live.version));
         }
         if let Some(split) = self.split {
-            return Some(format!("versions {} and {} are being compared in a split", live.version, split.version));
+            return Some(format!(
+                "versions {} and {} are being compared in a traffic split",
+                live.version, split.version
+            ));
         }
         model.below_popularity_reason().or_else(|| self.worse_than_live_reason(model))
     }
@@ -243,21 +248,21 @@ fn compare_by_own_metrics(model: &RegisteredModel, baseline: &RegisteredModel) -
     let inconclusive =
         |reason: &str| QualityVerdict::Inconclusive(format!("not compared with version {version}: {reason}"));
     let Some((ndcg, _)) = model.ndcg_with_interval() else {
-        return inconclusive("this one was not measured, because nothing was held out");
+        return inconclusive("this version was not evaluated, because it had no held-out data");
     };
     let Some((baseline_ndcg, [low, high])) = baseline.ndcg_with_interval() else {
-        return inconclusive("that one was not measured, because nothing was held out");
+        return inconclusive("that version was not evaluated, because it had no held-out data");
     };
     if model.settings.holdout != baseline.settings.holdout || model.settings.split != baseline.settings.split {
-        return inconclusive("another share or split was held out");
+        return inconclusive("the two versions have different holdout or split settings");
     }
 
     let positives = model.positives();
     let baseline_positives = baseline.positives();
     if (positives - baseline_positives).abs() > MAX_POSITIVES_DRIFT * baseline_positives {
         return inconclusive(&format!(
-            "there were {baseline_positives} positives then and are {positives} now, and fewer than \
-                     {MIN_COMPARED_USERS} users have anything newer held out"
+            "the data changed from {baseline_positives} to {positives} positives, and fewer than \
+             {MIN_COMPARED_USERS} users have held-out events that are newer than that version"
         ));
     }
 
@@ -267,12 +272,12 @@ fn compare_by_own_metrics(model: &RegisteredModel, baseline: &RegisteredModel) -
         _ => 1.0,
     };
     if (low * user_ratio..low).contains(&ndcg) {
-        return inconclusive("this one was measured on fewer users, which may explain its lower figure");
+        return inconclusive("this version was evaluated on fewer users, which may explain its lower score");
     }
 
     let baseline_text = format!("that of live version {version}, {baseline_ndcg:.4} ({low:.4} to {high:.4})");
     if ndcg < low {
-        QualityVerdict::Worse(format!("its {COMPARISON_METRIC} of {ndcg:.4} lies below {baseline_text}"))
+        QualityVerdict::Worse(format!("its {COMPARISON_METRIC} of {ndcg:.4} is below {baseline_text}"))
     } else {
         QualityVerdict::NotWorse(format!("its {COMPARISON_METRIC} of {ndcg:.4} is no worse than {baseline_text}"))
     }
@@ -350,7 +355,7 @@ mod tests {
         );
         let unknown = catalog(0).compare_with_live(&grown(beside(0.0, 3.0)));
         assert!(
-            matches!(unknown, Some(QualityVerdict::Inconclusive(reason)) if reason.contains("1000 positives then and are 30000 now"))
+            matches!(unknown, Some(QualityVerdict::Inconclusive(reason)) if reason.contains("from 1000 to 30000 positives"))
         );
         assert!(
             catalog(0)
@@ -369,12 +374,20 @@ mod tests {
                 .is_some_and(|reason| reason.contains("0.1800") && reason.contains("version 5"))
         );
         assert_eq!(catalog.held_back_reason(&worse), catalog.worse_than_live_reason(&worse));
-        assert_eq!(catalog.held_back_reason(&staged(&measured(0.195, 990.0))), None, "within the interval");
+        assert_eq!(
+            catalog.held_back_reason(&staged(&measured(0.195, 990.0))),
+            None,
+            "its score is within the live version's confidence interval"
+        );
         assert_eq!(catalog.held_back_reason(&catalog.models[&5]), None);
         let rolled_back_to = RegisteredModel { state: ModelState::Retired, ..worse.clone() };
-        assert_eq!(catalog.worse_than_live_reason(&rolled_back_to), None, "a rollback goes anywhere");
+        assert_eq!(
+            catalog.worse_than_live_reason(&rolled_back_to),
+            None,
+            "a rollback is never refused for its quality"
+        );
         let only_tried = RegisteredModel { activate: false, ..worse.clone() };
-        assert_eq!(catalog.held_back_reason(&only_tried), None, "nobody wants it live");
+        assert_eq!(catalog.held_back_reason(&only_tried), None, "its job did not ask for activation");
         assert!(catalog.worse_than_live_reason(&only_tried).is_some());
         assert_eq!(ClusterMetadata::default().held_back_reason(&worse), None, "nothing is live");
     }
@@ -384,7 +397,9 @@ mod tests {
     fn a_version_that_cannot_be_compared_goes_live_and_is_told_with_the_reason() {
         let settings = TrainSettings { holdout: 0.2, ..TrainSettings::default() };
         let other = RegisteredModel { settings, ..staged(&measured(0.1, 1_000.0)) };
-        for (version, expected) in [(staged(&[]), "this one was not measured"), (other, "another share or split")] {
+        for (version, expected) in
+            [(staged(&[]), "this version was not evaluated"), (other, "different holdout or split")]
+        {
             assert_eq!(catalog(0).held_back_reason(&version), None);
             let verdict = catalog(0).compare_with_live(&version);
             assert!(
@@ -412,11 +427,15 @@ mod tests {
                 && reason.contains("400")));
         }
         assert_eq!(ClusterMetadata::default().held_back_reason(&beside(0.16, 400.0)), None);
-        assert_eq!(ClusterMetadata::default().held_back_reason(&beside(0.1, 9.0)), None, "a few users prove nothing");
+        assert_eq!(
+            ClusterMetadata::default().held_back_reason(&beside(0.1, 9.0)),
+            None,
+            "too few users were evaluated for a comparison"
+        );
         assert_eq!(
             ClusterMetadata::default().worse_than_live_reason(&beside(0.1, 400.0)),
             None,
-            "by hand it goes live"
+            "manual activation is still allowed"
         );
         let mut model = beside(0.16, 400.0);
         model.settings.algorithm.title = "a and b".into();
@@ -431,12 +450,12 @@ mod tests {
     #[test]
     fn a_version_never_replaces_a_newer_one_nor_what_was_chosen_by_hand_since() {
         let of = |version| model(version, ModelState::Staged, &[]);
-        assert!(catalog(0).held_back_reason(&of(4)).is_some_and(|reason| reason.contains("version 5, which is newer")));
+        assert!(catalog(0).held_back_reason(&of(4)).is_some_and(|reason| reason.contains("the newer version 5")));
         assert!(
             catalog(8)
                 .held_back_reason(&of(8))
-                .is_some_and(|reason| reason.contains("version 5 was made live by hand"))
+                .is_some_and(|reason| reason.contains("version 5 was activated manually"))
         );
-        assert_eq!(catalog(8).held_back_reason(&of(9)), None, "trained since");
+        assert_eq!(catalog(8).held_back_reason(&of(9)), None, "it was trained after the manual activation");
     }
 }

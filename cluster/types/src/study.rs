@@ -99,10 +99,16 @@ impl Study {
         check_name(&self.name)?;
         self.settings.validate()?;
         if self.settings.algorithm.is_warm_start() {
-            return Err(Error::invalid("warm_epochs", "trials train from scratch: leave warm_epochs out"));
+            return Err(Error::invalid(
+                "warm_epochs",
+                "a study cannot use warm_epochs, because its trials train from scratch",
+            ));
         }
         if self.settings.holdout == 0.0 {
-            return Err(Error::invalid("holdout", "holdout must be above 0: trials are compared on what is held out"));
+            return Err(Error::invalid(
+                "holdout",
+                "holdout must be above 0, because trials are compared on held-out data",
+            ));
         }
         if !(1..=MAX_TRIALS).contains(&self.trials) {
             return Err(Error::invalid("trials", format!("trials must be 1 to {MAX_TRIALS}")));
@@ -114,11 +120,11 @@ impl Study {
             ));
         }
         if !(1..=MAX_DIMENSIONS).contains(&self.space.len()) {
-            return Err(Error::invalid("space", format!("a study searches 1 to {MAX_DIMENSIONS} settings")));
+            return Err(Error::invalid("space", format!("a study must search 1 to {MAX_DIMENSIONS} settings")));
         }
         for (index, dimension) in self.space.iter().enumerate() {
             if self.space[..index].iter().any(|other| other.setting == dimension.setting) {
-                return Err(Error::invalid("space", format!("{} is there twice", dimension.setting)));
+                return Err(Error::invalid("space", format!("the search space lists {} twice", dimension.setting)));
             }
             dimension.check(&self.settings)?;
         }
@@ -325,8 +331,12 @@ mod tests {
             ..study()
         };
         let between = |low, high, is_log| SearchRange::Between { low, high, is_log };
-        assert_eq!(field(with("dim", between(0.0, 9.0, false))), "dim", "an end out of the setting's range");
-        assert_eq!(field(with("batch", between(100.0, 900.0, false))), "batch", "of another algorithm");
+        assert_eq!(field(with("dim", between(0.0, 9.0, false))), "dim", "a bound is outside the setting's range");
+        assert_eq!(
+            field(with("batch", between(100.0, 900.0, false))),
+            "batch",
+            "the setting belongs to another algorithm"
+        );
         assert_eq!(field(with("algorithm", SearchRange::OneOf(vec![1.0]))), "algorithm");
         assert_eq!(field(with("warm_epochs", SearchRange::OneOf(vec![1.0]))), "warm_epochs");
         for values in [
@@ -337,7 +347,11 @@ mod tests {
         ] {
             assert_eq!(field(with("regularization", values.clone())), "space", "{values:?}");
         }
-        assert_eq!(field(with("hidden", between(0.0, 32.0, false))), "space", "not every number is allowed");
+        assert_eq!(
+            field(with("hidden", between(0.0, 32.0, false))),
+            "space",
+            "a setting with a step needs a list of values"
+        );
         let twice = Study { space: [study().space, study().space].concat(), ..study() };
         assert_eq!(field(twice), "space");
     }
@@ -365,7 +379,7 @@ mod tests {
         };
         assert!(
             (0.3..0.7).contains(&share(0, 10f64.powf(-2.5))),
-            "half of the draws lie below the middle of the logarithms"
+            "half of the samples are below the geometric mean of the bounds"
         );
         assert!((0.3..0.7).contains(&share(1, 5.5)) && (0.3..0.7).contains(&share(2, 20.0)));
         let best = studied.best_trial().unwrap();

@@ -116,7 +116,7 @@ impl TrainSettings {
             return Ok(());
         }
         let message =
-            "jobs that are queued later start from whichever version is live at the time: leave warm_from out";
+            "warm_from cannot be set for jobs that are queued later; they start from the version that is live by then";
         Err(Error::invalid(WARM_FROM, message))
     }
 

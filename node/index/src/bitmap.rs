@@ -173,8 +173,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_bitmap_is_a_set(len in 0usize..200, a in prop::collection::vec(0u32..220, 0..60), b in prop::collection::vec(0u32..220, 0..60), cleared in prop::collection::vec(0u32..220, 0..20)) {
-            let inside = |positions: &[u32]| positions.iter().copied().filter(|&p| (p as usize) < len).collect::<BTreeSet<_>>();
+        fn a_bitmap_is_a_set(
+            len in 0usize..200,
+            a in prop::collection::vec(0u32..220, 0..60),
+            b in prop::collection::vec(0u32..220, 0..60),
+            cleared in prop::collection::vec(0u32..220, 0..20),
+        ) {
+            let inside =
+                |positions: &[u32]| positions.iter().copied().filter(|&p| (p as usize) < len).collect::<BTreeSet<_>>();
             let mut bitmap = Bitmap::from_positions(len, a.iter().copied());
             let mut set = inside(&a);
             prop_assert_eq!(bitmap.positions().collect::<BTreeSet<_>>(), set.clone());

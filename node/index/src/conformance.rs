@@ -2,8 +2,9 @@
 
 use crate::bitmap::Bitmap;
 use crate::error::IndexError;
+use crate::limits::MAX_COMPONENT;
 use crate::sample::SeededRng;
-use crate::score::{MAX_COMPONENT, dot};
+use crate::score::dot;
 use crate::segment::{SegmentQuery, VectorSegment};
 use crate::top_k::SearchHit;
 
@@ -105,10 +106,17 @@ fn check_hits(
 ) {
     let case =
         format!("{} of {} rows x {}, k {k}, {} allowed", segment.name(), rows.len(), segment.dim(), allowed.count());
-    assert_eq!(hits.len(), k.min(allowed.count()), "{case}: as many hits as asked and allowed");
-    assert!(hits.windows(2).all(|pair| pair[0] < pair[1]), "{case}: sorted by score, then position; none twice");
+    assert_eq!(
+        hits.len(),
+        k.min(allowed.count()),
+        "{case}: the number of hits must be k, or the number of allowed rows"
+    );
+    assert!(
+        hits.windows(2).all(|pair| pair[0] < pair[1]),
+        "{case}: hits must be distinct and sorted by score, then by row"
+    );
     for hit in hits {
-        assert!(allowed.contains(hit.row_index), "{case}: position {} is forbidden", hit.row_index);
+        assert!(allowed.contains(hit.row_index), "{case}: row {} is excluded by the filter", hit.row_index);
         let expected = dot(query, &rows[hit.row_index as usize]);
         assert_eq!(
             hit.score.to_bits(),
@@ -120,7 +128,7 @@ fn check_hits(
     }
     let expected_hits = brute_force(rows, query, k, allowed);
     if segment.is_exact() {
-        assert_eq!(hits, expected_hits, "{case}: equals brute force");
+        assert_eq!(hits, expected_hits, "{case}: the hits must equal those of a brute-force search");
     }
     if let Some(worst) = expected_hits.last() {
         recall.correct += hits.iter().filter(|hit| hit.score >= worst.score).count();
@@ -148,7 +156,7 @@ fn check_ties(build: SegmentFactory<'_>) {
 }
 
 fn check_empty(build: SegmentFactory<'_>) {
-    let segment = build(5, &[]).expect("no rows are fine");
+    let segment = build(5, &[]).expect("an empty segment is valid");
     assert_eq!((segment.len(), segment.is_empty()), (0, true));
     assert_eq!(segment.search(&[1.0; 5], 10, &Bitmap::none(0)).expect("a valid query"), []);
     assert!(!segment.row(0, &mut [0.0; 5]));
@@ -160,10 +168,10 @@ fn check_rows(build: SegmentFactory<'_>) {
     let mut out = [0.0; 6];
     for (row_index, row) in (0u32..).zip(&rows) {
         assert!(segment.row(row_index, &mut out));
-        assert_eq!(out.as_slice(), row.as_slice(), "row {row_index} comes back as given");
+        assert_eq!(out.as_slice(), row.as_slice(), "row {row_index} is returned unchanged");
     }
-    assert!(!segment.row(130, &mut out) && !segment.row(u32::MAX, &mut out), "no row beyond the last");
-    assert!(!segment.row(0, &mut [0.0; 5]), "no row into a buffer of another length");
+    assert!(!segment.row(130, &mut out) && !segment.row(u32::MAX, &mut out), "a row index past the end is rejected");
+    assert!(!segment.row(0, &mut [0.0; 5]), "a buffer of the wrong length is rejected");
 }
 
 fn check_rejections(build: SegmentFactory<'_>) {

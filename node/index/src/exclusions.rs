@@ -165,7 +165,8 @@ mod tests {
     proptest! {
         #[test]
         fn exactly_the_excluded_ids_and_fingerprints_are_disallowed(
-            items in prop::collection::btree_set(0u64..200, 0..150), seen in prop::collection::btree_set(0u64..100, 0..60),
+            items in prop::collection::btree_set(0u64..200, 0..150),
+            seen in prop::collection::btree_set(0u64..100, 0..60),
             named in prop::collection::btree_set(0u64..200, 0..5),
         ) {
             let mut names: Vec<String> = items.iter().map(u64::to_string).collect();

@@ -2,11 +2,8 @@
 //! would cost 32.
 
 use crate::error::IndexError;
-use crate::subset::RowsByNumber;
+use crate::limits::MAX_ID_BYTES;
 use std::sync::{Arc, OnceLock};
-
-/// The maximum length of an item id, in bytes.
-pub(crate) const MAX_ID_BYTES: usize = 256;
 
 /// Item ids in ascending byte order. An id's rank is its row index in the segment.
 #[derive(Debug, Default)]
@@ -65,6 +62,37 @@ impl SortedIds {
     }
 }
 
+/// A row index beyond the length of every bitmap, so setting it has no effect.
+const NO_ROW: u32 = u32::MAX;
+
+/// Maps the owner's item numbers to the rows of one segment.
+#[derive(Debug)]
+pub(crate) struct RowsByNumber {
+    /// The row of each item number, or [`NO_ROW`] if the item is not in the segment.
+    pub(crate) row_indexes: Vec<u32>,
+    /// The rows of the items that had no number when this map was built.
+    pub(crate) unnumbered: Vec<u32>,
+}
+
+impl RowsByNumber {
+    /// Builds the map. `number_of` returns an item's number, or `None` if it has none yet.
+    pub(crate) fn new(ids: &SortedIds, number_of: impl Fn(&str) -> Option<u32>) -> RowsByNumber {
+        let mut row_indexes = Vec::new();
+        let mut unnumbered = Vec::new();
+        for row_index in 0..ids.len() as u32 {
+            match number_of(ids.get(row_index as usize)).map(|number| number as usize) {
+                Some(number) => {
+                    row_indexes.resize(row_indexes.len().max(number + 1), NO_ROW);
+                    row_indexes[number] = row_index;
+                }
+                None => unnumbered.push(row_index),
+            }
+        }
+        RowsByNumber { row_indexes, unnumbered }
+    }
+}
+
+/// Fails if an id is empty or longer than [`MAX_ID_BYTES`].
 pub(crate) fn check_id(id: &str) -> Result<(), IndexError> {
     if (1..=MAX_ID_BYTES).contains(&id.len()) { Ok(()) } else { Err(IndexError::InvalidId { bytes: id.len() }) }
 }
@@ -77,7 +105,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_id_is_found_at_its_rank_and_no_other(ids in prop::collection::btree_set("[a-cé]{1,4}", 0..40), others in prop::collection::vec("[a-cé]{0,4}", 0..20)) {
+        fn every_id_is_found_at_its_rank_and_no_other(
+            ids in prop::collection::btree_set("[a-cé]{1,4}", 0..40),
+            others in prop::collection::vec("[a-cé]{0,4}", 0..20),
+        ) {
             let table = SortedIds::new(ids.iter().map(String::as_str)).expect("sorted, distinct, short");
             for (rank, id) in ids.iter().enumerate() {
                 prop_assert_eq!(table.get(rank), id);

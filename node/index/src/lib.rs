@@ -14,6 +14,7 @@
 //! | [`bitmap`] | the rows that a query may return |
 //! | [`exclusions`], [`subset`] | excluding items, and restricting a search to a subset |
 //! | [`settings`] | the choice of engine and its parameters |
+//! | [`limits`] | the largest dimension, vector component and item id |
 //! | [`error`] | errors from building or searching an index |
 //! | `ids`, `sample` | the packed item ids of a segment, and reproducible random numbers |
 //! | `conformance` | the test suite that every engine must pass (feature `testing`) |
@@ -28,6 +29,7 @@ pub mod exclusions;
 pub mod hnsw;
 mod ids;
 pub mod items;
+pub mod limits;
 #[cfg(any(test, feature = "testing", feature = "faiss"))]
 mod sample;
 pub mod score;
@@ -42,9 +44,10 @@ pub use exact::{ExactSegment, ScanKernel};
 pub use exclusions::{ExclusionSet, Exclusions};
 #[cfg(feature = "faiss")]
 pub use hnsw::HnswSegment;
-pub use items::neighbours::{NeighbourEdge, NeighbourIndex, NeighbourScores, SourceItems};
-pub use items::{ItemIndex, ScoredItem, VectorQuery};
-pub use score::{MAX_COMPONENT, MAX_DIM, dot};
+pub use items::neighbours::{NeighbourIndex, NeighbourScores, SourceItems};
+pub use items::{ItemIndex, NeighbourEdge, ScoredItem, VectorQuery};
+pub use limits::{MAX_COMPONENT, MAX_DIM};
+pub use score::dot;
 pub use segment::{SegmentQuery, VectorSegment};
 pub use settings::{HnswSettings, IndexSettings, SearchEngineKind};
 pub use subset::{ItemNumbering, ItemSubset};

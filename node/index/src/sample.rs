@@ -4,7 +4,7 @@ use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{Rng, SeedableRng};
 
 #[cfg(feature = "faiss")]
-use crate::{score::MAX_COMPONENT, segment::VectorSegment};
+use crate::{limits::MAX_COMPONENT, segment::VectorSegment};
 
 /// A seeded random generator with the two distributions that this crate needs.
 pub(crate) struct SeededRng(SplitMix64);

@@ -15,13 +15,7 @@
 //! Scores are therefore totally ordered by `<`, and equal scores have equal bits.
 
 use crate::error::IndexError;
-
-/// The largest dimension of an index.
-pub const MAX_DIM: usize = 4096;
-
-/// The largest magnitude of a vector component, 2^50. A score then stays below 2^12 * 2^100 = 2^112, far from the `f32`
-/// limit of 2^128. Trained factors are around 1.
-pub const MAX_COMPONENT: f32 = (1u64 << 50) as f32;
+use crate::limits::{MAX_COMPONENT, MAX_DIM};
 
 /// Returns the inner product in the documented order. Every engine must match it bit for bit.
 ///

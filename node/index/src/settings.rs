@@ -102,12 +102,16 @@ mod tests {
     #[test]
     fn the_defaults_are_valid_and_a_partial_file_keeps_them() {
         HnswSettings::default().validate().expect("defaults are within their ranges");
-        let settings: IndexSettings = serde_json::from_str(r#"{"hnsw": {"m": 16}}"#).expect("a partial tree");
+        let settings: IndexSettings =
+            serde_json::from_str(r#"{"hnsw": {"m": 16}}"#).expect("omitted settings have defaults");
         assert_eq!(
             settings,
             IndexSettings { hnsw: HnswSettings { m: 16, ..HnswSettings::default() }, ..IndexSettings::default() }
         );
-        assert_eq!(serde_json::from_str::<SearchEngineKind>(r#""hnsw""#).expect("a choice"), SearchEngineKind::Hnsw);
+        assert_eq!(
+            serde_json::from_str::<SearchEngineKind>(r#""hnsw""#).expect("a known engine name"),
+            SearchEngineKind::Hnsw
+        );
     }
 
     #[test]

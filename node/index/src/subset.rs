@@ -4,7 +4,7 @@
 //! own row order, so the bitmap is translated once for each segment, and the translation is cached in the subset.
 
 use crate::bitmap::Bitmap;
-use crate::ids::SortedIds;
+use crate::ids::{RowsByNumber, SortedIds};
 use parking_lot::Mutex;
 use std::fmt::Debug;
 use std::sync::{Arc, Weak};
@@ -36,35 +36,6 @@ pub trait ItemNumbering: Debug + Send + Sync {
 /// A segment, identified by its [`RowsByNumber`], and a subset's rows in that segment.
 type SegmentBitmap = (Weak<RowsByNumber>, Arc<Bitmap>);
 
-/// A row index beyond the length of every bitmap, so setting it has no effect.
-const NO_ROW: u32 = u32::MAX;
-
-/// Maps the owner's item numbers to the rows of one segment.
-#[derive(Debug)]
-pub(crate) struct RowsByNumber {
-    /// The row of each item number, or [`NO_ROW`] if the item is not in the segment.
-    row_indexes: Vec<u32>,
-    /// The rows of the items that had no number when this map was built.
-    unnumbered: Vec<u32>,
-}
-
-impl RowsByNumber {
-    fn new(ids: &SortedIds, numbering: &dyn ItemNumbering) -> RowsByNumber {
-        let mut row_indexes = Vec::new();
-        let mut unnumbered = Vec::new();
-        for row_index in 0..ids.len() as u32 {
-            match numbering.number(ids.get(row_index as usize)).map(|number| number as usize) {
-                Some(number) => {
-                    row_indexes.resize(row_indexes.len().max(number + 1), NO_ROW);
-                    row_indexes[number] = row_index;
-                }
-                None => unnumbered.push(row_index),
-            }
-        }
-        RowsByNumber { row_indexes, unnumbered }
-    }
-}
-
 /// A set of items.
 #[derive(Debug)]
 pub struct ItemSubset {
@@ -90,7 +61,8 @@ impl ItemSubset {
 
     /// Returns the rows of the subset's items in the segment with these ids.
     pub(crate) fn segment_rows(&self, ids: &SortedIds) -> Arc<Bitmap> {
-        let rows_by_number = ids.rows_by_number.get_or_init(|| Arc::new(RowsByNumber::new(ids, &*self.numbering)));
+        let rows_by_number =
+            ids.rows_by_number.get_or_init(|| Arc::new(RowsByNumber::new(ids, |id| self.numbering.number(id))));
         let mut translations = self.translations.lock();
         if let Some((_, rows)) =
             translations.iter().find(|(segment, _)| segment.as_ptr() == Arc::as_ptr(rows_by_number))

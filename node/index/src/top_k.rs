@@ -79,8 +79,16 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_top_k_is_the_head_of_the_sorted_hits(scores in prop::collection::vec(-3i8..3, 0..60), k in 0usize..70, rotate in 0usize..60) {
-            let mut hits: Vec<SearchHit> = scores.iter().enumerate().map(|(p, &s)| SearchHit { row_index: p as u32, score: f32::from(s) }).collect();
+        fn the_top_k_is_the_head_of_the_sorted_hits(
+            scores in prop::collection::vec(-3i8..3, 0..60),
+            k in 0usize..70,
+            rotate in 0usize..60,
+        ) {
+            let mut hits: Vec<SearchHit> = scores
+                .iter()
+                .enumerate()
+                .map(|(p, &s)| SearchHit { row_index: p as u32, score: f32::from(s) })
+                .collect();
             let mut sorted = hits.clone();
             sorted.sort();
             sorted.truncate(k);

@@ -64,7 +64,8 @@ mod tests {
 
     #[test]
     fn a_category_mean_covers_the_items_of_all_workers() {
-        let (a, b): (Arc<str>, Arc<str>) = ("a".into(), "b".into());
+        let a: Arc<str> = "a".into();
+        let b: Arc<str> = "b".into();
         let mut left = CategorySums::default();
         let mut right = CategorySums::default();
         left.push([&a, &b], &[1.0, 2.0]);

@@ -354,7 +354,7 @@ mod tests {
         for name in ["recall@2", "map@2.high", "users@2.users.1-4", "recall@2.items.100+", "novelty@2"] {
             assert!(names.iter().any(|reported| reported == name), "{name} is not in {names:?}");
         }
-        assert!(!names.iter().any(|name| name.contains("items.20-99")), "nobody had such an item held out");
+        assert!(!names.iter().any(|name| name.contains("items.20-99")), "an empty stratum is not reported");
     }
 
     proptest! {

@@ -48,7 +48,9 @@ impl FoldInSolver {
         for (row, confidence) in history.iter().chain(dislikes) {
             check_shape("item row", dim, row.len())?;
             if !(confidence.is_finite() && *confidence > 0.0) || row.iter().any(|value| !value.is_finite()) {
-                return Err(ModelError::InvalidValue { subject: "history" });
+                return Err(ModelError::InvalidValue {
+                    reason: "a history has a row that is not finite, or a confidence that is not above 0",
+                });
             }
         }
 

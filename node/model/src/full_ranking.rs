@@ -89,7 +89,9 @@ pub fn scores(
         .iter()
         .map(|item| {
             let start = *item as usize * dim;
-            let row = rows.get(start..start + dim).ok_or(ModelError::InvalidValue { subject: "items" })?;
+            let row = rows
+                .get(start..start + dim)
+                .ok_or(ModelError::InvalidValue { reason: "an item to score has no row" })?;
             Ok(kernel.dot(user, row))
         })
         .collect()
@@ -104,15 +106,20 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(32))]
         #[test]
         fn the_ranking_is_that_of_a_full_sort(
-            dim in 1usize..20, items in prop::collection::vec(-3i8..3, 1..900), users in 1usize..7, n in 1usize..12,
+            dim in 1usize..20,
+            items in prop::collection::vec(-3i8..3, 1..900),
+            users in 1usize..7,
+            n in 1usize..12,
             seen in prop::collection::btree_set(0u32..40, 0..20),
         ) {
             let total = items.len() / dim;
             let rows: Vec<f32> = items[..total * dim].iter().map(|&v| f32::from(v)).collect();
             let x: Vec<f32> = (0..users * dim).map(|v| (v % 5) as f32 - 2.0).collect();
             let seen: Vec<u32> = seen.into_iter().collect();
-            let lists = PackedItems::new(dim, &rows).unwrap()
-                .rank(TrainingKernel::detect(), 2, &x, &vec![&seen[..]; users], n).unwrap();
+            let lists = PackedItems::new(dim, &rows)
+                .unwrap()
+                .rank(TrainingKernel::detect(), 2, &x, &vec![&seen[..]; users], n)
+                .unwrap();
             for (list, x) in lists.iter().zip(x.chunks(dim)) {
                 // The values are small integers, so every order of summation is exact.
                 let score = |i: u32| rows[i as usize * dim..][..dim].iter().zip(x).map(|(a, b)| a * b).sum::<f32>();

@@ -51,9 +51,9 @@ pub fn compute_for_ranges(
 /// Unpacks `alpha0 * G` into the square `f32` matrix with padded rows that the kernels expect. The lower triangle is
 /// zero.
 pub(crate) fn unpack_scaled(dim: usize, packed: &[f64], alpha0: f32) -> Result<Vec<f32>, ModelError> {
-    check_shape("gramian", packed_len(dim), packed.len())?;
+    check_shape("Gramian", packed_len(dim), packed.len())?;
     if packed.iter().any(|value| !value.is_finite()) {
-        return Err(ModelError::InvalidValue { subject: "gramian" });
+        return Err(ModelError::InvalidValue { reason: "the Gramian has a value that is not finite" });
     }
     let stride = kernel::stride(dim);
     let mut square = vec![0.0f32; stride * stride];

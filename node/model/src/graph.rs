@@ -499,9 +499,53 @@ mod tests {
         prop::collection::vec(prop::collection::btree_set(0..ITEMS, 1..7), 1..15)
     }
 
+    /// Generates the exponents 0, 0.5 and 1.
+    fn exponent() -> impl Strategy<Value = f32> {
+        prop::sample::select(vec![0.0, 0.5, 1.0])
+    }
+
+    /// Returns `base^-exponent`.
+    fn discount(base: f64, exponent: f32) -> f64 {
+        base.powf(-f64::from(exponent))
+    }
+
+    /// Returns the edges from each item, before the targets are normalized.
+    fn edges_by_source(settings: &GraphFilterSettings, histories: &Histories) -> AdjacencyMatrix {
+        let pair_sums = sums(settings, histories);
+        let degrees = positives(histories);
+        let weighting = EdgeWeighting::new(settings, &degrees, &[]);
+        let mut by_source = AdjacencyMatrix::new();
+        for item in 0..ITEMS {
+            by_source.push_row(weighting.neighbours(item, &pair_sums[item as usize]));
+        }
+        by_source
+    }
+
+    /// Computes the score of `target` for `history` directly from the formula, with a power of 1.
+    fn reference_score(
+        settings: &GraphFilterSettings,
+        histories: &Histories,
+        history: &BTreeSet<u32>,
+        target: u32,
+    ) -> f64 {
+        let degrees = positives(histories);
+        let mut score = 0.0;
+        for source in history.iter().filter(|source| **source != target) {
+            let with_both = histories.iter().filter(|items| items.contains(source) && items.contains(&target));
+            let pair_sum: f64 = with_both.map(|items| discount(items.len() as f64, settings.user_exponent)).sum();
+            score += pair_sum
+                * discount(f64::from(degrees[*source as usize]), settings.source_exponent)
+                * discount(f64::from(degrees[target as usize]), settings.target_exponent);
+        }
+        score
+    }
+
     proptest! {
         #[test]
-        fn any_split_over_workers_gives_the_same_sums(histories in histories(), owners in prop::collection::vec(0usize..3, 15)) {
+        fn any_split_over_workers_gives_the_same_sums(
+            histories in histories(),
+            owners in prop::collection::vec(0usize..3, 15),
+        ) {
             let settings = GraphFilterSettings::default();
             let expected_sums = sums(&settings, &histories);
             let histories_of_worker = |worker: usize| -> Histories {
@@ -518,16 +562,23 @@ mod tests {
         /// The sums have many ties, and some are so small that their weights are subnormal.
         #[test]
         fn neighbours_are_the_strongest_of_all(
-            sums in prop::collection::btree_map(0u32..300, prop_oneof![1u64..4, Just(FIXED_POINT_ONE as u64), Just(FIXED_POINT_ONE as u64 + 1)], 0..300),
-            positives in prop::collection::vec(1u32..5, 290), neighbours in 1u32..40, power in prop_oneof![Just(0.001f32), Just(1.0), Just(1.8), Just(4.0)],
+            sums in prop::collection::btree_map(
+                0u32..300,
+                prop_oneof![1u64..4, Just(FIXED_POINT_ONE as u64), Just(FIXED_POINT_ONE as u64 + 1)],
+                0..300,
+            ),
+            positives in prop::collection::vec(1u32..5, 290),
+            neighbours in 1u32..40,
+            power in prop_oneof![Just(0.001f32), Just(1.0), Just(1.8), Just(4.0)],
         ) {
-            let settings = GraphFilterSettings { power, ..GraphFilterSettings::default() };
+            let settings = GraphFilterSettings { power, neighbours, ..GraphFilterSettings::default() };
+            let unlimited = GraphFilterSettings { neighbours: MAX_NEIGHBOURS, ..settings };
             let sums: Vec<(u32, u64)> = sums.into_iter().collect();
-            let mut all = EdgeWeighting::new(&GraphFilterSettings { neighbours: MAX_NEIGHBOURS, ..settings }, &positives, &[]).neighbours(7, &sums);
-            all.sort_by(|a, b| b.1.total_cmp(&a.1).then(a.0.cmp(&b.0)));
-            all.truncate(neighbours as usize);
-            all.sort_by_key(|(target, _)| *target);
-            prop_assert_eq!(EdgeWeighting::new(&GraphFilterSettings { neighbours, ..settings }, &positives, &[]).neighbours(7, &sums), all);
+            let mut expected = EdgeWeighting::new(&unlimited, &positives, &[]).neighbours(7, &sums);
+            expected.sort_by(|a, b| b.1.total_cmp(&a.1).then(a.0.cmp(&b.0)));
+            expected.truncate(neighbours as usize);
+            expected.sort_by_key(|(target, _)| *target);
+            prop_assert_eq!(EdgeWeighting::new(&settings, &positives, &[]).neighbours(7, &sums), expected);
         }
 
         #[test]
@@ -542,71 +593,76 @@ mod tests {
         }
 
         #[test]
-        fn scores_are_those_of_the_formula(histories in histories(), a in 0u8..3, b in 0u8..3, c in 0u8..3) {
-            let half = |x: u8| f32::from(x) / 2.0;
+        fn scores_are_those_of_the_formula(
+            histories in histories(),
+            user_exponent in exponent(),
+            source_exponent in exponent(),
+            target_exponent in exponent(),
+        ) {
             let settings = GraphFilterSettings {
-                user_exponent: half(a), source_exponent: half(b), target_exponent: half(c), power: 1.0, neighbours: ITEMS, ..GraphFilterSettings::default()
+                user_exponent,
+                source_exponent,
+                target_exponent,
+                power: 1.0,
+                neighbours: ITEMS,
+                ..GraphFilterSettings::default()
             };
-            let (sums, degrees) = (sums(&settings, &histories), positives(&histories));
-            let mut by_source = AdjacencyMatrix::new();
-            let weights = EdgeWeighting::new(&settings, &degrees, &[]);
-            (0..ITEMS).for_each(|item| by_source.push_row(weights.neighbours(item, &sums[item as usize])));
+            let by_source = edges_by_source(&settings, &histories);
             let mut scorer = GraphScorer::new(&by_source, ITEMS as usize);
             for history in &histories {
-                let expected = |j: u32| -> f64 {
-                    let weight = |i: &u32| {
-                        let both = histories.iter().filter(|items| items.contains(i) && items.contains(&j));
-                        let sum: f64 = both.map(|items| (items.len() as f64).powf(-f64::from(half(a)))).sum();
-                        sum * f64::from(degrees[*i as usize]).powf(-f64::from(half(b))) * f64::from(degrees[j as usize]).powf(-f64::from(half(c)))
-                    };
-                    history.iter().filter(|i| **i != j).map(weight).sum()
-                };
+                let expected: Vec<f64> =
+                    (0..ITEMS).map(|target| reference_score(&settings, &histories, history, target)).collect();
                 let list: Vec<u32> = history.iter().copied().collect();
                 let top = scorer.top(&list, ITEMS as usize);
-                let reachable = (0..ITEMS).filter(|j| !history.contains(j) && expected(*j) > 0.0).count();
-                prop_assert_eq!(top.len(), reachable);
-                for (j, score) in &top {
-                    prop_assert!((f64::from(*score) - expected(*j)).abs() < 1e-5 * expected(*j), "{} {}", score, expected(*j));
+                let reachable = (0..ITEMS).filter(|item| !history.contains(item) && expected[*item as usize] > 0.0);
+                prop_assert_eq!(top.len(), reachable.count());
+                for (item, score) in &top {
+                    let expected = expected[*item as usize];
+                    prop_assert!((f64::from(*score) - expected).abs() < 1e-5 * expected, "{} {}", score, expected);
                 }
-                prop_assert!(top.windows(2).all(|pair| pair[0].1 > pair[1].1 || (pair[0].1 == pair[1].1 && pair[0].0 < pair[1].0)));
+
+                // The list is sorted by descending score, and then by item.
+                prop_assert!(top.is_sorted_by(|a, b| a.1 > b.1 || (a.1 == b.1 && a.0 < b.0)), "{:?}", top);
                 prop_assert_eq!(&scorer.top(&list, 2)[..], &top[..top.len().min(2)]);
                 let (targets, scores): (Vec<u32>, Vec<f32>) = top.iter().copied().unzip();
                 prop_assert_eq!(scorer.scores(&list, &targets), scores);
-                prop_assert_eq!(scorer.scores(&[], &[0, ITEMS + 9]), [0.0, 0.0], "nothing is left from before");
+                prop_assert_eq!(scorer.scores(&[], &[0, ITEMS + 9]), [0.0, 0.0], "earlier scores are cleared");
             }
         }
     }
 
     proptest! {
         #[test]
-        fn mass_normalization_follows_the_formula(histories in histories(), e in 0u8..3, f in 0u8..3, neighbours in 2..ITEMS) {
+        fn mass_normalization_follows_the_formula(
+            histories in histories(),
+            source_mass_exponent in exponent(),
+            target_mass_exponent in exponent(),
+            neighbours in 2..ITEMS,
+        ) {
             let plain = GraphFilterSettings { neighbours, ..GraphFilterSettings::default() };
-            let half = |x: u8| f32::from(x) / 2.0;
-            let settings = GraphFilterSettings { source_mass_exponent: half(e), target_mass_exponent: half(f), ..plain };
-            let (sums, degrees) = (sums(&settings, &histories), positives(&histories));
-            let rows = |settings: &GraphFilterSettings| {
-                let (weights, mut rows) = (EdgeWeighting::new(settings, &degrees, &[]), AdjacencyMatrix::new());
-                (0..ITEMS).for_each(|item| rows.push_row(weights.neighbours(item, &sums[item as usize])));
-                normalize_targets(settings, &rows, ITEMS as usize)
-            };
-            let mut expected = vec![[0.0; ITEMS as usize]; ITEMS as usize];
-            let before = rows(&plain);
-            for (i, row) in expected.iter_mut().enumerate() {
-                let (targets, weights) = before.row(i);
-                let mass: f64 = weights.iter().map(|w| f64::from(*w)).sum();
-                targets.iter().zip(weights).for_each(|(j, w)| row[*j as usize] = f64::from(*w) * mass.powf(-f64::from(half(e))));
+            let settings = GraphFilterSettings { source_mass_exponent, target_mass_exponent, ..plain };
+            let before = normalize_targets(&plain, &edges_by_source(&plain, &histories), ITEMS as usize);
+            let after = normalize_targets(&settings, &edges_by_source(&settings, &histories), ITEMS as usize);
+
+            // Each weight is discounted by the mass of its source, and then by the resulting mass of its target.
+            let mut source_normalized = vec![[0.0; ITEMS as usize]; ITEMS as usize];
+            for (source, row) in source_normalized.iter_mut().enumerate() {
+                let (targets, weights) = before.row(source);
+                let source_mass: f64 = weights.iter().map(|weight| f64::from(*weight)).sum();
+                for (target, weight) in targets.iter().zip(weights) {
+                    row[*target as usize] = f64::from(*weight) * discount(source_mass, source_mass_exponent);
+                }
             }
-            let columns: Vec<f64> = (0..ITEMS as usize).map(|j| expected.iter().map(|row| row[j]).sum()).collect();
-            let after = rows(&settings);
-            for (i, row) in expected.iter().enumerate() {
-                let (targets, weights) = after.row(i);
-                prop_assert_eq!(targets, before.row(i).0, "normalization must not change the choice of neighbours");
-                for (j, weight) in targets.iter().zip(weights) {
-                    let expected = row[*j as usize] * columns[*j as usize].powf(-f64::from(half(f)));
+            for (source, row) in source_normalized.iter().enumerate() {
+                let (targets, weights) = after.row(source);
+                prop_assert_eq!(targets, before.row(source).0, "normalization must not change the neighbours");
+                for (target, weight) in targets.iter().zip(weights) {
+                    let target_mass: f64 = source_normalized.iter().map(|row| row[*target as usize]).sum();
+                    let expected = row[*target as usize] * discount(target_mass, target_mass_exponent);
                     prop_assert!((f64::from(*weight) - expected).abs() < 1e-4 * expected, "{} {}", weight, expected);
                 }
             }
-            if e + f == 0 {
+            if source_mass_exponent == 0.0 && target_mass_exponent == 0.0 {
                 prop_assert_eq!(after, before, "exponents of 0 must leave the weights unchanged");
             }
         }
@@ -619,29 +675,39 @@ mod tests {
         fn inverse_frequencies_make_tf_idf_and_bm25(histories in histories(), share in 0.0f32..=1.0) {
             let idf = |items: &BTreeSet<u32>| (1.0 - (1.0 + items.len() as f64).ln() / f64::from(ITEMS).ln()).max(0.0);
             let degrees = positives(&histories);
-            let mean = degrees.iter().map(|d| f64::from((*d).max(1))).sum::<f64>() / f64::from(ITEMS);
+            let mean_degree = degrees.iter().map(|degree| f64::from((*degree).max(1))).sum::<f64>() / f64::from(ITEMS);
             let vector = |item: u32| -> Vec<f64> {
                 histories.iter().map(|items| if items.contains(&item) { idf(items) } else { 0.0 }).collect()
             };
             let dot = |a: &[f64], b: &[f64]| -> f64 { a.iter().zip(b).map(|(x, y)| x * y).sum() };
-            let knn = GraphFilterSettings { user_exponent: 0.0, idf_power: 2.0, power: 1.0, neighbours: ITEMS, ..GraphFilterSettings::default() };
-            let tf_idf = GraphFilterSettings { source_exponent: 0.5, target_exponent: 0.5, item_norm: ItemNorm::Weights, ..knn };
-            let bm25 = GraphFilterSettings { source_exponent: 1.0, target_exponent: 1.0, item_norm: ItemNorm::Length { share }, ..knn };
+            let knn = GraphFilterSettings {
+                user_exponent: 0.0,
+                idf_power: 2.0,
+                power: 1.0,
+                neighbours: ITEMS,
+                ..GraphFilterSettings::default()
+            };
+            let tf_idf =
+                GraphFilterSettings { source_exponent: 0.5, target_exponent: 0.5, item_norm: ItemNorm::Weights, ..knn };
+            let item_norm = ItemNorm::Length { share };
+            let bm25 = GraphFilterSettings { source_exponent: 1.0, target_exponent: 1.0, item_norm, ..knn };
             for settings in [tf_idf, bm25] {
-                let (sums, units) = (sums(&settings, &histories), item_weight_sums(&settings, &histories));
-                let weights = EdgeWeighting::new(&settings, &degrees, &units);
-                for i in 0..ITEMS {
-                    for (j, weight) in weights.neighbours(i, &sums[i as usize]) {
+                let sums = sums(&settings, &histories);
+                let weight_sums = item_weight_sums(&settings, &histories);
+                let weights = EdgeWeighting::new(&settings, &degrees, &weight_sums);
+                for source in 0..ITEMS {
+                    for (target, weight) in weights.neighbours(source, &sums[source as usize]) {
                         let norm = |item: u32| match settings.item_norm {
                             ItemNorm::Length { share } => {
-                                1.0 + f64::from(share) * (f64::from(degrees[item as usize].max(1)) / mean - 1.0)
+                                1.0 + f64::from(share) * (f64::from(degrees[item as usize].max(1)) / mean_degree - 1.0)
                             }
                             _ => dot(&vector(item), &vector(item)).sqrt(),
                         };
-                        let expected = dot(&vector(i), &vector(j)) / (norm(i) * norm(j));
+                        let expected = dot(&vector(source), &vector(target)) / (norm(source) * norm(target));
                         // A user who has nearly all items adds the minimum weight of one unit instead of 0.
-                        let is_measurable = dot(&vector(i), &vector(j)) > 1e-4;
-                        prop_assert!(!is_measurable || (f64::from(weight) - expected).abs() < 1e-4 * expected, "{weight} {expected}");
+                        let is_measurable = dot(&vector(source), &vector(target)) > 1e-4;
+                        let is_close = (f64::from(weight) - expected).abs() < 1e-4 * expected;
+                        prop_assert!(!is_measurable || is_close, "{weight} {expected}");
                     }
                 }
             }

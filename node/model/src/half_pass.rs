@@ -46,7 +46,7 @@ impl<'a> HalfPass<'a> {
         settings.validate()?;
         let dim = usize::from(settings.dim);
         let (table_len, row_len) = table.lengths(dim);
-        check_shape("table", table_len / row_len * row_len, table_len)?;
+        check_shape("factor table", table_len / row_len * row_len, table_len)?;
         let base = gramian::unpack_scaled(dim, gramian, settings.alpha0)?;
         let strips = kernel.strips(dim, &base);
         Ok(Self { settings, kernel, threads, base, strips, table, fixed_side_weight, popularity_exponent: 0.0, stop })
@@ -121,7 +121,7 @@ impl<'a> HalfPass<'a> {
         let (table_len, row_len) = self.table.lengths(dim);
         check_shape("solved rows", adjacency.row_count() * dim, rows.len())?;
         if adjacency.max_column().is_some_and(|column| column as usize >= table_len / row_len) {
-            return Err(ModelError::InvalidValue { subject: "columns" });
+            return Err(ModelError::InvalidValue { reason: "an interaction refers to a row beyond the factor table" });
         }
         let tasks = rows.chunks_mut(ROWS_PER_TASK * dim).zip(outputs.chunks_mut(ROWS_PER_TASK)).enumerate().collect();
         parallel::for_each(self.threads, tasks, scratch, |buffers, (task_index, (rows, outputs))| {
@@ -184,19 +184,27 @@ mod tests {
             popularity in 0f32..1.0,
             users in prop::collection::vec(prop::collection::btree_map(0u32..30, 0.1f32..4.0, 0..25), 1..6),
         ) {
-            let settings = IalsHyperparameters { dim, alpha0: 0.1, regularization: 0.05, ..IalsHyperparameters::default() };
+            let settings =
+                IalsHyperparameters { dim, alpha0: 0.1, regularization: 0.05, ..IalsHyperparameters::default() };
             let table = table(usize::from(dim), 30);
             let mut adjacency = AdjacencyMatrix::new();
             users.iter().for_each(|user| adjacency.push_row(user.iter().map(|(&i, &c)| (i, c))));
             let gramian = gramian::compute_packed(TrainingKernel::detect(), usize::from(dim), &table);
             let mut out = vec![0.0; users.len() * usize::from(dim)];
             let stop = AtomicBool::new(false);
-            let pass = HalfPass::new(&settings, TrainingKernel::detect(), 2, &gramian, FactorTable::F32(&table), 30.0, &stop).unwrap();
+            let pass =
+                HalfPass::new(&settings, TrainingKernel::detect(), 2, &gramian, FactorTable::F32(&table), 30.0, &stop)
+                    .unwrap();
             pass.with_popularity_exponent(popularity).solve(&adjacency, &mut out).unwrap();
             for (user, row) in users.iter().zip(out.chunks(usize::from(dim))) {
                 let positives: Vec<_> = user.iter().map(|(&i, &c)| (i, c)).collect();
                 for (actual, expected) in row.iter().zip(naive(&settings, &table, &positives, 30.0, popularity)) {
-                    prop_assert!((f64::from(*actual) - expected).abs() < 1e-3 * (1.0 + expected.abs()), "{} {}", actual, expected);
+                    prop_assert!(
+                        (f64::from(*actual) - expected).abs() < 1e-3 * (1.0 + expected.abs()),
+                        "{} {}",
+                        actual,
+                        expected
+                    );
                 }
             }
         }

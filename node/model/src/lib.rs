@@ -59,7 +59,7 @@ pub use settings::IalsHyperparameters;
 #[non_exhaustive]
 pub enum ModelError {
     /// A setting is outside its range.
-    #[error("setting {name} is out of range: {reason}")]
+    #[error("the setting {name} is out of range (allowed: {reason})")]
     InvalidSetting {
         /// The setting's key.
         name: &'static str,
@@ -67,7 +67,7 @@ pub enum ModelError {
         reason: &'static str,
     },
     /// Two inputs that belong together have different sizes.
-    #[error("shape of {subject}: expected {expected} values, found {found}")]
+    #[error("wrong size of the {subject}: expected {expected} values, found {found}")]
     ShapeMismatch {
         /// The name of the input.
         subject: &'static str,
@@ -76,17 +76,17 @@ pub enum ModelError {
         /// Its actual length.
         found: usize,
     },
-    /// A value is NaN or infinite, or a weight is not positive.
-    #[error("{subject} holds a value that is not usable: weights must be finite and above 0, rows finite")]
+    /// An input is out of range, unsorted, or not finite.
+    #[error("invalid model input: {reason}")]
     InvalidValue {
-        /// The name of the input.
-        subject: &'static str,
+        /// Which input is invalid, and in what way.
+        reason: &'static str,
     },
     /// The computation was stopped by its caller's flag.
-    #[error("stopped by its caller")]
+    #[error("the computation was cancelled")]
     Stopped,
     /// Some leaves of a reduction tree are missing or duplicated.
-    #[error("reduction over {leaves} leaves is incomplete or has overlapping parts")]
+    #[error("cannot combine the partial sums of {leaves} virtual workers: some are missing or duplicated")]
     IncompleteReduction {
         /// The expected number of leaves.
         leaves: u16,

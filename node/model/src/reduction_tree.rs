@@ -105,13 +105,16 @@ mod tests {
     proptest! {
         #[test]
         fn any_worker_assignment_gives_the_same_bits(
-            values in prop::collection::vec(-1e9f64..1e9, 64), owners in prop::collection::vec(0usize..5, 64)
+            values in prop::collection::vec(-1e9f64..1e9, 64),
+            owners in prop::collection::vec(0usize..5, 64),
         ) {
             let local = reduce_to_root(64, leaf_nodes(0, values.iter().map(|&v| vec![v]))).unwrap();
             let mut parts = Vec::new();
             for owner in (0..5).rev() {
                 let leaves = (0u16..64).filter(|&w| owners[w as usize] == owner);
-                parts.extend(merge_siblings(leaves.map(|w| ReductionNode { level: 0, index: w, value: vec![values[w as usize]] }).collect()));
+                parts.extend(merge_siblings(
+                    leaves.map(|w| ReductionNode { level: 0, index: w, value: vec![values[w as usize]] }).collect(),
+                ));
             }
             let distributed = reduce_to_root(64, parts).unwrap();
             prop_assert_eq!(local[0].to_bits(), distributed[0].to_bits());

@@ -210,18 +210,19 @@ pub fn to_index_exclusions<'s>(searches: &[RetrievalRequest<'s>], ids: &'s [Vec<
 
 /// Returns the error for a kind of payload that the version's algorithm does not store.
 pub fn unsupported_payload_error() -> Error {
-    Error::new(ErrorKind::Internal, "a question for another family of models than the version's")
+    Error::new(ErrorKind::Internal, "the request asks for item data that this model version's algorithm does not store")
 }
 
 /// Returns the error for an export of vectors from a version that has none.
 fn no_vectors_error() -> Error {
     Error::new(
         ErrorKind::Unsupported,
-        "this version ranks by more than vectors; `docent train --no-activate` with an --algorithm of vectors makes a version that has them, and `docent export recommendations` works with every model",
+        "this version has no vectors to export, because it ranks by more than vectors; train one with \
+         `docent train --no-activate` and an embedding --algorithm, or use `docent export recommendations`",
     )
 }
 
 /// Returns the error for an index that cannot be built.
 pub fn index_build_error(error: docent_index::IndexError) -> Error {
-    Error::new(ErrorKind::Internal, format!("cannot build the index: {error}"))
+    Error::new(ErrorKind::Internal, format!("cannot build the item index: {error}"))
 }

@@ -171,11 +171,15 @@ mod tests {
         assert_eq!(
             is_hidden_after_effects(&mut tracker, &upsert(state(None, Some(300), false))),
             Some(true),
-            "it is over"
+            "its availability has ended"
         );
         assert_eq!(is_hidden_after_effects(&mut tracker, &upsert(state(None, Some(500), false))), Some(false));
         assert_eq!(is_hidden_after_effects(&mut tracker, &upsert(state(None, None, false))), Some(false));
-        assert_eq!(is_hidden_after_advancing(&mut tracker, 600), None, "the time of before is forgotten");
+        assert_eq!(
+            is_hidden_after_advancing(&mut tracker, 600),
+            None,
+            "the replaced availability window has no effect"
+        );
         assert!(tracker.windows.is_empty() && tracker.upcoming_changes.is_empty());
     }
 
@@ -189,7 +193,7 @@ mod tests {
         let upsert = ApplyEffects { items_upserted: vec![state(Some(300), None, true)], ..ApplyEffects::default() };
         tracker.adjust_effects(&upsert);
         let restored = ApplyEffects { items_restored: item_ids(), ..ApplyEffects::default() };
-        assert_eq!(is_hidden_after_effects(&mut tracker, &restored), None, "its time has not come");
+        assert_eq!(is_hidden_after_effects(&mut tracker, &restored), None, "it is not available yet");
         assert_eq!(is_hidden_after_advancing(&mut tracker, 300), Some(false));
     }
 }

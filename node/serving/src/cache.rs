@@ -170,10 +170,10 @@ mod tests {
         let token = queries.start_read();
         queries.clear();
         queries.put(token, user.clone(), ONE, Some(EncodedQuery::new(&1u8)));
-        assert!(queries.get(&user, ONE).is_none(), "the read began before everything was forgotten");
+        assert!(queries.get(&user, ONE).is_none(), "the read began before the cache was cleared");
         queries.put(queries.start_read(), user.clone(), ONE, Some(EncodedQuery::new(&1u8)));
         assert!(queries.get(&user, ONE).is_some());
-        assert!(queries.get(&user, CacheVersion { schema_revision: 2, ..ONE }).is_none(), "events mean something else");
+        assert!(queries.get(&user, CacheVersion { schema_revision: 2, ..ONE }).is_none(), "the schema has changed");
     }
 
     #[test]
@@ -186,7 +186,7 @@ mod tests {
         }
         assert!(queries.entries.weight() <= 100_000);
         let kept = (0..1_000).filter(|number| queries.get(&user(*number), ONE).is_some()).count();
-        assert!((200..=250).contains(&kept), "{kept} of 418 bytes each");
-        assert!(queries.get(&user(0), ONE).is_some(), "whoever is asked for all the time");
+        assert!((200..=250).contains(&kept), "{kept} entries of 418 bytes each are cached");
+        assert!(queries.get(&user(0), ONE).is_some(), "a frequently requested user stays cached");
     }
 }

@@ -107,7 +107,7 @@ mod tests {
         changes.record(5, ids("b a"));
         changes.record(7, ids("a"));
         assert_eq!([0, 5, 7].map(|from| changes.changed_between(from, 7)), [ids("a b"), ids("a"), ids("")].map(Some));
-        assert_eq!(changes.changed_between(0, 8), None, "not noted yet");
+        assert_eq!(changes.changed_between(0, 8), None, "index 8 is not recorded yet");
         assert_eq!(
             (changes.has_changed_since("a", 6), changes.has_changed_since("b", 6), changes.last_recorded_index()),
             (true, false, 7)

@@ -43,7 +43,7 @@ pub fn is_quick_to_evaluate(encoded: &EncodedQuery) -> bool {
 /// of a shard, so an abandoned search costs at most one more pass.
 pub(crate) fn check_deadline(deadline: Deadline) -> Result<()> {
     if deadline.has_passed() {
-        let message = "the search passed its deadline; simplify the filter and boosts, or raise deadline_ms";
+        let message = "the search exceeded its deadline; simplify the filter and boosts, or raise deadline_ms";
         return Err(Error::new(ErrorKind::DeadlineExceeded, message));
     }
     Ok(())

@@ -38,7 +38,8 @@ impl ModelIndex {
         let request = RetrievalRequest { query: &query, exclude: &[], seen_fingerprints: &[], allowed_items: None };
         let hits = self.search(&[request], 10).swap_remove(0)?;
         if hits.iter().any(|hit| !hit.score.is_finite()) {
-            return Err(Error::new(ErrorKind::Corrupt, format!("model {version} gives scores that are not numbers")));
+            let message = format!("model version {version} produced a score that is not finite; use another version");
+            return Err(Error::new(ErrorKind::Corrupt, message));
         }
         Ok(())
     }

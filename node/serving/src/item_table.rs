@@ -289,7 +289,10 @@ impl ItemTable {
         deadline: Deadline,
     ) -> Result<(Vec<ScoredItem>, u64)> {
         if !self.has_popularity_counts() {
-            return Err(Error::new(ErrorKind::Unavailable, "what is popular is still being counted for this replica"));
+            return Err(Error::new(
+                ErrorKind::Unavailable,
+                "this replica is still loading its popularity counts; try again shortly",
+            ));
         }
 
         // A time window has no precomputed ranking. The lock is taken for each tier separately, so that the log is not
@@ -424,7 +427,7 @@ fn apply_count_changes(
 
 /// Decodes the counts of a chunk, which are sorted by item id.
 fn decode_counts(items: &[u8]) -> Result<Vec<(&str, PopularityCounts)>> {
-    if items.is_empty() { Ok(Vec::new()) } else { decode("part of a user shard's tallies", items) }
+    if items.is_empty() { Ok(Vec::new()) } else { decode("a user shard's popularity counts", items) }
 }
 
 /// Converts the hits of an index, whose ids are plain strings, to scored items.

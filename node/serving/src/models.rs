@@ -22,11 +22,11 @@ impl LoadedModel {
         let Some(algorithm) = algorithms.iter().find(|algorithm| algorithm.name() == name) else {
             return Err(Error::new(
                 ErrorKind::Unsupported,
-                format!("model {version} is of the family {name:?}, which this node does not know; upgrade it"),
+                format!("model version {version} uses the unknown algorithm {name:?}; upgrade this node"),
             ));
         };
         let model = algorithm.load(global).map_err(|error| {
-            Error::new(error.kind, format!("the global part of model {version} cannot be used: {error}"))
+            Error::new(error.kind, format!("cannot load the global part of model version {version}: {error}"))
         })?;
         Ok(LoadedModel { version, model })
     }

@@ -84,7 +84,7 @@ impl<Q: Send + 'static, A: Send + 'static> SearchBatcher<Q, A> {
 }
 
 fn search_aborted_error() -> Error {
-    Error::new(ErrorKind::Internal, "a search was interrupted")
+    Error::new(ErrorKind::Internal, "a batched search ended without a result")
 }
 
 #[cfg(test)]
@@ -113,7 +113,7 @@ mod tests {
     async fn an_abandoned_search_is_skipped_and_a_missing_result_is_an_error() {
         let batcher = Arc::new(SearchBatcher::default());
         let pool = &ScanPool::new(BlockingExecutor::Inline);
-        assert!(batcher.submit(1, pool, |_| vec![0]).now_or_never().is_none(), "it waits for others");
+        assert!(batcher.submit(1, pool, |_| vec![0]).now_or_never().is_none(), "the search waits for its batch");
         let run_batch = |searches: &[i32]| {
             assert_eq!(searches, [2]);
             Vec::<i32>::new()

@@ -30,7 +30,10 @@ impl DiskCheckpoints {
         let checkpoints = DiskCheckpoints { disk: platform.disk.clone(), dir: dir.to_owned() };
         let opened = checkpoints.disk.create_dir_all(dir).and_then(|()| checkpoints.remove_all_except(&|_| false));
         opened.map_err(|error| {
-            docent_types::Error::new(ErrorKind::Internal, format!("cannot empty {}: {error}", dir.display()))
+            docent_types::Error::new(
+                ErrorKind::Internal,
+                format!("cannot clear the checkpoint directory {}: {error}", dir.display()),
+            )
         })?;
         Ok(checkpoints)
     }
@@ -96,8 +99,11 @@ mod tests {
         assert_eq!(checkpoints.get(&kept).unwrap(), b"rows");
         assert!(checkpoints.get(&dropped).is_err());
         platform.disk.open(&checkpoints.path(&kept)).unwrap().write_at(b"r0ws", 0).unwrap();
-        assert!(checkpoints.get(&kept).is_err(), "changed on the disk");
-        assert!(DiskCheckpoints::open(&platform, dir).unwrap().get(&kept).is_err(), "another process");
+        assert!(checkpoints.get(&kept).is_err(), "a corrupted checkpoint is rejected");
+        assert!(
+            DiskCheckpoints::open(&platform, dir).unwrap().get(&kept).is_err(),
+            "checkpoints do not survive a restart"
+        );
         assert_eq!(platform.disk.list(dir).unwrap(), Vec::<String>::new());
     }
 }

@@ -78,7 +78,7 @@ impl SnapshotInput {
                 return Ok((shard, slots));
             }
         }
-        Err(input_error(format!("slots {first}.. of {keyspace:?} are not pinned on this node")))
+        Err(input_error(format!("this node has no training snapshot of the {keyspace:?} slots from {first} on")))
     }
 
     fn item_number(&self, items: &mut ItemInterner, item_id: &str) -> docent_types::Result<u32> {

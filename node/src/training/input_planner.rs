@@ -157,7 +157,9 @@ impl InputPlanner<'_> {
             }
             if deadline.has_passed() {
                 let shard = missing_shard.map(ToString::to_string).unwrap_or_default();
-                let message = format!("no leader of shard {shard} created a training snapshot in time");
+                let message = format!(
+                    "timed out creating the training snapshot of shard {shard}; check its leader with `docent status`"
+                );
                 return Err(Error::new(ErrorKind::Unavailable, message));
             }
             tokio::time::sleep(RETRY_INTERVAL).await;
@@ -203,7 +205,7 @@ fn decode_pinned_positions(node: NodeId, response: Result<Bytes>) -> Vec<LogPosi
         Ok(ShardResponse::SnapshotPositions(positions)) => positions,
         Ok(_) => Vec::new(),
         Err(error) => {
-            tracing::debug!(%node, %error, "a node did not pin the training snapshot");
+            tracing::debug!(%node, %error, "a node could not pin the training snapshot");
             Vec::new()
         }
     }
@@ -270,7 +272,10 @@ impl WorkerAssigner<'_> {
 }
 
 fn no_worker_error(keyspace: Keyspace, virtual_worker: u16) -> Error {
-    let message = format!("no node holds the training input of virtual worker {virtual_worker} of {keyspace:?}");
+    let message = format!(
+        "no reachable node has the training snapshot for {keyspace:?} virtual worker {virtual_worker}; \
+             see `docent status`"
+    );
     Error::new(ErrorKind::Unavailable, message)
 }
 

@@ -144,7 +144,7 @@ impl JobRunner {
         supervisor: Supervisor,
         cancel: CancellationToken,
     ) -> Result<()> {
-        tracing::info!(job = job.id, attempt = job.epoch, "training starts");
+        tracing::info!(job = job.id, attempt = job.epoch, "training attempt started");
         let attempt = AttemptId::for_job(&job);
         let (progress_sender, progress_receiver) = mpsc::channel(64);
         let reporter = self.clone();
@@ -169,7 +169,7 @@ impl JobRunner {
         loop {
             match self.report(attempt, update.clone()).await {
                 Err(error) if error.kind == ErrorKind::Unavailable => {
-                    tracing::warn!(job = attempt.job_id, %error, "could not report on a training job; retrying");
+                    tracing::warn!(job = attempt.job_id, %error, "cannot report a job's result; retrying");
                 }
                 result => return result,
             }
@@ -297,7 +297,10 @@ impl JobRunner {
 /// Returns the schema that was in force when the job was queued. All workers and attempts use it.
 fn job_schema(cluster_metadata: &ClusterMetadata, job: &TrainingJob) -> Result<Arc<Schema>> {
     cluster_metadata.schema_at_revision(job.schema_revision).cloned().ok_or_else(|| {
-        let message = format!("the cluster metadata lacks schema revision {} of job {}", job.schema_revision, job.id);
+        let message = format!(
+            "schema revision {}, which job {} uses, is missing from the cluster metadata",
+            job.schema_revision, job.id
+        );
         Error::new(ErrorKind::Internal, message)
     })
 }

@@ -107,7 +107,7 @@ impl TrainingSnapshots {
             let replica = replicas.get(position.shard).ok()?;
             // A lagging replica is skipped, so that the job need not wait for it.
             let catch_up = replica.wait_until_applied(position.index);
-            deadline.run_with_timeout("reaching a training snapshot", catch_up).await.ok()?;
+            deadline.run_with_timeout("catching up to the training snapshot", catch_up).await.ok()?;
             pin_shard(&replica, *position)
         }))
         .await;
@@ -129,7 +129,10 @@ impl TrainingSnapshots {
             pinned_shards: PinnedShards::new(),
         });
         if snapshot.job_epoch > job_epoch {
-            return Err(Error::new(ErrorKind::Conflict, format!("job {job_id} has a newer attempt than {job_epoch}")));
+            return Err(Error::new(
+                ErrorKind::Conflict,
+                format!("attempt {job_epoch} of job {job_id} was superseded by a newer attempt"),
+            ));
         }
         snapshot.job_epoch = job_epoch;
         snapshot.schema = schema;
@@ -158,7 +161,7 @@ impl TrainingSnapshots {
                 Ok((snapshot.pinned_shards.clone(), snapshot.schema.clone()))
             }
             _ => {
-                let message = format!("no input of job {job_id} is pinned on this node for attempt {job_epoch}");
+                let message = format!("this node has no training snapshot for attempt {job_epoch} of job {job_id}");
                 Err(Error::new(ErrorKind::NotFound, message))
             }
         }

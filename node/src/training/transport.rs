@@ -48,7 +48,9 @@ impl WorkerTransport for RpcWorkerTransport {
                 codec::decode("a worker's response", &header).map_err(|error| peer_error(node, error))?;
             // The timeout applies to each page separately.
             let pages = stream::unfold(chunks, move |mut chunks| async move {
-                let chunk = Deadline::after(timeout).run_with_timeout("a page of a stream", chunks.try_next()).await;
+                let chunk = Deadline::after(timeout)
+                    .run_with_timeout("reading training data from a worker", chunks.try_next())
+                    .await;
                 let page = chunk.transpose()?.map_err(|error| peer_error(node, error));
                 Some((page, chunks))
             });

@@ -210,7 +210,7 @@ pub trait EvaluationRanker: Send + Sync {
         limit: usize,
     ) -> Result<Vec<Vec<u32>>, TrainError>;
 
-    /// Returns a scorer for use on one thread, so that an ensemble can combine this model's scores with those of others.
+    /// Returns a scorer for use on one thread, so that an ensemble can combine this model's scores with others.
     fn scorer<'a>(&'a self, _evaluation: &'a EvaluationInput) -> CandidateScorer<'a> {
         Box::new(|_, _, _| Err(TrainError::Invalid("this model cannot be combined with others".into())))
     }
@@ -227,5 +227,5 @@ pub(crate) fn find_algorithm(
     name: &str,
 ) -> Result<&'static dyn TrainableAlgorithm, TrainError> {
     let found = algorithms.iter().copied().find(|algorithm| algorithm.name() == name);
-    found.ok_or_else(|| TrainError::Invalid(format!("this node does not know the algorithm {name:?}; upgrade it")))
+    found.ok_or_else(|| TrainError::Invalid(format!("unknown algorithm {name:?}; upgrade this node")))
 }

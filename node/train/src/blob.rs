@@ -273,7 +273,7 @@ async fn read_records_from_stream(
     let malformed = |reason: &str| TrainError::Malformed { node, reason: reason.to_owned() };
     let BlobStream { size_bytes, mut pages } = open.await?;
     let total_bytes = offset.checked_add(size_bytes).filter(|total| *total <= MAX_BLOB_BYTES);
-    let total_bytes = total_bytes.ok_or_else(|| malformed("a blob is too large"))?;
+    let total_bytes = total_bytes.ok_or_else(|| malformed("the announced size of a blob is too large"))?;
     let mut partial_record = BytesMut::new();
     while let Some(page) = pages.next().await {
         let mut page = match page {
@@ -282,7 +282,7 @@ async fn read_records_from_stream(
             page => page?,
         };
         if page.len() as u64 + partial_record.len() as u64 > total_bytes - *offset {
-            return Err(malformed("more bytes than were announced"));
+            return Err(malformed("a blob is longer than its announced size"));
         }
         // Only a record that spans two pages is copied. All others are passed on as slices of their page.
         if !partial_record.is_empty() {
@@ -303,7 +303,7 @@ async fn read_records_from_stream(
         // What is left of the page is the beginning of the next record.
         partial_record.extend_from_slice(&page);
     }
-    if *offset == total_bytes { Ok(total_bytes) } else { Err(malformed("fewer bytes than were announced")) }
+    if *offset == total_bytes { Ok(total_bytes) } else { Err(malformed("a blob is shorter than its announced size")) }
 }
 
 /// Retries a call a few times, with backoff, as long as it fails with a retryable error.
@@ -374,9 +374,9 @@ mod tests {
     async fn records_arrive_whole_wherever_pages_are_split() {
         for chunk in 1..=10 {
             let (received, _) = read_records(|_| Ok(blob_stream(10, BLOB.chunks(chunk).map(Ok).collect()))).await;
-            assert_eq!(received.unwrap(), BLOB, "pieces of {chunk}");
+            assert_eq!(received.unwrap(), BLOB, "chunks of {chunk} bytes");
             let whole = fetch(7, |_| async move { Ok(blob_stream(10, BLOB.chunks(chunk).map(Ok).collect())) }).await;
-            assert_eq!(whole.unwrap(), BLOB, "pieces of {chunk}");
+            assert_eq!(whole.unwrap(), BLOB, "chunks of {chunk} bytes");
         }
         assert_eq!(fetch(7, |_| async { Ok(blob_stream(0, vec![])) }).await.unwrap(), Bytes::new());
     }
@@ -411,7 +411,7 @@ mod tests {
             ("shorter than announced", 10, b"12345678"),
             ("longer than announced", 6, b"12345678"),
             ("half a row", 10, b"1234567"),
-            ("beyond all memory", usize::MAX, b"12"),
+            ("too large to allocate", usize::MAX, b"12"),
         ];
         for (case, bytes, chunk) in wrong {
             let received =
@@ -446,7 +446,7 @@ mod tests {
                 assert_eq!(
                     pages(BlobContent::Chunks(parts), offset as u64).await,
                     whole[offset..],
-                    "{offset} of {index}"
+                    "offset {offset}, case {index}"
                 );
             }
         }

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 #[non_exhaustive]
 pub enum TrainError {
     /// The request belongs to an older epoch or run of the job. Its sender has been superseded and must stop.
-    #[error("training job {job} is at epoch {epoch} run {run} here; the request's is older")]
+    #[error("the training request is outdated: this node is already at attempt {epoch}, run {run} of job {job}")]
     Stale {
         job: u64,
         /// The newest epoch seen here.
@@ -15,20 +15,21 @@ pub enum TrainError {
         run: u8,
     },
     /// This worker has no session for the job, because it restarted or closed the session.
-    #[error("training job {job} is not open on this node; run it again under a new epoch")]
+    #[error("this node has no session for training job {job}, possibly after a restart; the job needs a new attempt")]
     NotOpen { job: u64 },
     /// The request arrived before the phase that it depends on.
-    #[error("training request {request} arrived out of order: {reason}")]
+    #[error("a training request arrived out of order: cannot {request}, because {reason}")]
     OutOfOrder {
+        /// The requested action, such as "read item rows".
         request: String,
         /// The unmet precondition.
         reason: String,
     },
     /// A field of a request, plan or setting is out of range.
-    #[error("training plan: {0}")]
+    #[error("invalid training request: {0}")]
     Invalid(String),
     /// The node's store failed or returned invalid input.
-    #[error("training input: {0}")]
+    #[error("cannot read the training input: {0}")]
     Input(String),
     /// A peer sent data that does not match the request.
     #[error("node {node} sent malformed training data: {reason}")]
@@ -38,7 +39,7 @@ pub enum TrainError {
         reason: String,
     },
     /// A peer was unreachable or timed out. The call can be retried.
-    #[error("node {node} did not answer a training call: {reason}")]
+    #[error("node {node} did not respond to a training request: {reason}")]
     Peer {
         /// The node that was called.
         node: u64,
@@ -49,10 +50,10 @@ pub enum TrainError {
     #[error("the node's training queue is full; try again later")]
     Overloaded,
     /// A part could not be stored.
-    #[error("model part could not be stored: {0}")]
+    #[error("cannot store or read a model part or checkpoint: {0}")]
     Sink(String),
     /// The model has no items, or contains a value that is not finite.
-    #[error("training did not give a model: {0}")]
+    #[error("training produced no usable model: {0}")]
     Diverged(String),
     /// The job was cancelled or its session closed.
     #[error("training was cancelled")]

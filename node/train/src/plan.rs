@@ -150,11 +150,11 @@ impl JobSettings {
         if let HoldoutStrategy::Newest(fraction) | HoldoutStrategy::Random(fraction) = evaluation.hold_out
             && !(fraction > 0.0 && fraction < 1.0)
         {
-            return Err(TrainError::Invalid("evaluate.hold_out must lie between 0 and 1".into()));
+            return Err(TrainError::Invalid("the holdout share must be between 0 and 1".into()));
         }
         let cutoffs = &evaluation.cutoffs;
         if cutoffs.is_empty() || cutoffs.len() > 16 || cutoffs.iter().any(|k| !(1..=1000).contains(k)) {
-            return Err(TrainError::Invalid("evaluate.cutoffs takes 1 to 16 numbers from 1 to 1000".into()));
+            return Err(TrainError::Invalid("an evaluation needs 1 to 16 cutoffs, each from 1 to 1000".into()));
         }
         Ok(())
     }
@@ -301,7 +301,7 @@ impl JobPlan {
         self.settings.validate()?;
         self.assignment.validate()?;
         if self.settings.history_max == 0 {
-            return Err(TrainError::Invalid("history_max is at least 1".into()));
+            return Err(TrainError::Invalid("history_max must be at least 1".into()));
         }
         let expected = usize::from(VIRTUAL_WORKERS);
         if let Some(live) = &self.live_baseline
@@ -317,7 +317,10 @@ impl JobPlan {
             return Err(TrainError::Invalid("a warm start requires warm_epochs and a final run on all data".into()));
         }
         if parts.len() != expected {
-            return Err(TrainError::Invalid(format!("a version has {expected} parts, not {}", parts.len())));
+            return Err(TrainError::Invalid(format!(
+                "the version for a warm start must have {expected} parts, not {}",
+                parts.len()
+            )));
         }
         Ok(())
     }

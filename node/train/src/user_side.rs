@@ -593,7 +593,11 @@ mod tests {
         let side = side(&[5, 9, 5, 1], HoldoutStrategy::LastOne, 1);
         assert_eq!(side.sequence(0), [3, 2, 0]);
         assert_eq!(side.without_holdout().sequence(0), [3, 2, 0, 1]);
-        assert_eq!(side.with_selected_items(&[false, true, true, true]).sequence(0), [2, 1], "numbered anew");
+        assert_eq!(
+            side.with_selected_items(&[false, true, true, true]).sequence(0),
+            [2, 1],
+            "the selected items are renumbered"
+        );
     }
 
     #[test]
@@ -662,8 +666,11 @@ mod tests {
     #[test]
     fn invalid_input_is_rejected() {
         let user = user(&mut ItemInterner::default(), &[1]);
-        assert!(validate_and_sort_users(1, vec![user.clone()]).is_err(), "slot of another virtual worker");
-        assert!(validate_and_sort_users(0, vec![user.clone(), user.clone()]).is_err(), "the same user twice");
+        assert!(
+            validate_and_sort_users(1, vec![user.clone()]).is_err(),
+            "a user of another virtual worker is rejected"
+        );
+        assert!(validate_and_sort_users(0, vec![user.clone(), user.clone()]).is_err(), "a duplicate user is rejected");
         let mut bad = user.clone();
         bad.positives[0].confidence = f32::NAN;
         assert!(validate_and_sort_users(0, vec![bad]).is_err());
@@ -674,7 +681,10 @@ mod tests {
             build_user_side(1, vec![LoadedBatch { items, loaded }], split_options(None, 1), 0)
         };
         assert!(build_with(vec![user.positives[0]]).is_ok());
-        assert!(build_with(vec![user.positives[0]; 2]).is_err(), "an item twice");
-        assert!(build_with(vec![Positive { item: 1, ..user.positives[0] }]).is_err(), "an unknown item number");
+        assert!(build_with(vec![user.positives[0]; 2]).is_err(), "a duplicate item is rejected");
+        assert!(
+            build_with(vec![Positive { item: 1, ..user.positives[0] }]).is_err(),
+            "an unknown item number is rejected"
+        );
     }
 }

@@ -180,7 +180,7 @@ impl AlgorithmRegistry {
             {
                 return Err(Error::invalid(
                     "space",
-                    format!("{key}: not every number is allowed: list the values to try"),
+                    format!("{key} allows only some numbers, so it has no range; list the values to try"),
                 ));
             }
             for end in dimension.boundary_values() {

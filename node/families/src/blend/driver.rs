@@ -39,7 +39,7 @@ struct TrainedModels {
 /// Trains, fits, evaluates and publishes a blend.
 pub(super) async fn run_blend_job(job: &mut JobContext<'_>) -> Result<JobResult, TrainError> {
     let Some(evaluation) = job.plan.settings.evaluation.clone() else {
-        return Err(TrainError::Invalid("a blend needs something held out".into()));
+        return Err(TrainError::Invalid("a blend needs held-out data; set holdout above 0".into()));
     };
     let mut saved = job.find_latest_checkpoint().await;
     let mut evaluated = None;

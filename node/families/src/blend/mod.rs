@@ -106,7 +106,7 @@ impl AlgorithmSpec for BlendAlgorithm {
 
     fn complete(&self, settings: &mut TrainSettings) -> docent_types::Result<()> {
         if settings.holdout == 0.0 {
-            let message = "holdout must be above 0: a blend learns its weights on what is held out";
+            let message = "holdout must be above 0, because a blend fits its weights on held-out data";
             return Err(docent_types::Error::invalid("holdout", message));
         }
         let partner = partner(&settings.algorithm)?;
@@ -179,7 +179,7 @@ impl BlendGlobal {
         let code = part::algorithm_code(&self.partner)?;
         let partner = PARTNERS.into_iter().find(|partner| partner.code() == code);
         partner
-            .ok_or(part::PartFormatError::Corrupt("a blend with a model that has no vectors"))?
+            .ok_or(part::PartFormatError::Corrupt("the blend's second model has no vectors"))?
             .load_parameters(&self.partner)
     }
 }

@@ -182,7 +182,9 @@ impl EvaluationRanker for BlendRanker {
         for (&user, seen) in users.iter().zip(seen) {
             let BlendCandidates { items, scores } = match cached(user) {
                 Some(candidates) => candidates,
-                None => &retrieved.next().ok_or_else(|| TrainError::Internal("a user has no candidates".into()))?,
+                None => &retrieved.next().ok_or_else(|| {
+                    TrainError::Internal("the candidates of an evaluated user were not retrieved".into())
+                })?,
             };
             let half = cross_fit_fold(evaluation.users.side.user_hashes[user]);
             let scored = items.iter().copied().zip(scores.chunks_exact(CHANNELS));

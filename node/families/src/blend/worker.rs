@@ -86,14 +86,16 @@ impl PartSink for BlendJobStatePartSink {
 impl BlendJobState {
     fn models(&self) -> Result<ChannelRankers, TrainError> {
         let models: Vec<_> = self.rankers.lock().values().cloned().collect();
-        models.try_into().map_err(|_| TrainError::out_of_order("to blend", "the rankers of both models are needed"))
+        models
+            .try_into()
+            .map_err(|_| TrainError::out_of_order("blend scores", "the rankers of both models are not cached yet"))
     }
 
     /// Removes both models' parts for a virtual worker and combines them into one blend part.
     fn compose(&self, virtual_worker: u16) -> Result<Vec<u8>, TrainError> {
         let Some([Some(neighbours), Some(rows)]) = self.parts.lock().remove(&Some(PartWriter::slots(virtual_worker)))
         else {
-            return Err(TrainError::out_of_order("to publish a blend", "the parts of both models are needed"));
+            return Err(TrainError::out_of_order("publish a blend", "the parts of both models are not cached yet"));
         };
         let neighbours = part::NeighbourPart::decode(&neighbours)?;
         let rows = part::VectorPart::decode(&rows)?;
@@ -140,8 +142,9 @@ impl BlendWorker {
             }
             BlendRequest::EvaluateProposals { blend, proposals, half } => {
                 let cache = self.candidate_cache.lock().clone();
-                let cache = cache
-                    .ok_or_else(|| TrainError::out_of_order("to fit weights", "the candidates are not scored yet"))?;
+                let cache = cache.ok_or_else(|| {
+                    TrainError::out_of_order("fit the blend's weights", "the candidates are not scored yet")
+                })?;
                 let threads = session.threads();
                 let sums = session.compute(move || cache.gains(&blend, &proposals, half, threads)).await??;
                 Ok(session.summed_response(sums))
@@ -210,7 +213,7 @@ impl WorkerTrainer for BlendWorker {
             .cross_fitted_blends
             .lock()
             .clone()
-            .ok_or_else(|| TrainError::out_of_order("to rank", "the weights are not set yet"))?;
+            .ok_or_else(|| TrainError::out_of_order("rank with the blend", "the weights are not set yet"))?;
         Ok(Arc::new(BlendRanker {
             blends,
             models: self.job_state.models()?,

@@ -73,7 +73,7 @@ impl GlobalPart for TowerGlobal {
         self.settings.validate()?;
         self.means.check(width(self.settings.base.dim, &self.means.all))?;
         if self.features.windows(2).any(|pair| pair[0] >= pair[1]) {
-            return Err(PartFormatError::Corrupt("features are not in order"));
+            return Err(PartFormatError::Corrupt("its features are not sorted"));
         }
         self.dense().map(|_| ())
     }

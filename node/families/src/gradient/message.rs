@@ -109,7 +109,7 @@ impl AlgorithmMessage for GradientBlob {
 pub struct SamplingMassesResponse(pub Vec<(u16, [f64; 2])>);
 
 impl AlgorithmMessage for SamplingMassesResponse {
-    const KIND: &'static str = "list of masses";
+    const KIND: &'static str = "list of sampling masses";
 }
 
 /// An owner's features with their item counts, summed over the most frequent features of each virtual worker.

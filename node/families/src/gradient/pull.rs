@@ -146,7 +146,7 @@ impl PulledRows {
             for (row_index, row) in row_indexes.iter().zip(rows) {
                 let item = owned_items
                     .get(*row_index as usize)
-                    .ok_or_else(|| TrainError::Internal("a row index is out of range".into()))?;
+                    .ok_or_else(|| TrainError::Internal("a batch refers to an item row that does not exist".into()))?;
                 entries.push((*item, row));
             }
         }
@@ -178,7 +178,7 @@ impl PulledRows {
 }
 
 fn malformed_negatives(node: u64) -> TrainError {
-    TrainError::Malformed { node, reason: "invalid negatives".into() }
+    TrainError::Malformed { node, reason: "the sampled negatives do not match the request".into() }
 }
 
 impl GradientWorker {

@@ -62,7 +62,9 @@ const NO_OUTPUTS: TowerOutputs = (u32::MAX, Vec::new());
 
 impl GradientWorker {
     fn tower_settings(&self) -> Result<&TowerHyperparameters, TrainError> {
-        self.run.towers.as_ref().ok_or_else(|| TrainError::Invalid("only two towers have dense weights".into()))
+        self.run.towers.as_ref().ok_or_else(|| {
+            TrainError::Invalid("dense weights were requested, but the model is not a two-tower model".into())
+        })
     }
 
     /// Returns the placeholder for outputs before the first dense weights, if the model has towers.
@@ -103,7 +105,7 @@ impl GradientWorker {
             .tower
             .feature_names
             .clone()
-            .ok_or_else(|| TrainError::out_of_order("to set features", "the features are not counted yet"))?;
+            .ok_or_else(|| TrainError::out_of_order("set the item features", "the features are not counted yet"))?;
         let mut bags = AdjacencyMatrix::new();
         for features in features_by_item.iter() {
             // Both lists are sorted, so the numbers ascend.
@@ -155,14 +157,16 @@ impl GradientWorker {
             return Ok(None);
         }
         let current = self.state.lock().tower.current.clone().filter(|current| current.version == position.version());
-        current.ok_or_else(|| TrainError::out_of_order("for a step", "its dense weights come first")).map(Some)
+        current
+            .ok_or_else(|| TrainError::out_of_order("run a step", "the step's dense weights are not set yet"))
+            .map(Some)
     }
 
     /// Prepares backpropagation for a step, if the model has towers.
     pub(super) fn backward_pass(&self, position: StepPosition) -> Result<Option<BackwardPass>, TrainError> {
         let Some(current) = self.towers(position)? else { return Ok(None) };
         let bags = self.state.lock().tower.bags.clone();
-        let bags = bags.ok_or_else(|| TrainError::out_of_order("for a step", "features are chosen first"))?;
+        let bags = bags.ok_or_else(|| TrainError::out_of_order("run a step", "the item features are not set yet"))?;
         Ok(Some(BackwardPass {
             current,
             bags,
@@ -188,7 +192,8 @@ impl BackwardPass {
         gradients: &SparseGradients,
     ) -> Result<Vec<ReductionNode<Vec<f64>>>, TrainError> {
         let tower = self.current.items.as_ref();
-        let tower = tower.ok_or_else(|| TrainError::out_of_order("for a step", "its dense weights come first"))?;
+        let tower =
+            tower.ok_or_else(|| TrainError::out_of_order("run a step", "the step's dense weights are not set yet"))?;
         let input = ItemTowerInput { rows: table.rows(), feature_bags: &self.bags };
         let mut results: Vec<Result<InputGradients, docent_model::ModelError>> =
             self.items.virtual_workers.iter().map(|_| Ok(InputGradients::default())).collect();

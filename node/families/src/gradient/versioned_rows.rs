@@ -45,7 +45,10 @@ impl VersionedRows {
         if self.version == version {
             return Ok(());
         }
-        Err(TrainError::out_of_order("for a step", &format!("rows are at step {}, not {version}", self.version)))
+        Err(TrainError::out_of_order(
+            "run a step",
+            &format!("the item rows are at step {}, not {version}", self.version),
+        ))
     }
 
     /// Returns a view of the rows, `dim` values each, at the latest version or at one that the undo log covers.
@@ -58,7 +61,9 @@ impl VersionedRows {
         let rows = match &self.outputs {
             None => self.table.rows(),
             Some((outputs_version, outputs)) if *outputs_version == version => outputs,
-            Some(_) => return Err(TrainError::out_of_order("for vectors", "the step's dense weights come first")),
+            Some(_) => {
+                return Err(TrainError::out_of_order("read item vectors", "the step's dense weights are not set yet"));
+            }
         };
         Ok(RowsAtVersion { dim, rows, undo_log: &self.undo_log, hidden })
     }
@@ -130,7 +135,8 @@ mod tests {
     proptest! {
         #[test]
         fn recent_versions_are_readable_through_the_undo_log(
-            steps in prop::collection::vec(prop::collection::btree_map(0u32..6, -1.0f32..1.0, 0..6), 1..8), staleness in 0u32..4,
+            steps in prop::collection::vec(prop::collection::btree_map(0u32..6, -1.0f32..1.0, 0..6), 1..8),
+            staleness in 0u32..4,
         ) {
             let kernel = TrainingKernel::detect();
             let first: Vec<f32> = (0u8..6).flat_map(|_| [1.0, 0.0]).collect();
@@ -146,7 +152,10 @@ mod tests {
             prop_assert!(versioned.check_version(last).is_ok());
             for (version, rows) in (3..).zip(&history) {
                 if last - version > staleness {
-                    prop_assert!(versioned.view_at(2, version).is_err(), "a step that is forgotten");
+                    prop_assert!(
+                        versioned.view_at(2, version).is_err(),
+                        "a version that is too old is no longer readable"
+                    );
                     continue;
                 }
                 let view = versioned.view_at(2, version).unwrap();
@@ -155,7 +164,7 @@ mod tests {
                 }
                 prop_assert_eq!(view.row(6), None);
             }
-            prop_assert!(versioned.view_at(2, last + 1).is_err(), "a step to come");
+            prop_assert!(versioned.view_at(2, last + 1).is_err(), "a future version is not readable");
         }
     }
 }

@@ -317,7 +317,9 @@ impl GradientWorker {
     fn prepare_sampler(&self, masses: &[[f64; 2]]) -> Result<TrainResponse, TrainError> {
         let items = self.session.items()?;
         if masses.len() != usize::from(VIRTUAL_WORKERS) {
-            return Err(TrainError::Invalid(format!("negatives need the masses of {VIRTUAL_WORKERS} virtual workers")));
+            return Err(TrainError::Invalid(format!(
+                "negative sampling needs one sampling mass for each of the {VIRTUAL_WORKERS} virtual workers"
+            )));
         }
         let masses = VirtualWorkerSampler::new(&self.run.settings, masses)?;
         let mut workers = Vec::new();
@@ -339,7 +341,7 @@ impl GradientWorker {
         }
         let newest = self.state.lock().pushed.back().map(|pushed| pushed.position.version());
         if newest.is_some_and(|newest| newest >= position.version()) {
-            return Err(TrainError::out_of_order("for gradients", "this step or a later one is already computed"));
+            return Err(TrainError::out_of_order("compute gradients", "this step or a later one is already computed"));
         }
 
         let users = self.session.users()?;
@@ -415,8 +417,9 @@ impl GradientWorker {
             let versioned = table.read();
             let rows = versioned.view_at(dim, version)?;
             for &index in &row_indexes[range] {
-                let row =
-                    rows.row(index).ok_or_else(|| TrainError::Invalid(format!("this node has no row {index}")))?;
+                let row = rows
+                    .row(index)
+                    .ok_or_else(|| TrainError::Invalid(format!("item row {index} does not exist on this node")))?;
                 wire::push_floats(row, bytes);
             }
             Ok(())
@@ -429,7 +432,7 @@ impl GradientWorker {
             .lock()
             .table
             .clone()
-            .ok_or_else(|| TrainError::out_of_order("for rows", "the shuffle has not run yet"))
+            .ok_or_else(|| TrainError::out_of_order("read item rows", "the shuffle has not run yet"))
     }
 
     /// Pulls a step's gradients from all user workers, sums them and applies them to this owner's rows.
@@ -497,7 +500,7 @@ impl GradientWorker {
             .lock()
             .sampler
             .clone()
-            .ok_or_else(|| TrainError::out_of_order("for negatives", "the sampler is not prepared yet"))
+            .ok_or_else(|| TrainError::out_of_order("sample negatives", "the sampler is not prepared yet"))
     }
 
     /// Returns the content of a [`GradientBlob`].
@@ -525,8 +528,8 @@ impl GradientWorker {
             }
             GradientBlob::Push { position, reader } => {
                 let pushed = self.state.lock().pushed.iter().find(|pushed| pushed.position == position).cloned();
-                let pushed =
-                    pushed.ok_or_else(|| TrainError::out_of_order("for gradients", "this step is not computed yet"))?;
+                let pushed = pushed
+                    .ok_or_else(|| TrainError::out_of_order("read gradients", "this step is not computed yet"))?;
                 let owners = self.session.item_owners()?;
                 self.session.compute(move || pushed.content_for_owner(&owners, reader)).await?
             }
@@ -544,7 +547,7 @@ impl GradientWorker {
             let versioned = table.read();
             let rows = versioned.latest()?.get(range.start * dim..range.end * dim);
             wire::push_floats(
-                rows.ok_or_else(|| TrainError::Internal("the rows changed during a read".into()))?,
+                rows.ok_or_else(|| TrainError::Internal("the item rows changed while they were being read".into()))?,
                 bytes,
             );
             Ok(())
@@ -561,7 +564,7 @@ impl GradientWorker {
 }
 
 fn malformed(node: u64) -> TrainError {
-    TrainError::Malformed { node, reason: "invalid gradients".into() }
+    TrainError::Malformed { node, reason: "the gradients are truncated, unsorted or out of range".into() }
 }
 
 /// Returns the number of positives of each item in a range of an owner's rows.

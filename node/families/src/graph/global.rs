@@ -62,7 +62,7 @@ impl GlobalPart for GraphGlobal {
     }
 
     fn decode_body(body: &[u8]) -> Result<Self, PartFormatError> {
-        let damaged = |_| PartFormatError::Corrupt("it is not a graph filter");
+        let damaged = |_| PartFormatError::Corrupt("the graph filter's fields cannot be decoded");
         let (record, rest): (GraphGlobalRecord, _) = postcard::take_from_bytes(body).map_err(damaged)?;
         let no_masses = ([0.0; 2], &[][..]);
         let (masses, rest) =

@@ -109,7 +109,7 @@ impl AlgorithmSpec for GraphAlgorithm {
             let default = SettingValue::Number(DEFAULT_LENGTH_SHARE);
             settings.algorithm.values.entry("length_share".to_owned()).or_insert(default);
         } else if options.length_share.is_some() {
-            return Err(docent_types::Error::invalid("length_share", "length_share needs item_norm = \"length\""));
+            return Err(docent_types::Error::invalid("length_share", "length_share requires item_norm = \"length\""));
         }
         Ok(())
     }

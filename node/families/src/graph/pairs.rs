@@ -64,14 +64,18 @@ mod tests {
     proptest! {
         #[test]
         fn lists_round_trip(
-            lists in prop::collection::btree_map(0u32..500, prop::collection::btree_map(0u32..500, any::<u64>(), 0..9), 0..9)
+            lists in prop::collection::btree_map(0u32..500, prop::collection::btree_map(0u32..500, any::<u64>(), 0..9), 0..9),
         ) {
-            let lists: SparseLists<u64> = lists.into_iter().map(|(row, entries)| (row, entries.into_iter().collect())).collect();
+            let lists: SparseLists<u64> =
+                lists.into_iter().map(|(row, entries)| (row, entries.into_iter().collect())).collect();
             let bytes = encode(&lists).unwrap();
             prop_assert_eq!(&decode::<u64>(1, &bytes, 500).unwrap(), &lists);
             let highest = lists.iter().flat_map(|(row, entries)| entries.iter().map(|(at, _)| *at).chain([*row])).max();
             if let Some(highest) = highest {
-                prop_assert!(decode::<u64>(1, &bytes, highest as usize).is_err(), "an item that there is not");
+                prop_assert!(
+                    decode::<u64>(1, &bytes, highest as usize).is_err(),
+                    "an item number beyond the last item is rejected"
+                );
             }
         }
 

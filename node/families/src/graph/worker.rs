@@ -160,7 +160,10 @@ impl WorkerTrainer for NeighbourWorker {
             let mut rows = AdjacencyMatrix::new();
             for (source, entries) in pairs::decode::<f32>(node, &state, numbering.item_count())? {
                 if !range.contains(&(source as usize)) {
-                    return Err(TrainError::Malformed { node, reason: "neighbours of another virtual worker".into() });
+                    return Err(TrainError::Malformed {
+                        node,
+                        reason: "it contains neighbours of another virtual worker's items".into(),
+                    });
                 }
                 pad_with_empty_rows(&mut rows, source as usize - range.start);
                 rows.push_row(entries);
@@ -341,7 +344,7 @@ impl NeighbourWorker {
     fn neighbour_lists(&self) -> Result<CountedNeighbours, TrainError> {
         let state = self.state.lock();
         let Some(numbering) = state.numbering.clone() else {
-            return Err(TrainError::out_of_order("for neighbours", "no counting round has run yet"));
+            return Err(TrainError::out_of_order("read neighbours", "no counting round has run yet"));
         };
         Ok(CountedNeighbours { numbering, lists: state.lists.clone() })
     }
@@ -414,7 +417,10 @@ fn group_counts_by_source(
     for (node, blob) in blobs {
         for (source, entries) in pairs::decode::<u64>(node, &blob, item_count)? {
             if !sources.contains(&(source as usize)) {
-                return Err(TrainError::Malformed { node, reason: "counts of an item that was not requested".into() });
+                return Err(TrainError::Malformed {
+                    node,
+                    reason: "it contains counts of an item that was not requested".into(),
+                });
             }
             counts[source as usize - sources.start].push(entries);
         }
@@ -432,7 +438,7 @@ fn decode_fingerprints(
     for (node, blob) in blobs {
         let owned_items = numbering.numbers_for_owner(assignment, node);
         if blob.len() != owned_items.len() * 8 {
-            return Err(TrainError::Malformed { node, reason: "wrong number of fingerprints".into() });
+            return Err(TrainError::Malformed { node, reason: "wrong number of item fingerprints".into() });
         }
         for (item, bytes) in owned_items.iter().zip(blob.as_chunks().0) {
             fingerprints[*item as usize] = u64::from_le_bytes(*bytes);
@@ -457,7 +463,10 @@ fn group_edges_by_target(
         for (source, entries) in pairs::decode::<f32>(node, &blob, item_count)? {
             for (target, weight) in entries {
                 let Some(edges) = by_target.get_mut(row_indexes[target as usize] as usize) else {
-                    return Err(TrainError::Malformed { node, reason: "an edge to another owner's item".into() });
+                    return Err(TrainError::Malformed {
+                        node,
+                        reason: "it contains an edge to an item that another worker owns".into(),
+                    });
                 };
                 edges.push((source, weight));
             }

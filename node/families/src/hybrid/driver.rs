@@ -13,7 +13,7 @@ use docent_train::{JobResult, TrainError, TrainRequest, wire};
 /// Trains, fits, evaluates and publishes a hybrid.
 pub(super) async fn run_hybrid_job(job: &mut JobContext<'_>) -> Result<JobResult, TrainError> {
     let Some(evaluation) = &job.plan.settings.evaluation else {
-        return Err(TrainError::Invalid("a hybrid needs something held out".into()));
+        return Err(TrainError::Invalid("a hybrid needs held-out data; set holdout above 0".into()));
     };
     let should_retrain = evaluation.retrain;
     let mut saved = job.find_latest_checkpoint().await;

@@ -142,7 +142,7 @@ impl AlgorithmSpec for HybridAlgorithm {
 
     fn complete(&self, settings: &mut TrainSettings) -> docent_types::Result<()> {
         if settings.holdout == 0.0 {
-            let message = "holdout must be above 0: a hybrid learns its ranker on what is held out";
+            let message = "holdout must be above 0, because a hybrid trains its ranker on held-out data";
             return Err(docent_types::Error::invalid("holdout", message));
         }
         if !settings.refit {

@@ -113,7 +113,10 @@ mod tests {
         let bias = estimate(&users, 0.5);
         assert!((bias - 1.0).abs() < 0.05, "{bias}");
         assert!((weight_of_content(&users, bias) + 2f32.ln()).abs() < 0.05);
-        assert!(weight_of_content(&users, 0.0) > -0.3, "uncorrected, the position passes for appeal");
+        assert!(
+            weight_of_content(&users, 0.0) > -0.3,
+            "without the correction, position bias is mistaken for relevance"
+        );
         users.truncate(MIN_LOGGED_EXAMPLES - 1);
         assert_eq!(estimate(&users, 0.5), 0.5);
     }

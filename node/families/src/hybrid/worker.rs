@@ -143,7 +143,7 @@ pub(super) struct HybridWorker {
 }
 
 fn too_early() -> TrainError {
-    TrainError::out_of_order("for a hybrid", "an earlier phase has not run yet")
+    TrainError::out_of_order("run a phase of the hybrid", "an earlier phase has not run yet")
 }
 
 /// Extracts the content of the items with these `ids` from one virtual worker's metadata.

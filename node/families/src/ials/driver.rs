@@ -101,7 +101,7 @@ impl IalsDriver {
         let loss = items.objective + users.penalty;
         if !loss.is_finite() {
             return Err(TrainError::Diverged(format!(
-                "the loss is not finite after pass {}; raise regularization",
+                "the loss is not finite after epoch {}; raise regularization",
                 step + 1
             )));
         }

@@ -123,11 +123,12 @@ impl AlgorithmSpec for IalsAlgorithm {
         settings.algorithm.values.retain(|key, value| key != "warm_epochs" || *value != SettingValue::Integer(0));
         let (field, message) = match WarmStartOptions::read(&settings.algorithm)? {
             WarmStartOptions { warm_epochs: None, warm_from: Some(_) } => {
-                ("warm_from", "warm_from needs warm_epochs: the number of passes to run from that version")
+                ("warm_from", "warm_from requires warm_epochs, the number of epochs to train from that version")
             }
-            WarmStartOptions { warm_epochs: Some(_), .. } if settings.holdout > 0.0 && !settings.refit => {
-                ("warm_epochs", "warm_epochs needs refit: the version to start from has seen what is held out")
-            }
+            WarmStartOptions { warm_epochs: Some(_), .. } if settings.holdout > 0.0 && !settings.refit => (
+                "warm_epochs",
+                "warm_epochs requires refit, because the starting version has already seen the held-out data",
+            ),
             _ => return Ok(()),
         };
         Err(docent_types::Error::invalid(field, message))

@@ -181,9 +181,12 @@ fn initial_rows(
 /// so they do not affect the first user half pass, and get their row from the first item half pass.
 fn copy_warm_start_rows(part: &[u8], items: &[ItemKey], dim: usize, rows: &mut [f32]) -> Result<(), TrainError> {
     let part = VectorPart::decode(part)
-        .map_err(|error| TrainError::Input(format!("an earlier version cannot be read: {error}")))?;
+        .map_err(|error| TrainError::Input(format!("the version for the warm start cannot be read: {error}")))?;
     if usize::from(part.dim) != dim {
-        return Err(TrainError::Input(format!("the earlier version has {} dimensions, not {dim}", part.dim)));
+        return Err(TrainError::Input(format!(
+            "the version for the warm start has {} dimensions, not {dim}",
+            part.dim
+        )));
     }
     let earlier =
         part.items.iter().zip(part.vectors.chunks_exact(dim)).map(|(item, row)| ((item.slot, &*item.id), row));
@@ -302,10 +305,10 @@ impl IalsWorker {
         match rows {
             Some(rows) if rows.version == version => Ok(rows.values.clone()),
             Some(rows) => Err(TrainError::out_of_order(
-                "for rows",
+                "read factor rows",
                 &format!("they are at version {}, not {version}", rows.version),
             )),
-            None => Err(TrainError::out_of_order("for rows", "there are none yet")),
+            None => Err(TrainError::out_of_order("read factor rows", "they are not initialized yet")),
         }
     }
 
@@ -367,7 +370,8 @@ impl IalsWorker {
             MatrixSide::Users => state.users.take(),
             MatrixSide::Items => state.items.take(),
         };
-        rows.map(|rows| rows.values).ok_or_else(|| TrainError::out_of_order("for rows", "there are none yet"))
+        rows.map(|rows| rows.values)
+            .ok_or_else(|| TrainError::out_of_order("read factor rows", "they are not initialized yet"))
     }
 
     /// Takes the previous panel's memory. Reusing it avoids the page faults of a fresh allocation.

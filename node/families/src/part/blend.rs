@@ -21,7 +21,7 @@ impl BlendPart {
         let neighbours = self.neighbours.encode()?;
         let rows = self.rows.encode()?;
         let len =
-            u32::try_from(neighbours.len()).map_err(|_| PartFormatError::Corrupt("a graph of more than 4 GiB"))?;
+            u32::try_from(neighbours.len()).map_err(|_| PartFormatError::Corrupt("its graph is larger than 4 GiB"))?;
         Ok([&header(KIND_ITEMS, LAYOUT_BLENDED)[..], &len.to_le_bytes(), &neighbours, &rows].concat())
     }
 
@@ -68,9 +68,9 @@ mod tests {
         let bytes = part().encode().unwrap();
         assert_eq!(BlendPart::decode(&bytes).unwrap(), part());
         assert_eq!(&blake3::hash(&bytes).to_hex()[..16], FROZEN, "the format changed: raise its version");
-        assert!(VectorPart::decode(&bytes).is_err(), "of another algorithm");
+        assert!(VectorPart::decode(&bytes).is_err(), "a blend part is not a vector part");
         for end in 0..bytes.len() {
-            assert!(BlendPart::decode(&bytes[..end]).is_err(), "cut at {end}");
+            assert!(BlendPart::decode(&bytes[..end]).is_err(), "truncated to {end} bytes");
         }
     }
 
@@ -86,7 +86,8 @@ mod tests {
     proptest! {
         #[test]
         fn no_bytes_make_the_reader_panic(
-            noise in prop::collection::vec(any::<u8>(), 0..300), flips in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..8)
+            noise in prop::collection::vec(any::<u8>(), 0..300),
+            flips in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..8),
         ) {
             let _ = BlendPart::decode(&[&header(KIND_ITEMS, LAYOUT_BLENDED)[..], &noise].concat());
             let mut bytes = part().encode().unwrap();

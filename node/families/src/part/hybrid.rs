@@ -76,7 +76,7 @@ impl HybridPart {
             return Err(PartFormatError::Corrupt("the models of a hybrid have different items"));
         }
         if !activity.iter().all(|days| days.is_sorted()) {
-            return Err(PartFormatError::Corrupt("an item's days are out of order"));
+            return Err(PartFormatError::Corrupt("an item's daily counts are not sorted by day"));
         }
         Ok(Self { graph, transitions, rows, contents, activity })
     }

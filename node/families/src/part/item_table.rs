@@ -57,7 +57,7 @@ pub(super) fn write(
 ) -> Result<(), PartFormatError> {
     check(slots, items)?;
     let id_bytes: usize = items.iter().map(|item| item.id.len()).sum();
-    let too_many = |_| PartFormatError::Corrupt("more than 2^32 items or id bytes");
+    let too_many = |_| PartFormatError::Corrupt("it has more than 2^32 items or id bytes");
     for field in [width, slots.0, slots.1, 0] {
         bytes.extend(field.to_le_bytes());
     }
@@ -103,7 +103,11 @@ pub(super) fn read(reader: &mut ByteReader<'_>) -> Result<PartItemTable, PartFor
         let len = entries.u16().ok_or_else(truncated)?;
         let positives = entries.u32().ok_or_else(truncated)?;
         let id = ids.take(usize::from(len)).and_then(|id| std::str::from_utf8(id).ok());
-        items.push(PartItem { slot, id: id.ok_or(PartFormatError::Corrupt("an id is not text"))?.into(), positives });
+        items.push(PartItem {
+            slot,
+            id: id.ok_or(PartFormatError::Corrupt("an item id is not valid UTF-8"))?.into(),
+            positives,
+        });
     }
     if !ids.0.is_empty() || padding.iter().any(|byte| *byte != 0) {
         return Err(PartFormatError::Corrupt("the item table has unused id bytes or non-zero padding"));
@@ -114,10 +118,10 @@ pub(super) fn read(reader: &mut ByteReader<'_>) -> Result<PartItemTable, PartFor
 
 fn check(slots: (u16, u16), items: &[PartItem]) -> Result<(), PartFormatError> {
     if slots.0 > slots.1 || slots.1 > SLOTS {
-        return Err(PartFormatError::Corrupt("slots out of range"));
+        return Err(PartFormatError::Corrupt("its slot range is invalid"));
     }
     if items.windows(2).any(|pair| (pair[0].slot, &pair[0].id) >= (pair[1].slot, &pair[1].id)) {
-        return Err(PartFormatError::Corrupt("items are not in order"));
+        return Err(PartFormatError::Corrupt("its items are not sorted by slot and id"));
     }
     let in_range =
         |item: &PartItem| (slots.0..slots.1).contains(&item.slot) && (1..=MAX_ID_BYTES).contains(&item.id.len());

@@ -46,13 +46,13 @@ const HEADER_BYTES: usize = 8;
 #[non_exhaustive]
 pub enum PartFormatError {
     /// The bytes do not start with a model part's header.
-    #[error("not a docent model part")]
+    #[error("the file is not a Docent model part")]
     Magic,
     /// The part was written by a newer version of Docent.
-    #[error("model part has format {found}, this program reads up to {VERSION}; upgrade this node")]
+    #[error("the model part has format {found}, but this node reads only formats up to {VERSION}; upgrade this node")]
     Version { found: u8 },
     /// The part belongs to an unknown algorithm, or is not the kind of part that was expected.
-    #[error("model part of kind {kind}, algorithm {algorithm} is not what was expected")]
+    #[error("the model part has an unexpected type (kind {kind}, algorithm {algorithm})")]
     Kind {
         /// 0 for an item part, 1 for a global part.
         kind: u8,
@@ -60,7 +60,7 @@ pub enum PartFormatError {
         algorithm: u8,
     },
     /// The part is truncated or its fields are inconsistent.
-    #[error("model part is damaged: {0}")]
+    #[error("the model part is corrupt: {0}")]
     Corrupt(&'static str),
 }
 
@@ -104,7 +104,7 @@ pub(crate) fn decode_all<T>(
     let mut decoded = Vec::with_capacity(parts.len());
     for PartBytes { name, bytes } in parts {
         let part = decode(&bytes).map_err(|error| {
-            docent_types::Error::new(ErrorKind::Corrupt, format!("part {name} of a model is damaged: {error}"))
+            docent_types::Error::new(ErrorKind::Corrupt, format!("cannot load model part {name}: {error}"))
         })?;
         decoded.push(part);
     }
@@ -120,7 +120,7 @@ impl PartFormatError {
 
 impl From<PartFormatError> for docent_train::TrainError {
     fn from(error: PartFormatError) -> Self {
-        Self::Input(format!("a stored version cannot be read: {error}"))
+        Self::Input(format!("a stored model version cannot be read: {error}"))
     }
 }
 

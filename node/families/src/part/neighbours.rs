@@ -35,7 +35,7 @@ impl NeighbourPart {
         let mut bytes = header(KIND_ITEMS, LAYOUT_NEIGHBOURS).to_vec();
         item_table::write(&mut bytes, 0, self.slots, &self.items)?;
         let lists: Vec<&[NeighbourWeight]> = self.neighbours.chunk_by(|a, b| a.source == b.source).collect();
-        let too_many = |_| PartFormatError::Corrupt("more than 2^32 sources");
+        let too_many = |_| PartFormatError::Corrupt("it has more than 2^32 source items");
         bytes.extend(u32::try_from(lists.len()).map_err(too_many)?.to_le_bytes());
         for list in &lists {
             bytes.extend(list[0].source.to_le_bytes());
@@ -67,11 +67,11 @@ impl NeighbourPart {
                 neighbours.push(NeighbourWeight { source, target_index, weight });
             }
             if len == 0 {
-                return Err(PartFormatError::Corrupt("a source without weights"));
+                return Err(PartFormatError::Corrupt("a source item has no edges"));
             }
         }
         if width != 0 || !reader.0.is_empty() {
-            return Err(PartFormatError::Corrupt("its length is not what its header says"));
+            return Err(PartFormatError::Corrupt("its length does not match its header"));
         }
         let part = Self { slots, items, neighbours };
         part.check()?;
@@ -80,7 +80,7 @@ impl NeighbourPart {
 
     fn check(&self) -> Result<(), PartFormatError> {
         if !self.neighbours.is_sorted_by(|a, b| (a.source, a.target_index) < (b.source, b.target_index)) {
-            return Err(PartFormatError::Corrupt("weights are not in order"));
+            return Err(PartFormatError::Corrupt("its edges are not sorted"));
         }
         let is_usable = |neighbour: &NeighbourWeight| {
             (neighbour.target_index as usize) < self.items.len()
@@ -116,7 +116,7 @@ mod tests {
         assert_eq!(&blake3::hash(&bytes).to_hex()[..16], FROZEN, "the format changed: raise its version");
         let empty = NeighbourPart { items: Vec::new(), neighbours: Vec::new(), ..part() };
         assert_eq!(NeighbourPart::decode(&empty.encode().unwrap()).unwrap(), empty);
-        assert!(super::super::VectorPart::decode(&bytes).is_err(), "of another algorithm");
+        assert!(super::super::VectorPart::decode(&bytes).is_err(), "a neighbour part is not a vector part");
     }
 
     const FROZEN: &str = "e52acb0cbfb86060";
@@ -125,7 +125,7 @@ mod tests {
     fn truncated_or_unsorted_parts_are_rejected() {
         let bytes = part().encode().unwrap();
         for end in 0..bytes.len() {
-            assert!(NeighbourPart::decode(&bytes[..end]).is_err(), "cut at {end}");
+            assert!(NeighbourPart::decode(&bytes[..end]).is_err(), "truncated to {end} bytes");
         }
         let with = |neighbours: Vec<NeighbourWeight>| NeighbourPart { neighbours, ..part() }.encode();
         let [a, b, c] = [0, 1, 2].map(|at| part().neighbours[at]);
@@ -139,7 +139,8 @@ mod tests {
     proptest! {
         #[test]
         fn no_bytes_make_the_reader_panic(
-            noise in prop::collection::vec(any::<u8>(), 0..300), flips in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..8)
+            noise in prop::collection::vec(any::<u8>(), 0..300),
+            flips in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..8),
         ) {
             let framed = [&header(KIND_ITEMS, LAYOUT_NEIGHBOURS)[..], &noise].concat();
             let _ = NeighbourPart::decode(&framed);

@@ -39,7 +39,7 @@ impl VectorPart {
         let mut reader = ByteReader(expect_header(bytes, KIND_ITEMS, LAYOUT_ROWS)?);
         let PartItemTable { width: dim, slots, items } = item_table::read(&mut reader)?;
         if items.len() as u64 * u64::from(dim) * 4 != reader.0.len() as u64 {
-            return Err(PartFormatError::Corrupt("its length is not what its header says"));
+            return Err(PartFormatError::Corrupt("its length does not match its header"));
         }
         let part = Self { dim, slots, items, vectors: unpack_floats(reader.0) };
         part.check()?;
@@ -55,10 +55,10 @@ impl VectorPart {
 
     fn check(&self) -> Result<(), PartFormatError> {
         if !(1..=MAX_DIM).contains(&self.dim) {
-            return Err(PartFormatError::Corrupt("dimension out of range"));
+            return Err(PartFormatError::Corrupt("its dimension is out of range"));
         }
         if self.vectors.len() != self.items.len() * usize::from(self.dim) {
-            return Err(PartFormatError::Corrupt("items and vectors differ in number"));
+            return Err(PartFormatError::Corrupt("it does not have one vector for each item"));
         }
         if self.vectors.iter().any(|value| !value.is_finite()) {
             return Err(PartFormatError::Corrupt("a vector is not finite"));
@@ -96,7 +96,7 @@ mod tests {
     fn truncation_and_header_corruption_are_detected() {
         let bytes = part().encode().unwrap();
         for end in 0..bytes.len() {
-            assert!(VectorPart::decode(&bytes[..end]).is_err(), "cut at {end}");
+            assert!(VectorPart::decode(&bytes[..end]).is_err(), "truncated to {end} bytes");
         }
         for at in 0..24 {
             let mut bytes = bytes.clone();
@@ -113,7 +113,8 @@ mod tests {
     proptest! {
         #[test]
         fn no_bytes_make_the_reader_panic(
-            noise in prop::collection::vec(any::<u8>(), 0..300), flips in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..8)
+            noise in prop::collection::vec(any::<u8>(), 0..300),
+            flips in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..8),
         ) {
             let _ = VectorPart::decode(&noise);
             let mut framed = header(KIND_ITEMS, LAYOUT_ROWS).to_vec();

@@ -55,7 +55,7 @@ impl AlgorithmSpec for TransitionsAlgorithm {
     }
 
     fn description(&self) -> &'static str {
-        "what users chose next"
+        "counts of item transitions, for next-item prediction"
     }
 
     fn tables(&self) -> &'static [SettingsTable] {

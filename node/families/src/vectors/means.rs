@@ -49,7 +49,7 @@ impl MeanVectors {
         for node in job.plan.assignment.item_nodes() {
             let blob = job.fetch_blob(node, input.key, BlobId::Summary).await?;
             let owner_sums: Vec<ReductionNode<CategorySums>> = postcard::from_bytes(&blob)
-                .map_err(|_| TrainError::Malformed { node, reason: "category sums".into() })?;
+                .map_err(|_| TrainError::Malformed { node, reason: "the category sums cannot be decoded".into() })?;
             sums.extend(owner_sums);
         }
         let mut sums = reduction_tree::reduce_to_root(VIRTUAL_WORKERS, sums)?;
@@ -72,7 +72,7 @@ impl MeanVectors {
             return Err(part::PartFormatError::Corrupt("a value is not finite"));
         }
         if categories.windows(2).any(|pair| pair[0].name >= pair[1].name) {
-            return Err(part::PartFormatError::Corrupt("categories are not in order"));
+            return Err(part::PartFormatError::Corrupt("its categories are not sorted"));
         }
         Ok(())
     }

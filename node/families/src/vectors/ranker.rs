@@ -32,7 +32,7 @@ impl UserRows {
             Self::All(rows) => rows.get(user * dim..(user + 1) * dim),
             Self::Subset(rows) => rows.get(&user).map(Vec::as_slice),
         };
-        row.ok_or_else(|| TrainError::Internal("a user without a row".into()))
+        row.ok_or_else(|| TrainError::Internal("an evaluated user has no vector".into()))
     }
 }
 

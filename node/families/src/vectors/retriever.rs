@@ -324,13 +324,13 @@ mod tests {
             let restarted = index(&*version, 2, &[trained(), vec![now]].concat());
             assert_eq!(top_items(&replica), top_items(&restarted), "{categories:?}");
             let rows = [&replica, &restarted].map(|index| row(index, "new"));
-            assert_eq!(rows[0], rows[1], "in histories, {categories:?}");
+            assert_eq!(rows[0], rows[1], "both replicas use the same vector in histories, categories {categories:?}");
         }
         replica.upsert_item(&state("new", &["film"], false));
         let deleted =
             docent_shard::ApplyEffects { items_deleted: vec![ItemId::new("new").unwrap()], ..Default::default() };
         replica.apply_effects(&deleted);
-        assert_eq!(row(&replica, "new"), None, "a replica that starts now never heard of it");
+        assert_eq!(row(&replica, "new"), None, "a newly started replica has no vector for the item");
         assert_eq!(top_items(&replica), top_items(&index(&*version, 2, &trained())));
     }
 
@@ -352,9 +352,9 @@ mod tests {
         let rebuilt = index(&*version, ITEMS, &states[..9_000]);
         states.iter().take(9_000).for_each(|state| rebuilt.upsert_item(state));
         assert_eq!((rebuilt.retriever().needs_rebuild(), rebuilt.retriever().len()), (false, 3_000));
-        assert!(row(&rebuilt, &id(1)).is_some(), "those who liked it are still described by it");
+        assert!(row(&rebuilt, &id(1)).is_some(), "a hidden item's vector is still used in histories");
         rebuilt.upsert_item(&state(&id(1), &[], false));
-        assert_eq!(rebuilt.retriever().len(), 3_001, "it is shown again");
+        assert_eq!(rebuilt.retriever().len(), 3_001, "the restored item can be retrieved again");
     }
 
     #[test]

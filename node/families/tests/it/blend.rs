@@ -1,7 +1,7 @@
 //! Blends of two models and popularity, with weights that are fitted on the holdout.
 use crate::{
-    fixture::{TestDataset, TrainingFixture, blend_plan, open, random_assignment, with_settings},
-    hashes, with_evaluation,
+    fixture::{TestDataset, TrainingFixture, blend_plan, random_assignment, train_on_one_node, with_settings},
+    hashes, open_and_shuffle, with_evaluation,
 };
 use docent_families::{
     blend::{self, BlendGlobal},
@@ -9,7 +9,7 @@ use docent_families::{
 };
 use docent_model::blend::ChannelWeights;
 use docent_train::{
-    JobPlan, TrainError, TrainRequest, TrainResponse, WorkerAssignment,
+    JobPlan, TrainError, WorkerAssignment,
     message::{AlgorithmMessage, SessionKey},
     plan::{JobSettings, TrainingPhase},
 };
@@ -23,12 +23,12 @@ fn global(outcome: &docent_train::JobResult) -> BlendGlobal {
 #[tokio::test]
 async fn a_blend_is_the_same_for_every_worker_assignment() {
     let data = TestDataset::planted(400, 120);
-    let one = TrainingFixture::healthy(1, &data).run(blend_plan(WorkerAssignment::single_node(1))).await.unwrap();
+    let one = train_on_one_node(&data, blend_plan).await;
     assert_eq!(one.parts.len(), 65);
     for (nodes, seed) in [(2, 0), (3, 1), (4, 0), (5, 1)] {
         let many =
             TrainingFixture::healthy(nodes, &data).run(blend_plan(random_assignment(nodes, seed))).await.unwrap();
-        assert_eq!(hashes(&one), hashes(&many), "{nodes} nodes, deal {seed}");
+        assert_eq!(hashes(&one), hashes(&many), "{nodes} nodes, assignment seed {seed}");
         assert_eq!((&one.global, &one.reports), (&many.global, &many.reports));
     }
 }
@@ -41,30 +41,35 @@ async fn a_blend_contains_the_parts_of_its_models_and_beats_the_graph_filter() {
     let plan = with_settings(blend_plan(random_assignment(3, 0)), "neighbours=2");
     let blended = cluster.run(plan.clone()).await.unwrap();
     let JobPlan { settings, .. } = plan;
-    let alone = |name: &str, epoch| {
+    let train_standalone = |name: &str, epoch| {
         let mut settings = settings.clone();
         settings.algorithm.name = name.into();
         cluster.run(JobPlan { settings, job_epoch: epoch, job: 9, ..blend_plan(random_assignment(3, 0)) })
     };
-    let graph = alone("graph", 1).await.unwrap();
-    let other = alone("ials", 2).await.unwrap();
+    let graph = train_standalone("graph", 1).await.unwrap();
+    let ials = train_standalone("ials", 2).await.unwrap();
     let stored = cluster.parts.lock().unwrap();
-    for ((blended, graph), other) in blended.parts.iter().zip(&graph.parts).zip(&other.parts).take(64) {
+    for ((blended, graph), ials) in blended.parts.iter().zip(&graph.parts).zip(&ials.parts).take(64) {
         let part = part::BlendPart::decode(&stored[&blended.blake3]).unwrap();
         assert_eq!(part.neighbours, part::NeighbourPart::decode(&stored[&graph.blake3]).unwrap());
-        assert_eq!(part.rows, part::VectorPart::decode(&stored[&other.blake3]).unwrap());
+        assert_eq!(part.rows, part::VectorPart::decode(&stored[&ials.blake3]).unwrap());
     }
     let global = global(&blended);
-    assert_eq!((&global.graph[..], &global.partner[..]), (&graph.global[..], &other.global[..]));
-    let [first, ..] = &global.blend.channels[..] else { panic!("no channels") };
-    assert_eq!(first.weights, ChannelWeights { base: 1.0, slope: 0.0 });
-    assert!(first.unit > 0.0 && first.is_sum);
+    assert_eq!((&global.graph[..], &global.partner[..]), (&graph.global[..], &ials.global[..]));
+    let [graph_channel, ..] = &global.blend.channels[..] else { panic!("no channels") };
+    assert_eq!(graph_channel.weights, ChannelWeights { base: 1.0, slope: 0.0 });
+    assert!(graph_channel.unit > 0.0 && graph_channel.is_sum);
     // The reports must be those of the blend, not of the graph filter alone.
     assert_eq!(blended.reports.len(), graph.reports.len());
-    let is_moved = global.blend.channels[1..].iter().any(|channel| channel.weights != ChannelWeights::default());
+    let has_nonzero_weights =
+        global.blend.channels[1..].iter().any(|channel| channel.weights != ChannelWeights::default());
     let blend_ndcg = blended.reports[1].means.ndcg;
     let graph_ndcg = graph.reports[1].means.ndcg;
-    assert!(is_moved && blend_ndcg > graph_ndcg, "{blend_ndcg} after {graph_ndcg}, {:?}", global.blend);
+    assert!(
+        has_nonzero_weights && blend_ndcg > graph_ndcg,
+        "blend {blend_ndcg}, graph {graph_ndcg}, {:?}",
+        global.blend
+    );
 }
 
 #[tokio::test]
@@ -83,9 +88,9 @@ async fn a_blend_without_a_holdout_or_of_two_graph_filters_is_rejected() {
     let data = TestDataset::planted(50, 30);
     let cluster = TrainingFixture::healthy(1, &data);
     let plan = blend_plan(WorkerAssignment::single_node(1));
-    let nothing = JobSettings { evaluation: None, ..plan.settings.clone() };
-    let graphs = with_settings(plan.clone(), "blend_with=graph").settings;
-    for settings in [nothing, graphs] {
+    let without_holdout = JobSettings { evaluation: None, ..plan.settings.clone() };
+    let two_graph_filters = with_settings(plan.clone(), "blend_with=graph").settings;
+    for settings in [without_holdout, two_graph_filters] {
         let rejected = cluster.run(JobPlan { settings, ..plan.clone() }).await;
         assert!(matches!(rejected, Err(TrainError::Invalid(_))), "{rejected:?}");
     }
@@ -128,28 +133,15 @@ async fn blend_phases_out_of_order_are_rejected() {
     let cluster = TrainingFixture::healthy(1, &data);
     let worker = cluster.worker(1);
     let key = SessionKey { job: 1, job_epoch: 1, run: 1 };
-    let plan = blend_plan(WorkerAssignment::single_node(1));
-    let open = open(key, &plan);
-    worker.handle(TrainRequest::Open(open)).await.unwrap();
-    worker.handle(TrainRequest::Load(key)).await.unwrap();
-    let TrainResponse::Shuffled { items: counted, .. } = worker.handle(TrainRequest::Shuffle(key)).await.unwrap()
-    else {
-        panic!("unexpected response to the shuffle")
-    };
-    let mut items = vec![0; 64];
-    counted.into_iter().for_each(|(virtual_worker, count)| items[usize::from(virtual_worker)] = count);
+    let items = open_and_shuffle(worker, key, &blend_plan(WorkerAssignment::single_node(1))).await;
     let candidates = blend::BlendRequest::ScoreCandidates { items, users_max: 0 }.to_request(key);
     for early in [candidates, blend::BlendRequest::PublishParts.to_request(key)] {
         let rejected = worker.handle(early).await;
         assert!(matches!(rejected, Err(TrainError::OutOfOrder { .. })), "{rejected:?}");
     }
     let blend = docent_model::blend::Blend { channels: Vec::new() };
-    assert!(
-        worker
-            .handle(blend::BlendRequest::EvaluateProposals { blend, proposals: Vec::new(), half: None }.to_request(key))
-            .await
-            .is_err()
-    );
+    let without_channels = blend::BlendRequest::EvaluateProposals { blend, proposals: Vec::new(), half: None };
+    assert!(worker.handle(without_channels.to_request(key)).await.is_err());
 }
 
 /// Regression test: weights that were validated on the users that they were fitted on once moved for half of such
@@ -162,9 +154,9 @@ async fn a_blend_of_random_data_keeps_its_initial_weights() {
         let blended = cluster.run(blend_plan(WorkerAssignment::single_node(1))).await.unwrap();
         let channels = global(&blended).blend.channels;
         let weights: Vec<ChannelWeights> = channels.iter().map(|channel| channel.weights).collect();
-        let first = [1.0, 1.0, 0.0].map(|base| ChannelWeights { base, slope: 0.0 });
-        spurious += usize::from(weights != first);
+        let initial_weights = [1.0, 1.0, 0.0].map(|base| ChannelWeights { base, slope: 0.0 });
+        spurious += usize::from(weights != initial_weights);
     }
     // About one in forty moves by chance. Without cross-validation, six of these did.
-    assert!(spurious <= 2, "{spurious} of 24");
+    assert!(spurious <= 2, "{spurious} of 24 fits found a gain in noise");
 }

@@ -40,6 +40,7 @@ use std::{
 };
 use tokio_util::sync::CancellationToken;
 
+/// Returns the slot of a user or an item in these tests.
 pub(crate) fn slot(id: &str) -> u16 {
     u16::from_le_bytes(*blake3::hash(id.as_bytes()).as_bytes().first_chunk().unwrap()) % 4096
 }
@@ -51,7 +52,7 @@ pub(crate) struct TestDataset {
     items: Vec<ItemInfo>,
 }
 
-/// A user's slot and id, and (item, confidence, time) of the positives.
+/// A user and the user's positives, each an item id, a confidence and a timestamp.
 #[derive(Clone, PartialEq)]
 pub(crate) struct TestUser {
     slot: u16,
@@ -60,6 +61,7 @@ pub(crate) struct TestUser {
 }
 
 impl TestUser {
+    /// Returns the user's only attribute, the cluster.
     pub(crate) fn attributes(&self) -> Vec<ContextFeature> {
         vec![context_features::context_feature(
             "cluster",
@@ -73,6 +75,7 @@ pub(crate) fn device(item: &str) -> &'static str {
     ["phone", "desk", "car"][usize::from(slot(item) % 3)]
 }
 
+/// Returns an item's metadata, with a location and an embedding that are derived from its slot.
 fn metadata(info: &ItemInfo) -> Item {
     Item {
         categories: info.categories.iter().map(ToString::to_string).collect(),
@@ -98,11 +101,14 @@ impl TestDataset {
         for user in &mut data.users {
             let first = usize::from(user.slot) % 3 % user.positives.len();
             user.positives.rotate_left(first);
-            user.positives.iter_mut().zip(0..).for_each(|((.., time), step)| *time = step * 25 * 3_600_000);
+            for (index, (_, _, timestamp_ms)) in (0..).zip(&mut user.positives) {
+                *timestamp_ms = index * 25 * 3_600_000;
+            }
         }
         Arc::new(data)
     }
 
+    /// Returns a dataset with planted structure: each user likes only items of the user's own cluster.
     pub(crate) fn planted(users: u32, items: u32) -> Arc<Self> {
         Self::clustered(users, items, CLUSTERS, 0)
     }
@@ -139,28 +145,29 @@ impl TestDataset {
     /// items.
     pub(crate) fn with_min_positives(&self, min_positives: u32) -> Arc<Self> {
         let mut positives: BTreeMap<Arc<str>, u32> = BTreeMap::new();
-        let all = self.users.iter().flat_map(|user| &user.positives);
-        all.for_each(|(id, ..)| *positives.entry(id.clone()).or_default() += 1);
-        let of_user = |user: &TestUser| {
+        for (id, ..) in self.users.iter().flat_map(|user| &user.positives) {
+            *positives.entry(id.clone()).or_default() += 1;
+        }
+        let for_user = |user: &TestUser| {
             let mut user = user.clone();
             user.positives.retain(|(id, ..)| positives[id] >= min_positives);
             (!user.positives.is_empty()).then_some(user)
         };
-        Arc::new(Self { users: self.users.iter().filter_map(of_user).collect(), items: self.items.clone() })
+        Arc::new(Self { users: self.users.iter().filter_map(for_user).collect(), items: self.items.clone() })
     }
 
     /// Returns an earlier state of the dataset: the first `users` users and `items` items, without each user's newest
     /// positive.
     pub(crate) fn before(&self, users: usize, items: usize) -> Arc<Self> {
         let known = &self.items[..items.min(self.items.len())];
-        let of_user = |user: &TestUser| {
+        let for_user = |user: &TestUser| {
             let mut user = user.clone();
             user.positives.retain(|(id, ..)| known.iter().any(|item| item.id == *id));
             user.positives.sort_by_key(|(_, _, time)| *time);
             user.positives.pop();
             user
         };
-        Arc::new(Self { users: self.users.iter().take(users).map(of_user).collect(), items: known.to_vec() })
+        Arc::new(Self { users: self.users.iter().take(users).map(for_user).collect(), items: known.to_vec() })
     }
 }
 
@@ -179,46 +186,44 @@ impl DatasetHistory {
     }
 }
 
-/// The dataset as one node reads it. If `reversed`, users and positives come in the opposite order.
+/// The dataset as one node reads it. If `is_reversed`, users and positives come in the opposite order.
 struct DatasetView {
     states: Arc<DatasetHistory>,
     /// All states of the dataset so far. The last one is read.
-    until: Vec<Arc<TestDataset>>,
-    reversed: bool,
+    states_so_far: Vec<Arc<TestDataset>>,
+    is_reversed: bool,
 }
 
 impl DatasetView {
     fn history(&self, mut user: TestUser, items: &mut ItemInterner) -> Result<UserHistory, TrainError> {
-        if self.reversed {
+        if self.is_reversed {
             user.positives.reverse();
         }
-        let of_user = |state: &Arc<TestDataset>| state.users.iter().find(|earlier| earlier.id == user.id).cloned();
-        let earlier: Vec<Option<TestUser>> = self.until.iter().map(of_user).collect();
-        let positive = |(id, confidence, last_ts_ms): &(Arc<str>, f32, i64)| {
-            let has = |user: &TestUser| user.positives.iter().any(|(other, ..)| other == id);
-            let since = 1 + earlier.iter().position(|user| user.as_ref().is_some_and(has)).unwrap() as u64;
-            let item = items.intern(id, || slot(id))?;
-            Ok(Positive { item, confidence: *confidence, last_ts_ms: *last_ts_ms, first_log_index: since })
-        };
-        let positives = user.positives.iter().map(positive).collect::<Result<_, TrainError>>()?;
-        let context = |(id, ..): &(Arc<str>, f32, i64)| {
-            (
-                fingerprint(id),
-                EncodedContext {
-                    position: Some(4),
-                    ..context_features::encode_context([("device", device(id))].into_iter())
-                },
-            )
-        };
-        let side_features = UserSideFeatures {
-            attribute_features: user.attributes(),
-            contexts: user.positives.iter().map(context).collect(),
-        };
+        // The user's record in each state so far. The state in which a positive first appears is its log index.
+        let user_by_state: Vec<Option<&TestUser>> =
+            self.states_so_far.iter().map(|state| state.users.iter().find(|other| other.id == user.id)).collect();
+        let mut positives = Vec::new();
+        for (id, confidence, last_ts_ms) in &user.positives {
+            let likes_item = |user: &TestUser| user.positives.iter().any(|(other, ..)| other == id);
+            let first_state = user_by_state.iter().position(|user| user.is_some_and(likes_item)).unwrap();
+            positives.push(Positive {
+                item: items.intern(id, || slot(id))?,
+                confidence: *confidence,
+                last_ts_ms: *last_ts_ms,
+                first_log_index: 1 + first_state as u64,
+            });
+        }
+
+        let contexts = user.positives.iter().map(|(id, ..)| {
+            let context = context_features::encode_context([("device", device(id))].into_iter());
+            (fingerprint(id), EncodedContext { position: Some(4), ..context })
+        });
+        let side_features = UserSideFeatures { attribute_features: user.attributes(), contexts: contexts.collect() };
         Ok(UserHistory { slot: user.slot, id: user.id, positives, side_features: Some(Arc::new(side_features)) })
     }
 
     fn data(&self) -> &TestDataset {
-        self.until.last().unwrap()
+        self.states_so_far.last().unwrap()
     }
 }
 
@@ -227,7 +232,7 @@ impl UserInput for DatasetView {
         self.states.full_scans.fetch_add(1, Ordering::Relaxed);
         let mut users: Vec<_> =
             self.data().users.iter().filter(|user| user.slot / 64 == virtual_worker).cloned().collect();
-        if self.reversed {
+        if self.is_reversed {
             users.reverse();
         }
         users.into_iter().map(|user| self.history(user, items)).collect()
@@ -244,8 +249,8 @@ impl UserInput for DatasetView {
         let clicked = |(liked, _, timestamp_ms): &(Arc<str>, f32, i64)| {
             let others = self.data().items.iter().map(|item| &item.id).filter(|other| *other != liked);
             let mut ids = Vec::from_iter(others.take(4));
-            let at = usize::from((user.slot ^ slot(liked)) % 5);
-            ids.insert(at, liked);
+            let clicked_index = usize::from((user.slot ^ slot(liked)) % 5);
+            ids.insert(clicked_index, liked);
             let shown = |(position, id)| Impression { item_id: ItemId::new(id).unwrap(), position, probability: None };
             let items = (1..).zip(ids).map(shown).collect();
             let timestamp_ms = *timestamp_ms;
@@ -256,7 +261,7 @@ impl UserInput for DatasetView {
                 scenario: None,
                 items,
             };
-            ClickedRecommendation { recommendation: response, items: [at].into() }
+            ClickedRecommendation { recommendation: response, items: [clicked_index].into() }
         };
         Ok(user.positives.iter().rev().map(clicked).collect())
     }
@@ -266,18 +271,18 @@ impl UserInput for DatasetView {
     }
 
     fn snapshot_position(&self, _: u16) -> Result<u64, TrainError> {
-        Ok(self.until.len() as u64)
+        Ok(self.states_so_far.len() as u64)
     }
 
     fn changed_users(&self, virtual_worker: u16, since: u64) -> Result<Option<Vec<Arc<str>>>, TrainError> {
-        let before = &self.until[since as usize - 1].users;
+        let before = &self.states_so_far[since as usize - 1].users;
         let now = &self.data().users;
-        let ids = |users: &[TestUser], others: &[TestUser]| -> BTreeSet<Arc<str>> {
+        let differing_ids = |users: &[TestUser], others: &[TestUser]| -> BTreeSet<Arc<str>> {
             let others: BTreeMap<_, _> = others.iter().map(|user| (&user.id, user)).collect();
             let own = users.iter().filter(|user| user.slot / 64 == virtual_worker);
             own.filter(|user| others.get(&user.id) != Some(user)).map(|user| user.id.clone()).collect()
         };
-        Ok(Some(ids(before, now).union(&ids(now, before)).cloned().collect()))
+        Ok(Some(differing_ids(before, now).union(&differing_ids(now, before)).cloned().collect()))
     }
 }
 
@@ -297,24 +302,25 @@ impl ItemInput for DatasetView {
         schema.attributes.items.insert("look".to_owned(), AttributeType::Vector(3));
         let measures = ["count", "rate", "recency"].into_iter().cycle();
         let scopes = ["item", "item", "item", "user", "user", "user x category", "user x at", "user x category"];
-        for (of, measure) in scopes.into_iter().zip(measures) {
-            let feature = FeatureSpec { scope: of.into(), measure: measure.into(), days: 3 };
-            schema.features.insert(format!("{measure} of {of}"), feature.try_into().unwrap());
+        for (scope, measure) in scopes.into_iter().zip(measures) {
+            let feature = FeatureSpec { scope: scope.into(), measure: measure.into(), days: 3 };
+            schema.features.insert(format!("{measure} of {scope}"), feature.try_into().unwrap());
         }
         Arc::new(schema)
     }
 }
 
+/// A node's input and model parts. All nodes of a fixture share the same dataset and the same parts.
 struct FakeNodeStore {
     states: Arc<DatasetHistory>,
-    reversed: bool,
+    is_reversed: bool,
     parts: Arc<Mutex<BTreeMap<[u8; 32], Vec<u8>>>>,
 }
 
 impl FakeNodeStore {
     fn view(&self) -> Arc<DatasetView> {
-        let until = self.states.states.lock().unwrap().clone();
-        Arc::new(DatasetView { states: self.states.clone(), until, reversed: self.reversed })
+        let states_so_far = self.states.states.lock().unwrap().clone();
+        Arc::new(DatasetView { states: self.states.clone(), states_so_far, is_reversed: self.is_reversed })
     }
 }
 
@@ -330,7 +336,7 @@ impl TrainingInputs for FakeNodeStore {
 impl PartSource for FakeNodeStore {
     fn get<'a>(&'a self, part: &'a PartRef) -> BoxFuture<'a, Result<Vec<u8>, TrainError>> {
         let found = self.parts.lock().unwrap().get(&part.blake3).cloned();
-        Box::pin(async move { found.ok_or_else(|| TrainError::Input("nobody has the part".into())) })
+        Box::pin(async move { found.ok_or_else(|| TrainError::Input("no node has the part".into())) })
     }
 }
 
@@ -350,7 +356,7 @@ impl InMemoryCheckpointStore {
         self.0.lock().unwrap().len()
     }
 
-    pub(crate) fn forget(&self) {
+    pub(crate) fn clear(&self) {
         self.0.lock().unwrap().clear();
     }
 }
@@ -362,7 +368,12 @@ impl CheckpointStore for InMemoryCheckpointStore {
         Ok(hash)
     }
     fn get(&self, hash: &[u8; 32]) -> Result<Vec<u8>, TrainError> {
-        self.0.lock().unwrap().get(hash).cloned().ok_or_else(|| TrainError::Sink("nothing is kept".into()))
+        self.0
+            .lock()
+            .unwrap()
+            .get(hash)
+            .cloned()
+            .ok_or_else(|| TrainError::Sink("the checkpoint does not exist".into()))
     }
     fn retain(&self, should_retain: &dyn Fn(&[u8; 32]) -> bool) -> Result<(), TrainError> {
         self.0.lock().unwrap().retain(|hash, _| should_retain(hash));
@@ -371,27 +382,28 @@ impl CheckpointStore for InMemoryCheckpointStore {
 }
 
 /// Called with every request before it is delivered. Returning true drops the response.
-pub(crate) type LosesAnswer = Box<dyn Fn(u64, &TrainRequest) -> bool + Send + Sync>;
+pub(crate) type ResponseDropper = Box<dyn Fn(u64, &TrainRequest) -> bool + Send + Sync>;
 
 /// Called for every stream that is opened. Returning true breaks the stream midway.
-pub(crate) type Breaks = Box<dyn Fn() -> bool + Send + Sync>;
+pub(crate) type StreamBreaker = Box<dyn Fn() -> bool + Send + Sync>;
 
 /// Awaited before a message is delivered.
-pub(crate) type Gate = Box<dyn Fn(u64, &TrainRequest) -> BoxFuture<'static, ()> + Send + Sync>;
+pub(crate) type RequestGate = Box<dyn Fn(u64, &TrainRequest) -> BoxFuture<'static, ()> + Send + Sync>;
 
+/// Delivers requests to the workers in this process, encoded as on a network, and injects the configured faults.
 pub(crate) struct FakeTransport {
     workers: OnceLock<BTreeMap<u64, Arc<TrainingWorker>>>,
-    loses_answer: LosesAnswer,
-    gate: OnceLock<Gate>,
-    breaks: OnceLock<Breaks>,
+    drops_response: ResponseDropper,
+    gate: OnceLock<RequestGate>,
+    breaks_stream: OnceLock<StreamBreaker>,
     /// If set, every request is delivered a second time after its first response.
-    doubles: AtomicBool,
+    duplicates_requests: AtomicBool,
 }
 
 impl WorkerTransport for FakeTransport {
     fn call(&self, node: u64, request: TrainRequest, _: Duration) -> BoxFuture<'_, Result<TrainResponse, TrainError>> {
         Box::pin(async move {
-            let lost = (self.loses_answer)(node, &request);
+            let lost = (self.drops_response)(node, &request);
             if let Some(gate) = self.gate.get() {
                 gate(node, &request).await;
             }
@@ -399,11 +411,11 @@ impl WorkerTransport for FakeTransport {
             let deliver =
                 async || self.workers.get().unwrap()[&node].handle(postcard::from_bytes(&bytes).unwrap()).await;
             let response = deliver().await?;
-            if self.doubles.load(Ordering::Relaxed) {
+            if self.duplicates_requests.load(Ordering::Relaxed) {
                 assert_eq!(deliver().await.as_ref(), Ok(&response), "{request:?}");
             }
             if lost {
-                return Err(TrainError::Peer { node, reason: "the answer was lost".into() });
+                return Err(TrainError::Peer { node, reason: "the response was lost".into() });
             }
             Ok(postcard::from_bytes(&postcard::to_stdvec(&response).unwrap()).unwrap())
         })
@@ -414,25 +426,30 @@ impl WorkerTransport for FakeTransport {
             let bytes = postcard::to_stdvec(&request).unwrap();
             let worker = &self.workers.get().unwrap()[&node];
             let open = async || worker.read(postcard::from_bytes(&bytes).unwrap()).await;
-            let BlobStream { size_bytes: bytes, pages } = open().await?;
-            let all: Vec<Bytes> = pages.try_collect().await?;
-            let mut all = all.concat();
-            if self.doubles.load(Ordering::Relaxed) {
-                let again: Vec<Bytes> = open().await?.pages.try_collect().await?;
-                assert_eq!(all, again.concat(), "{request:?}");
+            let BlobStream { size_bytes, pages } = open().await?;
+            let pages: Vec<Bytes> = pages.try_collect().await?;
+            let mut content = pages.concat();
+            if self.duplicates_requests.load(Ordering::Relaxed) {
+                let pages_again: Vec<Bytes> = open().await?.pages.try_collect().await?;
+                assert_eq!(content, pages_again.concat(), "{request:?}");
             }
-            let breaks = self.breaks.get().is_some_and(|breaks| breaks());
-            let broken = breaks.then(|| Err(TrainError::Peer { node, reason: "the stream broke".into() }));
-            if breaks {
-                all.truncate(all.len() * 2 / 3);
+
+            let should_break = self.breaks_stream.get().is_some_and(|breaks_stream| breaks_stream());
+            if should_break {
+                content.truncate(content.len() * 2 / 3);
             }
             // Use a page size at which rows are split.
-            let pieces: Vec<_> = all.chunks(1_001).map(|piece| Ok(Bytes::copy_from_slice(piece))).collect();
-            Ok(BlobStream { size_bytes: bytes, pages: stream::iter(pieces.into_iter().chain(broken)).boxed() })
+            let mut pages: Vec<_> = content.chunks(1_001).map(|page| Ok(Bytes::copy_from_slice(page))).collect();
+            if should_break {
+                pages.push(Err(TrainError::Peer { node, reason: "the stream broke".into() }));
+            }
+            Ok(BlobStream { size_bytes, pages: stream::iter(pages).boxed() })
         })
     }
 }
 
+/// A cluster of workers, numbered from 1. They differ in their thread count and in the order in which they read users,
+/// neither of which may affect a model.
 pub(crate) struct TrainingFixture {
     pub(crate) states: Arc<DatasetHistory>,
     pub(crate) network: Arc<FakeTransport>,
@@ -441,11 +458,14 @@ pub(crate) struct TrainingFixture {
 }
 
 impl TrainingFixture {
-    pub(crate) fn new(nodes: u64, data: &Arc<TestDataset>, loses_answer: LosesAnswer) -> Self {
-        let workers = OnceLock::new();
-        let gate = OnceLock::new();
-        let breaks = OnceLock::new();
-        let network = Arc::new(FakeTransport { workers, loses_answer, gate, breaks, doubles: AtomicBool::new(false) });
+    pub(crate) fn new(nodes: u64, data: &Arc<TestDataset>, drops_response: ResponseDropper) -> Self {
+        let network = Arc::new(FakeTransport {
+            workers: OnceLock::new(),
+            drops_response,
+            gate: OnceLock::new(),
+            breaks_stream: OnceLock::new(),
+            duplicates_requests: AtomicBool::new(false),
+        });
         let parts: Arc<Mutex<BTreeMap<_, _>>> = Arc::default();
         let checkpoint_stores: BTreeMap<u64, Arc<InMemoryCheckpointStore>> =
             (1..=nodes).map(|node| (node, Arc::default())).collect();
@@ -454,7 +474,7 @@ impl TrainingFixture {
         let worker = |node: u64| {
             let store = Arc::new(FakeNodeStore {
                 states: states.clone(),
-                reversed: node.is_multiple_of(2),
+                is_reversed: node.is_multiple_of(2),
                 parts: parts.clone(),
             });
             let compute = docent_runtime::BlockingExecutor::Os;
@@ -468,8 +488,8 @@ impl TrainingFixture {
                 history_cache_bytes_max: 1 << 23,
             };
             let checkpoints = checkpoint_stores[&node].clone();
-            let parts = WorkerDependencies {
-                algorithms: trainables(),
+            let dependencies = WorkerDependencies {
+                algorithms: trainable_algorithms(),
                 inputs: store.clone(),
                 sink: store.clone(),
                 source: store,
@@ -477,7 +497,7 @@ impl TrainingFixture {
                 transport: network.clone(),
                 clock: Arc::new(docent_runtime::SystemClock::default()),
             };
-            (node, Arc::new(TrainingWorker::new(options, parts).unwrap()))
+            (node, Arc::new(TrainingWorker::new(options, dependencies).unwrap()))
         };
         let _ = network.workers.set((1..=nodes).map(worker).collect());
         Self { states, network, parts, checkpoint_stores }
@@ -487,18 +507,19 @@ impl TrainingFixture {
         Self::new(nodes, data, Box::new(|_, _| false))
     }
 
-    pub(crate) fn doubling(self) -> Self {
-        self.network.doubles.store(true, Ordering::Relaxed);
+    /// Delivers every request twice, and asserts that both responses are equal.
+    pub(crate) fn with_duplicate_requests(self) -> Self {
+        self.network.duplicates_requests.store(true, Ordering::Relaxed);
         self
     }
 
-    pub(crate) fn breaking(self, breaks: Breaks) -> Self {
-        assert!(self.network.breaks.set(breaks).is_ok(), "streams break in one way");
+    pub(crate) fn with_broken_streams(self, breaks_stream: StreamBreaker) -> Self {
+        assert!(self.network.breaks_stream.set(breaks_stream).is_ok(), "stream failures can be configured only once");
         self
     }
 
-    pub(crate) fn gated(self, gate: Gate) -> Self {
-        assert!(self.network.gate.set(gate).is_ok(), "one gate");
+    pub(crate) fn with_gate(self, gate: RequestGate) -> Self {
+        assert!(self.network.gate.set(gate).is_ok(), "the gate can be set only once");
         self
     }
 
@@ -506,8 +527,8 @@ impl TrainingFixture {
         &self.network.workers.get().unwrap()[&node]
     }
 
-    pub(crate) async fn size(&self, plan: &JobPlan) -> Result<DatasetCounts, TrainError> {
-        let driver = TrainingDriver::new(trainables(), Arc::new(|| Duration::ZERO));
+    pub(crate) async fn count_dataset(&self, plan: &JobPlan) -> Result<DatasetCounts, TrainError> {
+        let driver = TrainingDriver::new(trainable_algorithms(), Arc::new(|| Duration::ZERO));
         driver.count_dataset(plan, self.network.clone(), |_| (), &CancellationToken::new()).await
     }
 
@@ -521,10 +542,18 @@ impl TrainingFixture {
         progress: impl Fn(TrainingProgress) + Send + Sync,
         cancel: CancellationToken,
     ) -> Result<JobResult, TrainError> {
-        TrainingDriver::new(trainables(), Arc::new(|| Duration::ZERO))
+        TrainingDriver::new(trainable_algorithms(), Arc::new(|| Duration::ZERO))
             .run(plan, self.network.clone(), progress, cancel)
             .await
     }
+}
+
+/// Runs a plan on a single, healthy node. Tests use the result as the reference for other assignments and for faults.
+pub(crate) async fn train_on_one_node(
+    data: &Arc<TestDataset>,
+    plan: impl Fn(WorkerAssignment) -> JobPlan,
+) -> JobResult {
+    TrainingFixture::healthy(1, data).run(plan(WorkerAssignment::single_node(1))).await.unwrap()
 }
 
 /// A request to read a blob.
@@ -538,7 +567,10 @@ pub(crate) fn random_assignment(nodes: u64, seed: u64) -> WorkerAssignment {
         let hash = blake3::hash(&[virtual_worker, seed, salt].map(u64::to_le_bytes).concat());
         1 + u64::from(hash.as_bytes()[0]) % nodes
     };
-    WorkerAssignment { users: (0..64).map(|w| node(w, 0)).collect(), items: (0..64).map(|w| node(w, 1)).collect() }
+    WorkerAssignment {
+        users: (0..64).map(|virtual_worker| node(virtual_worker, 0)).collect(),
+        items: (0..64).map(|virtual_worker| node(virtual_worker, 1)).collect(),
+    }
 }
 
 pub(crate) const ALGORITHMS: &[&dyn Algorithm] = &[
@@ -555,23 +587,31 @@ pub(crate) fn algorithm_registry() -> AlgorithmRegistry {
     ALGORITHMS.iter().map(|algorithm| *algorithm as _).collect()
 }
 
-fn trainables() -> TrainableAlgorithms {
+fn trainable_algorithms() -> TrainableAlgorithms {
     ALGORITHMS.iter().map(|algorithm| *algorithm as _).collect()
 }
 
 /// Parses settings of the form `key=value key=value`. If a key is repeated, the later value wins.
-pub(crate) fn given(text: &str) -> RawSettings {
-    let value = |text: &str| {
-        let number = text.parse().map(SettingValue::Integer).or(text.parse().map(SettingValue::Number));
-        number.or(text.parse().map(SettingValue::Flag)).unwrap_or(SettingValue::Text(text.into()))
-    };
+pub(crate) fn parse_settings(text: &str) -> RawSettings {
     let pairs = text.split_whitespace().map(|pair| pair.split_once('=').unwrap());
-    RawSettings(pairs.map(|(key, text)| (key.to_owned(), value(text))).collect())
+    RawSettings(pairs.map(|(key, value)| (key.to_owned(), parse_setting_value(value))).collect())
+}
+
+fn parse_setting_value(text: &str) -> SettingValue {
+    if let Ok(integer) = text.parse() {
+        SettingValue::Integer(integer)
+    } else if let Ok(number) = text.parse() {
+        SettingValue::Number(number)
+    } else if let Ok(flag) = text.parse() {
+        SettingValue::Flag(flag)
+    } else {
+        SettingValue::Text(text.into())
+    }
 }
 
 /// Overrides some of a plan's algorithm settings, without validating them.
 pub(crate) fn with_settings(mut plan: JobPlan, settings: &str) -> JobPlan {
-    plan.settings.algorithm.values.extend(given(settings).0);
+    plan.settings.algorithm.values.extend(parse_settings(settings).0);
     plan
 }
 

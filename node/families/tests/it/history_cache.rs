@@ -19,12 +19,12 @@ async fn check_jobs_after(change: impl Fn(&mut TestDataset), full_scans: std::op
         // The second job follows one that had a holdout.
         let mut plan = with_evaluation(plan(random_assignment(2, 0)), true);
         plan.job = job;
-        let again = cluster.run(plan.clone()).await.unwrap();
+        let cached = cluster.run(plan.clone()).await.unwrap();
         let cold = TrainingFixture::healthy(2, &data).run(plan).await.unwrap();
-        assert_eq!((hashes(&again), &again.reports, again.counts), (hashes(&cold), &cold.reports, cold.counts));
+        assert_eq!((hashes(&cached), &cached.reports, cached.counts), (hashes(&cold), &cold.reports, cold.counts));
     }
-    let again = cluster.states.full_scans.load(Ordering::Relaxed) - 64;
-    assert!(full_scans.contains(&again), "{again} virtual workers were read whole");
+    let full_scan_count = cluster.states.full_scans.load(Ordering::Relaxed) - 64;
+    assert!(full_scans.contains(&full_scan_count), "{full_scan_count} virtual workers were scanned in full");
 }
 
 #[tokio::test]

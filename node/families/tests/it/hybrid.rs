@@ -1,7 +1,8 @@
 //! The hybrid is deterministic, uses its fitted ranker only if that is significantly better, and has no
 //! training-serving skew.
 use crate::fixture::{
-    TestDataset, TestUser, TrainingFixture, blob, device, hybrid_plan, phase, random_assignment, with_settings,
+    TestDataset, TestUser, TrainingFixture, blob, device, hybrid_plan, phase, random_assignment, train_on_one_node,
+    with_settings,
 };
 use crate::hashes;
 use docent_families::hybrid::{HybridAlgorithm, HybridBlob, HybridRequest, ReplayedUser};
@@ -18,7 +19,7 @@ use std::time::Duration;
 #[tokio::test]
 async fn ranker_and_trees_have_the_same_bytes_on_one_and_on_three_workers() {
     let data = TestDataset::planted(1_500, 240).cyclic();
-    let one = TrainingFixture::healthy(1, &data).run(hybrid_plan(WorkerAssignment::single_node(1))).await.unwrap();
+    let one = train_on_one_node(&data, hybrid_plan).await;
     assert_eq!([one.metrics["ranker.enabled"], one.metrics["ranker.trees"]], [1.0, 40.0], "{:?}", one.metrics);
     assert!(
         one.metrics["ranker.stored_recommendations"] > 1_000.0 && one.metrics["ranker.position_bias"] < 0.2,
@@ -26,8 +27,12 @@ async fn ranker_and_trees_have_the_same_bytes_on_one_and_on_three_workers() {
         one.metrics
     );
     let positives: usize = data.users.iter().map(|user| user.positives.len()).sum();
-    assert_eq!(one.counts.positives, positives as u64, "newcomers are in the published model");
-    let many = TrainingFixture::healthy(3, &data).doubling().run(hybrid_plan(random_assignment(3, 1))).await.unwrap();
+    assert_eq!(one.counts.positives, positives as u64, "cold-start users are in the published model");
+    let many = TrainingFixture::healthy(3, &data)
+        .with_duplicate_requests()
+        .run(hybrid_plan(random_assignment(3, 1)))
+        .await
+        .unwrap();
     assert_eq!((hashes(&one), &one.metrics, &one.reports), (hashes(&many), &many.metrics, &many.reports));
 }
 
@@ -46,21 +51,29 @@ async fn training_saw_the_features_that_serving_gives_at_the_same_moment() {
     let data = TestDataset::planted(400, 120).cyclic();
     let (cluster, outcome, replayed) = train_and_capture_examples(&data).await;
     let model = HybridAlgorithm.load(&outcome.global).unwrap();
-    let shards = [0, 1, 2, 3].map(|shard| index(&*model, &cluster, &outcome, &data, shard));
+    let shards = [0, 1, 2, 3].map(|shard| build_shard_retriever(&*model, &cluster, &outcome, &data, shard));
     let mut served = BTreeSet::new();
-    for (user, replay_point) in data.users.iter().flat_map(|user| (0..user.positives.len()).map(move |at| (user, at))) {
-        served.extend([false, true].map(|has_context| features(&*model, &shards, user, replay_point, has_context)));
+    for (user, replay_point) in
+        data.users.iter().flat_map(|user| (0..user.positives.len()).map(move |position| (user, position)))
+    {
+        served.extend(
+            [false, true].map(|has_context| served_features(&*model, &shards, user, replay_point, has_context)),
+        );
     }
     let mut examples = replayed.iter().flat_map(|user| &user.examples);
     assert!(examples.all(|example| example.hits[0].1 == 4.0), "every like was in the fourth position");
     assert!(replayed.iter().flat_map(|user| &user.logged).count() > 500);
     let examples = replayed.iter().flat_map(ReplayedUser::all_examples);
-    let seen: Vec<_> = examples.map(|example| example.candidates[example.hits[0].0 as usize]).collect();
-    assert!(seen.len() > 1_000, "{} examples", seen.len());
-    let idle: Vec<usize> = (0..seen[0].len()).filter(|at| seen.iter().all(|values| values[*at] == 0.0)).collect();
-    assert_eq!(idle, [13], "only proximity.request is unused, because no event has a location");
-    for values in seen {
-        assert!(served.contains(&values.map(f32::to_bits)[..]), "serving never gives {values:?}");
+    let training_features: Vec<_> = examples.map(|example| example.candidates[example.hits[0].0 as usize]).collect();
+    assert!(training_features.len() > 1_000, "{} examples", training_features.len());
+    let is_unused = |feature: &usize| training_features.iter().all(|values| values[*feature] == 0.0);
+    let unused_features: Vec<usize> = (0..training_features[0].len()).filter(is_unused).collect();
+    assert_eq!(unused_features, [13], "only proximity.request is unused, because no event has a location");
+    for values in training_features {
+        assert!(
+            served.contains(&values.map(f32::to_bits)[..]),
+            "serving never computes the training features {values:?}"
+        );
     }
 }
 
@@ -70,7 +83,7 @@ async fn train_and_capture_examples(data: &Arc<TestDataset>) -> (TrainingFixture
     let captured = Arc::new(Mutex::new(Vec::new()));
     let network = cluster.network.clone();
     let replayed = captured.clone();
-    let cluster = cluster.gated(Box::new(move |node, request| {
+    let cluster = cluster.with_gate(Box::new(move |node, request| {
         let network = network.clone();
         let captured = captured.clone();
         let virtual_workers = if matches!(phase(request), Some(HybridRequest::FitRanker)) { 64 } else { 0 };
@@ -90,14 +103,16 @@ async fn train_and_capture_examples(data: &Arc<TestDataset>) -> (TrainingFixture
     (cluster, outcome, std::mem::take(&mut *replayed.lock().unwrap()))
 }
 
-fn index(
+/// Builds the retriever of one of four item shards, as a serving node would.
+fn build_shard_retriever(
     model: &dyn ServingModel,
     cluster: &TrainingFixture,
     outcome: &JobResult,
     data: &TestDataset,
     shard: u16,
 ) -> Box<dyn Retriever> {
-    let (slots, stored) = (SlotRange { first: shard * 1_024, end: (shard + 1) * 1_024 }, cluster.parts.lock().unwrap());
+    let slots = SlotRange { first: shard * 1_024, end: (shard + 1) * 1_024 };
+    let stored = cluster.parts.lock().unwrap();
     let parts =
         outcome.parts[..64].iter().map(|part| PartBytes { name: String::new(), bytes: stored[&part.blake3].clone() });
     let items = &|visit: &mut dyn FnMut(&ItemState)| {
@@ -105,21 +120,13 @@ fn index(
         own.for_each(|item| visit(&ItemState { item, is_taken_down: false, events: 0 }));
         Ok(())
     };
-    model
-        .build_retriever(
-            parts.collect(),
-            &ShardItems {
-                slots,
-                engine: SearchEngineKind::Exact,
-                settings: &IndexSettings::default(),
-                for_each_item: items,
-            },
-        )
-        .unwrap()
+    let settings = IndexSettings::default();
+    let shard_items = ShardItems { slots, engine: SearchEngineKind::Exact, settings: &settings, for_each_item: items };
+    model.build_retriever(parts.collect(), &shard_items).unwrap()
 }
 
 /// Returns the bit patterns of the features that serving computes for a user's next like.
-fn features(
+fn served_features(
     model: &dyn ServingModel,
     shards: &[Box<dyn Retriever>],
     user: &TestUser,
@@ -133,23 +140,16 @@ fn features(
     liked.sort_by(|a, b| a.item_id.cmp(&b.item_id));
     let feedback = UserFeedback { liked, disliked: Vec::new(), attribute_features: user.attributes() };
     let row = |id: ItemId| {
-        shard(id.as_str())
-            .item_payloads(&[id.as_str()], &model.row_payload_kind())
-            .unwrap()
-            .remove(0)
-            .map(|row| (id, row))
+        let mut payloads = shard(id.as_str()).item_payloads(&[id.as_str()], &model.row_payload_kind()).unwrap();
+        Some((id, payloads.remove(0)?))
     };
-    let mut query =
-        model.build_query(&feedback, &model.required_rows(&feedback).into_iter().filter_map(row).collect()).unwrap();
+    let rows = model.required_rows(&feedback).into_iter().filter_map(row).collect();
+    let mut query = model.build_query(&feedback, &rows).unwrap();
     let (next, _, now_ms) = &user.positives[replay_point];
     // Empty values suppress the hour and weekday that would be derived from the clock.
     let context = if has_context { vec![("device", device(next))] } else { vec![("hour", ""), ("weekday", "")] };
     let context: RequestContext = context.into_iter().map(|(key, value)| (key.into(), value.into())).collect();
     model.apply_context(&mut query, &context, *now_ms).unwrap();
-    shard(next)
-        .feature_contributions(&query.unwrap(), next)
-        .unwrap()
-        .iter()
-        .map(|feature| feature.value.to_bits())
-        .collect()
+    let features = shard(next).feature_contributions(&query.unwrap(), next).unwrap();
+    features.iter().map(|feature| feature.value.to_bits()).collect()
 }

@@ -1,6 +1,6 @@
 //! Item selection: models that include only sufficiently popular items.
 use crate::{
-    fixture::{PLANS, TestDataset, TrainingFixture, blend_plan, random_assignment, with_checkpoints},
+    fixture::{PLANS, TestDataset, TrainingFixture, blend_plan, plan, random_assignment, with_checkpoints},
     hashes, with_evaluation,
 };
 use docent_train::{JobPlan, JobResult, JobSettings, TrainError, WorkerAssignment, plan::ItemSelection};
@@ -19,10 +19,12 @@ async fn run(data: &Arc<TestDataset>, plan: JobPlan) -> JobResult {
 #[tokio::test]
 async fn selecting_items_equals_training_on_data_without_the_other_items() {
     let data = TestDataset::planted(400, 120);
-    // The highest threshold that leaves every user at least one item.
-    let serves_all = |(_, reduced): &(u32, Arc<TestDataset>)| reduced.users.len() == data.users.len();
-    let (threshold, reduced) =
-        (1..).map(|threshold| (threshold, data.with_min_positives(threshold))).take_while(serves_all).last().unwrap();
+    // Find the highest threshold that leaves every user at least one item.
+    let mut threshold = 1;
+    while data.with_min_positives(threshold + 1).users.len() == data.users.len() {
+        threshold += 1;
+    }
+    let reduced = data.with_min_positives(threshold);
     for plan in PLANS {
         let unselected = run(&data, plan(WorkerAssignment::single_node(1))).await;
         let expected = run(&reduced, plan(WorkerAssignment::single_node(1))).await;
@@ -50,7 +52,7 @@ async fn excluded_items_count_as_misses_and_users_without_items_are_no_error() {
         // The metrics are the same with checkpoints, duplicate requests and other workers.
         let other =
             with_item_selection(with_evaluation(with_checkpoints(plan(random_assignment(3, 1)), 3), true), 1, Some(12));
-        let again = TrainingFixture::healthy(3, &data).doubling().run(other).await.unwrap();
+        let again = TrainingFixture::healthy(3, &data).with_duplicate_requests().run(other).await.unwrap();
         assert_eq!(again.reports[1].means, *few);
     }
 }
@@ -58,9 +60,8 @@ async fn excluded_items_count_as_misses_and_users_without_items_are_no_error() {
 #[tokio::test]
 async fn a_threshold_that_excludes_every_item_is_rejected_with_an_explanation() {
     let data = TestDataset::planted(60, 60);
-    let failed = TrainingFixture::healthy(2, &data)
-        .run(with_item_selection(PLANS[0](random_assignment(2, 0)), 1_000, None))
-        .await;
+    let failed =
+        TrainingFixture::healthy(2, &data).run(with_item_selection(plan(random_assignment(2, 0)), 1_000, None)).await;
     let Err(TrainError::Invalid(reason)) = failed else { panic!("{failed:?}") };
     assert!(reason.contains("positives, and min_positives"), "{reason}");
 }

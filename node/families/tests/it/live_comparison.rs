@@ -1,6 +1,9 @@
 //! The comparison of a job's model with the live version.
 use crate::{
-    fixture::{PLANS, TestDataset, TrainingFixture, blend_plan, hybrid_plan, plan, random_assignment, with_settings},
+    fixture::{
+        TestDataset, TrainingFixture, biased_plan, blend_plan, graph_plan, hybrid_plan, plan, random_assignment,
+        softmax_plan, tower_plan, train_on_one_node, transitions_plan, with_settings,
+    },
     hashes, with_evaluation,
 };
 use docent_train::{
@@ -8,17 +11,17 @@ use docent_train::{
 };
 use std::sync::Arc;
 
-/// Trains a version on `then`, and then trains on `now` with that version live.
+/// Trains a version on `earlier_data` with `live_plan`, and then runs `new_plan` on `data` with that version live.
 async fn train_with_live_version(
     nodes: u64,
-    [then, now]: [&Arc<TestDataset>; 2],
-    [first, second]: [JobPlan; 2],
+    [earlier_data, data]: [&Arc<TestDataset>; 2],
+    [live_plan, new_plan]: [JobPlan; 2],
 ) -> (TrainingFixture, JobResult) {
-    let cluster = TrainingFixture::healthy(nodes, then);
-    let algorithm = first.settings.algorithm.name.clone();
-    let live = cluster.run(JobPlan { job_epoch: 1, ..first }).await.unwrap();
+    let cluster = TrainingFixture::healthy(nodes, earlier_data);
+    let algorithm = live_plan.settings.algorithm.name.clone();
+    let live = cluster.run(JobPlan { job_epoch: 1, ..live_plan }).await.unwrap();
     cluster.parts.lock().unwrap().insert(live.parts[64].blake3, live.global.to_vec());
-    cluster.states.push(now);
+    cluster.states.push(data);
     let part = |part: &PublishedPart| PartRef { blake3: part.blake3, bytes: part.bytes, holders: vec![part.node] };
     let live_baseline = LiveBaseline {
         version: 3,
@@ -27,7 +30,7 @@ async fn train_with_live_version(
         parts: live.parts[..64].iter().map(part).collect(),
         snapshot_positions: vec![1; 64],
     };
-    let outcome = cluster.run(JobPlan { job_epoch: 2, live_baseline: Some(live_baseline), ..second }).await.unwrap();
+    let outcome = cluster.run(JobPlan { job_epoch: 2, live_baseline: Some(live_baseline), ..new_plan }).await.unwrap();
     (cluster, outcome)
 }
 
@@ -41,13 +44,13 @@ fn evaluated_plan(plan: fn(WorkerAssignment) -> JobPlan, assignment: WorkerAssig
 /// same data.
 #[tokio::test]
 async fn a_pilot_model_loses_to_the_model_of_a_catalog_that_grew_tenfold() {
-    let now = TestDataset::planted(400, 120);
-    let pilot = now.before(400, 12);
+    let data = TestDataset::planted(400, 120);
+    let pilot = data.before(400, 12);
     // One plan for each way of computing a user's query.
-    for plan in [PLANS[0], PLANS[2], PLANS[5], PLANS[6], PLANS[9], blend_plan, hybrid_plan] {
+    for plan in [plan, graph_plan, tower_plan, biased_plan, transitions_plan, blend_plan, hybrid_plan] {
         let single = || WorkerAssignment::single_node(1);
         let (_, one) =
-            train_with_live_version(1, [&pilot, &now], [plan(single()), evaluated_plan(plan, single())]).await;
+            train_with_live_version(1, [&pilot, &data], [plan(single()), evaluated_plan(plan, single())]).await;
         let comparison = one.comparison.unwrap();
         let LiveComparison { version, users, candidate_ndcg, baseline_ndcg, standard_error } = comparison;
         assert!(
@@ -56,7 +59,7 @@ async fn a_pilot_model_loses_to_the_model_of_a_catalog_that_grew_tenfold() {
         );
         let (_, many) = train_with_live_version(
             3,
-            [&pilot, &now],
+            [&pilot, &data],
             [plan(random_assignment(3, 1)), evaluated_plan(plan, random_assignment(3, 1))],
         )
         .await;
@@ -66,39 +69,44 @@ async fn a_pilot_model_loses_to_the_model_of_a_catalog_that_grew_tenfold() {
 
 #[tokio::test]
 async fn retraining_the_same_algorithm_is_not_worse_but_a_poor_model_is() {
-    let now = TestDataset::planted(400, 120);
-    let then = now.before(400, 120);
-    for algorithm in [PLANS[0], PLANS[2], PLANS[4]] {
+    let data = TestDataset::planted(400, 120);
+    let earlier_data = data.before(400, 120);
+    for algorithm in [plan, graph_plan, softmax_plan] {
         let single = || WorkerAssignment::single_node(1);
-        let (_, again) =
-            train_with_live_version(1, [&then, &now], [algorithm(single()), evaluated_plan(algorithm, single())]).await;
-        let LiveComparison { candidate_ndcg, baseline_ndcg, standard_error, .. } = again.comparison.unwrap();
-        assert!((candidate_ndcg - baseline_ndcg).abs() < 3.0 * standard_error + 0.02, "{:?}", again.comparison);
+        let (_, retrained) = train_with_live_version(
+            1,
+            [&earlier_data, &data],
+            [algorithm(single()), evaluated_plan(algorithm, single())],
+        )
+        .await;
+        let LiveComparison { candidate_ndcg, baseline_ndcg, standard_error, .. } = retrained.comparison.unwrap();
+        assert!((candidate_ndcg - baseline_ndcg).abs() < 3.0 * standard_error + 0.02, "{:?}", retrained.comparison);
     }
     let poor = with_settings(with_evaluation(plan(WorkerAssignment::single_node(1)), true), "dim=1 epochs=1");
-    let (_, outcome) = train_with_live_version(1, [&then, &now], [plan(WorkerAssignment::single_node(1)), poor]).await;
+    let (_, outcome) =
+        train_with_live_version(1, [&earlier_data, &data], [plan(WorkerAssignment::single_node(1)), poor]).await;
     let LiveComparison { candidate_ndcg, baseline_ndcg, standard_error, .. } = outcome.comparison.unwrap();
     assert!(baseline_ndcg - candidate_ndcg > 2.0 * standard_error, "{:?}", outcome.comparison);
 }
 
 #[tokio::test]
 async fn no_comparison_is_made_without_new_data_or_with_an_unreadable_live_version() {
-    let now = TestDataset::planted(200, 60);
+    let data = TestDataset::planted(200, 60);
     let single = || WorkerAssignment::single_node(1);
-    let (cluster, same) =
-        train_with_live_version(1, [&now, &now], [plan(single()), with_evaluation(plan(single()), true)]).await;
-    assert_eq!((same.comparison, same.reports.len()), (None, 2));
-    let gone = PartRef { blake3: [9; 32], bytes: 1, holders: vec![1] };
+    let (cluster, unchanged) =
+        train_with_live_version(1, [&data, &data], [plan(single()), with_evaluation(plan(single()), true)]).await;
+    assert_eq!((unchanged.comparison, unchanged.reports.len()), (None, 2));
+    let missing_part = PartRef { blake3: [9; 32], bytes: 1, holders: vec![1] };
     let live_baseline = LiveBaseline {
         version: 3,
         algorithm: "ials".into(),
-        global: gone.clone(),
-        parts: vec![gone; 64],
+        global: missing_part.clone(),
+        parts: vec![missing_part; 64],
         snapshot_positions: vec![0; 64],
     };
     let plan = JobPlan { job_epoch: 3, live_baseline: Some(live_baseline), ..with_evaluation(plan(single()), true) };
     let outcome = cluster.run(plan).await.unwrap();
-    assert_eq!((outcome.comparison, &outcome.reports), (None, &same.reports));
+    assert_eq!((outcome.comparison, &outcome.reports), (None, &unchanged.reports));
 }
 
 /// Regression test: metrics over zero users must not be reported.
@@ -115,26 +123,29 @@ async fn a_job_with_an_empty_holdout_has_no_reports() {
 #[tokio::test]
 async fn long_histories_are_truncated_deterministically_and_counted() {
     let data = TestDataset::planted(400, 120);
-    for algorithm in [PLANS[0], PLANS[2], PLANS[4]] {
-        let short = |assignment: WorkerAssignment| {
+    for algorithm in [plan, graph_plan, softmax_plan] {
+        let truncating_plan = |assignment: WorkerAssignment| {
             let plan = algorithm(assignment);
             JobPlan { settings: JobSettings { history_max: 6, ..plan.settings }, ..plan }
         };
-        let one = TrainingFixture::healthy(1, &data).run(short(WorkerAssignment::single_node(1))).await.unwrap();
-        let many = TrainingFixture::healthy(3, &data).run(short(random_assignment(3, 1))).await.unwrap();
+        let one = train_on_one_node(&data, truncating_plan).await;
+        let many = TrainingFixture::healthy(3, &data).run(truncating_plan(random_assignment(3, 1))).await.unwrap();
         assert_eq!((hashes(&one), one.counts), (hashes(&many), many.counts));
-        let whole = TrainingFixture::healthy(1, &data).run(algorithm(WorkerAssignment::single_node(1))).await.unwrap();
-        assert_eq!(one.counts.positives + one.counts.truncated_positives, whole.counts.positives);
-        assert!(one.counts.truncated_users > 100 && whole.counts.truncated_users == 0);
+        let untruncated = train_on_one_node(&data, algorithm).await;
+        assert_eq!(one.counts.positives + one.counts.truncated_positives, untruncated.counts.positives);
+        assert!(one.counts.truncated_users > 100 && untruncated.counts.truncated_users == 0);
     }
 }
 
 #[tokio::test]
 async fn a_sequential_live_version_gets_timelines_even_if_the_job_needs_none() {
-    let now = TestDataset::planted(400, 120);
+    let data = TestDataset::planted(400, 120);
     let single = || WorkerAssignment::single_node(1);
-    let (_, outcome) =
-        train_with_live_version(1, [&now.before(400, 120), &now], [PLANS[9](single()), evaluated_plan(plan, single())])
-            .await;
+    let (_, outcome) = train_with_live_version(
+        1,
+        [&data.before(400, 120), &data],
+        [transitions_plan(single()), evaluated_plan(plan, single())],
+    )
+    .await;
     assert!(outcome.comparison.unwrap().baseline_ndcg > 0.1, "{:?}", outcome.comparison);
 }

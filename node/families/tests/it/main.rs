@@ -26,7 +26,7 @@ use docent_train::{
 };
 use fixture::{
     CLUSTERS, PLANS, TestDataset, TrainingFixture, blob, graph_plan, open, phase, plan, random_assignment,
-    rounded_plan, slot, softmax_plan, stale_plan, with_settings,
+    rounded_plan, slot, softmax_plan, stale_plan, train_on_one_node, with_settings,
 };
 use futures::future::BoxFuture;
 use std::{
@@ -49,17 +49,33 @@ fn with_evaluation(plan: JobPlan, retrain: bool) -> JobPlan {
     JobPlan { settings: JobSettings { evaluation: Some(evaluation), ..plan.settings }, ..plan }
 }
 
+/// The size of a packed Gramian of `f64` values for the plans' 12 dimensions: 12 * 13 / 2 values.
+const GRAMIAN_BYTES: usize = 78 * 8;
+
+/// Opens a session for `plan`, loads and shuffles its input, and returns the number of items in each virtual worker.
+async fn open_and_shuffle(worker: &docent_train::TrainingWorker, key: SessionKey, plan: &JobPlan) -> Vec<u32> {
+    worker.handle(TrainRequest::Open(open(key, plan))).await.unwrap();
+    worker.handle(TrainRequest::Load(key)).await.unwrap();
+    let response = worker.handle(TrainRequest::Shuffle(key)).await.unwrap();
+    let TrainResponse::Shuffled { items, .. } = response else { panic!("unexpected response: {response:?}") };
+    let mut item_counts = vec![0; 64];
+    for (virtual_worker, count) in items {
+        item_counts[usize::from(virtual_worker)] = count;
+    }
+    item_counts
+}
+
 #[tokio::test]
 async fn the_parts_are_the_same_for_every_worker_assignment() {
     let data = TestDataset::planted(400, 120);
     for plan in PLANS {
-        let one = TrainingFixture::healthy(1, &data).run(plan(WorkerAssignment::single_node(1))).await.unwrap();
+        let one = train_on_one_node(&data, plan).await;
         assert_eq!(one.parts.len(), 65);
-        assert_eq!(one.bytes_pulled, 0, "a single host needs no network");
+        assert_eq!(one.bytes_pulled, 0, "a single worker transfers no data");
         assert_eq!(one.counts.users, 400);
         for (nodes, seed) in [(2, 0), (3, 1), (5, 1)] {
             let many = TrainingFixture::healthy(nodes, &data).run(plan(random_assignment(nodes, seed))).await.unwrap();
-            assert_eq!(hashes(&one), hashes(&many), "{nodes} nodes, deal {seed}");
+            assert_eq!(hashes(&one), hashes(&many), "{nodes} nodes, assignment seed {seed}");
             assert_eq!(one.losses, many.losses);
             assert_eq!(one.global, many.global);
             assert!(many.bytes_pulled > 0);
@@ -74,44 +90,45 @@ async fn rounded_rows_take_half_the_bytes_for_almost_the_same_objective() {
         let plan = with_settings(plan(random_assignment(3, 0)), &format!("dim=16 row_precision={rows}"));
         TrainingFixture::healthy(3, &data).run(plan).await.unwrap()
     };
-    let (whole, rounded): (JobResult, JobResult) = (run_with("f32").await, run_with("bf16").await);
-    assert!(rounded.bytes_pulled * 10 < whole.bytes_pulled * 7, "{} {}", rounded.bytes_pulled, whole.bytes_pulled);
-    assert_ne!(hashes(&whole), hashes(&rounded));
-    assert!((rounded.losses[4] / whole.losses[4] - 1.0).abs() < 0.01, "{:?} {:?}", rounded.losses, whole.losses);
+    let exact: JobResult = run_with("f32").await;
+    let rounded: JobResult = run_with("bf16").await;
+    assert!(rounded.bytes_pulled * 10 < exact.bytes_pulled * 7, "{} {}", rounded.bytes_pulled, exact.bytes_pulled);
+    assert_ne!(hashes(&exact), hashes(&rounded));
+    assert!((rounded.losses[4] / exact.losses[4] - 1.0).abs() < 0.01, "{:?} {:?}", rounded.losses, exact.losses);
 }
 
 #[tokio::test]
 async fn workers_drift_apart_up_to_the_staleness_and_the_model_is_the_same() {
     let data = TestDataset::planted(400, 120);
-    let expected = TrainingFixture::healthy(1, &data).run(stale_plan(WorkerAssignment::single_node(1))).await.unwrap();
+    let expected = train_on_one_node(&data, stale_plan).await;
     // The second worker starts a step only once the first is as far ahead as the staleness allows. If the driver did
     // not allow that lead, the job would hang.
-    let begun = Arc::new(watch::Sender::new(0));
+    let leader_step = Arc::new(watch::Sender::new(0));
     let gate = move |node: u64, request: &TrainRequest| -> BoxFuture<'static, ()> {
         let Some(gradient::GradientRequest::ComputeGradients { position }) = phase(request) else {
             return Box::pin(async {});
         };
-        let ahead = position.version() + (position.steps - 1 - position.step).min(2);
-        let begun = begun.clone();
+        let required_leader_step = position.version() + (position.steps - 1 - position.step).min(2);
+        let leader_step = leader_step.clone();
         Box::pin(async move {
             if node == 1 {
-                begun.send_modify(|begun| *begun = position.version());
+                leader_step.send_modify(|leader_step| *leader_step = position.version());
             } else {
-                begun.subscribe().wait_for(|begun| *begun >= ahead).await.unwrap();
+                leader_step.subscribe().wait_for(|leader_step| *leader_step >= required_leader_step).await.unwrap();
             }
         })
     };
-    let apart = TrainingFixture::healthy(2, &data)
-        .gated(Box::new(gate))
+    let drifted = TrainingFixture::healthy(2, &data)
+        .with_gate(Box::new(gate))
         .run(stale_plan(random_assignment(2, 0)))
         .await
         .unwrap();
-    assert_eq!(hashes(&apart), hashes(&expected));
-    let together = TrainingFixture::healthy(2, &data).run(softmax_plan(random_assignment(2, 0))).await.unwrap();
-    assert_ne!(hashes(&together), hashes(&expected), "older rows make another model");
+    assert_eq!(hashes(&drifted), hashes(&expected));
+    let synchronous = TrainingFixture::healthy(2, &data).run(softmax_plan(random_assignment(2, 0))).await.unwrap();
+    assert_ne!(hashes(&synchronous), hashes(&expected), "stale rows give a different model");
     // On this dataset the stale model is just as good.
     let stale = expected.losses[5];
-    let fresh = together.losses[5];
+    let fresh = synchronous.losses[5];
     assert!((stale / fresh - 1.0).abs() < 0.05, "{stale} {fresh}");
 }
 
@@ -143,7 +160,7 @@ async fn evaluation_is_deterministic_and_does_not_change_the_published_model() {
 
 async fn check_evaluation(plan: fn(WorkerAssignment) -> JobPlan) {
     let data = TestDataset::planted(400, 120);
-    let plain = TrainingFixture::healthy(1, &data).run(plan(WorkerAssignment::single_node(1))).await.unwrap();
+    let unevaluated = train_on_one_node(&data, plan).await;
     let one = TrainingFixture::healthy(1, &data)
         .run(with_evaluation(plan(WorkerAssignment::single_node(1)), true))
         .await
@@ -151,51 +168,52 @@ async fn check_evaluation(plan: fn(WorkerAssignment) -> JobPlan) {
     let three =
         TrainingFixture::healthy(3, &data).run(with_evaluation(plan(random_assignment(3, 2)), true)).await.unwrap();
     assert_eq!(one.reports, three.reports);
-    assert_eq!(hashes(&plain), hashes(&one), "measuring first must not change what is published");
-    assert_eq!(hashes(&plain), hashes(&three));
+    assert_eq!(hashes(&unevaluated), hashes(&one), "an evaluation must not change the published model");
+    assert_eq!(hashes(&unevaluated), hashes(&three));
     let report = &one.reports[1];
     assert_eq!(report.cutoff, 10);
     let metrics = report.means;
     // A cluster has 20 of the 120 items. Random lists have a recall of about 0.1, and the right cluster about 0.5.
     assert!(metrics.users > 300.0 && metrics.recall > 0.4, "{metrics:?}");
     assert!(report.low.recall < metrics.recall && metrics.recall < report.high.recall, "{report:?}");
-    let bucketed_users: f64 = report.by_user.iter().map(|class| class.users).sum();
+    let bucketed_users: f64 = report.by_user.iter().map(|bucket| bucket.users).sum();
     assert_eq!(bucketed_users, metrics.users);
     // With 300 lists of ten over 120 equally popular items, nearly every item is in some list and none is in many.
     assert!(report.coverage > 0.9 && report.gini < 0.5, "{report:?}");
     assert!((3.0..9.0).contains(&report.novelty), "{report:?}");
 
-    let measured_only =
+    let without_refit =
         TrainingFixture::healthy(2, &data).run(with_evaluation(plan(random_assignment(2, 1)), false)).await.unwrap();
-    assert_eq!(measured_only.reports, one.reports);
-    assert!(measured_only.counts.held_out > 0);
-    assert_ne!(hashes(&plain), hashes(&measured_only));
+    assert_eq!(without_refit.reports, one.reports);
+    assert!(without_refit.counts.held_out > 0);
+    assert_ne!(hashes(&unevaluated), hashes(&without_refit));
 }
 
 #[tokio::test]
 async fn lost_responses_and_broken_streams_change_nothing() {
     let data = TestDataset::planted(150, 60);
     for plan in PLANS {
-        let quiet = TrainingFixture::healthy(3, &data).run(plan(random_assignment(3, 0))).await.unwrap();
+        let expected = TrainingFixture::healthy(3, &data).run(plan(random_assignment(3, 0))).await.unwrap();
         let calls = Arc::new(AtomicU64::new(0));
         let counter = calls.clone();
-        let lost = Mutex::new(BTreeMap::<_, u32>::new());
+        let drop_counts = Mutex::new(BTreeMap::<_, u32>::new());
         // Every sixth response is dropped after the worker has handled the request, but at most twice per request, so
         // that the retries succeed.
-        let is_lost = move |node: u64, request: &TrainRequest| {
+        let drops_response = move |node: u64, request: &TrainRequest| {
             let is_sixth = counter.fetch_add(1, Ordering::Relaxed) % 6 == 5;
-            let mut lost = lost.lock().unwrap();
-            let times = lost.entry((node, postcard::to_stdvec(request).unwrap())).or_default();
-            let loses = is_sixth && *times < 2;
-            *times += u32::from(loses);
-            loses
+            let mut drop_counts = drop_counts.lock().unwrap();
+            let drop_count = drop_counts.entry((node, postcard::to_stdvec(request).unwrap())).or_default();
+            let should_drop = is_sixth && *drop_count < 2;
+            *drop_count += u32::from(should_drop);
+            should_drop
         };
         let streams = Arc::new(AtomicU64::new(0));
         let counter = streams.clone();
-        let breaks = move || counter.fetch_add(1, Ordering::Relaxed) % 3 == 2;
-        let cluster = TrainingFixture::new(3, &data, Box::new(is_lost)).breaking(Box::new(breaks));
+        let breaks_stream = move || counter.fetch_add(1, Ordering::Relaxed) % 3 == 2;
+        let cluster =
+            TrainingFixture::new(3, &data, Box::new(drops_response)).with_broken_streams(Box::new(breaks_stream));
         let outcome = cluster.run(plan(random_assignment(3, 0))).await.unwrap();
-        assert_eq!(hashes(&quiet), hashes(&outcome));
+        assert_eq!(hashes(&expected), hashes(&outcome));
         assert!(calls.load(Ordering::Relaxed) > 30 && streams.load(Ordering::Relaxed) > 30);
     }
 }
@@ -204,20 +222,23 @@ async fn lost_responses_and_broken_streams_change_nothing() {
 async fn an_unresponsive_worker_fails_the_job_and_a_new_attempt_gives_the_same_bytes() {
     let data = TestDataset::planted(150, 60);
     for plan in PLANS {
-        let expected = TrainingFixture::healthy(1, &data).run(plan(WorkerAssignment::single_node(1))).await.unwrap();
-        let is_late = |request: &TrainRequest| {
+        let expected = train_on_one_node(&data, plan).await;
+        let is_mid_training = |request: &TrainRequest| {
             matches!(phase(request), Some(ials::IalsRequest::Step { step: 2, .. }))
                 || matches!(phase(request), Some(counting::GraphRequest::Count { round: 4, .. }))
-                || matches!(phase(request), Some(gradient::GradientRequest::ApplyGradients { position }) if position.version() >= 7)
+                || matches!(
+                    phase(request),
+                    Some(gradient::GradientRequest::ApplyGradients { position }) if position.version() >= 7
+                )
         };
-        let is_dead = move |node: u64, request: &TrainRequest| {
-            node == 3 && is_late(request) || matches!(request, TrainRequest::Close(_))
+        let drops_response = move |node: u64, request: &TrainRequest| {
+            node == 3 && is_mid_training(request) || matches!(request, TrainRequest::Close(_))
         };
-        let cluster = TrainingFixture::new(3, &data, Box::new(is_dead));
+        let cluster = TrainingFixture::new(3, &data, Box::new(drops_response));
         let failed = cluster.run(plan(random_assignment(3, 0))).await;
         assert!(matches!(failed, Err(TrainError::Peer { node: 3, .. })), "{failed:?}");
-        let again = cluster.run(JobPlan { job_epoch: 2, ..plan(random_assignment(2, 0)) }).await.unwrap();
-        assert_eq!(hashes(&expected), hashes(&again));
+        let second_attempt = cluster.run(JobPlan { job_epoch: 2, ..plan(random_assignment(2, 0)) }).await.unwrap();
+        assert_eq!(hashes(&expected), hashes(&second_attempt));
     }
 }
 
@@ -248,24 +269,17 @@ async fn requests_out_of_order_or_out_of_range_are_rejected() {
     assert!(matches!(worker.handle(TrainRequest::Open(short)).await, Err(TrainError::Invalid(_))));
     assert_eq!(worker.handle(TrainRequest::Open(open)).await, Ok(TrainResponse::Done));
 
-    let gramian = bytes::Bytes::from(vec![0; 78 * 8]);
-    let step =
-        ials::IalsRequest::Step { side: MatrixSide::Users, step: 0, gramian, fixed_side_weight: 30.0 }.to_request(key);
-    assert!(matches!(worker.handle(step).await, Err(TrainError::OutOfOrder { .. })));
+    let step = |gramian_bytes: usize| {
+        let gramian = vec![0; gramian_bytes].into();
+        ials::IalsRequest::Step { side: MatrixSide::Users, step: 0, gramian, fixed_side_weight: 30.0 }.to_request(key)
+    };
+    assert!(matches!(worker.handle(step(GRAMIAN_BYTES)).await, Err(TrainError::OutOfOrder { .. })));
     assert!(matches!(worker.handle(TrainRequest::Publish(key)).await, Err(TrainError::OutOfOrder { .. })));
     worker.handle(TrainRequest::Load(key)).await.unwrap();
     worker.handle(TrainRequest::Shuffle(key)).await.unwrap();
-    let step = |bytes: usize| {
-        ials::IalsRequest::Step {
-            side: MatrixSide::Users,
-            step: 0,
-            gramian: vec![0; bytes].into(),
-            fixed_side_weight: 30.0,
-        }
-        .to_request(key)
-    };
-    assert!(worker.handle(step(8)).await.is_err(), "a Gramian of another dimension");
-    worker.handle(step(78 * 8)).await.unwrap();
+    assert!(worker.handle(step(8)).await.is_err(), "a Gramian of the wrong dimension is rejected");
+    worker.handle(step(GRAMIAN_BYTES)).await.unwrap();
+
     for (blob, offset) in [
         (ials::IalsBlob::Table { version: 9 }.into(), 0),
         (ials::IalsBlob::Table { version: 0 }.into(), u64::MAX),
@@ -293,16 +307,12 @@ async fn counting_out_of_order_is_rejected() {
     let cluster = TrainingFixture::healthy(1, &data);
     let worker = cluster.worker(1);
     let key = SessionKey { job: 1, job_epoch: 1, run: 1 };
-    let plan = graph_plan(WorkerAssignment::single_node(1));
-    let open = open(key, &plan);
-    worker.handle(TrainRequest::Open(open)).await.unwrap();
-    worker.handle(TrainRequest::Load(key)).await.unwrap();
-    let TrainResponse::Shuffled { items, .. } = worker.handle(TrainRequest::Shuffle(key)).await.unwrap() else {
-        panic!()
-    };
-    let items: Vec<u32> = items.into_iter().map(|(_, count)| count).collect();
+    let items = open_and_shuffle(worker, key, &graph_plan(WorkerAssignment::single_node(1))).await;
     let count = |items: &[u32]| counting::GraphRequest::Count { items: items.to_vec(), round: 0 }.to_request(key);
-    assert!(matches!(worker.handle(count(&items)).await, Err(TrainError::OutOfOrder { .. })), "locate comes first");
+    assert!(
+        matches!(worker.handle(count(&items)).await, Err(TrainError::OutOfOrder { .. })),
+        "the items must be located first"
+    );
     assert!(matches!(worker.handle(TrainRequest::Publish(key)).await, Err(TrainError::OutOfOrder { .. })));
     for wrong in [vec![1; 63], vec![u32::MAX; 64], vec![0; 64]] {
         let locate = TrainRequest::LocateItems { key, items: wrong.clone() };
@@ -320,30 +330,20 @@ async fn gradient_steps_out_of_order_or_out_of_range_are_rejected() {
     let cluster = TrainingFixture::healthy(1, &data);
     let worker = cluster.worker(1);
     let key = SessionKey { job: 1, job_epoch: 1, run: 1 };
-    let plan = softmax_plan(WorkerAssignment::single_node(1));
-    let open = open(key, &plan);
-    worker.handle(TrainRequest::Open(open)).await.unwrap();
-    worker.handle(TrainRequest::Load(key)).await.unwrap();
-    let TrainResponse::Shuffled { items, .. } = worker.handle(TrainRequest::Shuffle(key)).await.unwrap() else {
-        panic!()
-    };
-    let items: Vec<u32> = items.into_iter().map(|(_, count)| count).collect();
+    let items = open_and_shuffle(worker, key, &softmax_plan(WorkerAssignment::single_node(1))).await;
     let position = |step| StepPosition { epoch: 0, step, steps: 2 };
     let gradients = |position| gradient::GradientRequest::ComputeGradients { position }.to_request(key);
     assert!(
         matches!(worker.handle(gradients(position(0))).await, Err(TrainError::OutOfOrder { .. })),
-        "locate comes first"
+        "the items must be located first"
     );
     worker.handle(TrainRequest::LocateItems { key, items }).await.unwrap();
     assert!(
         matches!(worker.handle(gradients(position(0))).await, Err(TrainError::OutOfOrder { .. })),
-        "prepare comes first"
+        "the sampler must be prepared first"
     );
-    let TrainResponse::Algorithm(response) =
-        worker.handle(gradient::GradientRequest::ComputeSamplingMasses.to_request(key)).await.unwrap()
-    else {
-        panic!()
-    };
+    let response = worker.handle(gradient::GradientRequest::ComputeSamplingMasses.to_request(key)).await.unwrap();
+    let TrainResponse::Algorithm(response) = response else { panic!("unexpected response: {response:?}") };
     let SamplingMassesResponse(masses) = response.decode().unwrap();
     let masses: Vec<[f64; 2]> = masses.into_iter().map(|(_, mass)| mass).collect();
     for wrong in [vec![[1.0; 2]; 3], vec![[f64::NAN; 2]; 64], vec![[0.0; 2]; 64]] {
@@ -353,17 +353,21 @@ async fn gradient_steps_out_of_order_or_out_of_range_are_rejected() {
     }
     worker.handle(gradient::GradientRequest::PrepareSampler { masses }.to_request(key)).await.unwrap();
     let apply = |position| gradient::GradientRequest::ApplyGradients { position }.to_request(key);
-    assert!(worker.handle(apply(position(0))).await.is_err(), "its gradients come first");
+    assert!(worker.handle(apply(position(0))).await.is_err(), "gradients must be computed before they are applied");
     for wrong in [position(2), StepPosition { steps: u32::MAX, ..position(0) }, position(1)] {
         assert!(worker.handle(gradients(wrong)).await.is_err(), "{wrong:?}");
     }
     let computed = worker.handle(gradients(position(0))).await.unwrap();
-    assert!(worker.handle(apply(position(1))).await.is_err(), "a step ahead");
+    assert!(worker.handle(apply(position(1))).await.is_err(), "a step cannot be skipped");
     let applied = worker.handle(apply(position(0))).await.unwrap();
-    assert_eq!(worker.handle(apply(position(0))).await, Ok(applied), "asked again, it is not applied again");
-    assert_eq!(worker.handle(gradients(position(0))).await, Ok(computed), "nor computed again");
+    assert_eq!(worker.handle(apply(position(0))).await, Ok(applied), "a retry does not apply the gradients again");
+    assert_eq!(
+        worker.handle(gradients(position(0))).await,
+        Ok(computed),
+        "a retry does not compute the gradients again"
+    );
     worker.handle(gradients(position(1))).await.unwrap();
-    assert!(worker.handle(gradients(position(0))).await.is_err(), "a step back");
+    assert!(worker.handle(gradients(position(0))).await.is_err(), "an earlier step cannot be repeated");
     let rows = |row_indexes| blob(key, gradient::GradientBlob::Rows { position: position(1), row_indexes }, 0);
     assert!(worker.read(rows(vec![u32::MAX])).await.is_err());
     assert_eq!(worker.read(rows(vec![0, 1])).await.unwrap().size_bytes, 2 * 12 * 4);
@@ -412,17 +416,17 @@ async fn published_parts_hold_the_model() {
     let mut rows = Vec::new();
     let mut gramians = Vec::new();
     let mut sums = category_means::CategorySums::default();
-    for (at, info) in outcome.parts[..64].iter().enumerate() {
+    for (virtual_worker, info) in outcome.parts[..64].iter().enumerate() {
         let bytes = &stored[&info.blake3];
         assert_eq!(info.bytes, bytes.len() as u64);
         let part = part::VectorPart::decode(bytes).unwrap();
         assert_eq!(Some(part.slots), info.slots);
-        assert_eq!(part.slots.0, at as u16 * 64);
-        for (n, item) in part.items.iter().enumerate() {
+        assert_eq!(part.slots.0, virtual_worker as u16 * 64);
+        for (index, item) in part.items.iter().enumerate() {
             assert_eq!(item.slot, slot(&item.id));
             let number: u32 = item.id.trim_start_matches("item-").parse().unwrap();
             if number != 3 {
-                sums.push([&Arc::from(format!("cluster-{}", number % CLUSTERS))], part.vector(n).unwrap());
+                sums.push([&Arc::from(format!("cluster-{}", number % CLUSTERS))], part.vector(index).unwrap());
             }
         }
         gramians.push(gramian::compute_packed(TrainingKernel::detect(), 12, &part.vectors));
@@ -439,9 +443,9 @@ async fn published_parts_hold_the_model() {
         assert!(category.mean.iter().zip(&mean).all(|(a, b)| (a - b).abs() < 1e-6));
     }
     // The published parts are enough to fold in a user.
-    let fold =
+    let solver =
         FoldInSolver::new(global.settings, TrainingKernel::detect(), &global.item_gramian, global.items).unwrap();
-    assert!(fold.solve(&[(&rows[..12], 1.0)], &[]).unwrap().vector().iter().any(|value| *value != 0.0));
+    assert!(solver.solve(&[(&rows[..12], 1.0)], &[]).unwrap().vector().iter().any(|value| *value != 0.0));
 }
 
 #[tokio::test]
@@ -453,7 +457,8 @@ async fn a_published_gramian_weighs_popular_items_more() {
     let outcome = cluster.run(plan).await.unwrap();
     let global = ials::IalsGlobal::decode(&outcome.global).unwrap();
     let mean = global.positives as f64 / global.items as f64;
-    let (stored, mut expected) = (cluster.parts.lock().unwrap(), vec![0.0; global.item_gramian.len()]);
+    let stored = cluster.parts.lock().unwrap();
+    let mut expected = vec![0.0; global.item_gramian.len()];
     for info in &outcome.parts[..64] {
         let part = part::VectorPart::decode(&stored[&info.blake3]).unwrap();
         for (item, row) in part.items.iter().zip(part.vectors.chunks(12)) {
@@ -480,6 +485,7 @@ async fn published_neighbours_are_those_of_the_formula() {
     };
     let outcome = cluster.run(plan).await.unwrap();
 
+    // Compute the edges directly from the dataset, with items numbered in the order of their slots and ids.
     let mut keys: Vec<_> =
         data.users.iter().flat_map(|user| &user.positives).map(|(item, ..)| (slot(item), item.clone())).collect();
     keys.sort();
@@ -505,36 +511,40 @@ async fn published_neighbours_are_those_of_the_formula() {
         let sums = counter.count(source as u32, by_item.row(source).0, &users, &user_weights);
         by_source.push_row(weights.neighbours(source as u32, &sums));
     }
-    let balanced = graph::normalize_targets(&settings, &by_source, keys.len());
-    assert_ne!(balanced, by_source);
+    let normalized = graph::normalize_targets(&settings, &by_source, keys.len());
+    assert_ne!(normalized, by_source);
     let mut expected = BTreeMap::new();
     for (source, (_, id)) in keys.iter().enumerate() {
-        let (targets, weights) = balanced.row(source);
+        let (targets, weights) = normalized.row(source);
         let source_fingerprint = docent_placement::hash::fingerprint(id);
         expected.extend(
-            targets.iter().zip(weights).map(|(target, w)| ((source_fingerprint, keys[*target as usize].clone()), *w)),
+            targets
+                .iter()
+                .zip(weights)
+                .map(|(target, weight)| ((source_fingerprint, keys[*target as usize].clone()), *weight)),
         );
     }
 
+    // Collect the edges from the published parts.
     let stored = cluster.parts.lock().unwrap();
     let mut found = BTreeMap::new();
     for info in &outcome.parts[..64] {
         let part = part::NeighbourPart::decode(&stored[&info.blake3]).unwrap();
         for item in &part.items {
-            let at = keys.binary_search(&(item.slot, item.id.clone())).unwrap();
-            assert_eq!(item.positives, positives[at]);
+            let item_number = keys.binary_search(&(item.slot, item.id.clone())).unwrap();
+            assert_eq!(item.positives, positives[item_number]);
         }
-        found.extend(part.neighbours.iter().map(|n| {
-            let target = &part.items[n.target_index as usize];
-            ((n.source, (target.slot, target.id.clone())), n.weight)
+        found.extend(part.neighbours.iter().map(|edge| {
+            let target = &part.items[edge.target_index as usize];
+            ((edge.source, (target.slot, target.id.clone())), edge.weight)
         }));
     }
     assert!(expected.len() > 500);
     assert_eq!(found, expected);
     let global = counting::GraphGlobal::decode(&outcome.global).unwrap();
-    let sizes =
+    let expected_global =
         counting::GraphGlobal { settings, users: 300, items: keys.len() as u64, positives: users.entry_count() as u64 };
-    assert_eq!(global, sizes);
+    assert_eq!(global, expected_global);
 }
 
 #[tokio::test]

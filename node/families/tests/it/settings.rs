@@ -1,6 +1,6 @@
 //! The algorithms' settings and global parts.
 use crate::fixture::{
-    ALGORITHMS, PLANS, TestDataset, TrainingFixture, algorithm_registry, blend_plan, given, hybrid_plan,
+    ALGORITHMS, PLANS, TestDataset, TrainingFixture, algorithm_registry, blend_plan, hybrid_plan, parse_settings,
 };
 use docent_train::WorkerAssignment;
 use docent_types::codec;
@@ -8,9 +8,10 @@ use docent_types::training::{DatasetSize, RawSettings, TrainSettings};
 use proptest::prelude::*;
 
 fn settings(text: &str) -> TrainSettings {
-    algorithm_registry().parse_settings(given(text)).unwrap()
+    algorithm_registry().parse_settings(parse_settings(text)).unwrap()
 }
 
+/// Invalid settings, each after the key that its error must name.
 const REJECTED: &[(&str, &str)] = &[
     ("dim", "dim=0"),
     ("epochs", "epochs=0"),
@@ -80,7 +81,7 @@ const REJECTED: &[(&str, &str)] = &[
 fn invalid_settings_are_rejected_with_their_key() {
     for (field, text) in REJECTED {
         assert_eq!(
-            algorithm_registry().parse_settings(given(text)).unwrap_err().field.as_deref(),
+            algorithm_registry().parse_settings(parse_settings(text)).unwrap_err().field.as_deref(),
             Some(*field),
             "{text}"
         );
@@ -120,7 +121,7 @@ fn settings_round_trip_through_raw_settings_and_their_encoding() {
 }
 
 /// Returns the unobserved weight and the regularization for a dataset of this size, and checks that they are valid.
-fn fitted(text: &str, [users, items, positives]: [u64; 3]) -> [f64; 2] {
+fn derived_settings(text: &str, [users, items, positives]: [u64; 3]) -> [f64; 2] {
     let mut settings = algorithm_registry().resolve_algorithm(settings(text), false).unwrap();
     assert!(settings.algorithm.is_unresolved());
     algorithm_registry()
@@ -134,12 +135,12 @@ fn fitted(text: &str, [users, items, positives]: [u64; 3]) -> [f64; 2] {
 #[test]
 fn explicit_settings_are_kept_and_the_others_are_derived_from_the_dataset_size() {
     // gowalla, ml-latest-small, foursquare-nyc.
-    assert_eq!(fitted("", [29_858, 40_980, 728_432]), [0.00893, 0.003]);
-    assert_eq!(fitted("", [610, 8_200, 80_000]), [0.24, 0.003]);
-    assert_eq!(fitted("", [1_083, 9_163, 28_068]), [0.0424, 0.0222]);
-    assert_eq!(fitted("regularization=0.5", [610, 8_200, 80_000]), [0.24, 0.5]);
+    assert_eq!(derived_settings("", [29_858, 40_980, 728_432]), [0.00893, 0.003]);
+    assert_eq!(derived_settings("", [610, 8_200, 80_000]), [0.24, 0.003]);
+    assert_eq!(derived_settings("", [1_083, 9_163, 28_068]), [0.0424, 0.0222]);
+    assert_eq!(derived_settings("regularization=0.5", [610, 8_200, 80_000]), [0.24, 0.5]);
     for size in [[0, 0, 0], [1, 1, 1], [4, 5, 16], [u64::MAX, u64::MAX, 1], [1, u64::MAX, u64::MAX]] {
-        fitted("", size);
+        derived_settings("", size);
     }
 }
 
@@ -168,8 +169,9 @@ async fn a_global_part_loads_only_in_its_own_algorithm_and_only_if_complete() {
         for algorithm in ALGORITHMS {
             assert_eq!(algorithm.load(&global).is_ok(), algorithm.name() == name, "{name} as {}", algorithm.name());
             // A graph filter's trailing settings are optional, so only the part's hash detects that they were cut off.
-            let read = (0..global.len()).filter(|end| algorithm.load(&global[..*end]).is_ok()).count();
-            assert!(read <= if name == "graph" { 2 } else { 0 }, "{name}");
+            let loadable_prefixes = (0..global.len()).filter(|end| algorithm.load(&global[..*end]).is_ok()).count();
+            let allowed_prefixes = if name == "graph" { 2 } else { 0 };
+            assert!(loadable_prefixes <= allowed_prefixes, "{name}");
         }
     }
 }

@@ -48,52 +48,47 @@ async fn dense_weights_and_features_out_of_order_or_out_of_range_are_rejected() 
             worker.handle(gradient::GradientRequest::CountFeatures.to_request(key)).await,
             Err(TrainError::OutOfOrder { .. })
         ),
-        "the shuffle comes first"
+        "the shuffle must run first"
     );
     worker.handle(TrainRequest::Shuffle(key)).await.unwrap();
-    let choose = |names: Vec<Arc<str>>| gradient::GradientRequest::SetFeatures { names }.to_request(key);
-    assert!(matches!(worker.handle(choose(vec![])).await, Err(TrainError::OutOfOrder { .. })), "a survey comes first");
-    let TrainResponse::Algorithm(response) =
-        worker.handle(gradient::GradientRequest::CountFeatures.to_request(key)).await.unwrap()
-    else {
-        panic!()
-    };
+    let set_features = |names: Vec<Arc<str>>| gradient::GradientRequest::SetFeatures { names }.to_request(key);
+    assert!(
+        matches!(worker.handle(set_features(vec![])).await, Err(TrainError::OutOfOrder { .. })),
+        "the features must be counted first"
+    );
+    let response = worker.handle(gradient::GradientRequest::CountFeatures.to_request(key)).await.unwrap();
+    let TrainResponse::Algorithm(response) = response else { panic!("unexpected response: {response:?}") };
     let FeatureCountsResponse(names) = response.decode().unwrap();
     assert_eq!(names.len(), CLUSTERS as usize);
     let names: Vec<Arc<str>> = names.into_iter().map(|(name, _)| name).collect();
-    let backwards = names.iter().rev().cloned().collect();
-    let many = (0..=MAX_FEATURES).map(|n| format!("{n:05}").into()).collect();
-    for wrong in [backwards, many] {
-        assert!(matches!(worker.handle(choose(wrong)).await, Err(TrainError::Invalid(_))));
+    let unsorted = names.iter().rev().cloned().collect();
+    let too_many = (0..=MAX_FEATURES).map(|index| format!("{index:05}").into()).collect();
+    for wrong in [unsorted, too_many] {
+        assert!(matches!(worker.handle(set_features(wrong)).await, Err(TrainError::Invalid(_))));
     }
-    worker.handle(choose(names.clone())).await.unwrap();
+    worker.handle(set_features(names.clone())).await.unwrap();
     let position = |step| StepPosition { epoch: 0, step, steps: 2 };
     assert!(
         matches!(worker.read(blob(key, GradientBlob::TrainedRows, 0)).await, Err(TrainError::OutOfOrder { .. })),
-        "rows are not what is read"
+        "a two-tower model serves tower outputs, not raw rows"
     );
     let weights = DenseWeights::initial(&tower, names.len()).unwrap().to_vec();
-    let dense = |position, weights: &[f32]| {
+    let set_dense_weights = |position, weights: &[f32]| {
         gradient::GradientRequest::SetDenseWeights { position, weights: packed(weights) }.to_request(key)
     };
-    let one_less = DenseWeights::initial(&tower, names.len() - 1).unwrap().to_vec();
+    let missing_a_feature = DenseWeights::initial(&tower, names.len() - 1).unwrap().to_vec();
     let not_finite = vec![f32::NAN; weights.len()];
-    for wrong in [&[][..], &weights[1..], &one_less, &not_finite] {
-        assert!(worker.handle(dense(position(0), wrong)).await.is_err(), "{} weights", wrong.len());
+    for wrong in [&[][..], &weights[1..], &missing_a_feature, &not_finite] {
+        assert!(worker.handle(set_dense_weights(position(0), wrong)).await.is_err(), "{} weights", wrong.len());
     }
     assert!(
-        matches!(worker.handle(dense(position(1), &weights)).await, Err(TrainError::OutOfOrder { .. })),
-        "a step ahead"
+        matches!(worker.handle(set_dense_weights(position(1), &weights)).await, Err(TrainError::OutOfOrder { .. })),
+        "a step cannot be skipped"
     );
-    worker.handle(dense(position(0), &weights)).await.unwrap();
+    worker.handle(set_dense_weights(position(0), &weights)).await.unwrap();
     worker.read(blob(key, GradientBlob::TrainedRows, 0)).await.unwrap();
-    assert!(
-        worker
-            .handle(gradient::GradientRequest::ApplyGradients { position: position(0) }.to_request(key))
-            .await
-            .is_err(),
-        "its gradients come first"
-    );
+    let apply = gradient::GradientRequest::ApplyGradients { position: position(0) }.to_request(key);
+    assert!(worker.handle(apply).await.is_err(), "gradients must be computed before they are applied");
 }
 
 #[tokio::test]
@@ -113,9 +108,9 @@ async fn user_vectors_can_be_computed_from_the_published_parts() {
     let mut vectors_by_cluster = vec![Vec::new(); CLUSTERS as usize];
     for info in &outcome.parts[..64] {
         let part = part::VectorPart::decode(&stored[&info.blake3]).unwrap();
-        for (at, item) in part.items.iter().enumerate() {
+        for (index, item) in part.items.iter().enumerate() {
             let number: u32 = item.id.trim_start_matches("item-").parse().unwrap();
-            vectors_by_cluster[(number % CLUSTERS) as usize].push(part.vector(at).unwrap().to_vec());
+            vectors_by_cluster[(number % CLUSTERS) as usize].push(part.vector(index).unwrap().to_vec());
         }
     }
     let tower = dense.user_tower(&settings).unwrap();
@@ -142,8 +137,8 @@ async fn published_rows_end_in_their_popularity_bias() {
     for info in &outcome.parts[..64] {
         let part = part::VectorPart::decode(&stored[&info.blake3]).unwrap();
         assert_eq!(part.dim, 13);
-        for (at, item) in part.items.iter().enumerate() {
-            let (bias, vector) = part.vector(at).unwrap().split_last().unwrap();
+        for (index, item) in part.items.iter().enumerate() {
+            let (bias, vector) = part.vector(index).unwrap().split_last().unwrap();
             assert!((dot(vector, vector) - 1.0).abs() < 1e-5);
             let expected = settings.temperature * (item.positives as f32 + 1.0).powf(exponent).ln();
             assert!((bias - expected).abs() < 1e-5, "{bias}, {expected}");

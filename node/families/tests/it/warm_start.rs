@@ -15,10 +15,10 @@ struct WarmStart {
     epochs: u16,
 }
 
-type Files = BTreeMap<[u8; 32], Vec<u8>>;
+type PartFiles = BTreeMap<[u8; 32], Vec<u8>>;
 
 /// Trains a version on an earlier state of `data`. Returns its files, and a warm start from it with `epochs` epochs.
-async fn train_earlier_version(data: &TestDataset, epochs: u16) -> (Files, WarmStart) {
+async fn train_earlier_version(data: &TestDataset, epochs: u16) -> (PartFiles, WarmStart) {
     let cluster = TrainingFixture::healthy(2, &data.before(300, 100));
     let outcome = cluster.run(plan(random_assignment(2, 0))).await.unwrap();
     let part = |part: &docent_train::PublishedPart| PartRef {
@@ -30,7 +30,7 @@ async fn train_earlier_version(data: &TestDataset, epochs: u16) -> (Files, WarmS
     (files, WarmStart { parts: outcome.parts[..64].iter().map(part).collect(), epochs })
 }
 
-fn with_files(files: &Files, cluster: TrainingFixture) -> TrainingFixture {
+fn with_files(files: &PartFiles, cluster: TrainingFixture) -> TrainingFixture {
     cluster.parts.lock().unwrap().extend(files.clone());
     cluster
 }
@@ -50,7 +50,11 @@ async fn two_warm_epochs_are_as_good_as_a_full_run_from_scratch() {
     let warm: JobResult = run(1, warm_started(&warm_start, plan(WorkerAssignment::single_node(1)))).await;
     for (nodes, seed) in [(2, 0), (3, 1), (4, 0)] {
         let many: JobResult = run(nodes, warm_started(&warm_start, plan(random_assignment(nodes, seed)))).await;
-        assert_eq!((hashes(&warm), &warm.global), (hashes(&many), &many.global), "{nodes} nodes, deal {seed}");
+        assert_eq!(
+            (hashes(&warm), &warm.global),
+            (hashes(&many), &many.global),
+            "{nodes} nodes, assignment seed {seed}"
+        );
     }
     let cold = run(1, plan(WorkerAssignment::single_node(1))).await;
     assert_eq!((warm.losses.len(), cold.losses.len()), (2, 5));
@@ -58,7 +62,7 @@ async fn two_warm_epochs_are_as_good_as_a_full_run_from_scratch() {
     // The objective is within 1 %, as the holdout metrics are on real datasets (decision 0025).
     assert!(warm.losses[1] < cold.losses[4] * 1.01, "{:?} {:?}", warm.losses, cold.losses);
     assert!(warm.losses[1] < cold.losses[1], "{:?} {:?}", warm.losses, cold.losses);
-    assert_eq!(warm.counts, cold.counts, "items that came since are in the model");
+    assert_eq!(warm.counts, cold.counts, "items added since the earlier version are in the model");
 }
 
 #[tokio::test]
@@ -66,10 +70,8 @@ async fn the_evaluation_run_does_not_use_the_warm_start() {
     let data = TestDataset::planted(400, 120);
     let (files, warm_start) = train_earlier_version(&data, 1).await;
     let run = async |plan| with_files(&files, TrainingFixture::healthy(3, &data)).run(plan).await.unwrap();
-    let (warm, plain): (JobResult, JobResult) = (
-        run(with_evaluation(warm_started(&warm_start, plan(random_assignment(3, 0))), true)).await,
-        run(with_evaluation(plan(random_assignment(3, 0)), true)).await,
-    );
+    let warm: JobResult = run(with_evaluation(warm_started(&warm_start, plan(random_assignment(3, 0))), true)).await;
+    let plain: JobResult = run(with_evaluation(plan(random_assignment(3, 0)), true)).await;
     assert_eq!(warm.reports, plain.reports);
     assert_eq!(hashes(&warm), hashes(&run(warm_started(&warm_start, plan(random_assignment(3, 0)))).await));
 }
@@ -82,14 +84,15 @@ async fn a_warm_start_resumes_to_the_same_bytes_after_losing_a_worker() {
         .run(warm_started(&warm_start, plan(WorkerAssignment::single_node(1))))
         .await
         .unwrap();
-    let is_late = |request: &TrainRequest| matches!(phase(request), Some(ials::IalsRequest::Step { step: 2, .. }));
-    let lost = move |node: u64, request: &TrainRequest| node == 3 && is_late(request);
-    let cluster = with_files(&files, TrainingFixture::new(3, &data, Box::new(lost)));
+    let is_mid_training =
+        |request: &TrainRequest| matches!(phase(request), Some(ials::IalsRequest::Step { step: 2, .. }));
+    let drops_response = move |node: u64, request: &TrainRequest| node == 3 && is_mid_training(request);
+    let cluster = with_files(&files, TrainingFixture::new(3, &data, Box::new(drops_response)));
     let failed = cluster.run(with_checkpoints(warm_started(&warm_start, plan(random_assignment(3, 0))), 3)).await;
     assert!(matches!(failed, Err(TrainError::Peer { node: 3, .. })), "{failed:?}");
-    let again =
+    let second_attempt =
         JobPlan { job_epoch: 2, ..with_checkpoints(warm_started(&warm_start, plan(random_assignment(2, 0))), 2) };
-    assert_eq!(hashes(&expected), hashes(&cluster.run(again).await.unwrap()));
+    assert_eq!(hashes(&expected), hashes(&cluster.run(second_attempt).await.unwrap()));
 }
 
 #[tokio::test]
@@ -98,28 +101,31 @@ async fn an_unusable_warm_start_is_rejected() {
     let (files, warm_start) = train_earlier_version(&data, 1).await;
     let single = || plan(WorkerAssignment::single_node(1));
     let cluster = with_files(&files, TrainingFixture::healthy(1, &data));
-    let short = WarmStart { parts: warm_start.parts[..63].to_vec(), ..warm_start.clone() };
-    let none = WarmStart { epochs: 0, ..warm_start.clone() };
+    let missing_a_part = WarmStart { parts: warm_start.parts[..63].to_vec(), ..warm_start.clone() };
+    let without_epochs = WarmStart { epochs: 0, ..warm_start.clone() };
     let graph =
         JobPlan { warm_start_parts: Some(warm_start.parts.clone()), ..graph_plan(WorkerAssignment::single_node(1)) };
     for plan in [
-        warm_started(&short, single()),
-        warm_started(&none, single()),
+        warm_started(&missing_a_part, single()),
+        warm_started(&without_epochs, single()),
         graph,
         with_evaluation(warm_started(&warm_start, single()), false),
     ] {
         let failed = cluster.run(plan).await;
         assert!(matches!(failed, Err(TrainError::Invalid(_))), "{failed:?}");
     }
-    let wide = with_settings(warm_started(&warm_start, single()), "dim=16");
-    let failed = cluster.run(wide).await;
+    let with_other_dim = with_settings(warm_started(&warm_start, single()), "dim=16");
+    let failed = cluster.run(with_other_dim).await;
     assert!(
         matches!(&failed, Err(TrainError::Input(reason)) if reason.contains("12 dimensions, not 16")),
         "{failed:?}"
     );
-    let nobody = TrainingFixture::healthy(1, &data).run(warm_started(&warm_start, single())).await;
-    assert!(matches!(&nobody, Err(TrainError::Input(reason)) if reason.contains("nobody")), "{nobody:?}");
-    let damaged: Files = files.into_iter().map(|(hash, bytes)| (hash, bytes[..bytes.len() / 2].to_vec())).collect();
+    let without_files = TrainingFixture::healthy(1, &data).run(warm_started(&warm_start, single())).await;
+    assert!(
+        matches!(&without_files, Err(TrainError::Input(reason)) if reason.contains("no node has the part")),
+        "{without_files:?}"
+    );
+    let damaged: PartFiles = files.into_iter().map(|(hash, bytes)| (hash, bytes[..bytes.len() / 2].to_vec())).collect();
     let failed = with_files(&damaged, TrainingFixture::healthy(1, &Arc::clone(&data)))
         .run(warm_started(&warm_start, single()))
         .await;

@@ -245,19 +245,32 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(64))]
 
         #[test]
-        fn every_kernel_scores_like_dot_bit_for_bit(dim in 1usize..=512, flat in prop::collection::vec(component(), 512 * 5), len in 3usize..140) {
-            // Queries and rows are windows into the random values: cheap to make, all different.
+        fn every_kernel_scores_like_dot_bit_for_bit(
+            dim in 1usize..=512,
+            flat in prop::collection::vec(component(), 512 * 5),
+            len in 3usize..140,
+        ) {
+            // Queries and rows are overlapping windows into the random values, which is cheap and keeps them distinct.
             let queries: Vec<&[f32]> = (0..3).map(|query| &flat[query * 3..][..dim]).collect();
             let rows: Vec<&[f32]> = (0..len).map(|row| &flat[512 + row * 7..][..dim]).collect();
             for kernel in ScanKernel::available() {
-                let exact = ExactSegment::build(dim, &rows).and_then(|exact| exact.with_kernel(kernel)).expect("valid rows");
+                let exact =
+                    ExactSegment::build(dim, &rows).and_then(|exact| exact.with_kernel(kernel)).expect("valid rows");
                 let all = Bitmap::all(len);
-                let batch: Vec<_> = queries.iter().map(|query| SegmentQuery { query, allowed: &all, shared_subset: None }).collect();
+                let batch: Vec<_> =
+                    queries.iter().map(|query| SegmentQuery { query, allowed: &all, shared_subset: None }).collect();
                 for (query, hits) in queries.iter().zip(exact.search_batch(&batch, len).expect("valid queries")) {
                     prop_assert_eq!(hits.len(), len);
                     for hit in hits {
                         let expected = dot(query, rows[hit.row_index as usize]);
-                        prop_assert_eq!(hit.score.to_bits(), expected.to_bits(), "{:?} dim {} position {}", kernel, dim, hit.row_index);
+                        prop_assert_eq!(
+                            hit.score.to_bits(),
+                            expected.to_bits(),
+                            "{:?} dim {} position {}",
+                            kernel,
+                            dim,
+                            hit.row_index
+                        );
                         prop_assert_eq!(exact.score(query, hit.row_index).to_bits(), expected.to_bits());
                     }
                 }
@@ -272,13 +285,24 @@ mod tests {
         /// values.
         #[test]
         fn the_top_k_equals_that_of_brute_force(
-            dim in 1usize..=70, flat in prop::collection::vec(component(), 70 * 5), len in 1usize..400, k in 1usize..12,
-            bias in prop_oneof![Just(0.0f32), Just(1e4)], are_similar in any::<bool>(), size in prop_oneof![Just(1.0f32), Just(1e-30), Just(1e-38)],
+            dim in 1usize..=70,
+            flat in prop::collection::vec(component(), 70 * 5),
+            len in 1usize..400,
+            k in 1usize..12,
+            bias in prop_oneof![Just(0.0f32), Just(1e4)],
+            are_similar in any::<bool>(),
+            size in prop_oneof![Just(1.0f32), Just(1e-30), Just(1e-38)],
         ) {
-            let noise = |row: usize, d: usize| ((row * 31 + d * 17) % 97) as f32 / 97.0 - 0.5;
+            let noise = |row: usize, axis: usize| ((row * 31 + axis * 17) % 97) as f32 / 97.0 - 0.5;
             let row = |row: usize| -> Vec<f32> {
-                let value = |d: usize| if are_similar { flat[d] + noise(row, d) * 1e-6 } else { flat[(row * 13 + d) % flat.len()] * noise(row, d) };
-                (0..dim).map(|d| if d + 1 == dim { bias + value(d) } else { value(d) } * size).collect()
+                let value = |axis: usize| {
+                    if are_similar {
+                        flat[axis] + noise(row, axis) * 1e-6
+                    } else {
+                        flat[(row * 13 + axis) % flat.len()] * noise(row, axis)
+                    }
+                };
+                (0..dim).map(|axis| if axis + 1 == dim { bias + value(axis) } else { value(axis) } * size).collect()
             };
             let rows: Vec<Vec<f32>> = (0..len).map(row).collect();
             let query = &flat[flat.len() - dim..];
@@ -287,8 +311,14 @@ mod tests {
             best.sort();
             best.truncate(k);
             for kernel in ScanKernel::available() {
-                let exact = ExactSegment::build(dim, &rows).and_then(|exact| exact.with_kernel(kernel)).expect("valid rows");
-                prop_assert_eq!(&exact.search(query, k, &Bitmap::all(len)).expect("a valid query"), &best, "{:?}", kernel);
+                let exact =
+                    ExactSegment::build(dim, &rows).and_then(|exact| exact.with_kernel(kernel)).expect("valid rows");
+                prop_assert_eq!(
+                    &exact.search(query, k, &Bitmap::all(len)).expect("a valid query"),
+                    &best,
+                    "{:?}",
+                    kernel
+                );
             }
         }
     }

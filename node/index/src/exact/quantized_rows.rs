@@ -312,13 +312,15 @@ mod tests {
             let quantized = QuantizedRows::new(4, &rows.concat());
             let mut bounds = [[0.0; LANES]; 2];
             let quantized_query = quantized.quantize_query(&query);
-            let (codes, stats) = (&quantized.codes, &quantized.block_stats);
+            let codes = &quantized.codes;
+            let stats = &quantized.block_stats;
             DetectedKernel::best().bounds(&quantized_query, codes, &[], stats, f32::NEG_INFINITY, &mut bounds);
             for (lane, row_index) in stats[0].row_indexes.into_iter().enumerate() {
                 let score = dot(&query, &rows[row_index as usize]);
                 let [lower, upper] = bounds.map(|bounds| bounds[lane]);
                 prop_assert!(lower <= score && score <= upper, "{} is not within {} and {}", score, lower, upper);
-                prop_assert!(score <= quantized_query.norm * quantized.block_stats[0].max_norm, "longer than the longest");
+                let norm_bound = quantized_query.norm * stats[0].max_norm;
+                prop_assert!(score <= norm_bound, "the score exceeds the product of the norms");
             }
         }
     }

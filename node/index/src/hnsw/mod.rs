@@ -234,7 +234,7 @@ mod tests {
             for _ in 0..4 {
                 scope.spawn(|| {
                     for (query, expected) in rows.iter().step_by(20).zip(&sequential) {
-                        assert_eq!(&hnsw.search(query, 10, &allowed).expect("at once"), expected);
+                        assert_eq!(&hnsw.search(query, 10, &allowed).expect("concurrent searches succeed"), expected);
                     }
                 });
             }
@@ -246,9 +246,9 @@ mod tests {
     #[test]
     fn twenty_thousand_filtered_searches_leak_nothing() {
         let resident_kib = || {
-            let status = std::fs::read_to_string("/proc/self/status").expect("linux has it");
+            let status = std::fs::read_to_string("/proc/self/status").expect("Linux provides /proc/self/status");
             let line = status.lines().find(|line| line.starts_with("VmRSS:")).expect("a VmRSS line");
-            line.split_whitespace().nth(1).and_then(|kib| kib.parse::<u64>().ok()).expect("a number")
+            line.split_whitespace().nth(1).and_then(|kib| kib.parse::<u64>().ok()).expect("VmRSS is a number of KiB")
         };
         let rows = rows(5, 200, 4);
         let graph = hnsw(&rows, &HnswSettings { ef_search: 8, recall_floor: 0.0, ..HnswSettings::default() })

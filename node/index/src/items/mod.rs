@@ -22,6 +22,8 @@ use std::sync::Arc;
 
 use parking_lot::RwLock;
 
+pub use posting_lists::NeighbourEdge;
+
 use crate::bitmap::Bitmap;
 use crate::error::IndexError;
 use crate::exact::ExactSegment;

@@ -12,7 +12,7 @@ use parking_lot::RwLock;
 
 use super::ScoredItem;
 use super::overlay::IndexOverlay;
-use super::posting_lists::{Posting, PostingLists};
+use super::posting_lists::{NeighbourEdge, Posting, PostingLists};
 use crate::bitmap::Bitmap;
 use crate::error::IndexError;
 use crate::exclusions::{ExclusionSet, Exclusions, FingerprintIndex};
@@ -23,17 +23,6 @@ use crate::top_k::{SearchHit, TopK};
 /// A history with this many sources reaches most items. One pass over all scores is then cheaper than tracking which
 /// items were reached.
 const MIN_DENSE_SOURCES: usize = 512;
-
-/// The weight of one source item for one target item.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub struct NeighbourEdge {
-    /// The source's fingerprint.
-    pub source: u64,
-    /// The target's index in the ids that are passed to [`NeighbourIndex::build`].
-    pub target: u32,
-    /// The weight, which must be positive and finite.
-    pub weight: f32,
-}
 
 /// The searchable items of one shard under one graph model.
 pub struct NeighbourIndex {
@@ -68,7 +57,10 @@ impl NeighbourIndex {
                 return Err(IndexError::InvalidNeighbour { fingerprint, reason: "its target item does not exist" });
             };
             if !(edge.weight > 0.0 && edge.weight.is_finite()) {
-                return Err(IndexError::InvalidNeighbour { fingerprint, reason: "it is not positive and finite" });
+                return Err(IndexError::InvalidNeighbour {
+                    fingerprint,
+                    reason: "its weight is not positive and finite",
+                });
             }
             edge.target = row_index;
         }
@@ -296,8 +288,11 @@ mod tests {
     proptest! {
         #[test]
         fn results_equal_brute_force_over_the_visible_items(
-            weights in weights(), sources in prop::collection::vec(0u64..12, 0..12), k in 0usize..15,
-            hidden in prop::collection::btree_set(0..ITEMS, 0..5), excluded in prop::collection::btree_set(0..ITEMS, 0..5),
+            weights in weights(),
+            sources in prop::collection::vec(0u64..12, 0..12),
+            k in 0usize..15,
+            hidden in prop::collection::btree_set(0..ITEMS, 0..5),
+            excluded in prop::collection::btree_set(0..ITEMS, 0..5),
         ) {
             let index = index(&weights);
             hidden.iter().for_each(|item| _ = index.hide(&id(*item)));
@@ -317,7 +312,8 @@ mod tests {
             prop_assert_eq!(found.iter().map(|item| (item.id.to_string(), item.score)).collect::<Vec<_>>(), expected);
             prop_assert_eq!(index.len(), ITEMS as usize - hidden.len());
             for item in 0..ITEMS {
-                let expected_weights: Vec<f32> = (0..12).map(|source| weights.get(&(source, item)).copied().unwrap_or(0.0)).collect();
+                let expected_weights: Vec<f32> =
+                    (0..12).map(|source| weights.get(&(source, item)).copied().unwrap_or(0.0)).collect();
                 prop_assert_eq!(index.weights(&[&id(item)], &(0..12).collect::<Vec<u64>>()), [Some(expected_weights)]);
             }
         }

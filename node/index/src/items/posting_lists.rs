@@ -3,7 +3,16 @@
 //! A history can have thousands of sources, and reading their lists is memory-bound. A source is therefore located by
 //! the leading bits of its fingerprint instead of by a binary search, and each list is contiguous.
 
-use super::neighbours::NeighbourEdge;
+/// The weight of one source item for one target item.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct NeighbourEdge {
+    /// The source's fingerprint.
+    pub source: u64,
+    /// The target's index in the ids that are passed to [`NeighbourIndex::build`](crate::NeighbourIndex::build).
+    pub target: u32,
+    /// The weight, which must be positive and finite.
+    pub weight: f32,
+}
 
 /// One target in a source's list.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -89,7 +98,11 @@ mod tests {
             others in prop::collection::vec(any::<u64>(), 0..20),
         ) {
             let neighbours = sources.iter().enumerate().flat_map(|(count, source)| {
-                (0..count as u32 % 4 + 1).map(move |at| NeighbourEdge { source: *source, target: at, weight: count as f32 + 1.0 })
+                (0..count as u32 % 4 + 1).map(move |at| NeighbourEdge {
+                    source: *source,
+                    target: at,
+                    weight: count as f32 + 1.0,
+                })
             });
             let lists = PostingLists::new(neighbours.collect());
             for (count, source) in sources.iter().enumerate() {

@@ -83,7 +83,13 @@ proptest! {
         exclude in prop::collection::vec(id(), 0..6),
         k in 0usize..40,
     ) {
-        let index = ItemIndex::build(SearchEngineKind::Exact, &IndexSettings::default(), 3, rows.clone().into_iter().rev().collect()).expect("valid rows");
+        let index = ItemIndex::build(
+            SearchEngineKind::Exact,
+            &IndexSettings::default(),
+            3,
+            rows.clone().into_iter().rev().collect(),
+        )
+        .expect("valid rows");
         let hidden: Vec<_> = hidden.into_iter().filter(|(id, _)| !rows.contains_key(id)).collect();
         let index = index.with_hidden(hidden.clone()).expect("other valid rows");
         let removed = hidden.iter().map(|(id, _)| id.clone()).collect();
@@ -91,7 +97,8 @@ proptest! {
         oracle.removed.iter().for_each(|id| assert!(!index.hide(id), "it was hidden already"));
         let exclude: Vec<&str> = exclude.iter().map(String::as_str).collect();
         for step in steps {
-            let was_visible = |oracle: &Oracle, id: &String| oracle.vectors.contains_key(id) && !oracle.removed.contains(id);
+            let was_visible =
+                |oracle: &Oracle, id: &String| oracle.vectors.contains_key(id) && !oracle.removed.contains(id);
             match step {
                 Step::Upsert(id, vector) => {
                     index.upsert(&id, &vector).expect("a valid vector");
@@ -115,17 +122,26 @@ proptest! {
         }
         let expected = oracle.search(&query, k, &exclude);
         prop_assert_eq!(score_bits(&index.search(&query, k, &exclude[..]).expect("a valid query")), expected.clone());
-        let batch = index.search_batch(&[VectorQuery { vector: &query, exclusions: exclude[..].into() }, VectorQuery { vector: &query, exclusions: Exclusions::default() }], k).expect("valid queries");
+        let batch = index
+            .search_batch(
+                &[
+                    VectorQuery { vector: &query, exclusions: exclude[..].into() },
+                    VectorQuery { vector: &query, exclusions: Exclusions::default() },
+                ],
+                k,
+            )
+            .expect("valid queries");
         prop_assert_eq!(score_bits(&batch[0]), expected);
         prop_assert_eq!(score_bits(&batch[1]), oracle.search(&query, k, &[]));
 
         let exported: Vec<(String, Vec<f32>)> = index.iter().map(|(id, vector)| (id.to_string(), vector)).collect();
-        let visible: Vec<(String, Vec<f32>)> = oracle.visible().map(|(id, vector)| (id.clone(), vector.clone())).collect();
+        let visible: Vec<(String, Vec<f32>)> =
+            oracle.visible().map(|(id, vector)| (id.clone(), vector.clone())).collect();
         prop_assert_eq!(index.len(), visible.len());
         prop_assert_eq!(exported, visible);
         for (id, vector) in &oracle.vectors {
             prop_assert_eq!(index.vector(id), (!oracle.removed.contains(id)).then(|| vector.clone()));
-            prop_assert_eq!(index.row(id), Some(vector.clone()), "taken down or not");
+            prop_assert_eq!(index.row(id), Some(vector.clone()), "a row is readable even while its item is hidden");
         }
     }
 
@@ -136,11 +152,18 @@ proptest! {
         shards in 1usize..6,
         k in 0usize..30,
     ) {
-        let build = |rows: Vec<(String, Vec<f32>)>| ItemIndex::build(SearchEngineKind::Exact, &IndexSettings::default(), 3, rows).expect("valid rows");
+        let build = |rows: Vec<(String, Vec<f32>)>| {
+            ItemIndex::build(SearchEngineKind::Exact, &IndexSettings::default(), 3, rows).expect("valid rows")
+        };
         let unsharded = build(rows.clone().into_iter().collect()).search(&query, k, &[]).expect("a valid query");
         let mut merged = Vec::new();
         for shard in 0..shards {
-            let part = rows.iter().enumerate().filter(|(rank, _)| rank % shards == shard).map(|(_, (id, v))| (id.clone(), v.clone())).collect();
+            let part = rows
+                .iter()
+                .enumerate()
+                .filter(|(rank, _)| rank % shards == shard)
+                .map(|(_, (id, v))| (id.clone(), v.clone()))
+                .collect();
             merged.extend(build(part).search(&query, k, &[]).expect("a valid query"));
         }
         merged.sort_by(|a, b| b.score.total_cmp(&a.score).then(a.id.cmp(&b.id)));
@@ -170,12 +193,12 @@ fn a_hidden_item_stays_hidden_after_an_upsert_until_it_is_unhidden() {
     assert!(index.unhide("a"));
     assert_eq!(index.search(&[1.0], 5, &[]).expect("a valid query"), [ScoredItem { id: "a".into(), score: 3.0 }]);
 
-    assert!(!index.hide("unborn"), "an item without a vector can be taken down");
-    index.upsert("unborn", &[9.0]).expect("a valid vector");
+    assert!(!index.hide("future"), "an item without a vector can be taken down");
+    index.upsert("future", &[9.0]).expect("a valid vector");
     assert_eq!(ids(&index.search(&[1.0], 5, &[]).expect("a valid query")), ["a"]);
     assert!(!index.unhide("never seen"));
     assert!(!index.hide("") && !index.hide(&"x".repeat(257)));
-    assert_eq!(index.masked_row_count(), 1, "the row that was replaced");
+    assert_eq!(index.masked_row_count(), 1, "the replaced row is masked");
 }
 
 #[test]
@@ -183,10 +206,10 @@ fn a_full_overlay_rejects_new_items_but_accepts_updates() {
     let settings = IndexSettings { overlay_items_max: 2, ..IndexSettings::default() };
     let index =
         ItemIndex::build(SearchEngineKind::Exact, &settings, 1, vec![("a".to_owned(), vec![1.0])]).expect("valid rows");
-    index.upsert("a", &[2.0]).expect("room for one");
-    index.upsert("b", &[2.0]).expect("room for two");
+    index.upsert("a", &[2.0]).expect("the first item fits in the overlay");
+    index.upsert("b", &[2.0]).expect("the second item fits in the overlay");
     assert!(matches!(index.upsert("c", &[2.0]), Err(IndexError::OverlayFull { max: 2 })));
-    index.upsert("b", &[3.0]).expect("it is there already");
+    index.upsert("b", &[3.0]).expect("updating an item in a full overlay needs no space");
     assert_eq!((index.overlay_len(), index.len(), index.segment_len()), (2, 2, 1));
 }
 
@@ -257,7 +280,7 @@ fn the_engine_follows_the_choice_the_size_and_the_recall() {
     let mut poor = small.clone();
     poor.hnsw = crate::HnswSettings { m: 4, ef_construction: 8, ef_search: 8, recall_floor: 1.0, ..poor.hnsw };
     assert!(matches!(build(SearchEngineKind::Hnsw, &poor, 3000), Err(IndexError::RecallBelowFloor { .. })));
-    let fallback = build(SearchEngineKind::Auto, &poor, 3000).expect("auto falls back");
+    let fallback = build(SearchEngineKind::Auto, &poor, 3000).expect("auto falls back to the exact engine");
     assert!(fallback.is_exact() && matches!(fallback.fallback_reason(), Some(IndexError::RecallBelowFloor { .. })));
     assert_eq!((fallback.len(), fallback.vector("item-00007")), (3000, Some(random_rows(8, 16)[7].1.clone())));
 }
@@ -284,6 +307,7 @@ fn hnsw_is_rejected_in_a_build_without_faiss() {
     let small = IndexSettings { hnsw_rows_min: 1, ..IndexSettings::default() };
     let refused = ItemIndex::build(SearchEngineKind::Hnsw, &small, 4, random_rows(10, 4)).err();
     assert!(matches!(refused, Some(IndexError::EngineMissing { engine: "hnsw" })));
-    let index = ItemIndex::build(SearchEngineKind::Auto, &small, 4, random_rows(10, 4)).expect("auto is exact");
+    let index =
+        ItemIndex::build(SearchEngineKind::Auto, &small, 4, random_rows(10, 4)).expect("auto chooses the exact engine");
     assert!(index.engine() == "exact" && index.fallback_reason().is_none());
 }

@@ -157,7 +157,7 @@ impl UserBlend<'_> {
     /// # Errors
     /// Fails in the same case as [`Self::score`].
     pub fn contributions(&self, scores: &[f32]) -> Result<Vec<f64>, ModelError> {
-        check_shape("scores of channels", self.weights.len(), scores.len())?;
+        check_shape("channel scores", self.weights.len(), scores.len())?;
         let weighted_channels = self.blend.channels.iter().zip(&self.weights);
         let contributions = weighted_channels
             .zip(scores)
@@ -274,7 +274,10 @@ mod tests {
     proptest! {
         #[test]
         fn any_split_over_shards_gives_the_same_ranking(
-            items in items(), shards in prop::collection::vec(0usize..4, 60), history_len in 0usize..300, n in 1usize..25,
+            items in items(),
+            shards in prop::collection::vec(0usize..4, 60),
+            history_len in 0usize..300,
+            n in 1usize..25,
         ) {
             let blend = blend();
             let user = blend.for_user(history_len);
@@ -293,9 +296,15 @@ mod tests {
             let log_ratio = (history_len as f64 / 20.0).ln();
             for [a, b, c] in items {
                 let expected = (1.0 + f64::from(a) / (history_len as f64 * 1e-5)).ln()
-                    + (0.5 + 0.125 * log_ratio) * f64::from(b) / 0.07 - 0.125 * log_ratio * (1.0 + f64::from(c)).ln();
+                    + (0.5 + 0.125 * log_ratio) * f64::from(b) / 0.07
+                    - 0.125 * log_ratio * (1.0 + f64::from(c)).ln();
                 let score = blend.for_user(history_len).score(&[a, b, c]).unwrap();
-                prop_assert!((f64::from(score) - expected).abs() < 1e-5 * (1.0 + expected.abs()), "{} {}", score, expected);
+                prop_assert!(
+                    (f64::from(score) - expected).abs() < 1e-5 * (1.0 + expected.abs()),
+                    "{} {}",
+                    score,
+                    expected
+                );
             }
         }
 

@@ -52,7 +52,7 @@ impl BlendExample {
         relevant_count: usize,
     ) -> Result<Self, ModelError> {
         let channels = blend.channels.len();
-        check_shape("scores of candidates", hits.len() * channels, scores.len())?;
+        check_shape("candidate scores", hits.len() * channels, scores.len())?;
         let nats = scores.iter().zip(blend.channels.iter().cycle());
         let nats = nats.map(|(score, channel)| channel.to_nats(*score, history_len) as f32).collect();
         Ok(Self { log_history_ratio: log_history_ratio(history_len), nats, hits, relevant_count })
@@ -199,7 +199,7 @@ impl BlendWeightSearch {
     /// Returns [`ModelError::ShapeMismatch`] unless there is one gain for each proposal.
     pub fn advance(&mut self, gains: &[NdcgGain]) -> Result<(), ModelError> {
         let proposals = self.proposals();
-        check_shape("gains of proposals", proposals.len(), gains.len())?;
+        check_shape("proposal gains", proposals.len(), gains.len())?;
         let significant = proposals.into_iter().zip(gains).filter(|(_, gain)| gain.is_significant());
         // Among equal gains `max_by` picks the last, which keeps the search deterministic.
         match significant.max_by(|a, b| a.1.mean().total_cmp(&b.1.mean())) {
@@ -261,7 +261,7 @@ mod tests {
     fn the_better_model_earns_the_larger_weight_and_noise_earns_none() {
         let examples = examples(2_000);
         let search = run_search(&examples);
-        let [first, second, third] = search.weights() else { panic!("three channels") };
+        let [first, second, third] = search.weights() else { panic!("expected three channels") };
         assert_eq!(*first, ChannelWeights { base: 1.0, slope: 0.0 });
         // Equal noise on both and twice the signal: the best weight is 2.
         assert!((1.0..=3.5).contains(&second.base) && second.slope.abs() <= 0.25, "{second:?}");
@@ -282,12 +282,16 @@ mod tests {
         let mut search = BlendWeightSearch::new(2);
         let insignificant = [gain(1.0, 100.0), NdcgGain::default(), NdcgGain::default(), NdcgGain::default()];
         search.advance(&insignificant).unwrap();
-        assert_eq!((search.step, search.weights()[1]), (0.25, ChannelWeights::default()), "not significant");
+        assert_eq!(
+            (search.step, search.weights()[1]),
+            (0.25, ChannelWeights::default()),
+            "a gain that is not significant is ignored"
+        );
         let significant = [gain(1.0, 0.1), gain(2.0, 0.1), NdcgGain::default(), NdcgGain::default()];
         search.advance(&significant).unwrap();
         assert_eq!(search.weights()[1], ChannelWeights { base: -0.25, slope: 0.0 });
         assert!(matches!(search.advance(&[]), Err(ModelError::ShapeMismatch { .. })));
-        assert!(BlendWeightSearch::new(1).proposals().is_empty(), "one channel has nothing to find");
+        assert!(BlendWeightSearch::new(1).proposals().is_empty(), "a single channel needs no search");
     }
 
     #[test]

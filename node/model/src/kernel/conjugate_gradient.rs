@@ -8,6 +8,13 @@
 //! The product with the shared matrix `alpha0 G` is one matrix product over all active rows of the tile. The product
 //! with a row's own positives reads each of them once. Every output element is a single chain of fused multiply-adds,
 //! and a row's stopping point depends only on its own residual, so the other rows of a tile never affect its result.
+//!
+//! # Notation
+//!
+//! A row `x` solves `A x = b`, where `A = weight * base + regularization * I + sum_i c_i y_i y_i^T` and
+//! `b = sum_i c_i y_i`. The sums run over the row's positives: `y_i` is the fixed side's row and `c_i` the confidence.
+//! `base` is the shared matrix `alpha0 G`, with `G` the fixed side's Gramian. A register tile has `R` rows of `C`
+//! vectors.
 use super::{
     factor_table::{FactorTable, TableElement, TypedFactorTable},
     generic::{AlignedBuffer, SolveRowsTask, add, dot},
@@ -112,16 +119,17 @@ pub(super) fn refine_rows<S: InstructionSet, const R: usize, const C: usize>(
 ) {
     match task.table {
         FactorTable::F32(words) => {
-            refine::<S, _, R, C>(simd, tile, task, TypedFactorTable::new(words, task.dim), out, objectives)
+            refine_typed_rows::<S, _, R, C>(simd, tile, task, TypedFactorTable::new(words, task.dim), out, objectives)
         }
         FactorTable::Bf16(words) => {
-            refine::<S, _, R, C>(simd, tile, task, TypedFactorTable::new(words, task.dim), out, objectives)
+            refine_typed_rows::<S, _, R, C>(simd, tile, task, TypedFactorTable::new(words, task.dim), out, objectives)
         }
     }
 }
 
+/// Does the work of [`refine_rows`] for a table whose element type is known.
 #[inline(always)]
-fn refine<S: InstructionSet, W: TableElement, const R: usize, const C: usize>(
+fn refine_typed_rows<S: InstructionSet, W: TableElement, const R: usize, const C: usize>(
     simd: S,
     tile: &mut SolverTile,
     task: &SolveRowsTask<'_>,
@@ -138,6 +146,7 @@ fn refine<S: InstructionSet, W: TableElement, const R: usize, const C: usize>(
     }
 }
 
+/// Refines up to [`TILE_ROWS`] rows from `first_row` on, until each has converged or taken [`MAX_STEPS`] steps.
 #[inline(always)]
 fn refine_tile<S: InstructionSet, W: TableElement, const R: usize, const C: usize>(
     simd: S,
@@ -149,6 +158,8 @@ fn refine_tile<S: InstructionSet, W: TableElement, const R: usize, const C: usiz
     objectives: &mut [RowObjective],
 ) {
     let stride = tile.stride;
+
+    // Each row starts from its previous value. The first product is taken with that value in place of a direction.
     tile.active_rows.clear();
     for (index, out) in out.chunks_exact_mut(task.dim).enumerate() {
         let positives = task.adjacency.row(first_row + index).0.len();
@@ -200,6 +211,7 @@ fn refine_tile<S: InstructionSet, W: TableElement, const R: usize, const C: usiz
         }
     }
 
+    // Copy the solutions out. The penalties were computed for a norm of 1 and are scaled now that the norm is final.
     for (index, out) in out.chunks_exact_mut(task.dim).enumerate() {
         if !task.adjacency.row(first_row + index).0.is_empty() {
             let solution = &tile.solution[index * stride..][..stride];
@@ -233,57 +245,91 @@ fn conjugate_gradient_step<S: InstructionSet>(
     f64::from(step_size) * f64::from(previous_squared_residual)
 }
 
-/// Computes `product = sum_i c_i (target - y_i.direction) y_i - (w base + reg I) direction` for each active row.
+/// Multiplies each active row's direction `d` by the row's negated matrix, and writes the result to `tile.product`.
 ///
-/// - With `objectives`, the directions hold the rows' current values and `target` is 1. The product is then the
-///   residual, and the rows' objectives are written as well.
-/// - Without them, `target` is 0, and the product is `-A direction`.
+/// Without `objectives`, the result is `-A d`, which a conjugate gradient step needs. With them, `d` must hold the
+/// row's current value `x`. The result is then the initial residual `b - A x`, and the row's objective is written too.
+/// One pass over the positives serves both cases, because they add `c_i (target - y_i.d) y_i`, with a target of 0 for
+/// `-A d` and of 1 for `b - A x`.
 #[inline(always)]
 fn multiply_directions<S: InstructionSet, W: TableElement, const R: usize, const C: usize>(
     simd: S,
     tile: &mut SolverTile,
     task: &SolveRowsTask<'_>,
     table: TypedFactorTable<'_, W>,
-    mut objectives: Option<&mut [RowObjective]>,
+    objectives: Option<&mut [RowObjective]>,
+) {
+    write_unobserved_terms::<S, R, C>(simd, tile, task);
+    add_positive_terms(simd, tile, task, table, objectives);
+}
+
+/// Sets each active row's product to `-(weight * base + regularization * I) d`, the part that does not depend on which
+/// positives the row has.
+#[inline(always)]
+fn write_unobserved_terms<S: InstructionSet, const R: usize, const C: usize>(
+    simd: S,
+    tile: &mut SolverTile,
+    task: &SolveRowsTask<'_>,
 ) {
     let dim = task.dim;
     let stride = tile.stride;
     let directions: &[f32] = &tile.direction;
-    let product: &mut [f32] = &mut tile.product;
+    let products: &mut [f32] = &mut tile.product;
     let packed: &mut [f32] = &mut tile.packed;
     let mut is_all_zero = true;
     for (active_index, row) in tile.active_rows.iter().enumerate() {
         let direction = &directions[row.buffer_index * stride..][..stride];
-        for (product, direction) in product[active_index * stride..][..stride].iter_mut().zip(direction) {
-            *product = -row.regularization * direction;
+        let product = &mut products[active_index * stride..][..stride];
+        for (product_value, direction_value) in product.iter_mut().zip(direction) {
+            *product_value = -row.regularization * direction_value;
         }
-        let slots = packed[active_index / R * R * dim..][..R * dim].as_chunks_mut::<R>().0;
-        for (slot, direction) in slots.iter_mut().zip(direction) {
-            slot[active_index % R] = -row.weight * direction;
+
+        // The matrix product below reads `R` rows at a time, so each group of `R` rows is stored component by
+        // component. This row is entry `active_index % R` of each of its group's components.
+        let group_start = active_index / R * R * dim;
+        let group_components = packed[group_start..][..R * dim].as_chunks_mut::<R>().0;
+        for (component, direction_value) in group_components.iter_mut().zip(direction) {
+            component[active_index % R] = -row.weight * direction_value;
         }
         is_all_zero &= direction.iter().all(|value| *value == 0.0);
     }
+
     // User rows start at zero in the first epoch, so this product can be skipped.
     if !is_all_zero {
         let padded_row_count = tile.active_rows.len().next_multiple_of(R);
-        multiply_base::<S, R, C>(simd, &packed[..padded_row_count * dim], task.strips, stride, product);
+        multiply_base::<S, R, C>(simd, &packed[..padded_row_count * dim], task.strips, stride, products);
     }
+}
 
+/// Adds `sum_i c_i (target - y_i.d) y_i` over each active row's positives to its product. The target is 1 if
+/// `objectives` are requested, and 0 otherwise; see [`multiply_directions`].
+#[inline(always)]
+fn add_positive_terms<S: InstructionSet, W: TableElement>(
+    simd: S,
+    tile: &mut SolverTile,
+    task: &SolveRowsTask<'_>,
+    table: TypedFactorTable<'_, W>,
+    mut objectives: Option<&mut [RowObjective]>,
+) {
+    let stride = tile.stride;
+    let directions: &[f32] = &tile.direction;
+    let products: &mut [f32] = &mut tile.product;
     let is_initial_residual = objectives.is_some();
     let target = if is_initial_residual { 1.0 } else { 0.0 };
-    for (row, product) in tile.active_rows.iter().zip(product.chunks_exact_mut(stride)) {
+    for (row, product) in tile.active_rows.iter().zip(products.chunks_exact_mut(stride)) {
         let direction = &directions[row.buffer_index * stride..][..stride];
+        // The product so far is `-(weight * base + regularization * I) x`, so this is the objective's quadratic term.
         let mut total = if is_initial_residual { -f64::from(dot(simd, direction, product)) } else { 0.0 };
         for group_index in 0..group_count(task, row.row) {
             let group = PositiveGroup::load(simd, task, table, row.row, group_index);
             let residuals = group.residuals(simd, target, direction);
-            group.add(simd, &residuals, product);
+            group.add_weighted_rows(simd, &residuals, product);
             if is_initial_residual {
                 total += group.squared_error(&residuals);
             }
         }
         if let Some(objectives) = &mut objectives {
-            // This is the penalty for a norm of 1. The caller multiplies it by the final squared norm.
+            // This is the penalty for a norm of 1. `refine_tile` multiplies it by the final squared norm.
             objectives[row.buffer_index] = RowObjective { total, penalty: f64::from(row.regularization) };
         }
     }
@@ -341,8 +387,10 @@ mod tests {
             let mut table = vec![0.0; 30 * dim];
             crate::init::fill_initial_row(4, "table", 5.0, &mut table);
             let mut adjacency = AdjacencyMatrix::new();
-            (0..70u32)
-                .for_each(|row| adjacency.push_row((0..30).filter(|i| (i + row) % 7 < row % 6).map(|i| (i, 1.0))));
+            for row in 0..70u32 {
+                let columns = (0..30).filter(|column| (column + row) % 7 < row % 6);
+                adjacency.push_row(columns.map(|column| (column, 1.0)));
+            }
             let gramian = crate::gramian::compute_packed(super::super::TrainingKernel::detect(), dim, &table);
             let base = crate::gramian::unpack_scaled(dim, &gramian, settings.alpha0).unwrap();
             let narrow_strips = strips::<_, 6, 1>(PortableSimd, dim, &base);
@@ -360,22 +408,25 @@ mod tests {
                 popularity_exponent: 0.5,
                 stop: &stop,
             };
-            let mut results = [
-                (vec![0.1; 70 * dim], [RowObjective::default(); 70]),
-                (vec![0.1; 70 * dim], [RowObjective::default(); 70]),
-            ];
-            let [(rows, objectives), (wide_rows, wide_objectives)] = &mut results;
-            refine_rows::<_, 6, 1>(PortableSimd, &mut SolverTile::new(dim), &task(&narrow_strips), rows, objectives);
-            refine_rows::<_, 12, 2>(
+            let mut narrow_rows = vec![0.1; 70 * dim];
+            let mut narrow_objectives = [RowObjective::default(); 70];
+            let mut tile = SolverTile::new(dim);
+            refine_rows::<_, 6, 1>(
                 PortableSimd,
-                &mut SolverTile::new(dim),
-                &task(&wide_strips),
-                wide_rows,
-                wide_objectives,
+                &mut tile,
+                &task(&narrow_strips),
+                &mut narrow_rows,
+                &mut narrow_objectives,
             );
+
+            let mut wide_rows = vec![0.1; 70 * dim];
+            let mut wide_objectives = [RowObjective::default(); 70];
+            let mut tile = SolverTile::new(dim);
+            refine_rows::<_, 12, 2>(PortableSimd, &mut tile, &task(&wide_strips), &mut wide_rows, &mut wide_objectives);
+
             let bits = |rows: &[f32]| rows.iter().map(|value| value.to_bits()).collect::<Vec<_>>();
-            assert_eq!(bits(rows), bits(wide_rows), "dim {dim}");
-            assert_eq!(objectives, wide_objectives, "dim {dim}");
+            assert_eq!(bits(&narrow_rows), bits(&wide_rows), "dim {dim}");
+            assert_eq!(narrow_objectives, wide_objectives, "dim {dim}");
         }
     }
 }

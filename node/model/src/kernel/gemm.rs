@@ -6,6 +6,10 @@
 //! | negatives | `[width][stride]`, and again as `[block][stride][16]`, with width a multiple of 16 |
 //! | exp-scores (the unnormalized probabilities of the negatives) | `[block][n][16]` |
 //!
+//!
+//! A *block* is 16 negatives, one for each lane of a vector, and a *line* is one vector of 16 values. A *panel* is the
+//! run of blocks that is processed while it is in the L1 cache. A *strip* is the part of the right operand that one
+//! register tile of `R` rows and `C` vectors reads, repacked to be contiguous.
 //! The blocked layout lets every product read the exp-scores sequentially, whereas one row of all negatives would span
 //! several pages. The layers of [`crate::tower`] reuse two of the products, with inputs in place of exp-scores and
 //! weights in place of negatives.
@@ -51,32 +55,35 @@ pub(super) fn exp_scores<S: InstructionSet, const R: usize, const C: usize>(
     out: &mut [f32],
 ) {
     let stride = task.stride;
-    let n = task.rows.len() / stride;
-    let full_tile_rows = n / R * R;
+    let row_count = task.rows.len() / stride;
+    let full_tile_rows = row_count / R * R;
     let (groups, remainder) = task.rows.split_at(full_tile_rows * stride);
     let groups = groups.as_chunks::<R>().0;
     let remainder = remainder.as_chunks::<ROW_ALIGNMENT>().0;
     let blocks = task.blocks.as_chunks::<LANES>().0;
     let weights = task.weights.as_chunks::<LANES>().0;
     let mut strip = vec![[[0.0; LANES]; C]; stride];
-    let panels = blocks.chunks(C * stride).zip(weights.chunks(C)).zip(out.as_chunks_mut::<LANES>().0.chunks_mut(C * n));
+    let out = out.as_chunks_mut::<LANES>().0;
+
+    // Each panel has `C` blocks. The last one may have fewer, and then repeats its last block to fill the strip.
+    let panels = blocks.chunks(C * stride).zip(weights.chunks(C)).zip(out.chunks_mut(C * row_count));
     for ((blocks, weights), out) in panels {
         for c in 0..C {
             let block = &blocks[c.min(weights.len() - 1) * stride..][..stride];
             strip.iter_mut().zip(block).for_each(|(strip, line)| strip[c] = *line);
         }
         for (group, rows) in groups.chunks_exact(stride).enumerate() {
-            exp_scores_tile::<S, R, C>(simd, task, weights, rows, group * R, &strip, (n, out));
+            exp_scores_tile::<S, R, C>(simd, task, weights, rows, group * R, &strip, (row_count, out));
         }
         for (group, rows) in remainder.chunks_exact(stride).enumerate() {
             let first_row = full_tile_rows + group * ROW_ALIGNMENT;
-            exp_scores_tile::<S, ROW_ALIGNMENT, C>(simd, task, weights, rows, first_row, &strip, (n, out));
+            exp_scores_tile::<S, ROW_ALIGNMENT, C>(simd, task, weights, rows, first_row, &strip, (row_count, out));
         }
     }
 }
 
 /// Writes the exp-scores of `R` rows with up to `C` blocks of negatives. If there are fewer blocks, the last one is
-/// repeated. `out` holds `n` rows for each block.
+/// repeated. `out` holds `row_count` rows for each block.
 #[inline(always)]
 fn exp_scores_tile<S: InstructionSet, const R: usize, const C: usize>(
     simd: S,
@@ -85,7 +92,7 @@ fn exp_scores_tile<S: InstructionSet, const R: usize, const C: usize>(
     rows: &[[f32; R]],
     first_row: usize,
     strip: &[[[f32; LANES]; C]],
-    (n, out): (usize, &mut [[f32; LANES]]),
+    (row_count, out): (usize, &mut [[f32; LANES]]),
 ) {
     let mut tile = [[simd.splat(0.0); C]; R];
     for (left, right) in rows.iter().zip(strip) {
@@ -94,12 +101,12 @@ fn exp_scores_tile<S: InstructionSet, const R: usize, const C: usize>(
     // The exponentials need the registers, so the scores go to memory first. This must be a separate loop, or the
     // compiler would keep the tile in memory throughout.
     for c in 0..C {
-        let out = &mut out[c.min(weights.len() - 1) * n + first_row..][..R];
+        let out = &mut out[c.min(weights.len() - 1) * row_count + first_row..][..R];
         for r in 0..R {
             simd.store(tile[r][c], &mut out[r]);
         }
     }
-    for (weights, out) in weights.iter().zip(out.chunks_exact_mut(n)) {
+    for (weights, out) in weights.iter().zip(out.chunks_exact_mut(row_count)) {
         for exp_score in &mut out[first_row..][..R] {
             let x = simd.mul_add(simd.splat(task.scale), simd.load(exp_score), simd.splat(-task.shift));
             simd.store(simd.multiply(simd.load(weights), exp2_lanes(simd, x)), exp_score);
@@ -119,7 +126,9 @@ pub(super) fn interleave_rows<S: InstructionSet, const R: usize, const C: usize>
     let mut out = Vec::with_capacity(rows.len());
     for (rows, height) in [(&rows[..full_tiles_len], R), (&rows[full_tiles_len..], ROW_ALIGNMENT)] {
         for group in rows.chunks_exact(height * stride) {
-            (0..stride).for_each(|k| out.extend(group[k..].iter().step_by(stride)));
+            for component in 0..stride {
+                out.extend(group[component..].iter().step_by(stride));
+            }
         }
     }
     out
@@ -131,7 +140,9 @@ pub(crate) fn to_blocked_layout(width: usize, rows: &[f32]) -> Vec<f32> {
     let lines = rows.as_chunks::<LANES>().0;
     let mut out = Vec::with_capacity(rows.len());
     for block in 0..width / LANES {
-        lines.iter().skip(block).step_by(width / LANES).for_each(|line| out.extend_from_slice(line));
+        for line in lines.iter().skip(block).step_by(width / LANES) {
+            out.extend_from_slice(line);
+        }
     }
     out
 }
@@ -168,6 +179,7 @@ fn is_multiple_of_tile<const C: usize>(stride: usize) -> bool {
     (stride / LANES).is_multiple_of(C)
 }
 
+/// Does the work of [`multiply_add`] with tiles of `C` vectors, one panel of negatives at a time.
 #[inline(always)]
 fn multiply_add_tiled<S: InstructionSet, const R: usize, const C: usize>(
     simd: S,
@@ -176,26 +188,27 @@ fn multiply_add_tiled<S: InstructionSet, const R: usize, const C: usize>(
     negatives: &[f32],
     out: &mut [f32],
 ) {
-    let n = out.len() / stride;
+    let row_count = out.len() / stride;
     let columns = stride / LANES;
-    if n == 0 {
+    if row_count == 0 {
         return;
     }
     let exp_scores = exp_scores.as_chunks::<LANES>().0;
     let negatives = negatives.as_chunks::<LANES>().0;
     let out = out.as_chunks_mut::<LANES>().0;
     let mut strips = Vec::new();
-    let full_tile_rows = n / R * R;
-    for (exp_scores, panel) in exp_scores.chunks(PANEL_BLOCKS * n).zip(negatives.chunks(PANEL_BLOCKS * LANES * columns))
+    let full_tile_rows = row_count / R * R;
+    for (exp_scores, panel) in
+        exp_scores.chunks(PANEL_BLOCKS * row_count).zip(negatives.chunks(PANEL_BLOCKS * LANES * columns))
     {
         pack_strips::<C>(columns, panel, &mut strips);
         for (first_column, strip) in (0..columns).step_by(C).zip(strips.chunks_exact(panel.len() / columns)) {
             let tile_columns = TileColumns::<C>::new(columns, first_column);
             for row in (0..full_tile_rows).step_by(R) {
-                multiply_add_tile::<S, R, C>(simd, exp_scores, n, row, strip, tile_columns, out);
+                multiply_add_tile::<S, R, C>(simd, exp_scores, row_count, row, strip, tile_columns, out);
             }
-            for row in (full_tile_rows..n).step_by(ROW_ALIGNMENT) {
-                multiply_add_tile::<S, ROW_ALIGNMENT, C>(simd, exp_scores, n, row, strip, tile_columns, out);
+            for row in (full_tile_rows..row_count).step_by(ROW_ALIGNMENT) {
+                multiply_add_tile::<S, ROW_ALIGNMENT, C>(simd, exp_scores, row_count, row, strip, tile_columns, out);
             }
         }
     }
@@ -206,7 +219,7 @@ fn multiply_add_tiled<S: InstructionSet, const R: usize, const C: usize>(
 fn multiply_add_tile<S: InstructionSet, const R: usize, const C: usize>(
     simd: S,
     exp_scores: &[[f32; LANES]],
-    n: usize,
+    row_count: usize,
     row: usize,
     strip: &[[[f32; LANES]; C]],
     tile_columns: TileColumns<C>,
@@ -215,7 +228,7 @@ fn multiply_add_tile<S: InstructionSet, const R: usize, const C: usize>(
     let out = &mut out[row * tile_columns.stride..];
     let mut tile = [[simd.splat(0.0); C]; R];
     tile_columns.load(simd, out, &mut tile);
-    for (block, right) in exp_scores.chunks_exact(n).zip(strip.as_chunks::<LANES>().0) {
+    for (block, right) in exp_scores.chunks_exact(row_count).zip(strip.as_chunks::<LANES>().0) {
         let left = &block[row..][..R];
         for lane in 0..LANES {
             let mut column = [0.0; R];
@@ -267,6 +280,7 @@ pub(super) fn multiply_transposed<S: InstructionSet, const R: usize, const C: us
     }
 }
 
+/// Does the work of [`multiply_transposed`] with tiles of `C` vectors, one block of negatives at a time.
 #[inline(always)]
 fn multiply_transposed_tiled<S: InstructionSet, const R: usize, const C: usize>(
     simd: S,
@@ -276,9 +290,9 @@ fn multiply_transposed_tiled<S: InstructionSet, const R: usize, const C: usize>(
     leaves: LeafRows<'_>,
     out: &mut [f32],
 ) {
-    let n = rows.len() / stride;
+    let row_count = rows.len() / stride;
     let columns = stride / LANES;
-    if n == 0 {
+    if row_count == 0 {
         return;
     }
     let exp_scores = exp_scores.as_chunks::<LANES>().0;
@@ -287,8 +301,8 @@ fn multiply_transposed_tiled<S: InstructionSet, const R: usize, const C: usize>(
     pack_strips::<C>(columns, rows.as_chunks::<LANES>().0, &mut strips);
     let mut sums = TileTreeSums::<S, R, C>::new(simd);
     let mut remainder_sums = TileTreeSums::<S, REMAINDER_TILE_ROWS, C>::new(simd);
-    for (block, out) in exp_scores.chunks_exact(n).zip(out.chunks_exact_mut(LANES * columns)) {
-        for (first_column, strip) in (0..columns).step_by(C).zip(strips.chunks_exact(n)) {
+    for (block, out) in exp_scores.chunks_exact(row_count).zip(out.chunks_exact_mut(LANES * columns)) {
+        for (first_column, strip) in (0..columns).step_by(C).zip(strips.chunks_exact(row_count)) {
             let tile_columns = TileColumns::<C>::new(columns, first_column);
             let full_tile_lanes = LANES / R * R;
             for first_lane in (0..full_tile_lanes).step_by(R) {

@@ -1,12 +1,8 @@
 //! The dense linear algebra kernels, generic over the [`InstructionSet`]. The parameter `R` is the height of a register
 //! tile and affects only speed.
-pub(super) use super::conjugate_gradient::{refine_rows, strips};
-pub(super) use super::exp2::exp2;
-pub(super) use super::gemm::{exp_scores, interleave_rows, multiply_add, multiply_transposed, sum_exp_scores};
-pub(super) use super::lanes::LANES;
 use super::{
     factor_table::{FactorTable, TableElement, TypedFactorTable},
-    lanes::InstructionSet,
+    lanes::{InstructionSet, LANES},
 };
 use crate::{AdjacencyMatrix, settings::popularity_weight};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -107,7 +103,7 @@ pub(crate) struct SolveRowsTask<'a> {
     pub(crate) dim: usize,
     /// alpha0 times the fixed side's Gramian, stride x stride.
     pub(crate) base: &'a [f32],
-    /// The same matrix, packed by [`strips`].
+    /// The same matrix, packed by [`strips`](super::conjugate_gradient::strips).
     pub(crate) strips: &'a [f32],
     /// The fixed side's rows.
     pub(crate) table: FactorTable<'a>,
@@ -140,15 +136,19 @@ pub(super) fn solve_rows<S: InstructionSet, const R: usize>(
     out: &mut [f32],
 ) {
     match task.table {
-        FactorTable::F32(words) => solve::<S, _, R>(simd, equations, task, TypedFactorTable::new(words, task.dim), out),
+        FactorTable::F32(words) => {
+            solve_typed_rows::<S, _, R>(simd, equations, task, TypedFactorTable::new(words, task.dim), out)
+        }
         FactorTable::Bf16(words) => {
-            solve::<S, _, R>(simd, equations, task, TypedFactorTable::new(words, task.dim), out)
+            solve_typed_rows::<S, _, R>(simd, equations, task, TypedFactorTable::new(words, task.dim), out)
         }
     }
 }
 
+/// Does the work of [`solve_rows`] for a table whose element type is known. For each row, it builds the normal
+/// equations from the row's positives, one panel at a time, and solves them by Cholesky factorization.
 #[inline(always)]
-fn solve<S: InstructionSet, W: TableElement, const R: usize>(
+fn solve_typed_rows<S: InstructionSet, W: TableElement, const R: usize>(
     simd: S,
     equations: &mut NormalEquations,
     task: &SolveRowsTask<'_>,
@@ -297,6 +297,7 @@ fn cholesky_factor<S: InstructionSet, const R: usize>(simd: S, equations: &mut N
         let block = &mut leading_rows[block_start * stride..];
         for k in 0..CHOLESKY_BLOCK.min(dim - block_start) {
             let (above, below) = block.split_at_mut((k + 1) * stride);
+            // Scale row k so that its diagonal element is the square root of the pivot.
             let row = &mut above[k * stride + block_start..];
             let pivot = row[k].max(MIN_PIVOT).sqrt();
             let inverse = 1.0 / pivot;
@@ -305,6 +306,8 @@ fn cholesky_factor<S: InstructionSet, const R: usize>(simd: S, equations: &mut N
             }
             row[..k].fill(0.0);
             row[k] = pivot;
+
+            // Eliminate it from the remaining rows of this block. The rows below the block are updated afterwards.
             for i in k + 1..CHOLESKY_BLOCK {
                 let lower = &mut below[(i - k - 1) * stride + block_start..(i - k) * stride];
                 add(simd, -row[i], row, lower);
@@ -320,6 +323,7 @@ fn cholesky_factor<S: InstructionSet, const R: usize>(simd: S, equations: &mut N
 /// the block boundary.
 #[inline(always)]
 fn substitute<S: InstructionSet>(simd: S, matrix: &[f32], dim: usize, stride: usize, rhs: &mut [f32]) {
+    // Forward substitution solves `U^T z = b`.
     for k in 0..dim {
         let block_start = k / LANES * LANES;
         let row = &matrix[k * stride..(k + 1) * stride];
@@ -327,6 +331,8 @@ fn substitute<S: InstructionSet>(simd: S, matrix: &[f32], dim: usize, stride: us
         add(simd, -solved, &row[block_start..], &mut rhs[block_start..stride]);
         rhs[k] = solved;
     }
+
+    // Back substitution solves `U x = z`. Element k is set to zero first, so that the dot product skips the diagonal.
     for k in (0..dim).rev() {
         let block_start = k / LANES * LANES;
         let row = &matrix[k * stride..(k + 1) * stride];
@@ -408,6 +414,8 @@ pub(super) fn gramian_rows<S: InstructionSet, const R: usize>(
     let mut panel = vec![0f32; BATCH_ROWS * stride];
     for (first_row, rows) in (0..).step_by(BATCH_ROWS).zip(rows.chunks(BATCH_ROWS * dim)) {
         let count = rows.len() / dim;
+
+        // Copy the scaled rows into the panel.
         for (row_index, row) in rows.chunks_exact(dim).enumerate() {
             let factor = factors.get(first_row + row_index).copied().unwrap_or(1.0);
             for (block, row) in row.chunks(LANES).enumerate() {
@@ -417,6 +425,8 @@ pub(super) fn gramian_rows<S: InstructionSet, const R: usize>(
                 }
             }
         }
+
+        // Compute each tile of `R` rows and 16 columns on or above the diagonal, and add it to the sum.
         for i in (0..stride).step_by(R) {
             let left = panel[i / LANES * BATCH_ROWS * LANES..].as_chunks::<LANES>().0;
             for j in (i / LANES * LANES..stride).step_by(LANES) {
@@ -482,12 +492,16 @@ pub(crate) struct RankTask<'a> {
 pub(super) fn rank_users<S: InstructionSet, const R: usize>(simd: S, task: &RankTask<'_>) -> Vec<Vec<u32>> {
     let dim = task.dim;
     let user_count = task.users.len() / dim;
+
+    // Pack the users as `[group of R users][dim][R]`, so that a tile reads consecutive memory.
     let mut packed = vec![0f32; user_count.next_multiple_of(R) * dim];
     for (user, row) in task.users.chunks_exact(dim).enumerate() {
         for (k, &value) in row.iter().enumerate() {
             packed[user / R * R * dim + k * R + user % R] = value;
         }
     }
+
+    // Score one group of users against one block of items at a time. `best` holds each user's (score, item) pairs.
     let mut best: Vec<Vec<(f32, u32)>> = vec![Vec::with_capacity(task.n + 1); user_count];
     for (block, items) in task.items.chunks_exact(dim * LANES).enumerate() {
         for (group, users) in packed.chunks_exact(dim * R).enumerate() {
@@ -522,6 +536,7 @@ fn keep_best(
     seen: &[u32],
 ) {
     let threshold = if best.len() < n { f32::NEG_INFINITY } else { best.last().map_or(f32::INFINITY, |worst| worst.0) };
+    // Most blocks contain no better item. This loop has no branch, so the compiler vectorizes it.
     let mut has_candidate = false;
     for &score in scores {
         has_candidate |= score > threshold;

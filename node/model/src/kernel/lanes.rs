@@ -3,8 +3,6 @@
 //! Explicit vectors fix the axis along which a loop is vectorized. With plain arrays the compiler chose another axis
 //! for AVX-512, and the same loops ran six times slower (decision 0017).
 
-use super::factor_table::TableElement;
-
 /// The number of values in a vector. It is also the width of a tile and the unit of strides.
 pub(super) const LANES: usize = 16;
 
@@ -16,7 +14,7 @@ pub(super) trait InstructionSet: Copy {
     /// Hints that `words` will be read soon.
     #[inline(always)]
     #[cfg_attr(target_arch = "x86_64", allow(unsafe_code, reason = "prefetching is only available as an intrinsic"))]
-    fn prefetch<W: TableElement>(self, words: &[W]) {
+    fn prefetch<W>(self, words: &[W]) {
         #[cfg(target_arch = "x86_64")]
         for line in words.chunks(64 / size_of::<W>()) {
             use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};

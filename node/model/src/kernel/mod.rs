@@ -76,8 +76,18 @@ impl TrainingKernel {
     }
 }
 
-/// Compiles each listed function of `generic` once for each instruction set, and adds a method to [`TrainingKernel`]
-/// that dispatches to the right one.
+/// The generic functions that [`dispatched`] compiles, gathered under one path.
+mod entry_points {
+    pub(super) use super::conjugate_gradient::{refine_rows, strips};
+    pub(super) use super::exp2::exp2;
+    pub(super) use super::gemm::{exp_scores, interleave_rows, multiply_add, multiply_transposed, sum_exp_scores};
+    pub(super) use super::generic::{
+        add_scaled, dot, gramian_rows, rank_users, solve_factored, solve_one, solve_rows, sum,
+    };
+}
+
+/// Compiles each listed function of [`entry_points`] once for each instruction set, and adds a method to
+/// [`TrainingKernel`] that dispatches to the right one.
 ///
 /// The optional `[A, B]` gives the register tile's size as `rows` or `rows x vectors`. A applies to the portable and
 /// AVX2 code, and B to AVX-512, which has twice as many registers of twice the width.
@@ -85,16 +95,20 @@ macro_rules! dispatched {
     ($($(#[$doc:meta])* $([$($low:literal)x+, $($high:literal)x+])? fn $name:ident($($arg:ident: $type:ty),*) $(-> $result:ty)?;)*) => {
         #[cfg(target_arch = "x86_64")]
         mod for_avx2 {
-            use super::{LeafRows, PortableSimd, RowObjective, SolverTile, gemm::ExpScoresTask, generic::{self, *}};
+            use super::{ExpScoresTask, LeafRows, NormalEquations, PortableSimd, RankTask, RowObjective};
+            use super::{SolveRowsTask, SolverTile, entry_points};
             $(#[target_feature(enable = "avx2,fma")]
-            pub(super) fn $name($($arg: $type),*) $(-> $result)? { generic::$name::<_ $($(, $low)+)?>(PortableSimd, $($arg),*) })*
+            pub(super) fn $name($($arg: $type),*) $(-> $result)? {
+                entry_points::$name::<_ $($(, $low)+)?>(PortableSimd, $($arg),*)
+            })*
         }
         #[cfg(target_arch = "x86_64")]
         mod for_avx512 {
-            use super::{LeafRows, RowObjective, SolverTile, avx512::Avx512, gemm::ExpScoresTask, generic::{self, *}};
+            use super::{ExpScoresTask, LeafRows, NormalEquations, RankTask, RowObjective};
+            use super::{SolveRowsTask, SolverTile, avx512::Avx512, entry_points};
             $(#[target_feature(enable = "avx512f")]
             pub(super) fn $name(simd: Avx512, $($arg: $type),*) $(-> $result)? {
-                generic::$name::<_ $($(, $high)+)?>(simd, $($arg),*)
+                entry_points::$name::<_ $($(, $high)+)?>(simd, $($arg),*)
             })*
         }
         impl TrainingKernel {
@@ -102,7 +116,7 @@ macro_rules! dispatched {
             #[allow(unsafe_code, reason = "calls code compiled for an instruction set that was detected")]
             pub(crate) fn $name(self, $($arg: $type),*) $(-> $result)? {
                 match self.0 {
-                    Isa::Portable => generic::$name::<_ $($(, $low)+)?>(PortableSimd, $($arg),*),
+                    Isa::Portable => entry_points::$name::<_ $($(, $low)+)?>(PortableSimd, $($arg),*),
                     // SAFETY: Only `available` creates `Isa::Avx2`, and only after it has detected avx2 and fma.
                     #[cfg(target_arch = "x86_64")]
                     Isa::Avx2 => unsafe { for_avx2::$name($($arg),*) },

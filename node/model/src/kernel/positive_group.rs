@@ -69,7 +69,12 @@ impl<'a, W: TableElement> PositiveGroup<'a, W> {
 
     /// Computes `product += sum_n c_n residual_n y_n`, in the order of the positives.
     #[inline(always)]
-    pub(super) fn add<S: InstructionSet>(&self, simd: S, residuals: &[f32; GROUP_SIZE], product: &mut [f32]) {
+    pub(super) fn add_weighted_rows<S: InstructionSet>(
+        &self,
+        simd: S,
+        residuals: &[f32; GROUP_SIZE],
+        product: &mut [f32],
+    ) {
         let mut weights = self.confidences;
         for n in 0..GROUP_SIZE {
             weights[n] *= residuals[n];
@@ -84,6 +89,8 @@ impl<'a, W: TableElement> PositiveGroup<'a, W> {
             }
             simd.store(sum, &mut sums[chunk]);
         }
+
+        // If the dimension is not a multiple of the vector width, a last, zero-padded chunk remains.
         if let Some(sums) = sums.get_mut(chunk_count) {
             let mut sum = simd.load(sums);
             for (&weight, row) in weights.iter().zip(self.rows) {

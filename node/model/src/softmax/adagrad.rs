@@ -56,7 +56,11 @@ impl AdagradTable {
         let dim = self.dim;
         check_shape("gradients", gradients.items().len() * dim, gradients.rows().len())?;
         let required_rows = gradients.items().last().map_or(0, |item| *item as usize + 1);
-        check_shape("items with gradients", required_rows.min(self.squared_gradient_sums.len()), required_rows)?;
+        check_shape(
+            "table that the gradients refer to",
+            required_rows.min(self.squared_gradient_sums.len()),
+            required_rows,
+        )?;
 
         let mut tangent = vec![0.0; dim];
         for (item, gradient) in gradients.items().iter().zip(gradients.rows().chunks_exact(dim)) {
@@ -92,7 +96,7 @@ mod tests {
         assert!((table.rows()[2] + 0.5 / length).abs() < 1e-6 && (table.rows()[3] - 1.0 / length).abs() < 1e-6);
         assert_eq!(table.squared_gradient_sums(), [0.0, 9.0]);
         table.apply(kernel, 0.5, &SparseGradients::from_parts(2, vec![0], vec![5.0, 0.0]).unwrap()).unwrap();
-        assert_eq!(table.rows()[..2], [1.0, 0.0], "a gradient along the row moves nothing");
+        assert_eq!(table.rows()[..2], [1.0, 0.0], "a gradient parallel to the row does not change it");
         assert!(table.apply(kernel, 0.5, &SparseGradients::from_parts(2, vec![2], vec![1.0, 0.0]).unwrap()).is_err());
         assert!(table.apply(kernel, 0.5, &SparseGradients::from_parts(1, vec![0], vec![1.0]).unwrap()).is_err());
     }

@@ -20,7 +20,7 @@ impl SparseGradients {
     pub fn from_parts(dim: usize, items: Vec<u32>, rows: Vec<f32>) -> Result<Self, ModelError> {
         check_shape("gradients", items.len() * dim, rows.len())?;
         if items.windows(2).any(|pair| pair[0] >= pair[1]) || rows.iter().any(|value| !value.is_finite()) {
-            return Err(ModelError::InvalidValue { subject: "gradients" });
+            return Err(ModelError::InvalidValue { reason: "the gradients are not sorted by item, or are not finite" });
         }
         Ok(Self { items, rows })
     }
@@ -254,7 +254,8 @@ mod tests {
     proptest! {
         #[test]
         fn sums_are_per_item(
-            left in prop::collection::btree_map(0u32..20, -9i8..9, 0..15), right in prop::collection::btree_map(0u32..20, -9i8..9, 0..15),
+            left in prop::collection::btree_map(0u32..20, -9i8..9, 0..15),
+            right in prop::collection::btree_map(0u32..20, -9i8..9, 0..15),
             extra in prop::collection::vec((0u32..20, -9i8..9), 0..9),
         ) {
             let mut sums = GradientAccumulator::new(2, 20);
@@ -284,7 +285,8 @@ mod tests {
                 pairs.iter().for_each(|(item, value)| sums.row(*item).iter_mut().for_each(|sum| *sum += *value / 3.0));
                 sums.take_unsorted()
             };
-            let all: Vec<(u16, SparseGradients)> = leaves.iter().map(|(leaf, pairs)| (*leaf, accumulate(pairs))).collect();
+            let all: Vec<(u16, SparseGradients)> =
+                leaves.iter().map(|(leaf, pairs)| (*leaf, accumulate(pairs))).collect();
             let nodes = (0u16..32).map(|index| {
                 let leaf_sums = all.iter().find(|(leaf, _)| *leaf == index).map(|(_, sums)| sums.clone());
                 ReductionNode { level: 0, index, value: reduce_along_tree(2, 2, &[(0, leaf_sums.unwrap_or_default())]) }

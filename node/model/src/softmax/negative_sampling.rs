@@ -8,7 +8,7 @@ use super::{
     SoftmaxHyperparameters,
     random::{RandomPurpose, RandomStream},
 };
-use crate::{ModelError, arithmetic::power, check_shape};
+use crate::{ModelError, arithmetic::power};
 
 /// Samples from a discrete distribution in constant time by the alias method (Walker, ACM TOMS 1977; constructed as in
 /// Vose, IEEE TSE 1991).
@@ -71,7 +71,7 @@ impl VirtualWorkerSampler {
     pub fn new(settings: &SoftmaxHyperparameters, masses: &[[f64; 2]]) -> Result<Self, ModelError> {
         let total = masses.iter().fold([0.0; 2], |sum, mass| [sum[0] + mass[0], sum[1] + mass[1]]);
         if !(total[0].is_finite() && total[0] > 0.0 && total[1].is_finite() && total[1] > 0.0) {
-            return Err(ModelError::InvalidValue { subject: "masses of items" });
+            return Err(ModelError::InvalidValue { reason: "no item has positives, so no negatives can be sampled" });
         }
         let probabilities: Vec<f64> = masses.iter().map(|mass| sampling_probability(settings, total, *mass)).collect();
         Ok(Self {
@@ -116,13 +116,17 @@ impl NegativeSampler {
     /// Creates the sampler for a virtual worker, given the number of positives of each of its items.
     ///
     /// # Errors
-    /// Returns [`ModelError::ShapeMismatch`] if the virtual worker has no items.
+    /// Returns [`ModelError::InvalidValue`] if the virtual worker has no items.
     pub fn new(
         worker_sampler: &VirtualWorkerSampler,
         virtual_worker: u16,
         positives: &[u32],
     ) -> Result<Self, ModelError> {
-        check_shape("items of a virtual worker", positives.len().max(1), positives.len())?;
+        if positives.is_empty() {
+            return Err(ModelError::InvalidValue {
+                reason: "cannot sample negatives from a virtual worker that has no items",
+            });
+        }
         let settings = worker_sampler.settings;
         let probabilities: Vec<f64> = positives
             .iter()

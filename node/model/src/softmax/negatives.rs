@@ -33,10 +33,10 @@ impl SampledNegatives {
     pub fn new(dim: usize, drawn: &[(u32, f32)], table: &[f32]) -> Result<Self, ModelError> {
         let is_item = |item: u32| (item as usize) < table.len() / dim.max(1);
         if drawn.windows(2).any(|pair| pair[0].0 >= pair[1].0) || !drawn.iter().all(|(item, _)| is_item(*item)) {
-            return Err(ModelError::InvalidValue { subject: "negatives" });
+            return Err(ModelError::InvalidValue { reason: "the negatives are not sorted, or one of them has no row" });
         }
         if !drawn.iter().all(|(_, weight)| weight.is_finite() && *weight > 0.0) {
-            return Err(ModelError::InvalidValue { subject: "weights of negatives" });
+            return Err(ModelError::InvalidValue { reason: "the weight of a negative is not finite and above 0" });
         }
 
         let stride = stride(dim);

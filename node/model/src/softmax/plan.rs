@@ -48,7 +48,11 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_user_with_positives_is_in_one_step(sizes in prop::collection::vec(0u32..50, 0..60), steps in 1u32..20, epoch in 0u32..3) {
+        fn every_user_with_positives_is_in_one_step(
+            sizes in prop::collection::vec(0u32..50, 0..60),
+            steps in 1u32..20,
+            epoch in 0u32..3,
+        ) {
             let batches = assign_batches(&SoftmaxHyperparameters::default(), epoch, 5, &sizes, steps);
             prop_assert_eq!(batches.len(), steps as usize);
             let mut users: Vec<u32> = batches.concat();
@@ -56,7 +60,8 @@ mod tests {
             let expected: Vec<u32> = (0..sizes.len() as u32).filter(|user| sizes[*user as usize] > 0).collect();
             prop_assert_eq!(users, expected);
             // A step exceeds its even portion by at most one user.
-            let (total, largest) = (sizes.iter().sum::<u32>(), sizes.iter().max().copied().unwrap_or(0));
+            let total: u32 = sizes.iter().sum();
+            let largest = sizes.iter().max().copied().unwrap_or(0);
             for users in &batches {
                 let positives: u32 = users.iter().map(|user| sizes[*user as usize]).sum();
                 prop_assert!(positives <= total.div_ceil(steps) + largest);

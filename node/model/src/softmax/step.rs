@@ -184,7 +184,7 @@ impl<'a> SoftmaxStep<'a> {
     pub fn with_priors(self, priors: &'a [f32]) -> Result<Self, ModelError> {
         check_shape("item priors", self.item_count(), priors.len())?;
         if !priors.iter().all(|prior| prior.is_finite() && *prior > 0.0) {
-            return Err(ModelError::InvalidValue { subject: "item priors" });
+            return Err(ModelError::InvalidValue { reason: "an item's prior is not finite and above 0" });
         }
         let mut weights = self.negatives.weights.clone();
         for (weight, item) in weights.iter_mut().zip(&self.negatives.items) {
@@ -205,7 +205,7 @@ impl<'a> SoftmaxStep<'a> {
     /// Returns [`ModelError::ShapeMismatch`] if the tower has another dimension.
     pub fn with_tower(self, tower: Option<&'a Mlp>) -> Result<Self, ModelError> {
         let dim = usize::from(self.settings.dim);
-        check_shape("inputs of the users' tower", dim, tower.map_or(dim, Mlp::dim))?;
+        check_shape("user tower's input", dim, tower.map_or(dim, Mlp::dim))?;
         Ok(Self { tower, ..self })
     }
 
@@ -231,11 +231,13 @@ impl<'a> SoftmaxStep<'a> {
     ) -> Result<Vec<ReductionNode<GradientPush>>, ModelError> {
         let are_in_range = batches.iter().all(|batch| batch.virtual_worker < VIRTUAL_WORKERS);
         if !are_in_range || batches.windows(2).any(|pair| pair[0].virtual_worker >= pair[1].virtual_worker) {
-            return Err(ModelError::InvalidValue { subject: "virtual workers" });
+            return Err(ModelError::InvalidValue {
+                reason: "the batches' virtual workers are unsorted or out of range",
+            });
         }
         let is_item = |column: u32| (column as usize) < self.item_count();
         if !batches.iter().filter_map(|batch| batch.histories.max_column()).all(is_item) {
-            return Err(ModelError::InvalidValue { subject: "columns" });
+            return Err(ModelError::InvalidValue { reason: "a history contains an item that has no row" });
         }
 
         let dim = usize::from(self.settings.dim);

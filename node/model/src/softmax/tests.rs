@@ -6,72 +6,79 @@ use super::{
     negative_sampling::{NegativeSampler, VirtualWorkerSampler, sampling_mass},
     negatives::{GradientPush, SampledNegatives},
     plan, popularity_prior,
+    random::{RandomPurpose, RandomStream},
     step::{ScratchBuffers, SoftmaxStep, StepKey, UserBatch},
 };
 use crate::{AdjacencyMatrix, ModelError, TrainingKernel, kernel::stride, reduction_tree};
 use proptest::prelude::*;
 use std::ops::Range;
 
-pub(crate) fn rows(dim: usize, items: usize) -> Vec<f32> {
+/// Returns the initial rows of `items` items.
+pub(crate) fn initial_rows(dim: usize, items: usize) -> Vec<f32> {
     let mut rows = vec![0.0; dim * items];
-    rows.chunks_mut(dim)
-        .enumerate()
-        .for_each(|(item, row)| initial_row(TrainingKernel::detect(), 5, &item.to_string(), row));
+    for (item, row) in rows.chunks_mut(dim).enumerate() {
+        initial_row(TrainingKernel::detect(), 5, &item.to_string(), row);
+    }
     rows
 }
 
-/// Computes the loss of one history in `f64`. `parts` lists the folds as indexes into the history.
-pub(crate) fn loss(
+/// Computes the loss of one history directly from the formula, in `f64`. `folds` holds indexes into the history.
+pub(crate) fn reference_loss(
     user_tower: &dyn Fn(Vec<f64>) -> Vec<f64>,
     dim: usize,
     table: &[f64],
     history: &[(u32, f32)],
-    parts: &[Vec<usize>],
+    folds: &[Vec<usize>],
     negatives: &[(u32, f32)],
-    (tau, priors, loss_kind): (f64, &dyn Fn(u32) -> f64, LossKind),
+    (temperature, priors, loss_kind): (f64, &dyn Fn(u32) -> f64, LossKind),
 ) -> f64 {
     let row = |item: u32| &table[item as usize * dim..][..dim];
-    let mut sum = 0.0;
-    for part in parts {
-        let mut x = vec![0.0; dim];
-        for (_, (item, confidence)) in history.iter().enumerate().filter(|(index, _)| !part.contains(index)) {
-            x.iter_mut().zip(row(*item)).for_each(|(x, y)| *x += f64::from(*confidence) * y);
-        }
-        let length = x.iter().map(|x| x * x).sum::<f64>().sqrt();
-        let x = user_tower(x.into_iter().map(|value| value / length).collect());
-        let e = |item: u32| (x.iter().zip(row(item)).map(|(x, y)| x * y).sum::<f64>() / tau).exp() * priors(item);
-        let is_other = |item: &u32| history.iter().all(|(own, _)| own != item);
-        let others: f64 = negatives
-            .iter()
-            .filter(|(item, _)| is_other(item))
-            .map(|(item, weight)| f64::from(*weight) * e(*item))
-            .sum();
-        let pairs = || negatives.iter().filter(|(item, _)| is_other(item)).map(|(item, m)| (e(*item), f64::from(*m)));
-        let masses: f64 = pairs().map(|(_, m)| m).sum::<f64>().max(f64::MIN_POSITIVE);
-        for index in part {
-            let (item, weight) = history[*index];
-            if loss_kind == LossKind::Bpr {
-                sum += f64::from(weight)
-                    * pairs().map(|(other, m)| m / masses * (1.0 + other / e(item)).ln()).sum::<f64>();
-                continue;
+    // A sampled item that is in the user's history is not a negative for that user.
+    let negatives: Vec<(u32, f64)> = negatives
+        .iter()
+        .filter(|(item, _)| history.iter().all(|(liked, _)| liked != item))
+        .map(|(item, weight)| (*item, f64::from(*weight)))
+        .collect();
+    let total_negative_weight = negatives.iter().map(|(_, weight)| weight).sum::<f64>().max(f64::MIN_POSITIVE);
+
+    let mut total = 0.0;
+    for fold in folds {
+        // The user's vector is the normalized, weighted sum of the items outside the fold.
+        let mut pooled = vec![0.0; dim];
+        for (_, (item, confidence)) in history.iter().enumerate().filter(|(index, _)| !fold.contains(index)) {
+            for (sum, value) in pooled.iter_mut().zip(row(*item)) {
+                *sum += f64::from(*confidence) * value;
             }
-            sum -= f64::from(weight) * (e(item) / (e(item) + others)).ln();
+        }
+        let norm = pooled.iter().map(|value| value * value).sum::<f64>().sqrt();
+        let user = user_tower(pooled.into_iter().map(|value| value / norm).collect());
+        let exp_score = |item: u32| {
+            let score: f64 = user.iter().zip(row(item)).map(|(left, right)| left * right).sum();
+            (score / temperature).exp() * priors(item)
+        };
+
+        // The items inside the fold are the targets to predict.
+        for index in fold {
+            let (target, confidence) = history[*index];
+            let target_score = exp_score(target);
+            let target_loss = if loss_kind == LossKind::Bpr {
+                let pair_losses =
+                    negatives.iter().map(|(item, weight)| weight * (1.0 + exp_score(*item) / target_score).ln());
+                pair_losses.sum::<f64>() / total_negative_weight
+            } else {
+                let negative_scores: f64 = negatives.iter().map(|(item, weight)| weight * exp_score(*item)).sum();
+                -(target_score / (target_score + negative_scores)).ln()
+            };
+            total += f64::from(confidence) * target_loss;
         }
     }
-    sum
+    total
 }
 
 /// Returns the folds into which a step splits the history of a batch's only user.
-pub(crate) fn parts(settings: &SoftmaxHyperparameters, key: StepKey, length: usize) -> Vec<Vec<usize>> {
+pub(crate) fn fold_indexes(settings: &SoftmaxHyperparameters, key: StepKey, length: usize) -> Vec<Vec<usize>> {
     let mut order: Vec<usize> = (0..length).collect();
-    super::random::RandomStream::new(
-        settings.seed,
-        super::random::RandomPurpose::Folds,
-        key.epoch,
-        key.step,
-        key.virtual_worker,
-    )
-    .shuffle(&mut order);
+    RandomStream::new(settings.seed, RandomPurpose::Folds, key.epoch, key.step, key.virtual_worker).shuffle(&mut order);
     let folds = usize::from(settings.folds).min(length);
     (0..folds).map(|fold| order.iter().skip(fold).step_by(folds).copied().collect()).collect()
 }
@@ -80,47 +87,58 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(16))]
     #[test]
     fn gradients_match_finite_differences_of_the_loss(
-        dim in 2u16..40, folds in 2u16..6,
+        dim in 2u16..40,
+        folds in 2u16..6,
         history in prop::collection::btree_map(0u32..30, 0.5f32..2.0, 2..9),
-        negatives in prop::collection::btree_map(0u32..30, 0.1f32..4.0, 1..25), exponent in prop::sample::select(vec![0.0f32, 0.5]),
+        negatives in prop::collection::btree_map(0u32..30, 0.1f32..4.0, 1..25),
+        exponent in prop::sample::select(vec![0.0f32, 0.5]),
         loss_kind in prop::sample::select(vec![LossKind::Softmax, LossKind::Bpr]),
     ) {
         let settings = SoftmaxHyperparameters { dim, folds, temperature: 0.3, ..SoftmaxHyperparameters::default() };
-        let d = usize::from(dim);
-        let table = rows(d, 30);
-        let (history, drawn): (Vec<_>, Vec<_>) = (history.into_iter().collect(), negatives.into_iter().collect());
+        let dim = usize::from(dim);
+        let table = initial_rows(dim, 30);
+        let history: Vec<_> = history.into_iter().collect();
+        let drawn: Vec<_> = negatives.into_iter().collect();
         let mut histories = AdjacencyMatrix::new();
         histories.push_row(history.clone());
-        let negatives = SampledNegatives::new(d, &drawn, &table).unwrap();
+        let negatives = SampledNegatives::new(dim, &drawn, &table).unwrap();
         let priors: Vec<f32> = (0..30).map(|item| popularity_prior(exponent, item * item)).collect();
-        let step = SoftmaxStep::new(&settings, TrainingKernel::detect(), &table, &negatives).unwrap().with_priors(&priors).unwrap();
+        let step = SoftmaxStep::new(&settings, TrainingKernel::detect(), &table, &negatives).unwrap();
+        let step = step.with_priors(&priors).unwrap();
         let step = step.with_loss(loss_kind);
         let key = StepKey { epoch: 3, step: 4, virtual_worker: 5 };
-        let push = push(&step, key, &histories, &[0]);
+        let push = compute_push(&step, key, &histories, &[0]);
 
-        let parts = parts(&settings, key, history.len());
+        let folds = fold_indexes(&settings, key, history.len());
         let exact: Vec<f64> = table.iter().map(|value| f64::from(*value)).collect();
         let prior = |item: u32| f64::from(item * item + 1).powf(f64::from(exponent));
-        let of_parts = |table: &[f64], parts: &[Vec<usize>]| loss(&|x| x, d, table, &history, parts, &drawn, (0.3, &prior, loss_kind));
-        let total_loss = |table: &[f64]| of_parts(table, &parts);
+        let loss_of_folds = |table: &[f64], folds: &[Vec<usize>]| {
+            reference_loss(&|vector| vector, dim, table, &history, folds, &drawn, (0.3, &prior, loss_kind))
+        };
+        let total_loss = |table: &[f64]| loss_of_folds(table, &folds);
         // BPR reports the loss of the first row only.
-        let reported_folds = if loss_kind == LossKind::Bpr { &parts[..1] } else { &parts[..] };
-        let expected = of_parts(&exact, reported_folds);
+        let reported_folds = if loss_kind == LossKind::Bpr { &folds[..1] } else { &folds[..] };
+        let expected = loss_of_folds(&exact, reported_folds);
         prop_assert!((push.loss[0] - expected).abs() < 1e-4 * expected.abs().max(1.0), "{} {expected}", push.loss[0]);
         let weights: f64 = reported_folds.iter().flatten().map(|index| f64::from(history[*index].1)).sum();
         prop_assert!((push.loss[1] - weights).abs() < 1e-5);
 
         let gradients = negatives.gradients(push).unwrap();
-        let largest = gradients.rows().iter().fold(0.0f32, |most, value| most.max(value.abs()));
-        for (item, row) in gradients.items().iter().zip(gradients.rows().chunks(d)) {
-            for (k, value) in row.iter().enumerate() {
-                let moved = |by: f64| {
+        let largest = gradients.rows().iter().fold(0.0f32, |largest, value| largest.max(value.abs()));
+        for (item, row) in gradients.items().iter().zip(gradients.rows().chunks(dim)) {
+            for (component, value) in row.iter().enumerate() {
+                let loss_after_shift = |shift: f64| {
                     let mut table = exact.clone();
-                    table[*item as usize * d + k] += by;
+                    table[*item as usize * dim + component] += shift;
                     total_loss(&table)
                 };
-                let difference = (moved(1e-5) - moved(-1e-5)) / 2e-5;
-                prop_assert!((f64::from(*value) - difference).abs() < 1e-3 * f64::from(largest).max(1.0), "{} {}", value, difference);
+                let difference = (loss_after_shift(1e-5) - loss_after_shift(-1e-5)) / 2e-5;
+                prop_assert!(
+                    (f64::from(*value) - difference).abs() < 1e-3 * f64::from(largest).max(1.0),
+                    "{} {}",
+                    value,
+                    difference
+                );
             }
         }
     }
@@ -142,8 +160,11 @@ pub(crate) fn test_data() -> (Vec<AdjacencyMatrix>, Vec<Vec<u32>>) {
     let workers: Vec<AdjacencyMatrix> = (0..u32::from(VIRTUAL_WORKERS)).map(worker).collect();
     let mut positives = vec![0u32; ITEMS];
     for histories in &workers {
-        (0..histories.row_count())
-            .for_each(|user| histories.row(user).0.iter().for_each(|item| positives[*item as usize] += 1));
+        for user in 0..histories.row_count() {
+            for item in histories.row(user).0 {
+                positives[*item as usize] += 1;
+            }
+        }
     }
     (workers, positives.chunks(ITEMS.div_ceil(usize::from(VIRTUAL_WORKERS))).map(<[u32]>::to_vec).collect())
 }
@@ -172,35 +193,46 @@ fn train(
     let (workers, positives) = test_data();
     let masses: Vec<_> = positives.iter().map(|counts| sampling_mass(&settings, counts)).collect();
     let masses = VirtualWorkerSampler::new(&settings, &masses)?;
-    let length = ITEMS.div_ceil(owners);
-    let tables = rows(dim, ITEMS);
-    let mut tables: Vec<AdagradTable> =
-        tables.chunks(length * dim).map(|rows| AdagradTable::new(dim, rows.to_vec())).collect::<Result<_, _>>()?;
+    let items_per_owner = ITEMS.div_ceil(owners);
+    let tables = initial_rows(dim, ITEMS);
+    let mut tables: Vec<AdagradTable> = tables
+        .chunks(items_per_owner * dim)
+        .map(|rows| AdagradTable::new(dim, rows.to_vec()))
+        .collect::<Result<_, _>>()?;
     let steps = plan::steps_per_epoch(&settings, workers.iter().map(|histories| histories.entry_count() as u64).sum());
     assert!(steps > 3);
     let buffers = ScratchBuffers::default();
     for (epoch, step_index) in (0..2).flat_map(|epoch| (0..steps).map(move |step| (epoch, step))) {
-        let all: Vec<f32> = tables.iter().flat_map(|table| table.rows()).copied().collect();
-        let drawn = drawn(&masses, &positives, epoch, step_index)?;
-        let negatives = SampledNegatives::new(dim, &drawn, &all)?;
+        let all_rows: Vec<f32> = tables.iter().flat_map(|table| table.rows()).copied().collect();
+        let drawn = sample_negatives(&masses, &positives, epoch, step_index)?;
+        let negatives = SampledNegatives::new(dim, &drawn, &all_rows)?;
+
+        // Each worker computes the gradients of its virtual workers.
         let mut roots = Vec::new();
         for worker in 0..4 {
             let local: Vec<u16> = (0..VIRTUAL_WORKERS)
                 .filter(|virtual_worker| assignment[usize::from(*virtual_worker)] == worker)
                 .collect();
-            let users = users_of(&settings, &workers, &local, (epoch, step_index, steps));
-            let step = SoftmaxStep::new(&settings, kernel, &all, &negatives)?.with_loss(loss).with_buffers(&buffers);
-            roots.extend(step.compute_gradients(threads, (epoch, step_index), &batches(&workers, &local, &users))?);
+            let users = batch_users(&settings, &workers, &local, (epoch, step_index, steps));
+            let step =
+                SoftmaxStep::new(&settings, kernel, &all_rows, &negatives)?.with_loss(loss).with_buffers(&buffers);
+            roots.extend(step.compute_gradients(
+                threads,
+                (epoch, step_index),
+                &user_batches(&workers, &local, &users),
+            )?);
         }
-        for (table, first) in tables.iter_mut().zip((0..).step_by(length)) {
-            let items = first..first + length as u32;
-            let part_of = |root: &reduction_tree::ReductionNode<GradientPush>| reduction_tree::ReductionNode {
-                value: part(&negatives, &root.value, |item| items.contains(&item).then(|| item - first)),
+
+        // Each owner sums the gradients of its items and applies them.
+        for (table, first) in tables.iter_mut().zip((0..).step_by(items_per_owner)) {
+            let items = first..first + items_per_owner as u32;
+            let owner_portion = |root: &reduction_tree::ReductionNode<GradientPush>| reduction_tree::ReductionNode {
+                value: select_owned_items(&negatives, &root.value, |item| items.contains(&item).then(|| item - first)),
                 ..*root
             };
             let local = drawn.iter().map(|(item, _)| *item).filter(|item| items.contains(item));
             let local: Vec<u32> = local.map(|item| item - first).collect();
-            let sum = GradientPush::reduce_roots(dim, roots.iter().map(part_of).collect())?;
+            let sum = GradientPush::reduce_roots(dim, roots.iter().map(owner_portion).collect())?;
             let gradients = sum.into_gradients(dim, &local)?;
             table.apply(kernel, settings.learning_rate_at_step(steps, epoch, step_index), &gradients)?;
         }
@@ -210,7 +242,7 @@ fn train(
 }
 
 /// Returns the users that each of these virtual workers trains on in a step.
-pub(crate) fn users_of(
+pub(crate) fn batch_users(
     settings: &SoftmaxHyperparameters,
     workers: &[AdjacencyMatrix],
     virtual_workers: &[u16],
@@ -224,7 +256,7 @@ pub(crate) fn users_of(
     virtual_workers.iter().map(batch).collect()
 }
 
-pub(crate) fn batches<'a>(
+pub(crate) fn user_batches<'a>(
     workers: &'a [AdjacencyMatrix],
     virtual_workers: &[u16],
     users: &'a [Vec<u32>],
@@ -238,13 +270,18 @@ pub(crate) fn batches<'a>(
 }
 
 /// Computes the push of one virtual worker.
-pub(crate) fn push(step: &SoftmaxStep<'_>, key: StepKey, histories: &AdjacencyMatrix, users: &[u32]) -> GradientPush {
+pub(crate) fn compute_push(
+    step: &SoftmaxStep<'_>,
+    key: StepKey,
+    histories: &AdjacencyMatrix,
+    users: &[u32],
+) -> GradientPush {
     let batch = UserBatch { virtual_worker: key.virtual_worker, histories, users };
     step.compute_gradients(1, (key.epoch, key.step), &[batch]).unwrap().pop().unwrap().value
 }
 
 /// Returns an owner's portion of a push: the items to which `number` gives a local number.
-pub(crate) fn part(
+pub(crate) fn select_owned_items(
     negatives: &SampledNegatives,
     push: &GradientPush,
     number: impl Fn(u32) -> Option<u32>,
@@ -261,7 +298,7 @@ pub(crate) fn part(
 }
 
 /// Samples a step's negatives from all virtual workers of items.
-pub(crate) fn drawn(
+pub(crate) fn sample_negatives(
     masses: &VirtualWorkerSampler,
     positives: &[Vec<u32>],
     epoch: u32,
@@ -309,6 +346,7 @@ fn assert_identical_everywhere(loss: LossKind, frozen: &str) {
     }
 }
 
+/// The expected hash of the trained table for each loss.
 const FROZEN: [(LossKind, &str); 2] = [(LossKind::Softmax, "837b23fa80156d0e"), (LossKind::Bpr, "df2889e0c3e97206")];
 
 #[test]
@@ -325,27 +363,27 @@ fn training_lowers_the_loss_and_brings_items_that_are_liked_together_closer() {
     for user in 0..60u32 {
         histories.push_row((0..20).filter(|item| (item * 3 + user) % 4 != 0).map(|item| (item + user % 2 * 20, 1.0)));
     }
-    let mut table = AdagradTable::new(16, rows(16, 40)).unwrap();
+    let mut table = AdagradTable::new(16, initial_rows(16, 40)).unwrap();
     let masses = VirtualWorkerSampler::new(&settings, &[sampling_mass(&settings, &[22; 40])]).unwrap();
-    let draw = NegativeSampler::new(&masses, 0, &[22; 40]).unwrap();
+    let sampler = NegativeSampler::new(&masses, 0, &[22; 40]).unwrap();
     let users: Vec<u32> = (0..60).collect();
     let mut losses = Vec::new();
     for epoch in 0..8 {
-        let negatives = SampledNegatives::new(16, &draw.sample(epoch, 0, 32), table.rows()).unwrap();
+        let negatives = SampledNegatives::new(16, &sampler.sample(epoch, 0, 32), table.rows()).unwrap();
         let step = SoftmaxStep::new(&settings, TrainingKernel::detect(), table.rows(), &negatives).unwrap();
-        let push = push(&step, StepKey { epoch, step: 0, virtual_worker: 0 }, &histories, &users);
+        let push = compute_push(&step, StepKey { epoch, step: 0, virtual_worker: 0 }, &histories, &users);
         losses.push(push.loss[0] / push.loss[1]);
         let gradients = negatives.gradients(push).unwrap();
         table.apply(TrainingKernel::detect(), settings.learning_rate_at_step(1, epoch, 0), &gradients).unwrap();
     }
     assert!(losses[7] < losses[0] - 1.0, "{losses:?}");
     let row = |item: usize| &table.rows()[item * 16..][..16];
-    let mean = |from: Range<usize>, to: Range<usize>| {
+    let mean_cosine = |from: Range<usize>, to: Range<usize>| {
         let cosines = from.clone().flat_map(|left| to.clone().map(move |right| (left, right)));
         cosines.map(|(left, right)| TrainingKernel::detect().dot(row(left), row(right))).sum::<f32>() / 400.0
     };
-    let within_group = mean(0..20, 0..20);
-    let across_groups = mean(0..20, 20..40);
+    let within_group = mean_cosine(0..20, 0..20);
+    let across_groups = mean_cosine(0..20, 20..40);
     assert!(within_group > across_groups + 0.3, "{within_group} {across_groups}");
 }
 
@@ -355,10 +393,10 @@ fn users_with_one_item_or_none_push_nothing() {
     histories.push_row([(1, 1.0)]);
     histories.push_row([]);
     let settings = SoftmaxHyperparameters { dim: 3, ..SoftmaxHyperparameters::default() };
-    let table = rows(3, 4);
+    let table = initial_rows(3, 4);
     let negatives = SampledNegatives::new(3, &[(0, 1.0)], &table).unwrap();
     let step = SoftmaxStep::new(&settings, TrainingKernel::detect(), &table, &negatives).unwrap();
-    let push = push(&step, StepKey { epoch: 0, step: 0, virtual_worker: 0 }, &histories, &[0, 1]);
+    let push = compute_push(&step, StepKey { epoch: 0, step: 0, virtual_worker: 0 }, &histories, &[0, 1]);
     assert_eq!(push, GradientPush::default());
     assert_eq!(negatives.gradients(push).unwrap().items(), [0u32; 0]);
 }
@@ -368,11 +406,11 @@ fn a_user_whose_history_holds_every_negative_pushes_finite_gradients() {
     let mut histories = AdjacencyMatrix::new();
     histories.push_row([(0, 2.0), (2, 2.0), (3, 2.0)]);
     let settings = SoftmaxHyperparameters { dim: 3, ..SoftmaxHyperparameters::default() };
-    let table = rows(3, 4);
+    let table = initial_rows(3, 4);
     let negatives = SampledNegatives::new(3, &[(0, 0.1), (3, 0.1)], &table).unwrap();
     for loss in [LossKind::Softmax, LossKind::Bpr] {
         let step = SoftmaxStep::new(&settings, TrainingKernel::detect(), &table, &negatives).unwrap().with_loss(loss);
-        let push = push(&step, StepKey { epoch: 0, step: 0, virtual_worker: 0 }, &histories, &[0]);
+        let push = compute_push(&step, StepKey { epoch: 0, step: 0, virtual_worker: 0 }, &histories, &[0]);
         assert!(push.loss[0].is_finite(), "{loss:?}");
         let gradients = negatives.gradients(push).unwrap();
         assert!(gradients.rows().iter().all(|value| *value == 0.0), "{loss:?}: {gradients:?}");
@@ -382,7 +420,7 @@ fn a_user_whose_history_holds_every_negative_pushes_finite_gradients() {
 #[test]
 fn invalid_input_is_rejected() {
     let settings = SoftmaxHyperparameters { dim: 3, ..SoftmaxHyperparameters::default() };
-    let table = rows(3, 4);
+    let table = initial_rows(3, 4);
     for drawn in [[(1, 1.0), (1, 1.0)], [(2, 1.0), (1, 1.0)], [(1, 1.0), (4, 1.0)], [(1, 1.0), (2, f32::NAN)]] {
         assert!(SampledNegatives::new(3, &drawn, &table).is_err(), "{drawn:?}");
     }
@@ -393,12 +431,12 @@ fn invalid_input_is_rejected() {
     let batch = |virtual_worker| UserBatch { virtual_worker, histories: &histories, users: &[] };
     assert!(matches!(
         step.compute_gradients(1, (0, 0), &[batch(0)]),
-        Err(ModelError::InvalidValue { subject: "columns" })
+        Err(ModelError::InvalidValue { reason: "a history contains an item that has no row" })
     ));
     for wrong in [&[batch(1), batch(1)][..], &[batch(64)]] {
         assert!(matches!(
             step.compute_gradients(1, (0, 0), wrong),
-            Err(ModelError::InvalidValue { subject: "virtual workers" })
+            Err(ModelError::InvalidValue { reason: "the batches' virtual workers are unsorted or out of range" })
         ));
     }
     for priors in [&[1.0; 3][..], &[1.0, 1.0, 0.0, 1.0], &[1.0, f32::NAN, 1.0, 1.0]] {

@@ -30,7 +30,9 @@ fn direction(kernel: TrainingKernel, dim: usize, history: &[(&[f32], f32)]) -> R
     for (row, confidence) in history {
         check_shape("item row", dim, row.len())?;
         if !(confidence.is_finite() && *confidence > 0.0) || row.iter().any(|value| !value.is_finite()) {
-            return Err(ModelError::InvalidValue { subject: "history" });
+            return Err(ModelError::InvalidValue {
+                reason: "a history has a row that is not finite, or a confidence that is not above 0",
+            });
         }
         kernel.add_scaled(&mut sum, *confidence, row);
     }

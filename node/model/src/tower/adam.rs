@@ -38,11 +38,11 @@ impl AdamOptimizer {
         if gradient.is_empty() {
             return Ok(());
         }
-        check_shape("gradient of dense weights", self.weights.len(), gradient.len())?;
+        check_shape("gradient of the dense weights", self.weights.len(), gradient.len())?;
         // Moments that were read from a checkpoint have not been validated yet.
-        self.moments.iter().try_for_each(|moments| check_shape("moments", self.weights.len(), moments.len()))?;
+        self.moments.iter().try_for_each(|moments| check_shape("Adam moments", self.weights.len(), moments.len()))?;
         if gradient.iter().any(|value| !(*value as f32).is_finite()) {
-            return Err(ModelError::InvalidValue { subject: "gradient of dense weights" });
+            return Err(ModelError::InvalidValue { reason: "the gradient of the dense weights is not finite" });
         }
         self.powers = [self.powers[0] * f64::from(BETAS[0]), self.powers[1] * f64::from(BETAS[1])];
         let [mean_correction, square_correction] = self.powers.map(|power| (1.0 / (1.0 - power)) as f32);

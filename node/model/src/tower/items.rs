@@ -45,8 +45,8 @@ impl ItemTower {
     /// # Errors
     /// Returns [`ModelError::ShapeMismatch`] if the features or the layers have another dimension.
     pub fn new(dim: usize, mlp: Option<Mlp>, features: Vec<f32>) -> Result<Self, ModelError> {
-        check_shape("rows of features", features.len() / dim.max(1) * dim, features.len())?;
-        check_shape("inputs of the items' tower", dim, mlp.as_ref().map_or(dim, Mlp::dim))?;
+        check_shape("feature embeddings", features.len() / dim.max(1) * dim, features.len())?;
+        check_shape("item tower's input", dim, mlp.as_ref().map_or(dim, Mlp::dim))?;
         Ok(Self { dim, mlp, features })
     }
 
@@ -174,12 +174,12 @@ impl ItemTower {
     fn check(&self, source: ItemTowerInput<'_>, items: &[u32]) -> Result<(), ModelError> {
         let rows = source.rows.len() / self.dim;
         let features = self.features.len() / self.dim;
-        check_shape("bags of features", rows, source.feature_bags.row_count())?;
+        check_shape("items' feature lists", rows, source.feature_bags.row_count())?;
         if items.iter().any(|item| *item as usize >= rows) {
-            return Err(ModelError::InvalidValue { subject: "items of a tower" });
+            return Err(ModelError::InvalidValue { reason: "an item in the item tower's input has no row" });
         }
         if source.feature_bags.max_column().is_some_and(|feature| feature as usize >= features) {
-            return Err(ModelError::InvalidValue { subject: "features of items" });
+            return Err(ModelError::InvalidValue { reason: "an item has a feature that is not in the vocabulary" });
         }
         Ok(())
     }

@@ -11,7 +11,7 @@ use crate::{
     softmax::normalize,
 };
 
-/// The weights of a tower, laid out for the kernels.
+/// The tower's weights, laid out for the kernels.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Mlp {
     dim: usize,
@@ -39,7 +39,7 @@ pub(crate) struct ForwardPass {
     inverse_norms: Vec<f32>,
 }
 
-/// Returns the number of weights of a tower.
+/// Returns the number of tower's weights.
 pub(super) const fn weight_count(dim: usize, hidden: usize) -> usize {
     hidden * (2 * dim + 1)
 }
@@ -60,8 +60,8 @@ impl Mlp {
     /// # Errors
     /// Returns [`ModelError::ShapeMismatch`] if `hidden` is not a multiple of 16 or the number of weights is wrong.
     pub fn new(dim: usize, hidden: usize, weights: &[f32]) -> Result<Self, ModelError> {
-        check_shape("hidden units, a multiple of 16", hidden.next_multiple_of(16), hidden)?;
-        check_shape("weights of a tower", weight_count(dim, hidden), weights.len())?;
+        check_shape("hidden layer, which must be a multiple of 16", hidden.next_multiple_of(16), hidden)?;
+        check_shape("tower's weights", weight_count(dim, hidden), weights.len())?;
         let stride = stride(dim);
         let (first, rest) = weights.split_at(dim * hidden);
         let (bias, second) = rest.split_at(hidden);

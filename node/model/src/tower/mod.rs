@@ -79,7 +79,7 @@ impl TowerHyperparameters {
                 return Err(ModelError::InvalidSetting { name, reason: "a multiple of 16, 0 to 512" });
             }
             if u32::from(hidden) * u32::from(self.base.dim) > MAX_LAYER_WEIGHTS {
-                return Err(ModelError::InvalidSetting { name, reason: "at most 65,536 over dim" });
+                return Err(ModelError::InvalidSetting { name, reason: "at most 65,536 divided by dim" });
             }
         }
         if !(self.dense_learning_rate > 0.0 && self.dense_learning_rate <= 1.0) {
@@ -119,7 +119,7 @@ impl DenseWeights {
     pub fn initial(settings: &TowerHyperparameters, features: usize) -> Result<Self, ModelError> {
         settings.validate()?;
         if features > MAX_FEATURES {
-            return Err(ModelError::InvalidValue { subject: "number of features" });
+            return Err(ModelError::InvalidValue { reason: "the item tower has too many features" });
         }
         let dim = usize::from(settings.base.dim);
         let [users, items] = settings.hidden_sizes();
@@ -143,7 +143,7 @@ impl DenseWeights {
             features.checked_mul(dim).and_then(|feature_values| feature_values.checked_add(users + items));
         check_shape("dense weights", expected_len.unwrap_or(usize::MAX), weights.len())?;
         if weights.iter().any(|weight| !weight.is_finite()) {
-            return Err(ModelError::InvalidValue { subject: "dense weights" });
+            return Err(ModelError::InvalidValue { reason: "a dense weight is not finite" });
         }
         let (users, rest) = weights.split_at(users);
         let (items, features) = rest.split_at(items);

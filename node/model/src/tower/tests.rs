@@ -15,7 +15,10 @@ use crate::{
         negatives::{GradientPush, SampledNegatives},
         plan,
         step::{SoftmaxStep, StepKey},
-        tests::{ITEMS, batches, drawn, loss, part, parts, push, rows, test_data, users_of},
+        tests::{
+            ITEMS, batch_users, compute_push, fold_indexes, initial_rows, reference_loss, sample_negatives,
+            select_owned_items, test_data, user_batches,
+        },
     },
 };
 use proptest::prelude::*;
@@ -104,15 +107,27 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(12))]
     #[test]
     fn gradients_match_finite_differences_of_the_loss(
-        dim in 2u16..24, folds in 2u16..4, towers in 0u8..4,
+        dim in 2u16..24,
+        folds in 2u16..4,
+        towers in 0u8..4,
         history in prop::collection::btree_map(0u32..30, 0.5f32..2.0, 2..7),
         negatives in prop::collection::btree_map(0u32..30, 0.1f32..4.0, 1..15),
     ) {
-        let base = softmax::SoftmaxHyperparameters { dim, folds, temperature: 0.3, ..softmax::SoftmaxHyperparameters::default() };
+        let base = softmax::SoftmaxHyperparameters {
+            dim,
+            folds,
+            temperature: 0.3,
+            ..softmax::SoftmaxHyperparameters::default()
+        };
         let hidden = |bit: u8| if towers & bit == 0 { 0 } else { 16 };
-        let settings = TowerHyperparameters { base, user_hidden: hidden(1), item_hidden: hidden(2), ..TowerHyperparameters::default() };
+        let settings = TowerHyperparameters {
+            base,
+            user_hidden: hidden(1),
+            item_hidden: hidden(2),
+            ..TowerHyperparameters::default()
+        };
         let (d, kernel, bags) = (usize::from(dim), TrainingKernel::detect(), bags(30, 4));
-        let (rows, dense) = (rows(d, 30), perturbed_weights(&settings, 4));
+        let (rows, dense) = (initial_rows(d, 30), perturbed_weights(&settings, 4));
         let (users, items) = (dense.user_tower(&settings).unwrap(), dense.item_tower(&settings).unwrap());
         let of = ItemTowerInput { rows: &rows, feature_bags: &bags };
         let table = items.outputs(kernel, 2, of, &(0..30).collect::<Vec<_>>()).unwrap();
@@ -123,14 +138,27 @@ proptest! {
         let negatives = SampledNegatives::new(d, &drawn, &table).unwrap();
         let step = SoftmaxStep::new(&base, kernel, &table, &negatives).unwrap().with_tower(users.as_ref()).unwrap();
         let key = StepKey { epoch: 3, step: 4, virtual_worker: 5 };
-        let push = push(&step, key, &histories, &[0]);
-        let parts = parts(&base, key, history.len());
+        let push = compute_push(&step, key, &histories, &[0]);
+        let parts = fold_indexes(&base, key, history.len());
         let at = |exact: &Exact| {
             let user = |x: Vec<f64>| forward(d, &exact.dense[0], &x);
-            loss(&user, d, &exact.table(d, &bags), &history, &parts, &drawn, (0.3, &|_| 1.0, softmax::LossKind::Softmax))
+            reference_loss(
+                &user,
+                d,
+                &exact.table(d, &bags),
+                &history,
+                &parts,
+                &drawn,
+                (0.3, &|_| 1.0, softmax::LossKind::Softmax),
+            )
         };
         let exact = Exact::new(&rows, &dense);
-        prop_assert!((push.loss[0] - at(&exact)).abs() < 1e-4 * at(&exact).abs().max(1.0), "{} {}", push.loss[0], at(&exact));
+        prop_assert!(
+            (push.loss[0] - at(&exact)).abs() < 1e-4 * at(&exact).abs().max(1.0),
+            "{} {}",
+            push.loss[0],
+            at(&exact)
+        );
 
         let difference = |of: &dyn Fn(&mut Exact) -> &mut f64| {
             let moved = |by: f64| {
@@ -141,8 +169,10 @@ proptest! {
             (moved(1e-6) - moved(-1e-6)) / 2e-6
         };
         let of_users = push.dense.clone();
-        let InputGradients { rows: of_rows, dense: of_items } = items.gradients(kernel, of, &negatives.gradients(push).unwrap()).unwrap();
-        let pairs: Vec<_> = of_users.iter().enumerate().map(|(k, value)| (*value, difference(&|e| &mut e.dense[0][k]))).collect();
+        let InputGradients { rows: of_rows, dense: of_items } =
+            items.gradients(kernel, of, &negatives.gradients(push).unwrap()).unwrap();
+        let pairs: Vec<_> =
+            of_users.iter().enumerate().map(|(k, value)| (*value, difference(&|e| &mut e.dense[0][k]))).collect();
         agree(&pairs)?;
         let (of_mlp, of_features) = of_items.split_at(dense.items.len());
         for (which, values) in [(1, of_mlp), (2, of_features)] {
@@ -152,7 +182,10 @@ proptest! {
         }
         let of_row = |(item, row): (&u32, &[f32])| -> Vec<_> {
             let first = *item as usize * d;
-            row.iter().enumerate().map(|(k, value)| (f64::from(*value), difference(&|e| &mut e.rows[first + k]))).collect()
+            row.iter()
+                .enumerate()
+                .map(|(k, value)| (f64::from(*value), difference(&|e| &mut e.rows[first + k])))
+                .collect()
         };
         let pairs: Vec<_> = of_rows.items().iter().zip(of_rows.rows().chunks(d)).flat_map(of_row).collect();
         agree(&pairs)?;
@@ -229,7 +262,7 @@ fn train(kernel: TrainingKernel, threads: usize, assignment: &[usize], owners: u
     let items_per_virtual_worker = positives[0].len();
     let of_owner = positives.len().div_ceil(owners);
     let length = of_owner * items_per_virtual_worker;
-    let first = rows(dim, ITEMS);
+    let first = initial_rows(dim, ITEMS);
     let tables = first.chunks(length * dim).map(|rows| AdagradTable::new(dim, rows.to_vec()));
     let bags: Vec<AdjacencyMatrix> = bags_of(length);
     let DenseWeights { users, items, features } = DenseWeights::initial(&settings, FEATURES)?;
@@ -246,16 +279,16 @@ fn train(kernel: TrainingKernel, threads: usize, assignment: &[usize], owners: u
         let user_tower = dense.user_tower(&settings)?;
         let item_tower = dense.item_tower(&settings)?;
         let all = job.outputs(kernel, threads, &item_tower, &bags)?;
-        let drawn = drawn(&masses, &positives, epoch, step)?;
+        let drawn = sample_negatives(&masses, &positives, epoch, step)?;
         let negatives = SampledNegatives::new(dim, &drawn, &all)?;
         let mut roots = Vec::new();
         for worker in 0..4 {
             let own: Vec<u16> = (0..VIRTUAL_WORKERS)
                 .filter(|virtual_worker| assignment[usize::from(*virtual_worker)] == worker)
                 .collect();
-            let users = users_of(&settings.base, &workers, &own, (epoch, step, steps));
+            let users = batch_users(&settings.base, &workers, &own, (epoch, step, steps));
             let of = SoftmaxStep::new(&settings.base, kernel, &all, &negatives)?.with_tower(user_tower.as_ref())?;
-            roots.extend(of.compute_gradients(threads, (epoch, step), &batches(&workers, &own, &users))?);
+            roots.extend(of.compute_gradients(threads, (epoch, step), &user_batches(&workers, &own, &users))?);
         }
         let dense_of = |root: &reduction_tree::ReductionNode<GradientPush>| reduction_tree::ReductionNode {
             level: root.level,
@@ -269,7 +302,7 @@ fn train(kernel: TrainingKernel, threads: usize, assignment: &[usize], owners: u
             let items = first..first + length as u32;
             let number = |item: u32| items.contains(&item).then(|| item - first);
             let part_of = |root: &reduction_tree::ReductionNode<GradientPush>| reduction_tree::ReductionNode {
-                value: part(&negatives, &root.value, number),
+                value: select_owned_items(&negatives, &root.value, number),
                 ..*root
             };
             let own: Vec<u32> = drawn.iter().filter_map(|(item, _)| number(*item)).collect();
@@ -355,7 +388,7 @@ fn towers_begin_as_the_identity() {
     let kernel = TrainingKernel::detect();
     let dim = 20;
     let dense = DenseWeights::initial(&settings, 4).unwrap();
-    let rows = rows(dim, 30);
+    let rows = initial_rows(dim, 30);
     let bags = bags(30, 4);
     let of = ItemTowerInput { rows: &rows, feature_bags: &bags };
     let outputs = dense.item_tower(&settings).unwrap().outputs(kernel, 1, of, &[7, 3]).unwrap();
@@ -366,7 +399,7 @@ fn towers_begin_as_the_identity() {
     let featureless = bags_without(30);
     let of = ItemTowerInput { rows: &rows, feature_bags: &featureless };
     let outputs = dense.item_tower(&none).unwrap().outputs(kernel, 1, of, &[7, 3]).unwrap();
-    assert_eq!(outputs, expected, "without layers and features, to the bit");
+    assert_eq!(outputs, expected, "without layers and features, the outputs equal the rows exactly");
     assert_eq!(dense.user_tower(&none).unwrap(), None);
 }
 
@@ -381,7 +414,7 @@ fn contributions_sum_to_the_score_when_the_biases_are_zero() {
     let settings = settings();
     let kernel = TrainingKernel::detect();
     let dim = 20;
-    let rows = rows(20, 6);
+    let rows = initial_rows(20, 6);
     let mut dense = perturbed_weights(&settings, 0);
     let first = dim * 32;
     let hidden = 32;
@@ -394,7 +427,10 @@ fn contributions_sum_to_the_score_when_the_biases_are_zero() {
     let contributions = user::contributions(kernel, tower.as_ref(), item, &history).unwrap();
     assert!((contributions.iter().sum::<f32>() - score).abs() < 1e-5, "{contributions:?} {score}");
     let plain = softmax::user::contributions(kernel, item, &history).unwrap();
-    assert!(contributions.iter().zip(&plain).any(|(actual, plain)| (actual - plain).abs() > 1e-3), "the tower counts");
+    assert!(
+        contributions.iter().zip(&plain).any(|(actual, plain)| (actual - plain).abs() > 1e-3),
+        "the tower changes the contributions"
+    );
     assert_eq!(user::vector(kernel, tower.as_ref(), dim, &[]).unwrap(), vec![0.0; dim]);
 }
 
@@ -411,7 +447,7 @@ fn invalid_input_is_rejected() {
     assert!(DenseWeights::initial(&settings, super::MAX_FEATURES + 1).is_err());
     assert!(Mlp::new(20, 5, &vec![0.0; mlp::weight_count(20, 5)]).is_err());
     let tower = dense.item_tower(&settings).unwrap();
-    let rows = rows(20, 4);
+    let rows = initial_rows(20, 4);
     let kernel = TrainingKernel::detect();
     let outputs = |bags: &AdjacencyMatrix, item| {
         tower.outputs(kernel, 1, ItemTowerInput { rows: &rows, feature_bags: bags }, &[item])

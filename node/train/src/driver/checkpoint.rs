@@ -133,7 +133,7 @@ impl JobContext<'_> {
                     | TrainError::OutOfOrder { .. }
                     | TrainError::Malformed { .. }),
                 ) => {
-                    tracing::warn!(job = self.plan.job, step, %error, "cannot restore the checkpoint; restarting the run");
+                    tracing::warn!(job = self.plan.job, step, %error, "cannot restore the checkpoint; starting over");
                 }
                 Err(error) => return Err(error),
             }
@@ -203,7 +203,7 @@ impl JobContext<'_> {
             driver_state: driver_state.into(),
         };
         if let Err(error) = self.exchange(&self.plan.nodes(), &request).await {
-            tracing::warn!(job = self.plan.job, step, %error, "a checkpoint was not made; training continues without it");
+            tracing::warn!(job = self.plan.job, step, %error, "cannot save a checkpoint; continuing without it");
         }
         self.last_checkpoint_at = (self.clock)();
     }

@@ -50,7 +50,8 @@ impl ItemSelection {
             return Ok(threshold);
         }
         let reason = format!(
-            "no item is in the model: the most popular item has {max_positives} positives, and min_positives and items_max require {threshold}"
+            "no item is in the model: the most popular item has {max_positives} positives, and min_positives and \
+             items_max require {threshold}"
         );
         Err(TrainError::Invalid(reason))
     }
@@ -64,7 +65,9 @@ mod tests {
     proptest! {
         #[test]
         fn the_threshold_selects_as_many_of_the_most_popular_items_as_the_limits_allow(
-            positives in prop::collection::vec(1u32..9, 1..40), min_positives in 1u32..9, items_max in 1u64..40,
+            positives in prop::collection::vec(1u32..9, 1..40),
+            min_positives in 1u32..9,
+            items_max in 1u64..40,
         ) {
             let selection = ItemSelection { min_positives, items_max: Some(items_max) };
             let in_model = |threshold: u32| positives.iter().filter(|count| **count >= threshold).count() as u64;

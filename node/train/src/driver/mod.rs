@@ -213,7 +213,9 @@ impl<'a> JobContext<'a> {
         let (item_counts, sums) = self.shuffle(TrainRequest::Shuffle(key)).await?;
         counts.items = item_counts.iter().map(|count| u64::from(*count)).sum();
         if counts.items == 0 {
-            return Err(TrainError::Diverged("there is not a single positive in the training snapshot".into()));
+            return Err(TrainError::Diverged(
+                "the training data has no positive interactions; import events that count as likes".into(),
+            ));
         }
         self.report_progress(TrainingPhase::Shuffle, 0, None);
 
@@ -368,7 +370,7 @@ impl<'a> JobContext<'a> {
         parts.sort_unstable_by_key(|part| part.slots);
         if parts.len() != usize::from(VIRTUAL_WORKERS) {
             return Err(TrainError::Internal(format!(
-                "{} parts were stored instead of {VIRTUAL_WORKERS}",
+                "the workers stored {} model parts instead of {VIRTUAL_WORKERS}",
                 parts.len()
             )));
         }

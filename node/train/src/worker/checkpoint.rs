@@ -102,7 +102,7 @@ impl CheckpointIndex {
         let jobs = self.jobs.lock();
         let checkpoint = jobs.get(&job).and_then(|barriers| barriers.get(barrier));
         let hash = checkpoint.and_then(|checkpoint| checkpoint.states.get(&(side, virtual_worker)));
-        hash.copied().ok_or_else(|| TrainError::out_of_order("for a checkpoint", "this node does not store it"))
+        hash.copied().ok_or_else(|| TrainError::out_of_order("read a checkpoint", "this node does not store it"))
     }
 
     /// Removes the checkpoints of jobs that are not running. Returns true if it removed any.

@@ -26,7 +26,7 @@ impl ComputeThread {
             .name("docent-train".to_owned())
             .spawn(move || {
                 if let Err(error) = executor.lower_priority(niceness) {
-                    tracing::warn!(%error, niceness, "cannot lower the priority of training; it will compete with serving");
+                    tracing::warn!(%error, niceness, "cannot lower training's priority; it will compete with serving");
                 }
                 // The loop ends when the worker drops the sender. A task that panics drops its result channel, which
                 // its caller reports as an error.

@@ -181,7 +181,7 @@ impl EvaluationInput {
     fn with_cutoffs(self, users_total: u64, cutoffs: &[u16]) -> Result<Self, TrainError> {
         match cutoffs.len() {
             1..=16 => Ok(Self { users_total, cutoffs: cutoffs.to_vec(), ..self }),
-            _ => Err(TrainError::Invalid("evaluation needs 1 to 16 cut-offs".into())),
+            _ => Err(TrainError::Invalid("an evaluation needs 1 to 16 cutoffs".into())),
         }
     }
 

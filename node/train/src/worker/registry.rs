@@ -69,10 +69,7 @@ impl SessionRegistry {
         self.stop_sessions(|open_key| open_key.job == key.job);
         while self.sessions.len() >= self.sessions_max {
             let (oldest, SessionHandle { session, .. }) = self.sessions.remove(0);
-            tracing::warn!(
-                job = oldest.job,
-                "session limit reached: a training session is ended to make room for another"
-            );
+            tracing::warn!(job = oldest.job, "the limit of training sessions is reached; closing one to open another");
             session.stop();
         }
         self.sessions.push((key, opened));

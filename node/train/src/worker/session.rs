@@ -123,8 +123,9 @@ impl TrainingSession {
     }
 
     pub(super) fn trainer(&self) -> Result<Arc<dyn WorkerTrainer>, TrainError> {
-        let trainer =
-            self.trainer.get().ok_or_else(|| TrainError::out_of_order("for a model", "this session only counts"))?;
+        let trainer = self.trainer.get().ok_or_else(|| {
+            TrainError::out_of_order("train a model", "the session was opened only to measure the dataset")
+        })?;
         trainer.upgrade().ok_or(TrainError::Cancelled)
     }
 
@@ -214,7 +215,7 @@ impl TrainingSession {
                 self.restore(*barrier, holders, ItemNumbering::new(items)?).await
             }
             TrainRequest::Open(_) | TrainRequest::Close(_) | TrainRequest::ListCheckpoints { .. } => {
-                Err(TrainError::Internal("not a phase".into()))
+                Err(TrainError::Internal("a session received a request that is not a training phase".into()))
             }
         }?;
         if self.stop.load(Ordering::Relaxed) {
@@ -230,12 +231,18 @@ impl TrainingSession {
 
     /// Returns this worker's users. Fails before [`TrainRequest::Load`].
     pub fn users(&self) -> Result<Arc<WorkerUsers>, TrainError> {
-        self.state().users.clone().ok_or_else(|| TrainError::out_of_order("for users", "the users are not loaded yet"))
+        self.state()
+            .users
+            .clone()
+            .ok_or_else(|| TrainError::out_of_order("read the users", "the users are not loaded yet"))
     }
 
     /// Returns this owner's items. Fails before [`TrainRequest::Shuffle`].
     pub fn items(&self) -> Result<Arc<ItemSide>, TrainError> {
-        self.state().items.clone().ok_or_else(|| TrainError::out_of_order("for items", "the shuffle has not run yet"))
+        self.state()
+            .items
+            .clone()
+            .ok_or_else(|| TrainError::out_of_order("read the items", "the shuffle has not run yet"))
     }
 
     /// Returns the bytes pulled since the last response, and resets the count.
@@ -336,13 +343,13 @@ impl TrainingSession {
     /// Returns the item number of each referenced item, or `u32::MAX` if it is not in the model.
     pub fn item_numbers(&self) -> Result<Arc<Vec<u32>>, TrainError> {
         let located = self.state().item_locations.as_ref().map(|(item_numbers, _)| item_numbers.clone());
-        located.ok_or_else(|| TrainError::out_of_order("for item numbers", "the items are not located yet"))
+        located.ok_or_else(|| TrainError::out_of_order("read the item numbers", "the items are not located yet"))
     }
 
     /// Returns the mapping from items to their owners. Fails before [`TrainRequest::LocateItems`].
     pub fn item_owners(&self) -> Result<Arc<ItemOwners>, TrainError> {
         let located = self.state().item_locations.as_ref().map(|(_, owners)| owners.clone());
-        located.ok_or_else(|| TrainError::out_of_order("for item owners", "the items are not located yet"))
+        located.ok_or_else(|| TrainError::out_of_order("read the item owners", "the items are not located yet"))
     }
 
     fn record_bytes_pulled(&self, bytes: usize) {
@@ -413,9 +420,9 @@ impl TrainingSession {
             }
             BlobId::Summary => {
                 let summary = self.state().summary.clone();
-                summary
-                    .map(BlobContent::from)
-                    .ok_or_else(|| TrainError::out_of_order("for the summary", "the parts are not published yet"))
+                summary.map(BlobContent::from).ok_or_else(|| {
+                    TrainError::out_of_order("read the summary of the model parts", "the parts are not published yet")
+                })
             }
             BlobId::PositiveCounts => {
                 let items = self.items()?;
@@ -425,9 +432,9 @@ impl TrainingSession {
             }
             BlobId::ExposureCounts => {
                 let counts = self.state().exposure_counts.clone();
-                counts
-                    .map(BlobContent::from)
-                    .ok_or_else(|| TrainError::out_of_order("for exposure counts", "the evaluation has not run yet"))
+                counts.map(BlobContent::from).ok_or_else(|| {
+                    TrainError::out_of_order("read the exposure counts", "the evaluation has not run yet")
+                })
             }
             BlobId::Algorithm(blob) => self.trainer()?.serve_blob(&blob).await,
             BlobId::State { side, virtual_worker, step } => {

@@ -195,6 +195,7 @@ pub struct ChangePlacementResponse {
 // true}` would really drain the node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
+#[schema(examples(json!({"action": "drain", "node": 101, "dry_run": true})))]
 pub struct ChangePlacementRequest {
     /// `drain` moves all replicas and leaderships off a node. `resume` cancels a drain. `remove` removes a node that
     /// will not return. `move` moves one replica. `cancel` cancels a shard's move.

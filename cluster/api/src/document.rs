@@ -2,8 +2,10 @@
 
 use crate::errors::{self, ErrorResponse};
 use crate::external_schemas::TrainSettings;
+use crate::limits::{self, FIELD_LIMITS, Limit, NodeLimits};
 use crate::operations::{GROUPS, OperationGroup};
-use crate::route::{HttpMethod, JsonType, NamedSchemas, ResponseBody, ResponseSpec, RouteSpec};
+use crate::route::{HttpMethod, JsonType, NamedSchemas, QueryParameter, ResponseBody, ResponseSpec, RouteSpec};
+use docent_types::limits::{MAX_EVENT_ID_BYTES, MAX_ID_BYTES, MAX_NAME_BYTES, MAX_REQUEST_BYTES};
 use docent_types::training::AlgorithmRegistry;
 use utoipa::openapi::header::HeaderBuilder;
 use utoipa::openapi::path::{self, OperationBuilder, ParameterBuilder, ParameterIn, PathsBuilder};
@@ -11,7 +13,8 @@ use utoipa::openapi::request_body::RequestBodyBuilder;
 use utoipa::openapi::schema::{ObjectBuilder, Type};
 use utoipa::openapi::tag::TagBuilder;
 use utoipa::openapi::{
-    ComponentsBuilder, Content, InfoBuilder, OpenApiBuilder, PathItem, Ref, RefOr, Required, ResponseBuilder, Schema,
+    Components, ComponentsBuilder, Content, InfoBuilder, OpenApiBuilder, PathItem, Ref, RefOr, Required,
+    ResponseBuilder, Schema,
 };
 use utoipa::{PartialSchema, ToSchema};
 
@@ -20,11 +23,19 @@ const JSON: &str = "application/json";
 /// The name of the default response, which describes the errors that any route can return.
 const ERROR_RESPONSE_NAME: &str = "Error";
 
-const DESCRIPTION: &str = "Any node serves any request. Ids are UTF-8 text; in a path they are percent-encoded, `/` \
-as `%2F`. In a body, an id may also be an integer. Positions in a list count from 1.
+/// The field and query parameter whose limit is a setting of the node.
+const DEADLINE_FIELD: &str = "deadline_ms";
 
-Bodies are strict JSON of at most 8 MiB: an unknown field is rejected with an error that names it, as is an \
-unexpected parameter or body. The `Content-Type` may be left out.";
+fn description() -> String {
+    format!(
+        "Any node serves any request. Ids are UTF-8 text; in a path they are percent-encoded, `/` as `%2F`. In a body, \
+         an id may also be an integer. Positions in a list count from 1. The length of a string is limited in bytes of \
+         UTF-8.\n\n\
+         Bodies are strict JSON of at most {} MiB: an unknown field is rejected with an error that names it, as is an \
+         unexpected parameter or body. The `Content-Type` may be left out.",
+        MAX_REQUEST_BYTES >> 20
+    )
+}
 
 /// The schema of the OpenAPI document itself.
 pub(crate) enum OpenApi {}
@@ -38,7 +49,7 @@ impl PartialSchema for OpenApi {
 impl ToSchema for OpenApi {}
 
 /// Builds the OpenAPI 3.1 document of the HTTP API. `algorithms` supplies the keys of the training settings.
-pub fn document(algorithms: &AlgorithmRegistry) -> utoipa::openapi::OpenApi {
+pub fn document(algorithms: &AlgorithmRegistry, node_limits: NodeLimits) -> utoipa::openapi::OpenApi {
     let mut paths = PathsBuilder::new();
     let mut schemas = NamedSchemas::new();
     let mut tags = Vec::new();
@@ -49,22 +60,43 @@ pub fn document(algorithms: &AlgorithmRegistry) -> utoipa::openapi::OpenApi {
         }
         tags.push(TagBuilder::new().name(group.tag).description(Some(group.description)).build());
         for route in routes {
-            let operation = describe_route(&route, &mut schemas).tag(group.tag).build();
+            let operation = describe_route(&route, node_limits, &mut schemas).tag(group.tag).build();
             paths = paths.path(route.path, PathItem::new(openapi_method(route.method), operation));
         }
     }
 
     let error_content = json_content(&JsonType::for_type::<ErrorResponse>(), &mut schemas);
     let error_response = ResponseBuilder::new().description(errors::description()).content(JSON, error_content);
-    let components = ComponentsBuilder::new()
+    let mut components = ComponentsBuilder::new()
         .response(ERROR_RESPONSE_NAME, error_response)
         .schemas_from_iter(schemas)
         // Replaces the schema that the routes collected, which knows no algorithms.
         .schema(TrainSettings::name(), TrainSettings::schema_for_algorithms(algorithms))
         .build();
+    add_field_limits(&mut components, node_limits);
 
-    let info = InfoBuilder::new().title("Docent").version(env!("CARGO_PKG_VERSION")).description(Some(DESCRIPTION));
+    let info = InfoBuilder::new().title("Docent").version(env!("CARGO_PKG_VERSION")).description(Some(description()));
     OpenApiBuilder::new().info(info.build()).paths(paths).components(Some(components)).tags(Some(tags)).build()
+}
+
+fn add_field_limits(components: &mut Components, node_limits: NodeLimits) {
+    // A test fails for a field that does not exist.
+    for (schema_name, field, limit) in FIELD_LIMITS {
+        if let Some(schema) = field_schema(components, schema_name, field) {
+            limit.add_to(schema);
+        }
+    }
+    if let Some(schema) = field_schema(components, "RecommendRequest", DEADLINE_FIELD) {
+        node_limits.deadline_limit().add_to(schema);
+        if let RefOr::T(Schema::Object(deadline)) = schema {
+            deadline.description = Some(node_limits.deadline_description());
+        }
+    }
+}
+
+fn field_schema<'a>(components: &'a mut Components, schema_name: &str, field: &str) -> Option<&'a mut RefOr<Schema>> {
+    let RefOr::T(Schema::Object(object)) = components.schemas.get_mut(schema_name)? else { return None };
+    object.properties.get_mut(field)
 }
 
 fn routes_in_group(group: &OperationGroup) -> Vec<RouteSpec> {
@@ -82,7 +114,7 @@ fn openapi_method(method: HttpMethod) -> path::HttpMethod {
 }
 
 /// Describes one route, and appends the schemas that it refers to to `schemas`.
-fn describe_route(route: &RouteSpec, schemas: &mut NamedSchemas) -> OperationBuilder {
+fn describe_route(route: &RouteSpec, node_limits: NodeLimits, schemas: &mut NamedSchemas) -> OperationBuilder {
     let mut operation = OperationBuilder::new()
         .operation_id(Some(route.id))
         .summary(Some(route.summary))
@@ -94,7 +126,7 @@ fn describe_route(route: &RouteSpec, schemas: &mut NamedSchemas) -> OperationBui
     }
     for query in &route.query_parameters {
         let required = if query.is_required { Required::True } else { Required::False };
-        let parameter = new_parameter(query.name, (query.schema)(), query.description);
+        let parameter = describe_query_parameter(route, query, node_limits);
         operation = operation.parameter(parameter.parameter_in(ParameterIn::Query).required(required));
     }
     if route.accepts_if_match {
@@ -113,6 +145,18 @@ fn describe_route(route: &RouteSpec, schemas: &mut NamedSchemas) -> OperationBui
     operation
 }
 
+fn describe_query_parameter(route: &RouteSpec, query: &QueryParameter, node_limits: NodeLimits) -> ParameterBuilder {
+    let mut schema = (query.schema)();
+    if query.name == DEADLINE_FIELD {
+        node_limits.deadline_limit().add_to(&mut schema);
+        return new_parameter(query.name, schema, &node_limits.deadline_description());
+    }
+    if let Some(limit) = limits::for_query_parameter(route.id, query.name) {
+        limit.add_to(&mut schema);
+    }
+    new_parameter(query.name, schema, query.description)
+}
+
 fn describe_response(route: &RouteSpec, spec: &ResponseSpec, schemas: &mut NamedSchemas) -> ResponseBuilder {
     let response = ResponseBuilder::new().description(spec.description);
     match &spec.body {
@@ -126,10 +170,15 @@ fn describe_response(route: &RouteSpec, spec: &ResponseSpec, schemas: &mut Named
     }
 }
 
-/// Returns content that refers to a type by name, and appends the type's schemas to `schemas`.
+/// Returns content that refers to a type by name and has its first example. Appends the type's schemas to `schemas`.
 fn json_content(body_type: &JsonType, schemas: &mut NamedSchemas) -> Content {
+    let own_index = schemas.len();
     (body_type.collect_schemas)(schemas);
-    Content::new(Some(Ref::from_schema_name(body_type.name.clone())))
+    let mut content = Content::new(Some(Ref::from_schema_name(body_type.name.clone())));
+    if let (_, RefOr::T(Schema::Object(object))) = &schemas[own_index] {
+        content.example = object.examples.first().cloned();
+    }
+    content
 }
 
 /// Describes the parameters in a path. The meaning of `{id}` depends on the segment before it.
@@ -139,12 +188,12 @@ fn path_parameters(path: &str) -> Vec<ParameterBuilder> {
     for (collection, segment) in segments.iter().zip(&segments[1..]) {
         let Some((name, _action)) = segment.strip_prefix('{').and_then(|rest| rest.split_once('}')) else { continue };
         let (schema, description) = match (*collection, name) {
-            ("users", "id") | (_, "user") => (String::schema(), "Id of the user, 1 to 256 bytes"),
-            ("items", "id") | (_, "item") => (String::schema(), "Id of the item, 1 to 256 bytes"),
-            (_, "event_id") => (String::schema(), "Id of the event, 1 to 64 bytes"),
+            ("users", "id") | (_, "user") => (text_schema(MAX_ID_BYTES), "Id of the user"),
+            ("items", "id") | (_, "item") => (text_schema(MAX_ID_BYTES), "Id of the item"),
+            (_, "event_id") => (text_schema(MAX_EVENT_ID_BYTES), "Id of the event"),
             (_, "version") => (u64::schema(), "Version of the model"),
             (_, "job") => (u64::schema(), "Id of the job"),
-            (_, "name") => (String::schema(), "Name of 1 to 64 characters from `a-z`, `0-9`, `-` and `_`"),
+            (_, "name") => (text_schema(MAX_NAME_BYTES), "Name of characters from `a-z`, `0-9`, `-` and `_`"),
             // A test fails for a parameter that is not described here.
             _ => continue,
         };
@@ -152,6 +201,12 @@ fn path_parameters(path: &str) -> Vec<ParameterBuilder> {
             .push(new_parameter(name, schema, description).parameter_in(ParameterIn::Path).required(Required::True));
     }
     parameters
+}
+
+fn text_schema(max_bytes: usize) -> RefOr<Schema> {
+    let mut schema = String::schema();
+    Limit::Text(1, max_bytes).add_to(&mut schema);
+    schema
 }
 
 fn new_parameter(name: &str, schema: RefOr<Schema>, description: &str) -> ParameterBuilder {
@@ -163,13 +218,14 @@ mod tests {
     use super::*;
     use crate::operations::Route;
     use crate::{events, items, recommendations, schedules, users};
-    use docent_types::{limits, rules};
     use serde::de::DeserializeOwned;
     use serde_json::Value;
     use std::collections::{BTreeMap, BTreeSet};
 
+    const NODE_LIMITS: NodeLimits = NodeLimits { default_deadline_ms: 2_000, max_deadline_ms: 30_000 };
+
     fn document_as_json() -> Value {
-        serde_json::to_value(document(&AlgorithmRegistry::from_iter([]))).unwrap()
+        serde_json::to_value(document(&AlgorithmRegistry::from_iter([]), NODE_LIMITS)).unwrap()
     }
 
     /// Collects the targets of all `$ref`s in a part of the document.
@@ -215,7 +271,7 @@ mod tests {
     fn no_two_types_share_a_schema_name() {
         let mut schemas = NamedSchemas::new();
         for route in Route::ALL {
-            let _operation = describe_route(&route.spec(), &mut schemas);
+            let _operation = describe_route(&route.spec(), NODE_LIMITS, &mut schemas);
         }
         let mut schemas_by_name = BTreeMap::new();
         for (name, schema) in schemas {
@@ -225,38 +281,51 @@ mod tests {
         }
     }
 
-    /// The attributes of utoipa take only literals, so they can drift from the constants that the server enforces.
+    /// Returns the first maximum that a description quotes after "at most" or after "to", as in "1 to 1,000".
+    fn quoted_maximum(description: &str) -> Option<f64> {
+        let words: Vec<&str> = description.split_whitespace().collect();
+        let mut candidates = words.windows(2).filter(|pair| matches!(pair[0], "most" | "to"));
+        candidates.find_map(|pair| pair[1].trim_end_matches(['.', ',', ';', ':']).replace(',', "").parse().ok())
+    }
+
+    /// Returns the maximum of a value or of its size.
+    fn documented_maximum(schema: &Value) -> Option<f64> {
+        ["maximum", "maxLength", "maxItems", "maxProperties"].into_iter().find_map(|keyword| schema[keyword].as_f64())
+    }
+
     #[test]
-    fn documented_limits_are_the_enforced_ones() {
-        let max_response_items = limits::MAX_RESPONSE_ITEMS as usize;
-        let cases = [
-            ("IngestEventsRequest", "events", "maxItems", limits::MAX_BATCH_SIZE),
-            ("PutUsersRequest", "users", "maxItems", limits::MAX_BATCH_SIZE),
-            ("PutItemsRequest", "items", "maxItems", limits::MAX_BATCH_SIZE),
-            ("ChangeItemsRequest", "items", "maxItems", limits::MAX_BATCH_SIZE),
-            ("Item", "categories", "maxItems", limits::MAX_CATEGORIES),
-            ("BlockList", "item_ids", "maxItems", limits::MAX_BLOCKS),
-            ("User", "blocks", "maxItems", limits::MAX_BLOCKS),
-            ("UserChange", "block", "maxItems", limits::MAX_BLOCKS),
-            ("UserChange", "unblock", "maxItems", limits::MAX_BLOCKS),
-            ("RecommendBatchRequest", "queries", "maxItems", limits::MAX_BATCH_QUERIES),
-            ("RecommendRequest", "n", "maximum", max_response_items),
-            ("RecommendRequest", "candidates", "maxItems", max_response_items),
-            ("RecommendRequest", "item_ids", "maxItems", limits::MAX_BASKET_SIZE),
-            ("RecommendRequest", "events", "maxItems", limits::MAX_BASKET_SIZE),
-            ("RecommendRequest", "exclude_ids", "maxItems", limits::MAX_EXCLUDED_ITEMS),
-            ("RecommendRequest", "boost", "maxItems", rules::MAX_BOOSTS),
-            ("RecommendRequest", "pins", "maxItems", rules::MAX_PINS),
-            ("RecommendRequest", "caps", "maxItems", rules::MAX_CAPS),
-            ("Scenario", "n", "maximum", max_response_items),
-            ("Scenario", "boost", "maxItems", rules::MAX_BOOSTS),
-            ("Scenario", "pins", "maxItems", rules::MAX_PINS),
-            ("Scenario", "caps", "maxItems", rules::MAX_CAPS),
-        ];
+    fn every_limit_is_in_the_document_and_agrees_with_its_description() {
+        assert_eq!(quoted_maximum("Events to send, at most 10,000."), Some(10_000.0));
         let document = document_as_json();
-        for (schema, field, keyword, limit) in cases {
-            let documented = &document["components"]["schemas"][schema]["properties"][field][keyword];
-            assert_eq!(documented.as_f64(), Some(limit as f64), "{keyword} of {schema}.{field}");
+        for (schema_name, field, limit) in FIELD_LIMITS {
+            let schema = &document["components"]["schemas"][schema_name]["properties"][field];
+            let maximum: f64 = match *limit {
+                Limit::AtLeast(min) => {
+                    assert_eq!(schema["minimum"].as_f64(), Some(min.into()), "{schema_name}.{field}");
+                    continue;
+                }
+                Limit::Integer(_, max) => max.into(),
+                Limit::Number(_, max) => max,
+                Limit::Text(_, max) | Limit::Entries(_, max) => max as f64,
+            };
+            assert_eq!(documented_maximum(schema), Some(maximum), "{schema_name}.{field}");
+            let quoted = schema["description"].as_str().and_then(quoted_maximum);
+            assert!(quoted.is_none_or(|quoted| quoted == maximum), "{schema_name}.{field} quotes {quoted:?}");
+        }
+    }
+
+    #[test]
+    fn the_limits_of_query_parameters_agree_with_their_descriptions() {
+        for route in Route::ALL {
+            let route = route.spec();
+            for query in &route.query_parameters {
+                let parameter = describe_query_parameter(&route, query, NODE_LIMITS).build();
+                let maximum = documented_maximum(&serde_json::json!(parameter.schema));
+                let quoted = parameter.description.as_deref().and_then(quoted_maximum);
+                if maximum.is_some() && quoted.is_some() {
+                    assert_eq!(quoted, maximum, "{} of {}", query.name, route.id);
+                }
+            }
         }
     }
 

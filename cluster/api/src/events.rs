@@ -18,7 +18,6 @@ use utoipa::ToSchema;
 pub struct IngestEventsRequest {
     /// Events, at most 10,000.
     #[serde(deserialize_with = "list::bounded")]
-    #[schema(max_items = 10000)]
     pub events: Vec<Event>,
     /// Whether an event replaces a stored event that has the same id and a different `value`, such as a corrected
     /// rating. Default: false, which reports it as a duplicate.
@@ -147,6 +146,10 @@ pub struct EventWarning {
 
 /// Page of a user's events, ordered by `event_id`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+#[schema(examples(json!({
+    "events": [{"event_id": "e-1042", "user_id": "ann", "item_id": "i7", "type": "view", "timestamp": 1772366400000_i64}],
+    "next": "e-1042"
+})))]
 pub struct ListUserEventsResponse {
     /// Events of the page.
     pub events: Vec<Event>,
@@ -157,6 +160,7 @@ pub struct ListUserEventsResponse {
 
 /// The result of deleting events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[schema(examples(json!({"events": 1})))]
 pub struct DeleteEventsResponse {
     /// Number of deleted events.
     pub events: u64,

@@ -9,6 +9,7 @@ use utoipa::ToSchema;
 /// Body of `PUT /v1/split`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
+#[schema(examples(json!({"version": 4, "percent": 10})))]
 pub struct SetSplitRequest {
     /// A staged version, or the previous live one.
     pub version: u64,
@@ -45,6 +46,13 @@ impl From<RecommendationStoreSettings> for store_schema::RecommendationStoreSett
 
 /// A user's stored recommendations.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+#[schema(examples(json!({"recommendations": [{
+    "recommendation_id": "5f0c1e7a9b3d4c68a2e1f07d6b8c9a34",
+    "timestamp_ms": 1772366400000_i64,
+    "version": 3,
+    "scenario": "home",
+    "items": [{"item_id": "i12", "position": 1, "probability": null, "events": []}]
+}]})))]
 pub struct RecommendationHistory {
     /// Recommendations, newest first.
     pub recommendations: Vec<StoredRecommendation>,

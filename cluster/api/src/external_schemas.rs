@@ -86,13 +86,19 @@ impl TrainSettings {
         let mut schema =
             object(&[]).property(ALGORITHM_KEY, setting_schema(SettingRange::Choice(&[]), algorithms.help()));
         for setting in COMMON_SETTINGS.iter() {
-            schema = schema.property(setting.key, setting_schema(setting.range, setting.to_string()));
+            let property = setting_schema(setting.range, setting.to_string());
+            schema = schema.property(setting.key, with_bounds(property, setting.range));
         }
         for (setting, owners, help) in algorithms.keys() {
-            schema = schema.property(setting.key, setting_schema(setting.range, format!("{owners}: {help}")));
+            let mut property = setting_schema(setting.range, format!("{owners}: {help}"));
+            // The help includes the range. Where it differs between algorithms, no single range applies to all.
+            if help == setting.to_string() {
+                property = with_bounds(property, setting.range);
+            }
+            schema = schema.property(setting.key, property);
         }
         let description = "Training settings. All are optional; a setting of a different algorithm is rejected.";
-        schema.description(Some(description)).into()
+        schema.description(Some(description)).examples([serde_json::json!({"dim": 64, "epochs": 10})]).into()
     }
 }
 
@@ -104,6 +110,19 @@ fn setting_schema(range: SettingRange, help: String) -> ObjectBuilder {
         SettingRange::Choice(_) => Type::String,
     };
     ObjectBuilder::new().schema_type(schema_type).description(Some(help))
+}
+
+fn with_bounds(schema: ObjectBuilder, range: SettingRange) -> ObjectBuilder {
+    match range {
+        SettingRange::Flag => schema,
+        SettingRange::Integer { min, max, step } => {
+            let maximum = (max < u64::MAX).then_some(max);
+            schema.minimum(Some(min)).maximum(maximum).multiple_of((step > 1).then_some(step))
+        }
+        SettingRange::Number { min, max } => schema.minimum(Some(min)).maximum(Some(max)),
+        SettingRange::Positive { max } => schema.exclusive_minimum(Some(0.0)).maximum(Some(max)),
+        SettingRange::Choice(words) => schema.enum_values(Some(words.iter().copied())),
+    }
 }
 
 /// Has only the common settings. The document replaces it with [`TrainSettings::schema_for_algorithms`].

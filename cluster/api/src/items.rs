@@ -30,7 +30,6 @@ pub struct Item {
     pub title: Option<String>,
     /// Categories, at most 64 of 1 to 64 bytes.
     #[serde(default, deserialize_with = "list::bounded")]
-    #[schema(max_items = 64)]
     pub categories: Vec<String>,
     /// Description, at most 16,384 bytes.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -127,10 +126,10 @@ pub struct ListItemsResponse {
 /// Body of `PUT /v1/items`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
+#[schema(examples(json!({"items": [{"item_id": "i7", "title": "Heat", "attributes": {"price": 9.5}}]})))]
 pub struct PutItemsRequest {
     /// Items with their ids, at most 10,000.
     #[serde(deserialize_with = "list::bounded")]
-    #[schema(max_items = 10000)]
     pub items: Vec<Item>,
 }
 
@@ -214,15 +213,16 @@ impl ItemChange {
 /// Body of `PATCH /v1/items`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
+#[schema(examples(json!({"items": [{"item_id": "i7", "attributes": {"in_stock": false}}]})))]
 pub struct ChangeItemsRequest {
     /// Changes with the ids of their items, at most 10,000.
     #[serde(deserialize_with = "list::bounded")]
-    #[schema(max_items = 10000)]
     pub items: Vec<ItemChange>,
 }
 
 /// The result of changing several items.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[schema(examples(json!({"missing": ["i8"]})))]
 pub struct ChangeItemsResponse {
     /// Ids of the items that do not exist and were skipped.
     pub missing: Vec<String>,

@@ -20,6 +20,7 @@
 //! | `page_limit` | the schema of the `limit` parameter of a listing |
 //! | `route` | the description of one HTTP route |
 //! | `document`, `reference` | the OpenAPI document and `docs/api.md` |
+//! | `limits` | the limits of fields and parameters in the OpenAPI document |
 //! | `external_schemas`, `serde_names` | schemas for JSON types that `docent-types` defines |
 //! | `ids`, `list`, `path`, `read_only`, `time` | strict, bounded parsing of fields |
 
@@ -35,6 +36,7 @@ mod ids;
 pub mod imports;
 pub mod items;
 pub mod jobs;
+mod limits;
 mod list;
 pub mod models;
 pub mod operations;
@@ -55,5 +57,6 @@ pub mod users;
 
 pub use document::document;
 pub use empty::Empty;
+pub use limits::NodeLimits;
 pub use reference::reference_page;
 pub use time::Timestamp;

@@ -38,7 +38,6 @@ with_request_options! {
         pub item_ids: Option<Vec<String>>,
         /// A session to recommend for, instead of `item_ids`: at most 200 events, oldest first. They are not stored.
         #[serde(default, deserialize_with = "list::optional", skip_serializing_if = "Option::is_none")]
-        #[schema(max_items = 200)]
         pub events: Option<Vec<BasketEvent>>,
         /// Ids of the only items to rank, at most 1,000. `n` then defaults to their number.
         #[serde(default, deserialize_with = "ids::optional_list", skip_serializing_if = "Option::is_none")]
@@ -64,8 +63,7 @@ with_request_options! {
         /// Adds the milliseconds that each stage took.
         #[serde(default)]
         pub profile: bool,
-        /// Time limit in milliseconds, at most 30,000 unless the node sets another `gateway.deadline_ms_max`. A longer
-        /// one is rejected. Default: `gateway.deadline_ms_default` (2,000).
+        /// Time limit in milliseconds. The OpenAPI document adds the maximum and the default, which are node settings.
         #[serde(default)]
         pub deadline_ms: u32,
         /// The `session` of an earlier response. This response is then at least as fresh.
@@ -243,10 +241,10 @@ pub struct ScenarioRef {
 /// Body of `POST /v1/recommend:batch`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
+#[schema(examples(json!({"queries": [{"user_id": "ann", "n": 5}, {"user_id": "bob", "exclude_ids": ["i7"]}]})))]
 pub struct RecommendBatchRequest {
     /// At most 100 requests, which may ask for at most 10,000 items in total.
     #[serde(deserialize_with = "list::bounded")]
-    #[schema(max_items = 100)]
     pub queries: Vec<RecommendRequest>,
 }
 

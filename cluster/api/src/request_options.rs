@@ -27,15 +27,12 @@ macro_rules! struct_with_rule_fields {
             )+
             /// Factors for the scores of some items; at most 6.
             #[serde(default, deserialize_with = "crate::list::optional", skip_serializing_if = "Option::is_none")]
-            #[schema(max_items = 6)]
             pub boost: Option<Vec<Boost>>,
             /// Items in fixed positions; at most 50.
             #[serde(default, deserialize_with = "crate::list::optional", skip_serializing_if = "Option::is_none")]
-            #[schema(max_items = 50)]
             pub pins: Option<Vec<Pin>>,
             /// Limits on items that share a value; at most 4.
             #[serde(default, deserialize_with = "crate::list::optional", skip_serializing_if = "Option::is_none")]
-            #[schema(max_items = 4)]
             pub caps: Option<Vec<Cap>>,
         }
 

@@ -11,6 +11,13 @@ use utoipa::ToSchema;
 /// The complete schema. `PUT` replaces it, so an omitted event type is no longer declared.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
+#[schema(examples(json!({
+    "types": {
+        "view": {"meaning": "positive"},
+        "purchase": {"meaning": "positive", "weight": 4, "hides": "90 days"}
+    },
+    "item_attributes": {"price": "number", "in_stock": "flag"}
+})))]
 pub struct Schema {
     /// Revision, which increases with each change. A request that names a revision other than the current one is
     /// rejected with `conflict`. Omit it to replace any revision.

@@ -11,6 +11,7 @@ use utoipa::ToSchema;
 /// Body of `PUT /v1/studies/{name}`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
+#[schema(examples(json!({"space": {"dim": {"one_of": [32, 64, 128]}}, "trials": 3, "metric": "ndcg@20"})))]
 pub struct StartStudyRequest {
     /// The fixed settings, and the values of the searched settings in the first trial.
     #[serde(default)]

@@ -34,7 +34,7 @@ pub struct User {
     /// Ids of items that are never recommended to the user, at most 10,000. A request that omits them leaves them
     /// unchanged.
     #[serde(default, deserialize_with = "ids::optional_list", skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = Option<Vec<ids::Id>>, max_items = 10000)]
+    #[schema(value_type = Option<Vec<ids::Id>>)]
     pub blocks: Option<Vec<String>>,
     /// Number of stored events.
     #[serde(default, deserialize_with = "read_only::number", skip_serializing_if = "Option::is_none")]
@@ -87,6 +87,7 @@ pub struct ListUsersResponse {
 /// A user's consent flags. A new user allows everything. All three are required, so that none is set by omission.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
+#[schema(examples(json!({"collect": true, "recommend": true, "train": false})))]
 pub struct Consent {
     /// Whether the user's events are stored.
     pub collect: bool,
@@ -112,20 +113,21 @@ impl From<docent_types::user::Consent> for Consent {
 /// Items that are never recommended to a user.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
+#[schema(examples(json!({"item_ids": ["i3", "i7"]})))]
 pub struct BlockList {
     /// Ids of the items, at most 10,000.
     #[serde(deserialize_with = "ids::list")]
-    #[schema(value_type = Vec<ids::Id>, max_items = 10000)]
+    #[schema(value_type = Vec<ids::Id>)]
     pub item_ids: Vec<String>,
 }
 
 /// Body of `PUT /v1/users`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
+#[schema(examples(json!({"users": [{"user_id": "ann", "attributes": {"country": "DE", "age": 36}}]})))]
 pub struct PutUsersRequest {
     /// Profiles, at most 10,000.
     #[serde(deserialize_with = "list::bounded")]
-    #[schema(max_items = 10000)]
     pub users: Vec<Profile>,
 }
 
@@ -157,11 +159,11 @@ pub struct UserChange {
     pub consent: ConsentChange,
     /// Ids of items to block, at most 10,000. An item that is in both lists is blocked.
     #[serde(default, deserialize_with = "ids::list", skip_serializing_if = "Vec::is_empty")]
-    #[schema(value_type = Vec<ids::Id>, max_items = 10000)]
+    #[schema(value_type = Vec<ids::Id>)]
     pub block: Vec<String>,
     /// Ids of items to unblock, at most 10,000.
     #[serde(default, deserialize_with = "ids::list", skip_serializing_if = "Vec::is_empty")]
-    #[schema(value_type = Vec<ids::Id>, max_items = 10000)]
+    #[schema(value_type = Vec<ids::Id>)]
     pub unblock: Vec<String>,
 }
 
@@ -183,6 +185,7 @@ pub struct ConsentChange {
 /// Body of `POST /v1/users/{id}/merge`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
+#[schema(examples(json!({"from": "visitor-7"})))]
 pub struct MergeUserRequest {
     /// Id of the visitor to merge into the user.
     #[serde(deserialize_with = "ids::required")]
@@ -192,6 +195,7 @@ pub struct MergeUserRequest {
 
 /// The result of a merge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[schema(examples(json!({"events": 12, "not_collected": 0})))]
 pub struct MergeUserResponse {
     /// Number of events that were moved to the user.
     pub events: u64,

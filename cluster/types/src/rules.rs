@@ -17,6 +17,8 @@ pub use crate::request_options::BusinessRules;
 pub const MAX_FILTER_BYTES: usize = 4_096;
 /// The maximum number of boosts in a query. A shard searches once for each combination of boosts that its items match.
 pub const MAX_BOOSTS: usize = 6;
+/// The factors that a boost may have.
+pub const BOOST_FACTORS: RangeInclusive<f64> = 0.001..=1_000.0;
 /// The maximum number of pins in a query.
 pub const MAX_PINS: usize = 50;
 /// The maximum number of caps in a query.
@@ -78,7 +80,7 @@ impl BusinessRules {
 
         validate_list("boost", self.boost.as_deref(), MAX_BOOSTS, |boost, _| {
             check_filter_size("filter", &boost.filter)?;
-            check_range("factor", boost.factor, 0.001..=1_000.0)
+            check_range("factor", boost.factor, BOOST_FACTORS)
         })?;
         validate_list("caps", self.caps.as_deref(), MAX_CAPS, |cap, _| {
             event::validate_name("by", &cap.by)?;

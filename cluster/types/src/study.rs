@@ -14,9 +14,9 @@ pub const MAX_STUDIES: usize = 20;
 /// The maximum number of trials in a study.
 pub const MAX_TRIALS: u32 = 100;
 /// The maximum number of settings that a study searches.
-const MAX_DIMENSIONS: usize = 16;
+pub const MAX_DIMENSIONS: usize = 16;
 /// The maximum number of values in a [`SearchRange::OneOf`].
-const MAX_CHOICES: usize = 32;
+pub const MAX_CHOICES: usize = 32;
 /// Metrics that a study can maximize.
 pub const METRICS: [&str; 10] =
     ["ndcg@20", "ndcg@10", "recall@20", "recall@10", "hr@20", "hr@10", "mrr@20", "mrr@10", "map@20", "map@10"];

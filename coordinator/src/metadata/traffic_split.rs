@@ -4,6 +4,7 @@
 use super::models::model_state_name;
 use super::{ApplyResult, CommandEffect, CommandOutput, CoordinatorState, conflict};
 use docent_types::Error;
+use docent_types::limits::MAX_SPLIT_PERCENT;
 use docent_types::metadata::{ModelState, TrafficSplit};
 
 impl CoordinatorState {
@@ -30,8 +31,8 @@ impl CoordinatorState {
     }
 
     fn check_traffic_split(&self, TrafficSplit { version, percent, .. }: TrafficSplit) -> Result<(), Error> {
-        if !(1..100).contains(&percent) {
-            return Err(Error::invalid("percent", "percent must be 1 to 99"));
+        if !(1..=MAX_SPLIT_PERCENT).contains(&percent) {
+            return Err(Error::invalid("percent", format!("percent must be 1 to {MAX_SPLIT_PERCENT}")));
         }
         let state = self.model(version)?.state;
         let live = self.metadata.live.ok_or_else(|| conflict("no version is live; activate one to compare with"))?;

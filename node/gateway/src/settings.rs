@@ -1,5 +1,6 @@
 //! The gateway's settings: the `[gateway]` table of a node.
 
+use docent_api::NodeLimits;
 use docent_types::limits::MAX_REQUEST_BYTES;
 use docent_types::{Error, Result};
 use serde::{Deserialize, Serialize};
@@ -103,6 +104,11 @@ impl Default for GatewaySettings {
 }
 
 impl GatewaySettings {
+    /// Returns the settings that the OpenAPI document states as limits.
+    pub fn node_limits(&self) -> NodeLimits {
+        NodeLimits { default_deadline_ms: self.deadline_ms_default, max_deadline_ms: self.deadline_ms_max }
+    }
+
     /// Checks the constraints that serde cannot. `refuse_after_ms` is `serving.refuse_after_ms`, which is the same on
     /// every node.
     ///

@@ -26,8 +26,8 @@ use crate::users::{
     BlockList, Consent, ListUsersResponse, MergeUserRequest, MergeUserResponse, PutUsersRequest, User, UserChange,
 };
 use docent_types::ErrorKind::{Conflict, NotFound, Unsupported};
-use docent_types::request_options::OptionScope;
 use docent_types::listing::{DEFAULT_JOBS_PAGE_LIMIT, DEFAULT_PAGE_LIMIT};
+use docent_types::request_options::OptionScope;
 
 const NO_SUCH_USER: &str = "There is no such user";
 const NO_SUCH_ITEM: &str = "There is no such item";
@@ -793,11 +793,7 @@ impl RouteSpec {
                 "Name of a scenario. Its filter also applies, and its other rules are defaults",
             )
             .query::<String>("cursor", "`cursor` from the previous page")
-            .query::<u32>(
-                "deadline_ms",
-                "Time limit in milliseconds, at most 30,000 unless the node sets another `gateway.deadline_ms_max`. A \
-                 longer one is rejected. Default: 2,000",
-            )
+            .query::<u32>("deadline_ms", "Time limit in milliseconds")
     }
 
     /// Adds the query parameters that apply only to recommendations for a user.

@@ -2,18 +2,20 @@
 
 use crate::http::send;
 use crate::world::*;
+use docent_gateway::GatewaySettings;
 use docent_types::metadata::{JobProgress, JobState, ProgressSample, TrainingJob};
 use docent_types::placement::{MoveCause, ReplicaMove};
 use docent_types::schedule::{ScheduleState, TrainingSchedule};
 use docent_types::study::{SearchDimension, SearchRange, Study, StudyState, StudyTrial};
 use docent_types::training::TrainSettings;
 use docent_types::*;
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-static DOCUMENT: LazyLock<Value> =
-    LazyLock::new(|| serde_json::to_value(docent_api::document(&crate::world::fake_algorithms())).unwrap());
+static DOCUMENT: LazyLock<Value> = LazyLock::new(|| {
+    serde_json::to_value(docent_api::document(&crate::world::fake_algorithms(), settings().node_limits())).unwrap()
+});
 
 /// Whether a request's path is one of `template`, such as `/v1/items/{id}:restore`.
 fn matches_template(template: &str, path: &str) -> bool {
@@ -113,6 +115,93 @@ async fn the_document_is_served_and_the_validator_detects_mismatches() {
     ] {
         assert!(fits(wrong).is_err(), "{wrong}");
     }
+}
+
+/// Returns the method, the path template and the description of every operation.
+fn operations() -> Vec<(String, &'static str, &'static Value)> {
+    let mut operations = Vec::new();
+    for (template, methods) in DOCUMENT["paths"].as_object().unwrap() {
+        for (method, operation) in methods.as_object().unwrap() {
+            operations.push((method.to_uppercase(), template.as_str(), operation));
+        }
+    }
+    operations
+}
+
+#[tokio::test]
+async fn every_request_body_has_examples_that_the_gateway_accepts() {
+    for (method, template, operation) in operations() {
+        let Some(content) = operation.pointer("/requestBody/content/application~1json") else { continue };
+        let path = template.replace("users/{id}", "users/ann").replace("{id}", "i7").replace("{name}", "home");
+        let examples = resolved(&content["schema"])["examples"].as_array();
+        let examples = examples.unwrap_or_else(|| panic!("{method} {template} has no example"));
+        assert_eq!(content["example"], examples[0], "{method} {template}");
+        for example in examples {
+            // The fake cluster cannot carry out every request, but only the gateway rejects one as invalid.
+            let (status, response) = send(&FakeCluster::new().gateway(), &method, &path, example.to_string()).await;
+            assert_ne!(status, 400, "{method} {path} {example}: {response}");
+            for result in response["results"].as_array().into_iter().flatten() {
+                assert!(result.get("error").is_none(), "{method} {path} {example}: {response}");
+            }
+        }
+    }
+}
+
+#[test]
+fn every_example_matches_its_schema() {
+    for (name, schema) in DOCUMENT["components"]["schemas"].as_object().unwrap() {
+        for example in schema["examples"].as_array().into_iter().flatten() {
+            assert_eq!(fits(schema, example, name), Ok(()));
+        }
+    }
+}
+
+/// Builds a value of the given magnitude or size for the JSON Schema keyword that limits it.
+fn value_of_size(keyword: &str, size: u64) -> Value {
+    match keyword {
+        "maximum" => json!(size),
+        "maxLength" => json!("x".repeat(size as usize)),
+        "maxItems" => (0..size).map(|index| format!("i{index}")).collect(),
+        _ => (0..size).map(|index| (format!("key{index}"), "x")).collect(),
+    }
+}
+
+#[tokio::test]
+async fn a_documented_limit_is_accepted_and_one_more_is_rejected() {
+    let gateway = FakeCluster::new().gateway();
+    for (method, path, schema, field, keyword) in [
+        ("PUT", "/v1/items/i7", "Item", "title", "maxLength"),
+        ("PUT", "/v1/items/i7", "Item", "description", "maxLength"),
+        ("PUT", "/v1/items/i7", "Item", "categories", "maxItems"),
+        ("PUT", "/v1/items/i7", "Item", "attributes", "maxProperties"),
+        ("PUT", "/v1/users/ann", "User", "attributes", "maxProperties"),
+        ("PUT", "/v1/users/ann/blocks", "BlockList", "item_ids", "maxItems"),
+        ("POST", "/v1/recommend", "RecommendRequest", "n", "maximum"),
+        ("POST", "/v1/recommend", "RecommendRequest", "deadline_ms", "maximum"),
+        ("POST", "/v1/recommend", "RecommendRequest", "item_ids", "maxItems"),
+        ("POST", "/v1/recommend", "RecommendRequest", "exclude_ids", "maxItems"),
+        ("POST", "/v1/recommend", "RecommendRequest", "context", "maxProperties"),
+    ] {
+        let limit = DOCUMENT["components"]["schemas"][schema]["properties"][field][keyword].as_f64().unwrap() as u64;
+        let mut body = if schema == "RecommendRequest" { json!({"user_id": "ann"}) } else { json!({}) };
+        for size in [limit, limit + 1] {
+            body[field] = value_of_size(keyword, size);
+            let (status, response) = send(&gateway, method, path, body.to_string()).await;
+            assert_eq!(status == 400, size > limit, "{schema}.{field} of {size}: {}", response["error"]);
+        }
+    }
+}
+
+#[tokio::test]
+async fn the_document_has_the_deadline_limit_of_its_node() {
+    let gateway = FakeCluster::new().gateway_with(GatewaySettings { deadline_ms_max: 5_000, ..settings() });
+    let (_, document) = send(&gateway, "GET", "/v1/openapi.json", "").await;
+    let field = &document["components"]["schemas"]["RecommendRequest"]["properties"]["deadline_ms"];
+    assert_eq!(field["maximum"].as_f64(), Some(5_000.0));
+
+    let parameters = document["paths"]["/v1/popular"]["get"]["parameters"].as_array().unwrap();
+    let parameter = parameters.iter().find(|parameter| parameter["name"] == "deadline_ms").unwrap();
+    assert_eq!(parameter["schema"]["maximum"].as_f64(), Some(5_000.0));
 }
 
 pub(crate) fn job() -> TrainingJob {

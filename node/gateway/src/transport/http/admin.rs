@@ -89,7 +89,9 @@ pub(super) async fn cancel_job(State(app): State<HttpState>, path: PathSegment, 
 /// Serves the OpenAPI document. It is large, so it is built once and off the async threads.
 pub(super) async fn openapi(State(app): State<HttpState>) -> Response {
     let inner = &app.gateway.inner;
-    let build = || docent_api::document(&inner.algorithms).to_json().expect("the document is serializable").into();
+    let limits = inner.settings.node_limits();
+    let build =
+        || docent_api::document(&inner.algorithms, limits).to_json().expect("the document is serializable").into();
     let document = block_in_place_if(true, || inner.openapi_document.get_or_init(build).clone());
     ([(header::CONTENT_TYPE, "application/json")], document).into_response()
 }

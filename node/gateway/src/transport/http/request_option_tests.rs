@@ -130,7 +130,8 @@ fn every_option_rejects_a_value_that_is_not_allowed() {
 
 #[test]
 fn every_option_is_in_the_openapi_document_with_its_description_and_range() {
-    let document = json!(docent_api::document(&AlgorithmRegistry::from_iter([])));
+    let node_limits = crate::GatewaySettings::default().node_limits();
+    let document = json!(docent_api::document(&AlgorithmRegistry::from_iter([]), node_limits));
     let parameters = document["paths"]["/v1/users/{id}/recommendations"]["get"]["parameters"].as_array().unwrap();
     for option in REQUEST_OPTIONS {
         let parameter = parameters.iter().find(|parameter| parameter["name"] == option.name).unwrap();

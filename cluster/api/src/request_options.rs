@@ -2,12 +2,16 @@
 //! [`docent_types::request_options`].
 
 use crate::route::{QueryParameter, RouteSpec};
-use docent_types::request_options::{AllowedValues, OptionScope, RequestOption};
+use docent_types::limits::MAX_NAME_BYTES;
+use docent_types::request_options::{AllowedValues, OptionScope, REQUEST_OPTIONS, RequestOption};
+use docent_types::rules::MAX_FILTER_BYTES;
 use docent_types::with_request_options;
 use utoipa::openapi::schema::{KnownFormat, ObjectBuilder, SchemaFormat, Type};
 use utoipa::openapi::{RefOr, Schema};
 
 /// Declares a JSON struct that has the fields of `BusinessRules` after its own. Pass it to `with_request_options!`.
+///
+/// `Boost`, `Pin` and `Cap` from [`crate::rules`] must be in scope.
 ///
 /// `#[serde(flatten)]` cannot do this. It buffers values without a limit, and its errors do not name the field.
 macro_rules! struct_with_rule_fields {
@@ -95,11 +99,9 @@ fn option_schema(name: &str) -> RefOr<Schema> {
             .minimum(Some(min))
             .maximum(Some(max)),
         AllowedValues::AttributeName => {
-            schema.schema_type(Type::String).min_length(Some(1)).max_length(Some(docent_types::limits::MAX_NAME_BYTES))
+            schema.schema_type(Type::String).min_length(Some(1)).max_length(Some(MAX_NAME_BYTES))
         }
-        AllowedValues::FilterExpression => {
-            schema.schema_type(Type::String).max_length(Some(docent_types::rules::MAX_FILTER_BYTES))
-        }
+        AllowedValues::FilterExpression => schema.schema_type(Type::String).max_length(Some(MAX_FILTER_BYTES)),
     };
     schema.into()
 }
@@ -107,7 +109,7 @@ fn option_schema(name: &str) -> RefOr<Schema> {
 impl RouteSpec {
     /// Adds a query parameter for each request option that has this scope.
     pub(crate) fn with_request_options(mut self, scope: OptionScope) -> RouteSpec {
-        for (option, &schema) in docent_types::request_options::REQUEST_OPTIONS.iter().zip(SCHEMA_FUNCTIONS) {
+        for (option, &schema) in REQUEST_OPTIONS.iter().zip(SCHEMA_FUNCTIONS) {
             if option.scope == scope {
                 let RequestOption { name, description, .. } = *option;
                 self.query_parameters.push(QueryParameter { name, schema, is_required: false, description });

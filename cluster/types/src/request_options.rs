@@ -11,8 +11,8 @@
 
 use crate::error::{Error, Result};
 use crate::event;
-use crate::limits::MAX_RESPONSE_ITEMS;
-use crate::rules::{Boost, Cap, Pin, check_filter_size, check_range};
+use crate::limits::{MAX_NAME_BYTES, MAX_RESPONSE_ITEMS};
+use crate::rules::{Boost, Cap, MAX_FILTER_BYTES, Pin, check_filter_size, check_range};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -59,7 +59,7 @@ macro_rules! with_request_options {
 /// Generates [`BusinessRules`] and [`REQUEST_OPTIONS`] from the table.
 macro_rules! declare_business_rules {
     ([$($(#[doc = $doc:literal])+ $name:ident: $type:ident { allowed: $allowed:expr, scope: $scope:ident })+]) => {
-        /// The options that shape a list. A field that is `None` takes its value from the scenario, or else its default.
+        /// The options that shape a list. A field that is `None` has the scenario's value, or else its default.
         #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
         pub struct BusinessRules {
             $($(#[doc = $doc])+ pub $name: Option<$type>,)+
@@ -228,9 +228,9 @@ impl fmt::Display for AllowedValues {
             AllowedValues::Boolean | AllowedValues::Switch => write!(f, "true or false"),
             AllowedValues::Integer { min, max } => write!(f, "a whole number from {min} to {max}"),
             AllowedValues::Number { min, max } => write!(f, "a number from {min} to {max}"),
-            AllowedValues::AttributeName => write!(f, "a name of 1 to {} bytes", crate::limits::MAX_NAME_BYTES),
+            AllowedValues::AttributeName => write!(f, "a name of 1 to {} bytes", MAX_NAME_BYTES),
             AllowedValues::FilterExpression => {
-                write!(f, "an expression of at most {} bytes", crate::rules::MAX_FILTER_BYTES)
+                write!(f, "an expression of at most {} bytes", MAX_FILTER_BYTES)
             }
         }
     }

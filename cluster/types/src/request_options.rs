@@ -41,10 +41,6 @@ macro_rules! with_request_options {
                 /// Prefers items that differ from the history and are less popular. Default: 0.
                 serendipity: f64 { allowed: Number { min: 0.0, max: 1.0 }, scope: AllLists }
 
-                /// Minimum number of candidates that re-ranking chooses from. A larger pool allows more variety and
-                /// takes longer. Default: 50.
-                min_pool_size: u32 { allowed: Integer { min: 50, max: 200 }, scope: AllLists }
-
                 /// Name of an item attribute that holds user ids. Items whose attribute names the user are excluded.
                 exclude_own: String { allowed: AttributeName, scope: UserLists }
 

@@ -207,12 +207,7 @@ fn enabled_rerankers(options: RerankOptions<'_>) -> impl Iterator<Item = &'stati
 
 /// Returns the union of the enabled re-rankers' requirements, or `None` if no re-ranker is enabled.
 pub(crate) fn combined_requirements(options: RerankOptions<'_>) -> Option<RerankRequirements> {
-    let requirements = enabled_rerankers(options).map(|reranker| (reranker.requirements)(options));
-    let mut combined = requirements.reduce(RerankRequirements::union)?;
-    if let Some(requested_size) = options.rules.min_pool_size {
-        combined.min_pool_size = combined.min_pool_size.max(requested_size as usize);
-    }
-    Some(combined)
+    enabled_rerankers(options).map(|reranker| (reranker.requirements)(options)).reduce(RerankRequirements::union)
 }
 
 /// Returns the names of the enabled re-rankers in alphabetical order.

@@ -114,11 +114,3 @@ fn a_request_overrides_the_options_of_its_scenario_and_zero_disables_a_reranker(
     assert_eq!(enabled_names(options(&merged)), ["exploration", "serendipity"]);
     assert!(combined_requirements(options(&BusinessRules::default())).is_none());
 }
-
-#[test]
-fn a_request_can_enlarge_the_pool() {
-    let rules = BusinessRules { diversity: Some(0.5), ..BusinessRules::default() };
-    assert_eq!(combined_requirements(options(&rules)).unwrap().pool_size(10), 50);
-    let rules = BusinessRules { min_pool_size: Some(120), ..rules };
-    assert_eq!(combined_requirements(options(&rules)).unwrap().pool_size(10), 120);
-}

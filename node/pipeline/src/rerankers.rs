@@ -30,6 +30,7 @@ macro_rules! rerankers {
 rerankers! {
     serendipity::Serendipity,
     diversity::Diversity,
+    near_duplicates::NearDuplicates,
     onboarding::Onboarding,
     exploration::Exploration,
 }

@@ -30,7 +30,6 @@ macro_rules! rerankers {
 rerankers! {
     serendipity::Serendipity,
     diversity::Diversity,
-    near_duplicates::NearDuplicates,
     onboarding::Onboarding,
     exploration::Exploration,
 }

@@ -71,7 +71,7 @@ pub struct ChaosRun {
     /// Whether the history passed every checker that the scenario lists.
     pub is_passed: bool,
     pub check_results: CheckResults,
-    pub figures: RunMetrics,
+    pub metrics: RunMetrics,
     /// The recorded operations, faults and observations.
     #[serde(skip)]
     pub history: History,
@@ -106,7 +106,7 @@ pub fn check_recorded_run(scenario: &ChaosScenario, history: History) -> ChaosRu
         seed: history.header.seed,
         is_passed: check_results.is_pass(),
         check_results,
-        figures: RunMetrics::from_history(&history),
+        metrics: RunMetrics::from_history(&history),
         history,
     }
 }

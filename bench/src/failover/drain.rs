@@ -293,11 +293,11 @@ fn replicas_on(state: &Value, node: u64) -> u64 {
 }
 
 fn node_leading_most_shards(state: &Value) -> Option<(u64, usize)> {
-    let mut led: BTreeMap<u64, usize> = BTreeMap::new();
+    let mut leader_counts: BTreeMap<u64, usize> = BTreeMap::new();
     for leader in shards(state).filter_map(|shard| shard["leader"].as_u64()).filter(|leader| *leader > 0) {
-        *led.entry(leader).or_default() += 1;
+        *leader_counts.entry(leader).or_default() += 1;
     }
-    led.into_iter().max_by_key(|(_, count)| *count)
+    leader_counts.into_iter().max_by_key(|(_, count)| *count)
 }
 
 impl DrainResults {

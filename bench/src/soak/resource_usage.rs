@@ -184,17 +184,17 @@ impl GrowthTrend {
 ///
 /// # Errors
 /// Fails if a chart cannot be drawn.
-pub(crate) fn render_page(figures: &[ResourceChart]) -> Result<String> {
-    let drawings = figures.iter().map(|figure| Ok((figure, draw(figure)?))).collect::<Result<Vec<_>>>()?;
+pub(crate) fn render_page(charts: &[ResourceChart]) -> Result<String> {
+    let drawings = charts.iter().map(|chart| Ok((chart, draw(chart)?))).collect::<Result<Vec<_>>>()?;
     let page = maud::html! {
         (maud::DOCTYPE)
         html lang="en" {
             head { meta charset="utf-8"; title { "Docent: soak" } style { "body{font-family:sans-serif;margin:2rem}" } }
             body {
                 h1 { "Resource usage of each member under steady load" }
-                @for (figure, drawing) in &drawings {
-                    h2 { (figure.name) }
-                    p { @for ((name, _), ink) in figure.curves.iter().zip(COLORS.iter().cycle()) {
+                @for (chart, drawing) in &drawings {
+                    h2 { (chart.name) }
+                    p { @for ((name, _), ink) in chart.curves.iter().zip(COLORS.iter().cycle()) {
                         span style=(format!("color:rgb({},{},{});margin-right:1rem", ink.0, ink.1, ink.2)) { "— " (name) }
                     } }
                     (maud::PreEscaped(drawing))

@@ -279,11 +279,11 @@ impl AuditCommandRunner {
 }
 
 /// Prompts for the node to kill. Returns `None` if no valid node number is entered in time.
-fn prompt_for_target(led: &[usize]) -> Option<usize> {
-    let list = led
+fn prompt_for_target(user_shard_counts: &[usize]) -> Option<usize> {
+    let list = user_shard_counts
         .iter()
         .enumerate()
-        .map(|(index, led)| format!("{} (leads {led} user shards)", index + 1))
+        .map(|(index, count)| format!("{} (leads {count} user shards)", index + 1))
         .collect::<Vec<_>>()
         .join(", ");
     print!(
@@ -298,5 +298,5 @@ fn prompt_for_target(led: &[usize]) -> Option<usize> {
         sender.send(read.ok().and_then(|_| line.trim().parse::<usize>().ok()))
     });
     let response = receiver.recv_timeout(CHOICE_TIMEOUT).inspect_err(|_| println!());
-    response.ok().flatten()?.checked_sub(1).filter(|index| *index < led.len())
+    response.ok().flatten()?.checked_sub(1).filter(|index| *index < user_shard_counts.len())
 }

@@ -33,7 +33,7 @@ pub struct MutationResult {
     /// Total duration of the runs.
     pub seconds: f64,
     /// Whether the result is the expected one: the bug was caught, or the control run found nothing.
-    pub is_good: bool,
+    pub is_passed: bool,
 }
 
 /// The results for all bugs.
@@ -46,7 +46,7 @@ pub struct MutationReport {
 impl MutationReport {
     /// Returns true if every bug was caught and no control run reported a violation.
     pub fn has_passed(&self) -> bool {
-        !self.rows.is_empty() && self.rows.iter().all(|row| row.is_good)
+        !self.rows.is_empty() && self.rows.iter().all(|row| row.is_passed)
     }
 }
 
@@ -58,7 +58,7 @@ impl fmt::Display for MutationReport {
         };
         write_row(formatter, ["bug", "", "backend", "checker", "runs", "seconds"])?;
         for row in &self.rows {
-            let caught = match (row.bug.is_empty(), row.is_good) {
+            let caught = match (row.bug.is_empty(), row.is_passed) {
                 (false, true) => "caught",
                 (false, false) => "NOT CAUGHT",
                 (true, true) => "clean",
@@ -69,7 +69,7 @@ impl fmt::Display for MutationReport {
             let runs = row.runs.to_string();
             let seconds = format!("{:.0}", row.seconds);
             write_row(formatter, [bug, caught, &row.method, &checker, &runs, &seconds])?;
-            if !row.is_good {
+            if !row.is_passed {
                 writeln!(formatter, "    {}", row.evidence)?;
             }
         }
@@ -109,7 +109,7 @@ fn unknown_bug_message(bug: &str) -> String {
 /// Prints a result as soon as it is known, because the whole suite takes a long time.
 fn print_result(row: MutationResult) -> MutationResult {
     let bug = if row.bug.is_empty() { "no bug" } else { &row.bug };
-    let outcome = if row.is_good { "ok" } else { "FAILED" };
+    let outcome = if row.is_passed { "ok" } else { "FAILED" };
     eprintln!("{bug}: {outcome}: {} after {} runs, {:.0} s: {}", row.method, row.runs, row.seconds, row.evidence);
     row
 }
@@ -128,14 +128,14 @@ fn run_control(binary: &Path, method: DetectionMethod) -> MutationResult {
     let start = Instant::now();
     let outcome = run_once(binary, None, method, 1);
     let seconds = start.elapsed().as_secs_f64();
-    let (is_good, evidence, checker) = match outcome {
+    let (is_passed, evidence, checker) = match outcome {
         Ok(violations) => match violations.into_iter().next() {
             None => (true, "nothing".to_owned(), None),
             Some(first) => (false, first.message, Some(first.checker)),
         },
         Err(error) => (false, format!("{error:#}"), None),
     };
-    MutationResult { bug: String::new(), method: method.to_string(), checker, evidence, runs: 1, seconds, is_good }
+    MutationResult { bug: String::new(), method: method.to_string(), checker, evidence, runs: 1, seconds, is_passed }
 }
 
 fn search_for_bug(binary: &Path, plan: &DetectionPlan) -> MutationResult {
@@ -154,7 +154,7 @@ fn search_for_bug(binary: &Path, plan: &DetectionPlan) -> MutationResult {
                         evidence: first.message,
                         runs,
                         seconds: start.elapsed().as_secs_f64(),
-                        is_good: true,
+                        is_passed: true,
                     };
                 }
                 Ok(Err(others)) => findings.extend(others),
@@ -170,7 +170,7 @@ fn search_for_bug(binary: &Path, plan: &DetectionPlan) -> MutationResult {
         evidence: if findings.is_empty() { "nothing was found".to_owned() } else { findings.join("; ") },
         runs,
         seconds: start.elapsed().as_secs_f64(),
-        is_good: false,
+        is_passed: false,
     }
 }
 

@@ -96,10 +96,10 @@ impl ChartData {
     /// Extracts the chart data from a finished run.
     pub(super) fn from_run(run: &ChaosRun) -> ChartData {
         let history = &run.history;
-        let seconds = run.figures.seconds.max(1.0);
+        let seconds = run.metrics.seconds.max(1.0);
         let (changes, change_count) = leader_changes(history);
         let bars = fault_bars(history, seconds);
-        let width_s = run.figures.curve.len().div_ceil(MAX_POINTS).max(1);
+        let width_s = run.metrics.curve.len().div_ceil(MAX_POINTS).max(1);
         ChartData {
             seconds,
             members: members(history, &bars),
@@ -208,7 +208,7 @@ fn response_stats(history: &History, width_s: usize) -> BTreeMap<usize, Response
 fn points(run: &ChaosRun, width_s: usize) -> Vec<ChartPoint> {
     let mut responses = response_stats(&run.history, width_s);
     let mut points = Vec::new();
-    for (index, seconds) in run.figures.curve.chunks(width_s).enumerate() {
+    for (index, seconds) in run.metrics.curve.chunks(width_s).enumerate() {
         let length = seconds.len().max(1) as f64;
         let mean = |metric: fn(&PerSecondMetrics) -> u64| seconds.iter().map(metric).sum::<u64>() as f64 / length;
         let worst = |metric: fn(&PerSecondMetrics) -> f64| seconds.iter().map(metric).fold(1.0, f64::min) * 100.0;

@@ -117,10 +117,10 @@ fn data_table(data: &ChartData, columns: &[TableColumn]) -> Markup {
 }
 
 fn queries_figure<'a>(run: &ChaosRun, data: &ChartData, svg: &'a SvgContent) -> ChartFigure<'a> {
-    let figures = &run.figures;
+    let metrics = &run.metrics;
     let description = format!(
         "Successful queries: {}, of which not personalized: {}. Queries that failed on healthy nodes: {}.",
-        figures.queries, figures.impersonal, figures.queries_failed
+        metrics.queries, metrics.non_personalized, metrics.queries_failed
     );
     let legend = &[("blue", "successful"), ("orange", "not personalized"), ("red", "failed on healthy nodes")];
     let table = data_table(
@@ -156,7 +156,7 @@ fn coverage_figure<'a>(data: &ChartData, svg: &'a SvgContent) -> ChartFigure<'a>
 }
 
 fn acked_figure<'a>(run: &ChaosRun, data: &ChartData, svg: &'a SvgContent) -> ChartFigure<'a> {
-    let description = format!("Acknowledged events in total: {}.", run.figures.events_acked);
+    let description = format!("Acknowledged events in total: {}.", run.metrics.events_acked);
     let table = data_table(data, &[("acknowledged per second", |point| Some(point.acked))]);
     ChartFigure {
         id: "acked",
@@ -169,7 +169,7 @@ fn acked_figure<'a>(run: &ChaosRun, data: &ChartData, svg: &'a SvgContent) -> Ch
 }
 
 fn latency_figure<'a>(run: &ChaosRun, data: &ChartData, svg: &'a SvgContent) -> ChartFigure<'a> {
-    let by_phase = run.figures.latencies.iter();
+    let by_phase = run.metrics.latencies.iter();
     let by_phase: Vec<String> = by_phase
         .map(|latency| {
             format!(

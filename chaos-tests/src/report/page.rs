@@ -61,7 +61,7 @@ fn summary(run: &ChaosRun, name: &str) -> Markup {
             h1 { (name) }
             p { (truncate(&run.description, MAX_TEXT_CHARS)) }
             p class="soft" {
-                (describe_backend(run.backend)) ", seed " (run.seed) ", " (format!("{:.1}", run.figures.seconds)) " s: "
+                (describe_backend(run.backend)) ", seed " (run.seed) ", " (format!("{:.1}", run.metrics.seconds)) " s: "
                 (header.nodes) " nodes, " (header.coordinators) " coordinators, " (header.replication) " replicas of each of "
                 (header.user_shards) " user and " (header.item_shards) " item shards."
             }
@@ -80,7 +80,7 @@ fn describe_backend(backend: BackendKind) -> &'static str {
 
 /// Formats the worst case of a failover time over all faults, because that is what an operator has to plan for.
 fn format_worst_failover(faults: &[FaultImpact], time_of: fn(&FaultImpact) -> Option<f64>) -> String {
-    let times: Vec<Option<f64>> = faults.iter().filter(|impact| impact.led > 0).map(time_of).collect();
+    let times: Vec<Option<f64>> = faults.iter().filter(|impact| impact.leaders_lost > 0).map(time_of).collect();
     if times.is_empty() {
         return "no leader was lost".to_owned();
     }
@@ -91,7 +91,7 @@ fn format_worst_failover(faults: &[FaultImpact], time_of: fn(&FaultImpact) -> Op
 }
 
 fn metric_tiles(run: &ChaosRun) -> Markup {
-    let metrics = &run.figures;
+    let metrics = &run.metrics;
     let lost = metrics.events_lost.map_or_else(|| "not audited".to_owned(), |lost| lost.to_string());
     let failed = format!("{} of {}", metrics.queries_failed, metrics.queries + metrics.queries_failed);
     let tiles = [
@@ -105,7 +105,7 @@ fn metric_tiles(run: &ChaosRun) -> Markup {
         ("acknowledged events lost", lost),
         ("events with an unknown outcome", metrics.events_unknown.to_string()),
         ("responses marked as degraded", metrics.degraded.to_string()),
-        ("of these, not personalized", metrics.impersonal.to_string()),
+        ("of these, not personalized", metrics.non_personalized.to_string()),
     ];
     html! {
         dl class="figures" {
@@ -115,7 +115,7 @@ fn metric_tiles(run: &ChaosRun) -> Markup {
 }
 
 fn faults_section(run: &ChaosRun) -> Markup {
-    let faults = &run.figures.faults;
+    let faults = &run.metrics.faults;
     html! {
         section {
             h2 { "Injected faults" }
@@ -130,19 +130,19 @@ fn faults_section(run: &ChaosRun) -> Markup {
                 } }
                 (omitted_rows_note(faults.len()))
             }
-            @for note in run.figures.notes.iter().take(MAX_TABLE_ROWS) { p { "Note: " (truncate(note, MAX_TEXT_CHARS)) } }
+            @for note in run.metrics.notes.iter().take(MAX_TABLE_ROWS) { p { "Note: " (truncate(note, MAX_TEXT_CHARS)) } }
         }
     }
 }
 
 fn fault_row(impact: &FaultImpact) -> Markup {
-    let time = |time: Option<f64>| if impact.led == 0 { String::new() } else { format_seconds(time) };
+    let time = |time: Option<f64>| if impact.leaders_lost == 0 { String::new() } else { format_seconds(time) };
     html! {
         tr {
             td class="n" { (format!("{:.2} s", impact.at_s)) }
             td { @if impact.is_end { "end of " } (truncate(&impact.fault, MAX_TEXT_CHARS)) }
             td { (truncate(&impact.applied, MAX_TEXT_CHARS)) }
-            td class="n" { (impact.led) }
+            td class="n" { (impact.leaders_lost) }
             td class="n" { (time(impact.detected_s)) }
             td class="n" { (time(impact.recovered_s)) }
         }

@@ -21,17 +21,17 @@ pub struct RunMetrics {
     /// The number of events that were never acknowledged but may have been applied.
     pub events_unknown: u64,
     /// The number of failed attempts to write an event through a healthy gateway.
-    pub tries_failed: u64,
+    pub event_attempts_failed: u64,
     /// The number of successful queries.
     pub queries: u64,
     /// The number of queries that failed through a healthy gateway.
     pub queries_failed: u64,
     /// The number of queries that failed while their gateway was down, paused or partitioned.
-    pub queries_cut_off: u64,
+    pub queries_interrupted: u64,
     /// The number of responses that reported incomplete coverage.
     pub degraded: u64,
     /// The number of degraded responses that were not personalized because the user's state could not be read.
-    pub impersonal: u64,
+    pub non_personalized: u64,
     /// Latencies of answered queries by phase.
     pub latencies: Vec<PhaseLatency>,
     /// The impact of each fault.
@@ -65,7 +65,7 @@ pub struct FaultImpact {
     /// Whether this entry undoes an earlier fault.
     pub is_end: bool,
     /// The number of shards whose leader the fault took down.
-    pub led: u64,
+    pub leaders_lost: u64,
     /// The seconds until the first affected shard had a new leader. `None` if no shard was affected or none got a new
     /// leader.
     pub detected_s: Option<f64>,
@@ -128,9 +128,9 @@ impl RunMetrics {
                     }
                 }
                 CallOutcome::Ok(_) => {}
-                CallOutcome::Rejected(error) => self.tries_failed += u64::from(!error.is_gateway_down),
+                CallOutcome::Rejected(error) => self.event_attempts_failed += u64::from(!error.is_gateway_down),
                 CallOutcome::Unknown(error) => {
-                    self.tries_failed += u64::from(!error.is_gateway_down);
+                    self.event_attempts_failed += u64::from(!error.is_gateway_down);
                     unknown.insert(event_id.as_str());
                 }
             }
@@ -148,13 +148,13 @@ impl RunMetrics {
         match &query.outcome {
             CallOutcome::Ok(_) => self.queries += 1,
             CallOutcome::Rejected(error) | CallOutcome::Unknown(error) if error.is_gateway_down => {
-                self.queries_cut_off += 1
+                self.queries_interrupted += 1
             }
             CallOutcome::Rejected(_) | CallOutcome::Unknown(_) => self.queries_failed += 1,
         }
         if let Some(recommendation) = query.recommendation() {
             self.degraded += u64::from(recommendation.coverage.is_some() && !recommendation.has_full_coverage());
-            self.impersonal += u64::from(recommendation.has_degradation(RecordedDegradationKind::UserState));
+            self.non_personalized += u64::from(recommendation.has_degradation(RecordedDegradationKind::UserState));
         }
     }
 }
@@ -307,7 +307,7 @@ fn fault_impact(
         fault: fault_record.fault.to_string(),
         applied: fault_record.result.to_string(),
         is_end: fault_record.is_end,
-        led: lost_leader_count,
+        leaders_lost: lost_leader_count,
         detected_s: detection_times.into_iter().min_by(f64::total_cmp),
         recovered_s: recovery_times.and_then(|times| times.into_iter().max_by(f64::total_cmp)),
     }

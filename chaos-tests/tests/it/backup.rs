@@ -27,7 +27,9 @@ fn event(number: u64) -> Value {
 fn send_events(client: &NodeClient, numbers: std::ops::Range<u64>, acked_events: &mut AckedEvents) {
     let events: Vec<Value> = numbers.clone().map(event).collect();
     let outcomes = client.ingest(&events).unwrap_or_else(|_| vec!["unknown".to_owned(); events.len()]);
-    numbers.zip(outcomes).for_each(|(number, outcome)| acked_events.record(&format!("e{number}"), &outcome));
+    for (number, outcome) in numbers.zip(outcomes) {
+        acked_events.record(&format!("e{number}"), &outcome);
+    }
 }
 
 fn exported_events(cluster: &TestCluster) -> Vec<Value> {
@@ -75,7 +77,9 @@ fn back_up_under_load(dir: &Path) -> SourceClusterState {
     let cluster = start_cluster();
     let client = cluster.client(0);
     let mut acked_events = AckedEvents::default();
-    (0..40).for_each(|batch| send_events(&client, batch * BATCH..(batch + 1) * BATCH, &mut acked_events));
+    for batch in 0..40 {
+        send_events(&client, batch * BATCH..(batch + 1) * BATCH, &mut acked_events);
+    }
     assert_eq!(acked_events.acked_count() as u64, 40 * BATCH);
     for (path, body) in [
         ("/v1/users/u1/consent", json!({ "collect": true, "recommend": false, "train": false })),
@@ -110,7 +114,9 @@ fn back_up_under_load(dir: &Path) -> SourceClusterState {
         assert_eq!(digests(&cluster).unwrap().len(), 12, "replicas must also agree under load");
         stop.store(true, Ordering::Relaxed);
     });
-    (40 * BATCH..next.load(Ordering::Relaxed) * BATCH).for_each(|i| acked_events.record(&format!("e{i}"), "unknown"));
+    for i in 40 * BATCH..next.load(Ordering::Relaxed) * BATCH {
+        acked_events.record(&format!("e{i}"), "unknown");
+    }
 
     let backup = dir.join("b");
     let error = run_expecting_failure(&cluster, &["backup", "restore", backup.to_str().unwrap()]);

@@ -57,7 +57,9 @@ pub(crate) fn compare_with_formula(
     let histories = graph::histories(cluster)?;
     let weights = graph::weights(&histories, FORMULA);
     let mut positives: BTreeMap<&str, f64> = BTreeMap::new();
-    histories.values().flat_map(|user| &user.positives).for_each(|item| *positives.entry(item).or_default() += 1.0);
+    for item in histories.values().flat_map(|user| &user.positives) {
+        *positives.entry(item).or_default() += 1.0;
+    }
     let clients: Vec<NodeClient> = (0..cluster.nodes.len()).map(|i| cluster.client(i)).collect();
     let mut compared = 0;
     let users = histories.iter().filter(|(user, _)| softmax_export.users.contains_key(*user)).take(60);

@@ -36,13 +36,16 @@ fn start_shop() -> TestCluster {
         json!({ "item_id": id, "attributes": attributes })
     };
     must(cluster.client(0).put("/v1/items", &json!({ "items": (0..ITEMS).map(item).collect::<Vec<_>>() })));
-    let events = (0..200).flat_map(|user| {
-        let event = move |(item, at): (String, u64)| {
-            json!({ "user_id": format!("u{user}"), "item_id": item, "type": "like", "timestamp": at * 1_000 })
-        };
-        likes(user).into_iter().zip(1_790_000_000..).map(event)
-    });
-    cluster.client(0).ingest(&events.collect::<Vec<_>>()).unwrap();
+    let mut events = Vec::new();
+    for user in 0..200 {
+        for (item, seconds) in likes(user).into_iter().zip(1_790_000_000_u64..) {
+            let timestamp = seconds * 1_000;
+            events.push(
+                json!({ "user_id": format!("u{user}"), "item_id": item, "type": "like", "timestamp": timestamp }),
+            );
+        }
+    }
+    cluster.client(0).ingest(&events).unwrap();
     train(&cluster, "ials --dim 8 --holdout 0");
     cluster
 }

@@ -14,12 +14,16 @@ const ERASED_USER: &str = "u1";
 
 /// Returns JSON lines of events without ids or timestamps, as users often import them.
 fn events_file() -> String {
-    let lines_of_user = |user: u64| {
-        let others = (0..6).map(move |n| format!("i{}", (user * 7 + n * n) % 30));
-        let items: BTreeSet<String> = DELETED_ITEMS.map(str::to_owned).into_iter().chain(others).collect();
-        items.into_iter().map(move |item| json!({ "user_id": format!("u{user}"), "item_id": item }).to_string() + "\n")
-    };
-    (0..USERS).flat_map(lines_of_user).collect()
+    let mut text = String::new();
+    for user in 0..USERS {
+        let mut items = BTreeSet::from(DELETED_ITEMS.map(str::to_owned));
+        items.extend((0..6).map(|number| format!("i{}", (user * 7 + number * number) % 30)));
+        for item in items {
+            text += &json!({ "user_id": format!("u{user}"), "item_id": item }).to_string();
+            text.push('\n');
+        }
+    }
+    text
 }
 
 fn import(cluster: &TestCluster, path: &str) -> Value {

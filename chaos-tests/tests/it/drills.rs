@@ -47,11 +47,13 @@ fn killing_a_leader_loses_no_acknowledged_write_and_passes_every_checker() {
         let verdict = result.check_results.verdict(*checker).unwrap();
         assert!(verdict.is_pass(), "{checker}: {verdict}\n{}", backend.cluster().log_tails(10));
     }
-    let ChaosRun { figures, history, check_results, .. } = result;
-    assert_eq!((figures.events_lost, figures.queries_failed), (Some(0), 0));
-    let leader_kill = &figures.faults[0];
+    let ChaosRun { metrics, history, check_results, .. } = result;
+    assert_eq!((metrics.events_lost, metrics.queries_failed), (Some(0), 0));
+    let leader_kill = &metrics.faults[0];
     assert!(
-        leader_kill.led > 0 && leader_kill.detected_s.is_some() && leader_kill.recovered_s >= leader_kill.detected_s,
+        leader_kill.leaders_lost > 0
+            && leader_kill.detected_s.is_some()
+            && leader_kill.recovered_s >= leader_kill.detected_s,
         "{leader_kill:?}"
     );
     let saved_history = History::read(std::io::BufReader::new(std::fs::File::open(&file).unwrap())).unwrap();
@@ -76,7 +78,7 @@ fn checking_a_history_file_reports_a_lost_event() {
     let checked = run_chaos(&["check", "--history", file.to_str().unwrap(), "--output", "json"]);
     assert_eq!(checked.status.code(), Some(1), "{}", combined_output(&checked));
     let result: Value = serde_json::from_slice(&checked.stdout).unwrap();
-    assert_eq!((&result["is_passed"], &result["figures"]["events_lost"]), (&Value::Bool(false), &Value::from(1)));
+    assert_eq!((&result["is_passed"], &result["metrics"]["events_lost"]), (&Value::Bool(false), &Value::from(1)));
 }
 
 #[test]
@@ -242,7 +244,7 @@ fn a_drill_needs_confirmation_heals_the_cluster_and_leaves_no_data_behind() {
     assert!(done.status.success(), "{}\n{}", combined_output(&done), test_cluster.log_tails(10));
     let result: Value = serde_json::from_str(&std::fs::read_to_string(&report).unwrap()).unwrap();
     assert_eq!((&result["backend"], &result["is_passed"]), (&Value::from("drill"), &Value::Bool(true)), "{result:#}");
-    assert_eq!(result["figures"]["events_lost"], 0);
+    assert_eq!(result["metrics"]["events_lost"], 0);
     let clients: Vec<NodeClient> = (0..3).map(|i| test_cluster.client(i)).collect();
     assert!(clients.iter().all(NodeClient::is_ready), "every node must be ready after the drill");
     assert_eq!(test_cluster.run_cli(&["export", "events"]).unwrap().lines().count(), 0, "the drill's users are erased");

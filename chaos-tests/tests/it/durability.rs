@@ -20,21 +20,9 @@ fn event(number: u64) -> Value {
 fn send_events(client: &NodeClient, numbers: std::ops::Range<u64>, acked_events: &mut AckedEvents) {
     let events: Vec<Value> = numbers.clone().map(event).collect();
     let outcomes = client.ingest(&events).unwrap_or_else(|_| vec!["unknown".to_owned(); events.len()]);
-    numbers.zip(outcomes).for_each(|(number, outcome)| acked_events.record(&format!("e{number}"), &outcome));
-}
-
-fn audit(cluster: &TestCluster, acked_events: &AckedEvents) -> Result<()> {
-    let exported = cluster.run_cli(&["export", "events"])?;
-    let events = exported.lines().map(serde_json::from_str::<Value>).collect::<Result<Vec<_>, _>>()?;
-    let violations = acked_events.violations(events.into_iter());
-    ensure!(
-        violations.is_empty(),
-        "{} of {} acked: {:#?}",
-        violations.len(),
-        acked_events.acked_count(),
-        &violations[..violations.len().min(10)]
-    );
-    Ok(())
+    for (number, outcome) in numbers.zip(outcomes) {
+        acked_events.record(&format!("e{number}"), &outcome);
+    }
 }
 
 /// Kills all six processes with SIGKILL while four writers are sending. Each acknowledged event must be stored exactly
@@ -70,16 +58,20 @@ fn killing_all_processes_during_an_import_loses_and_duplicates_no_event() {
         }
         cluster.members().try_for_each(|member| member.kill()).unwrap();
         stop.store(true, Ordering::Relaxed);
-        writers.into_iter().for_each(|writer| acked_events.merge(writer.join().unwrap()));
+        for writer in writers {
+            acked_events.merge(writer.join().unwrap());
+        }
     });
     assert!(acked_events.acked_count() > 0, "nothing was acked before the kill: the test proves nothing");
     cluster.members().try_for_each(|member| member.start()).unwrap();
     cluster.wait_ready(Duration::from_secs(90)).unwrap();
-    audit(&cluster, &acked_events).unwrap();
+    acked_events.audit(&cluster).unwrap();
     let client = cluster.client(1);
-    (0..BATCHES).for_each(|batch| send_events(&client, batch * BATCH..(batch + 1) * BATCH, &mut acked_events));
+    for batch in 0..BATCHES {
+        send_events(&client, batch * BATCH..(batch + 1) * BATCH, &mut acked_events);
+    }
     assert_eq!(acked_events.acked_count() as u64, BATCH * BATCHES);
-    audit(&cluster, &acked_events).unwrap();
+    acked_events.audit(&cluster).unwrap();
 }
 
 /// Kills one of three nodes with SIGKILL under load. Every query through the other two must succeed, no acknowledged
@@ -109,16 +101,22 @@ fn queries_through_two_nodes_succeed_while_the_third_is_dead() {
         cluster.nodes[2].kill().unwrap();
         // Writes continue during the election. Those that are not acknowledged in time are resent below with the same
         // ids.
-        (40..60).for_each(|batch| send_events(&survivors[0], batch * 50..(batch + 1) * 50, &mut acked_events));
+        for batch in 40..60 {
+            send_events(&survivors[0], batch * 50..(batch + 1) * 50, &mut acked_events);
+        }
         wait_for_count(&query_count, query_count.load(Ordering::Relaxed) + 200);
         stop.store(true, Ordering::Relaxed);
-        queries.into_iter().for_each(|query| query.join().unwrap().unwrap());
+        for query in queries {
+            query.join().unwrap().unwrap();
+        }
     });
-    (40..60).for_each(|batch| send_events(&survivors[1], batch * 50..(batch + 1) * 50, &mut acked_events));
+    for batch in 40..60 {
+        send_events(&survivors[1], batch * 50..(batch + 1) * 50, &mut acked_events);
+    }
     assert_eq!(acked_events.acked_count(), 3_000);
     cluster.nodes[2].start().unwrap();
     cluster.wait_ready(Duration::from_secs(90)).unwrap();
-    audit(&cluster, &acked_events).unwrap();
+    acked_events.audit(&cluster).unwrap();
     // The restarted node has caught up, so it returns the same items as the others.
     let responses: Vec<Value> =
         (0..3).map(|i| cluster.client(i).recommend("u5", 10).unwrap()["items"].clone()).collect();
@@ -143,7 +141,7 @@ fn a_graceful_shutdown_exits_with_success_and_loses_nothing() {
     }
     cluster.members().try_for_each(|member| member.start()).unwrap();
     cluster.wait_ready(Duration::from_secs(90)).unwrap();
-    audit(&cluster, &acked_events).unwrap();
+    acked_events.audit(&cluster).unwrap();
 }
 
 /// Events and queries are still served without a coordinator quorum.
@@ -155,8 +153,10 @@ fn events_and_queries_are_served_without_the_coordinators() {
     cluster.coordinators[0].kill().unwrap();
     send_events(&cluster.client(1), 200..400, &mut acked_events);
     assert_eq!(acked_events.acked_count(), 400);
-    (0..3).for_each(|i| drop(cluster.client(i).recommend("u1", 5).unwrap()));
-    audit(&cluster, &acked_events).unwrap();
+    for i in 0..3 {
+        cluster.client(i).recommend("u1", 5).unwrap();
+    }
+    acked_events.audit(&cluster).unwrap();
 }
 
 /// Returns the number of searches that a node has run on its local indexes.
@@ -212,7 +212,9 @@ fn a_node_that_was_dead_during_a_take_down_never_shows_the_item() {
         assert!([503, 504].contains(&status), "{status}: {body}");
     }
     assert_eq!(status, 200, "{body}");
-    (60..100).for_each(|batch| send_events(&cluster.client(1), batch * 50..(batch + 1) * 50, &mut acked_events));
+    for batch in 60..100 {
+        send_events(&cluster.client(1), batch * 50..(batch + 1) * 50, &mut acked_events);
+    }
     cluster.nodes[2].start().unwrap();
     let client = cluster.client(2);
     let mut responses = 0;

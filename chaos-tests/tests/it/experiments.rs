@@ -35,13 +35,23 @@ fn wait_for_metadata(cluster: &TestCluster) {
     poll_until(indexes, |indexes| indexes.iter().all(|index| *index >= newest));
 }
 
+/// Sends eight likes for each of `user_count` users, whose ids start with `prefix`.
+fn send_likes(client: &NodeClient, prefix: &str, user_count: usize) {
+    let mut events = Vec::new();
+    for user in 0..user_count {
+        for number in 0..8 {
+            let item = (user + number * number) % 53;
+            events.push(json!({ "user_id": format!("{prefix}{user}"), "item_id": format!("i{item}"), "type": "like" }));
+        }
+    }
+    client.ingest(&events).unwrap();
+}
+
 /// Starts a cluster with version 1 live and version 2 staged. Their dimensions differ, so a query vector of one version
 /// cannot be used with the other.
 fn start_shop() -> TestCluster {
     let cluster = start_cluster();
-    let like = |user: usize, k: usize| json!({ "user_id": format!("u{user}"), "item_id": format!("i{}", (user + k * k) % 53), "type": "like" });
-    let events = (0..USERS).flat_map(|user| (0..8).map(move |k| like(user, k)));
-    cluster.client(0).ingest(&events.collect::<Vec<_>>()).unwrap();
+    send_likes(&cluster.client(0), "u", USERS);
     for flags in ["--dim 8", "--dim 16 --no-activate"] {
         let command = format!("train --wait --algorithm ials --holdout 0 {flags}");
         cluster.run_cli(&command.split(' ').collect::<Vec<_>>()).unwrap();
@@ -91,17 +101,20 @@ fn send_feedback(client: &NodeClient, user: &str, kind: &str, response: &Value, 
 fn the_ranker_learns_the_position_bias_from_stored_recommendations() {
     let cluster = start_shop();
     let client = cluster.client(0);
-    let like = |user: usize, k: usize| json!({ "user_id": format!("v{user}"), "item_id": format!("i{}", (user + k * k) % 53), "type": "like" });
-    client.ingest(&(0..600).flat_map(|user| (0..8).map(move |k| like(user, k))).collect::<Vec<_>>()).unwrap();
+    send_likes(&client, "v", 600);
     set_recommendation_store(&cluster, json!({ "keep_days": 1 }));
     let mut indexes = (0..6).flat_map(|index| std::iter::repeat_n(index, 60 / (index + 1))).cycle();
     for user in (0..600).map(|user| format!("v{user}")) {
         let response = client.recommend_with(json!({ "user_id": user, "n": 6, "exploration": 1 })).unwrap();
         send_feedback(&client, &user, "like", &response, indexes.next().unwrap());
     }
-    (0..600).for_each(|user| drop(wait_for_history(&client, &format!("v{user}"), 1)));
+    for user in 0..600 {
+        wait_for_history(&client, &format!("v{user}"), 1);
+    }
     let opt_out = json!({ "collect": true, "recommend": true, "train": false });
-    (0..12).for_each(|user| drop(must(client.put(&format!("/v1/users/v{user}/consent"), &opt_out))));
+    for user in 0..12 {
+        must(client.put(&format!("/v1/users/v{user}/consent"), &opt_out));
+    }
 
     let printed = cluster.run_cli(&["train", "--wait", "--force", "--dim", "8"]).unwrap();
     assert!(printed.contains("it read 588 stored recommendations, position bias"), "{printed}");

@@ -34,7 +34,9 @@ fn a_write_acknowledged_by_one_node_applies_to_the_next_response_of_every_other(
 /// the vector.
 fn make_every_event_hide(client: &NodeClient) {
     let (_, mut schema) = client.get("/v1/schema").unwrap();
-    schema["types"].as_object_mut().unwrap().values_mut().for_each(|declared| declared["hides"] = json!("always"));
+    for declared in schema["types"].as_object_mut().unwrap().values_mut() {
+        declared["hides"] = json!("always");
+    }
     let (status, body) = client.put("/v1/schema", &schema).unwrap();
     assert_eq!(status, 200, "{body}");
 }

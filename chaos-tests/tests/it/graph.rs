@@ -24,7 +24,9 @@ impl ReferenceHistories {
         let neighbour_sums = |items: &BTreeSet<String>| {
             let mut sums: BTreeMap<&str, f64> = BTreeMap::new();
             let reached = items.iter().filter_map(|item| weights.get(item.as_str())).flatten();
-            reached.for_each(|(item, weight)| *sums.entry(item).or_default() += weight);
+            for (item, weight) in reached {
+                *sums.entry(item).or_default() += weight;
+            }
             sums
         };
         let mut liked = neighbour_sums(&self.positives);
@@ -120,7 +122,9 @@ pub(crate) fn weights(
     let GraphFormula { exponents: [a, b, c, power, e, f], idf_power, norm } = formula;
     let mut degrees: BTreeMap<&str, f64> = BTreeMap::new();
     let positives = || histories.values().map(|user| &user.positives);
-    positives().flatten().for_each(|item| *degrees.entry(item).or_default() += 1.0);
+    for item in positives().flatten() {
+        *degrees.entry(item).or_default() += 1.0;
+    }
     let catalog = degrees.len() as f64;
     let mut sums: BTreeMap<&str, BTreeMap<&str, f64>> = BTreeMap::new();
     let mut units: BTreeMap<&str, f64> = BTreeMap::new();
@@ -131,7 +135,9 @@ pub(crate) fn weights(
         for i in items {
             *units.entry(i).or_default() += unit;
             let row = sums.entry(i).or_default();
-            items.iter().filter(|j| *j != i).for_each(|j| *row.entry(j).or_default() += unit);
+            for j in items.iter().filter(|j| *j != i) {
+                *row.entry(j).or_default() += unit;
+            }
         }
     }
     let mean = degrees.values().sum::<f64>() / catalog;
@@ -145,11 +151,17 @@ pub(crate) fn weights(
             *sum = (*sum * norm_of(i).powf(-b) * norm_of(j).powf(-c)).powf(power);
         }
         let source_mass: f64 = row.values().sum();
-        row.values_mut().for_each(|weight| *weight *= source_mass.powf(-e));
+        for weight in row.values_mut() {
+            *weight *= source_mass.powf(-e);
+        }
     }
     let mut target_masses: BTreeMap<&str, f64> = BTreeMap::new();
-    sums.values().flatten().for_each(|(j, weight)| *target_masses.entry(j).or_default() += weight);
-    sums.values_mut().flatten().for_each(|(j, weight)| *weight *= target_masses[j].powf(-f));
+    for (j, weight) in sums.values().flatten() {
+        *target_masses.entry(j).or_default() += weight;
+    }
+    for (j, weight) in sums.values_mut().flatten() {
+        *weight *= target_masses[j].powf(-f);
+    }
     sums
 }
 

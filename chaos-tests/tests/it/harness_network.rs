@@ -113,7 +113,9 @@ fn send_packets(from: &NetworkNamespace, to: &NetworkNamespace, count: usize) ->
 fn network(count: usize) -> (tempfile::TempDir, BridgeNetwork, Vec<NetworkNamespace>) {
     let dir = tempfile::tempdir().unwrap();
     let mut network = BridgeNetwork::build(dir.path()).unwrap();
-    (0..count).for_each(|_| drop(network.add_namespace().unwrap()));
+    for _ in 0..count {
+        network.add_namespace().unwrap();
+    }
     let namespaces = network.namespaces().to_vec();
     (dir, network, namespaces)
 }

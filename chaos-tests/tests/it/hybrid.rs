@@ -39,13 +39,20 @@ fn a_declared_window_feature_improves_the_model_and_matches_the_events() {
     let cluster = start_cluster();
     let client = cluster.client(0);
     // On each day 4 of 240 items are trending, and each trends for four days. Each user visits on six days.
-    let like = |(user, visit): (u32, u32)| {
-        let day = seeded_random("day", [user, visit]) % 240;
-        (user, (day + seeded_random("item", [user, visit]) % 4) % 240, i64::from(day))
-    };
-    let likes: Vec<_> = (0..1_000).flat_map(|user| (0..6).map(move |visit| (user, visit))).map(like).collect();
-    let event = |(user, item, day): &(u32, u32, i64)| json!({ "user_id": format!("u{user}"), "item_id": format!("i{item}"), "type": "like", "timestamp": (19_000 + day) * DAY_MS });
-    client.ingest(&likes.iter().map(event).collect::<Vec<_>>()).unwrap();
+    let mut likes = Vec::new();
+    let mut events = Vec::new();
+    for user in 0..1_000 {
+        for visit in 0..6 {
+            let day = seeded_random("day", [user, visit]) % 240;
+            let item = (day + seeded_random("item", [user, visit]) % 4) % 240;
+            let timestamp = (19_000 + i64::from(day)) * DAY_MS;
+            likes.push((user, item, day));
+            events.push(json!({
+                "user_id": format!("u{user}"), "item_id": format!("i{item}"), "type": "like", "timestamp": timestamp,
+            }));
+        }
+    }
+    client.ingest(&events).unwrap();
     let ndcg = |version: u64| {
         cluster.run_cli(&["train", "--wait", "--force", "--dim", "8", "--horizon", "1"]).unwrap();
         let models = client.get("/v1/models").unwrap().1["models"].take();
@@ -93,11 +100,14 @@ fn a_new_item_is_recommended_to_the_right_users_by_its_embedding_alone() {
     let file = cluster.dir().join("items.jsonl");
     std::fs::write(&file, (0..120).map(line).collect::<String>()).unwrap();
     assert!(!cluster.run_cli(&["import", "items", file.to_str().unwrap()]).unwrap().contains("rejected:"));
-    let like = |(user, k): (u32, u32)| {
-        let item = seeded_random("like", [user, k]) % 20 * 6 + user % 6;
-        json!({ "user_id": format!("u{user}"), "item_id": format!("i{item}"), "type": "like" })
-    };
-    client.ingest(&(0..300).flat_map(|user| (0..8).map(move |k| (user, k))).map(like).collect::<Vec<_>>()).unwrap();
+    let mut likes = Vec::new();
+    for user in 0..300 {
+        for number in 0..8 {
+            let item = seeded_random("like", [user, number]) % 20 * 6 + user % 6;
+            likes.push(json!({ "user_id": format!("u{user}"), "item_id": format!("i{item}"), "type": "like" }));
+        }
+    }
+    client.ingest(&likes).unwrap();
     cluster.run_cli(&["train", "--wait", "--force", "--dim", "8"]).unwrap();
     let new: Vec<String> = (120..126).map(|item| format!("i{item}")).collect();
     for (item, id) in (120..).zip(&new) {

@@ -20,15 +20,23 @@ use std::sync::Arc;
 
 const DOCUMENT: &str = "docs/importing.md";
 
-/// Input files, the commands to run on them, the expected output, and an event that must be stored afterwards, given as
-/// (user, item, type, value, timestamp).
+/// Input files, the commands to run on them, the expected output, and an event that must be stored afterwards.
 struct ImportCase {
     name: &'static str,
     files: &'static [(&'static str, &'static [u8])],
     /// The shell commands to run. If empty, the test imports the dataset called `name`.
     commands: &'static str,
     expected_output: &'static [&'static str],
-    event: (&'static str, &'static str, &'static str, Option<f64>, u64),
+    event: ExpectedEvent,
+}
+
+struct ExpectedEvent {
+    user: &'static str,
+    item: &'static str,
+    kind: &'static str,
+    value: Option<f64>,
+    /// The timestamp in milliseconds, or 0 if the file has none.
+    time_ms: u64,
 }
 
 /// The datasets of the guide, in the formats in which they are published. Cases without commands use `docent import
@@ -42,7 +50,7 @@ const DATASET_CASES: &[ImportCase] = &[
         ],
         commands: "",
         expected_output: &["Gift_Cards.jsonl.gz: 1 line: the field verified_purchase is not used"],
-        event: ("AHZ6", "B00IX1I3G6", "rating", Some(5.0), 1_549_866_158_332),
+        event: ExpectedEvent { user: "AHZ6", item: "B00IX1I3G6", kind: "rating", value: Some(5.0), time_ms: 1_549_866_158_332 },
     },
     ImportCase {
         name: "book-crossing",
@@ -53,7 +61,7 @@ const DATASET_CASES: &[ImportCase] = &[
         ],
         commands: "",
         expected_output: &["BX-Books.csv ┆ items ┆ 1", "1 line: there is no rating: the event is of type interaction"],
-        event: ("276725", "0195153448", "interaction", None, 0),
+        event: ExpectedEvent { user: "276725", item: "0195153448", kind: "interaction", value: None, time_ms: 0 },
     },
     ImportCase {
         name: "goodreads",
@@ -63,7 +71,7 @@ const DATASET_CASES: &[ImportCase] = &[
         ],
         commands: "",
         expected_output: &["there is no rating"],
-        event: ("8842281e", "5333265", "interaction", None, 1_357_756_412_000),
+        event: ExpectedEvent { user: "8842281e", item: "5333265", kind: "interaction", value: None, time_ms: 1_357_756_412_000 },
     },
     ImportCase {
         name: "gorse",
@@ -74,7 +82,7 @@ const DATASET_CASES: &[ImportCase] = &[
         ],
         commands: "",
         expected_output: &["users.jsonl ┆ users ┆ 1"],
-        event: ("gu", "gorse:repo", "read", Some(0.0), 1_706_954_400_000),
+        event: ExpectedEvent { user: "gu", item: "gorse:repo", kind: "read", value: Some(0.0), time_ms: 1_706_954_400_000 },
     },
     ImportCase {
         name: "hm",
@@ -85,7 +93,7 @@ const DATASET_CASES: &[ImportCase] = &[
         ],
         commands: "",
         expected_output: &["title is prod_name", "not used: sales_channel_id"],
-        event: ("00000db", "0108775015", "purchase", None, 1_537_401_600_000),
+        event: ExpectedEvent { user: "00000db", item: "0108775015", kind: "purchase", value: None, time_ms: 1_537_401_600_000 },
     },
     ImportCase {
         name: "lastfm",
@@ -95,7 +103,7 @@ const DATASET_CASES: &[ImportCase] = &[
         ],
         commands: "",
         expected_output: &["no timestamp found"],
-        event: ("2", "51", "listen", None, 0),
+        event: ExpectedEvent { user: "2", item: "51", kind: "listen", value: None, time_ms: 0 },
     },
     ImportCase {
         name: "lenskit",
@@ -105,7 +113,7 @@ const DATASET_CASES: &[ImportCase] = &[
         ],
         commands: "",
         expected_output: &["has no user.parquet"],
-        event: ("lk1", "lk31", "rating", Some(2.5), 1_260_759_144_000),
+        event: ExpectedEvent { user: "lk1", item: "lk31", kind: "rating", value: Some(2.5), time_ms: 1_260_759_144_000 },
     },
     ImportCase {
         name: "mind",
@@ -115,14 +123,14 @@ const DATASET_CASES: &[ImportCase] = &[
         ],
         commands: "",
         expected_output: &["news.tsv ┆ items ┆ 2", "behaviors.tsv ┆ events ┆ 2"],
-        event: ("U13740", "N19639", "impression", None, 1_573_463_158_000),
+        event: ExpectedEvent { user: "U13740", item: "N19639", kind: "impression", value: None, time_ms: 1_573_463_158_000 },
     },
     ImportCase {
         name: "movielens-1m",
         files: &[("movies.dat", b"1::Toy Story (1995)::Animation|Children's|Comedy\n73::Mis\xe9rables, Les (1995)::Drama|Musical\n"), ("ratings.dat", b"6040::73::4::956704746\n")],
         commands: "",
         expected_output: &["movies.dat ┆ items ┆ 2", "ratings.dat ┆ events ┆ 1"],
-        event: ("6040", "73", "rating", Some(4.0), 956_704_746_000),
+        event: ExpectedEvent { user: "6040", item: "73", kind: "rating", value: Some(4.0), time_ms: 956_704_746_000 },
     },
     ImportCase {
         name: "recbole",
@@ -132,7 +140,7 @@ const DATASET_CASES: &[ImportCase] = &[
         ],
         commands: "",
         expected_output: &["value is rating:float", "no timestamp found"],
-        event: ("73516", "32281", "rating", Some(-1.0), 0),
+        event: ExpectedEvent { user: "73516", item: "32281", kind: "rating", value: Some(-1.0), time_ms: 0 },
     },
     ImportCase {
         name: "rees46",
@@ -142,7 +150,7 @@ const DATASET_CASES: &[ImportCase] = &[
         )],
         commands: "",
         expected_output: &["not used: category_id, category_code"],
-        event: ("541312140", "44600062", "cart", None, 1_569_888_000_000),
+        event: ExpectedEvent { user: "541312140", item: "44600062", kind: "cart", value: None, time_ms: 1_569_888_000_000 },
     },
     ImportCase {
         name: "retailrocket",
@@ -153,21 +161,21 @@ const DATASET_CASES: &[ImportCase] = &[
         ],
         commands: "",
         expected_output: &["user_id is visitorid", "an item that stands in several lines has the newest value of each"],
-        event: ("2", "1000", "transaction", None, 1_439_694_000_000),
+        event: ExpectedEvent { user: "2", item: "1000", kind: "transaction", value: None, time_ms: 1_439_694_000_000 },
     },
     ImportCase {
         name: "yoochoose",
         files: &[("yoochoose-clicks.dat", b"11,2014-04-07T10:51:09.277Z,214536502,0\n")],
         commands: "",
         expected_output: &["yoochoose-clicks.dat ┆ events ┆ 1"],
-        event: ("11", "214536502", "click", None, 1_396_867_869_277),
+        event: ExpectedEvent { user: "11", item: "214536502", kind: "click", value: None, time_ms: 1_396_867_869_277 },
     },
     ImportCase {
         name: "Amazon Personalize",
         files: &[("interactions.csv", b"USER_ID,ITEM_ID,TIMESTAMP,EVENT_TYPE,EVENT_VALUE\nuser123,item-xyz,1543631760,click,\n")],
         commands: "docent import csv interactions.csv",
         expected_output: &["interactions.csv ┆ events ┆ 1"],
-        event: ("user123", "item-xyz", "click", None, 1_543_631_760_000),
+        event: ExpectedEvent { user: "user123", item: "item-xyz", kind: "click", value: None, time_ms: 1_543_631_760_000 },
     },
     ImportCase {
         name: "MovieLens",
@@ -177,7 +185,7 @@ const DATASET_CASES: &[ImportCase] = &[
         ],
         commands: "docent import movielens .",
         expected_output: &["ratings.csv ┆ events ┆ 1"],
-        event: ("610", "7", "rating", Some(3.5), 1_493_848_402_000),
+        event: ExpectedEvent { user: "610", item: "7", kind: "rating", value: Some(3.5), time_ms: 1_493_848_402_000 },
     },
 ];
 
@@ -188,14 +196,14 @@ const REPORTED_PROBLEM_CASES: &[ImportCase] = &[
         files: &[("events.csv", b"user_id,item_id,timestamp\nfa1,fx,2026-01-01\nfa2,fx,2026-01-02\nfa3,fx,not yet\n")],
         commands: "docent import csv events.csv --max-errors 1; sed 's/not yet/2026-01-03/' events.csv > corrected.csv; docent import csv corrected.csv",
         expected_output: &["corrected.csv ┆ events ┆ 1 ┆ 2", "events.csv: no event type found: events are of type interaction"],
-        event: ("fa3", "fx", "interaction", None, 1_767_398_400_000),
+        event: ExpectedEvent { user: "fa3", item: "fx", kind: "interaction", value: None, time_ms: 1_767_398_400_000 },
     },
     ImportCase {
         name: "a rating is a rating whatever its column is called",
         files: &[("ratings.csv", b"User-ID;item_id;Book-Rating\nfr1;novel;1\n")],
         commands: "docent import csv ratings.csv --map value=Book-Rating",
         expected_output: &["user fr1, item novel, rating 1"],
-        event: ("fr1", "novel", "rating", Some(1.0), 0),
+        event: ExpectedEvent { user: "fr1", item: "novel", kind: "rating", value: Some(1.0), time_ms: 0 },
     },
     ImportCase {
         name: "ratings from 1 to 10 get their own scale",
@@ -208,77 +216,77 @@ const REPORTED_PROBLEM_CASES: &[ImportCase] = &[
             "1 line: values of type \"rating\" lie outside its scale, which is 1 to 10",
             "scale = [1.0, 10.0], likes_from = 7.3",
         ],
-        event: ("ft1", "bad", "rating", Some(4.0), 0),
+        event: ExpectedEvent { user: "ft1", item: "bad", kind: "rating", value: Some(4.0), time_ms: 0 },
     },
     ImportCase {
         name: "a column with another name is the time",
         files: &[("events.csv", b"event_time,event_type,product_id,price,user_id\n2021-03-04 08:30:00 UTC,view,lamp,35.50,ft1\n")],
         commands: "docent import csv events.csv",
         expected_output: &["timestamp is event_time", "not used: price"],
-        event: ("ft1", "lamp", "view", None, 1_614_846_600_000),
+        event: ExpectedEvent { user: "ft1", item: "lamp", kind: "view", value: None, time_ms: 1_614_846_600_000 },
     },
     ImportCase {
         name: "dates have many forms",
         files: &[("events.tsv", b"32\tfv1\tSat Mar 09 07:15:42 +0900 2013\n32\tfv2\t2/28/2021 6:40:03 PM\n32\tfv3\t2023-05-01 12:00:00 UTC\n32\tfv4\t1682942400000000\n")],
         commands: "docent import csv events.tsv --no-header --map user_id=1,item_id=2,timestamp=3 --time-format '%m/%d/%Y %I:%M:%S %p'",
         expected_output: &["events.tsv ┆ events ┆ 4 ┆ 0"],
-        event: ("32", "fv2", "interaction", None, 1_614_537_603_000),
+        event: ExpectedEvent { user: "32", item: "fv2", kind: "interaction", value: None, time_ms: 1_614_537_603_000 },
     },
     ImportCase {
         name: "JSON fields with other names can be mapped",
         files: &[("feedback.jsonl", br#"{"FeedbackType":"like","UserId":"fj2","ItemId":"repo:one","Value":1,"Timestamp":"2024-02-03T10:00:00Z","Comment":""}"#)],
         commands: "docent import jsonl feedback.jsonl --map user_id=UserId,item_id=ItemId,type=FeedbackType",
         expected_output: &["the field Comment is not used"],
-        event: ("fj2", "repo:one", "like", Some(1.0), 1_706_954_400_000),
+        event: ExpectedEvent { user: "fj2", item: "repo:one", kind: "like", value: Some(1.0), time_ms: 1_706_954_400_000 },
     },
     ImportCase {
         name: "a table with one line per property is merged into items",
         files: &[("item_properties.csv", b"timestamp,itemid,property,value\n1500000000000,fg1,available,0\n1500600000000,fg1,available,1\n1500000000000,fg1,colour,red\n")],
         commands: "docent import items item_properties.csv; docent items get fg1; echo '{\"user_id\":\"fg\",\"item_id\":\"fg1\",\"timestamp\":1500000000000}' > e.jsonl; docent import jsonl e.jsonl",
         expected_output: &["an item that stands in several lines", "item_properties.csv ┆ items ┆ 1", "red"],
-        event: ("fg", "fg1", "interaction", None, 1_500_000_000_000),
+        event: ExpectedEvent { user: "fg", item: "fg1", kind: "interaction", value: None, time_ms: 1_500_000_000_000 },
     },
     ImportCase {
         name: "what an import added can be taken back",
         files: &[("stars.csv", b"user_id,item_id,stars\nfq1,fm1,1\nfq2,fm1,5\n")],
         commands: "docent import csv stars.csv --type view; docent import csv stars.csv --type view --undo; docent import csv stars.csv --type view --undo; docent import csv stars.csv",
         expected_output: &["deleted ┆ not there", "stars.csv ┆ events ┆ 2 ┆ 0", "stars.csv ┆ events ┆ 0 ┆ 2"],
-        event: ("fq2", "fm1", "rating", Some(5.0), 0),
+        event: ExpectedEvent { user: "fq2", item: "fm1", kind: "rating", value: Some(5.0), time_ms: 0 },
     },
     ImportCase {
         name: "unmapped columns are skipped (github.com/NicolasHug/Surprise/issues/223)",
         files: &[("shuffled.csv", b"9,film-1,sur1,x,4.5\n9,film-2,sur1,x,1\n")],
         commands: "docent import csv shuffled.csv --no-header --map item_id=2,user_id=3,value=5",
         expected_output: &["shuffled.csv ┆ events ┆ 2"],
-        event: ("sur1", "film-1", "rating", Some(4.5), 0),
+        event: ExpectedEvent { user: "sur1", item: "film-1", kind: "rating", value: Some(4.5), time_ms: 0 },
     },
     ImportCase {
         name: "users with several lines are reported (github.com/recsyschallenge/2016/issues/10)",
         files: &[("users.csv", b"id\tjobroles\tcountry\nrc1\t1,2\tde\nrc1\t3\tat\n"), ("interactions.csv", b"user_id\titem_id\tinteraction_type\tcreated_at\nrc1\tjob7\tbookmark\t1447072091\n")],
         commands: "docent import users users.csv; docent import csv interactions.csv",
         expected_output: &["1 line: the line has the id of an earlier one"],
-        event: ("rc1", "job7", "bookmark", None, 1_447_072_091_000),
+        event: ExpectedEvent { user: "rc1", item: "job7", kind: "bookmark", value: None, time_ms: 1_447_072_091_000 },
     },
     ImportCase {
         name: "the delimiter is detected (github.com/caserec/CaseRecommender/pull/41)",
         files: &[("pipes.txt", b"user|item|rating\ncr1|cr-a|5\n"), ("tabs.txt", b"user\titem\trating\ncr1\tcr-b\t5\n")],
         commands: "docent import csv pipes.txt tabs.txt",
         expected_output: &["pipes.txt ┆ events ┆ 1", "tabs.txt ┆ events ┆ 1"],
-        event: ("cr1", "cr-b", "rating", Some(5.0), 0),
+        event: ExpectedEvent { user: "cr1", item: "cr-b", kind: "rating", value: Some(5.0), time_ms: 0 },
     },
     ImportCase {
         name: "a corrected rating takes the place of the wrong one",
         files: &[("first.csv", b"user_id,item_id,rating,timestamp\nfc1,fy,1,2026-01-01\nfc2,fy,4,2026-01-01\n")],
         commands: "docent import csv first.csv; sed 's/fy,1/fy,5/' first.csv > right.csv; docent import csv right.csv; docent import csv right.csv; docent users events fc1",
         expected_output: &["right.csv ┆ events ┆ 1 ┆ 1", "right.csv ┆ events ┆ 0 ┆ 2"],
-        event: ("fc1", "fy", "rating", Some(5.0), 1_767_225_600_000),
+        event: ExpectedEvent { user: "fc1", item: "fy", kind: "rating", value: Some(5.0), time_ms: 1_767_225_600_000 },
     },
     ImportCase {
         name: "a dry run sends nothing",
         files: &[("events.csv", b"user_id,item_id,type,timestamp\nnever,fx,view,2026-01-01\nfd1,fx,like,2026-01-01\n")],
         commands: "docent import csv events.csv --dry-run; grep -v never events.csv > rest.csv; docent import csv rest.csv; docent recommend -4410032 > answer",
         expected_output: &["nothing was sent", "events.csv ┆ events ┆ 2", "rest.csv ┆ events ┆ 1 ┆ 0"],
-        event: ("fd1", "fx", "like", None, 1_767_225_600_000),
+        event: ExpectedEvent { user: "fd1", item: "fx", kind: "like", value: None, time_ms: 1_767_225_600_000 },
     },
 ];
 
@@ -409,11 +417,11 @@ fn public_dataset_formats_and_problem_files_are_imported_correctly() {
     let exported = cluster.run_cli(&["export", "events"]).unwrap();
     let events: Vec<Value> = exported.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     for case in DATASET_CASES.iter().chain(REPORTED_PROBLEM_CASES) {
-        let (user, item, kind, value, at) = case.event;
+        let ExpectedEvent { user, item, kind, value, time_ms } = case.event;
         let event = events.iter().find(|event| event["user_id"] == user && event["item_id"] == item);
         let event = event.unwrap_or_else(|| panic!("{}: no event of {user}", case.name));
         assert_eq!((event["type"].as_str(), event["value"].as_f64()), (Some(kind), value), "{}", case.name);
-        assert!(at == 0 || event["timestamp"] == at, "{}: {event}", case.name);
+        assert!(time_ms == 0 || event["timestamp"] == time_ms, "{}: {event}", case.name);
     }
     assert!(events.iter().all(|event| event["user_id"] != "never"));
     assert!(events.iter().any(|event| event["user_id"] == "own1" && event["type"] == "purchase"));

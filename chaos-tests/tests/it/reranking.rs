@@ -28,14 +28,19 @@ fn recommend(client: &NodeClient, mut request: Value) -> Value {
 fn load_data(client: &NodeClient) {
     let item = |at: usize| json!({ "item_id": format!("i{at}"), "attributes": { "taste": at / 20 } });
     must(client.put("/v1/items", &json!({ "items": (0..80).map(item).collect::<Vec<_>>() })));
-    let users = (0..4).flat_map(|taste| (0..USERS[taste]).map(move |user| (taste, user)));
-    let events = users.flat_map(|(taste, user)| {
-        (0..12).map(move |k| {
-            let item = 20 * taste + (user + k * [1, 3, 7, 9][user % 4]) % 20;
-            json!({ "user_id": format!("u{taste}-{user}"), "item_id": format!("i{item}"), "type": "like" })
-        })
-    });
-    client.ingest(&events.collect::<Vec<_>>()).unwrap();
+    let mut events = Vec::new();
+    for (taste, user_count) in USERS.into_iter().enumerate() {
+        for user in 0..user_count {
+            let stride = [1, 3, 7, 9][user % 4];
+            for number in 0..12 {
+                let item = 20 * taste + (user + number * stride) % 20;
+                events.push(
+                    json!({ "user_id": format!("u{taste}-{user}"), "item_id": format!("i{item}"), "type": "like" }),
+                );
+            }
+        }
+    }
+    client.ingest(&events).unwrap();
     eventually("the popularity counts are complete", || {
         let (_, popular) = client.get("/v1/popular?n=80&window=7d").unwrap();
         let user_counts = popular["items"].as_array().into_iter().flatten().filter_map(|item| item["score"].as_f64());

@@ -202,40 +202,51 @@ fn an_incremental_job_reads_only_changed_users_and_gives_the_same_model() {
     // Use one node, because a shard whose leader changes between two jobs is read in full by its new worker.
     let mut cluster = start_single_node();
     import_generated(&cluster);
-    let train = |cluster: &TestCluster| {
-        let read = || {
-            let total_read = |what: &str| -> f64 {
-                let name = format!("docent_train_{what}_read_total");
-                (0..cluster.nodes.len()).map(|node| cluster.client(node).metric(&name).unwrap()).sum()
-            };
-            [total_read("users"), total_read("items")]
-        };
-        let client = cluster.client(0);
-        let before = read();
-        let job =
-            jobs::start(&client, &json!({ "algorithm": "ials", "dim": 16, "epochs": 2, "holdout": 0.1 })).unwrap();
-        let version = jobs::wait_for_success(&client, job, WAIT_TIMEOUT).unwrap()["version"].as_u64().unwrap();
-        let after = read();
-        (jobs::part_hashes(&client, version).unwrap(), [after[0] - before[0], after[1] - before[1]])
-    };
-    let (first, [users_read, items]) = train(&cluster);
-    assert!(users_read > 900.0 && items > 400.0, "{users_read} users, {items} items");
-    let (again, [users_reread, items]) = train(&cluster);
-    assert_eq!((again, users_reread, items), (first.clone(), 0.0, 0.0), "nothing changed");
+    let first = train_and_count_reads(&cluster);
+    assert!(first.users_read > 900.0 && first.items_read > 400.0, "{first:?}");
+    let unchanged = train_and_count_reads(&cluster);
+    assert_eq!(unchanged.part_hashes, first.part_hashes);
+    assert_eq!((unchanged.users_read, unchanged.items_read), (0.0, 0.0), "unchanged data must not be read again");
+
     let client = cluster.client(0);
     let opt_out = json!({ "collect": true, "recommend": true, "train": false });
     assert_eq!(client.put("/v1/users/u1/consent", &opt_out).unwrap().0, 200);
     assert_eq!(client.delete("/v1/users/u2").unwrap().0, 200);
-    let like = |user: &str, item: &str| json!({ "event_id": "e", "user_id": user, "item_id": item, "type": "view" });
-    client.ingest(&[like("u3", "a new item"), like("a new user", "i1")]).unwrap();
-    let (second, [users_reread, items]) = train(&cluster);
-    assert!((1.0..200.0).contains(&users_reread), "{users_reread} of {users_read} users were read again");
-    assert!(items > 0.0, "the new item must be read");
-    assert_ne!(second, first);
+    let view = |user: &str, item: &str| json!({ "event_id": "e", "user_id": user, "item_id": item, "type": "view" });
+    client.ingest(&[view("u3", "a new item"), view("a new user", "i1")]).unwrap();
+    let incremental = train_and_count_reads(&cluster);
+    assert!((1.0..200.0).contains(&incremental.users_read), "only a few users may be read again: {incremental:?}");
+    assert!(incremental.items_read > 0.0, "the new item must be read");
+    assert_ne!(incremental.part_hashes, first.part_hashes);
+
     cluster.kill_all_and_restart().unwrap();
-    let (third, [users_read, _]) = train(&cluster);
-    assert!(users_read > 900.0, "all users must be read after a restart: {users_read}");
-    assert_eq!(third, second);
+    let after_restart = train_and_count_reads(&cluster);
+    assert!(after_restart.users_read > 900.0, "all users must be read after a restart: {after_restart:?}");
+    assert_eq!(after_restart.part_hashes, incremental.part_hashes);
+}
+
+/// The model that a job produced, and how much data it read.
+#[derive(Debug)]
+struct CountedJob {
+    part_hashes: Vec<(u64, String)>,
+    users_read: f64,
+    items_read: f64,
+}
+
+/// Trains a model on a cluster of one node.
+fn train_and_count_reads(cluster: &TestCluster) -> CountedJob {
+    const USERS_READ: &str = "docent_train_users_read_total";
+    const ITEMS_READ: &str = "docent_train_items_read_total";
+    let client = cluster.client(0);
+    let users_before = client.metric(USERS_READ).unwrap();
+    let items_before = client.metric(ITEMS_READ).unwrap();
+    let job = jobs::start(&client, &json!({ "algorithm": "ials", "dim": 16, "epochs": 2, "holdout": 0.1 })).unwrap();
+    let version = jobs::wait_for_success(&client, job, WAIT_TIMEOUT).unwrap()["version"].as_u64().unwrap();
+    CountedJob {
+        users_read: client.metric(USERS_READ).unwrap() - users_before,
+        items_read: client.metric(ITEMS_READ).unwrap() - items_before,
+        part_hashes: jobs::part_hashes(&client, version).unwrap(),
+    }
 }
 
 /// Settings of jobs that pass many barriers, so that they can be interrupted halfway.

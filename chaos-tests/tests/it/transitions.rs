@@ -8,8 +8,14 @@ use serde_json::{Value, json};
 /// Returns a user's likes, one minute apart. They are listed newest first, to check that timestamps determine their
 /// order and not the order of arrival.
 fn likes_in_order(user: &str, items: &[&str]) -> Vec<Value> {
-    let event = |(step, item): (usize, &&str)| json!({ "event_id": item, "user_id": user, "item_id": item, "type": "like", "timestamp": 1_700_000_000_000 + 60_000 * step });
-    items.iter().enumerate().rev().map(event).collect()
+    let mut events = Vec::new();
+    for (step, item) in items.iter().enumerate().rev() {
+        let timestamp = 1_700_000_000_000 + 60_000 * step;
+        events.push(
+            json!({ "event_id": item, "user_id": user, "item_id": item, "type": "like", "timestamp": timestamp }),
+        );
+    }
+    events
 }
 
 #[test]

@@ -13,10 +13,10 @@ pub(crate) fn print_run(run: &ChaosRun, output: OutputFormat) -> Result<()> {
         println!("{:#}", json!(run));
         return Ok(());
     }
-    let ChaosRun { scenario, description, backend, seed, check_results, figures, .. } = run;
+    let ChaosRun { scenario, description, backend, seed, check_results, metrics, .. } = run;
     println!("\n{scenario} on the {backend} backend, seed {seed}: {}", if run.is_passed { "passed" } else { "FAILED" });
     println!("  {description}");
-    print_metrics(figures);
+    print_metrics(metrics);
     println!("verdicts:");
     for (checker, verdict) in &check_results.verdicts {
         println!("  {checker:<15} {verdict}");
@@ -31,11 +31,15 @@ fn print_metrics(metrics: &RunMetrics) {
     let lost = metrics.events_lost.map_or_else(|| "not audited".to_owned(), |lost| format!("{lost} lost"));
     println!(
         "events: {} acked, {lost}, {} unknown; {} attempts failed on healthy nodes and were retried",
-        metrics.events_acked, metrics.events_unknown, metrics.tries_failed
+        metrics.events_acked, metrics.events_unknown, metrics.event_attempts_failed
     );
     println!(
         "queries: {} succeeded, {} failed on healthy nodes, {} on faulty nodes; {} degraded, {} not personalized",
-        metrics.queries, metrics.queries_failed, metrics.queries_cut_off, metrics.degraded, metrics.impersonal
+        metrics.queries,
+        metrics.queries_failed,
+        metrics.queries_interrupted,
+        metrics.degraded,
+        metrics.non_personalized
     );
     for latency in &metrics.latencies {
         let docent_chaos::run::metrics::PhaseLatency { phase, p50_ms, p99_ms, max_ms } = latency;
@@ -54,11 +58,11 @@ fn print_metrics(metrics: &RunMetrics) {
 
 fn print_fault(impact: &FaultImpact) {
     print!("{:>7.1} s  {}: {}", impact.at_s, impact.fault, impact.applied);
-    if impact.led > 0 {
+    if impact.leaders_lost > 0 {
         let seconds = |time: Option<f64>| time.map_or_else(|| "never".to_owned(), |time| format!("{time:.2} s"));
         print!(
             "; leaders lost: {}, first new leader after {}, all shards writable after {}",
-            impact.led,
+            impact.leaders_lost,
             seconds(impact.detected_s),
             seconds(impact.recovered_s)
         );

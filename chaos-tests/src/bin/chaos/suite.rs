@@ -67,7 +67,7 @@ enum SuiteVerdict {
     Passed,
     Failed,
     /// This machine does not support the scenario.
-    NotHere,
+    Unsupported,
     /// The time limit was reached before the scenario started.
     NotRun,
 }
@@ -79,7 +79,7 @@ struct SuiteRow {
     backend: BackendKind,
     verdict: SuiteVerdict,
     seconds: f64,
-    seen: String,
+    summary: String,
 }
 
 pub(crate) fn suite(args: &SuiteArgs, output: OutputFormat) -> Result<CommandVerdict> {
@@ -94,8 +94,9 @@ pub(crate) fn suite(args: &SuiteArgs, output: OutputFormat) -> Result<CommandVer
         print_row(&row);
         rows.push(row);
     }
-    let is_acceptable =
-        |row: &SuiteRow| row.verdict == SuiteVerdict::Passed || (row.verdict == SuiteVerdict::NotHere && args.may_skip);
+    let is_acceptable = |row: &SuiteRow| {
+        row.verdict == SuiteVerdict::Passed || (row.verdict == SuiteVerdict::Unsupported && args.may_skip)
+    };
     let is_passed = rows.iter().all(is_acceptable);
     let missing: Vec<String> = list::matrix_statuses()?
         .iter()
@@ -144,20 +145,20 @@ fn format_row(row: &SuiteRow) -> String {
     let verdict = match row.verdict {
         SuiteVerdict::Passed => "passed",
         SuiteVerdict::Failed => "FAILED",
-        SuiteVerdict::NotHere => "skipped",
+        SuiteVerdict::Unsupported => "skipped",
         SuiteVerdict::NotRun => "not run",
     };
-    format!("{:<33} {:<7} {verdict:<9} {:>7.1}  {}", row.scenario, row.backend, row.seconds, row.seen)
+    format!("{:<33} {:<7} {verdict:<9} {:>7.1}  {}", row.scenario, row.backend, row.seconds, row.summary)
 }
 
 fn not_run_row(name: &str) -> SuiteRow {
-    let seen = "the suite reached its time limit".to_owned();
+    let summary = "the suite reached its time limit".to_owned();
     SuiteRow {
         scenario: name.to_owned(),
         backend: BackendKind::Local,
         verdict: SuiteVerdict::NotRun,
         seconds: 0.0,
-        seen,
+        summary,
     }
 }
 
@@ -165,7 +166,7 @@ fn run_simulations(args: &SuiteArgs, timeout: Duration) -> SuiteRow {
     let start = Instant::now();
     let seeds = args.seeds.unwrap_or(if args.profile == SuiteProfile::Smoke { 12 } else { 200 });
     let outcome = run_sim_batch(args, seeds, timeout);
-    let (verdict, seen) = match outcome {
+    let (verdict, summary) = match outcome {
         Ok((true, batch)) => (SuiteVerdict::Passed, summarize_batch(&batch)),
         Ok((false, batch)) => (SuiteVerdict::Failed, summarize_batch(&batch)),
         Err(error) => (SuiteVerdict::Failed, format!("{error:#}")),
@@ -175,7 +176,7 @@ fn run_simulations(args: &SuiteArgs, timeout: Duration) -> SuiteRow {
         backend: BackendKind::Sim,
         verdict,
         seconds: start.elapsed().as_secs_f64(),
-        seen,
+        summary,
     }
 }
 
@@ -205,7 +206,7 @@ fn summarize_batch(batch: &SimBatchSummary) -> String {
 /// Runs one scenario in a separate process, so that a crash or a hang does not stop the other scenarios.
 fn run_local_scenario(name: &str, args: &SuiteArgs, time_left: Duration) -> SuiteRow {
     let start = Instant::now();
-    let (verdict, seen) = match run_scenario_process(name, &args.dir, time_left) {
+    let (verdict, summary) = match run_scenario_process(name, &args.dir, time_left) {
         Ok(result) => result,
         Err(error) => (SuiteVerdict::Failed, format!("{error:#}")),
     };
@@ -214,7 +215,7 @@ fn run_local_scenario(name: &str, args: &SuiteArgs, time_left: Duration) -> Suit
         backend: BackendKind::Local,
         verdict,
         seconds: start.elapsed().as_secs_f64(),
-        seen,
+        summary,
     }
 }
 
@@ -230,7 +231,7 @@ fn run_scenario_process(name: &str, dir: &Path, time_left: Duration) -> Result<(
             SuiteVerdict::Failed,
             format!("{}; {}", summarize_run(&output.stdout), dir.join(format!("{name}.jsonl")).display()),
         )),
-        Some(code) if code == i32::from(EXIT_UNSUPPORTED) => Ok((SuiteVerdict::NotHere, output.last_stderr_line())),
+        Some(code) if code == i32::from(EXIT_UNSUPPORTED) => Ok((SuiteVerdict::Unsupported, output.last_stderr_line())),
         other => bail!("ended with {other:?}: {}", output.last_stderr_line()),
     }
 }
@@ -238,7 +239,7 @@ fn run_scenario_process(name: &str, dir: &Path, time_left: Duration) -> Result<(
 /// Summarizes a run in one line: the checkers' violations, followed by the main metrics.
 fn summarize_run(text: &str) -> String {
     let run: Value = serde_json::from_str(text).unwrap_or_default();
-    let metrics = &run["figures"];
+    let metrics = &run["metrics"];
     let mut parts = Vec::new();
     for pair in run["check_results"]["verdicts"].as_array().map(Vec::as_slice).unwrap_or_default() {
         let checker = pair[0].as_str().unwrap_or_default();

@@ -19,8 +19,8 @@ pub struct FuzzTarget {
     bytes_per_input_byte: usize,
 }
 
-/// All fuzz targets. The factors allow for the most compact input: a CSV field of one byte is a `String` of 24, in a
-/// vector that is there three times over while it doubles.
+/// All fuzz targets. The factors allow for the most compact input: a one-byte CSV field becomes a 24-byte
+/// `String`, and a vector needs three times its size while it doubles.
 pub const TARGETS: [FuzzTarget; 5] = [
     // This one also checks the much tighter bound that the gateway reserves for each request.
     FuzzTarget { name: "request", run: request::run, base_bytes: 64 << 10, bytes_per_input_byte: 1_024 },
@@ -34,11 +34,15 @@ impl FuzzTarget {
     /// Runs the target on one [expanded](expand) input.
     ///
     /// # Panics
-    /// If the input shows a fault.
+    /// Panics if the parser panics, breaks a round trip or exceeds its memory limit.
     pub fn check(&self, input: &[u8]) {
         let peak = peak_bytes(|| (self.run)(input));
         let allowed = self.base_bytes + self.bytes_per_input_byte * input.len();
-        assert!(peak <= allowed, "{} bytes of input took {peak} bytes of memory; at most {allowed}", input.len());
+        assert!(
+            peak <= allowed,
+            "{} bytes of input took {peak} bytes of memory, but the limit is {allowed}",
+            input.len()
+        );
     }
 }
 

@@ -30,5 +30,5 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| {
     TARGET.check(&input);
     let spent = cpu_microseconds() - started;
     let allowed = BASE_MICROSECONDS + MICROSECONDS_PER_BYTE * input.len() as i64;
-    assert!(spent <= allowed, "{} bytes took {spent} µs of processor time; at most {allowed}", input.len());
+    assert!(spent <= allowed, "{} bytes took {spent} µs of processor time, but the limit is {allowed} µs", input.len());
 });

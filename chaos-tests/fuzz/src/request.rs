@@ -15,52 +15,52 @@ use docent_types::schema::spec::SchemaSpec;
 use docent_types::training::RawSettings;
 use serde::de::DeserializeOwned;
 
-/// The estimate leaves out spare capacity, and a vector that doubles is there three times over while it is copied.
+/// The estimate ignores spare capacity, and a vector needs three times its size while it doubles.
 const ESTIMATE_FACTOR: usize = 3;
-/// Room for an error message and the first node of a map.
+/// The allowance for an error message and the first node of a map.
 const SLACK_BYTES: usize = 16 << 10;
 
 pub(crate) fn run(input: &[u8]) {
     let Some((name, body)) = choose_parser(input) else { return };
     match name {
-        "events" => json(body, drop::<events::IngestEventsRequest>),
-        "items" => json(body, |batch: items::PutItemsRequest| {
+        "events" => check_json(body, drop::<events::IngestEventsRequest>),
+        "items" => check_json(body, |batch: items::PutItemsRequest| {
             for item in batch.items {
                 let _outcome = item.into_item().and_then(|item| item.validate());
             }
         }),
-        "item-changes" => json(body, |batch: items::ChangeItemsRequest| {
+        "item-changes" => check_json(body, |batch: items::ChangeItemsRequest| {
             for (id, change) in batch.items.into_iter().flat_map(items::ItemChange::into_change) {
                 let mut item = Item::stub(id);
                 change.apply_to(&mut item);
                 let _outcome = item.validate();
             }
         }),
-        "user" => json(body, drop::<users::User>),
-        "users" => json(body, drop::<users::PutUsersRequest>),
-        "user-change" => json(body, drop::<users::UserChange>),
-        "blocks" => json(body, drop::<users::BlockList>),
-        "consent" => json(body, drop::<users::Consent>),
-        "merge" => json(body, drop::<users::MergeUserRequest>),
-        "queries" => json(body, drop::<recommendations::RecommendBatchRequest>),
-        "scenario" => json(body, |scenario: rules::Scenario| drop(BusinessRules::from(scenario).validate())),
-        "schema" => json(body, |schema: schema::Schema| drop(SchemaSpec::from(schema).into_schema())),
-        "settings" => json(body, drop::<RawSettings>),
-        "schedule" => json(body, drop::<schedules::SetScheduleRequest>),
-        "study" => json(body, drop::<studies::StartStudyRequest>),
-        "placement" => json(body, |placement: cluster::ChangePlacementRequest| drop(placement.into_change())),
-        "split" => json(body, |_: experiments::SetSplitRequest| {}),
-        method => grpc(method, body),
+        "user" => check_json(body, drop::<users::User>),
+        "users" => check_json(body, drop::<users::PutUsersRequest>),
+        "user-change" => check_json(body, drop::<users::UserChange>),
+        "blocks" => check_json(body, drop::<users::BlockList>),
+        "consent" => check_json(body, drop::<users::Consent>),
+        "merge" => check_json(body, drop::<users::MergeUserRequest>),
+        "queries" => check_json(body, drop::<recommendations::RecommendBatchRequest>),
+        "scenario" => check_json(body, |scenario: rules::Scenario| drop(BusinessRules::from(scenario).validate())),
+        "schema" => check_json(body, |schema: schema::Schema| drop(SchemaSpec::from(schema).into_schema())),
+        "settings" => check_json(body, drop::<RawSettings>),
+        "schedule" => check_json(body, drop::<schedules::SetScheduleRequest>),
+        "study" => check_json(body, drop::<studies::StartStudyRequest>),
+        "placement" => check_json(body, |placement: cluster::ChangePlacementRequest| drop(placement.into_change())),
+        "split" => check_json(body, |_: experiments::SetSplitRequest| {}),
+        method => check_grpc(method, body),
     }
 }
 
-fn json<T: DeserializeOwned>(body: &[u8], validate: impl FnOnce(T)) {
+fn check_json<T: DeserializeOwned>(body: &[u8], validate: impl FnOnce(T)) {
     if let Some(decoded) = decode_within(decoded_size::estimate_json(body), || parse_json_body(body).ok()) {
         validate(decoded);
     }
 }
 
-fn grpc(method: &str, body: &[u8]) {
+fn check_grpc(method: &str, body: &[u8]) {
     let Some(layout) = RequestLayout::for_method(&format!("/docent.v1.Docent/{method}")) else { return };
     let estimate = layout.decoded_bytes(body);
     let bytes = body.to_vec().into();
@@ -92,10 +92,11 @@ fn grpc(method: &str, body: &[u8]) {
     }
 }
 
+/// Runs `decode`, and panics if its peak memory use far exceeds the gateway's `estimate` in bytes.
 fn decode_within<T>(estimate: usize, decode: impl FnOnce() -> Option<T>) -> Option<T> {
     let mut decoded = None;
     let peak = peak_bytes(|| decoded = decode());
     let allowed = SLACK_BYTES + ESTIMATE_FACTOR * estimate;
-    assert!(peak <= allowed, "decoding took {peak} bytes of memory, and the gateway reserves {estimate}");
+    assert!(peak <= allowed, "decoding took {peak} bytes of memory, but the gateway reserves only {estimate}");
     decoded
 }

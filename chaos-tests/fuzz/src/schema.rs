@@ -14,23 +14,23 @@ pub(crate) fn run(input: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else { return };
     let file = Path::new("input.toml");
     match name {
-        "schema" => schema_file(file, text),
+        "schema" => check_schema_file(file, text),
         "scenarios" => drop(scenarios::parse(file, text).map(ScenarioChanges::try_from)),
-        "value" => attribute_value(text),
+        "value" => check_attribute_value(text),
         _ => {}
     }
 }
 
-/// What `docent schema show` prints of an accepted schema must be accepted as the same schema.
-fn schema_file(file: &Path, text: &str) {
-    let Ok(form) = schema::parse(file, text) else { return };
-    let accepted = SchemaSpec { revision: None, ..form }.into_schema().expect("parsing has checked the schema");
+/// Checks that the output of `docent schema show` for an accepted schema parses as the same schema.
+fn check_schema_file(file: &Path, text: &str) {
+    let Ok(spec) = schema::parse(file, text) else { return };
+    let accepted = SchemaSpec { revision: None, ..spec }.into_schema().expect("parsing has checked the schema");
     let shown = schema::to_toml(&SchemaSpec::from(&accepted));
-    let read_again = schema::parse(file, &shown).expect("a schema that is shown can be applied");
-    assert_eq!(read_again.into_schema(), Ok(accepted));
+    let reparsed = schema::parse(file, &shown).expect("a schema that is shown can be applied");
+    assert_eq!(reparsed.into_schema(), Ok(accepted));
 }
 
-fn attribute_value(text: &str) {
+fn check_attribute_value(text: &str) {
     let _kind = ValueKind::classify(text, NumericValue::parse(text));
     let inferred = AttributeType::infer_from_values([text].into_iter()).expect("there is a value");
     assert_eq!(inferred.check(text), Ok(()));

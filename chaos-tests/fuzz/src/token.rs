@@ -18,28 +18,28 @@ pub(crate) fn run(input: &[u8]) {
     let text = String::from_utf8_lossy(bytes);
     let record = [&[codec::FORMAT_VERSION], bytes].concat();
     match name {
-        "cursor" => cursor(&text),
-        "cursor-record" => cursor(&URL_SAFE_NO_PAD.encode(record)),
-        "session" => session(&text),
-        "session-record" => session(&record.iter().map(|byte| format!("{byte:02x}")).collect::<String>()),
-        "join" => join_token(&text),
+        "cursor" => check_cursor(&text),
+        "cursor-record" => check_cursor(&URL_SAFE_NO_PAD.encode(record)),
+        "session" => check_session(&text),
+        "session-record" => check_session(&record.iter().map(|byte| format!("{byte:02x}")).collect::<String>()),
+        "join" => check_join_token(&text),
         _ => {}
     }
 }
 
-fn cursor(text: &str) {
+fn check_cursor(text: &str) {
     let Ok(cursor) = PageCursor::parse(text) else { return };
     let token = cursor.to_token().expect("an accepted cursor is short enough");
     assert_eq!(PageCursor::parse(&token).as_ref(), Ok(&cursor));
     let _next_page = PageBuilder::new(10, cursor, &[], BTreeMap::new()).finish();
 }
 
-fn session(text: &str) {
+fn check_session(text: &str) {
     let Ok(session) = SessionToken::parse(Some(text)) else { return };
     assert_eq!(SessionToken::parse(Some(&session.encode())), Ok(session));
 }
 
-fn join_token(text: &str) {
+fn check_join_token(text: &str) {
     let Ok(token) = text.parse::<JoinToken>() else { return };
     assert_eq!(token.to_string(), text.to_ascii_lowercase());
 }

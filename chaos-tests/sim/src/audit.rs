@@ -3,39 +3,17 @@
 use crate::cluster::{SimCluster, group_name};
 use crate::identity;
 use crate::member::HostTask;
+use crate::result_slot::ResultSlot;
 use docent_gateway::Gateway;
 use docent_gateway::data::export::ExportReadPoint;
 use docent_trial::history::Observation;
 use docent_types::event::Event;
 use futures::{FutureExt, StreamExt, TryStreamExt};
-use parking_lot::Mutex;
-use std::sync::Arc;
 use std::time::Duration;
 
 /// Longer than any export takes in a healthy cluster.
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(5);
 const VERIFY_TIMEOUT_MS: u32 = 5_000;
-
-/// A shared cell through which a host task returns its result.
-#[derive(Clone)]
-pub struct ResultSlot<T>(Arc<Mutex<Option<T>>>);
-
-impl<T> Default for ResultSlot<T> {
-    fn default() -> Self {
-        ResultSlot(Arc::default())
-    }
-}
-
-impl<T> ResultSlot<T> {
-    pub(crate) fn fill(&self, value: T) {
-        *self.0.lock() = Some(value);
-    }
-
-    /// Takes the result and leaves the slot empty.
-    pub fn take(&self) -> Option<T> {
-        self.0.lock().take()
-    }
-}
 
 /// All exported events, or an error message.
 pub type ExportResult = Result<Vec<Event>, String>;
@@ -49,7 +27,7 @@ pub fn export_task(slot: ResultSlot<ExportResult>) -> HostTask {
     Box::new(move |gateway| {
         async move {
             let result = tokio::time::timeout(EXPORT_TIMEOUT, export_all_events(gateway)).await;
-            slot.fill(result.unwrap_or_else(|_| Err("the export took too long".to_owned())));
+            slot.fill(result.unwrap_or_else(|_| Err("the export timed out".to_owned())));
         }
         .boxed()
     })

@@ -130,7 +130,7 @@ fn print_run_result(seed: u64, report: &Result<SimReport>, print_line: &(dyn Fn(
             ));
         }
         Ok(report) => {
-            print_line(&format!("seed {seed}: FAIL; again: docent-sim run --seed {seed} --log info"));
+            print_line(&format!("seed {seed}: FAIL; reproduce with: docent-sim run --seed {seed} --log info"));
             for line in report.failure_lines() {
                 print_line(&format!("  {line}"));
             }
@@ -160,12 +160,12 @@ fn summarize(results: Vec<(u64, Result<SimReport>)>) -> BatchSummary {
     }
     if summary.seeds >= MIN_SEEDS_FOR_COVERAGE {
         let missing_observations = MIN_OBSERVATION_COUNTS.iter().filter_map(|(kind, required)| {
-            let seen = summary.observations.get(kind).copied().unwrap_or(0);
-            (seen < *required).then(|| format!("{kind}: {seen} of {required}"))
+            let observed = summary.observations.get(kind).copied().unwrap_or(0);
+            (observed < *required).then(|| format!("{kind}: {observed} of {required}"))
         });
         let missing_faults = MIN_FAULT_COUNTS.iter().filter_map(|(kind, required)| {
-            let done = summary.faults.get(kind).copied().unwrap_or(0);
-            (done < *required).then(|| format!("fault {kind}: {done} of {required}"))
+            let injected = summary.faults.get(kind).copied().unwrap_or(0);
+            (injected < *required).then(|| format!("fault {kind}: {injected} of {required}"))
         });
         summary.vacuous = missing_observations.chain(missing_faults).collect();
     }
@@ -235,7 +235,7 @@ pub fn check_determinism(program: &Path, seed: u64) -> Result<SimReport> {
     let second = run_seed(program, seed, None)?;
     if first.trace != second.trace {
         bail!(
-            "seed {seed} is not deterministic: {} lines {} and {} lines {}; compare `docent-sim run --seed {seed} --trace FILE` of two runs",
+            "seed {seed} is not deterministic: one trace has {} lines and the digest {}, the other {} lines and {}; compare two runs of `docent-sim run --seed {seed} --trace FILE`",
             first.trace_lines,
             first.trace,
             second.trace_lines,

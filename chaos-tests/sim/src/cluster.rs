@@ -3,7 +3,7 @@
 use crate::links::{MachineState, NetworkLinks};
 use crate::log_capture::LogCapture;
 use crate::member::{HostTask, MemberHandle, ProcessExit, run_coordinator, run_node};
-use crate::moves::MoveTracker;
+use crate::move_tracker::MoveTracker;
 use crate::operator::OperatorRequest;
 use crate::topology::{self, ClusterCredentials, SimTopology};
 use crate::trace::RunTrace;
@@ -118,7 +118,7 @@ impl SimCluster {
     ///
     /// # Errors
     /// Fails if the cluster secret or the join tokens cannot be written, or if a member's settings are invalid.
-    pub fn new(shape: SimTopology, seed: u64, trace: RunTrace, log: LogCapture) -> Result<SimCluster> {
+    pub fn new(topology: SimTopology, seed: u64, trace: RunTrace, log: LogCapture) -> Result<SimCluster> {
         let mut builder = turmoil::Builder::new();
         builder
             .rng_seed(seed)
@@ -129,13 +129,13 @@ impl SimCluster {
             .tcp_capacity(4_096)
             .enable_random_order();
         let mut sim = builder.build();
-        let credentials = Rc::new(ClusterCredentials::issue(&shape)?);
+        let credentials = Rc::new(ClusterCredentials::issue(&topology)?);
         let links = NetworkLinks::new(seed, trace.clone());
-        let members = shape.members();
+        let members = topology.members();
         // Turmoil assigns addresses in lookup order, so this order must be deterministic.
         let addresses: BTreeMap<MemberName, IpAddr> =
             members.iter().map(|member| (*member, sim.lookup(member.to_string()))).collect();
-        let coordinators: Vec<String> = (1..=shape.coordinators)
+        let coordinators: Vec<String> = (1..=topology.coordinators)
             .map(|number| topology::internal_addr(addresses[&MemberName::coordinator(number)]))
             .collect();
         let mut hosts = BTreeMap::new();
@@ -143,24 +143,25 @@ impl SimCluster {
             let handle = MemberHandle::new(*member, *ip);
             match member.role {
                 MemberKind::Coordinator => {
-                    let settings = topology::coordinator_settings(&shape, member.number, &coordinators, &credentials)?;
+                    let settings =
+                        topology::coordinator_settings(&topology, member.number, &coordinators, &credentials)?;
                     let start =
                         move |handle: MemberHandle, platform| run_coordinator(handle, settings.clone(), platform);
                     add_host(&mut sim, &handle, &links, seed, start);
                 }
                 MemberKind::Node => {
-                    let settings = topology::node_settings(&shape, member.number, *ip, &coordinators, &credentials)?;
+                    let settings = topology::node_settings(&topology, member.number, *ip, &coordinators, &credentials)?;
                     let start = move |handle: MemberHandle, platform| run_node(handle, settings.clone(), platform);
                     add_host(&mut sim, &handle, &links, seed, start);
                 }
             }
             hosts.insert(*member, SimHost::new(handle));
         }
-        if let Some((member, kbit)) = shape.slow_link {
+        if let Some((member, kbit)) = topology.slow_link {
             links.set_bandwidth(addresses[&member], kbit);
         }
         Ok(SimCluster {
-            topology: shape,
+            topology,
             links,
             hosts,
             observations: Vec::new(),
@@ -248,7 +249,7 @@ impl SimCluster {
     }
 
     fn handle_process_exit(&mut self, member: MemberName, exit: ProcessExit, now: Duration) {
-        self.trace.record(now, "ended", format_args!("{member} {exit:?}"));
+        self.trace.record(now, "exit", format_args!("{member} {exit:?}"));
         let is_disk_broken = self.hosts.get(&member).is_some_and(|host| host.is_disk_broken);
         match exit {
             ProcessExit::Graceful(_) => {
@@ -261,7 +262,7 @@ impl SimCluster {
                 } else {
                     docent_trial::history::LogLevel::Error
                 };
-                let line = format!("the process ended by itself: {reason}");
+                let line = format!("the process exited unexpectedly: {reason}");
                 self.observations.push((now, Observation::Log { member, level, line }));
                 self.crash(member, CrashKind::KillProcess, MachineState::NotListening);
                 if let Some(host) = self.hosts.get_mut(&member) {

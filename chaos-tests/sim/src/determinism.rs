@@ -1,6 +1,6 @@
 //! Makes the process deterministic by re-executing it with seeded randomness, frozen clocks and fixed memory addresses.
 //!
-//! A shim (`shim/still.c`), compiled with `cc` on first use and preloaded, intercepts the calls for time and
+//! A shim (`shim/determinism.c`), compiled with `cc` on first use and preloaded, intercepts the calls for time and
 //! randomness. It also disables address space randomization, because some hashers derive their seed from addresses.
 
 use anyhow::{Context, Result, bail};
@@ -9,7 +9,7 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
 
-const SHIM_SOURCE: &str = include_str!("../shim/still.c");
+const SHIM_SOURCE: &str = include_str!("../shim/determinism.c");
 /// The environment variable that passes the seed to a process that runs with the shim.
 const SEED_ENV_VAR: &str = "DOCENT_SIM_SEED";
 
@@ -26,9 +26,9 @@ pub fn deterministic_command(program: &Path, seed: u64) -> Result<Command> {
     let mut command = Command::new(program);
     // Clear the environment, so that the run is the same on every machine and in every shell.
     command.env_clear();
-    for kept in ["PATH", "HOME", "TMPDIR", "DOCENT_SABOTAGE", "RUST_BACKTRACE"] {
-        if let Some(value) = std::env::var_os(kept) {
-            command.env(kept, value);
+    for variable in ["PATH", "HOME", "TMPDIR", "DOCENT_SABOTAGE", "RUST_BACKTRACE"] {
+        if let Some(value) = std::env::var_os(variable) {
+            command.env(variable, value);
         }
     }
     command.env("LD_PRELOAD", compile_shim(&std::env::temp_dir())?).env(SEED_ENV_VAR, seed.to_string());
@@ -40,16 +40,16 @@ pub fn deterministic_command(program: &Path, seed: u64) -> Result<Command> {
 /// # Errors
 /// Fails if [`deterministic_command`] or `exec` fails.
 pub fn reexec_with_shim(seed: u64) -> Result<()> {
-    let program = std::env::current_exe().context("where is this program")?;
+    let program = std::env::current_exe().context("find the path of this executable")?;
     let error = deterministic_command(&program, seed)?.args(std::env::args_os().skip(1)).exec();
-    Err(error).context("run again on a deterministic ground")
+    Err(error).context("re-execute with the determinism shim")
 }
 
 /// Compiles the shim into `dir` and returns its path. The library is cached under the hash of its source.
 fn compile_shim(dir: &Path) -> Result<PathBuf> {
     /// Serializes compilation, because a batch's threads start together and would use the same temporary file names.
     static COMPILING: Mutex<()> = Mutex::new(());
-    let _alone = COMPILING.lock();
+    let _guard = COMPILING.lock();
     let name = blake3::hash(SHIM_SOURCE.as_bytes()).to_hex();
     let library = dir.join(format!("docent-sim-{}.so", &name[..16]));
     if library.exists() {
@@ -65,7 +65,7 @@ fn compile_shim(dir: &Path) -> Result<PathBuf> {
         .arg("-ldl")
         .status()
         .context("run cc: the simulation needs a C compiler");
-    let _gone = std::fs::remove_file(&source);
+    let _ignored = std::fs::remove_file(&source);
     if !compiled?.success() {
         bail!("cc could not compile the shim of the simulation");
     }
@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn runs_that_begin_together_on_a_new_machine_all_get_the_shim() {
+    fn concurrent_first_runs_all_get_a_compiled_shim() {
         let dir = tempfile::tempdir().unwrap();
         let start = std::sync::Barrier::new(4);
         let get = || {

@@ -56,7 +56,11 @@ impl FaultBackend for SimCluster {
     }
 
     fn check_support(&self, kind: FaultKind) -> Result<(), String> {
-        if SUPPORTED_FAULTS.contains(&kind) { Ok(()) } else { Err(format!("the simulation cannot do {kind}")) }
+        if SUPPORTED_FAULTS.contains(&kind) {
+            Ok(())
+        } else {
+            Err(format!("the simulation does not support the fault {kind}"))
+        }
     }
 
     fn cluster_roles(&mut self) -> ClusterRoles {
@@ -67,17 +71,17 @@ impl FaultBackend for SimCluster {
         match trigger {
             FaultTrigger::Move(phase) => Ok(self.is_move_in_phase(*phase)),
             FaultTrigger::Staged => Ok(self.has_staged_model()),
-            FaultTrigger::Training { .. } => Err(format!("the simulation cannot tell when it is {trigger}")),
+            FaultTrigger::Training { .. } => Err(format!("the simulation does not support the trigger `{trigger}`")),
         }
     }
 
     fn inject(&mut self, fault: &Fault, seed: u64) -> InjectionResult {
-        let applied = self.inject_fault(fault, seed);
-        self.record_trace("fault", format_args!("{fault}: {applied}"));
-        if applied.is_injected() {
+        let result = self.inject_fault(fault, seed);
+        self.record_trace("fault", format_args!("{fault}: {result}"));
+        if result.is_injected() {
             self.count(ObservationKind::Faults, 1);
         }
-        applied
+        result
     }
 }
 
@@ -89,7 +93,7 @@ impl SimCluster {
         let roles = SimCluster::cluster_roles(self);
         let targets = fault.target().map(|target| target.resolve(&roles, seed)).unwrap_or_default();
         if fault.target().is_some() && targets.is_empty() {
-            return InjectionResult::skipped("nobody plays that role");
+            return InjectionResult::skipped("no member has the targeted role");
         }
         match fault {
             Fault::Partition { side, from } | Fault::Bridge { side, from, .. } => {
@@ -100,7 +104,9 @@ impl SimCluster {
                 let to = to.resolve(&roles, seed);
                 match self.choose_move_endpoints(*shard, &targets, &to) {
                     Some((from, to)) => self.queue_move(fault, &shard.to_string(), from, to),
-                    None => InjectionResult::skipped(format!("nobody of these has {shard}, or everybody does")),
+                    None => InjectionResult::skipped(format!(
+                        "no source has a replica of {shard}, or every target already has one"
+                    )),
                 }
             }
             Fault::Train => self.queue_operator_request(fault, "/v1/jobs", json!({})),
@@ -109,16 +115,15 @@ impl SimCluster {
                 Some(version) => {
                     self.queue_operator_request(fault, &format!("/v1/models/{version}:activate"), json!({}))
                 }
-                None => InjectionResult::skipped("no version waits to go live"),
+                None => InjectionResult::skipped("no model version can be activated"),
             },
             other => {
                 let affected: BTreeSet<MemberName> =
                     targets.into_iter().filter(|member| self.inject_into_member(*member, other, seed)).collect();
                 if affected.is_empty() {
-                    return InjectionResult::skipped("it is so already");
+                    return InjectionResult::skipped("the targets are already in that state");
                 }
-                let names: Vec<String> = affected.iter().map(ToString::to_string).collect();
-                InjectionResult::injected(format!("{} {}", other.kind(), names.join("+")), affected)
+                InjectionResult::injected(format!("{} {}", other.kind(), join_names(&affected)), affected)
             }
         }
     }
@@ -226,13 +231,13 @@ impl SimCluster {
         }
     }
 
-    /// Refuses connections from other members to this one, and also its outgoing ones if `both` is set. Clients can
-    /// still connect.
-    fn refuse_connections(&self, member: MemberName, both: bool) {
+    /// Refuses connections from other members to this one, and also its outgoing ones if `is_symmetric` is set.
+    /// Clients can still connect.
+    fn refuse_connections(&self, member: MemberName, is_symmetric: bool) {
         let member_ip = self.hosts[&member].handle.ip;
         for host in self.hosts.values().map(|host| host.handle.ip).filter(|host| *host != member_ip) {
             self.links.refuse((host, member_ip));
-            if both {
+            if is_symmetric {
                 self.links.refuse((member_ip, host));
             }
         }
@@ -254,7 +259,7 @@ impl SimCluster {
             _ => (members.clone(), &other - &members),
         };
         if side.is_empty() || other.is_empty() {
-            return InjectionResult::skipped("there is nobody on the other side");
+            return InjectionResult::skipped("the other side has no members");
         }
         for sender in &side {
             for receiver in &other {
@@ -266,10 +271,9 @@ impl SimCluster {
                 }
             }
         }
-        let names =
-            |members: &BTreeSet<MemberName>| members.iter().map(ToString::to_string).collect::<Vec<_>>().join("+");
-        let arrow = if is_symmetric { "and" } else { "to" };
-        InjectionResult::injected(format!("cut {} {arrow} {}", names(&side), names(&other)), side)
+        let separator = if is_symmetric { "and" } else { "to" };
+        let description = format!("blocked traffic: {} {separator} {}", join_names(&side), join_names(&other));
+        InjectionResult::injected(description, side)
     }
 
     fn heal(&mut self, member: MemberName, layer: FaultLayer) -> bool {
@@ -304,7 +308,7 @@ impl SimCluster {
     /// Queues a request for the operator. Its outcome is recorded later, once known.
     fn queue_operator_request(&mut self, fault: &Fault, path: &str, body: serde_json::Value) -> InjectionResult {
         self.operator_requests.push(OperatorRequest { fault: Some(fault.clone()), path: path.to_owned(), body });
-        InjectionResult::indeterminate(format!("the operator asks for it: {path}"))
+        InjectionResult::indeterminate(format!("queued the operator request {path}"))
     }
 
     fn queue_node_action(&mut self, node: MemberName, action: &str) {
@@ -320,4 +324,10 @@ impl SimCluster {
         let body = json!({ "action": "move", "shard": shard, "from": addr(&from), "to": addr(&to) });
         self.queue_operator_request(fault, "/v1/placement", body)
     }
+}
+
+/// Formats members as a fault target, such as `node-1+node-3`.
+fn join_names(members: &BTreeSet<MemberName>) -> String {
+    let names: Vec<String> = members.iter().map(ToString::to_string).collect();
+    names.join("+")
 }

@@ -33,9 +33,9 @@ pub async fn send_request(
     method: &str,
     path: &str,
     body: Option<&Value>,
-    within: Duration,
+    timeout: Duration,
 ) -> Result<HttpResponse, HttpFailure> {
-    let deadline = tokio::time::Instant::now() + within;
+    let deadline = tokio::time::Instant::now() + timeout;
     let mut stream = match tokio::time::timeout_at(deadline, net.connect(addr)).await {
         Ok(Ok(stream)) => stream,
         Ok(Err(_)) => return Err(HttpFailure { kind: "refused", is_unsent: true }),
@@ -61,35 +61,41 @@ pub async fn send_request(
 
 /// Parses an HTTP response. Returns `None` if it is incomplete or malformed.
 fn parse_response(bytes: &[u8]) -> Option<HttpResponse> {
-    let end = bytes.windows(4).position(|four| four == b"\r\n\r\n")?;
-    let head = std::str::from_utf8(&bytes[..end]).ok()?;
-    let body = &bytes[end + 4..];
-    let mut lines = head.split("\r\n");
-    let status = lines.next()?.split(' ').nth(1)?.parse().ok()?;
-    let header = |name: &str| {
-        let named = head.split("\r\n").filter_map(|line| line.split_once(':'));
-        named.filter(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value.trim()).next()
-    };
-    let body = match header("content-length").and_then(|length| length.parse::<usize>().ok()) {
-        Some(length) => body.get(..length)?.to_vec(),
-        None if header("transfer-encoding").is_some_and(|coding| coding.eq_ignore_ascii_case("chunked")) => {
-            decode_chunked(body)?
-        }
-        None => body.to_vec(),
+    let head_end = bytes.windows(4).position(|window| window == b"\r\n\r\n")?;
+    let head = std::str::from_utf8(&bytes[..head_end]).ok()?;
+    let raw_body = &bytes[head_end + 4..];
+    let status_line = head.lines().next()?;
+    let status = status_line.split(' ').nth(1)?.parse().ok()?;
+
+    let content_length = header_value(head, "content-length").and_then(|length| length.parse::<usize>().ok());
+    let is_chunked =
+        header_value(head, "transfer-encoding").is_some_and(|coding| coding.eq_ignore_ascii_case("chunked"));
+    let body = match content_length {
+        Some(length) => raw_body.get(..length)?.to_vec(),
+        None if is_chunked => decode_chunked(raw_body)?,
+        None => raw_body.to_vec(),
     };
     Some(HttpResponse { status, body: serde_json::from_slice(&body).unwrap_or(Value::Null) })
 }
 
+fn header_value<'a>(head: &'a str, name: &str) -> Option<&'a str> {
+    let mut headers = head.lines().filter_map(|line| line.split_once(':'));
+    let (_, value) = headers.find(|(key, _)| key.eq_ignore_ascii_case(name))?;
+    Some(value.trim())
+}
+
+/// Decodes a body in chunked transfer encoding. Returns `None` if it is incomplete or malformed.
 fn decode_chunked(mut bytes: &[u8]) -> Option<Vec<u8>> {
-    let mut whole = Vec::new();
+    let mut body = Vec::new();
     loop {
-        let line = bytes.windows(2).position(|two| two == b"\r\n")?;
-        let size = usize::from_str_radix(std::str::from_utf8(&bytes[..line]).ok()?.trim(), 16).ok()?;
-        bytes = &bytes[line + 2..];
+        let line_end = bytes.windows(2).position(|window| window == b"\r\n")?;
+        let size_line = std::str::from_utf8(&bytes[..line_end]).ok()?;
+        let size = usize::from_str_radix(size_line.trim(), 16).ok()?;
+        bytes = &bytes[line_end + 2..];
         if size == 0 {
-            return Some(whole);
+            return Some(body);
         }
-        whole.extend_from_slice(bytes.get(..size)?);
+        body.extend_from_slice(bytes.get(..size)?);
         bytes = bytes.get(size + 2..)?;
     }
 }
@@ -100,10 +106,10 @@ mod tests {
 
     #[test]
     fn a_truncated_response_is_rejected() {
-        let whole = b"HTTP/1.1 200 OK\r\nContent-Length: 8\r\n\r\n{\"a\": 1}";
-        let response = parse_response(whole).unwrap();
+        let complete = b"HTTP/1.1 200 OK\r\nContent-Length: 8\r\n\r\n{\"a\": 1}";
+        let response = parse_response(complete).unwrap();
         assert_eq!((response.status, response.body["a"].as_u64()), (200, Some(1)));
-        assert!(parse_response(&whole[..whole.len() - 1]).is_none());
+        assert!(parse_response(&complete[..complete.len() - 1]).is_none());
         let chunks = b"HTTP/1.1 503 No\r\ntransfer-encoding: chunked\r\n\r\n2\r\n[1\r\n1\r\n]\r\n0\r\n\r\n";
         assert_eq!(parse_response(chunks).unwrap().body[0], 1);
         assert!(parse_response(&chunks[..chunks.len() - 9]).is_none());

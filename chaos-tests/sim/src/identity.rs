@@ -7,11 +7,11 @@ mod calls;
 mod script;
 mod snapshots;
 
-use crate::audit::ResultSlot;
 use crate::http;
 use crate::member::MemberHandle;
 use crate::net::SimNet;
 use crate::recorder::{HistoryRecorder, to_micros};
+use crate::result_slot::ResultSlot;
 use crate::rng::SimRng;
 use docent_trial::MemberName;
 use docent_trial::history::{
@@ -104,9 +104,10 @@ impl IdentityClient {
         for source in UserSnapshotSource::ALL.iter().copied() {
             let mut result = self.snapshot(source).await;
             for _ in 1..AUDIT_ATTEMPTS {
-                if result.is_err() {
-                    result = self.snapshot(source).await;
+                if result.is_ok() {
+                    break;
                 }
+                result = self.snapshot(source).await;
             }
             result.map_err(|reason| format!("no {source} can be taken: {reason}"))?;
         }
@@ -192,6 +193,6 @@ impl IdentityClient {
             self.recorder.observe(now(), Observation::UserSnapshot { snapshot });
             return Ok(());
         }
-        Err(format!("{} did not answer", node.member))
+        Err(format!("{} did not respond", node.member))
     }
 }

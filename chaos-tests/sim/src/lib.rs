@@ -15,12 +15,12 @@
 //! | [`links`], [`net`] | simulate the network and its faults |
 //! | [`topology`] | defines the cluster's size and its members' settings |
 //! | [`member`] | runs a node or coordinator on a simulated disk and clock |
-//! | [`cluster`], [`faults`], [`moves`] | run all hosts, inject faults and track replica moves |
-//! | [`fault_space`], [`directed_schedules`] | derive a fault schedule from a seed |
+//! | [`cluster`], [`faults`], [`moves`], [`move_tracker`] | run all hosts, inject faults and track replica moves |
+//! | [`theme`], [`fault_space`], [`directed_schedules`] | derive a fault schedule from a seed |
 //! | [`quiescence`] | detects work still in progress after the faults end |
 //! | [`http`], [`response_decoder`], [`workload`], [`operator`] | implement the clients |
 //! | [`identity`] | implements the client that merges ids and takes backups |
-//! | [`recorder`], [`audit`], [`run`] | execute one run and record its history |
+//! | [`recorder`], [`audit`], [`result_slot`], [`run`] | execute one run and record its history |
 //! | [`report`] | checks the history and reports the verdicts |
 //! | [`batch`] | runs many seeds in separate processes, and shrinks schedules |
 
@@ -36,6 +36,7 @@ pub mod identity;
 pub mod links;
 pub mod log_capture;
 pub mod member;
+pub mod move_tracker;
 pub mod moves;
 pub mod net;
 pub mod operator;
@@ -43,8 +44,10 @@ pub mod quiescence;
 pub mod recorder;
 pub mod report;
 pub mod response_decoder;
+pub mod result_slot;
 pub mod rng;
 pub mod run;
+pub mod theme;
 pub mod topology;
 pub mod trace;
 pub mod workload;

@@ -87,10 +87,15 @@ impl LogCapture {
     /// Installs the global `tracing` subscriber and a panic hook. If `verbose` is set, lines up to that level are also
     /// printed to stderr.
     pub fn install(&self, trace: RunTrace, verbose: Option<Level>) {
-        let subscriber =
-            LogSubscriber { log: self.clone(), trace, verbose, spans: Mutex::default(), next: AtomicU64::new(1) };
+        let subscriber = LogSubscriber {
+            log: self.clone(),
+            trace,
+            verbose,
+            spans: Mutex::default(),
+            next_span_id: AtomicU64::new(1),
+        };
         // This fails only if a subscriber is already installed, and nothing else in this process installs one.
-        let _first = tracing::subscriber::set_global_default(subscriber);
+        let _ignored = tracing::subscriber::set_global_default(subscriber);
         let log = self.clone();
         std::panic::set_hook(Box::new(move |panic| {
             if verbose.is_some() {
@@ -106,33 +111,33 @@ struct LogSubscriber {
     trace: RunTrace,
     verbose: Option<Level>,
     spans: Mutex<BTreeMap<u64, Arc<str>>>,
-    next: AtomicU64,
+    next_span_id: AtomicU64,
 }
 
 #[derive(Default)]
 struct FieldVisitor {
     message: String,
-    rest: String,
+    other_fields: String,
     numbers: BTreeMap<&'static str, u64>,
 }
 
 impl Visit for FieldVisitor {
     fn record_u64(&mut self, field: &Field, value: u64) {
         self.numbers.insert(field.name(), value);
-        let _infallible = write!(self.rest, " {}={value}", field.name());
+        let _infallible = write!(self.other_fields, " {}={value}", field.name());
     }
 
     fn record_str(&mut self, field: &Field, value: &str) {
         match field.name() {
             "message" => self.message.push_str(value),
-            name => drop(write!(self.rest, " {name}={value}")),
+            name => drop(write!(self.other_fields, " {name}={value}")),
         }
     }
 
     fn record_debug(&mut self, field: &Field, value: &dyn std::fmt::Debug) {
         let _infallible = match field.name() {
             "message" => write!(self.message, "{value:?}"),
-            name => write!(self.rest, " {name}={value:?}"),
+            name => write!(self.other_fields, " {name}={value:?}"),
         };
     }
 }
@@ -166,7 +171,7 @@ impl Subscriber for LogSubscriber {
     fn new_span(&self, span: &Attributes<'_>) -> Id {
         let mut name = HostNameVisitor(None);
         span.record(&mut name);
-        let id = self.next.fetch_add(1, Ordering::Relaxed);
+        let id = self.next_span_id.fetch_add(1, Ordering::Relaxed);
         if let Some(name) = name.0 {
             self.spans.lock().insert(id, name);
         }
@@ -194,19 +199,19 @@ impl Subscriber for LogSubscriber {
             return;
         }
         if event.metadata().target() == TRUNCATED_TARGET {
-            self.trace.record(now, "truncated", format_args!("{host}{}", fields.rest));
+            self.trace.record(now, "truncated", format_args!("{host}{}", fields.other_fields));
             self.log.shared.lock().truncations += 1;
             return;
         }
         let level = *event.metadata().level();
         let target = event.metadata().target();
-        let text = format!("{target}: {}{}", fields.message, fields.rest);
+        let text = format!("{target}: {}{}", fields.message, fields.other_fields);
         if self.verbose.is_some() {
             eprintln!("{:>9.3} {host:<14} {level:<5} {text}", now.as_secs_f64());
         }
         let log_level = if level == Level::ERROR { LogLevel::Error } else { LogLevel::Warn };
         if level <= Level::WARN {
-            self.trace.record(now, "said", format_args!("{host} {level} {text}"));
+            self.trace.record(now, "log", format_args!("{host} {level} {text}"));
             let mut output = self.log.shared.lock();
             output.lines.push(LogLine { at: now, host, level: log_level, text });
         }

@@ -5,7 +5,7 @@ use clap::{Parser, Subcommand};
 use docent_sim::report::SimReport;
 use docent_sim::run::{self, SimPlan};
 use docent_sim::topology::SimTopology;
-use docent_sim::{batch, determinism, fault_space};
+use docent_sim::{batch, determinism, fault_space, theme};
 use docent_trial::{ChaosScenario, FaultSchedule};
 use docent_types::sabotage;
 use std::path::{Path, PathBuf};
@@ -65,7 +65,7 @@ struct SimRunArgs {
     seed: u64,
     /// Treat --seed as an index into this theme's seeds: `--theme moves --seed 2` runs the second seed of that theme
     #[arg(long, conflicts_with = "scenario")]
-    theme: Option<fault_space::FaultTheme>,
+    theme: Option<theme::FaultTheme>,
     /// Run this schedule instead of the one generated from the seed
     #[arg(long, value_name = "FILE")]
     schedule: Option<PathBuf>,
@@ -119,13 +119,13 @@ fn read_scenario(path: &Path) -> Result<ChaosScenario> {
 }
 
 fn run_one(args: &SimRunArgs) -> Result<ExitCode> {
-    let seed = args.theme.map_or(args.seed, |theme| fault_space::nth_seed(theme, args.seed));
+    let seed = args.theme.map_or(args.seed, |theme| theme::nth_seed(theme, args.seed));
     let scenario = args.scenario.as_deref().map(read_scenario).transpose()?;
-    let shape = scenario.as_ref().map_or_else(|| SimTopology::for_seed(seed), SimTopology::for_scenario);
+    let topology = scenario.as_ref().map_or_else(|| SimTopology::for_seed(seed), SimTopology::for_scenario);
     let schedule = match (&scenario, &args.schedule) {
         (Some(scenario), _) => scenario.schedule(seed)?,
         (None, Some(path)) => read_schedule(path)?,
-        (None, None) => fault_space::schedule_for_seed(seed, &shape)?,
+        (None, None) => fault_space::schedule_for_seed(seed, &topology)?,
     };
     if args.print_schedule {
         print!("{schedule}");
@@ -137,7 +137,7 @@ fn run_one(args: &SimRunArgs) -> Result<ExitCode> {
     if let Some(bug) = std::env::var("DOCENT_SABOTAGE").ok().filter(|bug| !bug.is_empty()) {
         sabotage::choose(&bug).map_err(anyhow::Error::msg)?;
     }
-    let result = run::run(&SimPlan { seed, shape, schedule, trace: args.trace.clone(), verbose: args.log })?;
+    let result = run::run(&SimPlan { seed, topology, schedule, trace: args.trace.clone(), verbose: args.log })?;
     if let Some(path) = &args.history {
         let file = std::fs::File::create(path).with_context(|| format!("create {}", path.display()))?;
         result.history.write(&mut std::io::BufWriter::new(file))?;
@@ -182,7 +182,7 @@ fn run_batch(seeds: &str, regressions: Option<&Path>, jobs: usize, json: bool) -
     if !seeds.is_empty() {
         let range =
             seeds.split_once("..").and_then(|(from, to)| Some((from.parse::<u64>().ok()?, to.parse::<u64>().ok()?)));
-        let Some((from, to)) = range else { bail!("--seeds {seeds:?}: A..B was expected, such as 1..200") };
+        let Some((from, to)) = range else { bail!("--seeds {seeds:?}: expected a range such as 1..200") };
         all_seeds.extend(from..=to);
     }
     if all_seeds.is_empty() {
@@ -207,7 +207,11 @@ fn shrink(seed: u64, schedule: Option<&Path>, budget: u32) -> Result<ExitCode> {
     println!(
         "# {} runs; {}",
         minimized.tries,
-        if minimized.is_minimal { "nothing smaller fails" } else { "the budget ended first" }
+        if minimized.is_minimal {
+            "no smaller schedule fails"
+        } else {
+            "the run budget was used up before the schedule was minimal"
+        }
     );
     print!("{}", minimized.schedule);
     Ok(ExitCode::SUCCESS)

@@ -207,7 +207,7 @@ pub async fn run_coordinator(
     let supervisor = Supervisor::new();
     let coordinator = match Coordinator::start(settings, platform, supervisor.clone(), None).await {
         Ok(coordinator) => coordinator,
-        Err(error) => return handle.record_exit(ProcessExit::Fatal(format!("it does not start: {error}"))),
+        Err(error) => return handle.record_exit(ProcessExit::Fatal(format!("failed to start: {error}"))),
     };
     let metadata = coordinator.watch_metadata();
     let groups = || {
@@ -230,7 +230,7 @@ pub async fn run_node(handle: MemberHandle, settings: docent_node::NodeSettings,
     };
     let node = match started {
         Ok(node) => node,
-        Err(error) => return handle.record_exit(ProcessExit::Fatal(format!("it does not start: {error}"))),
+        Err(error) => return handle.record_exit(ProcessExit::Fatal(format!("failed to start: {error}"))),
     };
     if let Some(reason) = supervise(&handle, &supervisor, || node.groups(), Some(node.gateway())).await {
         return handle.record_exit(ProcessExit::Fatal(reason));

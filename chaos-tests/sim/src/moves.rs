@@ -1,45 +1,14 @@
 //! Tracks replica moves in the latest cluster metadata, so that a fault can be triggered in a given phase of a move.
 
 use crate::cluster::{ProcessState, SimCluster, group_name};
+use crate::move_tracker::TrackedMove;
 use crate::topology;
 use docent_raft::GroupStatus;
-use docent_trial::history::Observation;
 use docent_trial::schedule::MovePhase;
 use docent_trial::{GroupName, MemberName};
 use docent_types::NodeId;
 use docent_types::metadata::{ClusterMetadata, ModelState};
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
-
-/// A replica move observed in the cluster metadata.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct TrackedMove {
-    from: Option<MemberName>,
-    to: MemberName,
-    /// The id of the replica being added.
-    new_replica: u64,
-}
-
-/// Replica moves in progress, and the most recent one.
-#[derive(Default)]
-pub struct MoveTracker {
-    cluster_metadata: Arc<ClusterMetadata>,
-    in_progress: BTreeMap<GroupName, TrackedMove>,
-    last: Option<(GroupName, TrackedMove)>,
-}
-
-impl MoveTracker {
-    /// Returns the source and target of the most recently started move, even if it has finished, because the old
-    /// replica still exists for a while after the move disappears from the cluster metadata.
-    pub fn source_and_target(&self) -> Option<(Option<MemberName>, Option<MemberName>)> {
-        self.last.map(|(_, tracked)| (tracked.from, Some(tracked.to)))
-    }
-
-    /// Returns the latest cluster metadata observed on any coordinator.
-    pub fn cluster_metadata(&self) -> &ClusterMetadata {
-        &self.cluster_metadata
-    }
-}
+use std::collections::BTreeSet;
 
 impl SimCluster {
     /// Reads the latest cluster metadata of the running coordinators, and records the moves that started or finished.
@@ -60,21 +29,18 @@ impl SimCluster {
             // The metadata lists the new replicas before the move finishes, so reuse the source observed earlier.
             let tracked = previous_moves.get(&group).copied().filter(|tracked| tracked.new_replica == change.new.id.0);
             let tracked = tracked.unwrap_or(TrackedMove { from, to, new_replica: change.new.id.0 });
-            if self.moves.in_progress.insert(group, tracked).is_none() && previous_moves.get(&group) != Some(&tracked) {
-                self.observations.push((
-                    now,
-                    Observation::Move { shard: group, from: tracked.from, to: tracked.to, is_finished: false },
-                ));
+            self.moves.in_progress.insert(group, tracked);
+            let has_started = previous_moves.get(&group) != Some(&tracked);
+            if has_started {
+                self.observations.push((now, tracked.to_observation(group, false)));
                 self.moves.last = Some((group, tracked));
             }
         }
-        for (shard, tracked) in
-            previous_moves.iter().filter(|(group, tracked)| self.moves.in_progress.get(group) != Some(tracked))
-        {
-            self.observations.push((
-                now,
-                Observation::Move { shard: *shard, from: tracked.from, to: tracked.to, is_finished: true },
-            ));
+        for (group, tracked) in previous_moves {
+            let has_finished = self.moves.in_progress.get(&group) != Some(&tracked);
+            if has_finished {
+                self.observations.push((now, tracked.to_observation(group, true)));
+            }
         }
         self.moves.cluster_metadata = metadata;
     }

@@ -101,17 +101,16 @@ async fn execute_request(
     gateways: &[(MemberName, String)],
     request: &OperatorRequest,
 ) -> Result<(), String> {
-    let mut last_error = "no gateway answered".to_owned();
+    let mut last_error = "no gateway responded".to_owned();
     for (_, addr) in gateways.iter().cycle().take(MAX_ATTEMPTS) {
         let Some(node_ids) = node_ids_by_address(net, addr).await else { continue };
         let mut body = request.body.clone();
         for key in ["node", "from", "to"] {
-            let node_id = body[key].as_str().map(|text| node_ids.get(text).copied());
-            match node_id {
-                Some(Some(node_id)) => body[key] = node_id.into(),
-                Some(None) => return Err(format!("{} is in no catalog", body[key])),
-                None => {}
-            }
+            let Some(node_addr) = body[key].as_str() else { continue };
+            let Some(&node_id) = node_ids.get(node_addr) else {
+                return Err(format!("node {node_addr} is not in the cluster metadata"));
+            };
+            body[key] = node_id.into();
         }
         match http::send_request(net, addr, "POST", &request.path, Some(&body), REQUEST_TIMEOUT).await {
             Ok(response) if response.status == 200 => return Ok(()),

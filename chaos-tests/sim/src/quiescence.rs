@@ -5,7 +5,7 @@ use crate::cluster::{ProcessState, SimCluster, group_name};
 use docent_raft::GroupStatus;
 use docent_trial::MemberName;
 use docent_types::metadata::ShardPlacement;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The host and self-reported status of every replica, keyed by (group id, replica id).
 type ReplicaStatuses = BTreeMap<(u64, u64), (MemberName, GroupStatus)>;
@@ -13,26 +13,32 @@ type ReplicaStatuses = BTreeMap<(u64, u64), (MemberName, GroupStatus)>;
 impl SimCluster {
     /// Describes the first unfinished job, move or catch-up that it finds. Returns `None` if the cluster is quiescent.
     pub fn pending_work(&self) -> Option<String> {
-        let up = self.hosts.iter().filter(|(_, host)| host.process_state == ProcessState::Up);
-        let statuses = up.flat_map(|(member, host)| host.handle.groups().into_iter().map(|status| (*member, status)));
-        let replicas: ReplicaStatuses =
-            statuses.map(|(member, status)| ((status.group, status.replica), (member, status))).collect();
         let metadata = self.moves.cluster_metadata();
-        let jobs = metadata
-            .jobs
-            .values()
-            .find(|job| !job.state.is_finished())
-            .map(|job| format!("job {} is not over", job.id));
-        let moves = metadata.shards.values().find_map(|shard| self.check_fully_replicated(shard).err());
-        let mut groups: Vec<u64> = replicas.keys().map(|(group, _)| *group).collect();
-        groups.dedup();
-        jobs.or(moves).or_else(|| groups.into_iter().find_map(|group| check_caught_up(group, &replicas).err()))
+        if let Some(job) = metadata.jobs.values().find(|job| !job.state.is_finished()) {
+            return Some(format!("job {} has not finished", job.id));
+        }
+        if let Some(problem) = metadata.shards.values().find_map(|shard| self.check_fully_replicated(shard).err()) {
+            return Some(problem);
+        }
+        let replicas = self.running_replicas();
+        let groups: BTreeSet<u64> = replicas.keys().map(|(group, _)| *group).collect();
+        groups.into_iter().find_map(|group| check_caught_up(group, &replicas).err())
+    }
+
+    fn running_replicas(&self) -> ReplicaStatuses {
+        let mut replicas = ReplicaStatuses::new();
+        for (member, host) in self.hosts.iter().filter(|(_, host)| host.process_state == ProcessState::Up) {
+            for status in host.handle.groups() {
+                replicas.insert((status.group, status.replica), (*member, status));
+            }
+        }
+        replicas
     }
 
     fn check_fully_replicated(&self, shard: &ShardPlacement) -> Result<(), String> {
         let name = group_name(shard.id.group());
         if shard.active_move.is_some() {
-            return Err(format!("a replica of {name} is on its way"));
+            return Err(format!("a replica of {name} is still moving"));
         }
         let required = self.nodes().len().min(self.topology.replication as usize);
         let live_count = shard.replicas.iter().filter(|replica| self.node_exists(replica.node)).count();
@@ -44,13 +50,13 @@ impl SimCluster {
 /// snapshot.
 fn check_caught_up(group_id: u64, replicas: &ReplicaStatuses) -> Result<(), String> {
     let name = group_name(group_id);
-    let group_replicas = || replicas.range((group_id, 0)..=(group_id, u64::MAX)).map(|(_, replica)| replica);
-    let Some((_, leader)) = group_replicas().find(|(_, status)| status.is_leader()) else {
+    let mut group_replicas = replicas.range((group_id, 0)..=(group_id, u64::MAX)).map(|(_, replica)| replica);
+    let Some((_, leader)) = group_replicas.find(|(_, status)| status.is_leader()) else {
         return Err(format!("{name} has no leader"));
     };
     for voter in leader.voters.iter() {
         let Some((member, status)) = replicas.get(&(group_id, *voter)) else {
-            return Err(format!("replica {voter} of {name} is nowhere"));
+            return Err(format!("replica {voter} of {name} is not on any running member"));
         };
         if status.applied_index < leader.last_index {
             return Err(format!(
@@ -60,7 +66,7 @@ fn check_caught_up(group_id: u64, replicas: &ReplicaStatuses) -> Result<(), Stri
         }
         if status.purged_index > status.snapshot_index {
             return Err(format!(
-                "{name} on {member} has a log after {:?}, a snapshot to {:?}",
+                "{name} on {member} has purged its log up to {:?}, but its snapshot ends at {:?}",
                 status.purged_index, status.snapshot_index
             ));
         }

@@ -10,7 +10,7 @@ use parking_lot::{Mutex, MutexGuard};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Records one history. Clones append to the same history.
+/// Records author history. Clones append to the same history.
 #[derive(Clone)]
 pub struct HistoryRecorder {
     history: Arc<Mutex<History>>,
@@ -35,7 +35,7 @@ impl HistoryRecorder {
     pub fn record_call(&self, client: u32, gateway: MemberName, call: ClientCall) -> u64 {
         let mut history = self.history();
         let id = history.operations.len() as u64;
-        let open = CallOutcome::Unknown(CallError::new("open", "the run ended before the answer"));
+        let open = CallOutcome::Unknown(CallError::new("open", "the run ended before the response"));
         let called_us = to_micros(turmoil::sim_elapsed().unwrap_or_default());
         history.operations.push(ClientOperation {
             id,
@@ -61,23 +61,23 @@ impl HistoryRecorder {
     /// Counts a member's log lines in the history.
     pub fn log_line_count(&self, member: MemberName) -> u64 {
         let history = self.history();
-        let is_line = |observation: &&TimedObservation| matches!(&observation.fact, Observation::Log { member: one, .. } if *one == member);
+        let is_line = |observation: &&TimedObservation| matches!(&observation.fact, Observation::Log { member: author, .. } if *author == member);
         history.observations.iter().filter(is_line).count() as u64
     }
 
     /// Adds an observation.
-    pub fn observe(&self, at: Duration, what: Observation) {
-        self.history().observe(to_micros(at), what);
+    pub fn observe(&self, at: Duration, observation: Observation) {
+        self.history().observe(to_micros(at), observation);
     }
 
     /// Adds a fault.
-    pub fn record_fault(&self, mark: FaultRecord) {
-        self.history().faults.push(mark);
+    pub fn record_fault(&self, record: FaultRecord) {
+        self.history().faults.push(record);
     }
 
     /// Records the start of a phase.
-    pub fn record_phase(&self, mark: PhaseRecord) {
-        self.history().phases.push(mark);
+    pub fn record_phase(&self, record: PhaseRecord) {
+        self.history().phases.push(record);
     }
 
     /// Returns a copy of the history recorded so far.

@@ -8,10 +8,6 @@ use docent_trial::scenario::Expectations;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// Substrings of log lines that are expected after a given fault, in addition to those that the log checker allows.
-const EXPECTED_LOG_LINES: &[(FaultKind, &str)] =
-    &[(FaultKind::DiskFull, "the disk is full: this node rejects writes but serves reads")];
-
 /// The result of checking one run. A child process sends it to the batch runner as JSON.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct SimReport {
@@ -35,34 +31,35 @@ pub struct SimReport {
 
 impl SimReport {
     /// Runs all checkers on the history of a run.
-    pub fn from_run(seed: u64, ran: &SimResult) -> SimReport {
+    pub fn from_run(seed: u64, result: &SimResult) -> SimReport {
         // A single run has to observe very little. The batch enforces coverage minimums over all of its seeds.
-        let is_done = |kind: FaultKind| ran.history.faults.iter().any(|mark| mark.fault.kind() == kind);
-        let explained =
-            EXPECTED_LOG_LINES.iter().filter(|(kind, _)| is_done(*kind)).map(|(_, line)| (*line).to_owned());
-        let logs = explained.collect();
-        let expect = Expectations { failed_queries_max: u64::MAX, logs, ..Expectations::default() };
-        let check_results = check_history(&ran.history, &expect);
+        let expect = Expectations { failed_queries_max: u64::MAX, ..Expectations::default() };
+        let check_results = check_history(&result.history, &expect);
         SimReport {
             seed,
-            is_pass: check_results.is_pass() && ran.stuck_reason.is_none(),
+            is_pass: check_results.is_pass() && result.stuck_reason.is_none(),
             check_results,
-            stuck: ran.stuck_reason.clone(),
-            observations: coverage::observation_counts(&ran.history),
-            faults: coverage::fault_counts(&ran.history),
-            operations: ran.history.operations.len() as u64,
-            trace: ran.trace.1.clone(),
-            trace_lines: ran.trace.0,
-            simulated_s: ran.simulated_time.as_secs_f64(),
+            stuck: result.stuck_reason.clone(),
+            observations: coverage::observation_counts(&result.history),
+            faults: coverage::fault_counts(&result.history),
+            operations: result.history.operations.len() as u64,
+            trace: result.trace.hash.clone(),
+            trace_lines: result.trace.line_count,
+            simulated_s: result.simulated_time.as_secs_f64(),
         }
     }
 
     /// Returns one line per checker that did not pass, preceded by the reason if the run got stuck.
     pub fn failure_lines(&self) -> Vec<String> {
-        let is_well =
-            |verdict: &CheckVerdict| matches!(verdict, CheckVerdict::Pass { .. } | CheckVerdict::NotApplicable { .. });
-        let problems = self.check_results.verdicts.iter().filter(|(_, verdict)| !is_well(verdict));
-        let said = problems.map(|(checker, verdict)| format!("{checker}: {verdict}"));
-        self.stuck.iter().map(|reason| format!("stuck: {reason}")).chain(said).collect()
+        let mut lines = Vec::new();
+        if let Some(reason) = &self.stuck {
+            lines.push(format!("stuck: {reason}"));
+        }
+        for (checker, verdict) in &self.check_results.verdicts {
+            if !matches!(verdict, CheckVerdict::Pass { .. } | CheckVerdict::NotApplicable { .. }) {
+                lines.push(format!("{checker}: {verdict}"));
+            }
+        }
+        lines
     }
 }

@@ -1,15 +1,17 @@
 //! Executes one simulated run: bootstraps a cluster, applies load, injects faults, heals them, and audits the data.
 
-use crate::audit::{self, ResultSlot};
+use crate::audit;
 use crate::cluster::{SimCluster, TICK};
 use crate::identity::IdentityClient;
 use crate::log_capture::LogCapture;
 use crate::net::SimNet;
 use crate::operator::{OperatorQueue, OperatorRequest, OperatorResult};
 use crate::recorder::{HistoryRecorder, to_micros};
+use crate::result_slot::ResultSlot;
 use crate::rng::SimRng;
+use crate::theme::CHAOS_MS;
 use crate::topology::{MAX_ELECTION_TIMEOUT_MS, SimTopology};
-use crate::trace::RunTrace;
+use crate::trace::{RunTrace, TraceDigest};
 use crate::workload::{self, ITEM_COUNT, SimClient};
 use anyhow::{Context, Result, bail};
 use docent_trial::backend::{BackendKind, FaultBackend, InjectionResult, RunPhase};
@@ -29,8 +31,6 @@ use std::time::Duration;
 /// The time within which all nodes must become ready. Otherwise the run is reported as stuck.
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(40);
 const BASELINE_DURATION: Duration = Duration::from_secs(2);
-/// Length of the chaos phase, which the schedules of [`crate::fault_space`] fill.
-pub const CHAOS_MS: u64 = 12_000;
 /// The length of the converge phase. The liveness checker allows four maximum election timeouts plus one second, and
 /// the load continues a little longer than that.
 const CONVERGE_DURATION: Duration = Duration::from_millis(4 * MAX_ELECTION_TIMEOUT_MS + 3_000);
@@ -50,7 +50,7 @@ const ROLES_RECORD_INTERVAL: Duration = Duration::from_millis(1_000);
 pub struct SimPlan {
     /// Determines every random choice of the run.
     pub seed: u64,
-    pub shape: SimTopology,
+    pub topology: SimTopology,
     pub schedule: FaultSchedule,
     /// The file to write the trace to.
     pub trace: Option<std::path::PathBuf>,
@@ -64,7 +64,7 @@ pub struct SimResult {
     /// Everything that happened, for the checkers.
     pub history: History,
     /// The number of trace lines, and the trace's digest.
-    pub trace: (u64, String),
+    pub trace: TraceDigest,
     /// Length of the run in simulated time.
     pub simulated_time: Duration,
     /// The reason the run could not finish, if any. This counts as a violation too.
@@ -94,7 +94,7 @@ pub fn run(plan: &SimPlan) -> Result<SimResult> {
     let trace = RunTrace::new(file);
     let log = LogCapture::default();
     log.install(trace.clone(), plan.verbose);
-    let topology = plan.shape.clone();
+    let topology = plan.topology.clone();
     let cluster = SimCluster::new(topology.clone(), plan.seed, trace.clone(), log)?;
     let mut run = SimRun {
         cluster,
@@ -354,7 +354,10 @@ impl SimRun {
         }
         if self.cluster.now() >= end {
             let now = self.cluster.now();
-            let text = format!("not at rest {} s after the last call: {last_reason}", QUIESCENCE_TIMEOUT.as_secs());
+            let text = format!(
+                "the cluster is not quiescent {} s after the last call: {last_reason}",
+                QUIESCENCE_TIMEOUT.as_secs()
+            );
             self.cluster.record_trace("unrest", format_args!("{text}"));
             self.recorder.observe(now, Observation::Note { text });
         }
@@ -417,7 +420,7 @@ impl SimRun {
                     return Ok(None);
                 }
                 Some(Err(reason)) => last_error = reason,
-                None => last_error = format!("{node} did not answer"),
+                None => last_error = format!("{node} did not respond"),
             }
         }
         Ok(Some(last_error))
@@ -434,7 +437,7 @@ impl SimRun {
                     return Ok(None);
                 }
                 Some(Err(reason)) => last_error = reason,
-                None => last_error = format!("{node} did not answer"),
+                None => last_error = format!("{node} did not respond"),
             }
         }
         Ok(Some(last_error))

@@ -1,12 +1,13 @@
 //! The topology of a simulated cluster and the settings of its members.
 
-use crate::fault_space::{self, FaultTheme};
 use crate::rng::SimRng;
+use crate::theme::{FaultTheme, theme_for_seed};
 use anyhow::{Context, Result};
 use docent_coordinator::secret::ClusterSecret;
 use docent_trial::names::MemberKind;
 use docent_trial::{ChaosScenario, MemberName};
 use serde_json::json;
+use std::io::Write;
 use std::net::IpAddr;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::PathBuf;
@@ -72,59 +73,56 @@ impl SimTopology {
     /// needs another size.
     pub fn for_seed(seed: u64) -> SimTopology {
         let mut rng = SimRng::for_purpose(seed, "shape");
-        let theme = fault_space::theme_for_seed(seed);
+        let theme = theme_for_seed(seed);
         let sizes = if theme == FaultTheme::Moves { [4, 4, 4, 5, 5] } else { [3, 3, 3, 4, 5] };
         let nodes = *rng.pick(&sizes);
         let coordinators = *rng.pick(&[3, 3, 3, 1]);
-        let usual = SimTopology { nodes, coordinators, ..SimTopology::default() };
+        let base = SimTopology { nodes, coordinators, ..SimTopology::default() };
         match theme {
-            FaultTheme::LateSyncs => SimTopology { snapshot_entries: PRODUCTION_SNAPSHOT_ENTRIES, ..usual },
-            FaultTheme::EmptyCoordinators => SimTopology { coordinators: 3, ..usual },
-            FaultTheme::OldCopies => SimTopology { nodes: 3, coordinators: 3, ..usual },
-            FaultTheme::DeadTargets => {
-                let moves_in_flight_max = *rng.pick(&[1, 2]);
-                let nodes = 5;
-                let user_shards = 3;
-                let item_shards = 2;
-                let repair_after_ms = 4_000;
-                SimTopology { nodes, user_shards, item_shards, moves_in_flight_max, repair_after_ms, ..usual }
-            }
+            FaultTheme::LateSyncs => SimTopology { snapshot_entries: PRODUCTION_SNAPSHOT_ENTRIES, ..base },
+            FaultTheme::EmptyCoordinators => SimTopology { coordinators: 3, ..base },
+            FaultTheme::StaleDataDirs => SimTopology { nodes: 3, coordinators: 3, ..base },
+            FaultTheme::DeadTargets => SimTopology {
+                nodes: 5,
+                user_shards: 3,
+                item_shards: 2,
+                moves_in_flight_max: *rng.pick(&[1, 2]),
+                repair_after_ms: 4_000,
+                ..base
+            },
             FaultTheme::FewReplicas => {
                 let (nodes, replication) = *rng.pick(&[(2, 1), (3, 1), (3, 2)]);
-                SimTopology { nodes, replication, ..usual }
+                SimTopology { nodes, replication, ..base }
             }
-            FaultTheme::SlowLine => {
-                let slow_line = Some((MemberName::node(1 + rng.below(3) as u32), SLOW_LINK_KBIT));
-                let nodes = 5;
-                let user_shards = 3;
-                let snapshot_entries = PRODUCTION_SNAPSHOT_ENTRIES;
+            FaultTheme::SlowLink => {
+                let slow_node = MemberName::node(1 + rng.below(3) as u32);
                 SimTopology {
-                    nodes,
-                    user_shards,
-                    slow_link: slow_line,
-                    snapshot_entries,
+                    nodes: 5,
+                    user_shards: 3,
+                    slow_link: Some((slow_node, SLOW_LINK_KBIT)),
+                    snapshot_entries: PRODUCTION_SNAPSHOT_ENTRIES,
                     long_attribute_count: 24,
-                    ..usual
+                    ..base
                 }
             }
-            _ => usual,
+            _ => base,
         }
     }
 
     /// Returns a scenario's topology, with enough clients for its request rates. They use the simulation's own mix of
     /// calls.
     pub fn for_scenario(scenario: &ChaosScenario) -> SimTopology {
-        let needs = &scenario.cluster;
-        let per_s = scenario.workload.writes_per_s + scenario.workload.reads_per_s;
+        let required = &scenario.cluster;
+        let calls_per_s = scenario.workload.writes_per_s + scenario.workload.reads_per_s;
         SimTopology {
-            nodes: needs.nodes,
-            coordinators: needs.coordinators,
-            replication: needs.replication,
-            user_shards: needs.user_shards.into(),
-            item_shards: needs.item_shards.into(),
-            zones: needs.zones.clone(),
-            clients: (per_s / 10.0).clamp(4.0, 40.0) as u32,
-            repair_after_ms: needs.repair_after_ms,
+            nodes: required.nodes,
+            coordinators: required.coordinators,
+            replication: required.replication,
+            user_shards: required.user_shards.into(),
+            item_shards: required.item_shards.into(),
+            zones: required.zones.clone(),
+            clients: (calls_per_s / 10.0).clamp(4.0, 40.0) as u32,
+            repair_after_ms: required.repair_after_ms,
             ..SimTopology::default()
         }
     }
@@ -156,14 +154,16 @@ impl ClusterCredentials {
     ///
     /// # Errors
     /// Fails if the files cannot be written.
-    pub fn issue(shape: &SimTopology) -> Result<ClusterCredentials> {
+    pub fn issue(topology: &SimTopology) -> Result<ClusterCredentials> {
         // Pad the process id, so that the length of the path cannot make two runs differ.
         let dir = std::env::temp_dir().join(format!("docent-sim-{:010}", std::process::id()));
         std::fs::DirBuilder::new().mode(0o700).create(&dir).with_context(|| format!("create {}", dir.display()))?;
-        let papers = ClusterCredentials { dir };
-        let secret = ClusterSecret::create(&papers.secret_path())?;
-        (1..=shape.nodes).try_for_each(|number| papers.write_token(MemberName::node(number), &secret))?;
-        Ok(papers)
+        let credentials = ClusterCredentials { dir };
+        let secret = ClusterSecret::create(&credentials.secret_path())?;
+        for number in 1..=topology.nodes {
+            credentials.write_token(MemberName::node(number), &secret)?;
+        }
+        Ok(credentials)
     }
 
     /// Writes a new join token, with which a wiped node can join again.
@@ -177,7 +177,9 @@ impl ClusterCredentials {
     fn write_token(&self, node: MemberName, secret: &ClusterSecret) -> Result<()> {
         let path = self.token_path(node);
         let mut file = std::fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&path)?;
-        Ok(std::io::Write::write_all(&mut file, secret.create_token()?.to_string().as_bytes())?)
+        let token = secret.create_token()?.to_string();
+        file.write_all(token.as_bytes())?;
+        Ok(())
     }
 
     fn secret_path(&self) -> PathBuf {
@@ -192,7 +194,7 @@ impl ClusterCredentials {
 impl Drop for ClusterCredentials {
     fn drop(&mut self) {
         // A failure only leaves a few bytes in the temporary directory.
-        let _kept = std::fs::remove_dir_all(&self.dir);
+        let _ignored = std::fs::remove_dir_all(&self.dir);
     }
 }
 
@@ -208,11 +210,11 @@ pub fn query_addr(host: IpAddr) -> String {
 
 /// Returns the Raft settings. They differ from production in snapshotting and compaction, and in a read lease so long
 /// that clients would notice a new leader that does not wait for the previous lease to expire.
-fn raft_settings(shape: &SimTopology) -> serde_json::Value {
+fn raft_settings(topology: &SimTopology) -> serde_json::Value {
     json!({
         "election_timeout_max_ms": MAX_ELECTION_TIMEOUT_MS,
         "read_lease_ms": 900,
-        "snapshot_entries": shape.snapshot_entries,
+        "snapshot_entries": topology.snapshot_entries,
         "purge_margin_entries": 10,
         "catch_up_bytes_max": 0,
         "compaction_interval_ms": 500,
@@ -225,27 +227,27 @@ fn raft_settings(shape: &SimTopology) -> serde_json::Value {
 /// # Errors
 /// Fails if the keys used here no longer match the coordinator's settings.
 pub fn coordinator_settings(
-    shape: &SimTopology,
+    topology: &SimTopology,
     number: u32,
-    all: &[String],
-    papers: &ClusterCredentials,
+    coordinators: &[String],
+    credentials: &ClusterCredentials,
 ) -> Result<docent_coordinator::CoordinatorSettings> {
     let settings = json!({
         "data_dir": format!("/sim/coordinator-{number}"),
-        "listen": all[number as usize - 1],
+        "listen": coordinators[number as usize - 1],
         "insecure": true,
         "id": number,
-        "coordinators": all,
-        "secret_file": papers.secret_path(),
-        "expect_nodes": shape.nodes,
-        "replication": shape.replication,
-        "user_shards": shape.user_shards,
-        "item_shards": shape.item_shards,
-        "moves_in_flight_max": shape.moves_in_flight_max,
-        "repair_after_ms": shape.repair_after_ms,
+        "coordinators": coordinators,
+        "secret_file": credentials.secret_path(),
+        "expect_nodes": topology.nodes,
+        "replication": topology.replication,
+        "user_shards": topology.user_shards,
+        "item_shards": topology.item_shards,
+        "moves_in_flight_max": topology.moves_in_flight_max,
+        "repair_after_ms": topology.repair_after_ms,
         "placement_key": "000102030405060708090a0b0c0d0e0f",
         "journal": { "segment_bytes_max": 64 << 10, "cache_bytes_max": 1 << 20 },
-        "raft": raft_settings(shape),
+        "raft": raft_settings(topology),
     });
     serde_json::from_value(settings).context("the settings of a coordinator")
 }
@@ -255,14 +257,17 @@ pub fn coordinator_settings(
 /// # Errors
 /// Fails if the keys used here no longer match the node's settings.
 pub fn node_settings(
-    shape: &SimTopology,
+    topology: &SimTopology,
     number: u32,
     host: IpAddr,
     coordinators: &[String],
-    papers: &ClusterCredentials,
+    credentials: &ClusterCredentials,
 ) -> Result<docent_node::NodeSettings> {
     let member = MemberName { role: MemberKind::Node, number };
-    let zone = Some(shape.zone(member)).filter(|zone| !zone.is_empty()).unwrap_or("default");
+    let zone = match topology.zone(member) {
+        "" => "default",
+        zone => zone,
+    };
     let settings = json!({
         "data_dir": format!("/sim/{member}"),
         "zone": zone,
@@ -270,13 +275,13 @@ pub fn node_settings(
         "query_listen": query_addr(host),
         "insecure": true,
         "coordinators": coordinators,
-        "token_file": papers.token_path(member),
+        "token_file": credentials.token_path(member),
         "disk_reserve_bytes": 64 << 10,
         "verify_interval_s": 0,
         "journal": { "segment_bytes_max": 128 << 10, "cache_bytes_max": 1 << 20 },
         "serving": { "engine": "exact", "user_cache_bytes": 1 << 20, "item_cache_bytes": 1 << 20 },
         "train": { "threads": 1 },
-        "raft": raft_settings(shape),
+        "raft": raft_settings(topology),
     });
     serde_json::from_value(settings).context("the settings of a node")
 }

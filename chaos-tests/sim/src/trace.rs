@@ -12,6 +12,14 @@ pub struct RunTrace {
     shared: Arc<Mutex<TraceState>>,
 }
 
+/// Identifies a trace, so that two runs can be compared.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TraceDigest {
+    pub line_count: u64,
+    /// A hash of all lines, in 16 hexadecimal digits.
+    pub hash: String,
+}
+
 struct TraceState {
     hasher: blake3::Hasher,
     lines: u64,
@@ -26,23 +34,23 @@ impl RunTrace {
     }
 
     /// Appends a line with the simulated time, the kind of entry and its description.
-    pub fn record(&self, at: Duration, kind: &str, words: std::fmt::Arguments<'_>) {
-        let line = format!("{:>9.3} {kind} {words}\n", at.as_secs_f64());
+    pub fn record(&self, at: Duration, kind: &str, description: std::fmt::Arguments<'_>) {
+        let line = format!("{:>9.3} {kind} {description}\n", at.as_secs_f64());
         let mut shared = self.shared.lock();
         shared.hasher.update(line.as_bytes());
         shared.lines += 1;
         if let Some(file) = &mut shared.file {
             // A write error is ignored, because the file is only a debugging aid and the digest is unaffected.
-            let _lost = file.write_all(line.as_bytes());
+            let _ignored = file.write_all(line.as_bytes());
         }
     }
 
-    /// Returns the number of trace lines and their digest, in 16 hexadecimal digits.
-    pub fn digest(&self) -> (u64, String) {
+    /// Flushes the trace file, and returns the digest of all lines so far.
+    pub fn digest(&self) -> TraceDigest {
         let mut shared = self.shared.lock();
         if let Some(file) = &mut shared.file {
-            let _lost = file.flush();
+            let _ignored = file.flush();
         }
-        (shared.lines, shared.hasher.finalize().to_hex()[..16].to_owned())
+        TraceDigest { line_count: shared.lines, hash: shared.hasher.finalize().to_hex()[..16].to_owned() }
     }
 }

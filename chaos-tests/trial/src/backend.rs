@@ -2,9 +2,9 @@
 
 use crate::fault::{Fault, FaultKind};
 use crate::names::MemberName;
-use crate::schedule::FaultTrigger;
 use crate::target::ClusterRoles;
 use crate::text::named;
+use crate::trigger::FaultTrigger;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 

@@ -18,45 +18,14 @@ mod replicas;
 mod responses;
 mod sessions;
 
+pub use crate::expectations::CheckerKind;
 pub use fault_spans::{FaultSpan, fault_spans};
 pub use responses::{FaultQueryStats, query_stats_by_fault};
 
+use crate::expectations::Expectations;
 use crate::history::History;
-use crate::scenario::Expectations;
-use crate::text::named;
 use serde::{Deserialize, Serialize};
 use std::fmt;
-
-named! {
-    /// A check of one class of guarantees against a history.
-    "checker" CheckerKind {
-        /// No acknowledged event is lost, no event is stored twice, and every stored event was sent.
-        Events = "events",
-        /// Consent, blocks, profiles, seen sets, counters and cluster metadata are linearizable per key.
-        Linearizability = "linearizability",
-        /// Versions and log positions never decrease for one client, and a client reads its own writes.
-        Sessions = "sessions",
-        /// Replicas have the same state at the same index.
-        Replicas = "replicas",
-        /// Every response reports its true version and coverage, and meets the availability and latency limits.
-        Responses = "responses",
-        /// No response contradicts an acknowledged opt-out, block or take-down.
-        Consent = "consent",
-        /// Consent, blocks, events, stored recommendations and erasures hold under all ids of a merged person.
-        Merges = "merges",
-        /// A backup or export under load has every acked event once, and no half-done merge or erasure.
-        Backups = "backups",
-        /// Each term has at most one leader, logs match, leaders have all committed entries, and the commit index never
-        /// decreases.
-        Raft = "raft",
-        /// The cluster recovers in time after all faults are healed.
-        Liveness = "liveness",
-        /// The run exercised the faults and situations that its scenario requires.
-        Coverage = "coverage",
-        /// Every warning, error and panic in the logs is explained by a fault or by the scenario.
-        Logs = "logs",
-    }
-}
 
 /// A broken guarantee, with minimal evidence.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -19,6 +19,7 @@
 
 pub mod backend;
 pub mod check;
+mod expectations;
 pub mod fault;
 pub mod history;
 pub mod matrix;
@@ -27,6 +28,7 @@ pub mod scenario;
 pub mod schedule;
 pub mod target;
 pub mod text;
+mod trigger;
 pub mod workload;
 
 pub use backend::{BackendKind, FaultBackend, InjectionResult, RunPhase};

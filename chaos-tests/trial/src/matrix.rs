@@ -78,7 +78,7 @@ pub const MATRIX: &[MatrixRow] = &[
         "no scenario: the tests in it::training and docent-train duplicate every request between workers",
     ),
     row("training-network-cut", "a training worker is partitioned from the cluster", LOCAL_ONLY),
-    row("activations-under-load", "50 activations under load, with kills", SIM_AND_LOCAL),
+    row("activations-under-load", "model versions are activated repeatedly under load, with kills", SIM_AND_LOCAL),
     row("opt-out-race", "opt-outs race queries on other gateways", ALL_BACKENDS),
     row("block-race", "block lists race queries on other gateways", ALL_BACKENDS),
     row("take-down-race", "take-downs race queries on other gateways", ALL_BACKENDS),
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn every_phase_of_a_move_is_attacked_at_all_three_parties() {
+    fn every_phase_of_a_move_has_a_scenario_for_each_participant() {
         for phase in crate::schedule::MovePhase::ALL {
             for party in ["coordinator", "source", "target"] {
                 assert!(find(&format!("move-kill-{phase}-{party}")).is_some(), "{phase} {party}");

@@ -44,7 +44,7 @@ impl fmt::Display for MemberName {
 impl FromStr for MemberName {
     type Err = TextParseError;
     fn from_str(text: &str) -> Result<MemberName, TextParseError> {
-        let invalid = || TextParseError::new("member", text, "node-2 or coordinator-1 was expected");
+        let invalid = || TextParseError::new("member", text, "expected a name such as node-2 or coordinator-1");
         let (role, number) = text.split_once('-').ok_or_else(invalid)?;
         let number = number.parse().ok().filter(|number| *number > 0).ok_or_else(invalid)?;
         let role = role.parse().map_err(|_| invalid())?;
@@ -82,7 +82,7 @@ impl FromStr for GroupName {
             None if text == "catalog" => Some(GroupName::Metadata),
             _ => None,
         };
-        group.ok_or_else(|| TextParseError::new("group", text, "users/3, items/0 or catalog was expected"))
+        group.ok_or_else(|| TextParseError::new("group", text, "expected a name such as users/3, items/0 or catalog"))
     }
 }
 
@@ -109,7 +109,7 @@ impl fmt::Display for RecordedLogPosition {
 impl FromStr for RecordedLogPosition {
     type Err = TextParseError;
     fn from_str(text: &str) -> Result<RecordedLogPosition, TextParseError> {
-        let invalid = || TextParseError::new("position", text, "users/3@42 was expected");
+        let invalid = || TextParseError::new("position", text, "expected a position such as users/3@42");
         let (group, index_and_term) = text.split_once('@').ok_or_else(invalid)?;
         let (index, term) = match index_and_term.split_once('t') {
             Some((index, term)) => (index, Some(term.parse().map_err(|_| invalid())?)),
@@ -150,7 +150,7 @@ mod tests {
         #[test]
         fn a_parse_error_quotes_the_invalid_text(text in "\\PC{0,30}") {
             if let Err(error) = text.parse::<RecordedLogPosition>() {
-                prop_assert!(error.to_string().contains("read from"));
+                prop_assert!(error.to_string().contains("invalid "));
             }
         }
     }

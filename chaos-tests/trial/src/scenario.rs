@@ -2,7 +2,7 @@
 //!
 //! ```toml
 //! name = "leader-loss"
-//! description = "the death of the node that leads most shards costs no acked event"
+//! description = "no acknowledged event is lost when the node that leads most shards is killed"
 //! backends = ["sim", "local", "drill"]
 //! steps = ["2s for 8s kill leader-of-most-shards"]
 //!
@@ -13,15 +13,13 @@
 //! elections = 1
 //! ```
 
+pub use crate::expectations::Expectations;
+
 use crate::backend::{BackendKind, RunPhase};
-use crate::check::CheckerKind;
-use crate::fault::FaultKind;
-use crate::history::ObservationKind;
 use crate::schedule::{FaultSchedule, FaultSpace, FaultStep};
 use crate::target::is_valid_zone_name;
 use crate::workload::Workload;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
 
 /// The definition of a chaos run: cluster, workload, faults and expectations.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -104,54 +102,15 @@ impl Default for PhaseDurations {
     }
 }
 
-/// The conditions that a run must meet to pass.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-pub struct Expectations {
-    /// The number of queries that may fail on healthy gateways.
-    pub failed_queries_max: u64,
-    /// Maximum p99 latency of answered queries while no fault is active; `None` disables the check.
-    pub p99_ms_max: Option<u64>,
-    /// The maximum ratio of p90 query latency in the chaos phase to that in the baseline; `None` disables the check.
-    pub slowdown_max: Option<f64>,
-    /// The time allowed for new writes to succeed after healing, in addition to the time allowed for elections.
-    pub writes_after_heal_ms: u64,
-    /// If true, all replica moves must have finished by the end of the run.
-    pub moves_must_finish: bool,
-    pub checkers: Vec<CheckerKind>,
-    /// Minimum counts of observed events. A run below them is vacuous and fails.
-    pub observations: BTreeMap<ObservationKind, u64>,
-    /// Minimum counts of injected faults. A run below them is vacuous and fails.
-    pub faults: BTreeMap<FaultKind, u64>,
-    /// Substrings of log lines that are expected in this scenario, in addition to those that its faults explain.
-    pub logs: Vec<String>,
-}
-
-impl Default for Expectations {
-    fn default() -> Expectations {
-        Expectations {
-            failed_queries_max: 0,
-            p99_ms_max: None,
-            slowdown_max: None,
-            writes_after_heal_ms: 5_000,
-            moves_must_finish: true,
-            checkers: CheckerKind::ALL.to_vec(),
-            observations: BTreeMap::new(),
-            faults: BTreeMap::new(),
-            logs: Vec::new(),
-        }
-    }
-}
-
 /// An error in parsing or validating a scenario.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ChaosScenarioError {
     /// The file is not valid TOML, or has an unknown key or an unparsable value.
-    #[error("the scenario cannot be read: {0}")]
+    #[error("invalid scenario: {0}")]
     Syntax(String),
     /// A value is out of range or conflicts with another.
-    #[error("`{field}` of the scenario {reason}")]
+    #[error("`{field}` in the scenario {reason}")]
     InvalidField {
         /// The path of the key.
         field: String,
@@ -192,14 +151,10 @@ impl ChaosScenario {
         let is_valid_name = (1..=64).contains(&self.name.len()) && self.name.bytes().all(is_name_char);
         let rules = [
             (is_valid_name, "name", "must be 1 to 64 lower-case letters, digits and -"),
-            (!self.description.trim().is_empty(), "description", "is empty: say which promise it attacks"),
-            (!self.backends.is_empty(), "backends", "is empty: name sim, local or drill"),
-            (
-                self.steps.is_empty() != self.space.is_none() || self.is_fault_free(),
-                "steps",
-                "and `space` exclude each other",
-            ),
-            (self.cluster.nodes > 0, "cluster.nodes", "is 0"),
+            (!self.description.trim().is_empty(), "description", "must name the guarantee that the scenario tests"),
+            (!self.backends.is_empty(), "backends", "must list at least one of sim, local and drill"),
+            (self.steps.is_empty() || self.space.is_none(), "steps", "cannot be combined with `space`"),
+            (self.cluster.nodes > 0, "cluster.nodes", "must be at least 1"),
             (self.cluster.coordinators % 2 == 1, "cluster.coordinators", "must be odd"),
             (
                 (1..=self.cluster.nodes).contains(&self.cluster.replication),
@@ -213,10 +168,10 @@ impl ChaosScenario {
                 "cluster.zones",
                 "must be letters, digits, - and _",
             ),
-            (self.phases.baseline_ms <= MAX_PHASE_MS, "phases.baseline_ms", "is more than a day"),
-            ((1..=MAX_PHASE_MS).contains(&self.phases.chaos_ms), "phases.chaos_ms", "must be 1 to a day"),
-            (self.phases.converge_ms <= MAX_PHASE_MS, "phases.converge_ms", "is more than a day"),
-            (!self.expect.checkers.is_empty(), "expect.checkers", "is empty: nobody would judge"),
+            (self.phases.baseline_ms <= MAX_PHASE_MS, "phases.baseline_ms", "must be at most one day"),
+            ((1..=MAX_PHASE_MS).contains(&self.phases.chaos_ms), "phases.chaos_ms", "must be between 1 ms and one day"),
+            (self.phases.converge_ms <= MAX_PHASE_MS, "phases.converge_ms", "must be at most one day"),
+            (!self.expect.checkers.is_empty(), "expect.checkers", "must list at least one checker"),
         ];
 
         if let Some((_, field, reason)) = rules.into_iter().find(|(is_satisfied, ..)| !is_satisfied) {
@@ -226,18 +181,13 @@ impl ChaosScenario {
         if let Some(space) = &self.space {
             space.validate().map_err(|error| field_error(&format!("space.{}", error.field), error.reason))?;
             if space.length_ms > self.phases.chaos_ms {
-                return Err(field_error("space.length_ms", "is above phases.chaos_ms"));
+                return Err(field_error("space.length_ms", "must not exceed phases.chaos_ms"));
             }
         }
         if let Some(index) = self.steps.iter().position(|step| step.at_ms >= self.phases.chaos_ms) {
-            return Err(field_error(&format!("steps[{index}]"), "is not before the end of phases.chaos_ms"));
+            return Err(field_error(&format!("steps[{index}]"), "must start before the end of phases.chaos_ms"));
         }
         Ok(())
-    }
-
-    /// Returns true if the scenario only runs the workload and injects no faults.
-    fn is_fault_free(&self) -> bool {
-        self.steps.is_empty() && self.space.is_none()
     }
 
     /// Returns the schedule for `seed`, which is generated from `space` if that is set and uses `steps` otherwise.
@@ -271,6 +221,7 @@ fn field_error(field: &str, reason: impl Into<String>) -> ChaosScenarioError {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::history::ObservationKind;
 
     const FILE: &str = r#"
         name = "leader-loss"
@@ -297,7 +248,7 @@ mod tests {
     #[test]
     fn a_scenario_round_trips_through_toml() {
         let scenario = ChaosScenario::from_toml(FILE).unwrap();
-        assert_eq!((scenario.cluster.nodes, scenario.cluster.coordinators), (5, 3), "what is not said has its default");
+        assert_eq!((scenario.cluster.nodes, scenario.cluster.coordinators), (5, 3), "an omitted key has its default");
         assert_eq!(scenario.expect.observations.get(&ObservationKind::Elections), Some(&1));
         assert_eq!(scenario.schedule(9).unwrap().to_string(), "seed 9\n2000ms for 8000ms kill leader-of-most-shards\n");
         assert_eq!(scenario.workload.factor_at(1_200), 5.0);

@@ -10,72 +10,16 @@ mod generator;
 mod nemesis;
 mod shrink;
 
+pub use crate::trigger::{FaultTrigger, MovePhase};
 pub use generator::{FaultSpace, FaultSpaceError};
 pub use nemesis::{Nemesis, NemesisAction};
 pub use shrink::{MinimizedSchedule, minimize};
 
 use crate::fault::Fault;
-use crate::text::{TextParseError, WordParser, as_text, named};
+use crate::text::{TextParseError, WordParser, as_text};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::str::FromStr;
-
-named! {
-    /// The progress of a replica move.
-    "phase of a move" MovePhase {
-        /// The new replica was allocated; it may be empty.
-        Begun = "begun",
-        /// The new replica is a learner and is catching up.
-        Learner = "learner",
-        /// The membership is joint.
-        Joint = "joint",
-        /// The old replica has left the group but has not been deleted yet.
-        Leaving = "leaving",
-    }
-}
-
-/// A condition that a step waits for once it is due.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum FaultTrigger {
-    /// `training 90%`: a training job has completed this percentage of its epochs.
-    Training { percent: u8 },
-    /// `move joint`: a replica move has reached this phase.
-    Move(MovePhase),
-    /// `model staged`: a model version is waiting to be activated.
-    Staged,
-}
-
-impl fmt::Display for FaultTrigger {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            FaultTrigger::Training { percent } => write!(f, "training {percent}%"),
-            FaultTrigger::Move(phase) => write!(f, "move {phase}"),
-            FaultTrigger::Staged => f.write_str("model staged"),
-        }
-    }
-}
-
-impl FaultTrigger {
-    fn parse_words(words: &mut WordParser<'_>) -> Result<FaultTrigger, TextParseError> {
-        match words.next_word("what to wait for")? {
-            "training" => Ok(FaultTrigger::Training { percent: words.percent()? }),
-            "move" => Ok(FaultTrigger::Move(words.parse_next("the phase of a move")?)),
-            "model" => words.expect_literal("staged").map(|()| FaultTrigger::Staged),
-            other => words
-                .fail(format!("`{other}` is nothing to wait for; known are training 90%, move joint, model staged")),
-        }
-    }
-}
-
-impl FromStr for FaultTrigger {
-    type Err = TextParseError;
-    fn from_str(text: &str) -> Result<FaultTrigger, TextParseError> {
-        let mut words = WordParser::new("trigger", text);
-        let trigger = FaultTrigger::parse_words(&mut words)?;
-        words.expect_end()?;
-        Ok(trigger)
-    }
-}
 
 /// A fault with its start time, an optional duration and an optional trigger.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -136,7 +80,7 @@ impl FromStr for FaultStep {
     }
 }
 
-as_text!(FaultTrigger, FaultStep);
+as_text!(FaultStep);
 
 /// The faults to inject into a cluster, in chronological order.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

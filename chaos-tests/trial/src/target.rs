@@ -292,7 +292,7 @@ impl FromStr for FaultTarget {
 fn invalid_target(text: &str) -> TextParseError {
     let keywords: Vec<&str> = KEYWORD_TARGETS.iter().map(|(keyword, _)| *keyword).collect();
     let reason = format!(
-        "known are node-2, coordinator-1, leader-of:users/3, follower-of:users/3, majority-of:users/3, random(2), zone:a, {}, and sums of them such as node-1+node-3",
+        "expected one of node-2, coordinator-1, leader-of:users/3, follower-of:users/3, majority-of:users/3, random(2), zone:a, {}, or a union such as node-1+node-3",
         keywords.join(", ")
     );
     TextParseError::new("target", text, reason)

@@ -1,12 +1,10 @@
 //! Helpers for parsing the one-line text formats of faults, steps and triggers.
 
-use crate::names::GroupName;
-use crate::target::FaultTarget;
 use std::str::FromStr;
 
 /// An error in parsing a name, fault, step or schedule from text.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{subject} cannot be read from `{text}`: {reason}")]
+#[error("invalid {subject} `{text}`: {reason}")]
 pub struct TextParseError {
     /// The construct being parsed: `target`, `fault`, `step`, ...
     pub subject: &'static str,
@@ -43,7 +41,7 @@ impl<'a> WordParser<'a> {
     pub(crate) fn next_word(&mut self, expected: &str) -> Result<&'a str, TextParseError> {
         match self.words.next() {
             Some(word) => Ok(word),
-            None => self.fail(format!("{expected} is missing at the end")),
+            None => self.fail(format!("expected {expected}, but the line ends")),
         }
     }
 
@@ -54,19 +52,11 @@ impl<'a> WordParser<'a> {
 
     pub(crate) fn expect_literal(&mut self, literal: &str) -> Result<(), TextParseError> {
         let word = self.next_word(&format!("`{literal}`"))?;
-        if word == literal { Ok(()) } else { self.fail(format!("`{literal}` was expected where `{word}` stands")) }
+        if word == literal { Ok(()) } else { self.fail(format!("expected `{literal}`, but found `{word}`")) }
     }
 
     pub(crate) fn parse_next<T: FromStr<Err = TextParseError>>(&mut self, expected: &str) -> Result<T, TextParseError> {
         self.next_word(expected)?.parse()
-    }
-
-    pub(crate) fn target(&mut self) -> Result<FaultTarget, TextParseError> {
-        self.parse_next("a target, such as node-2,")
-    }
-
-    pub(crate) fn group(&mut self) -> Result<GroupName, TextParseError> {
-        self.parse_next("a shard, such as users/3,")
     }
 
     /// Parses a number followed by its unit, such as `50ms`.
@@ -88,14 +78,14 @@ impl<'a> WordParser<'a> {
 
     /// Parses a duration in `ms` or `s`, and returns it in milliseconds.
     pub(crate) fn duration_ms(&mut self) -> Result<u64, TextParseError> {
-        let word = self.next_word("a length of time")?;
+        let word = self.next_word("a duration")?;
         let duration_ms = match word.strip_suffix("ms") {
             Some(digits) => digits.parse().ok(),
             None => word.strip_suffix('s').and_then(parse_seconds_as_ms),
         };
         match duration_ms {
             Some(ms) => Ok(ms),
-            None => self.fail(format!("`{word}` is not a length of time, such as 250ms or 5s")),
+            None => self.fail(format!("`{word}` is not a duration, such as 250ms or 5s")),
         }
     }
 
@@ -103,7 +93,7 @@ impl<'a> WordParser<'a> {
     pub(crate) fn expect_end(mut self) -> Result<(), TextParseError> {
         match self.words.next() {
             None => Ok(()),
-            Some(word) => self.fail(format!("nothing was expected from `{word}` on")),
+            Some(word) => self.fail(format!("expected the end of the line, but found `{word}`")),
         }
     }
 
@@ -171,7 +161,7 @@ macro_rules! named {
                     $($text => Ok($name::$variant),)+
                     _ => {
                         let names: Vec<&str> = $name::ALL.iter().map(|variant| variant.name()).collect();
-                        let reason = format!("known are {}", names.join(", "));
+                        let reason = format!("expected one of {}", names.join(", "));
                         Err($crate::text::TextParseError::new($subject, text, reason))
                     }
                 }

@@ -46,25 +46,19 @@ pub struct Workload {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub crawler: Option<CrawlerSpec>,
     /// The number of new items that appear at the start of the chaos phase, with five events each.
-    #[serde(skip_serializing_if = "is_none")]
+    #[serde(skip_serializing_if = "is_zero")]
     pub new_items: u32,
     /// The number of clients that request megabytes during the chaos phase and read one kilobyte per second.
-    #[serde(skip_serializing_if = "is_none")]
+    #[serde(skip_serializing_if = "is_zero")]
     pub slow_readers: u32,
     /// The number of clients that request hundreds of long lists at a time during the chaos phase, and read them at
     /// full speed.
-    #[serde(skip_serializing_if = "is_none")]
+    #[serde(skip_serializing_if = "is_zero")]
     pub greedy_readers: u32,
 }
 
-#[allow(clippy::trivially_copy_pass_by_ref, reason = "serde calls it so")]
-fn is_none(count: &u32) -> bool {
-    *count == 0
-}
-
-#[allow(clippy::trivially_copy_pass_by_ref, reason = "serde calls it so")]
-fn is_zero(percent: &u8) -> bool {
-    *percent == 0
+fn is_zero<T: Default + PartialEq>(number: &T) -> bool {
+    *number == T::default()
 }
 
 /// The user id of the account that [`CrawlerSpec`] describes.
@@ -132,22 +126,22 @@ impl Workload {
         let rules = [
             (is_rate(self.writes_per_s), "writes_per_s", "must be 0 to 1000000"),
             (is_rate(self.reads_per_s), "reads_per_s", "must be 0 to 1000000"),
-            (self.users > 0, "users", "is 0"),
-            (self.items > 0, "items", "is 0"),
+            (self.users > 0, "users", "must be at least 1"),
+            (self.items > 0, "items", "must be at least 1"),
             ((1..=1_000).contains(&self.n), "n", "must be 1 to 1000"),
-            (sum <= 100, "consent_percent", "and the other shares of writes are more than 100 together"),
-            (self.lookup_percent <= 100, "lookup_percent", "is more than 100"),
-            (self.resend_percent <= 100, "resend_percent", "is more than 100"),
-            (self.delete_event_percent <= 100, "delete_event_percent", "is more than 100"),
+            (sum <= 100, "consent_percent", "and the other write percentages must add up to at most 100"),
+            (self.lookup_percent <= 100, "lookup_percent", "must be at most 100"),
+            (self.resend_percent <= 100, "resend_percent", "must be at most 100"),
+            (self.delete_event_percent <= 100, "delete_event_percent", "must be at most 100"),
             (
                 self.crawler.is_none_or(|crawler| is_rate(crawler.reads_per_s)),
                 "crawler",
-                "has reads_per_s that are not 0 to 1000000",
+                "must have a reads_per_s of 0 to 1000000",
             ),
             (self.new_items <= 100_000, "new_items", "must be at most 100000"),
             (self.slow_readers <= 1_000, "slow_readers", "must be at most 1000"),
             (self.greedy_readers <= 1_000, "greedy_readers", "must be at most 1000"),
-            (self.surges.iter().all(|surge| is_rate(surge.factor)), "surges", "have a factor that is not 0 to 1000000"),
+            (self.surges.iter().all(|surge| is_rate(surge.factor)), "surges", "must have a factor of 0 to 1000000"),
         ];
         match rules.into_iter().find(|(is_valid, ..)| !is_valid) {
             Some((_, field, reason)) => Err((field, reason)),

@@ -9,20 +9,20 @@ use std::fmt;
 
 #[cfg(feature = "sabotage")]
 const _: () = assert!(
-    matches!(option_env!("DOCENT_SABOTAGE_BUILD"), Some(word) if matches!(word.as_bytes(), b"yes")),
-    "the feature `sabotage` builds a docent that breaks its promises on purpose: it is for `make sabotage` alone, which sets DOCENT_SABOTAGE_BUILD=yes"
+    matches!(option_env!("DOCENT_SABOTAGE_BUILD"), Some(value) if matches!(value.as_bytes(), b"yes")),
+    "the feature `sabotage` compiles deliberate bugs into docent: enable it only through `make sabotage`, which sets DOCENT_SABOTAGE_BUILD=yes"
 );
 
 macro_rules! bugs {
-    ($($bug:ident $name:literal $what:literal)*) => {
-        /// A bug that can be chosen.
+    ($($bug:ident $name:literal $description:literal)*) => {
+        /// A planted bug that a process can activate.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
         pub enum Bug {
-            $(#[doc = $what] $bug,)*
+            $(#[doc = $description] $bug,)*
         }
 
         impl Bug {
-            /// All of them.
+            /// All bugs, in declaration order.
             pub const ALL: &[Bug] = &[$(Bug::$bug,)*];
 
             /// The name that selects this bug.
@@ -31,44 +31,44 @@ macro_rules! bugs {
             }
 
             /// A description of the faulty behaviour.
-            pub const fn what(self) -> &'static str {
-                match self { $(Bug::$bug => $what,)* }
+            pub const fn description(self) -> &'static str {
+                match self { $(Bug::$bug => $description,)* }
             }
         }
     };
 }
 
 bugs! {
-    AckBeforeQuorum "ack-before-quorum" "events are acknowledged by the leader 200 ms before it proposes them"
-    SkippedFsync "skipped-fsync" "the journal answers without a sync"
-    VoteNotSaved "vote-not-saved" "a vote is kept in memory alone"
-    TruncateForgotten "truncate-forgotten" "a truncation of the log is answered and not done"
-    AppliedBeforeSynced "applied-before-synced" "a replica applies what is committed before its own log is synced"
-    PurgeBeforeDurable "purge-before-durable" "the log is purged before the snapshot and the state that stand for it are synced"
-    DedupeLostInSnapshot "dedupe-lost-in-snapshot" "snapshots leave out user records without attributes, by which events are deduplicated"
-    SnapshotSkipsBlocks "snapshot-skips-blocks" "snapshots leave out block lists"
-    ApplySeesBatch "apply-sees-batch" "events are stamped with the last entry of the batch that applied them, which differs from replica to replica"
-    LeaseNotRechecked "lease-not-rechecked" "a leader reads by a lease that is long over"
-    ReplicaIdReused "replica-id-reused" "a replica that takes another's place takes its id too"
-    EraseKeepsHistory "erase-keeps-history" "erasing a user leaves the events"
+    AckBeforeQuorum "ack-before-quorum" "the leader acknowledges events 200 ms before it proposes them"
+    SkippedFsync "skipped-fsync" "the journal confirms writes without syncing them"
+    VoteNotSaved "vote-not-saved" "a Raft vote is kept only in memory"
+    TruncateForgotten "truncate-forgotten" "a log truncation is confirmed but not performed"
+    AppliedBeforeSynced "applied-before-synced" "a replica applies committed entries before its own log is synced"
+    PurgeBeforeDurable "purge-before-durable" "the log is purged before the snapshot and state that replace it are synced"
+    DedupeLostInSnapshot "dedupe-lost-in-snapshot" "snapshots omit user records without attributes, which are needed to deduplicate events"
+    SnapshotSkipsBlocks "snapshot-skips-blocks" "snapshots omit block lists"
+    ApplySeesBatch "apply-sees-batch" "events get the index of the last entry in their apply batch, which differs between replicas"
+    LeaseNotRechecked "lease-not-rechecked" "a leader serves reads under an expired lease"
+    ReplicaIdReused "replica-id-reused" "a new replica reuses the id of the replica that it replaces"
+    EraseKeepsHistory "erase-keeps-history" "erasing a user does not delete the user's events"
     OptOutOnlyInCache "opt-out-only-in-cache" "consent is acknowledged from the leader's memory and never proposed"
-    MixedVersions "mixed-versions" "what one model version looks for by a user is used for every other"
-    StaleUserVector "stale-user-vector" "what is looked for by a user outlives new events"
-    StaleItemsNotRefused "stale-items-not-refused" "a replica shows items however long it has not heard from its leader"
-    TakeDownAckedEarly "take-down-acked-early" "a take-down is acknowledged when it is committed, applied or not"
-    BlocksNotFiltered "blocks-not-filtered" "a gateway beside the user's leader filters blocks, others do not"
-    MergeIgnoresMissingShard "merge-ignores-missing-shard" "coverage counts shards that did not answer as answered"
-    UnknownRetriedWithNewId "unknown-retried-with-new-id" "a gateway repeats events of unknown outcome under new ids"
-    ActivationBeforeReady "activation-before-ready" "a version goes live with its registration, before any replica has it"
-    CatalogGoesBack "catalog-goes-back" "a node takes an older catalog from a coordinator that lags"
-    EmptyCoordinatorVotes "empty-coordinator-votes" "a coordinator on an empty directory is the member that it was before, and votes at once"
-    OldCopyTrusted "old-copy-trusted" "a node goes on from an old copy of its directory, and no leader fills what the copy lacks"
-    AppendsCutShort "appends-cut-short" "whatever a follower lacks goes in one message, which is given up after 1.5 s"
-    DeadTargetBlocksMoves "dead-target-blocks-moves" "a move that is given up stands, and counts, until its dead target has buried the replica"
-    SoleReplicaNeverMoves "sole-replica-never-moves" "the only replica of a shard waits for another voter to hand over to before it goes"
+    MixedVersions "mixed-versions" "a user's query vector from one model version is reused for all other versions"
+    StaleUserVector "stale-user-vector" "a user's cached query vector is not invalidated by new events"
+    StaleItemsNotRefused "stale-items-not-refused" "a replica keeps serving items however long it has been out of contact with its leader"
+    TakeDownAckedEarly "take-down-acked-early" "a take-down is acknowledged once it is committed, before it is applied"
+    BlocksNotFiltered "blocks-not-filtered" "only the gateway on the node that leads the user's shard filters blocked items"
+    MergeIgnoresMissingShard "merge-ignores-missing-shard" "coverage counts shards that did not respond as having responded"
+    UnknownRetriedWithNewId "unknown-retried-with-new-id" "a gateway retries events with an unknown outcome under new ids"
+    ActivationBeforeReady "activation-before-ready" "a model version is activated when it is registered, before any replica has loaded it"
+    CatalogGoesBack "catalog-goes-back" "a node accepts older cluster metadata from a lagging coordinator"
+    EmptyCoordinatorVotes "empty-coordinator-votes" "a coordinator with an empty data directory keeps its old identity and votes immediately"
+    OldCopyTrusted "old-copy-trusted" "a node continues from a stale copy of its data directory, and no leader resends the missing entries"
+    AppendsCutShort "appends-cut-short" "all entries that a follower is missing are sent in one message, which times out after 1.5 s"
+    DeadTargetBlocksMoves "dead-target-blocks-moves" "a cancelled move counts towards the move limit until its dead target has deleted the replica"
+    SoleReplicaNeverMoves "sole-replica-never-moves" "the only replica of a shard never moves, because it waits for another voter to transfer leadership to"
     MergeWithoutFreeze "merge-without-freeze" "a visitor accepts writes while it is being merged, and the merge discards them"
-    SnapshotIgnoresMerges "snapshot-ignores-merges" "backups and exports read each shard at another time while merges go on"
-    ShardReturnsTooFew "shard-returns-too-few" "each item shard is asked for a quarter of what the answer is to have"
+    SnapshotIgnoresMerges "snapshot-ignores-merges" "backups and exports read each shard at a different time while merges continue"
+    ShardReturnsTooFew "shard-returns-too-few" "each item shard is queried for only a quarter of the requested items"
 }
 
 impl fmt::Display for Bug {
@@ -84,7 +84,7 @@ impl fmt::Display for Bug {
 pub fn find_by_name(name: &str) -> Result<Bug, String> {
     Bug::ALL.iter().copied().find(|bug| bug.name() == name).ok_or_else(|| {
         let names: Vec<&str> = Bug::ALL.iter().map(|bug| bug.name()).collect();
-        format!("there is no planted bug {name:?}; there are: {}", names.join(", "))
+        format!("there is no planted bug {name:?}; the valid names are: {}", names.join(", "))
     })
 }
 
@@ -98,7 +98,7 @@ mod planted {
 
     static CHOSEN: OnceLock<Bug> = OnceLock::new();
 
-    /// Whether this build carries the bugs.
+    /// True if this build contains the planted bugs.
     pub const IS_BUILT_IN: bool = true;
 
     /// Activates a bug for the lifetime of this process.
@@ -108,7 +108,7 @@ mod planted {
     pub fn choose(name: &str) -> Result<Bug, String> {
         let bug = find_by_name(name)?;
         let chosen = *CHOSEN.get_or_init(|| bug);
-        if chosen == bug { Ok(bug) } else { Err(format!("this process has the bug {chosen} already")) }
+        if chosen == bug { Ok(bug) } else { Err(format!("this process has already activated the bug {chosen}")) }
     }
 
     /// Returns true if this process has activated the bug.
@@ -144,13 +144,13 @@ mod planted {
     use super::Bug;
     use std::marker::PhantomData;
 
-    /// Whether this build carries the bugs.
+    /// True if this build contains the planted bugs.
     pub const IS_BUILT_IN: bool = false;
 
     /// Always fails, because this build contains no planted bugs.
     pub fn choose(name: &str) -> Result<Bug, String> {
         super::find_by_name(name)?;
-        Err("this docent has no bugs planted: build it with `make sabotage`".to_owned())
+        Err("this build contains no planted bugs: build one with `make sabotage`".to_owned())
     }
 
     /// Always returns false, so that the compiler removes the planted branches.

@@ -79,9 +79,9 @@ pub(super) fn decode(call: &IdentityCall, response: &Result<http::HttpResponse, 
 fn event_outcome(response: &http::HttpResponse) -> IdentityOutcome {
     match response_decoder::decode_event_outcomes(1, response).remove(0) {
         CallOutcome::Ok(CallResponse::Event { outcome, .. }) if outcome.is_stored() => IdentityOutcome::Done {},
-        CallOutcome::Ok(answer) => IdentityOutcome::Rejected { message: format!("{answer:?}") },
-        CallOutcome::Rejected(refusal) => IdentityOutcome::Rejected { message: refusal.message },
-        CallOutcome::Unknown(refusal) => IdentityOutcome::Unknown { message: refusal.message },
+        CallOutcome::Ok(response) => IdentityOutcome::Rejected { message: format!("{response:?}") },
+        CallOutcome::Rejected(error) => IdentityOutcome::Rejected { message: error.message },
+        CallOutcome::Unknown(error) => IdentityOutcome::Unknown { message: error.message },
     }
 }
 

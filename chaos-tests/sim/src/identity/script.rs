@@ -56,11 +56,11 @@ struct ScriptBuilder<'a> {
 
 impl PersonScript {
     /// Generates the script of a person whose ids begin with `name`.
-    pub(super) fn generate(name: &str, chance: &mut SimRng) -> PersonScript {
-        let merges = *chance.pick(MERGE_PATTERNS);
+    pub(super) fn generate(name: &str, rng: &mut SimRng) -> PersonScript {
+        let merges = *rng.pick(MERGE_PATTERNS);
         let last_index = merges.iter().map(|(visitor, account)| *visitor.max(account)).max().unwrap_or_default();
         let ids = (0..=last_index).map(|index| format!("{name}-{index}")).collect();
-        let mut builder = ScriptBuilder { rng: chance, ids, events: Vec::new(), next_block: 0 };
+        let mut builder = ScriptBuilder { rng, ids, events: Vec::new(), next_block: 0 };
         let stages = vec![
             builder.first_events(),
             builder.before_merges(),

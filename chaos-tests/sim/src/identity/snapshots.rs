@@ -1,8 +1,8 @@
 //! Takes a backup or an export through a node's gateway, and extracts the identity workload's users and events. A
 //! backup is restored into empty shards first, so the checkers see what a restored cluster would have.
 
-use crate::audit::ResultSlot;
 use crate::member::HostTask;
+use crate::result_slot::ResultSlot;
 use docent_gateway::Gateway;
 use docent_gateway::admin::backup::ShardStatePage;
 use docent_gateway::data::export::ExportReadPoint;
@@ -74,54 +74,56 @@ async fn export(gateway: &Gateway, snapshot: &UserSnapshot) -> SnapshotResult {
     let events: Vec<Event> =
         gateway.export_events(None, ExportReadPoint::Snapshot(snapshot.clone())).await?.try_concat().await?;
     let mut contents = SnapshotContents::default();
-    users.into_iter().for_each(|user| contents.add_user(user));
-    events.iter().for_each(|event| contents.add_event(event));
+    for user in users {
+        contents.add_user(user);
+    }
+    for event in &events {
+        contents.add_event(event);
+    }
     Ok(contents)
 }
 
 async fn backup(gateway: &Gateway, snapshot: &UserSnapshot) -> SnapshotResult {
-    let catalog = gateway.describe_placement().await?;
+    let metadata = gateway.describe_placement().await?;
     let cluster =
-        catalog.cluster.as_ref().ok_or_else(|| Error::new(ErrorKind::Unavailable, "there is no cluster yet"))?;
-    let machine = UserShard::new(SlotHasher::new(&cluster.placement_key));
+        metadata.cluster.as_ref().ok_or_else(|| Error::new(ErrorKind::Unavailable, "there is no cluster yet"))?;
+    let state_machine = UserShard::new(SlotHasher::new(&cluster.placement_key));
     let mut contents = SnapshotContents::default();
-    let shards: Vec<ShardId> = catalog.shards.keys().copied().filter(|id| id.keyspace == Keyspace::Users).collect();
+    let shards: Vec<ShardId> = metadata.shards.keys().copied().filter(|id| id.keyspace == Keyspace::Users).collect();
     for shard in shards {
         let pages: Vec<ShardStatePage> =
             gateway.backup_shard(shard, Some(snapshot.clone())).await?.try_collect().await?;
         if !matches!(pages.last(), Some(ShardStatePage::End(_))) {
             return Err(SnapshotError::Failed(format!("the backup of {shard} ended early")));
         }
-        restore(machine, pages)
-            .and_then(|view| contents.add_shard(machine, &view))
+        restore(state_machine, pages)
+            .and_then(|view| contents.add_shard(state_machine, &view))
             .map_err(|error| SnapshotError::Unreadable(format!("{shard}: {error}")))?;
     }
     Ok(contents)
 }
 
 /// Applies the commands of a restore to an empty shard.
-fn restore(machine: UserShard, pages: Vec<ShardStatePage>) -> Result<InMemoryView> {
+fn restore(state_machine: UserShard, pages: Vec<ShardStatePage>) -> Result<InMemoryView> {
     let backup = BackupId::default();
     let mut view = InMemoryView::default();
     let mut last_outcome = UserOutcome::Done;
     // An empty first page starts the restore, even for a shard without records.
     let pages = std::iter::once(ShardStatePage::Records(Vec::new())).chain(pages);
-    for (seq, page) in (0..).zip(pages) {
+    for (chunk_number, page) in (0..).zip(pages) {
         let command = match page {
-            ShardStatePage::Records(records) => {
-                UserCommand::Restore(RestoreChunk { backup, chunk_number: seq, records })
-            }
+            ShardStatePage::Records(records) => UserCommand::Restore(RestoreChunk { backup, chunk_number, records }),
             ShardStatePage::End(end) => UserCommand::RestoreDone(RestoreEnd {
                 backup,
-                chunk_count: seq,
+                chunk_count: chunk_number,
                 max_sequence: end.max_sequence,
                 record_count: end.digest.records,
                 content_digest: end.digest.content,
             }),
         };
-        let mut tx = Transaction::new(&view);
-        (last_outcome, _) = machine.apply(&mut tx, seq + 1, command)?;
-        let batch = tx.into_batch();
+        let mut transaction = Transaction::new(&view);
+        (last_outcome, _) = state_machine.apply(&mut transaction, chunk_number + 1, command)?;
+        let batch = transaction.into_batch();
         view.commit(batch);
         if !matches!(last_outcome, UserOutcome::Restore(RestoreOutcome::NextChunk(_))) {
             break;
@@ -134,7 +136,7 @@ fn restore(machine: UserShard, pages: Vec<ShardStatePage>) -> Result<InMemoryVie
 }
 
 impl SnapshotContents {
-    fn add_shard(&mut self, machine: UserShard, view: &InMemoryView) -> Result<()> {
+    fn add_shard(&mut self, state_machine: UserShard, view: &InMemoryView) -> Result<()> {
         // Event keys are scanned too, so that events without a user record are not overlooked.
         let mut user_ids = BTreeSet::new();
         view.scan(b"", None, &mut |record_key, _| {
@@ -150,11 +152,11 @@ impl SnapshotContents {
         })?;
         let tenant = TenantId::default();
         for user_id in user_ids {
-            if let Some(user) = machine.user(view, &tenant, &user_id)? {
+            if let Some(user) = state_machine.user(view, &tenant, &user_id)? {
                 self.add_user(user);
             }
-            for kept in machine.user_events(view, &tenant, &user_id)? {
-                self.add_event(&kept.event);
+            for stored in state_machine.user_events(view, &tenant, &user_id)? {
+                self.add_event(&stored.event);
             }
         }
         Ok(())

@@ -10,35 +10,35 @@ fn program() -> &'static Path {
     Path::new(env!("CARGO_BIN_EXE_docent-sim"))
 }
 
-fn passes(seeds: &[u64]) {
-    let said = std::sync::Mutex::new(String::new());
-    let say = |line: &str| {
-        let mut said = said.lock().unwrap();
-        said.push_str(line);
-        said.push('\n');
+fn assert_seeds_pass(seeds: &[u64]) {
+    let output = std::sync::Mutex::new(String::new());
+    let print_line = |line: &str| {
+        let mut output = output.lock().unwrap();
+        output.push_str(line);
+        output.push('\n');
     };
-    let summary = run_batch(program(), seeds, 2, &say).unwrap();
-    assert!(summary.is_pass(), "{}", said.lock().unwrap());
+    let summary = run_batch(program(), seeds, 2, &print_line).unwrap();
+    assert!(summary.is_pass(), "{}", output.lock().unwrap());
 }
 
 #[test]
-fn the_same_seed_gives_the_same_run_and_another_seed_another() {
+fn the_seed_determines_the_trace() {
     let report = check_determinism(program(), 7).unwrap();
     assert!(report.trace_lines > 10_000, "{} lines are too few to compare", report.trace_lines);
     assert_ne!(run_seed(program(), 15, None).unwrap().trace, report.trace);
 }
 
 #[test]
-fn promises_hold_through_deaths_power_loss_and_cuts() {
-    passes(&[1, 7, 8]);
+fn guarantees_hold_under_crashes_power_loss_and_partitions() {
+    assert_seeds_pass(&[1, 7, 8]);
 }
 
 #[test]
-fn what_failed_once_does_not_fail_again() {
+fn every_regression_seed_passes() {
     let text = include_str!("../../regressions.txt");
     let lines = text.lines().map(|line| line.split('#').next().unwrap_or_default().trim());
     let seeds: Vec<u64> = lines.filter(|line| !line.is_empty()).map(|line| line.parse().unwrap()).collect();
     if !seeds.is_empty() {
-        passes(&seeds);
+        assert_seeds_pass(&seeds);
     }
 }

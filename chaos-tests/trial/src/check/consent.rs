@@ -131,8 +131,8 @@ impl ConsentChecker<'_> {
     ) {
         let returned_us = operation.returned_us.unwrap_or(u64::MAX);
         let rules = [
-            (self.recommend.get(user), false, "personal after opt-out", "opted out"),
-            (self.erased.get(user), true, "personal after erasure", "was erased"),
+            (self.recommend.get(user), false, "personalized after opt-out", "opted out"),
+            (self.erased.get(user), true, "personalized after erasure", "was erased"),
         ];
         for (register, forbidding_value, kind, reason) in rules {
             let Some(register) = register else { continue };
@@ -253,7 +253,7 @@ mod tests {
         let verdict = check_history(|builder| {
             builder.done((0, 5), consent(false)).with_client(2, 3).recommendation((6, 9), "u1", personalized());
         });
-        assert_eq!(violation_kinds(&verdict), ["personal after opt-out"]);
+        assert_eq!(violation_kinds(&verdict), ["personalized after opt-out"]);
     }
 
     #[test]
@@ -280,7 +280,7 @@ mod tests {
             builder.rejected((6, 9), consent(true));
             builder.recommendation((10, 11), "u1", personalized());
         };
-        assert_eq!(violation_kinds(&check_history(rejected_opt_in)), ["personal after opt-out"]);
+        assert_eq!(violation_kinds(&check_history(rejected_opt_in)), ["personalized after opt-out"]);
     }
 
     #[test]
@@ -379,7 +379,7 @@ mod tests {
             builder.done((0, 1), consent(false)).done((2, 3), ClientCall::EraseUser { user: "u1".to_owned() });
             builder.unknown((4, 5), event("b")).recommendation((6, 7), "u1", personalized());
         });
-        assert_eq!(violation_kinds(&verdict), ["personal after opt-out"]);
+        assert_eq!(violation_kinds(&verdict), ["personalized after opt-out"]);
     }
 
     #[test]
@@ -398,7 +398,7 @@ mod tests {
             builder.event((0, 2), "a", RecordedEventOutcome::Accepted, "").done((5, 6), erase());
             builder.recommendation((7, 8), "u1", personalized());
         });
-        assert_eq!(violation_kinds(&erased), ["personal after erasure"]);
+        assert_eq!(violation_kinds(&erased), ["personalized after erasure"]);
         let after_new_event = check_history(|builder| {
             builder.done((5, 6), erase()).unknown((6, 7), event("b")).recommendation((8, 9), "u1", personalized());
         });

@@ -2,13 +2,13 @@
 
 use super::{CheckVerdict, ViolationCollector};
 use crate::backend::RunPhase;
+use crate::expectations::Expectations;
 use crate::fault::FaultKind;
 use crate::history::{
     CallOutcome, CallResponse, ClientCall, ClientOperation, History, IdentityCall, IdentityOperation, IdentityOutcome,
     Observation, ObservationKind, RecordedEventOutcome,
 };
 use crate::names::GroupName;
-use crate::scenario::Expectations;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Counts each [`ObservationKind`], from the history's records and the counts that the backend reported.
@@ -125,7 +125,7 @@ pub(super) fn check(history: &History, expect: &Expectations) -> CheckVerdict {
     let mut require = |name: String, required: u64, observed: u64| {
         violations.checked_count += 1;
         if observed < required {
-            let message = format!("{name}: {observed} seen, at least {required} wanted");
+            let message = format!("{name}: observed {observed}, but at least {required} are required");
             violations.add("vacuous", message, Vec::new(), None);
         }
     };

@@ -151,7 +151,7 @@ fn check_exported_copies(
     };
     let Some(last) = sent.operations.iter().filter(may_be_stored).max_by_key(|operation| operation.called_us) else {
         violations.add(
-            "refused but kept",
+            "rejected but kept",
             format!("event {event_id} is stored although every attempt was rejected"),
             sent.operation_ids(),
             None,
@@ -164,7 +164,7 @@ fn check_exported_copies(
         removed.iter().find(|removal| removal.acked_us().is_some() && removal.called_us > latest && !may_be_later);
     if let Some(removal) = removal {
         let (kind, cause) = match removal.call {
-            ClientCall::DeleteEvent { .. } => ("taken back but kept", "it was deleted"),
+            ClientCall::DeleteEvent { .. } => ("deleted but kept", "it was deleted"),
             _ => ("erased but kept", "its user was erased"),
         };
         let message = format!(
@@ -245,7 +245,7 @@ fn check_resend_after_erasure(
             continue;
         }
         let message = format!("event {event_id} was erased with its user, but {} accepted a resend", after.gateway);
-        violations.add("came back", message, vec![before.id, erase.id, after.id], after.returned_us);
+        violations.add("erased event resurrected", message, vec![before.id, erase.id, after.id], after.returned_us);
         return;
     }
 }
@@ -293,10 +293,10 @@ mod tests {
         let phantom = |builder: &mut HistoryBuilder| discard(builder.unknown((0, 5), event("a")).export(&["x"]));
         assert_eq!(violation_kinds(&check_history(phantom)), ["phantom"]);
         let rejected = |builder: &mut HistoryBuilder| discard(builder.rejected((0, 5), event("a")).export(&["a"]));
-        assert_eq!(violation_kinds(&check_history(rejected)), ["refused but kept"]);
+        assert_eq!(violation_kinds(&check_history(rejected)), ["rejected but kept"]);
         let not_collected =
             |builder: &mut HistoryBuilder| discard(builder.event((0, 5), "a", NotCollected, "").export(&["a"]));
-        assert_eq!(violation_kinds(&check_history(not_collected)), ["refused but kept"]);
+        assert_eq!(violation_kinds(&check_history(not_collected)), ["rejected but kept"]);
         let accepted_twice = |builder: &mut HistoryBuilder| {
             builder.event((0, 5), "a", Accepted, "users/0@1").event((6, 9), "a", Accepted, "users/0@4").export(&["a"]);
         };
@@ -342,7 +342,7 @@ mod tests {
             })
         };
         assert!(resent_with(Erased).is_pass());
-        assert_eq!(violation_kinds(&resent_with(Accepted)), ["came back"]);
+        assert_eq!(violation_kinds(&resent_with(Accepted)), ["erased event resurrected"]);
         let user_not_found = check_history(|builder| {
             builder
                 .event((0, 5), "a", Accepted, "")
@@ -366,7 +366,7 @@ mod tests {
         let still_stored = check_history(|builder| {
             builder.event((0, 5), "a", Accepted, "").done((6, 9), delete_event()).export(&["a"]);
         });
-        assert_eq!(violation_kinds(&still_stored), ["taken back but kept"]);
+        assert_eq!(violation_kinds(&still_stored), ["deleted but kept"]);
         let resent = |exported: &[&str]| {
             check_history(|builder| {
                 builder.event((0, 5), "a", Accepted, "").done((6, 9), delete_event());

@@ -97,7 +97,7 @@ fn check_operation(
         }
         (IdentityCall::Merge { .. }, IdentityOutcome::Conflict { .. }) if people.is_contested(operation) => {}
         (_, IdentityOutcome::Conflict { message }) => {
-            report(violations, "legal call refused", format!("{operation}: {message}"), operation.returned_us);
+            report(violations, "valid call rejected", format!("{operation}: {message}"), operation.returned_us);
         }
         _ => {}
     }
@@ -119,7 +119,7 @@ fn check_final_state(person: &PersonHistory<'_>, audit_us: u64, violations: &mut
         }
         if !is_writable || !states.contains_key(*user) {
             let message = format!("{user} cannot be written and read at the audit");
-            return report(violations, "unavailable at rest", message, audit_us);
+            return report(violations, "unavailable at the audit", message, audit_us);
         }
     }
     let read = RecordRead { name: "the audit".to_owned(), from_us: audit_us, until_us: audit_us };

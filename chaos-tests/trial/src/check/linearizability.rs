@@ -10,8 +10,8 @@ mod seen_items;
 
 use super::{CheckVerdict, ViolationCollector};
 use crate::history::{CallResponse, History};
-use objects::{ObjectHistory, SequentialSpec};
-use search::{LinearizationResult, ObjectCall};
+use objects::ObjectHistory;
+use search::{LinearizationResult, ObjectCall, SequentialSpec};
 use std::collections::BTreeMap;
 
 /// The budget of steps for all searches together. A history that needs more gets an unknown verdict.
@@ -168,7 +168,7 @@ fn check_activations(history: &History, violations: &mut ViolationCollector) {
             let message =
                 format!("epoch {} has both version {} and version {}", first.epoch, first.version, activation.version);
             let operation_ids = vec![first.operation_id, activation.operation_id];
-            violations.add("two versions of an epoch", message, operation_ids, Some(activation.returned_us));
+            violations.add("conflicting activations", message, operation_ids, Some(activation.returned_us));
         }
     }
 
@@ -186,7 +186,7 @@ fn check_activations(history: &History, violations: &mut ViolationCollector) {
         {
             let message =
                 format!("version {version} was activated as epoch {epoch} after epoch {newest_epoch} was acked");
-            violations.add("epoch went back", message, vec![newest_id, operation_id], Some(called_us));
+            violations.add("epoch decreased", message, vec![newest_id, operation_id], Some(called_us));
         }
     }
 }

@@ -5,9 +5,9 @@ mod convergence;
 
 use super::{CheckVerdict, ViolationCollector, format_seconds};
 use crate::backend::RunPhase;
+use crate::expectations::Expectations;
 use crate::history::{CallOutcome, CallResponse, ClientCall, ClientOperation, History, Observation};
 use crate::names::{GroupName, MemberName};
-use crate::scenario::Expectations;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Time allowed for elections after healing, in maximum election time-outs. `ELECTION_SLACK_US` is added to it.

@@ -2,9 +2,9 @@
 //! fault explains, and a scenario can add its own in `expect.logs`.
 
 use super::{CheckVerdict, ViolationCollector};
+use crate::expectations::Expectations;
 use crate::fault::{FaultKind, FaultLayer};
 use crate::history::{History, LogLevel, Observation};
-use crate::scenario::Expectations;
 
 /// The faults that may explain a log line.
 enum LogLineCause {
@@ -84,7 +84,6 @@ const EXPECTED_LOG_LINES: &[(&str, LogLineCause)] = &[
     ("copying the cluster metadata from the other coordinators", STALE_DATA_FAULTS),
     ("this coordinator's directory is empty", STALE_DATA_FAULTS),
     ("the coordinators have no leader; unreachable", ANY_FAULT),
-    ("the catalog cannot be read", LogLineCause::Kinds(&[FaultKind::RestartWith])),
 ];
 
 /// Returns true if a fault that began by `at_us` explains the line. The fault's target is ignored, because a fault on

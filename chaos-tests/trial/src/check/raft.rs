@@ -119,7 +119,7 @@ fn check_term_and_commit_monotonic(history: &History, violations: &mut Violation
         let may_have_lost_data = was_affected(&spans, *member, before_us, observation.at_us, destroys_data);
         if *term < term_before && !may_have_lost_data {
             let message = format!("{group} on {member}: the term decreased from {term_before} to {term}");
-            violations.add("term sank", message, Vec::new(), Some(observation.at_us));
+            violations.add("term decreased", message, Vec::new(), Some(observation.at_us));
         }
         // A restarted process relearns the commit index from its leader. Healing can restart processes too.
         let may_have_restarted = was_affected(&spans, *member, before_us, observation.at_us, restarts_process);
@@ -129,7 +129,7 @@ fn check_term_and_commit_monotonic(history: &History, violations: &mut Violation
                 format_seconds(before_us),
                 format_seconds(observation.at_us)
             );
-            violations.add("committed shrank", message, Vec::new(), Some(observation.at_us));
+            violations.add("commit index decreased", message, Vec::new(), Some(observation.at_us));
         }
     }
 }
@@ -170,7 +170,7 @@ fn check_snapshots_cover_purged_log(history: &History, violations: &mut Violatio
         if Some(*purged) > *snapshot {
             let end = snapshot.map_or("there is no snapshot".to_owned(), |end| format!("the snapshot ends at @{end}"));
             let message = format!("{group} on {member}: the log begins after @{purged}, {end}");
-            violations.add("hole before the log", message, Vec::new(), Some(observation.at_us));
+            violations.add("gap between snapshot and log", message, Vec::new(), Some(observation.at_us));
         }
     }
 }
@@ -257,10 +257,10 @@ mod tests {
             violations_in(vec![applied(1, 4, 1, "a"), leader(2, 2), replica(2, 2, 3, 3)]),
             ["incomplete leader"]
         );
-        assert_eq!(violations_in(vec![replica(1, 2, 5, 5), replica(1, 1, 5, 5)]), ["term sank"]);
-        assert_eq!(violations_in(vec![replica(1, 2, 5, 5), replica(1, 2, 5, 4)]), ["committed shrank"]);
-        assert_eq!(violations_in(vec![compacted(4, Some(4)), compacted(5, Some(4))]), ["hole before the log"]);
-        assert_eq!(violations_in(vec![compacted(0, None)]), ["hole before the log"]);
+        assert_eq!(violations_in(vec![replica(1, 2, 5, 5), replica(1, 1, 5, 5)]), ["term decreased"]);
+        assert_eq!(violations_in(vec![replica(1, 2, 5, 5), replica(1, 2, 5, 4)]), ["commit index decreased"]);
+        assert_eq!(violations_in(vec![compacted(4, Some(4)), compacted(5, Some(4))]), ["gap between snapshot and log"]);
+        assert_eq!(violations_in(vec![compacted(0, None)]), ["gap between snapshot and log"]);
     }
 
     #[test]
@@ -272,6 +272,6 @@ mod tests {
             .observe(3, replica(1, 2, 5, 3));
         assert!(check(&builder.history).is_pass());
         builder.observe(4, replica(1, 1, 5, 3));
-        assert_eq!(violation_kinds(&check(&builder.history)), ["term sank"]);
+        assert_eq!(violation_kinds(&check(&builder.history)), ["term decreased"]);
     }
 }

@@ -36,7 +36,7 @@ pub(super) fn check(history: &History) -> CheckVerdict {
             });
             let message = format!("{group}@{index}: {}", descriptions.collect::<Vec<_>>().join(", "));
             let at_us = reports.iter().map(|report| report.at_us).max();
-            let kind = if members.len() == 1 { "restless replica" } else { "different state" };
+            let kind = if members.len() == 1 { "unstable digest" } else { "different state" };
             violations.add(kind, message, Vec::new(), at_us);
         }
     }
@@ -79,7 +79,7 @@ mod tests {
         builder.observe(1, digest(1, 5, "x"));
         assert!(matches!(check(&builder.history), CheckVerdict::Unknown { .. }));
         builder.observe(2, digest(1, 5, "y"));
-        assert_eq!(violation_kinds(&check(&builder.history)), ["restless replica"]);
+        assert_eq!(violation_kinds(&check(&builder.history)), ["unstable digest"]);
         assert!(matches!(check(&HistoryBuilder::new().history), CheckVerdict::NotApplicable { .. }));
     }
 }

@@ -8,11 +8,11 @@ mod validity;
 pub use latency_stats::{FaultQueryStats, query_stats_by_fault};
 
 use super::{CheckVerdict, FaultSpan, ViolationCollector, fault_spans, format_seconds};
+use crate::expectations::Expectations;
 use crate::history::{
     CallOutcome, CallResponse, ClientCall, ClientOperation, History, Observation, RecordedDegradationKind,
 };
 use crate::names::GroupName;
-use crate::scenario::Expectations;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) fn check(history: &History, expect: &Expectations) -> CheckVerdict {
@@ -150,7 +150,7 @@ fn check_coverage(
     let answered = u64::from(coverage.answered);
     if answered + missing.len() as u64 != asked {
         let message = format!("{answered} of {asked} shards responded, but {} are reported missing", missing.len());
-        report("coverage does not add up", message);
+        report("inconsistent coverage", message);
     }
     // If the user's blocks cannot be read, the response is empty and no item shard is queried.
     let is_withheld =
@@ -158,13 +158,13 @@ fn check_coverage(
     let queries_all_shards =
         matches!(operation.call, ClientCall::Recommend { .. } | ClientCall::Popular { .. }) && !is_withheld;
     if queries_all_shards && asked < u64::from(history.header.item_shards) {
-        report("shard not asked", format!("{asked} of {} item shards were asked", history.header.item_shards));
+        report("shard not queried", format!("{asked} of {} item shards were queried", history.header.item_shards));
     }
     for group in outages.unavailable_throughout(operation) {
         match group {
             GroupName::Items(_) if queries_all_shards && !missing.contains(&group) => {
                 report(
-                    "coverage is false",
+                    "incorrect coverage",
                     format!("{group} was unavailable, but a response from {} does not report it", operation.gateway),
                 );
             }
@@ -176,7 +176,7 @@ fn check_coverage(
                     && !recommendation.has_degradation(RecordedDegradationKind::UserState)
                 {
                     report(
-                        "coverage is false",
+                        "incorrect coverage",
                         format!("the user's shard {group} was unavailable, but the response does not report it"),
                     );
                 }
@@ -185,7 +185,10 @@ fn check_coverage(
         }
     }
     if recommendation.is_personalized() && recommendation.has_degradation(RecordedDegradationKind::UserState) {
-        report("coverage is false", "a personalized response reports that the user's state was unavailable".to_owned());
+        report(
+            "incorrect coverage",
+            "a personalized response reports that the user's state was unavailable".to_owned(),
+        );
     }
 }
 
@@ -233,11 +236,11 @@ mod tests {
         assert_eq!(violations_in(RecordedRecommendation { coverage: None, ..personalized() }), ["no coverage"]);
         assert_eq!(
             violations_in(RecordedRecommendation { coverage: coverage(2, 1, 0), ..personalized() }),
-            ["coverage does not add up"]
+            ["inconsistent coverage"]
         );
         assert_eq!(
             violations_in(RecordedRecommendation { coverage: coverage(1, 1, 0), ..personalized() }),
-            ["shard not asked"]
+            ["shard not queried"]
         );
         assert_eq!(
             violations_in(RecordedRecommendation { coverage: coverage(2, 2, 9), ..personalized() }),
@@ -245,7 +248,7 @@ mod tests {
         );
         assert_eq!(
             violations_in(degraded(personalized(), RecordedDegradationKind::UserState, "users/0")),
-            ["coverage is false"]
+            ["incorrect coverage"]
         );
         assert_eq!(violations_in(recorded_recommendation(RecordedItemSource::Model, &["i1", "i1"])), ["repeated item"]);
         assert_eq!(
@@ -290,9 +293,9 @@ mod tests {
             RecordedRecommendation { oracle: Some(oracle), ..personalized() }
         };
         assert!(check_history(|builder| discard(builder.recommendation((5, 9), "u1", with_oracle(|_| {})))).is_pass());
-        assert_eq!(violations_in(with_oracle(|oracle| oracle[1].id = "i7".to_owned())), ["not the best"]);
-        assert_eq!(violations_in(with_oracle(|oracle| oracle[0].score += 1e-6)), ["not the best"]);
-        assert_eq!(violations_in(with_oracle(|oracle| drop(oracle.pop()))), ["not the best"]);
+        assert_eq!(violations_in(with_oracle(|oracle| oracle[1].id = "i7".to_owned())), ["differs from brute force"]);
+        assert_eq!(violations_in(with_oracle(|oracle| oracle[0].score += 1e-6)), ["differs from brute force"]);
+        assert_eq!(violations_in(with_oracle(|oracle| drop(oracle.pop()))), ["differs from brute force"]);
         let partial = with_oracle(|oracle| drop(oracle.pop()));
         let partial = RecordedRecommendation {
             oracle: partial.oracle,
@@ -315,7 +318,7 @@ mod tests {
                 builder.recommendation((5, 9), "u1", personalized());
             })
         };
-        assert_eq!(violation_kinds(&with_item_shard_down_until(20)), ["coverage is false"]);
+        assert_eq!(violation_kinds(&with_item_shard_down_until(20)), ["incorrect coverage"]);
         assert!(with_item_shard_down_until(7).is_pass(), "it came back meanwhile");
         let reported = check_history(|builder| {
             builder.observe(1, down(GroupName::Items(1)));
@@ -334,7 +337,7 @@ mod tests {
                 builder.recommendation((5, 9), "u1", recommendation);
             })
         };
-        assert_eq!(violation_kinds(&with_user_shard_down(personalized())), ["coverage is false"]);
+        assert_eq!(violation_kinds(&with_user_shard_down(personalized())), ["incorrect coverage"]);
         assert!(
             with_user_shard_down(degraded(
                 recorded_recommendation(RecordedItemSource::Popular, &["i1"]),

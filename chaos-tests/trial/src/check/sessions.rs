@@ -73,7 +73,7 @@ fn check_log_positions_monotonic(history: &History, violations: &mut ViolationCo
                     format_seconds(write.called_us)
                 );
                 violations.add(
-                    "position went back",
+                    "log position decreased",
                     message,
                     vec![newest_id, write.operation_id],
                     Some(write.called_us),
@@ -159,7 +159,7 @@ fn check_metadata_monotonic(history: &History, spans: &[FaultSpan], violations: 
         for_each_regression(&operations, metadata_index, |earlier, newest, later, value_now| {
             if !may_have_restarted(spans, gateway, earlier, later) {
                 let message = format!("{gateway} returned cluster metadata at index {value_now} after index {newest}");
-                violations.add("catalog went back", message, vec![earlier.id, later.id], later.returned_us);
+                violations.add("metadata index decreased", message, vec![earlier.id, later.id], later.returned_us);
             }
         });
     }
@@ -184,7 +184,7 @@ fn check_schemas_monotonic(history: &History, spans: &[FaultSpan], violations: &
         let (first, id) = *first_seen.entry(revision).or_insert((weight, operation.id));
         if first != weight {
             let message = format!("schema revision {revision} was returned with like weights {first} and {weight}");
-            violations.add("two schemas of one revision", message, vec![id, operation.id], operation.returned_us);
+            violations.add("conflicting schemas", message, vec![id, operation.id], operation.returned_us);
         }
         let started = operation.called_us.saturating_sub(MAX_SCHEMA_PROPAGATION_US);
         let acked = writes.iter().filter(|(_, write)| write.acked_us().is_some_and(|acked| acked < started));
@@ -194,7 +194,7 @@ fn check_schemas_monotonic(history: &History, spans: &[FaultSpan], violations: &
         {
             let message =
                 format!("{} has revision {revision} of the schema, and {newest} was acked", operation.gateway);
-            violations.add("schema not known", message, vec![write.id, operation.id], operation.returned_us);
+            violations.add("stale schema", message, vec![write.id, operation.id], operation.returned_us);
         }
     }
     for (gateway, operations) in group_acked_operations(history, gateway_of_read) {
@@ -205,7 +205,7 @@ fn check_schemas_monotonic(history: &History, spans: &[FaultSpan], violations: &
                 let until = later.returned_us.unwrap_or(u64::MAX);
                 if !spans.iter().any(|span| loses_disk(span, gateway) && span.overlaps(0, until)) {
                     let message = format!("{gateway} had revision {newest} of the schema and then {value_now}");
-                    violations.add("schema went back", message, vec![earlier.id, later.id], later.returned_us);
+                    violations.add("schema revision decreased", message, vec![earlier.id, later.id], later.returned_us);
                 }
             },
         );
@@ -289,7 +289,7 @@ fn report_version_regression(
         model_version(earlier).unwrap_or_default(),
         earlier.gateway
     );
-    violations.add("version went back", message, vec![earlier.id, later.id], later.returned_us);
+    violations.add("model version decreased", message, vec![earlier.id, later.id], later.returned_us);
 }
 
 /// The order in which model versions were activated.
@@ -379,7 +379,7 @@ mod tests {
             builder.event((0, 5), "a", RecordedEventOutcome::Accepted, "users/0@3");
             builder.event((6, 9), "b", RecordedEventOutcome::Accepted, "users/0@3");
         });
-        assert_eq!(violation_kinds(&verdict), ["position went back"]);
+        assert_eq!(violation_kinds(&verdict), ["log position decreased"]);
     }
 
     #[test]
@@ -389,7 +389,7 @@ mod tests {
             builder.call((0, 1), ClientCall::ReadMetadata {}, metadata_response(7));
             builder.call((10, 11), ClientCall::ReadMetadata {}, metadata_response(6));
         };
-        assert_eq!(violation_kinds(&check_history(read)), ["catalog went back"]);
+        assert_eq!(violation_kinds(&check_history(read)), ["metadata index decreased"]);
         let after_restart = check_history(|builder| {
             read(builder);
             builder.fault(5, "restart node-1", &[MemberName::node(1)]);
@@ -402,7 +402,7 @@ mod tests {
         let regression = |builder: &mut HistoryBuilder| {
             builder.recommendation((0, 1), "u1", with_version(2)).recommendation((5, 6), "u1", with_version(1));
         };
-        assert_eq!(violation_kinds(&check_history(regression)), ["version went back"]);
+        assert_eq!(violation_kinds(&check_history(regression)), ["model version decreased"]);
         let concurrent = check_history(|builder| {
             builder.recommendation((0, 9), "u1", with_version(2)).recommendation((5, 6), "u1", with_version(1));
         });
@@ -429,7 +429,7 @@ mod tests {
             builder.with_client(1, 2);
             query_with_token(builder, (5, 6), 1);
         };
-        assert_eq!(violation_kinds(&check_history(regression)), ["version went back"]);
+        assert_eq!(violation_kinds(&check_history(regression)), ["model version decreased"]);
         let during_partition = check_history(|builder| {
             regression(builder);
             builder.fault(2, "partition node-2 from rest", &[MemberName::node(2)]);
@@ -447,7 +447,7 @@ mod tests {
             builder.recommendation((6, 7), "u1", with_version(1));
             builder.recommendation((8, 9), "u1", with_version(2));
         });
-        assert_eq!(violation_kinds(&verdict), ["version went back"]);
+        assert_eq!(violation_kinds(&verdict), ["model version decreased"]);
         let CheckVerdict::Fail { evidence, .. } = verdict else { panic!("checked above") };
         assert_eq!(
             evidence[0].operations,
@@ -473,16 +473,16 @@ mod tests {
             builder.with_client(1, 2);
             builder.call((6, 9), ClientCall::ReadSchema {}, schema(2, 1));
         });
-        assert_eq!(violation_kinds(&conflicting), ["two schemas of one revision"]);
+        assert_eq!(violation_kinds(&conflicting), ["conflicting schemas"]);
         let regression = check_history(|builder| {
             builder.call((0, 5), ClientCall::ReadSchema {}, schema(2, 3));
             builder.call((6, 9), ClientCall::ReadSchema {}, schema(1, 1));
         });
-        assert_eq!(violation_kinds(&regression), ["schema went back"]);
+        assert_eq!(violation_kinds(&regression), ["schema revision decreased"]);
         let stale = check_history(|builder| {
             builder.call((0, 5), set_schema.clone(), schema(2, 3)).phase(6, RunPhase::Converge).with_client(1, 2);
             builder.call((9 * second_us, 9 * second_us + 1), ClientCall::ReadSchema {}, schema(1, 1));
         });
-        assert_eq!(violation_kinds(&stale), ["schema not known"]);
+        assert_eq!(violation_kinds(&stale), ["stale schema"]);
     }
 }

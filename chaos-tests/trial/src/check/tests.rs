@@ -117,7 +117,7 @@ fn a_run_passes_only_without_failed_or_unknown_verdicts() {
     let pass = CheckVerdict::Pass { checked: 1 };
     let not_applicable = CheckVerdict::NotApplicable { reason: String::new() };
     assert!(results(&[pass.clone(), not_applicable.clone()]).is_pass());
-    assert!(!results(&[not_applicable]).is_pass(), "nobody checked anything");
+    assert!(!results(&[not_applicable]).is_pass(), "a run in which no checker applied must not pass");
     assert!(!results(&[pass.clone(), CheckVerdict::Unknown { reason: String::new() }]).is_pass());
     assert!(!results(&[pass, CheckVerdict::Fail { count: 1, evidence: Vec::new() }]).is_pass());
 }

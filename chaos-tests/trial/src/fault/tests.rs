@@ -160,7 +160,7 @@ fn every_fault_has_a_consistent_kind_target_and_text() {
 #[test]
 fn parse_errors_say_what_was_expected() {
     let parse_error = |line: &str| line.parse::<Fault>().unwrap_err().to_string();
-    assert!(parse_error("explode node-1").contains("known are kill, pause"));
+    assert!(parse_error("explode node-1").contains("expected one of kill, pause"));
     assert!(parse_error("kill").contains("target"));
     assert!(parse_error("kill node-x").contains("leader-of-most-shards"));
     assert!(parse_error("loss node-1 101%").contains("more than 100%"));

@@ -1,7 +1,8 @@
 //! Formats and parses a fault as one line of text: `<verb> <target> ...`. Numbers are followed by their unit.
 
 use super::{Fault, FaultKind};
-use crate::target::is_valid_zone_name;
+use crate::names::GroupName;
+use crate::target::{FaultTarget, is_valid_zone_name};
 use crate::text::{TextParseError, WordParser, as_text};
 use std::fmt;
 use std::str::FromStr;
@@ -47,7 +48,7 @@ impl FromStr for Fault {
     type Err = TextParseError;
     fn from_str(line: &str) -> Result<Fault, TextParseError> {
         let mut words = WordParser::new("fault", line);
-        let kind: FaultKind = words.parse_next("a fault, such as kill,")?;
+        let kind: FaultKind = words.parse_next("a fault, such as kill")?;
         let fault = match kind {
             FaultKind::Kill => Fault::Kill(words.target()?),
             FaultKind::Pause => Fault::Pause(words.target()?),
@@ -87,6 +88,16 @@ impl FromStr for Fault {
     }
 }
 
+impl WordParser<'_> {
+    fn target(&mut self) -> Result<FaultTarget, TextParseError> {
+        self.parse_next("a target, such as node-2")
+    }
+
+    fn group(&mut self) -> Result<GroupName, TextParseError> {
+        self.parse_next("a shard, such as users/3")
+    }
+}
+
 /// Parses a fault that involves two parties: a partition, a replica move or a leadership transfer.
 fn parse_two_sided_fault(kind: FaultKind, words: &mut WordParser<'_>) -> Result<Fault, TextParseError> {
     if kind == FaultKind::MoveShard {
@@ -123,14 +134,14 @@ fn parse_fault_with_name(kind: FaultKind, words: &mut WordParser<'_>) -> Result<
             Fault::Join { zone: words.next_word("a zone").ok().map(str::to_owned) }
         }
         (FaultKind::Join, Some(zone)) => {
-            return words.fail(format!("`{zone}` is not the name of a zone: letters, digits, - and _"));
+            return words.fail(format!("`{zone}` is not a valid zone name: use letters, digits, - and _"));
         }
         (FaultKind::Activate, None) => Fault::Activate { version: None },
         (FaultKind::Activate, Some(_)) => Fault::Activate { version: Some(words.number("")?) },
         (FaultKind::RestartWith, _) => {
             Fault::RestartWith { on: words.target()?, version: words.next_word("the name of a version")?.to_owned() }
         }
-        _ => Fault::Heal { on: words.target()?, layer: words.parse_next("a layer, such as network,")? },
+        _ => Fault::Heal { on: words.target()?, layer: words.parse_next("a layer, such as network")? },
     })
 }
 

@@ -71,16 +71,16 @@ impl FaultSpace {
     /// Returns the first invalid field and the reason.
     pub fn validate(&self) -> Result<(), FaultSpaceError> {
         let rules = [
-            (self.kinds.is_empty(), "kinds", "is empty: name at least one fault"),
-            (self.steps_min > self.steps_max, "steps_min", "is above steps_max"),
-            (self.steps_max > 1_000, "steps_max", "is above 1000"),
-            (self.concurrent_faults_max == 0, "concurrent_faults_max", "is 0: no fault could last"),
-            (self.fault_ms_min == 0, "fault_ms_min", "is 0"),
-            (self.fault_ms_min > self.fault_ms_max, "fault_ms_min", "is above fault_ms_max"),
-            (self.fault_ms_max > self.length_ms, "fault_ms_max", "is above length_ms"),
-            (self.nodes == 0, "nodes", "is 0"),
-            (self.user_shards == 0, "user_shards", "is 0"),
-            (self.item_shards == 0, "item_shards", "is 0"),
+            (self.kinds.is_empty(), "kinds", "must list at least one fault"),
+            (self.steps_min > self.steps_max, "steps_min", "must not exceed steps_max"),
+            (self.steps_max > 1_000, "steps_max", "must not exceed 1000"),
+            (self.concurrent_faults_max == 0, "concurrent_faults_max", "must be at least 1"),
+            (self.fault_ms_min == 0, "fault_ms_min", "must be at least 1"),
+            (self.fault_ms_min > self.fault_ms_max, "fault_ms_min", "must not exceed fault_ms_max"),
+            (self.fault_ms_max > self.length_ms, "fault_ms_max", "must not exceed length_ms"),
+            (self.nodes == 0, "nodes", "must be at least 1"),
+            (self.user_shards == 0, "user_shards", "must be at least 1"),
+            (self.item_shards == 0, "item_shards", "must be at least 1"),
         ];
         match rules.into_iter().find(|(is_broken, ..)| *is_broken) {
             Some((_, field, reason)) => Err(FaultSpaceError { field, reason: reason.to_owned() }),

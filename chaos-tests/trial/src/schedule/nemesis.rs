@@ -82,7 +82,7 @@ impl Nemesis {
         self.pending_undos.clear();
         unstarted
             .into_iter()
-            .map(|step_index| self.skip_step(step_index, "it was not due before the phase ended".to_owned()))
+            .map(|step_index| self.skip_step(step_index, "the phase ended before the step was due".to_owned()))
             .collect()
     }
 

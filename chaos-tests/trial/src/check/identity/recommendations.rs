@@ -21,7 +21,7 @@ pub(super) fn check_response(
     {
         record_read.report(
             violations,
-            "personal after opt-out",
+            "personalized after opt-out",
             format!("the response is personalized after {opt_out}"),
         );
     }
@@ -54,15 +54,15 @@ pub(super) fn check_stored(person: &PersonHistory<'_>, read: &IdentityOperation,
         } else if must_be_stored(person, query, recommendation_id, read) {
             record_read.report(
                 violations,
-                "stored answer lost",
-                format!("the answer to {query} was stored and is missing"),
+                "stored recommendation lost",
+                format!("the response to {query} was stored and is missing"),
             );
         }
     }
     if unexplained > unknown_queries {
         record_read.report(
             violations,
-            "foreign answer",
+            "phantom recommendation",
             format!("{stored:?} includes recommendations that this person never received"),
         );
     }
@@ -78,7 +78,7 @@ fn check_may_be_stored<'a>(
         if let Some(opt_out) = person.opt_out_in_force(&query.user, flag, query.called_us) {
             record_read.report(
                 violations,
-                "answer stored after opt-out",
+                "recommendation stored after opt-out",
                 format!("{query} was stored after {opt_out}"),
             );
         }
@@ -90,8 +90,8 @@ fn check_may_be_stored<'a>(
     {
         record_read.report(
             violations,
-            "erased answer kept",
-            format!("the answer to {query} is stored after {erasure}"),
+            "erased recommendation kept",
+            format!("the response to {query} is stored after {erasure}"),
         );
     }
 }

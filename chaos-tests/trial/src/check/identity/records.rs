@@ -52,7 +52,7 @@ fn check_consent(
             if !person.calls(IdentityCall::OptOut { flag }).any(|opt_out| opt_out.called_us <= read.until_us) {
                 read.report(
                     violations,
-                    "foreign opt-out",
+                    "phantom opt-out",
                     format!("{user} has {flag} off, which this person never set"),
                 );
             }
@@ -80,7 +80,7 @@ fn check_blocks(
     }
     for item in &state.blocks {
         let Some(block) = person.calls(IdentityCall::Block { item: item.clone() }).next() else {
-            read.report(violations, "foreign block", format!("{user} blocks {item}, which this person never blocked"));
+            read.report(violations, "phantom block", format!("{user} blocks {item}, which this person never blocked"));
             continue;
         };
         if let Some(erasure) = person.erasure_covering(block, read.from_us) {
@@ -149,7 +149,7 @@ pub(super) fn check_links_agree(
             if !states.get(account).is_some_and(|account| account.merged.contains(user)) {
                 read.report(
                     violations,
-                    "half a link",
+                    "one-sided link",
                     format!("{user} is an alias of {account}, which does not list it"),
                 );
             }
@@ -157,7 +157,7 @@ pub(super) fn check_links_agree(
         for visitor in &state.merged {
             let account = states.get(visitor).and_then(|visitor| visitor.merged_into.as_ref());
             if account != Some(user) {
-                read.report(violations, "half a link", format!("{user} lists {visitor}, which is not its alias"));
+                read.report(violations, "one-sided link", format!("{user} lists {visitor}, which is not its alias"));
             }
         }
     }

@@ -87,7 +87,7 @@ fn check_stored_event(
     }
     for deletion in person.calls(IdentityCall::DeleteEvent { event_id: event_id.to_owned() }) {
         if last_send.is_acked_before(deletion.called_us) && deletion.is_acked_before(read.from_us) {
-            read.report(violations, "take-back lost", format!("event {event_id} is stored after {deletion}"));
+            read.report(violations, "deleted event kept", format!("event {event_id} is stored after {deletion}"));
         }
     }
 }

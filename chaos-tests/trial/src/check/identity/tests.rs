@@ -195,14 +195,14 @@ fn a_rejected_merge_has_no_effect_but_one_with_an_unknown_outcome_may() {
     assert_eq!(rejected.read("a", default_state()).violations(), NO_VIOLATIONS);
     assert_eq!(
         rejected.read("a", traces.clone()).violations(),
-        ["foreign opt-out", "foreign block", "link without merge"]
+        ["phantom opt-out", "phantom block", "link without merge"]
     );
     assert_eq!(visitor.call("v", merge("a"), unknown()).read("a", traces).violations(), NO_VIOLATIONS);
 }
 
 #[test]
 fn only_a_conflicting_merge_may_be_rejected() {
-    assert_eq!(IdentityHistoryBuilder::new().call("v", merge("a"), conflict()).violations(), ["legal call refused"]);
+    assert_eq!(IdentityHistoryBuilder::new().call("v", merge("a"), conflict()).violations(), ["valid call rejected"]);
     let cycle = IdentityHistoryBuilder::new().call("v", merge("a"), conflict()).concurrently().call(
         "a",
         merge("v"),
@@ -210,7 +210,7 @@ fn only_a_conflicting_merge_may_be_rejected() {
     );
     assert_eq!(cycle.violations(), NO_VIOLATIONS);
     let merged = IdentityHistoryBuilder::new().done("v", merge("a"));
-    assert_eq!(merged.call("v", opt_out(ConsentFlag::Train), conflict()).violations(), ["legal call refused"]);
+    assert_eq!(merged.call("v", opt_out(ConsentFlag::Train), conflict()).violations(), ["valid call rejected"]);
 }
 
 #[test]
@@ -222,20 +222,23 @@ fn an_opt_out_stops_collection_and_personalization_under_an_alias() {
     assert_eq!(not_collected.done("v", new_event).violations(), ["collected after opt-out"]);
     assert_eq!(
         not_collected.recommend("v").read_recommendations("a", &["r"]).violations(),
-        ["answer stored after opt-out"]
+        ["recommendation stored after opt-out"]
     );
     let not_personalized = merged.done("a", opt_out(ConsentFlag::Recommend));
-    assert_eq!(not_personalized.recommend("v").violations(), ["personal after opt-out"]);
+    assert_eq!(not_personalized.recommend("v").violations(), ["personalized after opt-out"]);
 }
 
 #[test]
 fn stored_recommendations_follow_a_merge_and_are_removed_by_an_erasure() {
     let merged = IdentityHistoryBuilder::new().recommend("v").read_recommendations("v", &["r"]).done("v", merge("a"));
     assert_eq!(merged.read_recommendations("a", &["r"]).violations(), NO_VIOLATIONS);
-    assert_eq!(merged.read_recommendations("a", &[]).violations(), ["stored answer lost"]);
-    assert_eq!(merged.read_recommendations("b", &["r"]).violations(), ["foreign answer"]);
+    assert_eq!(merged.read_recommendations("a", &[]).violations(), ["stored recommendation lost"]);
+    assert_eq!(merged.read_recommendations("b", &["r"]).violations(), ["phantom recommendation"]);
     assert_eq!(merged.done("a", erase()).read_recommendations("v", &[]).violations(), NO_VIOLATIONS);
-    assert_eq!(merged.done("a", erase()).read_recommendations("v", &["r"]).violations(), ["erased answer kept"]);
+    assert_eq!(
+        merged.done("a", erase()).read_recommendations("v", &["r"]).violations(),
+        ["erased recommendation kept"]
+    );
 }
 
 #[test]
@@ -248,9 +251,12 @@ fn a_backup_during_a_merge_shows_it_done_or_not_begun() {
     assert_eq!(merging.backup(&linked_users(), &["v"]).violations(), ["event misplaced"]);
     assert_eq!(
         merging.backup(&[("v", default_state()), ("a", account_with("v"))], &["v"]).violations(),
-        ["half a link"]
+        ["one-sided link"]
     );
-    assert_eq!(merging.backup(&[("v", alias_of("a")), ("a", default_state())], &["a"]).violations(), ["half a link"]);
+    assert_eq!(
+        merging.backup(&[("v", alias_of("a")), ("a", default_state())], &["a"]).violations(),
+        ["one-sided link"]
+    );
     assert_eq!(IdentityHistoryBuilder::new().backup(&[], &["v"]).violations(), ["phantom event"]);
     let unreadable = Observation::UnreadableBackup { reason: String::new() };
     assert_eq!(merging.observe(unreadable).violations(), ["backup cannot be restored"]);
@@ -263,7 +269,7 @@ fn a_backup_lacks_exactly_the_events_that_were_removed_or_rejected() {
     assert_eq!(merged.done("a", erase()).backup(&[], &["v"]).violations(), ["erased event kept"]);
     let deleted = merged.done("v", IdentityCall::DeleteEvent { event_id: "e".to_owned() });
     assert_eq!(deleted.backup(&linked_users(), &[]).violations(), NO_VIOLATIONS);
-    assert_eq!(deleted.backup(&linked_users(), &["a"]).violations(), ["take-back lost"]);
+    assert_eq!(deleted.backup(&linked_users(), &["a"]).violations(), ["deleted event kept"]);
     let erased_before = IdentityHistoryBuilder::new().done("a", erase()).done("v", event()).done("v", merge("a"));
     assert_eq!(erased_before.backup(&linked_users(), &[]).violations(), ["event lost"]);
 
@@ -293,7 +299,7 @@ fn during_the_audit_every_id_accepts_writes_and_merges_form_no_cycle() {
         ["chain of merges"]
     );
     let frozen = audit.call("v", write.clone(), unknown()).done("a", write);
-    assert_eq!(frozen.read("v", default_state()).read("a", default_state()).violations(), ["unavailable at rest"]);
+    assert_eq!(frozen.read("v", default_state()).read("a", default_state()).violations(), ["unavailable at the audit"]);
 }
 
 #[test]

@@ -1,21 +1,10 @@
 //! The sequential specifications of the checked objects, and the extraction of each object's calls from a history.
 
-use super::search::ObjectCall;
+use super::search::{ObjectCall, SequentialSpec};
 use crate::history::{
     CallOutcome, CallResponse, ClientCall, ClientOperation, History, RecordedConsent, RecordedEventOutcome,
 };
 use std::collections::{BTreeMap, BTreeSet};
-
-/// The behaviour of an object when its operations run one at a time.
-pub(super) trait SequentialSpec {
-    type State: Clone + Ord;
-    type Action: PartialEq;
-    fn initial_state(&self) -> Self::State;
-    /// Returns the state after `action`, or `None` if the action's result is impossible in `state`.
-    fn step(&self, state: &Self::State, action: &Self::Action) -> Option<Self::State>;
-    /// Returns true if the action never changes the state.
-    fn is_read(&self, action: &Self::Action) -> bool;
-}
 
 /// A value that each write replaces entirely. An erasure is modelled as a write of the initial value, except for
 /// consent, which it leaves unchanged.

@@ -8,8 +8,18 @@
 //! A call with an unknown outcome stays pending forever. Having used fewer such calls never rules out a linearization,
 //! so a configuration is dropped if another one reaches the same state with a subset of them.
 
-use super::objects::SequentialSpec;
 use std::collections::{BTreeMap, BTreeSet};
+
+/// The behaviour of an object when its operations run one at a time.
+pub(super) trait SequentialSpec {
+    type State: Clone + Ord;
+    type Action: PartialEq;
+    fn initial_state(&self) -> Self::State;
+    /// Returns the state after `action`, or `None` if the action's result is impossible in `state`.
+    fn step(&self, state: &Self::State, action: &Self::Action) -> Option<Self::State>;
+    /// Returns true if the action never changes the state.
+    fn is_read(&self, action: &Self::Action) -> bool;
+}
 
 /// A call on one object.
 #[derive(Clone, Debug)]

@@ -153,8 +153,8 @@ fn activation_epochs_must_be_unique_and_increasing() {
     };
     assert!(with_second_activation(6, 2, 5).is_pass());
     assert!(with_second_activation(3, 2, 3).is_pass());
-    assert_eq!(violation_kinds(&with_second_activation(6, 2, 3)), ["epoch went back"]);
-    assert_eq!(violation_kinds(&with_second_activation(3, 2, 4)), ["two versions of an epoch"]);
+    assert_eq!(violation_kinds(&with_second_activation(6, 2, 3)), ["epoch decreased"]);
+    assert_eq!(violation_kinds(&with_second_activation(3, 2, 4)), ["conflicting activations"]);
 }
 
 #[test]

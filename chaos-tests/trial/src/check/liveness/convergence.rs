@@ -44,14 +44,14 @@ pub(super) fn check(history: &History, violations: &mut ViolationCollector) {
         if group != GroupName::Metadata && live_voters.len() < required {
             let message =
                 format!("{group} is under-replicated: {} of {required} replicas are on live nodes", live_voters.len());
-            violations.add("replica not made anew", message, Vec::new(), None);
+            violations.add("under-replicated", message, Vec::new(), None);
         }
         let committed = |member: &MemberName| earlier.get(&(group, *member)).map(|progress| progress.committed);
         let commit_index = live_voters.iter().filter_map(committed).max().unwrap_or(0);
         for (member, progress) in voter_progress {
             if progress.applied < commit_index {
                 let message = format!("{group} on {member} has applied {} of {commit_index} entries", progress.applied);
-                violations.add("replica left behind", message, Vec::new(), Some(progress.at_us));
+                violations.add("lagging replica", message, Vec::new(), Some(progress.at_us));
             }
         }
     }
@@ -146,17 +146,17 @@ mod tests {
             })
         };
         assert_eq!(with_commit_at(1_990_000), Vec::<String>::new());
-        assert_eq!(with_commit_at(1_000_000), ["replica left behind", "replica left behind"]);
+        assert_eq!(with_commit_at(1_000_000), ["lagging replica", "lagging replica"]);
     }
 
     #[test]
     fn a_lagging_or_unreplaced_replica_is_reported() {
-        assert_eq!(violation_kinds_of(|builder| discard(builder.observe(4, replica(2, 7)))), ["replica left behind"]);
+        assert_eq!(violation_kinds_of(|builder| discard(builder.observe(4, replica(2, 7)))), ["lagging replica"]);
         let lose_node = |builder: &mut HistoryBuilder| {
             builder.history.header.nodes = 4;
             builder.fault(4, "kill-permanently node-3", &[MemberName::node(3)]);
         };
-        assert_eq!(violation_kinds_of(lose_node), ["replica not made anew"]);
+        assert_eq!(violation_kinds_of(lose_node), ["under-replicated"]);
         assert!(
             violation_kinds_of(|builder| discard(builder.fault(4, "kill-permanently node-3", &[MemberName::node(3)])))
                 .is_empty()

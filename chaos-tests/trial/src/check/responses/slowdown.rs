@@ -27,7 +27,7 @@ pub(super) fn check(history: &History, slowdown_max: f64, violations: &mut Viola
             chaos_p90_us / 1_000,
             baseline_p90_us / 1_000
         );
-        violations.add("others slowed down", message, Vec::new(), Some(chaos_start_us));
+        violations.add("queries slowed down", message, Vec::new(), Some(chaos_start_us));
     }
 }
 
@@ -73,7 +73,7 @@ mod tests {
 
     #[test]
     fn a_slowdown_of_ordinary_queries_is_reported() {
-        assert_eq!(violations_with("u2", 206_000), ["others slowed down"]);
+        assert_eq!(violations_with("u2", 206_000), ["queries slowed down"]);
         assert!(violations_with("u2", 30_000).is_empty() && violations_with(CRAWLER_USER_ID, 206_000).is_empty());
         let mut violations = ViolationCollector::default();
         check(&HistoryBuilder::new().history, 5.0, &mut violations);

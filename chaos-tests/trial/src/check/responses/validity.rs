@@ -63,7 +63,10 @@ impl<'a> ResponseValidator<'a> {
         }
         let (n, excluded) = requested_size_and_exclusions(&operation.call);
         if recommendation.items.len() > n {
-            report("too many items", format!("{} items where {n} were asked for", recommendation.items.len()));
+            report(
+                "too many items",
+                format!("{} items were returned, but only {n} were requested", recommendation.items.len()),
+            );
         }
         if let Some(shown) = excluded.and_then(|excluded| excluded.iter().find(|id| ids.contains(id.as_str()))) {
             report("excluded item shown", format!("{shown} was excluded by the query"));
@@ -87,7 +90,7 @@ impl<'a> ResponseValidator<'a> {
         if let Some(oracle) = recommendation.oracle.as_ref().filter(|_| recommendation.has_full_coverage())
             && let Some(message) = describe_difference(&recommendation.items, oracle)
         {
-            report("not the best", message);
+            report("differs from brute force", message);
         }
     }
 
@@ -141,14 +144,14 @@ fn find_out_of_order(items: &[RecordedItem]) -> Option<(&RecordedItem, &Recorded
 /// Describes the first difference from the brute-force result, comparing ids and the bits of scores.
 fn describe_difference(items: &[RecordedItem], oracle: &[RecordedItem]) -> Option<String> {
     if items.len() != oracle.len() {
-        return Some(format!("{} items; by brute force {}", items.len(), oracle.len()));
+        return Some(format!("{} items were returned, but brute force finds {}", items.len(), oracle.len()));
     }
     let differs = |(item, expected): &(&RecordedItem, &RecordedItem)| {
         item.id != expected.id || item.score.to_bits() != expected.score.to_bits()
     };
     let (position, (item, expected)) = items.iter().zip(oracle).enumerate().find(|(_, pair)| differs(pair))?;
     Some(format!(
-        "at place {position} {} ({}); by brute force {} ({})",
+        "position {position} has {} ({}), but brute force finds {} ({})",
         item.id, item.score, expected.id, expected.score
     ))
 }

@@ -1,8 +1,9 @@
-/* Preloaded into a simulation: randomness is a stream that begins with DOCENT_SIM_SEED, and clocks stand still.
+/* A library that is preloaded into a simulation. It replaces all randomness with a stream that is seeded from
+ * DOCENT_SIM_SEED, and freezes the clocks.
  *
- * What a run must not depend on is taken away here for good, std's hash keys, the thread-local generators of crates and tokio's choices
- * among them; what Docent itself reads goes through its own seams (Clock, Net, Disk). CLOCK_PROCESS_CPUTIME_ID stays true: it is how a run
- * says what it cost. */
+ * This makes std's hash keys, the thread-local generators of other crates and tokio's scheduling reproducible. Docent
+ * itself gets time, network and disks from the simulation. CLOCK_PROCESS_CPUTIME_ID is left alone, so that a run can
+ * measure its CPU time. */
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <errno.h>
@@ -26,17 +27,17 @@ static uint64_t state;
 static int is_seeded;
 static char is_random_fd[FD_MAX];
 
-/* Some hashers draw their seed from addresses: the process runs again with addresses that are always the same. */
-__attribute__((constructor)) static void still_addresses(int argc, char **argv, char **envp) {
+/* Re-executes the process without address space randomization, because some hashers are seeded from addresses. */
+__attribute__((constructor)) static void disable_address_randomization(int argc, char **argv, char **envp) {
     (void)argc;
-    int now = personality(0xffffffff);
-    if (now == -1 || now & ADDR_NO_RANDOMIZE || !getenv("DOCENT_SIM_SEED")) return;
-    if (personality(now | ADDR_NO_RANDOMIZE) == -1) return;
+    int persona = personality(0xffffffff);
+    if (persona == -1 || persona & ADDR_NO_RANDOMIZE || !getenv("DOCENT_SIM_SEED")) return;
+    if (personality(persona | ADDR_NO_RANDOMIZE) == -1) return;
     execve("/proc/self/exe", argv, envp);
 }
 
 /* SplitMix64. */
-static uint64_t next(void) {
+static uint64_t next_random(void) {
     if (!is_seeded) {
         const char *seed = getenv("DOCENT_SIM_SEED");
         state = seed ? strtoull(seed, NULL, 10) : 0;
@@ -48,29 +49,29 @@ static uint64_t next(void) {
     return z ^ (z >> 31);
 }
 
-static void fill(void *to, size_t bytes) {
-    unsigned char *at = to;
+static void fill_random(void *out, size_t bytes) {
+    unsigned char *cursor = out;
     while (bytes > 0) {
-        uint64_t word = next();
+        uint64_t word = next_random();
         size_t step = bytes < sizeof word ? bytes : sizeof word;
-        memcpy(at, &word, step);
-        at += step;
+        memcpy(cursor, &word, step);
+        cursor += step;
         bytes -= step;
     }
 }
 
-ssize_t getrandom(void *to, size_t bytes, unsigned int flags) {
+ssize_t getrandom(void *out, size_t bytes, unsigned int flags) {
     (void)flags;
-    fill(to, bytes);
+    fill_random(out, bytes);
     return (ssize_t)bytes;
 }
 
-int getentropy(void *to, size_t bytes) {
-    fill(to, bytes);
+int getentropy(void *out, size_t bytes) {
+    fill_random(out, bytes);
     return 0;
 }
 
-static int noted(const char *path, int fd) {
+static int track_random_fd(const char *path, int fd) {
     if (fd >= 0 && fd < FD_MAX && path && (!strcmp(path, "/dev/urandom") || !strcmp(path, "/dev/random")))
         is_random_fd[fd] = 1;
     return fd;
@@ -80,7 +81,7 @@ static int take_mode(int flags, va_list rest) {
     return flags & (O_CREAT | O_TMPFILE) ? va_arg(rest, int) : 0;
 }
 
-#define OPENS(name)                                                   \
+#define WRAP_OPEN(name)                                                   \
     int name(const char *path, int flags, ...) {                      \
         static int (*real)(const char *, int, ...);                   \
         if (!real) real = (int (*)(const char *, int, ...))dlsym(RTLD_NEXT, #name); \
@@ -88,9 +89,9 @@ static int take_mode(int flags, va_list rest) {
         va_start(rest, flags);                                        \
         int mode = take_mode(flags, rest);                            \
         va_end(rest);                                                 \
-        return noted(path, real(path, flags, mode));                  \
+        return track_random_fd(path, real(path, flags, mode));                  \
     }
-#define OPENS_AT(name)                                                \
+#define WRAP_OPENAT(name)                                                \
     int name(int dir, const char *path, int flags, ...) {             \
         static int (*real)(int, const char *, int, ...);              \
         if (!real) real = (int (*)(int, const char *, int, ...))dlsym(RTLD_NEXT, #name); \
@@ -98,22 +99,22 @@ static int take_mode(int flags, va_list rest) {
         va_start(rest, flags);                                        \
         int mode = take_mode(flags, rest);                            \
         va_end(rest);                                                 \
-        return noted(path, real(dir, path, flags, mode));             \
+        return track_random_fd(path, real(dir, path, flags, mode));             \
     }
 
-OPENS(open)
-OPENS(open64)
-OPENS_AT(openat)
-OPENS_AT(openat64)
+WRAP_OPEN(open)
+WRAP_OPEN(open64)
+WRAP_OPENAT(openat)
+WRAP_OPENAT(openat64)
 
-ssize_t read(int fd, void *to, size_t bytes) {
+ssize_t read(int fd, void *out, size_t bytes) {
     static ssize_t (*real)(int, void *, size_t);
     if (fd >= 0 && fd < FD_MAX && is_random_fd[fd]) {
-        fill(to, bytes);
+        fill_random(out, bytes);
         return (ssize_t)bytes;
     }
     if (!real) real = (ssize_t(*)(int, void *, size_t))dlsym(RTLD_NEXT, "read");
-    return real(fd, to, bytes);
+    return real(fd, out, bytes);
 }
 
 int close(int fd) {
@@ -123,32 +124,32 @@ int close(int fd) {
     return real(fd);
 }
 
-int clock_gettime(clockid_t clock, struct timespec *to) {
+int clock_gettime(clockid_t clock, struct timespec *out) {
     static int (*real)(clockid_t, struct timespec *);
     switch (clock) {
     case CLOCK_REALTIME:
     case CLOCK_REALTIME_COARSE:
-        *to = (struct timespec){WALL_S, 0};
+        *out = (struct timespec){WALL_S, 0};
         return 0;
     case CLOCK_MONOTONIC:
     case CLOCK_MONOTONIC_RAW:
     case CLOCK_MONOTONIC_COARSE:
     case CLOCK_BOOTTIME:
-        *to = (struct timespec){MONOTONIC_S, 0};
+        *out = (struct timespec){MONOTONIC_S, 0};
         return 0;
     default:
         if (!real) real = (int (*)(clockid_t, struct timespec *))dlsym(RTLD_NEXT, "clock_gettime");
-        return real(clock, to);
+        return real(clock, out);
     }
 }
 
-int gettimeofday(struct timeval *restrict to, void *restrict zone) {
+int gettimeofday(struct timeval *restrict out, void *restrict zone) {
     (void)zone;
-    *to = (struct timeval){WALL_S, 0};
+    *out = (struct timeval){WALL_S, 0};
     return 0;
 }
 
-time_t time(time_t *to) {
-    if (to) *to = WALL_S;
+time_t time(time_t *out) {
+    if (out) *out = WALL_S;
     return WALL_S;
 }

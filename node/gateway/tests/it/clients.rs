@@ -43,18 +43,18 @@ async fn send_request(addr: &str, head: &str, body: &str) -> String {
 const EVENT: &str = r#"{"events":[{"user_id":"ann","item_id":"i1"}]}"#;
 
 #[tokio::test]
-async fn half_a_request_is_not_waited_for_for_ever() {
+async fn a_connection_with_an_incomplete_request_is_closed() {
     let settings = GatewaySettings { first_request_timeout_ms: 0, stall_timeout_ms: 100, ..GatewaySettings::default() };
     let (_supervisor, addr) = serve(settings).await;
-    let halves = [
+    let incomplete_requests = [
         "",
         "POST /v1/ev",
         "POST /v1/events HTTP/1.1\r\nhost: local",
         "POST /v1/events HTTP/1.1\r\nhost: localhost\r\ncontent-length: 500\r\n\r\n{\"events\":",
     ];
-    for half in halves {
-        let said = read_until_closed(send(&addr, half).await).await;
-        assert!(!said.contains("200 OK"), "{half:?}: {said}");
+    for request in incomplete_requests {
+        let response = read_until_closed(send(&addr, request).await).await;
+        assert!(!response.contains("200 OK"), "{request:?}: {response}");
     }
 }
 
@@ -70,7 +70,7 @@ async fn a_body_beyond_the_memory_budget_is_rejected_while_small_ones_succeed() 
 }
 
 #[tokio::test]
-async fn curl_may_write_to_the_loopback_port_and_a_page_on_the_web_may_not() {
+async fn the_loopback_port_accepts_writes_from_curl_and_rejects_cross_site_requests() {
     let (supervisor, addr) = serve(GatewaySettings::default()).await;
     let curl = format!("POST /v1/events HTTP/1.1\r\nhost: {addr}\r\ncontent-type: application/x-www-form-urlencoded");
     assert!(send_request(&addr, &curl, EVENT).await.starts_with("HTTP/1.1 200"));

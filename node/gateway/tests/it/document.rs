@@ -17,17 +17,18 @@ static DOCUMENT: LazyLock<Value> = LazyLock::new(|| {
     serde_json::to_value(docent_api::document(&crate::world::fake_algorithms(), settings().node_limits())).unwrap()
 });
 
-/// Whether a request's path is one of `template`, such as `/v1/items/{id}:restore`.
+/// Returns true if a request's path matches `template`, such as `/v1/items/{id}:restore`.
 fn matches_template(template: &str, path: &str) -> bool {
-    let (template, path): (Vec<&str>, Vec<&str>) = (template.split('/').collect(), path.split('/').collect());
-    let is_same = |(wanted, given): (&&str, &&str)| match wanted.split_once('}') {
+    let template: Vec<&str> = template.split('/').collect();
+    let path: Vec<&str> = path.split('/').collect();
+    let is_same = |(expected, given): (&&str, &&str)| match expected.split_once('}') {
         Some((_, action)) => given.ends_with(action),
-        None => wanted == given,
+        None => expected == given,
     };
     template.len() == path.len() && template.iter().zip(&path).all(is_same)
 }
 
-fn resolved(value: &Value) -> &Value {
+fn resolve_reference(value: &Value) -> &Value {
     match value["$ref"].as_str() {
         Some(reference) => DOCUMENT.pointer(reference.trim_start_matches('#')).unwrap(),
         None => value,
@@ -44,14 +45,14 @@ pub(crate) fn check(method: &str, path: &str, status: u16, answer: &Value) {
     });
     let Some(operation) = operations.next() else { return };
     let responses = &operation["responses"];
-    let response = resolved(responses.get(status.to_string()).unwrap_or(&responses["default"]));
-    let (_, content) = response["content"].as_object().unwrap().iter().next().unwrap();
-    if let Err(mistake) = fits(&content["schema"], answer, "answer") {
-        panic!("{method} {path} answered {status}, and {mistake}: {answer}");
+    let declared = resolve_reference(responses.get(status.to_string()).unwrap_or(&responses["default"]));
+    let (_, content) = declared["content"].as_object().unwrap().iter().next().unwrap();
+    if let Err(error) = validate(&content["schema"], answer, "answer") {
+        panic!("{method} {path} answered {status}, and {error}: {answer}");
     }
 }
 
-fn kind(value: &Value) -> &'static str {
+fn json_type(value: &Value) -> &'static str {
     match value {
         Value::Null => "null",
         Value::Bool(_) => "boolean",
@@ -64,37 +65,47 @@ fn kind(value: &Value) -> &'static str {
 }
 
 /// Validates a value with the subset of JSON Schema that the document uses. Undeclared fields are errors.
-fn fits(schema: &Value, value: &Value, at: &str) -> Result<(), String> {
-    let schema = resolved(schema);
+fn validate(schema: &Value, value: &Value, location: &str) -> Result<(), String> {
+    let schema = resolve_reference(schema);
     if let Some(options) = schema["oneOf"].as_array().or(schema["anyOf"].as_array()) {
-        let mistakes: Result<Vec<String>, ()> =
-            options.iter().map(|option| fits(option, value, at).err().ok_or(())).collect();
-        return mistakes.map_or(Ok(()), |mistakes| Err(mistakes.join(" or ")));
+        let mut errors = Vec::new();
+        for option in options {
+            match validate(option, value, location) {
+                Ok(()) => return Ok(()),
+                Err(error) => errors.push(error),
+            }
+        }
+        return Err(errors.join(" or "));
     }
     let types: Vec<&str> = match &schema["type"] {
         Value::Array(several) => several.iter().filter_map(Value::as_str).collect(),
         one => one.as_str().into_iter().collect(),
     };
-    let kind = kind(value);
+    let kind = json_type(value);
     // Every whole number is a number.
-    if !types.iter().any(|wanted| *wanted == kind || (*wanted == "number" && kind == "integer")) {
-        return Err(format!("{at} is {kind} instead of {types:?}"));
+    if !types.iter().any(|expected| *expected == kind || (*expected == "number" && kind == "integer")) {
+        return Err(format!("{location} is {kind} instead of {types:?}"));
     }
     if schema["enum"].as_array().is_some_and(|names| !names.contains(value)) {
-        return Err(format!("{at} has an unknown name"));
+        return Err(format!("{location} has an unknown name"));
     }
     for (i, entry) in value.as_array().into_iter().flatten().enumerate() {
-        fits(&schema["items"], entry, &format!("{at}[{i}]"))?;
+        validate(&schema["items"], entry, &format!("{location}[{i}]"))?;
     }
     let Some(fields) = value.as_object() else { return Ok(()) };
-    for needed in schema["required"].as_array().into_iter().flatten().filter_map(Value::as_str) {
-        fields.get(needed).ok_or_else(|| format!("{at} lacks {needed}"))?;
+    for required in schema["required"].as_array().into_iter().flatten().filter_map(Value::as_str) {
+        fields.get(required).ok_or_else(|| format!("{location} lacks {required}"))?;
     }
     let is_open = schema.get("properties").or(schema.get("additionalProperties")).is_none();
-    for (name, value) in fields.iter().filter(|_| !is_open) {
-        let known =
-            schema["properties"].get(name).or(schema.get("additionalProperties").filter(|more| more.is_object()));
-        fits(known.ok_or_else(|| format!("{at} has {name}"))?, value, &format!("{at}.{name}"))?;
+    if is_open {
+        return Ok(());
+    }
+    let additional_schema = schema.get("additionalProperties").filter(|additional| additional.is_object());
+    for (name, value) in fields {
+        let Some(field_schema) = schema["properties"].get(name).or(additional_schema) else {
+            return Err(format!("{location} has the undeclared field {name}"));
+        };
+        validate(field_schema, value, &format!("{location}.{name}"))?;
     }
     Ok(())
 }
@@ -105,15 +116,15 @@ async fn the_document_is_served_and_the_validator_detects_mismatches() {
     let (status, document) = send(&gateway, "GET", "/v1/openapi.json", "").await;
     assert_eq!((status.as_u16(), &document), (200, &*DOCUMENT));
     let consent = &DOCUMENT["components"]["schemas"]["Consent"];
-    let fits = |json: &str| fits(consent, &serde_json::from_str(json).unwrap(), "consent");
-    assert_eq!(fits(r#"{"collect": true, "recommend": true, "train": false}"#), Ok(()));
+    let validate = |json: &str| validate(consent, &serde_json::from_str(json).unwrap(), "consent");
+    assert_eq!(validate(r#"{"collect": true, "recommend": true, "train": false}"#), Ok(()));
     for wrong in [
         r#"{"collect": true, "recommend": true}"#,
         r#"{"collect": true, "recommend": true, "train": "no"}"#,
         r#"{"collect": true, "recommend": true, "train": false, "sell": true}"#,
         "[]",
     ] {
-        assert!(fits(wrong).is_err(), "{wrong}");
+        assert!(validate(wrong).is_err(), "{wrong}");
     }
 }
 

@@ -16,7 +16,7 @@ async fn every_item_and_vector_is_exported_once() {
 }
 
 #[tokio::test]
-async fn recommendations_are_those_of_the_query_port() {
+async fn exported_recommendations_equal_those_of_online_queries() {
     let fake = FakeCluster::new();
     fake.state().users.extend((0..700).map(|i| user(&format!("u{i}"), Some(vec![1.0, i as f32]))));
     fake.state().users.extend([user("blank", None)]);
@@ -64,8 +64,8 @@ async fn events_of_an_export_bring_back_neither_a_deleted_item_nor_an_erased_use
         item_id: item_id.into(),
         ..Default::default()
     };
-    let drafts = vec![event("ann", "i1"), event("ann", "deleted"), event("erased", "i1")];
-    let results = fake.gateway().import_events(drafts).await.unwrap().results;
+    let events = vec![event("ann", "i1"), event("ann", "deleted"), event("erased", "i1")];
+    let results = fake.gateway().import_events(events).await.unwrap().results;
     let outcomes: Vec<&str> = results.iter().map(|result| result.outcome.name()).collect();
     assert_eq!(outcomes, ["accepted", "accepted", "not_collected"]);
     assert!(

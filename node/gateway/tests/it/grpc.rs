@@ -13,7 +13,7 @@ fn client(fake: &FakeCluster) -> DocentClient<axum::Router> {
 }
 
 #[tokio::test]
-async fn both_protocols_share_the_port() {
+async fn grpc_calls_are_served_by_the_http_router() {
     let mut client = client(&FakeCluster::new());
     let event = v1::Event { user_id: "ann".into(), item_id: "i1".into(), ..Default::default() };
     let bad = v1::Event { user_id: "ann".into(), ..Default::default() };

@@ -112,12 +112,12 @@ const CASES: &[HttpTestCase] = &[
 async fn bad_input_gets_its_status_kind_and_field() {
     let gateway = FakeCluster::new().gateway();
     for (method, path, body, status, kind, field) in CASES {
-        let (got, answer) = send(&gateway, method, path, *body).await;
+        let (actual_status, answer) = send(&gateway, method, path, *body).await;
         let error = &answer["error"];
-        let wanted = (*status, *kind, *field);
+        let expected = (*status, *kind, *field);
         assert_eq!(
-            (got.as_u16(), error["kind"].as_str().unwrap_or(""), error["field"].as_str().unwrap_or("")),
-            wanted,
+            (actual_status.as_u16(), error["kind"].as_str().unwrap_or(""), error["field"].as_str().unwrap_or("")),
+            expected,
             "{method} {path} {body}: {answer}"
         );
         assert!(!error["message"].as_str().unwrap().is_empty());
@@ -151,7 +151,7 @@ async fn events_profiles_and_items_can_be_written_and_read_back() {
     let (status, answer) = send(&gateway, "POST", "/v1/events", body).await;
     assert_eq!(status, 200);
     let outcomes: Vec<&str> =
-        answer["results"].as_array().unwrap().iter().map(|r| r["outcome"].as_str().unwrap()).collect();
+        answer["results"].as_array().unwrap().iter().map(|result| result["outcome"].as_str().unwrap()).collect();
     assert_eq!(outcomes, ["accepted", "accepted", "rejected", "rejected"]);
     assert_eq!(answer["results"][2]["error"]["field"], "events[2].timestamp");
     assert!(answer["results"][0]["log_position"].as_str().unwrap().starts_with("users/"));
@@ -180,13 +180,13 @@ async fn events_without_signal_get_one_warning_per_type_with_their_count() {
         {"user_id":"ann","item_id":"i3","type":"rating"},
         {"user_id":"ann","item_id":"i3"}]}"#;
     let (status, answer) = send(&gateway, "POST", "/v1/events", body).await;
-    let told: Vec<(&str, u64)> = answer["warnings"]
+    let warnings: Vec<(&str, u64)> = answer["warnings"]
         .as_array()
         .unwrap()
         .iter()
         .map(|warning| (warning["type"].as_str().unwrap(), warning["events"].as_u64().unwrap()))
         .collect();
-    assert_eq!((status.as_u16(), told), (200, vec![("rating", 1), ("sniff", 2)]), "{answer}");
+    assert_eq!((status.as_u16(), warnings), (200, vec![("rating", 1), ("sniff", 2)]), "{answer}");
     let (status, schema) = send(&gateway, "GET", "/v1/schema", "").await;
     assert_eq!((status.as_u16(), &schema["types"]["purchase"]["hides"]), (200, &Value::from("90 days")), "{schema}");
 }

@@ -7,11 +7,9 @@ use docent_types::query::RecommendRequest;
 use docent_types::*;
 use std::collections::BTreeSet;
 
-fn asked(fake: &FakeCluster) -> BTreeSet<NodeId> {
-    fake.requests(|request| matches!(request, ShardRequest::GetAppliedIndexes { .. }).then_some(()))
-        .into_iter()
-        .map(|(node, ())| node)
-        .collect()
+/// Returns the recipient of each request for applied indexes.
+fn polled_nodes(fake: &FakeCluster) -> Vec<NodeId> {
+    fake.recipients(|request| matches!(request, ShardRequest::GetAppliedIndexes { .. }))
 }
 
 #[tokio::test]
@@ -20,23 +18,20 @@ async fn a_take_down_asks_every_replica_whether_it_has_applied_it() {
     let gateway = fake.gateway();
     gateway.set_taken_down(item_id("i1"), true).await.unwrap();
     let shard = shard_for_id(Keyspace::Items, "i1");
-    let replicas = fake.state().catalog.shards[&shard].replicas.iter().map(|replica| replica.node).collect();
-    assert_eq!(asked(&fake), replicas);
+    assert_eq!(BTreeSet::from_iter(polled_nodes(&fake)), BTreeSet::from_iter(fake.replica_nodes(shard)));
     assert!(gateway.get_item(item_id("i1")).await.unwrap().is_taken_down);
 }
 
 #[tokio::test]
 async fn a_take_down_waits_for_a_reachable_lagging_replica_beyond_the_staleness_limit() {
     let fake = FakeCluster::new();
-    let lagging = fake.state().catalog.shards[&shard_for_id(Keyspace::Items, "i1")].replicas[1].node;
+    let lagging = fake.replica_nodes(shard_for_id(Keyspace::Items, "i1"))[1];
     fake.state().lagging.insert(lagging);
     let slow = docent_gateway::GatewaySettings { staleness_ms_max: 1, write_deadline_ms: 60_000, ..settings() };
     let gateway = fake.gateway_with(slow);
     let take_down = gateway.set_taken_down(item_id("i1"), true);
     tokio::pin!(take_down);
-    let polls =
-        || fake.requests(|request| matches!(request, ShardRequest::GetAppliedIndexes { .. }).then_some(())).len();
-    while polls() < 6 {
+    while polled_nodes(&fake).len() < 6 {
         let waited = tokio::time::timeout(std::time::Duration::from_millis(5), &mut take_down).await;
         assert!(waited.is_err(), "not acknowledged while a replica lags");
     }
@@ -47,10 +42,14 @@ async fn a_take_down_waits_for_a_reachable_lagging_replica_beyond_the_staleness_
 #[tokio::test]
 async fn a_take_down_is_not_acknowledged_while_a_replica_may_show_the_item() {
     let fake = FakeCluster::new();
-    let lagging = fake.state().catalog.shards[&shard_for_id(Keyspace::Items, "i1")].replicas[1].node;
+    let lagging = fake.replica_nodes(shard_for_id(Keyspace::Items, "i1"))[1];
     fake.state().lagging.insert(lagging);
     let error = fake.gateway().set_taken_down(item_id("i1"), true).await.unwrap_err();
-    assert_eq!(error.kind, ErrorKind::Unknown, "committed, but it may be seen: {error}");
+    assert_eq!(
+        error.kind,
+        ErrorKind::Unknown,
+        "the take-down is committed, but a replica may still serve the item: {error}"
+    );
 }
 
 #[tokio::test]
@@ -65,24 +64,28 @@ async fn a_take_down_stops_waiting_for_a_replica_that_is_down_or_not_serving() {
 #[tokio::test]
 async fn an_imported_take_down_is_not_acknowledged_while_a_replica_may_show_the_item() {
     let fake = FakeCluster::new();
-    let lagging = fake.state().catalog.shards[&shard_for_id(Keyspace::Items, "i1")].replicas[1].node;
+    let lagging = fake.replica_nodes(shard_for_id(Keyspace::Items, "i1"))[1];
     fake.state().lagging.insert(lagging);
     let state = |is_taken_down| item::ItemState { item: item::Item::stub(item_id("i1")), is_taken_down, events: 9 };
     fake.gateway().import_items(vec![state(false)], false).await.unwrap();
     let error = fake.gateway().import_items(vec![state(true)], false).await.unwrap_err();
-    assert_eq!(error.kind, ErrorKind::Unknown, "committed, but it may be seen: {error}");
+    assert_eq!(
+        error.kind,
+        ErrorKind::Unknown,
+        "the take-down is committed, but a replica may still serve the item: {error}"
+    );
 }
 
 #[tokio::test]
 async fn a_batch_too_large_for_one_proposal_is_split() {
     let fake = FakeCluster::new();
-    let home = shard_for_id(Keyspace::Items, "i1");
+    let shard = shard_for_id(Keyspace::Items, "i1");
     let large = |i: u32| {
         let id = item_id(&format!("large{i}"));
         item::Item { description: Some("d".repeat(16_000)), ..item::Item::stub(id) }
     };
-    let of_home = |item: &item::Item| shard_for_id(Keyspace::Items, item.item_id.as_str()) == home;
-    let items: Vec<item::Item> = (0..).map(large).filter(of_home).take(200).collect();
+    let is_in_shard = |item: &item::Item| shard_for_id(Keyspace::Items, item.item_id.as_str()) == shard;
+    let items: Vec<item::Item> = (0..).map(large).filter(is_in_shard).take(200).collect();
     fake.gateway().put_items(items.clone()).await.unwrap();
     let put = |request: &ShardRequest| match request {
         ShardRequest::WriteItems { command: command::ItemCommand::Idempotent { command, .. }, .. } => {
@@ -153,8 +156,12 @@ async fn an_import_leaves_deleted_items_out_and_names_them() {
 async fn an_imported_item_with_events_but_no_record_stays_deleted() {
     let fake = FakeCluster::new();
     let gateway = fake.gateway();
-    let event = || EventInput { user_id: "ann".to_owned(), item_id: "gone there".to_owned(), ..EventInput::default() };
+    let event = || EventInput {
+        user_id: "ann".to_owned(),
+        item_id: "deleted at the source".to_owned(),
+        ..EventInput::default()
+    };
     assert_eq!(gateway.import_events(vec![event()]).await.unwrap().results[0].outcome.name(), "accepted");
     assert_eq!(fake.gateway().ingest_events(vec![event()], false).await.unwrap().results[0].outcome.name(), "accepted");
-    assert_eq!(gateway.get_item(item_id("gone there")).await.unwrap_err().kind, ErrorKind::NotFound);
+    assert_eq!(gateway.get_item(item_id("deleted at the source")).await.unwrap_err().kind, ErrorKind::NotFound);
 }

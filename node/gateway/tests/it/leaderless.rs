@@ -12,15 +12,9 @@ const BLOCKED: &str = "i13";
 /// Returns a cluster without leaders in which `ann` has blocked an item, and the nodes of her shard.
 fn leaderless_cluster() -> (FakeCluster, Vec<NodeId>) {
     let fake = FakeCluster::new();
-    let mut world = fake.state();
-    world.users.get_mut(&user_id("ann")).unwrap().blocks = vec![item_id(BLOCKED)];
-    world.leaders.clear();
-    let nodes = world.catalog.shards[&shard_for_id(Keyspace::Users, "ann")]
-        .replicas
-        .iter()
-        .map(|replica| replica.node)
-        .collect();
-    drop(world);
+    fake.state().users.get_mut(&user_id("ann")).unwrap().blocks = vec![item_id(BLOCKED)];
+    fake.state().leaders.clear();
+    let nodes = fake.replica_nodes(shard_for_id(Keyspace::Users, "ann"));
     (fake, nodes)
 }
 
@@ -29,7 +23,7 @@ fn shows_blocked_item(answer: &RecommendResponse) -> bool {
 }
 
 #[tokio::test]
-async fn a_block_holds_in_every_kind_of_query_although_one_follower_lacks_it() {
+async fn a_block_applies_to_every_kind_of_query_although_one_follower_lacks_it() {
     let (fake, nodes) = leaderless_cluster();
     fake.state().down.insert(nodes[0]);
     fake.state().lagging.insert(nodes[1]);

@@ -6,31 +6,30 @@ use docent_types::query::{Degradation, ItemSource, RecommendRequest, RecommendRe
 use docent_types::*;
 use std::collections::BTreeSet;
 
-fn ids(answer: &RecommendResponse) -> Vec<&str> {
+fn item_ids(answer: &RecommendResponse) -> Vec<&str> {
     answer.items.iter().map(|item| item.item_id.as_str()).collect()
 }
 
-fn is_of_a_model(request: &ShardRequest) -> bool {
+fn is_model_search(request: &ShardRequest) -> bool {
     matches!(request, ShardRequest::Search(SearchRequest { source: RetrievalSource::Model { .. }, .. }))
 }
 
-fn brute(fake: &FakeCluster, vector: [f32; 2], excluded: &[&str], n: usize) -> Vec<ScoredItem> {
-    let world = fake.state();
-    let live = world.things.values().filter(|thing| !thing.state.is_taken_down);
-    let mut scored: Vec<ScoredItem> = live
-        .filter_map(|thing| {
-            let row = thing.row.as_ref()?;
-            let item_id = thing.state.item.item_id.clone();
-            Some(ScoredItem { item_id, score: row[0] * vector[0] + row[1] * vector[1] })
-        })
-        .filter(|item| !excluded.contains(&item.item_id.as_str()))
-        .collect();
+fn brute_force_top_n(fake: &FakeCluster, vector: [f32; 2], excluded: &[&str], n: usize) -> Vec<ScoredItem> {
+    let mut scored = Vec::new();
+    for (item_id, thing) in &fake.state().things {
+        if thing.state.is_taken_down || excluded.contains(&item_id.as_str()) {
+            continue;
+        }
+        if let Some(score) = thing.score(&vector) {
+            scored.push(ScoredItem { item_id: item_id.clone(), score });
+        }
+    }
     scored.sort_by(compare_by_rank);
     scored.truncate(n);
     scored
 }
 
-fn scored(answer: &RecommendResponse) -> Vec<ScoredItem> {
+fn scored_items(answer: &RecommendResponse) -> Vec<ScoredItem> {
     answer.items.iter().map(|item| ScoredItem { item_id: item.item_id.clone(), score: item.score }).collect()
 }
 
@@ -40,13 +39,17 @@ async fn the_merged_top_k_equals_brute_force_ties_included() {
     {
         let mut world = fake.state();
         let ann = world.users.get_mut(&user_id("ann")).unwrap();
-        (ann.hidden, ann.blocks) = (seen(["i14", "i29"]), vec![item_id("i44")]);
+        ann.hidden = seen(["i14", "i29"]);
+        ann.blocks = vec![item_id("i44")];
     }
     let gateway = fake.gateway();
     for n in [1, 7, 40] {
         let request = RecommendRequest { exclude_ids: vec![item_id("i59")], ..request_for_user("ann", n) };
         let answer = gateway.recommend(request).await.unwrap();
-        assert_eq!(scored(&answer), brute(&fake, [1.0, 0.5], &["i14", "i29", "i44", "i59"], n as usize));
+        assert_eq!(
+            scored_items(&answer),
+            brute_force_top_n(&fake, [1.0, 0.5], &["i14", "i29", "i44", "i59"], n as usize)
+        );
         assert!(answer.items.iter().all(|item| item.source == ItemSource::Model));
         assert_eq!((answer.model.version, answer.coverage.items, answer.coverage.answered), (VERSION, 60, 4));
         assert!(answer.items.iter().all(|item| item.item.as_ref().is_some_and(|item| item.title.is_some())));
@@ -57,20 +60,18 @@ async fn the_merged_top_k_equals_brute_force_ties_included() {
 async fn exactly_n_items_are_returned_if_enough_are_eligible() {
     let fake = FakeCluster::new();
     // Half of the items have no row: only popularity can find them.
-    fake.state()
-        .things
-        .values_mut()
-        .enumerate()
-        .for_each(|(i, thing)| thing.row = thing.row.take().filter(|_| i % 2 == 0));
+    for thing in fake.state().things.values_mut().skip(1).step_by(2) {
+        thing.row = None;
+    }
     let gateway = fake.gateway();
     let answer = gateway.recommend(request_for_user("ann", 50)).await.unwrap();
     assert_eq!(answer.items.len(), 50);
-    assert_eq!(ids(&answer).into_iter().collect::<BTreeSet<_>>().len(), 50, "nothing comes twice");
+    assert_eq!(item_ids(&answer).into_iter().collect::<BTreeSet<_>>().len(), 50, "no item is repeated");
     let sources: Vec<ItemSource> = answer.items.iter().map(|item| item.source).collect();
     assert!(sources[..30].iter().all(|source| *source == ItemSource::Model));
     assert!(sources[30..].iter().all(|source| *source == ItemSource::Popular));
     let all = gateway.recommend(request_for_user("ann", 1_000)).await.unwrap();
-    assert_eq!(all.items.len(), 60, "fewer only where no more are allowed");
+    assert_eq!(all.items.len(), 60, "every eligible item is returned");
 }
 
 #[tokio::test]
@@ -79,17 +80,20 @@ async fn unknown_and_opted_out_users_get_popular_items_except_blocked_ones() {
     {
         let mut world = fake.state();
         let ann = world.users.get_mut(&user_id("ann")).unwrap();
-        (ann.consent.recommend, ann.blocks) = (false, vec![item_id("i6")]);
+        ann.consent.recommend = false;
+        ann.blocks = vec![item_id("i6")];
     }
     let gateway = fake.gateway();
     let unknown = gateway.recommend(request_for_user("nobody", 8)).await.unwrap();
     assert!(unknown.items.iter().all(|item| item.source == ItemSource::Popular));
     assert!(unknown.coverage.degraded.is_empty());
-    assert_eq!(ids(&unknown)[..3], ["i13", "i20", "i27"], "six events each, by id");
-    assert!(ids(&unknown).contains(&"i6"));
+    assert_eq!(item_ids(&unknown)[..3], ["i13", "i20", "i27"], "six events each, by id");
+    assert!(item_ids(&unknown).contains(&"i6"));
     let opted_out = gateway.recommend(request_for_user("ann", 8)).await.unwrap();
-    assert!(opted_out.items.iter().all(|item| item.source == ItemSource::Popular) && !ids(&opted_out).contains(&"i6"));
-    assert_eq!(fake.requests(|request| is_of_a_model(request).then_some(())).len(), 0);
+    assert!(
+        opted_out.items.iter().all(|item| item.source == ItemSource::Popular) && !item_ids(&opted_out).contains(&"i6")
+    );
+    assert_eq!(fake.recipients(is_model_search).len(), 0);
 }
 
 #[tokio::test]
@@ -150,20 +154,20 @@ async fn each_shard_is_sent_only_its_own_exclusions() {
     fake.state().users.get_mut(&user_id("ann")).unwrap().hidden = seen(items.iter().map(ItemId::as_str));
     assert!(fake.gateway().recommend(request_for_user("ann", 5)).await.unwrap().items.is_empty());
     let filters = fake.requests(|request| match request {
-        ShardRequest::Search(search) if is_of_a_model(request) => Some(search.shards.clone()),
+        ShardRequest::Search(search) if is_model_search(request) => Some(search.shards.clone()),
         _ => None,
     });
     let mut excluded = 0;
     for filter in filters.iter().flat_map(|(_, filters)| filters) {
         let own = seen(items.iter().map(ItemId::as_str)).into_iter().find(|(shard, _)| *shard == filter.shard);
-        assert_eq!(own.map(|(_, prints)| prints), Some(filter.seen.clone()));
+        assert_eq!(own.map(|(_, fingerprints)| fingerprints), Some(filter.seen.clone()));
         excluded += filter.seen.as_slice().len();
     }
     assert_eq!(excluded, 60);
 }
 
 #[tokio::test]
-async fn without_a_live_model_answers_are_popular_at_version_0() {
+async fn without_a_live_model_popular_items_are_returned_as_version_0() {
     let fake = FakeCluster::new();
     fake.state().catalog.live = None;
     let answer = fake.gateway().recommend(request_for_user("ann", 5)).await.unwrap();
@@ -178,7 +182,7 @@ async fn similar_items_leave_out_the_item_itself_and_unknown_items_are_not_found
     let gateway = fake.gateway();
     let similar = |id: &str| similar_to(id, 5);
     let answer = gateway.recommend(similar("i4")).await.unwrap();
-    assert_eq!(scored(&answer), brute(&fake, [4.0, 1.0], &["i4"], 5));
+    assert_eq!(scored_items(&answer), brute_force_top_n(&fake, [4.0, 1.0], &["i4"], 5));
     assert!(answer.items.iter().all(|item| item.source == ItemSource::Similar));
     assert!(
         gateway.recommend(similar("i2")).await.unwrap().items.is_empty(),
@@ -191,24 +195,27 @@ async fn similar_items_leave_out_the_item_itself_and_unknown_items_are_not_found
 async fn a_user_whom_the_model_cannot_score_gets_popular_items() {
     let fake = FakeCluster::new();
     fake.state().users.get_mut(&user_id("ann")).unwrap().query = None;
-    let new = fake.gateway().recommend(request_for_user("ann", 5)).await.unwrap();
-    assert!(new.items.iter().all(|item| item.source == ItemSource::Popular) && new.coverage.degraded.is_empty());
+    let response = fake.gateway().recommend(request_for_user("ann", 5)).await.unwrap();
+    assert!(
+        response.items.iter().all(|item| item.source == ItemSource::Popular) && response.coverage.degraded.is_empty()
+    );
 }
 
 #[tokio::test]
 async fn popular_items_are_merged_by_count() {
     let popular = RecommendRequest { exclude_ids: vec![item_id("i13")], ..most_popular(9) };
     let answer = FakeCluster::new().gateway().recommend(popular).await.unwrap();
-    assert_eq!(ids(&answer), ["i20", "i27", "i34", "i41", "i48", "i55", "i6", "i12", "i19"]);
+    assert_eq!(item_ids(&answer), ["i20", "i27", "i34", "i41", "i48", "i55", "i6", "i12", "i19"]);
 }
 
 #[tokio::test]
 async fn an_issued_session_token_is_accepted_and_any_other_is_rejected() {
     let gateway = FakeCluster::new().gateway();
     let answer = gateway.recommend(request_for_user("ann", 1)).await.unwrap();
-    let with = |session: &str| RecommendRequest { session: Some(session.to_owned()), ..request_for_user("ann", 1) };
-    assert_eq!(gateway.recommend(with(&answer.session)).await.unwrap().session, answer.session);
-    let error = gateway.recommend(with("made up")).await.unwrap_err();
+    let with_session =
+        |session: &str| RecommendRequest { session: Some(session.to_owned()), ..request_for_user("ann", 1) };
+    assert_eq!(gateway.recommend(with_session(&answer.session)).await.unwrap().session, answer.session);
+    let error = gateway.recommend(with_session("made up")).await.unwrap_err();
     assert_eq!((error.kind, error.field.as_deref()), (ErrorKind::Invalid, Some("session")));
 }
 
@@ -218,11 +225,13 @@ async fn a_user_query_that_times_out_is_reported_and_exclusions_still_apply() {
     {
         let mut world = fake.state();
         let ann = world.users.get_mut(&user_id("ann")).unwrap();
-        (ann.query, ann.has_fold_in_failed) = (None, true);
-        (ann.hidden, ann.blocks) = (seen(["i13"]), vec![item_id("i20")]);
+        ann.query = None;
+        ann.has_fold_in_failed = true;
+        ann.hidden = seen(["i13"]);
+        ann.blocks = vec![item_id("i20")];
     }
     let answer = fake.gateway().recommend(request_for_user("ann", 3)).await.unwrap();
-    assert_eq!(ids(&answer), ["i27", "i34", "i41"], "popular, without i13 and i20");
+    assert_eq!(item_ids(&answer), ["i27", "i34", "i41"], "popular, without i13 and i20");
     let shard = shard_for_id(Keyspace::Users, "ann");
     assert_eq!(answer.coverage.degraded, [Degradation::UserState { shard }]);
 }
@@ -230,22 +239,25 @@ async fn a_user_query_that_times_out_is_reported_and_exclusions_still_apply() {
 #[tokio::test]
 async fn an_item_taken_down_between_scan_and_hydration_leaves_no_gap() {
     let fake = FakeCluster::new();
-    let best = brute(&fake, [1.0, 0.5], &[], 5);
+    let best = brute_force_top_n(&fake, [1.0, 0.5], &[], 5);
     for item in &best[..4] {
         fake.state().things.get_mut(&item.item_id).unwrap().state.is_taken_down = true;
     }
     fake.state().is_scan_behind = true;
     let gateway = fake.gateway();
     let answer = gateway.recommend(request_for_user("ann", 10)).await.unwrap();
-    assert_eq!(scored(&answer), brute(&fake, [1.0, 0.5], &[], 10));
+    assert_eq!(scored_items(&answer), brute_force_top_n(&fake, [1.0, 0.5], &[], 10));
     let popular = gateway.recommend(most_popular(10)).await.unwrap();
     assert_eq!(popular.items.len(), 10);
     let similar = similar_to("i1", 10);
-    assert_eq!(scored(&gateway.recommend(similar).await.unwrap()), brute(&fake, [1.0, 1.0], &["i1"], 10));
+    assert_eq!(
+        scored_items(&gateway.recommend(similar).await.unwrap()),
+        brute_force_top_n(&fake, [1.0, 1.0], &["i1"], 10)
+    );
 }
 
 #[tokio::test]
-async fn a_missing_shard_is_neither_the_end_of_the_pages_nor_an_endless_one() {
+async fn paging_fails_while_the_remaining_items_are_unavailable_and_resumes_afterwards() {
     let fake = FakeCluster::new();
     fake.state().silent_shards.insert(shard_for_id(Keyspace::Items, "i0"));
     let first = fake.gateway().recommend(request_for_user("ann", 60)).await.unwrap();
@@ -257,12 +269,12 @@ async fn a_missing_shard_is_neither_the_end_of_the_pages_nor_an_endless_one() {
 }
 
 #[tokio::test]
-async fn a_session_whose_activation_never_comes_is_replaced() {
-    let earlier = FakeCluster::new();
-    earlier.state().catalog.live.as_mut().unwrap().epoch += 5;
-    let ahead = earlier.gateway().recommend(request_for_user("ann", 1)).await.unwrap().session;
-    earlier.state().catalog.cluster.as_mut().unwrap().id.0 += 1;
-    let foreign = earlier.gateway().recommend(request_for_user("ann", 1)).await.unwrap().session;
+async fn a_session_from_a_future_epoch_or_another_cluster_is_replaced() {
+    let other_cluster = FakeCluster::new();
+    other_cluster.state().catalog.live.as_mut().unwrap().epoch += 5;
+    let ahead = other_cluster.gateway().recommend(request_for_user("ann", 1)).await.unwrap().session;
+    other_cluster.state().catalog.cluster.as_mut().unwrap().id.0 += 1;
+    let foreign = other_cluster.gateway().recommend(request_for_user("ann", 1)).await.unwrap().session;
 
     let gateway = FakeCluster::new().gateway();
     let fresh = gateway.recommend(request_for_user("ann", 1)).await.unwrap().session;

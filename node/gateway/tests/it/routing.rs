@@ -1,4 +1,4 @@
-//! Finding leaders and replicas.
+//! Tests how the gateway finds leaders and replicas, retries requests and passes on back pressure.
 
 use crate::world::*;
 use docent_gateway::principal::{Permission, Principal};
@@ -8,19 +8,16 @@ use docent_types::query::Degradation;
 use docent_types::user::Consent;
 use docent_types::*;
 
-fn home() -> ShardId {
+fn anns_shard() -> ShardId {
     shard_for_id(Keyspace::Users, "ann")
 }
 
-fn replicas(fake: &FakeCluster, shard: ShardId) -> Vec<NodeId> {
-    fake.state().catalog.shards[&shard].replicas.iter().map(|replica| replica.node).collect()
+fn user_read_recipients(fake: &FakeCluster) -> Vec<NodeId> {
+    fake.recipients(|request| matches!(request, ShardRequest::GetUser { .. }))
 }
 
-fn user_reads(fake: &FakeCluster) -> Vec<NodeId> {
-    fake.requests(|request| matches!(request, ShardRequest::GetUser { .. }).then_some(()))
-        .into_iter()
-        .map(|(node, ())| node)
-        .collect()
+fn user_write_count(fake: &FakeCluster) -> usize {
+    fake.recipients(|request| matches!(request, ShardRequest::WriteUsers { .. })).len()
 }
 
 #[tokio::test]
@@ -28,11 +25,11 @@ async fn a_new_leader_is_found_by_the_old_ones_hint_and_remembered() {
     let fake = FakeCluster::new();
     let gateway = fake.gateway();
     gateway.get_user(user_id("ann")).await.unwrap();
-    let replicas = replicas(&fake, home());
-    fake.state().leaders.insert(home(), replicas[2]);
+    let replicas = fake.replica_nodes(anns_shard());
+    fake.state().leaders.insert(anns_shard(), replicas[2]);
     gateway.get_user(user_id("ann")).await.unwrap();
     gateway.get_user(user_id("ann")).await.unwrap();
-    assert_eq!(user_reads(&fake), [replicas[0], replicas[0], replicas[2], replicas[2]]);
+    assert_eq!(user_read_recipients(&fake), [replicas[0], replicas[0], replicas[2], replicas[2]]);
 }
 
 #[tokio::test]
@@ -40,37 +37,37 @@ async fn a_dead_leader_does_not_stop_reads_once_another_leads() {
     let fake = FakeCluster::new();
     let gateway = fake.gateway();
     gateway.get_user(user_id("ann")).await.unwrap();
-    let replicas = replicas(&fake, home());
+    let replicas = fake.replica_nodes(anns_shard());
     fake.state().down.insert(replicas[0]);
-    fake.state().leaders.insert(home(), replicas[1]);
+    fake.state().leaders.insert(anns_shard(), replicas[1]);
     // The third replica still names the dead one as the leader.
-    fake.state().false_hints.insert((home(), replicas[2]), replicas[0]);
+    fake.state().false_hints.insert((anns_shard(), replicas[2]), replicas[0]);
     gateway.get_user(user_id("ann")).await.unwrap();
 }
 
 #[tokio::test]
-async fn replicas_that_point_at_each_other_end_in_unavailable_within_the_deadline() {
+async fn a_cycle_of_leader_hints_fails_as_unavailable_within_the_deadline() {
     let fake = FakeCluster::new();
-    let replicas = replicas(&fake, home());
-    fake.state().leaders.remove(&home());
-    fake.state().false_hints.insert((home(), replicas[0]), replicas[1]);
-    fake.state().false_hints.insert((home(), replicas[1]), replicas[0]);
+    let replicas = fake.replica_nodes(anns_shard());
+    fake.state().leaders.remove(&anns_shard());
+    fake.state().false_hints.insert((anns_shard(), replicas[0]), replicas[1]);
+    fake.state().false_hints.insert((anns_shard(), replicas[1]), replicas[0]);
     let gateway = fake.gateway();
     let error = gateway.set_consent(user_id("ann"), Consent::default()).await.unwrap_err();
-    assert_eq!(error.kind, ErrorKind::Unavailable, "nothing was done: {error}");
-    let writes = fake.requests(|request| matches!(request, ShardRequest::WriteUsers { .. }).then_some(()));
-    assert!(writes.len() < 40, "{} tries: the search backs off", writes.len());
+    assert_eq!(error.kind, ErrorKind::Unavailable, "the write was certainly not applied: {error}");
+    let attempts = user_write_count(&fake);
+    assert!(attempts < 40, "the search for a leader must back off, but made {attempts} attempts");
 }
 
 #[tokio::test]
-async fn an_opt_out_whose_answer_is_lost_is_asked_for_again_and_counts_once() {
+async fn a_user_write_whose_response_is_lost_is_retried_and_applied_once() {
     let fake = FakeCluster::new();
     let gateway = fake.gateway();
-    fake.state().lose_answer.insert(home());
+    fake.state().lose_answer.insert(anns_shard());
     gateway.set_consent(user_id("ann"), Consent::default()).await.unwrap();
-    fake.state().lose_answer.insert(home());
-    gateway.delete_user(user_id("ann")).await.expect("the first copy found the user");
-    assert_eq!(fake.state().written.len(), 2, "copies have the number of the first");
+    fake.state().lose_answer.insert(anns_shard());
+    gateway.delete_user(user_id("ann")).await.expect("the first attempt found the user");
+    assert_eq!(fake.state().written.len(), 2, "a retry reuses the idempotency key");
 }
 
 #[tokio::test]
@@ -85,14 +82,14 @@ async fn an_item_write_whose_response_is_lost_is_retried_and_applied_once() {
     lose_answer();
     gateway.set_taken_down(id.clone(), true).await.unwrap();
     lose_answer();
-    gateway.delete_item(id).await.expect("the first copy found the item");
-    assert_eq!(fake.state().written_items.len(), 3, "copies have the number of the first");
+    gateway.delete_item(id).await.expect("the first attempt found the item");
+    assert_eq!(fake.state().written_items.len(), 3, "a retry reuses the idempotency key");
 }
 
 #[tokio::test]
-async fn a_write_to_a_hanging_leader_is_unknown() {
+async fn a_write_to_a_hanging_leader_has_an_unknown_outcome() {
     let fake = FakeCluster::new();
-    let leader = fake.state().leaders[&home()];
+    let leader = fake.state().leaders[&anns_shard()];
     fake.state().hanging.insert(leader);
     let error = fake.gateway().set_consent(user_id("ann"), Consent::default()).await.unwrap_err();
     assert_eq!(error.kind, ErrorKind::Unknown);
@@ -101,7 +98,7 @@ async fn a_write_to_a_hanging_leader_is_unknown() {
 #[tokio::test]
 async fn back_pressure_reaches_the_client_with_a_hint() {
     let fake = FakeCluster::new();
-    fake.state().refuse_writes.insert(home(), Error::overloaded("the queue is full", 150));
+    fake.state().refuse_writes.insert(anns_shard(), Error::overloaded("the queue is full", 150));
     let error = fake.gateway().set_consent(user_id("ann"), Consent::default()).await.unwrap_err();
     assert_eq!((error.kind, error.retry_after_ms), (ErrorKind::Overloaded, Some(150)));
 }
@@ -109,17 +106,17 @@ async fn back_pressure_reaches_the_client_with_a_hint() {
 #[tokio::test]
 async fn an_error_with_a_retry_hint_from_the_leader_ends_the_search() {
     let fake = FakeCluster::new();
-    fake.state().refuse_writes.insert(home(), Error::unavailable_for("the shard is being restored", 700));
+    fake.state().refuse_writes.insert(anns_shard(), Error::unavailable_for("the shard is being restored", 700));
     let error = fake.gateway().set_consent(user_id("ann"), Consent::default()).await.unwrap_err();
     assert_eq!((error.kind, error.retry_after_ms), (ErrorKind::Unavailable, Some(700)));
-    assert_eq!(fake.requests(|request| matches!(request, ShardRequest::WriteUsers { .. }).then_some(())).len(), 1);
+    assert_eq!(user_write_count(&fake), 1);
 }
 
 #[tokio::test]
 async fn the_error_for_an_unreachable_shard_lists_each_replicas_error() {
     let fake = FakeCluster::new();
     let shard = shard_for_id(Keyspace::Items, "i1");
-    let replicas = replicas(&fake, shard);
+    let replicas = fake.replica_nodes(shard);
     fake.state().down.insert(replicas[0]);
     fake.state().silent_shards.insert(shard);
     let similar = similar_to("i1", 3);
@@ -134,9 +131,9 @@ async fn the_error_for_an_unreachable_shard_lists_each_replicas_error() {
 async fn with_one_node_down_every_query_has_full_coverage() {
     let fake = FakeCluster::new();
     fake.state().down.insert(NodeId(2));
-    let homes: Vec<ShardId> = fake.state().catalog.shards.keys().copied().collect();
-    for shard in homes {
-        let survivor = replicas(&fake, shard).into_iter().find(|node| *node != NodeId(2)).unwrap();
+    let shards: Vec<ShardId> = fake.state().catalog.shards.keys().copied().collect();
+    for shard in shards {
+        let survivor = fake.replica_nodes(shard).into_iter().find(|node| *node != NodeId(2)).unwrap();
         fake.state().leaders.insert(shard, survivor);
     }
     let gateway = fake.gateway();
@@ -148,9 +145,9 @@ async fn with_one_node_down_every_query_has_full_coverage() {
 }
 
 #[tokio::test]
-async fn a_hanging_node_is_replaced_within_the_deadline() {
+async fn a_query_bypasses_a_hanging_node_within_its_deadline() {
     let fake = FakeCluster::new();
-    let leader = fake.state().leaders[&home()];
+    let leader = fake.state().leaders[&anns_shard()];
     let hanging = (1..=5).map(NodeId).find(|node| *node != leader).unwrap();
     fake.state().hanging.insert(hanging);
     let gateway = fake.gateway();
@@ -165,7 +162,7 @@ async fn a_hanging_node_is_replaced_within_the_deadline() {
 async fn a_query_tries_other_replicas_if_one_lacks_the_version() {
     let fake = FakeCluster::new();
     let shard = shard_for_id(Keyspace::Items, "i0");
-    let replicas = replicas(&fake, shard);
+    let replicas = fake.replica_nodes(shard);
     fake.state().without_version.extend(replicas[..2].iter().map(|node| (shard, *node)));
     let gateway = fake.gateway();
     for _ in 0..5 {
@@ -178,11 +175,12 @@ async fn a_query_tries_other_replicas_if_one_lacks_the_version() {
 }
 
 #[tokio::test]
-async fn stuck_writes_shut_out_other_writes_but_no_query() {
+async fn stuck_writes_overload_other_writes_but_not_queries() {
     let fake = FakeCluster::new();
-    let few = docent_gateway::GatewaySettings { in_flight_max: 1, writes_in_flight_max: 1, ..settings() };
-    let gateway = fake.gateway_with(few);
-    let leader = fake.state().leaders[&home()];
+    let one_request_at_a_time =
+        docent_gateway::GatewaySettings { in_flight_max: 1, writes_in_flight_max: 1, ..settings() };
+    let gateway = fake.gateway_with(one_request_at_a_time);
+    let leader = fake.state().leaders[&anns_shard()];
     fake.state().hanging.insert(leader);
     let stuck = gateway.set_consent(user_id("ann"), Consent::default());
     tokio::pin!(stuck);
@@ -201,13 +199,14 @@ async fn a_request_uses_its_callers_tenant_and_permissions() {
     let reader =
         Principal { tenant: tenant.clone(), subject: "front page".to_owned(), permissions: vec![Permission::Read] };
     let gateway = fake.gateway().with_principal(reader);
-    let refusals = [
+    let errors = [
         gateway.delete_user(user_id("ann")).await.err(),
         gateway.export_users(docent_gateway::data::export::ExportReadPoint::OwnSnapshot).await.err(),
     ];
-    assert_eq!(refusals.map(|error| error.map(|error| error.kind)), [Some(ErrorKind::Unauthenticated); 2]);
+    assert_eq!(errors.map(|error| error.map(|error| error.kind)), [Some(ErrorKind::Unauthenticated); 2]);
     gateway.get_user(user_id("ann")).await.unwrap();
-    let is_read = |request: &ShardRequest| matches!(request, ShardRequest::GetUser { tenant: of, .. } if *of == tenant);
+    let is_read =
+        |request: &ShardRequest| matches!(request, ShardRequest::GetUser { tenant: used, .. } if *used == tenant);
     assert!(fake.requests(|request| Some(is_read(request))).iter().all(|(_, is_read)| *is_read));
 }
 

@@ -1,4 +1,5 @@
-//! The expectations of stock clients, on real connections: gzip, health, reflection and CORS.
+//! Tests the features that standard HTTP and gRPC clients expect, on real connections: gzip, health checks, reflection
+//! and CORS.
 
 use crate::world::*;
 use axum::body::{Body, Bytes};
@@ -29,7 +30,7 @@ use tower::ServiceExt;
 const QUERY: &[u8] = br#"{"user_id":"ann"}"#;
 const GZIPPED: (&str, &str) = ("content-encoding", "gzip");
 const RECOMMEND: &str = "docent.v1.Docent/Recommend";
-const SHOP: &str = "https://shop.example";
+const SHOP_ORIGIN: &str = "https://shop.example";
 const ALLOW_ORIGIN: &str = "access-control-allow-origin";
 
 /// A query port with one HTTP/2 connection to it.
@@ -52,23 +53,26 @@ impl GatewayFixture {
         GatewayFixture { gateway, supervisor, addr, channel }
     }
 
-    async fn send(&self, line: &str, headers: &[(&str, &str)], body: &[u8]) -> Response<Bytes> {
-        let (method, path) = line.split_once(' ').unwrap();
-        let request = Request::builder().method(method).uri(path);
-        let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
+    /// Sends an HTTP/2 request. `request_line` is a method and a path, such as `GET /healthz`.
+    async fn send(&self, request_line: &str, headers: &[(&str, &str)], body: &[u8]) -> Response<Bytes> {
+        let (method, path) = request_line.split_once(' ').unwrap();
+        let mut request = Request::builder().method(method).uri(path);
+        for (name, value) in headers {
+            request = request.header(*name, *value);
+        }
         let request = request.body(tonic::body::Body::new(Body::from(body.to_vec()))).unwrap();
         let (head, body) = self.channel.clone().oneshot(request).await.unwrap().into_parts();
         Response::from_parts(head, axum::body::to_bytes(Body::new(body), usize::MAX).await.unwrap())
     }
 
-    async fn call(&self, method: &str, encoding: &str, body: &[u8]) -> Response<Bytes> {
+    async fn call_grpc(&self, method: &str, encoding: &str, body: &[u8]) -> Response<Bytes> {
         let headers =
             [("content-type", "application/grpc"), ("grpc-encoding", encoding), ("grpc-accept-encoding", "gzip")];
         self.send(&format!("POST /{method}"), &headers, body).await
     }
 
     /// Sends HTTP/1 on a connection of its own, and reads until that is closed.
-    async fn send_text(&self, text: &str) -> String {
+    async fn send_http1(&self, text: &str) -> String {
         let mut socket = TcpNetwork.connect(&self.addr).await.unwrap();
         let mut answer = String::new();
         socket.write_all(text.as_bytes()).await.unwrap();
@@ -76,80 +80,84 @@ impl GatewayFixture {
         answer
     }
 
-    async fn check(&self, service: &str) -> Result<ServingStatus, Code> {
+    async fn check_health(&self, service: &str) -> Result<ServingStatus, Code> {
         let answer =
             HealthClient::new(self.channel.clone()).check(HealthCheckRequest { service: service.into() }).await;
         answer.map(|answer| answer.get_ref().status()).map_err(|status| status.code())
     }
 
-    async fn watch(&self, service: &str) -> Result<Streaming<HealthCheckResponse>, Code> {
+    async fn watch_health(&self, service: &str) -> Result<Streaming<HealthCheckResponse>, Code> {
         let answer =
             HealthClient::new(self.channel.clone()).watch(HealthCheckRequest { service: service.into() }).await;
         answer.map(tonic::Response::into_inner).map_err(|status| status.code())
     }
 
     /// Opens a reflection stream and never ends it.
-    async fn reflect(&self) -> Streaming<ServerReflectionResponse> {
+    async fn open_reflection_stream(&self) -> Streaming<ServerReflectionResponse> {
         let mut client = ServerReflectionClient::new(self.channel.clone());
         client.server_reflection_info(stream::pending()).await.unwrap().into_inner()
     }
 }
 
-async fn next(watch: &mut Streaming<HealthCheckResponse>) -> Result<ServingStatus, Code> {
+async fn next_status(watch: &mut Streaming<HealthCheckResponse>) -> Result<ServingStatus, Code> {
     watch.next().await.unwrap().map(|report| report.status()).map_err(|status| status.code())
 }
 
-fn read(mut reader: impl Read) -> Vec<u8> {
+fn read_all(mut reader: impl Read) -> Vec<u8> {
     let mut bytes = Vec::new();
     reader.read_to_end(&mut bytes).unwrap();
     bytes
 }
 
 fn gzip(plain: &[u8]) -> Vec<u8> {
-    read(flate2::read::GzEncoder::new(plain, flate2::Compression::default()))
+    read_all(flate2::read::GzEncoder::new(plain, flate2::Compression::default()))
 }
 
-fn gunzip(packed: &[u8]) -> Vec<u8> {
-    read(flate2::read::GzDecoder::new(packed))
+fn gunzip(compressed: &[u8]) -> Vec<u8> {
+    read_all(flate2::read::GzDecoder::new(compressed))
 }
 
-fn message(flag: u8, payload: &[u8]) -> Vec<u8> {
+/// Prefixes a gRPC message with its compression flag (1 if compressed) and its length.
+fn grpc_frame(flag: u8, payload: &[u8]) -> Vec<u8> {
     [&[flag][..], &(payload.len() as u32).to_be_bytes(), payload].concat()
 }
 
 /// Returns the decompressed messages of a gRPC response, each with its compression flag.
-fn messages(answer: Response<Bytes>) -> Vec<(u8, Bytes)> {
+fn grpc_messages(answer: Response<Bytes>) -> Vec<(u8, Bytes)> {
     let mut rest = answer.into_body();
-    let mut found = Vec::new();
+    let mut messages = Vec::new();
     while !rest.is_empty() {
         let prefix = rest.split_to(5);
         let payload = rest.split_to(u32::from_be_bytes(prefix[1..].try_into().unwrap()) as usize);
-        found.push((prefix[0], if prefix[0] == 1 { gunzip(&payload).into() } else { payload }));
+        let flag = prefix[0];
+        let message = if flag == 1 { gunzip(&payload).into() } else { payload };
+        messages.push((flag, message));
     }
-    found
+    messages
 }
 
-fn code(answer: &Response<Bytes>) -> Code {
+fn grpc_code(answer: &Response<Bytes>) -> Code {
     Status::from_header_map(answer.headers()).unwrap().code()
 }
 
-fn padded_query(bytes: usize) -> Vec<u8> {
+/// Returns a compressed query that is padded with spaces to `bytes` bytes before compression.
+fn gzipped_query_of_length(bytes: usize) -> Vec<u8> {
     gzip(&[QUERY, &b" ".repeat(bytes - QUERY.len())].concat())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn http_takes_gzip_up_to_the_limit_of_a_plain_body() {
+async fn http_accepts_gzip_bodies_up_to_the_uncompressed_size_limit() {
     let node = GatewayFixture::start(&FakeCluster::new(), settings()).await;
-    let packed = gzip(QUERY);
+    let compressed = gzip(QUERY);
     let cases = [
-        ("gzip", packed.clone(), 200),
+        ("gzip", compressed.clone(), 200),
         ("GZIP", [gzip(&QUERY[..5]), gzip(&QUERY[5..])].concat(), 200),
         ("identity", QUERY.to_vec(), 200),
-        ("gzip", padded_query(MAX_REQUEST_BYTES), 200),
-        ("gzip", padded_query(MAX_REQUEST_BYTES + 1), 413),
-        ("gzip", packed[..packed.len() - 1].to_vec(), 400),
+        ("gzip", gzipped_query_of_length(MAX_REQUEST_BYTES), 200),
+        ("gzip", gzipped_query_of_length(MAX_REQUEST_BYTES + 1), 413),
+        ("gzip", compressed[..compressed.len() - 1].to_vec(), 400),
         ("gzip", QUERY.to_vec(), 400),
-        ("br", packed, 415),
+        ("br", compressed, 415),
     ];
     for (encoding, body, status) in cases {
         let answer = node.send("POST /v1/recommend", &[("content-encoding", encoding)], &body).await;
@@ -158,67 +166,69 @@ async fn http_takes_gzip_up_to_the_limit_of_a_plain_body() {
 }
 
 #[tokio::test]
-async fn http_compresses_large_answers_for_clients_that_accept_it() {
+async fn http_compresses_large_responses_for_clients_that_accept_gzip() {
     let node = GatewayFixture::start(&FakeCluster::new(), settings()).await;
     let plain = node.send("GET /v1/openapi.json", &[], b"").await.into_body();
-    for offer in ["gzip", "br, GZip;q=0.5"] {
-        let answer = node.send("GET /v1/openapi.json", &[("accept-encoding", offer)], b"").await;
+    for accepted in ["gzip", "br, GZip;q=0.5"] {
+        let answer = node.send("GET /v1/openapi.json", &[("accept-encoding", accepted)], b"").await;
         assert_eq!([&answer.headers()["content-encoding"], &answer.headers()["vary"]], ["gzip", "accept-encoding"]);
         assert!(answer.body().len() < plain.len() / 2 && gunzip(answer.body()) == plain);
     }
-    for offer in ["br", "gzip; q=0.0"] {
-        assert!(node.send("GET /v1/openapi.json", &[("accept-encoding", offer)], b"").await.into_body() == plain);
+    for accepted in ["br", "gzip; q=0.0"] {
+        assert!(node.send("GET /v1/openapi.json", &[("accept-encoding", accepted)], b"").await.into_body() == plain);
     }
     let small = node.send("POST /v1/recommend", &[("accept-encoding", "gzip")], QUERY).await;
     assert!(small.status() == 200 && small.body().starts_with(b"{"), "{small:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn grpc_compresses_the_large_answers_of_compressed_calls() {
+async fn grpc_compresses_large_responses_to_compressed_calls() {
     let fake = FakeCluster::new();
-    fake.state().things.values_mut().for_each(|thing| thing.state.item.title = Some("t".repeat(2_000)));
+    for thing in fake.state().things.values_mut() {
+        thing.state.item.title = Some("t".repeat(2_000));
+    }
     let node = GatewayFixture::start(&fake, settings()).await;
-    for (encoding, flag, n, answer_flag) in
+    for (encoding, flag, n, expected_flag) in
         [("gzip", 1, 1, 0), ("gzip", 1, 50, 1), ("gzip", 0, 50, 1), ("identity", 0, 50, 0)]
     {
         let query = docent_proto::to_bytes(&v1::RecommendRequest { user_id: "ann".into(), n, ..Default::default() });
-        let body = message(flag, &if flag == 1 { gzip(&query) } else { query.to_vec() });
-        let (flag, payload) = messages(node.call(RECOMMEND, encoding, &body).await).remove(0);
+        let body = grpc_frame(flag, &if flag == 1 { gzip(&query) } else { query.to_vec() });
+        let (flag, payload) = grpc_messages(node.call_grpc(RECOMMEND, encoding, &body).await).remove(0);
         let answer: v1::RecommendResponse = docent_proto::from_bytes("the answer", payload).unwrap();
-        assert_eq!((flag, answer.items.len()), (answer_flag, n as usize));
+        assert_eq!((flag, answer.items.len()), (expected_flag, n as usize));
     }
-    let pages = messages(node.call("docent.v1.Docent/ExportItems", "gzip", &message(1, &gzip(b""))).await);
+    let pages = grpc_messages(node.call_grpc("docent.v1.Docent/ExportItems", "gzip", &grpc_frame(1, &gzip(b""))).await);
     assert!(pages.iter().any(|(flag, _)| *flag == 1));
     let items = |(_, page)| docent_proto::from_bytes::<v1::ItemPage>("a page", page).unwrap().items;
     assert_eq!(pages.into_iter().flat_map(items).count(), 60);
 }
 
 #[tokio::test]
-async fn grpc_refuses_bombs_broken_gzip_and_other_algorithms() {
+async fn grpc_rejects_decompression_bombs_invalid_gzip_and_other_encodings() {
     let node = GatewayFixture::start(&FakeCluster::new(), settings()).await;
-    let half = v1::RecommendRequest { user_id: "u".repeat(MAX_REQUEST_BYTES / 2), ..Default::default() };
+    let half_of_limit = v1::RecommendRequest { user_id: "u".repeat(MAX_REQUEST_BYTES / 2), ..Default::default() };
     let cases = [
-        (message(1, &padded_query(MAX_REQUEST_BYTES + 1)), "smaller batches"),
-        (message(1, &gzip(&docent_proto::to_bytes(&half))).repeat(2), "smaller batches"),
+        (grpc_frame(1, &gzipped_query_of_length(MAX_REQUEST_BYTES + 1)), "smaller batches"),
+        (grpc_frame(1, &gzip(&docent_proto::to_bytes(&half_of_limit))).repeat(2), "smaller batches"),
         (vec![1, 255, 255, 255, 255], "smaller batches"),
-        (message(1, QUERY), "not valid gzip"),
+        (grpc_frame(1, QUERY), "not valid gzip"),
         (vec![1, 0, 0, 0, 9, 0], "is truncated"),
     ];
-    for (body, words) in cases {
-        let status = Status::from_header_map(node.call(RECOMMEND, "gzip", &body).await.headers()).unwrap();
-        assert!(status.code() == Code::InvalidArgument && status.message().contains(words), "{status}");
+    for (body, expected_message) in cases {
+        let status = Status::from_header_map(node.call_grpc(RECOMMEND, "gzip", &body).await.headers()).unwrap();
+        assert!(status.code() == Code::InvalidArgument && status.message().contains(expected_message), "{status}");
     }
-    let answer = node.call(RECOMMEND, "deflate", &message(1, b"")).await;
-    assert!(code(&answer) == Code::Unimplemented && answer.headers()["grpc-accept-encoding"] == "gzip");
+    let answer = node.call_grpc(RECOMMEND, "deflate", &grpc_frame(1, b"")).await;
+    assert!(grpc_code(&answer) == Code::Unimplemented && answer.headers()["grpc-accept-encoding"] == "gzip");
 }
 
 #[tokio::test]
-async fn decompressed_bytes_count_in_the_memory_budget_until_the_answer() {
+async fn decompressed_bytes_count_towards_the_memory_budget() {
     let node =
         GatewayFixture::start(&FakeCluster::new(), GatewaySettings { memory_bytes_max: 1 << 20, ..settings() }).await;
-    let large = padded_query(900 << 10);
+    let large = gzipped_query_of_length(900 << 10);
     assert_eq!(node.send("POST /v1/recommend", &[GZIPPED], &large).await.status(), 429);
-    assert_eq!(code(&node.call(RECOMMEND, "gzip", &message(1, &large)).await), Code::ResourceExhausted);
+    assert_eq!(grpc_code(&node.call_grpc(RECOMMEND, "gzip", &grpc_frame(1, &large)).await), Code::ResourceExhausted);
     let fitting = gzip(&[br#"{"events":[{"user_id":"ann","item_id":"i1"}]}"#, &b" ".repeat(600 << 10)[..]].concat());
     assert_eq!(node.send("POST /v1/events", &[GZIPPED], &fitting).await.status(), 200);
 }
@@ -227,31 +237,35 @@ async fn decompressed_bytes_count_in_the_memory_budget_until_the_answer() {
 async fn health_follows_the_node_and_open_streams_do_not_block_shutdown() {
     let node =
         GatewayFixture::start(&FakeCluster::new(), GatewaySettings { stall_timeout_ms: 600_000, ..settings() }).await;
-    let mut watch = node.watch("").await.unwrap();
-    let mut unknown = node.watch("other").await.unwrap();
-    assert_eq!((next(&mut watch).await, node.check("docent.v1.Docent").await), (Ok(Serving), Ok(Serving)));
-    assert_eq!((next(&mut unknown).await, node.check("other").await), (Ok(ServiceUnknown), Err(Code::NotFound)));
+    let mut watch = node.watch_health("").await.unwrap();
+    let mut unknown = node.watch_health("other").await.unwrap();
+    assert_eq!(next_status(&mut watch).await, Ok(Serving));
+    assert_eq!(node.check_health("docent.v1.Docent").await, Ok(Serving));
+    assert_eq!(next_status(&mut unknown).await, Ok(ServiceUnknown));
+    assert_eq!(node.check_health("other").await, Err(Code::NotFound));
     node.gateway.set_local_not_ready_reason(Some("no quorum".to_owned()));
-    assert_eq!((next(&mut watch).await, node.check("").await), (Ok(NotServing), Ok(NotServing)));
+    assert_eq!(next_status(&mut watch).await, Ok(NotServing));
+    assert_eq!(node.check_health("").await, Ok(NotServing));
     node.gateway.set_local_not_ready_reason(None);
-    assert_eq!(next(&mut watch).await, Ok(Serving));
+    assert_eq!(next_status(&mut watch).await, Ok(Serving));
     node.gateway.drain();
-    assert_eq!(next(&mut watch).await, Ok(NotServing));
+    assert_eq!(next_status(&mut watch).await, Ok(NotServing));
     assert_eq!(node.send("POST /v1/recommend", &[], QUERY).await.status(), 200);
-    let _open = node.reflect().await;
+    let _open = node.open_reflection_stream().await;
     assert!(node.supervisor.shutdown(Duration::from_secs(30)).await);
-    assert_eq!(next(&mut watch).await, Err(Code::Unavailable));
+    assert_eq!(next_status(&mut watch).await, Err(Code::Unavailable));
 }
 
 #[tokio::test]
-async fn an_election_leaves_a_node_serving_and_an_operators_drain_does_not() {
+async fn health_is_serving_during_an_election_and_not_serving_during_a_drain() {
     let fake = FakeCluster::new();
     fake.state().leaders.clear();
-    assert_eq!(GatewayFixture::start(&fake, settings()).await.check("").await, Ok(Serving));
-    let mut own = fake.state().catalog.nodes[&NodeId(1)].clone();
-    (own.id, own.state) = (GATEWAY_NODE_ID, NodeState::Draining);
-    fake.state().catalog.nodes.insert(GATEWAY_NODE_ID, own);
-    assert_eq!(GatewayFixture::start(&fake, settings()).await.check("").await, Ok(NotServing));
+    assert_eq!(GatewayFixture::start(&fake, settings()).await.check_health("").await, Ok(Serving));
+    let mut own_node = fake.state().catalog.nodes[&NodeId(1)].clone();
+    own_node.id = GATEWAY_NODE_ID;
+    own_node.state = NodeState::Draining;
+    fake.state().catalog.nodes.insert(GATEWAY_NODE_ID, own_node);
+    assert_eq!(GatewayFixture::start(&fake, settings()).await.check_health("").await, Ok(NotServing));
 }
 
 #[tokio::test]
@@ -261,49 +275,49 @@ async fn a_watch_outlasts_the_idle_limits_even_beside_an_open_reflection_stream(
         GatewaySettings { idle_timeout_ms: 2_000, stall_timeout_ms: 3_000, ..settings() },
     )
     .await;
-    let mut watch = node.watch("").await.unwrap();
-    let mut reflection = node.reflect().await;
-    assert_eq!(next(&mut watch).await, Ok(Serving));
+    let mut watch = node.watch_health("").await.unwrap();
+    let mut reflection = node.open_reflection_stream().await;
+    assert_eq!(next_status(&mut watch).await, Ok(Serving));
     assert_eq!(reflection.message().await.unwrap(), None);
     for _ in 0..2 {
         // Returns when this younger connection is closed for being idle.
-        node.send_text("GET /healthz HTTP/1.1\r\nhost: localhost\r\n\r\n").await;
+        node.send_http1("GET /healthz HTTP/1.1\r\nhost: localhost\r\n\r\n").await;
     }
     node.gateway.drain();
-    assert_eq!(next(&mut watch).await, Ok(NotServing));
+    assert_eq!(next_status(&mut watch).await, Ok(NotServing));
 }
 
 #[tokio::test]
 async fn health_watches_are_bounded_and_evicted_when_the_port_is_full() {
     let node = GatewayFixture::start(&FakeCluster::new(), GatewaySettings { connections_max: 2, ..settings() }).await;
-    let mut watches = futures::future::try_join_all([""; 4].map(|name| node.watch(name))).await.unwrap();
-    assert_eq!(node.watch("").await.err(), Some(Code::ResourceExhausted));
-    assert_eq!(next(&mut watches[0]).await, Ok(Serving));
+    let mut watches = futures::future::try_join_all([""; 4].map(|name| node.watch_health(name))).await.unwrap();
+    assert_eq!(node.watch_health("").await.err(), Some(Code::ResourceExhausted));
+    assert_eq!(next_status(&mut watches[0]).await, Ok(Serving));
     // A new connection that has sent no request is evicted first, until the watcher has been idle for longer.
-    let newcomers = async {
+    let new_connections = async {
         loop {
-            node.send_text("GET /healthz HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n").await;
+            node.send_http1("GET /healthz HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n").await;
         }
     };
     tokio::select! {
-        ended = tokio::time::timeout(Duration::from_secs(30), next(&mut watches[0])) => assert!(ended.unwrap().is_err()),
-        () = newcomers => {}
+        ended = tokio::time::timeout(Duration::from_secs(30), next_status(&mut watches[0])) => assert!(ended.unwrap().is_err()),
+        () = new_connections => {}
     }
 }
 
 #[tokio::test]
 async fn both_versions_of_reflection_describe_the_public_services() {
     let node = GatewayFixture::start(&FakeCluster::new(), settings()).await;
-    let questions =
+    let requests =
         [MessageRequest::ListServices(String::new()), MessageRequest::FileContainingSymbol("docent.v1.Docent".into())];
-    let questions = questions.map(|question| {
-        let request = ServerReflectionRequest { host: String::new(), message_request: Some(question) };
-        message(1, &gzip(&docent_proto::to_bytes(&request)))
+    let requests = requests.map(|kind| {
+        let request = ServerReflectionRequest { host: String::new(), message_request: Some(kind) };
+        grpc_frame(1, &gzip(&docent_proto::to_bytes(&request)))
     });
     let services = ["grpc.reflection.v1.ServerReflection", "grpc.reflection.v1alpha.ServerReflection"];
     for service in services {
         let answers =
-            messages(node.call(&format!("{service}/ServerReflectionInfo"), "gzip", &questions.concat()).await);
+            grpc_messages(node.call_grpc(&format!("{service}/ServerReflectionInfo"), "gzip", &requests.concat()).await);
         let decode = |(_, bytes)| docent_proto::from_bytes::<ServerReflectionResponse>("an answer", bytes).unwrap();
         let answers: Vec<_> = answers.into_iter().filter_map(|answer| decode(answer).message_response).collect();
         let [MessageResponse::ListServicesResponse(list), MessageResponse::FileDescriptorResponse(files)] =
@@ -317,93 +331,94 @@ async fn both_versions_of_reflection_describe_the_public_services() {
     }
 }
 
-fn with_origin(origin: &str) -> GatewaySettings {
+fn settings_allowing_origin(origin: &str) -> GatewaySettings {
     GatewaySettings { cors_origins: vec![origin.to_owned()], ..GatewaySettings::default() }
 }
 
 /// Returns the responses to a browser's CORS preflight request and to the call itself.
-async fn from_page(node: &GatewayFixture, origin: &str, line: &str) -> [Response<Bytes>; 2] {
-    let (method, path) = line.split_once(' ').unwrap();
+async fn send_from_browser(node: &GatewayFixture, origin: &str, request_line: &str) -> [Response<Bytes>; 2] {
+    let (method, path) = request_line.split_once(' ').unwrap();
     let preflight = [("origin", origin), ("access-control-request-method", method)];
     let body = if method == "GET" { b"" } else { QUERY };
     [
         node.send(&format!("OPTIONS {path}"), &preflight, b"").await,
-        node.send(line, &[("origin", origin), ("sec-fetch-site", "cross-site")], body).await,
+        node.send(request_line, &[("origin", origin), ("sec-fetch-site", "cross-site")], body).await,
     ]
 }
 
 #[tokio::test]
 async fn an_allowed_origin_can_query_and_read_errors() {
-    let node = GatewayFixture::start(&FakeCluster::new(), with_origin(SHOP)).await;
+    let node = GatewayFixture::start(&FakeCluster::new(), settings_allowing_origin(SHOP_ORIGIN)).await;
     let calls =
         [("POST /v1/recommend", 200), ("GET /v1/users/ann/recommendations?n=3", 200), ("GET /v1/popular?n=0", 400)];
-    for (line, status) in calls {
-        let [preflight, answer] = from_page(&node, SHOP, line).await;
-        assert_eq!([preflight.status(), answer.status()], [200, status], "{line}");
+    for (request_line, status) in calls {
+        let [preflight, answer] = send_from_browser(&node, SHOP_ORIGIN, request_line).await;
+        assert_eq!([preflight.status(), answer.status()], [200, status], "{request_line}");
         assert!(preflight.headers()["access-control-allow-headers"].to_str().unwrap().contains("content-type"));
-        assert_eq!([&preflight.headers()[ALLOW_ORIGIN], &answer.headers()[ALLOW_ORIGIN]], [SHOP; 2]);
+        assert_eq!([&preflight.headers()[ALLOW_ORIGIN], &answer.headers()[ALLOW_ORIGIN]], [SHOP_ORIGIN; 2]);
         assert_eq!(answer.headers()["vary"], "origin");
     }
-    for line in ["POST /v1/recommend:batch", "GET /v1/explain/ann/i1"] {
-        let [preflight, answer] = from_page(&node, SHOP, line).await;
+    for request_line in ["POST /v1/recommend:batch", "GET /v1/explain/ann/i1"] {
+        let [preflight, answer] = send_from_browser(&node, SHOP_ORIGIN, request_line).await;
         assert!(
-            preflight.status() == 200 && answer.status() != 403 && answer.headers()[ALLOW_ORIGIN] == SHOP,
-            "{line}"
+            preflight.status() == 200 && answer.status() != 403 && answer.headers()[ALLOW_ORIGIN] == SHOP_ORIGIN,
+            "{request_line}"
         );
     }
 }
 
 #[tokio::test]
 async fn an_allowed_origin_can_read_a_rejection_and_may_not_send_credentials() {
-    let node = GatewayFixture::start(&FakeCluster::new(), with_origin(SHOP)).await;
-    let response = node.send("POST /v1/recommend", &[("origin", SHOP), ("content-type", "text/plain")], QUERY).await;
+    let node = GatewayFixture::start(&FakeCluster::new(), settings_allowing_origin(SHOP_ORIGIN)).await;
+    let response =
+        node.send("POST /v1/recommend", &[("origin", SHOP_ORIGIN), ("content-type", "text/plain")], QUERY).await;
     assert_eq!(response.status(), 415);
-    assert_eq!(response.headers()[ALLOW_ORIGIN], SHOP);
+    assert_eq!(response.headers()[ALLOW_ORIGIN], SHOP_ORIGIN);
     assert_eq!(response.headers()["access-control-expose-headers"], "retry-after");
     assert!(!response.headers().contains_key("access-control-allow-credentials"));
 }
 
 #[tokio::test]
-async fn cors_opens_no_write_no_administration_and_nothing_to_other_origins() {
-    let on = GatewayFixture::start(&FakeCluster::new(), with_origin(SHOP)).await;
-    let off = GatewayFixture::start(&FakeCluster::new(), settings()).await;
+async fn cors_allows_only_queries_and_only_from_configured_origins() {
+    let with_cors = GatewayFixture::start(&FakeCluster::new(), settings_allowing_origin(SHOP_ORIGIN)).await;
+    let without_cors = GatewayFixture::start(&FakeCluster::new(), settings()).await;
     let cases = [
-        (&off, SHOP, "POST /v1/recommend"),
-        (&off, SHOP, "GET /v1/popular"),
-        (&on, "https://shop.example.evil.example", "POST /v1/recommend"),
-        (&on, "null", "GET /v1/popular"),
-        (&on, SHOP, "POST /v1/events"),
-        (&on, SHOP, "POST /v1/recommend/../jobs"),
-        (&on, SHOP, "POST /v1/placement"),
-        (&on, SHOP, "POST /docent.v1.Docent/RollbackModel"),
-        (&on, SHOP, "DELETE /v1/users/ann/recommendations"),
-        (&on, SHOP, "GET /v1/users/ann"),
-        (&on, SHOP, "GET /v1/cluster"),
+        (&without_cors, SHOP_ORIGIN, "POST /v1/recommend"),
+        (&without_cors, SHOP_ORIGIN, "GET /v1/popular"),
+        (&with_cors, "https://shop.example.evil.example", "POST /v1/recommend"),
+        (&with_cors, "null", "GET /v1/popular"),
+        (&with_cors, SHOP_ORIGIN, "POST /v1/events"),
+        (&with_cors, SHOP_ORIGIN, "POST /v1/recommend/../jobs"),
+        (&with_cors, SHOP_ORIGIN, "POST /v1/placement"),
+        (&with_cors, SHOP_ORIGIN, "POST /docent.v1.Docent/RollbackModel"),
+        (&with_cors, SHOP_ORIGIN, "DELETE /v1/users/ann/recommendations"),
+        (&with_cors, SHOP_ORIGIN, "GET /v1/users/ann"),
+        (&with_cors, SHOP_ORIGIN, "GET /v1/cluster"),
     ];
-    for (node, origin, line) in cases {
-        let answers = from_page(node, origin, line).await;
-        assert!(answers.iter().all(|answer| !answer.headers().contains_key(ALLOW_ORIGIN)), "{origin} {line}");
-        assert!(line.starts_with("GET") || answers[1].status() == 403, "{origin} {line}");
+    for (node, origin, request_line) in cases {
+        let answers = send_from_browser(node, origin, request_line).await;
+        assert!(answers.iter().all(|answer| !answer.headers().contains_key(ALLOW_ORIGIN)), "{origin} {request_line}");
+        assert!(request_line.starts_with("GET") || answers[1].status() == 403, "{origin} {request_line}");
     }
-    let rebound =
-        format!("GET /v1/popular HTTP/1.1\r\nhost: shop.example\r\norigin: {SHOP}\r\nconnection: close\r\n\r\n");
-    assert!(on.send_text(&rebound).await.starts_with("HTTP/1.1 421"));
+    let dns_rebinding_request =
+        format!("GET /v1/popular HTTP/1.1\r\nhost: shop.example\r\norigin: {SHOP_ORIGIN}\r\nconnection: close\r\n\r\n");
+    assert!(with_cors.send_http1(&dns_rebinding_request).await.starts_with("HTTP/1.1 421"));
 }
 
 #[test]
 fn only_exact_origins_can_be_configured() {
-    for origin in [SHOP, "http://localhost:3000", "http://[::1]:3000"] {
-        with_origin(origin).validate(0).unwrap();
+    for origin in [SHOP_ORIGIN, "http://localhost:3000", "http://[::1]:3000"] {
+        settings_allowing_origin(origin).validate(0).unwrap();
     }
     for origin in
         ["*", "null", "a.example", "https://*.example", "https://a.example/", "https://A.example", "https://a:443"]
     {
-        assert_eq!(with_origin(origin).validate(0).unwrap_err().field.unwrap(), "gateway.cors_origins");
+        assert_eq!(settings_allowing_origin(origin).validate(0).unwrap_err().field.unwrap(), "gateway.cors_origins");
     }
 }
 
 #[tokio::test]
-async fn a_request_that_decodes_to_more_than_the_budget_is_served_unless_it_is_beyond_all_limits() {
+async fn a_request_may_decode_to_more_than_the_memory_budget_but_not_to_more_than_the_hard_limit() {
     let node =
         GatewayFixture::start(&FakeCluster::new(), GatewaySettings { memory_bytes_max: 1 << 20, ..settings() }).await;
     let events = vec![r#"{"user_id":"ann","item_id":"i1","context":{"a":1}}"#; 2_000].join(",");
@@ -415,7 +430,7 @@ async fn a_request_that_decodes_to_more_than_the_budget_is_served_unless_it_is_b
     // A study (field 1, of 6 MiB) with three million empty dimensions (field 3).
     let node = GatewayFixture::start(&FakeCluster::new(), settings()).await;
     let request = [&[0x0a, 0x80, 0x80, 0x80, 0x03][..], &[0x1a, 0x00].repeat(3 << 20)].concat();
-    let answer = node.call("docent.v1.Docent/StartStudy", "identity", &message(0, &request)).await;
+    let answer = node.call_grpc("docent.v1.Docent/StartStudy", "identity", &grpc_frame(0, &request)).await;
     let status = Status::from_header_map(answer.headers()).unwrap();
     assert!(status.message().contains("once decoded"), "{status}");
 }

@@ -6,7 +6,7 @@ use docent_types::*;
 use futures::StreamExt;
 use std::time::Duration;
 
-fn minute() -> Deadline {
+fn deadline_in_a_minute() -> Deadline {
     Deadline::after(Duration::from_secs(60))
 }
 
@@ -27,7 +27,7 @@ async fn a_divergent_replica_is_distinguished_from_an_unreachable_one() {
     let replicas = fake.state().catalog.shards[&shard].replicas.clone();
     // The leader must stay up, because it proposes the digest command.
     fake.state().diverged.insert(replicas[1].node);
-    let verdict = fake.gateway().verify_shard(shard, minute()).await.unwrap();
+    let verdict = fake.gateway().verify_shard(shard, deadline_in_a_minute()).await.unwrap();
     let found = verdict.divergence().unwrap();
     assert_eq!(
         (found.replicas, found.log_index, found.majority.is_some()),
@@ -36,7 +36,7 @@ async fn a_divergent_replica_is_distinguished_from_an_unreachable_one() {
 
     fake.state().diverged.clear();
     fake.state().down.insert(replicas[2].node);
-    let verdict = fake.gateway().verify_shard(shard, minute()).await.unwrap();
+    let verdict = fake.gateway().verify_shard(shard, deadline_in_a_minute()).await.unwrap();
     assert!(verdict.divergence().is_none() && verdict.has_missing_digests() && !verdict.is_consistent());
     assert_eq!(verdict.replicas[2].1.as_ref().unwrap_err().kind, ErrorKind::Unavailable);
 }
@@ -44,10 +44,6 @@ async fn a_divergent_replica_is_distinguished_from_an_unreachable_one() {
 #[tokio::test]
 async fn an_unknown_shard_is_rejected_by_name() {
     let unknown = ShardId { keyspace: Keyspace::Users, index: 99 };
-    let error = fake_error(FakeCluster::new().gateway().verify_shards(vec![unknown], 0).await);
+    let error = FakeCluster::new().gateway().verify_shards(vec![unknown], 0).await.err().unwrap();
     assert!(error.message.contains("users/99"), "{error}");
-}
-
-fn fake_error<T>(outcome: Result<T>) -> Error {
-    outcome.err().unwrap()
 }

@@ -34,19 +34,25 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use tokio::sync::watch;
 
 pub(crate) const PLACEMENT_KEY: [u8; 16] = [7; 16];
-/// The gateway's own node; it holds no replica of anything.
+/// The gateway's own node; it hosts no replicas.
 pub(crate) const GATEWAY_NODE_ID: NodeId = NodeId(9);
+/// The live model version.
 pub(crate) const VERSION: u64 = 3;
 /// Half of the size that Raft accepts.
 pub(crate) const MAX_PROPOSAL_BYTES: usize = 2 << 20;
+
+/// One shard's result of a read, with one value for each requested item.
+type ShardValues<T> = (ShardId, Result<Vec<Option<T>>>);
 
 /// An item of the fake catalog.
 #[derive(Clone, Debug)]
 pub(crate) struct FakeItem {
     pub(crate) state: ItemState,
+    /// The item's embedding in the live model, if it has one.
     pub(crate) row: Option<Vec<f32>>,
 }
 
+/// The data and faults of a fake cluster, which tests change directly. All replicas of a shard share the same data.
 #[derive(Default)]
 pub(crate) struct FakeClusterState {
     pub(crate) catalog: ClusterMetadata,
@@ -54,10 +60,15 @@ pub(crate) struct FakeClusterState {
     pub(crate) leaders: BTreeMap<ShardId, NodeId>,
     /// Overrides a follower's leader hint, which otherwise names the real leader.
     pub(crate) false_hints: BTreeMap<(ShardId, NodeId), NodeId>,
+    /// Nodes that refuse connections.
     pub(crate) down: BTreeSet<NodeId>,
+    /// Nodes that accept requests and never respond.
     pub(crate) hanging: BTreeSet<NodeId>,
+    /// Replicas that have not loaded the live model version.
     pub(crate) without_version: BTreeSet<(ShardId, NodeId)>,
+    /// Shards for which every replica rejects reads as unavailable.
     pub(crate) silent_shards: BTreeSet<ShardId>,
+    /// Shards whose search results are flagged as stale.
     pub(crate) stale: BTreeSet<ShardId>,
     pub(crate) things: BTreeMap<ItemId, FakeItem>,
     /// Deleted items, which the live model still contains.
@@ -67,12 +78,13 @@ pub(crate) struct FakeClusterState {
     pub(crate) users: BTreeMap<UserId, UserState>,
     /// Stored events by user and event id.
     pub(crate) kept: BTreeSet<(UserId, EventId)>,
+    /// The error with which each of these shards rejects all writes.
     pub(crate) refuse_writes: BTreeMap<ShardId, Error>,
     /// The next write to these shards is applied, but its response is lost.
     pub(crate) lose_answer: BTreeSet<ShardId>,
-    /// Outcomes of deduplicated writes, by idempotency key.
+    /// Outcomes of deduplicated writes to user shards, by idempotency key.
     pub(crate) written: BTreeMap<u64, UserOutcome>,
-    /// The same as `written`, for item shards.
+    /// Outcomes of deduplicated writes to item shards, by idempotency key.
     pub(crate) written_items: BTreeMap<u64, ItemOutcome>,
     /// Makes scans and popularity return hidden items, like a replica that has not applied a take-down or deletion.
     pub(crate) is_scan_behind: bool,
@@ -82,15 +94,31 @@ pub(crate) struct FakeClusterState {
     pub(crate) lagging: BTreeSet<NodeId>,
     /// Replicas whose state diverges from that of the others.
     pub(crate) diverged: BTreeSet<NodeId>,
+    /// Every request so far, with the node that it was sent to.
     pub(crate) log: Vec<(NodeId, ShardRequest)>,
+    /// The index of the latest write. All shards share one counter.
     pub(crate) index: u64,
 }
 
+/// Handles a gateway's requests to shards and coordinators in memory. Clones share their state.
 #[derive(Clone)]
 pub(crate) struct FakeCluster(pub(crate) Arc<Mutex<FakeClusterState>>);
 
 pub(crate) fn item_id(id: &str) -> ItemId {
     ItemId::new(id).unwrap()
+}
+
+impl FakeItem {
+    /// Creates an item that has no events and is not in the model.
+    fn new(item: Item) -> FakeItem {
+        FakeItem { state: ItemState { item, is_taken_down: false, events: 0 }, row: None }
+    }
+
+    /// Returns the dot product of the item's embedding with `query`, or `None` if the item has no embedding.
+    pub(crate) fn score(&self, query: &[f32]) -> Option<f32> {
+        let embedding = self.row.as_ref()?;
+        Some(embedding[0] * query[0] + embedding[1] * query[1])
+    }
 }
 
 pub(crate) fn user_id(id: &str) -> UserId {
@@ -102,17 +130,20 @@ pub(crate) fn shard_for_id(keyspace: Keyspace, id: &str) -> ShardId {
     fake_cluster_metadata().shard_for_slot(keyspace, slot).unwrap().id
 }
 
-/// Items `i0..`: rows of two dimensions with ties, popularity `id % 7`.
+/// Returns the items `i0`, `i1`, ... Item `i` has `i % 7` events and the embedding `[i % 5, i % 3]`, so scores have ties.
 pub(crate) fn fake_items(count: u32) -> BTreeMap<ItemId, FakeItem> {
-    let thing = |i: u32| {
+    let mut items = BTreeMap::new();
+    for i in 0..count {
         let id = item_id(&format!("i{i}"));
         let item = Item { title: Some(format!("Title {i}")), ..Item::stub(id.clone()) };
+        let state = ItemState { item, is_taken_down: false, events: u64::from(i % 7) };
         let row = Some(vec![(i % 5) as f32, (i % 3) as f32]);
-        (id, FakeItem { state: ItemState { item, is_taken_down: false, events: u64::from(i % 7) }, row })
-    };
-    (0..count).map(thing).collect()
+        items.insert(id, FakeItem { state, row });
+    }
+    items
 }
 
+/// Returns an entry for [`FakeClusterState::users`]. Without a vector, the model cannot score the user.
 pub(crate) fn user(id: &str, vector: Option<Vec<f32>>) -> (UserId, UserState) {
     let position = LogPosition { shard: shard_for_id(Keyspace::Users, id), index: 11 };
     let state = UserState {
@@ -134,7 +165,9 @@ pub(crate) fn user(id: &str, vector: Option<Vec<f32>>) -> (UserId, UserState) {
 /// Groups the fingerprints of seen items by item shard, as a user's shard reports them.
 pub(crate) fn seen<'a>(ids: impl IntoIterator<Item = &'a str>) -> Vec<(ShardId, Fingerprints)> {
     let mut by_shard: BTreeMap<ShardId, Vec<u64>> = BTreeMap::new();
-    ids.into_iter().for_each(|id| by_shard.entry(shard_for_id(Keyspace::Items, id)).or_default().push(fingerprint(id)));
+    for id in ids {
+        by_shard.entry(shard_for_id(Keyspace::Items, id)).or_default().push(fingerprint(id));
+    }
     by_shard.into_iter().map(|(shard, prints)| (shard, Fingerprints::new(prints))).collect()
 }
 
@@ -194,16 +227,26 @@ impl FakeCluster {
     pub(crate) fn gateway_with(&self, settings: GatewaySettings) -> Gateway {
         // The sender is dropped, so the gateway keeps the cluster metadata as it is now.
         let (_, catalog) = watch::channel(Arc::new(self.state().catalog.clone()));
-        let caller = Arc::new(self.clone());
+        let client = Arc::new(self.clone());
         Gateway::new(
             (settings, fake_algorithms()),
             GATEWAY_NODE_ID,
-            caller.clone(),
+            client.clone(),
             catalog,
-            caller,
+            client,
             Arc::new(SystemClock::default()),
             RecentAlerts::default(),
         )
+    }
+
+    /// Returns the nodes that host a shard's replicas. The first one is the initial leader.
+    pub(crate) fn replica_nodes(&self, shard: ShardId) -> Vec<NodeId> {
+        self.state().catalog.shards[&shard].replicas.iter().map(|replica| replica.node).collect()
+    }
+
+    /// Returns the node that received each matching request, in the order of the requests.
+    pub(crate) fn recipients(&self, is_match: impl Fn(&ShardRequest) -> bool) -> Vec<NodeId> {
+        self.state().log.iter().filter(|(_, request)| is_match(request)).map(|(node, _)| *node).collect()
     }
 
     /// Returns the requests that `pick` selects, each with the node that received it.
@@ -225,26 +268,27 @@ fn to_user(user_id: &UserId, state: &UserState) -> User {
     }
 }
 
-fn not_leader(world: &FakeClusterState, shard: ShardId, node: NodeId) -> Error {
-    let hint = world.false_hints.get(&(shard, node)).or_else(|| world.leaders.get(&shard)).copied();
-    Error::new(ErrorKind::NotLeader, format!("node {node} does not lead {shard}")).with_hint(hint)
-}
-
 impl FakeClusterState {
     fn hosts_replica(&self, shard: ShardId, node: NodeId) -> bool {
         self.catalog.shards[&shard].replicas.iter().any(|replica| replica.node == node)
     }
 
     fn check_leader(&self, shard: ShardId, node: NodeId) -> Result<()> {
-        if self.leaders.get(&shard) == Some(&node) { Ok(()) } else { Err(not_leader(self, shard, node)) }
+        if self.leaders.get(&shard) == Some(&node) {
+            return Ok(());
+        }
+        let hint = self.false_hints.get(&(shard, node)).or_else(|| self.leaders.get(&shard)).copied();
+        Err(Error::new(ErrorKind::NotLeader, format!("node {node} does not lead {shard}")).with_hint(hint))
     }
 
     fn check_serving(&self, shard: ShardId, node: NodeId) -> Result<()> {
-        match (self.hosts_replica(shard, node), self.silent_shards.contains(&shard)) {
-            (false, _) => Err(Error::new(ErrorKind::WrongShard, "not here")),
-            (_, true) => Err(Error::new(ErrorKind::Unavailable, "too stale")),
-            _ => Ok(()),
+        if !self.hosts_replica(shard, node) {
+            return Err(Error::new(ErrorKind::WrongShard, "not here"));
         }
+        if self.silent_shards.contains(&shard) {
+            return Err(Error::new(ErrorKind::Unavailable, "too stale"));
+        }
+        Ok(())
     }
 
     pub(crate) fn items_in_shard(&self, shard: ShardId) -> impl Iterator<Item = &FakeItem> {
@@ -253,68 +297,82 @@ impl FakeClusterState {
             .filter(move |thing| shard_for_id(Keyspace::Items, thing.state.item.item_id.as_str()) == shard)
     }
 
-    fn hits(&self, filter: &ShardExclusions, n: u32, score: impl Fn(&FakeItem) -> Option<f32>) -> ShardHits {
-        assert!(filter.exclude.is_sorted(), "excluded ids are sorted");
-        let live = self.items_in_shard(filter.shard).filter(|thing| self.is_scan_behind || !thing.state.is_taken_down);
-        let is_here = |id: &ItemId| shard_for_id(Keyspace::Items, id.as_str()) == filter.shard;
-        let deleted = self.deleted.iter().filter(|(id, _)| self.is_scan_behind && is_here(id));
-        let live = live.chain(deleted.map(|(_, thing)| thing));
-        let scored: Vec<ScoredItem> = live
-            .filter_map(|thing| {
-                score(thing).map(|score| ScoredItem { item_id: thing.state.item.item_id.clone(), score })
-            })
-            .collect();
-        let items = scored.len() as u64;
-        let is_seen = |id: &ItemId| filter.seen.as_slice().binary_search(&fingerprint(id.as_str())).is_ok();
-        let is_excluded = |id: &ItemId| filter.exclude.contains(id) || is_seen(id);
-        let mut hits: Vec<ScoredItem> = scored.into_iter().filter(|item| !is_excluded(&item.item_id)).collect();
+    /// Returns the items that a search of the shard considers.
+    fn scanned_items(&self, shard: ShardId) -> Vec<&FakeItem> {
+        if !self.is_scan_behind {
+            return self.items_in_shard(shard).filter(|thing| !thing.state.is_taken_down).collect();
+        }
+        let deleted = self.deleted.iter().filter(|(id, _)| shard_for_id(Keyspace::Items, id.as_str()) == shard);
+        self.items_in_shard(shard).chain(deleted.map(|(_, thing)| thing)).collect()
+    }
+
+    /// Returns a shard's `n` best items that are not excluded. Items without a score are skipped.
+    fn top_hits(&self, exclusions: &ShardExclusions, n: u32, score: impl Fn(&FakeItem) -> Option<f32>) -> ShardHits {
+        assert!(exclusions.exclude.is_sorted(), "excluded ids are sorted");
+        let mut scored_count = 0;
+        let mut hits = Vec::new();
+        for thing in self.scanned_items(exclusions.shard) {
+            let Some(score) = score(thing) else { continue };
+            scored_count += 1;
+            let item_id = thing.state.item.item_id.clone();
+            let is_seen = exclusions.seen.as_slice().binary_search(&fingerprint(item_id.as_str())).is_ok();
+            if !is_seen && !exclusions.exclude.contains(&item_id) {
+                hits.push(ScoredItem { item_id, score });
+            }
+        }
         hits.sort_by(compare_by_rank);
         hits.truncate(n as usize);
         ShardHits {
             hits,
-            items,
+            items: scored_count,
             applied_index: self.index,
-            is_stale: self.stale.contains(&filter.shard),
+            is_stale: self.stale.contains(&exclusions.shard),
             missing_attributes: Vec::new(),
             value_kinds: Vec::new(),
         }
     }
 
+    fn append_event(&mut self, event: Event) -> EventOutcome {
+        if self.erased.get(&event.user_id).is_some_and(|erased_ms| event.timestamp_ms <= *erased_ms) {
+            return EventOutcome::Erased;
+        }
+        if self.users.get(&event.user_id).is_some_and(|user| !user.consent.collect) {
+            return EventOutcome::NotCollected;
+        }
+        self.store_event(event)
+    }
+
+    fn import_event(&mut self, event: Event) -> EventOutcome {
+        if !self.users.contains_key(&event.user_id) {
+            return EventOutcome::NotCollected;
+        }
+        self.store_event(event)
+    }
+
+    fn store_event(&mut self, event: Event) -> EventOutcome {
+        let is_new = self.kept.insert((event.user_id, event.event_id));
+        if is_new { EventOutcome::Accepted } else { EventOutcome::Duplicate }
+    }
+
     fn write_users(&mut self, command: UserCommand) -> UserOutcome {
         match command {
-            UserCommand::Idempotent { idempotency_key: write, .. } if self.written.contains_key(&write) => {
-                self.written[&write].clone()
+            UserCommand::Idempotent { idempotency_key, .. } if self.written.contains_key(&idempotency_key) => {
+                self.written[&idempotency_key].clone()
             }
-            UserCommand::Idempotent { idempotency_key: write, command } => {
+            UserCommand::Idempotent { idempotency_key, command } => {
                 let outcome = self.write_users(*command);
-                self.written.insert(write, outcome.clone());
+                self.written.insert(idempotency_key, outcome.clone());
                 outcome
             }
             UserCommand::Append { events, .. } | UserCommand::ReplaceEvents { events, .. } => {
-                let outcomes = events.into_iter().map(|event| {
-                    let user = self.users.get(&event.user_id);
-                    if self.erased.get(&event.user_id).is_some_and(|erased| event.timestamp_ms <= *erased) {
-                        return EventOutcome::Erased;
-                    }
-                    if user.is_some_and(|user| !user.consent.collect) {
-                        return EventOutcome::NotCollected;
-                    }
-                    let is_new = self.kept.insert((event.user_id, event.event_id));
-                    if is_new { EventOutcome::Accepted } else { EventOutcome::Duplicate }
-                });
-                UserOutcome::Events(outcomes.collect())
+                UserOutcome::Events(events.into_iter().map(|event| self.append_event(event)).collect())
             }
             UserCommand::ImportEvents { events, .. } => {
-                let mut keep = |event: Event| match self.users.contains_key(&event.user_id) {
-                    false => EventOutcome::NotCollected,
-                    true if self.kept.insert((event.user_id, event.event_id)) => EventOutcome::Accepted,
-                    true => EventOutcome::Duplicate,
-                };
-                UserOutcome::Events(events.into_iter().map(&mut keep).collect())
+                UserOutcome::Events(events.into_iter().map(|event| self.import_event(event)).collect())
             }
             UserCommand::DeleteUser { user_id, erased_ms, .. } => {
                 self.erased.insert(user_id.clone(), erased_ms);
-                self.kept.retain(|(of, _)| *of != user_id);
+                self.kept.retain(|(owner, _)| *owner != user_id);
                 if self.users.remove(&user_id).is_some() { UserOutcome::Done } else { UserOutcome::NotFound }
             }
             UserCommand::SetConsent { user_id, consent, .. } => {
@@ -326,49 +384,52 @@ impl FakeClusterState {
     }
 
     fn write_items(&mut self, command: ItemCommand) -> ItemOutcome {
-        let thing = |item: Item| FakeItem { state: ItemState { item, is_taken_down: false, events: 0 }, row: None };
         match command {
-            ItemCommand::Idempotent { idempotency_key: write, .. } if self.written_items.contains_key(&write) => {
-                return self.written_items[&write].clone();
+            ItemCommand::Idempotent { idempotency_key, .. } if self.written_items.contains_key(&idempotency_key) => {
+                return self.written_items[&idempotency_key].clone();
             }
-            ItemCommand::Idempotent { idempotency_key: write, command } => {
+            ItemCommand::Idempotent { idempotency_key, command } => {
                 let outcome = self.write_items(*command);
-                self.written_items.insert(write, outcome.clone());
+                self.written_items.insert(idempotency_key, outcome.clone());
                 return outcome;
             }
             ItemCommand::CreateStubs { item_ids, .. } => {
                 for id in item_ids.into_iter().filter(|id| !self.deleted.contains_key(id)) {
-                    self.things.entry(id.clone()).or_insert_with(|| thing(Item::stub(id)));
+                    self.things.entry(id.clone()).or_insert_with(|| FakeItem::new(Item::stub(id)));
                 }
             }
             ItemCommand::CreateTombstones { item_ids, .. } => {
                 for id in item_ids.into_iter().filter(|id| !self.things.contains_key(id)) {
-                    self.deleted.entry(id.clone()).or_insert_with(|| thing(Item::stub(id)));
+                    self.deleted.entry(id.clone()).or_insert_with(|| FakeItem::new(Item::stub(id)));
                 }
             }
-            ItemCommand::Put { items, .. } => items.into_iter().for_each(|item| {
-                self.deleted.remove(&item.item_id);
-                self.things.insert(item.item_id.clone(), thing(item));
-            }),
+            ItemCommand::Put { items, .. } => {
+                for item in items {
+                    self.deleted.remove(&item.item_id);
+                    self.things.insert(item.item_id.clone(), FakeItem::new(item));
+                }
+            }
             ItemCommand::Import { items, restore_deleted, .. } => {
-                let mut left_out = Vec::new();
-                for (place, state) in (0..).zip(items) {
+                let mut skipped = Vec::new();
+                for (position, state) in (0..).zip(items) {
                     let id = state.item.item_id.clone();
                     if !restore_deleted && self.deleted.contains_key(&id) {
-                        left_out.push(place);
+                        skipped.push(position);
                         continue;
                     }
                     self.deleted.remove(&id);
                     self.things.insert(id, FakeItem { state, row: None });
                 }
-                return if left_out.is_empty() { ItemOutcome::Done } else { ItemOutcome::Skipped(left_out) };
+                return if skipped.is_empty() { ItemOutcome::Done } else { ItemOutcome::Skipped(skipped) };
             }
             ItemCommand::SetTakenDown { item_id, is_taken_down, .. } => match self.things.get_mut(&item_id) {
                 Some(thing) => thing.state.is_taken_down = is_taken_down,
                 None => return ItemOutcome::NotFound,
             },
             ItemCommand::Delete { item_id, .. } => match self.things.remove(&item_id) {
-                Some(thing) => drop(self.deleted.insert(item_id, thing)),
+                Some(thing) => {
+                    self.deleted.insert(item_id, thing);
+                }
                 None => return ItemOutcome::NotFound,
             },
             _ => {}
@@ -447,6 +508,47 @@ impl FakeClusterState {
         })
     }
 
+    fn search_with_model(
+        &self,
+        node: NodeId,
+        exclusions: &ShardExclusions,
+        n: u32,
+        query: &[f32],
+    ) -> Result<ShardHits> {
+        self.check_serving(exclusions.shard, node)?;
+        if self.without_version.contains(&(exclusions.shard, node)) {
+            return Err(Error::new(ErrorKind::Unavailable, "this replica lacks the version"));
+        }
+        Ok(self.top_hits(exclusions, n, |thing| thing.score(query)))
+    }
+
+    fn search_popular(&self, node: NodeId, exclusions: &ShardExclusions, n: u32) -> Result<ShardHits> {
+        self.check_serving(exclusions.shard, node)?;
+        Ok(self.top_hits(exclusions, n, |thing| Some(thing.state.events as f32)))
+    }
+
+    /// Applies `read` to each requested item. An unknown item gives `None`, and a shard that does not serve an error.
+    fn read_each_item<T>(
+        &self,
+        node: NodeId,
+        shards: Vec<(ShardId, Vec<ItemId>)>,
+        read: impl Fn(&FakeItem) -> Option<T>,
+    ) -> Vec<ShardValues<T>> {
+        let mut results = Vec::new();
+        for (shard, ids) in shards {
+            let values = ids.iter().map(|id| self.things.get(id).and_then(&read)).collect();
+            results.push((shard, self.check_serving(shard, node).map(|()| values)));
+        }
+        results
+    }
+
+    fn applied_index(&self, node: NodeId) -> Result<u64> {
+        if self.refusing.contains(&node) {
+            return Err(Error::new(ErrorKind::WrongShard, "not here"));
+        }
+        Ok(if self.lagging.contains(&node) { 0 } else { self.index })
+    }
+
     fn read_items(&self, node: NodeId, request: ShardRequest) -> Result<ShardResponse> {
         Ok(match request {
             ShardRequest::Search(SearchRequest {
@@ -457,48 +559,32 @@ impl FakeClusterState {
             }) => {
                 assert_eq!(version, VERSION);
                 let vector: Vec<f32> = query.decode()?;
-                let one = |filter: ShardExclusions| {
-                    let dot = |thing: &FakeItem| thing.row.as_ref().map(|row| row[0] * vector[0] + row[1] * vector[1]);
-                    let lacks = self.without_version.contains(&(filter.shard, node));
-                    let lacking = || Error::new(ErrorKind::Unavailable, "this replica lacks the version");
-                    let hits = self
-                        .check_serving(filter.shard, node)
-                        .and_then(|()| if lacks { Err(lacking()) } else { Ok(()) });
-                    (filter.shard, hits.map(|()| self.hits(&filter, n, dot)))
-                };
-                ShardResponse::Hits(shards.into_iter().map(one).collect())
+                let results = shards
+                    .iter()
+                    .map(|exclusions| (exclusions.shard, self.search_with_model(node, exclusions, n, &vector)));
+                ShardResponse::Hits(results.collect())
             }
             ShardRequest::Search(SearchRequest { source: RetrievalSource::Popular(_), n, shards, .. }) => {
-                let count = |thing: &FakeItem| Some(thing.state.events as f32);
-                let one = |filter: ShardExclusions| {
-                    (filter.shard, self.check_serving(filter.shard, node).map(|()| self.hits(&filter, n, count)))
-                };
-                ShardResponse::Hits(shards.into_iter().map(one).collect())
+                let results =
+                    shards.iter().map(|exclusions| (exclusions.shard, self.search_popular(node, exclusions, n)));
+                ShardResponse::Hits(results.collect())
             }
             ShardRequest::ReadItems(ItemReadRequest { kind: ReadKind::Metadata, shards, .. }) => {
-                let state = |id: ItemId| self.things.get(&id).map(|thing| thing.state.clone());
-                let one = |(shard, ids): (ShardId, Vec<ItemId>)| {
-                    (shard, self.check_serving(shard, node).map(|()| ids.into_iter().map(state).collect()))
-                };
-                ShardResponse::Items(shards.into_iter().map(one).collect())
+                ShardResponse::Items(self.read_each_item(node, shards, |thing| Some(thing.state.clone())))
             }
             ShardRequest::ReadItems(ItemReadRequest { kind: ReadKind::Features { .. }, shards, .. }) => {
                 ShardResponse::Features(shards.iter().map(|(shard, _)| (*shard, Ok(Vec::new()))).collect())
             }
             ShardRequest::ReadItems(ItemReadRequest { kind: ReadKind::SimilarItemsQuery { .. }, shards, .. }) => {
-                let query = |id: ItemId| self.things.get(&id)?.row.as_ref().map(EncodedQuery::new);
-                let one = |(shard, ids): (ShardId, Vec<ItemId>)| {
-                    (shard, self.check_serving(shard, node).map(|()| ids.into_iter().map(query).collect()))
-                };
-                ShardResponse::SimilarItemsQueries(shards.into_iter().map(one).collect())
+                let queries = self.read_each_item(node, shards, |thing| thing.row.as_ref().map(EncodedQuery::new));
+                ShardResponse::SimilarItemsQueries(queries)
             }
-            ShardRequest::GetAppliedIndexes { shards } => {
-                let applied = if self.lagging.contains(&node) { 0 } else { self.index };
-                let refused = || Err(Error::new(ErrorKind::WrongShard, "not here"));
-                let one = |shard| (shard, if self.refusing.contains(&node) { refused() } else { Ok(applied) });
-                ShardResponse::AppliedIndexes(shards.into_iter().map(one).collect())
+            ShardRequest::GetAppliedIndexes { shards } => ShardResponse::AppliedIndexes(
+                shards.into_iter().map(|shard| (shard, self.applied_index(node))).collect(),
+            ),
+            other => {
+                return Err(Error::new(ErrorKind::Unsupported, format!("the fake cluster does not support {other:?}")));
             }
-            other => return Err(Error::new(ErrorKind::Unsupported, format!("no gateway asks {other:?}"))),
         })
     }
 
@@ -513,9 +599,9 @@ impl FakeClusterState {
                 vec![ExportPage::Items(self.items_in_shard(export.shard).map(|thing| thing.state.clone()).collect())]
             }
             ExportKind::Vectors { .. } => {
-                let row =
+                let to_entry =
                     |thing: &FakeItem| (thing.state.item.item_id.to_string(), thing.row.clone().unwrap_or_default());
-                vec![ExportPage::Vectors(self.items_in_shard(export.shard).map(row).collect())]
+                vec![ExportPage::Vectors(self.items_in_shard(export.shard).map(to_entry).collect())]
             }
             ExportKind::Users | ExportKind::Events { .. } | ExportKind::State | ExportKind::Erasures => Vec::new(),
         })

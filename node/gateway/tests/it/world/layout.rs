@@ -10,7 +10,8 @@ use docent_types::training::{AlgorithmRegistry, RawSettings, TrainSettings};
 use docent_types::*;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Five nodes (the gateway's is none of them), eight user and four item shards at RF 3.
+/// Returns metadata with five nodes, eight user shards and four item shards, each with three replicas. The gateway's
+/// own node is not a member.
 pub(crate) fn fake_cluster_metadata() -> ClusterMetadata {
     let nodes: Vec<NodeId> = (1..=5).map(NodeId).collect();
     let candidates: Vec<CandidateNode> =
@@ -23,7 +24,7 @@ pub(crate) fn fake_cluster_metadata() -> ClusterMetadata {
         is_alive: true,
         state: NodeState::Active,
     };
-    let ials = fake_algorithms().parse_settings(RawSettings::default()).unwrap();
+    let settings = fake_algorithms().parse_settings(RawSettings::default()).unwrap();
     ClusterMetadata {
         index: 5,
         cluster: Some(ClusterConfig {
@@ -36,18 +37,18 @@ pub(crate) fn fake_cluster_metadata() -> ClusterMetadata {
         }),
         nodes: nodes.iter().map(|node| (*node, member(node))).collect(),
         shards: place_shards(8, 4, 3, &candidates, 1).unwrap().into_iter().map(|shard| (shard.id, shard)).collect(),
-        models: BTreeMap::from([(VERSION, model(ials))]),
+        models: BTreeMap::from([(VERSION, live_model(settings))]),
         live: Some(ModelActivation { version: VERSION, epoch: 2, previous: None, auto_activate_above: 0 }),
         ..ClusterMetadata::default()
     }
 }
 
-/// The live model.
+/// Returns a registry that contains only the live model's algorithm.
 pub(crate) fn fake_algorithms() -> AlgorithmRegistry {
     AlgorithmRegistry::from_iter([&docent_families::ials::IalsAlgorithm as _])
 }
 
-fn model(settings: TrainSettings) -> RegisteredModel {
+fn live_model(settings: TrainSettings) -> RegisteredModel {
     let slots = SlotRange { first: 0, end: SLOTS };
     RegisteredModel {
         version: VERSION,

@@ -1,6 +1,6 @@
 //! Slow clients, oversized requests and cross-site requests, on real connections.
 
-use crate::world::*;
+use crate::fake_cluster::*;
 use docent_gateway::GatewaySettings;
 use docent_runtime::net::{NetworkProvider, Socket, TcpNetwork};
 use docent_runtime::{LimitedListener, Supervisor};

@@ -1,6 +1,6 @@
 //! A fake coordinator that knows one model version.
 
-use crate::world::{FakeCluster, VERSION};
+use crate::fake_cluster::{FakeCluster, VERSION};
 use docent_gateway::CoordinatorClient;
 use docent_proto::internal::coordinator;
 use docent_runtime::Deadline;

@@ -1,7 +1,7 @@
 //! Validates every HTTP response that a test of this crate receives against the OpenAPI document.
 
+use crate::fake_cluster::*;
 use crate::http::send;
-use crate::world::*;
 use docent_gateway::GatewaySettings;
 use docent_types::metadata::{JobProgress, JobState, ProgressSample, TrainingJob};
 use docent_types::placement::{MoveCause, ReplicaMove};
@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 static DOCUMENT: LazyLock<Value> = LazyLock::new(|| {
-    serde_json::to_value(docent_api::document(&crate::world::fake_algorithms(), settings().node_limits())).unwrap()
+    serde_json::to_value(docent_api::document(&crate::fake_cluster::fake_algorithms(), settings().node_limits())).unwrap()
 });
 
 /// Returns true if a request's path matches `template`, such as `/v1/items/{id}:restore`.
@@ -36,7 +36,7 @@ fn resolve_reference(value: &Value) -> &Value {
 }
 
 /// Panics if a response does not match the document. Responses to unknown paths and methods are not checked.
-pub(crate) fn check(method: &str, path: &str, status: u16, answer: &Value) {
+pub(crate) fn check(method: &str, path: &str, status: u16, response: &Value) {
     let path = path.split('?').next().unwrap();
     let method = method.to_lowercase();
     let mut operations = DOCUMENT["paths"].as_object().unwrap().iter().filter_map(|(template, methods)| {
@@ -47,8 +47,8 @@ pub(crate) fn check(method: &str, path: &str, status: u16, answer: &Value) {
     let responses = &operation["responses"];
     let declared = resolve_reference(responses.get(status.to_string()).unwrap_or(&responses["default"]));
     let (_, content) = declared["content"].as_object().unwrap().iter().next().unwrap();
-    if let Err(error) = validate(&content["schema"], answer, "answer") {
-        panic!("{method} {path} answered {status}, and {error}: {answer}");
+    if let Err(error) = validate(&content["schema"], response, "response") {
+        panic!("{method} {path} returned {status}, but {error}: {response}");
     }
 }
 
@@ -235,9 +235,9 @@ pub(crate) fn job() -> TrainingJob {
 async fn responses_about_training_and_moves_match_the_document() {
     let fake = FakeCluster::new();
     {
-        let catalog = &mut fake.state().catalog;
-        catalog.jobs.insert(7, job());
-        catalog
+        let metadata = &mut fake.state().metadata;
+        metadata.jobs.insert(7, job());
+        metadata
             .progress_history
             .insert(7, vec![ProgressSample { waited_seconds: 0.5, workers: 3, ..ProgressSample::default() }]);
         let settings = TrainSettings::default;
@@ -248,7 +248,7 @@ async fn responses_about_training_and_moves_match_the_document() {
             after_events: None,
         };
         let scheduled = ScheduleState { schedule, runs: 1, since_ms: 1, since_events: 0, last_job: Some(7) };
-        catalog.schedules.insert("nightly".to_owned(), scheduled);
+        metadata.schedules.insert("nightly".to_owned(), scheduled);
         let space = vec![
             SearchDimension { setting: "dim".to_owned(), values: SearchRange::OneOf(vec![32.0, 64.0]) },
             SearchDimension {
@@ -259,21 +259,21 @@ async fn responses_about_training_and_moves_match_the_document() {
         let study =
             Study { name: "wide".to_owned(), settings: settings(), space, trials: 5, metric: "ndcg@20".to_owned() };
         let trials = vec![StudyTrial { job: 7, values: vec![32.0, 1.5], is_finished: false, score: Some(0.1) }];
-        catalog.studies.insert("wide".to_owned(), StudyState { study, trials, best_job: None, created_ms: 1 });
-        if let Some(shard) = catalog.shards.values_mut().next() {
+        metadata.studies.insert("wide".to_owned(), StudyState { study, trials, best_job: None, created_ms: 1 });
+        if let Some(shard) = metadata.shards.values_mut().next() {
             let new = docent_types::metadata::ReplicaPlacement { id: ReplicaId(99), node: NodeId(5) };
             shard.active_move = Some(ReplicaMove { new, old: None, cause: MoveCause::Repair, is_cancelled: true });
         }
     }
     let gateway = fake.gateway();
-    let mut answers = BTreeMap::new();
+    let mut responses = BTreeMap::new();
     for path in ["jobs", "schedules", "studies", "cluster"] {
-        let (status, answer) = send(&gateway, "GET", &format!("/v1/{path}"), "").await;
-        assert_eq!(status, 200, "{answer}");
-        answers.insert(path, answer);
+        let (status, response) = send(&gateway, "GET", &format!("/v1/{path}"), "").await;
+        assert_eq!(status, 200, "{response}");
+        responses.insert(path, response);
     }
-    assert_eq!(answers["jobs"]["jobs"][0]["progress_history"][0]["workers"], 3);
-    assert_eq!(answers["schedules"]["schedules"][0]["every"], "6h");
-    assert_eq!(answers["studies"]["studies"][0]["space"]["dim"]["one_of"][1], 64.0);
-    assert_eq!(answers["cluster"]["shards"][0]["move"]["cause"], "repair");
+    assert_eq!(responses["jobs"]["jobs"][0]["progress_history"][0]["workers"], 3);
+    assert_eq!(responses["schedules"]["schedules"][0]["every"], "6h");
+    assert_eq!(responses["studies"]["studies"][0]["space"]["dim"]["one_of"][1], 64.0);
+    assert_eq!(responses["cluster"]["shards"][0]["move"]["cause"], "repair");
 }

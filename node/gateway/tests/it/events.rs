@@ -1,6 +1,6 @@
 //! Ingestion of events: their order and outcomes, stubs for new items, and the number of proposals.
 
-use crate::world::*;
+use crate::fake_cluster::*;
 use docent_gateway::Gateway;
 use docent_gateway::data::events::{EventInput, EventResult};
 use docent_proto::internal::shard::ShardRequest;
@@ -58,7 +58,7 @@ async fn a_bad_event_rejects_only_itself_and_results_keep_the_order() {
     assert_eq!([field(1), field(3), field(4)], ["events[1].user_id", "events[3].value", "events[4].timestamp"]);
     assert_eq!(results[0].log_position.unwrap().shard, shard_for_id(Keyspace::Users, "ann"));
     assert!(results[1].log_position.is_none());
-    assert!(fake.state().things.contains_key(&item_id("new item")), "a stub was made");
+    assert!(fake.state().items.contains_key(&item_id("new item")), "a stub was made");
 }
 
 #[tokio::test]
@@ -82,16 +82,16 @@ async fn a_batch_over_the_limit_is_rejected_entirely() {
     let fake = FakeCluster::new();
     let error = fake.gateway().ingest_events(vec![event("u", "i", "e"); 10_001], false).await.unwrap_err();
     assert_eq!((error.kind, error.field.as_deref()), (ErrorKind::Invalid, Some("events")));
-    assert!(fake.state().log.is_empty());
+    assert!(fake.state().request_log.is_empty());
 }
 
 #[tokio::test]
 async fn an_append_whose_response_is_lost_is_retried_and_deduplicated() {
     let fake = FakeCluster::new();
-    fake.state().lose_answer.insert(shard_for_id(Keyspace::Users, "ann"));
+    fake.state().lose_next_response.insert(shard_for_id(Keyspace::Users, "ann"));
     let results = ingest(&fake.gateway(), vec![event("ann", "i1", "a")]).await;
     assert_eq!(outcome_names(&results), ["duplicate"], "the first attempt stored the event");
-    assert_eq!(fake.state().kept.len(), 1);
+    assert_eq!(fake.state().stored_events.len(), 1);
 }
 
 /// Returns two users on different shards.
@@ -126,8 +126,9 @@ async fn an_append_to_a_hanging_shard_ends_as_unknown() {
 #[tokio::test]
 async fn the_request_fails_as_overloaded_if_every_event_does() {
     let fake = FakeCluster::new();
-    let shards: Vec<ShardId> = fake.state().catalog.shards_in_keyspace(Keyspace::Users).map(|shard| shard.id).collect();
-    fake.state().refuse_writes = shards.into_iter().map(|shard| (shard, Error::overloaded("full", 70))).collect();
+    let shards: Vec<ShardId> =
+        fake.state().metadata.shards_in_keyspace(Keyspace::Users).map(|shard| shard.id).collect();
+    fake.state().write_errors = shards.into_iter().map(|shard| (shard, Error::overloaded("full", 70))).collect();
     let batch = (0..20).map(|i| event(&format!("u{i}"), "i1", "e")).collect();
     let error = fake.gateway().ingest_events(batch, false).await.unwrap_err();
     assert_eq!((error.kind, error.retry_after_ms), (ErrorKind::Overloaded, Some(70)));
@@ -142,10 +143,10 @@ async fn an_event_is_stored_even_if_its_stub_cannot_be_created() {
     let other = (0..).map(|i| format!("n{i}")).find(|id| shard_for_id(Keyspace::Items, id) != shard).unwrap();
     let results = ingest(&gateway, vec![event("ann", "new item", "a"), event("ann", &other, "b")]).await;
     assert_eq!(outcome_names(&results), ["accepted", "accepted"]);
-    assert!(fake.state().things.contains_key(&item_id(&other)));
+    assert!(fake.state().items.contains_key(&item_id(&other)));
     fake.state().leaders = FakeCluster::new().state().leaders.clone();
     gateway.ingest_events(vec![event("ann", "new item", "c")], false).await.unwrap();
-    assert!(fake.state().things.contains_key(&item_id("new item")), "the next event tries again");
+    assert!(fake.state().items.contains_key(&item_id("new item")), "the next event tries again");
 }
 
 #[tokio::test]
@@ -174,7 +175,7 @@ async fn an_erased_user_does_not_come_back_with_old_events() {
     assert_eq!(outcome_names(&ingest(&gateway, vec![old.clone()]).await), ["accepted"]);
     gateway.delete_user(user_id("ann")).await.unwrap();
     assert_eq!(outcome_names(&ingest(&gateway, vec![old]).await), ["erased"]);
-    assert!(fake.state().kept.is_empty());
+    assert!(fake.state().stored_events.is_empty());
 }
 
 #[tokio::test]

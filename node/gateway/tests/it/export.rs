@@ -1,6 +1,6 @@
 //! An export is either complete or ends with an error.
 
-use crate::world::*;
+use crate::fake_cluster::*;
 use docent_gateway::data::events::EventInput;
 use docent_types::*;
 use futures::TryStreamExt;
@@ -25,15 +25,15 @@ async fn exported_recommendations_equal_those_of_online_queries() {
     let users: Vec<_> = pages.into_iter().flat_map(|page| page.users).collect();
     assert_eq!(users.len(), 701, "ann and 700 others; the model does not know the last");
     for (user_id, ids) in users.iter().step_by(97) {
-        let answer = gateway.recommend(request_for_user(user_id.as_str(), 5)).await.unwrap();
-        assert_eq!(*ids, answer.items.into_iter().map(|item| item.item_id).collect::<Vec<_>>());
+        let response = gateway.recommend(request_for_user(user_id.as_str(), 5)).await.unwrap();
+        assert_eq!(*ids, response.items.into_iter().map(|item| item.item_id).collect::<Vec<_>>());
     }
 }
 
 #[tokio::test]
 async fn an_export_of_recommendations_fails_if_a_shard_is_missing() {
     let fake = FakeCluster::new();
-    fake.state().silent_shards.insert(shard_for_id(Keyspace::Items, "i0"));
+    fake.state().unavailable_shards.insert(shard_for_id(Keyspace::Items, "i0"));
     let pages = fake.gateway().export_recommendations(5).await.unwrap().try_collect::<Vec<_>>().await;
     assert_eq!(pages.unwrap_err().kind, ErrorKind::Unavailable);
 }
@@ -41,7 +41,7 @@ async fn an_export_of_recommendations_fails_if_a_shard_is_missing() {
 #[tokio::test]
 async fn without_a_live_model_there_are_no_recommendations_to_export() {
     let fake = FakeCluster::new();
-    fake.state().catalog.live = None;
+    fake.state().metadata.live = None;
     let error = fake.gateway().export_recommendations(5).await.err().unwrap();
     assert_eq!(error.kind, ErrorKind::NotFound);
 }
@@ -69,6 +69,6 @@ async fn events_of_an_export_bring_back_neither_a_deleted_item_nor_an_erased_use
     let outcomes: Vec<&str> = results.iter().map(|result| result.outcome.name()).collect();
     assert_eq!(outcomes, ["accepted", "accepted", "not_collected"]);
     assert!(
-        !fake.state().things.contains_key(&item_id("deleted")) && !fake.state().users.contains_key(&user_id("erased"))
+        !fake.state().items.contains_key(&item_id("deleted")) && !fake.state().users.contains_key(&user_id("erased"))
     );
 }

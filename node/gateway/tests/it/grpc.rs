@@ -1,6 +1,6 @@
 //! gRPC through the port's router.
 
-use crate::world::*;
+use crate::fake_cluster::*;
 use docent_gateway::transport::origin::AllowedHosts;
 use docent_proto::convert::error::{KIND_KEY, from_status};
 use docent_proto::v1;
@@ -27,8 +27,8 @@ async fn grpc_calls_are_served_by_the_http_router() {
     assert!(results[0].log_position.starts_with("users/"));
     assert_eq!(results[1].error.as_ref().unwrap().field, "events[1].item_id");
     let request = v1::RecommendRequest { user_id: "ann".into(), ..Default::default() };
-    let answer = client.recommend(request).await.unwrap().into_inner();
-    assert_eq!((answer.items.len(), answer.model.unwrap().version), (10, VERSION));
+    let response = client.recommend(request).await.unwrap().into_inner();
+    assert_eq!((response.items.len(), response.model.unwrap().version), (10, VERSION));
     let cluster = client.get_cluster(v1::GetClusterRequest {}).await.unwrap().into_inner();
     assert!(cluster.is_ready && cluster.shards.iter().all(|shard| shard.leader != 0));
     let mut pages = client.export_items(v1::ExportRequest::default()).await.unwrap().into_inner();

@@ -1,6 +1,6 @@
 //! HTTP/JSON through the port's router: the errors for invalid input, and the shape of responses.
 
-use crate::world::*;
+use crate::fake_cluster::*;
 use axum::body::Body;
 use axum::http::{Request, StatusCode};
 use docent_gateway::transport::origin::AllowedHosts;
@@ -112,13 +112,13 @@ const CASES: &[HttpTestCase] = &[
 async fn bad_input_gets_its_status_kind_and_field() {
     let gateway = FakeCluster::new().gateway();
     for (method, path, body, status, kind, field) in CASES {
-        let (actual_status, answer) = send(&gateway, method, path, *body).await;
-        let error = &answer["error"];
+        let (actual_status, response) = send(&gateway, method, path, *body).await;
+        let error = &response["error"];
         let expected = (*status, *kind, *field);
         assert_eq!(
             (actual_status.as_u16(), error["kind"].as_str().unwrap_or(""), error["field"].as_str().unwrap_or("")),
             expected,
-            "{method} {path} {body}: {answer}"
+            "{method} {path} {body}: {response}"
         );
         assert!(!error["message"].as_str().unwrap().is_empty());
     }
@@ -127,16 +127,16 @@ async fn bad_input_gets_its_status_kind_and_field() {
 #[tokio::test]
 async fn a_body_that_is_not_utf_8_or_too_large_is_refused() {
     let gateway = FakeCluster::new().gateway();
-    let (status, answer) = send(&gateway, "POST", "/v1/events", b"{\"events\":\n[\"\xff\"]}".to_vec()).await;
+    let (status, response) = send(&gateway, "POST", "/v1/events", b"{\"events\":\n[\"\xff\"]}".to_vec()).await;
     assert_eq!(status, 400);
-    assert!(answer["error"]["message"].as_str().unwrap().contains("line 2"), "{answer}");
+    assert!(response["error"]["message"].as_str().unwrap().contains("line 2"), "{response}");
     let large = "x".repeat((8 << 20) + 1);
     assert_eq!(send(&gateway, "POST", "/v1/events", large.clone()).await.0, 413);
     let chunks = futures::stream::iter(
         large.as_bytes().chunks(1 << 20).map(|chunk| Ok::<_, std::io::Error>(chunk.to_vec())).collect::<Vec<_>>(),
     );
-    let (status, answer) = send(&gateway, "POST", "/v1/events", Body::from_stream(chunks)).await;
-    assert_eq!((status.as_u16(), answer["error"]["kind"].as_str()), (413, Some("invalid")));
+    let (status, response) = send(&gateway, "POST", "/v1/events", Body::from_stream(chunks)).await;
+    assert_eq!((status.as_u16(), response["error"]["kind"].as_str()), (413, Some("invalid")));
 }
 
 #[tokio::test]
@@ -148,13 +148,13 @@ async fn events_profiles_and_items_can_be_written_and_read_back() {
         {"user_id":"ann","item_id":"i1","timestamp":1600000000000,"context":{"device":"phone"}},
         {"user_id":"ann","item_id":"i1","timestamp":-5},
         {"event_id":"","user_id":"ann","item_id":"i1"}]}"#;
-    let (status, answer) = send(&gateway, "POST", "/v1/events", body).await;
+    let (status, response) = send(&gateway, "POST", "/v1/events", body).await;
     assert_eq!(status, 200);
     let outcomes: Vec<&str> =
-        answer["results"].as_array().unwrap().iter().map(|result| result["outcome"].as_str().unwrap()).collect();
+        response["results"].as_array().unwrap().iter().map(|result| result["outcome"].as_str().unwrap()).collect();
     assert_eq!(outcomes, ["accepted", "accepted", "rejected", "rejected"]);
-    assert_eq!(answer["results"][2]["error"]["field"], "events[2].timestamp");
-    assert!(answer["results"][0]["log_position"].as_str().unwrap().starts_with("users/"));
+    assert_eq!(response["results"][2]["error"]["field"], "events[2].timestamp");
+    assert!(response["results"][0]["log_position"].as_str().unwrap().starts_with("users/"));
 
     assert_eq!(
         send(&gateway, "PUT", "/v1/users/ann/consent", r#"{"collect":true,"recommend":false,"train":true}"#).await.0,
@@ -179,14 +179,14 @@ async fn events_without_signal_get_one_warning_per_type_with_their_count() {
         {"user_id":"ann","item_id":"i2","type":"sniff","timestamp":-5},
         {"user_id":"ann","item_id":"i3","type":"rating"},
         {"user_id":"ann","item_id":"i3"}]}"#;
-    let (status, answer) = send(&gateway, "POST", "/v1/events", body).await;
-    let warnings: Vec<(&str, u64)> = answer["warnings"]
+    let (status, response) = send(&gateway, "POST", "/v1/events", body).await;
+    let warnings: Vec<(&str, u64)> = response["warnings"]
         .as_array()
         .unwrap()
         .iter()
         .map(|warning| (warning["type"].as_str().unwrap(), warning["events"].as_u64().unwrap()))
         .collect();
-    assert_eq!((status.as_u16(), warnings), (200, vec![("rating", 1), ("sniff", 2)]), "{answer}");
+    assert_eq!((status.as_u16(), warnings), (200, vec![("rating", 1), ("sniff", 2)]), "{response}");
     let (status, schema) = send(&gateway, "GET", "/v1/schema", "").await;
     assert_eq!((status.as_u16(), &schema["types"]["purchase"]["hides"]), (200, &Value::from("90 days")), "{schema}");
 }
@@ -194,19 +194,19 @@ async fn events_without_signal_get_one_warning_per_type_with_their_count() {
 #[tokio::test]
 async fn a_response_reports_model_coverage_and_reasons() {
     let gateway = FakeCluster::new().gateway();
-    let (status, answer) =
+    let (status, response) =
         send(&gateway, "GET", "/v1/users/ann/recommendations?n=3&explain=true&exclude_ids=i4&exclude_ids=i9", "").await;
     assert_eq!(status, 200);
-    let items = answer["items"].as_array().unwrap();
+    let items = response["items"].as_array().unwrap();
     assert_eq!(items.len(), 3);
     assert!(items.iter().all(|item| item["id"] != "i4" && item["id"] != "i9" && item["source"] == "model"));
     assert_eq!(items[0]["reasons"][0]["title"], "Title 1");
     assert!(items[0]["item"]["title"].as_str().unwrap().starts_with("Title"));
     assert_eq!(
-        (&answer["model"]["version"], &answer["coverage"]["answered"]),
+        (&response["model"]["version"], &response["coverage"]["answered"]),
         (&Value::from(VERSION), &Value::from(4))
     );
-    assert!(answer["recommendation_id"].as_str().unwrap().len() == 32 && answer["took_ms"].is_number());
+    assert!(response["recommendation_id"].as_str().unwrap().len() == 32 && response["took_ms"].is_number());
     assert_eq!(send(&gateway, "GET", "/v1/items/i1/similar?n=2", "").await.1["items"].as_array().unwrap().len(), 2);
     assert_eq!(send(&gateway, "GET", "/v1/popular?n=2", "").await.1["items"][0]["source"], "popular");
 }
@@ -233,10 +233,10 @@ async fn health_readiness_and_metrics_are_served() {
 #[tokio::test]
 async fn before_the_cluster_is_placed_everything_is_unavailable() {
     let fake = FakeCluster::new();
-    fake.state().catalog.shards.clear();
+    fake.state().metadata.shards.clear();
     let gateway = fake.gateway();
-    let (status, answer) = send(&gateway, "GET", "/v1/popular", "").await;
-    assert_eq!((status.as_u16(), answer["error"]["kind"].as_str()), (503, Some("unavailable")));
+    let (status, response) = send(&gateway, "GET", "/v1/popular", "").await;
+    assert_eq!((status.as_u16(), response["error"]["kind"].as_str()), (503, Some("unavailable")));
     assert_eq!(send(&gateway, "GET", "/readyz", "").await.0, 503);
     assert_eq!(send(&gateway, "GET", "/v1/cluster", "").await.0, 200);
 }
@@ -249,6 +249,6 @@ async fn load_beyond_the_limit_is_shed_with_a_hint() {
     let slow = send(&gateway, "GET", "/v1/users/ann?", "");
     tokio::pin!(slow);
     let _ = tokio::time::timeout(std::time::Duration::from_millis(20), &mut slow).await;
-    let (status, answer) = send(&gateway, "GET", "/v1/users/ann", "").await;
-    assert_eq!((status.as_u16(), answer["error"]["retry_after_ms"].as_u64()), (429, Some(100)));
+    let (status, response) = send(&gateway, "GET", "/v1/users/ann", "").await;
+    assert_eq!((status.as_u16(), response["error"]["retry_after_ms"].as_u64()), (429, Some(100)));
 }

@@ -1,6 +1,6 @@
 //! Writes of items. A take-down is acknowledged only when no replica can serve the item any more.
 
-use crate::world::*;
+use crate::fake_cluster::*;
 use docent_gateway::data::events::EventInput;
 use docent_proto::internal::shard::ShardRequest;
 use docent_types::query::RecommendRequest;
@@ -55,9 +55,9 @@ async fn a_take_down_is_not_acknowledged_while_a_replica_may_show_the_item() {
 #[tokio::test]
 async fn a_take_down_stops_waiting_for_a_replica_that_is_down_or_not_serving() {
     let fake = FakeCluster::new();
-    let replicas = fake.state().catalog.shards[&shard_for_id(Keyspace::Items, "i1")].replicas.clone();
+    let replicas = fake.state().metadata.shards[&shard_for_id(Keyspace::Items, "i1")].replicas.clone();
     fake.state().down.insert(replicas[1].node);
-    fake.state().refusing.insert(replicas[2].node);
+    fake.state().not_serving.insert(replicas[2].node);
     fake.gateway().set_taken_down(item_id("i1"), true).await.unwrap();
 }
 
@@ -130,12 +130,12 @@ async fn a_deleted_item_is_neither_shown_nor_named_as_a_reason_though_the_model_
         gateway.delete_item(item_id(id)).await.unwrap();
     }
     fake.state().is_scan_behind = true;
-    let answer = gateway.recommend(RecommendRequest { explain: true, ..request_for_user("ann", 50) }).await.unwrap();
+    let response = gateway.recommend(RecommendRequest { explain: true, ..request_for_user("ann", 50) }).await.unwrap();
     let popular = gateway.recommend(most_popular(50)).await.unwrap();
-    let shown: BTreeSet<&str> = answer.items.iter().chain(&popular.items).map(|item| item.item_id.as_str()).collect();
+    let shown: BTreeSet<&str> = response.items.iter().chain(&popular.items).map(|item| item.item_id.as_str()).collect();
     assert!(shown.len() > 50 && !shown.contains("i1") && !shown.contains("i6"), "{shown:?}");
     let reasons: BTreeSet<&str> =
-        answer.items.iter().flat_map(|item| &item.reasons).map(|reason| reason.item_id.as_str()).collect();
+        response.items.iter().flat_map(|item| &item.reasons).map(|reason| reason.item_id.as_str()).collect();
     assert_eq!(reasons, BTreeSet::from(["i2"]));
 }
 

@@ -1,6 +1,6 @@
 //! Blocks hold while the user's shard has no leader.
 
-use crate::world::*;
+use crate::fake_cluster::*;
 use docent_types::query::{
     BasketEvent, Degradation, ExplainVerdict, QuerySubject, RecommendRequest, RecommendResponse,
 };
@@ -18,8 +18,8 @@ fn leaderless_cluster() -> (FakeCluster, Vec<NodeId>) {
     (fake, nodes)
 }
 
-fn shows_blocked_item(answer: &RecommendResponse) -> bool {
-    answer.items.iter().any(|item| item.item_id.as_str() == BLOCKED)
+fn shows_blocked_item(response: &RecommendResponse) -> bool {
+    response.items.iter().any(|item| item.item_id.as_str() == BLOCKED)
 }
 
 #[tokio::test]
@@ -40,9 +40,9 @@ async fn a_block_applies_to_every_kind_of_query_although_one_follower_lacks_it()
         candidates: Some(vec![item_id(BLOCKED), item_id("i2")]),
         ..request_for_user("ann", 5)
     });
-    for answer in gateway.recommend_batch(queries.into_iter().map(Ok).collect()).await.unwrap() {
-        let answer = answer.unwrap();
-        assert!(!answer.items.is_empty() && !shows_blocked_item(&answer), "{answer:?}");
+    for response in gateway.recommend_batch(queries.into_iter().map(Ok).collect()).await.unwrap() {
+        let response = response.unwrap();
+        assert!(!response.items.is_empty() && !shows_blocked_item(&response), "{response:?}");
     }
     assert_eq!(
         gateway.explain(request_for_user("ann", 5), item_id(BLOCKED)).await.unwrap().verdict,
@@ -56,8 +56,8 @@ async fn the_blocks_of_an_account_hold_for_its_visitor() {
     let (visitor, mut state) = user("visitor", None);
     state.merged_into = Some(user_id("ann"));
     fake.state().users.insert(visitor, state);
-    let answer = fake.gateway().recommend(request_for_user("visitor", 5)).await.unwrap();
-    assert!(answer.items.len() == 5 && !shows_blocked_item(&answer), "{answer:?}");
+    let response = fake.gateway().recommend(request_for_user("visitor", 5)).await.unwrap();
+    assert!(response.items.len() == 5 && !shows_blocked_item(&response), "{response:?}");
 }
 
 #[tokio::test]
@@ -66,9 +66,9 @@ async fn with_only_one_of_three_replicas_the_list_is_empty_and_says_why() {
     fake.state().down.extend([nodes[0], nodes[2]]);
     fake.state().lagging.insert(nodes[1]);
     let gateway = fake.gateway();
-    let answer = gateway.recommend(request_for_user("ann", 5)).await.unwrap();
-    assert!(answer.items.is_empty() && answer.warnings[0].contains("blocks could not be read"), "{answer:?}");
-    assert_eq!(answer.coverage.degraded, [Degradation::UserState { shard: shard_for_id(Keyspace::Users, "ann") }]);
+    let response = gateway.recommend(request_for_user("ann", 5)).await.unwrap();
+    assert!(response.items.is_empty() && response.warnings[0].contains("blocks could not be read"), "{response:?}");
+    assert_eq!(response.coverage.degraded, [Degradation::UserState { shard: shard_for_id(Keyspace::Users, "ann") }]);
     assert_eq!(
         gateway.explain(request_for_user("ann", 5), item_id(BLOCKED)).await.unwrap_err().kind,
         ErrorKind::Unavailable

@@ -1,7 +1,7 @@
 //! Listings of items, users and jobs: pages across shards, cursors, outages and permissions.
 
+use crate::fake_cluster::*;
 use crate::http::send;
-use crate::world::*;
 use docent_gateway::Gateway;
 use docent_gateway::principal::{Permission, Principal};
 use docent_proto::internal::shard::ShardRequest;
@@ -67,9 +67,9 @@ async fn a_cursor_survives_new_leaders_and_the_deletion_of_the_items_around_it()
     let first_page = fake.gateway().list_items(PageRequest { limit: Some(10), cursor: None }).await.unwrap();
     {
         let mut state = fake.state();
-        state.leaders = state.catalog.shards.values().map(|shard| (shard.id, shard.replicas[1].node)).collect();
+        state.leaders = state.metadata.shards.values().map(|shard| (shard.id, shard.replicas[1].node)).collect();
         for deleted in &items[9..11] {
-            state.things.remove(&deleted.item.item_id);
+            state.items.remove(&deleted.item.item_id);
         }
     }
     let rest = fake.gateway().list_items(PageRequest { limit: None, cursor: first_page.next_cursor }).await.unwrap();
@@ -109,7 +109,7 @@ async fn bad_limits_and_damaged_or_foreign_cursors_are_rejected() {
 
     let request = PageRequest { limit: None, cursor: Some(cursor.to_owned()) };
     let other_tenant = Principal { tenant: TenantId::new("other").unwrap(), ..Principal::anonymous() };
-    fake.state().catalog.cluster.as_mut().unwrap().placement_key = [8; 16];
+    fake.state().metadata.cluster.as_mut().unwrap().placement_key = [8; 16];
     let other_cluster = fake.gateway();
     for foreign in [gateway.with_principal(other_tenant), other_cluster] {
         assert_eq!(foreign.list_items(request.clone()).await.unwrap_err().kind, ErrorKind::Invalid);
@@ -131,7 +131,7 @@ async fn reading_whole_shards_needs_the_export_permission() {
 async fn jobs_are_listed_in_pages_and_read_singly() {
     let fake = FakeCluster::new();
     for id in [2, 3, 7] {
-        fake.state().catalog.jobs.insert(id, TrainingJob { id, ..crate::document::job() });
+        fake.state().metadata.jobs.insert(id, TrainingJob { id, ..crate::document::job() });
     }
     let pages = all_pages(&fake, "jobs", 2).await;
     assert_eq!(page_sizes(&pages), [2, 1]);

@@ -1,7 +1,7 @@
 //! Checks that the table of operations matches what the port serves.
 
+use crate::fake_cluster::*;
 use crate::http::send;
-use crate::world::*;
 use bytes::Bytes;
 use docent_api::operations::{Operation, Route};
 use docent_gateway::principal::Principal;

@@ -1,13 +1,13 @@
 //! The contents of responses: exactness, exclusions, fallbacks, coverage, reasons, sessions.
 
-use crate::world::*;
+use crate::fake_cluster::*;
 use docent_proto::internal::shard::{RetrievalSource, SearchRequest, ShardRequest};
 use docent_types::query::{Degradation, ItemSource, RecommendRequest, RecommendResponse, ScoredItem, compare_by_rank};
 use docent_types::*;
 use std::collections::BTreeSet;
 
-fn item_ids(answer: &RecommendResponse) -> Vec<&str> {
-    answer.items.iter().map(|item| item.item_id.as_str()).collect()
+fn item_ids(response: &RecommendResponse) -> Vec<&str> {
+    response.items.iter().map(|item| item.item_id.as_str()).collect()
 }
 
 fn is_model_search(request: &ShardRequest) -> bool {
@@ -16,11 +16,11 @@ fn is_model_search(request: &ShardRequest) -> bool {
 
 fn brute_force_top_n(fake: &FakeCluster, vector: [f32; 2], excluded: &[&str], n: usize) -> Vec<ScoredItem> {
     let mut scored = Vec::new();
-    for (item_id, thing) in &fake.state().things {
-        if thing.state.is_taken_down || excluded.contains(&item_id.as_str()) {
+    for (item_id, fake_item) in &fake.state().items {
+        if fake_item.state.is_taken_down || excluded.contains(&item_id.as_str()) {
             continue;
         }
-        if let Some(score) = thing.score(&vector) {
+        if let Some(score) = fake_item.score(&vector) {
             scored.push(ScoredItem { item_id: item_id.clone(), score });
         }
     }
@@ -29,45 +29,45 @@ fn brute_force_top_n(fake: &FakeCluster, vector: [f32; 2], excluded: &[&str], n:
     scored
 }
 
-fn scored_items(answer: &RecommendResponse) -> Vec<ScoredItem> {
-    answer.items.iter().map(|item| ScoredItem { item_id: item.item_id.clone(), score: item.score }).collect()
+fn scored_items(response: &RecommendResponse) -> Vec<ScoredItem> {
+    response.items.iter().map(|item| ScoredItem { item_id: item.item_id.clone(), score: item.score }).collect()
 }
 
 #[tokio::test]
 async fn the_merged_top_k_equals_brute_force_ties_included() {
     let fake = FakeCluster::new();
     {
-        let mut world = fake.state();
-        let ann = world.users.get_mut(&user_id("ann")).unwrap();
+        let mut cluster_state = fake.state();
+        let ann = cluster_state.users.get_mut(&user_id("ann")).unwrap();
         ann.hidden = seen(["i14", "i29"]);
         ann.blocks = vec![item_id("i44")];
     }
     let gateway = fake.gateway();
     for n in [1, 7, 40] {
         let request = RecommendRequest { exclude_ids: vec![item_id("i59")], ..request_for_user("ann", n) };
-        let answer = gateway.recommend(request).await.unwrap();
+        let response = gateway.recommend(request).await.unwrap();
         assert_eq!(
-            scored_items(&answer),
+            scored_items(&response),
             brute_force_top_n(&fake, [1.0, 0.5], &["i14", "i29", "i44", "i59"], n as usize)
         );
-        assert!(answer.items.iter().all(|item| item.source == ItemSource::Model));
-        assert_eq!((answer.model.version, answer.coverage.items, answer.coverage.answered), (VERSION, 60, 4));
-        assert!(answer.items.iter().all(|item| item.item.as_ref().is_some_and(|item| item.title.is_some())));
+        assert!(response.items.iter().all(|item| item.source == ItemSource::Model));
+        assert_eq!((response.model.version, response.coverage.items, response.coverage.answered), (VERSION, 60, 4));
+        assert!(response.items.iter().all(|item| item.item.as_ref().is_some_and(|item| item.title.is_some())));
     }
 }
 
 #[tokio::test]
 async fn exactly_n_items_are_returned_if_enough_are_eligible() {
     let fake = FakeCluster::new();
-    // Half of the items have no row: only popularity can find them.
-    for thing in fake.state().things.values_mut().skip(1).step_by(2) {
-        thing.row = None;
+    // Half of the items have no embedding: only popularity can find them.
+    for fake_item in fake.state().items.values_mut().skip(1).step_by(2) {
+        fake_item.embedding = None;
     }
     let gateway = fake.gateway();
-    let answer = gateway.recommend(request_for_user("ann", 50)).await.unwrap();
-    assert_eq!(answer.items.len(), 50);
-    assert_eq!(item_ids(&answer).into_iter().collect::<BTreeSet<_>>().len(), 50, "no item is repeated");
-    let sources: Vec<ItemSource> = answer.items.iter().map(|item| item.source).collect();
+    let response = gateway.recommend(request_for_user("ann", 50)).await.unwrap();
+    assert_eq!(response.items.len(), 50);
+    assert_eq!(item_ids(&response).into_iter().collect::<BTreeSet<_>>().len(), 50, "no item is repeated");
+    let sources: Vec<ItemSource> = response.items.iter().map(|item| item.source).collect();
     assert!(sources[..30].iter().all(|source| *source == ItemSource::Model));
     assert!(sources[30..].iter().all(|source| *source == ItemSource::Popular));
     let all = gateway.recommend(request_for_user("ann", 1_000)).await.unwrap();
@@ -78,8 +78,8 @@ async fn exactly_n_items_are_returned_if_enough_are_eligible() {
 async fn unknown_and_opted_out_users_get_popular_items_except_blocked_ones() {
     let fake = FakeCluster::new();
     {
-        let mut world = fake.state();
-        let ann = world.users.get_mut(&user_id("ann")).unwrap();
+        let mut cluster_state = fake.state();
+        let ann = cluster_state.users.get_mut(&user_id("ann")).unwrap();
         ann.consent.recommend = false;
         ann.blocks = vec![item_id("i6")];
     }
@@ -101,33 +101,34 @@ async fn a_leaderless_user_shard_gives_popular_items_and_a_degradation() {
     let fake = FakeCluster::new();
     let shard = shard_for_id(Keyspace::Users, "ann");
     fake.state().leaders.remove(&shard);
-    let answer =
+    let response =
         fake.gateway().recommend(RecommendRequest { deadline_ms: 300, ..request_for_user("ann", 5) }).await.unwrap();
-    assert!(answer.items.len() == 5 && answer.items.iter().all(|item| item.source == ItemSource::Popular));
-    assert_eq!(answer.coverage.degraded, [Degradation::UserState { shard }]);
+    assert!(response.items.len() == 5 && response.items.iter().all(|item| item.source == ItemSource::Popular));
+    assert_eq!(response.coverage.degraded, [Degradation::UserState { shard }]);
 }
 
 #[tokio::test]
 async fn an_unreachable_item_shard_is_reported_in_the_coverage() {
     let fake = FakeCluster::new();
     let shard = shard_for_id(Keyspace::Items, "i0");
-    fake.state().silent_shards.insert(shard);
+    fake.state().unavailable_shards.insert(shard);
     let lost = fake.state().items_in_shard(shard).count();
-    let answer = fake.gateway().recommend(request_for_user("ann", 10)).await.unwrap();
-    assert_eq!(answer.coverage.degraded, [Degradation::MissingShard { shard }]);
-    assert_eq!((answer.coverage.asked, answer.coverage.answered), (4, 3));
-    assert_eq!(answer.coverage.items, 60 - lost as u64);
-    assert_eq!(answer.items.len(), 10);
+    let response = fake.gateway().recommend(request_for_user("ann", 10)).await.unwrap();
+    assert_eq!(response.coverage.degraded, [Degradation::MissingShard { shard }]);
+    assert_eq!((response.coverage.asked, response.coverage.answered), (4, 3));
+    assert_eq!(response.coverage.items, 60 - lost as u64);
+    assert_eq!(response.items.len(), 10);
 }
 
 #[tokio::test]
 async fn a_query_fails_if_no_item_shard_responds_and_a_stale_shard_is_flagged() {
     let fake = FakeCluster::new();
-    let shards: Vec<ShardId> = fake.state().catalog.shards_in_keyspace(Keyspace::Items).map(|shard| shard.id).collect();
+    let shards: Vec<ShardId> =
+        fake.state().metadata.shards_in_keyspace(Keyspace::Items).map(|shard| shard.id).collect();
     fake.state().stale.extend([shards[1]]);
     let degraded = fake.gateway().recommend(request_for_user("ann", 3)).await.unwrap().coverage.degraded;
     assert!(matches!(degraded[..], [Degradation::StaleItems { shard, .. }] if shard == shards[1]), "{degraded:?}");
-    fake.state().silent_shards.extend(shards);
+    fake.state().unavailable_shards.extend(shards);
     assert_eq!(fake.gateway().recommend(request_for_user("ann", 3)).await.unwrap_err().kind, ErrorKind::Unavailable);
 }
 
@@ -135,22 +136,22 @@ async fn a_query_fails_if_no_item_shard_responds_and_a_stale_shard_is_flagged() 
 async fn reasons_have_titles_and_never_name_what_is_blocked_or_taken_down() {
     let fake = FakeCluster::new();
     let explain = || RecommendRequest { explain: true, ..request_for_user("ann", 4) };
-    let answer = fake.gateway().recommend(explain()).await.unwrap();
-    let first = &answer.items[0].reasons;
+    let response = fake.gateway().recommend(explain()).await.unwrap();
+    let first = &response.items[0].reasons;
     assert_eq!(
         first.iter().map(|reason| reason.title.as_deref()).collect::<Vec<_>>(),
         [Some("Title 1"), Some("Title 2")]
     );
-    fake.state().things.get_mut(&item_id("i1")).unwrap().state.is_taken_down = true;
+    fake.state().items.get_mut(&item_id("i1")).unwrap().state.is_taken_down = true;
     fake.state().users.get_mut(&user_id("ann")).unwrap().blocks = vec![item_id("i2")];
-    let answer = fake.gateway().recommend(explain()).await.unwrap();
-    assert!(answer.items.iter().all(|item| item.reasons.is_empty()));
+    let response = fake.gateway().recommend(explain()).await.unwrap();
+    assert!(response.items.iter().all(|item| item.reasons.is_empty()));
 }
 
 #[tokio::test]
 async fn each_shard_is_sent_only_its_own_exclusions() {
     let fake = FakeCluster::new();
-    let items: Vec<ItemId> = fake.state().things.keys().cloned().collect();
+    let items: Vec<ItemId> = fake.state().items.keys().cloned().collect();
     fake.state().users.get_mut(&user_id("ann")).unwrap().hidden = seen(items.iter().map(ItemId::as_str));
     assert!(fake.gateway().recommend(request_for_user("ann", 5)).await.unwrap().items.is_empty());
     let filters = fake.requests(|request| match request {
@@ -169,24 +170,24 @@ async fn each_shard_is_sent_only_its_own_exclusions() {
 #[tokio::test]
 async fn without_a_live_model_popular_items_are_returned_as_version_0() {
     let fake = FakeCluster::new();
-    fake.state().catalog.live = None;
-    let answer = fake.gateway().recommend(request_for_user("ann", 5)).await.unwrap();
-    assert_eq!(answer.model.version, 0);
-    assert!(answer.items.len() == 5 && answer.items.iter().all(|item| item.source == ItemSource::Popular));
+    fake.state().metadata.live = None;
+    let response = fake.gateway().recommend(request_for_user("ann", 5)).await.unwrap();
+    assert_eq!(response.model.version, 0);
+    assert!(response.items.len() == 5 && response.items.iter().all(|item| item.source == ItemSource::Popular));
 }
 
 #[tokio::test]
 async fn similar_items_leave_out_the_item_itself_and_unknown_items_are_not_found() {
     let fake = FakeCluster::new();
-    fake.state().things.get_mut(&item_id("i2")).unwrap().row = None;
+    fake.state().items.get_mut(&item_id("i2")).unwrap().embedding = None;
     let gateway = fake.gateway();
     let similar = |id: &str| similar_to(id, 5);
-    let answer = gateway.recommend(similar("i4")).await.unwrap();
-    assert_eq!(scored_items(&answer), brute_force_top_n(&fake, [4.0, 1.0], &["i4"], 5));
-    assert!(answer.items.iter().all(|item| item.source == ItemSource::Similar));
+    let response = gateway.recommend(similar("i4")).await.unwrap();
+    assert_eq!(scored_items(&response), brute_force_top_n(&fake, [4.0, 1.0], &["i4"], 5));
+    assert!(response.items.iter().all(|item| item.source == ItemSource::Similar));
     assert!(
         gateway.recommend(similar("i2")).await.unwrap().items.is_empty(),
-        "an item without a row has no neighbours"
+        "an item without an embedding has no neighbours"
     );
     assert_eq!(gateway.recommend(similar("nothing")).await.unwrap_err().kind, ErrorKind::NotFound);
 }
@@ -204,17 +205,17 @@ async fn a_user_whom_the_model_cannot_score_gets_popular_items() {
 #[tokio::test]
 async fn popular_items_are_merged_by_count() {
     let popular = RecommendRequest { exclude_ids: vec![item_id("i13")], ..most_popular(9) };
-    let answer = FakeCluster::new().gateway().recommend(popular).await.unwrap();
-    assert_eq!(item_ids(&answer), ["i20", "i27", "i34", "i41", "i48", "i55", "i6", "i12", "i19"]);
+    let response = FakeCluster::new().gateway().recommend(popular).await.unwrap();
+    assert_eq!(item_ids(&response), ["i20", "i27", "i34", "i41", "i48", "i55", "i6", "i12", "i19"]);
 }
 
 #[tokio::test]
 async fn an_issued_session_token_is_accepted_and_any_other_is_rejected() {
     let gateway = FakeCluster::new().gateway();
-    let answer = gateway.recommend(request_for_user("ann", 1)).await.unwrap();
+    let response = gateway.recommend(request_for_user("ann", 1)).await.unwrap();
     let with_session =
         |session: &str| RecommendRequest { session: Some(session.to_owned()), ..request_for_user("ann", 1) };
-    assert_eq!(gateway.recommend(with_session(&answer.session)).await.unwrap().session, answer.session);
+    assert_eq!(gateway.recommend(with_session(&response.session)).await.unwrap().session, response.session);
     let error = gateway.recommend(with_session("made up")).await.unwrap_err();
     assert_eq!((error.kind, error.field.as_deref()), (ErrorKind::Invalid, Some("session")));
 }
@@ -223,17 +224,17 @@ async fn an_issued_session_token_is_accepted_and_any_other_is_rejected() {
 async fn a_user_query_that_times_out_is_reported_and_exclusions_still_apply() {
     let fake = FakeCluster::new();
     {
-        let mut world = fake.state();
-        let ann = world.users.get_mut(&user_id("ann")).unwrap();
+        let mut cluster_state = fake.state();
+        let ann = cluster_state.users.get_mut(&user_id("ann")).unwrap();
         ann.query = None;
         ann.has_fold_in_failed = true;
         ann.hidden = seen(["i13"]);
         ann.blocks = vec![item_id("i20")];
     }
-    let answer = fake.gateway().recommend(request_for_user("ann", 3)).await.unwrap();
-    assert_eq!(item_ids(&answer), ["i27", "i34", "i41"], "popular, without i13 and i20");
+    let response = fake.gateway().recommend(request_for_user("ann", 3)).await.unwrap();
+    assert_eq!(item_ids(&response), ["i27", "i34", "i41"], "popular, without i13 and i20");
     let shard = shard_for_id(Keyspace::Users, "ann");
-    assert_eq!(answer.coverage.degraded, [Degradation::UserState { shard }]);
+    assert_eq!(response.coverage.degraded, [Degradation::UserState { shard }]);
 }
 
 #[tokio::test]
@@ -241,12 +242,12 @@ async fn an_item_taken_down_between_scan_and_hydration_leaves_no_gap() {
     let fake = FakeCluster::new();
     let best = brute_force_top_n(&fake, [1.0, 0.5], &[], 5);
     for item in &best[..4] {
-        fake.state().things.get_mut(&item.item_id).unwrap().state.is_taken_down = true;
+        fake.state().items.get_mut(&item.item_id).unwrap().state.is_taken_down = true;
     }
     fake.state().is_scan_behind = true;
     let gateway = fake.gateway();
-    let answer = gateway.recommend(request_for_user("ann", 10)).await.unwrap();
-    assert_eq!(scored_items(&answer), brute_force_top_n(&fake, [1.0, 0.5], &[], 10));
+    let response = gateway.recommend(request_for_user("ann", 10)).await.unwrap();
+    assert_eq!(scored_items(&response), brute_force_top_n(&fake, [1.0, 0.5], &[], 10));
     let popular = gateway.recommend(most_popular(10)).await.unwrap();
     assert_eq!(popular.items.len(), 10);
     let similar = similar_to("i1", 10);
@@ -259,11 +260,11 @@ async fn an_item_taken_down_between_scan_and_hydration_leaves_no_gap() {
 #[tokio::test]
 async fn paging_fails_while_the_remaining_items_are_unavailable_and_resumes_afterwards() {
     let fake = FakeCluster::new();
-    fake.state().silent_shards.insert(shard_for_id(Keyspace::Items, "i0"));
+    fake.state().unavailable_shards.insert(shard_for_id(Keyspace::Items, "i0"));
     let first = fake.gateway().recommend(request_for_user("ann", 60)).await.unwrap();
     let next = RecommendRequest { cursor: first.cursor, ..request_for_user("ann", 60) };
     assert_eq!(fake.gateway().recommend(next.clone()).await.unwrap_err().kind, ErrorKind::Unavailable);
-    fake.state().silent_shards.clear();
+    fake.state().unavailable_shards.clear();
     let last = fake.gateway().recommend(next).await.unwrap();
     assert_eq!((first.items.len() + last.items.len(), last.cursor), (60, None));
 }
@@ -271,16 +272,16 @@ async fn paging_fails_while_the_remaining_items_are_unavailable_and_resumes_afte
 #[tokio::test]
 async fn a_session_from_a_future_epoch_or_another_cluster_is_replaced() {
     let other_cluster = FakeCluster::new();
-    other_cluster.state().catalog.live.as_mut().unwrap().epoch += 5;
+    other_cluster.state().metadata.live.as_mut().unwrap().epoch += 5;
     let ahead = other_cluster.gateway().recommend(request_for_user("ann", 1)).await.unwrap().session;
-    other_cluster.state().catalog.cluster.as_mut().unwrap().id.0 += 1;
+    other_cluster.state().metadata.cluster.as_mut().unwrap().id.0 += 1;
     let foreign = other_cluster.gateway().recommend(request_for_user("ann", 1)).await.unwrap().session;
 
     let gateway = FakeCluster::new().gateway();
     let fresh = gateway.recommend(request_for_user("ann", 1)).await.unwrap().session;
     for (session, warnings) in [(ahead, 0), (foreign, 1)] {
-        let answer =
+        let response =
             gateway.recommend(RecommendRequest { session: Some(session), ..request_for_user("ann", 1) }).await.unwrap();
-        assert_eq!((&answer.session, answer.warnings.len()), (&fresh, warnings));
+        assert_eq!((&response.session, response.warnings.len()), (&fresh, warnings));
     }
 }

@@ -1,6 +1,6 @@
 //! Tests how the gateway finds leaders and replicas, retries requests and passes on back pressure.
 
-use crate::world::*;
+use crate::fake_cluster::*;
 use docent_gateway::principal::{Permission, Principal};
 use docent_proto::internal::shard::ShardRequest;
 use docent_types::item::Item;
@@ -63,11 +63,11 @@ async fn a_cycle_of_leader_hints_fails_as_unavailable_within_the_deadline() {
 async fn a_user_write_whose_response_is_lost_is_retried_and_applied_once() {
     let fake = FakeCluster::new();
     let gateway = fake.gateway();
-    fake.state().lose_answer.insert(anns_shard());
+    fake.state().lose_next_response.insert(anns_shard());
     gateway.set_consent(user_id("ann"), Consent::default()).await.unwrap();
-    fake.state().lose_answer.insert(anns_shard());
+    fake.state().lose_next_response.insert(anns_shard());
     gateway.delete_user(user_id("ann")).await.expect("the first attempt found the user");
-    assert_eq!(fake.state().written.len(), 2, "a retry reuses the idempotency key");
+    assert_eq!(fake.state().user_write_outcomes.len(), 2, "a retry reuses the idempotency key");
 }
 
 #[tokio::test]
@@ -76,14 +76,14 @@ async fn an_item_write_whose_response_is_lost_is_retried_and_applied_once() {
     let gateway = fake.gateway();
     let id = item_id("i1");
     let shard = shard_for_id(Keyspace::Items, "i1");
-    let lose_answer = || fake.state().lose_answer.insert(shard);
-    lose_answer();
+    let lose_next_response = || fake.state().lose_next_response.insert(shard);
+    lose_next_response();
     gateway.put_items(vec![Item::stub(id.clone())]).await.unwrap();
-    lose_answer();
+    lose_next_response();
     gateway.set_taken_down(id.clone(), true).await.unwrap();
-    lose_answer();
+    lose_next_response();
     gateway.delete_item(id).await.expect("the first attempt found the item");
-    assert_eq!(fake.state().written_items.len(), 3, "a retry reuses the idempotency key");
+    assert_eq!(fake.state().item_write_outcomes.len(), 3, "a retry reuses the idempotency key");
 }
 
 #[tokio::test]
@@ -98,7 +98,7 @@ async fn a_write_to_a_hanging_leader_has_an_unknown_outcome() {
 #[tokio::test]
 async fn back_pressure_reaches_the_client_with_a_hint() {
     let fake = FakeCluster::new();
-    fake.state().refuse_writes.insert(anns_shard(), Error::overloaded("the queue is full", 150));
+    fake.state().write_errors.insert(anns_shard(), Error::overloaded("the queue is full", 150));
     let error = fake.gateway().set_consent(user_id("ann"), Consent::default()).await.unwrap_err();
     assert_eq!((error.kind, error.retry_after_ms), (ErrorKind::Overloaded, Some(150)));
 }
@@ -106,7 +106,7 @@ async fn back_pressure_reaches_the_client_with_a_hint() {
 #[tokio::test]
 async fn an_error_with_a_retry_hint_from_the_leader_ends_the_search() {
     let fake = FakeCluster::new();
-    fake.state().refuse_writes.insert(anns_shard(), Error::unavailable_for("the shard is being restored", 700));
+    fake.state().write_errors.insert(anns_shard(), Error::unavailable_for("the shard is being restored", 700));
     let error = fake.gateway().set_consent(user_id("ann"), Consent::default()).await.unwrap_err();
     assert_eq!((error.kind, error.retry_after_ms), (ErrorKind::Unavailable, Some(700)));
     assert_eq!(user_write_count(&fake), 1);
@@ -118,7 +118,7 @@ async fn the_error_for_an_unreachable_shard_lists_each_replicas_error() {
     let shard = shard_for_id(Keyspace::Items, "i1");
     let replicas = fake.replica_nodes(shard);
     fake.state().down.insert(replicas[0]);
-    fake.state().silent_shards.insert(shard);
+    fake.state().unavailable_shards.insert(shard);
     let similar = similar_to("i1", 3);
     let error = fake.gateway().recommend(similar).await.unwrap_err();
     for node in replicas {
@@ -131,16 +131,16 @@ async fn the_error_for_an_unreachable_shard_lists_each_replicas_error() {
 async fn with_one_node_down_every_query_has_full_coverage() {
     let fake = FakeCluster::new();
     fake.state().down.insert(NodeId(2));
-    let shards: Vec<ShardId> = fake.state().catalog.shards.keys().copied().collect();
+    let shards: Vec<ShardId> = fake.state().metadata.shards.keys().copied().collect();
     for shard in shards {
         let survivor = fake.replica_nodes(shard).into_iter().find(|node| *node != NodeId(2)).unwrap();
         fake.state().leaders.insert(shard, survivor);
     }
     let gateway = fake.gateway();
     for _ in 0..20 {
-        let answer = gateway.recommend(request_for_user("ann", 10)).await.unwrap();
-        assert_eq!((answer.items.len(), answer.coverage.answered), (10, 4));
-        assert!(answer.coverage.degraded.is_empty(), "{:?}", answer.coverage);
+        let response = gateway.recommend(request_for_user("ann", 10)).await.unwrap();
+        assert_eq!((response.items.len(), response.coverage.answered), (10, 4));
+        assert!(response.coverage.degraded.is_empty(), "{:?}", response.coverage);
     }
 }
 
@@ -152,9 +152,9 @@ async fn a_query_bypasses_a_hanging_node_within_its_deadline() {
     fake.state().hanging.insert(hanging);
     let gateway = fake.gateway();
     for _ in 0..10 {
-        let answer = gateway.recommend(request_for_user("ann", 10)).await.unwrap();
-        assert_eq!(answer.coverage.answered, 4);
-        assert!(answer.coverage.degraded.is_empty(), "{:?}", answer.coverage);
+        let response = gateway.recommend(request_for_user("ann", 10)).await.unwrap();
+        assert_eq!(response.coverage.answered, 4);
+        assert!(response.coverage.degraded.is_empty(), "{:?}", response.coverage);
     }
 }
 
@@ -187,8 +187,8 @@ async fn stuck_writes_overload_other_writes_but_not_queries() {
     assert!(futures::poll!(&mut stuck).is_pending());
     let error = gateway.set_consent(user_id("ann"), Consent::default()).await.unwrap_err();
     assert_eq!((error.kind, error.retry_after_ms), (ErrorKind::Overloaded, Some(100)));
-    let answer = gateway.recommend(request_for_user("ann", 3)).await.unwrap();
-    assert_eq!(answer.items.len(), 3);
+    let response = gateway.recommend(request_for_user("ann", 3)).await.unwrap();
+    assert_eq!(response.items.len(), 3);
     assert_eq!(stuck.await.unwrap_err().kind, ErrorKind::Unknown);
 }
 
@@ -213,12 +213,12 @@ async fn a_request_uses_its_callers_tenant_and_permissions() {
 #[tokio::test(start_paused = true)]
 async fn similar_waits_for_a_replica_that_is_coming_back() {
     let fake = FakeCluster::new();
-    fake.state().silent_shards.insert(shard_for_id(Keyspace::Items, "i1"));
+    fake.state().unavailable_shards.insert(shard_for_id(Keyspace::Items, "i1"));
     let comes_back = async {
         tokio::time::sleep(std::time::Duration::from_millis(200)).await; // the outage, on a paused clock
-        fake.state().silent_shards.clear();
+        fake.state().unavailable_shards.clear();
     };
     let gateway = fake.gateway();
-    let (answer, ()) = tokio::join!(gateway.recommend(similar_to("i1", 3)), comes_back);
-    assert_eq!(answer.unwrap().items.len(), 3);
+    let (response, ()) = tokio::join!(gateway.recommend(similar_to("i1", 3)), comes_back);
+    assert_eq!(response.unwrap().items.len(), 3);
 }

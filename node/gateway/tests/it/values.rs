@@ -1,7 +1,7 @@
 //! The JSON form of values: positions, ids and attributes.
 
+use crate::fake_cluster::*;
 use crate::http::send;
-use crate::world::*;
 use docent_types::EventId;
 use serde_json::json;
 use std::sync::Arc;
@@ -29,7 +29,7 @@ async fn an_integer_id_is_stored_as_its_exact_digits() {
     let (_, response) = send(&gateway, "POST", "/v1/events", body.to_string()).await;
     assert_eq!(response["results"][0]["outcome"], "accepted", "{response}");
     let event_key = (user_id("18446744073709551615"), EventId::new("9007199254740993").unwrap());
-    assert!(fake.state().kept.contains(&event_key));
+    assert!(fake.state().stored_events.contains(&event_key));
 
     let body = json!({"items": [{"item_id": above_f64}]});
     assert_eq!(send(&gateway, "PUT", "/v1/items", body.to_string()).await.0, 200);
@@ -80,10 +80,10 @@ fn cluster_with_declared_attributes() -> FakeCluster {
     let fake = FakeCluster::new();
     let declared = [("in_stock", "flag"), ("price", "number"), ("colours", "tags"), ("weight", "number")];
     let types = declared.map(|(name, type_name)| (name.to_owned(), type_name.parse().unwrap()));
-    Arc::make_mut(&mut fake.state().catalog.schema).attributes.items = types.into();
+    Arc::make_mut(&mut fake.state().metadata.schema).attributes.items = types.into();
 
     let stored = [("in_stock", "false"), ("price", "9.5"), ("colours", "red|blue"), ("weight", "N/A"), ("sku", "12")];
-    for item in fake.state().things.values_mut() {
+    for item in fake.state().items.values_mut() {
         item.state.item.attributes = stored.map(|(name, text)| (name.to_owned(), text.to_owned())).into();
     }
     fake
@@ -113,10 +113,10 @@ async fn attributes_are_returned_in_their_declared_types() {
 async fn an_item_can_be_written_back_but_a_new_value_must_match_its_type() {
     let fake = cluster_with_declared_attributes();
     let gateway = fake.gateway();
-    let before = fake.state().things[&item_id("i1")].state.item.clone();
+    let before = fake.state().items[&item_id("i1")].state.item.clone();
     let (_, mut item) = send(&gateway, "GET", "/v1/items/i1", "").await;
     assert_eq!(send(&gateway, "PUT", "/v1/items/i1", item.to_string()).await.0, 200);
-    assert_eq!(fake.state().things[&item_id("i1")].state.item, before);
+    assert_eq!(fake.state().items[&item_id("i1")].state.item, before);
 
     item["attributes"]["weight"] = json!("heavy");
     let (_, response) = send(&gateway, "PUT", "/v1/items/i1", item.to_string()).await;

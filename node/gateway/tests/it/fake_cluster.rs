@@ -1,9 +1,9 @@
 //! A fake cluster: item and user shards in memory behind the `PeerClient` trait, with faults by node and by shard.
 
-mod layout;
 mod listing;
+mod metadata;
 
-pub(crate) use layout::{fake_algorithms, fake_cluster_metadata};
+pub(crate) use metadata::{fake_algorithms, fake_cluster_metadata};
 
 use bytes::Bytes;
 use docent_gateway::{Gateway, GatewaySettings};
@@ -49,13 +49,13 @@ type ShardValues<T> = (ShardId, Result<Vec<Option<T>>>);
 pub(crate) struct FakeItem {
     pub(crate) state: ItemState,
     /// The item's embedding in the live model, if it has one.
-    pub(crate) row: Option<Vec<f32>>,
+    pub(crate) embedding: Option<Vec<f32>>,
 }
 
 /// The data and faults of a fake cluster, which tests change directly. All replicas of a shard share the same data.
 #[derive(Default)]
 pub(crate) struct FakeClusterState {
-    pub(crate) catalog: ClusterMetadata,
+    pub(crate) metadata: ClusterMetadata,
     /// Shards without an entry have no leader.
     pub(crate) leaders: BTreeMap<ShardId, NodeId>,
     /// Overrides a follower's leader hint, which otherwise names the real leader.
@@ -67,35 +67,35 @@ pub(crate) struct FakeClusterState {
     /// Replicas that have not loaded the live model version.
     pub(crate) without_version: BTreeSet<(ShardId, NodeId)>,
     /// Shards for which every replica rejects reads as unavailable.
-    pub(crate) silent_shards: BTreeSet<ShardId>,
+    pub(crate) unavailable_shards: BTreeSet<ShardId>,
     /// Shards whose search results are flagged as stale.
     pub(crate) stale: BTreeSet<ShardId>,
-    pub(crate) things: BTreeMap<ItemId, FakeItem>,
+    pub(crate) items: BTreeMap<ItemId, FakeItem>,
     /// Deleted items, which the live model still contains.
     pub(crate) deleted: BTreeMap<ItemId, FakeItem>,
     /// The erasure time of each erased user.
     pub(crate) erased: BTreeMap<UserId, i64>,
     pub(crate) users: BTreeMap<UserId, UserState>,
     /// Stored events by user and event id.
-    pub(crate) kept: BTreeSet<(UserId, EventId)>,
+    pub(crate) stored_events: BTreeSet<(UserId, EventId)>,
     /// The error with which each of these shards rejects all writes.
-    pub(crate) refuse_writes: BTreeMap<ShardId, Error>,
+    pub(crate) write_errors: BTreeMap<ShardId, Error>,
     /// The next write to these shards is applied, but its response is lost.
-    pub(crate) lose_answer: BTreeSet<ShardId>,
+    pub(crate) lose_next_response: BTreeSet<ShardId>,
     /// Outcomes of deduplicated writes to user shards, by idempotency key.
-    pub(crate) written: BTreeMap<u64, UserOutcome>,
+    pub(crate) user_write_outcomes: BTreeMap<u64, UserOutcome>,
     /// Outcomes of deduplicated writes to item shards, by idempotency key.
-    pub(crate) written_items: BTreeMap<u64, ItemOutcome>,
+    pub(crate) item_write_outcomes: BTreeMap<u64, ItemOutcome>,
     /// Makes scans and popularity return hidden items, like a replica that has not applied a take-down or deletion.
     pub(crate) is_scan_behind: bool,
     /// Replicas that do not serve the shards that they are asked about.
-    pub(crate) refusing: BTreeSet<NodeId>,
+    pub(crate) not_serving: BTreeSet<NodeId>,
     /// Replicas that lag behind every write.
     pub(crate) lagging: BTreeSet<NodeId>,
     /// Replicas whose state diverges from that of the others.
     pub(crate) diverged: BTreeSet<NodeId>,
     /// Every request so far, with the node that it was sent to.
-    pub(crate) log: Vec<(NodeId, ShardRequest)>,
+    pub(crate) request_log: Vec<(NodeId, ShardRequest)>,
     /// The index of the latest write. All shards share one counter.
     pub(crate) index: u64,
 }
@@ -111,12 +111,12 @@ pub(crate) fn item_id(id: &str) -> ItemId {
 impl FakeItem {
     /// Creates an item that has no events and is not in the model.
     fn new(item: Item) -> FakeItem {
-        FakeItem { state: ItemState { item, is_taken_down: false, events: 0 }, row: None }
+        FakeItem { state: ItemState { item, is_taken_down: false, events: 0 }, embedding: None }
     }
 
     /// Returns the dot product of the item's embedding with `query`, or `None` if the item has no embedding.
     pub(crate) fn score(&self, query: &[f32]) -> Option<f32> {
-        let embedding = self.row.as_ref()?;
+        let embedding = self.embedding.as_ref()?;
         Some(embedding[0] * query[0] + embedding[1] * query[1])
     }
 }
@@ -130,15 +130,15 @@ pub(crate) fn shard_for_id(keyspace: Keyspace, id: &str) -> ShardId {
     fake_cluster_metadata().shard_for_slot(keyspace, slot).unwrap().id
 }
 
-/// Returns the items `i0`, `i1`, ... Item `i` has `i % 7` events and the embedding `[i % 5, i % 3]`, so scores have ties.
+/// Returns the items `i0`, `i1`, ... Item `i` has `i % 7` events and the embedding `[i % 5, i % 3]`, so scores tie.
 pub(crate) fn fake_items(count: u32) -> BTreeMap<ItemId, FakeItem> {
     let mut items = BTreeMap::new();
     for i in 0..count {
         let id = item_id(&format!("i{i}"));
         let item = Item { title: Some(format!("Title {i}")), ..Item::stub(id.clone()) };
         let state = ItemState { item, is_taken_down: false, events: u64::from(i % 7) };
-        let row = Some(vec![(i % 5) as f32, (i % 3) as f32]);
-        items.insert(id, FakeItem { state, row });
+        let embedding = Some(vec![(i % 5) as f32, (i % 3) as f32]);
+        items.insert(id, FakeItem { state, embedding });
     }
     items
 }
@@ -168,7 +168,7 @@ pub(crate) fn seen<'a>(ids: impl IntoIterator<Item = &'a str>) -> Vec<(ShardId, 
     for id in ids {
         by_shard.entry(shard_for_id(Keyspace::Items, id)).or_default().push(fingerprint(id));
     }
-    by_shard.into_iter().map(|(shard, prints)| (shard, Fingerprints::new(prints))).collect()
+    by_shard.into_iter().map(|(shard, fingerprints)| (shard, Fingerprints::new(fingerprints))).collect()
 }
 
 pub(crate) fn request_for_user(user: &str, n: u32) -> RecommendRequest {
@@ -202,18 +202,18 @@ pub(crate) fn settings() -> GatewaySettings {
 impl FakeCluster {
     /// Creates a cluster in which every node responds, with 60 items and the user `ann`.
     pub(crate) fn new() -> FakeCluster {
-        let catalog = fake_cluster_metadata();
-        let leaders = catalog.shards.values().map(|shard| (shard.id, shard.replicas[0].node)).collect();
+        let metadata = fake_cluster_metadata();
+        let leaders = metadata.shards.values().map(|shard| (shard.id, shard.replicas[0].node)).collect();
         let users = BTreeMap::from([user("ann", Some(vec![1.0, 0.5]))]);
-        let world = FakeClusterState {
-            catalog,
+        let cluster_state = FakeClusterState {
+            metadata,
             leaders,
-            things: fake_items(60),
+            items: fake_items(60),
             users,
             index: 100,
             ..FakeClusterState::default()
         };
-        FakeCluster(Arc::new(Mutex::new(world)))
+        FakeCluster(Arc::new(Mutex::new(cluster_state)))
     }
 
     pub(crate) fn state(&self) -> MutexGuard<'_, FakeClusterState> {
@@ -226,13 +226,13 @@ impl FakeCluster {
 
     pub(crate) fn gateway_with(&self, settings: GatewaySettings) -> Gateway {
         // The sender is dropped, so the gateway keeps the cluster metadata as it is now.
-        let (_, catalog) = watch::channel(Arc::new(self.state().catalog.clone()));
+        let (_, metadata) = watch::channel(Arc::new(self.state().metadata.clone()));
         let client = Arc::new(self.clone());
         Gateway::new(
             (settings, fake_algorithms()),
             GATEWAY_NODE_ID,
             client.clone(),
-            catalog,
+            metadata,
             client,
             Arc::new(SystemClock::default()),
             RecentAlerts::default(),
@@ -241,17 +241,21 @@ impl FakeCluster {
 
     /// Returns the nodes that host a shard's replicas. The first one is the initial leader.
     pub(crate) fn replica_nodes(&self, shard: ShardId) -> Vec<NodeId> {
-        self.state().catalog.shards[&shard].replicas.iter().map(|replica| replica.node).collect()
+        self.state().metadata.shards[&shard].replicas.iter().map(|replica| replica.node).collect()
     }
 
     /// Returns the node that received each matching request, in the order of the requests.
     pub(crate) fn recipients(&self, is_match: impl Fn(&ShardRequest) -> bool) -> Vec<NodeId> {
-        self.state().log.iter().filter(|(_, request)| is_match(request)).map(|(node, _)| *node).collect()
+        self.state().request_log.iter().filter(|(_, request)| is_match(request)).map(|(node, _)| *node).collect()
     }
 
     /// Returns the requests that `pick` selects, each with the node that received it.
     pub(crate) fn requests<T>(&self, pick: impl Fn(&ShardRequest) -> Option<T>) -> Vec<(NodeId, T)> {
-        self.state().log.iter().filter_map(|(node, request)| pick(request).map(|picked| (*node, picked))).collect()
+        self.state()
+            .request_log
+            .iter()
+            .filter_map(|(node, request)| pick(request).map(|picked| (*node, picked)))
+            .collect()
     }
 }
 
@@ -270,7 +274,7 @@ fn to_user(user_id: &UserId, state: &UserState) -> User {
 
 impl FakeClusterState {
     fn hosts_replica(&self, shard: ShardId, node: NodeId) -> bool {
-        self.catalog.shards[&shard].replicas.iter().any(|replica| replica.node == node)
+        self.metadata.shards[&shard].replicas.iter().any(|replica| replica.node == node)
     }
 
     fn check_leader(&self, shard: ShardId, node: NodeId) -> Result<()> {
@@ -285,25 +289,25 @@ impl FakeClusterState {
         if !self.hosts_replica(shard, node) {
             return Err(Error::new(ErrorKind::WrongShard, "not here"));
         }
-        if self.silent_shards.contains(&shard) {
+        if self.unavailable_shards.contains(&shard) {
             return Err(Error::new(ErrorKind::Unavailable, "too stale"));
         }
         Ok(())
     }
 
     pub(crate) fn items_in_shard(&self, shard: ShardId) -> impl Iterator<Item = &FakeItem> {
-        self.things
+        self.items
             .values()
-            .filter(move |thing| shard_for_id(Keyspace::Items, thing.state.item.item_id.as_str()) == shard)
+            .filter(move |fake_item| shard_for_id(Keyspace::Items, fake_item.state.item.item_id.as_str()) == shard)
     }
 
     /// Returns the items that a search of the shard considers.
     fn scanned_items(&self, shard: ShardId) -> Vec<&FakeItem> {
         if !self.is_scan_behind {
-            return self.items_in_shard(shard).filter(|thing| !thing.state.is_taken_down).collect();
+            return self.items_in_shard(shard).filter(|fake_item| !fake_item.state.is_taken_down).collect();
         }
         let deleted = self.deleted.iter().filter(|(id, _)| shard_for_id(Keyspace::Items, id.as_str()) == shard);
-        self.items_in_shard(shard).chain(deleted.map(|(_, thing)| thing)).collect()
+        self.items_in_shard(shard).chain(deleted.map(|(_, fake_item)| fake_item)).collect()
     }
 
     /// Returns a shard's `n` best items that are not excluded. Items without a score are skipped.
@@ -311,10 +315,10 @@ impl FakeClusterState {
         assert!(exclusions.exclude.is_sorted(), "excluded ids are sorted");
         let mut scored_count = 0;
         let mut hits = Vec::new();
-        for thing in self.scanned_items(exclusions.shard) {
-            let Some(score) = score(thing) else { continue };
+        for fake_item in self.scanned_items(exclusions.shard) {
+            let Some(score) = score(fake_item) else { continue };
             scored_count += 1;
-            let item_id = thing.state.item.item_id.clone();
+            let item_id = fake_item.state.item.item_id.clone();
             let is_seen = exclusions.seen.as_slice().binary_search(&fingerprint(item_id.as_str())).is_ok();
             if !is_seen && !exclusions.exclude.contains(&item_id) {
                 hits.push(ScoredItem { item_id, score });
@@ -350,18 +354,20 @@ impl FakeClusterState {
     }
 
     fn store_event(&mut self, event: Event) -> EventOutcome {
-        let is_new = self.kept.insert((event.user_id, event.event_id));
+        let is_new = self.stored_events.insert((event.user_id, event.event_id));
         if is_new { EventOutcome::Accepted } else { EventOutcome::Duplicate }
     }
 
     fn write_users(&mut self, command: UserCommand) -> UserOutcome {
         match command {
-            UserCommand::Idempotent { idempotency_key, .. } if self.written.contains_key(&idempotency_key) => {
-                self.written[&idempotency_key].clone()
+            UserCommand::Idempotent { idempotency_key, .. }
+                if self.user_write_outcomes.contains_key(&idempotency_key) =>
+            {
+                self.user_write_outcomes[&idempotency_key].clone()
             }
             UserCommand::Idempotent { idempotency_key, command } => {
                 let outcome = self.write_users(*command);
-                self.written.insert(idempotency_key, outcome.clone());
+                self.user_write_outcomes.insert(idempotency_key, outcome.clone());
                 outcome
             }
             UserCommand::Append { events, .. } | UserCommand::ReplaceEvents { events, .. } => {
@@ -372,7 +378,7 @@ impl FakeClusterState {
             }
             UserCommand::DeleteUser { user_id, erased_ms, .. } => {
                 self.erased.insert(user_id.clone(), erased_ms);
-                self.kept.retain(|(owner, _)| *owner != user_id);
+                self.stored_events.retain(|(owner, _)| *owner != user_id);
                 if self.users.remove(&user_id).is_some() { UserOutcome::Done } else { UserOutcome::NotFound }
             }
             UserCommand::SetConsent { user_id, consent, .. } => {
@@ -385,28 +391,30 @@ impl FakeClusterState {
 
     fn write_items(&mut self, command: ItemCommand) -> ItemOutcome {
         match command {
-            ItemCommand::Idempotent { idempotency_key, .. } if self.written_items.contains_key(&idempotency_key) => {
-                return self.written_items[&idempotency_key].clone();
+            ItemCommand::Idempotent { idempotency_key, .. }
+                if self.item_write_outcomes.contains_key(&idempotency_key) =>
+            {
+                return self.item_write_outcomes[&idempotency_key].clone();
             }
             ItemCommand::Idempotent { idempotency_key, command } => {
                 let outcome = self.write_items(*command);
-                self.written_items.insert(idempotency_key, outcome.clone());
+                self.item_write_outcomes.insert(idempotency_key, outcome.clone());
                 return outcome;
             }
             ItemCommand::CreateStubs { item_ids, .. } => {
                 for id in item_ids.into_iter().filter(|id| !self.deleted.contains_key(id)) {
-                    self.things.entry(id.clone()).or_insert_with(|| FakeItem::new(Item::stub(id)));
+                    self.items.entry(id.clone()).or_insert_with(|| FakeItem::new(Item::stub(id)));
                 }
             }
             ItemCommand::CreateTombstones { item_ids, .. } => {
-                for id in item_ids.into_iter().filter(|id| !self.things.contains_key(id)) {
+                for id in item_ids.into_iter().filter(|id| !self.items.contains_key(id)) {
                     self.deleted.entry(id.clone()).or_insert_with(|| FakeItem::new(Item::stub(id)));
                 }
             }
             ItemCommand::Put { items, .. } => {
                 for item in items {
                     self.deleted.remove(&item.item_id);
-                    self.things.insert(item.item_id.clone(), FakeItem::new(item));
+                    self.items.insert(item.item_id.clone(), FakeItem::new(item));
                 }
             }
             ItemCommand::Import { items, restore_deleted, .. } => {
@@ -418,17 +426,17 @@ impl FakeClusterState {
                         continue;
                     }
                     self.deleted.remove(&id);
-                    self.things.insert(id, FakeItem { state, row: None });
+                    self.items.insert(id, FakeItem { state, embedding: None });
                 }
                 return if skipped.is_empty() { ItemOutcome::Done } else { ItemOutcome::Skipped(skipped) };
             }
-            ItemCommand::SetTakenDown { item_id, is_taken_down, .. } => match self.things.get_mut(&item_id) {
-                Some(thing) => thing.state.is_taken_down = is_taken_down,
+            ItemCommand::SetTakenDown { item_id, is_taken_down, .. } => match self.items.get_mut(&item_id) {
+                Some(fake_item) => fake_item.state.is_taken_down = is_taken_down,
                 None => return ItemOutcome::NotFound,
             },
-            ItemCommand::Delete { item_id, .. } => match self.things.remove(&item_id) {
-                Some(thing) => {
-                    self.deleted.insert(item_id, thing);
+            ItemCommand::Delete { item_id, .. } => match self.items.remove(&item_id) {
+                Some(fake_item) => {
+                    self.deleted.insert(item_id, fake_item);
                 }
                 None => return ItemOutcome::NotFound,
             },
@@ -439,7 +447,7 @@ impl FakeClusterState {
 
     fn commit_write(&mut self, shard: ShardId, node: NodeId) -> Result<LogPosition> {
         self.check_leader(shard, node)?;
-        if let Some(error) = self.refuse_writes.get(&shard) {
+        if let Some(error) = self.write_errors.get(&shard) {
             return Err(error.clone());
         }
         self.index += 1;
@@ -451,7 +459,7 @@ impl FakeClusterState {
             ShardRequest::WriteUsers { shard, command } => {
                 let position = self.commit_write(shard, node)?;
                 let outcome = self.write_users(command);
-                if self.lose_answer.remove(&shard) {
+                if self.lose_next_response.remove(&shard) {
                     return Err(Error::new(ErrorKind::Unknown, "the connection broke"));
                 }
                 ShardResponse::WroteUsers { position, outcome }
@@ -459,7 +467,7 @@ impl FakeClusterState {
             ShardRequest::WriteItems { shard, command } => {
                 let position = self.commit_write(shard, node)?;
                 let outcome = self.write_items(command);
-                if self.lose_answer.remove(&shard) {
+                if self.lose_next_response.remove(&shard) {
                     return Err(Error::new(ErrorKind::Unknown, "the connection broke"));
                 }
                 ShardResponse::WroteItems { position, outcome, holders: Vec::new() }
@@ -475,7 +483,7 @@ impl FakeClusterState {
             }
             ShardRequest::ListItems(list) => {
                 self.check_leader(list.shard, node)?;
-                let items = self.things.iter().map(|(id, item)| (id.as_str(), item.state.clone()));
+                let items = self.items.iter().map(|(id, item)| (id.as_str(), item.state.clone()));
                 ShardResponse::ItemPage(self.shard_page(&list, items))
             }
             ShardRequest::Digest { shard, index } => {
@@ -491,7 +499,7 @@ impl FakeClusterState {
                 ShardResponse::UserState(state)
             }
             ShardRequest::ReplicaBlocks { shard, user_id, .. } => {
-                let replicas = &self.catalog.shards[&shard].replicas;
+                let replicas = &self.metadata.shards[&shard].replicas;
                 let state = self.users.get(&user_id).filter(|_| !self.lagging.contains(&node));
                 ShardResponse::ReplicaBlocks(ReplicaBlocks {
                     replica: replicas.iter().find(|replica| replica.node == node).unwrap().id,
@@ -519,15 +527,15 @@ impl FakeClusterState {
         if self.without_version.contains(&(exclusions.shard, node)) {
             return Err(Error::new(ErrorKind::Unavailable, "this replica lacks the version"));
         }
-        Ok(self.top_hits(exclusions, n, |thing| thing.score(query)))
+        Ok(self.top_hits(exclusions, n, |fake_item| fake_item.score(query)))
     }
 
     fn search_popular(&self, node: NodeId, exclusions: &ShardExclusions, n: u32) -> Result<ShardHits> {
         self.check_serving(exclusions.shard, node)?;
-        Ok(self.top_hits(exclusions, n, |thing| Some(thing.state.events as f32)))
+        Ok(self.top_hits(exclusions, n, |fake_item| Some(fake_item.state.events as f32)))
     }
 
-    /// Applies `read` to each requested item. An unknown item gives `None`, and a shard that does not serve an error.
+    /// Applies `read` to each requested item. An unknown item gives `None`, and an unavailable shard an error.
     fn read_each_item<T>(
         &self,
         node: NodeId,
@@ -536,14 +544,14 @@ impl FakeClusterState {
     ) -> Vec<ShardValues<T>> {
         let mut results = Vec::new();
         for (shard, ids) in shards {
-            let values = ids.iter().map(|id| self.things.get(id).and_then(&read)).collect();
+            let values = ids.iter().map(|id| self.items.get(id).and_then(&read)).collect();
             results.push((shard, self.check_serving(shard, node).map(|()| values)));
         }
         results
     }
 
     fn applied_index(&self, node: NodeId) -> Result<u64> {
-        if self.refusing.contains(&node) {
+        if self.not_serving.contains(&node) {
             return Err(Error::new(ErrorKind::WrongShard, "not here"));
         }
         Ok(if self.lagging.contains(&node) { 0 } else { self.index })
@@ -570,13 +578,14 @@ impl FakeClusterState {
                 ShardResponse::Hits(results.collect())
             }
             ShardRequest::ReadItems(ItemReadRequest { kind: ReadKind::Metadata, shards, .. }) => {
-                ShardResponse::Items(self.read_each_item(node, shards, |thing| Some(thing.state.clone())))
+                ShardResponse::Items(self.read_each_item(node, shards, |fake_item| Some(fake_item.state.clone())))
             }
             ShardRequest::ReadItems(ItemReadRequest { kind: ReadKind::Features { .. }, shards, .. }) => {
                 ShardResponse::Features(shards.iter().map(|(shard, _)| (*shard, Ok(Vec::new()))).collect())
             }
             ShardRequest::ReadItems(ItemReadRequest { kind: ReadKind::SimilarItemsQuery { .. }, shards, .. }) => {
-                let queries = self.read_each_item(node, shards, |thing| thing.row.as_ref().map(EncodedQuery::new));
+                let queries =
+                    self.read_each_item(node, shards, |fake_item| fake_item.embedding.as_ref().map(EncodedQuery::new));
                 ShardResponse::SimilarItemsQueries(queries)
             }
             ShardRequest::GetAppliedIndexes { shards } => ShardResponse::AppliedIndexes(
@@ -596,11 +605,14 @@ impl FakeClusterState {
                 vec![ExportPage::UserIds(users.map(|(id, _)| id.clone()).collect())]
             }
             ExportKind::Items => {
-                vec![ExportPage::Items(self.items_in_shard(export.shard).map(|thing| thing.state.clone()).collect())]
+                vec![ExportPage::Items(
+                    self.items_in_shard(export.shard).map(|fake_item| fake_item.state.clone()).collect(),
+                )]
             }
             ExportKind::Vectors { .. } => {
-                let to_entry =
-                    |thing: &FakeItem| (thing.state.item.item_id.to_string(), thing.row.clone().unwrap_or_default());
+                let to_entry = |fake_item: &FakeItem| {
+                    (fake_item.state.item.item_id.to_string(), fake_item.embedding.clone().unwrap_or_default())
+                };
                 vec![ExportPage::Vectors(self.items_in_shard(export.shard).map(to_entry).collect())]
             }
             ExportKind::Users | ExportKind::Events { .. } | ExportKind::State | ExportKind::Erasures => Vec::new(),
@@ -618,15 +630,15 @@ impl PeerClient for FakeCluster {
     ) -> BoxFuture<'static, Result<Bytes>> {
         assert_eq!(service, ServiceId::Shard);
         let request: ShardRequest = codec::decode("request", &body).unwrap();
-        let mut world = self.state();
-        world.log.push((to, request.clone()));
-        if world.hanging.contains(&to) {
+        let mut cluster_state = self.state();
+        cluster_state.request_log.push((to, request.clone()));
+        if cluster_state.hanging.contains(&to) {
             return futures::future::pending().boxed();
         }
-        let outcome = if world.down.contains(&to) {
+        let outcome = if cluster_state.down.contains(&to) {
             Err(Error::new(ErrorKind::Unavailable, format!("node {to}: connection refused")))
         } else {
-            world.handle_request(to, request)
+            cluster_state.handle_request(to, request)
         };
         futures::future::ready(outcome.map(|response| codec::encode(&response))).boxed()
     }

@@ -1,7 +1,7 @@
 //! Tests the features that standard HTTP and gRPC clients expect, on real connections: gzip, health checks, reflection
 //! and CORS.
 
-use crate::world::*;
+use crate::fake_cluster::*;
 use axum::body::{Body, Bytes};
 use axum::http::{Request, Response};
 use docent_gateway::{Gateway, GatewaySettings};
@@ -74,22 +74,22 @@ impl GatewayFixture {
     /// Sends HTTP/1 on a connection of its own, and reads until that is closed.
     async fn send_http1(&self, text: &str) -> String {
         let mut socket = TcpNetwork.connect(&self.addr).await.unwrap();
-        let mut answer = String::new();
+        let mut response = String::new();
         socket.write_all(text.as_bytes()).await.unwrap();
-        let _reset = socket.read_to_string(&mut answer).await;
-        answer
+        let _reset = socket.read_to_string(&mut response).await;
+        response
     }
 
     async fn check_health(&self, service: &str) -> Result<ServingStatus, Code> {
-        let answer =
+        let response =
             HealthClient::new(self.channel.clone()).check(HealthCheckRequest { service: service.into() }).await;
-        answer.map(|answer| answer.get_ref().status()).map_err(|status| status.code())
+        response.map(|response| response.get_ref().status()).map_err(|status| status.code())
     }
 
     async fn watch_health(&self, service: &str) -> Result<Streaming<HealthCheckResponse>, Code> {
-        let answer =
+        let response =
             HealthClient::new(self.channel.clone()).watch(HealthCheckRequest { service: service.into() }).await;
-        answer.map(tonic::Response::into_inner).map_err(|status| status.code())
+        response.map(tonic::Response::into_inner).map_err(|status| status.code())
     }
 
     /// Opens a reflection stream and never ends it.
@@ -123,8 +123,8 @@ fn grpc_frame(flag: u8, payload: &[u8]) -> Vec<u8> {
 }
 
 /// Returns the decompressed messages of a gRPC response, each with its compression flag.
-fn grpc_messages(answer: Response<Bytes>) -> Vec<(u8, Bytes)> {
-    let mut rest = answer.into_body();
+fn grpc_messages(response: Response<Bytes>) -> Vec<(u8, Bytes)> {
+    let mut rest = response.into_body();
     let mut messages = Vec::new();
     while !rest.is_empty() {
         let prefix = rest.split_to(5);
@@ -136,8 +136,8 @@ fn grpc_messages(answer: Response<Bytes>) -> Vec<(u8, Bytes)> {
     messages
 }
 
-fn grpc_code(answer: &Response<Bytes>) -> Code {
-    Status::from_header_map(answer.headers()).unwrap().code()
+fn grpc_code(response: &Response<Bytes>) -> Code {
+    Status::from_header_map(response.headers()).unwrap().code()
 }
 
 /// Returns a compressed query that is padded with spaces to `bytes` bytes before compression.
@@ -160,8 +160,8 @@ async fn http_accepts_gzip_bodies_up_to_the_uncompressed_size_limit() {
         ("br", compressed, 415),
     ];
     for (encoding, body, status) in cases {
-        let answer = node.send("POST /v1/recommend", &[("content-encoding", encoding)], &body).await;
-        assert_eq!(answer.status(), status, "{answer:?}");
+        let response = node.send("POST /v1/recommend", &[("content-encoding", encoding)], &body).await;
+        assert_eq!(response.status(), status, "{response:?}");
     }
 }
 
@@ -170,9 +170,9 @@ async fn http_compresses_large_responses_for_clients_that_accept_gzip() {
     let node = GatewayFixture::start(&FakeCluster::new(), settings()).await;
     let plain = node.send("GET /v1/openapi.json", &[], b"").await.into_body();
     for accepted in ["gzip", "br, GZip;q=0.5"] {
-        let answer = node.send("GET /v1/openapi.json", &[("accept-encoding", accepted)], b"").await;
-        assert_eq!([&answer.headers()["content-encoding"], &answer.headers()["vary"]], ["gzip", "accept-encoding"]);
-        assert!(answer.body().len() < plain.len() / 2 && gunzip(answer.body()) == plain);
+        let response = node.send("GET /v1/openapi.json", &[("accept-encoding", accepted)], b"").await;
+        assert_eq!([&response.headers()["content-encoding"], &response.headers()["vary"]], ["gzip", "accept-encoding"]);
+        assert!(response.body().len() < plain.len() / 2 && gunzip(response.body()) == plain);
     }
     for accepted in ["br", "gzip; q=0.0"] {
         assert!(node.send("GET /v1/openapi.json", &[("accept-encoding", accepted)], b"").await.into_body() == plain);
@@ -184,8 +184,8 @@ async fn http_compresses_large_responses_for_clients_that_accept_gzip() {
 #[tokio::test(flavor = "multi_thread")]
 async fn grpc_compresses_large_responses_to_compressed_calls() {
     let fake = FakeCluster::new();
-    for thing in fake.state().things.values_mut() {
-        thing.state.item.title = Some("t".repeat(2_000));
+    for fake_item in fake.state().items.values_mut() {
+        fake_item.state.item.title = Some("t".repeat(2_000));
     }
     let node = GatewayFixture::start(&fake, settings()).await;
     for (encoding, flag, n, expected_flag) in
@@ -194,8 +194,8 @@ async fn grpc_compresses_large_responses_to_compressed_calls() {
         let query = docent_proto::to_bytes(&v1::RecommendRequest { user_id: "ann".into(), n, ..Default::default() });
         let body = grpc_frame(flag, &if flag == 1 { gzip(&query) } else { query.to_vec() });
         let (flag, payload) = grpc_messages(node.call_grpc(RECOMMEND, encoding, &body).await).remove(0);
-        let answer: v1::RecommendResponse = docent_proto::from_bytes("the answer", payload).unwrap();
-        assert_eq!((flag, answer.items.len()), (expected_flag, n as usize));
+        let response: v1::RecommendResponse = docent_proto::from_bytes("the answer", payload).unwrap();
+        assert_eq!((flag, response.items.len()), (expected_flag, n as usize));
     }
     let pages = grpc_messages(node.call_grpc("docent.v1.Docent/ExportItems", "gzip", &grpc_frame(1, &gzip(b""))).await);
     assert!(pages.iter().any(|(flag, _)| *flag == 1));
@@ -218,8 +218,8 @@ async fn grpc_rejects_decompression_bombs_invalid_gzip_and_other_encodings() {
         let status = Status::from_header_map(node.call_grpc(RECOMMEND, "gzip", &body).await.headers()).unwrap();
         assert!(status.code() == Code::InvalidArgument && status.message().contains(expected_message), "{status}");
     }
-    let answer = node.call_grpc(RECOMMEND, "deflate", &grpc_frame(1, b"")).await;
-    assert!(grpc_code(&answer) == Code::Unimplemented && answer.headers()["grpc-accept-encoding"] == "gzip");
+    let response = node.call_grpc(RECOMMEND, "deflate", &grpc_frame(1, b"")).await;
+    assert!(grpc_code(&response) == Code::Unimplemented && response.headers()["grpc-accept-encoding"] == "gzip");
 }
 
 #[tokio::test]
@@ -261,10 +261,10 @@ async fn health_is_serving_during_an_election_and_not_serving_during_a_drain() {
     let fake = FakeCluster::new();
     fake.state().leaders.clear();
     assert_eq!(GatewayFixture::start(&fake, settings()).await.check_health("").await, Ok(Serving));
-    let mut own_node = fake.state().catalog.nodes[&NodeId(1)].clone();
+    let mut own_node = fake.state().metadata.nodes[&NodeId(1)].clone();
     own_node.id = GATEWAY_NODE_ID;
     own_node.state = NodeState::Draining;
-    fake.state().catalog.nodes.insert(GATEWAY_NODE_ID, own_node);
+    fake.state().metadata.nodes.insert(GATEWAY_NODE_ID, own_node);
     assert_eq!(GatewayFixture::start(&fake, settings()).await.check_health("").await, Ok(NotServing));
 }
 
@@ -316,14 +316,15 @@ async fn both_versions_of_reflection_describe_the_public_services() {
     });
     let services = ["grpc.reflection.v1.ServerReflection", "grpc.reflection.v1alpha.ServerReflection"];
     for service in services {
-        let answers =
+        let responses =
             grpc_messages(node.call_grpc(&format!("{service}/ServerReflectionInfo"), "gzip", &requests.concat()).await);
         let decode = |(_, bytes)| docent_proto::from_bytes::<ServerReflectionResponse>("an answer", bytes).unwrap();
-        let answers: Vec<_> = answers.into_iter().filter_map(|answer| decode(answer).message_response).collect();
+        let responses: Vec<_> =
+            responses.into_iter().filter_map(|response| decode(response).message_response).collect();
         let [MessageResponse::ListServicesResponse(list), MessageResponse::FileDescriptorResponse(files)] =
-            &answers[..]
+            &responses[..]
         else {
-            panic!("{answers:?}")
+            panic!("{responses:?}")
         };
         let names: Vec<_> = list.service.iter().map(|service| service.name.as_str()).collect();
         assert_eq!(names, [["docent.v1.Docent", "grpc.health.v1.Health"], services].concat());
@@ -352,16 +353,16 @@ async fn an_allowed_origin_can_query_and_read_errors() {
     let calls =
         [("POST /v1/recommend", 200), ("GET /v1/users/ann/recommendations?n=3", 200), ("GET /v1/popular?n=0", 400)];
     for (request_line, status) in calls {
-        let [preflight, answer] = send_from_browser(&node, SHOP_ORIGIN, request_line).await;
-        assert_eq!([preflight.status(), answer.status()], [200, status], "{request_line}");
+        let [preflight, response] = send_from_browser(&node, SHOP_ORIGIN, request_line).await;
+        assert_eq!([preflight.status(), response.status()], [200, status], "{request_line}");
         assert!(preflight.headers()["access-control-allow-headers"].to_str().unwrap().contains("content-type"));
-        assert_eq!([&preflight.headers()[ALLOW_ORIGIN], &answer.headers()[ALLOW_ORIGIN]], [SHOP_ORIGIN; 2]);
-        assert_eq!(answer.headers()["vary"], "origin");
+        assert_eq!([&preflight.headers()[ALLOW_ORIGIN], &response.headers()[ALLOW_ORIGIN]], [SHOP_ORIGIN; 2]);
+        assert_eq!(response.headers()["vary"], "origin");
     }
     for request_line in ["POST /v1/recommend:batch", "GET /v1/explain/ann/i1"] {
-        let [preflight, answer] = send_from_browser(&node, SHOP_ORIGIN, request_line).await;
+        let [preflight, response] = send_from_browser(&node, SHOP_ORIGIN, request_line).await;
         assert!(
-            preflight.status() == 200 && answer.status() != 403 && answer.headers()[ALLOW_ORIGIN] == SHOP_ORIGIN,
+            preflight.status() == 200 && response.status() != 403 && response.headers()[ALLOW_ORIGIN] == SHOP_ORIGIN,
             "{request_line}"
         );
     }
@@ -396,9 +397,12 @@ async fn cors_allows_only_queries_and_only_from_configured_origins() {
         (&with_cors, SHOP_ORIGIN, "GET /v1/cluster"),
     ];
     for (node, origin, request_line) in cases {
-        let answers = send_from_browser(node, origin, request_line).await;
-        assert!(answers.iter().all(|answer| !answer.headers().contains_key(ALLOW_ORIGIN)), "{origin} {request_line}");
-        assert!(request_line.starts_with("GET") || answers[1].status() == 403, "{origin} {request_line}");
+        let responses = send_from_browser(node, origin, request_line).await;
+        assert!(
+            responses.iter().all(|response| !response.headers().contains_key(ALLOW_ORIGIN)),
+            "{origin} {request_line}"
+        );
+        assert!(request_line.starts_with("GET") || responses[1].status() == 403, "{origin} {request_line}");
     }
     let dns_rebinding_request =
         format!("GET /v1/popular HTTP/1.1\r\nhost: shop.example\r\norigin: {SHOP_ORIGIN}\r\nconnection: close\r\n\r\n");
@@ -424,13 +428,13 @@ async fn a_request_may_decode_to_more_than_the_memory_budget_but_not_to_more_tha
     let events = vec![r#"{"user_id":"ann","item_id":"i1","context":{"a":1}}"#; 2_000].join(",");
     let body = format!(r#"{{"events":[{events}]}}"#);
     assert!(docent_gateway::transport::decoded_size::estimate_json(body.as_bytes()) > 1 << 20);
-    let answer = node.send("POST /v1/events", &[], body.as_bytes()).await;
-    assert_eq!(answer.status(), 200);
+    let response = node.send("POST /v1/events", &[], body.as_bytes()).await;
+    assert_eq!(response.status(), 200);
 
     // A study (field 1, of 6 MiB) with three million empty dimensions (field 3).
     let node = GatewayFixture::start(&FakeCluster::new(), settings()).await;
     let request = [&[0x0a, 0x80, 0x80, 0x80, 0x03][..], &[0x1a, 0x00].repeat(3 << 20)].concat();
-    let answer = node.call_grpc("docent.v1.Docent/StartStudy", "identity", &grpc_frame(0, &request)).await;
-    let status = Status::from_header_map(answer.headers()).unwrap();
+    let response = node.call_grpc("docent.v1.Docent/StartStudy", "identity", &grpc_frame(0, &request)).await;
+    let status = Status::from_header_map(response.headers()).unwrap();
     assert!(status.message().contains("once decoded"), "{status}");
 }

@@ -48,9 +48,9 @@ async fn a_bad_event_rejects_only_itself_and_results_keep_the_order() {
         event("ann", "i1", "a"),
         event("", "i1", "b"),
         event("ann", "i1", "a"),
-        EventInput { value: Some(f32::INFINITY), ..draft("bob", "i1", "c") },
-        EventInput { timestamp_ms: Some(i64::MAX), ..draft("bob", "i1", "d") },
-        EventInput { event_id: None, ..draft("bob", "new item", "") },
+        EventInput { value: Some(f32::INFINITY), ..event("bob", "i1", "c") },
+        EventInput { timestamp_ms: Some(i64::MAX), ..event("bob", "i1", "d") },
+        EventInput { event_id: None, ..event("bob", "new item", "") },
     ];
     let results = ingest(&fake.gateway(), batch).await;
     assert_eq!(outcome_names(&results), ["accepted", "rejected", "duplicate", "rejected", "rejected", "accepted"]);
@@ -171,7 +171,7 @@ async fn an_event_that_is_not_stored_creates_no_stub() {
 async fn an_erased_user_does_not_come_back_with_old_events() {
     let fake = FakeCluster::new();
     let gateway = fake.gateway();
-    let old = EventInput { timestamp_ms: Some(1_600_000_000_000), ..draft("ann", "i1", "a") };
+    let old = EventInput { timestamp_ms: Some(1_600_000_000_000), ..event("ann", "i1", "a") };
     assert_eq!(outcome_names(&ingest(&gateway, vec![old.clone()]).await), ["accepted"]);
     gateway.delete_user(user_id("ann")).await.unwrap();
     assert_eq!(outcome_names(&ingest(&gateway, vec![old]).await), ["erased"]);
@@ -182,7 +182,7 @@ async fn an_erased_user_does_not_come_back_with_old_events() {
 async fn events_too_large_for_one_proposal_are_split_and_results_keep_their_order() {
     let fake = FakeCluster::new();
     let context = || (0..5).map(|i| (format!("k{i}"), "v".repeat(2_000))).collect();
-    let large = |i: u32| EventInput { context: context(), ..draft("ann", "i1", &format!("e{}", i % 599)) };
+    let large = |i: u32| EventInput { context: context(), ..event("ann", "i1", &format!("e{}", i % 599)) };
     // The last event repeats the id of the first, and goes into another proposal.
     let results = ingest(&fake.gateway(), (0..600).map(large).collect()).await;
     assert!(results[..599].iter().all(|result| result.outcome.name() == "accepted"));

@@ -38,9 +38,9 @@ pub struct CoordinatorSettings {
     pub expect_nodes: u16,
     /// The number of replicas per shard, limited by the number of nodes.
     pub replication: u8,
-    /// User shards, 1 to 64.
+    /// The number of user shards, 1 to 64. It cannot be changed later.
     pub user_shards: u16,
-    /// Item shards, 1 to 64.
+    /// The number of item shards, 1 to 64. It cannot be changed later.
     pub item_shards: u16,
     /// The key of the slot hash, as 32 hexadecimal digits. By default it is generated at bootstrap.
     pub placement_key: Option<String>,
@@ -54,8 +54,9 @@ pub struct CoordinatorSettings {
     pub job_stall_timeout_ms: u64,
     /// The interval between the leader's checks for pending work.
     pub reconcile_interval_ms: u64,
-    /// The number of staged versions to retain in addition to the live one; older ones are retired.
-    /// A version counts only against those that are kept for the same reason or a weaker one.
+    /// The number of staged versions to retain in addition to the live one; nodes load all of them. A version is
+    /// retired once there are this many newer ones of the same or a later kind in this list: trials of a study,
+    /// evaluations, versions that were held back or overtaken, versions that await manual activation.
     pub staged_models_max: u32,
     /// The number of retired and failed versions whose records are retained.
     pub model_records_max: u32,

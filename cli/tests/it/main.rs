@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod formats;
+mod reference;
 
 use std::path::Path;
 use std::process::{Command, Output};

@@ -108,6 +108,11 @@ impl FromIterator<&'static dyn AlgorithmSpec> for AlgorithmRegistry {
 }
 
 impl AlgorithmRegistry {
+    /// Returns all algorithms, in the order in which they are considered as the default.
+    pub fn algorithms(&self) -> &[&'static dyn AlgorithmSpec] {
+        &self.0
+    }
+
     /// Validates a client's settings and fills in the defaults, except those that depend on the data (see
     /// [`AlgorithmRegistry::resolve_data_dependent`]).
     ///

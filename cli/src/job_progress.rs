@@ -1,17 +1,18 @@
 //! Describes a training job's progress in plain words, such as "step 2 of 6: counting item pairs, 38 %".
 
-use crate::output::ProgressReporter;
+use crate::output::{self, ProgressReporter};
 use docent_proto::v1;
 use std::collections::BTreeSet;
 
-/// Returns a suffix such as ", 38 %", or an empty string for a step that does not consist of epochs.
+/// Returns a suffix such as ", 38 %", or an empty string for a phase that does not consist of epochs.
 fn percent_suffix(progress: &v1::JobProgress) -> String {
-    let is_loading = progress.step == 1;
-    let has_epochs = !is_loading && !matches!(progress.phase.as_str(), "fit_ranker" | "evaluate" | "publish");
+    // Other phases repeat the epoch of the previous one, which would make the percentage jump back within a step.
+    let has_epochs = progress.phase.starts_with("train") || progress.phase.starts_with("count_pairs");
     if !has_epochs || progress.epochs == 0 {
         return String::new();
     }
-    format!(", {} %", (200 * progress.epoch + progress.epochs) / (2 * progress.epochs))
+    let percent = 100.0 * f64::from(progress.epoch) / f64::from(progress.epochs);
+    format!(", {} %", percent.round())
 }
 
 /// Describes what a job is doing, such as "counting item pairs, 38 %".
@@ -19,11 +20,12 @@ pub(crate) fn describe_activity(progress: &v1::JobProgress) -> String {
     format!("{}{}", progress.activity, percent_suffix(progress))
 }
 
-/// Prints a line whenever a job starts a new activity, and keeps a status line up to date in between.
+/// Prints a line whenever a job starts a new step. In between, a terminal shows a status line, and a log gets a line
+/// every few seconds if the percentage has changed.
 pub(crate) struct JobProgressPrinter {
     reporter: ProgressReporter,
     attempt: u64,
-    /// The activities that were already printed in this attempt.
+    /// The steps that were already printed in this attempt.
     printed_headlines: BTreeSet<String>,
     /// The waiting reasons that were printed, without their digits, so that a changing number adds no line.
     waiting_reasons: BTreeSet<String>,
@@ -32,7 +34,7 @@ pub(crate) struct JobProgressPrinter {
 impl JobProgressPrinter {
     pub(crate) fn new() -> JobProgressPrinter {
         JobProgressPrinter {
-            reporter: ProgressReporter::new("training", 0),
+            reporter: ProgressReporter::new("", 0),
             attempt: 1,
             printed_headlines: BTreeSet::new(),
             waiting_reasons: BTreeSet::new(),
@@ -43,7 +45,9 @@ impl JobProgressPrinter {
     pub(crate) fn update(&mut self, job: &v1::Job) {
         let reason = job.waiting_reason.replace(|character: char| character.is_ascii_digit(), "");
         if !reason.is_empty() && self.waiting_reasons.insert(reason) {
-            self.reporter.print_note(format!("   job {} is waiting: {}", job.id, job.waiting_reason));
+            for line in output::wrap_text(&format!("job {} is waiting: {}", job.id, job.waiting_reason)) {
+                self.reporter.print_note(format!("   {line}"));
+            }
         }
 
         if job.attempt > self.attempt {
@@ -84,6 +88,7 @@ mod tests {
     fn only_steps_with_epochs_show_a_percentage() {
         assert_eq!(describe(1, "load", "loading interactions"), "loading interactions");
         assert_eq!(describe(2, "count_pairs", "counting item pairs"), "counting item pairs, 38 %");
+        assert_eq!(describe(3, "load", "training embeddings"), "training embeddings");
         assert_eq!(describe(4, "fit_ranker", "training the ranker"), "training the ranker");
     }
 }

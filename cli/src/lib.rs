@@ -6,10 +6,11 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | [`cli`], `help` | global flags, dispatch and the help page |
+//! | [`cli`], [`global_flags`], `help` | the dispatch of commands, the flags that all of them accept, and the help page |
 //! | [`commands`] | one file for each command |
 //! | [`error`] | error messages, hints and exit codes |
-//! | [`output`], `job_progress` | tables, JSON output and progress reports |
+//! | [`output`], `job_progress`, `model_summary` | tables, JSON output, progress reports and the result of a job |
+//! | `page_stream` | reading the pages of a gRPC stream with a timeout |
 //! | [`paging`] | the flags of commands that list in pages |
 //! | [`output_file`] | files that are either complete or absent |
 //! | `local_path`, `settings_file` | checks on the paths and small files that commands take |
@@ -28,6 +29,7 @@ pub mod commands;
 pub mod erasures;
 pub mod error;
 pub mod generate;
+pub mod global_flags;
 mod help;
 pub mod http_types;
 pub mod import;
@@ -35,9 +37,11 @@ mod job_progress;
 pub mod json_lines;
 pub mod local;
 mod local_path;
+mod model_summary;
 pub mod omissions;
 pub mod output;
 pub mod output_file;
+mod page_stream;
 pub mod paging;
 pub mod report;
 pub mod scenarios;

@@ -9,6 +9,8 @@ use tokio::time::Instant;
 
 /// The maximum width of a table in characters, both on a terminal and in a pipe.
 const MAX_TABLE_WIDTH: u16 = 120;
+/// The maximum length of a line of wrapped text. It leaves a few of the 120 columns for indentation.
+const MAX_TEXT_WIDTH: usize = 114;
 /// Cells up to this many characters are never wrapped. That covers timestamps, addresses and states.
 const MAX_UNWRAPPED_CELL_WIDTH: usize = 22;
 /// The spaces on both sides of a cell, which count towards a column's width.
@@ -17,10 +19,10 @@ const CELL_PADDING: usize = 2;
 /// The output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 pub enum OutputFormat {
-    /// Human-readable tables.
+    /// Human-readable tables
     #[default]
     Table,
-    /// One JSON document on stdout; everything else on stderr.
+    /// One JSON document on stdout; everything else on stderr
     Json,
 }
 
@@ -91,6 +93,29 @@ fn min_cell_width(text: &str) -> usize {
     longest_line.min(MAX_UNWRAPPED_CELL_WIDTH).max(longest_word)
 }
 
+/// Breaks a text into lines that fit 120 columns even if they are indented. An empty text has no lines.
+///
+/// A line ends after a comma, colon or semicolon if it has one, so that a name stays next to its number. Words are never
+/// split.
+pub fn wrap_text(text: &str) -> Vec<String> {
+    let mut lines = Vec::new();
+    let mut rest = text.trim();
+    while rest.len() > MAX_TEXT_WIDTH {
+        let fitting = &rest[..rest.floor_char_boundary(MAX_TEXT_WIDTH)];
+        let last_punctuation = [", ", ": ", "; "].iter().filter_map(|separator| fitting.rfind(separator)).max();
+        let line_end = match last_punctuation {
+            Some(position) => position + 1,
+            None => fitting.rfind(' ').or(rest.find(' ')).unwrap_or(rest.len()),
+        };
+        lines.push(rest[..line_end].to_owned());
+        rest = rest[line_end..].trim_start();
+    }
+    if !rest.is_empty() {
+        lines.push(rest.to_owned());
+    }
+    lines
+}
+
 /// Formats a number with thousands separators, as in `1,234,567`.
 pub fn format_count(count: u64) -> String {
     let digits = count.to_string();
@@ -126,6 +151,8 @@ pub fn format_time(timestamp_ms: i64) -> String {
 }
 
 /// Reports progress on stderr: as a bar on a terminal, and otherwise as a line every few seconds if it has changed.
+///
+/// Lines start with the reporter's label, unless that is empty.
 pub struct ProgressReporter {
     bar: ProgressBar,
     label: String,
@@ -169,9 +196,7 @@ impl ProgressReporter {
                 None => message.clone(),
             };
             if text != self.last_logged_text {
-                print_note(format!("   {}: {text}", self.label));
-                self.last_logged_at = Instant::now();
-                self.last_logged_text = text;
+                self.announce(&text);
             }
         }
         self.bar.set_message(message);
@@ -179,7 +204,8 @@ impl ProgressReporter {
 
     /// Prints a permanent line for a new stage of the work. An update with the same text is not logged again.
     pub fn announce(&mut self, text: &str) {
-        self.print_note(format!("   {}: {text}", self.label));
+        let separator = if self.label.is_empty() { "" } else { ": " };
+        self.print_note(format!("   {}{separator}{text}", self.label));
         self.last_logged_at = Instant::now();
         text.clone_into(&mut self.last_logged_text);
     }
@@ -216,6 +242,16 @@ mod tests {
         let text = table.to_string();
         assert!(text.lines().all(|line| line.chars().count() <= usize::from(MAX_TABLE_WIDTH)), "{text}");
         assert!(text.contains(&long_id) && text.contains("not collected"), "{text}");
+    }
+
+    #[test]
+    fn text_is_wrapped_after_punctuation_and_never_inside_a_word() {
+        let word = "x".repeat(100);
+        let text = format!("{word}; the second clause does not fit");
+        assert_eq!(wrap_text(&text), [format!("{word};").as_str(), "the second clause does not fit"]);
+        let long_word = "x".repeat(200);
+        assert_eq!(wrap_text(&format!("{long_word} end")), [long_word.as_str(), "end"]);
+        assert!(wrap_text("").is_empty());
     }
 
     #[test]

@@ -84,7 +84,9 @@ pub async fn restore(cluster: &ClusterClient, saved: Vec<SavedSchedule>) -> Resu
         let name = schedule.name.clone();
         if let Some(other) = existing.iter().find(|other| other.name == name) {
             if *other != schedule {
-                notes.push(format!("schedule {name} was not restored: the cluster has another of that name"));
+                notes.push(format!(
+                    "schedule {name} was not restored: the cluster has a different schedule with that name"
+                ));
             }
             continue;
         }

@@ -172,7 +172,7 @@ mod tests {
     use docent_types::schema::attribute::AttributeType;
     use docent_types::schema::{EventType, FeedbackKind, HidePolicy, RatingScale, Schema as Declared};
 
-    fn refused(text: &str) -> String {
+    fn error_message(text: &str) -> String {
         parse(Path::new("s.toml"), text).unwrap_err().to_string()
     }
 
@@ -222,7 +222,7 @@ mod tests {
             ),
             ("[types]\nview = ", "s.toml:2:"),
         ] {
-            assert!(refused(text).starts_with(expected), "{} is not {expected}", refused(text));
+            assert!(error_message(text).starts_with(expected), "{} is not {expected}", error_message(text));
         }
     }
 }

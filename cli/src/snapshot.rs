@@ -25,7 +25,7 @@ pub async fn with_snapshot<T>(cluster: &ClusterClient, work: impl AsyncFn(&v1::S
         }
         match result {
             Err(failure) if failure.error.kind == ErrorKind::NotFound && attempt < MAX_ATTEMPTS => {
-                output::print_note("the snapshot was lost with a node; starting again on a new one");
+                output::print_note("a node that held the snapshot became unavailable; restarting with a new snapshot");
             }
             result => return result,
         }

@@ -265,7 +265,7 @@ fn a_backup_is_rejected_by_a_cluster_with_another_placement_key_or_shard_count()
     }
     let other = TestClusterOptions { placement_key: "ff".repeat(16), ..small_options() };
     let error = run_expecting_failure(&TestCluster::start(&other).unwrap(), &["backup", "restore", path]);
-    assert!(error.contains("another placement key") && error.contains("--settings"), "{error}");
+    assert!(error.contains("a different placement key") && error.contains("--settings"), "{error}");
     let other = TestClusterOptions { user_shards: 3, ..small_options() };
     let error = run_expecting_failure(&TestCluster::start(&other).unwrap(), &["backup", "restore", path]);
     assert!(error.contains("2 of users and 1 of items"), "{error}");

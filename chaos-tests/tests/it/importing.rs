@@ -60,7 +60,7 @@ const DATASET_CASES: &[ImportCase] = &[
             ("BX-Book-Ratings.csv", b"\"User-ID\";\"ISBN\";\"Book-Rating\"\n\"276725\";\"0195153448\";\"0\"\n"),
         ],
         commands: "",
-        expected_output: &["BX-Books.csv ┆ items ┆ 1", "1 line: there is no rating: the event is of type interaction"],
+        expected_output: &["BX-Books.csv ┆ items ┆ 1", "1 line: the line has no rating: the event is of type interaction"],
         event: ExpectedEvent { user: "276725", item: "0195153448", kind: "interaction", value: None, time_ms: 0 },
     },
     ImportCase {
@@ -70,7 +70,7 @@ const DATASET_CASES: &[ImportCase] = &[
             ("goodreads_interactions_poetry.json.gz", br#"{"user_id":"8842281e","book_id":"5333265","review_id":"a5","is_read":false,"rating":0,"review_text_incomplete":"","date_added":"Wed Jan 09 10:33:32 -0800 2013","date_updated":"","read_at":"","started_at":""}"#),
         ],
         commands: "",
-        expected_output: &["there is no rating"],
+        expected_output: &["the line has no rating"],
         event: ExpectedEvent { user: "8842281e", item: "5333265", kind: "interaction", value: None, time_ms: 1_357_756_412_000 },
     },
     ImportCase {
@@ -160,7 +160,7 @@ const DATASET_CASES: &[ImportCase] = &[
             ("item_properties_part2.csv", b"timestamp,itemid,property,value\n1436065200000,1000,available,1\n1433041200000,1000,790,n32880.000\n"),
         ],
         commands: "",
-        expected_output: &["user_id is visitorid", "an item that stands in several lines has the newest value of each"],
+        expected_output: &["user_id is visitorid", "an item that occurs in several lines gets the newest value of each"],
         event: ExpectedEvent { user: "2", item: "1000", kind: "transaction", value: None, time_ms: 1_439_694_000_000 },
     },
     ImportCase {
@@ -243,7 +243,7 @@ const REPORTED_PROBLEM_CASES: &[ImportCase] = &[
         name: "a table with one line per property is merged into items",
         files: &[("item_properties.csv", b"timestamp,itemid,property,value\n1500000000000,fg1,available,0\n1500600000000,fg1,available,1\n1500000000000,fg1,colour,red\n")],
         commands: "docent import items item_properties.csv; docent items get fg1; echo '{\"user_id\":\"fg\",\"item_id\":\"fg1\",\"timestamp\":1500000000000}' > e.jsonl; docent import jsonl e.jsonl",
-        expected_output: &["an item that stands in several lines", "item_properties.csv ┆ items ┆ 1", "red"],
+        expected_output: &["an item that occurs in several lines", "item_properties.csv ┆ items ┆ 1", "red"],
         event: ExpectedEvent { user: "fg", item: "fg1", kind: "interaction", value: None, time_ms: 1_500_000_000_000 },
     },
     ImportCase {
@@ -264,7 +264,7 @@ const REPORTED_PROBLEM_CASES: &[ImportCase] = &[
         name: "users with several lines are reported (github.com/recsyschallenge/2016/issues/10)",
         files: &[("users.csv", b"id\tjobroles\tcountry\nrc1\t1,2\tde\nrc1\t3\tat\n"), ("interactions.csv", b"user_id\titem_id\tinteraction_type\tcreated_at\nrc1\tjob7\tbookmark\t1447072091\n")],
         commands: "docent import users users.csv; docent import csv interactions.csv",
-        expected_output: &["1 line: the line has the id of an earlier one"],
+        expected_output: &["1 line: the line repeats the id of an earlier line"],
         event: ExpectedEvent { user: "rc1", item: "job7", kind: "bookmark", value: None, time_ms: 1_447_072_091_000 },
     },
     ImportCase {

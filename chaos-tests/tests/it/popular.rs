@@ -77,7 +77,7 @@ fn an_item_is_recommended_only_between_its_availability_and_expiry_times() {
     std::fs::write(&file, rows).unwrap();
     let output = cluster.run_cli_unchecked(&["import", "items", file.to_str().unwrap()]).unwrap();
     let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-    assert!(printed.contains("not shown yet") && printed.contains("not shown any more"), "{printed}");
+    assert!(printed.contains("not available yet") && printed.contains("no longer available"), "{printed}");
     let client = cluster.client(0);
     let likes: Vec<Value> = ["film", "news", "book"].map(|item| event("u1", item, "like", 0)).to_vec();
     client.ingest(&likes).unwrap();

@@ -68,8 +68,8 @@ const TUTORIAL_STEPS: &[(&str, &[&str])] = &[
             "recommend ┆ no",
             "train ┆ no",
             "item dune is taken down",
-            "item dune may be shown again",
-            "everything kept about user cleo is erased",
+            "item dune is restored and can be recommended again",
+            "erased all data of user cleo",
         ],
     ),
 ];

@@ -82,7 +82,7 @@ fn a_worse_version_is_held_back_and_evaluation_says_why() {
     assert!(metric("ndcg@20.low") < metric("ndcg@20") && metric("ndcg@20") < metric("ndcg@20.high"));
     assert!((0.0..=1.0).contains(&metric("coverage@20")) && metric("novelty@20") > 0.0);
     let tried = cluster.run_cli(&["evaluate", "--algorithm", "ials", "--dim", "4", "--epochs", "2"]).unwrap();
-    assert!(tried.contains("version 3, algorithm ials") && tried.contains("users by their positives"), "{tried}");
+    assert!(tried.contains("version 3, algorithm ials") && tried.contains("users by number of positives"), "{tried}");
     assert_eq!(client.recommend("1", 3).unwrap()["model"]["version"], 1, "an evaluation must not activate its model");
 
     let (status, body) = client.post("/v1/models/2:activate", &json!({})).unwrap();

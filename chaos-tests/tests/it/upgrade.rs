@@ -113,7 +113,7 @@ fn restart_node(cluster: &mut TestCluster, gateways: &GatewayPool, index: usize,
     let status = cluster.nodes[index].terminate().unwrap();
     let shutdown_time = start.elapsed();
     let log = cluster.nodes[index].log_tail(40);
-    assert!(status.code() == Some(0) && !log.contains("did not end in order"), "{status}\n{log}");
+    assert!(status.code() == Some(0) && !log.contains("did not shut down cleanly"), "{status}\n{log}");
     if let Some(binary) = binary {
         cluster.nodes[index].binary = binary.to_owned();
     }

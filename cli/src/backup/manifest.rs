@@ -136,7 +136,7 @@ impl BackupManifest {
             return Err(corruption_error(path, "its placement_key is not 32 hexadecimal digits"));
         }
         if self.shards.is_empty() {
-            return Err(corruption_error(path, "it names no shard"));
+            return Err(corruption_error(path, "it lists no shards"));
         }
 
         let mut shard_ids = BTreeSet::new();
@@ -225,7 +225,7 @@ pub fn read(dir: &Path) -> Result<(BackupManifest, BackupId)> {
     let expected = String::from_utf8_lossy(&expected);
     let actual = encode_hex(blake3::hash(&bytes).as_bytes());
     if expected.split_whitespace().next() != Some(actual.as_str()) {
-        return Err(corruption_error(&path, &format!("its hash is not the one in {HASH_FILE}")));
+        return Err(corruption_error(&path, &format!("its hash differs from the one in {HASH_FILE}")));
     }
 
     // Read the version first, so that a backup in another format is not reported as corrupt.
@@ -306,8 +306,8 @@ pub(crate) mod tests {
         let path = dir.path().join(MANIFEST_FILE);
         let text = std::fs::read_to_string(&path).unwrap();
         std::fs::write(&path, text.replace("\"log_index\": 7", "\"log_index\": 8")).unwrap();
-        let refused = read(dir.path()).unwrap_err().to_string();
-        assert!(refused.contains("manifest.json is damaged") && refused.contains("manifest.blake3"), "{refused}");
+        let error = read(dir.path()).unwrap_err().to_string();
+        assert!(error.contains("manifest.json is damaged") && error.contains("manifest.blake3"), "{error}");
         write(dir.path(), &BackupManifest { format: BACKUP_FORMAT_VERSION + 1, ..manifest.clone() });
         assert!(
             read(dir.path()).unwrap_err().to_string().contains(&format!("has format {}", BACKUP_FORMAT_VERSION + 1))

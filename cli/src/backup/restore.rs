@@ -120,7 +120,7 @@ async fn check_target(cluster: &ClusterClient, manifest: &BackupManifest) -> Res
     let hint = "start a new cluster with the coordinator settings that `docent backup show DIR --settings` prints, \
                 or a local one with `docent up --from-backup DIR`";
     if target.placement_key_fingerprint != manifest.placement_key_fingerprint {
-        return Err(CliError::failed("the cluster has another placement key than the backup").with_hint(hint));
+        return Err(CliError::failed("the cluster has a different placement key than the backup").with_hint(hint));
     }
     let target_slots: BTreeMap<&str, (u32, u32)> =
         target.shards.iter().map(|shard| (shard.id.as_str(), (shard.slot_first, shard.slot_end))).collect();
@@ -250,8 +250,8 @@ mod tests {
             ("restored", [2; 16], 0, "from another backup"),
             ("restoring", [2; 16], 2, "from another backup"),
         ] {
-            let refused = check(name, backup, next).unwrap_err();
-            assert!(refused.contains(reason) && refused.contains("never overwrites"), "{refused}");
+            let error = check(name, backup, next).unwrap_err();
+            assert!(error.contains(reason) && error.contains("never overwrites"), "{error}");
         }
     }
 }

@@ -2,8 +2,8 @@
 
 use crate::backup::restore::RestoreResult;
 use crate::backup::{create, encode_hex, manifest, restore};
-use crate::cli::GlobalFlags;
 use crate::error::{CliError, Result};
+use crate::global_flags::GlobalFlags;
 use crate::{output, schedules};
 use docent_runtime::{Clock, SystemClock};
 use serde_json::{Value, json};

@@ -12,6 +12,7 @@ use crate::import::sender::ImportTarget;
 use crate::local::children::MemberProcesses;
 use crate::local::layout::{LocalClusterLayout, RequestedTopology};
 use crate::local::readiness;
+use crate::model_summary;
 use crate::output;
 use docent_client::ClusterClient;
 use docent_proto::v1;
@@ -45,7 +46,7 @@ pub struct DemoArgs {
     /// Number of embedding dimensions
     #[arg(long)]
     dim: Option<u32>,
-    /// User to recommend for [default: a user with a history]
+    /// User to request recommendations for [default: the first user with enough events]
     #[arg(long)]
     user: Option<String>,
     #[command(flatten)]
@@ -168,13 +169,13 @@ async fn import_data(args: &DemoArgs, cluster: &ClusterClient, node: &str) -> Re
     for source in report.sources() {
         let counts = &source.counts;
         let duplicates = if counts.duplicate > 0 {
-            format!(", {} were there before", output::format_count(counts.duplicate))
+            format!(", {} already existed", output::format_count(counts.duplicate))
         } else {
             String::new()
         };
         let seconds = source.elapsed.as_secs_f64();
         print_indented(&format!(
-            "{} {} in {seconds:.1} s, each on a majority of disks{duplicates}",
+            "stored and replicated {} {} in {seconds:.1} s{duplicates}",
             output::format_count(counts.accepted),
             source.kind
         ));
@@ -191,7 +192,7 @@ async fn train_model(args: &DemoArgs, cluster: &ClusterClient) -> Result<()> {
     }
     let job = train::start_job(cluster, settings.into()).await?;
     let (job, model) = train::wait_for_model(cluster, job.id, true).await?;
-    for line in train::format_summary(&job, &model).lines() {
+    for line in model_summary::format_summary(&job, &model).lines() {
         print_indented(line);
     }
     Ok(())
@@ -261,8 +262,8 @@ mod tests {
         let dir = directory.dir.clone();
         drop(directory);
         assert!(!dir.exists());
-        let kept = tempfile::tempdir().unwrap();
-        drop(DemoDirectory::new(&DemoArgs { data_dir: Some(kept.path().to_owned()), ..args() }));
-        assert!(kept.path().exists());
+        let given_dir = tempfile::tempdir().unwrap();
+        drop(DemoDirectory::new(&DemoArgs { data_dir: Some(given_dir.path().to_owned()), ..args() }));
+        assert!(given_dir.path().exists());
     }
 }

@@ -4,8 +4,8 @@
 //! depend on the model's embeddings, so a model cannot favor itself. Exports list users in the order of their hash
 //! slots, so the first pages of each export are the same random sample of users.
 
-use super::export::next_page;
 use crate::error::{CliError, Result};
+use crate::page_stream::next_page;
 use crate::schema;
 use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::v1;

@@ -1,10 +1,11 @@
 //! `docent evaluate`: shows the offline metrics of a model version, or trains a trial model and shows its metrics.
 
-use crate::cli::GlobalFlags;
 use crate::commands::training_flags::{MODEL_FLAG_GROUP, ModelArgs};
 use crate::commands::{diversity_metrics, train};
 use crate::error::{CliError, Result};
+use crate::global_flags::GlobalFlags;
 use crate::http_types;
+use crate::model_summary;
 use crate::output;
 use docent_client::ClusterClient;
 use docent_proto::convert::metadata::settings_from_proto;
@@ -51,7 +52,7 @@ pub async fn run(flags: &GlobalFlags, args: &EvaluateArgs) -> Result<()> {
     let version = model.version;
     let cutoffs = metric_cutoffs(&model);
     if cutoffs.is_empty() {
-        return Err(CliError::failed(format!("version {version} was {}", train::NOT_EVALUATED_MESSAGE)));
+        return Err(CliError::failed(format!("version {version} was {}", model_summary::NOT_EVALUATED_MESSAGE)));
     }
     if let Err(error) = diversity_metrics::add_to_model(&cluster, &mut model, &cutoffs).await {
         output::print_note(format!(
@@ -65,8 +66,8 @@ pub async fn run(flags: &GlobalFlags, args: &EvaluateArgs) -> Result<()> {
     }
     output::print_line(format!("version {version}, {}", format_settings(&model)));
     output::print_line(overall_metrics_table(&model, &cutoffs));
-    output::print_line(strata_table(&model, &cutoffs, "users by their positives", "users"));
-    output::print_line(strata_table(&model, &cutoffs, "held-out items by their positives", "items"));
+    output::print_line(strata_table(&model, &cutoffs, "users by number of positives", "users"));
+    output::print_line(strata_table(&model, &cutoffs, "held-out items by number of positives", "items"));
     if let Some(channels) = blend_channels_table(&model) {
         output::print_line(channels);
     }
@@ -111,7 +112,7 @@ fn overall_metrics_table(model: &v1::Model, cutoffs: &[u16]) -> String {
 /// Formats a metric with its confidence interval. The result is empty if the model does not have the metric.
 fn format_metric(model: &v1::Model, name: &str) -> String {
     match model.metrics.get(name) {
-        Some(value) => format!("{value:.4}{}", train::format_confidence_interval(model, name)),
+        Some(value) => format!("{value:.4}{}", model_summary::format_confidence_interval(model, name)),
         None => String::new(),
     }
 }

@@ -1,8 +1,7 @@
 //! Commands for experiments: splits, stored recommendations and their outcomes.
 
-use crate::cli::GlobalFlags;
-use crate::commands::users::print_confirmation;
 use crate::error::Result;
+use crate::global_flags::{GlobalFlags, print_confirmation};
 use crate::http_types;
 use crate::output;
 use docent_client::{ClusterClient, GrpcClient};
@@ -106,7 +105,10 @@ pub fn print_outcomes(outcomes: &v1::Outcomes) {
             format_rate(group.purchases),
         ]
     });
-    output::print_line(format!("per shown item since {}, with 95% intervals:", output::format_time(outcomes.since_ms)));
+    output::print_line(format!(
+        "rates per impression since {}, with 95% intervals:",
+        output::format_time(outcomes.since_ms)
+    ));
     let header = ["version", "scenario", "users", "impressions", "clicks", "purchases"];
     output::print_table(&header, &["version", "users", "impressions"], rows);
 }

@@ -1,22 +1,19 @@
 //! `docent export all|events|items|users|vectors|recommendations`.
 
-use crate::cli::GlobalFlags;
 use crate::error::{CliError, Result};
 use crate::generate::event_writer::{EventFileFormat, EventWriter};
+use crate::global_flags::GlobalFlags;
 use crate::http_types;
 use crate::json_lines::{ItemLine, lossless_types, write_line};
 use crate::output::{self, ProgressReporter};
 use crate::output_file::OutputFile;
+use crate::page_stream::next_page;
 use crate::snapshot::with_snapshot;
 use crate::{erasures, omissions, scenarios, schedules, schema};
 use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::v1;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 use tonic::Streaming;
-
-/// The timeout for one page. It is long because a page may require scoring all users of a shard.
-const PAGE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The users in a full export.
 pub const USERS_FILE: &str = "users.jsonl";
@@ -87,7 +84,10 @@ enum VectorKeyspace {
 pub async fn run(flags: &GlobalFlags, args: &ExportArgs) -> Result<()> {
     let cluster = flags.cluster_client()?;
     if matches!(args.command, ExportCommand::All) {
-        let dir = args.out.as_deref().ok_or_else(|| CliError::usage("--out is missing: the directory to create"))?;
+        let dir = args
+            .out
+            .as_deref()
+            .ok_or_else(|| CliError::usage("`export all` needs --out DIR, the directory to create"))?;
         return export_all(&cluster, dir).await;
     }
     let mut target = OutputFile::open(args.out.as_deref())?;
@@ -157,23 +157,12 @@ async fn export_data_files(cluster: &ClusterClient, snapshot: &v1::Snapshot, dir
 async fn for_each_page<P>(mut stream: Streaming<P>, mut write_page: impl FnMut(P) -> Result<u64>) -> Result<u64> {
     let mut progress = ProgressReporter::new("exporting", 0);
     let mut lines = 0;
-    let incomplete = |failure: CliError| failure.with_hint("nothing was written under the file's name; export again");
+    let incomplete = |failure: CliError| failure.with_hint("the output file was not created; run the export again");
     while let Some(page) = next_page(&mut stream).await.map_err(incomplete)? {
         lines += write_page(page)?;
         progress.update(lines, output::pluralize(lines, "line"));
     }
     Ok(lines)
-}
-
-/// Returns the next page of a stream, or `None` at its end. It fails if the stream breaks or stalls.
-pub async fn next_page<P>(stream: &mut Streaming<P>) -> Result<Option<P>> {
-    match tokio::time::timeout(PAGE_TIMEOUT, stream.message()).await {
-        Ok(Ok(page)) => Ok(page),
-        Ok(Err(status)) => Err(docent_proto::convert::error::from_status(&status).into()),
-        Err(_) => {
-            Err(CliError::unreachable(format!("timed out after {} s waiting for a page", PAGE_TIMEOUT.as_secs())))
-        }
-    }
 }
 
 async fn export_events(
@@ -258,9 +247,8 @@ async fn export_vectors(
     let lines = for_each_page(stream, |page: v1::VectorPage| {
         // A file must hold the vectors of one version, even if another is activated during the export.
         if *exported_version.get_or_insert(page.version) != page.version {
-            return Err(
-                CliError::failed("the live version changed during the export").with_hint("name it with --version")
-            );
+            return Err(CliError::failed("the live version changed during the export")
+                .with_hint("choose a version with --version"));
         }
         for vector in &page.vectors {
             let values = decode_vector(&vector.values, page.dim)?;
@@ -271,7 +259,7 @@ async fn export_vectors(
     })
     .await?;
     if let Some(version) = exported_version {
-        output::print_note(format!("{keyspace} of version {version}"));
+        output::print_note(format!("exported the vectors of {keyspace} from version {version}"));
     }
     Ok(lines)
 }

@@ -2,8 +2,8 @@
 
 use super::query_flags::UserQueryFlags;
 use super::recommend::request_recommendations;
-use crate::cli::GlobalFlags;
 use crate::error::{CliError, Result};
+use crate::global_flags::GlobalFlags;
 use crate::{http_types, output, schema};
 use docent_client::GrpcClient;
 use docent_proto::v1;
@@ -39,7 +39,7 @@ pub async fn run(flags: &GlobalFlags, FeaturesCommand::Show(args): &FeaturesComm
         Some(item) => item.clone(),
         None => {
             let first = request_recommendations(&cluster, query.clone()).await?.items.into_iter().next();
-            first.ok_or_else(|| CliError::failed("the user's list is empty; name an item"))?.id
+            first.ok_or_else(|| CliError::failed("the user has no recommendations; specify an item"))?.id
         }
     };
     let request = v1::ExplainRequest { query: Some(query), item_id: item_id.clone() };
@@ -55,7 +55,7 @@ pub async fn run(flags: &GlobalFlags, FeaturesCommand::Show(args): &FeaturesComm
     let rows = explanation.features.iter().map(|feature| {
         vec![feature.name.clone(), format!("{:.3}", feature.value), format!("{:+.3}", feature.contribution)]
     });
-    let header = ["feature", "value", "part of the score"];
+    let header = ["feature", "value", "contribution to the score"];
     output::print_line(format!("{item_id}: {}", explanation.message));
     output::print_table(&header, &header[1..], rows);
     Ok(())

@@ -1,7 +1,7 @@
 //! `docent imports list|undo`.
 
-use crate::cli::GlobalFlags;
 use crate::error::{CliError, Result};
+use crate::global_flags::GlobalFlags;
 use crate::import::{registry, undo};
 use crate::output;
 use docent_proto::v1;
@@ -40,7 +40,9 @@ pub async fn run(global: &GlobalFlags, command: &ImportsCommand) -> Result<()> {
             // Old imports are no longer listed, but their events still carry the number.
             let is_older_than_list = imports.first().is_some_and(|oldest| *number <= oldest.number);
             if *number == 0 || (entry.is_none() && !is_older_than_list) {
-                return Err(CliError::usage(format!("there is no import {number}")).with_hint("`docent imports list`"));
+                return Err(
+                    CliError::usage(format!("there is no import {number}")).with_hint("see `docent imports list`")
+                );
             }
             undo::run(&cluster, *number, entry, *dry_run, global.output).await?;
         }

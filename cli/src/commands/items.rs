@@ -1,8 +1,7 @@
 //! `docent items list|get|take-down|restore|delete`.
 
-use crate::cli::GlobalFlags;
-use crate::commands::users::print_confirmation;
 use crate::error::Result;
+use crate::global_flags::{GlobalFlags, print_confirmation};
 use crate::http_types;
 use crate::output;
 use crate::schema;
@@ -60,11 +59,11 @@ pub async fn run(flags: &GlobalFlags, command: &ItemsCommand) -> Result<()> {
         }
         ItemsCommand::TakeDown { item } => {
             take_down(&cluster, item, false).await?;
-            print_confirmation(flags, &format!("item {item} is taken down: no node shows it"));
+            print_confirmation(flags, &format!("item {item} is taken down and is no longer recommended"));
         }
         ItemsCommand::Restore { item } => {
             take_down(&cluster, item, true).await?;
-            print_confirmation(flags, &format!("item {item} may be shown again"));
+            print_confirmation(flags, &format!("item {item} is restored and can be recommended again"));
         }
         ItemsCommand::Delete { item } => {
             let request = v1::DeleteItemRequest { item_id: item.clone() };

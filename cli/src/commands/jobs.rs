@@ -1,7 +1,7 @@
 //! `docent jobs list|get`.
 
-use crate::cli::GlobalFlags;
 use crate::error::Result;
+use crate::global_flags::GlobalFlags;
 use crate::http_types;
 use crate::job_progress;
 use crate::output;

@@ -97,7 +97,7 @@ async fn run_until_shutdown<M, F: Future<Output = bool>>(
     // Further signals are ignored. The kernel sends several when a multithreaded parent dies, and the shutdown has a
     // timeout anyway.
     if !stop(member).await {
-        tracing::warn!("{role} did not end in order; nothing acknowledged is lost");
+        tracing::warn!("{role} did not shut down cleanly; no acknowledged write is lost");
     }
     Ok(())
 }

@@ -1,11 +1,12 @@
 //! `docent models list|activate|rollback|split`.
 
-use crate::cli::GlobalFlags;
 use crate::commands::experiments;
 use crate::commands::train;
 use crate::commands::training_flags;
 use crate::error::Result;
+use crate::global_flags::GlobalFlags;
 use crate::http_types;
+use crate::model_summary;
 use crate::output;
 use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::v1;
@@ -94,7 +95,7 @@ fn model_row(model: &v1::Model) -> Vec<String> {
         state,
         training_flags::format_setting(model.settings.as_ref(), "algorithm"),
         training_flags::format_setting(model.settings.as_ref(), "dim"),
-        train::format_main_metrics(model).join("\n"),
+        model_summary::format_main_metrics(model).join("\n"),
         output::format_bytes(model.parts.iter().map(|part| part.bytes).sum()),
         model.job.to_string(),
         output::format_time(model.created_ms),

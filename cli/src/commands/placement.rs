@@ -1,8 +1,8 @@
 //! `docent nodes list|drain|resume|remove` and `docent shards list|move|cancel`: show and change replica placement.
 
-use crate::cli::GlobalFlags;
 use crate::commands::status;
 use crate::error::{CliError, Result};
+use crate::global_flags::GlobalFlags;
 use crate::http_types;
 use crate::local::readiness;
 use crate::output::{self, ProgressReporter};

@@ -1,8 +1,8 @@
 //! `docent recommend`, `similar`, `popular`, `onboarding`, `explain`.
 
 use super::query_flags::{QueryFlags, UserQueryFlags};
-use crate::cli::GlobalFlags;
 use crate::error::Result;
+use crate::global_flags::GlobalFlags;
 use crate::http_types;
 use crate::output;
 use crate::schema;

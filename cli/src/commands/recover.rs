@@ -1,8 +1,8 @@
 //! `docent recover`: restarts a shard, or the coordinators, from one survivor after a majority is permanently lost.
 
-use crate::cli::GlobalFlags;
 use crate::commands::member;
 use crate::error::{CliError, Result};
+use crate::global_flags::GlobalFlags;
 use crate::output;
 use docent_client::GrpcClient;
 use docent_coordinator::Coordinator;
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn the_advised_survivor_is_the_one_with_everything_that_was_acknowledged() {
+    fn the_recommended_survivor_has_every_acknowledged_write() {
         let advised = |replicas: &[v1::ReplicaLogStatus]| {
             most_up_to_date_replica(&replicas.iter().collect::<Vec<_>>()).map(|best| best.node)
         };

@@ -1,8 +1,8 @@
 //! `docent report`: writes an HTML report on a training job.
 
-use crate::cli::GlobalFlags;
 use crate::commands::{jobs, train};
 use crate::error::{CliError, Result};
+use crate::global_flags::GlobalFlags;
 use crate::output;
 use crate::output_file::OutputFile;
 use crate::report;

@@ -1,7 +1,7 @@
 //! `docent scenario show|apply|remove`.
 
-use crate::cli::GlobalFlags;
 use crate::error::{CliError, Result};
+use crate::global_flags::GlobalFlags;
 use crate::{output, scenarios};
 use docent_proto::v1;
 use docent_types::request_options::REQUEST_OPTIONS;

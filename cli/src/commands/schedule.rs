@@ -1,9 +1,8 @@
 //! `docent schedule list|set|remove`.
 
-use crate::cli::GlobalFlags;
 use crate::commands::training_flags::{self, JobArgs};
-use crate::commands::users::print_confirmation;
 use crate::error::Result;
+use crate::global_flags::{GlobalFlags, print_confirmation};
 use crate::http_types;
 use crate::output;
 use docent_client::GrpcClient;

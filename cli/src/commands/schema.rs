@@ -1,7 +1,7 @@
 //! `docent schema show|apply`: prints or replaces the whole schema as a TOML file.
 
-use crate::cli::GlobalFlags;
 use crate::error::Result;
+use crate::global_flags::GlobalFlags;
 use crate::output;
 use crate::schema;
 use docent_proto::v1;
@@ -59,7 +59,7 @@ fn print_schema_change(flags: &GlobalFlags, change: &v1::SchemaChange) {
 
     change.changes.iter().for_each(output::print_line);
     if change.changes.is_empty() {
-        output::print_line(format!("nothing changes: the schema has revision {}", change.revision));
+        output::print_line(format!("no changes: the schema stays at revision {}", change.revision));
     } else if let Some(effect) = &change.effect {
         let events = output::pluralize(effect.events, "event");
         let users = output::pluralize(effect.users, "user");
@@ -68,7 +68,7 @@ fn print_schema_change(flags: &GlobalFlags, change: &v1::SchemaChange) {
         } else {
             output::print_line(format!("at least {events} of {users} would change meaning; the count timed out"));
         }
-        output::print_line("a dry run: nothing was changed");
+        output::print_line("dry run: nothing was changed");
     } else {
         output::print_line(format!("the schema has revision {} now", change.revision));
     }

@@ -1,7 +1,7 @@
 //! `docent secret create`, `docent token create`.
 
-use crate::cli::GlobalFlags;
 use crate::error::Result;
+use crate::global_flags::GlobalFlags;
 use crate::output;
 use std::path::PathBuf;
 

@@ -1,7 +1,7 @@
 //! `docent status`: shows the cluster's health, live model, members and shards.
 
-use crate::cli::GlobalFlags;
 use crate::error::{CliError, Result};
+use crate::global_flags::GlobalFlags;
 use crate::http_types;
 use crate::local::readiness;
 use crate::output::{self, ProgressReporter};
@@ -42,7 +42,7 @@ pub async fn run(flags: &GlobalFlags, args: &StatusArgs) -> Result<()> {
 
 fn not_ready_error(state: &v1::Cluster) -> CliError {
     CliError::unreachable(format!("the cluster is not ready: {}", readiness::not_ready_reason(state)))
-        .with_hint("wait for it with `docent status --wait`; the members' logs say what they are waiting for")
+        .with_hint("wait for it with `docent status --wait`; the members' logs give details")
 }
 
 async fn wait_until_ready(cluster: &ClusterClient, timeout: Duration) -> Result<v1::Cluster> {

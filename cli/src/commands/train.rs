@@ -1,11 +1,12 @@
 //! `docent train` and `docent cancel`.
 
-use crate::cli::GlobalFlags;
 use crate::commands::training_flags::JobArgs;
 use crate::commands::{jobs, models};
 use crate::error::{CliError, Result, is_transient};
+use crate::global_flags::GlobalFlags;
 use crate::http_types;
 use crate::job_progress::JobProgressPrinter;
+use crate::model_summary;
 use crate::output::{self, ProgressReporter};
 use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::v1;
@@ -67,7 +68,7 @@ pub async fn run_train(flags: &GlobalFlags, args: &TrainArgs) -> Result<()> {
     if flags.is_json() {
         output::print_json(&serde_json::json!({ "job": http_types::job(&job)?, "model": http_types::model(&model)? }));
     } else {
-        output::print_line(format_summary(&job, &model));
+        output::print_line(model_summary::format_summary(&job, &model));
     }
     Ok(())
 }
@@ -76,53 +77,6 @@ pub async fn run_train(flags: &GlobalFlags, args: &TrainArgs) -> Result<()> {
 pub async fn start_job(cluster: &ClusterClient, settings: v1::TrainSettings) -> Result<v1::Job> {
     let request = v1::StartTrainingRequest { settings: Some(settings) };
     Ok(cluster.call_at_most_once(GrpcClient::start_training, request).await?)
-}
-
-/// The message shown for a version without metrics.
-pub const NOT_EVALUATED_MESSAGE: &str =
-    "not measured: nothing was held out (--holdout 0, or no user has enough positives: a holdout of 0.1 needs five)";
-
-/// Summarizes a finished job and its model in a few lines.
-pub fn format_summary(job: &v1::Job, model: &v1::Model) -> String {
-    let progress = job.progress.clone().unwrap_or_default();
-    let mut lines = vec![format!(
-        "version {} is {}: trained in {:.1} s, {} exchanged between nodes",
-        model.version,
-        model.state,
-        progress.seconds,
-        output::format_bytes(progress.bytes)
-    )];
-
-    let metrics = format_main_metrics(model);
-    if metrics.is_empty() {
-        lines.push(NOT_EVALUATED_MESSAGE.to_owned());
-    }
-    lines.extend(metrics.chunks(2).map(|pair| pair.join("  ")));
-    if !model.comparison.is_empty() {
-        lines.push(model.comparison.clone());
-    }
-    lines.join("\n")
-}
-
-/// Formats recall and NDCG at each cutoff with their 95 % confidence intervals. `docent evaluate` shows all
-/// metrics.
-pub fn format_main_metrics(model: &v1::Model) -> Vec<String> {
-    let mut formatted = Vec::new();
-    for (name, value) in &model.metrics {
-        // A dot marks an interval's bound or a breakdown, as in `recall@10.low`.
-        if (name.starts_with("recall@") || name.starts_with("ndcg@")) && !name.contains('.') {
-            formatted.push(format!("{name} {value:.4}{}", format_confidence_interval(model, name)));
-        }
-    }
-    formatted
-}
-
-/// Formats a metric's 95 % confidence interval as ` (low to high)`. The result is empty if the metric has none.
-pub fn format_confidence_interval(model: &v1::Model, name: &str) -> String {
-    match (model.metrics.get(&format!("{name}.low")), model.metrics.get(&format!("{name}.high"))) {
-        (Some(low), Some(high)) => format!(" ({low:.4} to {high:.4})"),
-        _ => String::new(),
-    }
 }
 
 /// Follows a job until its model is staged or, with `until_live`, live. A model that is held back is returned while it

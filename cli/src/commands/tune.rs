@@ -1,11 +1,11 @@
 //! `docent tune start|list|show|remove`.
 
-use crate::cli::GlobalFlags;
 use crate::commands::train;
 use crate::commands::training_flags::{self, JobArgs};
-use crate::commands::users::print_confirmation;
 use crate::error::{CliError, Result};
+use crate::global_flags::{GlobalFlags, print_confirmation};
 use crate::http_types;
+use crate::model_summary;
 use crate::output::{self, ProgressReporter};
 use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::v1;
@@ -128,7 +128,7 @@ async fn start_study(flags: &GlobalFlags, cluster: &ClusterClient, args: &StartS
     if finished.best_job != 0 {
         let (job, model) = train::wait_for_model(cluster, finished.best_job, args.job.should_activate()).await?;
         if !flags.is_json() {
-            output::print_line(train::format_summary(&job, &model));
+            output::print_line(model_summary::format_summary(&job, &model));
         }
     }
     Ok(())

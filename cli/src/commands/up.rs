@@ -1,9 +1,9 @@
 //! `docent up`: a local cluster of separate processes in the foreground.
 
 use crate::backup::manifest;
-use crate::cli::GlobalFlags;
 use crate::commands::member::ShutdownSignals;
 use crate::error::{CliError, Result};
+use crate::global_flags::GlobalFlags;
 use crate::local::children::{MemberProcesses, log_tail};
 use crate::local::layout::{LocalClusterLayout, RequestedTopology};
 use crate::local::readiness;
@@ -116,7 +116,7 @@ pub async fn supervise_members(
     }
     match died.as_slice() {
         [] => Ok(()),
-        names => Err(CliError::failed(format!("{} died while the cluster ran", names.join(", ")))),
+        names => Err(CliError::failed(format!("{} exited unexpectedly", names.join(", ")))),
     }
 }
 

@@ -1,8 +1,8 @@
 //! `docent users list|get|delete|consent|events|history|delete-events|merge|block`.
 
-use crate::cli::GlobalFlags;
 use crate::commands::experiments;
 use crate::error::{CliError, Result};
+use crate::global_flags::{GlobalFlags, print_confirmation};
 use crate::http_types;
 use crate::output;
 use crate::schema;
@@ -111,7 +111,7 @@ pub async fn run(flags: &GlobalFlags, command: &UsersCommand) -> Result<()> {
         UsersCommand::Delete { user } => {
             let request = v1::DeleteUserRequest { user_id: user.clone() };
             cluster.call_idempotent(GrpcClient::delete_user, request).await?;
-            print_confirmation(flags, &format!("everything kept about user {user} is erased"));
+            print_confirmation(flags, &format!("erased all data of user {user}"));
         }
         UsersCommand::Consent { user, collect, recommend, train } => {
             let is_on = |switch: ConsentSwitch| switch == ConsentSwitch::On;
@@ -250,15 +250,6 @@ async fn fetch_user_or_default(cluster: &ClusterClient, user: &str) -> Result<v1
 async fn change_user(cluster: &ClusterClient, request: v1::ChangeUserRequest) -> Result<()> {
     cluster.call_idempotent(GrpcClient::change_user, request).await?;
     Ok(())
-}
-
-/// Prints a confirmation, or `{}` if the output is JSON.
-pub fn print_confirmation(flags: &GlobalFlags, text: &str) {
-    if flags.is_json() {
-        output::print_json(&serde_json::json!({}));
-    } else {
-        output::print_line(text);
-    }
 }
 
 async fn print_user(flags: &GlobalFlags, cluster: &ClusterClient, user: &v1::User) -> Result<()> {

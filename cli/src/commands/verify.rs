@@ -1,7 +1,7 @@
 //! `docent verify`: checks that all replicas of each shard have the same state at one log index.
 
-use crate::cli::GlobalFlags;
 use crate::error::{CliError, Result};
+use crate::global_flags::GlobalFlags;
 use crate::output::{self, ProgressReporter};
 use docent_client::GrpcClient;
 use docent_proto::v1;

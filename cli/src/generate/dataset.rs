@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn the_users_together_have_exactly_the_events_asked_for() {
+    fn the_event_counts_of_all_users_add_up_to_the_requested_total() {
         for (users, events) in [(1, 1), (7, 3), (100, 12_345)] {
             let dataset = dataset(users, 10, events);
             let mut before = 0;

@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read_back_unchanged() {
+    fn written_events_are_read_back_unchanged() {
         let dir = tempfile::tempdir().unwrap();
         for format in [EventFileFormat::Jsonl, EventFileFormat::Csv] {
             let path = dir.path().join("events");
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn an_id_that_csv_would_not_give_back_is_refused() {
+    fn an_id_that_csv_cannot_preserve_is_rejected() {
         let event = Event { user_id: "ann ".to_owned(), ..Event::default() };
         assert!(EventWriter::new(EventFileFormat::Csv).write(&mut Vec::new(), &event).is_err());
         assert!(EventWriter::new(EventFileFormat::Jsonl).write(&mut Vec::new(), &event).is_ok());

@@ -90,7 +90,7 @@ fn check_rating_scale(schema: &Schema, event_type: &str, values: &[f32]) -> Scal
             "the first {value_count} of {event_type} are not enough to infer a scale; the schema declares: {declared}"
         )),
         Some(scale) if *declared != defaults::rating() => ScaleAction::Warn(format!(
-            "{event_type} seems to go from {scale}, and no scale is declared; the schema declares: {declared}"
+            "{event_type} appears to range from {scale}, and no scale is declared; the schema declares: {declared}"
         )),
         Some(scale) => ScaleAction::Declare(Box::new(EventType::for_rating_scale(scale, declared.hides))),
     }
@@ -167,7 +167,7 @@ mod tests {
         let declared = schema.types.get_mut(RATING).unwrap();
         declared.likes_from = Some(4.0);
         assert!(
-            matches!(check_rating_scale(&schema, RATING, &[7.0, 2.0]), ScaleAction::Warn(text) if text.contains("seems to go"))
+            matches!(check_rating_scale(&schema, RATING, &[7.0, 2.0]), ScaleAction::Warn(text) if text.contains("appears to range"))
         );
         schema
             .types

@@ -1,13 +1,12 @@
 //! Streams a source to the cluster: one thread reads batches, a few are in flight at a time, and failed ones are
 //! retried. Retries are safe because records keep their ids.
 
-use crate::error::{CliError, Result};
+use crate::error::{CliError, Result, is_transient};
 use crate::import::report::{ImportCounts, ImportReport, SourceSummary};
 use crate::import::sender::{BatchResult, BatchSender, RecordOutcome};
 use crate::output::{self, ProgressReporter};
 use docent_ingest::row::{ImportRecord, ImportSource, RejectReason, SourceRow};
 use docent_types::limits::MAX_BATCH_SIZE;
-use docent_types::{Error, ErrorKind};
 use futures::stream::{FuturesUnordered, StreamExt};
 use std::collections::HashSet;
 use std::hash::{BuildHasher, RandomState};
@@ -17,7 +16,7 @@ use tokio::time::Instant;
 
 /// A batch is closed once it reaches this size, which leaves room in the request for the record that exceeded it.
 const MAX_BATCH_BYTES: usize = docent_types::limits::MAX_REQUEST_BYTES / 2;
-/// The import stops if its first lines, this many, are all rejected, because the format is then probably wrong.
+/// If this many lines are rejected before any is accepted, the format is probably wrong and the import stops.
 const MAX_INITIAL_REJECTIONS: u64 = 1_000;
 /// The bounds of the exponential backoff between attempts, which applies unless the cluster specifies a delay.
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -45,6 +44,7 @@ struct RecordBatch<T> {
     line_numbers: Vec<u64>,
     records: Vec<T>,
     rejected: Vec<(u64, RejectReason)>,
+    /// How far the source had been read at the end of this batch, for the progress bar.
     position: u64,
     bytes: usize,
     /// Hashes of the records' ordering keys.
@@ -105,15 +105,15 @@ where
     let mut in_flight = FuturesUnordered::new();
     let mut is_source_exhausted = false;
     // Batches are spread over the nodes in turn.
-    let mut node = 0;
+    let mut next_node = 0;
     // A batch waits while an earlier one with the same item or user is in flight, so that the last line wins.
     let mut waiting: Option<RecordBatch<S::Record>> = None;
     let mut keys_in_flight = HashSet::new();
     loop {
         if let Some(batch) = waiting.take_if(|batch| batch.ordering_keys.is_disjoint(&keys_in_flight)) {
-            node += 1;
+            next_node += 1;
             keys_in_flight.extend(batch.ordering_keys.iter().copied());
-            in_flight.push(send_with_retries(sender, node, batch, options.retry_timeout));
+            in_flight.push(send_with_retries(sender, next_node, batch, options.retry_timeout));
         }
         tokio::select! {
             batch = batch_rx.recv(), if !is_source_exhausted && waiting.is_none() && in_flight.len() < max_in_flight => {
@@ -236,7 +236,8 @@ async fn send_with_retries<T, D: BatchSender<T>>(
         };
         let sent_count = records.len();
         let mut unresolved = Vec::new();
-        let mut wait: Option<(Duration, String)> = None;
+        // The longest delay that an unresolved record asks for, and the reason that it gave.
+        let mut longest_delay: Option<(Duration, String)> = None;
         for ((line, record), outcome) in lines.drain(..).zip(records.drain(..)).zip(outcomes) {
             match outcome {
                 RecordOutcome::Accepted => completed.counts.accepted += 1,
@@ -250,14 +251,14 @@ async fn send_with_retries<T, D: BatchSender<T>>(
                 }
                 RecordOutcome::Retry { after, reason } => {
                     let after = after.unwrap_or(backoff).min(MAX_RETRY_DELAY);
-                    if wait.as_ref().is_none_or(|(longest, _)| after > *longest) {
-                        wait = Some((after, reason));
+                    if longest_delay.as_ref().is_none_or(|(longest, _)| after > *longest) {
+                        longest_delay = Some((after, reason));
                     }
                     unresolved.push((line, record));
                 }
             }
         }
-        let Some((after, reason)) = wait else { return Ok(completed) };
+        let Some((after, reason)) = longest_delay else { return Ok(completed) };
         may_be_applied = true;
         if unresolved.len() < sent_count {
             last_progress = Instant::now();
@@ -271,18 +272,15 @@ async fn send_with_retries<T, D: BatchSender<T>>(
     }
 }
 
-fn is_transient(error: &Error) -> bool {
-    error.kind.is_retryable() || matches!(error.kind, ErrorKind::Unknown | ErrorKind::DeadlineExceeded)
-}
-
 fn with_resume_hint(error: CliError) -> CliError {
-    let hint = error.hint.clone().unwrap_or_else(|| "look at `docent status`".to_owned());
+    let hint = error.hint.clone().unwrap_or_else(|| "check `docent status`".to_owned());
     error.with_hint(format!("{hint}; then run the same import again: nothing is added twice"))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use docent_types::{Error, ErrorKind};
     use futures::FutureExt;
     use futures::future::BoxFuture;
     use parking_lot::Mutex;
@@ -371,7 +369,7 @@ mod tests {
     /// A cluster that loses responses: it fails two calls out of three, and leaves some outcomes of the third unknown.
     #[derive(Default)]
     struct Flaky {
-        kept: Mutex<BTreeSet<u64>>,
+        stored: Mutex<BTreeSet<u64>>,
         calls: Mutex<u64>,
         is_down: bool,
     }
@@ -387,12 +385,12 @@ mod tests {
             let mut calls = self.calls.lock();
             *calls += 1;
             let call = *calls;
-            let mut kept = self.kept.lock();
+            let mut stored = self.stored.lock();
             let answer = match call % 3 {
                 _ if self.is_down => Err(soon(ErrorKind::Unavailable)),
                 0 => Err(Error::overloaded("busy", 1)),
                 1 => {
-                    kept.extend(batch);
+                    stored.extend(batch);
                     Err(soon(ErrorKind::Unknown))
                 }
                 _ => Ok(batch
@@ -401,7 +399,7 @@ mod tests {
                         0 if call.is_multiple_of(2) => {
                             RecordOutcome::Retry { after: Some(Duration::ZERO), reason: "unknown".to_owned() }
                         }
-                        _ if kept.insert(*n) => RecordOutcome::Accepted,
+                        _ if stored.insert(*n) => RecordOutcome::Accepted,
                         _ => RecordOutcome::Duplicate,
                     })
                     .collect::<Vec<_>>()
@@ -416,12 +414,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn every_record_arrives_through_lost_answers_and_back_pressure() {
+    async fn every_record_arrives_despite_lost_responses_and_back_pressure() {
         let to = Flaky::default();
         let mut report = ImportReport::new(0, None, false).unwrap();
         run("numbers", Numbers { next: 0, end: 1_000, bad_every: 10 }, &to, options(), &mut report).await.unwrap();
-        let kept = to.kept.lock();
-        assert_eq!(kept.len(), 900);
+        let stored = to.stored.lock();
+        assert_eq!(stored.len(), 900);
         assert!(report.finish(output::OutputFormat::Json).unwrap_err().to_string().contains("100 lines rejected"));
     }
 
@@ -437,7 +435,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_source_of_bad_lines_alone_is_stopped_early() {
+    async fn a_source_with_only_bad_lines_is_stopped_early() {
         let to = Flaky::default();
         let mut report = ImportReport::new(u64::MAX, None, false).unwrap();
         let source = Numbers { next: 0, end: 1_000_000_000, bad_every: 1 };

@@ -183,7 +183,7 @@ impl ImportReport {
                 }
                 if self.is_dry_run {
                     output::print_line(
-                        "a dry run: nothing was sent, and \"accepted\" counts the lines that could be sent",
+                        "dry run: nothing was sent, and \"accepted\" counts the lines that could be sent",
                     );
                 }
             }

@@ -115,8 +115,11 @@ impl<'a> ImportTarget<'a> {
         });
         let mut outcomes = vec![RecordOutcome::Accepted; count];
         for (index, outcome) in skipped.chain(rejected) {
-            let unknown = || Error::new(ErrorKind::Internal, format!("a result for update {index} of {count}"));
-            *outcomes.get_mut(index as usize).ok_or_else(unknown)? = outcome;
+            let Some(slot) = outcomes.get_mut(index as usize) else {
+                let message = format!("the cluster returned a result for update {index} of a batch of {count}");
+                return Err(Error::new(ErrorKind::Internal, message));
+            };
+            *slot = outcome;
         }
         let mut warnings = Vec::new();
         if response.removals > 0 {
@@ -199,7 +202,7 @@ impl BatchSender<v1::Event> for ImportTarget<'_> {
 
 fn to_event_batch_result(response: v1::IngestEventsResponse, event_count: usize) -> Result<BatchResult, Error> {
     if response.results.len() != event_count {
-        let message = format!("{} results for {event_count} events", response.results.len());
+        let message = format!("the cluster returned {} results for {event_count} events", response.results.len());
         return Err(Error::new(ErrorKind::Internal, message));
     }
     let outcomes = response.results.into_iter().map(to_record_outcome).collect();
@@ -233,12 +236,12 @@ fn to_record_outcome(result: v1::EventResult) -> RecordOutcome {
 /// Derives outcomes from the response to a batch of items or users, which lists only the ids that were skipped.
 fn to_entity_batch_result(
     left_out: Result<Vec<String>, Error>,
-    list: &str,
+    list_field: &str,
     ids: &[&String],
 ) -> Result<BatchResult, Error> {
     let left_out = match left_out {
         Ok(left_out) => left_out,
-        Err(error) => return reject_invalid_record(error, list, ids.len()),
+        Err(error) => return reject_invalid_record(error, list_field, ids.len()),
     };
     let left_out: BTreeSet<&String> = left_out.iter().collect();
     let outcome = |id| if left_out.contains(id) { RecordOutcome::Deleted } else { RecordOutcome::Accepted };
@@ -247,11 +250,11 @@ fn to_entity_batch_result(
 
 /// If an error names one record, as in `items[3].title`, rejects that record and has the others sent again. Any other
 /// error fails the whole batch.
-fn reject_invalid_record(error: Error, list: &str, record_count: usize) -> Result<BatchResult, Error> {
+fn reject_invalid_record(error: Error, list_field: &str, record_count: usize) -> Result<BatchResult, Error> {
     if error.kind != ErrorKind::Invalid {
         return Err(error);
     }
-    let invalid_record = error.field.as_deref().and_then(|field| parse_record_path(field, list));
+    let invalid_record = error.field.as_deref().and_then(|field| parse_record_path(field, list_field));
     let Some((index, field)) = invalid_record.filter(|(index, _)| *index < record_count) else { return Err(error) };
     let mut outcomes =
         vec![RecordOutcome::Retry { after: Some(Duration::ZERO), reason: error.message.clone() }; record_count];
@@ -260,8 +263,8 @@ fn reject_invalid_record(error: Error, list: &str, record_count: usize) -> Resul
 }
 
 /// Splits a path such as `items[3].title` into the record's index and its field.
-fn parse_record_path(path: &str, list: &str) -> Option<(usize, Option<String>)> {
-    let (index, rest) = path.strip_prefix(list)?.strip_prefix('[')?.split_once(']')?;
+fn parse_record_path(path: &str, list_field: &str) -> Option<(usize, Option<String>)> {
+    let (index, rest) = path.strip_prefix(list_field)?.strip_prefix('[')?.split_once(']')?;
     Some((index.parse().ok()?, rest.strip_prefix('.').map(str::to_owned)))
 }
 
@@ -394,7 +397,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_can_never_succeed_is_rejected() {
+    fn only_permanent_errors_reject_a_record() {
         let result = |outcome: &str, kind: &str| v1::EventResult {
             outcome: outcome.to_owned(),
             log_position: String::new(),

@@ -16,7 +16,7 @@ fn user(line: &[u8]) -> Result<v1::User, RejectReason> {
 
 proptest! {
     #[test]
-    fn an_exported_event_is_read_as_it_was_and_taken_over_http(
+    fn an_exported_event_round_trips_and_is_valid_for_the_http_api(
         ids in proptest::array::uniform4("[^\\x00]{1,12}"),
         value in proptest::option::of(-1e6f32..1e6),
         timestamp_ms in proptest::option::of(0i64..4_000_000_000_000),
@@ -35,14 +35,15 @@ proptest! {
     }
 
     #[test]
-    fn an_exported_user_is_read_as_it_was_and_taken_over_http(
+    fn an_exported_user_round_trips_and_is_valid_for_the_http_api(
         flags in any::<[bool; 3]>(),
         blocks in proptest::collection::vec("[^\\x00]{1,12}", 0..3),
         attributes in proptest::collection::btree_map("[a-z]{1,3}", ".{0,5}", 0..3),
     ) {
         let [collect, recommend, train] = flags;
         let consent = Some(v1::Consent { collect, recommend, train });
-        let (merged_into, merged) = (blocks.first().cloned().unwrap_or_default(), blocks.clone());
+        let merged_into = blocks.first().cloned().unwrap_or_default();
+        let merged = blocks.clone();
         let sent = v1::User { user_id: "u".to_owned(), attributes, consent, blocks, events: 0, merged_into, merged, last_erased_ms: train.then_some(7) };
         let line = serde_json::to_string(&http_types::user(&sent, &Default::default())).unwrap();
         let taken: docent_api::users::User = serde_json::from_str(&line).unwrap();

@@ -26,7 +26,7 @@ pub async fn run(
 ) -> Result<()> {
     if entry.is_some_and(|import| import.finished_ms.is_none()) {
         output::print_note(format!(
-            "import {number} has not finished: if it is still running, stop it and run this again"
+            "import {number} has not finished: if it is still running, stop it and run this command again"
         ));
     }
     let mut report = ImportReport::new(0, None, is_dry_run)?.for_undo();
@@ -48,7 +48,7 @@ pub async fn run(
     if has_only_items || counts.total() > 0 {
         let mut warnings = BTreeMap::new();
         if items.deleted > 0 {
-            let warning = "the import had created the item, which is deleted until it is imported or put again";
+            let warning = "the import had created the item, which is deleted until it is imported or written again";
             warnings.insert(warning.to_owned(), items.deleted);
         }
         if items.changed_since > 0 {
@@ -68,7 +68,7 @@ pub async fn run(
     if let Some(import) = entry.filter(|_| !is_dry_run) {
         let import = v1::Import { undone_ms: Some(SystemClock::default().now_ms()), ..import.clone() };
         if let Err(error) = registry::record_import(cluster, import).await {
-            output::print_note(format!("the undo is not recorded yet, run this again: {}", error.message));
+            output::print_note(format!("the undo could not be recorded; run the command again: {}", error.message));
         }
     }
     Ok(())

@@ -114,8 +114,8 @@ impl RequestedTopology {
     /// Checks that the existing cluster in `dir` agrees with every value that was explicitly requested.
     fn check_matches(&self, dir: &Path, existing: &LocalTopology) -> Result<()> {
         let Some(difference) = self.describe_difference(existing) else { return Ok(()) };
-        Err(CliError::usage(format!("{} holds a cluster made with {difference}", dir.display()))
-            .with_hint("leave the flag out to start that cluster, or use another --data-dir"))
+        Err(CliError::usage(format!("{} holds a cluster that was created with {difference}", dir.display()))
+            .with_hint("omit the flag to start that cluster, or use another --data-dir"))
     }
 
     fn describe_difference(&self, existing: &LocalTopology) -> Option<String> {
@@ -221,7 +221,7 @@ impl LocalClusterLayout {
     /// Writes the files that do not exist yet, so that an interrupted first start can be completed.
     fn write_missing_files(&self) -> Result<()> {
         let text = toml::to_string(&self.topology).map_err(|error| CliError::failed(error.to_string()))?;
-        let header = "# Made by `docent up`, which starts this cluster again from here.\n";
+        let header = "# Written by `docent up`, which reads this file to restart the cluster.\n";
         create_if_missing(&self.dir.join(TOPOLOGY_FILE), &format!("{header}{text}"))?;
         let path = self.secret_file();
         let secret = if path.exists() { ClusterSecret::read(&path) } else { ClusterSecret::create(&path) }?;
@@ -361,7 +361,7 @@ fn lock_directory(dir: &Path) -> Result<File> {
     match file.try_lock() {
         Ok(()) => Ok(file),
         Err(std::fs::TryLockError::WouldBlock) => {
-            let message = format!("another `docent up` runs the cluster in {}", dir.display());
+            let message = format!("another `docent up` is already running the cluster in {}", dir.display());
             Err(CliError::failed(message).with_hint("stop it first, or use another --data-dir and --base-port"))
         }
         Err(std::fs::TryLockError::Error(error)) => Err(CliError::io("lock", &path, &error)),
@@ -384,12 +384,12 @@ mod tests {
     use super::*;
     use std::os::unix::fs::PermissionsExt;
 
-    fn refused(dir: &Path, requested: &RequestedTopology) -> String {
+    fn error_message(dir: &Path, requested: &RequestedTopology) -> String {
         LocalClusterLayout::prepare(dir, requested).err().expect("refused").to_string()
     }
 
     #[test]
-    fn a_directory_is_made_reused_and_locked() {
+    fn a_directory_is_created_reused_and_locked() {
         let root = tempfile::tempdir().unwrap();
         let dir = root.path().join("a/b");
         let layout =
@@ -397,7 +397,7 @@ mod tests {
                 .unwrap();
         assert!(layout.is_new);
         assert_eq!((layout.topology.replication, layout.members().len()), (2, 5));
-        assert!(refused(&dir, &RequestedTopology::default()).contains("another `docent up`"));
+        assert!(error_message(&dir, &RequestedTopology::default()).contains("another `docent up`"));
         let token = std::fs::read_to_string(dir.join("node-2/token")).unwrap();
         drop(layout);
         let again =
@@ -411,7 +411,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_with_another_cluster_or_other_content_is_refused_with_what_to_do() {
+    fn a_directory_with_another_cluster_or_other_content_is_rejected_with_a_hint() {
         let root = tempfile::tempdir().unwrap();
         drop(LocalClusterLayout::prepare(root.path(), &RequestedTopology::default()).unwrap());
         for requested in [
@@ -420,11 +420,11 @@ mod tests {
             RequestedTopology { base_port: Some(9_000), ..RequestedTopology::default() },
             RequestedTopology { placement_key: Some("0".repeat(32)), ..RequestedTopology::default() },
         ] {
-            assert!(refused(root.path(), &requested).contains("--data-dir"), "{requested:?}");
+            assert!(error_message(root.path(), &requested).contains("--data-dir"), "{requested:?}");
         }
         let other = tempfile::tempdir().unwrap();
         std::fs::write(other.path().join("thesis.tex"), "").unwrap();
-        assert!(refused(other.path(), &RequestedTopology::default()).contains("not empty"));
+        assert!(error_message(other.path(), &RequestedTopology::default()).contains("not empty"));
         assert_eq!(std::fs::read_dir(other.path()).unwrap().count(), 1, "nothing is written into a foreign directory");
     }
 
@@ -441,7 +441,7 @@ mod tests {
                 "--placement-key",
             ),
         ] {
-            assert!(refused(root.path(), &requested).contains(flag), "{flag}");
+            assert!(error_message(root.path(), &requested).contains(flag), "{flag}");
         }
         assert!(!root.path().join(TOPOLOGY_FILE).exists());
         assert!(LocalClusterLayout::prepare(root.path(), &RequestedTopology::default()).is_ok());

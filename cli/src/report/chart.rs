@@ -65,5 +65,5 @@ fn format_axis_label(value: &f64) -> String {
 }
 
 fn describe_error<E: std::fmt::Display>(error: E) -> String {
-    format!("a chart cannot be drawn: {error}")
+    format!("cannot draw a chart: {error}")
 }

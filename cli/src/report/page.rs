@@ -2,8 +2,8 @@
 
 use super::chart::CHART_SIZE;
 use super::progress_history::ReportChart;
-use crate::commands::train;
 use crate::commands::training_flags;
+use crate::model_summary;
 use crate::output;
 use docent_proto::convert::metadata::settings_from_proto;
 use docent_proto::v1;
@@ -122,7 +122,7 @@ fn render_metrics(model: &v1::Model) -> Markup {
                     tr {
                         td { (name) }
                         td class="n" { (format_metric(model.metrics[name])) }
-                        td { (train::format_confidence_interval(model, name)) }
+                        td { (model_summary::format_confidence_interval(model, name)) }
                     }
                 }
             }

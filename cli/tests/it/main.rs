@@ -39,7 +39,7 @@ fn an_unreachable_cluster_is_exit_code_3_and_says_what_to_do() {
 }
 
 #[test]
-fn an_import_that_meets_no_cluster_gives_up_with_the_way_to_resume() {
+fn an_import_into_an_unreachable_cluster_fails_and_explains_how_to_resume() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("e.csv"), "user_id,item_id\nu,i\n").unwrap();
     let output = docent(dir.path(), &["import", "csv", "e.csv", "--retry-timeout", "0", "--node", &unused_address()]);
@@ -68,7 +68,7 @@ fn wrong_usage_is_exit_code_2() {
 }
 
 #[test]
-fn the_environment_names_nodes_for_every_command() {
+fn every_command_accepts_nodes_from_the_environment() {
     let dir = tempfile::tempdir().unwrap();
     for (args, code) in [(&["jobs"][..], 3), (&["up", "--nodes", "0"], 2)] {
         let mut command = Command::new(env!("CARGO_BIN_EXE_docent"));
@@ -100,7 +100,7 @@ fn a_file_that_is_empty_or_missing_is_named() {
 }
 
 #[test]
-fn a_token_of_a_secret_is_32_and_64_digits() {
+fn a_join_token_has_an_id_of_32_digits_and_a_mac_of_64() {
     let dir = tempfile::tempdir().unwrap();
     assert!(docent(dir.path(), &["secret", "create", "s"]).status.success());
     let again = docent(dir.path(), &["secret", "create", "s"]);

@@ -1,7 +1,7 @@
 //! File layouts of well-known datasets: which files they have, and the import arguments for each.
 
 use crate::error::{IngestError, Result};
-use crate::folders;
+use crate::listing;
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -71,7 +71,7 @@ impl DatasetDefinition {
     /// # Errors
     /// The directory cannot be read, or has none of the files.
     pub fn find_files(&self, dir: &Path) -> Result<(Vec<DatasetFileGroup>, Vec<String>)> {
-        let entries = folders::list_entries(dir)?;
+        let entries = listing::list_entries(dir)?;
         // A name that is not UTF-8 cannot match any pattern.
         let names: BTreeSet<String> =
             entries.iter().filter_map(|path| Some(path.file_name()?.to_str()?.to_owned())).collect();
@@ -143,8 +143,8 @@ mod tests {
             found.iter().map(|found| (found.paths[0].file_name().unwrap(), &*found.import_args[0])).collect();
         assert_eq!(names, [("meta_Toys.jsonl.gz".as_ref(), "items"), ("Toys.jsonl".as_ref(), "jsonl")]);
         assert!(rest.len() == 1 && rest[0].ends_with("has files that are not imported: Toys.csv"), "{rest:?}");
-        let refused = all["mind"].find_files(dir.path()).unwrap_err().to_string();
-        assert!(refused.contains("none of the files news.tsv, behaviors.tsv"), "{refused}");
+        let error = all["mind"].find_files(dir.path()).unwrap_err().to_string();
+        assert!(error.contains("none of the files news.tsv, behaviors.tsv"), "{error}");
     }
 
     #[test]
@@ -152,7 +152,7 @@ mod tests {
         let path = Path::new("mine.toml");
         let text = "[shop]\nabout = \"Ours\"\nfiles = [{ name = \"log.csv\", read = [\"csv\"] }]\n";
         assert_eq!(parse_definitions(path, text).unwrap()["shop"].about, "Ours");
-        let refused = parse_definitions(path, &text.replace("about", "abuot")).unwrap_err().to_string();
-        assert!(refused.contains("mine.toml:2:") && refused.contains("abuot"), "{refused}");
+        let error = parse_definitions(path, &text.replace("about", "abuot")).unwrap_err().to_string();
+        assert!(error.contains("mine.toml:2:") && error.contains("abuot"), "{error}");
     }
 }

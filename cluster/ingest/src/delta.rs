@@ -5,7 +5,7 @@
 
 use crate::error::{IngestError, Result};
 use crate::file::{InputFile, PartitionColumn};
-use crate::folders::{self, MAX_FILES};
+use crate::listing::{self, MAX_FILES};
 use crate::object_reader::ObjectReader;
 use serde::Deserialize;
 use serde_json::Value;
@@ -89,7 +89,7 @@ impl DeltaSnapshot {
             IngestError::unreadable(format!("the Delta table {} cannot be read: {reason}", table.display()))
                 .with_hint(EXPORT_HINT)
         };
-        let segment = LogSegment::from_files(folders::list_entries(&table.join(LOG_FOLDER))?).map_err(unsupported)?;
+        let segment = LogSegment::from_files(listing::list_entries(&table.join(LOG_FOLDER))?).map_err(unsupported)?;
         let mut replay = LogReplay::default();
         for file in &segment.files {
             replay.apply_file(table, file, false)?;
@@ -143,10 +143,10 @@ impl LogSegment {
         // Checkpoint files are grouped by version and number of parts.
         let mut checkpoints: BTreeMap<(u64, usize), Vec<PathBuf>> = BTreeMap::new();
         for path in paths {
-            let name = folders::file_name(&path);
-            let words: Vec<&str> = name.split('.').collect();
-            let Ok(version) = words[0].parse::<u64>() else { continue };
-            match words[1..] {
+            let name = listing::file_name(&path);
+            let name_parts: Vec<&str> = name.split('.').collect();
+            let Ok(version) = name_parts[0].parse::<u64>() else { continue };
+            match name_parts[1..] {
                 ["json"] => {
                     commits.insert(version, path);
                 }
@@ -204,12 +204,16 @@ impl LogReplay {
                 self.files.insert(LogicalFile { path, deletion_vector }, partition);
             }
             if self.files.len() > MAX_FILES {
-                return Err(folders::too_many_files());
+                return Err(listing::too_many_files());
             }
             if let Some(sidecar) = action.sidecar {
                 let path =
                     resolve_uri(&table.join(LOG_FOLDER).join("_sidecars"), &sidecar.path).filter(|_| !is_sidecar);
-                self.apply_file(table, &path.ok_or_else(|| corrupt("a sidecar is misplaced".to_owned()))?, true)?;
+                self.apply_file(
+                    table,
+                    &path.ok_or_else(|| corrupt("a sidecar file has an invalid path".to_owned()))?,
+                    true,
+                )?;
             }
             self.metadata = action.meta_data.or(self.metadata.take());
             self.protocol = action.protocol.or(self.protocol.take());
@@ -239,6 +243,7 @@ impl LogReplay {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::folders;
     use crate::parquet::tests::{TestValues, write_file};
     use serde_json::json;
 
@@ -269,7 +274,7 @@ mod tests {
         /// Returns the names of the files that are imported when the given paths are named.
         fn imported(&self, names: &[&str]) -> Result<Vec<String>> {
             let paths: Vec<PathBuf> = names.iter().map(|name| self.0.path().join(name)).collect();
-            Ok(folders::find_files(&paths)?.inputs.iter().map(|input| folders::file_name(input.path())).collect())
+            Ok(folders::find_files(&paths)?.inputs.iter().map(|input| listing::file_name(input.path())).collect())
         }
     }
 
@@ -289,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn a_complete_checkpoint_stands_for_the_commits_before_it() {
+    fn a_complete_checkpoint_replaces_the_commits_before_it() {
         let table = TestTable::new();
         table.commit(8, &[action("add", "d")]);
         assert!(table.imported(&[""]).unwrap_err().to_string().contains("its log lacks version 1"));

@@ -1,9 +1,11 @@
 //! Reads items and users from delimited files, JSON Lines and Parquet, with one record per entity.
 
 use crate::columns::{self, ColumnMapping};
+use crate::convert;
 use crate::csv::CsvDialect;
 use crate::error::{IngestError, Result};
 use crate::file::InputFile;
+use crate::item_fields::{NAMELESS_CATEGORIES, parse_categories, parse_taken_down};
 use crate::json::JsonObject;
 use crate::object_mapper::ObjectMapper;
 use crate::object_reader::ObjectReader;
@@ -13,7 +15,6 @@ use crate::row::{
 };
 use crate::time::{self, TimestampParser};
 use crate::warnings::ImportWarnings;
-use crate::{cells, convert};
 use docent_proto::v1::{Consent, Item, User};
 use docent_runtime::{Clock, SystemClock};
 use docent_types::limits::MAX_TEXT_BYTES;
@@ -29,11 +30,6 @@ type EntityValidator<T> = fn(&T) -> Result<Option<&'static str>, RejectReason>;
 
 /// The maximum number of ids that are tracked to warn about duplicates. Their hashes take 18 MB.
 const MAX_TRACKED_IDS: usize = 1_500_000;
-
-/// A cell is split into at most this many categories, which is far more than an item may have.
-const MAX_PARSED_CATEGORIES: usize = 10_000;
-
-pub(crate) const NAMELESS_CATEGORIES: &str = "the categories are not used: they are objects without a name";
 
 enum EntityReader<T> {
     Csv {
@@ -82,9 +78,9 @@ pub(crate) fn validate_item(item: &Item) -> Result<Option<&'static str>, RejectR
     check_item(item)?;
     let now_ms = SystemClock::default().now_ms();
     if item.available_from_ms.or(item.published_ms).is_some_and(|from| from > now_ms) {
-        Ok(Some("the item is not shown yet: its time (available_from, else published) is in the future"))
+        Ok(Some("the item is not available yet: available_from (or published, if that is absent) is in the future"))
     } else if item.expires_ms.is_some_and(|until| until <= now_ms) {
-        Ok(Some("the item is not shown any more: expires_at has passed"))
+        Ok(Some("the item is no longer available: expires_at has passed"))
     } else {
         Ok(None)
     }
@@ -175,7 +171,7 @@ impl<T: ImportEntity> EntitySource<T> {
             self.seen_ids.contains(&id_hash)
         };
         if is_repeated {
-            self.mapper.warnings.record("the line has the id of an earlier one, whose values it overwrites");
+            self.mapper.warnings.record("the line repeats the id of an earlier line and overwrites its values");
         }
     }
 }
@@ -215,18 +211,6 @@ impl TableRow<'_> {
     }
 }
 
-/// Reads a printed list, or names separated by `|`. Returns `None` for a list of objects without names.
-pub(crate) fn parse_categories(text: &str) -> Option<Vec<String>> {
-    let names = match cells::parse_list(text) {
-        Some(elements) => cells::element_names(&elements)?,
-        None => {
-            text.split('|').filter(|name| !name.is_empty()).take(MAX_PARSED_CATEGORIES).map(str::to_owned).collect()
-        }
-    };
-    let names = names.iter().map(|name| name.trim()).filter(|name| !name.is_empty() && *name != "(no genres listed)");
-    Some(names.map(str::to_owned).collect())
-}
-
 pub(crate) fn item_from_row(row: &TableRow<'_>) -> Result<EntityUpdate<Item>, RejectReason> {
     let published_ms = match row.cell("published") {
         Some("0000") => None,
@@ -255,16 +239,6 @@ pub(crate) fn item_from_row(row: &TableRow<'_>) -> Result<EntityUpdate<Item>, Re
         row.columns.has_cell(row.fields, field) && (field != "categories" || are_categories_readable)
     });
     Ok(update)
-}
-
-/// Parses the flag in an `is_taken_down` cell.
-pub(crate) fn parse_taken_down(text: &str) -> Result<bool, RejectReason> {
-    cells::parse_flag(text).ok_or_else(|| {
-        RejectReason::for_field(
-            "is_taken_down",
-            format!("{:?} is neither true nor false", time::truncate_for_message(text)),
-        )
-    })
 }
 
 fn movie_from_row(row: &TableRow<'_>) -> Result<EntityUpdate<Item>, RejectReason> {

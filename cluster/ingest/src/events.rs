@@ -51,7 +51,7 @@ impl EventFileContext {
             event.r#type = match (defaults.event_type.as_str(), is_rating, event.value) {
                 ("", true, Some(_)) => RATING.to_owned(),
                 ("", true, None) => {
-                    self.warnings.record(format!("there is no rating: the event is of type {INTERACTION}, a like"));
+                    self.warnings.record(format!("the line has no rating: the event is of type {INTERACTION}, a like"));
                     INTERACTION.to_owned()
                 }
                 ("", false, _) => INTERACTION.to_owned(),
@@ -152,7 +152,7 @@ impl JsonlEventSource {
                 let defaults = &self.file.defaults;
                 self.has_untyped_events |= event.r#type.is_empty() && defaults.event_type.is_empty() && !is_rating;
                 if event.timestamp_ms.is_none() && defaults.timestamp_ms.is_none() {
-                    self.file.warnings.record("there is no time: the event gets the file's time");
+                    self.file.warnings.record("the line has no timestamp: the event gets the file's default time");
                 }
                 self.file.complete_event(event, is_rating, line)
             }

@@ -48,8 +48,8 @@ enum FileCompression {
 /// The magic bytes, description and hint for formats that people often try to import.
 const UNSUPPORTED_FORMATS: [(&[u8], &str, &str); 4] = [
     (b"PK\x03\x04", "a zip archive or a spreadsheet", "unpack it, or save it as CSV"),
-    (b"BZh", "compressed with bzip2", "unpack it first: bunzip2; .gz and .zst are read as they are"),
-    (&[0xfd, b'7', b'z', b'X'], "compressed with xz", "unpack it first: unxz; .gz and .zst are read as they are"),
+    (b"BZh", "compressed with bzip2", "unpack it first: bunzip2; .gz and .zst files need no unpacking"),
+    (&[0xfd, b'7', b'z', b'X'], "compressed with xz", "unpack it first: unxz; .gz and .zst files need no unpacking"),
     (b"SQLi", "an SQLite database", "export a table as CSV first"),
 ];
 
@@ -78,7 +78,7 @@ impl InputFile {
         }
         if !metadata.is_file() {
             return Err(IngestError::invalid_options(format!("{} is not a regular file", path.display()))
-                .with_hint("write the data to a file first; .gz and .zst are read as they are"));
+                .with_hint("write the data to a file first; .gz and .zst files need no unpacking"));
         }
         let mut magic = Vec::new();
         File::open(path).map_err(io)?.take(4).read_to_end(&mut magic).map_err(io)?;

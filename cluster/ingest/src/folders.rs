@@ -6,13 +6,12 @@
 use crate::delta::{self, DeltaSnapshot};
 use crate::error::{IngestError, Result};
 use crate::file::{InputFile, PartitionColumn};
+use crate::listing::{MAX_FILES, file_name, list_entries, too_many_files};
 use crate::messages;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-/// The maximum number of files of one import, and the maximum number of entries of one folder.
-pub const MAX_FILES: usize = 100_000;
 /// The maximum number of skipped files that are named.
 const MAX_LISTED_SKIPPED_FILES: usize = 5;
 /// The partition value with which Hive and Spark write null.
@@ -165,29 +164,6 @@ impl FileSearch {
             }
         }
     }
-}
-
-pub(crate) fn too_many_files() -> IngestError {
-    IngestError::invalid_options(format!("there are more than {MAX_FILES} files"))
-        .with_hint("compact them, or import them in parts")
-}
-
-/// Lists a folder, sorted by name.
-pub(crate) fn list_entries(folder: &Path) -> Result<Vec<PathBuf>> {
-    let unreadable = |error: std::io::Error| IngestError::io(folder, &error);
-    let mut paths = Vec::new();
-    for entry in std::fs::read_dir(folder).map_err(unreadable)? {
-        if paths.len() == MAX_FILES {
-            return Err(too_many_files());
-        }
-        paths.push(entry.map_err(unreadable)?.path());
-    }
-    paths.sort();
-    Ok(paths)
-}
-
-pub(crate) fn file_name(path: &Path) -> String {
-    path.file_name().unwrap_or_default().to_string_lossy().into_owned()
 }
 
 fn canonicalize(path: &Path) -> Result<PathBuf> {

@@ -368,8 +368,8 @@ mod tests {
         }
         assert_eq!(user(br#"{"user_id":7}"#).unwrap().user_id, "7");
         assert_eq!(user(br#"{"user_id":7,"blocks":[8,"i9"]}"#).unwrap().blocks, ["8", "i9"]);
-        let refused = user(br#"{"user_id":"u","consent":{"collect":0}}"#).unwrap_err();
-        assert_eq!(refused.field.as_deref(), Some("collect"), "an opt-out is never read as consent");
+        let error = user(br#"{"user_id":"u","consent":{"collect":0}}"#).unwrap_err();
+        assert_eq!(error.field.as_deref(), Some("collect"), "an opt-out is never read as consent");
         assert_eq!(item(br#"{"item_id":"i","categories":[1]}"#).unwrap_err().field.as_deref(), Some("categories[0]"));
     }
 

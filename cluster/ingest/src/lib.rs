@@ -13,6 +13,7 @@
 //! | [`warnings`] | counting warnings about lines that are imported anyway |
 //! | [`preview`] | sampling the start of a source before anything is sent |
 //! | [`folders`] | finding the files of an import: folders, partitions and table formats |
+//! | `listing` | listing a folder, up to a limit |
 //! | `delta` | listing the current files of a Delta table |
 //! | [`datasets`] | file layouts of well-known public datasets |
 //! | [`file`](mod@file) | opening a file: compression, encoding and format detection |
@@ -24,6 +25,7 @@
 //! | [`object_mapper`] | mapping JSON keys to fields |
 //! | [`json`] | turning JSON objects into events, items and users |
 //! | [`cells`] | parsing flags, lists and prices |
+//! | `item_fields` | parsing the categories and take-down flag of an item |
 //! | [`time`] | parsing timestamps |
 //! | [`convert`] | inferring and normalizing the format of attribute columns |
 //! | [`multi_item`] | splitting cells that hold several items |
@@ -44,8 +46,10 @@ mod error;
 pub mod events;
 pub mod file;
 pub mod folders;
+mod item_fields;
 pub mod json;
 pub mod lines;
+mod listing;
 mod messages;
 pub mod multi_item;
 pub mod object_mapper;

@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn an_endless_line_is_skipped_not_held() {
+    fn an_overlong_line_is_skipped_without_being_buffered() {
         let mut bytes = vec![b'x'; MAX_LINE_BYTES + 100_000];
         bytes.extend_from_slice(b"\nnext\n");
         let got = lines(&bytes);

@@ -1,4 +1,15 @@
-//! Formats counts and times for notes, warnings and error messages.
+//! Formats counts, times and quoted input for notes, warnings and error messages.
+
+/// The length at which a field name or message is truncated. Both may quote input of any length.
+const MAX_REASON_BYTES: usize = 1_000;
+
+/// Truncates a message that quotes the input to a bounded length.
+pub(crate) fn truncate_message(text: String) -> String {
+    if text.len() <= MAX_REASON_BYTES {
+        return text;
+    }
+    format!("{}...", &text[..text.floor_char_boundary(MAX_REASON_BYTES)])
+}
 
 /// Formats a count with grouped thousands and a regular noun: `1 file`, `1,200 files`.
 pub(crate) fn pluralize(count: u64, noun: &str) -> String {

@@ -49,9 +49,9 @@ impl MultiItemFormat {
             items.take(MAX_CELL_ITEMS + 1).map(str::to_owned).collect()
         };
         match items.len() {
-            0 => Err(RejectReason::for_field("item_id", "the cell names no item")),
+            0 => Err(RejectReason::for_field("item_id", "the cell contains no item")),
             1..=MAX_CELL_ITEMS => Ok(CellEvents { template: event, items: items.into_iter() }),
-            _ => Err(RejectReason::for_field("item_id", format!("the cell names more than {MAX_CELL_ITEMS} items"))),
+            _ => Err(RejectReason::for_field("item_id", format!("the cell contains more than {MAX_CELL_ITEMS} items"))),
         }
     }
 

@@ -7,7 +7,7 @@ use crate::parquet::unreadable_reason;
 use crate::row::{EntityUpdate, RejectReason};
 use crate::time::{self, TimestampParser};
 use crate::warnings::ImportWarnings;
-use crate::{cells, entities};
+use crate::{cells, item_fields};
 use docent_proto::v1::{Event, Item, User};
 use serde_json::{Value, json};
 
@@ -54,7 +54,7 @@ impl ObjectMapper {
                 Some(categories) => {
                     mapped.fields.insert("categories".to_owned(), categories);
                 }
-                None => self.warnings.record(entities::NAMELESS_CATEGORIES),
+                None => self.warnings.record(item_fields::NAMELESS_CATEGORIES),
             }
         }
         for field in ["title", "description"] {
@@ -262,7 +262,7 @@ fn coerce_position(value: Value) -> Value {
 fn coerce_taken_down(value: Value) -> Result<Value, String> {
     match &value {
         Value::String(text) if text.trim().is_empty() => Ok(Value::Null),
-        Value::String(text) => entities::parse_taken_down(text).map(Value::Bool).map_err(|reason| reason.message),
+        Value::String(text) => item_fields::parse_taken_down(text).map(Value::Bool).map_err(|reason| reason.message),
         Value::Number(number) => Ok(json!(number.as_f64() != Some(0.0))),
         _ => Ok(value),
     }
@@ -283,7 +283,7 @@ fn coerce_to_text(value: Value) -> Value {
 /// names.
 fn coerce_categories(value: Value) -> Option<Value> {
     match value {
-        Value::String(text) => entities::parse_categories(&text).map(Value::from),
+        Value::String(text) => item_fields::parse_categories(&text).map(Value::from),
         Value::Array(elements) => cells::element_names(&elements).map(Value::from),
         Value::Number(number) => Some(json!([json::integer_digits(&number).unwrap_or_else(|_| number.to_string())])),
         other => Some(other),

@@ -268,7 +268,7 @@ impl ImportSource for PropertyTableSource {
             .map(|(input, table)| format!("{}: {}", input.name(), columns::describe_mapping(&table.mapped_fields())));
         let name = &self.name;
         let note = format!(
-            "{name}: each line holds one property: an item that stands in several lines has the newest value of each"
+            "{name}: each line holds one property: an item that occurs in several lines gets the newest value of each"
         );
         columns.chain([note]).collect()
     }
@@ -350,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn one_item_cannot_gather_properties_without_end() {
+    fn the_properties_of_one_item_are_bounded() {
         let lines: String = (0..MAX_ITEM_BYTES / ENTRY_BYTES).map(|number| format!("big,p{number},1\n")).collect();
         let (_dir, properties) = open(&format!("item,property,value\n{lines}small,p,1\n"), &[]);
         let rows = all(properties.unwrap());

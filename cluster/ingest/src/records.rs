@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unclosed_quote_costs_one_line() {
+    fn an_unclosed_quote_rejects_only_its_line() {
         let got = records("a,\"oops\nb,1\n\nc,2\n");
         assert_eq!(got.iter().map(|record| record.line).collect::<Vec<_>>(), [1, 2, 4]);
         assert!(got[0].fields.as_ref().unwrap_err().message.contains("never closed"));
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn a_field_may_span_lines_and_the_next_record_knows_its_line() {
+    fn a_field_may_span_lines_and_later_line_numbers_stay_correct() {
         let got = records("a,\"one\ntwo\"\nb,3\n");
         assert_eq!(got[0].fields.as_ref().unwrap(), &["a", "one\ntwo"]);
         assert_eq!(got[1].line, 3);
@@ -292,7 +292,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_the_csv_crate_wrote_is_read(rows in proptest::collection::vec(
+        fn the_output_of_the_csv_crate_is_read_back(rows in proptest::collection::vec(
             proptest::collection::vec("[a-z,\"\n ]{0,8}x", 2..4), 1..6,
         )) {
             let mut writer = csv::WriterBuilder::new().flexible(true).from_writer(Vec::new());

@@ -1,6 +1,7 @@
 //! The interface of import sources, the records that they yield, and the validation of those records.
 
 use crate::error::IngestError;
+use crate::messages::truncate_message;
 use crate::warnings::ImportWarnings;
 use docent_proto::v1;
 use docent_types::import::MAX_REMOVED_FIELDS;
@@ -9,18 +10,8 @@ use docent_types::schema::{AttributeSchema, AttributeTypes};
 use docent_types::{EventId, ItemId, UserId, event, item, user};
 use std::collections::BTreeMap;
 
-/// The length at which a field name or message is truncated. Both may quote input of any length.
-const MAX_REASON_BYTES: usize = 1_000;
 /// The approximate memory of one entry of a list or map, without its texts.
 const ENTRY_BYTES: usize = 64;
-
-/// Truncates a message that quotes the input to a bounded length.
-pub(crate) fn truncate_message(text: String) -> String {
-    if text.len() <= MAX_REASON_BYTES {
-        return text;
-    }
-    format!("{}...", &text[..text.floor_char_boundary(MAX_REASON_BYTES)])
-}
 
 /// The reason that a record was rejected.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,6 +1,6 @@
 //! Counts an import's warnings, as opposed to its rejected lines. Sources record them and the summary reports them.
 
-use crate::row::truncate_message;
+use crate::messages::truncate_message;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;

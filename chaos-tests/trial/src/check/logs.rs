@@ -43,7 +43,7 @@ const UNSYNCED_WRITE_FAULTS: LogLineCause =
 /// Substrings of log lines, each with the faults that explain it. They must match the messages in Docent's source code.
 const EXPECTED_LOG_LINES: &[(&str, LogLineCause)] = &[
     ("the coordinators are unreachable; serving with the stored cluster metadata", ANY_FAULT_OR_OPERATOR),
-    ("did not end in order; nothing acknowledged is lost", ANY_FAULT),
+    ("did not shut down cleanly; no acknowledged write is lost", ANY_FAULT),
     ("tasks did not end in time", ANY_FAULT),
     ("training attempt failed", ANY_FAULT_OR_OPERATOR),
     ("cannot save a checkpoint", ANY_FAULT),

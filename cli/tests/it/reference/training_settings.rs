@@ -41,7 +41,10 @@ fn render_inherited_settings(algorithm: &dyn AlgorithmSpec) -> String {
     if tables.is_empty() {
         return String::new();
     }
-    format!("\n`{name}` also takes the settings of the models that it combines. By default, these are:\n{}", render_tables(&tables))
+    format!(
+        "\n`{name}` also takes the settings of the models that it combines. By default, these are:\n{}",
+        render_tables(&tables)
+    )
 }
 
 fn render_tables(tables: &[SettingsTable]) -> String {

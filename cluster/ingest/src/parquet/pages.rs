@@ -54,7 +54,7 @@ impl BoundedFile {
             file.read_exact_at(&mut tail, length - TAIL_BYTES)?;
         }
         if !tail.ends_with(b"PAR1") {
-            return Err(ParquetError::General("it has no footer, so it is cut short or encrypted".to_owned()));
+            return Err(ParquetError::General("it has no footer, so it is truncated or encrypted".to_owned()));
         }
         if u64::from(u32::from_le_bytes([tail[0], tail[1], tail[2], tail[3]])) > MAX_FOOTER_BYTES {
             let message = format!("its footer is larger than {} MiB; split the file", MAX_FOOTER_BYTES >> 20);
@@ -80,7 +80,8 @@ impl ChunkReader for BoundedFile {
         self.file.read_at(&mut header, start)?;
         let is_tail = start.saturating_add(TAIL_BYTES) >= self.length;
         if let Some(bytes) = page_bytes(&header).filter(|bytes| !is_tail && *bytes > self.max_page_bytes) {
-            let message = format!("a page has {bytes} bytes; at most {}. Write smaller pages", self.max_page_bytes);
+            let message =
+                format!("a page has {bytes} bytes, but the limit is {}; write smaller pages", self.max_page_bytes);
             return Err(ParquetError::General(message));
         }
         self.file.get_read(start)
@@ -177,7 +178,7 @@ impl MeteredPages {
         }
         let limit = self.memory.limits.held_bytes;
         if self.memory.held_bytes.fetch_add(bytes, Relaxed) + bytes > limit {
-            let message = format!("the pages of one row take more than {limit} bytes. Write smaller row groups");
+            let message = format!("the pages of one row take more than {limit} bytes; write smaller row groups");
             return Err(ParquetError::General(message));
         }
         Ok(())

@@ -159,7 +159,7 @@ fn lists_maps_and_structs_are_assembled() {
 }
 
 #[test]
-fn ids_are_exact_or_refused_and_an_unused_column_refuses_nothing() {
+fn an_inexact_id_is_rejected_and_an_unused_column_is_ignored() {
     let fields = "required double visitor; required binary sku; required int64 event_id; required binary thumbnail;";
     let columns = vec![
         Floats(vec![101.0, 1e17, 7.0]).required(),

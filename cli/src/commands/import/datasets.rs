@@ -1,0 +1,142 @@
+//! Imports known public datasets in their published layouts, and the generated dataset.
+
+use super::file_flags::event_defaults;
+use super::files::{self, FileCommand, import_events};
+use crate::error::{CliError, Result};
+use crate::generate::dataset::SyntheticDataset;
+use crate::import::generated::{self, GeneratedEventSource};
+use crate::import::pipeline::{self, PipelineOptions};
+use crate::import::report::ImportReport;
+use crate::import::sender::ImportTarget;
+use crate::{output, settings_file};
+use clap::Parser;
+use docent_ingest::csv::{CsvDialect, CsvEventSource};
+use docent_ingest::datasets::{self, DatasetDefinition, DatasetFileGroup};
+use docent_ingest::entities;
+use docent_ingest::file::InputFile;
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::path::Path;
+use std::sync::Arc;
+
+/// The arguments that a dataset definition gives for a group of files, parsed like a command line.
+#[derive(Debug, clap::Parser)]
+#[command(name = "docent import", no_binary_name = true)]
+struct FileGroupArgs {
+    #[command(subcommand)]
+    command: FileCommand,
+}
+
+/// The import of one group of a dataset's files.
+struct ImportStep {
+    /// The paths of the files, for messages.
+    file_names: String,
+    command: FileCommand,
+}
+
+impl ImportStep {
+    fn parse(group: DatasetFileGroup) -> Result<ImportStep> {
+        let file_names: Vec<String> = group.paths.iter().map(|path| path.display().to_string()).collect();
+        let file_names = file_names.join(", ");
+
+        let mut command_line: Vec<OsString> = group.import_args.iter().map(OsString::from).collect();
+        command_line.push("--".into());
+        command_line.extend(group.paths.into_iter().map(OsString::from));
+        match FileGroupArgs::try_parse_from(command_line) {
+            Ok(FileGroupArgs { command }) => Ok(ImportStep { file_names, command }),
+            Err(error) => {
+                let reason = error.to_string();
+                let message = format!("{file_names} cannot be read with {:?}: {}", group.import_args, reason.trim());
+                Err(CliError::usage(message)
+                    .with_hint("the arguments must start with csv, adjacency, jsonl, users or items"))
+            }
+        }
+    }
+}
+
+/// Returns the built-in dataset definitions and those of `custom_file`, which win where both have the same name.
+fn load_dataset_definitions(custom_file: Option<&Path>) -> Result<BTreeMap<String, DatasetDefinition>> {
+    let mut definitions = datasets::built_in_definitions()?;
+    if let Some(path) = custom_file {
+        let text = settings_file::read(path)?;
+        definitions.extend(datasets::parse_definitions(path, &text)?);
+    }
+    Ok(definitions)
+}
+
+/// Prints the name and description of every known dataset, one per line.
+pub(super) fn print_known_datasets(custom_file: Option<&Path>) -> Result<()> {
+    for (name, dataset) in load_dataset_definitions(custom_file)? {
+        output::print_line(format!("{name:<16}{}", dataset.about));
+    }
+    Ok(())
+}
+
+/// Imports the files of a known dataset from `dir`.
+pub(super) async fn import_known_dataset(
+    name: &str,
+    dir: &Path,
+    definitions: Option<&Path>,
+    target: &ImportTarget<'_>,
+    options: PipelineOptions,
+    report: &mut ImportReport,
+) -> Result<()> {
+    let known_datasets = load_dataset_definitions(definitions)?;
+    let Some(dataset) = known_datasets.get(name) else {
+        let known_names: Vec<&str> = known_datasets.keys().map(String::as_str).collect();
+        return Err(CliError::usage(format!("unknown data set {name:?}"))
+            .with_hint(format!("there are {}", known_names.join(", "))));
+    };
+    let (file_groups, notes) = dataset.find_files(dir)?;
+    report.add_plan_notes(notes);
+
+    // Parse all steps first, so that a mistake in the definition cannot leave a partial import.
+    let steps: Vec<ImportStep> = file_groups.into_iter().map(ImportStep::parse).collect::<Result<_>>()?;
+    for ImportStep { file_names, command } in steps {
+        if target.is_undo && !command.reads_events() {
+            let note =
+                format!("{file_names}: --undo removes only events; `docent imports undo NUMBER` also reverts items");
+            report.add_plan_notes(vec![note]);
+            continue;
+        }
+        files::import(&command, target, options, report).await?;
+    }
+    Ok(())
+}
+
+/// Imports a MovieLens directory. Movies come before ratings, so that events find their items.
+pub async fn import_movielens(
+    target: &ImportTarget<'_>,
+    dir: &Path,
+    options: PipelineOptions,
+    report: &mut ImportReport,
+) -> Result<()> {
+    if !dir.is_dir() {
+        return Err(CliError::usage(format!("{} is not a directory", dir.display())));
+    }
+    let open = |name: &str| {
+        InputFile::open(&dir.join(name)).map_err(|error| {
+            error.with_hint(
+                "a MovieLens directory holds ratings.csv and movies.csv; for other files see `docent import --help`",
+            )
+        })
+    };
+    // Open both files first, so that a directory that lacks one fails before anything is imported.
+    let movies = open("movies.csv")?;
+    let ratings = open("ratings.csv")?;
+    pipeline::run("items", entities::open_movielens_movies(movies)?, target, options, report).await?;
+    let ratings = CsvEventSource::open(ratings, &CsvDialect::default(), event_defaults("rating"))?;
+    import_events(ratings, target, options, report).await
+}
+
+/// Imports a generated dataset.
+pub async fn import_generated(
+    target: &ImportTarget<'_>,
+    dataset: Arc<SyntheticDataset>,
+    options: PipelineOptions,
+    report: &mut ImportReport,
+) -> Result<()> {
+    pipeline::run("items", generated::item_source(Arc::clone(&dataset)), target, options, report).await?;
+    pipeline::run("users", generated::user_source(Arc::clone(&dataset)), target, options, report).await?;
+    pipeline::run("events", GeneratedEventSource::new(dataset), target, options, report).await
+}

@@ -1,0 +1,180 @@
+//! The flags of `docent import` that describe the format of a file.
+
+use crate::error::{CliError, Result};
+use crate::import::report::ImportReport;
+use docent_ingest::csv::CsvDialect;
+use docent_ingest::entities::EntityReadOptions;
+use docent_ingest::events::EventDefaults;
+use docent_ingest::file::{self, InputFile};
+use docent_ingest::multi_item::MultiItemFormat;
+use docent_ingest::records::QuoteStyle;
+use docent_ingest::time::{self, TimestampParser, TimestampUnit};
+use docent_ingest::{columns, folders};
+use docent_runtime::{Clock, SystemClock};
+use std::path::PathBuf;
+
+/// The maximum length of a delimiter. A longer one is almost certainly a mistake.
+const MAX_DELIMITER_BYTES: usize = 16;
+
+/// Flags for parsing a delimited file.
+#[derive(Debug, clap::Args)]
+pub(super) struct DelimitedFileFlags {
+    /// Map fields to columns, by name or 1-based number: --map user_id=uid,item_id=3
+    #[arg(long, value_delimiter = ',', value_parser = columns::parse_map, value_name = "FIELD=COLUMN,...")]
+    map: Vec<(String, String)>,
+    /// Field delimiter of one or more characters; "\t" is a tab [default: detected from the first line: , ; | :: or
+    /// tab]
+    #[arg(long, default_value = "", hide_default_value = true)]
+    delimiter: String,
+    /// Handling of double quotes
+    #[arg(long, value_enum, default_value_t)]
+    quotes: QuotesFlag,
+    /// Treat the first line as data; use column numbers in --map
+    #[arg(long)]
+    no_header: bool,
+    #[command(flatten)]
+    pub(super) text: TextFlags,
+}
+
+/// The values of `--quotes`.
+#[derive(Clone, Copy, Debug, Default, clap::ValueEnum)]
+enum QuotesFlag {
+    /// Quoted fields may contain delimiters and line breaks; a doubled quote is a literal quote
+    #[default]
+    Doubled,
+    /// Like doubled, but a backslash in a quoted field also escapes the next character
+    Backslash,
+    /// Quotes are ordinary characters
+    None,
+}
+
+impl From<QuotesFlag> for QuoteStyle {
+    fn from(flag: QuotesFlag) -> QuoteStyle {
+        match flag {
+            QuotesFlag::Doubled => QuoteStyle::Doubled,
+            QuotesFlag::Backslash => QuoteStyle::Backslash,
+            QuotesFlag::None => QuoteStyle::None,
+        }
+    }
+}
+
+/// The values of `--timestamp-unit`.
+#[derive(Clone, Copy, Debug, Default, clap::ValueEnum)]
+enum TimestampUnitFlag {
+    /// Inferred from the magnitude of the number
+    #[default]
+    Auto,
+    /// Seconds since 1970
+    S,
+    /// Milliseconds since 1970
+    Ms,
+    /// Microseconds since 1970
+    Us,
+    /// Nanoseconds since 1970
+    Ns,
+}
+
+impl From<TimestampUnitFlag> for TimestampUnit {
+    fn from(flag: TimestampUnitFlag) -> TimestampUnit {
+        match flag {
+            TimestampUnitFlag::Auto => TimestampUnit::Auto,
+            TimestampUnitFlag::S => TimestampUnit::S,
+            TimestampUnitFlag::Ms => TimestampUnit::Ms,
+            TimestampUnitFlag::Us => TimestampUnit::Us,
+            TimestampUnitFlag::Ns => TimestampUnit::Ns,
+        }
+    }
+}
+
+/// Flags for a file's encoding and time formats.
+#[derive(Debug, clap::Args)]
+pub(super) struct TextFlags {
+    /// Character encoding, such as latin1 or windows-1251 [default: utf-8, or utf-16 if the file has its byte order
+    /// mark]
+    #[arg(long, value_parser = file::parse_encoding)]
+    encoding: Option<&'static encoding_rs::Encoding>,
+    /// Unit of numeric timestamps
+    #[arg(long, value_enum, default_value_t)]
+    timestamp_unit: TimestampUnitFlag,
+    /// Format of ambiguous timestamps, in strptime syntax: '%d/%m/%Y %H:%M'; may be repeated
+    #[arg(long, value_name = "FORMAT", value_parser = time::validate_format)]
+    time_format: Vec<String>,
+}
+
+impl TextFlags {
+    /// Opens all files before any is read, so that a missing one cannot leave a partial import.
+    pub(super) fn open_files(&self, paths: &[PathBuf], report: &mut ImportReport) -> Result<Vec<InputFile>> {
+        let found = folders::find_files(paths)?;
+        report.add_plan_notes(found.notes);
+        Ok(found.inputs.into_iter().map(|input| input.with_encoding(self.encoding)).collect())
+    }
+
+    fn timestamp_parser(&self) -> TimestampParser {
+        TimestampParser { unit: self.timestamp_unit.into(), formats: self.time_format.clone() }
+    }
+}
+
+/// Defaults for every event of a file.
+#[derive(Debug, clap::Args)]
+pub(super) struct EventFlags {
+    /// Type for events without one [default: rating if the value is a rating, otherwise interaction]
+    #[arg(long = "type", value_name = "TYPE", default_value = "", hide_default_value = true)]
+    event_type: String,
+    /// Timestamp for events without one: RFC 3339, or a number in the file's unit [default: the file's modification
+    /// time]
+    #[arg(long)]
+    timestamp: Option<String>,
+    /// Value that means "not rated", such as 0 on a scale of 1 to 10
+    #[arg(long, value_name = "VALUE", allow_negative_numbers = true)]
+    unrated: Option<f32>,
+}
+
+impl EventFlags {
+    pub(super) fn defaults(&self, text: &TextFlags) -> Result<EventDefaults> {
+        let timestamp_parser = text.timestamp_parser();
+        let mut timestamp_ms = None;
+        if let Some(timestamp) = &self.timestamp {
+            let parsed = timestamp_parser.parse(timestamp);
+            timestamp_ms = Some(parsed.map_err(|reason| CliError::usage(format!("--timestamp: {reason}")))?);
+        }
+        Ok(EventDefaults { timestamp_ms, timestamp_parser, unrated: self.unrated, ..event_defaults(&self.event_type) })
+    }
+}
+
+/// Returns the defaults for a file whose events have this type, unless they name another.
+pub(super) fn event_defaults(event_type: &str) -> EventDefaults {
+    let now_ms = SystemClock::default().now_ms();
+    EventDefaults {
+        event_type: event_type.to_owned(),
+        timestamp_ms: None,
+        timestamp_parser: TimestampParser::default(),
+        now_ms,
+        unrated: None,
+    }
+}
+
+impl DelimitedFileFlags {
+    pub(super) fn dialect(&self, context: &[String]) -> Result<CsvDialect> {
+        let delimiter = match self.delimiter.as_str() {
+            "\\t" | "tab" => "\t",
+            text if text.contains(['"', '\n', '\r']) || text.len() > MAX_DELIMITER_BYTES => {
+                return Err(CliError::usage(format!(
+                    "--delimiter {text:?}: must have at most {MAX_DELIMITER_BYTES} bytes and contain no quotes or line breaks"
+                )));
+            }
+            text => text,
+        };
+        Ok(CsvDialect {
+            delimiter: delimiter.to_owned(),
+            quotes: self.quotes.into(),
+            has_header: !self.no_header,
+            map: self.map.clone(),
+            context_columns: context.to_vec(),
+            multi_item: MultiItemFormat::default(),
+        })
+    }
+
+    pub(super) fn read_options(&self) -> Result<EntityReadOptions> {
+        Ok(EntityReadOptions { dialect: self.dialect(&[])?, timestamp_parser: self.text.timestamp_parser() })
+    }
+}

@@ -1,0 +1,245 @@
+//! The subcommands of `docent import` that read files of events, users or items.
+
+use super::file_flags::{DelimitedFileFlags, EventFlags, TextFlags};
+use crate::error::{CliError, Result};
+use crate::import::attributes::preview_attributes;
+use crate::import::event_preview::preview_events;
+use crate::import::pipeline::{self, PipelineOptions};
+use crate::import::report::ImportReport;
+use crate::import::sender::{BatchSender, ImportTarget};
+use docent_ingest::csv::{CsvDialect, CsvEventSource};
+use docent_ingest::events::{AdjacencyEventSource, JsonlEventSource};
+use docent_ingest::file::InputFile;
+use docent_ingest::multi_item::MultiItemFormat;
+use docent_ingest::properties::PropertyTableSource;
+use docent_ingest::row::{self, EntityUpdate, ImportEntity};
+use docent_ingest::time::TimestampParser;
+use docent_ingest::{columns, entities, folders};
+use docent_proto::v1::Event;
+use std::fmt;
+use std::path::PathBuf;
+
+#[derive(Debug, clap::Subcommand)]
+pub(super) enum FileCommand {
+    /// Import events from delimited files: user_id, item_id and optionally event_id, timestamp, type, value,
+    /// session_id, ...
+    Csv {
+        /// Files or folders to import
+        #[arg(required = true, value_name = "FILE")]
+        files: Vec<PathBuf>,
+        #[command(flatten)]
+        delimited: DelimitedFileFlags,
+        /// Columns to store as event context
+        #[arg(long, value_delimiter = ',', value_name = "COLUMN,...")]
+        context: Vec<String>,
+        /// Separator for cells that hold several items
+        #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
+        item_separator: String,
+        /// Item suffixes that give the event type and are stripped from the id: --item-suffixes=-1=click,-0=impression
+        #[arg(long, value_delimiter = ',', value_parser = columns::parse_map, value_name = "ENDING=TYPE,...")]
+        item_suffixes: Vec<(String, String)>,
+        #[command(flatten)]
+        events: EventFlags,
+    },
+    /// Import events from adjacency lists, with lines of the form `user item item ...`
+    Adjacency {
+        /// Files or folders to import
+        #[arg(required = true, value_name = "FILE")]
+        files: Vec<PathBuf>,
+        #[command(flatten)]
+        text: TextFlags,
+        #[command(flatten)]
+        events: EventFlags,
+    },
+    /// Import events from JSON Lines, with the field names of POST /v1/events or common synonyms; unknown fields are
+    /// counted and skipped
+    Jsonl {
+        /// Files or folders to import
+        #[arg(required = true, value_name = "FILE")]
+        files: Vec<PathBuf>,
+        /// Map fields to JSON keys, with dots for nested keys: --map user_id=who.id,item_id=sku
+        #[arg(long, value_delimiter = ',', value_parser = columns::parse_map, value_name = "FIELD=KEY,...")]
+        map: Vec<(String, String)>,
+        #[command(flatten)]
+        text: TextFlags,
+        #[command(flatten)]
+        events: EventFlags,
+    },
+    /// Import users from CSV (user_id; other columns become attributes) or JSON Lines, which may include consent and
+    /// blocks
+    Users {
+        /// Files or folders to import; .jsonl, .ndjson and .json are read as JSON Lines, others as CSV
+        #[arg(required = true, value_name = "FILE")]
+        files: Vec<PathBuf>,
+        #[command(flatten)]
+        delimited: DelimitedFileFlags,
+    },
+    /// Import items from JSON Lines or CSV (item_id, title, categories separated by |, description, published, other
+    /// columns as attributes; or one property per line). Take-down marks are applied
+    Items {
+        /// Files or folders to import; .jsonl, .ndjson and .json are read as JSON Lines, others as CSV
+        #[arg(required = true, value_name = "FILE")]
+        files: Vec<PathBuf>,
+        #[command(flatten)]
+        delimited: DelimitedFileFlags,
+    },
+}
+
+impl FileCommand {
+    /// Returns true if the files hold events, and false if they hold users or items.
+    pub(super) fn reads_events(&self) -> bool {
+        matches!(self, FileCommand::Csv { .. } | FileCommand::Adjacency { .. } | FileCommand::Jsonl { .. })
+    }
+}
+
+/// Formats the subcommand and its files, without the flags.
+impl fmt::Display for FileCommand {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (name, files) = match self {
+            FileCommand::Csv { files, .. } => ("csv", files),
+            FileCommand::Adjacency { files, .. } => ("adjacency", files),
+            FileCommand::Jsonl { files, .. } => ("jsonl", files),
+            FileCommand::Users { files, .. } => ("users", files),
+            FileCommand::Items { files, .. } => ("items", files),
+        };
+        f.write_str(name)?;
+        for file in files {
+            write!(f, " {}", file.display())?;
+        }
+        Ok(())
+    }
+}
+
+/// Imports the files that the command names, one after the other.
+pub(super) async fn import(
+    command: &FileCommand,
+    target: &ImportTarget<'_>,
+    options: PipelineOptions,
+    report: &mut ImportReport,
+) -> Result<()> {
+    match command {
+        FileCommand::Csv { files, delimited, context, item_separator, item_suffixes, events } => {
+            let multi_item =
+                MultiItemFormat { separator: item_separator.clone(), item_suffixes: item_suffixes.clone() };
+            let dialect = CsvDialect { multi_item, ..delimited.dialect(context)? };
+            let inputs = delimited.text.open_files(files, report)?;
+            if let Some(input) = inputs.iter().find(|input| input.is_parquet()) {
+                return Err(CliError::usage(format!("{} is a parquet file", input.name()))
+                    .with_hint("import it with `docent import jsonl`: its columns are read as keys"));
+            }
+            for input in inputs {
+                let source = CsvEventSource::open(input, &dialect, events.defaults(&delimited.text)?)?;
+                import_events(source, target, options, report).await?;
+            }
+        }
+        FileCommand::Adjacency { files, text, events } => {
+            for input in text.open_files(files, report)? {
+                let source = AdjacencyEventSource::open(input, events.defaults(text)?)?;
+                import_events(source, target, options, report).await?;
+            }
+        }
+        FileCommand::Jsonl { files, map, text, events } => {
+            for input in text.open_files(files, report)? {
+                let source = JsonlEventSource::open(input, map, events.defaults(text)?)?;
+                import_events(source, target, options, report).await?;
+            }
+        }
+        FileCommand::Users { files, delimited } => import_users(files, delimited, target, options, report).await?,
+        FileCommand::Items { files, delimited } => import_items(files, delimited, target, options, report).await?,
+    }
+    Ok(())
+}
+
+async fn import_users(
+    files: &[PathBuf],
+    delimited: &DelimitedFileFlags,
+    target: &ImportTarget<'_>,
+    options: PipelineOptions,
+    report: &mut ImportReport,
+) -> Result<()> {
+    let read_options = delimited.read_options()?;
+    let timestamp_parser = &read_options.timestamp_parser;
+    for input in delimited.text.open_files(files, report)? {
+        let source = if has_json_objects(&input) {
+            entities::open_users_jsonl(input, &read_options)?
+        } else {
+            entities::open_users_csv(input, &read_options)?
+        };
+        import_entities("users", source, timestamp_parser, target, options, report).await?;
+    }
+    Ok(())
+}
+
+/// Imports items. Property tables are imported last and together, because one item's properties may span several files.
+async fn import_items(
+    files: &[PathBuf],
+    delimited: &DelimitedFileFlags,
+    target: &ImportTarget<'_>,
+    options: PipelineOptions,
+    report: &mut ImportReport,
+) -> Result<()> {
+    let read_options = delimited.read_options()?;
+    let timestamp_parser = &read_options.timestamp_parser;
+    let mut property_tables = Vec::new();
+    for input in delimited.text.open_files(files, report)? {
+        let source = if has_json_objects(&input) {
+            entities::open_items_jsonl(input, &read_options)?
+        } else if let Some(columns) = PropertyTableSource::detect_columns(&input, &read_options)? {
+            property_tables.push((input, columns));
+            continue;
+        } else {
+            entities::open_items_csv(input, &read_options)?
+        };
+        import_entities("items", source, timestamp_parser, target, options, report).await?;
+    }
+
+    if !property_tables.is_empty() {
+        let source = PropertyTableSource::new(property_tables, read_options.clone());
+        import_entities("items", source, timestamp_parser, target, options, report).await?;
+    }
+    Ok(())
+}
+
+/// Previews how the cluster will interpret the events, then imports them.
+pub(super) async fn import_events<S>(
+    source: S,
+    target: &ImportTarget<'_>,
+    options: PipelineOptions,
+    report: &mut ImportReport,
+) -> Result<()>
+where
+    S: row::ImportSource<Record = Event> + 'static,
+{
+    // The preview may add a rating scale to the schema, which a dry run or an undo must not do.
+    let is_read_only = target.is_dry_run || target.is_undo;
+    let source = preview_events(source, target.cluster, is_read_only).await?;
+    pipeline::run("events", source, target, options, report).await
+}
+
+/// Previews how the attributes of users or items will be stored, then imports them. `kind` names them in the report.
+async fn import_entities<T, S>(
+    kind: &'static str,
+    source: S,
+    timestamp_parser: &TimestampParser,
+    target: &ImportTarget<'_>,
+    options: PipelineOptions,
+    report: &mut ImportReport,
+) -> Result<()>
+where
+    T: ImportEntity,
+    S: row::ImportSource<Record = EntityUpdate<T>> + 'static,
+    for<'a> ImportTarget<'a>: BatchSender<EntityUpdate<T>>,
+{
+    let mut source = preview_attributes(source, timestamp_parser, target.cluster, target.is_dry_run).await?;
+    source.add_plan_note(if target.replace {
+        "--replace: stored fields that the file does not have are removed"
+    } else {
+        "fields that the file lacks are kept unless --replace is given; an empty cell or a null removes a value"
+    });
+    pipeline::run(kind, source, target, options, report).await
+}
+
+/// Returns true for JSON Lines and for Parquet, whose rows are read as JSON objects too.
+fn has_json_objects(input: &InputFile) -> bool {
+    input.is_parquet() || folders::is_json_lines(input.path())
+}

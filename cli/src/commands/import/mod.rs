@@ -1,0 +1,229 @@
+//! `docent import all|dataset|movielens|csv|adjacency|jsonl|users|items|generated`.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `file_flags` | the flags that describe the format of a file |
+//! | `files` | the subcommands that read files of events, users or items |
+//! | `datasets` | known public datasets and the generated one |
+//! | `full_export` | the directory that `docent export all` writes |
+
+mod datasets;
+mod file_flags;
+mod files;
+mod full_export;
+
+pub use datasets::{import_generated, import_movielens};
+
+use crate::commands::generate::DatasetSizeFlags;
+use crate::error::{CliError, Result};
+use crate::global_flags::GlobalFlags;
+use crate::import::pipeline::PipelineOptions;
+use crate::import::registry::ActiveImport;
+use crate::import::report::ImportReport;
+use crate::import::sender::ImportTarget;
+use crate::import::undo;
+use docent_client::ClusterClient;
+use docent_types::limits::MAX_BATCH_SIZE;
+use files::FileCommand;
+use std::fmt;
+use std::path::PathBuf;
+use std::time::Duration;
+
+/// The upper limit of `--parallel`.
+const MAX_CONCURRENT_BATCHES: usize = 64;
+
+/// Flags of `docent import`.
+#[derive(Debug, clap::Args)]
+pub struct ImportArgs {
+    #[command(subcommand)]
+    source: ImportCommand,
+    /// Number of rejected lines to tolerate; with more, the exit code is 4
+    #[arg(long, global = true, default_value_t = 0)]
+    max_errors: u64,
+    /// Write every rejected line to this file, as "file:line: field: reason"
+    #[arg(long, global = true, value_name = "FILE")]
+    rejects: Option<PathBuf>,
+    /// Records per batch, 1 to 10000
+    #[arg(long, global = true, default_value_t = 5_000)]
+    batch: usize,
+    /// Number of batches that are sent concurrently, 1 to 64
+    #[arg(long, global = true, default_value_t = 4)]
+    parallel: usize,
+    /// Time limit for retrying a batch that the cluster does not accept
+    #[arg(long, global = true, value_name = "SECONDS", default_value_t = 120)]
+    retry_timeout: u64,
+    /// Restore deleted items and erased users found in the file; by default they are counted and skipped
+    #[arg(long, global = true)]
+    restore_deleted: bool,
+    /// Remove the fields of items and users that the file does not have; by default only its columns are changed
+    #[arg(long, global = true)]
+    replace: bool,
+    /// Read the whole source and show how it would be imported, but send nothing
+    #[arg(long, global = true)]
+    dry_run: bool,
+    /// Remove the file's events from the cluster, even those that arrived another way; use the same flags as for the
+    /// import. For items, undo the latest import of the same files
+    #[arg(long, global = true)]
+    undo: bool,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum ImportCommand {
+    /// Import the users, items and events from `docent export all` into a new cluster
+    All {
+        /// Directory written by `docent export all`
+        dir: PathBuf,
+    },
+    /// Import a known dataset in its published layout; omit the name to list the known datasets
+    Dataset {
+        /// Name of the dataset
+        name: Option<String>,
+        /// Directory that holds the dataset's files
+        #[arg(requires = "name")]
+        dir: Option<PathBuf>,
+        /// File with additional dataset definitions; see docs/importing.md
+        #[arg(long, value_name = "FILE")]
+        definitions: Option<PathBuf>,
+    },
+    /// Import a MovieLens directory: movies.csv as items, ratings.csv as events
+    Movielens {
+        /// Directory that holds movies.csv and ratings.csv
+        dir: PathBuf,
+    },
+    #[command(flatten)]
+    Files(FileCommand),
+    /// Import a synthetic dataset, the same one that `docent generate` writes
+    Generated(DatasetSizeFlags),
+}
+
+impl ImportCommand {
+    /// Returns true if `--undo` can remove the command's events by reading its files again.
+    fn can_undo_events(&self) -> bool {
+        match self {
+            ImportCommand::Files(command) => command.reads_events(),
+            ImportCommand::Dataset { .. } => true,
+            ImportCommand::All { .. } | ImportCommand::Movielens { .. } | ImportCommand::Generated(_) => false,
+        }
+    }
+}
+
+/// Formats the command and its files as the import registry records them.
+impl fmt::Display for ImportCommand {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            ImportCommand::All { dir } => write!(f, "all {}", dir.display()),
+            ImportCommand::Dataset { name: Some(name), dir: Some(dir), .. } => {
+                write!(f, "dataset {name} {}", dir.display())
+            }
+            ImportCommand::Dataset { .. } => f.write_str("dataset"),
+            ImportCommand::Movielens { dir } => write!(f, "movielens {}", dir.display()),
+            ImportCommand::Files(command) => fmt::Display::fmt(command, f),
+            ImportCommand::Generated(_) => f.write_str("generated"),
+        }
+    }
+}
+
+impl ImportArgs {
+    /// Rejects values that are out of range, and flags that do not apply to the source.
+    fn validate(&self) -> Result<()> {
+        check_range("--batch", self.batch, MAX_BATCH_SIZE)?;
+        check_range("--parallel", self.parallel, MAX_CONCURRENT_BATCHES)?;
+        let reads_only_events = matches!(&self.source, ImportCommand::Files(command) if command.reads_events());
+        if self.replace && reads_only_events {
+            return Err(CliError::usage("--replace applies to items and users, not to events"));
+        }
+        if self.undo && !self.source.can_undo_events() && !self.is_undo_of_items() {
+            return Err(CliError::usage(
+                "--undo applies to items, and to the events of csv, adjacency, jsonl and dataset",
+            )
+            .with_hint("`docent imports undo NUMBER` undoes other imports, but not their changes to users"));
+        }
+        Ok(())
+    }
+
+    fn is_undo_of_items(&self) -> bool {
+        self.undo && matches!(self.source, ImportCommand::Files(FileCommand::Items { .. }))
+    }
+
+    fn pipeline_options(&self) -> PipelineOptions {
+        PipelineOptions {
+            batch_size: self.batch,
+            max_concurrent_batches: self.parallel,
+            retry_timeout: Duration::from_secs(self.retry_timeout),
+        }
+    }
+}
+
+fn check_range(flag: &str, value: usize, max: usize) -> Result<()> {
+    if (1..=max).contains(&value) {
+        return Ok(());
+    }
+    Err(CliError::usage(format!("{flag} {value}: must be 1 to {max}")))
+}
+
+/// Runs the import and prints its summary.
+pub async fn run(flags: &GlobalFlags, args: &ImportArgs) -> Result<()> {
+    args.validate()?;
+    if let ImportCommand::Dataset { name: None, definitions, .. } = &args.source {
+        return datasets::print_known_datasets(definitions.as_deref());
+    }
+    let cluster = flags.cluster_client()?;
+    if args.is_undo_of_items() {
+        return undo_latest_item_import(flags, &cluster, args).await;
+    }
+
+    let mut report = ImportReport::new(args.max_errors, args.rejects.as_deref(), args.dry_run)?;
+    if args.undo {
+        report = report.for_undo();
+    }
+    // Only an import that adds data gets a number, with which it can be undone later.
+    let adds_data = !args.undo && !args.dry_run;
+    let registry_entry = adds_data.then(|| ActiveImport::new(&cluster, &args.source.to_string()));
+    let target = ImportTarget {
+        restore_deleted: args.restore_deleted,
+        replace: args.replace,
+        is_dry_run: args.dry_run,
+        is_undo: args.undo,
+        registry_entry: registry_entry.as_ref(),
+        ..ImportTarget::new(&cluster)
+    };
+    let result = import_source(&args.source, &target, args.pipeline_options(), &mut report).await;
+
+    // A failed import is recorded too, because it may have sent some of its records.
+    let import_number = match &registry_entry {
+        Some(entry) => entry.finish(&report, result.is_ok()).await,
+        None => None,
+    };
+    result?;
+    report.with_import_number(import_number).finish(flags.output)
+}
+
+/// Undoes the latest import of the same item files. The files are not read, because they lack the previous values.
+async fn undo_latest_item_import(flags: &GlobalFlags, cluster: &ClusterClient, args: &ImportArgs) -> Result<()> {
+    let command_text = args.source.to_string();
+    let Some(earlier) = ActiveImport::new(cluster, &command_text).find_earlier().await? else {
+        return Err(CliError::usage(format!("there is no import of \"{command_text}\" left to undo"))
+            .with_hint("find it with `docent imports list`, and run `docent imports undo NUMBER`"));
+    };
+    undo::run(cluster, earlier.number, Some(&earlier), args.dry_run, flags.output).await
+}
+
+async fn import_source(
+    source: &ImportCommand,
+    target: &ImportTarget<'_>,
+    options: PipelineOptions,
+    report: &mut ImportReport,
+) -> Result<()> {
+    match source {
+        ImportCommand::All { dir } => full_export::import(target, dir, options, report).await,
+        ImportCommand::Movielens { dir } => import_movielens(target, dir, options, report).await,
+        ImportCommand::Generated(size) => import_generated(target, size.build_dataset()?, options, report).await,
+        ImportCommand::Dataset { name, dir, definitions } => {
+            let (Some(name), Some(dir)) = (name, dir) else {
+                return Err(CliError::usage("the directory is missing: run `docent import dataset NAME DIR`"));
+            };
+            datasets::import_known_dataset(name, dir, definitions.as_deref(), target, options, report).await
+        }
+        ImportCommand::Files(command) => files::import(command, target, options, report).await,
+    }
+}

@@ -1,0 +1,94 @@
+//! Formats the result of a training job: the version, its main quality metrics and how it compares with baselines.
+
+use crate::output;
+use docent_proto::v1;
+
+/// The message shown for a version without metrics.
+pub(crate) const NOT_EVALUATED_MESSAGE: &str =
+    "not measured: nothing was held out (--holdout 0, or no user has enough positives: a holdout of 0.1 needs five)";
+
+/// Summarizes a finished job and its model. No line exceeds the width of [`output::wrap_text`].
+pub(crate) fn format_summary(job: &v1::Job, model: &v1::Model) -> String {
+    let progress = job.progress.clone().unwrap_or_default();
+    let mut lines = vec![format!(
+        "version {} is {}: trained in {:.1} s, {} exchanged between nodes",
+        model.version,
+        model.state,
+        progress.seconds,
+        output::format_bytes(progress.bytes)
+    )];
+
+    if main_metrics(model).is_empty() {
+        lines.extend(output::wrap_text(NOT_EVALUATED_MESSAGE));
+    } else {
+        lines.extend(metrics_table(model));
+    }
+    lines.extend(output::wrap_text(&model.comparison));
+    lines.join("\n")
+}
+
+/// Returns the lines of a table with a header and one row for each main metric.
+fn metrics_table(model: &v1::Model) -> Vec<String> {
+    let mut lines = vec![format!("  {:<10}  {:>6}  95 % interval", "metric", "value")];
+    for (name, value) in main_metrics(model) {
+        let mut line = format!("  {name:<10}  {value:.4}");
+        if let Some(interval) = confidence_interval(model, name) {
+            line += &format!("  {interval}");
+        }
+        lines.push(line);
+    }
+    lines
+}
+
+/// Returns the names and values of recall and NDCG at each cutoff. `docent evaluate` shows all other metrics.
+fn main_metrics(model: &v1::Model) -> Vec<(&str, f64)> {
+    let mut metrics = Vec::new();
+    for (name, value) in &model.metrics {
+        // A dot marks an interval's bound or a breakdown, as in `recall@10.low`.
+        if (name.starts_with("recall@") || name.starts_with("ndcg@")) && !name.contains('.') {
+            metrics.push((name.as_str(), *value));
+        }
+    }
+    metrics
+}
+
+/// Formats each main metric as `name value (low to high)`.
+pub(crate) fn format_main_metrics(model: &v1::Model) -> Vec<String> {
+    main_metrics(model)
+        .into_iter()
+        .map(|(name, value)| format!("{name} {value:.4}{}", format_confidence_interval(model, name)))
+        .collect()
+}
+
+/// Formats a metric's 95 % confidence interval as ` (low to high)`. The result is empty if the metric has none.
+pub(crate) fn format_confidence_interval(model: &v1::Model, name: &str) -> String {
+    confidence_interval(model, name).map(|interval| format!(" ({interval})")).unwrap_or_default()
+}
+
+fn confidence_interval(model: &v1::Model, name: &str) -> Option<String> {
+    let low = model.metrics.get(&format!("{name}.low"))?;
+    let high = model.metrics.get(&format!("{name}.high"))?;
+    Some(format!("{low:.4} to {high:.4}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_summary_has_an_aligned_table_and_no_long_line() {
+        let metrics = [("ndcg@20", 0.25), ("ndcg@20.low", 0.2), ("ndcg@20.high", 0.3), ("recall@10", 0.5)];
+        let model = v1::Model {
+            metrics: metrics.map(|(name, value)| (name.to_owned(), value)).into(),
+            comparison: "popularity 0.1500, ".repeat(20),
+            ..v1::Model::default()
+        };
+        let summary = format_summary(&v1::Job::default(), &model);
+        let lines: Vec<&str> = summary.lines().collect();
+        let table =
+            ["  metric       value  95 % interval", "  ndcg@20     0.2500  0.2000 to 0.3000", "  recall@10   0.5000"];
+        assert_eq!(lines[1..4], table);
+        assert!(lines.iter().all(|line| line.len() <= 120), "{summary}");
+        assert_eq!(summary.matches("popularity 0.1500").count(), 20);
+    }
+}

@@ -1,0 +1,31 @@
+//! Parses the fields of an item that CSV cells and JSON strings write in the same way.
+
+use crate::row::RejectReason;
+use crate::{cells, time};
+
+/// A cell is split into at most this many categories, which is far more than an item may have.
+const MAX_PARSED_CATEGORIES: usize = 10_000;
+
+pub(crate) const NAMELESS_CATEGORIES: &str = "the categories are not used: they are objects without a name";
+
+/// Reads a printed list, or names separated by `|`. Returns `None` for a list of objects without names.
+pub(crate) fn parse_categories(text: &str) -> Option<Vec<String>> {
+    let names = match cells::parse_list(text) {
+        Some(elements) => cells::element_names(&elements)?,
+        None => {
+            text.split('|').filter(|name| !name.is_empty()).take(MAX_PARSED_CATEGORIES).map(str::to_owned).collect()
+        }
+    };
+    let names = names.iter().map(|name| name.trim()).filter(|name| !name.is_empty() && *name != "(no genres listed)");
+    Some(names.map(str::to_owned).collect())
+}
+
+/// Parses the flag in an `is_taken_down` cell.
+pub(crate) fn parse_taken_down(text: &str) -> Result<bool, RejectReason> {
+    cells::parse_flag(text).ok_or_else(|| {
+        RejectReason::for_field(
+            "is_taken_down",
+            format!("{:?} is neither true nor false", time::truncate_for_message(text)),
+        )
+    })
+}

@@ -14,7 +14,8 @@ use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 static DOCUMENT: LazyLock<Value> = LazyLock::new(|| {
-    serde_json::to_value(docent_api::document(&crate::fake_cluster::fake_algorithms(), settings().node_limits())).unwrap()
+    serde_json::to_value(docent_api::document(&crate::fake_cluster::fake_algorithms(), settings().node_limits()))
+        .unwrap()
 });
 
 /// Returns true if a request's path matches `template`, such as `/v1/items/{id}:restore`.
@@ -144,7 +145,7 @@ async fn every_request_body_has_examples_that_the_gateway_accepts() {
     for (method, template, operation) in operations() {
         let Some(content) = operation.pointer("/requestBody/content/application~1json") else { continue };
         let path = template.replace("users/{id}", "users/ann").replace("{id}", "i7").replace("{name}", "home");
-        let examples = resolved(&content["schema"])["examples"].as_array();
+        let examples = resolve_reference(&content["schema"])["examples"].as_array();
         let examples = examples.unwrap_or_else(|| panic!("{method} {template} has no example"));
         assert_eq!(content["example"], examples[0], "{method} {template}");
         for example in examples {
@@ -162,7 +163,7 @@ async fn every_request_body_has_examples_that_the_gateway_accepts() {
 fn every_example_matches_its_schema() {
     for (name, schema) in DOCUMENT["components"]["schemas"].as_object().unwrap() {
         for example in schema["examples"].as_array().into_iter().flatten() {
-            assert_eq!(fits(schema, example, name), Ok(()));
+            assert_eq!(validate(schema, example, name), Ok(()));
         }
     }
 }

@@ -169,6 +169,6 @@ mod tests {
         assert!(error("members = []").contains("`members` is empty"));
         assert!(error("[[members]]\nname = \"node-1\"\n").contains("`members[0].query` is missing"));
         assert!(error("[[members]]\nname = \"node-1\"\nquerry = \"h:1\"\n").contains("unknown field `querry`"));
-        assert!(error("[[members]]\nname = \"server-1\"\n").contains("node-2 or coordinator-1 was expected"));
+        assert!(error("[[members]]\nname = \"server-1\"\n").contains("expected a name such as node-2"));
     }
 }

@@ -280,7 +280,7 @@ mod tests {
             ("kill leader-of-most-shards", "kill the-king", "the-king"),
             ("elections = 1", "ghosts = 1", "ghosts"),
             ("[expect]", "[space]\n[expect]", "`steps`"),
-            ("\"linear\"", "\"linar\"", "linar"),
+            ("\"linearizability\"", "\"linar\"", "linar"),
             ("[\"sim\", \"drill\"]", "[]", "`backends`"),
         ];
         for (from, to, name) in cases {

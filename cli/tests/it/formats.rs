@@ -28,7 +28,7 @@ use serde::Deserialize;
 use serde_reflection::{Tracer, TracerConfig};
 
 /// The number, and the digest of its layouts.
-const KNOWN: (u8, &str) = (26, "22df93bb44e9763a");
+const KNOWN: (u8, &str) = (27, "5402643fec128c7d");
 
 /// Describes the layout of a type and of all the types that it contains.
 fn layout<T: Deserialize<'static>>() -> String {

@@ -360,7 +360,7 @@ mod tests {
         assert!(
             catalog(0)
                 .held_back_reason(&grown(beside(0.17, 400.0)))
-                .is_some_and(|reason| reason.contains("version 5 0.2000"))
+                .is_some_and(|reason| reason.contains("against 0.2000 for version 5"))
         );
     }
 

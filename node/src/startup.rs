@@ -57,11 +57,11 @@ use tokio::sync::watch;
 const ALGORITHMS: &[&dyn Algorithm] = &[
     &docent_families::hybrid::HybridAlgorithm,
     &docent_families::blend::BlendAlgorithm,
-    &docent_families::ials::IalsAlgorithm,
-    &docent_families::graph::GraphAlgorithm,
-    &docent_families::gradient::GradientAlgorithm::Softmax,
-    &docent_families::gradient::GradientAlgorithm::Tower,
-    &docent_families::transitions::TransitionsAlgorithm,
+    &docent_families::channels::ials::IalsAlgorithm,
+    &docent_families::channels::graph::GraphAlgorithm,
+    &docent_families::channels::gradient::GradientAlgorithm::Softmax,
+    &docent_families::channels::gradient::GradientAlgorithm::Tower,
+    &docent_families::channels::transitions::TransitionsAlgorithm,
 ];
 
 /// Returns the names and settings of all algorithms.

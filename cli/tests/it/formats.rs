@@ -1,7 +1,7 @@
 //! Guards the format version (decision 0012) with a digest of every layout that is stored or sent between members.
 
 use docent_coordinator::metadata::{CommandOutput, CoordinatorCommand, CoordinatorOutcome, CoordinatorState};
-use docent_families::graph::GraphQuery;
+use docent_families::channels::graph::GraphQuery;
 use docent_proto::internal::{coordinator, shard};
 use docent_serving::algorithm::ItemPayloadKind;
 use docent_shard::item_import::{FieldName, FieldValue, PriorState, UndoRecord};

@@ -17,13 +17,9 @@
 //! that learn one vector per item.
 
 pub mod blend;
-pub mod gradient;
-pub mod graph;
+pub mod channels;
 pub mod hybrid;
-pub mod ials;
 pub mod part;
-pub mod transitions;
-mod vectors;
 
 use docent_serving::algorithm::ServableAlgorithm;
 use docent_train::algorithm::TrainableAlgorithm;

@@ -4,7 +4,7 @@
 //! Each model is trained in a run of its own. Between runs, the workers retain the earlier model's ranker or parts.
 
 use super::{BlendGlobal, BlendModelKind, BlendRequest, partner};
-use crate::graph::GraphAlgorithm;
+use crate::channels::graph::GraphAlgorithm;
 use crate::part::{self, GlobalPart};
 use docent_model::{
     blend::{

@@ -7,10 +7,10 @@ mod worker;
 
 pub use worker::BlendRequest;
 
-use crate::graph::{self, GraphAlgorithm, GraphGlobal, ranker::NeighbourRanker};
+use crate::channels::graph::{self, GraphAlgorithm, GraphGlobal, ranker::NeighbourRanker};
 use crate::part::{self, GlobalPart};
-use crate::vectors::{VectorAlgorithm, VectorParameters, ranker::VectorRanker};
-use crate::{gradient::GradientAlgorithm, ials::IalsAlgorithm};
+use crate::channels::vectors::{VectorAlgorithm, VectorParameters, ranker::VectorRanker};
+use crate::channels::{gradient::GradientAlgorithm, ials::IalsAlgorithm};
 use async_trait::async_trait;
 use docent_serving::algorithm::{ServableAlgorithm, ServingModel};
 use docent_train::algorithm::{DriverTrainer, EvaluationRanker, TrainableAlgorithm, WorkerTrainer};

@@ -2,9 +2,9 @@
 //! and with its popularity at training time, and combines the three scores.
 
 use super::CANDIDATES_PER_MODEL;
-use crate::graph::serving::{self as graph, GraphQuery, NeighbourQuery as _, NeighbourRetriever};
+use crate::channels::graph::serving::{self as graph, GraphQuery, NeighbourQuery as _, NeighbourRetriever};
 use crate::part;
-use crate::vectors::{VectorParameters, retriever::VectorRetriever};
+use crate::channels::vectors::{VectorParameters, retriever::VectorRetriever};
 use docent_index::{Exclusions, ScoredItem, dot};
 use docent_model::ModelError;
 use docent_model::blend::Blend;

@@ -7,9 +7,9 @@ use super::features::{
 };
 use super::model::HybridParameters;
 use super::query::{ContentPayload, HybridQuery, LAST, RECENT};
-use crate::graph::serving::{GraphQuery, build_retriever};
+use crate::channels::graph::serving::{GraphQuery, build_retriever};
 use crate::part::{HybridPart, ItemActivity, ItemContent};
-use crate::vectors::retriever::VectorRetriever;
+use crate::channels::vectors::retriever::VectorRetriever;
 use docent_index::{
     ExclusionSet, Exclusions, IndexSettings, NeighbourIndex, NeighbourScores, ScoredItem, SearchEngineKind,
 };

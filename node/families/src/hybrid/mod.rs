@@ -38,8 +38,9 @@ pub use replay::ReplayedUser;
 pub use worker::{HybridBlob, HybridRequest};
 
 use crate::part::{GlobalPart, HybridPart, PartItem};
-use crate::vectors::VectorAlgorithm;
-use crate::{blend::BlendAlgorithm, graph::GraphAlgorithm, ials::IalsAlgorithm, transitions};
+use crate::channels::vectors::VectorAlgorithm;
+use crate::blend::BlendAlgorithm;
+use crate::channels::{graph::GraphAlgorithm, ials::IalsAlgorithm, transitions};
 use async_trait::async_trait;
 use docent_serving::algorithm::{ServableAlgorithm, ServingModel};
 use docent_train::algorithm::{DriverTrainer, EvaluationRanker, TrainableAlgorithm, WorkerTrainer};

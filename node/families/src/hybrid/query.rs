@@ -3,7 +3,7 @@
 use super::content_index::ContentEntry;
 use super::model::HybridParameters;
 use super::window_features::{GroupHash, MAX_WINDOW_LIKES, TimedLike, WindowValues};
-use crate::graph::GraphQuery;
+use crate::channels::graph::GraphQuery;
 use docent_model::arithmetic::{add_scaled, inverse_norm, with_norm};
 use docent_model::content::{SparseVector, content_profile};
 use docent_placement::hash::fingerprint;

@@ -4,10 +4,10 @@ mod plans;
 pub(crate) use plans::*;
 
 use bytes::Bytes;
-use docent_families::{
-    Algorithm, blend::BlendAlgorithm, gradient::GradientAlgorithm, graph::GraphAlgorithm, hybrid::HybridAlgorithm,
-    ials::IalsAlgorithm, transitions::TransitionsAlgorithm,
+use docent_families::channels::{
+    gradient::GradientAlgorithm, graph::GraphAlgorithm, ials::IalsAlgorithm, transitions::TransitionsAlgorithm,
 };
+use docent_families::{Algorithm, blend::BlendAlgorithm, hybrid::HybridAlgorithm};
 use docent_placement::hash::fingerprint;
 use docent_shard::context_features;
 use docent_train::{

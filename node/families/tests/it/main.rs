@@ -13,8 +13,8 @@ mod tower;
 mod warm_start;
 
 use docent_families::{
-    gradient::{self, SamplingMassesResponse, StepPosition},
-    graph as counting, ials,
+    channels::gradient::{self, SamplingMassesResponse, StepPosition},
+    channels::{graph as counting, ials},
     part::{self, GlobalPart},
 };
 use docent_model::{AdjacencyMatrix, FoldInSolver, TrainingKernel, category_means, gramian, graph, reduction_tree};

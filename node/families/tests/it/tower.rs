@@ -2,7 +2,7 @@
 //! vectors.
 use crate::fixture::{CLUSTERS, TestDataset, TrainingFixture, biased_plan, blob, open, random_assignment, tower_plan};
 use docent_families::{
-    gradient::{self, FeatureCountsResponse, GradientBlob, SoftmaxGlobal, StepPosition, TowerGlobal},
+    channels::gradient::{self, FeatureCountsResponse, GradientBlob, SoftmaxGlobal, StepPosition, TowerGlobal},
     part::{self, GlobalPart},
 };
 use docent_model::{

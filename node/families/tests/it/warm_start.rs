@@ -5,7 +5,7 @@ use crate::{
     },
     hashes, with_evaluation,
 };
-use docent_families::ials;
+use docent_families::channels::ials;
 use docent_train::{JobPlan, JobResult, PartRef, TrainError, TrainRequest, WorkerAssignment};
 use std::{collections::BTreeMap, sync::Arc};
 

@@ -14,7 +14,7 @@ use super::{
     towers::TowerState,
     versioned_rows::VersionedRows,
 };
-use crate::vectors::{
+use crate::channels::vectors::{
     means,
     ranker::{UserRows, VectorRanker},
 };

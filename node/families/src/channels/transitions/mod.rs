@@ -9,8 +9,8 @@
 //! An item appears in a history once, at the time of its newest positive event. Ties in time are broken by item id.
 mod model;
 
-use crate::graph::worker::{NeighbourWorker, PairCounting};
-use crate::graph::{NeighbourDriver, ranker};
+use crate::channels::graph::worker::{NeighbourWorker, PairCounting};
+use crate::channels::graph::{NeighbourDriver, ranker};
 use crate::part::{self, GlobalPart};
 use docent_model::AdjacencyMatrix;
 use docent_model::graph::{CooccurrenceCounter, GraphFilterSettings};

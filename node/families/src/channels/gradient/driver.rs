@@ -6,7 +6,7 @@ use super::{
     bounded_staleness, dense::DenseOptimizer,
 };
 use crate::part::{self, GlobalPart};
-use crate::vectors::means::MeanVectors;
+use crate::channels::vectors::means::MeanVectors;
 use async_trait::async_trait;
 use docent_model::{kernel::NUMERICS_VERSION, reduction_tree, softmax::plan};
 use docent_train::algorithm::DriverTrainer;

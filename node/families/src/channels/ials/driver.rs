@@ -2,7 +2,7 @@
 
 use super::{IalsGlobal, IalsRequest, IalsRunSettings};
 use crate::part::{self, GlobalPart};
-use crate::vectors::means::MeanVectors;
+use crate::channels::vectors::means::MeanVectors;
 use async_trait::async_trait;
 use docent_model::{
     IalsHyperparameters, gramian, kernel::NUMERICS_VERSION, reduction_tree, settings::popularity_weight,

@@ -1,6 +1,6 @@
 //! Scores items from a user's most recent likes, both in serving and in the offline evaluation.
 
-use crate::graph::serving::{NeighbourQuery, build_retriever};
+use crate::channels::graph::serving::{NeighbourQuery, build_retriever};
 use crate::part::{self, NeighbourPart};
 use docent_index::{NeighbourIndex, NeighbourScores, SearchHit, TopK};
 use docent_model::{AdjacencyMatrix, parallel};

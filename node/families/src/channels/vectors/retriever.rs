@@ -247,7 +247,7 @@ fn trained_rows(parts: &[part::VectorPart], slots: SlotRange) -> Result<BTreeMap
 mod tests {
     use super::*;
     use crate::part::PartItem;
-    use crate::vectors::{
+    use crate::channels::vectors::{
         fold_in::UserEncoder,
         means::{CategoryMean, MeanVectors},
     };

@@ -28,7 +28,7 @@ pub use global::{SoftmaxGlobal, TowerGlobal};
 pub use message::{FeatureCountsResponse, GradientBlob, GradientRequest, SamplingMassesResponse, StepPosition};
 
 use crate::part::{self, GlobalPart};
-use crate::vectors::{VectorAlgorithm, VectorOptions, VectorParameters, fold_in::UserEncoder, ranker};
+use crate::channels::vectors::{VectorAlgorithm, VectorOptions, VectorParameters, fold_in::UserEncoder, ranker};
 use docent_model::blend::{BlendChannel, ChannelWeights, ScoreTransform};
 use docent_model::{
     settings::MAX_DIM,

@@ -6,7 +6,7 @@ use super::{
     precision::RowPrecision,
 };
 use crate::part::VectorPart;
-use crate::vectors::{
+use crate::channels::vectors::{
     means,
     ranker::{UserRows, VectorRanker},
 };

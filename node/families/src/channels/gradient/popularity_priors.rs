@@ -2,7 +2,7 @@
 //! every step, and appended as a bias to the rows that are evaluated and published.
 
 use super::worker::GradientWorker;
-use crate::vectors::ranker::{UserRows, VectorRanker};
+use crate::channels::vectors::ranker::{UserRows, VectorRanker};
 use docent_model::softmax::{SoftmaxHyperparameters, append_biases, popularity_prior};
 use docent_train::worker::ItemNumbering;
 use docent_train::{TrainError, TrainResponse};

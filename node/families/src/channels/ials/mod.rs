@@ -21,7 +21,7 @@ mod worker;
 pub use worker::{IalsBlob, IalsRequest};
 
 use crate::part::{self, GlobalPart};
-use crate::vectors::{
+use crate::channels::vectors::{
     VectorAlgorithm, VectorOptions, VectorParameters, fold_in::UserEncoder, means::MeanVectors, ranker,
 };
 use docent_model::blend::{BlendChannel, ChannelWeights, ScoreTransform};

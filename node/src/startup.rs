@@ -27,7 +27,7 @@ use crate::training::job_runner::JobRunner;
 use crate::training::snapshot::TrainingSnapshots;
 use crate::training::transport::{RpcWorkerTransport, TrainService};
 use crate::user_query::UserQueryService;
-use docent_families::Algorithm;
+use docent_families::presets::ALGORITHMS;
 use docent_gateway::{Gateway, GatewaySettings};
 use docent_journal::Journal;
 use docent_meta::LocalMetaStore;
@@ -52,17 +52,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
-
-/// All algorithms, in order of preference. A job that names none trains the first that accepts its settings.
-const ALGORITHMS: &[&dyn Algorithm] = &[
-    &docent_families::hybrid::HybridAlgorithm,
-    &docent_families::blend::BlendAlgorithm,
-    &docent_families::channels::ials::IalsAlgorithm,
-    &docent_families::channels::graph::GraphAlgorithm,
-    &docent_families::channels::gradient::GradientAlgorithm::Softmax,
-    &docent_families::channels::gradient::GradientAlgorithm::Tower,
-    &docent_families::channels::transitions::TransitionsAlgorithm,
-];
 
 /// Returns the names and settings of all algorithms.
 pub fn algorithm_registry() -> AlgorithmRegistry {

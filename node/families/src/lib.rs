@@ -1,30 +1,26 @@
-//! Docent's recommendation algorithms.
+//! Docent's recommendation algorithms. A model is a list of channels plus a ranker.
 //!
-//! | module | algorithm |
+//! | module | contents |
 //! |---|---|
-//! | [`ials`] | matrix factorization by implicit alternating least squares |
-//! | [`graph`] | an item-item graph filter, of which item-kNN is a special case |
-//! | [`gradient`] | sampled softmax and two-tower models, trained with a parameter server |
-//! | [`transitions`] | sequential rules: decayed counts of which item follows which |
-//! | [`blend`] | a weighted combination of the graph filter, a vector model and popularity |
-//! | [`hybrid`] | multi-channel retrieval (graph, transitions, iALS, content, context) with a learned ranker |
+//! | [`presets`] | the algorithms that users can train, each a list of channels |
+//! | [`channels`] | the sources of candidates and scores, one folder each |
+//! | [`ranker`] | the rankers that order the channels' candidates, and their features, one file each |
+//! | [`composite`] | the training and serving of a model with several channels |
+//! | [`part`] | the file formats of models |
 //!
-//! Each module holds its algorithm's settings, the driver's and the workers' sides of training (see `docent_train`),
-//! and the serving code. Serving has two steps: one node turns a user's history into an encoded query, and every item
-//! shard scores its own items against that query.
-//!
-//! Two modules are shared: [`part`] defines the file formats, and `vectors` has the fold-in and retrieval of all models
-//! that learn one vector per item.
+//! Serving has two steps: one node turns a user's history into an encoded query, and every item shard scores its own
+//! items against that query.
 
-pub mod blend;
 pub mod channels;
-pub mod hybrid;
+pub mod composite;
 pub mod part;
+pub mod presets;
+pub mod ranker;
 
 use docent_serving::algorithm::ServableAlgorithm;
 use docent_train::algorithm::TrainableAlgorithm;
 
-/// An algorithm that can be both trained and served. The node's `startup.rs` lists the algorithms of the binary.
+/// An algorithm that can be both trained and served. [`presets::ALGORITHMS`] lists them.
 pub trait Algorithm: TrainableAlgorithm + ServableAlgorithm {}
 
 impl<F: TrainableAlgorithm + ServableAlgorithm> Algorithm for F {}

@@ -10,6 +10,7 @@
 //! | [`exact`] | the exact engine: a quantized AVX2 scan, then exact scores for the remaining rows |
 //! | `hnsw` | the approximate engine (feature `faiss`), with a recall floor |
 //! | [`score`] | the definition of a score and of a valid vector |
+//! | [`sparse_scores`] | sums of scores for the few items that a query reaches |
 //! | [`top_k`] | collecting the best k hits, and the rule for ties |
 //! | [`bitmap`] | the rows that a query may return |
 //! | [`exclusions`], [`subset`] | excluding items, and restricting a search to a subset |
@@ -35,6 +36,7 @@ mod sample;
 pub mod score;
 pub mod segment;
 pub mod settings;
+pub mod sparse_scores;
 pub mod subset;
 pub mod top_k;
 
@@ -44,11 +46,13 @@ pub use exact::{ExactSegment, ScanKernel};
 pub use exclusions::{ExclusionSet, Exclusions};
 #[cfg(feature = "faiss")]
 pub use hnsw::HnswSegment;
-pub use items::neighbours::{NeighbourIndex, NeighbourScores, SourceItems};
-pub use items::{ItemIndex, NeighbourEdge, ScoredItem, VectorQuery};
+pub use items::neighbours::{NeighbourIndex, NeighbourScores};
+pub use items::posting_lists::{NeighbourEdge, PostingLists, SourceItems};
+pub use items::{ItemIndex, ScoredItem, VectorQuery};
 pub use limits::{MAX_COMPONENT, MAX_DIM};
 pub use score::dot;
 pub use segment::{SegmentQuery, VectorSegment};
 pub use settings::{HnswSettings, IndexSettings, SearchEngineKind};
+pub use sparse_scores::SparseScores;
 pub use subset::{ItemNumbering, ItemSubset};
 pub use top_k::{SearchHit, TopK};

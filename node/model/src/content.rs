@@ -7,14 +7,22 @@
 //! Each frequent term also has a centroid: the mean direction of the trained rows of its items, minus the mean
 //! direction of all items. An item without likes gets the weighted sum of its terms' centroids as its row. The
 //! exponents were tuned on citeulike's `cold_item_val` split.
+//!
+//! # Champion lists
+//!
+//! In a large catalog a common term has very many items. Retrieval then reads only the term's *champions*: the items
+//! with the highest *impact*, which is the term's weight in the item times a measure of the item's popularity (Manning,
+//! Raghavan and Schütze, *Introduction to Information Retrieval*, 7.1.3 and 7.1.4). The vocabulary stores the minimum
+//! impact of each term, so whether an item is a champion does not depend on the other items of its shard.
 
 use crate::arithmetic::{add_scaled, dot, inverse_norm, ln, power, with_norm};
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 
-/// The vocabulary keeps at most this many terms, the most frequent ones.
-const MAX_VOCABULARY_TERMS: usize = 1 << 16;
+/// The vocabulary keeps this many terms, or as many as there are items if that is more.
+const MIN_TERM_LIMIT: usize = 1 << 18;
+/// The upper bound of that limit. Term numbers are sent as `f32` values, which represent numbers up to 2^24 exactly.
+const MAX_TERM_LIMIT: usize = 1 << 24;
 /// An item's vector keeps at most this many terms, those with the largest weights.
 const MAX_ITEM_TERMS: usize = 128;
 /// The limit on the values of all centroids together. It allows 16,384 centroids of 64 dimensions.
@@ -24,13 +32,66 @@ const MAX_CENTROID_VALUES: usize = 1 << 20;
 /// negative frequencies.
 pub type TermFrequencies = Vec<(u64, f32)>;
 /// Pairs of a term's number in a [`Vocabulary`] and its weight, sorted by number.
-pub type SparseVector = Vec<(u16, f32)>;
+pub type SparseVector = Vec<(u32, f32)>;
+
+/// The number of items that have each term. Counts of disjoint sets of items can be merged in any order.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct TermCounts(Vec<(u64, u32)>);
+
+impl TermCounts {
+    /// Counts the terms of some items, each of which stands for `items_per_entry` items of the catalog.
+    pub fn from_items<'a>(items: impl Iterator<Item = &'a TermFrequencies>, items_per_entry: f64) -> TermCounts {
+        // Every item has a value on every axis of an embedding. Counting only positive values keeps the axis's inverse
+        // document frequency above 0.
+        let present = items.flatten().filter(|(_, frequency)| *frequency > 0.0);
+        let TermCounts(mut counts) = TermCounts::from_pairs(present.map(|(hash, _)| (*hash, 1)).collect());
+        for (_, count) in &mut counts {
+            *count = (f64::from(*count) * items_per_entry) as u32;
+        }
+        TermCounts(counts)
+    }
+
+    /// Sums the counts of disjoint sets of items.
+    pub fn merge(parts: impl Iterator<Item = TermCounts>) -> TermCounts {
+        TermCounts::from_pairs(parts.flat_map(|counts| counts.0).collect())
+    }
+
+    fn from_pairs(mut pairs: Vec<(u64, u32)>) -> TermCounts {
+        pairs.sort_unstable();
+        let by_term = pairs.chunk_by(|a, b| a.0 == b.0);
+        TermCounts(by_term.map(|pairs| (pairs[0].0, pairs.iter().map(|(_, count)| count).sum())).collect())
+    }
+}
+
+/// An item of the random sample on which a [`Vocabulary`] is fitted.
+#[derive(Clone, Copy, Debug)]
+pub struct SampledItem<'a> {
+    pub terms: &'a TermFrequencies,
+    /// The item's trained vector.
+    pub row: &'a [f32],
+    /// See [`popularity_factor`].
+    pub popularity_factor: f32,
+}
+
+/// Returns the factor by which an item's term weights are multiplied to give their impacts. It grows with the logarithm
+/// of the item's positives, and the fingerprint breaks ties.
+pub fn popularity_factor(positives: u32, fingerprint: u64) -> f32 {
+    let tie_break = (fingerprint % 1_024) as f64 / 1_024.0;
+    ln(2.0 + f64::from(positives) + tie_break) as f32
+}
 
 /// The terms that occur in at least two items, numbered in order of decreasing frequency.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Vocabulary {
     /// The hash, number and inverse document frequency of each term, sorted by hash.
-    terms: Vec<(u64, u16, f32)>,
+    terms: Vec<(u64, u32, f32)>,
+    /// The approximate number of each term's champions, by term number.
+    champion_counts: Vec<u32>,
+    /// The impact that makes an item a champion, by term number. Rarer terms lie beyond the end, and all their items
+    /// are champions.
+    min_impacts: Vec<f32>,
+    /// The number of terms that occur in at least two items, but exceeded the limit on the vocabulary's size.
+    dropped_term_count: u64,
     /// The mean norm of the items' TF-IDF vectors before normalization.
     pivot: f32,
     /// The centroids, indexed by term number. Rare terms lie beyond the end and have none.
@@ -40,50 +101,91 @@ pub struct Vocabulary {
 }
 
 impl Vocabulary {
-    /// Builds the vocabulary from the terms and the trained row of each item.
-    pub fn fit(items: &[(&TermFrequencies, &[f32])]) -> Vocabulary {
-        let mut counts = BTreeMap::<u64, u32>::new();
-        for (terms, _) in items {
-            for (hash, frequency) in *terms {
-                // Every item has a value on every axis of an embedding. Counting only positive values keeps the axis's
-                // inverse document frequency above 0.
-                if *frequency > 0.0 {
-                    *counts.entry(*hash).or_default() += 1;
-                }
-            }
-        }
-        let mut counts: Vec<(u64, u32)> = counts.into_iter().filter(|(_, count)| *count > 1).collect();
+    /// Builds the vocabulary of a catalog of `item_count` items from the `counts` of all their terms and from a random
+    /// `sample` of them. Each term gets about `max_champions` champions at most.
+    pub fn fit(counts: TermCounts, item_count: usize, sample: &[SampledItem<'_>], max_champions: u32) -> Vocabulary {
+        let TermCounts(mut counts) = counts;
+        counts.retain(|(_, count)| *count > 1);
         counts.sort_by_key(|(_, count)| Reverse(*count));
-        counts.truncate(MAX_VOCABULARY_TERMS);
+        let term_limit = item_count.clamp(MIN_TERM_LIMIT, MAX_TERM_LIMIT);
+        let dropped_term_count = counts.len().saturating_sub(term_limit) as u64;
+        counts.truncate(term_limit);
 
         let mut terms = Vec::with_capacity(counts.len());
-        for (number, (hash, count)) in (0..=u16::MAX).zip(counts) {
-            let idf = power(ln((items.len() + 1) as f64 / f64::from(count)), 1.5) as f32;
-            terms.push((hash, number, idf));
+        for (number, (hash, count)) in (0..).zip(&counts) {
+            let idf = power(ln((item_count + 1) as f64 / f64::from(*count)), 1.5) as f32;
+            terms.push((*hash, number, idf));
         }
         terms.sort_unstable_by_key(|(hash, ..)| *hash);
 
-        let row_norm = mean_nonzero_norm(items.iter().map(|(_, row)| dot(row, row).sqrt()));
-        let mut vocabulary = Vocabulary { terms, row_norm, ..Vocabulary::default() };
-        vocabulary.pivot = mean_nonzero_norm(items.iter().map(|(terms, _)| norm(&vocabulary.tf_idf(terms))));
-        vocabulary.centroids = vocabulary.centroids(items);
+        let row_norm = mean_nonzero_norm(sample.iter().map(|item| dot(item.row, item.row).sqrt()));
+        let champion_counts = counts.iter().map(|(_, count)| max_champions.min(*count)).collect();
+        let mut vocabulary =
+            Vocabulary { terms, champion_counts, dropped_term_count, row_norm, ..Vocabulary::default() };
+        vocabulary.pivot = mean_nonzero_norm(sample.iter().map(|item| norm(&vocabulary.tf_idf(item.terms))));
+        vocabulary.centroids = vocabulary.centroids(sample);
+        let common_term_count = counts.partition_point(|(_, count)| *count > max_champions);
+        let sampled_champions = (max_champions as usize * sample.len()).div_ceil(item_count.max(1));
+        vocabulary.min_impacts = vocabulary.min_impacts(sample, common_term_count, sampled_champions);
         vocabulary
     }
 
-    fn centroids(&self, items: &[(&TermFrequencies, &[f32])]) -> Vec<Vec<f32>> {
-        let dim = items.first().map_or(1, |(_, row)| row.len().max(1));
+    /// Returns, for each of the `term_count` most frequent terms, the impact that `champion_count` items of the sample
+    /// reach.
+    fn min_impacts(&self, sample: &[SampledItem<'_>], term_count: usize, champion_count: usize) -> Vec<f32> {
+        if term_count == 0 {
+            return Vec::new();
+        }
+        let mut impacts_by_term = vec![Vec::new(); term_count];
+        for item in sample {
+            for (term, weight) in self.vector(item.terms) {
+                let Some(impacts) = impacts_by_term.get_mut(term as usize) else { break };
+                impacts.push(weight.abs() * item.popularity_factor);
+            }
+        }
+        let mut min_impacts = Vec::with_capacity(term_count);
+        for mut impacts in impacts_by_term {
+            impacts.sort_unstable_by(|a, b| b.total_cmp(a));
+            min_impacts.push(impacts.get(champion_count.saturating_sub(1)).copied().unwrap_or(0.0));
+        }
+        min_impacts
+    }
+
+    /// Returns true if an item with this weight for a term, and with this [`popularity_factor`], is one of the term's
+    /// champions.
+    pub fn is_champion(&self, term: u32, weight: f32, popularity_factor: f32) -> bool {
+        self.min_impacts.get(term as usize).is_none_or(|min_impact| weight.abs() * popularity_factor >= *min_impact)
+    }
+
+    /// Returns the approximate number of a term's champions in the whole catalog.
+    pub fn champion_count(&self, term: u32) -> usize {
+        self.champion_counts.get(term as usize).map_or(0, |count| *count as usize)
+    }
+
+    /// Returns the number of terms.
+    pub fn term_count(&self) -> usize {
+        self.terms.len()
+    }
+
+    /// Returns the number of terms that were left out because the vocabulary was full. They are the rarest ones.
+    pub fn dropped_term_count(&self) -> u64 {
+        self.dropped_term_count
+    }
+
+    fn centroids(&self, items: &[SampledItem<'_>]) -> Vec<Vec<f32>> {
+        let dim = items.first().map_or(1, |item| item.row.len().max(1));
         let mut center = vec![0.0; dim];
-        for (_, row) in items {
+        for SampledItem { row, .. } in items {
             add_scaled(&mut center, inverse_norm(row) / items.len() as f32, row);
         }
 
         // Each count starts at 2, as if two items lay at the center. This shrinks the centroids of rare terms.
         let mut sums = vec![(vec![0.0; dim], 2.0f32); self.terms.len().min(MAX_CENTROID_VALUES / dim)];
-        for (terms, row) in items {
+        for SampledItem { terms, row, .. } in items {
             let mut direction = with_norm(row.to_vec(), 1.0);
             add_scaled(&mut direction, -1.0, &center);
             for (term, weight) in self.tf_idf(terms) {
-                let Some((sum, count)) = sums.get_mut(usize::from(term)) else { break };
+                let Some((sum, count)) = sums.get_mut(term as usize) else { break };
                 add_scaled(sum, weight.signum(), &direction);
                 *count += 1.0;
             }
@@ -111,7 +213,7 @@ impl Vocabulary {
     pub fn cold_start_vector(&self, vector: &SparseVector) -> Option<Vec<f32>> {
         let mut row = vec![0.0; self.centroids.first()?.len()];
         for (term, weight) in vector {
-            if let Some(centroid) = self.centroids.get(usize::from(*term)) {
+            if let Some(centroid) = self.centroids.get(*term as usize) {
                 add_scaled(&mut row, *weight, centroid);
             }
         }
@@ -122,7 +224,7 @@ impl Vocabulary {
     pub fn is_valid(&self, dim: usize) -> bool {
         let weights = self.terms.iter().map(|(.., idf)| idf).chain([&self.pivot, &self.row_norm]);
         self.centroids.iter().all(|centroid| centroid.len() == dim)
-            && weights.chain(self.centroids.iter().flatten()).all(|value| value.is_finite())
+            && weights.chain(&self.min_impacts).chain(self.centroids.iter().flatten()).all(|value| value.is_finite())
     }
 }
 
@@ -145,7 +247,7 @@ pub fn similarity(a: &SparseVector, b: &SparseVector) -> f32 {
     a.iter().filter_map(|(term, weight)| Some(weight * term_weight(b, *term)?)).sum()
 }
 
-fn term_weight(vector: &SparseVector, term: u16) -> Option<f32> {
+fn term_weight(vector: &SparseVector, term: u32) -> Option<f32> {
     let index = vector.binary_search_by_key(&term, |(term, _)| *term).ok()?;
     Some(vector[index].1)
 }
@@ -185,11 +287,44 @@ fn mean_nonzero_norm(norms: impl Iterator<Item = f32>) -> f32 {
 mod tests {
     use super::*;
 
+    /// Fits a vocabulary on all items. Their rows alternate between two axes, and item i has i positives.
+    fn fit(terms: &[TermFrequencies], max_champions: u32) -> Vocabulary {
+        let rows = [&[2.0, 0.0][..], &[0.0, 2.0]];
+        let mut sample = Vec::new();
+        for (item, terms) in terms.iter().enumerate() {
+            let popularity_factor = popularity_factor(item as u32, 0);
+            sample.push(SampledItem { terms, row: rows[item % 2], popularity_factor });
+        }
+        Vocabulary::fit(TermCounts::from_items(terms.iter(), 1.0), terms.len(), &sample, max_champions)
+    }
+
+    #[test]
+    fn a_common_term_has_its_most_popular_items_as_champions_and_a_rare_term_has_all() {
+        let terms: Vec<TermFrequencies> = (0..40).map(|item| vec![(item % 2, 1.0), (10 + item / 2, 1.0)]).collect();
+        let vocabulary = fit(&terms, 3);
+        let mut champions_of_common_terms = Vec::new();
+        for (item, terms) in (0..).zip(&terms) {
+            let [(common, common_weight), (rare, rare_weight)] = vocabulary.vector(terms)[..] else { panic!() };
+            assert!(vocabulary.is_champion(rare, rare_weight, popularity_factor(item, 0)));
+            assert_eq!([common, rare].map(|term| vocabulary.champion_count(term)), [3, 2]);
+            if vocabulary.is_champion(common, common_weight, popularity_factor(item, 0)) {
+                champions_of_common_terms.push(item);
+            }
+        }
+        assert_eq!(champions_of_common_terms, Vec::from_iter(34..40));
+    }
+
+    #[test]
+    fn terms_beyond_the_limit_are_counted() {
+        let counts = TermCounts((0..MIN_TERM_LIMIT as u64 + 5).map(|hash| (hash, 2)).collect());
+        assert_eq!(Vocabulary::fit(counts.clone(), 10, &[], u32::MAX).dropped_term_count(), 5);
+        assert_eq!(Vocabulary::fit(counts, 2 * MIN_TERM_LIMIT, &[], u32::MAX).dropped_term_count(), 0);
+    }
+
     #[test]
     fn a_signed_term_separates_items_and_points_to_the_rows_with_the_same_sign() {
         let terms: Vec<TermFrequencies> = [3.0, -3.0].repeat(10).into_iter().map(|value| vec![(0, value)]).collect();
-        let rows = [&[2.0, 0.0][..], &[0.0, 2.0]];
-        let vocabulary = Vocabulary::fit(&terms.iter().zip(rows.into_iter().cycle()).collect::<Vec<_>>());
+        let vocabulary = fit(&terms, u32::MAX);
         let [left, right] = [0, 1].map(|item| vocabulary.vector(&terms[item]));
         assert!((similarity(&left, &content_profile(&[(&right, 1.0)], 9)) + 1.0).abs() < 1e-5);
         let row = vocabulary.cold_start_vector(&right).unwrap();
@@ -200,8 +335,7 @@ mod tests {
     fn a_new_item_lands_among_the_items_that_share_its_rare_terms() {
         let terms: Vec<TermFrequencies> =
             (0..20).map(|item| vec![(item % 2, 1.0), (7, 1.0), (100 + item, 1.0)]).collect();
-        let rows = [&[2.0, 0.0][..], &[0.0, 2.0]];
-        let vocabulary = Vocabulary::fit(&terms.iter().zip(rows.into_iter().cycle()).collect::<Vec<_>>());
+        let vocabulary = fit(&terms, u32::MAX);
         let new = vocabulary.vector(&vec![(1, 1.0), (7, 1.0), (100, 1.0)]);
         let [dissimilar, similar] =
             [0, 1].map(|item| similarity(&new, &content_profile(&[(&vocabulary.vector(&terms[item]), 3.0)], 9)));
@@ -213,6 +347,6 @@ mod tests {
             None,
             "a term that only one item has is not in the vocabulary"
         );
-        assert!(vocabulary.is_valid(2) && Vocabulary::fit(&[]).is_valid(2));
+        assert!(vocabulary.is_valid(2) && fit(&[], u32::MAX).is_valid(2));
     }
 }

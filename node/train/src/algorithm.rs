@@ -197,9 +197,23 @@ pub trait WorkerTrainer: Send + Sync {
     async fn publish(&self, writer: PartWriter) -> Result<PublishedOutput, TrainError>;
 }
 
-/// Ranks the full catalog for a worker's users during evaluation.
+/// Ranks the full catalog for a worker's users during evaluation. It may call other workers.
+#[async_trait]
 pub trait EvaluationRanker: Send + Sync {
-    /// Returns the top `limit` item numbers for each of `users`, best first.
+    /// Returns the top `limit` item numbers for each of `users`, best first, without the items that the user was
+    /// trained on.
+    async fn rank(
+        self: Arc<Self>,
+        session: &TrainingSession,
+        evaluation: Arc<EvaluationInput>,
+        users: Vec<usize>,
+        limit: usize,
+    ) -> Result<Vec<Vec<u32>>, TrainError>;
+}
+
+/// An [`EvaluationRanker`] that has the whole model in this worker's memory.
+pub trait LocalRanker: Send + Sync + 'static {
+    /// Returns the top `limit` item numbers for each of `users`, best first. It runs on the compute thread.
     ///
     /// `seen` lists, per user and in ascending order, the items to exclude.
     fn top_items(
@@ -209,15 +223,25 @@ pub trait EvaluationRanker: Send + Sync {
         seen: &[&[u32]],
         limit: usize,
     ) -> Result<Vec<Vec<u32>>, TrainError>;
-
-    /// Returns a scorer for use on one thread, so that an ensemble can combine this model's scores with others.
-    fn scorer<'a>(&'a self, _evaluation: &'a EvaluationInput) -> CandidateScorer<'a> {
-        Box::new(|_, _, _| Err(TrainError::Invalid("this model cannot be combined with others".into())))
-    }
 }
 
-/// A function `(user, seen items, candidates)` that returns one score per candidate.
-pub type CandidateScorer<'a> = Box<dyn FnMut(usize, &[u32], &[u32]) -> Result<Vec<f32>, TrainError> + 'a>;
+#[async_trait]
+impl<R: LocalRanker> EvaluationRanker for R {
+    async fn rank(
+        self: Arc<Self>,
+        session: &TrainingSession,
+        evaluation: Arc<EvaluationInput>,
+        users: Vec<usize>,
+        limit: usize,
+    ) -> Result<Vec<Vec<u32>>, TrainError> {
+        let work = move || {
+            let seen: Vec<Vec<u32>> = users.iter().map(|user| evaluation.trained_items(*user)).collect();
+            let seen: Vec<&[u32]> = seen.iter().map(Vec::as_slice).collect();
+            self.top_items(&evaluation, &users, &seen, limit)
+        };
+        session.compute(work).await?
+    }
+}
 
 /// The algorithms that this binary can train.
 pub type TrainableAlgorithms = Arc<[&'static dyn TrainableAlgorithm]>;

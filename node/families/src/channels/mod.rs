@@ -1,7 +1,198 @@
 //! The channels: the sources of candidates and scores of which models are made.
+//!
+//! | folder | proposes | trained by |
+//! |---|---|---|
+//! | [`graph`] | items that co-occur with the history | an item-item graph filter, of which item-kNN is a special case |
+//! | [`transitions`] | items that follow the last likes | decayed counts of which item follows which |
+//! | [`vectors`] | items with a large inner product | [`ials`], or the parameter server of [`gradient`] |
+//! | [`content`] | items with similar metadata, including new ones | |
+//! | [`nearby`] | items near the request's location | |
+//! | [`popular`] | popular items, overall and in the request's context | |
+//!
+//! To add a channel, implement [`Channel`] in a new folder, add its scores to [`ChannelScores`], give the ranker a
+//! [feature](crate::ranker::features) that reads them, and list the channel in a [preset](crate::presets).
 
+mod candidates;
+pub mod content;
 pub mod gradient;
 pub mod graph;
 pub mod ials;
+pub mod nearby;
+pub mod popular;
 pub mod transitions;
-pub(crate) mod vectors;
+pub mod vectors;
+
+pub use candidates::{Candidate, CandidateList, CandidateRequest};
+
+use crate::composite::{CompositeQuery, IndexedItems, ItemEntry, ModelParameters};
+use crate::part::PartRange;
+use docent_train::TrainError;
+use docent_train::algorithm::{DriverTrainer, TrainableAlgorithm, WorkerTrainer};
+use docent_train::message::OpenSessionRequest;
+use docent_train::worker::TrainingSession;
+use docent_types::Result;
+use docent_types::training::AlgorithmSettings;
+use std::fmt::Debug;
+use std::sync::Arc;
+use vectors::ItemVectors;
+
+/// A source of candidates and scores.
+///
+/// A channel may train a model, builds an index on each item shard, proposes candidates for a query, and scores the
+/// candidates of all channels. It must follow three rules:
+///
+/// - **The cost of a query follows the query.** Read the lists that it points to, never an array over all items.
+/// - **An item's score depends on no other item of its shard,** and neither does its place in a list. Training merges
+///   the lists of several workers, and must get the same examples on any number of nodes.
+/// - **The number and order of the lists depend only on the query,** because they are merged by position.
+///
+/// # Examples
+///
+/// A channel that proposes the items of a fixed list, such as an editor's choice:
+///
+/// ```
+/// use docent_families::channels::{
+///     CandidateList, CandidateRequest, Channel, ChannelIndex, ChannelInput, ChannelScores, ChannelSearch,
+/// };
+/// use docent_families::composite::{CompositeQuery, IndexedItems};
+///
+/// struct EditorsChoice;
+///
+/// impl Channel for EditorsChoice {
+///     fn name(&self) -> &'static str {
+///         "editors_choice"
+///     }
+///
+///     fn build_index(&self, input: &ChannelInput<'_>) -> docent_types::Result<Box<dyn ChannelIndex>> {
+///         let numbers = ["tea", "scones"].iter().filter_map(|id| input.items.number(id)).collect();
+///         Ok(Box::new(ChosenItems(numbers)))
+///     }
+/// }
+///
+/// #[derive(Debug, Clone)]
+/// struct ChosenItems(Vec<u32>);
+///
+/// impl ChannelIndex for ChosenItems {
+///     fn search<'a>(&'a self, _: &'a CompositeQuery, _: &'a IndexedItems) -> Box<dyn ChannelSearch + 'a> {
+///         Box::new(self.clone())
+///     }
+/// }
+///
+/// impl ChannelSearch for ChosenItems {
+///     fn propose(&self, request: &CandidateRequest<'_>) -> docent_types::Result<Vec<CandidateList>> {
+///         let scored = self.0.iter().map(|number| (*number, 1.0));
+///         Ok(vec![request.top_candidates(request.depth, scored)])
+///     }
+///
+///     fn score(&self, _number: u32, _scores: &mut ChannelScores) {}
+/// }
+///
+/// assert!(EditorsChoice.trainer().is_none());
+/// ```
+pub trait Channel: Sync {
+    /// Returns the channel's name, as metrics show it.
+    fn name(&self) -> &'static str;
+
+    /// Returns how the channel's model is trained, or `None` if it only indexes metadata and statistics.
+    fn trainer(&self) -> Option<&dyn ChannelTrainer> {
+        None
+    }
+
+    /// Builds the channel's index of one shard. The items get their metadata afterwards, through
+    /// [`ChannelIndex::insert`].
+    ///
+    /// # Errors
+    /// `Corrupt` if a model part is invalid.
+    fn build_index(&self, input: &ChannelInput<'_>) -> Result<Box<dyn ChannelIndex>>;
+}
+
+/// Trains a channel's model, as one run of a training job.
+pub trait ChannelTrainer: Sync {
+    /// Returns the algorithm that trains the model under these settings.
+    ///
+    /// # Errors
+    /// `Invalid` if the settings name an algorithm that the channel cannot use.
+    fn algorithm(&self, settings: &AlgorithmSettings) -> Result<&'static dyn TrainableAlgorithm>;
+
+    /// Creates the driver's side of the run.
+    fn driver_trainer(&self, request: &OpenSessionRequest) -> Result<Box<dyn DriverTrainer>, TrainError> {
+        self.algorithm(&request.algorithm)?.driver_trainer(request)
+    }
+
+    /// Creates one worker's side of the run.
+    fn worker_trainer(&self, session: Arc<TrainingSession>) -> Result<Arc<dyn WorkerTrainer>, TrainError> {
+        self.algorithm(&session.request.algorithm)?.worker_trainer(session)
+    }
+}
+
+/// What a channel builds its index from.
+pub struct ChannelInput<'a> {
+    pub model: &'a Arc<ModelParameters>,
+    /// The trained items of the shard.
+    pub items: &'a IndexedItems,
+    /// The channel's own model parts, in the order of the items. Empty for a channel without a trainer.
+    pub parts: &'a [PartRange<'a>],
+    /// The items' vectors, which queries are built from as well.
+    pub vectors: &'a Arc<ItemVectors>,
+    /// The shard's fraction of the catalog, from 0 to 1.
+    pub catalog_share: f64,
+}
+
+/// A channel's index of the items of one shard.
+pub trait ChannelIndex: Debug + Send + Sync {
+    /// Starts a search, and does the work that proposing and scoring share.
+    fn search<'a>(&'a self, query: &'a CompositeQuery, items: &'a IndexedItems) -> Box<dyn ChannelSearch + 'a>;
+
+    /// Indexes an item's metadata.
+    fn insert(&mut self, _number: u32, _entry: &ItemEntry) {}
+
+    /// Reverses [`Self::insert`]. `entry` still has the metadata that was inserted, or none.
+    fn remove(&mut self, _number: u32, _entry: &ItemEntry) {}
+
+    /// Returns the weights of the edges from these history items to an item, if the channel has edges. They explain a
+    /// recommendation.
+    fn edge_weights(&self, _number: u32, _sources: &[u64]) -> Option<Vec<f32>> {
+        None
+    }
+}
+
+/// One query in one channel of one shard.
+pub trait ChannelSearch {
+    /// Returns the channel's candidates, as one or more lists.
+    ///
+    /// # Errors
+    /// `Invalid` if the query does not fit the model.
+    fn propose(&self, request: &CandidateRequest<'_>) -> Result<Vec<CandidateList>>;
+
+    /// Writes the channel's scores for an item, which any channel may have proposed.
+    fn score(&self, number: u32, scores: &mut ChannelScores);
+}
+
+/// The raw scores of one candidate in all channels. The scores of a channel that a model lacks keep their defaults.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ChannelScores {
+    /// The sum of the graph filter's edges from the history.
+    pub graph: f32,
+    /// The recency-weighted sum of the transitions from the history, for the short and the long term.
+    pub transitions: [f32; 2],
+    /// The inner product of the user's vector and the item's.
+    pub inner_product: f32,
+    /// The cosine between those two vectors.
+    pub cosine: f32,
+    /// The cosine between the item's vector and those of the recent likes, for the short and the long term.
+    pub recent_cosines: [f32; 2],
+    /// The content similarity to the whole history.
+    pub content: f32,
+    /// The content similarity to the last likes.
+    pub recent_content: f32,
+    /// The distance to the request's location, if both are known.
+    pub km_to_request: Option<f32>,
+    /// The distance to the nearest recent location of the history, if both are known.
+    pub km_to_history: Option<f32>,
+    /// The logarithm of how much more often users with the same attributes like the item than all users do.
+    pub attribute_log_lift: f32,
+    /// The same for likes in the request's context.
+    pub context_log_lift: f32,
+    /// The same for likes in the last trend window.
+    pub trend_log_lift: f32,
+}

@@ -8,22 +8,20 @@
 //!   1 (vectors)     item table | count x dim f32
 //!   2 (neighbours)  item table | sources u32 | sources x (fingerprint u64, length u32)
 //!                   | each source's (item u32, weight f32)
-//!   5 (blend)       length u32 | a neighbours part of that length | a vectors part with the same items
-//!   7 (hybrid)      3 x (length u64 | part): graph, transitions, vectors | item content and activity (postcard)
+//!   8 (composite)   count u32 | count x (length u64 | the part of a trained channel) | item activity (postcard)
 //! global part  "DOCM" version=1 kind=1 code 0 | the algorithm's GlobalPart
 //! ```
-mod blend;
+mod composite;
 mod global;
-mod hybrid;
 mod item_table;
 mod neighbours;
 mod vectors;
 
-pub use blend::BlendPart;
+pub use composite::{CompositePart, ItemActivity, ItemContent, PartRange};
 pub use global::GlobalPart;
 pub(crate) use global::{algorithm_code, decode_exact};
-pub use hybrid::{HybridPart, ItemActivity, ItemContent};
 pub use item_table::PartItem;
+pub(crate) use neighbours::EncodedNeighbours;
 pub use neighbours::{NeighbourPart, NeighbourWeight};
 pub use vectors::VectorPart;
 
@@ -36,8 +34,7 @@ const KIND_ITEMS: u8 = 0;
 const KIND_GLOBAL: u8 = 1;
 const LAYOUT_ROWS: u8 = 1;
 const LAYOUT_NEIGHBOURS: u8 = 2;
-const LAYOUT_BLENDED: u8 = 5;
-const LAYOUT_HYBRID: u8 = 7;
+const LAYOUT_COMPOSITE: u8 = 8;
 /// The length of the header that every part starts with.
 const HEADER_BYTES: usize = 8;
 
@@ -103,15 +100,17 @@ pub(crate) fn decode_all<T>(
 ) -> docent_types::Result<Vec<T>> {
     let mut decoded = Vec::with_capacity(parts.len());
     for PartBytes { name, bytes } in parts {
-        let part = decode(&bytes).map_err(|error| {
-            docent_types::Error::new(ErrorKind::Corrupt, format!("cannot load model part {name}: {error}"))
-        })?;
-        decoded.push(part);
+        decoded.push(decode(&bytes).map_err(|error| error.in_part(&name))?);
     }
     Ok(decoded)
 }
 
 impl PartFormatError {
+    /// Converts a failure to decode the stored part called `name`.
+    pub(crate) fn in_part(self, name: &str) -> docent_types::Error {
+        docent_types::Error::new(ErrorKind::Corrupt, format!("cannot load model part {name}: {self}"))
+    }
+
     /// Converts a failure to encode a newly trained model, which usually means that a value is not finite.
     pub(crate) fn into_diverged(self) -> docent_train::TrainError {
         docent_train::TrainError::Diverged(self.to_string())

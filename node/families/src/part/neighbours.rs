@@ -53,44 +53,112 @@ impl NeighbourPart {
     /// # Errors
     /// Any [`PartFormatError`]; never panics.
     pub fn decode(bytes: &[u8]) -> Result<Self, PartFormatError> {
-        let mut reader = ByteReader(expect_header(bytes, KIND_ITEMS, LAYOUT_NEIGHBOURS)?);
-        let PartItemTable { width, slots, items } = item_table::read(&mut reader)?;
-        let count = reader.u32().ok_or_else(truncated)? as usize;
-        let mut lists = ByteReader(reader.take(count.saturating_mul(12)).ok_or_else(truncated)?);
-        let mut neighbours = Vec::with_capacity(reader.0.len() / 8);
-        for _ in 0..count {
-            let source = lists.u64().ok_or_else(truncated)?;
-            let len = lists.u32().ok_or_else(truncated)?;
-            for _ in 0..len {
-                let target_index = reader.u32().ok_or_else(truncated)?;
-                let weight = reader.f32().ok_or_else(truncated)?;
-                neighbours.push(NeighbourWeight { source, target_index, weight });
-            }
-            if len == 0 {
-                return Err(PartFormatError::Corrupt("a source item has no edges"));
-            }
-        }
-        if width != 0 || !reader.0.is_empty() {
-            return Err(PartFormatError::Corrupt("its length does not match its header"));
-        }
-        let part = Self { slots, items, neighbours };
-        part.check()?;
+        let mut encoded = EncodedNeighbours::parse(bytes)?;
+        let items = std::mem::take(&mut encoded.items);
+        let mut part = Self { slots: encoded.slots, items, neighbours: Vec::with_capacity(encoded.edge_count()) };
+        part.neighbours.extend(encoded.into_edges());
         Ok(part)
     }
 
     fn check(&self) -> Result<(), PartFormatError> {
-        if !self.neighbours.is_sorted_by(|a, b| (a.source, a.target_index) < (b.source, b.target_index)) {
+        check_edges(self.neighbours.iter().copied(), self.items.len())
+    }
+}
+
+/// Checks that the edges are in order, point to one of `item_count` items and have valid weights.
+fn check_edges(edges: impl Iterator<Item = NeighbourWeight>, item_count: usize) -> Result<(), PartFormatError> {
+    let mut previous = None;
+    for NeighbourWeight { source, target_index, weight } in edges {
+        if previous >= Some((source, target_index)) {
             return Err(PartFormatError::Corrupt("its edges are not sorted"));
         }
-        let is_usable = |neighbour: &NeighbourWeight| {
-            (neighbour.target_index as usize) < self.items.len()
-                && neighbour.weight > 0.0
-                && neighbour.weight.is_finite()
-        };
-        if !self.neighbours.iter().all(is_usable) {
+        if !((target_index as usize) < item_count && weight > 0.0 && weight.is_finite()) {
             return Err(PartFormatError::Corrupt("an edge has an unknown target or an invalid weight"));
         }
-        Ok(())
+        previous = Some((source, target_index));
+    }
+    Ok(())
+}
+
+/// The size of a source's entry: its fingerprint and its number of edges.
+const SOURCE_BYTES: usize = 12;
+/// The size of an edge: its target's index and its weight.
+const EDGE_BYTES: usize = 8;
+
+/// A validated [`NeighbourPart`] whose edges are still in their encoded form, which is smaller.
+pub(crate) struct EncodedNeighbours<'a> {
+    slots: (u16, u16),
+    pub(crate) items: Vec<PartItem>,
+    edges: EncodedEdges<'a>,
+}
+
+impl<'a> EncodedNeighbours<'a> {
+    /// Validates a part. It never panics.
+    pub(crate) fn parse(bytes: &'a [u8]) -> Result<Self, PartFormatError> {
+        let mut reader = ByteReader(expect_header(bytes, KIND_ITEMS, LAYOUT_NEIGHBOURS)?);
+        let PartItemTable { width, slots, items } = item_table::read(&mut reader)?;
+        let source_count = reader.u32().ok_or_else(truncated)? as usize;
+        let sources = reader.take(source_count.saturating_mul(SOURCE_BYTES)).ok_or_else(truncated)?.as_chunks().0;
+
+        let mut edge_count = 0;
+        let mut previous_source = None;
+        for (source, len) in sources.iter().map(decode_source) {
+            if len == 0 || previous_source >= Some(source) {
+                return Err(PartFormatError::Corrupt("a source has no edges or is out of order"));
+            }
+            edge_count += u64::from(len);
+            previous_source = Some(source);
+        }
+        if width != 0 || edge_count.checked_mul(EDGE_BYTES as u64) != Some(reader.0.len() as u64) {
+            return Err(PartFormatError::Corrupt("its length does not match its header"));
+        }
+        let edges = EncodedEdges { sources, edges: reader.0.as_chunks().0, source: 0, remaining_in_source: 0 };
+        check_edges(edges.clone(), items.len())?;
+        Ok(Self { slots, items, edges })
+    }
+
+    pub(crate) fn edge_count(&self) -> usize {
+        self.edges.edges.len()
+    }
+
+    /// Iterates over the edges in ascending order of source and target.
+    pub(crate) fn into_edges(self) -> EncodedEdges<'a> {
+        self.edges
+    }
+}
+
+/// Returns a source's fingerprint and its number of edges.
+fn decode_source(entry: &[u8; SOURCE_BYTES]) -> (u64, u32) {
+    let [fingerprint @ .., len0, len1, len2, len3] = *entry;
+    (u64::from_le_bytes(fingerprint), u32::from_le_bytes([len0, len1, len2, len3]))
+}
+
+/// Decodes edges one at a time.
+#[derive(Clone)]
+pub(crate) struct EncodedEdges<'a> {
+    sources: &'a [[u8; SOURCE_BYTES]],
+    edges: &'a [[u8; EDGE_BYTES]],
+    /// The source of the next `remaining_in_source` edges.
+    source: u64,
+    remaining_in_source: u32,
+}
+
+impl Iterator for EncodedEdges<'_> {
+    type Item = NeighbourWeight;
+
+    #[inline]
+    fn next(&mut self) -> Option<NeighbourWeight> {
+        if self.remaining_in_source == 0 {
+            (self.source, self.remaining_in_source) = decode_source(self.sources.split_off_first()?);
+        }
+        self.remaining_in_source -= 1;
+        // The target's index is in the lower half of the number, and the weight in the upper half.
+        let edge = u64::from_le_bytes(*self.edges.split_off_first()?);
+        Some(NeighbourWeight {
+            source: self.source,
+            target_index: edge as u32,
+            weight: f32::from_bits((edge >> 32) as u32),
+        })
     }
 }
 

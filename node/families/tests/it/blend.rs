@@ -3,11 +3,10 @@ use crate::{
     fixture::{TestDataset, TrainingFixture, blend_plan, random_assignment, train_on_one_node, with_settings},
     hashes, open_and_shuffle, with_evaluation,
 };
-use docent_families::{
-    blend::{self, BlendGlobal},
-    part::{self, GlobalPart},
-};
-use docent_model::blend::ChannelWeights;
+use docent_families::composite::{CompositeGlobal, CompositeRequest};
+use docent_families::part::{self, CompositePart, GlobalPart};
+use docent_families::ranker::ModelRanker;
+use docent_model::blend::{Blend, ChannelWeights};
 use docent_train::{
     JobPlan, TrainError, WorkerAssignment,
     message::{AlgorithmMessage, SessionKey},
@@ -16,8 +15,12 @@ use docent_train::{
 use std::sync::Mutex;
 use tokio_util::sync::CancellationToken;
 
-fn global(outcome: &docent_train::JobResult) -> BlendGlobal {
-    BlendGlobal::decode(&outcome.global).unwrap()
+/// Returns the weights of a trained blend.
+fn fitted_blend(outcome: &docent_train::JobResult) -> Blend {
+    let ModelRanker::Blend(blend) = CompositeGlobal::decode(&outcome.global).unwrap().ranker else {
+        panic!("the model has another kind of ranker")
+    };
+    blend
 }
 
 #[tokio::test]
@@ -50,26 +53,20 @@ async fn a_blend_contains_the_parts_of_its_models_and_beats_the_graph_filter() {
     let ials = train_standalone("ials", 2).await.unwrap();
     let stored = cluster.parts.lock().unwrap();
     for ((blended, graph), ials) in blended.parts.iter().zip(&graph.parts).zip(&ials.parts).take(64) {
-        let part = part::BlendPart::decode(&stored[&blended.blake3]).unwrap();
-        assert_eq!(part.neighbours, part::NeighbourPart::decode(&stored[&graph.blake3]).unwrap());
-        assert_eq!(part.rows, part::VectorPart::decode(&stored[&ials.blake3]).unwrap());
+        let part = CompositePart::decode(&stored[&blended.blake3].clone().into()).unwrap();
+        assert_eq!(part.channels, [&stored[&graph.blake3][..], &stored[&ials.blake3][..]]);
     }
-    let global = global(&blended);
-    assert_eq!((&global.graph[..], &global.partner[..]), (&graph.global[..], &ials.global[..]));
-    let [graph_channel, ..] = &global.blend.channels[..] else { panic!("no channels") };
+    assert_eq!(CompositeGlobal::decode(&blended.global).unwrap().vectors, ials.global);
+    let blend = fitted_blend(&blended);
+    let [graph_channel, ..] = &blend.channels[..] else { panic!("no channels") };
     assert_eq!(graph_channel.weights, ChannelWeights { base: 1.0, slope: 0.0 });
     assert!(graph_channel.unit > 0.0 && graph_channel.is_sum);
     // The reports must be those of the blend, not of the graph filter alone.
     assert_eq!(blended.reports.len(), graph.reports.len());
-    let has_nonzero_weights =
-        global.blend.channels[1..].iter().any(|channel| channel.weights != ChannelWeights::default());
+    let has_nonzero_weights = blend.channels[1..].iter().any(|channel| channel.weights != ChannelWeights::default());
     let blend_ndcg = blended.reports[1].means.ndcg;
     let graph_ndcg = graph.reports[1].means.ndcg;
-    assert!(
-        has_nonzero_weights && blend_ndcg > graph_ndcg,
-        "blend {blend_ndcg}, graph {graph_ndcg}, {:?}",
-        global.blend
-    );
+    assert!(has_nonzero_weights && blend_ndcg > graph_ndcg, "blend {blend_ndcg}, graph {graph_ndcg}, {:?}", blend);
 }
 
 #[tokio::test]
@@ -79,8 +76,9 @@ async fn without_retraining_the_evaluated_models_are_published() {
     let outcome = cluster.run(with_evaluation(blend_plan(random_assignment(3, 0)), false)).await.unwrap();
     assert!(outcome.counts.held_out > 0 && outcome.parts.len() == 65);
     let stored = cluster.parts.lock().unwrap();
-    let part = part::BlendPart::decode(&stored[&outcome.parts[0].blake3]).unwrap();
-    assert_eq!(part.rows.items, part.neighbours.items);
+    let part = CompositePart::decode(&stored[&outcome.parts[0].blake3].clone().into()).unwrap();
+    let graph = part::NeighbourPart::decode(&part.channels[0]).unwrap();
+    assert_eq!(graph.items, part::VectorPart::decode(&part.channels[1]).unwrap().items);
 }
 
 #[tokio::test]
@@ -134,13 +132,15 @@ async fn blend_phases_out_of_order_are_rejected() {
     let worker = cluster.worker(1);
     let key = SessionKey { job: 1, job_epoch: 1, run: 1 };
     let items = open_and_shuffle(worker, key, &blend_plan(WorkerAssignment::single_node(1))).await;
-    let candidates = blend::BlendRequest::ScoreCandidates { items, users_max: 0 }.to_request(key);
-    for early in [candidates, blend::BlendRequest::PublishParts.to_request(key)] {
-        let rejected = worker.handle(early).await;
+    let load = CompositeRequest::LoadVersion { item_counts: items.clone(), keeps_parts: false };
+    let replay = CompositeRequest::Replay { item_counts: items };
+    for early in [CompositeRequest::AssembleParts, load, replay, CompositeRequest::FitRanker, CompositeRequest::Publish]
+    {
+        let rejected = worker.handle(early.to_request(key)).await;
         assert!(matches!(rejected, Err(TrainError::OutOfOrder { .. })), "{rejected:?}");
     }
-    let blend = docent_model::blend::Blend { channels: Vec::new() };
-    let without_channels = blend::BlendRequest::EvaluateProposals { blend, proposals: Vec::new(), half: None };
+    let blend = ModelRanker::Blend(Blend { channels: Vec::new() });
+    let without_channels = CompositeRequest::SetRankers([blend.clone(), blend]);
     assert!(worker.handle(without_channels.to_request(key)).await.is_err());
 }
 
@@ -152,7 +152,7 @@ async fn a_blend_of_random_data_keeps_its_initial_weights() {
     for seed in 0..24 {
         let cluster = TrainingFixture::healthy(1, &TestDataset::random(300, 300, seed));
         let blended = cluster.run(blend_plan(WorkerAssignment::single_node(1))).await.unwrap();
-        let channels = global(&blended).blend.channels;
+        let channels = fitted_blend(&blended).channels;
         let weights: Vec<ChannelWeights> = channels.iter().map(|channel| channel.weights).collect();
         let initial_weights = [1.0, 1.0, 0.0].map(|base| ChannelWeights { base, slope: 0.0 });
         spurious += usize::from(weights != initial_weights);

@@ -4,10 +4,7 @@ mod plans;
 pub(crate) use plans::*;
 
 use bytes::Bytes;
-use docent_families::channels::{
-    gradient::GradientAlgorithm, graph::GraphAlgorithm, ials::IalsAlgorithm, transitions::TransitionsAlgorithm,
-};
-use docent_families::{Algorithm, blend::BlendAlgorithm, hybrid::HybridAlgorithm};
+pub(crate) use docent_families::presets::ALGORITHMS;
 use docent_placement::hash::fingerprint;
 use docent_shard::context_features;
 use docent_train::{
@@ -572,16 +569,6 @@ pub(crate) fn random_assignment(nodes: u64, seed: u64) -> WorkerAssignment {
         items: (0..64).map(|virtual_worker| node(virtual_worker, 1)).collect(),
     }
 }
-
-pub(crate) const ALGORITHMS: &[&dyn Algorithm] = &[
-    &HybridAlgorithm,
-    &BlendAlgorithm,
-    &IalsAlgorithm,
-    &GraphAlgorithm,
-    &GradientAlgorithm::Softmax,
-    &GradientAlgorithm::Tower,
-    &TransitionsAlgorithm,
-];
 
 pub(crate) fn algorithm_registry() -> AlgorithmRegistry {
     ALGORITHMS.iter().map(|algorithm| *algorithm as _).collect()

@@ -5,7 +5,9 @@ use crate::fixture::{
     with_settings,
 };
 use crate::hashes;
-use docent_families::hybrid::{HybridAlgorithm, HybridBlob, HybridRequest, ReplayedUser};
+use docent_families::composite::{CompositeBlob, CompositeRequest};
+use docent_families::presets::HYBRID;
+use docent_families::ranker::ReplayedUser;
 use docent_index::{IndexSettings, SearchEngineKind};
 use docent_serving::algorithm::{PartBytes, Retriever, ServableAlgorithm, ServingModel, ShardItems, UserFeedback};
 use docent_shard::Interaction;
@@ -50,7 +52,7 @@ async fn the_fitted_ranker_is_not_used_with_too_few_users() {
 async fn training_saw_the_features_that_serving_gives_at_the_same_moment() {
     let data = TestDataset::planted(400, 120).cyclic();
     let (cluster, outcome, replayed) = train_and_capture_examples(&data).await;
-    let model = HybridAlgorithm.load(&outcome.global).unwrap();
+    let model = HYBRID.load(&outcome.global).unwrap();
     let shards = [0, 1, 2, 3].map(|shard| build_shard_retriever(&*model, &cluster, &outcome, &data, shard));
     let mut served = BTreeSet::new();
     for (user, replay_point) in
@@ -86,11 +88,11 @@ async fn train_and_capture_examples(data: &Arc<TestDataset>) -> (TrainingFixture
     let cluster = cluster.with_gate(Box::new(move |node, request| {
         let network = network.clone();
         let captured = captured.clone();
-        let virtual_workers = if matches!(phase(request), Some(HybridRequest::FitRanker)) { 64 } else { 0 };
+        let virtual_workers = if matches!(phase(request), Some(CompositeRequest::FitRanker)) { 64 } else { 0 };
         Box::pin(async move {
             for virtual_worker in 0..virtual_workers {
                 let request =
-                    blob(SessionKey { job: 5, job_epoch: 1, run: 2 }, HybridBlob::Examples(virtual_worker), 0);
+                    blob(SessionKey { job: 5, job_epoch: 1, run: 2 }, CompositeBlob::Examples(virtual_worker), 0);
                 let pages: Vec<_> =
                     network.read(node, request, Duration::MAX).await.unwrap().pages.try_collect().await.unwrap();
                 captured.lock().unwrap().extend(postcard::from_bytes::<Vec<ReplayedUser>>(&pages.concat()).unwrap());

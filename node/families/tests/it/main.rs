@@ -8,6 +8,7 @@ mod history_cache;
 mod hybrid;
 mod item_selection;
 mod live_comparison;
+mod pruned_retrieval;
 mod settings;
 mod tower;
 mod warm_start;

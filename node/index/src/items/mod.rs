@@ -13,7 +13,7 @@
 
 pub mod neighbours;
 mod overlay;
-mod posting_lists;
+pub mod posting_lists;
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;

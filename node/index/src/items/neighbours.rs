@@ -12,17 +12,14 @@ use parking_lot::RwLock;
 
 use super::ScoredItem;
 use super::overlay::IndexOverlay;
-use super::posting_lists::{NeighbourEdge, Posting, PostingLists};
+use super::posting_lists::{NeighbourEdge, PostingLists, SourceItems};
 use crate::bitmap::Bitmap;
 use crate::error::IndexError;
 use crate::exclusions::{ExclusionSet, Exclusions, FingerprintIndex};
 use crate::ids::SortedIds;
 use crate::segment::MAX_SEGMENT_ROWS;
+use crate::sparse_scores::SparseScores;
 use crate::top_k::{SearchHit, TopK};
-
-/// A history with this many sources reaches most items. One pass over all scores is then cheaper than tracking which
-/// items were reached.
-const MIN_DENSE_SOURCES: usize = 512;
 
 /// The searchable items of one shard under one graph model.
 pub struct NeighbourIndex {
@@ -33,7 +30,8 @@ pub struct NeighbourIndex {
 }
 
 impl NeighbourIndex {
-    /// Builds the index from the target `ids`, in any order, and their edges. If two sources share a fingerprint and a
+    /// Builds the index from the target `ids`, in any order, and their edges, whose targets are indexes into
+    /// `ids`. If two sources share a fingerprint and a
     /// target, the larger weight is kept.
     ///
     /// # Errors
@@ -76,74 +74,23 @@ impl NeighbourIndex {
         self
     }
 
-    /// Scores every item for a history. Sources may be in any order, and duplicate or unknown ones are ignored.
+    /// Scores the items that a history points to; see [`PostingLists::score_history`].
     #[must_use]
     pub fn score_history(&self, sources: SourceItems<'_>) -> NeighbourScores<'_> {
-        let mut scores = vec![0.0f32; self.ids.len()];
-        let mut nonzero_rows = Vec::new();
-        if sources.liked.len() >= MIN_DENSE_SOURCES.max(scores.len() / 64) {
-            self.postings(sources.liked).for_each(|posting| scores[posting.row_index as usize] += posting.weight);
-            nonzero_rows.extend(0..scores.len() as u32);
-        } else {
-            for posting in self.postings(sources.liked) {
-                let score = &mut scores[posting.row_index as usize];
-                if *score == 0.0 {
-                    nonzero_rows.push(posting.row_index);
-                }
-                *score += posting.weight;
-            }
-        }
-        for posting in self.postings(sources.disliked) {
-            let score = &mut scores[posting.row_index as usize];
-            *score = (*score - DISLIKE_WEIGHT * posting.weight).max(0.0);
-        }
-        nonzero_rows.retain(|index| scores[*index as usize] > 0.0);
-        NeighbourScores { index: self, scores, nonzero_rows }
+        NeighbourScores { index: self, scores: self.lists.score_history(sources) }
     }
 
-    /// Scores every item for (fingerprint, factor) pairs, whose weighted edges are added in the given order.
+    /// Scores the items that weighted sources point to; see [`PostingLists::score_weighted_sources`].
     #[must_use]
     pub fn score_weighted_sources(&self, sources: &[(u64, f32)]) -> NeighbourScores<'_> {
-        let mut scores = vec![0.0f32; self.ids.len()];
-        let mut nonzero_rows = Vec::new();
-        for (source, factor) in sources {
-            for posting in self.lists.postings_for(*source).iter().filter(|posting| factor * posting.weight > 0.0) {
-                let score = &mut scores[posting.row_index as usize];
-                if *score == 0.0 {
-                    nonzero_rows.push(posting.row_index);
-                }
-                *score += factor * posting.weight;
-            }
-        }
-        NeighbourScores { index: self, scores, nonzero_rows }
-    }
-
-    /// Iterates over the postings of the distinct `sources`, in fingerprint order.
-    fn postings(&self, sources: &[u64]) -> impl Iterator<Item = &Posting> {
-        let mut sources = sources.to_vec();
-        sources.sort_unstable();
-        sources.dedup();
-        // Finding all lists before reading any lets the processor fetch several at a time.
-        let lists: Vec<&[Posting]> = sources.into_iter().map(|source| self.lists.postings_for(source)).collect();
-        lists.into_iter().flatten()
+        NeighbourScores { index: self, scores: self.lists.score_weighted_sources(sources) }
     }
 
     /// Returns, for each of `ids`, the weight of each of `sources`, or 0 where there is no edge. An unknown item gives
     /// `None`. Hidden items keep their weights.
     #[must_use]
     pub fn weights(&self, ids: &[&str], sources: &[u64]) -> Vec<Option<Vec<f32>>> {
-        let lists: Vec<&[Posting]> = sources.iter().map(|source| self.lists.postings_for(*source)).collect();
-        let weight = |list: &&[Posting], row_index: u32| {
-            list.binary_search_by_key(&row_index, |posting| posting.row_index).map_or(0.0, |index| list[index].weight)
-        };
-        let weights = |row_index| lists.iter().map(|list| weight(list, row_index)).collect();
-        ids.iter().map(|id| self.ids.row_index(id).map(weights)).collect()
-    }
-
-    /// Returns the rows of the items that are neither hidden nor excluded.
-    #[must_use]
-    pub fn allowed_rows(&self, excluded: &ExclusionSet<'_>) -> Bitmap {
-        excluded.allowed_rows(&self.ids, &self.fingerprints, self.overlay_snapshot().live_rows()).into_owned()
+        ids.iter().map(|id| Some(self.lists.weights(self.ids.row_index(id)?, sources))).collect()
     }
 
     /// Hides an item. Returns true if it was visible before.
@@ -188,32 +135,18 @@ impl NeighbourIndex {
     }
 }
 
-/// The weight of a dislike relative to a like, subtracted from an item's score. Measured in decision 0041.
-const DISLIKE_WEIGHT: f32 = 0.25;
-
-/// A user's history, as the fingerprints of its items.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct SourceItems<'a> {
-    /// Liked items. A candidate's score is the sum of their weights for it.
-    pub liked: &'a [u64],
-    /// Disliked items. A fraction of their weights is subtracted from the score, down to 0.
-    pub disliked: &'a [u64],
-}
-
 impl std::fmt::Debug for NeighbourIndex {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let mut index = f.debug_struct("NeighbourIndex");
-        index.field("len", &self.len()).field("neighbours", &self.lists.len()).finish_non_exhaustive()
+        index.field("len", &self.len()).field("neighbours", &self.lists).finish_non_exhaustive()
     }
 }
 
 /// The scores of an index's items for one history.
 pub struct NeighbourScores<'a> {
     index: &'a NeighbourIndex,
-    /// The score of each row.
-    scores: Vec<f32>,
-    /// The rows with a positive score.
-    nonzero_rows: Vec<u32>,
+    /// The scores by row.
+    scores: SparseScores,
 }
 
 impl NeighbourScores<'_> {
@@ -225,34 +158,15 @@ impl NeighbourScores<'_> {
         let overlay = index.overlay_snapshot();
         let excluded = ExclusionSet::new(exclusions.into());
         let allowed: Cow<'_, Bitmap> = excluded.allowed_rows(&index.ids, &index.fingerprints, overlay.live_rows());
-        let item =
-            |hit: SearchHit| ScoredItem { id: Arc::from(index.ids.get(hit.row_index as usize)), score: hit.score };
-        self.top_rows(k, &allowed).into_iter().map(item).collect()
-    }
 
-    /// Returns the `k` best allowed rows that have a positive score.
-    #[must_use]
-    pub fn top_rows(&self, k: usize, allowed: &Bitmap) -> Vec<SearchHit> {
-        let mut top = TopK::new(k.min(self.nonzero_rows.len()));
-        for &row_index in &self.nonzero_rows {
+        let mut top = TopK::new(k.min(index.ids.len()));
+        for (row_index, score) in self.scores.positive() {
             if allowed.contains(row_index) {
-                top.offer(SearchHit { row_index, score: self.row_score(row_index) });
+                top.offer(SearchHit { row_index, score });
             }
         }
-        top.into_hits()
-    }
-
-    /// Returns the score of a row, or 0 if the row does not exist.
-    #[must_use]
-    pub fn row_score(&self, row_index: u32) -> f32 {
-        self.scores.get(row_index as usize).copied().unwrap_or(0.0)
-    }
-
-    /// Returns the scores of `ids`. An item that is unknown or that no source reaches scores 0.
-    #[must_use]
-    pub fn item_scores(&self, ids: &[&str]) -> Vec<f32> {
-        let row_indexes = ids.iter().map(|id| self.index.fingerprints.row_index(&self.index.ids, id));
-        row_indexes.map(|row_index| row_index.map_or(0.0, |row_index| self.scores[row_index as usize])).collect()
+        let hits = top.into_hits().into_iter();
+        hits.map(|hit| ScoredItem { id: Arc::from(index.ids.get(hit.row_index as usize)), score: hit.score }).collect()
     }
 }
 
@@ -307,7 +221,7 @@ mod tests {
             let exclude: Vec<String> = excluded.iter().map(|item| id(*item)).collect();
             let exclude: Vec<&str> = exclude.iter().map(String::as_str).collect();
             let found = index.score_history(history(&sources)).top_items(k, &exclude[..]);
-            let long: Vec<u64> = sources.iter().copied().chain((100..).take(MIN_DENSE_SOURCES)).collect();
+            let long: Vec<u64> = sources.iter().copied().chain((100..).take(512)).collect();
             prop_assert_eq!(&index.score_history(history(&long)).top_items(k, &exclude[..]), &found);
             prop_assert_eq!(found.iter().map(|item| (item.id.to_string(), item.score)).collect::<Vec<_>>(), expected);
             prop_assert_eq!(index.len(), ITEMS as usize - hidden.len());

@@ -3,41 +3,53 @@
 //! A history can have thousands of sources, and reading their lists is memory-bound. A source is therefore located by
 //! the leading bits of its fingerprint instead of by a binary search, and each list is contiguous.
 
+use crate::sparse_scores::SparseScores;
+
+/// The weight of a dislike relative to a like, subtracted from an item's score. Measured in decision 0041.
+const DISLIKE_WEIGHT: f32 = 0.25;
+/// The approximate number of edges that are sorted at a time while lists are merged. They fit in a processor's cache.
+const EDGES_PER_MERGE_STEP: usize = 8_192;
+
 /// The weight of one source item for one target item.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct NeighbourEdge {
     /// The source's fingerprint.
     pub source: u64,
-    /// The target's index in the ids that are passed to [`NeighbourIndex::build`](crate::NeighbourIndex::build).
+    /// The target's number.
     pub target: u32,
     /// The weight, which must be positive and finite.
     pub weight: f32,
 }
 
-/// One target in a source's list.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) struct Posting {
-    /// The target's row.
-    pub(super) row_index: u32,
-    pub(super) weight: f32,
+/// A user's history, as the fingerprints of its items.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SourceItems<'a> {
+    /// Liked items. A candidate's score is the sum of their weights for it.
+    pub liked: &'a [u64],
+    /// Disliked items. A fraction of their weights is subtracted from the score, down to 0.
+    pub disliked: &'a [u64],
 }
 
-/// The postings of every source, each list sorted by row.
-pub(super) struct PostingLists {
+/// The edges of every source, each list sorted by target. It takes 8 bytes per edge and about 20 per source.
+pub struct PostingLists {
     /// The sources' fingerprints, in ascending order.
     sources: Vec<u64>,
-    /// The start offset of each source's entries, then the end of the last.
+    /// The start offset of each source's postings, then the end of the last.
     starts: Vec<usize>,
-    postings: Vec<Posting>,
+    /// Pairs of a target and its weight.
+    postings: Vec<(u32, f32)>,
     /// The start offset of each bucket, then the end of the last. Fingerprints are uniform, so a bucket holds one or
     /// two.
     buckets: Vec<u32>,
     /// A fingerprint's bucket is `fingerprint >> shift`.
     shift: u32,
+    /// One more than the largest target.
+    target_count: usize,
 }
 
 impl PostingLists {
-    /// Builds the lists. If two sources share a fingerprint and a target, the larger weight is kept.
+    /// Builds the lists from edges in any order. If two sources share a fingerprint and a target, the larger weight is
+    /// kept.
     pub(super) fn new(mut edges: Vec<NeighbourEdge>) -> Self {
         // The edges are concatenated model parts that are each sorted by source, and the stable sort merges such runs
         // quickly.
@@ -46,27 +58,55 @@ impl PostingLists {
             list.sort_unstable_by(|a, b| a.target.cmp(&b.target).then(b.weight.total_cmp(&a.weight)));
         }
         edges.dedup_by_key(|edge| (edge.source, edge.target));
+        let edge_count = edges.len();
+        Self::from_sorted_runs(vec![edges.into_iter()], edge_count)
+    }
 
+    /// Builds the lists without holding a second copy of the edges.
+    ///
+    /// Each run must be sorted by source and then by target, and its targets must be larger than those of all earlier
+    /// runs. `edge_count` is an upper bound on the number of edges.
+    pub fn from_sorted_runs(runs: Vec<impl Iterator<Item = NeighbourEdge>>, edge_count: usize) -> Self {
+        let mut runs: Vec<_> = runs.into_iter().map(Iterator::peekable).collect();
         let mut sources = Vec::new();
         let mut starts = Vec::new();
-        for (index, edge) in edges.iter().enumerate() {
-            if sources.last() != Some(&edge.source) {
-                sources.push(edge.source);
-                starts.push(index);
+        let mut postings = Vec::with_capacity(edge_count);
+        let mut target_count = 0;
+
+        // Each step merges the edges whose sources start with the same bits.
+        let step_bits = (edge_count / EDGES_PER_MERGE_STEP).max(2).ilog2();
+        let mut edges = Vec::new();
+        for step in 0..1u64 << step_bits {
+            for run in &mut runs {
+                while let Some(edge) = run.next_if(|edge| edge.source >> (u64::BITS - step_bits) == step) {
+                    edges.push(edge);
+                }
+            }
+            edges.sort_by_key(|edge| edge.source);
+            for NeighbourEdge { source, target, weight } in edges.drain(..) {
+                if sources.last() != Some(&source) {
+                    sources.push(source);
+                    starts.push(postings.len());
+                }
+                postings.push((target, weight));
+                target_count = target_count.max(target as usize + 1);
             }
         }
-        starts.push(edges.len());
+        starts.push(postings.len());
+        sources.shrink_to_fit();
+        starts.shrink_to_fit();
+        postings.shrink_to_fit();
+
         let bits = (sources.len().max(2) as u64).ilog2();
         let shift = u64::BITS - bits;
         let bucket_numbers = 0..=(1u64 << bits);
         let buckets =
             bucket_numbers.map(|bucket| sources.partition_point(|source| source >> shift < bucket) as u32).collect();
-        let postings = edges.iter().map(|edge| Posting { row_index: edge.target, weight: edge.weight }).collect();
-        Self { sources, starts, postings, buckets, shift }
+        Self { sources, starts, postings, buckets, shift, target_count }
     }
 
     /// Returns a source's postings, which are empty for an unknown source.
-    pub(super) fn postings_for(&self, source: u64) -> &[Posting] {
+    fn postings_for(&self, source: u64) -> &[(u32, f32)] {
         let bucket = (source >> self.shift) as usize;
         let bucket_start = self.buckets[bucket] as usize;
         let bucket_end = self.buckets[bucket + 1] as usize;
@@ -75,15 +115,66 @@ impl PostingLists {
         &self.postings[self.starts[source_index]..self.starts[source_index + 1]]
     }
 
-    /// Returns the total number of postings.
-    pub(super) fn len(&self) -> usize {
-        self.postings.len()
+    /// Scores the targets of a history. Sources may be in any order, and duplicate or unknown ones are ignored.
+    ///
+    /// Weights are added in fingerprint order, so a score has the same bits for any sharding.
+    #[must_use]
+    pub fn score_history(&self, history: SourceItems<'_>) -> SparseScores {
+        let liked: Vec<(u64, f32)> = distinct(history.liked).into_iter().map(|source| (source, 1.0)).collect();
+        let mut scores = self.score_weighted_sources(&liked);
+        for source in distinct(history.disliked) {
+            for (target, weight) in self.postings_for(source) {
+                scores.subtract_down_to_zero(*target, DISLIKE_WEIGHT * weight);
+            }
+        }
+        scores
+    }
+
+    /// Scores the targets of (fingerprint, factor) pairs, whose weighted edges are added in the given order. A pair
+    /// whose factor is not positive is ignored.
+    #[must_use]
+    pub fn score_weighted_sources(&self, sources: &[(u64, f32)]) -> SparseScores {
+        // Finding all lists before reading any lets the processor fetch several at a time.
+        let weighted = sources.iter().filter(|(_, factor)| *factor > 0.0);
+        let lists: Vec<_> = weighted.map(|(source, factor)| (self.postings_for(*source), *factor)).collect();
+        let posting_count = lists.iter().map(|(postings, _)| postings.len()).sum();
+        let mut scores = SparseScores::new(posting_count, self.target_count);
+        for (postings, factor) in lists {
+            scores.add_all(postings, factor);
+        }
+        scores
+    }
+
+    /// Returns the weight of each of `sources` for `target`, or 0 where there is no edge.
+    #[must_use]
+    pub fn weights(&self, target: u32, sources: &[u64]) -> Vec<f32> {
+        let mut weights = Vec::with_capacity(sources.len());
+        for source in sources {
+            let postings = self.postings_for(*source);
+            let found = postings.binary_search_by_key(&target, |(target, _)| *target);
+            weights.push(found.map_or(0.0, |index| postings[index].1));
+        }
+        weights
     }
 
     /// Returns the smallest source fingerprint, if there is any.
     pub(super) fn first_source(&self) -> Option<u64> {
         self.sources.first().copied()
     }
+}
+
+impl std::fmt::Debug for PostingLists {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("PostingLists").field("edges", &self.postings.len()).finish_non_exhaustive()
+    }
+}
+
+/// Returns the distinct fingerprints in ascending order.
+fn distinct(sources: &[u64]) -> Vec<u64> {
+    let mut sources = sources.to_vec();
+    sources.sort_unstable();
+    sources.dedup();
+    sources
 }
 
 #[cfg(test)]
@@ -93,21 +184,20 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_source_is_found_wherever_it_lies(
+        fn every_source_is_found_after_runs_are_merged(
             sources in prop::collection::btree_set(prop_oneof![any::<u64>(), 0u64..50, (u64::MAX - 9)..], 0..60),
             others in prop::collection::vec(any::<u64>(), 0..20),
+            edge_count in prop_oneof![Just(240), Just(100_000)],
         ) {
-            let neighbours = sources.iter().enumerate().flat_map(|(count, source)| {
-                (0..count as u32 % 4 + 1).map(move |at| NeighbourEdge {
-                    source: *source,
-                    target: at,
-                    weight: count as f32 + 1.0,
-                })
+            // The source at index i has the targets 0 to i % 4, and each target is a run of its own.
+            let runs = (0..4).map(|target| {
+                let with_target = (0u32..).zip(&sources).filter(move |(index, _)| target <= index % 4);
+                with_target.map(move |(index, source)| NeighbourEdge { source: *source, target, weight: index as f32 })
             });
-            let lists = PostingLists::new(neighbours.collect());
-            for (count, source) in sources.iter().enumerate() {
-                let entries = (0..count as u32 % 4 + 1).map(|at| Posting { row_index: at, weight: count as f32 + 1.0 });
-                prop_assert_eq!(lists.postings_for(*source), entries.collect::<Vec<_>>());
+            let lists = PostingLists::from_sorted_runs(runs.collect(), edge_count);
+            for (index, source) in (0u32..).zip(&sources) {
+                let expected: Vec<_> = (0..=index % 4).map(|target| (target, index as f32)).collect();
+                prop_assert_eq!(lists.postings_for(*source), expected);
             }
             for other in others.iter().filter(|other| !sources.contains(other)) {
                 prop_assert!(lists.postings_for(*other).is_empty());

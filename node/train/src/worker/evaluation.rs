@@ -27,6 +27,13 @@ const CUTOFF: usize = 20;
 
 type EvaluationSums = Vec<reduction_tree::ReductionNode<Vec<f64>>>;
 
+/// The evaluated users of one virtual worker, and the list that the model gave each of them.
+struct RankedUsers {
+    virtual_worker: u16,
+    users: Vec<usize>,
+    lists: Vec<Vec<u32>>,
+}
+
 /// Everything that the compute thread needs to evaluate a model on one worker's users.
 pub struct EvaluationInput {
     pub users: Arc<WorkerUsers>,
@@ -81,25 +88,26 @@ impl TrainingSession {
         })
     }
 
-    /// Evaluates the model on the compute thread, then compares it with the live version.
+    /// Evaluates the model, then compares it with the live version.
     async fn run_evaluation(
         &self,
         evaluation: EvaluationInput,
         ranker: Arc<dyn EvaluationRanker>,
     ) -> Result<TrainResponse, TrainError> {
         let evaluation = Arc::new(evaluation);
-        let has_live_version = self.request.live_baseline.is_some();
+        let max_cutoff = usize::from(evaluation.max_cutoff());
+        let mut ranked = Vec::new();
+        for (virtual_worker, range) in &evaluation.users.side.virtual_workers {
+            let users = evaluation.evaluated_users(range.clone())?;
+            let lists = ranker.clone().rank(self, evaluation.clone(), users.clone(), max_cutoff).await?;
+            ranked.push(RankedUsers { virtual_worker: *virtual_worker, users, lists });
+        }
         let input = evaluation.clone();
-        let work = move || {
-            let (sums, exposure_counts) = input.run(&*ranker)?;
-            let candidate_ndcg = if has_live_version { input.ndcg_since_live(&*ranker)? } else { Vec::new() };
-            Ok::<_, TrainError>((sums, exposure_counts, candidate_ndcg))
-        };
-        let (sums, exposure_counts, candidate_ndcg) = self.context.compute.run(work).await??;
+        let (sums, exposure_counts) = self.compute(move || input.measure(ranked)).await?;
         let exposure_bytes: Vec<u8> = exposure_counts.into_iter().flat_map(u32::to_le_bytes).collect();
         self.state().exposure_counts = Some(exposure_bytes.into());
 
-        let live_comparison = self.compare_with_live(evaluation, candidate_ndcg).await?;
+        let live_comparison = self.compare_with_live(evaluation, ranker).await?;
         Ok(TrainResponse::Evaluated { sums, live_comparison, bytes_pulled: self.take_bytes_pulled() })
     }
 
@@ -206,22 +214,25 @@ impl EvaluationInput {
         self.item_numbers.get(referenced as usize).copied().filter(|number| *number != u32::MAX)
     }
 
-    /// Evaluates `ranker`. Returns the partial sums of the metrics and, per cutoff, how many lists contain each item.
-    fn run(&self, ranker: &dyn EvaluationRanker) -> Result<(EvaluationSums, Vec<u32>), TrainError> {
+    fn max_cutoff(&self) -> u16 {
+        self.cutoffs.iter().copied().max().unwrap_or(1)
+    }
+
+    /// Returns the partial sums of the lists' metrics and, per cutoff, how many lists contain each item.
+    fn measure(&self, ranked: Vec<RankedUsers>) -> (EvaluationSums, Vec<u32>) {
         let mut exposure_counts = vec![0; self.cutoffs.len() * self.positives.len()];
         let mut popular: Vec<u32> = (0..self.positives.len() as u32).collect();
         popular.sort_by_key(|item| Reverse(self.positives[*item as usize]));
         let mut leaves = Vec::new();
-        for (virtual_worker, range) in &self.users.side.virtual_workers {
-            let value = self.evaluate_virtual_worker(ranker, &popular, range.clone(), &mut exposure_counts)?;
-            leaves.push(reduction_tree::ReductionNode { level: 0, index: *virtual_worker, value });
+        for ranked in ranked {
+            let value = self.measure_virtual_worker(&ranked, &popular, &mut exposure_counts);
+            leaves.push(reduction_tree::ReductionNode { level: 0, index: ranked.virtual_worker, value });
         }
-        Ok((reduction_tree::merge_siblings(leaves), exposure_counts))
+        (reduction_tree::merge_siblings(leaves), exposure_counts)
     }
 
-    /// Samples the users to evaluate from one virtual worker's rows. Returns them with the ascending item numbers that
-    /// each was trained on.
-    pub fn evaluated_users(&self, range: Range<usize>) -> Result<(Vec<usize>, Vec<Vec<u32>>), TrainError> {
+    /// Samples the users to evaluate from one virtual worker's rows.
+    pub fn evaluated_users(&self, range: Range<usize>) -> Result<Vec<usize>, TrainError> {
         if self.stop.load(Ordering::Relaxed) {
             return Err(TrainError::Cancelled);
         }
@@ -232,8 +243,12 @@ impl EvaluationInput {
             users.truncate(self.users_max);
             users.sort_unstable();
         }
-        let seen = users.iter().map(|user| self.to_item_numbers(side.adjacency.row(*user).0)).collect();
-        Ok((users, seen))
+        Ok(users)
+    }
+
+    /// Returns the ascending numbers of the items that a user was trained on.
+    pub fn trained_items(&self, user: usize) -> Vec<u32> {
+        self.to_item_numbers(self.users.side.adjacency.row(user).0)
     }
 
     /// Converts referenced items to ascending item numbers, dropping those that are not in the model.
@@ -249,24 +264,16 @@ impl EvaluationInput {
 
     /// Returns one virtual worker's metric sums for each cutoff, followed by the sums of the comparison with `popular`,
     /// which lists all items by descending popularity.
-    fn evaluate_virtual_worker(
-        &self,
-        ranker: &dyn EvaluationRanker,
-        popular: &[u32],
-        range: Range<usize>,
-        exposure_counts: &mut [u32],
-    ) -> Result<Vec<f64>, TrainError> {
+    fn measure_virtual_worker(&self, ranked: &RankedUsers, popular: &[u32], exposure_counts: &mut [u32]) -> Vec<f64> {
         let side = &self.users.side;
-        let (users, seen) = self.evaluated_users(range)?;
-        let seen: Vec<&[u32]> = seen.iter().map(Vec::as_slice).collect();
-        let max_cutoff = self.cutoffs.iter().copied().max().unwrap_or(1);
-        let lists = ranker.top_items(self, &users, &seen, usize::from(max_cutoff))?;
+        let max_cutoff = self.max_cutoff();
         let catalog = ItemCounts { positives: &self.positives, users: self.users_total };
         let mut sums = vec![MetricSums::default(); self.cutoffs.len()];
         let mut popularity_sums = [0.0; LiveComparison::SUM_COUNT];
-        for ((user, list), seen) in users.iter().zip(lists).zip(&seen) {
+        for (user, list) in ranked.users.iter().zip(&ranked.lists) {
+            let seen = self.trained_items(*user);
             let evaluated = EvaluatedList {
-                list: &list,
+                list,
                 relevant_items: &self.to_item_numbers(side.held_out.row(*user).0),
                 relevant_count: side.held_out.row(*user).0.len(),
                 positives: side.adjacency.row(*user).0.len() as u32,
@@ -287,6 +294,6 @@ impl EvaluationInput {
             let baseline = RankingMetrics::from_hits(popular_unseen.take(k).map(is_hit), evaluated.relevant_count, k);
             LiveComparison::add_user(&mut popularity_sums, model.ndcg, baseline.ndcg);
         }
-        Ok(sums.iter().flat_map(MetricSums::to_vec).chain(popularity_sums).collect())
+        sums.iter().flat_map(MetricSums::to_vec).chain(popularity_sums).collect()
     }
 }

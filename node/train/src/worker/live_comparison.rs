@@ -33,24 +33,22 @@ pub struct StoredModelParts {
 }
 
 impl TrainingSession {
-    /// Evaluates the live version and returns the partial sums of its comparison with `candidate_ndcg`.
+    /// Evaluates the live version and returns the partial sums of its comparison with `candidate`.
     ///
     /// Returns no sums if the live version cannot be loaded, because that is no reason to fail the job.
     pub(super) async fn compare_with_live(
         &self,
         evaluation: Arc<EvaluationInput>,
-        candidate_ndcg: NdcgByVirtualWorker,
+        candidate: Arc<dyn EvaluationRanker>,
     ) -> Result<Vec<ReductionNode<Vec<f64>>>, TrainError> {
         let Some(live) = &self.request.live_baseline else { return Ok(Vec::new()) };
+        let candidate_ndcg = self.ndcg_since_live(evaluation.clone(), candidate).await?;
         let compared = async {
             let algorithm = algorithm::find_algorithm(&self.context.dependencies.algorithms, &live.algorithm)?;
             let stored = self.fetch_live_parts(live).await?;
-            let work = move || {
-                let (evaluation, ranker) = algorithm.load_ranker(stored, &evaluation)?;
-                let baseline_ndcg = evaluation.ndcg_since_live(&*ranker)?;
-                Ok::<_, TrainError>(reduction_tree::merge_siblings(comparison_leaves(candidate_ndcg, baseline_ndcg)))
-            };
-            self.context.compute.run(work).await?
+            let (evaluation, ranker) = self.compute(move || algorithm.load_ranker(stored, &evaluation)).await??;
+            let baseline_ndcg = self.ndcg_since_live(Arc::new(evaluation), ranker).await?;
+            Ok(reduction_tree::merge_siblings(comparison_leaves(candidate_ndcg, baseline_ndcg)))
         };
         match compared.await {
             Err(TrainError::Cancelled) => Err(TrainError::Cancelled),
@@ -60,6 +58,24 @@ impl TrainingSession {
             }
             sums => sums,
         }
+    }
+
+    /// Returns each compared user's NDCG under `ranker`.
+    async fn ndcg_since_live(
+        &self,
+        evaluation: Arc<EvaluationInput>,
+        ranker: Arc<dyn EvaluationRanker>,
+    ) -> Result<NdcgByVirtualWorker, TrainError> {
+        let side = &evaluation.users.side;
+        let mut ndcg = Vec::new();
+        for (virtual_worker, range) in &side.virtual_workers {
+            let users = evaluation.compared_users(range.clone());
+            // Fetch extra items, because older held-out positives are removed from the lists.
+            let max_held_out = users.iter().map(|user| side.held_out.row(*user).0.len()).max().unwrap_or(0);
+            let lists = ranker.clone().rank(self, evaluation.clone(), users.clone(), CUTOFF + max_held_out).await?;
+            ndcg.push((*virtual_worker, evaluation.ndcg_since_live(&users, lists)));
+        }
+        Ok(ndcg)
     }
 
     async fn fetch_live_parts(&self, live: &LiveBaseline) -> Result<StoredModelParts, TrainError> {
@@ -83,30 +99,9 @@ fn comparison_leaves(candidate: NdcgByVirtualWorker, baseline: NdcgByVirtualWork
 }
 
 impl EvaluationInput {
-    /// Returns each compared user's NDCG on the held-out positives that are newer than the live version.
-    pub(super) fn ndcg_since_live(&self, ranker: &dyn EvaluationRanker) -> Result<NdcgByVirtualWorker, TrainError> {
+    /// Returns the NDCG of each user's list on the held-out positives that are newer than the live version.
+    fn ndcg_since_live(&self, users: &[usize], lists: Vec<Vec<u32>>) -> Vec<f64> {
         let side = &self.users.side;
-        side.virtual_workers
-            .iter()
-            .map(|(virtual_worker, range)| {
-                Ok((*virtual_worker, self.ndcg_since_live_for_users(ranker, range.clone())?))
-            })
-            .collect()
-    }
-
-    fn ndcg_since_live_for_users(
-        &self,
-        ranker: &dyn EvaluationRanker,
-        range: Range<usize>,
-    ) -> Result<Vec<f64>, TrainError> {
-        let side = &self.users.side;
-        let users = self.compared_users(range);
-        let seen: Vec<Vec<u32>> = users.iter().map(|user| self.to_item_numbers(side.adjacency.row(*user).0)).collect();
-        let seen: Vec<&[u32]> = seen.iter().map(Vec::as_slice).collect();
-        // Fetch extra items, because older held-out positives are removed from the lists.
-        let max_held_out = users.iter().map(|user| side.held_out.row(*user).0.len()).max().unwrap_or(0);
-        let lists = ranker.top_items(self, &users, &seen, CUTOFF + max_held_out)?;
-
         let mut ndcg = Vec::with_capacity(users.len());
         for (user, list) in users.iter().zip(lists) {
             let since_live = side.held_out_since_live.row(*user).0;
@@ -116,7 +111,7 @@ impl EvaluationInput {
             let filtered = list.iter().filter(|item| is_hit(item) || held_out.binary_search(item).is_err());
             ndcg.push(RankingMetrics::from_hits(filtered.take(CUTOFF).map(is_hit), since_live.len(), CUTOFF).ndcg);
         }
-        Ok(ndcg)
+        ndcg
     }
 
     /// Samples the users to compare from one virtual worker's rows.

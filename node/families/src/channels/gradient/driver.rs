@@ -5,8 +5,8 @@ use super::{
     GradientRequest, GradientRunSettings, SamplingMassesResponse, SoftmaxGlobal, StepPosition, TowerGlobal,
     bounded_staleness, dense::DenseOptimizer,
 };
-use crate::part::{self, GlobalPart};
 use crate::channels::vectors::means::MeanVectors;
+use crate::part::{self, GlobalPart};
 use async_trait::async_trait;
 use docent_model::{kernel::NUMERICS_VERSION, reduction_tree, softmax::plan};
 use docent_train::algorithm::DriverTrainer;

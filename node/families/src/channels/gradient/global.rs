@@ -1,7 +1,7 @@
 //! The global parts of sampled softmax and of two towers.
 
-use crate::part::{GlobalPart, PartFormatError};
 use crate::channels::vectors::means::MeanVectors;
+use crate::part::{GlobalPart, PartFormatError};
 use docent_model::{softmax, tower};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;

@@ -27,8 +27,8 @@ mod worker;
 pub use global::{SoftmaxGlobal, TowerGlobal};
 pub use message::{FeatureCountsResponse, GradientBlob, GradientRequest, SamplingMassesResponse, StepPosition};
 
-use crate::part::{self, GlobalPart};
 use crate::channels::vectors::{VectorAlgorithm, VectorOptions, VectorParameters, fold_in::UserEncoder, ranker};
+use crate::part::{self, GlobalPart};
 use docent_model::blend::{BlendChannel, ChannelWeights, ScoreTransform};
 use docent_model::{
     settings::MAX_DIM,

@@ -6,12 +6,15 @@
 //!
 //! The training, the file format and the index work for any model of weighted item neighbours. `worker::PairCounting`
 //! and `serving::NeighbourQuery` are the two points where such models differ.
+mod channel;
 mod global;
 mod pairs;
 pub(crate) mod ranker;
 pub(crate) mod serving;
 pub(crate) mod worker;
 
+pub use channel::GraphChannel;
+pub(crate) use channel::merge_neighbour_parts;
 pub use global::GraphGlobal;
 pub use serving::GraphQuery;
 pub use worker::{GraphBlob, GraphRequest};

@@ -4,14 +4,14 @@ use crate::part::{NeighbourPart, PartItem};
 use docent_model::{AdjacencyMatrix, graph, parallel};
 use docent_placement::hash::fingerprint;
 use docent_train::TrainError;
-use docent_train::algorithm::{CandidateScorer, EvaluationRanker};
+use docent_train::algorithm::LocalRanker;
 use docent_train::worker::EvaluationInput;
 use std::collections::BTreeMap;
 
 /// Ranks with the full weight matrix, which has one row per source item.
 pub(crate) struct NeighbourRanker(pub(crate) AdjacencyMatrix);
 
-impl EvaluationRanker for NeighbourRanker {
+impl LocalRanker for NeighbourRanker {
     fn top_items(
         &self,
         evaluation: &EvaluationInput,
@@ -27,11 +27,6 @@ impl EvaluationRanker for NeighbourRanker {
             |scorer, (list, seen)| *list = scorer.top(seen, limit).into_iter().map(|(item, _)| item).collect(),
         );
         Ok(lists)
-    }
-
-    fn scorer<'a>(&'a self, evaluation: &'a EvaluationInput) -> CandidateScorer<'a> {
-        let mut scorer = graph::GraphScorer::new(&self.0, evaluation.positives.len());
-        Box::new(move |_, seen, items| Ok(scorer.scores(seen, items)))
     }
 }
 

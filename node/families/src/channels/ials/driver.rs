@@ -1,8 +1,8 @@
 //! The driver's side of iALS. It alternates the two half passes, and sums and broadcasts the Gramians between them.
 
 use super::{IalsGlobal, IalsRequest, IalsRunSettings};
-use crate::part::{self, GlobalPart};
 use crate::channels::vectors::means::MeanVectors;
+use crate::part::{self, GlobalPart};
 use async_trait::async_trait;
 use docent_model::{
     IalsHyperparameters, gramian, kernel::NUMERICS_VERSION, reduction_tree, settings::popularity_weight,

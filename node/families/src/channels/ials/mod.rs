@@ -20,10 +20,10 @@ mod worker;
 
 pub use worker::{IalsBlob, IalsRequest};
 
-use crate::part::{self, GlobalPart};
 use crate::channels::vectors::{
     VectorAlgorithm, VectorOptions, VectorParameters, fold_in::UserEncoder, means::MeanVectors, ranker,
 };
+use crate::part::{self, GlobalPart};
 use docent_model::blend::{BlendChannel, ChannelWeights, ScoreTransform};
 use docent_model::{FoldInSolver, IalsHyperparameters, TrainingKernel, gramian};
 use docent_serving::algorithm::{ServableAlgorithm, ServingModel};

@@ -5,11 +5,11 @@ use super::{
     panel::{self, PanelIndexes, PanelSource, RowPanel},
     precision::RowPrecision,
 };
-use crate::part::VectorPart;
 use crate::channels::vectors::{
     means,
     ranker::{UserRows, VectorRanker},
 };
+use crate::part::VectorPart;
 use async_trait::async_trait;
 use bytes::Bytes;
 use docent_model::{

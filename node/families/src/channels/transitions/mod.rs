@@ -7,7 +7,10 @@
 //! algorithms*, 2018), extended by geometric decay and by using more than the last item.
 //!
 //! An item appears in a history once, at the time of its newest positive event. Ties in time are broken by item id.
+mod channel;
 mod model;
+
+pub use channel::TransitionsChannel;
 
 use crate::channels::graph::worker::{NeighbourWorker, PairCounting};
 use crate::channels::graph::{NeighbourDriver, ranker};
@@ -22,7 +25,7 @@ use docent_train::timeline::UserTimeline;
 use docent_train::user_side::UserSide;
 use docent_train::worker::{EvaluationInput, StoredModelParts, TrainingSession};
 use docent_types::training::SettingDefault::Fixed;
-use docent_types::training::{AlgorithmRegistry, AlgorithmSpec, RawSettings, SettingsTable, integer, number, positive};
+use docent_types::training::{AlgorithmSpec, SettingsTable, integer, number, positive};
 use model::TransitionsModel;
 use std::sync::{Arc, OnceLock};
 
@@ -88,14 +91,6 @@ impl TrainableAlgorithm for TransitionsAlgorithm {
     fn needs_event_order(&self) -> bool {
         true
     }
-}
-
-/// Creates the worker for a hybrid's transitions channel. It uses the default settings and ignores histories without
-/// timestamps.
-pub(crate) fn hybrid_channel_worker(session: Arc<TrainingSession>) -> Result<Arc<dyn WorkerTrainer>, TrainError> {
-    let defaults = AlgorithmRegistry::from_iter([&TransitionsAlgorithm as &dyn AlgorithmSpec])
-        .parse_settings(RawSettings::default())?;
-    build_worker(TransitionsOptions::read(&defaults.algorithm)?, false, session)
 }
 
 fn build_worker(

@@ -9,7 +9,7 @@ use docent_proto::internal::query::EncodedQuery;
 use docent_serving::algorithm::{
     Contributions, ItemPayloadKind, PartBytes, Retriever, RowsByItem, ServingModel, ShardItems, UserFeedback,
 };
-use docent_train::algorithm::EvaluationRanker;
+use docent_train::algorithm::{EvaluationRanker, LocalRanker};
 use docent_train::worker::EvaluationInput;
 use docent_types::{ItemId, Result};
 use serde::{Deserialize, Serialize};
@@ -130,7 +130,7 @@ impl TransitionsRanker {
     }
 }
 
-impl EvaluationRanker for TransitionsRanker {
+impl LocalRanker for TransitionsRanker {
     fn top_items(
         &self,
         evaluation: &EvaluationInput,

@@ -3,10 +3,16 @@
 //! User vectors are not stored. They are computed at query time from the rows of the items in the user's history
 //! (fold-in), so new events and new users take effect without retraining.
 
+mod channel;
 pub(crate) mod fold_in;
+mod item_vectors;
 pub(crate) mod means;
 pub(crate) mod ranker;
 pub(crate) mod retriever;
+
+pub use channel::VectorChannel;
+pub(crate) use channel::VectorModelChoice;
+pub use item_vectors::ItemVectors;
 
 use crate::part;
 use docent_model::blend::BlendChannel;

@@ -4,7 +4,7 @@ use super::{VectorAlgorithm, fold_in::UserEncoder};
 use crate::part::{PartItem, VectorPart};
 use docent_model::{full_ranking, parallel};
 use docent_train::TrainError;
-use docent_train::algorithm::{CandidateScorer, EvaluationRanker};
+use docent_train::algorithm::{EvaluationRanker, LocalRanker};
 use docent_train::worker::{EvaluationInput, StoredModelParts};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -36,7 +36,7 @@ impl UserRows {
     }
 }
 
-impl EvaluationRanker for VectorRanker {
+impl LocalRanker for VectorRanker {
     fn top_items(
         &self,
         evaluation: &EvaluationInput,
@@ -47,12 +47,6 @@ impl EvaluationRanker for VectorRanker {
         let rows = users.iter().map(|user| self.users.row(self.dim, *user)).collect::<Result<Vec<_>, _>>()?.concat();
         let items = full_ranking::PackedItems::new(self.dim, &self.items)?;
         Ok(items.rank(evaluation.kernel, evaluation.threads, &rows, seen, limit)?)
-    }
-
-    fn scorer<'a>(&'a self, evaluation: &'a EvaluationInput) -> CandidateScorer<'a> {
-        Box::new(|user, _, items| {
-            Ok(full_ranking::scores(evaluation.kernel, self.dim, &self.items, self.users.row(self.dim, user)?, items)?)
-        })
     }
 }
 

@@ -143,6 +143,11 @@ impl VectorRetriever {
         self.index.row(id)
     }
 
+    /// Returns true if searches can return the item.
+    pub(crate) fn is_visible(&self, id: &str) -> bool {
+        self.index.vector(id).is_some()
+    }
+
     fn is_trained(&self, id: &str) -> bool {
         self.index.was_built_with(id) && !self.untrained_items.contains(id)
     }
@@ -246,11 +251,11 @@ fn trained_rows(parts: &[part::VectorPart], slots: SlotRange) -> Result<BTreeMap
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::part::PartItem;
     use crate::channels::vectors::{
         fold_in::UserEncoder,
         means::{CategoryMean, MeanVectors},
     };
+    use crate::part::PartItem;
     use docent_index::{IndexSettings, SearchEngineKind};
     use docent_serving::algorithm::{PartBytes, ServingModel};
     use docent_serving::index::ModelIndex;

@@ -1,0 +1,219 @@
+//! The content channel, which proposes items whose metadata resembles that of the history.
+//!
+//! Items are TF-IDF vectors of their terms (`docent_model::content`), and an inverted index lists the items of each
+//! term. Retrieval reads a bounded number of postings: those of the profile's strongest terms, and of a common term
+//! only its champions. The scores that the ranker sees are always exact.
+
+mod term_extraction;
+
+pub(crate) use term_extraction::{ItemAttributeTypes, extract_terms};
+
+use super::{CandidateList, CandidateRequest, Channel, ChannelIndex, ChannelInput, ChannelScores, ChannelSearch};
+use crate::composite::{CompositeQuery, IndexedItems, ItemEntry, ModelParameters};
+use docent_index::SparseScores;
+use docent_model::content::{SparseVector, popularity_factor};
+use docent_types::Result;
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+
+/// The number of postings that a query reads across all shards if the catalog is small enough to be searched
+/// exhaustively. It only limits the cost of a flood of new items.
+const MAX_POSTINGS_OF_SMALL_CATALOG: usize = 1 << 22;
+/// The number of cold-start items that a query reads per term and shard, however many terms it has.
+const MIN_COLD_START_POSTINGS: usize = 16;
+
+/// Proposes items with similar words, tags, categories and embeddings. It is the only channel that finds new items.
+pub struct ContentChannel;
+
+impl Channel for ContentChannel {
+    fn name(&self) -> &'static str {
+        "content"
+    }
+
+    fn build_index(&self, input: &ChannelInput<'_>) -> Result<Box<dyn ChannelIndex>> {
+        let limits = input.model.search_limits;
+        let max_postings = if limits.is_pruned { limits.max_items } else { MAX_POSTINGS_OF_SMALL_CATALOG };
+        Ok(Box::new(ContentIndex {
+            model: input.model.clone(),
+            champions: HashMap::new(),
+            cold_start_postings: BTreeSet::new(),
+            max_postings,
+            max_cold_start_postings: (max_postings as f64 * input.catalog_share) as usize,
+        }))
+    }
+}
+
+/// A cold-start item in the list of one term. Postings are ordered by term and then by weight.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct ColdStartPosting {
+    term: u32,
+    /// The weight as a multiple of 2^-24, which makes it an integer that can be ordered.
+    scaled_weight: i32,
+    /// Orders equal weights in the same way on every replica.
+    fingerprint: u64,
+    number: u32,
+}
+
+impl ColdStartPosting {
+    const WEIGHT_SCALE: f32 = (1 << 24) as f32;
+
+    fn new(number: u32, entry: &ItemEntry, term: u32, weight: f32) -> ColdStartPosting {
+        let scaled_weight = (weight * Self::WEIGHT_SCALE) as i32;
+        ColdStartPosting { term, scaled_weight, fingerprint: entry.fingerprint, number }
+    }
+
+    /// Returns a value that precedes all postings of `term`.
+    fn start_of(term: u32) -> ColdStartPosting {
+        ColdStartPosting { term, scaled_weight: i32::MIN, fingerprint: 0, number: 0 }
+    }
+
+    fn weight(&self) -> f32 {
+        self.scaled_weight as f32 / Self::WEIGHT_SCALE
+    }
+}
+
+#[derive(Debug)]
+struct ContentIndex {
+    model: Arc<ModelParameters>,
+    /// The trained champions of each term, as (number, weight) pairs in any order.
+    champions: HashMap<u32, Vec<(u32, f32)>>,
+    cold_start_postings: BTreeSet<ColdStartPosting>,
+    /// The number of champions that a query reads across all shards.
+    max_postings: usize,
+    /// The number of cold-start postings that a query reads on this shard.
+    max_cold_start_postings: usize,
+}
+
+impl ContentIndex {
+    /// Scores the champions of the strongest terms of `profile`. The choice of terms uses the vocabulary's counts and
+    /// not this shard's, so that every shard uses the same terms.
+    fn score_champions(&self, mut profile: SparseVector, item_count: usize) -> SparseScores {
+        profile.sort_unstable_by(|a, b| b.1.abs().total_cmp(&a.1.abs()).then(a.0.cmp(&b.0)));
+        let mut lists = Vec::new();
+        let mut catalog_postings = 0;
+        for (term, factor) in profile {
+            if catalog_postings >= self.max_postings {
+                break;
+            }
+            catalog_postings += self.model.statistics.vocabulary.champion_count(term);
+            if let Some(postings) = self.champions.get(&term) {
+                lists.push((postings, factor));
+            }
+        }
+
+        let mut scores = SparseScores::new(lists.iter().map(|(postings, _)| postings.len()).sum(), item_count);
+        for (postings, factor) in lists {
+            scores.add_all(postings, factor);
+        }
+        scores
+    }
+
+    /// Scores the cold-start items that contribute most to each term of `profile`.
+    fn score_cold_start_items(&self, profile: &SparseVector, item_count: usize) -> SparseScores {
+        let per_term = (self.max_cold_start_postings / profile.len().max(1)).max(MIN_COLD_START_POSTINGS);
+        let mut products = Vec::new();
+        for &(term, factor) in profile {
+            let range = ColdStartPosting::start_of(term)..ColdStartPosting::start_of(term.saturating_add(1));
+            let postings =
+                self.cold_start_postings.range(range).map(|posting| (posting.number, factor * posting.weight()));
+            // The terms of an embedding are signed, so the most negative weights can be the best ones.
+            if factor > 0.0 {
+                products.extend(postings.rev().take(per_term));
+            } else {
+                products.extend(postings.take(per_term));
+            }
+        }
+        let mut scores = SparseScores::new(products.len(), item_count);
+        scores.add_all(&products, 1.0);
+        scores
+    }
+
+    /// Iterates over the terms of which a trained item is a champion, with their weights.
+    fn champion_terms<'a>(model: &'a ModelParameters, entry: &'a ItemEntry) -> impl Iterator<Item = (u32, f32)> {
+        let factor = popularity_factor(entry.positives, entry.fingerprint);
+        let vocabulary = &model.statistics.vocabulary;
+        entry.terms.iter().copied().filter(move |(term, weight)| vocabulary.is_champion(*term, *weight, factor))
+    }
+}
+
+impl ChannelIndex for ContentIndex {
+    fn search<'a>(&'a self, query: &'a CompositeQuery, items: &'a IndexedItems) -> Box<dyn ChannelSearch + 'a> {
+        Box::new(ContentSearch {
+            index: self,
+            query,
+            items,
+            profile: term_table(&query.profile),
+            recent_profile: term_table(&query.recent_profile),
+        })
+    }
+
+    fn insert(&mut self, number: u32, entry: &ItemEntry) {
+        if entry.is_trained() {
+            for (term, weight) in Self::champion_terms(&self.model, entry) {
+                self.champions.entry(term).or_default().push((number, weight));
+            }
+        } else {
+            for &(term, weight) in &entry.terms {
+                self.cold_start_postings.insert(ColdStartPosting::new(number, entry, term, weight));
+            }
+        }
+    }
+
+    fn remove(&mut self, number: u32, entry: &ItemEntry) {
+        if entry.is_trained() {
+            for (term, _) in Self::champion_terms(&self.model, entry) {
+                if let Some(postings) = self.champions.get_mut(&term) {
+                    postings.retain(|(other, _)| *other != number);
+                }
+            }
+        } else {
+            for &(term, weight) in &entry.terms {
+                self.cold_start_postings.remove(&ColdStartPosting::new(number, entry, term, weight));
+            }
+        }
+    }
+}
+
+/// Converts a profile into a table in which a term's weight can be looked up.
+fn term_table(profile: &SparseVector) -> SparseScores {
+    let mut table = SparseScores::new(profile.len(), usize::MAX);
+    table.add_all(profile, 1.0);
+    table
+}
+
+struct ContentSearch<'a> {
+    index: &'a ContentIndex,
+    query: &'a CompositeQuery,
+    items: &'a IndexedItems,
+    profile: SparseScores,
+    recent_profile: SparseScores,
+}
+
+impl ContentSearch<'_> {
+    /// Returns the sum of the two profiles.
+    fn combined_profile(&self) -> SparseVector {
+        let mut terms: Vec<u32> =
+            self.query.profile.iter().chain(&self.query.recent_profile).map(|(term, _)| *term).collect();
+        terms.sort_unstable();
+        terms.dedup();
+        terms.into_iter().map(|term| (term, self.profile.get(term) + self.recent_profile.get(term))).collect()
+    }
+}
+
+impl ChannelSearch for ContentSearch<'_> {
+    fn propose(&self, request: &CandidateRequest<'_>) -> Result<Vec<CandidateList>> {
+        let trained = self.index.score_champions(self.combined_profile(), self.items.len());
+        // Cold-start items get a list of their own, because few other channels can find them.
+        let cold_start = self.index.score_cold_start_items(&self.query.profile, self.items.len());
+        Ok(vec![
+            request.top_candidates(request.depth, trained.positive()),
+            request.top_candidates(request.limit.max(request.depth), cold_start.positive()),
+        ])
+    }
+
+    fn score(&self, number: u32, scores: &mut ChannelScores) {
+        let terms = &self.items.entry(number).terms;
+        scores.content = self.profile.dot(terms);
+        scores.recent_content = self.recent_profile.dot(terms);
+    }
+}

@@ -1,0 +1,78 @@
+//! The graph filter as a channel of a composite model.
+
+use super::GraphAlgorithm;
+use crate::channels::{
+    CandidateList, CandidateRequest, Channel, ChannelIndex, ChannelInput, ChannelScores, ChannelSearch, ChannelTrainer,
+};
+use crate::composite::{CompositeQuery, IndexedItems};
+use crate::part::{EncodedNeighbours, PartRange};
+use docent_index::{NeighbourEdge, PostingLists, SparseScores};
+use docent_train::algorithm::TrainableAlgorithm;
+use docent_types::Result;
+use docent_types::training::AlgorithmSettings;
+
+/// Proposes the items that most often occur together with the items of the history.
+pub struct GraphChannel;
+
+impl Channel for GraphChannel {
+    fn name(&self) -> &'static str {
+        "graph"
+    }
+
+    fn trainer(&self) -> Option<&dyn ChannelTrainer> {
+        Some(self)
+    }
+
+    fn build_index(&self, input: &ChannelInput<'_>) -> Result<Box<dyn ChannelIndex>> {
+        Ok(Box::new(GraphIndex(merge_neighbour_parts(input.parts)?)))
+    }
+}
+
+impl ChannelTrainer for GraphChannel {
+    fn algorithm(&self, _: &AlgorithmSettings) -> Result<&'static dyn TrainableAlgorithm> {
+        Ok(&GraphAlgorithm)
+    }
+}
+
+/// Merges the edges of some neighbour parts into one list per source. The parts are read in place, because their edges
+/// are most of a model's bytes.
+pub(crate) fn merge_neighbour_parts(parts: &[PartRange<'_>]) -> Result<PostingLists> {
+    let mut runs = Vec::with_capacity(parts.len());
+    let mut edge_count = 0;
+    for part in parts {
+        let neighbours = EncodedNeighbours::parse(part.bytes)?;
+        part.check_items(&neighbours.items)?;
+        edge_count += neighbours.edge_count();
+        runs.push(neighbours.into_edges().filter_map(|edge| {
+            let target = part.item_number(edge.target_index)?;
+            Some(NeighbourEdge { source: edge.source, target, weight: edge.weight })
+        }));
+    }
+    Ok(PostingLists::from_sorted_runs(runs, edge_count))
+}
+
+#[derive(Debug)]
+struct GraphIndex(PostingLists);
+
+impl ChannelIndex for GraphIndex {
+    fn search<'a>(&'a self, query: &'a CompositeQuery, _: &'a IndexedItems) -> Box<dyn ChannelSearch + 'a> {
+        Box::new(GraphSearch(self.0.score_history(query.history.sources())))
+    }
+
+    fn edge_weights(&self, number: u32, sources: &[u64]) -> Option<Vec<f32>> {
+        Some(self.0.weights(number, sources))
+    }
+}
+
+/// The scores of the items that the history points to.
+struct GraphSearch(SparseScores);
+
+impl ChannelSearch for GraphSearch {
+    fn propose(&self, request: &CandidateRequest<'_>) -> Result<Vec<CandidateList>> {
+        Ok(vec![request.top_candidates(2 * request.depth, self.0.positive())])
+    }
+
+    fn score(&self, number: u32, scores: &mut ChannelScores) {
+        scores.graph = self.0.get(number);
+    }
+}

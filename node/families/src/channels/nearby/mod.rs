@@ -1,0 +1,145 @@
+//! The nearby channel, which proposes the items that are closest to the request's location.
+//!
+//! Items are sorted by latitude. A search goes north and south from the request until the difference in latitude alone
+//! exceeds the distance of the worst candidate, so it is exact and reads only a band of the map.
+
+use super::{CandidateList, CandidateRequest, Channel, ChannelIndex, ChannelInput, ChannelScores, ChannelSearch};
+use crate::composite::{CompositeQuery, IndexedItems, ItemEntry};
+use docent_types::Result;
+use std::collections::BTreeMap;
+
+const KM_PER_DEGREE: f32 = 111.2;
+
+/// Proposes the items near the request, and measures distances to the request and to the history.
+pub struct NearbyChannel;
+
+impl Channel for NearbyChannel {
+    fn name(&self) -> &'static str {
+        "nearby"
+    }
+
+    fn build_index(&self, _: &ChannelInput<'_>) -> Result<Box<dyn ChannelIndex>> {
+        Ok(Box::new(NearbyIndex::default()))
+    }
+}
+
+/// Returns an integer that increases with the latitude. Non-negative floats have the order of their bits.
+fn latitude_key([latitude, _]: [f32; 2]) -> u32 {
+    (latitude + 90.0).max(0.0).to_bits()
+}
+
+/// Returns the squared distance between two locations in square kilometers.
+///
+/// It uses an equirectangular projection around `from` with Bhaskara's approximation of the cosine, because the C
+/// library's trigonometry differs between machines.
+fn squared_km(from: [f32; 2], to: [f32; 2]) -> f32 {
+    let [latitude, longitude] = from;
+    let cosine = (32_400.0 - 4.0 * latitude * latitude) / (32_400.0 + latitude * latitude);
+    let north = to[0] - latitude;
+    // The difference in longitude wraps around at 180 degrees.
+    let east = (180.0 - (180.0 - (to[1] - longitude).abs()).abs()) * cosine;
+    (north * north + east * east) * (KM_PER_DEGREE * KM_PER_DEGREE)
+}
+
+#[derive(Debug, Default)]
+struct NearbyIndex {
+    /// The latitude and longitude of each item, keyed by its [`latitude_key`] and its number.
+    locations: BTreeMap<(u32, u32), [f32; 2]>,
+}
+
+impl ChannelIndex for NearbyIndex {
+    fn search<'a>(&'a self, query: &'a CompositeQuery, items: &'a IndexedItems) -> Box<dyn ChannelSearch + 'a> {
+        Box::new(NearbySearch { index: self, query, items })
+    }
+
+    fn insert(&mut self, number: u32, entry: &ItemEntry) {
+        if let Some(location) = entry.location {
+            self.locations.insert((latitude_key(location), number), location);
+        }
+    }
+
+    fn remove(&mut self, number: u32, entry: &ItemEntry) {
+        if let Some(location) = entry.location {
+            self.locations.remove(&(latitude_key(location), number));
+        }
+    }
+}
+
+struct NearbySearch<'a> {
+    index: &'a NearbyIndex,
+    query: &'a CompositeQuery,
+    items: &'a IndexedItems,
+}
+
+/// Offers an item to `list`. Returns false if neither it nor any item beyond its latitude can enter the list.
+fn offer_location(
+    request: &CandidateRequest<'_>,
+    list: &mut CandidateList,
+    center: [f32; 2],
+    (&(_, number), &location): (&(u32, u32), &[f32; 2]),
+) -> bool {
+    request.offer(list, number, -squared_km(center, location));
+    // The margin covers the rounding of latitudes to their keys.
+    let latitude_km = ((location[0] - center[0]).abs() - 1e-4).max(0.0) * KM_PER_DEGREE;
+    -(latitude_km * latitude_km) >= list.min_score()
+}
+
+impl ChannelSearch for NearbySearch<'_> {
+    fn propose(&self, request: &CandidateRequest<'_>) -> Result<Vec<CandidateList>> {
+        let Some(center) = self.query.location else { return Ok(Vec::new()) };
+        let start = (latitude_key(center), 0);
+        let mut northward = self.index.locations.range(start..);
+        let mut southward = self.index.locations.range(..start).rev();
+        let mut list = CandidateList::new(request.depth);
+        let mut continues_north = true;
+        let mut continues_south = true;
+        while continues_north || continues_south {
+            if continues_north {
+                continues_north = northward.next().is_some_and(|item| offer_location(request, &mut list, center, item));
+            }
+            if continues_south {
+                continues_south = southward.next().is_some_and(|item| offer_location(request, &mut list, center, item));
+            }
+        }
+        Ok(vec![list])
+    }
+
+    fn score(&self, number: u32, scores: &mut ChannelScores) {
+        let Some(location) = self.items.entry(number).location else { return };
+        scores.km_to_request = self.query.location.map(|center| squared_km(center, location).sqrt());
+        let to_history = self.query.history_locations.iter().map(|visited| squared_km(*visited, location));
+        scores.km_to_history = to_history.reduce(f32::min).map(f32::sqrt);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use docent_index::Exclusions;
+    use proptest::prelude::*;
+
+    proptest! {
+        #[test]
+        fn the_candidates_equal_those_of_a_scan_of_all_items(
+            locations in prop::collection::vec((-90f32..90.0, -180f32..180.0), 0..200),
+            center in (-90f32..90.0, -180f32..180.0),
+        ) {
+            let mut items = IndexedItems::default();
+            let mut index = NearbyIndex::default();
+            for location in &locations {
+                let number = items.push(format!("item-{}", items.len()).into(), 1, Vec::new());
+                let entry = items.entry_mut(number);
+                entry.location = Some((*location).into());
+                entry.is_visible = number % 5 != 0;
+                index.insert(number, entry);
+            }
+            let query = CompositeQuery { location: Some(center.into()), ..CompositeQuery::default() };
+            let request = CandidateRequest::new(&items, Exclusions::default(), 8, 8);
+
+            let found = index.search(&query, &items).propose(&request).unwrap();
+            let scores = locations.iter().map(|location| -squared_km(center.into(), (*location).into()));
+            let expected = request.top_candidates(8, (0..).zip(scores));
+            prop_assert_eq!(Vec::from_iter(found[0].numbers()), Vec::from_iter(expected.numbers()));
+        }
+    }
+}

@@ -1,0 +1,138 @@
+//! A vector model as a channel of a composite model.
+
+use super::item_vectors::ItemVectors;
+use super::{VectorAlgorithm, VectorParameters};
+use crate::channels::gradient::GradientAlgorithm;
+use crate::channels::ials::IalsAlgorithm;
+use crate::channels::{
+    Candidate, CandidateList, CandidateRequest, Channel, ChannelIndex, ChannelInput, ChannelScores, ChannelSearch,
+    ChannelTrainer,
+};
+use crate::composite::{CompositeQuery, IndexedItems};
+use crate::part::{self, PartFormatError};
+use docent_model::arithmetic::{dot, inverse_norm};
+use docent_train::algorithm::TrainableAlgorithm;
+use docent_types::training::SettingDefault::Fixed;
+use docent_types::training::{AlgorithmSettings, choice};
+use docent_types::{Error, Result};
+use std::sync::Arc;
+
+docent_types::settings! {
+    /// iALS is the default because it gives three quarters of the gain of sampled softmax in a twelfth of the training
+    /// time.
+    pub(crate) struct VectorModelChoice {
+        /// Algorithm that is blended with graph; the settings of both apply
+        blend_with: String = choice(&["ials", "softmax", "tower"]), Fixed("ials");
+    }
+}
+
+const VECTOR_ALGORITHMS: [&dyn VectorAlgorithm; 3] =
+    [&IalsAlgorithm, &GradientAlgorithm::Softmax, &GradientAlgorithm::Tower];
+
+/// Proposes the items whose vectors have the largest inner product with the user's.
+///
+/// Every composite model has this channel, as the last of those that are trained.
+pub struct VectorChannel;
+
+impl VectorChannel {
+    /// Returns the algorithm that trains the vectors. It is iALS unless the model has the setting `blend_with`.
+    pub(crate) fn vector_algorithm(settings: &AlgorithmSettings) -> Result<&'static dyn VectorAlgorithm> {
+        if !settings.values.contains_key("blend_with") {
+            return Ok(&IalsAlgorithm);
+        }
+        let name = VectorModelChoice::read(settings)?.blend_with;
+        let found = VECTOR_ALGORITHMS.into_iter().find(|algorithm| algorithm.name() == name);
+        found.ok_or_else(|| Error::invalid("blend_with", format!("a graph filter cannot be blended with {name:?}")))
+    }
+
+    /// Decodes the global part of any vector model.
+    pub(crate) fn load_parameters(global: &[u8]) -> Result<VectorParameters, PartFormatError> {
+        let code = part::algorithm_code(global)?;
+        let found = VECTOR_ALGORITHMS.into_iter().find(|algorithm| algorithm.code() == code);
+        found.ok_or(PartFormatError::Corrupt("its vector channel has a model without vectors"))?.load_parameters(global)
+    }
+}
+
+impl Channel for VectorChannel {
+    fn name(&self) -> &'static str {
+        "vectors"
+    }
+
+    fn trainer(&self) -> Option<&dyn ChannelTrainer> {
+        Some(self)
+    }
+
+    fn build_index(&self, input: &ChannelInput<'_>) -> Result<Box<dyn ChannelIndex>> {
+        Ok(Box::new(VectorIndex(input.vectors.clone())))
+    }
+}
+
+impl ChannelTrainer for VectorChannel {
+    fn algorithm(&self, settings: &AlgorithmSettings) -> Result<&'static dyn TrainableAlgorithm> {
+        Ok(VectorChannel::vector_algorithm(settings)?)
+    }
+}
+
+#[derive(Debug)]
+struct VectorIndex(Arc<ItemVectors>);
+
+impl ChannelIndex for VectorIndex {
+    fn search<'a>(&'a self, query: &'a CompositeQuery, items: &'a IndexedItems) -> Box<dyn ChannelSearch + 'a> {
+        Box::new(VectorSearch { vectors: &self.0, items, query, inverse_user_norm: inverse_norm(&query.vector) })
+    }
+}
+
+struct VectorSearch<'a> {
+    vectors: &'a ItemVectors,
+    items: &'a IndexedItems,
+    query: &'a CompositeQuery,
+    inverse_user_norm: f32,
+}
+
+impl VectorSearch<'_> {
+    /// Returns the `count` nearest items, best first.
+    fn nearest(&self, request: &CandidateRequest<'_>, count: usize) -> Result<Vec<Candidate>> {
+        let hits = self.vectors.nearest(&self.query.vector, request.exclusions, count, request.is_exhaustive)?;
+        let mut candidates = Vec::with_capacity(hits.len());
+        for hit in hits {
+            if let Some(number) = self.items.number(&hit.id) {
+                candidates.push(Candidate::new(self.items, number, hit.score));
+            }
+        }
+        Ok(candidates)
+    }
+}
+
+impl ChannelSearch for VectorSearch<'_> {
+    fn propose(&self, request: &CandidateRequest<'_>) -> Result<Vec<CandidateList>> {
+        let capacity = 2 * request.depth;
+        let mut count = capacity + 1;
+        let mut nearest = self.nearest(request, count)?;
+        // The vector index breaks ties by id, and candidate lists by popularity. The list is therefore right only if
+        // the search returned all items that tie with its last one. Cold-start items are not worth that: thousands of
+        // them can share a vector, and training never sees them.
+        while let Some(last) = nearest.get(count - 1)
+            && nearest.get(capacity.saturating_sub(1)).is_some_and(|cutoff| cutoff.score == last.score)
+            && last.score != 0.0
+            && self.items.entry(last.number).is_trained()
+        {
+            count *= 2;
+            nearest = self.nearest(request, count)?;
+        }
+
+        let mut list = CandidateList::new(capacity);
+        for candidate in nearest {
+            list.offer(candidate);
+        }
+        Ok(vec![list])
+    }
+
+    fn score(&self, number: u32, scores: &mut ChannelScores) {
+        let Some(row) = self.vectors.row(&self.items.entry(number).id) else { return };
+        let inverse_row_norm = inverse_norm(&row);
+        scores.inner_product = dot(&self.query.vector, &row);
+        scores.cosine = scores.inner_product * self.inverse_user_norm * inverse_row_norm;
+        scores.recent_cosines =
+            self.query.recent_directions.each_ref().map(|direction| dot(direction, &row) * inverse_row_norm);
+    }
+}

@@ -1,0 +1,354 @@
+//! Retrieval and ranking on one item shard. Each channel proposes candidates, every channel scores all of them, and the
+//! ranker orders them.
+
+use super::items::IndexedItems;
+use super::parameters::ModelParameters;
+use super::preset::CompositePreset;
+use super::query::{CompositeQuery, ContentPayload};
+use crate::channels::vectors::ItemVectors;
+use crate::channels::{CandidateList, CandidateRequest, ChannelIndex, ChannelInput, ChannelScores, ChannelSearch};
+use crate::part::{CompositePart, ItemActivity, ItemContent, PartFormatError, PartRange, VectorPart};
+use crate::ranker::features::{self, FeatureInput};
+use docent_index::{Exclusions, ScoredItem};
+use docent_model::ranker::FeatureVector;
+use docent_proto::internal::query::EncodedQuery;
+use docent_serving::algorithm::{
+    ItemPayloadKind, RetrievalRequest, Retriever, RowsByItem, ShardItems, UserFeedback, excluded_item_ids,
+    to_index_exclusions,
+};
+use docent_shard::Interaction;
+use docent_train::algorithm::TrainableAlgorithm;
+use docent_train::{SLOTS, wire};
+use docent_types::item::Item;
+use docent_types::query::FeatureContribution;
+use docent_types::{ItemId, Result, SlotRange};
+use parking_lot::RwLock;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::ops::Range;
+use std::sync::Arc;
+
+/// The number of deleted cold-start items below which an index is never rebuilt.
+const MIN_DELETIONS_FOR_REBUILD: usize = 4_096;
+
+/// The indexes of all channels for one model version on one shard.
+#[derive(Debug)]
+pub(super) struct CompositeIndex {
+    preset: CompositePreset,
+    model: Arc<ModelParameters>,
+    slot_count: usize,
+    vectors: Arc<ItemVectors>,
+    state: RwLock<IndexState>,
+}
+
+/// The part of an index that changes with the items' metadata.
+#[derive(Debug)]
+struct IndexState {
+    items: IndexedItems,
+    /// One index for each of the preset's channels.
+    channels: Vec<Box<dyn ChannelIndex>>,
+    /// The number of cold-start items that were deleted. Their numbers are not reused.
+    deleted_count: usize,
+}
+
+impl IndexState {
+    /// Replaces an item's content in the item table and in every channel.
+    fn set_content(&mut self, model: &ModelParameters, number: u32, content: ItemContent, digest: u64) {
+        let terms = model.statistics.tf_idf_vector(&content);
+        let entry = self.items.entry_mut(number);
+        entry.digest = digest;
+        entry.groups = content.groups;
+        if entry.terms == terms && entry.location == content.location {
+            return;
+        }
+        for channel in &mut self.channels {
+            channel.remove(number, entry);
+        }
+        entry.terms = terms;
+        entry.location = content.location;
+        for channel in &mut self.channels {
+            channel.insert(number, entry);
+        }
+    }
+}
+
+/// Returns the indexes of a part's items that lie in `slots`.
+fn items_in_slots(part: &VectorPart, slots: SlotRange) -> Range<u32> {
+    let start = part.items.partition_point(|item| item.slot < slots.first);
+    let end = part.items.partition_point(|item| item.slot < slots.end);
+    start as u32..end as u32
+}
+
+impl CompositeIndex {
+    /// Builds the index of a shard from the parts that overlap it, in the order of their slots.
+    pub(super) fn build(
+        preset: CompositePreset,
+        model: Arc<ModelParameters>,
+        mut parts: Vec<CompositePart>,
+        shard: &ShardItems<'_>,
+    ) -> Result<CompositeIndex> {
+        let trained_channel_count = usize::from(preset.model_count());
+        let mut vector_parts = Vec::with_capacity(parts.len());
+        for part in &parts {
+            if part.channels.len() != trained_channel_count || model.ranker.kind() != preset.ranker {
+                return Err(PartFormatError::Corrupt("it belongs to a model with other channels").into());
+            }
+            let vector_part = VectorPart::decode(&part.channels[trained_channel_count - 1])?;
+            if vector_part.items.len() != part.activity.len() {
+                return Err(PartFormatError::Corrupt("its channels have different items").into());
+            }
+            vector_parts.push(vector_part);
+        }
+
+        let mut items = IndexedItems::with_capacity(vector_parts.iter().map(|part| part.items.len()).sum());
+        let mut first_numbers = Vec::with_capacity(parts.len());
+        for (part, vector_part) in parts.iter_mut().zip(&vector_parts) {
+            first_numbers.push(items.len() as u32);
+            for index in items_in_slots(vector_part, shard.slots) {
+                let item = &vector_part.items[index as usize];
+                items.push(item.id.clone(), item.positives, std::mem::take(&mut part.activity[index as usize]));
+            }
+        }
+        let head_size = model.search_limits.vector_head_size();
+        let vectors = Arc::new(ItemVectors::build(&model.vectors, model.clone(), &vector_parts, shard, head_size)?);
+
+        let slot_count = usize::from(shard.slots.end - shard.slots.first);
+        let catalog_share = slot_count as f64 / f64::from(SLOTS);
+        let mut channels = Vec::with_capacity(preset.channels.len());
+        let mut trained_channel = 0;
+        for channel in preset.channels {
+            let mut ranges = Vec::new();
+            if channel.trainer().is_some() {
+                for ((part, vector_part), &first_number) in parts.iter().zip(&vector_parts).zip(&first_numbers) {
+                    let bytes = &part.channels[trained_channel];
+                    let in_shard = items_in_slots(vector_part, shard.slots);
+                    ranges.push(PartRange { bytes, items: &vector_part.items, in_shard, first_number });
+                }
+                trained_channel += 1;
+            }
+            let input = ChannelInput { model: &model, items: &items, parts: &ranges, vectors: &vectors, catalog_share };
+            channels.push(channel.build_index(&input)?);
+        }
+        drop(parts);
+        drop(vector_parts);
+
+        let state = RwLock::new(IndexState { items, channels, deleted_count: 0 });
+        let index = CompositeIndex { preset, model, slot_count, vectors, state };
+        (shard.for_each_item)(&mut |state| {
+            index.update_content(&state.item);
+            index.set_entry_visible(state.item.item_id.as_str(), !state.is_taken_down);
+        })?;
+        Ok(index)
+    }
+
+    /// Brings an item's content up to date, adding the item if it is new. Returns false if nothing changed.
+    fn update_content(&self, item: &Item) -> bool {
+        // Staging upserts every item a second time while the log is paused. Hashing an item is much faster than
+        // tokenizing it, so unchanged items are skipped.
+        let id = item.item_id.as_str();
+        let digest = BuildHasherDefault::<DefaultHasher>::new().hash_one(wire::encode(item));
+        if self.state.read().items.get(id).is_some_and(|entry| entry.digest == digest) {
+            return false;
+        }
+        let content = self.model.statistics.extract_content(item);
+        let mut state = self.state.write();
+        let number = state.items.number(id).unwrap_or_else(|| state.items.push(id.into(), 0, ItemActivity::new()));
+        state.set_content(&self.model, number, content, digest);
+        true
+    }
+
+    fn set_entry_visible(&self, id: &str, is_visible: bool) {
+        // The write lock waits for all searches in progress, so it is taken only for a change.
+        if self.state.read().items.get(id).is_none_or(|entry| entry.is_visible == is_visible) {
+            return;
+        }
+        let mut state = self.state.write();
+        if let Some(number) = state.items.number(id) {
+            state.items.entry_mut(number).is_visible = is_visible;
+        }
+    }
+
+    /// Returns an item's number in this index and its [packed](ContentPayload::pack) payload.
+    pub(super) fn look_up(&self, id: &str) -> Option<(u32, Vec<f32>)> {
+        let state = self.state.read();
+        let number = state.items.number(id)?;
+        Some((number, ContentPayload::pack(self.vectors.row(id)?, state.items.entry(number))))
+    }
+
+    /// Returns each channel's lists of candidates for a response of `limit` items.
+    pub(super) fn propose(
+        &self,
+        query: &CompositeQuery,
+        exclusions: Exclusions<'_>,
+        limit: usize,
+        is_exhaustive: bool,
+    ) -> Result<Vec<Vec<CandidateList>>> {
+        let state = self.state.read();
+        let mut request =
+            CandidateRequest::new(&state.items, exclusions, self.preset.depth(self.slot_count, limit), limit);
+        request.is_exhaustive = is_exhaustive;
+        state.channels.iter().map(|channel| channel.search(query, &state.items).propose(&request)).collect()
+    }
+
+    /// Computes the ranker's features of the items with these numbers.
+    pub(super) fn compute_features(&self, query: &CompositeQuery, numbers: &[u32]) -> Vec<FeatureVector> {
+        let state = self.state.read();
+        IndexSearch::new(self, &state, query).features(numbers)
+    }
+
+    fn top_items(&self, encoded: &EncodedQuery, exclusions: Exclusions<'_>, limit: usize) -> Result<Vec<ScoredItem>> {
+        let query: CompositeQuery = encoded.decode()?;
+        let state = self.state.read();
+        let search = IndexSearch::new(self, &state, &query);
+        let numbers = search.candidates(exclusions, limit)?;
+        let scores = self.model.ranker.scores(&query, &search.features(&numbers));
+
+        let mut scored: Vec<_> = numbers.iter().map(|number| &state.items.entry(*number).id).zip(scores).collect();
+        scored.sort_unstable_by(|a, b| b.1.total_cmp(&a.1).then_with(|| a.0.cmp(b.0)));
+        Ok(scored.into_iter().take(limit).map(|(id, score)| ScoredItem { id: id.clone(), score }).collect())
+    }
+
+    /// Returns the edges from `sources` to an item in every channel that has edges, one channel after another.
+    fn edge_weights(&self, id: &str, sources: &[u64]) -> Option<Vec<f32>> {
+        let state = self.state.read();
+        let number = state.items.number(id)?;
+        Some(state.channels.iter().filter_map(|channel| channel.edge_weights(number, sources)).flatten().collect())
+    }
+}
+
+/// One query in all channels of an index.
+struct IndexSearch<'a> {
+    index: &'a CompositeIndex,
+    items: &'a IndexedItems,
+    query: &'a CompositeQuery,
+    channels: Vec<Box<dyn ChannelSearch + 'a>>,
+}
+
+impl<'a> IndexSearch<'a> {
+    fn new(index: &'a CompositeIndex, state: &'a IndexState, query: &'a CompositeQuery) -> IndexSearch<'a> {
+        let channels = state.channels.iter().map(|channel| channel.search(query, &state.items)).collect();
+        IndexSearch { index, items: &state.items, query, channels }
+    }
+
+    /// Returns the ascending numbers of the candidates for a response of `limit` items.
+    fn candidates(&self, exclusions: Exclusions<'_>, limit: usize) -> Result<Vec<u32>> {
+        let preset = &self.index.preset;
+        let mut request =
+            CandidateRequest::new(self.items, exclusions, preset.depth(self.index.slot_count, limit), limit);
+        let mut numbers = Vec::new();
+        for channel in &self.channels {
+            add_candidates(&mut numbers, &channel.propose(&request)?);
+        }
+
+        // Only the vector channel scores every item, so it makes up for a shortage: from its head, then from all items.
+        request.depth = limit.div_ceil(2);
+        for is_exhaustive in [false, true] {
+            if numbers.len() < limit {
+                request.is_exhaustive = is_exhaustive;
+                add_candidates(&mut numbers, &self.channels[preset.vector_channel_index()].propose(&request)?);
+            }
+        }
+        Ok(numbers)
+    }
+
+    /// Computes the ranker's features of the items with these numbers.
+    fn features(&self, numbers: &[u32]) -> Vec<FeatureVector> {
+        let windows = &self.index.model.statistics.windows;
+        let mut features = Vec::with_capacity(numbers.len());
+        for &number in numbers {
+            let mut scores = ChannelScores::default();
+            for channel in &self.channels {
+                channel.score(number, &mut scores);
+            }
+            let input = FeatureInput { query: self.query, item: self.items.entry(number), scores };
+            features.push(self.index.preset.ranker.features(&input, windows));
+        }
+        features
+    }
+}
+
+/// Adds the candidates of `lists` to `numbers`, which stays sorted and free of duplicates.
+pub(super) fn add_candidates(numbers: &mut Vec<u32>, lists: &[CandidateList]) {
+    numbers.extend(lists.iter().flat_map(CandidateList::numbers));
+    numbers.sort_unstable();
+    numbers.dedup();
+}
+
+impl Retriever for CompositeIndex {
+    fn search(&self, searches: &[RetrievalRequest<'_>], limit: usize) -> Vec<Result<Vec<ScoredItem>>> {
+        let ids = excluded_item_ids(searches);
+        let with_exclusions = searches.iter().zip(to_index_exclusions(searches, &ids));
+        with_exclusions.map(|(search, exclusions)| self.top_items(search.query, exclusions, limit)).collect()
+    }
+
+    /// Returns the query of a user whose history is this one item.
+    fn similar_items_query(&self, id: &str) -> Option<EncodedQuery> {
+        let item_id = ItemId::new(id).ok()?;
+        let (_, payload) = self.look_up(id)?;
+        let rows = RowsByItem::from([(item_id.clone(), payload)]);
+        let liked = vec![Interaction { item_id, confidence: 1.0, last_ms: 0 }];
+        let query = CompositeQuery::new(&self.model, &UserFeedback { liked, ..UserFeedback::default() }, &rows).ok()?;
+        CompositeQuery { is_similar: true, ..query }.encode()
+    }
+
+    fn item_payloads(&self, ids: &[&str], kind: &ItemPayloadKind) -> Result<Vec<Option<Vec<f32>>>> {
+        let payloads = ids.iter().map(|id| match kind {
+            ItemPayloadKind::Row => self.vectors.row(id),
+            ItemPayloadKind::Content => self.look_up(id).map(|(_, payload)| payload),
+            ItemPayloadKind::Weights(sources) => self.edge_weights(id, sources),
+        });
+        Ok(payloads.collect())
+    }
+
+    fn feature_contributions(&self, encoded: &EncodedQuery, id: &str) -> Result<Vec<FeatureContribution>> {
+        let query: CompositeQuery = encoded.decode()?;
+        let Some((number, _)) = self.look_up(id) else { return Ok(Vec::new()) };
+        let values = self.compute_features(&query, &[number])[0];
+        let Some(contributions) = self.model.ranker.contributions(&query, &values) else { return Ok(Vec::new()) };
+        let named = features::names(&self.model.statistics.windows).zip(values).zip(contributions);
+        Ok(named.map(|((name, value), contribution)| FeatureContribution { name, value, contribution }).collect())
+    }
+
+    fn len(&self) -> usize {
+        self.vectors.len()
+    }
+
+    fn needs_rebuild(&self) -> bool {
+        let state = self.state.read();
+        self.vectors.needs_rebuild() || state.deleted_count > MIN_DELETIONS_FOR_REBUILD + state.items.len() / 10
+    }
+
+    fn probe_query(&self) -> EncodedQuery {
+        let vector = self.model.vectors.means.all.clone();
+        EncodedQuery::new(&CompositeQuery { history_len: 1, vector, ..CompositeQuery::default() })
+    }
+
+    fn item_ids(&self) -> Vec<String> {
+        self.state.read().items.iter().map(|(_, entry)| entry.id.to_string()).collect()
+    }
+
+    fn upsert_item(&self, item: &Item) {
+        if self.update_content(item) {
+            self.vectors.upsert(item);
+        }
+    }
+
+    fn unhide_item(&self, id: &str) {
+        self.vectors.set_visible(id, true);
+        self.set_entry_visible(id, true);
+    }
+
+    fn hide_item(&self, id: &str) {
+        self.vectors.set_visible(id, false);
+        self.set_entry_visible(id, false);
+    }
+
+    fn delete_item(&self, id: &str) {
+        self.set_entry_visible(id, false);
+        self.vectors.delete(id);
+        let mut state = self.state.write();
+        if let Some(number) = state.items.number(id) {
+            state.deleted_count += usize::from(!state.items.entry(number).is_trained());
+            state.set_content(&self.model, number, ItemContent::default(), 0);
+        }
+    }
+}

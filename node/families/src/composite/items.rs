@@ -1,0 +1,102 @@
+//! The items of one shard by number, with the metadata that all channels share.
+
+use crate::part::ItemActivity;
+use crate::ranker::features::windows::GroupHash;
+use docent_model::content::SparseVector;
+use docent_placement::hash::fingerprint;
+use std::collections::HashMap;
+use std::sync::Arc;
+
+/// What a composite model knows about one item.
+#[derive(Debug)]
+pub struct ItemEntry {
+    pub id: Arc<str>,
+    pub fingerprint: u64,
+    /// The number of training positives, which is 0 for an item that was not trained.
+    pub positives: u32,
+    /// False for an item that is taken down or deleted.
+    pub is_visible: bool,
+    /// The TF-IDF vector of the item's current metadata.
+    pub terms: SparseVector,
+    /// Latitude and longitude in degrees.
+    pub location: Option<[f32; 2]>,
+    /// The categories and attribute values by which window features group the item.
+    pub(crate) groups: Vec<GroupHash>,
+    pub(crate) activity: ItemActivity,
+    /// A hash of the metadata from which the terms, the location and the groups were extracted.
+    pub(crate) digest: u64,
+}
+
+impl ItemEntry {
+    /// Returns false for a cold-start item, which the model was not trained on.
+    pub fn is_trained(&self) -> bool {
+        self.positives > 0
+    }
+}
+
+/// A shard's items by number. Trained items come first, in the order of the model's parts. The others are numbered in
+/// order of arrival, which differs between replicas, so no result may depend on their numbers.
+#[derive(Debug, Default)]
+pub struct IndexedItems {
+    entries: Vec<ItemEntry>,
+    numbers: HashMap<Arc<str>, u32>,
+}
+
+impl IndexedItems {
+    pub(crate) fn with_capacity(capacity: usize) -> IndexedItems {
+        IndexedItems { entries: Vec::with_capacity(capacity), numbers: HashMap::with_capacity(capacity) }
+    }
+
+    pub fn len(&self) -> usize {
+        self.entries.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    /// Returns an item's number, or `None` if the shard never had the item.
+    pub fn number(&self, id: &str) -> Option<u32> {
+        self.numbers.get(id).copied()
+    }
+
+    /// Returns the item with this number.
+    ///
+    /// # Panics
+    /// If there is no such item.
+    pub fn entry(&self, number: u32) -> &ItemEntry {
+        &self.entries[number as usize]
+    }
+
+    pub(crate) fn entry_mut(&mut self, number: u32) -> &mut ItemEntry {
+        &mut self.entries[number as usize]
+    }
+
+    /// Returns the item with this id.
+    pub fn get(&self, id: &str) -> Option<&ItemEntry> {
+        self.number(id).map(|number| self.entry(number))
+    }
+
+    /// Iterates over all items and their numbers.
+    pub fn iter(&self) -> impl Iterator<Item = (u32, &ItemEntry)> {
+        (0..).zip(&self.entries)
+    }
+
+    /// Adds a hidden item without metadata and returns its number.
+    pub(crate) fn push(&mut self, id: Arc<str>, positives: u32, activity: ItemActivity) -> u32 {
+        let number = self.entries.len() as u32;
+        self.numbers.insert(id.clone(), number);
+        self.entries.push(ItemEntry {
+            fingerprint: fingerprint(&id),
+            id,
+            positives,
+            is_visible: false,
+            terms: SparseVector::new(),
+            location: None,
+            groups: Vec::new(),
+            activity,
+            digest: 0,
+        });
+        number
+    }
+}

@@ -1,0 +1,29 @@
+//! Models with several channels: multi-channel retrieval followed by a ranker (decisions 0047 and 0058).
+//!
+//! Training has no feature code of its own, which rules out training-serving skew. Each item owner loads its share of
+//! the version that was trained on the holdout split into the serving index, and the user workers replay their held-out
+//! likes against the owners to produce the ranker's examples. No worker holds more of the model than its own items.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `preset` | a list of channels and a kind of ranker, as an algorithm that can be trained and served |
+//! | `parameters` | the global part: statistics of the catalog, the ranker and the vector model's parameters |
+//! | `query` | the query, built from a user's history and the request's context |
+//! | `serving_model` | building queries and explaining scores, on any node |
+//! | `index`, `items` | retrieval and ranking on one item shard |
+//! | `training` | the distributed training job |
+
+mod index;
+mod items;
+mod parameters;
+mod preset;
+mod query;
+mod serving_model;
+mod training;
+
+pub use items::{IndexedItems, ItemEntry};
+pub use parameters::{CompositeGlobal, ModelParameters};
+pub use preset::CompositePreset;
+pub use query::CompositeQuery;
+pub(crate) use query::{LONG_TERM, SHORT_TERM};
+pub use training::{CompositeBlob, CompositeRequest};

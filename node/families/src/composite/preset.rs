@@ -1,0 +1,199 @@
+//! [`CompositePreset`]: a list of channels and a kind of ranker, as an algorithm that can be trained and served.
+
+use super::parameters::ModelParameters;
+use super::serving_model::CompositeModel;
+use super::training::{CompositeWorker, run_job};
+use crate::channels::graph::GraphAlgorithm;
+use crate::channels::vectors::{VectorChannel, VectorModelChoice};
+use crate::channels::{Channel, ChannelTrainer};
+use crate::ranker::RankerKind;
+use crate::ranker::learned::LearnedRankerOptions;
+use async_trait::async_trait;
+use docent_serving::algorithm::{ServableAlgorithm, ServingModel};
+use docent_train::algorithm::{DriverTrainer, EvaluationRanker, TrainableAlgorithm, WorkerTrainer};
+use docent_train::driver::JobContext;
+use docent_train::message::{MatrixSide, OpenSessionRequest};
+use docent_train::worker::{EvaluationInput, StoredModelParts, TrainingSession};
+use docent_train::{JobResult, SLOTS, TrainError};
+use docent_types::training::SettingDefault::Fixed;
+use docent_types::training::{
+    AlgorithmSettings, AlgorithmSpec, RawSettings, SettingValue, SettingsTable, TrainSettings, integer,
+};
+use docent_types::{Error, Result};
+use std::sync::Arc;
+
+docent_types::settings! {
+    /// The settings of every composite model. Decision 0058 has the measurements.
+    pub(super) struct RetrievalOptions {
+        /// Number of item vectors, and of content postings, that a query reads. In a larger catalog retrieval is
+        /// approximate, and the metric candidates.vector_recall says how close it comes
+        search_items_max: u32 = integer(64, 1 << 30), Fixed("65536");
+    }
+}
+
+/// A model with several channels and a ranker.
+#[derive(Clone, Copy)]
+pub struct CompositePreset {
+    /// The algorithm's name, as `--algorithm` takes it.
+    pub name: &'static str,
+    pub description: &'static str,
+    /// The channels. They are trained in this order, and the last trained one must be the [`VectorChannel`].
+    pub channels: &'static [&'static dyn Channel],
+    pub ranker: RankerKind,
+    /// The length of a list of candidates across all shards. The graph filter and the vector channel propose twice as
+    /// many.
+    ///
+    /// Each shard retrieves its proportional share, so that the ranker sees the same distribution of candidates as in
+    /// training.
+    pub candidates_per_list: usize,
+    /// A lower bound on a shard's share.
+    pub min_candidates_per_shard: usize,
+    /// See [`AlgorithmSpec::id_only_replacement`].
+    pub id_only_replacement: Option<&'static str>,
+}
+
+impl std::fmt::Debug for CompositePreset {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(self.name)
+    }
+}
+
+impl CompositePreset {
+    /// Iterates over the trainers of the channels that have one.
+    fn trainers(&self) -> impl Iterator<Item = &'static dyn ChannelTrainer> + use<> {
+        self.channels.iter().filter_map(|channel| channel.trainer())
+    }
+
+    /// Returns the index, among the trained channels, of the one that a run trains. A job has an evaluation run for
+    /// each of them, and then a final run for each.
+    pub(super) fn trained_channel_index(&self, run: u8) -> usize {
+        usize::from(run % self.model_count())
+    }
+
+    fn trainer_for_run(&self, run: u8) -> &'static dyn ChannelTrainer {
+        self.trainers().nth(self.trained_channel_index(run)).unwrap_or(&VectorChannel)
+    }
+
+    /// Returns the index of the [`VectorChannel`] in [`Self::channels`].
+    pub(super) fn vector_channel_index(&self) -> usize {
+        self.channels.iter().rposition(|channel| channel.trainer().is_some()).unwrap_or(0)
+    }
+
+    /// Returns the length of a list of candidates on a shard of `slot_count` slots, for a response of `limit` items. It
+    /// is constant until the limit exceeds the length of the longest lists.
+    pub(super) fn depth(&self, slot_count: usize, limit: usize) -> usize {
+        let share = (self.candidates_per_list * slot_count).div_ceil(usize::from(SLOTS));
+        // One standard deviation is added, because the best items are not spread evenly over the shards.
+        let depth = (share + share.isqrt()).max(self.min_candidates_per_shard).min(self.candidates_per_list);
+        depth.max((limit * depth).div_ceil(2 * self.candidates_per_list))
+    }
+
+    /// Returns the settings of the learned ranker, or `None` if the preset has another one.
+    pub(super) fn learned_options(&self, settings: &AlgorithmSettings) -> Result<Option<LearnedRankerOptions>> {
+        match self.ranker {
+            RankerKind::Learned => LearnedRankerOptions::read(settings).map(Some),
+            RankerKind::Blend => Ok(None),
+        }
+    }
+}
+
+impl AlgorithmSpec for CompositePreset {
+    fn name(&self) -> &'static str {
+        self.name
+    }
+
+    fn description(&self) -> &'static str {
+        self.description
+    }
+
+    fn tables(&self) -> &'static [SettingsTable] {
+        match self.ranker {
+            RankerKind::Learned => &[LearnedRankerOptions::TABLE, RetrievalOptions::TABLE],
+            RankerKind::Blend => &[VectorModelChoice::TABLE, RetrievalOptions::TABLE],
+        }
+    }
+
+    fn inherited_tables(&self, settings: &AlgorithmSettings) -> Result<Vec<SettingsTable>> {
+        Ok([GraphAlgorithm.tables(), VectorChannel::vector_algorithm(settings)?.blended_tables()].concat())
+    }
+
+    /// A composite model needs a holdout and does not support warm starts. Only a blend can choose its vector model.
+    fn can_be_default_for(&self, explicit: &RawSettings) -> bool {
+        let has_warm_start = explicit.0.keys().any(|key| key.starts_with("warm_") && !explicit.is_zero(key));
+        let needs_blend = explicit.0.contains_key("blend_with");
+        !explicit.is_zero("holdout") && !has_warm_start && (self.ranker == RankerKind::Blend || !needs_blend)
+    }
+
+    fn id_only_replacement(&self) -> Option<&'static str> {
+        self.id_only_replacement
+    }
+
+    fn complete(&self, settings: &mut TrainSettings) -> Result<()> {
+        if settings.holdout == 0.0 {
+            let message = format!("holdout must be above 0, because a {} fits its ranker on held-out data", self.name);
+            return Err(Error::invalid("holdout", message));
+        }
+        let vector_algorithm = VectorChannel::vector_algorithm(&settings.algorithm)?;
+        match self.ranker {
+            // Without a refit the evaluated model is published, so it must be trained on every user.
+            RankerKind::Learned if !settings.refit => {
+                settings.algorithm.values.insert("cold_start_holdout".to_owned(), SettingValue::Flag(false));
+            }
+            RankerKind::Learned => {}
+            RankerKind::Blend => {
+                settings.algorithm.title =
+                    format!("blend of {} and {}", GraphAlgorithm.name(), vector_algorithm.name());
+            }
+        }
+        GraphAlgorithm.complete(settings)?;
+        vector_algorithm.complete(settings)
+    }
+}
+
+#[async_trait]
+impl TrainableAlgorithm for CompositePreset {
+    fn driver_trainer(&self, request: &OpenSessionRequest) -> Result<Box<dyn DriverTrainer>, TrainError> {
+        self.trainer_for_run(request.key.run).driver_trainer(request)
+    }
+
+    fn worker_trainer(&self, session: Arc<TrainingSession>) -> Result<Arc<dyn WorkerTrainer>, TrainError> {
+        let channel_worker = self.trainer_for_run(session.request.key.run).worker_trainer(session.clone())?;
+        Ok(Arc::new(CompositeWorker::new(*self, channel_worker, session)?))
+    }
+
+    fn load_ranker(
+        &self,
+        _: StoredModelParts,
+        _: &EvaluationInput,
+    ) -> Result<(EvaluationInput, Arc<dyn EvaluationRanker>), TrainError> {
+        Err(TrainError::Invalid("a composite model cannot be loaded on one worker".into()))
+    }
+
+    fn checkpointed_sides(&self, request: &OpenSessionRequest) -> &'static [MatrixSide] {
+        let algorithm = self.trainer_for_run(request.key.run).algorithm(&request.algorithm);
+        algorithm.map_or(&[], |algorithm| algorithm.checkpointed_sides(request))
+    }
+
+    /// Queries are built from timelines, as serving builds them from histories.
+    fn needs_event_order(&self) -> bool {
+        true
+    }
+
+    fn holds_out_cold_start_users(&self, request: &OpenSessionRequest) -> bool {
+        self.learned_options(&request.algorithm).ok().flatten().is_some_and(|options| options.cold_start_holdout)
+    }
+
+    fn model_count(&self) -> u8 {
+        self.trainers().count() as u8
+    }
+
+    async fn run_job(&self, job: &mut JobContext<'_>) -> Result<JobResult, TrainError> {
+        run_job(self, job).await
+    }
+}
+
+impl ServableAlgorithm for CompositePreset {
+    fn load(&self, global: &[u8]) -> Result<Box<dyn ServingModel>> {
+        Ok(Box::new(CompositeModel { preset: *self, parameters: ModelParameters::decode(global)? }))
+    }
+}

@@ -1,0 +1,161 @@
+//! A composite model as every node serves it: it builds queries and explains their results.
+
+use super::index::CompositeIndex;
+use super::parameters::ModelParameters;
+use super::preset::CompositePreset;
+use super::query::{self, CompositeQuery, ContentPayload, LONG_TERM, LikedItem};
+use crate::channels::graph::serving::{graph_contributions, weights_payload};
+use crate::part::CompositePart;
+use crate::ranker::features::{embedding_log_dot, graph, log_scale, transitions_long_term};
+use crate::ranker::{ModelRanker, blend};
+use docent_model::content::similarity;
+use docent_proto::internal::query::EncodedQuery;
+use docent_serving::algorithm::{
+    Contributions, ItemPayloadKind, PartBytes, Retriever, RowsByItem, ServingModel, ShardItems, UserFeedback,
+};
+use docent_shard::context_features;
+use docent_types::context::{LOCATION_KEY, RequestContext};
+use docent_types::{ItemId, Result};
+use std::sync::Arc;
+
+/// The unit of content similarity in an explanation.
+const CONTENT_UNIT: f32 = 0.1;
+
+/// A version of a composite model.
+#[derive(Debug)]
+pub(super) struct CompositeModel {
+    pub(super) preset: CompositePreset,
+    pub(super) parameters: Arc<ModelParameters>,
+}
+
+impl ServingModel for CompositeModel {
+    fn required_rows(&self, feedback: &UserFeedback) -> Vec<ItemId> {
+        self.parameters.vectors.required_rows(feedback)
+    }
+
+    fn row_payload_kind(&self) -> ItemPayloadKind {
+        ItemPayloadKind::Content
+    }
+
+    fn build_query(&self, feedback: &UserFeedback, rows: &RowsByItem) -> Result<Option<EncodedQuery>> {
+        Ok(CompositeQuery::new(&self.parameters, feedback, rows)?.encode())
+    }
+
+    fn apply_context(
+        &self,
+        query: &mut Option<EncodedQuery>,
+        context: &RequestContext,
+        now_ms: i64,
+    ) -> Result<Vec<String>> {
+        let statistics = &self.parameters.statistics;
+        if !statistics.has_content {
+            return Ok(context.keys().cloned().collect());
+        }
+        if context.is_empty() && !statistics.has_clock && statistics.windows.features.is_empty() {
+            return Ok(Vec::new());
+        }
+        let decoded: CompositeQuery = query.as_ref().map(EncodedQuery::decode).transpose()?.unwrap_or_default();
+        let mut decoded = decoded.with_request_time(&self.parameters, now_ms);
+        let pairs = context.iter().map(|(key, value)| (key.as_str(), value.as_str()));
+        let time_ms = statistics.has_clock.then_some(now_ms);
+        let encoded_context = query::with_time_features(context_features::encode_context(pairs.clone()), time_ms);
+        decoded.apply_context(&self.parameters, &encoded_context);
+        *query = decoded.encode();
+
+        let mut unused_keys = Vec::new();
+        for (key, value) in pairs.filter(|(_, value)| !value.is_empty()) {
+            let is_used = if key == LOCATION_KEY {
+                decoded.location.is_some()
+            } else {
+                decoded.context.contains(&context_features::context_feature(key, value))
+            };
+            if !is_used {
+                unused_keys.push(key.to_owned());
+            }
+        }
+        Ok(unused_keys)
+    }
+
+    fn required_payloads(&self, feedback: &UserFeedback) -> Vec<ItemPayloadKind> {
+        vec![weights_payload(feedback), ItemPayloadKind::Content]
+    }
+
+    fn contributions(
+        &self,
+        feedback: &UserFeedback,
+        rows: &RowsByItem,
+        candidates: &[ItemId],
+        payloads: &[RowsByItem],
+    ) -> Result<Vec<Contributions>> {
+        let dim = self.parameters.vectors.encoder.dim();
+        let edge_weights = &payloads[0];
+        let contents = &payloads[1];
+        let history_rows = ContentPayload::rows(rows, dim);
+        let candidate_rows = ContentPayload::rows(contents, dim);
+        let from_vectors =
+            self.parameters.vectors.contributions(feedback, &history_rows, candidates, &candidate_rows)?;
+        let liked = LikedItem::from_feedback(feedback, rows, dim);
+
+        let mut contributions = Vec::with_capacity(candidates.len());
+        if let ModelRanker::Blend(weights) = &self.parameters.ranker {
+            let from_graph = graph_contributions(feedback, candidates, edge_weights);
+            for (graph, vectors) in from_graph.into_iter().zip(from_vectors) {
+                contributions.push(blend::history_contributions(weights, liked.len(), [graph, vectors]));
+            }
+            return Ok(contributions);
+        }
+        for (id, from_vectors) in candidates.iter().zip(from_vectors) {
+            let content = contents.get(id).and_then(|packed| ContentPayload::unpack(packed, dim));
+            let weights = edge_weights.get(id).map_or(&[][..], Vec::as_slice);
+            let (graph_weights, transition_weights) = weights.split_at(feedback.liked.len().min(weights.len()));
+            let evidence = CandidateEvidence { graph_weights, transition_weights, from_vectors, content };
+            contributions.push(evidence.history_contributions(&liked));
+        }
+        Ok(contributions)
+    }
+
+    fn build_retriever(&self, parts: Vec<PartBytes>, items: &ShardItems<'_>) -> Result<Box<dyn Retriever>> {
+        let mut decoded = Vec::with_capacity(parts.len());
+        for PartBytes { name, bytes } in parts {
+            decoded.push(CompositePart::decode(&bytes.into()).map_err(|error| error.in_part(&name))?);
+        }
+        Ok(Box::new(CompositeIndex::build(self.preset, self.parameters.clone(), decoded, items)?))
+    }
+}
+
+/// What relates one candidate to the items of a history, in the channels of a learned ranker.
+struct CandidateEvidence<'a> {
+    /// The graph filter's edge from each like, in the order of [`UserFeedback::liked`].
+    graph_weights: &'a [f32],
+    /// The transition from each like, in the same order.
+    transition_weights: &'a [f32],
+    /// Each like's contribution to the inner product.
+    from_vectors: Contributions,
+    content: Option<ContentPayload<'a>>,
+}
+
+impl CandidateEvidence<'_> {
+    /// A tree's output cannot be attributed to history items, so the reasons are based on the channels instead. Each
+    /// channel's score, on a logarithmic scale, is divided among the likes in proportion to their part in that score.
+    fn history_contributions(&self, liked: &[LikedItem<'_>]) -> Contributions {
+        let mut parts_by_like = Vec::with_capacity(liked.len());
+        for like in liked {
+            let content = self.content.as_ref().map_or(0.0, |content| similarity(&content.terms, &like.content.terms));
+            parts_by_like.push([
+                self.graph_weights.get(like.index).copied().unwrap_or(0.0) / liked.len() as f32,
+                self.transition_weights.get(like.index).copied().unwrap_or(0.0) * like.recency[LONG_TERM],
+                self.from_vectors.get(like.id).map_or(0.0, |contribution| contribution.max(0.0)),
+                content / liked.len() as f32,
+            ]);
+        }
+
+        let units = [graph::UNIT, transitions_long_term::UNIT, embedding_log_dot::UNIT, CONTENT_UNIT];
+        let mut scales = Vec::with_capacity(units.len());
+        for (channel, unit) in units.into_iter().enumerate() {
+            let score: f32 = parts_by_like.iter().map(|parts| parts[channel]).sum();
+            scales.push(log_scale(score, unit) / score.max(f32::MIN_POSITIVE));
+        }
+        let totals = parts_by_like.iter().map(|parts| docent_index::dot(parts, &scales));
+        liked.iter().map(|like| like.id.clone()).zip(totals).collect()
+    }
+}

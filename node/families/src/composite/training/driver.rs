@@ -1,0 +1,136 @@
+//! The driver's side of a composite model. It trains a version on the holdout split, fits the ranker by replaying the
+//! holdout against that version, and then retrains the channels on all data.
+
+use super::message::{CompositeBlob, CompositeRequest, StatisticsReport, chief_worker};
+use crate::composite::CompositePreset;
+use crate::part::decode_exact;
+use crate::ranker::{FittedRanker, ModelRanker};
+use docent_train::algorithm::TrainableAlgorithm;
+use docent_train::driver::{JobContext, SavedCheckpoint, TrainedModel, unexpected_response};
+use docent_train::message::{AlgorithmMessage, SessionKey};
+use docent_train::plan::TrainingPhase;
+use docent_train::{JobResult, TrainError, TrainRequest, wire};
+use docent_types::quality::STANDALONE_SUFFIX;
+
+/// The cutoff of the NDCG that is reported for each channel alone.
+const STANDALONE_CUTOFF: u16 = 20;
+
+/// Trains, fits, evaluates and publishes a composite model.
+pub(in crate::composite) async fn run_job(
+    preset: &CompositePreset,
+    job: &mut JobContext<'_>,
+) -> Result<JobResult, TrainError> {
+    let Some(evaluation) = &job.plan.settings.evaluation else {
+        return Err(TrainError::Invalid(format!("a {} needs held-out data; set holdout above 0", preset.name)));
+    };
+    let should_retrain = evaluation.retrain;
+    let channel_count = preset.model_count();
+    let mut saved = job.find_latest_checkpoint().await;
+    let mut evaluated = None;
+    if let Some(results) = saved.as_ref().map(SavedCheckpoint::evaluation_results)
+        && !results.learned_parameters.is_empty()
+    {
+        // An earlier attempt has already fitted the ranker.
+        job.evaluation_results.clone_from(results);
+    } else {
+        let trained = train_channels(job, 0, channel_count, &mut saved).await?;
+        fit_and_evaluate(job, &trained, should_retrain).await?;
+        evaluated = Some(trained);
+    }
+
+    let trained = match evaluated {
+        Some(trained) if !should_retrain => trained,
+        _ => train_channels(job, channel_count, channel_count, &mut saved).await?,
+    };
+    let key = trained.input.key;
+    let ranker = decode_exact(&job.evaluation_results.learned_parameters)?;
+    let StatisticsReport(metrics) = build_global_part(job, &trained, Some(ranker)).await?;
+    job.evaluation_results.metrics.extend(metrics);
+    let global = job.fetch_blob(chief_worker(&job.plan.assignment), key, CompositeBlob::Global.into()).await?;
+    let parts = job.publish(CompositeRequest::Publish.to_request(key)).await?;
+    Ok(job.finish(parts, global.into(), trained))
+}
+
+/// Trains each channel as a separate run, starting with `first_run`, and asks the owners to combine the channels' parts.
+/// Returns the last channel's model, whose session is still open.
+async fn train_channels(
+    job: &mut JobContext<'_>,
+    first_run: u8,
+    channel_count: u8,
+    saved: &mut Option<SavedCheckpoint>,
+) -> Result<TrainedModel, TrainError> {
+    let mut trained = train_channel(job, first_run, saved).await?;
+    for run in first_run + 1..first_run + channel_count {
+        trained = train_channel(job, run, saved).await?;
+    }
+
+    let key = trained.input.key;
+    for request in [CompositeRequest::CountLikes, CompositeRequest::ShareContextLikes] {
+        job.exchange(&job.plan.assignment.user_nodes(), &request.to_request(key)).await?;
+    }
+    job.exchange(&job.plan.assignment.item_nodes(), &CompositeRequest::AssembleParts.to_request(key)).await?;
+    Ok(trained)
+}
+
+/// Trains one channel, resuming from `saved` if that belongs to this run. The owners retain its parts in memory.
+async fn train_channel(
+    job: &mut JobContext<'_>,
+    run: u8,
+    saved: &mut Option<SavedCheckpoint>,
+) -> Result<TrainedModel, TrainError> {
+    let checkpoint = saved.take_if(|saved| saved.run() == run);
+    let trained = job.train(run, checkpoint).await?;
+    job.publish(TrainRequest::Publish(trained.input.key)).await?;
+    Ok(trained)
+}
+
+/// Asks the chief worker to build the model's global part (vocabulary, priors and Gramian).
+async fn build_global_part(
+    job: &mut JobContext<'_>,
+    trained: &TrainedModel,
+    ranker: Option<ModelRanker>,
+) -> Result<StatisticsReport, TrainError> {
+    let vectors = job.build_global_part(trained).await?;
+    let request = CompositeRequest::BuildGlobalPart { vectors, ranker, item_count: trained.input.counts.items };
+    call_chief(job, trained.input.key, request).await
+}
+
+async fn call_chief<M: AlgorithmMessage>(
+    job: &JobContext<'_>,
+    key: SessionKey,
+    request: CompositeRequest,
+) -> Result<M, TrainError> {
+    let chief = chief_worker(&job.plan.assignment);
+    let response = job.broadcast_and_decode(&[chief], &request.to_request(key)).await?.pop();
+    response.map(|(_, message)| message).ok_or_else(|| unexpected_response(chief))
+}
+
+/// Fits the ranker and evaluates the version. The ranker and the metrics are stored in the job's evaluation results.
+async fn fit_and_evaluate(
+    job: &mut JobContext<'_>,
+    trained: &TrainedModel,
+    will_retrain: bool,
+) -> Result<(), TrainError> {
+    let key = trained.input.key;
+    let item_counts = trained.input.item_counts.clone();
+    let user_nodes = job.plan.assignment.user_nodes();
+    build_global_part(job, trained, None).await?;
+    let load = CompositeRequest::LoadVersion { item_counts: item_counts.clone(), keeps_parts: !will_retrain };
+    job.exchange(&job.plan.assignment.nodes().into_iter().collect::<Vec<_>>(), &load.to_request(key)).await?;
+    job.exchange(&user_nodes, &CompositeRequest::Replay { item_counts }.to_request(key)).await?;
+    job.report_progress(TrainingPhase::FitRanker, trained.trainer.epochs(), None);
+
+    let fitted: FittedRanker = call_chief(job, key, CompositeRequest::FitRanker).await?;
+    job.exchange(&user_nodes, &CompositeRequest::SetRankers(fitted.cross_fitted).to_request(key)).await?;
+    job.evaluate(trained).await?;
+
+    let results = &mut job.evaluation_results;
+    results.metrics.extend(fitted.metrics);
+    if let Some(report) = results.reports.iter().find(|report| report.cutoff == STANDALONE_CUTOFF) {
+        for (name, gain) in fitted.standalone_gains {
+            results.metrics.insert(format!("{name}{STANDALONE_SUFFIX}"), report.means.ndcg + gain);
+        }
+    }
+    results.learned_parameters = wire::encode(&fitted.ranker);
+    Ok(())
+}

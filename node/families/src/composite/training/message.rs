@@ -1,0 +1,83 @@
+//! The messages of a composite model's training job.
+
+use crate::ranker::ModelRanker;
+use docent_train::WorkerAssignment;
+use docent_train::message::AlgorithmMessage;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// The phases that follow the training of the channels, in the order in which they run. The response is `Exchanged`
+/// unless stated otherwise.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub enum CompositeRequest {
+    /// Asks a user worker to build [`CompositeBlob::DailyLikes`] and [`CompositeBlob::ContextUserCounts`].
+    CountLikes,
+    /// Asks a user worker to build [`CompositeBlob::ContextLikes`].
+    ShareContextLikes,
+    /// Asks an owner to combine the parts of its channels, and to build [`CompositeBlob::ItemSummary`].
+    AssembleParts,
+    /// Asks the chief worker to build [`CompositeBlob::Global`]. The response is a [`StatisticsReport`].
+    BuildGlobalPart {
+        /// The global part of the vector channel's model.
+        vectors: Vec<u8>,
+        /// The fitted ranker, or `None` for the version on which it is going to be fitted.
+        ranker: Option<ModelRanker>,
+        item_count: u64,
+    },
+    /// Asks every worker to load the global part, and an owner to index its items.
+    LoadVersion {
+        /// The number of items in each virtual worker.
+        item_counts: Vec<u32>,
+        /// Whether the parts are going to be published. If not, they are dropped as they are indexed.
+        keeps_parts: bool,
+    },
+    /// Asks a user worker to build [`CompositeBlob::Examples`].
+    Replay {
+        /// The number of items in each virtual worker.
+        item_counts: Vec<u32>,
+    },
+    /// Asks the chief worker to fit the ranker. The response is the fitted ranker.
+    FitRanker,
+    /// Gives a user worker the rankers with which to evaluate each half of its users.
+    SetRankers([ModelRanker; 2]),
+    /// Asks an owner to store its parts. The response is `Published`.
+    Publish,
+}
+
+impl AlgorithmMessage for CompositeRequest {
+    const KIND: &'static str = "composite phase";
+}
+
+/// The blobs that workers pull from each other.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum CompositeBlob {
+    /// Served by a user worker: its users' likes of one virtual worker's items, by item and day.
+    DailyLikes(u16),
+    /// Served by a user worker: the number of its users that have each context feature.
+    ContextUserCounts,
+    /// Served by a user worker: its users' likes under the context features that enough users share.
+    ContextLikes,
+    /// Served by an owner: the term counts of a virtual worker's items, and a sample of them.
+    ItemSummary(u16),
+    /// Served by the chief worker: the global part.
+    Global,
+    /// Served by a user worker: a [`crate::ranker::ReplayedUser`] for each replayed user of a virtual worker.
+    Examples(u16),
+}
+
+impl AlgorithmMessage for CompositeBlob {
+    const KIND: &'static str = "composite blob";
+}
+
+/// Metrics that say what the limits on the vocabulary and the context priors left out.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct StatisticsReport(pub(super) BTreeMap<String, f64>);
+
+impl AlgorithmMessage for StatisticsReport {
+    const KIND: &'static str = "statistics report";
+}
+
+/// Returns the worker that runs the steps that are not distributed. Any worker would produce the same bytes.
+pub(super) fn chief_worker(assignment: &WorkerAssignment) -> u64 {
+    assignment.items[0]
+}

@@ -1,0 +1,27 @@
+//! The distributed training of a composite model.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `driver` | the order of the phases |
+//! | `message` | the phases, and the blobs that workers pull from each other |
+//! | `worker` | one worker's side of the phases |
+//! | `statistics` | fitting the vocabulary and the context priors from the workers' summaries |
+//! | `owner_index` | an item owner's share of the evaluated version, which answers the calls of user workers |
+//! | `owners` | a user worker's client of all owners |
+//! | `timeline` | building queries from a user's timeline |
+//! | `replay` | generating the ranker's training examples |
+//! | `evaluation` | ranking for the offline evaluation |
+
+mod driver;
+mod evaluation;
+mod message;
+mod owner_index;
+mod owners;
+mod replay;
+mod statistics;
+mod timeline;
+mod worker;
+
+pub(super) use driver::run_job;
+pub use message::{CompositeBlob, CompositeRequest};
+pub(super) use worker::CompositeWorker;

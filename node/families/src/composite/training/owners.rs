@@ -1,0 +1,94 @@
+//! A user worker's client of the item owners. It sends each call to all of them and merges their responses.
+
+use super::owner_index::{ChannelLists, FoundItem, OwnerCall, ReplayQuery, merge_lists};
+use crate::composite::CompositeQuery;
+use crate::composite::index::add_candidates;
+use crate::part::decode_exact;
+use docent_model::ranker::FeatureVector;
+use docent_train::TrainError;
+use docent_train::worker::TrainingSession;
+use serde::de::DeserializeOwned;
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+
+/// The items of the model that some users refer to, by id.
+pub(super) type KnownItems = HashMap<Arc<str>, FoundItem>;
+
+/// A query's candidates in ascending order of item number, with their features.
+#[derive(Default)]
+pub(super) struct ScoredCandidates {
+    pub(super) numbers: Vec<u32>,
+    pub(super) features: Vec<FeatureVector>,
+}
+
+/// The owners of all items of a session.
+#[derive(Clone, Copy)]
+pub(super) struct RemoteOwners<'a>(pub(super) &'a TrainingSession);
+
+impl RemoteOwners<'_> {
+    /// Returns every owner's response to a call, as a list of entries.
+    async fn call<T: DeserializeOwned + Send + 'static>(self, call: OwnerCall) -> Result<Vec<Vec<T>>, TrainError> {
+        let responses = self.0.pull_from_owners(call).await?;
+        let decode = move || {
+            let mut decoded = Vec::with_capacity(responses.len());
+            for (node, bytes) in responses {
+                decoded.push(
+                    decode_exact(&bytes).map_err(|error| TrainError::Malformed { node, reason: error.to_string() })?,
+                );
+            }
+            Ok(decoded)
+        };
+        self.0.compute(decode).await?
+    }
+
+    /// Returns those of the items that the model has.
+    pub(super) async fn look_up(self, ids: BTreeSet<Arc<str>>) -> Result<KnownItems, TrainError> {
+        let found: Vec<Vec<FoundItem>> = self.call(OwnerCall::LookUp(ids.into_iter().collect())).await?;
+        Ok(found.into_iter().flatten().map(|item| (item.id.clone(), item)).collect())
+    }
+
+    /// Returns each query's lists of candidates for a response of `limit` items.
+    pub(super) async fn propose(
+        self,
+        queries: Vec<ReplayQuery>,
+        limit: usize,
+        is_exhaustive: bool,
+    ) -> Result<Vec<ChannelLists>, TrainError> {
+        let mut merged = vec![ChannelLists::new(); queries.len()];
+        for response in self.call(OwnerCall::Propose { queries, limit, is_exhaustive }).await? {
+            for (merged, lists) in merged.iter_mut().zip(response) {
+                merge_lists(merged, lists);
+            }
+        }
+        Ok(merged)
+    }
+
+    /// Computes the features of each query's items, whose numbers must be ascending.
+    pub(super) async fn compute_features(
+        self,
+        queries: Vec<(Arc<CompositeQuery>, Vec<u32>)>,
+    ) -> Result<Vec<ScoredCandidates>, TrainError> {
+        let mut merged: Vec<Vec<(u32, FeatureVector)>> = vec![Vec::new(); queries.len()];
+        for response in self.call::<Vec<(u32, FeatureVector)>>(OwnerCall::ComputeFeatures(queries)).await? {
+            for (merged, features) in merged.iter_mut().zip(response) {
+                merged.extend(features);
+            }
+        }
+        let mut candidates = Vec::with_capacity(merged.len());
+        for mut features in merged {
+            features.sort_by_key(|(number, _)| *number);
+            let (numbers, features) = features.into_iter().unzip();
+            candidates.push(ScoredCandidates { numbers, features });
+        }
+        Ok(candidates)
+    }
+}
+
+/// Returns the ascending numbers of the candidates of all channels.
+pub(super) fn candidate_numbers(lists: &ChannelLists) -> Vec<u32> {
+    let mut numbers = Vec::new();
+    for channel_lists in lists {
+        add_candidates(&mut numbers, channel_lists);
+    }
+    numbers
+}

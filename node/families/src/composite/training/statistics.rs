@@ -1,0 +1,209 @@
+//! Fits a model's [`CatalogStatistics`] without collecting the catalog in one place.
+//!
+//! Owners count the terms of their items, and user workers count likes by context. The chief worker merges the counts,
+//! and fits everything else on a sample of the items.
+
+use super::timeline::TimelineView;
+use crate::channels::content::extract_terms;
+use crate::composite::parameters::{CatalogStatistics, SearchLimits};
+use crate::composite::query::trend_window;
+use crate::part::{ItemActivity, ItemContent, PartItem, VectorPart};
+use crate::ranker::features::windows::FeatureWindows;
+use crate::ranker::learned::LearnedRankerOptions;
+use docent_model::content::{SampledItem, TermCounts, TermFrequencies, Vocabulary, popularity_factor};
+use docent_model::embedding::PcaProjection;
+use docent_model::priors::ContextLikeCounts;
+use docent_placement::hash::fingerprint;
+use docent_train::user_side::UserSide;
+use docent_train::{ItemInput, TrainError};
+use docent_types::ItemId;
+use docent_types::item::Item;
+use docent_types::schema::Schema;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The number of items that each virtual worker contributes to the sample, 65,536 in total.
+const SAMPLE_ITEMS_PER_VIRTUAL_WORKER: usize = 1_024;
+/// The maximum number of (context feature, like) pairs that a virtual worker counts, about two million in total.
+const MAX_CONTEXT_LIKES: usize = 1 << 15;
+/// The maximum number of such pairs per user, newest first, so that a few users cannot exhaust the budget.
+const MAX_CONTEXT_LIKES_PER_USER: usize = 1 << 10;
+
+/// What the chief worker needs to know about the items of one virtual worker.
+#[derive(Serialize, Deserialize)]
+pub(super) struct ItemSummary {
+    /// The counts of all terms except those of embeddings, which are not known yet.
+    term_counts: TermCounts,
+    /// The first items in the order of their slots, which is random.
+    sample: Vec<SummarizedItem>,
+    /// The fingerprint and the number of positives of every item.
+    positives: Vec<(u64, u32)>,
+    /// The last day on which any of the items was liked.
+    last_day: Option<u32>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct SummarizedItem {
+    content: ItemContent,
+    row: Vec<f32>,
+    popularity_factor: f32,
+}
+
+/// Visits the metadata of each of a virtual worker's trained `items`, in any order.
+///
+/// An item without metadata is visited as a stub, so that the model does not depend on whether its stub had reached the
+/// item shard when the training snapshot was taken.
+pub(super) fn visit_trained_items(
+    input: &dyn ItemInput,
+    virtual_worker: u16,
+    items: &[&str],
+    visit: &mut dyn FnMut(&Item),
+) -> Result<(), TrainError> {
+    let mut unvisited: BTreeSet<&str> = items.iter().copied().collect();
+    input.visit_items(virtual_worker, &mut |item| {
+        if unvisited.remove(item.item_id.as_str()) {
+            visit(item);
+        }
+    })?;
+    for id in unvisited {
+        visit(&Item::stub(ItemId::new(id)?));
+    }
+    Ok(())
+}
+
+impl ItemSummary {
+    /// Summarizes the items of one virtual worker, whose trained vectors are in `rows`.
+    pub(super) fn new(
+        input: &dyn ItemInput,
+        virtual_worker: u16,
+        rows: &VectorPart,
+        activity: &[ItemActivity],
+    ) -> Result<ItemSummary, TrainError> {
+        let schema = input.schema();
+        let ids: Vec<&str> = rows.items.iter().map(|item| &*item.id).collect();
+        let indexes: BTreeMap<&str, usize> = ids.iter().copied().zip(0..).collect();
+        let mut contents = vec![ItemContent::default(); ids.len()];
+        visit_trained_items(input, virtual_worker, &ids, &mut |item| {
+            contents[indexes[item.item_id.as_str()]] = extract_terms(item, &schema.attributes.items, &schema.features);
+        })?;
+        let term_counts = TermCounts::from_items(contents.iter().map(|content| &content.terms), 1.0);
+
+        let positives: Vec<(u64, u32)> =
+            rows.items.iter().map(|PartItem { id, positives, .. }| (fingerprint(id), *positives)).collect();
+        let vectors = rows.vectors.chunks_exact(usize::from(rows.dim));
+        let mut sample = Vec::new();
+        for ((content, row), (fingerprint, positives)) in contents.into_iter().zip(vectors).zip(&positives) {
+            if sample.len() == SAMPLE_ITEMS_PER_VIRTUAL_WORKER {
+                break;
+            }
+            let popularity_factor = popularity_factor(*positives, *fingerprint);
+            sample.push(SummarizedItem { content, row: row.to_vec(), popularity_factor });
+        }
+        let last_day = activity.iter().filter_map(|days| days.last()).map(|(day, _)| *day).max();
+        Ok(ItemSummary { term_counts, sample, positives, last_day })
+    }
+}
+
+/// Some users' training likes by context feature.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct ContextLikes {
+    pub(super) counts: ContextLikeCounts,
+    /// The number of (context feature, like) pairs that were counted.
+    pub(super) counted_pairs: u64,
+    /// The number of pairs that exceeded the limits.
+    pub(super) dropped_pairs: u64,
+}
+
+impl ContextLikes {
+    /// Counts the likes of a worker's users.
+    pub(super) fn count(side: &UserSide, options: &LearnedRankerOptions) -> ContextLikes {
+        let mut likes = ContextLikes::default();
+        for (_, rows) in &side.virtual_workers {
+            let mut budget = MAX_CONTEXT_LIKES;
+            for user in rows.clone().map(|row| TimelineView::new(side, row)) {
+                let max_pairs = budget.min(MAX_CONTEXT_LIKES_PER_USER);
+                let mut pairs = Vec::new();
+                for like in user.timeline.trained.iter().rev() {
+                    let mut features = user.encoded_context(like, options.time_context).features;
+                    if user.timeline.has_order() {
+                        features.push(trend_window(like.last_ts_ms, options.trend_days));
+                    }
+                    features.extend(user.attributes());
+                    let counted = features.len().min(max_pairs - pairs.len());
+                    pairs.extend(features[..counted].iter().map(|feature| (*feature, user.item_fingerprint(like))));
+                    likes.dropped_pairs += (features.len() - counted) as u64;
+                }
+                budget -= pairs.len();
+                likes.counted_pairs += pairs.len() as u64;
+                likes.counts.add_user(pairs);
+            }
+        }
+        likes
+    }
+
+    /// Adds the counts of other users.
+    pub(super) fn merge(self, other: ContextLikes) -> ContextLikes {
+        ContextLikes {
+            counts: self.counts.merge(other.counts),
+            counted_pairs: self.counted_pairs + other.counted_pairs,
+            dropped_pairs: self.dropped_pairs + other.dropped_pairs,
+        }
+    }
+}
+
+/// Fits the statistics. Also returns metrics that say what the limits left out.
+pub(super) fn fit_statistics(
+    summaries: Vec<ItemSummary>,
+    context_likes: ContextLikes,
+    schema: &Schema,
+    options: &LearnedRankerOptions,
+    limits: SearchLimits,
+) -> (CatalogStatistics, BTreeMap<String, f64>) {
+    let mut term_counts = Vec::new();
+    let mut sample = Vec::new();
+    let mut positives = Vec::new();
+    let mut last_day = None;
+    for summary in summaries {
+        term_counts.push(summary.term_counts);
+        sample.extend(summary.sample);
+        positives.extend(summary.positives);
+        last_day = last_day.max(summary.last_day);
+    }
+
+    let projection = PcaProjection::fit(sample.iter().map(|item| &item.content.embedding));
+    let embedding_terms: Vec<TermFrequencies> =
+        sample.iter().map(|item| projection.terms(&item.content.embedding)).collect();
+    let items_per_sampled_item = positives.len() as f64 / sample.len().max(1) as f64;
+    term_counts.push(TermCounts::from_items(embedding_terms.iter(), items_per_sampled_item));
+    for (item, terms) in sample.iter_mut().zip(embedding_terms) {
+        item.content.terms.extend(terms);
+    }
+    let sample: Vec<SampledItem<'_>> = sample
+        .iter()
+        .map(|item| SampledItem {
+            terms: &item.content.terms,
+            row: &item.row,
+            popularity_factor: item.popularity_factor,
+        })
+        .collect();
+    let term_counts = TermCounts::merge(term_counts.into_iter());
+    let vocabulary = Vocabulary::fit(term_counts, positives.len(), &sample, limits.max_champions());
+
+    let metrics = [
+        ("vocabulary.terms", vocabulary.term_count() as f64),
+        ("vocabulary.dropped_terms", vocabulary.dropped_term_count() as f64),
+        ("context.pairs", context_likes.counted_pairs as f64),
+        ("context.dropped_pairs", context_likes.dropped_pairs as f64),
+    ];
+    let statistics = CatalogStatistics {
+        has_content: true,
+        attribute_types: schema.attributes.items.clone(),
+        projection,
+        vocabulary,
+        priors: context_likes.counts.fit(&positives.into_iter().collect()),
+        has_clock: options.time_context,
+        trend_days: options.trend_days,
+        windows: FeatureWindows { features: schema.features.clone(), end_day: last_day.unwrap_or(0) },
+    };
+    (statistics, metrics.map(|(name, value)| (name.to_owned(), value)).into())
+}

@@ -1,0 +1,450 @@
+//! The worker's side of a composite model. Each run's channel is trained by its own algorithm, and its parts are
+//! retained in the job state. The session of the last run combines them and runs the composite model's own phases.
+
+use super::evaluation::CompositeRanker;
+use super::message::{CompositeBlob, CompositeRequest, StatisticsReport, chief_worker};
+use super::owner_index::{OwnerCall, OwnerIndex, OwnerIndexInput};
+use super::replay::{REPLAY_POINTS_PER_VIRTUAL_WORKER, Replayer};
+use super::statistics::{ContextLikes, ItemSummary, fit_statistics};
+use crate::composite::parameters::{CatalogStatistics, SearchLimits};
+use crate::composite::preset::RetrievalOptions;
+use crate::composite::{CompositeGlobal, CompositePreset, ModelParameters};
+use crate::part::{CompositePart, GlobalPart, ItemActivity, PartFormatError, VectorPart, decode_exact};
+use crate::ranker::blend::{fit_blend, initial_blend};
+use crate::ranker::features::windows::{self, DailyLikes};
+use crate::ranker::learned::{LearnedRankerOptions, fit_ranker};
+use crate::ranker::{ModelRanker, RankerKind, ReplayedUser};
+use async_trait::async_trait;
+use bytes::Bytes;
+use docent_model::parallel;
+use docent_train::algorithm::{EvaluationRanker, WorkerTrainer};
+use docent_train::blob::BlobContent;
+use docent_train::message::{AlgorithmMessage, EncodedMessage, MatrixSide, PartialSums};
+use docent_train::shuffle::ItemSide;
+use docent_train::worker::{ItemNumbering, PartWriter, PublishedOutput, TrainingSession, VirtualWorkerStates};
+use docent_train::{
+    PartSink, PublishedPart, SLOTS_PER_VIRTUAL_WORKER, TrainError, TrainResponse, VIRTUAL_WORKERS, wire,
+};
+use futures::{StreamExt, TryStreamExt, stream};
+use parking_lot::Mutex;
+use serde::de::DeserializeOwned;
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+
+/// The number of blobs that a worker pulls concurrently.
+const MAX_CONCURRENT_PULLS: usize = 4;
+
+/// What earlier runs of an attempt retain for the last one.
+#[derive(Default)]
+struct RetainedParts {
+    /// The encoded parts, by virtual worker and by the index of their channel among the trained ones.
+    parts: Mutex<BTreeMap<(u16, usize), Bytes>>,
+}
+
+/// Retains one channel's parts instead of storing them.
+struct RetainingPartSink {
+    retained: Arc<RetainedParts>,
+    channel: usize,
+}
+
+impl PartSink for RetainingPartSink {
+    fn put(&self, parts: &mut dyn Iterator<Item = (PublishedPart, Vec<u8>)>) -> Result<(), TrainError> {
+        for (part, mut bytes) in parts {
+            if let Some((first_slot, _)) = part.slots {
+                bytes.shrink_to_fit();
+                self.retained.parts.lock().insert((first_slot / SLOTS_PER_VIRTUAL_WORKER, self.channel), bytes.into());
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The results of a session's phases.
+#[derive(Default)]
+struct PhaseResults {
+    blobs: BTreeMap<CompositeBlob, Bytes>,
+    /// This worker's likes by context, until those of frequent features have been selected.
+    context_likes: Option<Arc<ContextLikes>>,
+    /// The parts of this owner's virtual workers.
+    parts: BTreeMap<u16, CompositePart>,
+    /// The version that is being evaluated.
+    model: Option<Arc<ModelParameters>>,
+    index: Option<Arc<OwnerIndex>>,
+    cross_fitted_rankers: Option<[ModelRanker; 2]>,
+}
+
+/// One worker's state during one run of a composite model.
+pub(in crate::composite) struct CompositeWorker {
+    preset: CompositePreset,
+    session: Arc<TrainingSession>,
+    /// `None` for a model that uses only ids, and therefore has no catalog statistics.
+    options: Option<Arc<LearnedRankerOptions>>,
+    /// The trainer of this run's channel.
+    channel: Arc<dyn WorkerTrainer>,
+    retained: Arc<RetainedParts>,
+    results: Arc<Mutex<PhaseResults>>,
+}
+
+fn too_early() -> TrainError {
+    TrainError::out_of_order("run a phase of a composite model", "an earlier phase has not run yet")
+}
+
+impl CompositeWorker {
+    pub(in crate::composite) fn new(
+        preset: CompositePreset,
+        channel: Arc<dyn WorkerTrainer>,
+        session: Arc<TrainingSession>,
+    ) -> Result<Self, TrainError> {
+        let options = preset.learned_options(&session.request.algorithm)?.map(Arc::new);
+        let retained = session.shared_job_state()?;
+        Ok(Self { preset, session, options, channel, retained, results: Arc::default() })
+    }
+
+    fn serve(&self, blob: CompositeBlob, bytes: Vec<u8>) {
+        self.results.lock().blobs.insert(blob, bytes.into());
+    }
+
+    /// Pulls a blob and decodes it on the compute thread.
+    async fn pull<T: DeserializeOwned + Send + 'static>(
+        &self,
+        node: u64,
+        blob: CompositeBlob,
+    ) -> Result<T, TrainError> {
+        let bytes = self.session.pull(node, blob).await?;
+        let decoded = self.session.compute(move || decode_exact(&bytes)).await?;
+        decoded.map_err(|error| TrainError::Malformed { node, reason: error.to_string() })
+    }
+
+    /// Pulls one blob per virtual worker from its node in `nodes`. The results are in the order of the virtual workers.
+    async fn gather<T: DeserializeOwned + Send + 'static>(
+        &self,
+        nodes: &[u64],
+        blob: fn(u16) -> CompositeBlob,
+    ) -> Result<Vec<T>, TrainError> {
+        let pulls = stream::iter(0..VIRTUAL_WORKERS)
+            .map(|virtual_worker: u16| self.pull(nodes[usize::from(virtual_worker)], blob(virtual_worker)));
+        pulls.buffered(MAX_CONCURRENT_PULLS).try_collect().await
+    }
+
+    /// Pulls `blob` from every user worker and sums the counts.
+    async fn sum_context_likes(&self, blob: CompositeBlob) -> Result<ContextLikes, TrainError> {
+        let mut sum = ContextLikes::default();
+        for node in self.session.request.assignment.user_nodes() {
+            let likes = self.pull(node, blob).await?;
+            sum = self.session.compute(move || sum.merge(likes)).await?;
+        }
+        Ok(sum)
+    }
+
+    /// Returns true if a window feature needs the items' likes by day.
+    fn needs_daily_likes(&self) -> Result<bool, TrainError> {
+        Ok(self.options.is_some() && windows::has_item_features(&self.session.item_input()?.schema().features))
+    }
+
+    /// Counts this worker's likes by context feature, and by item and day if a window feature needs that.
+    async fn count_likes(&self) -> Result<(), TrainError> {
+        let Some(options) = self.options.clone() else { return Ok(()) };
+        let users = self.session.users()?;
+        let needs_daily_likes = self.needs_daily_likes()?;
+        let results = self.results.clone();
+        let work = move || {
+            if needs_daily_likes {
+                let mut days = windows::count_daily_likes(&users.side.timelines);
+                for virtual_worker in 0..VIRTUAL_WORKERS {
+                    let encoded = wire::encode(&days.remove(&virtual_worker).unwrap_or_default());
+                    results.lock().blobs.insert(CompositeBlob::DailyLikes(virtual_worker), encoded.into());
+                }
+            }
+            let likes = ContextLikes::count(&users.side, &options);
+            let user_counts = wire::encode(&ContextLikes { counts: likes.counts.without_likes(), ..likes });
+            let mut results = results.lock();
+            results.blobs.insert(CompositeBlob::ContextUserCounts, user_counts.into());
+            results.context_likes = Some(Arc::new(likes));
+        };
+        self.session.compute(work).await
+    }
+
+    /// Serves the likes under the context features that enough users share. Those under a rare feature would reveal one
+    /// person's history, so they stay on this worker.
+    async fn share_context_likes(&self) -> Result<(), TrainError> {
+        if self.options.is_none() {
+            return Ok(());
+        }
+        let all_users = self.sum_context_likes(CompositeBlob::ContextUserCounts).await?;
+        let local = self.results.lock().context_likes.clone().ok_or_else(too_early)?;
+        let work =
+            move || wire::encode(&ContextLikes { counts: local.counts.select_frequent(&all_users.counts), ..*local });
+        self.serve(CompositeBlob::ContextLikes, self.session.compute(work).await?);
+        self.results.lock().context_likes = None;
+        Ok(())
+    }
+
+    /// Returns the daily likes of this owner's items, summed over all user workers.
+    async fn sum_daily_likes(&self, side: &ItemSide) -> Result<DailyLikes, TrainError> {
+        let mut sum = DailyLikes::new();
+        for node in self.session.request.assignment.user_nodes() {
+            for (virtual_worker, _) in &side.virtual_workers {
+                let days = self.pull(node, CompositeBlob::DailyLikes(*virtual_worker)).await?;
+                sum = self.session.compute(move || windows::merge_daily_likes(sum, days)).await?;
+            }
+        }
+        Ok(sum)
+    }
+
+    /// Combines the channels' parts with the items' activity, and summarizes the items for the chief worker.
+    async fn assemble_parts(&self) -> Result<(), TrainError> {
+        let side = self.session.items()?;
+        let input = self.session.item_input()?;
+        let days = if self.needs_daily_likes()? { self.sum_daily_likes(&side).await? } else { DailyLikes::new() };
+        let is_replayed = self.session.request.hold_out.is_some();
+        let has_statistics = self.options.is_some();
+        let retained = self.retained.clone();
+        let threads = self.session.threads();
+
+        let work = move || {
+            let schema = input.schema();
+            parallel::map(threads, side.virtual_workers.clone(), |(virtual_worker, rows): (u16, Range<usize>)| {
+                let ids = side.items[rows].iter().map(|(_, id)| id);
+                let activity: Vec<ItemActivity> =
+                    ids.map(|id| windows::item_activity(&days, id, &schema.features, is_replayed)).collect();
+                let keys = (virtual_worker, 0)..(virtual_worker + 1, 0);
+                let channels: Vec<Bytes> = retained.parts.lock().range(keys).map(|(_, bytes)| bytes.clone()).collect();
+                let vector_part = channels.last().ok_or_else(too_early)?;
+                let mut summary = Vec::new();
+                if has_statistics {
+                    let rows = VectorPart::decode(vector_part)?;
+                    summary = wire::encode(&ItemSummary::new(&*input, virtual_worker, &rows, &activity)?);
+                }
+                Ok::<_, TrainError>((virtual_worker, CompositePart { channels, activity }, summary))
+            })
+        };
+        for assembled in self.session.compute(work).await? {
+            let (virtual_worker, part, summary) = assembled?;
+            self.serve(CompositeBlob::ItemSummary(virtual_worker), summary);
+            self.results.lock().parts.insert(virtual_worker, part);
+        }
+        self.retained.parts.lock().clear();
+        Ok(())
+    }
+
+    /// Fits the catalog statistics and encodes the global part.
+    async fn build_global_part(
+        &self,
+        vectors: Vec<u8>,
+        ranker: Option<ModelRanker>,
+        item_count: u64,
+    ) -> Result<TrainResponse, TrainError> {
+        let session = &self.session;
+        let settings = &session.request.algorithm;
+        let search_limits = SearchLimits::new(RetrievalOptions::read(settings)?.search_items_max, item_count as usize);
+        let ranker = match (ranker, self.preset.ranker) {
+            (Some(fitted), _) => fitted,
+            (None, RankerKind::Learned) => ModelRanker::Learned(Box::default()),
+            (None, RankerKind::Blend) => ModelRanker::Blend(initial_blend(&[], settings)?),
+        };
+
+        let mut statistics = CatalogStatistics::default();
+        let mut metrics = BTreeMap::new();
+        if let Some(options) = self.options.clone() {
+            let summaries = self.gather(&session.request.assignment.items, CompositeBlob::ItemSummary).await?;
+            let context_likes = self.sum_context_likes(CompositeBlob::ContextLikes).await?;
+            let schema = session.item_input()?.schema();
+            let fit = move || fit_statistics(summaries, context_likes, &schema, &options, search_limits);
+            (statistics, metrics) = session.compute(fit).await?;
+        }
+        let global = CompositeGlobal { statistics, search_limits, ranker, vectors };
+        let encoded = session.compute(move || global.encode()).await?.map_err(PartFormatError::into_diverged)?;
+        self.serve(CompositeBlob::Global, encoded);
+        Ok(TrainResponse::Algorithm(StatisticsReport(metrics).to_encoded()))
+    }
+
+    /// Loads the global part of the version that is being evaluated, and indexes this worker's items if it owns any.
+    async fn load_version(&self, numbering: ItemNumbering, keeps_parts: bool) -> Result<(), TrainError> {
+        let session = &self.session;
+        let assignment = &session.request.assignment;
+        let global = session.pull(chief_worker(assignment), CompositeBlob::Global).await?;
+        let model = session.compute(move || ModelParameters::decode(&global)).await??;
+        self.results.lock().model = Some(model.clone());
+        if !assignment.items.contains(&session.node()) {
+            return Ok(());
+        }
+
+        let preset = self.preset;
+        let side = session.items()?;
+        let metadata = session.item_input()?;
+        let results = self.results.clone();
+        let work = move || {
+            // An abandoned copy of this request may have used up the parts. It ran earlier on the same thread.
+            if results.lock().index.is_some() {
+                return Ok(());
+            }
+            let parts =
+                if keeps_parts { results.lock().parts.clone() } else { std::mem::take(&mut results.lock().parts) };
+            if parts.is_empty() {
+                return Err(too_early());
+            }
+            let input =
+                OwnerIndexInput { preset, model: &model, side: &side, metadata: &*metadata, numbering: &numbering };
+            let index = OwnerIndex::build(&input, parts)?;
+            results.lock().index = Some(Arc::new(index));
+            Ok(())
+        };
+        session.compute(work).await?
+    }
+
+    /// Replays a sample of this worker's users against the owners.
+    async fn replay(&self, numbering: &ItemNumbering) -> Result<(), TrainError> {
+        let model = self.results.lock().model.clone().ok_or_else(too_early)?;
+        let users_max = REPLAY_POINTS_PER_VIRTUAL_WORKER as u32 * u32::from(VIRTUAL_WORKERS);
+        let replayer = Arc::new(Replayer {
+            preset: self.preset,
+            model,
+            evaluation: self.session.prepare_evaluation(numbering, users_max).await?,
+            input: self.session.user_input()?,
+            horizon: self.options.as_ref().map(|options| options.horizon),
+        });
+        for (virtual_worker, rows) in &replayer.evaluation.users.side.virtual_workers {
+            let users = replayer.replay_virtual_worker(&self.session, *virtual_worker, rows.clone()).await?;
+            let encoded = self.session.compute(move || wire::encode(&users)).await?;
+            self.serve(CompositeBlob::Examples(*virtual_worker), encoded);
+        }
+        Ok(())
+    }
+
+    /// Pulls the examples of all user workers and fits the ranker.
+    async fn fit_ranker(&self) -> Result<TrainResponse, TrainError> {
+        let user_nodes = &self.session.request.assignment.users;
+        let batches: Vec<Vec<ReplayedUser>> = self.gather(user_nodes, CompositeBlob::Examples).await?;
+        let users: Vec<ReplayedUser> = batches.into_iter().flatten().collect();
+        let metrics = retrieval_metrics(&users);
+        let options = self.options.clone();
+        let request = self.session.request.clone();
+        let threads = self.session.threads();
+        let stop = self.session.stop.clone();
+        let work = move || match options {
+            Some(options) => fit_ranker(users, &options, threads, &stop),
+            None => fit_blend(&users, &request.algorithm, threads),
+        };
+        let mut fitted = self.session.compute(work).await??;
+        fitted.metrics.extend(metrics);
+        Ok(TrainResponse::Algorithm(fitted.to_encoded()))
+    }
+
+    fn set_rankers(&self, rankers: [ModelRanker; 2]) -> Result<(), TrainError> {
+        if !rankers.iter().all(ModelRanker::is_valid) {
+            return Err(TrainError::Diverged("a weight of the ranker is not finite".into()));
+        }
+        let mut results = self.results.lock();
+        results.cross_fitted_rankers = Some(rankers);
+        results.blobs.retain(|blob, _| !matches!(blob, CompositeBlob::Examples(_)));
+        Ok(())
+    }
+
+    /// Stores the parts that [`Self::assemble_parts`] built.
+    async fn store_parts(&self) -> Result<TrainResponse, TrainError> {
+        let writer = self.session.part_writer()?;
+        let results = self.results.clone();
+        let work = move || {
+            writer.write_parts(|virtual_worker, _| {
+                let part = results.lock().parts.get(&virtual_worker).cloned().ok_or_else(too_early)?;
+                Ok((part.encode(), ()))
+            })
+        };
+        let stored = self.session.compute(work).await??;
+        Ok(TrainResponse::Published { parts: stored.into_iter().map(|(part, ())| part).collect() })
+    }
+
+    /// Answers a user worker's call with this owner's index.
+    async fn respond(&self, call: EncodedMessage) -> Result<BlobContent, TrainError> {
+        let index = self.results.lock().index.clone().ok_or_else(too_early)?;
+        let threads = self.session.threads();
+        let response = self.session.compute(move || index.respond(call.decode()?, threads)).await??;
+        Ok(Bytes::from(response).into())
+    }
+}
+
+/// Returns the mean share of the held-out likes that were candidates, and the mean recall of the vector channel if its
+/// search is approximate.
+fn retrieval_metrics(users: &[ReplayedUser]) -> BTreeMap<String, f64> {
+    let candidate_recalls: Vec<f64> = users.iter().filter_map(|user| user.candidate_recall).collect();
+    let vector_recalls: Vec<f64> = users.iter().filter_map(|user| user.vector_recall).collect();
+    let mut metrics = BTreeMap::new();
+    for (name, recalls) in [("candidates.recall", candidate_recalls), ("candidates.vector_recall", vector_recalls)] {
+        if !recalls.is_empty() {
+            metrics.insert(name.to_owned(), recalls.iter().sum::<f64>() / recalls.len() as f64);
+        }
+    }
+    metrics
+}
+
+#[async_trait]
+impl WorkerTrainer for CompositeWorker {
+    async fn run_phase(&self, phase: &EncodedMessage) -> Result<TrainResponse, TrainError> {
+        if !phase.is::<CompositeRequest>() {
+            return self.channel.run_phase(phase).await;
+        }
+        match phase.decode()? {
+            CompositeRequest::CountLikes => self.count_likes().await?,
+            CompositeRequest::ShareContextLikes => self.share_context_likes().await?,
+            CompositeRequest::AssembleParts => self.assemble_parts().await?,
+            CompositeRequest::BuildGlobalPart { vectors, ranker, item_count } => {
+                return self.build_global_part(vectors, ranker, item_count).await;
+            }
+            CompositeRequest::LoadVersion { item_counts, keeps_parts } => {
+                self.load_version(ItemNumbering::new(&item_counts)?, keeps_parts).await?;
+            }
+            CompositeRequest::Replay { item_counts } => self.replay(&ItemNumbering::new(&item_counts)?).await?,
+            CompositeRequest::FitRanker => return self.fit_ranker().await,
+            CompositeRequest::SetRankers(rankers) => self.set_rankers(rankers)?,
+            CompositeRequest::Publish => return self.store_parts().await,
+        }
+        Ok(self.session.exchanged_response())
+    }
+
+    async fn serve_blob(&self, blob: &EncodedMessage) -> Result<BlobContent, TrainError> {
+        if blob.is::<OwnerCall>() {
+            return self.respond(blob.clone()).await;
+        }
+        if !blob.is::<CompositeBlob>() {
+            return self.channel.serve_blob(blob).await;
+        }
+        let bytes = self.results.lock().blobs.get(&blob.decode::<CompositeBlob>()?).cloned();
+        bytes.map(BlobContent::from).ok_or_else(too_early)
+    }
+
+    async fn build_ranker(&self, _: &ItemNumbering) -> Result<Arc<dyn EvaluationRanker>, TrainError> {
+        let results = self.results.lock();
+        let model = results.model.clone().ok_or_else(too_early)?;
+        let rankers = results.cross_fitted_rankers.clone().ok_or_else(too_early)?;
+        Ok(Arc::new(CompositeRanker { model, rankers }))
+    }
+
+    async fn publish(&self, mut writer: PartWriter) -> Result<PublishedOutput, TrainError> {
+        let channel = self.preset.trained_channel_index(self.session.request.key.run);
+        writer.sink = Arc::new(RetainingPartSink { retained: self.retained.clone(), channel });
+        self.channel.publish(writer).await
+    }
+
+    async fn initialize_items(&self, items: Arc<ItemSide>) -> Result<PartialSums, TrainError> {
+        self.channel.initialize_items(items).await
+    }
+
+    async fn restore(
+        &self,
+        step: u32,
+        users: VirtualWorkerStates,
+        items: VirtualWorkerStates,
+        numbering: ItemNumbering,
+    ) -> Result<PartialSums, TrainError> {
+        self.channel.restore(step, users, items, numbering).await
+    }
+
+    fn checkpoint(&self, side: MatrixSide, virtual_worker: u16, step: u32) -> Result<Bytes, TrainError> {
+        self.channel.checkpoint(side, virtual_worker, step)
+    }
+
+    fn final_step(&self, virtual_worker: u16) -> Option<u32> {
+        self.channel.final_step(virtual_worker)
+    }
+}

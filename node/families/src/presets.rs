@@ -1,0 +1,50 @@
+//! The algorithms that users can train. Each is a list of channels, and those with several channels add a ranker.
+
+use crate::Algorithm;
+use crate::channels::content::ContentChannel;
+use crate::channels::gradient::GradientAlgorithm;
+use crate::channels::graph::{GraphAlgorithm, GraphChannel};
+use crate::channels::ials::IalsAlgorithm;
+use crate::channels::nearby::NearbyChannel;
+use crate::channels::popular::PopularChannel;
+use crate::channels::transitions::{TransitionsAlgorithm, TransitionsChannel};
+use crate::channels::vectors::VectorChannel;
+use crate::composite::CompositePreset;
+use crate::ranker::RankerKind;
+
+/// The default algorithm: every channel under a learned ranker (decision 0047).
+pub static HYBRID: CompositePreset = CompositePreset {
+    name: "hybrid",
+    description: "graph, transitions, ials, content and context under a learned ranker",
+    channels: &[&GraphChannel, &TransitionsChannel, &VectorChannel, &ContentChannel, &NearbyChannel, &PopularChannel],
+    ranker: RankerKind::Learned,
+    candidates_per_list: 32,
+    min_candidates_per_shard: 0,
+    // On ID-only data the additional channels contribute nothing, and the blend is cheaper (decision 0050).
+    id_only_replacement: Some("blend"),
+};
+
+/// A weighted sum of the graph filter, a vector model and popularity (decision 0020). It beat both of its models on all
+/// six datasets of decision 0039.
+pub static BLEND: CompositePreset = CompositePreset {
+    name: "blend",
+    description: "graph, another algorithm and popularity in one ranking",
+    channels: &[&GraphChannel, &VectorChannel],
+    ranker: RankerKind::Blend,
+    candidates_per_list: 50,
+    min_candidates_per_shard: 50,
+    id_only_replacement: None,
+};
+
+/// All algorithms, in order of preference. A job that names none trains the first that accepts its settings.
+///
+/// A model of one channel needs no ranker, so its algorithm trains and serves it directly, and its results are exact.
+pub static ALGORITHMS: &[&dyn Algorithm] = &[
+    &HYBRID,
+    &BLEND,
+    &IalsAlgorithm,
+    &GraphAlgorithm,
+    &GradientAlgorithm::Softmax,
+    &GradientAlgorithm::Tower,
+    &TransitionsAlgorithm,
+];

@@ -1,0 +1,181 @@
+//! The blend: a weighted sum of the graph filter, a vector model and popularity (decision 0020).
+//!
+//! `docent_model::blend` has the formula and the search for its weights.
+
+use super::features::FeatureInput;
+use super::{FittedRanker, ModelRanker, ReplayedUser};
+use crate::channels::vectors::VectorChannel;
+use docent_model::blend::search::{BlendExample, BlendWeightSearch, NdcgGain};
+use docent_model::blend::{Blend, BlendChannel, ChannelWeights, ScoreTransform, TopScoreStats};
+use docent_model::parallel;
+use docent_model::ranker::{FEATURE_COUNT, FeatureVector, RankingExample};
+use docent_model::reduction_tree::TreeSum;
+use docent_serving::algorithm::Contributions;
+use docent_train::TrainError;
+use docent_types::training::AlgorithmSettings;
+use std::collections::BTreeMap;
+
+/// The names of the blended scores, in the order in which they start a feature vector.
+const SCORE_NAMES: [&str; 3] = ["graph", "embeddings", "popularity"];
+const SCORE_COUNT: usize = SCORE_NAMES.len();
+/// The weights are fitted to maximize NDCG at this cutoff.
+const CUTOFF: usize = 20;
+const FULL_WEIGHT: ChannelWeights = ChannelWeights { base: 1.0, slope: 0.0 };
+const NO_WEIGHT: ChannelWeights = ChannelWeights { base: 0.0, slope: 0.0 };
+
+/// Returns a candidate's raw scores. The blend itself converts them to a common scale.
+pub(super) fn features(input: &FeatureInput<'_>) -> FeatureVector {
+    let mut features = [0.0; FEATURE_COUNT];
+    features[..SCORE_COUNT].copy_from_slice(&[
+        input.scores.graph,
+        input.scores.inner_product,
+        input.item.positives as f32,
+    ]);
+    features
+}
+
+/// Scores the candidates of a user with `history_len` likes. `blend` must be [valid](is_valid).
+pub(super) fn scores(blend: &Blend, history_len: u32, candidates: &[FeatureVector]) -> Vec<f32> {
+    let user = blend.for_user(history_len as usize);
+    candidates.iter().map(|features| user.score(&features[..SCORE_COUNT]).unwrap_or(0.0)).collect()
+}
+
+pub(super) fn is_valid(blend: &Blend) -> bool {
+    blend.channels.len() == SCORE_COUNT && blend.validate().is_ok()
+}
+
+/// Returns the contributions of history items to a candidate's blended score, given their contributions to its graph
+/// score and to its inner product.
+///
+/// Each of the two terms of the blend is split in proportion to the contributions to that channel's own score. The
+/// popularity term is not attributed to any item.
+pub(crate) fn history_contributions(blend: &Blend, history_len: usize, channels: [Contributions; 2]) -> Contributions {
+    let scores = [channels[0].values().sum(), channels[1].values().sum(), 0.0f32];
+    let terms = blend.for_user(history_len).contributions(&scores).unwrap_or_default();
+    let mut contributions = Contributions::new();
+    for ((channel, score), term) in channels.into_iter().zip(scores).zip(terms) {
+        if score == 0.0 {
+            continue;
+        }
+        for (id, contribution) in channel {
+            *contributions.entry(id).or_default() += (term * f64::from(contribution / score)) as f32;
+        }
+    }
+    contributions
+}
+
+/// Returns the blend from which the search starts: the graph filter with weight 1, the vector model with the weight
+/// that its algorithm suggests, and popularity with weight 0. The graph filter's unit is derived from the examples.
+pub(crate) fn initial_blend(users: &[ReplayedUser], settings: &AlgorithmSettings) -> Result<Blend, TrainError> {
+    let mut top_scores = TopScoreStats::default();
+    for example in users.iter().flat_map(|user| &user.examples) {
+        let graph_scores = example.candidates.iter().map(|features| features[0]);
+        top_scores.add(graph_scores.fold(0.0, f32::max), example.history_len as usize);
+    }
+    let scale = ScoreTransform::Logarithm;
+    let graph = BlendChannel { scale, unit: top_scores.unit(), is_sum: true, weights: FULL_WEIGHT };
+    let vectors = VectorChannel::vector_algorithm(settings)?.blend_channel(settings)?;
+    let popularity = BlendChannel { scale, unit: 1.0, is_sum: false, weights: NO_WEIGHT };
+    Ok(Blend { channels: vec![graph, vectors, popularity] })
+}
+
+/// Fits the weights by two-fold cross-validation. The initial weights are kept unless the fitted ones are significantly
+/// better.
+pub(crate) fn fit_blend(
+    users: &[ReplayedUser],
+    settings: &AlgorithmSettings,
+    threads: usize,
+) -> Result<FittedRanker, TrainError> {
+    let initial = initial_blend(users, settings)?;
+    let mut halves = [Vec::new(), Vec::new()];
+    for user in users {
+        for example in &user.examples {
+            halves[usize::from(user.half % 2)].push(to_blend_example(&initial, example)?);
+        }
+    }
+
+    let mut cross_fitted =
+        [search_weights(&initial, &halves[1], threads)?, search_weights(&initial, &halves[0], threads)?];
+    let mut gain = NdcgGain::default();
+    for (examples, fitted) in halves.iter().zip(&cross_fitted) {
+        gain.add(ndcg_gains(&initial, &[weights(fitted)], examples, threads)[0]);
+    }
+    let blend = if gain.is_significant() {
+        search_weights(&initial, &halves.concat(), threads)?
+    } else {
+        cross_fitted = [initial.clone(), initial.clone()];
+        initial
+    };
+
+    // Each half of the users is compared with its own blend.
+    let single_channels = [vec![FULL_WEIGHT, NO_WEIGHT, NO_WEIGHT], vec![NO_WEIGHT, FULL_WEIGHT, NO_WEIGHT]];
+    let mut gains = vec![NdcgGain::default(); single_channels.len()];
+    for (examples, fitted) in halves.iter().zip(&cross_fitted) {
+        gains.add(ndcg_gains(fitted, &single_channels, examples, threads));
+    }
+    let algorithm_names = ["graph", VectorChannel::vector_algorithm(settings)?.name()].map(str::to_owned);
+    Ok(FittedRanker {
+        metrics: weight_metrics(&blend),
+        standalone_gains: algorithm_names.into_iter().zip(gains.iter().map(NdcgGain::mean)).collect(),
+        ranker: ModelRanker::Blend(blend),
+        cross_fitted: cross_fitted.map(ModelRanker::Blend),
+    })
+}
+
+fn to_blend_example(blend: &Blend, example: &RankingExample) -> Result<BlendExample, TrainError> {
+    let scores: Vec<f32> = example.candidates.iter().flat_map(|features| &features[..SCORE_COUNT]).copied().collect();
+    let mut is_hit = vec![false; example.candidates.len()];
+    for (hit, _) in &example.hits {
+        if let Some(is_hit) = is_hit.get_mut(*hit as usize) {
+            *is_hit = true;
+        }
+    }
+    Ok(BlendExample::new(blend, example.history_len as usize, &scores, is_hit, example.relevant_count as usize)?)
+}
+
+fn weights(blend: &Blend) -> Vec<ChannelWeights> {
+    blend.channels.iter().map(|channel| channel.weights).collect()
+}
+
+/// Searches for the weights that maximize the NDCG of `examples`.
+fn search_weights(initial: &Blend, examples: &[BlendExample], threads: usize) -> Result<Blend, TrainError> {
+    let mut blend = initial.clone();
+    let mut search = BlendWeightSearch::from_weights(weights(initial));
+    loop {
+        let proposals = search.proposals();
+        if proposals.is_empty() {
+            return Ok(blend);
+        }
+        search.advance(&ndcg_gains(&blend, &proposals, examples, threads))?;
+        for (channel, weights) in blend.channels.iter_mut().zip(search.weights()) {
+            channel.weights = *weights;
+        }
+    }
+}
+
+/// Returns the NDCG gain of each of `proposals` over `blend`.
+fn ndcg_gains(
+    blend: &Blend,
+    proposals: &[Vec<ChannelWeights>],
+    examples: &[BlendExample],
+    threads: usize,
+) -> Vec<NdcgGain> {
+    let current = weights(blend);
+    let per_example =
+        parallel::map(threads, examples.iter().collect(), |example| example.gains(&current, proposals, CUTOFF));
+    let mut sums = vec![NdcgGain::default(); proposals.len()];
+    for gains in per_example {
+        sums.add(gains);
+    }
+    sums
+}
+
+fn weight_metrics(blend: &Blend) -> BTreeMap<String, f64> {
+    let mut metrics = BTreeMap::new();
+    for (name, BlendChannel { unit, weights, .. }) in SCORE_NAMES.into_iter().zip(&blend.channels) {
+        for (metric, value) in [("unit", *unit), ("weight", weights.base), ("slope", weights.slope)] {
+            metrics.insert(format!("blend.{name}.{metric}"), f64::from(value));
+        }
+    }
+    metrics
+}

@@ -1,0 +1,128 @@
+//! The features of the learned ranker, one file each. docs/recommending.md explains them to users.
+//!
+//! Training and serving compute features with the same code. To add one, write a file like `content.rs`, add a line to
+//! the list below, and raise `docent_model::ranker::FEATURE_COUNT`.
+
+mod content;
+mod content_recent;
+mod embedding_cosine;
+mod embedding_dot;
+pub(crate) mod embedding_log_dot;
+mod embedding_long_term;
+mod embedding_short_term;
+pub(crate) mod graph;
+mod history_last_gap;
+mod history_last_hour;
+mod history_length;
+mod lift_attributes;
+mod lift_context;
+mod lift_trend;
+mod popularity;
+mod proximity_history;
+mod proximity_request;
+pub(crate) mod transitions_long_term;
+pub(crate) mod transitions_short_term;
+pub(crate) mod windows;
+
+use crate::channels::ChannelScores;
+use crate::composite::{CompositeQuery, ItemEntry};
+use docent_model::arithmetic::ln;
+use docent_model::ranker::{FEATURE_COUNT, FeatureVector, LinearRanker};
+use docent_types::schema::feature::MAX_FEATURES;
+use windows::FeatureWindows;
+
+/// The number of features that every version has. The schema's window features follow them in a feature vector.
+const BUILT_IN_FEATURE_COUNT: usize = FEATURE_COUNT - MAX_FEATURES;
+
+/// Everything that is known about one candidate of one query.
+pub(crate) struct FeatureInput<'a> {
+    pub(crate) query: &'a CompositeQuery,
+    pub(crate) item: &'a ItemEntry,
+    pub(crate) scores: ChannelScores,
+}
+
+/// A number that describes a candidate to the ranker.
+struct RankingFeature {
+    /// The name that users see.
+    name: &'static str,
+    /// The feature's weight unless a fitted ranker is significantly better. The defaults are an equal blend of the
+    /// graph filter and iALS, plus the other channels with small weights.
+    default_weight: f32,
+    /// An addition to that weight for an empty history, which fades as the history grows.
+    short_history_weight: f32,
+    /// Computes the feature. The result must be finite, and must not depend on other candidates.
+    value: fn(&FeatureInput<'_>) -> f32,
+}
+
+/// Lists the features in the order of a feature vector.
+macro_rules! features {
+    ($($variant:ident => $module:ident,)*) => {
+        /// A built-in feature. Its discriminant is its index in a [`FeatureVector`].
+        #[derive(Clone, Copy)]
+        #[expect(dead_code, reason = "only the features that the ranker treats specially are named in other files")]
+        pub(crate) enum BuiltInFeature { $($variant),* }
+
+        const FEATURES: [RankingFeature; BUILT_IN_FEATURE_COUNT] = [$($module::FEATURE),*];
+    };
+}
+
+features! {
+    Graph => graph,
+    TransitionsShortTerm => transitions_short_term,
+    TransitionsLongTerm => transitions_long_term,
+    EmbeddingDot => embedding_dot,
+    EmbeddingLogDot => embedding_log_dot,
+    EmbeddingCosine => embedding_cosine,
+    EmbeddingShortTerm => embedding_short_term,
+    EmbeddingLongTerm => embedding_long_term,
+    Content => content,
+    ContentRecent => content_recent,
+    Popularity => popularity,
+    LiftAttributes => lift_attributes,
+    LiftContext => lift_context,
+    ProximityRequest => proximity_request,
+    ProximityHistory => proximity_history,
+    HistoryLength => history_length,
+    HistoryLastHour => history_last_hour,
+    HistoryLastGap => history_last_gap,
+    LiftTrend => lift_trend,
+}
+
+/// Computes all features of a candidate.
+pub(crate) fn compute(input: &FeatureInput<'_>, windows: &FeatureWindows) -> FeatureVector {
+    let mut values = [0.0; FEATURE_COUNT];
+    for (value, feature) in values.iter_mut().zip(&FEATURES) {
+        *value = (feature.value)(input);
+    }
+    let window_values = windows.candidate_values(&input.query.window_values, &input.item.groups, &input.item.activity);
+    for (value, window_value) in values[BUILT_IN_FEATURE_COUNT..].iter_mut().zip(window_values) {
+        *value = window_value;
+    }
+    values
+}
+
+/// Returns the names of the features, in the order of a feature vector.
+pub(crate) fn names(windows: &FeatureWindows) -> impl Iterator<Item = String> {
+    let built_in = FEATURES.iter().map(|feature| feature.name.to_owned());
+    built_in.chain(windows.features.keys().map(|name| format!("window.{name}")))
+}
+
+/// Returns the weights that are used unless a fitted ranker is significantly better.
+pub(crate) fn default_weights() -> LinearRanker {
+    let mut weights = LinearRanker::default();
+    for (index, feature) in FEATURES.iter().enumerate() {
+        weights.base[index] = feature.default_weight;
+        weights.early[index] = feature.short_history_weight;
+    }
+    weights
+}
+
+/// Compresses a score to `ln(1 + score / unit)`. A score that is not positive gives 0.
+pub(crate) fn log_scale(score: f32, unit: f32) -> f32 {
+    if score > 0.0 { ln(1.0 + f64::from(score) / f64::from(unit)) as f32 } else { 0.0 }
+}
+
+/// Converts a distance to a value that falls with its logarithm between 100 meters and 100 kilometers.
+fn proximity(km: f32) -> f32 {
+    log_scale(100.0, 0.1 + km)
+}

@@ -1,0 +1,38 @@
+//! The learned ranker: a linear model, plus boosted trees if they help (decision 0047).
+//!
+//! | module | contents |
+//! |---|---|
+//! | `scorer` | scoring feature vectors, including those of cold-start items |
+//! | `training`, `boosted_trees` | fitting and selecting the ranker |
+//! | `position_bias` | estimating and correcting position bias |
+
+mod boosted_trees;
+mod position_bias;
+mod scorer;
+mod training;
+
+pub use scorer::LearnedScorer;
+pub(crate) use training::{fit_ranker, standalone_ndcg};
+
+use docent_types::training::SettingDefault::Fixed;
+use docent_types::training::{flag, integer, number};
+
+docent_types::settings! {
+    /// The settings of graph and iALS apply too.
+    pub(crate) struct LearnedRankerOptions {
+        /// Number of a user's next likes that the ranker learns to predict; 1 for next-item prediction
+        horizon: u16 = integer(1, 1_000), Fixed("20");
+        /// Number of boosted trees in the ranker; they are used only if they beat its linear weights
+        trees: u16 = integer(0, 500), Fixed("40");
+        /// Length in days of the windows in which item trends are counted
+        trend_days: u16 = integer(1, 366), Fixed("28");
+        /// Position bias: a like at list position p (from 1) is weighted by p to this power, at most by 10
+        position_bias: f64 = number(0.0, position_bias::MAX_BIAS), Fixed("0.5");
+        /// Estimate the position bias instead, if at least 100 stored recommendations with a click are usable
+        estimate_position_bias: bool = flag(), Fixed("true");
+        /// Learn from the hour and weekday (UTC) of events; lists then change with the time of the request
+        time_context: bool = flag(), Fixed("false");
+        /// Hold out up to 256 users entirely, to learn what suits new users; always false without refit
+        cold_start_holdout: bool = flag(), Fixed("true");
+    }
+}

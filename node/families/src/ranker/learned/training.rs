@@ -1,0 +1,161 @@
+//! Fits the ranker, and chooses among fixed weights, fitted weights, and fitted weights with boosted trees.
+//!
+//! The choice is made by two-fold cross-validation: each half of the users is scored by a ranker that was fitted on the
+//! other half.
+
+use super::boosted_trees::fit_boosted_trees;
+use super::scorer::{LearnedScorer, baseline_rankers};
+use super::{LearnedRankerOptions, position_bias};
+use crate::ranker::features::{BuiltInFeature, default_weights};
+use crate::ranker::{FittedRanker, ModelRanker, ReplayedUser};
+use docent_model::blend::search::NdcgGain;
+use docent_model::parallel;
+use docent_model::ranker::{Ranker, RankingExample};
+use docent_model::reduction_tree::TreeSum;
+use docent_train::TrainError;
+use docent_types::quality::{LOGGED_EXAMPLE_METRICS, RANKER_METRICS, STANDALONE_SUFFIX};
+use std::collections::BTreeMap;
+use std::sync::atomic::AtomicBool;
+
+/// With fewer users than this, no gain counts as significant, whatever its standard error.
+const MIN_REPLAYED_USERS: usize = 30;
+
+/// The channels whose standalone NDCG is reported, each with the feature that it ranks by.
+const STANDALONE_CHANNELS: [(&str, BuiltInFeature); 4] = [
+    ("graph", BuiltInFeature::Graph),
+    ("ials", BuiltInFeature::EmbeddingDot),
+    ("transitions", BuiltInFeature::TransitionsShortTerm),
+    ("content", BuiltInFeature::Content),
+];
+
+/// Corrects the examples for position bias, then fits and selects the ranker.
+pub(crate) fn fit_ranker(
+    mut users: Vec<ReplayedUser>,
+    options: &LearnedRankerOptions,
+    threads: usize,
+    stop: &AtomicBool,
+) -> Result<FittedRanker, TrainError> {
+    let logged_count = users.iter().map(|user| user.logged.len()).sum::<usize>() as f64;
+    let bias = if options.estimate_position_bias {
+        position_bias::estimate(&users, options.position_bias)
+    } else {
+        options.position_bias
+    };
+    for user in &mut users {
+        position_bias::correct(user, bias);
+    }
+    let mut fitted = select_ranker(&users, options.trees, threads, stop)?;
+    fitted.metrics.extend(LOGGED_EXAMPLE_METRICS.map(str::to_owned).into_iter().zip([logged_count, bias]));
+    Ok(fitted)
+}
+
+/// Selects the ranker. Stored recommendations are used for fitting but not for validation, because they contain only
+/// the items that an earlier version ranked highest.
+fn select_ranker(
+    all_users: &[ReplayedUser],
+    trees: u16,
+    threads: usize,
+    stop: &AtomicBool,
+) -> Result<FittedRanker, TrainError> {
+    let users: Vec<&ReplayedUser> = all_users.iter().filter(|user| !user.is_logged_only).collect();
+    let halves = parallel::map(threads, vec![0, 1], |half| fit_without_half(all_users, Some(half), trees, stop));
+    let halves: Vec<Ranker> = halves.into_iter().collect::<Result<_, _>>()?;
+    let boosted = [0, 1].map(|half| halves[half].clone());
+    let linear = [0, 1].map(|half| Ranker::from(halves[half].linear));
+
+    // The trees must gain more than one standard error over the linear weights.
+    let tree_gain = ndcg_gain(&users, &boosted, &linear);
+    let (fitted, trees) = if tree_gain.mean() > tree_gain.standard_error() { (boosted, trees) } else { (linear, 0) };
+
+    // The fitted ranker must be significantly better than the best fixed one.
+    let baseline = best_baseline(&users);
+    let gain = ndcg_gain(&users, &fitted, &baseline);
+    let use_fitted = users.len() >= MIN_REPLAYED_USERS && gain.is_significant();
+    let (ranker, cross_fitted) = if use_fitted {
+        (fit_without_half(all_users, None, trees, stop)?, fitted)
+    } else {
+        (baseline[0].clone(), baseline)
+    };
+
+    let values = [f64::from(use_fitted), ranker.trees.len() as f64, gain.mean(), gain.standard_error()];
+    let metrics = RANKER_METRICS.map(str::to_owned).into_iter().zip(values).chain(standalone_metrics(&users)).collect();
+    let replayed_examples: Vec<&RankingExample> = users.iter().flat_map(|user| &user.examples).collect();
+    Ok(FittedRanker {
+        ranker: ModelRanker::Learned(Box::new(LearnedScorer::new(ranker, &replayed_examples))),
+        cross_fitted: cross_fitted
+            .map(|ranker| ModelRanker::Learned(Box::new(LearnedScorer::without_cold_start(ranker)))),
+        metrics,
+        standalone_gains: BTreeMap::new(),
+    })
+}
+
+/// Fits linear weights and `trees` trees on all users except those in `excluded_half`.
+fn fit_without_half(
+    users: &[ReplayedUser],
+    excluded_half: Option<u8>,
+    trees: u16,
+    stop: &AtomicBool,
+) -> Result<Ranker, TrainError> {
+    let included = users.iter().filter(|user| Some(user.half) != excluded_half);
+    let examples: Vec<&RankingExample> = included.flat_map(ReplayedUser::all_examples).collect();
+    fit_boosted_trees(default_weights().fit(&examples), &examples, trees, stop)
+}
+
+/// Returns the best ranker with fixed weights, once for each half of the users.
+fn best_baseline(users: &[&ReplayedUser]) -> [Ranker; 2] {
+    let for_both_halves = |linear| [linear; 2].map(Ranker::from);
+    let default = for_both_halves(default_weights());
+    if users.len() < MIN_REPLAYED_USERS {
+        return default;
+    }
+    let gains =
+        baseline_rankers().map(|baseline| (ndcg_gain(users, &for_both_halves(baseline), &default).sum, baseline));
+    for_both_halves(gains.max_by(|a, b| a.0.total_cmp(&b.0)).map_or(default_weights(), |(_, baseline)| baseline))
+}
+
+/// Returns the NDCG gain of `candidate` over `baseline`. It is averaged per user first, because one user's replay
+/// points are not independent.
+fn ndcg_gain(users: &[&ReplayedUser], candidate: &[Ranker; 2], baseline: &[Ranker; 2]) -> NdcgGain {
+    let mut gain = NdcgGain::default();
+    for user in users {
+        let difference = weighted_ndcg_sum(user, candidate) - weighted_ndcg_sum(user, baseline);
+        let mean = difference / f64::from(user.replay_point_count).max(1.0);
+        gain.add(NdcgGain { user_count: 1.0, sum: mean, sum_of_squares: mean * mean });
+    }
+    gain
+}
+
+/// Sums the propensity-weighted NDCG of a user's examples under the ranker for the user's half.
+fn weighted_ndcg_sum(user: &ReplayedUser, rankers: &[Ranker; 2]) -> f64 {
+    let ranker = &rankers[usize::from(user.half % 2)];
+    user.examples
+        .iter()
+        .map(|example| example.mean_weight() * example.ndcg(&ranker.scores(example.history_len, &example.candidates)))
+        .sum()
+}
+
+/// Returns the NDCG of an example under each of the [`STANDALONE_CHANNELS`] alone. A channel retrieves only the items
+/// that it scores above 0.
+pub(crate) fn standalone_ndcg(example: &RankingExample) -> Vec<f64> {
+    let mut ndcg = Vec::new();
+    for (_, feature) in STANDALONE_CHANNELS {
+        let scores: Vec<f32> = example.candidates.iter().map(|features| features[feature as usize]).collect();
+        let hits = example.hits.iter().copied().filter(|(hit, _)| scores[*hit as usize] > 0.0).collect();
+        let retrieved = RankingExample { hits, relevant_count: example.relevant_count, ..RankingExample::default() };
+        ndcg.push(retrieved.ndcg(&scores));
+    }
+    ndcg
+}
+
+/// Returns the mean standalone NDCG of each channel that had any hit.
+fn standalone_metrics(users: &[&ReplayedUser]) -> Vec<(String, f64)> {
+    let per_user: Vec<_> = users.iter().filter_map(|user| user.standalone_ndcg.as_ref()).collect();
+    let mut metrics = Vec::new();
+    for (channel, (name, _)) in STANDALONE_CHANNELS.iter().enumerate() {
+        let mean = per_user.iter().filter_map(|ndcg| ndcg.get(channel)).sum::<f64>() / per_user.len().max(1) as f64;
+        if mean > 0.0 {
+            metrics.push((format!("{name}{STANDALONE_SUFFIX}"), mean));
+        }
+    }
+    metrics
+}

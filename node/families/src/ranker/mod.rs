@@ -1,0 +1,115 @@
+//! The rankers, which order the candidates of all channels.
+//!
+//! | module | contents |
+//! |---|---|
+//! | [`features`] | the features of the learned ranker, one file each |
+//! | `learned` | a linear model plus boosted trees over those features |
+//! | `blend` | a weighted sum of two channels and popularity |
+//!
+//! A ranker scores each candidate by itself, so the results of several shards can be merged by score.
+
+pub(crate) mod blend;
+mod examples;
+pub mod features;
+pub(crate) mod learned;
+
+pub use examples::{LoggedExample, ReplayedUser};
+pub use learned::LearnedScorer;
+
+use crate::composite::CompositeQuery;
+use docent_model::blend::Blend;
+use docent_model::ranker::FeatureVector;
+use docent_train::message::AlgorithmMessage;
+use features::FeatureInput;
+use features::windows::FeatureWindows;
+use serde::{Deserialize, Serialize};
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+
+/// The kind of ranker that a preset fits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RankerKind {
+    /// A linear model plus boosted trees, fitted on replayed timelines.
+    Learned,
+    /// A weighted sum of the graph filter, the vector model and popularity, fitted on each user's whole holdout.
+    Blend,
+}
+
+impl RankerKind {
+    /// Computes what a ranker of this kind needs to know about a candidate.
+    pub(crate) fn features(self, input: &FeatureInput<'_>, windows: &FeatureWindows) -> FeatureVector {
+        match self {
+            RankerKind::Learned => features::compute(input, windows),
+            RankerKind::Blend => blend::features(input),
+        }
+    }
+}
+
+/// The ranker of a model version.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum ModelRanker {
+    Learned(Box<LearnedScorer>),
+    Blend(Blend),
+}
+
+impl ModelRanker {
+    pub(crate) fn kind(&self) -> RankerKind {
+        match self {
+            ModelRanker::Learned(_) => RankerKind::Learned,
+            ModelRanker::Blend(_) => RankerKind::Blend,
+        }
+    }
+
+    /// Scores the candidates of a query by their [features](RankerKind::features).
+    pub(crate) fn scores(&self, query: &CompositeQuery, candidates: &[FeatureVector]) -> Vec<f32> {
+        match self {
+            ModelRanker::Learned(fitted) => scorer_for(fitted, query).scores(query.history_len, candidates),
+            ModelRanker::Blend(weights) => blend::scores(weights, query.history_len, candidates),
+        }
+    }
+
+    /// Returns each feature's contribution to a candidate's score, or `None` if the ranker has no named features.
+    pub(crate) fn contributions(&self, query: &CompositeQuery, features: &FeatureVector) -> Option<FeatureVector> {
+        match self {
+            ModelRanker::Learned(fitted) => Some(scorer_for(fitted, query).contributions(query.history_len, features)),
+            ModelRanker::Blend(_) => None,
+        }
+    }
+
+    /// Returns true if every weight is within its range.
+    pub(crate) fn is_valid(&self) -> bool {
+        match self {
+            ModelRanker::Learned(fitted) => fitted.is_valid(),
+            ModelRanker::Blend(weights) => blend::is_valid(weights),
+        }
+    }
+}
+
+/// Returns the scorer for a query. The fitted ranker predicts what follows a history, so similar-items queries and
+/// users without a history get fixed weights.
+fn scorer_for<'a>(fitted: &'a LearnedScorer, query: &CompositeQuery) -> Cow<'a, LearnedScorer> {
+    if query.is_similar {
+        Cow::Owned(LearnedScorer::similarity())
+    } else if query.history_len == 0 {
+        Cow::default()
+    } else {
+        Cow::Borrowed(fitted)
+    }
+}
+
+/// The result of fitting a ranker.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct FittedRanker {
+    /// The ranker to publish.
+    pub(crate) ranker: ModelRanker,
+    /// For each half of the users, a ranker that was fitted on the other half. The evaluation uses these, so that no
+    /// user is scored by a ranker that was fitted on that user.
+    pub(crate) cross_fitted: [ModelRanker; 2],
+    pub(crate) metrics: BTreeMap<String, f64>,
+    /// By how much the NDCG@20 of a channel alone exceeds that of the ranker, by the name of the channel's algorithm.
+    pub(crate) standalone_gains: BTreeMap<String, f64>,
+}
+
+impl AlgorithmMessage for FittedRanker {
+    const KIND: &'static str = "fitted ranker";
+}

@@ -1,0 +1,126 @@
+//! Retrieval in a catalog that has more items than a query may read.
+use crate::fixture::train_on_one_node;
+use crate::fixture::{TestDataset, TrainingFixture, blend_plan, hybrid_plan, random_assignment, with_settings};
+use crate::hashes;
+use docent_families::presets::HYBRID;
+use docent_index::{Bitmap, IndexSettings, ItemNumbering, ItemSubset, SearchEngineKind};
+use docent_proto::internal::query::EncodedQuery;
+use docent_serving::algorithm::{PartBytes, RetrievalRequest, Retriever, ServableAlgorithm, ShardItems};
+use docent_train::{JobPlan, WorkerAssignment};
+use docent_types::item::{Item, ItemState};
+use docent_types::{ItemId, SLOTS, SlotRange};
+use std::sync::Arc;
+
+const ITEM_COUNT: u32 = 600;
+
+/// Lets a query read about a fifth of the items.
+fn pruned(plan: JobPlan) -> JobPlan {
+    with_settings(plan, "search_items_max=128")
+}
+
+#[tokio::test]
+async fn a_pruned_model_is_the_same_on_any_number_of_workers_and_reports_its_recall() {
+    let data = TestDataset::planted(500, ITEM_COUNT).cyclic();
+    for plan in [blend_plan, |assignment| with_settings(hybrid_plan(assignment), "trees=2")] {
+        let one = train_on_one_node(&data, |assignment| pruned(plan(assignment))).await;
+        let many = TrainingFixture::healthy(4, &data).run(pruned(plan(random_assignment(4, 1)))).await.unwrap();
+        assert_eq!((hashes(&one), &one.metrics, &one.reports), (hashes(&many), &many.metrics, &many.reports));
+
+        let vector_recall = one.metrics["candidates.vector_recall"];
+        assert!(0.1 < vector_recall && vector_recall < 1.0, "{:?}", one.metrics);
+        assert!(one.metrics["candidates.recall"] > 0.3, "{:?}", one.metrics);
+        let exact = train_on_one_node(&data, plan).await;
+        assert!(!exact.metrics.contains_key("candidates.vector_recall"), "a small catalog is searched exhaustively");
+    }
+}
+
+/// Numbers `item-7` as 7.
+#[derive(Debug)]
+struct NumberInId;
+
+impl ItemNumbering for NumberInId {
+    fn number(&self, id: &str) -> Option<u32> {
+        id.strip_prefix("item-")?.parse().ok()
+    }
+}
+
+/// Trains a pruned hybrid and returns a function that builds its index of all slots from the given items.
+async fn train_pruned_hybrid(data: &Arc<TestDataset>) -> impl Fn(&[ItemState]) -> Box<dyn Retriever> + use<> {
+    let cluster = TrainingFixture::healthy(1, data);
+    let plan = pruned(with_settings(hybrid_plan(WorkerAssignment::single_node(1)), "trees=0"));
+    let outcome = cluster.run(plan).await.unwrap();
+    let model = HYBRID.load(&outcome.global).unwrap();
+    move |states| {
+        let stored = cluster.parts.lock().unwrap();
+        let parts = outcome.parts[..64].iter().map(|part| stored[&part.blake3].clone());
+        let parts = parts.map(|bytes| PartBytes { name: String::new(), bytes }).collect();
+        let for_each_item = &|visit: &mut dyn FnMut(&ItemState)| {
+            states.iter().for_each(visit);
+            Ok(())
+        };
+        let slots = SlotRange { first: 0, end: SLOTS };
+        let settings = &IndexSettings::default();
+        model
+            .build_retriever(parts, &ShardItems { slots, engine: SearchEngineKind::Auto, settings, for_each_item })
+            .unwrap()
+    }
+}
+
+fn visible(item: Item) -> ItemState {
+    ItemState { item, is_taken_down: false, events: 0 }
+}
+
+fn top_items(index: &dyn Retriever, query: &EncodedQuery, allowed: Option<&ItemSubset>, limit: usize) -> Vec<String> {
+    let request = RetrievalRequest { query, exclude: &[], seen_fingerprints: &[], allowed_items: allowed };
+    let hits = index.search(&[request], limit).remove(0).unwrap();
+    hits.iter().map(|hit| hit.id.to_string()).collect()
+}
+
+#[tokio::test]
+async fn long_lists_and_filters_reach_the_items_that_are_pruned() {
+    let data = TestDataset::planted(500, ITEM_COUNT).cyclic();
+    let build_index = train_pruned_hybrid(&data).await;
+    let index = build_index(&Vec::from_iter(data.metadata().map(visible)));
+    let query = index.similar_items_query("item-1").unwrap();
+
+    assert_eq!(top_items(&*index, &query, None, 1_000).len(), index.len());
+    for number in 0..ITEM_COUNT {
+        let only_one = ItemSubset::new(Arc::new(NumberInId), Bitmap::from_positions(ITEM_COUNT as usize, [number]));
+        assert_eq!(top_items(&*index, &query, Some(&only_one), 5), [format!("item-{number}")]);
+    }
+}
+
+#[tokio::test]
+async fn an_updated_index_ranks_like_one_that_was_built_afterwards() {
+    let data = TestDataset::planted(500, ITEM_COUNT).cyclic();
+    let build_index = train_pruned_hybrid(&data).await;
+    let mut states = Vec::from_iter(data.metadata().map(visible));
+    let updated = build_index(&states);
+    let query = updated.similar_items_query("item-1").unwrap();
+    let before = top_items(&*updated, &query, None, 40);
+
+    // Take down the best items, move others to another category, and add items that resemble the query's item.
+    for state in &mut states {
+        let id = state.item.item_id.as_str();
+        if before[..10].iter().any(|best| best == id) {
+            state.is_taken_down = true;
+            updated.hide_item(id);
+        } else if id.ends_with('3') {
+            state.item.categories = vec!["cluster-1".to_owned()];
+            updated.upsert_item(&state.item);
+        }
+    }
+    let resembled = data.metadata().find(|item| item.item_id.as_str() == "item-1").unwrap();
+    for number in 0..50 {
+        let item = Item { item_id: ItemId::new(&format!("new-{number}")).unwrap(), ..resembled.clone() };
+        updated.upsert_item(&item);
+        updated.unhide_item(item.item_id.as_str());
+        // The rebuilt index meets the new items in the opposite order, so it numbers them differently.
+        states.insert(0, visible(item));
+    }
+
+    let after = top_items(&*updated, &query, None, 40);
+    assert!(after.iter().all(|id| !before[..10].contains(id)), "a taken-down item is in {after:?}");
+    assert!(after.iter().any(|id| id.starts_with("new-")), "no new item is in {after:?}");
+    assert_eq!(after, top_items(&*build_index(&states), &query, None, 40));
+}

@@ -1,0 +1,126 @@
+//! [`SparseScores`]: sums of scores for the few items that a query reaches.
+
+/// The key of an unused slot.
+const EMPTY: u32 = u32::MAX;
+
+/// Accumulates scores by item number, in memory that is proportional to the number of additions and not to the number
+/// of items.
+///
+/// It is a hash table with linear probing in which a number is its own hash. Once the table has a slot for every number
+/// it behaves like a plain array.
+///
+/// ```
+/// use docent_index::SparseScores;
+///
+/// let mut scores = SparseScores::new(3, 1_000_000);
+/// scores.add(7, 0.5);
+/// scores.add(999_999, 1.0);
+/// scores.add(7, 0.25);
+/// assert_eq!([scores.get(7), scores.get(8)], [0.75, 0.0]);
+/// ```
+#[derive(Debug, Clone)]
+pub struct SparseScores {
+    /// Pairs of a number and its score. The length is a power of two, and at least one slot is always unused.
+    slots: Vec<(u32, f32)>,
+}
+
+impl SparseScores {
+    /// Creates a table for at most `max_additions` calls of [`Self::add`] with numbers below `number_count`. The caller
+    /// must keep to both limits, or an addition may never return.
+    #[must_use]
+    pub fn new(max_additions: usize, number_count: usize) -> SparseScores {
+        let slot_count = (max_additions.saturating_mul(2).min(number_count) + 1).next_power_of_two();
+        SparseScores { slots: vec![(EMPTY, 0.0); slot_count] }
+    }
+
+    /// Returns the slot that holds `number`, or the unused slot in which it belongs.
+    #[inline]
+    fn slot_index(&self, number: u32) -> usize {
+        let mask = self.slots.len() - 1;
+        let mut index = number as usize & mask;
+        // The two tests are combined without a branch, because their individual outcomes are unpredictable.
+        while (self.slots[index].0 != number) & (self.slots[index].0 != EMPTY) {
+            index = (index + 1) & mask;
+        }
+        index
+    }
+
+    /// Adds `score` to the sum for `number`.
+    #[inline]
+    pub fn add(&mut self, number: u32, score: f32) {
+        let index = self.slot_index(number);
+        self.slots[index] = (number, self.slots[index].1 + score);
+    }
+
+    /// Adds `factor` times the weight of each (number, weight) pair.
+    pub fn add_all(&mut self, postings: &[(u32, f32)], factor: f32) {
+        for (number, weight) in postings {
+            self.add(*number, factor * weight);
+        }
+    }
+
+    /// Lowers the sum for `number` by `amount`, but not below 0.
+    pub fn subtract_down_to_zero(&mut self, number: u32, amount: f32) {
+        let index = self.slot_index(number);
+        self.slots[index].1 = (self.slots[index].1 - amount).max(0.0);
+    }
+
+    /// Returns the sum for `number`, which is 0 if nothing was added.
+    #[inline]
+    #[must_use]
+    pub fn get(&self, number: u32) -> f32 {
+        self.slots[self.slot_index(number)].1
+    }
+
+    /// Returns the dot product of these scores with a sparse vector of (number, weight) pairs.
+    #[must_use]
+    pub fn dot(&self, vector: &[(u32, f32)]) -> f32 {
+        vector.iter().fold(0.0, |sum, (number, weight)| sum + weight * self.get(*number))
+    }
+
+    /// Returns the (number, sum) pairs whose sum is positive, in no particular order.
+    #[must_use]
+    pub fn positive(&self) -> Vec<(u32, f32)> {
+        let mut positive = vec![(EMPTY, 0.0); self.slots.len()];
+        let mut count = 0;
+        // Every slot is copied and then kept or overwritten, which avoids an unpredictable branch.
+        for slot in &self.slots {
+            positive[count] = *slot;
+            count += usize::from(slot.1 > 0.0);
+        }
+        positive.truncate(count);
+        positive
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+    use std::collections::BTreeMap;
+
+    proptest! {
+        #[test]
+        fn sums_equal_those_of_a_map_for_small_and_large_ranges_of_numbers(
+            number_count in prop_oneof![1u32..40, Just(1 << 30)],
+            additions in prop::collection::vec((any::<u32>(), -2i8..4), 0..60),
+        ) {
+            let mut scores = SparseScores::new(additions.len(), number_count as usize);
+            let mut expected = BTreeMap::<u32, f32>::new();
+            for (number, score) in additions {
+                scores.add(number % number_count, f32::from(score));
+                *expected.entry(number % number_count).or_default() += f32::from(score);
+            }
+            for number in expected.keys().copied().chain(0..100) {
+                prop_assert_eq!(scores.get(number), expected.get(&number).copied().unwrap_or(0.0));
+            }
+            expected.retain(|_, score| *score > 0.0);
+            prop_assert_eq!(BTreeMap::from_iter(scores.positive()), expected);
+        }
+    }
+
+    #[test]
+    fn memory_follows_the_additions_and_not_the_items() {
+        assert!(SparseScores::new(100, 100_000_000).slots.len() <= 256);
+    }
+}

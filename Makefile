@@ -10,7 +10,7 @@ PREV ?= HEAD~1
 PROFILE ?= dev
 PROFILE_DIR := target/$(if $(filter dev,$(PROFILE)),debug,$(PROFILE))
 
-.PHONY: help setup build programs demo test-unit test quality bench bench-training bench-failover bench-drain soak test-upgrade check
+.PHONY: help setup build programs demo test-unit test quality bench bench-scale bench-training bench-failover bench-drain soak test-upgrade check
 
 help: ## List the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/'
@@ -65,6 +65,9 @@ quality: programs ## Quality on every data set beside its baselines; without ARG
 
 bench: programs ## Import, idle and query figures of a three-node cluster
 	target/release/docent-bench queries $(ARGS)
+
+bench-scale: programs ## CPU time and memory of the default model on generated data. ARGS="--size 1000000 --against BINARY"
+	target/release/docent-bench scale $(ARGS)
 
 bench-training: programs ## Gowalla trained on one node, on three, and with implicit from PyPI, side by side
 	.ci/implicit target/implicit

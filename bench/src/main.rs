@@ -10,8 +10,10 @@ mod dataset_dir;
 mod datasets;
 mod evaluators;
 mod failover;
+mod memory_usage;
 mod quality;
 mod queries;
+mod scale;
 mod soak;
 mod training;
 mod tuned_settings;
@@ -29,6 +31,8 @@ enum Benchmark {
     Queries(queries::QueryBenchArgs),
     /// Training time and memory, on one node and on three
     Training(training::TrainingBenchArgs),
+    /// CPU time and memory of the default model on generated data of a given size
+    Scale(scale::ScaleArgs),
     /// Unavailability that clients see when a node is killed or drained, beside etcd
     Failover(failover::FailoverArgs),
     /// Memory, file descriptors and disk use of every member under steady load
@@ -40,6 +44,7 @@ fn main() -> Result<()> {
         Benchmark::Quality(args) => quality::run_command(args),
         Benchmark::Queries(args) => queries::run_command(args),
         Benchmark::Training(args) => training::run_command(args),
+        Benchmark::Scale(args) => scale::run_command(args),
         Benchmark::Failover(args) => failover::run_command(args),
         Benchmark::Soak(args) => soak::run_command(args),
     }

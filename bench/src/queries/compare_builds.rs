@@ -110,7 +110,7 @@ fn parse_user_id(event_json: &str) -> Option<String> {
 }
 
 /// Runs a build's own CLI against its cluster, because the CLI of another build may be incompatible with its API.
-fn run_cli(cluster: &TestCluster, program: &Path, arguments: &[&str]) -> Result<()> {
+pub(crate) fn run_cli(cluster: &TestCluster, program: &Path, arguments: &[&str]) -> Result<()> {
     let output = Command::new(program).args(arguments).env("DOCENT_NODES", cluster.addresses().join(",")).output()?;
     ensure!(
         output.status.success(),

@@ -12,7 +12,7 @@
 mod all_features;
 mod business_rules;
 mod catalog_size;
-mod compare_builds;
+pub(crate) mod compare_builds;
 
 use crate::cpu_usage::{CpuUsage, load_average, median};
 use crate::datasets::DatasetSplit;
@@ -222,7 +222,7 @@ fn measure_queries(
 }
 
 /// Sends one query. Fails unless it returns 10 items, is personalized, and every queried shard responded.
-fn query_and_validate(client: &NodeClient, user: &str) -> Result<()> {
+pub(crate) fn query_and_validate(client: &NodeClient, user: &str) -> Result<()> {
     let response = client.recommend_with(json!({ "user_id": user, "n": 10 }))?;
     let items = response["items"].as_array().map_or(0, Vec::len);
     ensure!(items == 10, "{items} of 10 items");

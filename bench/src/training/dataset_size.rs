@@ -1,7 +1,7 @@
 //! Measures epoch time against the number of generated events, with a million users and 200,000 items on three nodes.
 
 use crate::cpu_usage::load_average;
-use crate::training::scaling::peak_mib;
+use crate::memory_usage::peak_mib;
 use crate::training::{THREADS, TrainingBenchArgs};
 use crate::tuned_settings::TunedIals;
 use anyhow::{Context, Result, bail};

@@ -17,6 +17,7 @@
 
 use crate::cpu_usage::{CpuUsage, load_average, median, min_and_max};
 use crate::datasets::DatasetSplit;
+use crate::memory_usage::peak_mib;
 use crate::training::{TrainingBenchArgs, path_str};
 use crate::tuned_settings::TunedIals;
 use anyhow::{Context, Result, bail, ensure};
@@ -200,13 +201,4 @@ fn bytes_sent_by_node(node: &MemberProcess) -> Result<u64> {
         total += sent.with_context(|| format!("{path} has an unexpected format"))?;
     }
     Ok(total)
-}
-
-/// Returns the peak resident memory of the node's process, in MiB.
-pub(crate) fn peak_mib(node: &MemberProcess) -> Result<f64> {
-    let path = format!("/proc/{}/status", node.pid().context("not running")?);
-    let text = std::fs::read_to_string(&path).with_context(|| path.clone())?;
-    let line = text.lines().find_map(|line| line.strip_prefix("VmHWM:")).context("no VmHWM")?;
-    let kib: f64 = line.split_whitespace().next().and_then(|kib| kib.parse().ok()).context("VmHWM is not a number")?;
-    Ok(kib / 1024.0)
 }

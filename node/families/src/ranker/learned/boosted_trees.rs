@@ -1,6 +1,7 @@
 //! Fits gradient-boosted trees on top of the linear ranker. The `forust` crate bins the features and grows each tree.
 //! The listwise gradients and the stored form of a tree come from `docent_model::ranker`.
 
+use docent_model::arithmetic::{exp, ln};
 use docent_model::ranker::{
     FEATURE_COUNT, LinearRanker, Ranker, RankingExample, RegressionTree, SPLITS_PER_TREE, TREE_DEPTH,
 };
@@ -16,6 +17,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 const BINS: u16 = 64;
 /// With fewer examples than this, no trees are fitted.
 const MIN_EXAMPLES: usize = 50;
+/// The largest expected number of candidates, besides the hits, that the trees see of each example.
+const SAMPLED_CANDIDATES: f64 = 64.0;
 
 /// Fits `trees` trees to the residuals of `linear`. Returns the linear ranker alone if the data is insufficient.
 pub(super) fn fit_boosted_trees(
@@ -25,6 +28,8 @@ pub(super) fn fit_boosted_trees(
     stop: &AtomicBool,
 ) -> Result<Ranker, TrainError> {
     let mut ranker = Ranker::from(linear);
+    let (examples, mut scores): (Vec<RankingExample>, Vec<Vec<f32>>) =
+        examples.iter().map(|example| sample_candidates(&ranker, example)).unzip();
     let candidates = examples.iter().flat_map(|example| &example.candidates);
     let rows = candidates.clone().count();
     // A constant feature cannot split anything.
@@ -46,8 +51,6 @@ pub(super) fn fit_boosted_trees(
     drop(values);
     let data = Matrix::new(&binned.binned_data, rows, features.len());
     let columns = Vec::from_iter(0..features.len());
-    let mut scores: Vec<Vec<f32>> =
-        examples.iter().map(|example| ranker.scores(example.history_len, &example.candidates)).collect();
     for _ in 0..trees {
         if stop.load(Ordering::Relaxed) {
             return Err(TrainError::Cancelled);
@@ -71,12 +74,47 @@ pub(super) fn fit_boosted_trees(
         );
         let mut tree = RegressionTree::default();
         copy_subtree(&grown, 0, &mut tree, 0, &features);
-        for (scores, example) in scores.iter_mut().zip(examples) {
+        for (scores, example) in scores.iter_mut().zip(&examples) {
             tree.add_to(scores, &example.candidates);
         }
         ranker.trees.push(tree);
     }
     Ok(ranker)
+}
+
+/// Returns an example with its hits and a sample of its other candidates, and the scores from which boosting starts.
+///
+/// Most candidates have a tiny probability under the linear ranker and hardly affect a tree, but cost as much as any
+/// other. A candidate is therefore kept with a probability `q` that is proportional to that probability, and `-ln q` is
+/// added to its score, so that it stands for the ones that were left out (Bengio and Senécal, *Quick training of
+/// probabilistic neural nets by importance sampling*, 2003). Systematic sampling needs no random numbers.
+fn sample_candidates(ranker: &Ranker, example: &RankingExample) -> (RankingExample, Vec<f32>) {
+    let scores = ranker.scores(example.history_len, &example.candidates);
+    let max_score = scores.iter().copied().fold(f32::MIN, f32::max);
+    let exponentials: Vec<f64> = scores.iter().map(|score| exp(f64::from(score - max_score))).collect();
+    let sum: f64 = exponentials.iter().sum();
+    let is_short_list = scores.len() as f64 <= SAMPLED_CANDIDATES;
+
+    let RankingExample { history_len, relevant_count, .. } = *example;
+    let mut sample = RankingExample { history_len, relevant_count, ..RankingExample::default() };
+    let mut sample_scores = Vec::new();
+    let mut accumulated_probability = 0.5;
+    for (index, features) in example.candidates.iter().enumerate() {
+        let hit = example.hits.iter().find(|(hit, _)| *hit as usize == index);
+        let mut probability = 1.0;
+        if let Some((_, weight)) = hit {
+            sample.hits.push((sample.candidates.len() as u32, *weight));
+        } else if !is_short_list {
+            probability = (SAMPLED_CANDIDATES * exponentials[index] / sum).min(1.0);
+        }
+        accumulated_probability += probability;
+        if accumulated_probability >= 1.0 {
+            accumulated_probability -= 1.0;
+            sample.candidates.push(*features);
+            sample_scores.push(scores[index] - ln(probability) as f32);
+        }
+    }
+    (sample, sample_scores)
 }
 
 /// Returns the settings for growing a tree. The Hessians of one list sum to about 1, so a minimum leaf weight of 5

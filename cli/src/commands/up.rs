@@ -20,7 +20,7 @@ pub const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 #[derive(Debug, clap::Args)]
 pub struct UpArgs {
     /// Number of nodes, 1 to 99 [default: 3, or that of the existing cluster]
-    #[arg(long = "nodes", id = "node_count")]
+    #[arg(long = "nodes", id = "node_count", value_name = "NODES")]
     nodes: Option<u16>,
     /// Number of coordinators, 1 to 9, preferably odd [default: 3, or that of the existing cluster]
     #[arg(long)]

@@ -61,7 +61,7 @@ pub fn ln(x: f64) -> f64 {
 /// Returns `e^x` for `x <= 0` to seven digits. Arguments below -40 are treated as -40.
 ///
 /// The Taylor series is evaluated at `x / 256`, where it converges quickly, and the result is squared eight times.
-pub(crate) fn exp(x: f64) -> f64 {
+pub fn exp(x: f64) -> f64 {
     let reduced = x.max(-40.0) / 256.0;
     let mut result = 1.0;
     for k in (1..=7).rev() {

@@ -41,6 +41,8 @@ const CURRENCY_SYMBOLS: [(&str, &str); 16] = [
 const DECIMAL_POINT_CURRENCIES: [&str; 10] = ["$", "¥", "USD", "GBP", "JPY", "CNY", "INR", "KRW", "AUD", "CAD"];
 /// Currencies with three decimals, so that `1.299` is less than two.
 const THREE_DECIMAL_CURRENCIES: [&str; 5] = ["BHD", "JOD", "KWD", "OMR", "TND"];
+/// The characters that may stand between the digits of an amount. The last two are non-breaking spaces.
+const DIGIT_SEPARATORS: [char; 6] = ['.', ',', ' ', '\'', '\u{a0}', '\u{202f}'];
 
 /// Reads `true`, `yes`, `t`, `y`, `on` and `1` and their opposites, in any case.
 pub fn parse_flag(text: &str) -> Option<bool> {
@@ -64,52 +66,73 @@ pub struct ParsedPrice {
 /// amount is ambiguous.
 pub fn parse_price(text: &str) -> Option<ParsedPrice> {
     let text = text.trim();
-    let is_numeric = |c: char| c.is_ascii_digit() || c == '-';
-    let start = text.find(is_numeric)?;
-    let end = text.rfind(is_numeric)? + 1;
+    let start = text.find(is_digit_or_minus)?;
+    let end = text.rfind(is_digit_or_minus)? + 1;
     let unit = match (text[..start].trim(), text[end..].trim()) {
         (unit, "") | ("", unit) => unit,
-        // As in `$5.00 USD`.
-        (symbol, code) => parse_currency(symbol).map(|_| code)?,
+        // A price may have both a symbol and a code, as in `$5.00 USD`. The code is the more precise of the two.
+        (symbol, code) if parse_currency(symbol).is_some() => code,
+        _ => return None,
     };
     let currency = parse_currency(unit)?;
     Some(ParsedPrice { amount: parse_amount(&text[start..end], currency)?, currency })
 }
 
+fn is_digit_or_minus(c: char) -> bool {
+    c.is_ascii_digit() || c == '-'
+}
+
+/// Returns the currency that a symbol or a code of ISO 4217 stands for.
 fn parse_currency(unit: &str) -> Option<&'static str> {
-    let by_symbol = CURRENCY_SYMBOLS.iter().find(|(symbol, _)| *symbol == unit).map(|(_, currency)| *currency);
-    by_symbol.or_else(|| if unit.len() == 3 { CURRENCY_CODES.split(' ').find(|code| *code == unit) } else { None })
+    if let Some(&(_, currency)) = CURRENCY_SYMBOLS.iter().find(|(symbol, _)| *symbol == unit) {
+        return Some(currency);
+    }
+    if unit.len() != 3 {
+        return None;
+    }
+    CURRENCY_CODES.split(' ').find(|code| *code == unit)
 }
 
 /// Normalizes a number with a decimal comma or grouped thousands. Returns `None` for an ambiguous one such as `1,299`,
 /// unless the `currency` decides.
 pub fn parse_amount(text: &str, currency: &str) -> Option<String> {
-    let (sign, text) = text.strip_prefix('-').map_or(("", text), |rest| ("-", rest));
-    let is_separator = |c: char| matches!(c, '.' | ',' | ' ' | '\'' | '\u{a0}' | '\u{202f}');
-    let separators: Vec<char> = text.chars().filter(|c| is_separator(*c)).collect();
-    let mut groups: Vec<&str> = text.split(is_separator).collect();
+    let sign = if text.starts_with('-') { "-" } else { "" };
+    let unsigned = &text[sign.len()..];
+    let separators: Vec<char> = unsigned.chars().filter(|c| DIGIT_SEPARATORS.contains(c)).collect();
+    let mut groups: Vec<&str> = unsigned.split(DIGIT_SEPARATORS).collect();
     if groups.iter().any(|group| group.is_empty() || !group.bytes().all(|byte| byte.is_ascii_digit())) {
         return None;
     }
     let has_fraction = match separators[..] {
+        // In `1,299` and `1.299` the separator could mark either decimals or thousands.
         [only @ ('.' | ',')] if groups[1].len() == 3 && groups[0].len() <= 3 && groups[0] != "0" => {
             let has_decimal_point =
                 DECIMAL_POINT_CURRENCIES.contains(&currency) || THREE_DECIMAL_CURRENCIES.contains(&currency);
-            has_decimal_point.then_some(only == '.')?
+            if !has_decimal_point {
+                return None;
+            }
+            only == '.'
         }
+        // A decimal separator occurs only once, so a repeated separator groups thousands.
         [ref earlier @ .., last @ ('.' | ',')] => !earlier.contains(&last),
         _ => false,
     };
     let fraction = if has_fraction { groups.pop() } else { None };
-    // Groups have three digits. In India all but the last have two.
-    let is_grouped = match &groups[..] {
-        [first, middle @ .., last] => {
-            first.len() <= 3 && middle.iter().all(|group| matches!(group.len(), 2 | 3)) && last.len() == 3
-        }
-        _ => true,
-    };
-    let fraction = fraction.map(|digits| format!(".{digits}")).unwrap_or_default();
-    is_grouped.then(|| format!("{sign}{}{fraction}", groups.concat()))
+    if !are_thousands_groups(&groups) {
+        return None;
+    }
+    let whole = groups.concat();
+    match fraction {
+        Some(fraction) => Some(format!("{sign}{whole}.{fraction}")),
+        None => Some(format!("{sign}{whole}")),
+    }
+}
+
+/// Returns true if the groups of digits have the lengths of grouped thousands, as in `1,234,567` or India's
+/// `12,34,567`. A single group may have any length.
+fn are_thousands_groups(groups: &[&str]) -> bool {
+    let [first, middle @ .., last] = groups else { return true };
+    first.len() <= 3 && middle.iter().all(|group| matches!(group.len(), 2 | 3)) && last.len() == 3
 }
 
 /// Reads a list as JSON, Python, NumPy, Spark or PostgreSQL write it: `["a", "b"]`, `['a' 'b']`, `[a, b]` or `{a,b}`.
@@ -118,12 +141,12 @@ pub fn parse_list(text: &str) -> Option<Vec<Value>> {
     if text.len() > MAX_LIST_BYTES || !text.starts_with(['[', '{']) {
         return None;
     }
-    let value = serde_json::from_str(text).ok().filter(Value::is_array).or_else(|| {
-        let mut parser = LiteralParser { rest: text };
-        parser.parse_value(0).filter(|_| parser.rest.is_empty())
-    });
-    match value? {
-        Value::Array(elements) => Some(elements),
+    if let Ok(Value::Array(elements)) = serde_json::from_str::<Value>(text) {
+        return Some(elements);
+    }
+    let mut parser = LiteralParser { rest: text };
+    match parser.parse_value(0)? {
+        Value::Array(elements) if parser.rest.is_empty() => Some(elements),
         _ => None,
     }
 }
@@ -139,7 +162,8 @@ pub fn element_names(elements: &[Value]) -> Option<Vec<String>> {
             Value::Number(_) | Value::Bool(_) => names.push(element.to_string()),
             Value::Array(inner) => names.extend(element_names(inner)?),
             Value::Object(object) => {
-                names.push(NAME_KEYS.iter().find_map(|key| object.get(*key)?.as_str())?.to_owned())
+                let name = NAME_KEYS.iter().find_map(|key| object.get(*key)?.as_str())?;
+                names.push(name.to_owned());
             }
         }
     }
@@ -148,12 +172,13 @@ pub fn element_names(elements: &[Value]) -> Option<Vec<String>> {
 
 /// A lenient parser of printed lists and dictionaries.
 struct LiteralParser<'a> {
+    /// The text that has not been parsed yet.
     rest: &'a str,
 }
 
 impl LiteralParser<'_> {
-    /// Skips white space, and then `expected` if it is next.
-    fn eat(&mut self, expected: char) -> bool {
+    /// Skips white space, and then `expected` if it is next. Returns whether it was.
+    fn consume(&mut self, expected: char) -> bool {
         self.rest = self.rest.trim_start();
         let Some(rest) = self.rest.strip_prefix(expected) else { return false };
         self.rest = rest;
@@ -164,14 +189,14 @@ impl LiteralParser<'_> {
         if depth > MAX_LIST_NESTING {
             return None;
         }
-        if self.eat('[') {
+        if self.consume('[') {
             return self.parse_collection(']', depth);
         }
-        if self.eat('{') {
+        if self.consume('{') {
             return self.parse_collection('}', depth);
         }
         for quote in ['\'', '"'] {
-            if self.eat(quote) {
+            if self.consume(quote) {
                 return self.parse_quoted(quote).map(Value::String);
             }
         }
@@ -182,15 +207,15 @@ impl LiteralParser<'_> {
     fn parse_collection(&mut self, close: char, depth: usize) -> Option<Value> {
         let mut elements = Vec::new();
         let mut entries = serde_json::Map::new();
-        while !self.eat(close) {
+        while !self.consume(close) {
             let element = self.parse_value(depth + 1)?;
-            if self.eat(':') {
+            if self.consume(':') {
                 entries.insert(element.as_str()?.to_owned(), self.parse_value(depth + 1)?);
             } else {
                 elements.push(element);
             }
             // NumPy writes no commas.
-            self.eat(',');
+            self.consume(',');
         }
         if entries.is_empty() {
             return Some(Value::Array(elements));
@@ -198,6 +223,7 @@ impl LiteralParser<'_> {
         elements.is_empty().then_some(Value::Object(entries))
     }
 
+    /// Reads a text whose opening `quote` has been consumed, and resolves its backslash escapes.
     fn parse_quoted(&mut self, quote: char) -> Option<String> {
         let mut text = String::new();
         let mut chars = self.rest.chars();
@@ -219,7 +245,8 @@ impl LiteralParser<'_> {
         Some(text)
     }
 
-    /// Reads an element without quotes. Several numbers with only spaces between them are a row of NumPy.
+    /// Reads an element without quotes. Several numbers with only spaces between them become a list, because NumPy
+    /// prints arrays that way.
     fn parse_bare_word(&mut self) -> Option<Value> {
         let (word, rest) = self.rest.split_at(self.rest.find([',', ']', '}'])?);
         self.rest = rest;
@@ -243,6 +270,7 @@ fn parse_number(word: &str) -> Option<Value> {
     word.parse().ok().map(Value::Number)
 }
 
+/// Reads the hexadecimal digits of an escape such as `\xe9` or `\u00e9`.
 fn hex_char(chars: &mut std::str::Chars<'_>, digits: usize) -> Option<char> {
     let hex: String = chars.take(digits).collect();
     char::from_u32(u32::from_str_radix(&hex, 16).ok()?)
@@ -271,19 +299,26 @@ mod tests {
             ("-3.00 GBP", "-3.00 GBP"),
         ];
         for (text, expected) in cases {
-            assert_eq!(
-                parse_price(text).map(|price| format!("{} {}", price.amount, price.currency)).unwrap(),
-                expected
-            );
+            let price = parse_price(text).expect(text);
+            assert_eq!(format!("{} {}", price.amount, price.currency), expected);
         }
+    }
+
+    #[test]
+    fn an_ambiguous_or_incomplete_price_is_not_read() {
         for text in ["1.299 EUR", "250 RPM", "15", "$5 - $10", "5-10 EUR", "from 5 EUR", "1,2,3 EUR", "EUR", "$.99"] {
             assert_eq!(parse_price(text), None, "{text}");
         }
     }
 
+    /// Parses a list and joins the names of its elements with `|`.
+    fn joined_names(text: &str) -> Option<String> {
+        let elements = parse_list(text)?;
+        Some(element_names(&elements)?.join("|"))
+    }
+
     #[test]
     fn lists_are_read_as_tools_print_them() {
-        let read = |text: &str| Some(element_names(&parse_list(text)?)?.join("|"));
         let cases = [
             (r#"["a", "b\u00e9"]"#, "a|b\u{e9}"),
             (r#"['a, b', "it's", 'x\'y', None]"#, "a, b|it's|x'y"),
@@ -297,17 +332,24 @@ mod tests {
             ("{}", ""),
         ];
         for (text, expected) in cases {
-            assert_eq!(read(text).as_deref(), Some(expected), "{text}");
+            assert_eq!(joined_names(text).as_deref(), Some(expected), "{text}");
         }
+    }
+
+    #[test]
+    fn text_that_is_not_a_list_of_names_is_not_read() {
         for text in ["a|b", "[REC] 2", "[a", r#"{"a": 1}"#, "[{'id': 1}]", "[,]"] {
-            assert_eq!(read(text), None, "{text}");
+            assert_eq!(joined_names(text), None, "{text}");
         }
     }
 
     proptest! {
         #[test]
         fn no_text_panics_or_hangs_a_reader(text in r#"[\[\]{}'",:\\ a01.\-€$ux]{0,24}"#) {
-            let _ = (parse_list(&text), parse_list(&format!("[{text}]")), parse_price(&text), parse_amount(&text, ""));
+            parse_list(&text);
+            parse_list(&format!("[{text}]"));
+            parse_price(&text);
+            parse_amount(&text, "");
         }
     }
 }

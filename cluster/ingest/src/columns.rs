@@ -80,7 +80,7 @@ const TYPE_SYNONYMS: &[&str] = &[
     "interactiontype",
 ];
 
-/// Fields of events.
+/// The fields of an event, with the column names that map to each.
 pub const EVENT_FIELDS: [FieldSynonyms; 10] = [
     ("event_id", &[&["eventid"]]),
     ("user_id", &[USER_ID_SYNONYMS]),
@@ -94,7 +94,7 @@ pub const EVENT_FIELDS: [FieldSynonyms; 10] = [
     ("context", &[&["context"]]),
 ];
 
-/// Fields of items; other columns become attributes.
+/// The fields of an item, with the column names that map to each. Other columns become attributes.
 pub const ITEM_FIELDS: [FieldSynonyms; 8] = [
     ("item_id", &[&["itemid", "id"], ITEM_ID_SYNONYMS]),
     ("title", &[&["title", "name", "itemname", "productname", "prodname", "booktitle", "movietitle"]]),
@@ -116,7 +116,7 @@ pub const PROPERTY_FIELDS: [FieldSynonyms; 4] = [
 /// The columns that a property table must have.
 pub const REQUIRED_PROPERTY_FIELDS: [&str; 3] = ["item_id", "property", "value"];
 
-/// Fields of users; other columns become attributes.
+/// The only field of a user is the id. Other columns become attributes.
 pub const USER_FIELDS: [FieldSynonyms; 1] = [("user_id", &[&["userid", "id"], USER_ID_SYNONYMS])];
 
 /// Formats the field-to-column mapping for display.
@@ -126,10 +126,14 @@ pub(crate) fn describe_mapping(fields: &[(&'static str, String)]) -> String {
 
 /// Checks that `--map` names only existing fields. Used for JSON, whose keys are not known before the file is read.
 pub(crate) fn check_map(map: &[(String, String)], synonyms_by_field: &[FieldSynonyms]) -> Result<()> {
-    map.iter().try_for_each(|(field, column)| known_field(synonyms_by_field, field, column).map(drop))
+    for (field, column) in map {
+        lookup_field(synonyms_by_field, field, column)?;
+    }
+    Ok(())
 }
 
-fn known_field(synonyms_by_field: &[FieldSynonyms], field: &str, column: &str) -> Result<&'static str> {
+/// Looks up the field of one `--map` pair. `column` is used only in the error message.
+fn lookup_field(synonyms_by_field: &[FieldSynonyms], field: &str, column: &str) -> Result<&'static str> {
     let names: Vec<&'static str> = synonyms_by_field.iter().map(|(name, _)| *name).collect();
     names.iter().copied().find(|name| *name == field).ok_or_else(|| {
         IngestError::invalid_options(format!("--map {field}={column}: no field {field:?}"))
@@ -168,19 +172,18 @@ impl ColumnMapping {
     ) -> Result<ColumnMapping> {
         let mut index_by_field = resolve_explicit_mapping(file, header, synonyms_by_field, map)?;
         for &(field, synonyms) in synonyms_by_field {
-            if !index_by_field.contains_key(field)
-                && let Some(index) = synonyms.iter().copied().flatten().find_map(|synonym| find_column(header, synonym))
-                && !index_by_field.values().any(|&taken| taken == index)
-            {
+            if index_by_field.contains_key(field) {
+                continue;
+            }
+            let mut preferred_names = synonyms.iter().copied().flatten();
+            let Some(index) = preferred_names.find_map(|synonym| find_column(header, synonym)) else { continue };
+            let is_column_taken = index_by_field.values().any(|&taken| taken == index);
+            if !is_column_taken {
                 index_by_field.insert(field, index);
             }
         }
-        check_required_fields(
-            file,
-            &index_by_field,
-            required,
-            &format!("its first line is: {}", crate::time::truncate_for_message(&header.join(","))),
-        )?;
+        let detail = format!("its first line is: {}", messages::shorten_quote(&header.join(",")));
+        check_required_fields(file, &index_by_field, required, &detail)?;
         Ok(ColumnMapping { index_by_field, header: header.to_vec() })
     }
 
@@ -202,6 +205,16 @@ impl ColumnMapping {
         (!text.is_empty()).then_some(text)
     }
 
+    /// Returns a copy of a field's trimmed text in a record, which is empty if the column is absent.
+    pub(crate) fn cell_or_empty(&self, fields: &[String], field: &str) -> String {
+        self.cell(fields, field).unwrap_or_default().to_owned()
+    }
+
+    /// Returns true if a column is mapped to the field.
+    pub(crate) fn has_field(&self, field: &str) -> bool {
+        self.index_by_field.contains_key(field)
+    }
+
     /// Returns true if a record has a cell for the field, even an empty one.
     pub fn has_cell(&self, fields: &[String], field: &str) -> bool {
         self.index_by_field.get(field).is_some_and(|index| *index < fields.len())
@@ -217,8 +230,15 @@ impl ColumnMapping {
         let mut fields: Vec<(usize, &'static str)> =
             self.index_by_field.iter().map(|(field, index)| (*index, *field)).collect();
         fields.sort_unstable();
-        let name = |index: usize| self.header.get(index).cloned().unwrap_or_else(|| format!("column {}", index + 1));
-        fields.into_iter().map(|(index, field)| (field, name(index))).collect()
+        fields.into_iter().map(|(index, field)| (field, self.column_label(index))).collect()
+    }
+
+    /// Returns a column's name, or its number if the file has no header.
+    fn column_label(&self, index: usize) -> String {
+        match self.header.get(index) {
+            Some(name) => name.clone(),
+            None => format!("column {}", index + 1),
+        }
     }
 
     /// Returns the name and index of every named column that is not mapped to a field.
@@ -246,7 +266,10 @@ impl ColumnMapping {
 /// Removes the type that RecBole appends to a column name, as in `release_year:token`.
 pub(crate) fn strip_type_suffix(name: &str) -> &str {
     const TYPES: [&str; 4] = ["token", "token_seq", "float", "float_seq"];
-    name.split_once(':').filter(|(_, of_type)| TYPES.contains(of_type)).map_or(name, |(name, _)| name)
+    match name.split_once(':') {
+        Some((bare_name, suffix)) if TYPES.contains(&suffix) => bare_name,
+        _ => name,
+    }
 }
 
 /// Normalizes a column name for comparison with synonyms.
@@ -268,10 +291,12 @@ pub(crate) fn is_rating_column(column: &str, is_mapped: bool) -> bool {
         "minute", "hour", "weight", "time", "percent",
     ];
     let name = normalize_name(column);
-    let contains_any = |words: &[&str]| words.iter().any(|word| name.contains(word));
-    contains_any(&RATING_WORDS) || (is_mapped && !contains_any(&AMOUNT_WORDS))
+    let suggests_rating = RATING_WORDS.iter().any(|word| name.contains(word));
+    let suggests_amount = AMOUNT_WORDS.iter().any(|word| name.contains(word));
+    suggests_rating || (is_mapped && !suggests_amount)
 }
 
+/// Returns the column index of each field that `--map` names. `header` is empty for a file without one.
 fn resolve_explicit_mapping(
     file: &str,
     header: &[String],
@@ -280,7 +305,7 @@ fn resolve_explicit_mapping(
 ) -> Result<BTreeMap<&'static str, usize>> {
     let mut index_by_field = BTreeMap::new();
     for (field, column) in map {
-        let field = known_field(synonyms_by_field, field, column)?;
+        let field = lookup_field(synonyms_by_field, field, column)?;
         let by_name = header.iter().position(|name| name == column);
         let by_number = column.parse::<usize>().ok().filter(|&n| n > 0).map(|n| n - 1);
         match by_name.or(by_number) {
@@ -314,11 +339,11 @@ fn check_required_fields(
 mod tests {
     use super::*;
 
-    fn header(text: &str) -> Vec<String> {
+    fn split_line(text: &str) -> Vec<String> {
         text.split(',').map(str::to_owned).collect()
     }
 
-    fn map(text: &str) -> Vec<(String, String)> {
+    fn parse_pairs(text: &str) -> Vec<(String, String)> {
         text.split(',').map(|pair| parse_map(pair).unwrap()).collect()
     }
 
@@ -326,8 +351,10 @@ mod tests {
     fn common_headers_need_no_map() {
         let required = ["user_id", "item_id"];
         for text in ["userId,movieId,rating,timestamp", "user,item", "User ID,Item-ID,ts", "uid,x,iid"] {
-            let columns = ColumnMapping::from_header("f", &header(text), &EVENT_FIELDS, &required, &[]).expect(text);
-            assert!(columns.column_name("user_id").is_some() && columns.column_name("item_id").is_some(), "{text}");
+            let columns =
+                ColumnMapping::from_header("f", &split_line(text), &EVENT_FIELDS, &required, &[]).expect(text);
+            assert!(columns.column_name("user_id").is_some(), "{text}");
+            assert!(columns.column_name("item_id").is_some(), "{text}");
         }
     }
 
@@ -336,42 +363,51 @@ mod tests {
         for column in ["rating", "Book-Rating", "stars", "review/score", "rating:float"] {
             assert!(is_rating_column(column, false), "{column}");
         }
-        for (column, is_mapped, is) in
-            [("value", false, false), ("value", true, true), ("price", true, false), ("Q7", true, true)]
-        {
-            assert_eq!(is_rating_column(column, is_mapped), is, "{column} {is_mapped}");
-        }
+        assert!(!is_rating_column("value", false));
     }
 
     #[test]
-    fn an_explicit_map_overrides_synonyms_and_its_errors_are_reported() {
-        let names = header("user,who,item");
-        let columns =
-            ColumnMapping::from_header("f", &names, &EVENT_FIELDS, &["user_id"], &map("user_id=who")).unwrap();
+    fn a_mapped_value_column_holds_ratings_unless_its_name_suggests_an_amount() {
+        assert!(is_rating_column("value", true));
+        assert!(is_rating_column("Q7", true));
+        assert!(!is_rating_column("price", true));
+    }
+
+    #[test]
+    fn an_explicit_map_overrides_synonyms() {
+        let header = split_line("user,who,item");
+        let map = parse_pairs("user_id=who");
+        let columns = ColumnMapping::from_header("f", &header, &EVENT_FIELDS, &["user_id"], &map).unwrap();
         assert_eq!(columns.column_name("user_id"), Some("who"));
         assert_eq!(columns.unmapped_columns(), [("user".to_owned(), 0)]);
-        let fields = header("a,b, c ");
-        assert_eq!((columns.cell(&fields, "item_id"), columns.cell(&fields, "value")), (Some("c"), None));
-        for (pair, message) in [("nobody=who", "no field"), ("user_id=nobody", "no column"), ("user_id=9", "no column")]
-        {
-            let failure = ColumnMapping::from_header("f", &names, &EVENT_FIELDS, &[], &map(pair)).unwrap_err();
-            assert!(failure.to_string().contains(message), "{failure}");
+        let fields = split_line("a,b, c ");
+        assert_eq!(columns.cell(&fields, "item_id"), Some("c"));
+        assert_eq!(columns.cell(&fields, "value"), None);
+    }
+
+    #[test]
+    fn a_map_with_an_unknown_field_or_column_is_rejected() {
+        let header = split_line("user,who,item");
+        let cases = [("nobody=who", "no field"), ("user_id=nobody", "no column"), ("user_id=9", "no column")];
+        for (pair, message) in cases {
+            let error = ColumnMapping::from_header("f", &header, &EVENT_FIELDS, &[], &parse_pairs(pair)).unwrap_err();
+            assert!(error.to_string().contains(message), "{error}");
         }
     }
 
     #[test]
     fn the_error_for_a_missing_header_quotes_the_first_line() {
-        let failure =
-            ColumnMapping::from_header("f.csv", &header("17,4711"), &EVENT_FIELDS, &["user_id"], &[]).unwrap_err();
-        assert!(failure.to_string().contains("17,4711") && failure.to_string().contains("--no-header"), "{failure}");
-        let columns = ColumnMapping::from_column_numbers(
-            "f",
-            &EVENT_FIELDS,
-            &["user_id", "item_id"],
-            &map("user_id=2,item_id=1"),
-        )
-        .unwrap();
-        assert_eq!(columns.cell(&header("i,u"), "user_id"), Some("u"));
+        let first_line = split_line("17,4711");
+        let error = ColumnMapping::from_header("f.csv", &first_line, &EVENT_FIELDS, &["user_id"], &[]).unwrap_err();
+        assert!(error.to_string().contains("17,4711"), "{error}");
+        assert!(error.to_string().contains("--no-header"), "{error}");
+    }
+
+    #[test]
+    fn a_file_without_a_header_needs_the_number_of_each_required_column() {
+        let map = parse_pairs("user_id=2,item_id=1");
+        let columns = ColumnMapping::from_column_numbers("f", &EVENT_FIELDS, &["user_id", "item_id"], &map).unwrap();
+        assert_eq!(columns.cell(&split_line("i,u"), "user_id"), Some("u"));
         assert!(ColumnMapping::from_column_numbers("f", &EVENT_FIELDS, &["user_id"], &[]).is_err());
     }
 }

@@ -46,6 +46,7 @@ impl ColumnFormat {
         }
     }
 
+    /// Returns the words that complete the warning "`<column>` is read as ...".
     fn description(self) -> &'static str {
         match self {
             ColumnFormat::Text => "text",
@@ -62,23 +63,21 @@ impl ColumnFormat {
         if is_flag_column(name, values) {
             return ColumnFormat::Flag;
         }
-        // A few prices may be missing or "on request".
-        let amounts = values
-            .iter()
-            .filter(|value| attribute::parse_number(value).is_some() || cells::parse_price(value).is_some());
-        if amounts.count() * 2 >= values.len() {
+        // Half of the values suffice, because some prices may be missing or say "on request".
+        let amount_count = values.iter().filter(|value| is_amount(value)).count();
+        if amount_count * 2 >= values.len() {
             return ColumnFormat::Amount;
         }
         let Some(lists) = values.iter().map(|value| cells::parse_list(value)).collect::<Option<Vec<_>>>() else {
             return ColumnFormat::Text;
         };
-        let elements = || lists.iter().flatten();
-        // `[deleted]` is a text in brackets.
+        let elements: Vec<&Value> = lists.iter().flatten().collect();
+        // A value such as `[deleted]` parses as a list of one unquoted word, but is meant as text.
         let is_bracketed_text = lists.iter().all(|list| matches!(list[..], [Value::String(_)]))
             && !values.iter().any(|value| value.contains(['\'', '"']));
-        if is_bracketed_text || elements().any(has_object) {
+        if is_bracketed_text || elements.iter().copied().any(has_object) {
             ColumnFormat::Text
-        } else if elements().next().is_some() && elements().all(is_numeric) {
+        } else if !elements.is_empty() && elements.iter().copied().all(is_numeric) {
             ColumnFormat::Numbers
         } else {
             ColumnFormat::Tags
@@ -88,20 +87,32 @@ impl ColumnFormat {
 
 /// Returns true if all values are words such as `yes` or `f`, and there is further evidence that they are flags.
 fn is_flag_column(name: &str, values: &[&str]) -> bool {
-    let is_word = |value: &&str| attribute::parse_number(value).is_none() && cells::parse_flag(value).is_some();
-    if !values.iter().all(is_word) {
+    if !values.iter().all(|value| is_flag_word(value)) {
         return false;
     }
     let is_spelled_out = values.iter().all(|value| ["true", "false"].contains(&value.to_lowercase().as_str()));
-    let has_both = [true, false].iter().all(|flag| values.iter().any(|value| cells::parse_flag(value) == Some(*flag)));
+    let has_true = values.iter().any(|value| cells::parse_flag(value) == Some(true));
+    let has_false = values.iter().any(|value| cells::parse_flag(value) == Some(false));
     let name = name.to_lowercase().replace([' ', '-'], "_");
-    is_spelled_out || has_both || FLAG_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+    let has_flag_name = FLAG_PREFIXES.iter().any(|prefix| name.starts_with(prefix));
+    is_spelled_out || (has_true && has_false) || has_flag_name
 }
 
+/// Returns true for `yes` or `f`, but not for `1` or `0`, which may just as well be numbers.
+fn is_flag_word(value: &str) -> bool {
+    attribute::parse_number(value).is_none() && cells::parse_flag(value).is_some()
+}
+
+fn is_amount(value: &str) -> bool {
+    attribute::parse_number(value).is_some() || cells::parse_price(value).is_some()
+}
+
+/// Returns true for an object, and for a list that holds one at any depth.
 fn has_object(value: &Value) -> bool {
     value.is_object() || value.as_array().is_some_and(|inner| inner.iter().any(has_object))
 }
 
+/// Returns true for a number, and for a list that holds only numbers at any depth.
 fn is_numeric(value: &Value) -> bool {
     value.is_number() || value.as_array().is_some_and(|inner| inner.iter().all(is_numeric))
 }
@@ -139,9 +150,9 @@ impl AttributeConverter {
                 currencies.insert((*name).to_owned(), price.currency);
             }
         }
-        formats.extend(
-            declared.iter().map(|(name, declared)| (name.clone(), ColumnFormat::from_attribute_type(*declared))),
-        );
+        for (name, attribute_type) in declared.iter() {
+            formats.insert(name.clone(), ColumnFormat::from_attribute_type(*attribute_type));
+        }
         currencies.retain(|name, _| formats.get(name) == Some(&ColumnFormat::Amount));
         AttributeConverter { attribute_types: declared, formats, currencies, timestamp_parser, warnings }
     }
@@ -149,7 +160,7 @@ impl AttributeConverter {
     /// Converts the values that it can read, and leaves the others as they are.
     pub fn convert<T: ImportEntity>(&mut self, update: &mut EntityUpdate<T>) {
         let attributes = update.record.attributes_mut();
-        let mut currencies = Vec::new();
+        let mut currency_attributes = Vec::new();
         for (name, value) in attributes.iter_mut() {
             let declared = self.attribute_types.get(name).copied();
             // Values in the API's own format are converted only if the schema would reject them.
@@ -167,7 +178,7 @@ impl AttributeConverter {
                 ColumnFormat::Amount => match cells::parse_price(value) {
                     Some(price) => {
                         self.record_price(name, price.currency);
-                        currencies.push((format!("{name}_currency"), price.currency));
+                        currency_attributes.push((format!("{name}_currency"), price.currency));
                         *value = price.amount;
                         None
                     }
@@ -178,13 +189,15 @@ impl AttributeConverter {
                     }
                 },
             };
-            if let Some(converted) = converted.filter(|converted| converted != value) {
+            if let Some(converted) = converted
+                && converted != *value
+            {
                 self.warnings.record(format!("{name} is read as {}", format.description()));
                 *value = converted;
             }
         }
 
-        for (name, currency) in currencies {
+        for (name, currency) in currency_attributes {
             if name.len() <= MAX_NAME_BYTES && attributes.len() < MAX_ATTRIBUTES {
                 attributes.entry(name).or_insert_with(|| currency.to_owned());
             } else {
@@ -199,6 +212,7 @@ impl AttributeConverter {
         }
     }
 
+    /// Returns a column's format. That of a column without samples is inferred from its first `value`.
     fn column_format(&mut self, name: &str, value: &str) -> ColumnFormat {
         if let Some(format) = self.formats.get(name) {
             return *format;
@@ -213,10 +227,17 @@ impl AttributeConverter {
     /// Converts a time to RFC 3339. Returns `None` if the text is not a time, or the cluster already reads it
     /// correctly.
     fn convert_time(&self, text: &str) -> Option<String> {
-        let ms = self.timestamp_parser.parse(text).ok().filter(|ms| attribute::parse_time_ms(text) != Some(*ms))?;
-        Some(jiff::Timestamp::from_millisecond(ms).map_or_else(|_| ms.to_string(), |time| time.to_string()))
+        let time_ms = self.timestamp_parser.parse(text).ok()?;
+        if attribute::parse_time_ms(text) == Some(time_ms) {
+            return None;
+        }
+        match jiff::Timestamp::from_millisecond(time_ms) {
+            Ok(time) => Some(time.to_string()),
+            Err(_) => Some(time_ms.to_string()),
+        }
     }
 
+    /// Records the warnings for a converted price, and remembers the first currency of its column.
     fn record_price(&mut self, name: &str, currency: &'static str) {
         self.warnings.record(format!("{name} is read as a number, and its currency is kept in {name}_currency"));
         match self.currencies.get(name) {
@@ -239,6 +260,7 @@ impl AttributeConverter {
     }
 }
 
+/// Joins a printed list with the tag separator. Returns `None` if it is not a list, or a tag contains the separator.
 fn join_tags(text: &str) -> Option<String> {
     let mut tags = cells::element_names(&cells::parse_list(text)?)?;
     tags.retain(|tag| !tag.trim().is_empty());
@@ -268,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn a_column_is_converted_only_if_its_values_agree() {
+    fn a_column_whose_values_agree_is_converted_unless_it_is_verbatim_or_declared_as_text() {
         let converted: [(&str, &[&str], &[&str]); 6] = [
             ("x", &["True", "FALSE"], &["true", "false"]),
             ("x", &["t", "f"], &["true", "false"]),
@@ -279,9 +301,13 @@ mod tests {
         ];
         for (name, values, expected) in converted {
             assert_eq!(convert(name, None, values, false), expected);
-            assert_eq!(convert(name, None, values, true), values, "an export is never converted");
+            assert_eq!(convert(name, None, values, true), values, "values in the export format must stay as they are");
             assert_eq!(convert(name, Some(AttributeType::Text), values, false), values);
         }
+    }
+
+    #[test]
+    fn a_column_whose_values_are_ambiguous_is_not_converted() {
         let kept: [&[&str]; 6] =
             [&["NO"], &["F", "M"], &["True", "Thriller"], &["1", "0"], &["[deleted]"], &["[{'id': 1, 'name': 'a'}]"]];
         for values in kept {

@@ -5,10 +5,10 @@ use crate::error::{IngestError, Result};
 use crate::events::{EventDefaults, EventFileContext};
 use crate::file::InputFile;
 use crate::json;
+use crate::messages;
 use crate::multi_item::{CellEvents, MultiItemFormat};
 use crate::records::{self, DelimitedReader, DelimitedRecord, QuoteStyle};
 use crate::row::{ImportSource, RejectReason, SourceRow};
-use crate::time;
 use crate::warnings::ImportWarnings;
 use docent_proto::v1::Event;
 use std::collections::BTreeMap;
@@ -50,12 +50,10 @@ impl CsvDialect {
             return Ok(DelimitedReader::new(lines, &self.delimiter, self.quotes)
                 .with_partition(input.partition(), self.has_header));
         }
-        let unreadable =
-            |error: std::io::Error| IngestError::unreadable(format!("cannot read {}: {error}", input.name()));
-        let first = lines.next_line().map_err(unreadable)?;
-        let text = first.as_ref().and_then(|line| line.text().ok()).unwrap_or_default();
+        let first_line = lines.next_line().map_err(|error| IngestError::read_failed(input.name(), &error))?;
+        let text = first_line.as_ref().and_then(|line| line.text().ok()).unwrap_or_default();
         let delimiter = records::detect_delimiter(text, self.quotes);
-        lines.push_back_lines(first.into_iter());
+        lines.push_back_lines(first_line.into_iter());
         Ok(DelimitedReader::new(lines, delimiter, self.quotes).with_partition(input.partition(), self.has_header))
     }
 
@@ -80,12 +78,14 @@ pub struct CsvEventSource {
     file: EventFileContext,
     records: DelimitedReader,
     columns: ColumnMapping,
+    /// The names and indexes of the columns that are kept as context.
     context_columns: Vec<(String, usize)>,
     multi_item: MultiItemFormat,
     /// Whether the value column holds ratings.
     has_ratings: bool,
-    /// The events of the current record that are not yet returned, and its line.
+    /// The events of the current record that have not been returned yet.
     pending: CellEvents,
+    /// The line on which the current record starts.
     line: u64,
 }
 
@@ -127,21 +127,18 @@ impl CsvEventSource {
     fn parse_event(&self, fields: &[String]) -> Result<Event, RejectReason> {
         self.columns.check_field_count(fields)?;
         let context = self.parse_context(fields)?;
-        let text = |field: &str| self.columns.cell(fields, field).unwrap_or_default().to_owned();
+        let columns = &self.columns;
+        let timestamp_parser = &self.file.defaults.timestamp_parser;
         Ok(Event {
-            event_id: text("event_id"),
-            user_id: text("user_id"),
-            item_id: text("item_id"),
-            r#type: text("type"),
-            value: parse_number(self.columns.cell(fields, "value"), "value")?,
-            timestamp_ms: self
-                .file
-                .defaults
-                .timestamp_parser
-                .parse_cell("timestamp", self.columns.cell(fields, "timestamp"))?,
-            session_id: text("session_id"),
-            recommendation_id: text("recommendation_id"),
-            position: parse_number(self.columns.cell(fields, "position"), "position")?,
+            event_id: columns.cell_or_empty(fields, "event_id"),
+            user_id: columns.cell_or_empty(fields, "user_id"),
+            item_id: columns.cell_or_empty(fields, "item_id"),
+            r#type: columns.cell_or_empty(fields, "type"),
+            value: parse_number(columns.cell(fields, "value"), "value")?,
+            timestamp_ms: timestamp_parser.parse_cell("timestamp", columns.cell(fields, "timestamp"))?,
+            session_id: columns.cell_or_empty(fields, "session_id"),
+            recommendation_id: columns.cell_or_empty(fields, "recommendation_id"),
+            position: parse_number(columns.cell(fields, "position"), "position")?,
             context,
             import: 0,
         })
@@ -151,10 +148,9 @@ impl CsvEventSource {
     fn parse_context(&self, fields: &[String]) -> Result<BTreeMap<String, String>, RejectReason> {
         let mut context = BTreeMap::new();
         if let Some(text) = self.columns.cell(fields, "context") {
-            let invalid =
-                || RejectReason::for_field("context", "must be a JSON object of strings, as an export writes it");
-            let value = json::parse_value(text.as_bytes()).map_err(|_| invalid())?;
-            context = serde_json::from_value(value).map_err(|_| invalid())?;
+            context = parse_string_object(text).ok_or_else(|| {
+                RejectReason::for_field("context", "must be a JSON object of strings, as an export writes it")
+            })?;
         }
         for (name, index) in &self.context_columns {
             let text = fields.get(*index).map_or("", |text| text.trim());
@@ -166,13 +162,18 @@ impl CsvEventSource {
     }
 }
 
+fn parse_string_object(text: &str) -> Option<BTreeMap<String, String>> {
+    let value = json::parse_value(text.as_bytes()).ok()?;
+    serde_json::from_value(value).ok()
+}
+
 fn parse_number<T: std::str::FromStr>(text: Option<&str>, field: &str) -> Result<Option<T>, RejectReason> {
     let Some(text) = text else { return Ok(None) };
     match text.parse() {
         Ok(number) => Ok(Some(number)),
         Err(_) => Err(RejectReason::for_field(
             field,
-            format!("{:?} is not a number in the supported range", time::truncate_for_message(text)),
+            format!("{:?} is not a number in the supported range", messages::shorten_quote(text)),
         )),
     }
 }
@@ -196,25 +197,23 @@ impl ImportSource for CsvEventSource {
         let name = self.file.input.name();
         let fields = self.columns.mapped_fields();
         let mut notes = vec![format!("{name}: {}", columns::describe_mapping(&fields))];
-        let has_field = |name: &str| fields.iter().any(|(field, _)| *field == name);
-        if !has_field("timestamp") {
+        if !self.columns.has_field("timestamp") {
             notes.push(self.file.missing_time_note());
         }
-        if !has_field("type")
-            && !self.has_ratings
-            && !self.multi_item.has_types()
-            && self.file.defaults.event_type.is_empty()
-        {
+        let has_event_types = self.columns.has_field("type")
+            || self.has_ratings
+            || self.multi_item.has_types()
+            || !self.file.defaults.event_type.is_empty();
+        if !has_event_types {
             notes.push(self.file.missing_type_note());
         }
-        let context_names: Vec<&str> = self.context_columns.iter().map(|(name, _)| name.as_str()).collect();
-        let unused: Vec<String> = self
-            .columns
-            .unmapped_columns()
-            .into_iter()
-            .map(|(name, _)| name)
-            .filter(|name| !context_names.contains(&name.as_str()))
-            .collect();
+        let mut unused = Vec::new();
+        for (column, _) in self.columns.unmapped_columns() {
+            let is_context = self.context_columns.iter().any(|(context_column, _)| *context_column == column);
+            if !is_context {
+                unused.push(column);
+            }
+        }
         if !unused.is_empty() {
             notes.push(format!("{name}: not used: {}; --context keeps columns with their events", unused.join(", ")));
         }
@@ -246,166 +245,174 @@ impl ImportSource for CsvEventSource {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::time::TimestampParser;
+    use crate::test_support::{DEFAULT_TIMESTAMP_MS, event_defaults, owned_pairs, read_rows, rejection, temp_input};
 
-    fn input(text: &[u8]) -> (tempfile::TempDir, InputFile) {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("events");
-        std::fs::write(&path, text).unwrap();
-        let input = InputFile::open(&path).unwrap();
-        (dir, input)
+    fn read_csv(text: &str, dialect: &CsvDialect) -> Vec<SourceRow<Event>> {
+        let (_dir, input) = temp_input(text);
+        read_rows(&mut CsvEventSource::open(input, dialect, event_defaults()).unwrap())
     }
 
-    fn defaults() -> EventDefaults {
-        let times = TimestampParser::default();
-        let now_ms = 2_000_000_000_000;
-        EventDefaults {
-            event_type: String::new(),
-            timestamp_ms: Some(7),
-            timestamp_parser: times,
-            now_ms,
-            unrated: None,
-        }
+    /// Returns the ids of the events that were not rejected.
+    fn event_ids(text: &str) -> Vec<String> {
+        let rows = read_csv(text, &CsvDialect::default());
+        rows.into_iter().filter_map(|row| row.record.ok()).map(|event| event.event_id).collect()
     }
 
-    fn rows(text: &str, dialect: &CsvDialect, defaults: EventDefaults) -> Vec<SourceRow<Event>> {
-        let (_dir, input) = input(text.as_bytes());
-        let mut csv = CsvEventSource::open(input, dialect, defaults).unwrap();
-        std::iter::from_fn(|| csv.next_row().unwrap()).collect()
-    }
-
-    fn reason(row: &SourceRow<Event>) -> (u64, String) {
-        (row.line, row.record.as_ref().expect_err("a bad line").to_string())
-    }
-
-    fn csv(text: &str, dialect: &CsvDialect) -> Vec<SourceRow<Event>> {
-        rows(text, dialect, defaults())
-    }
-
-    fn ids(text: &str) -> Vec<String> {
-        let rows = csv(text, &CsvDialect::default());
-        rows.into_iter().filter_map(|row| Some(row.record.ok()?.event_id)).collect()
+    /// Returns the plan notes, one on each line and without the file name.
+    fn plan_text(text: &str, dialect: &CsvDialect) -> String {
+        let (_dir, input) = temp_input(text);
+        let name_prefix = format!("{}: ", input.name());
+        let source = CsvEventSource::open(input, dialect, event_defaults()).unwrap();
+        source.plan_notes().join("\n").replace(&name_prefix, "")
     }
 
     #[test]
     fn a_rating_file_becomes_events_of_type_rating() {
-        let rows = csv("userId,movieId,rating,timestamp\r\n1,31,2.5,964982703\r\n", &CsvDialect::default());
+        let rows = read_csv("userId,movieId,rating,timestamp\r\n1,31,2.5,964982703\r\n", &CsvDialect::default());
         let event = rows[0].record.as_ref().unwrap();
-        assert_eq!((event.user_id.as_str(), event.item_id.as_str(), event.r#type.as_str()), ("1", "31", "rating"));
-        assert_eq!((event.value, event.timestamp_ms), (Some(2.5), Some(964_982_703_000)));
+        assert_eq!(event.user_id, "1");
+        assert_eq!(event.item_id, "31");
+        assert_eq!(event.r#type, "rating");
+        assert_eq!(event.value, Some(2.5));
+        assert_eq!(event.timestamp_ms, Some(964_982_703_000));
     }
 
     #[test]
     fn every_bad_line_is_reported_and_affects_no_other() {
-        let long = "x".repeat(257);
-        let text = format!(
-            "\u{feff}user,item,value,ts\nu,i,1,5\n,i,1,5\nu,,1,5\nu,{long},1,5\nu,i,NaN,5\nu,i,many,5\nu,i,1,later\nu,i,1,-5\nu,i,1,2000086400001\nu,i,1\n\nu,i,,\n"
-        );
-        let rows = csv(&text, &CsvDialect::default());
-        assert!(rows[0].record.is_ok());
-        let want = [
-            (3, "user_id: "),
-            (4, "item_id: "),
-            (5, "item_id: item id has 257"),
-            (6, "value: "),
-            (7, "value: \"many\""),
-            (8, "timestamp: \"later\""),
-            (9, "timestamp: timestamp is before 1970"),
-            (10, "timestamp: timestamp is more than a day in the future"),
-            (11, "3 fields where the header has 4"),
+        let line_with_long_id = format!("u,{},1,5", "x".repeat(257));
+        let bad_lines = [
+            (",i,1,5", "user_id: "),
+            ("u,,1,5", "item_id: "),
+            (line_with_long_id.as_str(), "item_id: item id has 257"),
+            ("u,i,NaN,5", "value: "),
+            ("u,i,many,5", "value: \"many\""),
+            ("u,i,1,later", "timestamp: \"later\""),
+            ("u,i,1,-5", "timestamp: timestamp is before 1970"),
+            ("u,i,1,2000086400001", "timestamp: timestamp is more than a day in the future"),
+            ("u,i,1", "3 fields where the header has 4"),
         ];
-        for (row, (line, start)) in rows[1..].iter().zip(want) {
-            let got = reason(row);
-            assert!(got.0 == line && got.1.starts_with(start), "line {line}: {got:?}");
+        // The bad lines start at line 3. They are followed by a blank line and a good line without a time.
+        let bad_text = bad_lines.map(|(line, _)| line).join("\n");
+        let text = format!("\u{feff}user,item,value,ts\nu,i,1,5\n{bad_text}\n\nu,i,,\n");
+
+        let rows = read_csv(&text, &CsvDialect::default());
+        assert_eq!(rows.len(), 11);
+        assert!(rows[0].record.is_ok());
+        for (index, (_, reason_start)) in bad_lines.into_iter().enumerate() {
+            let row = &rows[index + 1];
+            assert_eq!(row.line, index as u64 + 3);
+            assert!(rejection(row).starts_with(reason_start), "{row:?}");
         }
         let last = rows.last().unwrap();
-        assert_eq!((last.line, rows.len()), (13, 11));
-        assert_eq!(last.record.as_ref().unwrap().timestamp_ms, Some(7));
+        assert_eq!(last.line, 13);
+        assert_eq!(last.record.as_ref().unwrap().timestamp_ms, Some(DEFAULT_TIMESTAMP_MS));
     }
 
     #[test]
     fn an_id_that_looks_like_a_float_is_kept_with_a_warning() {
-        let (_dir, input) = input(b"user_id,item_id\n101.0,v1.0\n");
-        let mut csv = CsvEventSource::open(input, &CsvDialect::default(), defaults()).unwrap();
-        assert_eq!(csv.next_row().unwrap().unwrap().record.unwrap().user_id, "101.0");
-        let warnings: Vec<String> = csv.warnings().counts().into_keys().collect();
-        assert!(matches!(&warnings[..], [warning] if warning.starts_with("user_id ends in .0")), "{warnings:?}");
+        let (_dir, input) = temp_input("user_id,item_id\n101.0,v1.0\n");
+        let mut source = CsvEventSource::open(input, &CsvDialect::default(), event_defaults()).unwrap();
+        let rows = read_rows(&mut source);
+        assert_eq!(rows[0].record.as_ref().unwrap().user_id, "101.0");
+        let warnings: Vec<String> = source.warnings().counts().into_keys().collect();
+        assert_eq!(warnings.len(), 1, "{warnings:?}");
+        assert!(warnings[0].starts_with("user_id ends in .0"), "{warnings:?}");
     }
 
     #[test]
     fn a_dialect_maps_columns_and_keeps_context() {
         let dialect = CsvDialect {
             delimiter: "\t".to_owned(),
-            map: vec![("user_id".to_owned(), "who".to_owned())],
+            map: owned_pairs(&[("user_id", "who")]),
             context_columns: vec!["weather".to_owned()],
             ..CsvDialect::default()
         };
-        let rows = csv("who\titem\tweather\tcity\nu\ti\tsunny\tBonn\n", &dialect);
+        let rows = read_csv("who\titem\tweather\tcity\nu\ti\tsunny\tBonn\n", &dialect);
         let event = rows[0].record.as_ref().unwrap();
         assert_eq!(event.user_id, "u");
         assert_eq!(event.context, BTreeMap::from([("weather".to_owned(), "sunny".to_owned())]));
-        let map = vec![("user_id".to_owned(), "2".to_owned()), ("item_id".to_owned(), "1".to_owned())];
-        let rows = csv("i,u\n", &CsvDialect { has_header: false, map, ..CsvDialect::default() });
+    }
+
+    #[test]
+    fn a_file_without_a_header_is_mapped_by_column_numbers() {
+        let map = owned_pairs(&[("user_id", "2"), ("item_id", "1")]);
+        let rows = read_csv("i,u\n", &CsvDialect { has_header: false, map, ..CsvDialect::default() });
         assert_eq!(rows[0].record.as_ref().unwrap().user_id, "u");
     }
 
     #[test]
     fn a_line_keeps_its_id_when_its_file_is_corrected_or_grows() {
-        let first = ids("user_id,item_id,timestamp\na,x,2026-01-01\na,y,not yet\na,z,2026-01-02\n");
+        let original = event_ids("user_id,item_id,timestamp\na,x,2026-01-01\na,y,not yet\na,z,2026-01-02\n");
         let corrected =
-            ids("user_id,item_id,timestamp\na,w,2026-01-04\na,x,2026-01-01\na,y,2026-01-03\na,z,2026-01-02\n");
-        assert_eq!((first.len(), corrected.len()), (2, 4));
-        assert_eq!(first, [corrected[1].clone(), corrected[3].clone()]);
-        let rated = ids("user_id,item_id,stars,timestamp\na,x,1,2026-01-01\na,x,5,2026-01-01\n");
-        assert!(
-            rated[0] == rated[1] && !rated.contains(&first[0]),
-            "a corrected opinion takes the place of the wrong one"
-        );
-        let priced = ids("user_id,item_id,price,timestamp\na,x,1,2026-01-01\na,x,5,2026-01-01\n");
-        assert_eq!(priced[0], priced[1], "a price that nobody asked for says nothing");
+            event_ids("user_id,item_id,timestamp\na,w,2026-01-04\na,x,2026-01-01\na,y,2026-01-03\na,z,2026-01-02\n");
+        assert_eq!(original.len(), 2);
+        assert_eq!(corrected.len(), 4);
+        assert_eq!(original[0], corrected[1]);
+        assert_eq!(original[1], corrected[3]);
+    }
+
+    #[test]
+    fn a_corrected_rating_has_the_id_of_the_rating_that_it_replaces() {
+        let ratings = event_ids("user_id,item_id,stars,timestamp\na,x,1,2026-01-01\na,x,5,2026-01-01\n");
+        assert_eq!(ratings[0], ratings[1]);
+        let interactions = event_ids("user_id,item_id,timestamp\na,x,2026-01-01\n");
+        assert_ne!(ratings[0], interactions[0], "events of different types must have different ids");
+    }
+
+    #[test]
+    fn an_unmapped_column_does_not_affect_the_id() {
+        let ids = event_ids("user_id,item_id,price,timestamp\na,x,1,2026-01-01\na,x,5,2026-01-01\n");
+        assert_eq!(ids[0], ids[1]);
     }
 
     #[test]
     fn plan_notes_describe_the_column_mapping() {
-        let plan = |text: &str, dialect: &CsvDialect| {
-            let (_dir, input) = input(text.as_bytes());
-            let name = input.name().to_owned();
-            CsvEventSource::open(input, dialect, defaults())
-                .unwrap()
-                .plan_notes()
-                .join("\n")
-                .replace(&format!("{name}: "), "")
-        };
-        let rees46 = "event_time,event_type,product_id,price,user_id\n2021-03-04 08:30:00 UTC,view,lamp,35.50,t1\n";
-        let notes = plan(rees46, &CsvDialect::default());
-        assert!(notes.starts_with("timestamp is event_time, type is event_type, item_id is product_id, user_id is user_id\nnot used: price"), "{notes}");
-        let map = vec![("value".to_owned(), "Book-Rating".to_owned())];
-        let notes = plan("User-ID;ISBN;Book-Rating\nr1;novel;1\n", &CsvDialect { map, ..CsvDialect::default() });
+        let text = "event_time,event_type,product_id,price,user_id\n2021-03-04 08:30:00 UTC,view,lamp,35.50,t1\n";
+        let notes = plan_text(text, &CsvDialect::default());
+        let expected =
+            "timestamp is event_time, type is event_type, item_id is product_id, user_id is user_id\nnot used: price";
+        assert!(notes.starts_with(expected), "{notes}");
+    }
+
+    #[test]
+    fn plan_notes_say_which_time_events_without_one_get() {
+        let dialect = CsvDialect { map: owned_pairs(&[("value", "Book-Rating")]), ..CsvDialect::default() };
+        let notes = plan_text("User-ID;ISBN;Book-Rating\nr1;novel;1\n", &dialect);
         assert!(notes.contains("every event gets the time"), "{notes}");
     }
 
     #[test]
     fn the_unrated_value_yields_an_interaction_instead_of_a_rating() {
-        let text = "User-ID;ISBN;Book-Rating\n1;a;0\n1;b;8\n1;c;\n";
-        let rows = rows(text, &CsvDialect::default(), EventDefaults { unrated: Some(0.0), ..defaults() });
-        let events: Vec<_> =
-            rows.into_iter().map(|row| row.record.unwrap()).map(|event| (event.r#type, event.value)).collect();
-        let interaction = ("interaction".to_owned(), None);
-        assert_eq!(events, [interaction.clone(), ("rating".to_owned(), Some(8.0)), interaction]);
+        let (_dir, input) = temp_input("User-ID;ISBN;Book-Rating\n1;a;0\n1;b;8\n1;c;\n");
+        let defaults = EventDefaults { unrated: Some(0.0), ..event_defaults() };
+        let rows = read_rows(&mut CsvEventSource::open(input, &CsvDialect::default(), defaults).unwrap());
+        let events: Vec<Event> = rows.into_iter().map(|row| row.record.unwrap()).collect();
+        let types: Vec<&str> = events.iter().map(|event| event.r#type.as_str()).collect();
+        assert_eq!(types, ["interaction", "rating", "interaction"]);
+        let values: Vec<Option<f32>> = events.iter().map(|event| event.value).collect();
+        assert_eq!(values, [None, Some(8.0), None]);
     }
 
     #[test]
     fn a_cell_with_several_items_yields_one_event_each() {
-        let endings =
-            [("-1", "click"), ("-0", "impression")].map(|(ending, kind)| (ending.to_owned(), kind.to_owned()));
-        let multi_item = MultiItemFormat { separator: " ".to_owned(), item_suffixes: endings.into() };
-        let map = [("user_id", "1"), ("item_id", "2")].map(|(field, column)| (field.to_owned(), column.to_owned()));
-        let dialect = CsvDialect { has_header: false, map: map.into(), multi_item, ..CsvDialect::default() };
-        let rows = csv("u\tN5-1 N3-0  N7\nv\t\n", &dialect);
-        let events: Vec<_> = rows[..2].iter().map(|row| row.record.as_ref().unwrap()).collect();
-        assert_eq!((&*events[0].item_id, &*events[0].r#type), ("N5", "click"));
-        assert_eq!((&*events[1].item_id, &*events[1].r#type), ("N3", "impression"));
-        assert!(reason(&rows[2]).1.contains("\"N7\" has none of the endings -1, -0"), "{:?}", rows[2]);
-        assert_eq!((reason(&rows[3]).0, rows.len()), (2, 4));
+        let item_suffixes = owned_pairs(&[("-1", "click"), ("-0", "impression")]);
+        let dialect = CsvDialect {
+            has_header: false,
+            map: owned_pairs(&[("user_id", "1"), ("item_id", "2")]),
+            multi_item: MultiItemFormat { separator: " ".to_owned(), item_suffixes },
+            ..CsvDialect::default()
+        };
+        let rows = read_csv("u\tN5-1 N3-0  N7\nv\t\n", &dialect);
+        assert_eq!(rows.len(), 4);
+
+        let click = rows[0].record.as_ref().unwrap();
+        assert_eq!(click.item_id, "N5");
+        assert_eq!(click.r#type, "click");
+        let impression = rows[1].record.as_ref().unwrap();
+        assert_eq!(impression.item_id, "N3");
+        assert_eq!(impression.r#type, "impression");
+        assert!(rejection(&rows[2]).contains("\"N7\" has none of the endings -1, -0"), "{:?}", rows[2]);
+        assert_eq!(rows[3].line, 2);
+        assert!(rows[3].record.is_err(), "an empty cell must be rejected");
     }
 }

@@ -56,12 +56,10 @@ pub fn built_in_definitions() -> Result<BTreeMap<String, DatasetDefinition>> {
 /// Fails with the line number if `text` is not a valid table of definitions.
 pub fn parse_definitions(path: &Path, text: &str) -> Result<BTreeMap<String, DatasetDefinition>> {
     toml::from_str(text).map_err(|error| {
-        let line = error.span().map_or(1, |span| 1 + text[..span.start.min(text.len())].matches('\n').count());
-        IngestError::invalid_options(format!(
-            "{}:{line}: {}",
-            path.display(),
-            error.message().trim().replace('\n', ", ")
-        ))
+        let error_offset = error.span().map_or(0, |span| span.start.min(text.len()));
+        let line = 1 + text[..error_offset].matches('\n').count();
+        let reason = error.message().trim().replace('\n', ", ");
+        IngestError::invalid_options(format!("{}:{line}: {reason}", path.display()))
     })
 }
 
@@ -117,33 +115,45 @@ impl DatasetDefinition {
 
 /// Returns true if a file, compressed or not, matches a pattern with at most one `*`.
 fn matches_pattern(pattern: &str, file: &str) -> bool {
-    COMPRESSION_SUFFIXES.iter().filter_map(|suffix| file.strip_suffix(suffix)).any(|file| {
-        match pattern.split_once('*') {
-            None => file == pattern,
-            Some((start, end)) => {
-                file.len() >= start.len() + end.len() && file.starts_with(start) && file.ends_with(end)
-            }
-        }
-    })
+    let mut uncompressed_names = COMPRESSION_SUFFIXES.iter().filter_map(|suffix| file.strip_suffix(suffix));
+    uncompressed_names.any(|name| matches_wildcard(pattern, name))
+}
+
+fn matches_wildcard(pattern: &str, name: &str) -> bool {
+    let Some((prefix, suffix)) = pattern.split_once('*') else { return name == pattern };
+    name.len() >= prefix.len() + suffix.len() && name.starts_with(prefix) && name.ends_with(suffix)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    #[test]
-    fn files_are_found_by_name_once_and_in_order() {
+    fn amazon_reviews_folder() -> tempfile::TempDir {
         let dir = tempfile::tempdir().unwrap();
         for name in ["meta_Toys.jsonl.gz", "Toys.jsonl", "Toys.csv"] {
             std::fs::write(dir.path().join(name), "x").unwrap();
         }
-        let all = built_in_definitions().unwrap();
-        let (found, rest) = all["amazon-reviews"].find_files(dir.path()).unwrap();
-        let names: Vec<_> =
-            found.iter().map(|found| (found.paths[0].file_name().unwrap(), &*found.import_args[0])).collect();
-        assert_eq!(names, [("meta_Toys.jsonl.gz".as_ref(), "items"), ("Toys.jsonl".as_ref(), "jsonl")]);
-        assert!(rest.len() == 1 && rest[0].ends_with("has files that are not imported: Toys.csv"), "{rest:?}");
-        let error = all["mind"].find_files(dir.path()).unwrap_err().to_string();
+        dir
+    }
+
+    #[test]
+    fn files_are_found_by_name_once_and_in_order() {
+        let dir = amazon_reviews_folder();
+        let definitions = built_in_definitions().unwrap();
+        let (groups, notes) = definitions["amazon-reviews"].find_files(dir.path()).unwrap();
+        let first_files: Vec<String> = groups.iter().map(|group| listing::file_name(&group.paths[0])).collect();
+        assert_eq!(first_files, ["meta_Toys.jsonl.gz", "Toys.jsonl"]);
+        let subcommands: Vec<&str> = groups.iter().map(|group| group.import_args[0].as_str()).collect();
+        assert_eq!(subcommands, ["items", "jsonl"]);
+        assert_eq!(notes.len(), 1, "{notes:?}");
+        assert!(notes[0].ends_with("has files that are not imported: Toys.csv"), "{notes:?}");
+    }
+
+    #[test]
+    fn the_folder_of_another_dataset_is_rejected() {
+        let dir = amazon_reviews_folder();
+        let definitions = built_in_definitions().unwrap();
+        let error = definitions["mind"].find_files(dir.path()).unwrap_err().to_string();
         assert!(error.contains("none of the files news.tsv, behaviors.tsv"), "{error}");
     }
 
@@ -153,6 +163,7 @@ mod tests {
         let text = "[shop]\nabout = \"Ours\"\nfiles = [{ name = \"log.csv\", read = [\"csv\"] }]\n";
         assert_eq!(parse_definitions(path, text).unwrap()["shop"].about, "Ours");
         let error = parse_definitions(path, &text.replace("about", "abuot")).unwrap_err().to_string();
-        assert!(error.contains("mine.toml:2:") && error.contains("abuot"), "{error}");
+        assert!(error.contains("mine.toml:2:"), "{error}");
+        assert!(error.contains("abuot"), "{error}");
     }
 }

@@ -85,25 +85,23 @@ pub(crate) struct DeltaSnapshot {
 impl DeltaSnapshot {
     /// Reads the log of the table at the canonical path `table`.
     pub(crate) fn read(table: &Path) -> Result<DeltaSnapshot> {
-        let unsupported = |reason: String| {
-            IngestError::unreadable(format!("the Delta table {} cannot be read: {reason}", table.display()))
-                .with_hint(EXPORT_HINT)
-        };
-        let segment = LogSegment::from_files(listing::list_entries(&table.join(LOG_FOLDER))?).map_err(unsupported)?;
+        let log_files = listing::list_entries(&table.join(LOG_FOLDER))?;
+        let segment = LogSegment::from_files(log_files).map_err(|reason| unsupported_table(table, &reason))?;
         let mut replay = LogReplay::default();
         for file in &segment.files {
             replay.apply_file(table, file, false)?;
         }
-        replay.check_supported().map_err(unsupported)?;
+        replay.check_supported().map_err(|reason| unsupported_table(table, &reason))?;
 
         let mut files = BTreeMap::new();
         for (file, partition) in replay.files {
             if file.deletion_vector.is_some() {
-                let failure = unsupported("it has deletion vectors, so its files still hold deleted rows".to_owned());
-                return Err(failure.with_hint(format!("run REORG TABLE NAME APPLY (PURGE), or {EXPORT_HINT}")));
+                let error = unsupported_table(table, "it has deletion vectors, so its files still hold deleted rows");
+                return Err(error.with_hint(format!("run REORG TABLE NAME APPLY (PURGE), or {EXPORT_HINT}")));
             }
-            let path =
-                resolve_uri(table, &file.path).ok_or_else(|| unsupported(format!("{} lies outside it", file.path)))?;
+            let Some(path) = resolve_uri(table, &file.path) else {
+                return Err(unsupported_table(table, &format!("{} lies outside it", file.path)));
+            };
             files.insert(path, partition);
         }
         Ok(DeltaSnapshot { version: segment.version, files })
@@ -124,6 +122,16 @@ impl DeltaSnapshot {
     }
 }
 
+fn unsupported_table(table: &Path, reason: &str) -> IngestError {
+    let message = format!("the Delta table {} cannot be read: {reason}", table.display());
+    IngestError::unreadable(message).with_hint(EXPORT_HINT)
+}
+
+fn corrupt_log(log_file: &Path, line: u64, reason: &str) -> IngestError {
+    let message = format!("{}:{line}: the Delta log cannot be read: {reason}", log_file.display());
+    IngestError::unreadable(message).with_hint(EXPORT_HINT)
+}
+
 /// Resolves a relative URI. Returns `None` if it leads out of `folder`, as those of a shallow clone do.
 fn resolve_uri(folder: &Path, uri: &str) -> Option<PathBuf> {
     let path = PathBuf::from(percent_encoding::percent_decode_str(uri).decode_utf8().ok()?.as_ref());
@@ -138,6 +146,7 @@ struct LogSegment {
 }
 
 impl LogSegment {
+    /// Selects the newest complete checkpoint and the commits after it from the files of a log folder.
     fn from_files(paths: Vec<PathBuf>) -> Result<LogSegment, String> {
         let mut commits: BTreeMap<u64, PathBuf> = BTreeMap::new();
         // Checkpoint files are grouped by version and number of parts.
@@ -160,9 +169,10 @@ impl LogSegment {
             }
         }
         let newest_checkpoint = checkpoints.keys().next_back().map(|(version, _)| *version);
-        let version = commits.keys().next_back().copied().max(newest_checkpoint).ok_or("its log is empty")?;
+        let newest_commit = commits.keys().next_back().copied();
+        let version = newest_commit.max(newest_checkpoint).ok_or("its log is empty")?;
 
-        // A writer that died may have left some of the parts of a checkpoint.
+        // A writer that crashed may have written only some of the parts of a checkpoint.
         let complete = checkpoints.into_iter().rev().find(|((_, part_count), parts)| parts.len() == *part_count);
         let (first_commit, mut files) = match complete {
             Some(((checkpoint_version, _), parts)) => (checkpoint_version.saturating_add(1), parts),
@@ -184,16 +194,13 @@ struct LogReplay {
 }
 
 impl LogReplay {
-    fn apply_file(&mut self, table: &Path, path: &Path, is_sidecar: bool) -> Result<()> {
-        let mut reader = ObjectReader::open(&InputFile::open(path)?)?;
+    /// Applies the actions of a commit, a checkpoint, or a sidecar file that holds a part of a checkpoint.
+    fn apply_file(&mut self, table: &Path, log_file: &Path, is_sidecar: bool) -> Result<()> {
+        let mut reader = ObjectReader::open(&InputFile::open(log_file)?)?;
         while let Some(row) = reader.next_object()? {
-            let corrupt = |reason: String| {
-                let message = format!("{}:{}: the Delta log cannot be read: {reason}", path.display(), row.line);
-                IngestError::unreadable(message).with_hint(EXPORT_HINT)
-            };
-            let object = row.record.map_err(|reason| corrupt(reason.message))?;
-            let action: LogAction =
-                serde_json::from_value(Value::Object(object)).map_err(|error| corrupt(error.to_string()))?;
+            let object = row.record.map_err(|reason| corrupt_log(log_file, row.line, &reason.message))?;
+            let action: LogAction = serde_json::from_value(Value::Object(object))
+                .map_err(|error| corrupt_log(log_file, row.line, &error.to_string()))?;
 
             if let Some(FileAction { path, deletion_vector, .. }) = action.remove {
                 self.files.remove(&LogicalFile { path, deletion_vector });
@@ -207,16 +214,18 @@ impl LogReplay {
                 return Err(listing::too_many_files());
             }
             if let Some(sidecar) = action.sidecar {
-                let path =
-                    resolve_uri(&table.join(LOG_FOLDER).join("_sidecars"), &sidecar.path).filter(|_| !is_sidecar);
-                self.apply_file(
-                    table,
-                    &path.ok_or_else(|| corrupt("a sidecar file has an invalid path".to_owned()))?,
-                    true,
-                )?;
+                // A sidecar must not refer to another one, or the recursion might never end.
+                match resolve_uri(&table.join(LOG_FOLDER).join("_sidecars"), &sidecar.path) {
+                    Some(path) if !is_sidecar => self.apply_file(table, &path, true)?,
+                    _ => return Err(corrupt_log(log_file, row.line, "a sidecar file has an invalid path")),
+                }
             }
-            self.metadata = action.meta_data.or(self.metadata.take());
-            self.protocol = action.protocol.or(self.protocol.take());
+            if action.meta_data.is_some() {
+                self.metadata = action.meta_data;
+            }
+            if action.protocol.is_some() {
+                self.protocol = action.protocol;
+            }
         }
         Ok(())
     }
@@ -232,8 +241,10 @@ impl LogReplay {
         if let Some(feature) = features.find(|feature| !KNOWN_FEATURES.contains(&feature.as_str())) {
             return Err(format!("it needs the reader feature {feature}"));
         }
-        let mapping = metadata.configuration.as_ref().and_then(|all| all.get("delta.columnMapping.mode")?.as_deref());
-        if mapping.is_some_and(|mode| !mode.eq_ignore_ascii_case("none")) {
+        if let Some(configuration) = &metadata.configuration
+            && let Some(Some(mode)) = configuration.get("delta.columnMapping.mode")
+            && !mode.eq_ignore_ascii_case("none")
+        {
             return Err("it uses column mapping, so its files do not have the names of its columns".to_owned());
         }
         Ok(())
@@ -257,13 +268,18 @@ mod tests {
             for name in ["a", "b c", "d"] {
                 std::fs::write(table.0.path().join(name), "PAR1").unwrap();
             }
-            let header = [json!({ "protocol": { "minReaderVersion": 1 } }), json!({ "metaData": {} })];
-            table.commit(0, &[&header[..], &[action("add", "a"), action("add", "b%20c")]].concat());
+            let actions = [
+                json!({ "protocol": { "minReaderVersion": 1 } }),
+                json!({ "metaData": {} }),
+                action("add", "a"),
+                action("add", "b%20c"),
+            ];
+            table.commit(0, &actions);
             table
         }
 
-        fn log_file(&self, version: u64, ending: &str) -> PathBuf {
-            self.0.path().join(LOG_FOLDER).join(format!("{version:020}.{ending}"))
+        fn log_file(&self, version: u64, extension: &str) -> PathBuf {
+            self.0.path().join(LOG_FOLDER).join(format!("{version:020}.{extension}"))
         }
 
         fn commit(&self, version: u64, actions: &[Value]) {
@@ -271,8 +287,8 @@ mod tests {
             std::fs::write(self.log_file(version, "json"), lines.join("\n")).unwrap();
         }
 
-        /// Returns the names of the files that are imported when the given paths are named.
-        fn imported(&self, names: &[&str]) -> Result<Vec<String>> {
+        /// Returns the names of the files that an import of the given paths reads. The empty path is the whole table.
+        fn imported_files(&self, names: &[&str]) -> Result<Vec<String>> {
             let paths: Vec<PathBuf> = names.iter().map(|name| self.0.path().join(name)).collect();
             Ok(folders::find_files(&paths)?.inputs.iter().map(|input| listing::file_name(input.path())).collect())
         }
@@ -286,8 +302,8 @@ mod tests {
     fn removed_and_uncommitted_files_are_not_imported() {
         let table = TestTable::new();
         table.commit(1, &[action("remove", "a")]);
-        assert_eq!(table.imported(&[""]).unwrap(), ["b c"]);
-        assert_eq!(table.imported(&["_delta_log", "a", "b c", "d"]).unwrap(), ["b c"]);
+        assert_eq!(table.imported_files(&[""]).unwrap(), ["b c"]);
+        assert_eq!(table.imported_files(&["_delta_log", "a", "b c", "d"]).unwrap(), ["b c"]);
         let found = folders::find_files(&[table.0.path().to_owned()]).unwrap();
         let column = PartitionColumn { name: "type".to_owned(), value: Some("view".to_owned()) };
         assert_eq!(found.inputs[0].partition(), [column]);
@@ -297,7 +313,7 @@ mod tests {
     fn a_complete_checkpoint_replaces_the_commits_before_it() {
         let table = TestTable::new();
         table.commit(8, &[action("add", "d")]);
-        assert!(table.imported(&[""]).unwrap_err().to_string().contains("its log lacks version 1"));
+        assert!(table.imported_files(&[""]).unwrap_err().to_string().contains("its log lacks version 1"));
 
         let fields = "optional group add { required binary path (UTF8); }
             optional group protocol { required int32 minReaderVersion; }
@@ -309,7 +325,7 @@ mod tests {
         ];
         write_file(&table.log_file(7, "checkpoint.parquet"), fields, columns);
         std::fs::write(table.log_file(8, "checkpoint.0000000001.0000000002.parquet"), "half").unwrap();
-        assert_eq!(table.imported(&[""]).unwrap(), ["a", "d"]);
+        assert_eq!(table.imported_files(&[""]).unwrap(), ["a", "d"]);
     }
 
     #[test]
@@ -329,7 +345,7 @@ mod tests {
             let table = TestTable::new();
             table.commit(1, &actions);
             for names in [[""], ["a"]] {
-                let failure = table.imported(&names).unwrap_err();
+                let failure = table.imported_files(&names).unwrap_err();
                 assert!(failure.to_string().contains(message), "{failure}");
             }
         }

@@ -5,7 +5,7 @@ use crate::convert;
 use crate::csv::CsvDialect;
 use crate::error::{IngestError, Result};
 use crate::file::InputFile;
-use crate::item_fields::{NAMELESS_CATEGORIES, parse_categories, parse_taken_down};
+use crate::item_fields::{NAMELESS_CATEGORIES_WARNING, parse_categories, parse_taken_down};
 use crate::json::JsonObject;
 use crate::object_mapper::ObjectMapper;
 use crate::object_reader::ObjectReader;
@@ -31,16 +31,17 @@ type EntityValidator<T> = fn(&T) -> Result<Option<&'static str>, RejectReason>;
 /// The maximum number of ids that are tracked to warn about duplicates. Their hashes take 18 MB.
 const MAX_TRACKED_IDS: usize = 1_500_000;
 
+/// The reader of a file, with the function that parses its records.
 enum EntityReader<T> {
     Csv {
         records: DelimitedReader,
         columns: ColumnMapping,
         attribute_columns: Vec<(String, usize)>,
-        read: CsvEntityParser<T>,
+        parse: CsvEntityParser<T>,
     },
     Jsonl {
         reader: ObjectReader,
-        read: JsonEntityParser<T>,
+        parse: JsonEntityParser<T>,
     },
 }
 
@@ -68,7 +69,7 @@ pub struct EntitySource<T> {
     reader: EntityReader<T>,
     validate: EntityValidator<T>,
     mapper: ObjectMapper,
-    /// Hashes of the ids so far.
+    /// The hashes of the ids that have been read, for the warning about duplicates.
     seen_ids: HashSet<u64>,
     hasher: RandomState,
 }
@@ -99,7 +100,7 @@ pub fn open_items_csv(input: InputFile, options: &EntityReadOptions) -> Result<E
 /// Opens a JSON Lines or Parquet file of items. Unmapped keys become attributes.
 pub fn open_items_jsonl(input: InputFile, options: &EntityReadOptions) -> Result<EntitySource<Item>> {
     columns::check_map(&options.dialect.map, &columns::ITEM_FIELDS)?;
-    let reader = EntityReader::Jsonl { reader: ObjectReader::open(&input)?, read: ObjectMapper::read_item };
+    let reader = EntityReader::Jsonl { reader: ObjectReader::open(&input)?, parse: ObjectMapper::read_item };
     Ok(EntitySource::new(input, reader, validate_item, options))
 }
 
@@ -111,7 +112,7 @@ pub fn open_users_csv(input: InputFile, options: &EntityReadOptions) -> Result<E
 /// Opens a JSON Lines or Parquet file of users. Unmapped keys become attributes.
 pub fn open_users_jsonl(input: InputFile, options: &EntityReadOptions) -> Result<EntitySource<User>> {
     columns::check_map(&options.dialect.map, &columns::USER_FIELDS)?;
-    let reader = EntityReader::Jsonl { reader: ObjectReader::open(&input)?, read: ObjectMapper::read_user };
+    let reader = EntityReader::Jsonl { reader: ObjectReader::open(&input)?, parse: ObjectMapper::read_user };
     Ok(EntitySource::new(input, reader, validate_user, options))
 }
 
@@ -125,13 +126,13 @@ fn open_csv<T: ImportEntity>(
     options: &EntityReadOptions,
     fields: &[columns::FieldSynonyms],
     id_field: &str,
-    read: CsvEntityParser<T>,
+    parse: CsvEntityParser<T>,
     validate: EntityValidator<T>,
 ) -> Result<EntitySource<T>> {
     let mut records = options.dialect.open_records(&input)?;
     let columns = options.dialect.read_columns(&input, &mut records, fields, &[id_field])?;
     let attribute_columns = columns.unmapped_columns();
-    let reader = EntityReader::Csv { records, columns, attribute_columns, read };
+    let reader = EntityReader::Csv { records, columns, attribute_columns, parse };
     Ok(EntitySource::new(input, reader, validate, options))
 }
 
@@ -140,11 +141,11 @@ impl<T: ImportEntity> EntitySource<T> {
         input: InputFile,
         reader: EntityReader<T>,
         validate: EntityValidator<T>,
-        EntityReadOptions { dialect, timestamp_parser }: &EntityReadOptions,
+        options: &EntityReadOptions,
     ) -> EntitySource<T> {
         let mapper = ObjectMapper {
-            map: dialect.map.clone(),
-            timestamp_parser: timestamp_parser.clone(),
+            map: options.dialect.map.clone(),
+            timestamp_parser: options.timestamp_parser.clone(),
             warnings: ImportWarnings::default(),
         };
         EntitySource { input, reader, validate, mapper, seen_ids: HashSet::new(), hasher: RandomState::new() }
@@ -176,7 +177,7 @@ impl<T: ImportEntity> EntitySource<T> {
     }
 }
 
-/// Null markers in database dumps.
+/// The cells that stand for a missing value, including the forms that database dumps use.
 const NULL_MARKERS: [&str; 3] = ["", "NULL", "\\N"];
 
 impl TableRow<'_> {
@@ -192,6 +193,18 @@ impl TableRow<'_> {
 
     fn time(&self, field: &str) -> Result<Option<i64>, RejectReason> {
         self.timestamp_parser.parse_cell(field, self.cell(field))
+    }
+
+    /// Reads the publication time, which may be a plain year. Databases write an unknown year as `0000`.
+    fn published_ms(&self) -> Result<Option<i64>, RejectReason> {
+        let cell = self.cell("published");
+        if cell == Some("0000") {
+            return Ok(None);
+        }
+        match cell.and_then(time::parse_year) {
+            Some(year_start_ms) => Ok(Some(year_start_ms)),
+            None => self.time("published"),
+        }
     }
 
     /// Adds the attributes to a record. An empty cell removes its attribute.
@@ -212,17 +225,11 @@ impl TableRow<'_> {
 }
 
 pub(crate) fn item_from_row(row: &TableRow<'_>) -> Result<EntityUpdate<Item>, RejectReason> {
-    let published_ms = match row.cell("published") {
-        Some("0000") => None,
-        text => match text.and_then(time::parse_year) {
-            None => row.time("published")?,
-            year => year,
-        },
-    };
+    let published_ms = row.published_ms()?;
     let categories = parse_categories(row.cell("categories").unwrap_or_default());
     let are_categories_readable = categories.is_some();
     if !are_categories_readable {
-        row.warnings.record(NAMELESS_CATEGORIES);
+        row.warnings.record(NAMELESS_CATEGORIES_WARNING);
     }
     let mut update = row.build_update(Item {
         item_id: row.text("item_id"),
@@ -235,6 +242,7 @@ pub(crate) fn item_from_row(row: &TableRow<'_>) -> Result<EntityUpdate<Item>, Re
         is_taken_down: row.cell("is_taken_down").map_or(Ok(false), parse_taken_down)?,
         ..Item::default()
     });
+    // Unreadable categories are left as they are stored, and not removed like empty ones.
     update.remove_empty_fields(|field| {
         row.columns.has_cell(row.fields, field) && (field != "categories" || are_categories_readable)
     });
@@ -287,22 +295,21 @@ impl<T: ImportEntity> ImportSource for EntitySource<T> {
     }
 
     fn next_row(&mut self) -> Result<Option<SourceRow<EntityUpdate<T>>>> {
-        let io = |error: std::io::Error| IngestError::unreadable(format!("cannot read {}: {error}", self.input.name()));
         let (line, update) = match &mut self.reader {
-            EntityReader::Csv { records, columns, attribute_columns, read } => {
-                let Some(DelimitedRecord { line, fields }) = records.next_record().map_err(io)? else {
-                    return Ok(None);
-                };
+            EntityReader::Csv { records, columns, attribute_columns, parse } => {
+                let record =
+                    records.next_record().map_err(|error| IngestError::read_failed(self.input.name(), &error))?;
+                let Some(DelimitedRecord { line, fields }) = record else { return Ok(None) };
                 let update = fields.and_then(|fields| {
                     columns.check_field_count(&fields)?;
                     let ObjectMapper { timestamp_parser, warnings, .. } = &self.mapper;
-                    read(&TableRow { columns, attribute_columns, fields: &fields, timestamp_parser, warnings })
+                    parse(&TableRow { columns, attribute_columns, fields: &fields, timestamp_parser, warnings })
                 });
                 (line, update)
             }
-            EntityReader::Jsonl { reader, read } => {
+            EntityReader::Jsonl { reader, parse } => {
                 let Some(SourceRow { line, record }) = reader.next_object()? else { return Ok(None) };
-                (line, record.and_then(|object| read(&self.mapper, object)))
+                (line, record.and_then(|object| parse(&self.mapper, object)))
             }
         };
         let record = update.and_then(|update| self.check_update(update));
@@ -313,25 +320,13 @@ impl<T: ImportEntity> ImportSource for EntitySource<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn input(text: &str) -> (tempfile::TempDir, InputFile) {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("things");
-        std::fs::write(&path, text).unwrap();
-        let input = InputFile::open(&path).unwrap();
-        (dir, input)
-    }
-
-    fn all<T: ImportEntity>(mut source: EntitySource<T>) -> Vec<SourceRow<T>> {
-        let rows = std::iter::from_fn(|| source.next_row().unwrap());
-        rows.map(|SourceRow { line, record }| SourceRow { line, record: record.map(|update| update.record) }).collect()
-    }
+    use crate::test_support::{read_entities, read_rows, temp_input};
 
     #[test]
     fn an_empty_cell_removes_a_field_and_a_missing_column_keeps_it() {
-        let (_dir, input) = input("id,title,expires_at,sale,stock\nlamp,,\\N,NULL,3\n");
-        let update =
-            open_items_csv(input, &EntityReadOptions::default()).unwrap().next_row().unwrap().unwrap().record.unwrap();
+        let (_dir, input) = temp_input("id,title,expires_at,sale,stock\nlamp,,\\N,NULL,3\n");
+        let rows = read_rows(&mut open_items_csv(input, &EntityReadOptions::default()).unwrap());
+        let update = rows[0].record.as_ref().unwrap();
         assert_eq!(update.removed_fields, ["title", "expires_at"]);
         assert_eq!(update.removed_attributes, ["sale"]);
     }
@@ -339,50 +334,50 @@ mod tests {
     #[test]
     fn categories_may_be_a_printed_list() {
         let (_dir, input) =
-            input("id,genres\n1,\"[{'id': 16, 'name': 'Animation'}, {'name': 'Drama'}]\"\n2,[]\n3,[{'id': 1}]\n");
+            temp_input("id,genres\n1,\"[{'id': 16, 'name': 'Animation'}, {'name': 'Drama'}]\"\n2,[]\n3,[{'id': 1}]\n");
         let source = open_items_csv(input, &EntityReadOptions::default()).unwrap();
         let warnings = source.warnings();
         let categories: Vec<String> =
-            all(source).into_iter().map(|row| row.record.unwrap().categories.join("|")).collect();
+            read_entities(source).into_iter().map(|row| row.record.unwrap().categories.join("|")).collect();
         assert_eq!(categories, ["Animation|Drama", "", ""]);
-        assert_eq!(warnings.counts(), [(NAMELESS_CATEGORIES.to_owned(), 1)].into());
+        assert_eq!(warnings.counts(), [(NAMELESS_CATEGORIES_WARNING.to_owned(), 1)].into());
     }
 
     #[test]
     fn a_movie_has_its_title_year_and_genres() {
-        let (_dir, input) = input(
+        let (_dir, input) = temp_input(
             "movieId,title,genres\n1,Toy Story (1995),Adventure|Comedy\n11,\"American President, The (1995)\",Drama\n\
              7,\"Say \"\"Hi\"\" \",(no genres listed)\n8,Metropolis (1927),Sci-Fi\n9,Series (1995-1999),Drama\n9,broken\n",
         );
-        let rows = all(open_movielens_movies(input).unwrap());
+        let rows = read_entities(open_movielens_movies(input).unwrap());
         let items: Vec<&Item> = rows[..5].iter().map(|row| row.record.as_ref().unwrap()).collect();
         assert_eq!(items[0].categories, ["Adventure", "Comedy"]);
         assert_eq!(items[0].published_ms, time::year_start_ms(1995));
         assert_eq!(items[1].title, "American President, The (1995)");
-        assert_eq!(
-            (items[2].title.as_str(), items[2].categories.len(), items[2].published_ms),
-            ("Say \"Hi\"", 0, None)
-        );
-        assert!(items[3].published_ms.unwrap() < 0, "before 1970");
+        assert_eq!(items[2].title, "Say \"Hi\"");
+        assert!(items[2].categories.is_empty());
+        assert_eq!(items[2].published_ms, None);
+        assert!(items[3].published_ms.unwrap() < 0, "a year before 1970 must be a negative time");
         assert_eq!(items[4].published_ms, time::year_start_ms(1995));
         assert!(rows[5].record.as_ref().unwrap_err().message.contains("2 fields"));
     }
 
     #[test]
     fn unmapped_columns_become_attributes() {
-        let (_dir, input) = input("id,country,age\nu1,de,\nu2,fr,30-39\n");
-        let rows = all(open_users_csv(input, &EntityReadOptions::default()).unwrap());
+        let (_dir, input) = temp_input("id,country,age\nu1,de,\nu2,fr,30-39\n");
+        let rows = read_entities(open_users_csv(input, &EntityReadOptions::default()).unwrap());
         let user = rows[1].record.as_ref().unwrap();
-        assert_eq!((user.user_id.as_str(), user.attributes["country"].as_str()), ("u2", "fr"));
+        assert_eq!(user.user_id, "u2");
+        assert_eq!(user.attributes["country"], "fr");
         assert_eq!(rows[0].record.as_ref().unwrap().attributes.len(), 1);
     }
 
     #[test]
     fn an_item_outside_the_limits_is_refused_by_line() {
-        let (_dir, input) = input(
+        let (_dir, input) = temp_input(
             "{\"item_id\":\"i\",\"categories\":[\"\"]}\n{\"item_id\":\"i\",\"title\":{}}\n{\"item_id\":\"ok\"}\n",
         );
-        let rows = all(open_items_jsonl(input, &EntityReadOptions::default()).unwrap());
+        let rows = read_entities(open_items_jsonl(input, &EntityReadOptions::default()).unwrap());
         assert_eq!(rows[0].record.as_ref().unwrap_err().field.as_deref(), Some("categories"));
         assert_eq!(rows[1].record.as_ref().unwrap_err().field.as_deref(), Some("title"));
         assert!(rows[2].record.is_ok());
@@ -390,10 +385,10 @@ mod tests {
 
     #[test]
     fn a_repeated_id_causes_a_warning() {
-        let (_dir, input) = input("itemid,property,value\ng1,available,0\ng1,available,1\ng2,available,1\n");
+        let (_dir, input) = temp_input("itemid,property,value\ng1,available,0\ng1,available,1\ng2,available,1\n");
         let source = open_items_csv(input, &EntityReadOptions::default()).unwrap();
         let warnings = source.warnings();
-        assert_eq!(all(source).len(), 3);
+        assert_eq!(read_entities(source).len(), 3);
         assert_eq!(warnings.counts().into_values().collect::<Vec<_>>(), [1]);
     }
 }

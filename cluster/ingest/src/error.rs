@@ -35,6 +35,11 @@ impl IngestError {
         IngestError::unreadable(format!("cannot read {}: {error}", path.display()))
     }
 
+    /// Reports that a source failed in the middle of reading. `name` is its name in messages.
+    pub(crate) fn read_failed(name: &str, error: &std::io::Error) -> IngestError {
+        IngestError::unreadable(format!("cannot read {name}: {error}"))
+    }
+
     /// Sets the suggested next step, replacing any earlier one. An external error is returned unchanged.
     #[must_use]
     pub fn with_hint(mut self, next_step: impl Into<String>) -> IngestError {

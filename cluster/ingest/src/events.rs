@@ -46,26 +46,36 @@ impl EventFileContext {
     /// ratings.
     pub(crate) fn complete_event(&self, mut event: Event, is_rating: bool, line: u64) -> SourceRow<Event> {
         let defaults = &self.defaults;
-        event.value = event.value.filter(|value| defaults.unrated != Some(*value));
+        if event.value == defaults.unrated {
+            event.value = None;
+        }
         if event.r#type.is_empty() {
-            event.r#type = match (defaults.event_type.as_str(), is_rating, event.value) {
-                ("", true, Some(_)) => RATING.to_owned(),
-                ("", true, None) => {
-                    self.warnings.record(format!("the line has no rating: the event is of type {INTERACTION}, a like"));
-                    INTERACTION.to_owned()
-                }
-                ("", false, _) => INTERACTION.to_owned(),
-                (given, ..) => given.to_owned(),
-            };
+            event.r#type = self.default_type(is_rating, event.value.is_some()).to_owned();
         }
         if event.event_id.is_empty() {
             event.event_id = derive_event_id(&event, is_rating || event.r#type == RATING);
         }
-        event.timestamp_ms = event.timestamp_ms.or(defaults.timestamp_ms).or(Some(self.input.modified_ms()));
+        if event.timestamp_ms.is_none() {
+            event.timestamp_ms = Some(defaults.timestamp_ms.unwrap_or(self.input.modified_ms()));
+        }
         warn_if_float_id("user_id", &event.user_id, &self.warnings);
         warn_if_float_id("item_id", &event.item_id, &self.warnings);
         let record = check_event(&event, defaults.now_ms).map(|()| event);
         SourceRow { line, record }
+    }
+
+    /// Returns the type of an event that has none, and warns if a line in a file of ratings has no rating.
+    fn default_type(&self, is_rating: bool, has_value: bool) -> &str {
+        if !self.defaults.event_type.is_empty() {
+            return &self.defaults.event_type;
+        }
+        if is_rating && has_value {
+            return RATING;
+        }
+        if is_rating {
+            self.warnings.record(format!("the line has no rating: the event is of type {INTERACTION}, a like"));
+        }
+        INTERACTION
     }
 
     /// Returns the note that explains which type events get when the file has none.
@@ -91,7 +101,7 @@ impl EventFileContext {
     }
 
     pub(crate) fn read_error(&self, error: &std::io::Error) -> IngestError {
-        IngestError::unreadable(format!("cannot read {}: {error}", self.input.name()))
+        IngestError::read_failed(self.input.name(), error)
     }
 }
 
@@ -102,22 +112,25 @@ impl EventFileContext {
 /// user. Changing what is hashed would make a repeated import add duplicates.
 fn derive_event_id(event: &Event, is_rating: bool) -> String {
     let mut hasher = blake3::Hasher::new();
-    let mut add = |bytes: &[u8]| {
-        hasher.update(&(bytes.len() as u64).to_le_bytes());
-        hasher.update(bytes);
-    };
     for text in [&event.item_id, &event.r#type, &event.session_id, &event.recommendation_id] {
-        add(text.as_bytes());
+        hash_field(&mut hasher, text.as_bytes());
     }
-    let value = event.value.filter(|_| !is_rating || event.timestamp_ms.is_none());
-    add(&value.map(f32::to_le_bytes).unwrap_or_default());
-    add(&event.timestamp_ms.unwrap_or(-1).to_le_bytes());
-    add(&event.position.map_or(-1, i64::from).to_le_bytes());
+    let is_timed_rating = is_rating && event.timestamp_ms.is_some();
+    let hashed_value = if is_timed_rating { 0.0 } else { event.value.unwrap_or(0.0) };
+    hash_field(&mut hasher, &hashed_value.to_le_bytes());
+    hash_field(&mut hasher, &event.timestamp_ms.unwrap_or(-1).to_le_bytes());
+    hash_field(&mut hasher, &event.position.map_or(-1, i64::from).to_le_bytes());
     for (key, value) in &event.context {
-        add(key.as_bytes());
-        add(value.as_bytes());
+        hash_field(&mut hasher, key.as_bytes());
+        hash_field(&mut hasher, value.as_bytes());
     }
     hasher.finalize().to_hex()[..16].to_owned()
+}
+
+/// Hashes a field after its length, so that bytes cannot move from one field to the next without changing the hash.
+fn hash_field(hasher: &mut blake3::Hasher, bytes: &[u8]) {
+    hasher.update(&(bytes.len() as u64).to_le_bytes());
+    hasher.update(bytes);
 }
 
 /// Reads events from JSON Lines or Parquet, with the field names of `POST /v1/events` or common synonyms.
@@ -196,6 +209,7 @@ pub struct AdjacencyEventSource {
     current: Option<AdjacencyLine>,
 }
 
+/// The line whose items are being returned.
 struct AdjacencyLine {
     line: u64,
     text: String,
@@ -278,57 +292,43 @@ impl ImportSource for AdjacencyEventSource {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::test_support::{event_defaults, read_rows, rejection, temp_input};
 
-    fn input(text: &[u8]) -> (tempfile::TempDir, InputFile) {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("events");
-        std::fs::write(&path, text).unwrap();
-        let input = InputFile::open(&path).unwrap();
-        (dir, input)
-    }
-
-    fn defaults() -> EventDefaults {
-        EventDefaults {
-            event_type: String::new(),
-            timestamp_ms: Some(7),
-            timestamp_parser: TimestampParser::default(),
-            now_ms: 2_000_000_000_000,
-            unrated: None,
-        }
-    }
-
-    fn all(mut source: impl ImportSource<Record = Event>) -> Vec<SourceRow<Event>> {
-        let rows: Vec<_> = std::iter::from_fn(|| source.next_row().unwrap()).collect();
+    /// Reads all rows, and checks that the source then reports its progress as complete.
+    fn read_to_end(mut source: impl ImportSource<Record = Event>) -> Vec<SourceRow<Event>> {
+        let rows = read_rows(&mut source);
         assert_eq!(source.position(), source.total_size());
         rows
     }
 
-    fn reason(row: &SourceRow<Event>) -> (u64, String) {
-        (row.line, row.record.as_ref().expect_err("a bad line").to_string())
-    }
-
     #[test]
     fn an_adjacency_line_is_an_event_per_item_with_its_own_id() {
-        let (_dir, input) = input(b"u1 a b\tc \nu2\n\n u3 a\nu4 \xff\n");
-        let rows = all(AdjacencyEventSource::open(input, defaults()).unwrap());
-        let pairs: Vec<(u64, &str, &str)> = rows[..4]
-            .iter()
-            .map(|row| (row.line, row.record.as_ref().unwrap()))
-            .map(|(line, event)| (line, event.user_id.as_str(), event.item_id.as_str()))
-            .collect();
-        assert_eq!(pairs, [(1, "u1", "a"), (1, "u1", "b"), (1, "u1", "c"), (4, "u3", "a")]);
+        let (_dir, input) = temp_input(b"u1 a b\tc \nu2\n\n u3 a\nu4 \xff\n");
+        let rows = read_to_end(AdjacencyEventSource::open(input, event_defaults()).unwrap());
+        let expected = [(1, "u1", "a"), (1, "u1", "b"), (1, "u1", "c"), (4, "u3", "a")];
+        for (row, (line, user_id, item_id)) in rows[..4].iter().zip(expected) {
+            let event = row.record.as_ref().unwrap();
+            assert_eq!(row.line, line);
+            assert_eq!(event.user_id, user_id);
+            assert_eq!(event.item_id, item_id);
+        }
         let ids: std::collections::BTreeSet<&str> =
             rows[..3].iter().map(|row| row.record.as_ref().unwrap().event_id.as_str()).collect();
         assert_eq!(ids.len(), 3);
-        assert!(reason(&rows[4]).1.contains("invalid UTF-8"));
+        assert!(rejection(&rows[4]).contains("invalid UTF-8"));
     }
 
     #[test]
     fn a_jsonl_event_keeps_its_own_id_and_gets_one_otherwise() {
-        let (_dir, input) = input(b"{\"event_id\":\"mine\",\"user_id\":\"u\",\"item_id\":\"i\"}\n\n{\"user_id\":\"u\",\"item_id\":\"i\"}\nnonsense\n");
-        let rows = all(JsonlEventSource::open(input, &[], defaults()).unwrap());
+        let text = r#"{"event_id":"mine","user_id":"u","item_id":"i"}
+
+{"user_id":"u","item_id":"i"}
+nonsense
+"#;
+        let (_dir, input) = temp_input(text);
+        let rows = read_to_end(JsonlEventSource::open(input, &[], event_defaults()).unwrap());
         assert_eq!(rows[0].record.as_ref().unwrap().event_id, "mine");
         assert_eq!(rows[1].record.as_ref().unwrap().event_id.len(), 16);
-        assert!(reason(&rows[2]).1.contains("malformed JSON"));
+        assert!(rejection(&rows[2]).contains("malformed JSON"));
     }
 }

@@ -28,7 +28,7 @@ pub struct InputFile {
     name: String,
     size_bytes: u64,
     modified_ms: i64,
-    compression: FileCompression,
+    format: FileFormat,
     encoding: Option<&'static Encoding>,
     partition: Vec<PartitionColumn>,
     /// Bytes of the file that were read so far.
@@ -37,12 +37,24 @@ pub struct InputFile {
 
 /// The compression or container format, detected from the first bytes and not from the file name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum FileCompression {
+enum FileFormat {
     Plain,
     Gzip,
     Zstd,
     /// Not text: each row is read as a JSON object.
     Parquet,
+}
+
+impl FileFormat {
+    fn from_magic_bytes(magic: &[u8]) -> FileFormat {
+        match magic {
+            [0x1f, 0x8b, ..] => FileFormat::Gzip,
+            // The second pattern is a skippable frame, with which the files of pzstd begin.
+            [0x28, 0xb5, 0x2f, 0xfd] | [0x50..=0x5f, 0x2a, 0x4d, 0x18] => FileFormat::Zstd,
+            b"PAR1" => FileFormat::Parquet,
+            _ => FileFormat::Plain,
+        }
+    }
 }
 
 /// The magic bytes, description and hint for formats that people often try to import.
@@ -71,8 +83,7 @@ impl InputFile {
     /// # Errors
     /// The file cannot be read, or has an unsupported format.
     pub fn open_or_empty(path: &Path) -> Result<InputFile> {
-        let io = |error: std::io::Error| IngestError::io(path, &error);
-        let metadata = std::fs::metadata(path).map_err(io)?;
+        let metadata = std::fs::metadata(path).map_err(|error| IngestError::io(path, &error))?;
         if metadata.is_dir() {
             return Err(IngestError::invalid_options(format!("{} is a directory, not a file", path.display())));
         }
@@ -80,8 +91,7 @@ impl InputFile {
             return Err(IngestError::invalid_options(format!("{} is not a regular file", path.display()))
                 .with_hint("write the data to a file first; .gz and .zst files need no unpacking"));
         }
-        let mut magic = Vec::new();
-        File::open(path).map_err(io)?.take(4).read_to_end(&mut magic).map_err(io)?;
+        let magic = read_magic_bytes(path).map_err(|error| IngestError::io(path, &error))?;
         if let Some((_, description, hint)) = UNSUPPORTED_FORMATS.iter().find(|(bytes, ..)| magic.starts_with(bytes)) {
             return Err(IngestError::unreadable(format!("{} is {description}", path.display())).with_hint(*hint));
         }
@@ -91,13 +101,7 @@ impl InputFile {
             name: path.display().to_string(),
             size_bytes: metadata.len(),
             modified_ms: modified.map_or(0, |since| i64::try_from(since.as_millis()).unwrap_or(0)),
-            compression: match magic.as_slice() {
-                [0x1f, 0x8b, ..] => FileCompression::Gzip,
-                // pzstd begins with a skippable frame.
-                [0x28, 0xb5, 0x2f, 0xfd] | [0x50..=0x5f, 0x2a, 0x4d, 0x18] => FileCompression::Zstd,
-                b"PAR1" => FileCompression::Parquet,
-                _ => FileCompression::Plain,
-            },
+            format: FileFormat::from_magic_bytes(&magic),
             encoding: None,
             partition: Vec::new(),
             bytes_read: Arc::default(),
@@ -134,28 +138,32 @@ impl InputFile {
     /// # Errors
     /// The file cannot be opened, or is a Parquet file.
     pub fn lines(&self) -> Result<LineReader> {
-        let io = |error: std::io::Error| IngestError::io(&self.path, &error);
         self.bytes_read.store(0, Relaxed);
-        if self.compression == FileCompression::Parquet {
+        if self.format == FileFormat::Parquet {
             return Err(IngestError::invalid_options(format!("{} is a parquet file", self.name))
                 .with_hint("import it with `docent import jsonl`: its columns are read as keys"));
         }
-        let file = CountingReader { file: File::open(&self.path).map_err(io)?, bytes_read: self.bytes_read.clone() };
-        let file = BufReader::with_capacity(BUFFER_BYTES, file);
-        let decompressed: Box<dyn Read + Send> = match self.compression {
-            FileCompression::Plain | FileCompression::Parquet => Box::new(file),
-            FileCompression::Gzip => Box::new(flate2::bufread::MultiGzDecoder::new(file)),
-            FileCompression::Zstd => Box::new(zstd::stream::read::Decoder::with_buffer(file).map_err(io)?),
-        };
+        let decompressed = self.open_decompressed().map_err(|error| IngestError::io(&self.path, &error))?;
         // UTF-8 is passed through undecoded, so that an invalid byte rejects its line instead of being replaced.
         let encoding = self.encoding.filter(|encoding| *encoding != encoding_rs::UTF_8);
         let text = DecodeReaderBytesBuilder::new().encoding(encoding).utf8_passthru(true).build(decompressed);
         Ok(LineReader::new(Box::new(BufReader::with_capacity(BUFFER_BYTES, text))))
     }
 
+    fn open_decompressed(&self) -> std::io::Result<Box<dyn Read + Send>> {
+        let file = CountingReader { file: File::open(&self.path)?, bytes_read: self.bytes_read.clone() };
+        let file = BufReader::with_capacity(BUFFER_BYTES, file);
+        let decompressed: Box<dyn Read + Send> = match self.format {
+            FileFormat::Plain | FileFormat::Parquet => Box::new(file),
+            FileFormat::Gzip => Box::new(flate2::bufread::MultiGzDecoder::new(file)),
+            FileFormat::Zstd => Box::new(zstd::stream::read::Decoder::with_buffer(file)?),
+        };
+        Ok(decompressed)
+    }
+
     /// Returns true for a Parquet file, which has rows and no lines.
     pub fn is_parquet(&self) -> bool {
-        self.compression == FileCompression::Parquet
+        self.format == FileFormat::Parquet
     }
 
     /// Returns the path as the user wrote it.
@@ -177,6 +185,13 @@ impl InputFile {
     pub fn modified_ms(&self) -> i64 {
         self.modified_ms
     }
+}
+
+/// Reads the first four bytes of a file, or all of a shorter one.
+fn read_magic_bytes(path: &Path) -> std::io::Result<Vec<u8>> {
+    let mut magic = Vec::new();
+    File::open(path)?.take(4).read_to_end(&mut magic)?;
+    Ok(magic)
 }
 
 /// A file that counts the bytes read from it, for progress reports.
@@ -208,7 +223,7 @@ mod tests {
     use super::*;
     use std::io::Write;
 
-    fn write(bytes: &[u8]) -> (tempfile::TempDir, PathBuf) {
+    fn temp_file(bytes: &[u8]) -> (tempfile::TempDir, PathBuf) {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("f");
         std::fs::write(&path, bytes).unwrap();
@@ -216,7 +231,7 @@ mod tests {
     }
 
     fn first_line(bytes: &[u8], encoding: Option<&str>) -> String {
-        let (_dir, path) = write(bytes);
+        let (_dir, path) = temp_file(bytes);
         let input = InputFile::open(&path).unwrap().with_encoding(encoding.map(|name| parse_encoding(name).unwrap()));
         let line = input.lines().unwrap().next_line().unwrap().unwrap();
         assert_eq!(input.position(), input.size_bytes());
@@ -224,12 +239,16 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_cannot_be_read_as_text_says_what_it_is() {
+    fn the_error_for_an_empty_or_unsupported_file_names_the_cause() {
         for (bytes, message) in [(&b""[..], "is empty"), (b"BZh9", "bzip2"), (b"PK\x03\x04xx", "zip archive")] {
-            let (_dir, path) = write(bytes);
+            let (_dir, path) = temp_file(bytes);
             let failure = InputFile::open(&path).unwrap_err();
             assert!(failure.to_string().contains(message), "{failure}");
         }
+    }
+
+    #[test]
+    fn a_missing_file_and_a_directory_are_rejected() {
         assert!(InputFile::open(Path::new("/nowhere/at/all")).unwrap_err().to_string().contains("/nowhere/at/all"));
         assert!(InputFile::open(Path::new("/tmp")).unwrap_err().to_string().contains("directory"));
     }
@@ -248,12 +267,13 @@ mod tests {
         let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
         gzip.write_all(text.as_bytes()).unwrap();
         for packed in [gzip.finish().unwrap(), zstd::encode_all(text.as_bytes(), 1).unwrap()] {
-            for (length, encoding) in (4..packed.len()).zip([None, Some(encoding_rs::WINDOWS_1252)].into_iter().cycle())
-            {
-                let (_dir, path) = write(&packed[..length]);
+            for length in 4..packed.len() {
+                // Every other case also passes through the text decoder, which must not hide the error.
+                let encoding = if length % 2 == 0 { None } else { Some(encoding_rs::WINDOWS_1252) };
+                let (_dir, path) = temp_file(&packed[..length]);
                 let mut lines = InputFile::open(&path).unwrap().with_encoding(encoding).lines().unwrap();
                 let has_error = std::iter::from_fn(|| lines.next_line().transpose()).any(|line| line.is_err());
-                assert!(has_error, "{length} of {} bytes were taken for the whole file", packed.len());
+                assert!(has_error, "a file truncated to {length} of {} bytes was read without an error", packed.len());
             }
         }
     }

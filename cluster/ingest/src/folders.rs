@@ -31,7 +31,7 @@ pub struct FoundFiles {
 pub fn find_files(paths: &[PathBuf]) -> Result<FoundFiles> {
     let mut search = FileSearch::default();
     for path in paths {
-        if is_bookkeeping(path) {
+        if is_marker_file(path) {
             search.skip("not data", path);
         } else if path.is_dir() {
             let found_before = search.inputs.len();
@@ -74,14 +74,16 @@ struct SkippedFiles {
     names: Vec<String>,
 }
 
+/// The state of a walk through the paths of an import.
 #[derive(Default)]
 struct FileSearch {
     inputs: Vec<InputFile>,
     notes: Vec<String>,
+    /// The skipped files, by the reason for skipping them.
     skipped: BTreeMap<&'static str, SkippedFiles>,
-    /// By the canonical path of their table.
+    /// The Delta tables whose logs have been read, by their canonical paths.
     snapshots: BTreeMap<PathBuf, DeltaSnapshot>,
-    /// Canonical paths, because symbolic links can form a cycle.
+    /// The canonical paths of the folders that have been listed. Symbolic links could otherwise cause an endless walk.
     visited_folders: BTreeSet<PathBuf>,
 }
 
@@ -130,7 +132,10 @@ impl FileSearch {
                 inputs.push(InputFile::open(&folder.join(relative))?.with_partition(partition.to_vec()));
             }
         }
-        inputs.into_iter().try_for_each(|input| self.push(input))
+        for input in inputs {
+            self.push(input)?;
+        }
+        Ok(())
     }
 
     fn add_file(&mut self, input: InputFile) -> Result<()> {
@@ -152,6 +157,7 @@ impl FileSearch {
         self.push(input.with_partition(partition))
     }
 
+    /// Returns the newest version of a Delta table, reading its log on first use.
     fn snapshot(&mut self, table: &Path) -> Result<&DeltaSnapshot> {
         match self.snapshots.entry(table.to_owned()) {
             Entry::Occupied(entry) => Ok(entry.into_mut()),
@@ -171,7 +177,7 @@ fn canonicalize(path: &Path) -> Result<PathBuf> {
 }
 
 /// Returns true for the marker files that writers put next to their data, and that a pattern such as `table/*` matches.
-fn is_bookkeeping(path: &Path) -> bool {
+fn is_marker_file(path: &Path) -> bool {
     const NAMES: [&str; 7] =
         ["_SUCCESS", "_metadata", "_common_metadata", "_temporary", "_spark_metadata", "_delta_log", "_change_data"];
     const PREFIXES: [&str; 3] = ["_started_", "_committed_", "deletion_vector_"];
@@ -211,15 +217,18 @@ fn has_iceberg_metadata(folder: &Path) -> bool {
 
 /// Reads the folders named `column=value` directly above a file.
 fn partition_from_path(path: &Path) -> Vec<PartitionColumn> {
-    let decode = |text: &str| percent_encoding::percent_decode_str(text).decode_utf8_lossy().into_owned();
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     let mut columns = Vec::new();
     for folder in path.ancestors().skip(1).map(file_name) {
         let Some((name, value)) = folder.split_once('=').filter(|(name, _)| !name.is_empty()) else { break };
-        let value = (value != NULL_PARTITION).then(|| decode(value));
-        columns.insert(0, PartitionColumn { name: decode(name), value });
+        let value = (value != NULL_PARTITION).then(|| percent_decode(value));
+        columns.insert(0, PartitionColumn { name: percent_decode(name), value });
     }
     columns
+}
+
+fn percent_decode(text: &str) -> String {
+    percent_encoding::percent_decode_str(text).decode_utf8_lossy().into_owned()
 }
 
 #[cfg(test)]
@@ -229,7 +238,7 @@ mod tests {
     use crate::object_reader::ObjectReader;
     use serde_json::{Value, json};
 
-    fn folder_of(files: &[(&str, &str)]) -> tempfile::TempDir {
+    fn temp_folder(files: &[(&str, &str)]) -> tempfile::TempDir {
         let folder = tempfile::tempdir().unwrap();
         for (name, text) in files {
             let path = folder.path().join(name);
@@ -241,13 +250,14 @@ mod tests {
 
     #[test]
     fn a_folder_is_a_table_and_its_subfolders_are_columns() {
-        let folder = folder_of(&[
+        let folder = temp_folder(&[
             ("_SUCCESS", ""),
             ("_temporary/0/part.json", "{}"),
             ("type=add%20to%20cart/day=__HIVE_DEFAULT_PARTITION__/part.json", r#"{"user":"ada"}"#),
             ("type=view/.part.json.crc", "x"),
             ("type=view/part.csv", "user\nbob\n"),
         ]);
+        // The folder is named once as a whole, and once by its entries, as a shell expands `folder/*`.
         for paths in [vec![folder.path().to_owned()], list_entries(folder.path()).unwrap()] {
             let found = find_files(&paths).unwrap();
             assert!(found.notes.concat().contains("_SUCCESS"), "{found:?}");
@@ -263,7 +273,7 @@ mod tests {
     #[test]
     fn tables_whose_log_is_not_read_are_refused() {
         for (marker, format) in [("metadata/v1.metadata.json", "Iceberg"), (".hoodie/hoodie.properties", "Hudi")] {
-            let folder = folder_of(&[(marker, "{}"), ("data/part.parquet", "PAR1")]);
+            let folder = temp_folder(&[(marker, "{}"), ("data/part.parquet", "PAR1")]);
             for path in ["", "data", "data/part.parquet"] {
                 let failure = find_files(&[folder.path().join(path)]).unwrap_err();
                 assert!(failure.to_string().contains(format), "{failure}");

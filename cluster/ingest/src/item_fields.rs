@@ -1,12 +1,15 @@
 //! Parses the fields of an item that CSV cells and JSON strings write in the same way.
 
 use crate::row::RejectReason;
-use crate::{cells, time};
+use crate::{cells, messages};
 
 /// A cell is split into at most this many categories, which is far more than an item may have.
 const MAX_PARSED_CATEGORIES: usize = 10_000;
 
-pub(crate) const NAMELESS_CATEGORIES: &str = "the categories are not used: they are objects without a name";
+/// What MovieLens writes for a movie without genres.
+const NO_GENRES_MARKER: &str = "(no genres listed)";
+
+pub(crate) const NAMELESS_CATEGORIES_WARNING: &str = "the categories are not used: they are objects without a name";
 
 /// Reads a printed list, or names separated by `|`. Returns `None` for a list of objects without names.
 pub(crate) fn parse_categories(text: &str) -> Option<Vec<String>> {
@@ -16,7 +19,7 @@ pub(crate) fn parse_categories(text: &str) -> Option<Vec<String>> {
             text.split('|').filter(|name| !name.is_empty()).take(MAX_PARSED_CATEGORIES).map(str::to_owned).collect()
         }
     };
-    let names = names.iter().map(|name| name.trim()).filter(|name| !name.is_empty() && *name != "(no genres listed)");
+    let names = names.iter().map(|name| name.trim()).filter(|name| !name.is_empty() && *name != NO_GENRES_MARKER);
     Some(names.map(str::to_owned).collect())
 }
 
@@ -25,7 +28,7 @@ pub(crate) fn parse_taken_down(text: &str) -> Result<bool, RejectReason> {
     cells::parse_flag(text).ok_or_else(|| {
         RejectReason::for_field(
             "is_taken_down",
-            format!("{:?} is neither true nor false", time::truncate_for_message(text)),
+            format!("{:?} is neither true nor false", messages::shorten_quote(text)),
         )
     })
 }

@@ -38,7 +38,10 @@ fn count_values(text: &[u8]) -> usize {
     while let Some(byte) = bytes.next() {
         match byte {
             b'"' => is_in_string = !is_in_string,
-            b'\\' => _ = bytes.next(),
+            b'\\' => {
+                // An escaped quote does not end the string.
+                bytes.next();
+            }
             b',' | b'[' | b'{' if !is_in_string => count += 1,
             _ => {}
         }
@@ -56,14 +59,19 @@ pub fn parse_object(line: &[u8]) -> Result<JsonObject> {
 
 /// Writes a whole number as digits. Data frames turn a column of integers into floats as soon as one is missing.
 pub fn integer_digits(number: &serde_json::Number) -> std::result::Result<String, String> {
-    match number.as_f64().filter(|_| number.is_f64()) {
-        None => Ok(number.to_string()),
-        Some(float) if float.fract() != 0.0 => Err(format!("{number} is not a whole number")),
-        Some(float) if float.abs() <= MAX_EXACT_FLOAT => Ok((float as i64).to_string()),
-        Some(_) => Err(format!(
-            "{number} is a floating-point number above 2^53, so its last digits may be lost; write the column as text"
-        )),
+    let float = match number.as_f64() {
+        Some(float) if number.is_f64() => float,
+        _ => return Ok(number.to_string()),
+    };
+    if float.fract() != 0.0 {
+        return Err(format!("{number} is not a whole number"));
     }
+    if float.abs() > MAX_EXACT_FLOAT {
+        return Err(format!(
+            "{number} is a floating-point number above 2^53, so its last digits may be lost; write the column as text"
+        ));
+    }
+    Ok((float as i64).to_string())
 }
 
 impl FieldReader {
@@ -145,7 +153,16 @@ impl FieldReader {
         }
     }
 
-    fn map(&mut self, field: &str) -> Result<BTreeMap<String, String>> {
+    fn position(&mut self, field: &str) -> Result<Option<u32>> {
+        let Some(value) = self.take(field) else { return Ok(None) };
+        match value.as_u64().and_then(|number| u32::try_from(number).ok()) {
+            Some(position) => Ok(Some(position)),
+            None => Err(type_error(field, "a whole number of 1 or more", &value)),
+        }
+    }
+
+    /// Reads an object of attributes or context, with each value in its stored form. Null values are left out.
+    fn string_map(&mut self, field: &str) -> Result<BTreeMap<String, String>> {
         let entries = match self.take(field) {
             None => return Ok(BTreeMap::new()),
             Some(Value::Object(entries)) => entries,
@@ -257,14 +274,8 @@ pub fn event_from_object(object: Map<String, Value>) -> Result<v1::Event> {
         timestamp_ms: fields.time("timestamp")?,
         session_id: fields.optional_id("session_id")?.unwrap_or_default(),
         recommendation_id: fields.optional_id("recommendation_id")?.unwrap_or_default(),
-        position: match fields.take("position") {
-            None => None,
-            Some(value) => match value.as_u64().and_then(|n| u32::try_from(n).ok()) {
-                Some(position) => Some(position),
-                None => return Err(type_error("position", "a whole number of 1 or more", &value)),
-            },
-        },
-        context: fields.map("context")?,
+        position: fields.position("position")?,
+        context: fields.string_map("context")?,
         import: 0,
     };
     fields.reject_unknown_fields(
@@ -284,7 +295,7 @@ pub fn item_from_object(object: Map<String, Value>) -> Result<v1::Item> {
         published_ms: fields.time_with_alias("published_ms", "published")?,
         available_from_ms: fields.time_with_alias("available_from_ms", "available_from")?,
         expires_ms: fields.time_with_alias("expires_ms", "expires_at")?,
-        attributes: fields.map("attributes")?,
+        attributes: fields.string_map("attributes")?,
         is_taken_down: fields.flag("is_taken_down")?.unwrap_or(false),
         events: 0,
     };
@@ -312,7 +323,7 @@ pub fn user_from_object(object: Map<String, Value>) -> Result<v1::User> {
     flags.reject_unknown_fields("collect, recommend, train")?;
     let user = v1::User {
         user_id: fields.id("user_id")?,
-        attributes: fields.map("attributes")?,
+        attributes: fields.string_map("attributes")?,
         consent: Some(consent),
         blocks: fields.ids("blocks")?,
         events: 0,
@@ -330,15 +341,15 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn event(line: &[u8]) -> Result<v1::Event> {
+    fn parse_event(line: &[u8]) -> Result<v1::Event> {
         parse_object(line).and_then(event_from_object)
     }
 
-    fn item(line: &[u8]) -> Result<v1::Item> {
+    fn parse_item(line: &[u8]) -> Result<v1::Item> {
         parse_object(line).and_then(item_from_object)
     }
 
-    fn user(line: &[u8]) -> Result<v1::User> {
+    fn parse_user(line: &[u8]) -> Result<v1::User> {
         parse_object(line).and_then(user_from_object)
     }
 
@@ -362,28 +373,42 @@ mod tests {
             (r#"{"user_id":"#, "", "malformed JSON"),
         ];
         for (line, field, message) in cases {
-            let reason = event(line.as_bytes()).expect_err(line);
+            let reason = parse_event(line.as_bytes()).expect_err(line);
             assert_eq!(reason.field.as_deref().unwrap_or_default(), field, "{line}");
             assert!(reason.message.contains(message), "{line}: {}", reason.message);
         }
-        assert_eq!(user(br#"{"user_id":7}"#).unwrap().user_id, "7");
-        assert_eq!(user(br#"{"user_id":7,"blocks":[8,"i9"]}"#).unwrap().blocks, ["8", "i9"]);
-        let error = user(br#"{"user_id":"u","consent":{"collect":0}}"#).unwrap_err();
-        assert_eq!(error.field.as_deref(), Some("collect"), "an opt-out is never read as consent");
-        assert_eq!(item(br#"{"item_id":"i","categories":[1]}"#).unwrap_err().field.as_deref(), Some("categories[0]"));
+        let error = parse_item(br#"{"item_id":"i","categories":[1]}"#).unwrap_err();
+        assert_eq!(error.field.as_deref(), Some("categories[0]"));
+    }
+
+    #[test]
+    fn ids_may_be_whole_numbers() {
+        assert_eq!(parse_user(br#"{"user_id":7}"#).unwrap().user_id, "7");
+        assert_eq!(parse_user(br#"{"user_id":7,"blocks":[8,"i9"]}"#).unwrap().blocks, ["8", "i9"]);
+    }
+
+    /// Falling back to the default would turn an opt-out into consent.
+    #[test]
+    fn a_consent_flag_that_is_not_a_boolean_is_rejected() {
+        let error = parse_user(br#"{"user_id":"u","consent":{"collect":0}}"#).unwrap_err();
+        assert_eq!(error.field.as_deref(), Some("collect"));
     }
 
     #[test]
     fn a_line_of_too_many_values_is_refused_before_it_is_parsed() {
         let commas = ",0".repeat(MAX_VALUES);
-        assert!(parse_object(format!(r#"{{"a":[0{commas}]}}"#).as_bytes()).unwrap_err().message.contains("more than"));
-        assert!(parse_object(format!(r#"{{"a":"\"{commas}"}}"#).as_bytes()).is_ok());
+        let long_list = format!(r#"{{"a":[0{commas}]}}"#);
+        assert!(parse_object(long_list.as_bytes()).unwrap_err().message.contains("more than"));
+        let long_string = format!(r#"{{"a":"\"{commas}"}}"#);
+        assert!(parse_object(long_string.as_bytes()).is_ok(), "commas inside a string must not count as values");
     }
 
     proptest! {
         #[test]
         fn no_bytes_panic_a_reader(bytes in proptest::collection::vec(any::<u8>(), 0..60)) {
-            let _ = (event(&bytes), item(&bytes), user(&bytes));
+            let _ = parse_event(&bytes);
+            let _ = parse_item(&bytes);
+            let _ = parse_user(&bytes);
         }
     }
 }

@@ -59,6 +59,8 @@ pub mod preview;
 pub mod properties;
 pub mod records;
 pub mod row;
+#[cfg(test)]
+mod test_support;
 pub mod time;
 pub mod warnings;
 

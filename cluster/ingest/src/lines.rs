@@ -7,6 +7,9 @@ use std::io::{BufRead, Read};
 /// The longest line that is read, so that a binary file cannot exhaust memory. The longest possible line of an export,
 /// a user at every limit with all characters escaped, has 18 MB.
 pub const MAX_LINE_BYTES: usize = 20 << 20;
+/// The number of bytes that are kept of a line that is too long.
+const TRUNCATED_LINE_BYTES: usize = 64;
+const UTF8_BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
 /// One line without its line break.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -15,7 +18,7 @@ pub struct InputLine {
     pub number: u64,
     /// The line's bytes, or only its start if `is_too_long`.
     pub bytes: Vec<u8>,
-    /// Longer than [`MAX_LINE_BYTES`]; the rest was skipped.
+    /// Whether the line is longer than [`MAX_LINE_BYTES`].
     pub is_too_long: bool,
 }
 
@@ -83,30 +86,32 @@ impl LineReader {
 
     fn read_line(&mut self) -> std::io::Result<Option<InputLine>> {
         let mut bytes = Vec::new();
-        let read = Read::by_ref(&mut self.input).take(MAX_LINE_BYTES as u64 + 2).read_until(b'\n', &mut bytes)?;
-        if read == 0 {
+        // The two extra bytes leave room for a line break of CR and LF.
+        let mut limited_input = Read::by_ref(&mut self.input).take(MAX_LINE_BYTES as u64 + 2);
+        let bytes_read = limited_input.read_until(b'\n', &mut bytes)?;
+        if bytes_read == 0 {
             return Ok(None);
         }
         self.line_number += 1;
         if bytes.last() == Some(&b'\n') {
             bytes.pop();
-        } else if read > MAX_LINE_BYTES {
-            self.skip_line()?;
+        } else if bytes_read > MAX_LINE_BYTES {
+            self.skip_rest_of_line()?;
         }
         if bytes.last() == Some(&b'\r') {
             bytes.pop();
         }
-        if self.line_number == 1 && bytes.starts_with(b"\xef\xbb\xbf") {
-            bytes.drain(..3);
+        if self.line_number == 1 && bytes.starts_with(UTF8_BYTE_ORDER_MARK) {
+            bytes.drain(..UTF8_BYTE_ORDER_MARK.len());
         }
         let is_too_long = bytes.len() > MAX_LINE_BYTES;
         if is_too_long {
-            bytes.truncate(64);
+            bytes.truncate(TRUNCATED_LINE_BYTES);
         }
         Ok(Some(InputLine { number: self.line_number, bytes, is_too_long }))
     }
 
-    fn skip_line(&mut self) -> std::io::Result<()> {
+    fn skip_rest_of_line(&mut self) -> std::io::Result<()> {
         loop {
             let buffer = self.input.fill_buf()?;
             let end = buffer.iter().position(|&b| b == b'\n');
@@ -124,24 +129,25 @@ mod tests {
     use super::*;
     use std::io::Cursor;
 
-    fn lines(bytes: &[u8]) -> Vec<InputLine> {
+    fn split_lines(bytes: &[u8]) -> Vec<InputLine> {
         let mut lines = LineReader::new(Box::new(Cursor::new(bytes.to_vec())));
         std::iter::from_fn(|| lines.next_line().unwrap()).collect()
     }
 
     #[test]
     fn line_ends_and_the_byte_order_mark_are_not_content() {
-        let got: Vec<Vec<u8>> = lines(b"\xef\xbb\xbfa\r\n\nb\rc\nlast").into_iter().map(|line| line.bytes).collect();
-        assert_eq!(got, [&b"a"[..], b"", b"b\rc", b"last"]);
-        assert_eq!(lines(b"a\n").len(), 1);
-        assert!(lines(b"").is_empty());
+        let parsed: Vec<Vec<u8>> =
+            split_lines(b"\xef\xbb\xbfa\r\n\nb\rc\nlast").into_iter().map(|line| line.bytes).collect();
+        assert_eq!(parsed, [&b"a"[..], b"", b"b\rc", b"last"]);
+        assert_eq!(split_lines(b"a\n").len(), 1);
+        assert!(split_lines(b"").is_empty());
     }
 
     #[test]
     fn bad_bytes_are_named_by_line_and_byte() {
-        let got = lines(b"ok\nab\xff\n");
-        assert!(got[0].text().is_ok());
-        let reason = got[1].text().unwrap_err();
+        let parsed = split_lines(b"ok\nab\xff\n");
+        assert!(parsed[0].text().is_ok());
+        let reason = parsed[1].text().unwrap_err();
         assert!(reason.message.contains("invalid UTF-8 at byte 3"), "{reason}");
     }
 
@@ -149,10 +155,13 @@ mod tests {
     fn an_overlong_line_is_skipped_without_being_buffered() {
         let mut bytes = vec![b'x'; MAX_LINE_BYTES + 100_000];
         bytes.extend_from_slice(b"\nnext\n");
-        let got = lines(&bytes);
-        assert!(got[0].is_too_long && got[0].bytes.len() == 64);
-        assert_eq!((got[1].number, got[1].bytes.as_slice(), got.len()), (2, &b"next"[..], 2));
+        let parsed = split_lines(&bytes);
+        assert_eq!(parsed.len(), 2);
+        assert!(parsed[0].is_too_long);
+        assert_eq!(parsed[0].bytes.len(), TRUNCATED_LINE_BYTES);
+        assert_eq!(parsed[1].number, 2);
+        assert_eq!(parsed[1].bytes, b"next");
         let exact = vec![b'x'; MAX_LINE_BYTES];
-        assert!(!lines(&exact)[0].is_too_long);
+        assert!(!split_lines(&exact)[0].is_too_long);
     }
 }

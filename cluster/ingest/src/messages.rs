@@ -2,6 +2,8 @@
 
 /// The length at which a field name or message is truncated. Both may quote input of any length.
 const MAX_REASON_BYTES: usize = 1_000;
+/// The number of characters of a cell that a message quotes.
+const MAX_QUOTED_CHARS: usize = 40;
 
 /// Truncates a message that quotes the input to a bounded length.
 pub(crate) fn truncate_message(text: String) -> String {
@@ -11,11 +13,21 @@ pub(crate) fn truncate_message(text: String) -> String {
     format!("{}...", &text[..text.floor_char_boundary(MAX_REASON_BYTES)])
 }
 
+/// Shortens a piece of the input, so that a message can quote it.
+pub(crate) fn shorten_quote(text: &str) -> String {
+    match text.char_indices().nth(MAX_QUOTED_CHARS) {
+        Some((end, _)) => format!("{}...", &text[..end]),
+        None => text.to_owned(),
+    }
+}
+
 /// Formats a count with grouped thousands and a regular noun: `1 file`, `1,200 files`.
 pub(crate) fn pluralize(count: u64, noun: &str) -> String {
     let mut digits = count.to_string();
-    for position in (1..digits.len()).rev().skip(2).step_by(3) {
-        digits.insert(position, ',');
+    let mut group_start = digits.len();
+    while group_start > 3 {
+        group_start -= 3;
+        digits.insert(group_start, ',');
     }
     let plural = if count == 1 { "" } else { "s" };
     format!("{digits} {noun}{plural}")

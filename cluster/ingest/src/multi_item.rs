@@ -1,7 +1,7 @@
 //! Splits cells that hold several items. A suffix on each item may give its event type, as in MIND's `N5-1 N3-0`.
 
+use crate::messages;
 use crate::row::RejectReason;
-use crate::time;
 use docent_proto::v1::Event;
 
 /// The maximum number of items in one cell. They are all in memory at once, and no list of impressions is this long.
@@ -19,6 +19,7 @@ pub struct MultiItemFormat {
 /// The events of one cell. They are made one at a time, because each has a copy of the line's other fields.
 #[derive(Debug, Default)]
 pub struct CellEvents {
+    /// The fields that all events of the cell share.
     template: Event,
     items: std::vec::IntoIter<String>,
 }
@@ -67,7 +68,7 @@ impl MultiItemFormat {
             let suffixes: Vec<&str> = self.item_suffixes.iter().map(|(suffix, _)| suffix.as_str()).collect();
             let message = format!(
                 "{:?} has none of the endings {}",
-                time::truncate_for_message(&event.item_id),
+                messages::shorten_quote(&event.item_id),
                 suffixes.join(", ")
             );
             return Err(RejectReason::for_field("item_id", message));

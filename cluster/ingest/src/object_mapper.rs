@@ -7,7 +7,7 @@ use crate::parquet::unreadable_reason;
 use crate::row::{EntityUpdate, RejectReason};
 use crate::time::{self, TimestampParser};
 use crate::warnings::ImportWarnings;
-use crate::{cells, item_fields};
+use crate::{cells, item_fields, messages};
 use docent_proto::v1::{Event, Item, User};
 use serde_json::{Value, json};
 
@@ -54,7 +54,7 @@ impl ObjectMapper {
                 Some(categories) => {
                     mapped.fields.insert("categories".to_owned(), categories);
                 }
-                None => self.warnings.record(item_fields::NAMELESS_CATEGORIES),
+                None => self.warnings.record(item_fields::NAMELESS_CATEGORIES_WARNING),
             }
         }
         for field in ["title", "description"] {
@@ -62,15 +62,7 @@ impl ObjectMapper {
         }
         let keys: Vec<String> = mapped.fields.keys().cloned().collect();
         let mut update = mapped.into_update(json::item_from_object, &self.warnings)?;
-        update.remove_empty_fields(|field| {
-            let exported_name = match field {
-                "published" => "published_ms",
-                "available_from" => "available_from_ms",
-                "expires_at" => "expires_ms",
-                same => same,
-            };
-            keys.iter().any(|key| key == field || key == exported_name)
-        });
+        update.remove_empty_fields(|field| keys.iter().any(|key| key == field || key == exported_name(field)));
         Ok(update)
     }
 
@@ -81,7 +73,8 @@ impl ObjectMapper {
             &columns::USER_FIELDS,
             &["consent", "blocks", "events", "attributes", "merged_into", "merged", "last_erased_ms"],
         )?;
-        // Another system's file may use these names for ordinary attributes, which the value's type reveals.
+        // In a file from another system these keys may be ordinary attributes. They are taken as fields only if their
+        // values have the types that an export writes.
         for key in ["merged_into", "merged"] {
             if let Some(value) = mapped.fields.remove(key) {
                 let has_export_type = if key == "merged" { value.is_array() } else { value.is_string() };
@@ -135,16 +128,13 @@ impl ObjectMapper {
                 source_keys.push((field.clone(), key.clone()));
             }
         }
-        for (field, synonyms) in synonyms_by_field.iter().filter(|(field, _)| !self.is_mapped(field)) {
-            let find_key = |name: &str| unmapped.keys().find(|key| columns::normalize_name(key) == name).cloned();
-            let key = if unmapped.contains_key(*field) {
-                Some((*field).to_owned())
-            } else {
-                synonyms.iter().copied().flatten().find_map(|name| find_key(name))
-            };
-            if let Some((key, value)) = key.and_then(|key| unmapped.remove_entry(&key)) {
-                fields.insert((*field).to_owned(), value);
-                source_keys.push(((*field).to_owned(), key));
+        for &(field, synonyms) in synonyms_by_field {
+            if !self.is_mapped(field)
+                && let Some(key) = find_key(&unmapped, field, synonyms)
+                && let Some(value) = unmapped.remove(&key)
+            {
+                fields.insert(field.to_owned(), value);
+                source_keys.push((field.to_owned(), key));
             }
         }
         let mapped = MappedObject { fields, unmapped, source_keys };
@@ -201,7 +191,7 @@ impl MappedObject {
             for (key, value) in self.unmapped {
                 if let Some(reason) = unreadable_reason(&value) {
                     warnings.record(format!("the field {key} is not used: {reason}"));
-                } else if value.is_object() || value.is_array() && json::join_list(&value).is_none() {
+                } else if value.is_object() || (value.is_array() && json::join_list(&value).is_none()) {
                     warnings.record(format!("the field {key} is not used: it is not a single value"));
                 } else {
                     let is_empty = value == "" || value.as_array().is_some_and(Vec::is_empty);
@@ -216,6 +206,29 @@ impl MappedObject {
         }
         Ok(update)
     }
+}
+
+/// Returns the key under which an export writes a field of an item.
+fn exported_name(field: &str) -> &str {
+    match field {
+        "published" => "published_ms",
+        "available_from" => "available_from_ms",
+        "expires_at" => "expires_ms",
+        other => other,
+    }
+}
+
+/// Returns the key that holds a field: the field's own name if the object has it, or else the most preferred synonym.
+fn find_key(object: &JsonObject, field: &str, synonyms: &[&[&str]]) -> Option<String> {
+    if object.contains_key(field) {
+        return Some(field.to_owned());
+    }
+    for synonym in synonyms.iter().copied().flatten() {
+        if let Some(key) = object.keys().find(|key| columns::normalize_name(key) == *synonym) {
+            return Some(key.clone());
+        }
+    }
+    None
 }
 
 /// Removes and returns the value at `path`, which is a key or a dotted path into nested objects.
@@ -234,7 +247,7 @@ fn coerce_to_number(value: Value) -> Result<Value, String> {
         Some("") => Ok(Value::Null),
         Some(text) => match text.parse::<f64>() {
             Ok(number) => Ok(json!(number)),
-            Err(_) => Err(format!("{:?} is not a number", time::truncate_for_message(text))),
+            Err(_) => Err(format!("{:?} is not a number", messages::shorten_quote(text))),
         },
     }
 }
@@ -293,47 +306,54 @@ fn coerce_categories(value: Value) -> Option<Value> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::test_support::owned_pairs;
 
     fn parse(line: &[u8]) -> JsonObject {
         json::parse_object(line).unwrap()
     }
 
-    fn objects(map: &[(&str, &str)]) -> ObjectMapper {
-        let map = map.iter().map(|(field, key)| ((*field).to_owned(), (*key).to_owned())).collect();
-        ObjectMapper { map, ..ObjectMapper::default() }
+    fn mapper_with(map: &[(&str, &str)]) -> ObjectMapper {
+        ObjectMapper { map: owned_pairs(map), ..ObjectMapper::default() }
     }
 
     #[test]
     fn synonyms_map_a_review_to_an_event_and_unused_keys_are_reported() {
         let line = br#"{"rating":"5.0","title":"Good","asin":"B1","parent_asin":"B0","user_id":"j1","timestamp":1600000000,"ok":true}"#;
-        let objects = objects(&[]);
-        let (event, is_rating) = objects.read_event(parse(line)).unwrap();
-        assert_eq!((event.user_id.as_str(), event.item_id.as_str(), event.value), ("j1", "B0", Some(5.0)));
-        assert_eq!((event.timestamp_ms, is_rating), (Some(1_600_000_000_000), true));
-        let warnings: Vec<String> = objects.warnings.counts().into_keys().collect();
+        let mapper = mapper_with(&[]);
+        let (event, is_rating) = mapper.read_event(parse(line)).unwrap();
+        assert_eq!(event.user_id, "j1");
+        assert_eq!(event.item_id, "B0");
+        assert_eq!(event.value, Some(5.0));
+        assert_eq!(event.timestamp_ms, Some(1_600_000_000_000));
+        assert!(is_rating);
+        let warnings: Vec<String> = mapper.warnings.counts().into_keys().collect();
         assert_eq!(warnings, ["the field asin is not used", "the field ok is not used", "the field title is not used"]);
     }
 
     #[test]
     fn an_explicit_map_reaches_nested_keys_and_overrides_synonyms() {
-        let objects = objects(&[("user_id", "who.id"), ("item_id", "what")]);
-        let (event, is_rating) =
-            objects.read_event(parse(br#"{"user_id":"no","who":{"id":7},"what":"x","price":3}"#)).unwrap();
-        assert_eq!((event.user_id.as_str(), event.item_id.as_str(), is_rating), ("7", "x", false));
-        assert_eq!(objects.read_event(parse(b"{}")).unwrap_err().field.as_deref(), Some("user_id"));
+        let mapper = mapper_with(&[("user_id", "who.id"), ("item_id", "what")]);
+        let line = br#"{"user_id":"no","who":{"id":7},"what":"x","price":3}"#;
+        let (event, is_rating) = mapper.read_event(parse(line)).unwrap();
+        assert_eq!(event.user_id, "7");
+        assert_eq!(event.item_id, "x");
+        assert!(!is_rating);
+        assert_eq!(mapper.read_event(parse(b"{}")).unwrap_err().field.as_deref(), Some("user_id"));
     }
 
     #[test]
     fn a_context_and_a_position_may_be_written_as_text() {
         let line = br#"{"user_id":1.0,"item_id":"i","context":"{\"page\":\"home\"}","position":"3"}"#;
-        let (event, _) = objects(&[]).read_event(parse(line)).unwrap();
-        assert_eq!((&*event.user_id, &*event.context["page"], event.position), ("1", "home", Some(3)));
+        let (event, _) = mapper_with(&[]).read_event(parse(line)).unwrap();
+        assert_eq!(event.user_id, "1");
+        assert_eq!(event.context["page"], "home");
+        assert_eq!(event.position, Some(3));
     }
 
     #[test]
     fn null_removes_a_field_and_a_missing_key_keeps_it() {
         let line = br#"{"id":"a","name":null,"expires_ms":null,"sale":null,"tag":"","attributes":{"a":null,"b":""}}"#;
-        let update = objects(&[]).read_item(parse(line)).unwrap();
+        let update = mapper_with(&[]).read_item(parse(line)).unwrap();
         assert_eq!(update.removed_fields, ["title", "expires_at"]);
         assert_eq!(update.removed_attributes, ["a", "sale", "tag"]);
         assert_eq!(update.record.attributes, [("b".to_owned(), String::new())].into());
@@ -342,10 +362,12 @@ mod tests {
     #[test]
     fn unmapped_keys_of_an_item_become_attributes() {
         let line = br#"{"parent_asin":"B0","title":"Lamp","categories":[["Home","Light"]],"price":9.5,"images":[{}],"year":1999}"#;
-        let objects = objects(&[]);
-        let item = objects.read_item(parse(line)).unwrap().record;
-        assert_eq!((item.item_id.as_str(), item.categories.len(), item.attributes["price"].as_str()), ("B0", 2, "9.5"));
+        let mapper = mapper_with(&[]);
+        let item = mapper.read_item(parse(line)).unwrap().record;
+        assert_eq!(item.item_id, "B0");
+        assert_eq!(item.categories.len(), 2);
+        assert_eq!(item.attributes["price"], "9.5");
         assert_eq!(item.published_ms, time::year_start_ms(1999));
-        assert_eq!(objects.warnings.counts().len(), 1);
+        assert_eq!(mapper.warnings.counts().len(), 1);
     }
 }

@@ -38,8 +38,9 @@ impl ObjectReader {
     /// The rest of the file cannot be read.
     pub fn next_object(&mut self) -> Result<Option<SourceRow<JsonObject>>> {
         let mut row = match &mut self.format {
-            ObjectFormat::JsonLines(lines) => next_json_line(lines)
-                .map_err(|error| IngestError::unreadable(format!("cannot read {}: {error}", self.input.name())))?,
+            ObjectFormat::JsonLines(lines) => {
+                next_json_line(lines).map_err(|error| IngestError::read_failed(self.input.name(), &error))?
+            }
             ObjectFormat::Parquet(rows) => {
                 let row = rows.next_row()?;
                 self.input.set_position(rows.progress(self.input.size_bytes()));

@@ -25,7 +25,7 @@ pub(crate) use values::unreadable_reason;
 /// A row, or the reason why this row alone cannot be imported.
 type RowResult = Result<JsonObject, RejectReason>;
 
-/// Decodes the rows of a file. [`ParquetRows`] does not trust it to deliver all of them.
+/// Decodes the rows of a file. [`ParquetRows`] counts them, so that a decoder that ends early is noticed.
 trait RowDecoder: Send {
     fn next_row(&mut self) -> Result<Option<RowResult>, ParquetError>;
 }
@@ -76,7 +76,8 @@ fn read_error(name: &str, reason: &str) -> IngestError {
     IngestError::unreadable(format!("{name} cannot be read as a parquet file: {reason}"))
 }
 
-/// Runs library code on outside input. After an error the caller never uses the decoder again.
+/// Runs the Parquet library on untrusted input, and turns its errors and panics into a message. The caller must not use
+/// the decoder again after an error.
 fn catch_panic<T>(work: impl FnOnce() -> Result<T, ParquetError>) -> Result<T, String> {
     match catch_unwind(AssertUnwindSafe(work)) {
         Ok(Ok(value)) => Ok(value),

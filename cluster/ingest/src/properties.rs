@@ -22,8 +22,10 @@ const MAX_BUFFERED_BYTES: usize = 256 << 20;
 const ENTRY_BYTES: usize = 100;
 /// Memory overhead per item, excluding its id: its place in the table, and the first node of its map.
 const ITEM_BYTES: usize = 900;
-/// Bytes of one item's properties, several times what a valid item can have.
+/// The maximum memory of one item's properties. It is several times what a valid item can have.
 const MAX_ITEM_BYTES: usize = 1 << 20;
+/// A hash range is not split beyond this many bits.
+const MAX_RANGE_BITS: u32 = 32;
 
 /// Reads items from one or more property tables.
 pub struct PropertyTableSource {
@@ -33,7 +35,9 @@ pub struct PropertyTableSource {
     hasher: RandomState,
     /// The hash ranges that still need a pass.
     pending_ranges: Vec<ItemHashRange>,
+    /// The pass that is in progress, if any.
     pass: Option<TablePass>,
+    /// The items of the last finished pass that have not been returned yet, with their ids.
     ready_items: std::vec::IntoIter<(String, ItemProperties)>,
     warnings: ImportWarnings,
     /// The properties that `--map` names and that no line has had yet.
@@ -77,25 +81,34 @@ struct TablePass {
 struct ItemProperties {
     /// The number of the item's first line.
     line: u64,
-    /// Each property's timestamp, if it has one, and its value.
-    properties: BTreeMap<String, (Option<i64>, String)>,
+    properties: BTreeMap<String, PropertyValue>,
     /// The memory of `properties`.
     bytes: usize,
     /// Set once `bytes` has exceeded [`MAX_ITEM_BYTES`]. The properties are then dropped, and the item is rejected.
     is_too_large: bool,
 }
 
+/// The newest value of a property.
+struct PropertyValue {
+    timestamp_ms: Option<i64>,
+    text: String,
+}
+
 impl ItemProperties {
-    /// Keeps the newest value of a property.
-    fn set(&mut self, property: String, timestamp_ms: Option<i64>, value: String) {
+    fn new(line: u64) -> ItemProperties {
+        ItemProperties { line, properties: BTreeMap::new(), bytes: 0, is_too_large: false }
+    }
+
+    /// Sets a property, unless it already has a newer value. Of two values with the same time, the later line wins.
+    fn set(&mut self, property: String, value: PropertyValue) {
         match self.properties.entry(property) {
             Entry::Vacant(entry) => {
-                self.bytes += ENTRY_BYTES + entry.key().len() + value.len();
-                entry.insert((timestamp_ms, value));
+                self.bytes += ENTRY_BYTES + entry.key().len() + value.text.len();
+                entry.insert(value);
             }
-            Entry::Occupied(mut last) if timestamp_ms >= last.get().0 => {
-                self.bytes = self.bytes + value.len() - last.get().1.len();
-                last.insert((timestamp_ms, value));
+            Entry::Occupied(mut stored) if value.timestamp_ms >= stored.get().timestamp_ms => {
+                self.bytes = self.bytes + value.text.len() - stored.get().text.len();
+                stored.insert(value);
             }
             Entry::Occupied(_) => {}
         }
@@ -111,8 +124,7 @@ impl ItemProperties {
 struct PropertyLine {
     item_id: String,
     property: String,
-    timestamp_ms: Option<i64>,
-    value: String,
+    value: PropertyValue,
 }
 
 impl PropertyTableSource {
@@ -169,8 +181,8 @@ impl PropertyTableSource {
     /// Returns the next record of the pass, moving on to the next file at the end of one.
     fn next_record(&self, pass: &mut TablePass) -> Result<Option<DelimitedRecord>> {
         loop {
-            let unreadable = |error| IngestError::unreadable(format!("cannot read {}: {error}", self.name));
-            if let Some(record) = pass.records.next_record().map_err(unreadable)? {
+            let record = pass.records.next_record().map_err(|error| IngestError::read_failed(&self.name, &error))?;
+            if let Some(record) = record {
                 return Ok(Some(record));
             }
             if pass.file_index + 1 == self.tables.len() {
@@ -183,39 +195,60 @@ impl PropertyTableSource {
 
     fn parse_line(&self, file_index: usize, fields: &[String]) -> Result<PropertyLine, RejectReason> {
         let (_, table) = &self.tables[file_index];
-        let text = |field: &str| table.cell(fields, field).unwrap_or_default().to_owned();
         let timestamp_ms = self.options.timestamp_parser.parse_cell("timestamp", table.cell(fields, "timestamp"))?;
-        let item_id = text("item_id");
+        let item_id = table.cell_or_empty(fields, "item_id");
         if item_id.is_empty() {
             return Err(RejectReason::for_field("item_id", "is empty"));
         }
-        let property = text("property");
+        let property = table.cell_or_empty(fields, "property");
         if property.is_empty() {
             return Err(RejectReason::for_field("property", "is empty"));
         }
-        Ok(PropertyLine { item_id, property, timestamp_ms, value: text("value") })
+        let value = PropertyValue { timestamp_ms, text: table.cell_or_empty(fields, "value") };
+        Ok(PropertyLine { item_id, property, value })
     }
 
     /// Buffers a property if its item belongs to this pass. If the buffer is full, defers half of the items to a later
     /// pass.
     fn buffer_property(&mut self, pass: &mut TablePass, line: u64, parsed: PropertyLine) {
-        let PropertyLine { item_id: item, property, timestamp_ms, value } = parsed;
-        if !pass.range.contains(self.hasher.hash_one(&item)) {
+        let PropertyLine { item_id, property, value } = parsed;
+        if !pass.range.contains(self.hasher.hash_one(&item_id)) {
             return;
         }
-        if !pass.items.contains_key(&item) {
-            pass.buffered_bytes += ITEM_BYTES + item.len();
+        if !pass.items.contains_key(&item_id) {
+            pass.buffered_bytes += ITEM_BYTES + item_id.len();
         }
-        let new = || ItemProperties { line, properties: BTreeMap::new(), bytes: 0, is_too_large: false };
-        let properties = pass.items.entry(item).or_insert_with(new);
+        let properties = pass.items.entry(item_id).or_insert_with(|| ItemProperties::new(line));
         pass.buffered_bytes -= properties.bytes;
-        properties.set(property, timestamp_ms, value);
+        properties.set(property, value);
         pass.buffered_bytes += properties.bytes;
-        if pass.buffered_bytes > self.max_buffered_bytes && pass.items.len() > 1 && pass.range.bits < 32 {
+
+        let can_split = pass.items.len() > 1 && pass.range.bits < MAX_RANGE_BITS;
+        if pass.buffered_bytes > self.max_buffered_bytes && can_split {
             self.pending_ranges.push(pass.range.split_off_half());
-            pass.items.retain(|item, _| pass.range.contains(self.hasher.hash_one(item)));
+            pass.items.retain(|id, _| pass.range.contains(self.hasher.hash_one(id)));
             pass.buffered_bytes = pass.items.iter().map(|(id, item)| ITEM_BYTES + id.len() + item.bytes).sum();
         }
+    }
+
+    /// Returns the pass in progress, or starts the next one. Returns `None` when all hash ranges are done.
+    fn take_or_start_pass(&mut self) -> Result<Option<TablePass>> {
+        if let Some(pass) = self.pass.take() {
+            return Ok(Some(pass));
+        }
+        let Some(range) = self.pending_ranges.pop() else { return Ok(None) };
+        let records = self.open_records(0)?;
+        Ok(Some(TablePass { range, file_index: 0, records, items: HashMap::new(), buffered_bytes: 0 }))
+    }
+
+    /// Queues the items of a pass that has read all files, in the order of their first lines.
+    fn finish_pass(&mut self, pass: TablePass) {
+        for property in std::mem::take(&mut self.unseen_mapped_properties) {
+            self.warnings.record(format!("--map names the property {property:?}, and no line has it"));
+        }
+        let mut items: Vec<_> = pass.items.into_iter().collect();
+        items.sort_unstable_by_key(|(_, properties)| properties.line);
+        self.ready_items = items.into_iter();
     }
 
     /// Builds an item by treating its properties as the columns of a single row.
@@ -224,7 +257,7 @@ impl PropertyTableSource {
             return Err(RejectReason::for_line(format!("the item's properties take more than {MAX_ITEM_BYTES} bytes")));
         }
         let (names, fields): (Vec<String>, Vec<String>) =
-            properties.properties.into_iter().map(|(name, (_, value))| (name, value)).unzip();
+            properties.properties.into_iter().map(|(name, value)| (name, value.text)).unzip();
         let map: Vec<_> = self.options.dialect.map.iter().filter(|(_, name)| names.contains(name)).cloned().collect();
         let columns = ColumnMapping::from_header(&self.name, &names, &columns::ITEM_FIELDS, &[], &map)
             .map_err(|error| RejectReason::for_line(error.to_string()))?;
@@ -262,15 +295,15 @@ impl ImportSource for PropertyTableSource {
     }
 
     fn plan_notes(&self) -> Vec<String> {
-        let columns = self
-            .tables
-            .iter()
-            .map(|(input, table)| format!("{}: {}", input.name(), columns::describe_mapping(&table.mapped_fields())));
+        let mut notes = Vec::new();
+        for (input, table) in &self.tables {
+            notes.push(format!("{}: {}", input.name(), columns::describe_mapping(&table.mapped_fields())));
+        }
         let name = &self.name;
-        let note = format!(
+        notes.push(format!(
             "{name}: each line holds one property: an item that occurs in several lines gets the newest value of each"
-        );
-        columns.chain([note]).collect()
+        ));
+        notes
     }
 
     fn warnings(&self) -> ImportWarnings {
@@ -282,26 +315,9 @@ impl ImportSource for PropertyTableSource {
             if let Some((id, properties)) = self.ready_items.next() {
                 return Ok(Some(SourceRow { line: properties.line, record: self.build_item(id, properties) }));
             }
-            let mut pass = match self.pass.take() {
-                Some(pass) => pass,
-                None => match self.pending_ranges.pop() {
-                    Some(range) => TablePass {
-                        range,
-                        file_index: 0,
-                        records: self.open_records(0)?,
-                        items: HashMap::new(),
-                        buffered_bytes: 0,
-                    },
-                    None => return Ok(None),
-                },
-            };
+            let Some(mut pass) = self.take_or_start_pass()? else { return Ok(None) };
             let Some(DelimitedRecord { line, fields }) = self.next_record(&mut pass)? else {
-                for property in std::mem::take(&mut self.unseen_mapped_properties) {
-                    self.warnings.record(format!("--map names the property {property:?}, and no line has it"));
-                }
-                let mut items: Vec<_> = pass.items.into_iter().collect();
-                items.sort_unstable_by_key(|(_, properties)| properties.line);
-                self.ready_items = items.into_iter();
+                self.finish_pass(pass);
                 continue;
             };
             // Every pass sees the bad lines, so only the first pass reports them.
@@ -331,29 +347,23 @@ fn is_table_column((field, _): &(String, String)) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::test_support::{owned_pairs, read_entities, temp_input};
 
-    fn open(text: &str, map: &[(&str, &str)]) -> (tempfile::TempDir, Option<PropertyTableSource>) {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("properties.csv");
-        std::fs::write(&path, text).unwrap();
-        let mut reading = EntityReadOptions::default();
-        reading.dialect.map = map.iter().map(|(field, name)| ((*field).to_owned(), (*name).to_owned())).collect();
-        let input = InputFile::open(&path).unwrap();
-        let table = PropertyTableSource::detect_columns(&input, &reading).unwrap();
-        let opened = table.map(|table| PropertyTableSource::new(vec![(input, table)], reading));
-        (dir, opened)
-    }
-
-    fn all(mut properties: PropertyTableSource) -> Vec<SourceRow<Item>> {
-        let rows = std::iter::from_fn(|| properties.next_row().unwrap());
-        rows.map(|SourceRow { line, record }| SourceRow { line, record: record.map(|update| update.record) }).collect()
+    /// Opens a file as a property table. The source is `None` if the file is not one.
+    fn open_table(text: &str, map: &[(&str, &str)]) -> (tempfile::TempDir, Option<PropertyTableSource>) {
+        let (dir, input) = temp_input(text);
+        let mut options = EntityReadOptions::default();
+        options.dialect.map = owned_pairs(map);
+        let columns = PropertyTableSource::detect_columns(&input, &options).unwrap();
+        let source = columns.map(|columns| PropertyTableSource::new(vec![(input, columns)], options));
+        (dir, source)
     }
 
     #[test]
     fn the_properties_of_one_item_are_bounded() {
         let lines: String = (0..MAX_ITEM_BYTES / ENTRY_BYTES).map(|number| format!("big,p{number},1\n")).collect();
-        let (_dir, properties) = open(&format!("item,property,value\n{lines}small,p,1\n"), &[]);
-        let rows = all(properties.unwrap());
+        let (_dir, source) = open_table(&format!("item,property,value\n{lines}small,p,1\n"), &[]);
+        let rows = read_entities(source.unwrap());
         assert!(rows[0].record.as_ref().unwrap_err().message.contains("properties take more than"));
         assert!(rows[1].record.is_ok());
     }
@@ -362,33 +372,35 @@ mod tests {
     fn an_item_has_the_newest_value_of_each_property() {
         let text = "timestamp,itemid,property,value\n1435460400000,g1,available,0\n1433041200000,g1,available,1\n\
                     1433041200000,g1,categoryid,209\n1433041200000,,x,1\n1433041200000,g2,title,Lamp\n";
-        let (_dir, properties) = open(text, &[("categories", "categoryid")]);
-        let rows = all(properties.unwrap());
+        let (_dir, source) = open_table(text, &[("categories", "categoryid")]);
+        let rows = read_entities(source.unwrap());
         assert_eq!(rows[0].record.as_ref().unwrap_err().field.as_deref(), Some("item_id"));
         let items: Vec<&Item> = rows[1..].iter().map(|row| row.record.as_ref().unwrap()).collect();
-        assert_eq!(
-            (&*items[0].item_id, &*items[0].categories, &*items[0].attributes["available"]),
-            ("g1", &["209".to_owned()][..], "0")
-        );
-        assert_eq!((&*items[1].item_id, &*items[1].title, rows[2].line), ("g2", "Lamp", 6));
+        assert_eq!(items[0].item_id, "g1");
+        assert_eq!(items[0].categories, ["209"]);
+        assert_eq!(items[0].attributes["available"], "0");
+        assert_eq!(items[1].item_id, "g2");
+        assert_eq!(items[1].title, "Lamp");
+        assert_eq!(rows[2].line, 6);
     }
 
     #[test]
     fn a_table_with_other_columns_is_not_a_property_table() {
-        assert!(open("id,property,value,city\n1,house,100000,Bonn\n", &[]).1.is_none());
-        assert!(open("id,title\n1,Lamp\n", &[]).1.is_none());
+        for text in ["id,property,value,city\n1,house,100000,Bonn\n", "id,title\n1,Lamp\n"] {
+            let (_dir, source) = open_table(text, &[]);
+            assert!(source.is_none(), "{text}");
+        }
     }
 
     #[test]
     fn a_table_that_does_not_fit_is_read_in_parts() {
         let lines = (0..300).map(|n| format!("i{},p{},{n}\n", n % 100, n / 100));
         let text = format!("item,property,value\n{}", lines.collect::<String>());
-        let (_dir, properties) = open(&text, &[]);
-        let rows = all(PropertyTableSource { max_buffered_bytes: 10 * ITEM_BYTES, ..properties.unwrap() });
-        let mut ids: Vec<&str> = rows.iter().map(|row| &*row.record.as_ref().unwrap().item_id).collect();
+        let (_dir, source) = open_table(&text, &[]);
+        let rows = read_entities(PropertyTableSource { max_buffered_bytes: 10 * ITEM_BYTES, ..source.unwrap() });
+        assert_eq!(rows.len(), 100);
         assert!(rows.iter().all(|row| row.record.as_ref().unwrap().attributes.len() == 3));
-        ids.sort_unstable();
-        ids.dedup();
-        assert_eq!((ids.len(), rows.len()), (100, 100));
+        let ids: BTreeSet<&str> = rows.iter().map(|row| row.record.as_ref().unwrap().item_id.as_str()).collect();
+        assert_eq!(ids.len(), 100);
     }
 }

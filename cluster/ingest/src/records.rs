@@ -71,7 +71,8 @@ impl DelimitedReader {
         if fields.len() > MAX_FIELDS {
             return Err(RejectReason::for_line(format!("the line has more than {MAX_FIELDS} fields")));
         }
-        if std::mem::take(&mut self.is_header_next) {
+        if self.is_header_next {
+            self.is_header_next = false;
             self.partition.retain(|column| !fields.iter().any(|name| name.trim() == column.name));
             fields.extend(self.partition.iter().map(|column| column.name.clone()));
         } else {
@@ -105,18 +106,18 @@ impl DelimitedReader {
     /// Parses a record whose first line ends inside a quote. If no following line closes the quote, only the first line
     /// is rejected.
     fn parse_multiline_record(&mut self, first: &InputLine) -> std::io::Result<Result<Vec<String>, RejectReason>> {
-        let mut count = self.searched_until.saturating_sub(first.number) as usize;
-        let mut bytes = first.bytes.len() + self.lines.peeked_bytes(count);
-        while count < MAX_RECORD_LINES && bytes < MAX_RECORD_BYTES {
-            let Some(next) = self.lines.peek(count)? else { break };
+        let mut lines_searched = self.searched_until.saturating_sub(first.number) as usize;
+        let mut bytes = first.bytes.len() + self.lines.peeked_bytes(lines_searched);
+        while lines_searched < MAX_RECORD_LINES && bytes < MAX_RECORD_BYTES {
+            let Some(next) = self.lines.peek(lines_searched)? else { break };
             let Ok(text) = next.text() else { break };
-            count += 1;
+            lines_searched += 1;
             bytes += text.len() + 1;
             // The line is tried alone, as the rest of a quoted field, so that the record is split only once.
-            let closes =
+            let closes_quote =
                 text.contains('"') && split_fields(&format!("\"{text}"), &self.delimiter, self.quotes).is_some();
-            if closes {
-                let record = self.join_lines(first, count)?;
+            if closes_quote {
+                let record = self.join_lines(first, lines_searched)?;
                 return Ok(split_fields(&record, &self.delimiter, self.quotes).ok_or_else(unclosed_quote));
             }
             self.searched_until = next.number;
@@ -142,14 +143,17 @@ fn unclosed_quote() -> RejectReason {
 
 /// Detects the delimiter that splits the first line into the most fields; defaults to a comma.
 pub fn detect_delimiter(line: &str, quotes: QuoteStyle) -> &'static str {
-    let fields = |delimiter: &str| split_fields(line, delimiter, quotes).map_or(0, |fields| fields.len());
     let mut best = ",";
-    for other in ["\t", ";", "|", "::"] {
-        if fields(other) > fields(best) {
-            best = other;
+    for candidate in ["\t", ";", "|", "::"] {
+        if count_fields(line, candidate, quotes) > count_fields(line, best, quotes) {
+            best = candidate;
         }
     }
     best
+}
+
+fn count_fields(line: &str, delimiter: &str, quotes: QuoteStyle) -> usize {
+    split_fields(line, delimiter, quotes).map_or(0, |fields| fields.len())
 }
 
 /// Splits `text` into fields, or returns `None` if a quote is not closed.
@@ -166,25 +170,25 @@ pub fn split_fields(text: &str, delimiter: &str, quotes: QuoteStyle) -> Option<V
         if let Some(quoted) = rest.strip_prefix('"') {
             rest = read_quoted(quoted, quotes, &mut field)?;
         }
-        let (plain, after) = match rest.split_once(delimiter) {
-            Some((plain, after)) => (plain, Some(after)),
-            None => (rest, None),
+        let Some((unquoted, after_delimiter)) = rest.split_once(delimiter) else {
+            field.push_str(rest);
+            fields.push(field);
+            return Some(fields);
         };
-        field.push_str(plain);
+        field.push_str(unquoted);
         fields.push(field);
-        match after {
-            Some(after) if fields.len() <= MAX_FIELDS => rest = after,
-            _ => return Some(fields),
+        if fields.len() > MAX_FIELDS {
+            return Some(fields);
         }
+        rest = after_delimiter;
     }
 }
 
 /// Appends the content of a quoted field to `field`. `rest` starts after the opening quote. Returns the text after the
 /// closing quote, or `None` if there is no closing quote.
 fn read_quoted<'a>(mut rest: &'a str, quotes: QuoteStyle, field: &mut String) -> Option<&'a str> {
-    let is_special = |c: char| c == '"' || (c == '\\' && quotes == QuoteStyle::Backslash);
     loop {
-        let end = rest.find(is_special)?;
+        let end = rest.find(|c: char| c == '"' || (c == '\\' && quotes == QuoteStyle::Backslash))?;
         field.push_str(&rest[..end]);
         let is_backslash = rest[end..].starts_with('\\');
         rest = &rest[end + 1..];
@@ -204,7 +208,7 @@ fn read_quoted<'a>(mut rest: &'a str, quotes: QuoteStyle, field: &mut String) ->
 /// Reads the next record as the header of the file `name`, and trims its column names.
 pub fn read_header(records: &mut DelimitedReader, name: &str) -> Result<Vec<String>> {
     match records.next_record() {
-        Err(error) => Err(IngestError::unreadable(format!("cannot read {name}: {error}"))),
+        Err(error) => Err(IngestError::read_failed(name, &error)),
         Ok(None) => Err(IngestError::unreadable(format!("{name} has no lines"))),
         Ok(Some(DelimitedRecord { line, fields: Err(reason) })) => {
             Err(IngestError::unreadable(format!("{name}:{line}: {reason}")))
@@ -221,13 +225,10 @@ mod tests {
     use proptest::prelude::*;
     use std::io::Cursor;
 
-    fn records(text: &str) -> Vec<DelimitedRecord> {
-        let mut records = DelimitedReader::new(
-            LineReader::new(Box::new(Cursor::new(text.as_bytes().to_vec()))),
-            ",",
-            QuoteStyle::Doubled,
-        );
-        std::iter::from_fn(|| records.next_record().unwrap()).collect()
+    fn read_records(text: &str) -> Vec<DelimitedRecord> {
+        let lines = LineReader::new(Box::new(Cursor::new(text.as_bytes().to_vec())));
+        let mut reader = DelimitedReader::new(lines, ",", QuoteStyle::Doubled);
+        std::iter::from_fn(|| reader.next_record().unwrap()).collect()
     }
 
     #[test]
@@ -242,8 +243,7 @@ mod tests {
             ("\"\"\",\"\"\"", &["\",\""]),
         ];
         for (text, fields) in cases {
-            let want: Option<Vec<String>> = Some(fields.iter().map(|f| (*f).to_owned()).collect());
-            assert_eq!(split_fields(text, ",", QuoteStyle::Doubled), want, "{text}");
+            assert_eq!(split_fields(text, ",", QuoteStyle::Doubled).expect(text), fields, "{text}");
         }
         assert_eq!(split_fields(r#""open"#, ",", QuoteStyle::Doubled), None);
     }
@@ -268,10 +268,10 @@ mod tests {
 
     #[test]
     fn an_unclosed_quote_rejects_only_its_line() {
-        let got = records("a,\"oops\nb,1\n\nc,2\n");
-        assert_eq!(got.iter().map(|record| record.line).collect::<Vec<_>>(), [1, 2, 4]);
-        assert!(got[0].fields.as_ref().unwrap_err().message.contains("never closed"));
-        assert_eq!(got[1].fields.as_ref().unwrap(), &["b", "1"]);
+        let parsed = read_records("a,\"oops\nb,1\n\nc,2\n");
+        assert_eq!(parsed.iter().map(|record| record.line).collect::<Vec<_>>(), [1, 2, 4]);
+        assert!(parsed[0].fields.as_ref().unwrap_err().message.contains("never closed"));
+        assert_eq!(parsed[1].fields.as_ref().unwrap(), &["b", "1"]);
     }
 
     #[test]
@@ -280,14 +280,14 @@ mod tests {
         for quotes in [QuoteStyle::Doubled, QuoteStyle::None] {
             assert_eq!(split_fields(&line, ",", quotes).unwrap().len(), MAX_FIELDS + 1);
         }
-        assert!(records(&line)[0].fields.as_ref().unwrap_err().message.contains("more than 10000 fields"));
+        assert!(read_records(&line)[0].fields.as_ref().unwrap_err().message.contains("more than 10000 fields"));
     }
 
     #[test]
     fn a_field_may_span_lines_and_later_line_numbers_stay_correct() {
-        let got = records("a,\"one\ntwo\"\nb,3\n");
-        assert_eq!(got[0].fields.as_ref().unwrap(), &["a", "one\ntwo"]);
-        assert_eq!(got[1].line, 3);
+        let parsed = read_records("a,\"one\ntwo\"\nb,3\n");
+        assert_eq!(parsed[0].fields.as_ref().unwrap(), &["a", "one\ntwo"]);
+        assert_eq!(parsed[1].line, 3);
     }
 
     proptest! {
@@ -298,8 +298,9 @@ mod tests {
             let mut writer = csv::WriterBuilder::new().flexible(true).from_writer(Vec::new());
             rows.iter().for_each(|row| writer.write_record(row).unwrap());
             let text = String::from_utf8(writer.into_inner().unwrap()).unwrap();
-            let got: Vec<Vec<String>> = records(&text).into_iter().map(|record| record.fields.unwrap()).collect();
-            prop_assert_eq!(got, rows);
+            let records = read_records(&text);
+            let parsed: Vec<Vec<String>> = records.into_iter().map(|record| record.fields.unwrap()).collect();
+            prop_assert_eq!(parsed, rows);
         }
     }
 }

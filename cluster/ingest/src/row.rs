@@ -16,7 +16,7 @@ const ENTRY_BYTES: usize = 64;
 /// The reason that a record was rejected.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RejectReason {
-    /// The field at fault, where one is.
+    /// The field at fault, or `None` if the line as a whole is rejected.
     pub field: Option<String>,
     pub message: String,
 }
@@ -62,7 +62,8 @@ pub trait ImportRecord: Send + 'static {
     /// Returns the record's approximate size in memory, which is at least its size on the wire.
     fn size_bytes(&self) -> usize;
 
-    /// Returns the key, if any, among whose records the order of the lines must be preserved.
+    /// Returns a key such that records with equal keys must be applied in the order of their lines, or `None` if the
+    /// order does not matter.
     fn ordering_key(&self) -> Option<&str> {
         None
     }
@@ -302,18 +303,21 @@ pub fn check_event(event: &v1::Event, now_ms: i64) -> Result<(), RejectReason> {
 
 /// Checks an item as the cluster will.
 pub fn check_item(item: &v1::Item) -> Result<(), RejectReason> {
-    let text = |text: &str| (!text.is_empty()).then(|| text.to_owned());
     let item = item::Item {
         item_id: ItemId::new(&item.item_id)?,
-        title: text(&item.title),
+        title: non_empty(&item.title),
         categories: item.categories.clone(),
-        description: text(&item.description),
+        description: non_empty(&item.description),
         published_ms: item.published_ms,
         available_from_ms: item.available_from_ms,
         expires_ms: item.expires_ms,
         attributes: item.attributes.clone(),
     };
     Ok(item.validate()?)
+}
+
+fn non_empty(text: &str) -> Option<String> {
+    if text.is_empty() { None } else { Some(text.to_owned()) }
 }
 
 /// Checks a user as the cluster will.

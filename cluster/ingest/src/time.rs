@@ -7,13 +7,12 @@
 //! Text may be RFC 3339, RFC 2822, or a date with an optional time, which is taken as UTC. Other formats have to be
 //! given explicitly.
 
+use crate::messages::shorten_quote;
 use crate::row::RejectReason;
 use jiff::civil::{Date, DateTime};
 use jiff::fmt::{rfc2822, strtime};
 use jiff::tz::TimeZone;
 
-/// Pairs of a minimum magnitude and the units per second that it implies, largest first.
-const UNITS: [(f64, f64); 4] = [(1e17, 1e9), (1e14, 1e6), (1e11, 1e3), (0.0, 1.0)];
 /// Further formats that are recognized automatically. The first is that of Twitter's API.
 const UNAMBIGUOUS_FORMATS: [&str; 3] = ["%a %b %d %H:%M:%S %z %Y", "%a %b %e %H:%M:%S %Y", "%Y/%m/%d %H:%M:%S"];
 
@@ -74,10 +73,7 @@ pub fn parse(text: &str, unit: TimestampUnit) -> Result<i64, String> {
     let units_per_second = match unit {
         TimestampUnit::Auto => match parse_compact_date(text) {
             Some(ms) => return Ok(ms),
-            None => UNITS
-                .iter()
-                .find(|(from, _)| number.abs() >= *from)
-                .map_or(1.0, |(_, units_per_second)| *units_per_second),
+            None => infer_units_per_second(number),
         },
         TimestampUnit::S => 1.0,
         TimestampUnit::Ms => 1e3,
@@ -91,6 +87,20 @@ pub fn parse(text: &str, unit: TimestampUnit) -> Result<i64, String> {
     Ok((number * (1e3 / units_per_second)).round() as i64)
 }
 
+/// Infers the unit of a numeric timestamp from its magnitude, by the rule at the top of this file.
+fn infer_units_per_second(number: f64) -> f64 {
+    let magnitude = number.abs();
+    if magnitude < 1e11 {
+        1.0
+    } else if magnitude < 1e14 {
+        1e3
+    } else if magnitude < 1e17 {
+        1e6
+    } else {
+        1e9
+    }
+}
+
 /// Parses digits that form a date from 1970 to 2099, with an optional time: `20210304`, `20210304083000`.
 fn parse_compact_date(text: &str) -> Option<i64> {
     let format = match text.len() {
@@ -98,8 +108,8 @@ fn parse_compact_date(text: &str) -> Option<i64> {
         14 => "%Y%m%d%H%M%S",
         _ => return None,
     };
-    let is_plain = text.bytes().all(|b| b.is_ascii_digit()) && ("1970".."2100").contains(&&text[..4]);
-    if is_plain { parse_with_format(format, text) } else { None }
+    let is_date = text.bytes().all(|byte| byte.is_ascii_digit()) && ("1970".."2100").contains(&&text[..4]);
+    if is_date { parse_with_format(format, text) } else { None }
 }
 
 fn parse_with_format(format: &str, text: &str) -> Option<i64> {
@@ -123,29 +133,44 @@ fn utc_ms(civil: DateTime) -> Option<i64> {
 /// As [`TimestampParser::parse`].
 pub fn parse_date(text: &str) -> Result<i64, String> {
     let text = text.trim();
-    // Parquet's readers and others put a space before the offset.
-    let parse_spaced_offset = || {
-        let (time, offset) = text.rsplit_once(' ').filter(|(_, offset)| offset.starts_with(['+', '-']))?;
-        format!("{time}{offset}").parse::<jiff::Timestamp>().ok()
-    };
-    if let Some(time) = text.parse::<jiff::Timestamp>().ok().or_else(parse_spaced_offset) {
-        return Ok(time.as_millisecond());
-    }
-    let plain = [" UTC", " GMT", "Z"].iter().find_map(|zone| text.strip_suffix(zone)).unwrap_or(text);
-    let civil = plain.parse::<DateTime>().or_else(|_| plain.parse::<Date>().map(|date| date.at(0, 0, 0, 0)));
-    let parse_rfc2822 = || rfc2822::parse(text).ok().map(|zoned| zoned.timestamp().as_millisecond());
-    let found = civil
-        .ok()
-        .and_then(utc_ms)
-        .or_else(parse_rfc2822)
-        .or_else(|| UNAMBIGUOUS_FORMATS.iter().find_map(|format| parse_with_format(format, plain)));
-    found.ok_or_else(|| {
+    let without_zone = [" UTC", " GMT", "Z"].iter().find_map(|zone| text.strip_suffix(zone)).unwrap_or(text);
+    let time_ms = parse_with_offset(text)
+        .or_else(|| parse_civil_time(without_zone))
+        .or_else(|| parse_rfc2822(text))
+        .or_else(|| UNAMBIGUOUS_FORMATS.iter().find_map(|format| parse_with_format(format, without_zone)));
+    time_ms.ok_or_else(|| {
         format!(
             "{:?} is not a time such as 2024-05-01T12:00:00Z or a number since 1970; --time-format accepts \
              other formats, such as '%m/%d/%Y %I:%M:%S %p'",
-            truncate_for_message(text)
+            shorten_quote(text)
         )
     })
+}
+
+/// Parses RFC 3339, also with the space before the offset that some Parquet tools write.
+fn parse_with_offset(text: &str) -> Option<i64> {
+    if let Ok(time) = text.parse::<jiff::Timestamp>() {
+        return Some(time.as_millisecond());
+    }
+    let (civil, offset) = text.rsplit_once(' ')?;
+    if !offset.starts_with(['+', '-']) {
+        return None;
+    }
+    let time: jiff::Timestamp = format!("{civil}{offset}").parse().ok()?;
+    Some(time.as_millisecond())
+}
+
+/// Parses an ISO 8601 date with an optional time, as UTC.
+fn parse_civil_time(text: &str) -> Option<i64> {
+    match text.parse::<DateTime>() {
+        Ok(time) => utc_ms(time),
+        Err(_) => utc_ms(text.parse::<Date>().ok()?.at(0, 0, 0, 0)),
+    }
+}
+
+fn parse_rfc2822(text: &str) -> Option<i64> {
+    let zoned = rfc2822::parse(text).ok()?;
+    Some(zoned.timestamp().as_millisecond())
 }
 
 /// Validates a `--time-format` by formatting a sample time with it and parsing the result.
@@ -162,26 +187,24 @@ pub fn validate_format(format: &str) -> Result<String, String> {
     }
 }
 
-/// Reads a year as its first instant. Four digits are a year, as nothing is published in the first three hours of 1970.
-/// Data frames write it as `1995.0` if another one is missing.
+/// Reads four digits as a year, and returns its first instant. As seconds since 1970 they would lie in the first three
+/// hours of 1970, which is never meant. Data frames write `1995.0` if the column has a missing value.
 pub fn parse_year(text: &str) -> Option<i64> {
     let digits = text.strip_suffix(".0").unwrap_or(text);
     let is_year = digits.len() == 4 && digits.bytes().all(|byte| byte.is_ascii_digit());
-    year_start_ms(digits.parse().ok().filter(|_| is_year)?)
+    if !is_year {
+        return None;
+    }
+    year_start_ms(digits.parse().ok()?)
 }
 
 /// Returns the first instant of a year, or `None` unless the year is 1 to 9999.
 pub fn year_start_ms(year: i16) -> Option<i64> {
-    let date = Date::new(year, 1, 1).ok().filter(|_| year > 0)?;
-    utc_ms(date.at(0, 0, 0, 0))
-}
-
-/// Shortens input to 40 characters, for quoting in a message.
-pub fn truncate_for_message(text: &str) -> String {
-    match text.char_indices().nth(40) {
-        Some((end, _)) => format!("{}...", &text[..end]),
-        None => text.to_owned(),
+    if year <= 0 {
+        return None;
     }
+    let date = Date::new(year, 1, 1).ok()?;
+    utc_ms(date.at(0, 0, 0, 0))
 }
 
 #[cfg(test)]
@@ -221,23 +244,36 @@ mod tests {
         for (text, unit, ms) in cases {
             assert_eq!(parse(text, unit), Ok(ms), "{text}");
         }
+    }
+
+    #[test]
+    fn text_that_is_not_a_time_is_rejected() {
         for bad in ["", "soon", "nan", "inf", "1e300", "2000-13-01", "30/07/2000"] {
             assert!(parse(bad, TimestampUnit::Auto).is_err(), "{bad}");
         }
+    }
+
+    #[test]
+    fn a_year_starts_on_the_first_of_january_and_must_be_positive() {
         assert_eq!(year_start_ms(1970), Some(0));
         assert_eq!(year_start_ms(0), None);
     }
 
     #[test]
     fn an_explicit_format_resolves_ambiguous_dates() {
-        let times = TimestampParser {
+        let parser = TimestampParser {
             formats: vec!["%d/%m/%Y".to_owned(), "%m/%d/%Y %I:%M:%S %p".to_owned()],
             unit: TimestampUnit::Auto,
         };
-        assert_eq!(times.parse("02/01/1970"), Ok(86_400_000));
-        assert_eq!(times.parse("7/30/2000 6:45:03 PM"), Ok(964_982_703_000));
-        assert_eq!(times.parse("964982703"), Ok(964_982_703_000));
-        assert!(validate_format("%d.%m.%Y %H:%M").is_ok() && validate_format("%s").is_ok());
+        assert_eq!(parser.parse("02/01/1970"), Ok(86_400_000));
+        assert_eq!(parser.parse("7/30/2000 6:45:03 PM"), Ok(964_982_703_000));
+        assert_eq!(parser.parse("964982703"), Ok(964_982_703_000));
+    }
+
+    #[test]
+    fn a_time_format_must_describe_a_full_date() {
+        assert!(validate_format("%d.%m.%Y %H:%M").is_ok());
+        assert!(validate_format("%s").is_ok());
         for bad in ["%H:%M", "%!", "yesterday"] {
             assert!(validate_format(bad).is_err(), "{bad}");
         }

@@ -27,8 +27,8 @@ impl ImportWarnings {
             *lines += line_count;
             return;
         }
-        let kind = if counts.len() < MAX_DISTINCT_WARNINGS { warning.as_str() } else { "other warnings" };
-        *counts.entry(kind.to_owned()).or_default() += line_count;
+        let key = if counts.len() < MAX_DISTINCT_WARNINGS { warning.as_str() } else { "other warnings" };
+        *counts.entry(key.to_owned()).or_default() += line_count;
     }
 
     /// Returns the number of lines for each warning.

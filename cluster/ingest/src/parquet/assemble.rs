@@ -35,7 +35,7 @@ struct RowBudget {
 }
 
 impl RowBudget {
-    /// Returns false once the row is too large.
+    /// Adds to the row's memory. Returns false once the row is too large.
     fn spend(&mut self, bytes: usize) -> bool {
         self.used_bytes = self.used_bytes.saturating_add(bytes);
         !self.is_exceeded()
@@ -211,7 +211,7 @@ enum FieldShape {
     Variant(Vec<FieldNode>),
 }
 
-/// The role that a field has for its parent.
+/// Whether a field is the repeated child of a list or map, which changes how its own children are read.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum FieldRole {
     Plain,
@@ -253,6 +253,7 @@ impl RowShape {
     }
 }
 
+/// Builds the tree of fields from a schema, numbering the leaf columns in order.
 struct ShapeBuilder {
     next_column: usize,
     depth: usize,
@@ -347,7 +348,9 @@ impl FieldNode {
         let is_repeated = self.repetition == Repetition::REPEATED;
         if columns[self.columns.start].definition_level() < self.levels.definition {
             // Every column below an absent field has one level and no value.
-            columns[self.columns.clone()].iter_mut().for_each(|column| column.record.position += 1);
+            for column in &mut columns[self.columns.clone()] {
+                column.record.position += 1;
+            }
             return Ok(if is_repeated { Value::Array(Vec::new()) } else { Value::Null });
         }
         let first = self.read_present(columns, budget)?;
@@ -361,6 +364,7 @@ impl FieldNode {
         Ok(Value::Array(elements))
     }
 
+    /// Reads one occurrence of a field that is known to be present.
     fn read_present(&self, columns: &mut [ColumnCursor], budget: &mut RowBudget) -> Result<Value, ParquetError> {
         match &self.shape {
             FieldShape::Leaf => columns[self.columns.start].take_value(),

@@ -18,6 +18,8 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 const MAX_FOOTER_BYTES: u64 = 64 << 20;
 /// The footer's length and the magic number, which end a file.
 const TAIL_BYTES: u64 = 8;
+/// The longest encoding of the three fields with which a page header begins.
+const PAGE_HEADER_PREFIX_BYTES: usize = 18;
 /// What the library allocates for each entry of a dictionary, and for each length in a delta-encoded page of texts.
 const DICTIONARY_ENTRY_BYTES: u64 = 32;
 const DELTA_ENTRY_BYTES: u64 = 8;
@@ -28,7 +30,7 @@ pub(super) struct PageLimits {
     pub(super) page_bytes: u64,
     /// The size of the current pages and dictionaries of all columns together.
     pub(super) held_bytes: u64,
-    /// The values that one column has in one row.
+    /// The number of values that one column may have in one row.
     pub(super) row_values: u64,
 }
 
@@ -56,7 +58,8 @@ impl BoundedFile {
         if !tail.ends_with(b"PAR1") {
             return Err(ParquetError::General("it has no footer, so it is truncated or encrypted".to_owned()));
         }
-        if u64::from(u32::from_le_bytes([tail[0], tail[1], tail[2], tail[3]])) > MAX_FOOTER_BYTES {
+        let footer_bytes = u32::from_le_bytes([tail[0], tail[1], tail[2], tail[3]]);
+        if u64::from(footer_bytes) > MAX_FOOTER_BYTES {
             let message = format!("its footer is larger than {} MiB; split the file", MAX_FOOTER_BYTES >> 20);
             return Err(ParquetError::General(message));
         }
@@ -76,10 +79,13 @@ impl ChunkReader for BoundedFile {
     /// The library calls this for the file's tail and for page headers. It does not show a header before it has
     /// decompressed the page, so the sizes are read here.
     fn get_read(&self, start: u64) -> Result<Self::T, ParquetError> {
-        let mut header = [0; 18];
+        let mut header = [0; PAGE_HEADER_PREFIX_BYTES];
         self.file.read_at(&mut header, start)?;
         let is_tail = start.saturating_add(TAIL_BYTES) >= self.length;
-        if let Some(bytes) = page_bytes(&header).filter(|bytes| !is_tail && *bytes > self.max_page_bytes) {
+        if !is_tail
+            && let Some(bytes) = page_bytes(&header)
+            && bytes > self.max_page_bytes
+        {
             let message =
                 format!("a page has {bytes} bytes, but the limit is {}; write smaller pages", self.max_page_bytes);
             return Err(ParquetError::General(message));
@@ -95,16 +101,23 @@ impl ChunkReader for BoundedFile {
 /// Returns the larger of a page's two sizes. Its header begins with three 32-bit fields in Thrift's compact protocol:
 /// the page's type, its decompressed size and its compressed size.
 fn page_bytes(mut header: &[u8]) -> Option<u64> {
-    const NEXT_FIELD_IS_I32: u8 = 0x15;
-    let mut next_field = || {
-        header = header.strip_prefix(&[NEXT_FIELD_IS_I32])?;
-        // The lowest bit of a zigzag number is its sign.
-        Some(read_varint(&mut header)? >> 1)
-    };
-    let _page_type = next_field()?;
-    Some(next_field()?.max(next_field()?))
+    let _page_type = read_i32_field(&mut header)?;
+    let decompressed_bytes = read_i32_field(&mut header)?;
+    let compressed_bytes = read_i32_field(&mut header)?;
+    Some(decompressed_bytes.max(compressed_bytes))
 }
 
+/// Reads the next field of a Thrift struct if it is a 32-bit integer, and drops its sign.
+fn read_i32_field(bytes: &mut &[u8]) -> Option<u64> {
+    const NEXT_FIELD_IS_I32: u8 = 0x15;
+    if *bytes.split_off_first()? != NEXT_FIELD_IS_I32 {
+        return None;
+    }
+    // The lowest bit of a zigzag number is its sign.
+    Some(read_varint(bytes)? >> 1)
+}
+
+/// Reads an unsigned LEB128 number and advances `bytes` past it.
 fn read_varint(bytes: &mut &[u8]) -> Option<u64> {
     let mut value = 0;
     for shift in (0..64).step_by(7) {
@@ -122,6 +135,7 @@ fn read_varint(bytes: &mut &[u8]) -> Option<u64> {
 pub(super) struct PageMemory {
     limits: PageLimits,
     held_bytes: Arc<AtomicU64>,
+    /// The number of the row that is being read.
     row: Arc<AtomicU64>,
 }
 
@@ -148,6 +162,7 @@ impl PageMemory {
     }
 }
 
+/// The pages of one column, each of which is counted against the limits as it is read.
 struct MeteredPages {
     pages: Box<dyn PageReader>,
     memory: PageMemory,
@@ -157,7 +172,7 @@ struct MeteredPages {
     /// The size of the data pages that were loaded for the row `loaded_in_row`. Its values keep all of them alive.
     data_bytes: u64,
     loaded_in_row: u64,
-    /// The values so far of the last row that has begun in the pages read.
+    /// The number of values counted so far for the last row that begins in the pages that have been read.
     row_values: u64,
 }
 
@@ -171,8 +186,11 @@ impl MeteredPages {
         let bytes = page.buffer().len() as u64 + u64::from(page.num_values()) * entry_bytes;
         if !page.is_dictionary_page() {
             let row = self.memory.row.load(Relaxed);
-            if std::mem::replace(&mut self.loaded_in_row, row) != row {
-                self.memory.held_bytes.fetch_sub(std::mem::take(&mut self.data_bytes), Relaxed);
+            if self.loaded_in_row != row {
+                // The pages that were loaded for an earlier row have been released by now.
+                self.memory.held_bytes.fetch_sub(self.data_bytes, Relaxed);
+                self.data_bytes = 0;
+                self.loaded_in_row = row;
             }
             self.data_bytes += bytes;
         }
@@ -219,6 +237,7 @@ impl MeteredPages {
         Ok(())
     }
 
+    /// Counts `count` consecutive repetition levels, which are either all zero or all above zero.
     fn count_levels(&mut self, are_zero: bool, count: u64) -> Result<(), ParquetError> {
         self.row_values = if are_zero && count > 0 { 1 } else { self.row_values + count };
         let limit = self.memory.limits.row_values;

@@ -32,10 +32,12 @@ impl TestValues {
         Bytes(texts.iter().map(|text| text.as_bytes().to_vec()).collect())
     }
 
+    /// Makes a column that has a value in every row, and so needs no levels.
     pub(crate) fn required(self) -> TestColumn {
         self.nested(&[], &[])
     }
 
+    /// Makes an optional or repeated column from its definition and repetition levels.
     pub(crate) fn nested(self, definitions: &[i16], repetitions: &[i16]) -> TestColumn {
         TestColumn { values: self, definitions: definitions.to_vec(), repetitions: repetitions.to_vec() }
     }
@@ -45,31 +47,38 @@ fn map_all<T, U>(values: Vec<T>, convert: impl Fn(T) -> U) -> Vec<U> {
     values.into_iter().map(convert).collect()
 }
 
+/// Writes a file of one row group. `fields` is its schema in Parquet's text syntax.
 pub(crate) fn write_file(path: &Path, fields: &str, columns: Vec<TestColumn>) {
     let schema = Arc::new(parse_message_type(&format!("message table {{ {fields} }}")).unwrap());
     let mut writer = SerializedFileWriter::new(std::fs::File::create(path).unwrap(), schema, Arc::default()).unwrap();
     let mut group = writer.next_row_group().unwrap();
     for TestColumn { values, definitions, repetitions } in columns {
-        let def = Some(&definitions[..]).filter(|levels| !levels.is_empty());
-        let rep = Some(&repetitions[..]).filter(|levels| !levels.is_empty());
+        let definitions = Some(&definitions[..]).filter(|levels| !levels.is_empty());
+        let repetitions = Some(&repetitions[..]).filter(|levels| !levels.is_empty());
         let mut column = group.next_column().unwrap().unwrap();
         let written = match (column.untyped(), values) {
-            (ColumnWriter::Int32ColumnWriter(to), Integers(ints)) => {
-                to.write_batch(&map_all(ints, |int| int as i32), def, rep)
+            (ColumnWriter::Int32ColumnWriter(writer), Integers(ints)) => {
+                writer.write_batch(&map_all(ints, |int| int as i32), definitions, repetitions)
             }
-            (ColumnWriter::Int64ColumnWriter(to), Integers(ints)) => to.write_batch(&ints, def, rep),
-            (ColumnWriter::Int96ColumnWriter(to), Integers(days)) => {
-                to.write_batch(&map_all(days, |day| Int96::from(vec![1_000_000_000, 0, day as u32])), def, rep)
+            (ColumnWriter::Int64ColumnWriter(writer), Integers(ints)) => {
+                writer.write_batch(&ints, definitions, repetitions)
             }
-            (ColumnWriter::FloatColumnWriter(to), Floats(floats)) => {
-                to.write_batch(&map_all(floats, |float| float as f32), def, rep)
+            (ColumnWriter::Int96ColumnWriter(writer), Integers(days)) => writer.write_batch(
+                &map_all(days, |day| Int96::from(vec![1_000_000_000, 0, day as u32])),
+                definitions,
+                repetitions,
+            ),
+            (ColumnWriter::FloatColumnWriter(writer), Floats(floats)) => {
+                writer.write_batch(&map_all(floats, |float| float as f32), definitions, repetitions)
             }
-            (ColumnWriter::DoubleColumnWriter(to), Floats(floats)) => to.write_batch(&floats, def, rep),
-            (ColumnWriter::ByteArrayColumnWriter(to), Bytes(bytes)) => {
-                to.write_batch(&map_all(bytes, ByteArray::from), def, rep)
+            (ColumnWriter::DoubleColumnWriter(writer), Floats(floats)) => {
+                writer.write_batch(&floats, definitions, repetitions)
             }
-            (ColumnWriter::FixedLenByteArrayColumnWriter(to), Bytes(bytes)) => {
-                to.write_batch(&map_all(bytes, FixedLenByteArray::from), def, rep)
+            (ColumnWriter::ByteArrayColumnWriter(writer), Bytes(bytes)) => {
+                writer.write_batch(&map_all(bytes, ByteArray::from), definitions, repetitions)
+            }
+            (ColumnWriter::FixedLenByteArrayColumnWriter(writer), Bytes(bytes)) => {
+                writer.write_batch(&map_all(bytes, FixedLenByteArray::from), definitions, repetitions)
             }
             _ => panic!("the values do not fit the column's type"),
         };
@@ -80,30 +89,29 @@ pub(crate) fn write_file(path: &Path, fields: &str, columns: Vec<TestColumn>) {
     writer.close().unwrap();
 }
 
-fn all_rows(mut rows: ParquetRows) -> Result<Vec<RowResult>> {
+fn read_all_rows(mut rows: ParquetRows) -> Result<Vec<RowResult>> {
     std::iter::from_fn(|| rows.next_row().transpose()).map(|row| Ok(row?.record)).collect()
 }
 
-fn read_within(limits: PageLimits, fields: &str, columns: Vec<TestColumn>) -> Result<Vec<RowResult>> {
+fn read_with_limits(limits: PageLimits, fields: &str, columns: Vec<TestColumn>) -> Result<Vec<RowResult>> {
     let file = tempfile::NamedTempFile::new().unwrap();
     write_file(file.path(), fields, columns);
-    all_rows(ParquetRows::open_with_limits(file.path(), limits)?)
+    read_all_rows(ParquetRows::open_with_limits(file.path(), limits)?)
 }
 
 /// Reads the values of the top-level field `x`.
 fn read_x(fields: &str, columns: Vec<TestColumn>) -> Value {
-    let rows = read_within(PageLimits::default(), fields, columns).unwrap();
+    let rows = read_with_limits(PageLimits::default(), fields, columns).unwrap();
     rows.into_iter().map(|row| row.unwrap().remove("x").unwrap()).collect()
 }
 
 fn read_events(fields: &str, columns: Vec<TestColumn>) -> Vec<Result<Event, RejectReason>> {
     let file = tempfile::NamedTempFile::new().unwrap();
     write_file(file.path(), fields, columns);
-    let times = TimestampParser::default();
     let defaults = EventDefaults {
         event_type: String::new(),
         timestamp_ms: None,
-        timestamp_parser: times,
+        timestamp_parser: TimestampParser::default(),
         now_ms: i64::MAX,
         unrated: None,
     };
@@ -111,15 +119,25 @@ fn read_events(fields: &str, columns: Vec<TestColumn>) -> Vec<Result<Event, Reje
     std::iter::from_fn(|| events.next_row().unwrap()).map(|row| row.record).collect()
 }
 
+/// Returns one value of 16 bytes, as a UUID or a wide decimal is stored.
+fn sixteen_bytes(value: i128) -> TestValues {
+    Bytes(vec![value.to_be_bytes().to_vec()])
+}
+
 #[test]
 fn typed_columns_keep_their_meaning() {
-    let big = |unscaled: i128| Bytes(vec![unscaled.to_be_bytes().to_vec()]);
     let cases = [
-        ("fixed_len_byte_array(16) x (UUID)", big(0x0b9c2f1e_7a44_4c1d_9e3b_5d6f7a8b9c0d), {
-            json!("0b9c2f1e-7a44-4c1d-9e3b-5d6f7a8b9c0d")
-        }),
-        ("fixed_len_byte_array(16) x (DECIMAL(38,0))", big(10i128.pow(37)), json!(10i128.pow(37).to_string())),
-        ("fixed_len_byte_array(16) x (DECIMAL(38,9))", big(42_000_000_000), json!("42")),
+        (
+            "fixed_len_byte_array(16) x (UUID)",
+            sixteen_bytes(0x0b9c2f1e_7a44_4c1d_9e3b_5d6f7a8b9c0d),
+            json!("0b9c2f1e-7a44-4c1d-9e3b-5d6f7a8b9c0d"),
+        ),
+        (
+            "fixed_len_byte_array(16) x (DECIMAL(38,0))",
+            sixteen_bytes(10i128.pow(37)),
+            json!(10i128.pow(37).to_string()),
+        ),
+        ("fixed_len_byte_array(16) x (DECIMAL(38,9))", sixteen_bytes(42_000_000_000), json!("42")),
         ("int32 x (DECIMAL(9,3))", Integers(vec![-50]), json!("-0.05")),
         ("int64 x (DECIMAL(18,2))", Integers(vec![0]), json!("0")),
         ("int64 x (INTEGER(64,false))", Integers(vec![-1]), json!(u64::MAX)),
@@ -197,7 +215,8 @@ fn a_decoder_that_ends_early_fails_the_import() {
     let ends: [DecoderEnd; 3] = [|| Ok(None), || Err(ParquetError::General("damaged".to_owned())), || panic!("a bug")];
     for end in ends {
         let decoder = Box::new(FailingDecoder { rows_left: 3, end });
-        let failure = all_rows(ParquetRows { name: "f".to_owned(), decoder, rows_read: 0, row_count: 6 }).unwrap_err();
+        let failure =
+            read_all_rows(ParquetRows { name: "f".to_owned(), decoder, rows_read: 0, row_count: 6 }).unwrap_err();
         let expected = "f cannot be read as a parquet file: it ended after 3 of 6 rows";
         assert!(failure.to_string().starts_with(expected), "{failure}");
         assert!(matches!(failure, IngestError::Unreadable { .. }));
@@ -212,26 +231,34 @@ fn a_file_that_is_cut_short_is_refused() {
     assert!(failure.to_string().contains("cannot be read as a parquet file: it has no footer"), "{failure}");
 }
 
-#[test]
-fn pages_and_rows_are_bounded() {
-    let limits = PageLimits::default();
+/// Reads a file of two rows. The first is a list of one text of 1,000 bytes, and the second a list of `count` of them.
+fn read_long_list(limits: PageLimits, count: usize) -> Result<Vec<RowResult>> {
     let text = "x".repeat(1_000);
-    // A row of `count` equal texts, after a row of one.
-    let list_of = |count: usize| {
-        let mut repetitions = vec![1; count + 1];
-        repetitions[..2].fill(0);
-        vec![TestValues::texts(&vec![text.as_str(); count + 1]).nested(&vec![1; count + 1], &repetitions)]
-    };
-    let read = |limits, count| read_within(limits, "repeated binary x (UTF8);", list_of(count));
+    let definitions = vec![1; count + 1];
+    let mut repetitions = vec![1; count + 1];
+    repetitions[..2].fill(0);
+    let column = TestValues::texts(&vec![text.as_str(); count + 1]).nested(&definitions, &repetitions);
+    read_with_limits(limits, "repeated binary x (UTF8);", vec![column])
+}
+
+#[test]
+fn a_file_that_exceeds_a_page_limit_fails_the_import() {
+    let defaults = PageLimits::default();
     for (limits, message) in [
-        (PageLimits { page_bytes: 999, ..limits }, "a page has"),
-        (PageLimits { held_bytes: 999, ..limits }, "the pages of one row"),
-        (PageLimits { row_values: 99, ..limits }, "more than 99 values in the column x"),
+        (PageLimits { page_bytes: 999, ..defaults }, "a page has"),
+        (PageLimits { held_bytes: 999, ..defaults }, "the pages of one row"),
+        (PageLimits { row_values: 99, ..defaults }, "more than 99 values in the column x"),
     ] {
-        let failure = read(limits, 100).unwrap_err();
+        let failure = read_long_list(limits, 100).unwrap_err();
         assert!(failure.to_string().contains(message), "{failure}");
     }
-    assert!(read(PageLimits { row_values: 100, ..limits }, 100).unwrap()[1].is_ok());
-    let rows = read(limits, 40_000).unwrap();
-    assert!(rows[0].is_ok() && rows[1].as_ref().unwrap_err().message.contains("larger than 32 MiB"));
+    let rows = read_long_list(PageLimits { row_values: 100, ..defaults }, 100).unwrap();
+    assert!(rows[1].is_ok(), "a row that is exactly at the limit must be read");
+}
+
+#[test]
+fn a_row_that_is_too_large_is_rejected_on_its_own() {
+    let rows = read_long_list(PageLimits::default(), 40_000).unwrap();
+    assert!(rows[0].is_ok());
+    assert!(rows[1].as_ref().unwrap_err().message.contains("larger than 32 MiB"));
 }

@@ -1,4 +1,5 @@
-//! Converts Parquet values to JSON by their logical type, so that an id or a time means what its writer meant.
+//! Converts Parquet values to JSON by their logical types. A decimal, UUID or timestamp thus becomes its usual text,
+//! and not the integer or bytes in which it is stored.
 
 use crate::json;
 use crate::lines::MAX_LINE_BYTES;
@@ -46,15 +47,10 @@ pub(super) enum ValueKind {
 
 impl ValueKind {
     pub(super) fn for_column(column: &ColumnDescriptor) -> ValueKind {
-        let nanos = |unit: &TimeUnit| match unit {
-            TimeUnit::MILLIS => MILLISECOND_NANOS,
-            TimeUnit::MICROS => MICROSECOND_NANOS,
-            TimeUnit::NANOS => 1,
-        };
         // The library derives the converted type from the logical type where there is an equivalent.
         match (column.logical_type_ref(), column.converted_type()) {
-            (Some(LogicalType::Timestamp(time)), _) => ValueKind::Timestamp { unit_nanos: nanos(&time.unit) },
-            (Some(LogicalType::Time(time)), _) => ValueKind::TimeOfDay { unit_nanos: nanos(&time.unit) },
+            (Some(LogicalType::Timestamp(time)), _) => ValueKind::Timestamp { unit_nanos: nanos_per_unit(&time.unit) },
+            (Some(LogicalType::Time(time)), _) => ValueKind::TimeOfDay { unit_nanos: nanos_per_unit(&time.unit) },
             (Some(LogicalType::Uuid), _) => ValueKind::Uuid,
             (Some(LogicalType::Float16), _) => ValueKind::Float16,
             (Some(LogicalType::Geometry(_) | LogicalType::Geography(_)), _) => ValueKind::Unsupported("GEOMETRY"),
@@ -75,6 +71,15 @@ impl ValueKind {
     }
 }
 
+fn nanos_per_unit(unit: &TimeUnit) -> i64 {
+    match unit {
+        TimeUnit::MILLIS => MILLISECOND_NANOS,
+        TimeUnit::MICROS => MICROSECOND_NANOS,
+        TimeUnit::NANOS => 1,
+    }
+}
+
+/// Returns the placeholder for a value that cannot be converted; see [`UNREADABLE_KEY`].
 fn unreadable(reason: impl Into<String>) -> Value {
     json!({ UNREADABLE_KEY: reason.into() })
 }
@@ -123,13 +128,17 @@ fn timestamp(nanos: i128) -> Value {
     time_text(nanos, |time| format!("{time}Z"))
 }
 
-fn time_text(nanos_since_1970: i128, write: fn(DateTime) -> String) -> Value {
-    let seconds = i64::try_from(nanos_since_1970 / 1_000_000_000).ok();
-    let since_1970 = seconds.map(|seconds| SignedDuration::new(seconds, (nanos_since_1970 % 1_000_000_000) as i32));
-    match since_1970.and_then(|since| DateTime::from(date(1970, 1, 1)).checked_add(since).ok()) {
-        Some(time) => write(time).into(),
+fn time_text(nanos_since_1970: i128, format: fn(DateTime) -> String) -> Value {
+    match civil_time(nanos_since_1970) {
+        Some(time) => format(time).into(),
         None => unreadable("the time lies outside the years -9999 to 9999"),
     }
+}
+
+fn civil_time(nanos_since_1970: i128) -> Option<DateTime> {
+    let seconds = i64::try_from(nanos_since_1970 / 1_000_000_000).ok()?;
+    let subsecond_nanos = (nanos_since_1970 % 1_000_000_000) as i32;
+    DateTime::from(date(1970, 1, 1)).checked_add(SignedDuration::new(seconds, subsecond_nanos)).ok()
 }
 
 /// Keeps the shortest digits of the 32-bit number: 19.99, not 19.989999771118164.
@@ -188,7 +197,8 @@ fn decimal(bytes: &[u8], scale: i32) -> Value {
         return unsupported("DECIMAL with more than 76 digits");
     }
     let is_negative = bytes.first().is_some_and(|first| *first >= 0x80);
-    // Least significant first. The magnitude of a negative number is its complement plus one.
+    // The decimal digits of the magnitude are built least significant first. The magnitude of a negative number is its
+    // complement plus one.
     let mut digits: Vec<u8> = Vec::new();
     for &byte in bytes {
         multiply_add(&mut digits, 256, u32::from(if is_negative { !byte } else { byte }));
@@ -205,6 +215,7 @@ fn decimal(bytes: &[u8], scale: i32) -> Value {
     format!("{sign}{whole}{point}{fraction}").into()
 }
 
+/// Computes `digits * factor + addend` in place, on decimal digits that are stored least significant first.
 fn multiply_add(digits: &mut Vec<u8>, factor: u32, addend: u32) {
     let mut carry = addend;
     for digit in digits.iter_mut() {

@@ -10,6 +10,7 @@
 //! | [`commands`] | one file for each command |
 //! | [`error`] | error messages, hints and exit codes |
 //! | [`output`], `job_progress`, `model_summary` | tables, JSON output, progress reports and the result of a job |
+//! | `model_versions` | listing and activating model versions |
 //! | `page_stream` | reading the pages of a gRPC stream with a timeout |
 //! | [`paging`] | the flags of commands that list in pages |
 //! | [`output_file`] | files that are either complete or absent |
@@ -38,6 +39,7 @@ pub mod json_lines;
 pub mod local;
 mod local_path;
 mod model_summary;
+mod model_versions;
 pub mod omissions;
 pub mod output;
 pub mod output_file;

@@ -1,11 +1,17 @@
 //! Formats the result of a training job: the version, its main quality metrics and how it compares with baselines.
 
 use crate::output;
+use docent_proto::convert::metadata::settings_from_proto;
 use docent_proto::v1;
 
 /// The message shown for a version without metrics.
 pub(crate) const NOT_EVALUATED_MESSAGE: &str =
     "not measured: nothing was held out (--holdout 0, or no user has enough positives: a holdout of 0.1 needs five)";
+
+/// Formats one setting of a job or model. The result is empty if the setting is absent.
+pub(crate) fn format_setting(settings: Option<&v1::TrainSettings>, key: &str) -> String {
+    settings_from_proto(settings).0.get(key).map(ToString::to_string).unwrap_or_default()
+}
 
 /// Summarizes a finished job and its model. No line exceeds the width of [`output::wrap_text`].
 pub(crate) fn format_summary(job: &v1::Job, model: &v1::Model) -> String {

@@ -2,8 +2,8 @@
 //!
 //! All of that state refers to model versions, which are retrained from the data after a restore.
 
-use crate::commands::train;
 use crate::error::Result;
+use crate::model_versions;
 use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::v1;
 use docent_types::schema::spec::SchemaSpec;
@@ -11,7 +11,7 @@ use docent_types::schema::spec::SchemaSpec;
 /// Returns one sentence for each omission, including what to do about it.
 pub async fn describe(cluster: &ClusterClient, schema: &SchemaSpec) -> Result<Vec<String>> {
     let mut omissions = Vec::new();
-    for model in train::fetch_models(cluster).await? {
+    for model in model_versions::fetch_all(cluster).await? {
         let version = model.version;
         if model.state == "live" {
             omissions.push(format!(

@@ -2,12 +2,11 @@
 
 use crate::backup::manifest::{self, BackupManifest, ManifestModel, ShardFile};
 use crate::backup::{encode_hex, shard_file, sync_dir};
-use crate::commands::training_flags;
 use crate::error::{CliError, Result, is_transient};
 use crate::import::registry;
 use crate::output::{self, ProgressReporter};
 use crate::snapshot::with_snapshot;
-use crate::{omissions, scenarios, schedules, schema};
+use crate::{model_summary, omissions, scenarios, schedules, schema};
 use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::v1;
 use docent_types::{Error, ErrorKind};
@@ -28,14 +27,17 @@ const MAX_ATTEMPTS: u32 = 5;
 /// The delay before a download restarts. An election takes about two seconds.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
-/// Removes an incomplete backup's directory on drop, unless the path has been cleared.
-struct PartialDirGuard(Option<PathBuf>);
+/// Removes the directory of an incomplete backup on drop.
+struct PartialDirGuard {
+    dir: PathBuf,
+    is_complete: bool,
+}
 
 impl Drop for PartialDirGuard {
     fn drop(&mut self) {
-        if let Some(dir) = &self.0 {
+        if !self.is_complete {
             // Ignore a failure: the error that caused this cleanup is the one to report.
-            let _ = std::fs::remove_dir_all(dir);
+            let _ = std::fs::remove_dir_all(&self.dir);
         }
     }
 }
@@ -64,7 +66,7 @@ pub async fn create_backup(
     let omissions = omissions::describe(cluster, &schema).await?;
 
     let partial_dir = dir.join(format!(".{name}.{}.partial", std::process::id()));
-    let mut cleanup = PartialDirGuard(Some(partial_dir.clone()));
+    let mut cleanup = PartialDirGuard { dir: partial_dir.clone(), is_complete: false };
     DirBuilder::new().mode(0o700).create(&partial_dir).map_err(|error| CliError::io("create", &partial_dir, &error))?;
 
     let shards = with_snapshot(cluster, async |snapshot| {
@@ -92,7 +94,7 @@ pub async fn create_backup(
     write_manifest(&partial_dir, &manifest)?;
     sync_dir(&partial_dir)?;
     std::fs::rename(&partial_dir, &target).map_err(|error| CliError::io("write", &target, &error))?;
-    cleanup.0 = None;
+    cleanup.is_complete = true;
     sync_dir(dir)?;
     Ok((target, manifest))
 }
@@ -105,7 +107,7 @@ async fn download_all_shards(
     snapshot: &v1::Snapshot,
 ) -> Result<Vec<ShardFile>> {
     let progress =
-        Mutex::new(BackupProgress { progress: ProgressReporter::new("backing up", 0), bytes: 0, finished_shards: 0 });
+        Mutex::new(BackupProgress { reporter: ProgressReporter::new("backing up", 0), bytes: 0, finished_shards: 0 });
     let (users, items): (Vec<_>, Vec<_>) = shards.iter().cloned().partition(|shard| shard.id.starts_with("users/"));
     let mut files = Vec::new();
     // Download items last, so that the backup has every item that its events refer to.
@@ -133,7 +135,7 @@ fn to_manifest_model(model: v1::Model) -> ManifestModel {
     let parts: Vec<&v1::ModelPart> = model.parts.iter().chain(&model.global).collect();
     ManifestModel {
         version: model.version,
-        algorithm: training_flags::format_setting(model.settings.as_ref(), "algorithm"),
+        algorithm: model_summary::format_setting(model.settings.as_ref(), "algorithm"),
         bytes: parts.iter().map(|part| part.bytes).sum(),
         parts: parts.into_iter().map(|part| part.hash.clone()).collect(),
     }
@@ -144,27 +146,40 @@ fn write_manifest(dir: &Path, manifest: &BackupManifest) -> Result<()> {
     let hash = format!("{}  {}\n", encode_hex(blake3::hash(text.as_bytes()).as_bytes()), manifest::MANIFEST_FILE);
     for (name, text) in [(manifest::MANIFEST_FILE, &text), (manifest::HASH_FILE, &hash)] {
         let path = dir.join(name);
-        let open = std::fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path);
-        let written = open.and_then(|mut file| file.write_all(text.as_bytes()).and_then(|()| file.sync_all()));
-        written.map_err(|error| CliError::io("write", &path, &error))?;
+        write_private_file(&path, text).map_err(|error| CliError::io("write", &path, &error))?;
     }
     Ok(())
 }
 
-/// Progress of all shards.
+/// Creates a file that only its owner can read, and syncs it to disk.
+fn write_private_file(path: &Path, text: &str) -> std::io::Result<()> {
+    let mut file = std::fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
+    file.write_all(text.as_bytes())?;
+    file.sync_all()
+}
+
+/// The combined progress of all shard downloads.
 struct BackupProgress {
-    progress: ProgressReporter,
+    reporter: ProgressReporter,
     bytes: u64,
     finished_shards: u64,
 }
 
 impl BackupProgress {
-    fn add(&mut self, bytes: u64, shards: u64) {
+    fn add_bytes(&mut self, bytes: u64) {
         self.bytes += bytes;
-        self.finished_shards += shards;
+        self.report();
+    }
+
+    fn finish_shard(&mut self) {
+        self.finished_shards += 1;
+        self.report();
+    }
+
+    fn report(&mut self) {
         let message =
             format!("{}, {}", output::format_bytes(self.bytes), output::pluralize(self.finished_shards, "shard"));
-        self.progress.update(self.bytes, message);
+        self.reporter.update(self.bytes, message);
     }
 }
 
@@ -180,11 +195,11 @@ async fn download_shard(
         return Err(CliError::failed(format!("the cluster has a shard of an unknown kind: {}", shard.id)));
     };
     let mut attempt = 0;
-    let (written, end) = loop {
+    let (summary, trailer) = loop {
         attempt += 1;
         let mut writer = shard_file::ShardFileWriter::create(&dir.join(&file))?;
         match stream_shard_to_file(cluster, &shard.id, snapshot, &mut writer, progress).await {
-            Ok(end) => break (writer.finish()?, end),
+            Ok(trailer) => break (writer.finish()?, trailer),
             Err(DownloadError::Stream(error)) if attempt < MAX_ATTEMPTS && is_transient(&error) => {
                 output::print_note(format!("{}: {}; retrying", shard.id, error.message));
                 tokio::time::sleep(RETRY_DELAY).await;
@@ -195,19 +210,19 @@ async fn download_shard(
             Err(DownloadError::File(failure)) => return Err(failure),
         }
     };
-    progress.lock().add(0, 1);
+    progress.lock().finish_shard();
     Ok(ShardFile {
         shard: shard.id,
         slot_first: shard.slot_first,
         slot_end: shard.slot_end,
         file,
-        log_index: end.log_index,
-        max_sequence: end.max_sequence,
-        records: end.records,
-        pages: written.pages,
-        bytes: written.bytes,
-        blake3: encode_hex(&written.blake3),
-        content: encode_hex(&end.content),
+        log_index: trailer.log_index,
+        max_sequence: trailer.max_sequence,
+        records: trailer.records,
+        pages: summary.pages,
+        bytes: summary.bytes,
+        blake3: encode_hex(&summary.blake3),
+        content: encode_hex(&trailer.content),
     })
 }
 
@@ -217,6 +232,7 @@ enum DownloadError {
     File(CliError),
 }
 
+/// Writes a shard's pages to its file, and returns the trailer of the last page.
 async fn stream_shard_to_file(
     cluster: &ClusterClient,
     shard: &str,
@@ -229,7 +245,7 @@ async fn stream_shard_to_file(
     loop {
         let page = next_page(&mut pages, shard).await.map_err(DownloadError::Stream)?;
         writer.write_page(&page.records).map_err(DownloadError::File)?;
-        progress.lock().add(page.records.len() as u64, 0);
+        progress.lock().add_bytes(page.records.len() as u64);
         if let Some(end) = page.end {
             return Ok(end);
         }

@@ -59,7 +59,7 @@ pub struct ManifestModel {
     pub algorithm: String,
     /// The BLAKE3 hash of each model part, in hexadecimal. The last one is the global part.
     pub parts: Vec<String>,
-    /// Bytes of all parts.
+    /// The total size of all parts.
     pub bytes: u64,
 }
 
@@ -159,7 +159,10 @@ impl BackupManifest {
     /// # Errors
     /// Names the first file that is missing or differs from the manifest.
     pub fn verify_files(&self, dir: &Path, progress: &mut dyn FnMut(u64)) -> Result<()> {
-        self.shards.iter().try_for_each(|file| shard_file::verify(dir, file, progress))
+        for file in &self.shards {
+            shard_file::verify(&dir.join(&file.file), file.bytes, &file.blake3, progress)?;
+        }
+        Ok(())
     }
 }
 
@@ -245,20 +248,23 @@ pub fn read(dir: &Path) -> Result<(BackupManifest, BackupId)> {
 }
 
 fn read_bounded(path: &Path) -> Result<Vec<u8>> {
-    let io =
-        |error: std::io::Error| CliError::io("read", path, &error).with_hint("use another backup; nothing was sent");
-    if std::fs::metadata(path).map_err(io)?.len() > MAX_MANIFEST_BYTES {
+    let metadata = std::fs::metadata(path).map_err(|error| read_error(path, &error))?;
+    if metadata.len() > MAX_MANIFEST_BYTES {
         return Err(corruption_error(path, "it is too large"));
     }
-    std::fs::read(path).map_err(io)
+    std::fs::read(path).map_err(|error| read_error(path, &error))
+}
+
+fn read_error(path: &Path, error: &std::io::Error) -> CliError {
+    CliError::io("read", path, error).with_hint("use another backup; nothing was sent")
 }
 
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
 
-    /// A manifest of one empty shard.
-    pub(crate) fn sample() -> BackupManifest {
+    /// Returns the manifest of a backup with one empty shard.
+    pub(crate) fn sample_manifest() -> BackupManifest {
         let shard = ShardFile {
             shard: "users/0".into(),
             slot_first: 0,
@@ -289,7 +295,7 @@ pub(crate) mod tests {
         }
     }
 
-    fn write(dir: &Path, manifest: &BackupManifest) -> BackupId {
+    fn write_manifest(dir: &Path, manifest: &BackupManifest) -> BackupId {
         let (text, id) = manifest.encode().unwrap();
         std::fs::write(dir.join(HASH_FILE), encode_hex(blake3::hash(text.as_bytes()).as_bytes())).unwrap();
         std::fs::write(dir.join(MANIFEST_FILE), text).unwrap();
@@ -297,24 +303,40 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_manifest_is_read_back_and_an_altered_one_is_rejected() {
+    fn a_manifest_is_found_and_read_back() {
         let dir = tempfile::tempdir().unwrap();
-        let manifest = sample();
-        let id = write(dir.path(), &manifest);
-        assert_eq!(read(dir.path()).unwrap(), (manifest.clone(), id));
+        let id = write_manifest(dir.path(), &sample_manifest());
+        assert_eq!(read(dir.path()).unwrap(), (sample_manifest(), id));
         assert_eq!(locate_backup(dir.path()).unwrap(), dir.path());
+    }
+
+    #[test]
+    fn an_altered_manifest_is_rejected() {
+        let dir = tempfile::tempdir().unwrap();
+        write_manifest(dir.path(), &sample_manifest());
         let path = dir.path().join(MANIFEST_FILE);
         let text = std::fs::read_to_string(&path).unwrap();
         std::fs::write(&path, text.replace("\"log_index\": 7", "\"log_index\": 8")).unwrap();
         let error = read(dir.path()).unwrap_err().to_string();
-        assert!(error.contains("manifest.json is damaged") && error.contains("manifest.blake3"), "{error}");
-        write(dir.path(), &BackupManifest { format: BACKUP_FORMAT_VERSION + 1, ..manifest.clone() });
-        assert!(
-            read(dir.path()).unwrap_err().to_string().contains(&format!("has format {}", BACKUP_FORMAT_VERSION + 1))
-        );
-        let mut escaping = manifest;
-        escaping.shards[0].file = "../secret".into();
-        write(dir.path(), &escaping);
+        assert!(error.contains("manifest.json is damaged"), "{error}");
+        assert!(error.contains("manifest.blake3"), "{error}");
+    }
+
+    #[test]
+    fn a_manifest_in_another_format_is_rejected() {
+        let dir = tempfile::tempdir().unwrap();
+        let format = BACKUP_FORMAT_VERSION + 1;
+        write_manifest(dir.path(), &BackupManifest { format, ..sample_manifest() });
+        let error = read(dir.path()).unwrap_err().to_string();
+        assert!(error.contains(&format!("has format {format}")), "{error}");
+    }
+
+    #[test]
+    fn a_manifest_that_names_a_file_outside_the_backup_is_rejected() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut manifest = sample_manifest();
+        manifest.shards[0].file = "../secret".into();
+        write_manifest(dir.path(), &manifest);
         assert!(read(dir.path()).unwrap_err().to_string().contains("wrong file"));
     }
 
@@ -322,10 +344,13 @@ pub(crate) mod tests {
     fn a_manifest_with_the_largest_scenarios_is_read_back() {
         use docent_types::rules::{MAX_BOOSTS, MAX_FILTER_BYTES, MAX_PINS, MAX_SCENARIOS};
         let scenario_bytes = (1 + MAX_BOOSTS) * MAX_FILTER_BYTES + MAX_PINS * docent_types::limits::MAX_ID_BYTES;
-        let manifest = BackupManifest { scenarios: r"\u0001".repeat(MAX_SCENARIOS * scenario_bytes), ..sample() };
+        let manifest =
+            BackupManifest { scenarios: r"\u0001".repeat(MAX_SCENARIOS * scenario_bytes), ..sample_manifest() };
         let dir = tempfile::tempdir().unwrap();
-        write(dir.path(), &manifest);
-        assert!(read(dir.path()).unwrap().0 == manifest);
+        write_manifest(dir.path(), &manifest);
+        let (read_back, _) = read(dir.path()).unwrap();
+        // A failing `assert_eq!` would print megabytes.
+        assert!(read_back == manifest);
     }
 
     #[test]
@@ -335,7 +360,7 @@ pub(crate) mod tests {
         for name in ["b", "a", ".c.partial"] {
             let backup = dir.path().join(name);
             std::fs::create_dir(&backup).unwrap();
-            write(&backup, &sample());
+            write_manifest(&backup, &sample_manifest());
         }
         assert_eq!(list_backups(dir.path()).unwrap(), [dir.path().join("a"), dir.path().join("b")]);
         assert!(locate_backup(dir.path()).unwrap_err().to_string().contains("holds 2 backups"));

@@ -230,28 +230,37 @@ impl BackupRestorer<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::backup::manifest::tests::sample;
+    use crate::backup::manifest::tests::sample_manifest;
+
+    const NO_BACKUP: BackupId = [0; 16];
+    const THIS_BACKUP: BackupId = [1; 16];
+    const OTHER_BACKUP: BackupId = [2; 16];
+
+    /// Checks whether [`THIS_BACKUP`] may be restored into a cluster whose only shard has the given status.
+    fn check_shard_status(state: &str, backup: BackupId, next_seq: u64) -> Result<()> {
+        let status = v1::RestoreStatus { state: state.to_owned(), backup: backup.to_vec().into(), next_seq };
+        let statuses = RestoreStatusByShard::from([("users/0".to_owned(), status)]);
+        check_empty(&sample_manifest(), THIS_BACKUP, &statuses)
+    }
 
     #[test]
-    fn a_restore_accepts_only_an_empty_cluster_or_its_own_earlier_run() {
-        let ours: BackupId = [1; 16];
-        let check = |name: &str, backup: BackupId, next: u64| {
-            let status = v1::RestoreStatus { state: name.to_owned(), backup: backup.to_vec().into(), next_seq: next };
-            let statuses = RestoreStatusByShard::from([("users/0".to_owned(), status)]);
-            check_empty(&sample(), ours, &statuses).map_err(|failure| failure.to_string())
-        };
-        for (name, backup, next) in
-            [("empty", [0; 16], 0), ("restoring", ours, 9), ("restored", ours, 0), ("restoring", [2; 16], 1)]
-        {
-            assert!(check(name, backup, next).is_ok(), "{name}");
-        }
-        for (name, backup, next, reason) in [
-            ("live", [0; 16], 0, "users/0 has data of its own"),
-            ("restored", [2; 16], 0, "from another backup"),
-            ("restoring", [2; 16], 2, "from another backup"),
+    fn a_restore_accepts_a_cluster_without_records_or_with_its_own_earlier_run() {
+        check_shard_status("empty", NO_BACKUP, 0).unwrap();
+        check_shard_status("restoring", THIS_BACKUP, 9).unwrap();
+        check_shard_status("restored", THIS_BACKUP, 0).unwrap();
+        check_shard_status("restoring", OTHER_BACKUP, 1).unwrap();
+    }
+
+    #[test]
+    fn a_restore_rejects_a_cluster_with_other_records() {
+        for (state, backup, next_seq, reason) in [
+            ("live", NO_BACKUP, 0, "users/0 has data of its own"),
+            ("restored", OTHER_BACKUP, 0, "from another backup"),
+            ("restoring", OTHER_BACKUP, 2, "from another backup"),
         ] {
-            let error = check(name, backup, next).unwrap_err();
-            assert!(error.contains(reason) && error.contains("never overwrites"), "{error}");
+            let error = check_shard_status(state, backup, next_seq).unwrap_err().to_string();
+            assert!(error.contains(reason), "{error}");
+            assert!(error.contains("never overwrites"), "{error}");
         }
     }
 }

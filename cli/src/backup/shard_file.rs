@@ -1,7 +1,7 @@
 //! The file that holds one shard's records: a magic number, pages of the form `[length: u32 LE][records]`, and a final
 //! page of length 0.
 
-use crate::backup::{encode_hex, manifest};
+use crate::backup::encode_hex;
 use crate::error::{CliError, Result};
 use std::fs::{File, OpenOptions};
 use std::io::{BufReader, BufWriter, Read, Write};
@@ -12,6 +12,8 @@ use std::path::{Path, PathBuf};
 const MAGIC: &[u8; 8] = b"docentB\x01";
 /// The size limit of a page. Nodes end a page after 1 MiB, but its last record can exceed that.
 const MAX_PAGE_BYTES: u32 = 4 << 20;
+/// The size of the buffers for reading and writing.
+const BUFFER_BYTES: usize = 1 << 18;
 
 /// Writes a shard file and hashes it along the way.
 pub struct ShardFileWriter {
@@ -34,9 +36,9 @@ pub struct ShardFileSummary {
 impl ShardFileWriter {
     /// Creates a file with mode 0600, truncating what an earlier attempt may have left.
     pub fn create(path: &Path) -> Result<ShardFileWriter> {
-        let open = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path);
-        let file = open.map_err(|error| CliError::io("write", path, &error))?;
-        let out = BufWriter::with_capacity(1 << 18, file);
+        let opened = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path);
+        let file = opened.map_err(|error| CliError::io("write", path, &error))?;
+        let out = BufWriter::with_capacity(BUFFER_BYTES, file);
         let mut writer =
             ShardFileWriter { path: path.to_owned(), out, hasher: blake3::Hasher::new(), bytes: 0, pages: 0 };
         writer.write(MAGIC)?;
@@ -54,9 +56,10 @@ impl ShardFileWriter {
         if records.is_empty() {
             return Ok(());
         }
-        let bytes = u32::try_from(records.len()).ok().filter(|bytes| *bytes <= MAX_PAGE_BYTES);
-        let bytes = bytes.ok_or_else(|| CliError::failed(format!("a page of {} bytes is too large", records.len())))?;
-        self.write(&bytes.to_le_bytes())?;
+        if records.len() > MAX_PAGE_BYTES as usize {
+            return Err(CliError::failed(format!("a page of {} bytes is too large", records.len())));
+        }
+        self.write(&(records.len() as u32).to_le_bytes())?;
         self.pages += 1;
         self.write(records)
     }
@@ -64,9 +67,8 @@ impl ShardFileWriter {
     /// Writes the end marker and syncs the file to disk.
     pub fn finish(mut self) -> Result<ShardFileSummary> {
         self.write(&0u32.to_le_bytes())?;
-        let io = |error: std::io::Error| CliError::io("write", &self.path, &error);
-        self.out.flush().map_err(io)?;
-        self.out.get_ref().sync_all().map_err(io)?;
+        self.out.flush().map_err(|error| CliError::io("write", &self.path, &error))?;
+        self.out.get_ref().sync_all().map_err(|error| CliError::io("write", &self.path, &error))?;
         Ok(ShardFileSummary { bytes: self.bytes, pages: self.pages, blake3: *self.hasher.finalize().as_bytes() })
     }
 }
@@ -88,8 +90,8 @@ impl ShardFileReader {
     /// Opens a file and checks its magic number.
     pub fn open(path: &Path) -> Result<ShardFileReader> {
         let file = File::open(path).map_err(|error| CliError::io("read", path, &error))?;
-        let mut reader =
-            ShardFileReader { path: path.to_owned(), input: BufReader::with_capacity(1 << 18, file), page_number: 0 };
+        let input = BufReader::with_capacity(BUFFER_BYTES, file);
+        let mut reader = ShardFileReader { path: path.to_owned(), input, page_number: 0 };
         let mut magic = [0; MAGIC.len()];
         reader.read_exact(&mut magic)?;
         if magic != *MAGIC {
@@ -109,42 +111,43 @@ impl ShardFileReader {
         let mut bytes = [0; 4];
         self.read_exact(&mut bytes)?;
         self.page_number += 1;
-        match u32::from_le_bytes(bytes) {
-            bytes if bytes <= MAX_PAGE_BYTES => Ok(bytes),
-            _ => Err(corruption_error(&self.path, &format!("page {} is too large", self.page_number))),
+        let length = u32::from_le_bytes(bytes);
+        if length > MAX_PAGE_BYTES {
+            return Err(corruption_error(&self.path, &format!("page {} is too large", self.page_number)));
         }
+        Ok(length)
     }
 
     /// Skips the next page without reading its records.
     pub fn skip_page(&mut self) -> Result<()> {
-        let bytes = self.read_page_length()?;
-        self.input.seek_relative(i64::from(bytes)).map_err(|error| CliError::io("read", &self.path, &error))
+        let length = self.read_page_length()?;
+        self.input.seek_relative(i64::from(length)).map_err(|error| CliError::io("read", &self.path, &error))
     }
 
     /// Returns the records of the next page, or `None` at the end of the file.
     pub fn next_page(&mut self) -> Result<Option<Vec<u8>>> {
-        let bytes = self.read_page_length()?;
-        if bytes == 0 {
+        let length = self.read_page_length()?;
+        if length == 0 {
             return Ok(None);
         }
-        let mut records = vec![0; bytes as usize];
+        let mut records = vec![0; length as usize];
         self.read_exact(&mut records)?;
         Ok(Some(records))
     }
 }
 
-/// Checks a file's size and hash against its manifest entry, calling `progress` with the bytes of each read.
-pub fn verify(dir: &Path, entry: &manifest::ShardFile, progress: &mut dyn FnMut(u64)) -> Result<()> {
-    let path = dir.join(&entry.file);
-    let mut file = File::open(&path).map_err(|error| match error.kind() {
-        std::io::ErrorKind::NotFound => corruption_error(&path, "it is missing"),
-        _ => CliError::io("read", &path, &error),
+/// Checks a file's size and its BLAKE3 hash, which is given in hexadecimal. Calls `progress` with the bytes of each
+/// read.
+pub fn verify(path: &Path, expected_bytes: u64, expected_hash: &str, progress: &mut dyn FnMut(u64)) -> Result<()> {
+    let mut file = File::open(path).map_err(|error| match error.kind() {
+        std::io::ErrorKind::NotFound => corruption_error(path, "it is missing"),
+        _ => CliError::io("read", path, &error),
     })?;
     let mut hasher = blake3::Hasher::new();
     let mut bytes = 0;
-    let mut buffer = vec![0; 1 << 18];
+    let mut buffer = vec![0; BUFFER_BYTES];
     loop {
-        let read_count = file.read(&mut buffer).map_err(|error| CliError::io("read", &path, &error))?;
+        let read_count = file.read(&mut buffer).map_err(|error| CliError::io("read", path, &error))?;
         if read_count == 0 {
             break;
         }
@@ -152,11 +155,11 @@ pub fn verify(dir: &Path, entry: &manifest::ShardFile, progress: &mut dyn FnMut(
         bytes += read_count as u64;
         progress(read_count as u64);
     }
-    if bytes != entry.bytes {
-        return Err(corruption_error(&path, &format!("it has {bytes} bytes, not {}", entry.bytes)));
+    if bytes != expected_bytes {
+        return Err(corruption_error(path, &format!("it has {bytes} bytes, not {expected_bytes}")));
     }
-    if encode_hex(hasher.finalize().as_bytes()) != entry.blake3 {
-        return Err(corruption_error(&path, "its bytes were altered"));
+    if encode_hex(hasher.finalize().as_bytes()) != expected_hash {
+        return Err(corruption_error(path, "its bytes were altered"));
     }
     Ok(())
 }
@@ -164,39 +167,76 @@ pub fn verify(dir: &Path, entry: &manifest::ShardFile, progress: &mut dyn FnMut(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::backup::manifest::tests::sample;
     use std::os::unix::fs::PermissionsExt;
 
-    #[test]
-    fn pages_are_read_back_and_an_altered_file_is_named() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("users-0.part");
-        let mut writer = ShardFileWriter::create(&path).unwrap();
-        for page in [&b"one"[..], b"", b"three"] {
-            writer.write_page(page).unwrap();
-        }
-        let written = writer.finish().unwrap();
-        assert_eq!(written.pages, 2);
-        assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
-        let mut reader = ShardFileReader::open(&path).unwrap();
-        reader.skip_page().unwrap();
-        assert_eq!((reader.next_page().unwrap().as_deref(), reader.next_page().unwrap()), (Some(&b"three"[..]), None));
+    /// A shard file to which the pages `one`, an empty one and `three` were written.
+    struct SampleFile {
+        _dir: tempfile::TempDir,
+        path: PathBuf,
+        summary: ShardFileSummary,
+    }
 
-        let mut part = sample().shards.remove(0);
-        (part.bytes, part.blake3) = (written.bytes, encode_hex(&written.blake3));
-        let check = || verify(dir.path(), &part, &mut |_| ()).err().map(|failure| failure.to_string());
-        assert_eq!(check(), None);
-        let whole = std::fs::read(&path).unwrap();
-        let mut altered = whole.clone();
-        altered[14] ^= 1;
-        std::fs::write(&path, altered).unwrap();
-        assert!(check().unwrap().contains("users-0.part does not match the manifest: its bytes were altered"));
-        std::fs::write(&path, &whole[..whole.len() - 1]).unwrap();
-        assert!(check().unwrap().contains("bytes, not"));
-        let mut cut = ShardFileReader::open(&path).unwrap();
-        let pages: Vec<_> = std::iter::from_fn(|| cut.next_page().transpose()).take(3).collect();
-        assert!(pages.last().unwrap().as_ref().unwrap_err().to_string().contains("truncated"));
-        std::fs::remove_file(&path).unwrap();
-        assert!(check().unwrap().contains("it is missing"));
+    impl SampleFile {
+        fn new() -> SampleFile {
+            let dir = tempfile::tempdir().unwrap();
+            let path = dir.path().join("users-0.part");
+            let mut writer = ShardFileWriter::create(&path).unwrap();
+            for page in ["one", "", "three"] {
+                writer.write_page(page.as_bytes()).unwrap();
+            }
+            SampleFile { _dir: dir, path, summary: writer.finish().unwrap() }
+        }
+
+        fn verify(&self) -> Result<()> {
+            verify(&self.path, self.summary.bytes, &encode_hex(&self.summary.blake3), &mut |_| ())
+        }
+    }
+
+    #[test]
+    fn the_pages_that_are_not_empty_are_read_back() {
+        let file = SampleFile::new();
+        assert_eq!(file.summary.pages, 2);
+        file.verify().unwrap();
+        let mut reader = ShardFileReader::open(&file.path).unwrap();
+        reader.skip_page().unwrap();
+        assert_eq!(reader.next_page().unwrap().unwrap(), b"three");
+        assert_eq!(reader.next_page().unwrap(), None);
+    }
+
+    #[test]
+    fn only_the_owner_can_read_the_file() {
+        let file = SampleFile::new();
+        assert_eq!(std::fs::metadata(&file.path).unwrap().permissions().mode() & 0o777, 0o600);
+    }
+
+    #[test]
+    fn an_altered_file_fails_verification_and_is_named() {
+        let file = SampleFile::new();
+        let mut bytes = std::fs::read(&file.path).unwrap();
+        bytes[14] ^= 1;
+        std::fs::write(&file.path, bytes).unwrap();
+        let error = file.verify().unwrap_err().to_string();
+        assert!(error.contains("users-0.part does not match the manifest: its bytes were altered"), "{error}");
+    }
+
+    #[test]
+    fn a_truncated_file_fails_both_verification_and_reading() {
+        let file = SampleFile::new();
+        let mut bytes = std::fs::read(&file.path).unwrap();
+        bytes.pop();
+        std::fs::write(&file.path, bytes).unwrap();
+        assert!(file.verify().unwrap_err().to_string().contains("bytes, not"));
+
+        let mut reader = ShardFileReader::open(&file.path).unwrap();
+        reader.next_page().unwrap();
+        reader.next_page().unwrap();
+        assert!(reader.next_page().unwrap_err().to_string().contains("truncated"));
+    }
+
+    #[test]
+    fn a_missing_file_fails_verification() {
+        let file = SampleFile::new();
+        std::fs::remove_file(&file.path).unwrap();
+        assert!(file.verify().unwrap_err().to_string().contains("it is missing"));
     }
 }

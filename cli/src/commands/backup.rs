@@ -55,7 +55,10 @@ pub async fn run(flags: &GlobalFlags, command: &BackupCommand) -> Result<()> {
 async fn run_create(flags: &GlobalFlags, dir: &Path, name: Option<&str>) -> Result<()> {
     let cluster = flags.cluster_client()?;
     let now_ms = SystemClock::default().now_ms();
-    let name = name.map_or_else(|| output::format_time(now_ms).replace(':', "-"), str::to_owned);
+    let name = match name {
+        Some(name) => name.to_owned(),
+        None => output::format_time(now_ms).replace(':', "-"),
+    };
     let (path, manifest) = create::create_backup(&cluster, dir, &name, now_ms).await?;
     if flags.is_json() {
         output::print_json(&backup_json(&path, &manifest, None));
@@ -72,6 +75,7 @@ async fn run_create(flags: &GlobalFlags, dir: &Path, name: Option<&str>) -> Resu
     Ok(())
 }
 
+/// Describes a backup for `--output json`. `damage` is the error of its verification, if that failed.
 fn backup_json(path: &Path, manifest: &manifest::BackupManifest, damage: Option<&CliError>) -> Value {
     let shards = manifest.shards.iter().map(|file| {
         json!({
@@ -153,7 +157,8 @@ async fn run_restore(flags: &GlobalFlags, dir: &Path) -> Result<()> {
     let saved_schedules = schedules::parse(&path.join(manifest::MANIFEST_FILE), &manifest.schedules)?;
     let result = restore::restore_backup(&cluster, &path, &manifest, backup_id).await?;
     // Do this even if the shards were already restored, because an earlier run may have stopped just before this step.
-    schedules::restore(&cluster, saved_schedules).await?.iter().for_each(output::print_note);
+    let notes = schedules::restore(&cluster, saved_schedules).await?;
+    notes.iter().for_each(output::print_note);
     if flags.is_json() {
         let mut value = backup_json(&path, &manifest, None);
         value["restored"] = Value::from(match result {

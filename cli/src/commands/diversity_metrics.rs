@@ -22,8 +22,8 @@ pub(super) async fn add_to_model(cluster: &ClusterClient, model: &mut v1::Model,
     if model.state != "live" {
         return Err(CliError::failed("the version is not live"));
     }
-    let n = cutoffs.last().copied().map_or(0, u32::from);
-    let request = v1::ExportRecommendationsRequest { n };
+    let largest_cutoff = cutoffs.last().copied().map_or(0, u32::from);
+    let request = v1::ExportRecommendationsRequest { n: largest_cutoff };
     let mut pages = cluster.call_idempotent(GrpcClient::export_recommendations, request).await?;
     let lists = match next_page(&mut pages).await? {
         Some(page) if page.version == model.version => page.users,
@@ -148,9 +148,12 @@ mod tests {
 
     #[test]
     fn both_metrics_match_a_manual_calculation() {
-        let user = |items: &str| (items.to_owned(), items.chars().map(String::from).collect());
-        let likes: BTreeMap<String, BTreeSet<String>> = ["h", "ha", "ab", "b"].map(user).into();
-        // Cosines: a and b 1/2, a and h 1/2, all others 0.
+        // Each item is one letter, and each user is named after the items that they like.
+        let mut likes: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+        for user in ["h", "ha", "ab", "b"] {
+            likes.insert(user.to_owned(), user.chars().map(String::from).collect());
+        }
+        // The cosine is 1/2 between a and b and between a and h, and 0 between b and h.
         let result = ItemAudiences::new(&likes).evaluate_list(&["a", "b"].map(String::from), &likes["h"]).unwrap();
         assert!((result.intra_list_distance - 0.5).abs() < 1e-9, "{result:?}");
         assert!((result.unexpectedness - 0.75).abs() < 1e-9, "{result:?}");

@@ -6,6 +6,7 @@ use crate::error::{CliError, Result};
 use crate::global_flags::GlobalFlags;
 use crate::http_types;
 use crate::model_summary;
+use crate::model_versions;
 use crate::output;
 use docent_client::ClusterClient;
 use docent_proto::convert::metadata::settings_from_proto;
@@ -45,8 +46,10 @@ pub async fn run(flags: &GlobalFlags, args: &EvaluateArgs) -> Result<()> {
             if args.model.0.is_zero("holdout") {
                 return Err(CliError::usage("--holdout 0: an evaluation needs held-out data"));
             }
-            let job = train::start_job(&cluster, args.model.job_settings(false, false)).await?;
-            train::wait_for_model(&cluster, job.id, false).await?.1
+            let settings = args.model.job_settings(false, false);
+            let job = train::start_job(&cluster, settings).await?;
+            let (_, model) = train::wait_for_model(&cluster, job.id, false).await?;
+            model
         }
     };
     let version = model.version;
@@ -75,7 +78,7 @@ pub async fn run(flags: &GlobalFlags, args: &EvaluateArgs) -> Result<()> {
 }
 
 async fn find_model(cluster: &ClusterClient, version: u64) -> Result<v1::Model> {
-    let models = train::fetch_models(cluster).await?;
+    let models = model_versions::fetch_all(cluster).await?;
     let found = models.into_iter().find(|model| model.version == version);
     found.ok_or_else(|| CliError::failed(format!("there is no model version {version}; see `docent models list`")))
 }
@@ -140,13 +143,18 @@ fn strata_table(model: &v1::Model, cutoffs: &[u16], title: &str, stratum: &str) 
     let prefix = format!("users@{cutoff}.{stratum}.");
     let mut buckets: Vec<&str> = model.metrics.keys().filter_map(|name| name.strip_prefix(&prefix)).collect();
     // Sort by the lower bound, so that `5-19` comes before `20-99`.
-    buckets.sort_by_key(|bucket| bucket.split(['-', '+']).next().and_then(|bound| bound.parse::<u32>().ok()));
+    buckets.sort_by_key(|bucket| bucket_lower_bound(bucket));
 
     let mut rows = Vec::new();
     for bucket in buckets {
-        let metric = |name: &str| model.metrics.get(&format!("{name}@{cutoff}.{stratum}.{bucket}")).copied();
-        let mut row = vec![bucket.to_owned(), format!("{:.0}", metric("users").unwrap_or_default())];
-        row.extend(["recall", "ndcg"].into_iter().filter_map(metric).map(|value| format!("{value:.4}")));
+        let suffix = format!("@{cutoff}.{stratum}.{bucket}");
+        let user_count = model.metrics.get(&format!("users{suffix}")).copied().unwrap_or_default();
+        let mut row = vec![bucket.to_owned(), format!("{user_count:.0}")];
+        for metric in ["recall", "ndcg"] {
+            if let Some(value) = model.metrics.get(&format!("{metric}{suffix}")) {
+                row.push(format!("{value:.4}"));
+            }
+        }
         rows.push(row);
     }
 
@@ -158,4 +166,9 @@ fn strata_table(model: &v1::Model, cutoffs: &[u16], title: &str, stratum: &str) 
         header.push(&ndcg);
     }
     output::build_table(&header, &header[1..], rows).to_string()
+}
+
+/// Returns the 5 of `5-19`, or the 100 of `100+`.
+fn bucket_lower_bound(bucket: &str) -> Option<u32> {
+    bucket.split(['-', '+']).next()?.parse().ok()
 }

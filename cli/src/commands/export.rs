@@ -84,14 +84,14 @@ enum VectorKeyspace {
 pub async fn run(flags: &GlobalFlags, args: &ExportArgs) -> Result<()> {
     let cluster = flags.cluster_client()?;
     if matches!(args.command, ExportCommand::All) {
-        let dir = args
-            .out
-            .as_deref()
-            .ok_or_else(|| CliError::usage("`export all` needs --out DIR, the directory to create"))?;
+        let Some(dir) = &args.out else {
+            return Err(CliError::usage("`export all` needs --out DIR, the directory to create"));
+        };
         return export_all(&cluster, dir).await;
     }
     let mut target = OutputFile::open(args.out.as_deref())?;
     let lines = match &args.command {
+        // This case was handled above, because it writes a directory and not one file.
         ExportCommand::All => 0,
         ExportCommand::Events { format } => {
             let is_csv = args.out.as_ref().and_then(|path| path.extension()).is_some_and(|ext| ext == "csv");
@@ -138,27 +138,30 @@ async fn export_all(cluster: &ClusterClient, dir: &Path) -> Result<()> {
 /// Items come after events, so that every item that an event refers to is included. Users come last, because `import
 /// all` rejects a directory without them. An interrupted export therefore cannot be mistaken for a complete one.
 async fn export_data_files(cluster: &ClusterClient, snapshot: &v1::Snapshot, dir: &Path) -> Result<()> {
-    let open = |name: &str| OutputFile::open(Some(&dir.join(name)));
-    let mut target = open(EVENTS_FILE)?;
+    let mut target = OutputFile::open(Some(&dir.join(EVENTS_FILE)))?;
     let lines = export_events(cluster, Some(snapshot), EventFileFormat::Jsonl, &mut target).await?;
     finish_output(target, lines)?;
-    let mut target = open(ITEMS_FILE)?;
+
+    let mut target = OutputFile::open(Some(&dir.join(ITEMS_FILE)))?;
     let lines = export_items(cluster, &mut target).await?;
     finish_output(target, lines)?;
-    let mut target = open(ERASURES_FILE)?;
+
+    let mut target = OutputFile::open(Some(&dir.join(ERASURES_FILE)))?;
     let lines = export_erasure_marks(cluster, snapshot, &mut target).await?;
     finish_output(target, lines)?;
-    let mut target = open(USERS_FILE)?;
+
+    let mut target = OutputFile::open(Some(&dir.join(USERS_FILE)))?;
     let lines = export_users(cluster, Some(snapshot), &mut target).await?;
     finish_output(target, lines)
 }
 
-/// Calls `write_page` for every page and reports progress. It returns the lines written, and so does `write_page`.
+/// Calls `write_page` for every page and reports progress. `write_page` returns the number of lines that it wrote, and
+/// this function returns their sum.
 async fn for_each_page<P>(mut stream: Streaming<P>, mut write_page: impl FnMut(P) -> Result<u64>) -> Result<u64> {
     let mut progress = ProgressReporter::new("exporting", 0);
     let mut lines = 0;
-    let incomplete = |failure: CliError| failure.with_hint("the output file was not created; run the export again");
-    while let Some(page) = next_page(&mut stream).await.map_err(incomplete)? {
+    let hint = "the output file was not created; run the export again";
+    while let Some(page) = next_page(&mut stream).await.map_err(|error| error.with_hint(hint))? {
         lines += write_page(page)?;
         progress.update(lines, output::pluralize(lines, "line"));
     }
@@ -246,7 +249,8 @@ async fn export_vectors(
     let mut exported_version = None;
     let lines = for_each_page(stream, |page: v1::VectorPage| {
         // A file must hold the vectors of one version, even if another is activated during the export.
-        if *exported_version.get_or_insert(page.version) != page.version {
+        let first_version = *exported_version.get_or_insert(page.version);
+        if page.version != first_version {
             return Err(CliError::failed("the live version changed during the export")
                 .with_hint("choose a version with --version"));
         }
@@ -313,17 +317,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn vectors_and_lines_keep_their_values() {
+    fn a_vector_keeps_its_exact_values_and_must_match_its_dimension() {
         let bytes: Vec<u8> = [0.1f32, -3.5e-12].iter().flat_map(|value| value.to_le_bytes()).collect();
         assert_eq!(serde_json::to_string(&decode_vector(&bytes, 2).unwrap()).unwrap(), "[0.1,-3.5e-12]");
-        assert!(decode_vector(&bytes, 3).is_err() && decode_vector(&bytes[1..], 2).is_err());
-        let line = |user: &str, item: &str| {
-            format_recommendation_line(&v1::UserRecommendations {
-                user_id: user.to_owned(),
-                item_ids: vec![item.to_owned(), "b".to_owned()],
-            })
-        };
-        assert_eq!(line("u", "a").unwrap(), "u\ta b");
-        assert!(line("u v", "a").is_err() && line("u", "a\tb").is_err());
+        assert!(decode_vector(&bytes, 3).is_err());
+        assert!(decode_vector(&bytes[1..], 2).is_err());
+    }
+
+    fn format_line(user_id: &str, item_ids: [&str; 2]) -> Result<String> {
+        let item_ids = item_ids.map(str::to_owned).to_vec();
+        format_recommendation_line(&v1::UserRecommendations { user_id: user_id.to_owned(), item_ids })
+    }
+
+    #[test]
+    fn a_line_of_recommendations_cannot_hold_ids_with_white_space() {
+        assert_eq!(format_line("u", ["a", "b"]).unwrap(), "u\ta b");
+        assert!(format_line("u v", ["a", "b"]).is_err());
+        assert!(format_line("u", ["a\tb", "b"]).is_err());
     }
 }

@@ -32,14 +32,18 @@ const NO_FEATURES_MESSAGE: &str = "no features: the live version has no ranker, 
                                    `docent train` with default settings trains a ranker";
 
 /// Runs a subcommand.
-pub async fn run(flags: &GlobalFlags, FeaturesCommand::Show(args): &FeaturesCommand) -> Result<()> {
+pub async fn run(flags: &GlobalFlags, command: &FeaturesCommand) -> Result<()> {
+    let FeaturesCommand::Show(args) = command;
     let cluster = flags.cluster_client()?;
     let query = args.list.to_request(args.user.clone());
     let item_id = match &args.item {
         Some(item) => item.clone(),
         None => {
-            let first = request_recommendations(&cluster, query.clone()).await?.items.into_iter().next();
-            first.ok_or_else(|| CliError::failed("the user has no recommendations; specify an item"))?.id
+            let response = request_recommendations(&cluster, query.clone()).await?;
+            let Some(first) = response.items.into_iter().next() else {
+                return Err(CliError::failed("the user has no recommendations; specify an item"));
+            };
+            first.id
         }
     };
     let request = v1::ExplainRequest { query: Some(query), item_id: item_id.clone() };

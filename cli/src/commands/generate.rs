@@ -65,15 +65,17 @@ pub fn run(args: &GenerateArgs) -> Result<()> {
     write_json_lines(&dir.join("users.jsonl"), generated::user_source(Arc::clone(&dataset)), |out, user| {
         write_line(out, &Profile { user_id: user.user_id, attributes: user.attributes })
     })?;
-    let (name, import) = match args.format {
+    let (file_name, subcommand) = match args.format {
         EventFileFormat::Jsonl => ("events.jsonl", "jsonl"),
         EventFileFormat::Csv => ("events.csv", "csv"),
     };
-    write_events(&dataset, args.format, OutputFile::open(Some(&dir.join(name)))?)?;
+    write_events(&dataset, args.format, OutputFile::open(Some(&dir.join(file_name)))?)?;
     let dir = dir.display();
     output::print_note(format!(
-        "wrote {dir}/items.jsonl, users.jsonl and {name}; import them with\n  docent import items {dir}/items.jsonl\n  \
-         docent import users {dir}/users.jsonl\n  docent import {import} {dir}/{name}"
+        "wrote {dir}/items.jsonl, users.jsonl and {file_name}; import them with\n  \
+         docent import items {dir}/items.jsonl\n  \
+         docent import users {dir}/users.jsonl\n  \
+         docent import {subcommand} {dir}/{file_name}"
     ));
     Ok(())
 }

@@ -23,17 +23,19 @@ pub enum ImportsCommand {
 }
 
 /// Runs the subcommand.
-pub async fn run(global: &GlobalFlags, command: &ImportsCommand) -> Result<()> {
-    let cluster = global.cluster_client()?;
+pub async fn run(flags: &GlobalFlags, command: &ImportsCommand) -> Result<()> {
+    let cluster = flags.cluster_client()?;
     let imports = registry::list_imports(&cluster).await?;
     match command {
-        ImportsCommand::List if global.is_json() => {
+        ImportsCommand::List if flags.is_json() => {
             output::print_json(&json!({ "imports": imports.iter().map(import_json).collect::<Vec<_>>() }));
         }
         ImportsCommand::List => {
             let header = ["import", "source", "started", "accepted", "duplicate", "rejected", "state"];
-            let right = ["import", "accepted", "duplicate", "rejected"];
-            output::print_line(output::build_table(&header, &right, imports.iter().map(import_row)).to_string());
+            let numeric_columns = ["import", "accepted", "duplicate", "rejected"];
+            output::print_line(
+                output::build_table(&header, &numeric_columns, imports.iter().map(import_row)).to_string(),
+            );
         }
         ImportsCommand::Undo { number, dry_run } => {
             let entry = imports.iter().find(|import| import.number == *number);
@@ -44,7 +46,7 @@ pub async fn run(global: &GlobalFlags, command: &ImportsCommand) -> Result<()> {
                     CliError::usage(format!("there is no import {number}")).with_hint("see `docent imports list`")
                 );
             }
-            undo::run(&cluster, *number, entry, *dry_run, global.output).await?;
+            undo::run(&cluster, *number, entry, *dry_run, flags.output).await?;
         }
     }
     Ok(())

@@ -4,8 +4,8 @@ use crate::error::Result;
 use crate::global_flags::{GlobalFlags, print_confirmation};
 use crate::http_types;
 use crate::output;
-use crate::schema;
 use crate::paging::{self, PageFlags};
+use crate::schema;
 use docent_api::items::ListItemsResponse;
 use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::v1;
@@ -58,11 +58,11 @@ pub async fn run(flags: &GlobalFlags, command: &ItemsCommand) -> Result<()> {
             print_item(flags, &cluster, &item).await?;
         }
         ItemsCommand::TakeDown { item } => {
-            take_down(&cluster, item, false).await?;
+            send_take_down(&cluster, item, false).await?;
             print_confirmation(flags, &format!("item {item} is taken down and is no longer recommended"));
         }
         ItemsCommand::Restore { item } => {
-            take_down(&cluster, item, true).await?;
+            send_take_down(&cluster, item, true).await?;
             print_confirmation(flags, &format!("item {item} is restored and can be recommended again"));
         }
         ItemsCommand::Delete { item } => {
@@ -104,7 +104,8 @@ fn item_row(item: &v1::Item) -> Vec<String> {
     ]
 }
 
-async fn take_down(cluster: &ClusterClient, item: &str, restore: bool) -> Result<()> {
+/// Takes an item down or, with `restore`, reverses its take-down.
+async fn send_take_down(cluster: &ClusterClient, item: &str, restore: bool) -> Result<()> {
     let request = v1::TakeDownItemRequest { item_id: item.to_owned(), restore };
     cluster.call_idempotent(GrpcClient::take_down_item, request).await?;
     Ok(())

@@ -63,8 +63,8 @@ pub async fn run_node(args: &MemberArgs) -> Result<()> {
 /// Activates the planted bug that `DOCENT_SABOTAGE` names. An ordinary build has no planted bugs and fails instead, so
 /// that a mutation test cannot run against it by mistake.
 fn activate_planted_bug() -> Result<()> {
-    let name = std::env::var("DOCENT_SABOTAGE").ok().filter(|name| !name.is_empty());
-    let bug = name.map(|name| sabotage::choose(&name)).transpose().map_err(CliError::usage)?;
+    let name = std::env::var("DOCENT_SABOTAGE").unwrap_or_default();
+    let bug = if name.is_empty() { None } else { Some(sabotage::choose(&name).map_err(CliError::usage)?) };
     if sabotage::IS_BUILT_IN {
         let bug = bug.map_or("none", Bug::name);
         tracing::info!(bug, "SABOTAGE: this build breaks its promises on purpose; never give it data that matters");
@@ -73,6 +73,8 @@ fn activate_planted_bug() -> Result<()> {
 }
 
 /// Starts a member and runs it. A signal shuts it down gracefully; a fatal task error ends it immediately.
+///
+/// `stop` shuts the member down, and returns whether it did so cleanly.
 async fn run_until_shutdown<M, F: Future<Output = bool>>(
     role: &str,
     start: impl Future<Output = Result<M, Error>>,
@@ -141,11 +143,12 @@ fn listen_for(name: &str, kind: SignalKind) -> Result<Signal> {
 
 /// Loads the settings file, then applies the environment variables that start with `prefix`, then the `--set` flags.
 fn load_settings<T: DeserializeOwned>(args: &MemberArgs, prefix: &str) -> Result<T> {
-    let environment = std::env::vars().filter_map(|(name, value)| {
-        let key = name.strip_prefix(prefix)?.to_ascii_lowercase().replace("__", ".");
-        Some((key, value))
-    });
-    let mut overrides: Vec<(String, String)> = environment.collect();
+    let mut overrides: Vec<(String, String)> = Vec::new();
+    for (name, value) in std::env::vars() {
+        if let Some(key) = name.strip_prefix(prefix) {
+            overrides.push((key.to_ascii_lowercase().replace("__", "."), value));
+        }
+    }
     for pair in &args.set {
         let (key, value) =
             pair.split_once('=').ok_or_else(|| CliError::usage(format!("--set {pair}: must be KEY=VALUE")))?;
@@ -182,15 +185,29 @@ fn apply_override(root: &mut Table, dotted_key: &str, text: &str) -> Result<(), 
         return Err("the key is empty".to_owned());
     }
 
-    let parsed = format!("v = {text}").parse::<Table>().ok().filter(|parsed| parsed.len() == 1);
-    let value = parsed.and_then(|mut parsed| parsed.remove("v")).unwrap_or_else(|| Value::from(text));
+    let value = parse_toml_value(text).unwrap_or_else(|| Value::from(text));
     table.insert(key.to_owned(), value);
     Ok(())
+}
+
+/// Parses `text` as the right side of a TOML assignment. Returns `None` unless it is exactly one value.
+fn parse_toml_value(text: &str) -> Option<Value> {
+    let mut document: Table = format!("value = {text}").parse().ok()?;
+    if document.len() != 1 {
+        return None;
+    }
+    document.remove("value")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::local::layout::{LocalClusterLayout, LocalMemberKind, RequestedTopology};
+    use docent_coordinator::CoordinatorSettings;
+    use docent_node::NodeSettings;
+
+    /// A prefix that no environment variable has.
+    const TEST_ENV_PREFIX: &str = "DOCENT_TEST__";
 
     #[test]
     fn an_override_reaches_its_section_and_keeps_its_type() {
@@ -198,10 +215,11 @@ mod tests {
         for (key, value) in [("raft.y_ms", "250"), ("zone", "b"), ("new.deep.flag", "true"), ("addr", "127.0.0.1:1")] {
             apply_override(&mut table, key, value).unwrap();
         }
-        let want: Table = "zone = \"b\"\naddr = \"127.0.0.1:1\"\n[raft]\nx = 1\ny_ms = 250\n[new.deep]\nflag = true\n"
-            .parse()
-            .unwrap();
-        assert_eq!(table, want);
+        let expected: Table =
+            "zone = \"b\"\naddr = \"127.0.0.1:1\"\n[raft]\nx = 1\ny_ms = 250\n[new.deep]\nflag = true\n"
+                .parse()
+                .unwrap();
+        assert_eq!(table, expected);
         assert!(apply_override(&mut table, "zone.x", "1").is_err());
     }
 
@@ -211,27 +229,25 @@ mod tests {
         let config = dir.path().join("node.toml");
         std::fs::write(&config, "zone = \"a\"\n").unwrap();
         let args = MemberArgs { config, set: vec!["colour=1".to_owned()] };
-        let failure = load_settings::<docent_node::NodeSettings>(&args, "DOCENT_TEST__").unwrap_err();
-        assert!(failure.exit_code == ExitStatusCode::Usage && failure.to_string().contains("colour"), "{failure}");
+        let failure = load_settings::<NodeSettings>(&args, TEST_ENV_PREFIX).unwrap_err();
+        assert_eq!(failure.exit_code, ExitStatusCode::Usage);
+        assert!(failure.to_string().contains("colour"), "{failure}");
     }
 
     #[test]
     fn members_accept_the_settings_that_up_writes() {
         let dir = tempfile::tempdir().unwrap();
-        let key = Some("0123456789abcdef0123456789abcdef".to_owned());
-        let wanted = crate::local::layout::RequestedTopology { placement_key: key, ..Default::default() };
-        let layout = crate::local::layout::LocalClusterLayout::prepare(dir.path(), &wanted).unwrap();
+        let placement_key = Some("0123456789abcdef0123456789abcdef".to_owned());
+        let requested = RequestedTopology { placement_key, ..RequestedTopology::default() };
+        let layout = LocalClusterLayout::prepare(dir.path(), &requested).unwrap();
         for member in layout.members() {
             let args = MemberArgs { config: layout.config_path(member), set: Vec::new() };
             match member.kind {
-                crate::local::layout::LocalMemberKind::Node => {
-                    load_settings::<docent_node::NodeSettings>(&args, "DOCENT_TEST__").unwrap().validate().unwrap();
+                LocalMemberKind::Node => {
+                    load_settings::<NodeSettings>(&args, TEST_ENV_PREFIX).unwrap().validate().unwrap();
                 }
-                crate::local::layout::LocalMemberKind::Coordinator => {
-                    load_settings::<docent_coordinator::CoordinatorSettings>(&args, "DOCENT_TEST__")
-                        .unwrap()
-                        .validate()
-                        .unwrap();
+                LocalMemberKind::Coordinator => {
+                    load_settings::<CoordinatorSettings>(&args, TEST_ENV_PREFIX).unwrap().validate().unwrap();
                 }
             }
         }

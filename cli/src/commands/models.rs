@@ -1,12 +1,11 @@
 //! `docent models list|activate|rollback|split`.
 
 use crate::commands::experiments;
-use crate::commands::train;
-use crate::commands::training_flags;
 use crate::error::Result;
 use crate::global_flags::GlobalFlags;
 use crate::http_types;
 use crate::model_summary;
+use crate::model_versions;
 use crate::output;
 use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::v1;
@@ -34,35 +33,31 @@ pub enum ModelsCommand {
 /// Runs the subcommand.
 pub async fn run(flags: &GlobalFlags, command: &ModelsCommand) -> Result<()> {
     let cluster = flags.cluster_client()?;
-    let activated = match command {
-        ModelsCommand::List => return list_models(flags, &cluster).await,
-        ModelsCommand::Activate { version, force } => activate_model(&cluster, *version, *force).await,
-        ModelsCommand::Split(args) => return experiments::run_split(flags, &cluster, args).await,
-        ModelsCommand::Rollback => {
-            cluster.call_at_most_once(GrpcClient::rollback_model, v1::RollbackModelRequest {}).await
+    match command {
+        ModelsCommand::List => list_models(flags, &cluster).await?,
+        ModelsCommand::Activate { version, force } => {
+            let live = model_versions::activate(&cluster, *version, *force).await?;
+            print_live_version(flags, &live);
         }
-    };
-    let live = activated?;
+        ModelsCommand::Rollback => {
+            let live = cluster.call_at_most_once(GrpcClient::rollback_model, v1::RollbackModelRequest {}).await?;
+            print_live_version(flags, &live);
+        }
+        ModelsCommand::Split(args) => experiments::run_split(flags, &cluster, args).await?,
+    }
+    Ok(())
+}
+
+fn print_live_version(flags: &GlobalFlags, live: &v1::ActivateModelResponse) {
     if flags.is_json() {
         output::print_json(&json!({ "version": live.version, "epoch": live.epoch }));
     } else {
         output::print_line(format!("version {} is live (epoch {})", live.version, live.epoch));
     }
-    Ok(())
-}
-
-/// Makes a version live. With `force`, it does so even if the version was held back for its quality.
-pub async fn activate_model(
-    cluster: &ClusterClient,
-    version: u64,
-    force: bool,
-) -> docent_types::Result<v1::ActivateModelResponse> {
-    let request = v1::ActivateModelRequest { version, force };
-    cluster.call_idempotent(GrpcClient::activate_model, request).await
 }
 
 async fn list_models(flags: &GlobalFlags, cluster: &ClusterClient) -> Result<()> {
-    let models = train::fetch_models(cluster).await?;
+    let models = model_versions::fetch_all(cluster).await?;
     let outcomes = experiments::fetch_outcomes(cluster, &models).await;
     if flags.is_json() {
         let models = http_types::convert_all(&models, http_types::model)?;
@@ -93,8 +88,8 @@ fn model_row(model: &v1::Model) -> Vec<String> {
     vec![
         model.version.to_string(),
         state,
-        training_flags::format_setting(model.settings.as_ref(), "algorithm"),
-        training_flags::format_setting(model.settings.as_ref(), "dim"),
+        model_summary::format_setting(model.settings.as_ref(), "algorithm"),
+        model_summary::format_setting(model.settings.as_ref(), "dim"),
         model_summary::format_main_metrics(model).join("\n"),
         output::format_bytes(model.parts.iter().map(|part| part.bytes).sum()),
         model.job.to_string(),

@@ -150,10 +150,12 @@ async fn change_placement(
 }
 
 fn print_moves(moves: &[v1::ReplicaMove], options: PlacementFlags, change: &Change) {
-    let verb = match (options.dry_run, options.wait) {
-        (true, _) => "would move",
-        (_, true) => "moved",
-        _ => "will move",
+    let verb = if options.dry_run {
+        "would move"
+    } else if options.wait {
+        "moved"
+    } else {
+        "will move"
     };
     output::print_line(format!("{} {verb}", output::pluralize(moves.len() as u64, "replica")));
     if !moves.is_empty() {
@@ -204,10 +206,12 @@ async fn wait_for_moves(cluster: &ClusterClient, change: &Change, timeout: Durat
 /// Counts the replicas or members that have not yet reached the change's target state.
 fn count_remaining_moves(state: &v1::Cluster, change: &Change) -> usize {
     let in_progress = state.shards.iter().filter(|shard| shard.r#move.is_some()).count();
-    let replicas_on = |node: u64| state.shards.iter().filter(|shard| shard.nodes.contains(&node)).count();
     let remaining = match change {
-        Change::Drain(node) => replicas_on(*node),
-        Change::Remove(node) => replicas_on(*node) + state.nodes.iter().filter(|member| member.id == *node).count(),
+        Change::Drain(node) => count_replicas_on(state, *node),
+        Change::Remove(node) => {
+            let is_still_member = state.nodes.iter().any(|member| member.id == *node);
+            count_replicas_on(state, *node) + usize::from(is_still_member)
+        }
         Change::Move(requested) => {
             let shard = state.shards.iter().find(|shard| shard.id == requested.shard);
             usize::from(shard.is_some_and(|shard| shard.nodes.contains(&requested.from)))
@@ -215,4 +219,8 @@ fn count_remaining_moves(state: &v1::Cluster, change: &Change) -> usize {
         Change::Resume(_) | Change::Cancel(_) => 0,
     };
     remaining.max(in_progress)
+}
+
+fn count_replicas_on(state: &v1::Cluster, node: u64) -> usize {
+    state.shards.iter().filter(|shard| shard.nodes.contains(&node)).count()
 }

@@ -106,9 +106,11 @@ fn option_flag(option: &RequestOption) -> Arg {
 }
 
 fn parse_key_value(text: &str) -> Result<(String, String), &'static str> {
-    text.split_once('=').map(|(key, value)| (key.to_owned(), value.to_owned())).ok_or("it must be KEY=VALUE")
+    let (key, value) = text.split_once('=').ok_or("it must be KEY=VALUE")?;
+    Ok((key.to_owned(), value.to_owned()))
 }
 
+/// Splits text such as `1.5:on_sale` into the number before the first colon and the text after it.
 fn parse_number_prefix<T: FromStr>(text: &str) -> Result<(T, String), &'static str> {
     const EXPECTED: &str = "it must begin with a number and a colon";
     let (number, suffix) = text.split_once(':').ok_or(EXPECTED)?;

@@ -230,9 +230,12 @@ pub fn response_table(response: &v1::RecommendResponse) -> comfy_table::Table {
 
 /// Names the two history items that contributed most, by title if they have one and otherwise by id.
 fn format_reasons(reasons: &[v1::Reason]) -> String {
-    let names =
-        reasons.iter().take(2).map(|reason| if reason.title.is_empty() { &reason.item_id } else { &reason.title });
-    names.map(String::as_str).collect::<Vec<_>>().join("; ")
+    let mut names = Vec::new();
+    for reason in reasons.iter().take(2) {
+        let name = if reason.title.is_empty() { &reason.item_id } else { &reason.title };
+        names.push(name.as_str());
+    }
+    names.join("; ")
 }
 
 /// Summarizes a response's model version, coverage and latency in one line. Each warning adds another line.

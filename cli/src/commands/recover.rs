@@ -74,11 +74,8 @@ async fn recover_coordinators(flags: &GlobalFlags, config: PathBuf) -> Result<()
 }
 
 async fn inspect_replicas(flags: &GlobalFlags) -> Result<()> {
-    let replicas = flags
-        .cluster_client()?
-        .call_idempotent(GrpcClient::inspect_replicas, v1::InspectReplicasRequest {})
-        .await?
-        .replicas;
+    let cluster = flags.cluster_client()?;
+    let replicas = cluster.call_idempotent(GrpcClient::inspect_replicas, v1::InspectReplicasRequest {}).await?.replicas;
     let mut shards: BTreeMap<&str, Vec<&v1::ReplicaLogStatus>> = BTreeMap::new();
     for replica in &replicas {
         shards.entry(&replica.shard).or_default().push(replica);
@@ -98,7 +95,8 @@ async fn inspect_replicas(flags: &GlobalFlags) -> Result<()> {
 
 /// Returns true if no majority of a shard's replicas responded.
 fn has_lost_quorum(replicas: &[&v1::ReplicaLogStatus]) -> bool {
-    replicas.iter().filter(|replica| replica.error.is_empty()).count() * 2 <= replicas.len()
+    let responding_count = replicas.iter().filter(|replica| replica.error.is_empty()).count();
+    responding_count * 2 <= replicas.len()
 }
 
 /// Returns the survivor that Raft would elect: the one whose last entry has the highest term, then the longest log.
@@ -109,6 +107,8 @@ fn most_up_to_date_replica<'a>(replicas: &[&'a v1::ReplicaLogStatus]) -> Option<
     alive.max_by_key(|replica| (replica.last_term, replica.last_index)).copied()
 }
 
+/// Prints the shards without a quorum and the command that would recover each. Always returns an error, so that the
+/// exit code shows that recovery is needed.
 fn print_lost_shards(shards: &BTreeMap<&str, Vec<&v1::ReplicaLogStatus>>) -> Result<()> {
     let rows = shards.values().flatten().map(|replica| {
         let state = match replica.error.as_str() {
@@ -153,22 +153,28 @@ fn replica_json(replica: &v1::ReplicaLogStatus) -> serde_json::Value {
 mod tests {
     use super::*;
 
-    fn survivor(node: u64, last_term: u64, last: u64, committed: u64) -> v1::ReplicaLogStatus {
-        v1::ReplicaLogStatus { node, last_term, last_index: last, commit_index: committed, ..Default::default() }
+    fn survivor(node: u64, last_term: u64, last_index: u64, commit_index: u64) -> v1::ReplicaLogStatus {
+        v1::ReplicaLogStatus { node, last_term, last_index, commit_index, ..Default::default() }
+    }
+
+    fn recommended_node(replicas: &[v1::ReplicaLogStatus]) -> Option<u64> {
+        let replicas: Vec<&v1::ReplicaLogStatus> = replicas.iter().collect();
+        most_up_to_date_replica(&replicas).map(|replica| replica.node)
     }
 
     #[test]
     fn the_recommended_survivor_has_every_acknowledged_write() {
-        let advised = |replicas: &[v1::ReplicaLogStatus]| {
-            most_up_to_date_replica(&replicas.iter().collect::<Vec<_>>()).map(|best| best.node)
-        };
         // Two of five replicas are left. Node 2 has the last acknowledged entries; node 1 only knows a later commit
         // index.
-        assert_eq!(advised(&[survivor(1, 3, 90, 90), survivor(2, 3, 95, 80)]), Some(2));
+        assert_eq!(recommended_node(&[survivor(1, 3, 90, 90), survivor(2, 3, 95, 80)]), Some(2));
         // Entries of an older term beyond the start of the newer term were never acknowledged.
-        assert_eq!(advised(&[survivor(1, 2, 120, 90), survivor(2, 3, 95, 80)]), Some(2));
-        let silent = v1::ReplicaLogStatus { error: "does not answer".to_owned(), ..survivor(3, 9, 999, 999) };
-        assert_eq!(advised(&[silent.clone(), survivor(1, 1, 1, 1)]), Some(1));
-        assert_eq!(advised(&[silent]), None);
+        assert_eq!(recommended_node(&[survivor(1, 2, 120, 90), survivor(2, 3, 95, 80)]), Some(2));
+    }
+
+    #[test]
+    fn an_unreachable_replica_is_never_recommended() {
+        let unreachable = v1::ReplicaLogStatus { error: "unreachable".to_owned(), ..survivor(3, 9, 999, 999) };
+        assert_eq!(recommended_node(&[unreachable.clone(), survivor(1, 1, 1, 1)]), Some(1));
+        assert_eq!(recommended_node(&[unreachable]), None);
     }
 }

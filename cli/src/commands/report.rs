@@ -1,8 +1,9 @@
 //! `docent report`: writes an HTML report on a training job.
 
-use crate::commands::{jobs, train};
+use crate::commands::jobs;
 use crate::error::{CliError, Result};
 use crate::global_flags::GlobalFlags;
+use crate::model_versions;
 use crate::output;
 use crate::output_file::OutputFile;
 use crate::report;
@@ -22,7 +23,7 @@ pub struct ReportArgs {
 pub async fn run(flags: &GlobalFlags, args: &ReportArgs) -> Result<()> {
     let cluster = flags.cluster_client()?;
     let job = jobs::fetch_job(&cluster, args.job).await?;
-    let models = train::fetch_models(&cluster).await?;
+    let models = model_versions::fetch_all(&cluster).await?;
     // A job without a model has version 0, which matches no model.
     let model = models.into_iter().find(|model| model.version == job.version);
     let page = report::render_page(&job, model.as_ref()).map_err(CliError::failed)?;

@@ -34,15 +34,15 @@ fn file_help() -> String {
 /// Runs the subcommand.
 pub async fn run(flags: &GlobalFlags, command: &ScenarioCommand) -> Result<()> {
     let cluster = flags.cluster_client()?;
-    let (current, text) = match command {
+    match command {
         ScenarioCommand::Show => {
             let current = scenarios::fetch(&cluster).await?;
             let text = if current.is_empty() { "# no scenarios yet".to_owned() } else { scenarios::to_toml(&current)? };
-            (current, text)
+            print_result(flags, &current, &text);
         }
         ScenarioCommand::Apply { file } => {
-            let text = crate::settings_file::read(file)?;
-            let request = scenarios::parse(file, &text)?;
+            let file_text = crate::settings_file::read(file)?;
+            let request = scenarios::parse(file, &file_text)?;
             if request.set.is_empty() {
                 return Err(CliError::usage(format!("{} has no scenario", file.display())));
             }
@@ -53,17 +53,22 @@ pub async fn run(flags: &GlobalFlags, command: &ScenarioCommand) -> Result<()> {
                     text.push_str(&format!("scenario {name} is at revision {revision}\n"));
                 }
             }
-            (current, text)
+            print_result(flags, &current, &text);
         }
         ScenarioCommand::Remove { name } => {
             let request = v1::ChangeScenariosRequest { remove: vec![name.clone()], ..Default::default() };
-            (scenarios::change(&cluster, &request).await?, format!("scenario {name} is removed"))
+            let current = scenarios::change(&cluster, &request).await?;
+            print_result(flags, &current, &format!("scenario {name} is removed"));
         }
-    };
+    }
+    Ok(())
+}
+
+/// Prints the cluster's current scenarios with `--output json`, and `text` otherwise.
+fn print_result(flags: &GlobalFlags, current: &impl serde::Serialize, text: &str) {
     if flags.is_json() {
         output::print_json(&json!({ "scenarios": current }));
     } else {
         output::print_line(text.trim_end());
     }
-    Ok(())
 }

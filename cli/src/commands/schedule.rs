@@ -1,9 +1,10 @@
 //! `docent schedule list|set|remove`.
 
-use crate::commands::training_flags::{self, JobArgs};
+use crate::commands::training_flags::JobArgs;
 use crate::error::Result;
 use crate::global_flags::{GlobalFlags, print_confirmation};
 use crate::http_types;
+use crate::model_summary;
 use crate::output;
 use docent_client::GrpcClient;
 use docent_proto::v1;
@@ -42,8 +43,8 @@ pub struct SetScheduleArgs {
 
 /// Parses a duration such as `6h` into milliseconds.
 fn parse_duration_ms(text: &str) -> std::result::Result<u64, String> {
-    let time: SignedDuration = text.parse().map_err(|error| format!("{error}; write it as 6h, 90m or 36h30m"))?;
-    u64::try_from(time.as_millis()).map_err(|_| "a duration must not be negative".to_owned())
+    let duration: SignedDuration = text.parse().map_err(|error| format!("{error}; write it as 6h, 90m or 36h30m"))?;
+    u64::try_from(duration.as_millis()).map_err(|_| "a duration must not be negative".to_owned())
 }
 
 /// Runs the subcommand.
@@ -85,10 +86,10 @@ pub async fn run(flags: &GlobalFlags, command: &ScheduleCommand) -> Result<()> {
 }
 
 fn algorithm_name(schedule: &v1::Schedule) -> String {
-    training_flags::format_setting(schedule.settings.as_ref(), "algorithm")
+    model_summary::format_setting(schedule.settings.as_ref(), "algorithm")
 }
 
-/// Describes the schedule's triggers.
+/// Describes when a schedule starts a job, as in `every 6h or after 1,000 new events`.
 fn describe_triggers(schedule: &v1::Schedule) -> String {
     let mut triggers = Vec::new();
     if let Some(interval_ms) = schedule.every_ms.and_then(|ms| i64::try_from(ms).ok()) {
@@ -106,13 +107,13 @@ fn print_schedules(flags: &GlobalFlags, schedules: &[v1::Schedule]) {
         return;
     }
     let rows = schedules.iter().map(|schedule| {
-        let last = if schedule.last_job == 0 { "none yet".to_owned() } else { schedule.last_job.to_string() };
+        let last_job = if schedule.last_job == 0 { "none yet".to_owned() } else { schedule.last_job.to_string() };
         vec![
             schedule.name.clone(),
             algorithm_name(schedule),
             describe_triggers(schedule),
             output::format_count(schedule.runs),
-            last,
+            last_job,
             output::format_time(schedule.since_ms),
         ]
     });

@@ -1,12 +1,13 @@
 //! `docent train` and `docent cancel`.
 
+use crate::commands::jobs;
 use crate::commands::training_flags::JobArgs;
-use crate::commands::{jobs, models};
 use crate::error::{CliError, Result, is_transient};
 use crate::global_flags::GlobalFlags;
 use crate::http_types;
 use crate::job_progress::JobProgressPrinter;
 use crate::model_summary;
+use crate::model_versions;
 use crate::output::{self, ProgressReporter};
 use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::v1;
@@ -62,7 +63,7 @@ pub async fn run_train(flags: &GlobalFlags, args: &TrainArgs) -> Result<()> {
                 model.state, model.held_back
             )));
         }
-        models::activate_model(&cluster, version, true).await?;
+        model_versions::activate(&cluster, version, true).await?;
         model = v1::Model { state: "live".to_owned(), held_back: String::new(), ..model };
     }
     if flags.is_json() {
@@ -86,25 +87,32 @@ pub async fn wait_for_model(cluster: &ClusterClient, id: u64, until_live: bool) 
     let mut progress = ProgressReporter::new("staging", 0);
     let mut last_response_at = Instant::now();
     loop {
-        match fetch_models(cluster).await {
+        match model_versions::fetch_all(cluster).await {
             Ok(models) => {
                 last_response_at = Instant::now();
                 let model = models.into_iter().find(|model| model.version == job.version);
-                let state = model.as_ref().map_or("unknown", |model| model.state.as_str()).to_owned();
-                match (state.as_str(), model) {
-                    ("live", Some(model)) => return Ok((job, model)),
-                    ("staged", Some(model)) if !until_live || !model.held_back.is_empty() => return Ok((job, model)),
-                    // The version was live, and another one replaced it between two polls.
-                    ("retired", Some(model)) => return Ok((job, model)),
-                    ("failed", Some(model)) => {
+                match model {
+                    Some(model) if model.state == "failed" => {
                         return Err(CliError::failed(format!("version {} failed: {}", model.version, model.error)));
                     }
-                    _ => progress.update(0, format!("version {} is {state}", job.version)),
+                    Some(model) if is_wait_over(&model, until_live) => return Ok((job, model)),
+                    Some(model) => progress.update(0, format!("version {} is {}", job.version, model.state)),
+                    None => progress.update(0, format!("version {} is unknown", job.version)),
                 }
             }
             Err(error) => tolerate_transient_error(error, last_response_at)?,
         }
         tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Returns true if a model has reached the state that [`wait_for_model`] waits for.
+fn is_wait_over(model: &v1::Model, until_live: bool) -> bool {
+    match model.state.as_str() {
+        // A retired version was live, and another one replaced it between two polls.
+        "live" | "retired" => true,
+        "staged" => !until_live || !model.held_back.is_empty(),
+        _ => false,
     }
 }
 
@@ -135,11 +143,6 @@ async fn wait_for_job(cluster: &ClusterClient, id: u64) -> Result<v1::Job> {
 /// A job continues through elections and restarts, so the command that waits for it should too.
 pub fn tolerate_transient_error(error: Error, last_response_at: Instant) -> Result<()> {
     if is_transient(&error) && last_response_at.elapsed() < RETRY_TIMEOUT { Ok(()) } else { Err(error.into()) }
-}
-
-/// Fetches all model versions.
-pub async fn fetch_models(cluster: &ClusterClient) -> Result<Vec<v1::Model>, Error> {
-    Ok(cluster.call_idempotent(GrpcClient::list_models, v1::ListModelsRequest {}).await?.models)
 }
 
 /// Cancels a job.

@@ -1,7 +1,6 @@
 //! The flags for a training job's settings. They are generated from each algorithm's table of settings.
 
 use clap::{Arg, ArgGroup, ArgMatches, Command};
-use docent_proto::convert::metadata;
 use docent_proto::v1;
 use docent_types::training::{ALGORITHM_KEY, COMMON_SETTINGS, RawSettings, SettingRange, SettingValue};
 
@@ -14,11 +13,10 @@ pub struct ModelArgs(pub RawSettings);
 
 /// Builds the flag for one setting. Only its type is checked here, because the valid range depends on the algorithm.
 fn setting_flag(key: &'static str, range: SettingRange, help: String) -> Arg {
-    let parse = move |text: &str| range.parse(text).ok_or_else(|| format!("must be {range}"));
     Arg::new(key)
         .long(key.replace('_', "-"))
         .value_name(key.to_uppercase())
-        .value_parser(parse)
+        .value_parser(move |text: &str| range.parse(text).ok_or_else(|| format!("must be {range}")))
         .help(help)
         .group(MODEL_FLAG_GROUP)
 }
@@ -58,7 +56,9 @@ impl clap::FromArgMatches for ModelArgs {
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
-        self.0.0.extend(Self::from_arg_matches(matches)?.0.0);
+        let ModelArgs(RawSettings(current)) = self;
+        let ModelArgs(RawSettings(updates)) = Self::from_arg_matches(matches)?;
+        current.extend(updates);
         Ok(())
     }
 }
@@ -93,9 +93,4 @@ impl JobArgs {
     pub fn settings(&self) -> v1::TrainSettings {
         self.model.job_settings(!self.no_refit, !self.no_activate)
     }
-}
-
-/// Formats one setting of a job or model. The result is empty if the setting is absent.
-pub fn format_setting(settings: Option<&v1::TrainSettings>, key: &str) -> String {
-    metadata::settings_from_proto(settings).0.get(key).map(SettingValue::to_string).unwrap_or_default()
 }

@@ -1,7 +1,7 @@
 //! `docent tune start|list|show|remove`.
 
 use crate::commands::train;
-use crate::commands::training_flags::{self, JobArgs};
+use crate::commands::training_flags::JobArgs;
 use crate::error::{CliError, Result};
 use crate::global_flags::{GlobalFlags, print_confirmation};
 use crate::http_types;
@@ -194,7 +194,7 @@ fn print_studies(studies: &[v1::Study]) {
         let best = study.trial_results.iter().filter_map(|trial| trial.score).reduce(f64::max);
         vec![
             study.name.clone(),
-            training_flags::format_setting(study.settings.as_ref(), "algorithm"),
+            model_summary::format_setting(study.settings.as_ref(), "algorithm"),
             format!("{} of {}", study.trial_results.iter().filter(|trial| trial.is_finished).count(), study.trials),
             best.map(|best| format!("{} {best:.5}", study.metric)).unwrap_or_default(),
             if study.best_job == 0 { String::new() } else { study.best_job.to_string() },
@@ -209,13 +209,17 @@ fn print_study(flags: &GlobalFlags, study: &v1::Study) {
         output::print_json(&http_types::study(study));
         return;
     }
+    // Trials are numbered in the order in which they ran, and listed best first. Those without a score come last.
     let mut trials: Vec<(usize, &v1::Trial)> = study.trial_results.iter().enumerate().collect();
-    let order = |trial: &v1::Trial| trial.score.unwrap_or(f64::NEG_INFINITY);
-    trials.sort_by(|(_, a), (_, b)| order(b).total_cmp(&order(a)));
-    let rows = trials.into_iter().map(|(number, trial)| {
-        vec![(number + 1).to_string(), format_score(trial), format_trial_settings(trial), trial.job.to_string()]
+    trials.sort_by(|(_, left), (_, right)| score_or_lowest(right).total_cmp(&score_or_lowest(left)));
+    let rows = trials.into_iter().map(|(index, trial)| {
+        vec![(index + 1).to_string(), format_score(trial), format_trial_settings(trial), trial.job.to_string()]
     });
     output::print_table(&["trial", &study.metric, "settings", "job"], &["trial", "job"], rows);
+}
+
+fn score_or_lowest(trial: &v1::Trial) -> f64 {
+    trial.score.unwrap_or(f64::NEG_INFINITY)
 }
 
 #[cfg(test)]
@@ -225,11 +229,18 @@ mod tests {
     #[test]
     fn ranges_and_lists_of_choices_are_parsed() {
         let range = parse_dimension("regularization=0.001..0.1:log").unwrap();
-        assert_eq!((range.setting.as_str(), range.low, range.high, range.log), ("regularization", 0.001, 0.1, true));
+        assert_eq!(range.setting, "regularization");
+        assert_eq!(range.low, 0.001);
+        assert_eq!(range.high, 0.1);
+        assert!(range.log);
         assert_eq!(parse_dimension("popularity-bias=0..1").unwrap().setting, "popularity_bias");
         assert_eq!(parse_dimension("dim=32,64").unwrap().one_of, [32.0, 64.0]);
-        for wrong in ["dim", "dim=", "dim=a..b", "dim=1,x", "dim=1,2:log"] {
-            assert!(parse_dimension(wrong).is_err(), "{wrong}");
+    }
+
+    #[test]
+    fn a_malformed_dimension_is_rejected() {
+        for text in ["dim", "dim=", "dim=a..b", "dim=1,x", "dim=1,2:log"] {
+            assert!(parse_dimension(text).is_err(), "{text}");
         }
     }
 }

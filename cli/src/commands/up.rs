@@ -70,11 +70,12 @@ pub async fn run(flags: &GlobalFlags, args: &UpArgs) -> Result<()> {
     output::print_note(format!("starting {description} in {}", layout.dir.display()));
     let mut children = MemberProcesses::start(&layout)?;
     let timeout = Duration::from_secs(args.wait_timeout);
-    let outcome = tokio::select! {
-            state = readiness::wait_until_ready(&layout, &mut children, timeout) => Some(state),
+    // The result is `None` if a signal arrives before the cluster is ready.
+    let startup = tokio::select! {
+        state = readiness::wait_until_ready(&layout, &mut children, timeout) => Some(state),
         _ = signals.next() => None,
     };
-    let outcome = match outcome {
+    let outcome = match startup {
         None => Ok(()),
         Some(Err(failure)) => Err(failure),
         Some(Ok(state)) => {
@@ -93,7 +94,7 @@ pub async fn supervise_members(
     children: &mut MemberProcesses,
     signals: &mut ShutdownSignals,
 ) -> Result<()> {
-    let mut died = Vec::new();
+    let mut exited_members = Vec::new();
     loop {
         let exit = tokio::select! {
             // Ctrl-C also reaches the members, and their exits must then not be reported as failures.
@@ -112,9 +113,9 @@ pub async fn supervise_members(
         output::print_note(format!(
             "  {running_count} still running; to restart it, press Ctrl-C and start the cluster again"
         ));
-        died.push(exit.member.name());
+        exited_members.push(exit.member.name());
     }
-    match died.as_slice() {
+    match exited_members.as_slice() {
         [] => Ok(()),
         names => Err(CliError::failed(format!("{} exited unexpectedly", names.join(", ")))),
     }
@@ -138,7 +139,8 @@ fn print_cluster_info(
 ) {
     let mut members = Vec::new();
     for member in layout.members() {
-        let (internal, query) = layout.addrs(member);
+        let internal = layout.internal_addr(member);
+        let query = layout.member_query_addr(member).unwrap_or_default();
         let pid = children.alive().get(&member).map_or(0, |pid| pid.as_raw());
         let log = layout.log_path(member).display().to_string();
         members.push(MemberInfo { name: member.name(), query, internal, pid, log });

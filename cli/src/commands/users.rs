@@ -5,8 +5,8 @@ use crate::error::{CliError, Result};
 use crate::global_flags::{GlobalFlags, print_confirmation};
 use crate::http_types;
 use crate::output;
-use crate::schema;
 use crate::paging::{self, PageFlags};
+use crate::schema;
 use docent_api::users::ListUsersResponse;
 use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::v1;
@@ -99,6 +99,12 @@ pub enum ConsentSwitch {
     Off,
 }
 
+impl ConsentSwitch {
+    fn is_on(self) -> bool {
+        self == ConsentSwitch::On
+    }
+}
+
 /// Runs the subcommand.
 pub async fn run(flags: &GlobalFlags, command: &UsersCommand) -> Result<()> {
     let cluster = flags.cluster_client()?;
@@ -114,13 +120,12 @@ pub async fn run(flags: &GlobalFlags, command: &UsersCommand) -> Result<()> {
             print_confirmation(flags, &format!("erased all data of user {user}"));
         }
         UsersCommand::Consent { user, collect, recommend, train } => {
-            let is_on = |switch: ConsentSwitch| switch == ConsentSwitch::On;
             if collect.is_some() || recommend.is_some() || train.is_some() {
                 let request = v1::ChangeUserRequest {
                     user_id: user.clone(),
-                    collect: collect.map(is_on),
-                    recommend: recommend.map(is_on),
-                    train: train.map(is_on),
+                    collect: collect.map(ConsentSwitch::is_on),
+                    recommend: recommend.map(ConsentSwitch::is_on),
+                    train: train.map(ConsentSwitch::is_on),
                     ..Default::default()
                 };
                 change_user(&cluster, request).await?;
@@ -147,7 +152,8 @@ pub async fn run(flags: &GlobalFlags, command: &UsersCommand) -> Result<()> {
                 return Err(CliError::usage("no items were specified")
                     .with_hint("give item ids, or empty the list with --clear"));
             }
-            let (block, unblock) = if *remove { (Vec::new(), items.clone()) } else { (items.clone(), Vec::new()) };
+            let block = if *remove { Vec::new() } else { items.clone() };
+            let unblock = if *remove { items.clone() } else { Vec::new() };
             if *clear {
                 let request = v1::SetBlocksRequest { user_id: user.clone(), item_ids: block };
                 cluster.call_idempotent(GrpcClient::set_blocks, request).await?;

@@ -54,8 +54,9 @@ pub async fn run(flags: &GlobalFlags, args: &VerifyArgs) -> Result<()> {
 
 /// Returns the majority's digest, or that of the first replica that responded if there is no majority.
 fn majority_digest(verdict: &v1::ShardVerification) -> Option<&v1::ReplicaDigest> {
-    let responding = || verdict.replicas.iter().filter(|replica| replica.error.is_none());
-    responding().find(|replica| !replica.is_divergent).or_else(|| responding().next())
+    let mut responding = verdict.replicas.iter().filter(|replica| replica.error.is_none());
+    let in_majority = responding.clone().find(|replica| !replica.is_divergent);
+    in_majority.or_else(|| responding.next())
 }
 
 fn error_message(error: Option<&v1::ErrorDetail>) -> Option<&str> {
@@ -118,7 +119,7 @@ fn check_consistency(verdicts: &[v1::ShardVerification]) -> Result<()> {
         return Ok(());
     }
     let hint = "if a node gave no digest, check that it is running (`docent status`), then verify again; if its \
-                    replica has diverged, rebuild the replica by moving it to another node (`docent shards move`)";
+                replica has diverged, rebuild the replica by moving it to another node (`docent shards move`)";
     Err(CliError::failed(problems.join("\n")).with_hint(hint))
 }
 
@@ -126,22 +127,20 @@ fn check_consistency(verdicts: &[v1::ShardVerification]) -> Result<()> {
 mod tests {
     use super::*;
 
+    fn replica(node: u64, content: &str, is_divergent: bool) -> v1::ReplicaDigest {
+        v1::ReplicaDigest { node, content: content.into(), is_divergent, ..v1::ReplicaDigest::default() }
+    }
+
     #[test]
     fn diverged_and_missing_replicas_are_reported_by_node_and_shard() {
-        let replica = |node, content: &str, is_divergent| v1::ReplicaDigest {
-            node,
-            content: content.into(),
-            is_divergent,
-            ..v1::ReplicaDigest::default()
-        };
-        let silent = v1::ReplicaDigest {
+        let unreachable = v1::ReplicaDigest {
             node: 3,
             error: Some(v1::ErrorDetail { message: "down".into(), ..v1::ErrorDetail::default() }),
             ..v1::ReplicaDigest::default()
         };
         let verdict = v1::ShardVerification {
             shard: "users/1".into(),
-            replicas: vec![replica(1, "bad", true), replica(2, "good", false), silent],
+            replicas: vec![replica(1, "bad", true), replica(2, "good", false), unreachable],
             ..v1::ShardVerification::default()
         };
         let message = check_consistency(std::slice::from_ref(&verdict)).unwrap_err().to_string();

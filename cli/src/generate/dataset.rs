@@ -8,11 +8,11 @@ use docent_proto::v1::{Item, Profile};
 /// The size and seed of a generated dataset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GeneratorSettings {
-    /// Users, 1 to 1,000,000,000.
+    /// The number of users, 1 to 1,000,000,000.
     pub users: u64,
-    /// Items, 1 to 20,000,000 (28 bytes of memory each).
+    /// The number of items, 1 to 20,000,000. Each takes 28 bytes of memory.
     pub items: u64,
-    /// Events, 1 to 100,000,000,000.
+    /// The number of events, 1 to 100,000,000,000.
     pub events: u64,
     /// The random seed. Each seed gives a different dataset.
     pub seed: u64,
@@ -61,15 +61,37 @@ impl RankSampler {
 /// A user's three favorite item clusters, in descending order of preference.
 pub type UserPreferences = [usize; 3];
 
+/// The permutation `(multiplier * rank + offset) mod item_count` from popularity ranks to item numbers.
+struct RankPermutation {
+    /// It is coprime to `item_count`, so that no two ranks get the same number.
+    multiplier: u64,
+    offset: u64,
+    item_count: u64,
+}
+
+impl RankPermutation {
+    fn new(seed: u64, item_count: u64) -> RankPermutation {
+        let mut rng = RandomStream::new(seed, StreamPurpose::Shuffle, 0);
+        let mut multiplier = rng.next_below(item_count).max(1);
+        while gcd(multiplier, item_count) != 1 {
+            multiplier += 1;
+        }
+        RankPermutation { multiplier, offset: rng.next_below(item_count), item_count }
+    }
+
+    fn item_number(&self, rank: u32) -> u64 {
+        (self.multiplier * u64::from(rank) + self.offset) % self.item_count
+    }
+}
+
 /// The distributions from which items, users and events are drawn.
 pub struct SyntheticDataset {
     settings: GeneratorSettings,
     catalog_sampler: RankSampler,
     cluster_samplers: Vec<RankSampler>,
     cluster_by_rank: Vec<u16>,
-    /// The pair `(a, b)` of the permutation `(a * rank + b) mod items` from ranks to item numbers. `a` is coprime to
-    /// `items`.
-    shuffle: (u64, u64),
+    permutation: RankPermutation,
+    /// The sum of all users' activity levels. Each user's share of it is their share of the events.
     total_activity: u128,
 }
 
@@ -90,28 +112,23 @@ impl SyntheticDataset {
             }
         }
         let cluster_count = (settings.items / 120).clamp(2, 64);
-        let items = u32::try_from(settings.items).expect("at most 20 million");
-        let mut ranks_by_cluster = vec![Vec::new(); usize::try_from(cluster_count).expect("at most 64")];
+        let items = u32::try_from(settings.items).expect("there are at most 20 million items");
+        let mut ranks_by_cluster =
+            vec![Vec::new(); usize::try_from(cluster_count).expect("there are at most 64 clusters")];
         let mut cluster_by_rank = Vec::new();
         for rank in 0..items {
             let cluster =
                 RandomStream::new(settings.seed, StreamPurpose::Cluster, u64::from(rank)).next_below(cluster_count);
-            ranks_by_cluster[usize::try_from(cluster).expect("at most 64")].push(rank);
-            cluster_by_rank.push(u16::try_from(cluster).expect("at most 64"));
+            ranks_by_cluster[usize::try_from(cluster).expect("there are at most 64 clusters")].push(rank);
+            cluster_by_rank.push(u16::try_from(cluster).expect("there are at most 64 clusters"));
         }
-        let mut rng = RandomStream::new(settings.seed, StreamPurpose::Shuffle, 0);
-        let mut a = rng.next_below(settings.items).max(1);
-        while gcd(a, settings.items) != 1 {
-            a += 1;
-        }
-        let shuffle = (a, rng.next_below(settings.items));
         let total_activity = (0..settings.users).map(|user| u128::from(user_activity(settings.seed, user))).sum();
         Ok(SyntheticDataset {
             settings,
             catalog_sampler: RankSampler::new((0..items).collect()),
             cluster_samplers: ranks_by_cluster.into_iter().map(RankSampler::new).collect(),
             cluster_by_rank,
-            shuffle,
+            permutation: RankPermutation::new(settings.seed, settings.items),
             total_activity,
         })
     }
@@ -122,18 +139,26 @@ impl SyntheticDataset {
 
     /// Returns a user's number of events and the cumulative activity up to and including that user.
     ///
-    /// `before` is the cumulative activity of all earlier users. Rounding cumulative shares, rather than each user's
-    /// own, makes the counts add up to exactly the requested total.
-    pub fn event_count_for_user(&self, user: u64, before: u128) -> (u64, u128) {
-        let after = before + u128::from(user_activity(self.settings.seed, user));
-        let share = |upto: u128| u128::from(self.settings.events) * upto / self.total_activity;
-        (u64::try_from(share(after) - share(before)).expect("at most all events"), after)
+    /// `activity_before` is the cumulative activity of all earlier users. Rounding cumulative shares, rather than each
+    /// user's own, makes the counts add up to exactly the requested total.
+    pub fn event_count_for_user(&self, user: u64, activity_before: u128) -> (u64, u128) {
+        let activity_after = activity_before + u128::from(user_activity(self.settings.seed, user));
+        let total_events = u128::from(self.settings.events);
+        let events_before = total_events * activity_before / self.total_activity;
+        let events_after = total_events * activity_after / self.total_activity;
+        let event_count = u64::try_from(events_after - events_before).expect("a share is at most the total");
+        (event_count, activity_after)
     }
 
     /// Returns a user's favorite clusters.
     pub fn preferences(&self, user: u64) -> UserPreferences {
         let mut rng = RandomStream::new(self.settings.seed, StreamPurpose::User, user);
-        [(); 3].map(|()| usize::try_from(rng.next_below(self.cluster_samplers.len() as u64)).expect("at most 64"))
+        std::array::from_fn(|_| self.random_cluster(&mut rng))
+    }
+
+    fn random_cluster(&self, rng: &mut RandomStream) -> usize {
+        let cluster = rng.next_below(self.cluster_samplers.len() as u64);
+        usize::try_from(cluster).expect("there are at most 64 clusters")
     }
 
     /// Draws an item's rank from `cluster`, or from the whole catalog if no cluster is given or it is empty.
@@ -149,12 +174,7 @@ impl SyntheticDataset {
 
     /// Returns the id of the item with this rank. Ids are permuted, so that they do not reveal popularity.
     pub fn item_id(&self, rank: u32) -> String {
-        format!("i{}", self.item_number(rank) + 1)
-    }
-
-    fn item_number(&self, rank: u32) -> u64 {
-        let (a, b) = self.shuffle;
-        (a * u64::from(rank) + b) % self.settings.items
+        format!("i{}", self.permutation.item_number(rank) + 1)
     }
 
     /// Returns the id of a user, counted from 0: `u1`, `u2` and so on.
@@ -167,19 +187,17 @@ impl SyntheticDataset {
         let mut rng = RandomStream::new(self.settings.seed, StreamPurpose::Item, u64::from(rank));
         let mut categories = vec![words::category_name(self.cluster_for_rank(rank))];
         if rng.next_bool_percent(30) {
-            let other = words::category_name(
-                usize::try_from(rng.next_below(self.cluster_samplers.len() as u64)).expect("at most 64"),
-            );
-            if other != categories[0] {
-                categories.push(other);
+            let second_category = words::category_name(self.random_cluster(&mut rng));
+            if second_category != categories[0] {
+                categories.push(second_category);
             }
         }
-        let days = i64::try_from(rng.next_below(20 * 365)).expect("a few thousand");
+        let age_days = i64::try_from(rng.next_below(20 * 365)).expect("twenty years have a few thousand days");
         Item {
             item_id: self.item_id(rank),
             title: words::random_title(&mut rng),
             categories,
-            published_ms: Some(FIRST_EVENT_MS - days * 86_400_000),
+            published_ms: Some(FIRST_EVENT_MS - age_days * 86_400_000),
             ..Item::default()
         }
     }
@@ -200,9 +218,10 @@ impl SyntheticDataset {
 /// Returns a user's activity in thousandths. It follows a Pareto distribution with exponent 2 (`1 / sqrt(u)`), capped
 /// at [`MAX_ACTIVITY`].
 fn user_activity(seed: u64, user: u64) -> u64 {
-    #[allow(clippy::cast_precision_loss, reason = "53 bits of the draw are meant")]
-    let uniform =
-        ((RandomStream::new(seed, StreamPurpose::Activity, user).next_u64() >> 11) + 1) as f64 / (1u64 << 53) as f64;
+    // The top 53 bits fill the mantissa of a float. Adding 1 makes the result lie in (0, 1].
+    let random_bits = RandomStream::new(seed, StreamPurpose::Activity, user).next_u64() >> 11;
+    #[allow(clippy::cast_precision_loss, reason = "both numbers are at most 2^53, and so are exact")]
+    let uniform = (random_bits + 1) as f64 / (1u64 << 53) as f64;
     #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "1,000 to about 1e11")]
     let thousandths = (1_000.0 / uniform.sqrt()) as u64;
     thousandths.min(1_000 * MAX_ACTIVITY)
@@ -234,13 +253,14 @@ mod tests {
     fn the_event_counts_of_all_users_add_up_to_the_requested_total() {
         for (users, events) in [(1, 1), (7, 3), (100, 12_345)] {
             let dataset = dataset(users, 10, events);
-            let mut before = 0;
-            let mut sum = 0;
+            let mut cumulative_activity = 0;
+            let mut total_events = 0;
             for user in 0..users {
-                let (n, after) = dataset.event_count_for_user(user, before);
-                (sum, before) = (sum + n, after);
+                let (event_count, activity_after) = dataset.event_count_for_user(user, cumulative_activity);
+                total_events += event_count;
+                cumulative_activity = activity_after;
             }
-            assert_eq!(sum, events);
+            assert_eq!(total_events, events);
         }
     }
 

@@ -75,8 +75,6 @@ fn format_csv_record(event: &Event) -> std::io::Result<String> {
         let message = "an id or a type begins or ends with white space, which CSV does not keep; use --format jsonl";
         return Err(std::io::Error::other(message));
     }
-    // Write times as text, because the import reads a number below 100,000,000,000 as seconds.
-    let time = |ms| jiff::Timestamp::from_millisecond(ms).map_or_else(|_| ms.to_string(), |time| time.to_string());
     let context = if event.context.is_empty() { String::new() } else { serde_json::to_string(&event.context)? };
     let fields = [
         quote_csv_field(&event.event_id),
@@ -84,13 +82,21 @@ fn format_csv_record(event: &Event) -> std::io::Result<String> {
         quote_csv_field(&event.item_id),
         quote_csv_field(&event.r#type),
         event.value.map(|value| value.to_string()).unwrap_or_default().into(),
-        event.timestamp_ms.map(time).unwrap_or_default().into(),
+        event.timestamp_ms.map(format_csv_time).unwrap_or_default().into(),
         quote_csv_field(&event.session_id),
         quote_csv_field(&event.recommendation_id),
         event.position.map(|position| position.to_string()).unwrap_or_default().into(),
         quote_csv_field(&context),
     ];
     Ok(fields.join(","))
+}
+
+/// Writes a time as text, because the import reads a number below 100,000,000,000 as seconds.
+fn format_csv_time(time_ms: i64) -> String {
+    match jiff::Timestamp::from_millisecond(time_ms) {
+        Ok(time) => time.to_string(),
+        Err(_) => time_ms.to_string(),
+    }
 }
 
 /// Quotes a field if RFC 4180 requires it.
@@ -120,35 +126,37 @@ mod tests {
         Arc::new(SyntheticDataset::new(GeneratorSettings { users: 40, items: 200, events: 2_000, seed: 42 }).unwrap())
     }
 
-    fn bytes(format: EventFileFormat) -> Vec<u8> {
-        let mut lines = EventWriter::new(format);
+    fn write_all_events(format: EventFileFormat) -> Vec<u8> {
+        let mut writer = EventWriter::new(format);
         let mut out = Vec::new();
-        EventGenerator::new(dataset()).for_each(|event| lines.write(&mut out, &event).unwrap());
+        for event in EventGenerator::new(dataset()) {
+            writer.write(&mut out, &event).unwrap();
+        }
         out
     }
 
     #[test]
     fn the_output_for_given_settings_never_changes() {
-        assert_eq!(bytes(EventFileFormat::Jsonl), bytes(EventFileFormat::Jsonl));
+        assert_eq!(write_all_events(EventFileFormat::Jsonl), write_all_events(EventFileFormat::Jsonl));
         // Records are hashed as JSON values, so that the order of the fields in a struct does not matter.
-        let mut all = blake3::Hasher::new();
-        for line in String::from_utf8(bytes(EventFileFormat::Jsonl)).unwrap().lines() {
+        let mut hasher = blake3::Hasher::new();
+        for line in String::from_utf8(write_all_events(EventFileFormat::Jsonl)).unwrap().lines() {
             let event: Value = serde_json::from_str(line).unwrap();
-            all.update(format!("{event}\n").as_bytes());
+            hasher.update(format!("{event}\n").as_bytes());
         }
         let dataset = dataset();
         for rank in 0..200 {
             let item = dataset.item(rank);
-            all.update(json!(json_lines::ItemLine::from_metadata(&item)).to_string().as_bytes());
+            hasher.update(json!(json_lines::ItemLine::from_metadata(&item)).to_string().as_bytes());
         }
         for user in 0..40 {
             let profile = dataset.profile(user);
             let profile = json!({ "user_id": profile.user_id, "attributes": profile.attributes });
-            all.update(profile.to_string().as_bytes());
+            hasher.update(profile.to_string().as_bytes());
         }
         // If this hash has to change, increase GENERATOR_VERSION too.
         assert_eq!(
-            all.finalize().to_hex().as_str(),
+            hasher.finalize().to_hex().as_str(),
             "42b0f84e2977a9cfe3539278f789ca027052292c7ef6e6b772c7eaa8470c950d"
         );
     }
@@ -158,7 +166,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         for format in [EventFileFormat::Jsonl, EventFileFormat::Csv] {
             let path = dir.path().join("events");
-            std::fs::write(&path, bytes(format)).unwrap();
+            std::fs::write(&path, write_all_events(format)).unwrap();
             let input = InputFile::open(&path).unwrap();
             let defaults = EventDefaults {
                 event_type: String::new(),
@@ -182,18 +190,19 @@ mod tests {
 
     #[test]
     fn ids_with_delimiters_survive_csv() {
-        let odd = |text: &str| text.to_owned();
         let event = Event {
-            user_id: odd("a,b"),
-            item_id: odd("say \"hi\""),
-            session_id: odd("two\nlines"),
+            user_id: "a,b".to_owned(),
+            item_id: "say \"hi\"".to_owned(),
+            session_id: "two\nlines".to_owned(),
             ..Event::default()
         };
         let mut out = Vec::new();
         EventWriter::new(EventFileFormat::Csv).write(&mut out, &event).unwrap();
         let (_, line) = std::str::from_utf8(&out).unwrap().split_once('\n').unwrap();
         let fields = docent_ingest::records::split_fields(line.trim_end(), ",", QuoteStyle::default()).unwrap();
-        assert_eq!((fields[1].as_str(), fields[2].as_str(), fields[6].as_str()), ("a,b", "say \"hi\"", "two\nlines"));
+        assert_eq!(fields[1], event.user_id);
+        assert_eq!(fields[2], event.item_id);
+        assert_eq!(fields[6], event.session_id);
     }
 
     #[test]

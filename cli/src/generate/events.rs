@@ -26,14 +26,17 @@ pub struct EventGenerator {
     session: VecDeque<Event>,
 }
 
+/// The user whose events are being generated.
 struct SimulatedUser {
     number: u64,
     rng: RandomStream,
     preferences: UserPreferences,
     total_events: u64,
     generated_events: u64,
+    /// The earliest time of the user's first session.
     joined_ms: i64,
-    last_ms: i64,
+    /// The time of the user's next event.
+    next_event_ms: i64,
     session_count: u64,
     recent_ranks: VecDeque<u32>,
 }
@@ -60,6 +63,7 @@ impl EventGenerator {
         self.generated_count
     }
 
+    /// Advances to the next user who has any events.
     fn next_user(&mut self) -> Option<SimulatedUser> {
         while self.next_user < self.dataset.settings().users {
             let number = self.next_user;
@@ -81,7 +85,7 @@ impl EventGenerator {
                 total_events: events,
                 generated_events: 0,
                 joined_ms,
-                last_ms: 0,
+                next_event_ms: 0,
                 session_count: 0,
                 recent_ranks,
             });
@@ -95,22 +99,23 @@ impl EventGenerator {
             self.current_user = self.next_user();
         }
         let Some(user) = &mut self.current_user else { return false };
-        let events = (1 + user.rng.next_below(MAX_SESSION_EVENTS)).min(user.total_events - user.generated_events);
+        let session_length =
+            (1 + user.rng.next_below(MAX_SESSION_EVENTS)).min(user.total_events - user.generated_events);
         let favorite_cluster = match user.rng.next_below(100) {
             0..60 => user.preferences[0],
             60..85 => user.preferences[1],
             _ => user.preferences[2],
         };
         // Spread the sessions evenly between the user's first event and the end of the time span.
-        let remaining = u128::from((FIRST_EVENT_MS + SPAN_MS - user.joined_ms).unsigned_abs());
-        let offset = remaining * u128::from(user.generated_events) / u128::from(user.total_events);
-        let start =
-            user.joined_ms + i64::try_from(offset).unwrap_or(SPAN_MS) + to_signed_ms(user.rng.next_below(3_600_000));
-        user.last_ms = start.max(user.last_ms + 1_000);
+        let active_span_ms = u128::from((FIRST_EVENT_MS + SPAN_MS - user.joined_ms).unsigned_abs());
+        let offset_ms = active_span_ms * u128::from(user.generated_events) / u128::from(user.total_events);
+        let jitter_ms = to_signed_ms(user.rng.next_below(3_600_000));
+        let start_ms = user.joined_ms + i64::try_from(offset_ms).unwrap_or(SPAN_MS) + jitter_ms;
+        user.next_event_ms = start_ms.max(user.next_event_ms + 1_000);
         user.session_count += 1;
         let session_id = format!("{}-{}", user.number + 1, user.session_count);
         let device = *user.rng.choose(&words::DEVICES);
-        for _ in 0..events {
+        for _ in 0..session_length {
             let event_id = format!("{}.{}", self.event_id_prefix, self.generated_count);
             self.generated_count += 1;
             user.generated_events += 1;
@@ -152,8 +157,8 @@ impl SimulatedUser {
                 ("rating", Some(stars))
             }
         };
-        let timestamp_ms = Some(self.last_ms);
-        self.last_ms += 5_000 + to_signed_ms(self.rng.next_below(120_000));
+        let timestamp_ms = Some(self.next_event_ms);
+        self.next_event_ms += 5_000 + to_signed_ms(self.rng.next_below(120_000));
         Event {
             user_id: SyntheticDataset::user_id(self.number),
             item_id: dataset.item_id(rank),
@@ -165,8 +170,8 @@ impl SimulatedUser {
     }
 }
 
-fn to_signed_ms(n: u64) -> i64 {
-    i64::try_from(n).expect("milliseconds of a few years")
+fn to_signed_ms(duration_ms: u64) -> i64 {
+    i64::try_from(duration_ms).expect("a duration is at most a few years")
 }
 
 impl Iterator for EventGenerator {
@@ -185,50 +190,61 @@ mod tests {
     use super::*;
     use docent_ingest::row::check_event;
 
-    fn events(users: u64, items: u64, events: u64, seed: u64) -> Vec<Event> {
-        EventGenerator::new(Arc::new(SyntheticDataset::new(GeneratorSettings { users, items, events, seed }).unwrap()))
-            .collect()
+    fn generate(settings: GeneratorSettings) -> Vec<Event> {
+        EventGenerator::new(Arc::new(SyntheticDataset::new(settings).unwrap())).collect()
+    }
+
+    fn item_ids(events: &[Event]) -> Vec<&str> {
+        events.iter().map(|event| event.item_id.as_str()).collect()
+    }
+
+    /// Counts how often each id occurs, and returns the counts in descending order.
+    fn sorted_counts<'a>(ids: impl Iterator<Item = &'a String>) -> Vec<u64> {
+        let mut count_by_id: BTreeMap<&String, u64> = BTreeMap::new();
+        for id in ids {
+            *count_by_id.entry(id).or_default() += 1;
+        }
+        let mut counts: Vec<u64> = count_by_id.into_values().collect();
+        counts.sort_unstable_by(|a, b| b.cmp(a));
+        counts
     }
 
     #[test]
     fn the_requested_number_of_valid_events_is_generated_in_time_order_per_user() {
-        let all = events(50, 300, 5_000, 3);
-        assert_eq!(all.len(), 5_000);
-        for event in &all {
+        let events = generate(GeneratorSettings { users: 50, items: 300, events: 5_000, seed: 3 });
+        assert_eq!(events.len(), 5_000);
+        for event in &events {
             check_event(event, FIRST_EVENT_MS + 2 * SPAN_MS).unwrap();
         }
-        for pair in all.windows(2) {
+        for pair in events.windows(2) {
             assert!(pair[0].user_id != pair[1].user_id || pair[0].timestamp_ms < pair[1].timestamp_ms);
         }
-        let ids: std::collections::BTreeSet<&str> = all.iter().map(|event| event.event_id.as_str()).collect();
-        assert_eq!(ids.len(), all.len());
+        let ids: std::collections::BTreeSet<&str> = events.iter().map(|event| event.event_id.as_str()).collect();
+        assert_eq!(ids.len(), events.len());
     }
 
     #[test]
     fn a_different_seed_gives_different_events_and_ids() {
-        let a = events(10, 100, 200, 1);
-        let b = events(10, 100, 200, 2);
-        assert_ne!(a[0].event_id, b[0].event_id);
-        let items = |events: &[Event]| events.iter().map(|event| event.item_id.clone()).collect::<Vec<_>>();
-        assert_ne!(items(&a), items(&b));
+        let settings = GeneratorSettings { users: 10, items: 100, events: 200, seed: 1 };
+        let first = generate(settings);
+        let second = generate(GeneratorSettings { seed: 2, ..settings });
+        assert_ne!(first[0].event_id, second[0].event_id);
+        assert_ne!(item_ids(&first), item_ids(&second));
     }
 
     #[test]
-    fn a_few_items_have_most_of_the_events_and_users_differ() {
-        let all = events(500, 2_000, 40_000, 7);
-        let counts = |key: fn(&Event) -> &str| {
-            let mut by: BTreeMap<&str, u64> = BTreeMap::new();
-            all.iter().for_each(|event| *by.entry(key(event)).or_default() += 1);
-            let mut counts: Vec<u64> = by.into_values().collect();
-            counts.sort_unstable_by(|a, b| b.cmp(a));
-            counts
-        };
-        let items = counts(|event| &event.item_id);
-        let head: u64 = items[..items.len() / 10].iter().sum();
-        assert!(head > 40_000 * 4 / 10, "the top tenth has {head} of 40,000");
-        assert!(items.len() > 1_800, "{} of 2,000 items occur", items.len());
-        let users = counts(|event| &event.user_id);
-        assert!(users[0] > 5 * users[users.len() / 2], "{} against a median of {}", users[0], users[users.len() / 2]);
+    fn item_popularity_and_user_activity_are_heavy_tailed() {
+        let events = generate(GeneratorSettings { users: 500, items: 2_000, events: 40_000, seed: 7 });
+
+        let item_counts = sorted_counts(events.iter().map(|event| &event.item_id));
+        let head_events: u64 = item_counts[..item_counts.len() / 10].iter().sum();
+        assert!(head_events > 40_000 * 4 / 10, "the top tenth of the items has only {head_events} of 40,000 events");
+        assert!(item_counts.len() > 1_800, "only {} of 2,000 items occur", item_counts.len());
+
+        let user_counts = sorted_counts(events.iter().map(|event| &event.user_id));
+        let highest = user_counts[0];
+        let median = user_counts[user_counts.len() / 2];
+        assert!(highest > 5 * median, "the most active user has {highest} events, and the median user {median}");
     }
 
     #[test]
@@ -236,14 +252,14 @@ mod tests {
         let dataset = Arc::new(
             SyntheticDataset::new(GeneratorSettings { users: 100, items: 1_200, events: 10_000, seed: 5 }).unwrap(),
         );
-        let cluster: BTreeMap<String, usize> =
+        let cluster_by_item: BTreeMap<String, usize> =
             (0..1_200).map(|rank| (dataset.item_id(rank), dataset.cluster_for_rank(rank))).collect();
-        let users: BTreeMap<String, UserPreferences> =
+        let preferences_by_user: BTreeMap<String, UserPreferences> =
             (0..100).map(|user| (SyntheticDataset::user_id(user), dataset.preferences(user))).collect();
-        let mut inside = 0;
-        for event in EventGenerator::new(Arc::clone(&dataset)) {
-            inside += u32::from(users[&event.user_id].contains(&cluster[&event.item_id]));
-        }
-        assert!(inside > 6_500, "{inside} of 10,000 in one of three of 10 clusters");
+        // Each user prefers up to three of ten clusters, so chance alone would give at most about 3,000.
+        let preferred_count = EventGenerator::new(Arc::clone(&dataset))
+            .filter(|event| preferences_by_user[&event.user_id].contains(&cluster_by_item[&event.item_id]))
+            .count();
+        assert!(preferred_count > 6_500, "only {preferred_count} of 10,000 events are in a preferred cluster");
     }
 }

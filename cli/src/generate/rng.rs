@@ -7,17 +7,17 @@ use rand_core::{Rng, SeedableRng};
 /// The purpose of a random stream. It is part of the stream's identity, so that streams never share numbers.
 #[derive(Clone, Copy, Debug)]
 pub enum StreamPurpose {
-    /// Metadata of an item.
+    /// Draws an item's title, second category and publication date.
     Item = 1,
-    /// Cluster of an item.
+    /// Assigns an item to one of the latent clusters on which user preferences are defined.
     Cluster = 2,
-    /// Profile and preferences of a user.
+    /// Draws a user's favorite clusters and demographic attributes.
     User = 3,
-    /// A user's activity level.
+    /// Draws a user's activity level, which decides their number of events.
     Activity = 4,
-    /// Events of a user.
+    /// Draws a user's sessions and events.
     Events = 5,
-    /// The order of item numbers.
+    /// Draws the permutation from popularity ranks to item numbers.
     Shuffle = 6,
 }
 

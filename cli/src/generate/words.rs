@@ -30,15 +30,16 @@ const CATEGORIES: [&str; 24] = [
     "Western",
 ];
 
+// A syllable is an onset, a nucleus and a coda. The empty codas make open syllables more likely.
 const ONSETS: [&str; 18] =
     ["b", "br", "c", "d", "f", "g", "gl", "k", "l", "m", "n", "p", "r", "s", "st", "t", "v", "z"];
 const NUCLEI: [&str; 8] = ["a", "e", "i", "o", "u", "ai", "ea", "io"];
 const CODAS: [&str; 8] = ["", "", "", "l", "n", "r", "s", "th"];
 const TITLE_TEMPLATES: [&str; 5] = ["The {}", "{} and {}", "{} of {}", "{} {}", "Return to {}"];
 
-/// The user's country.
+/// The values of a user's `country` attribute.
 pub const COUNTRIES: [&str; 12] = ["br", "ca", "de", "es", "fr", "gb", "in", "it", "jp", "pl", "us", "za"];
-/// The user's age band.
+/// The values of a user's `age` attribute.
 pub const AGES: [&str; 6] = ["13-17", "18-24", "25-34", "35-49", "50-64", "65+"];
 /// Devices for sessions; a repeated entry is drawn more often.
 pub const DEVICES: [&str; 4] = ["phone", "phone", "desktop", "tablet"];

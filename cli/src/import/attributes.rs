@@ -87,12 +87,13 @@ mod tests {
     use super::*;
     use docent_proto::v1::Item;
 
+    fn item(price: &str, colour: &str) -> Item {
+        let attributes = [("price".to_owned(), price.to_owned()), ("colour".to_owned(), colour.to_owned())].into();
+        Item { attributes, ..Item::default() }
+    }
+
     #[test]
     fn attributes_are_described_by_their_declared_or_inferred_type() {
-        let item = |price: &str, colour: &str| Item {
-            attributes: [("price", price), ("colour", colour)].map(|(k, v)| (k.to_owned(), v.to_owned())).into(),
-            ..Item::default()
-        };
         let items = [item("9.5", "red"), item("3", "7")];
         let declared = AttributeTypes::from([("price".to_owned(), AttributeType::Text)]);
         assert_eq!(describe_attribute_types(items.iter(), &AttributeTypes::new()), ["colour (text)", "price (number)"]);

@@ -32,13 +32,13 @@ pub async fn preview_events<S: ImportSource<Record = Event>>(
     if let Some(description) = first_event {
         source.add_plan_note(&format!("the first event: {description}"));
     }
-    let mut values: BTreeMap<String, Vec<f32>> = BTreeMap::new();
+    let mut values_by_type: BTreeMap<String, Vec<f32>> = BTreeMap::new();
     for event in source.preview_records() {
         if let Some(value) = event.value {
-            values.entry(event.r#type.clone()).or_default().push(value);
+            values_by_type.entry(event.r#type.clone()).or_default().push(value);
         }
     }
-    for (event_type, values) in values {
+    for (event_type, values) in values_by_type {
         let note = match fetch_schema(cluster).await {
             Ok(schema) => match check_rating_scale(&schema, &event_type, &values) {
                 ScaleAction::Accept => None,
@@ -152,42 +152,57 @@ mod tests {
     use super::*;
     use docent_types::schema::{HidePolicy, RATING};
 
-    #[test]
-    fn a_scale_is_declared_once_and_never_overrides_custom_rules() {
+    fn rating_type(min: f32, max: f32) -> EventType {
+        EventType::for_rating_scale(RatingScale { min, max }, HidePolicy::Always)
+    }
+
+    fn schema_with_scale(min: f32, max: f32) -> Schema {
         let mut schema = Schema::default();
-        let expected = |min, max| {
-            ScaleAction::Declare(Box::new(EventType::for_rating_scale(RatingScale { min, max }, HidePolicy::Always)))
-        };
-        assert_eq!(check_rating_scale(&schema, RATING, &[7.0, 2.0]), expected(1.0, 10.0));
-        assert_eq!(check_rating_scale(&schema, RATING, &[0.0, 1.0, 1.0]), expected(0.0, 1.0));
-        assert!(
-            matches!(check_rating_scale(&schema, RATING, &[1.0]), ScaleAction::Warn(text) if text.contains("not enough to infer"))
-        );
-        assert_eq!(check_rating_scale(&schema, "purchase", &[7.0, 2.0]), ScaleAction::Accept, "a price");
-        let declared = schema.types.get_mut(RATING).unwrap();
-        declared.likes_from = Some(4.0);
-        assert!(
-            matches!(check_rating_scale(&schema, RATING, &[7.0, 2.0]), ScaleAction::Warn(text) if text.contains("appears to range"))
-        );
+        schema.types.insert(RATING.into(), rating_type(min, max));
         schema
-            .types
-            .insert(RATING.into(), EventType::for_rating_scale(RatingScale { min: 1.0, max: 5.0 }, HidePolicy::Always));
+    }
+
+    #[track_caller]
+    fn assert_warns(action: ScaleAction, fragment: &str) {
+        assert!(matches!(&action, ScaleAction::Warn(text) if text.contains(fragment)), "{action:?}");
+    }
+
+    #[test]
+    fn an_undeclared_scale_is_inferred_if_the_values_suffice() {
+        let schema = Schema::default();
+        let one_to_ten = ScaleAction::Declare(Box::new(rating_type(1.0, 10.0)));
+        assert_eq!(check_rating_scale(&schema, RATING, &[7.0, 2.0]), one_to_ten);
+        let zero_to_one = ScaleAction::Declare(Box::new(rating_type(0.0, 1.0)));
+        assert_eq!(check_rating_scale(&schema, RATING, &[0.0, 1.0, 1.0]), zero_to_one);
+        assert_warns(check_rating_scale(&schema, RATING, &[1.0]), "not enough to infer");
+    }
+
+    #[test]
+    fn the_values_of_a_purchase_are_not_taken_for_ratings() {
+        assert_eq!(check_rating_scale(&Schema::default(), "purchase", &[7.0, 2.0]), ScaleAction::Accept);
+    }
+
+    #[test]
+    fn an_inferred_scale_never_overrides_custom_rules() {
+        let mut schema = Schema::default();
+        schema.types.get_mut(RATING).unwrap().likes_from = Some(4.0);
+        assert_warns(check_rating_scale(&schema, RATING, &[7.0, 2.0]), "appears to range");
+    }
+
+    #[test]
+    fn values_outside_the_declared_scale_cause_a_warning() {
+        let schema = schema_with_scale(1.0, 5.0);
         assert_eq!(check_rating_scale(&schema, RATING, &[4.0, 2.0]), ScaleAction::Accept);
-        schema.types.insert(
-            RATING.into(),
-            EventType::for_rating_scale(RatingScale { min: 1.0, max: 10.0 }, HidePolicy::Always),
-        );
-        let few = [3.0, 5.0, 4.0, 1.0, 2.0, 5.0, 5.0, 4.0, 3.0, 5.0];
-        assert!(
-            matches!(check_rating_scale(&schema, RATING, &few), ScaleAction::Warn(text) if text.contains("go up to 5 only"))
-        );
-        assert_eq!(check_rating_scale(&schema, RATING, &few[..9]), ScaleAction::Accept, "of chance");
-        schema
-            .types
-            .insert(RATING.into(), EventType::for_rating_scale(RatingScale { min: 1.0, max: 5.0 }, HidePolicy::Always));
-        assert!(
-            matches!(check_rating_scale(&schema, RATING, &[9.0, 2.0]), ScaleAction::Warn(text) if text.contains("1 of the first 2;"))
-        );
+        assert_warns(check_rating_scale(&schema, RATING, &[9.0, 2.0]), "1 of the first 2;");
+    }
+
+    #[test]
+    fn enough_values_from_a_smaller_scale_cause_a_warning() {
+        let schema = schema_with_scale(1.0, 10.0);
+        let values = [3.0, 5.0, 4.0, 1.0, 2.0, 5.0, 5.0, 4.0, 3.0, 5.0];
+        assert_warns(check_rating_scale(&schema, RATING, &values), "go up to 5 only");
+        // Fewer values may all be low by chance.
+        assert_eq!(check_rating_scale(&schema, RATING, &values[..9]), ScaleAction::Accept);
     }
 
     #[test]

@@ -54,18 +54,21 @@ pub struct GeneratedEntitySource<T> {
 
 /// Returns a source of the dataset's items.
 pub fn item_source(dataset: Arc<SyntheticDataset>) -> GeneratedEntitySource<Item> {
-    let generate =
-        |dataset: &SyntheticDataset, index: u64| dataset.item(u32::try_from(index).expect("at most 20 million items"));
-    GeneratedEntitySource { total: dataset.settings().items, dataset, generate, next: 0 }
+    GeneratedEntitySource { total: dataset.settings().items, dataset, generate: generate_item, next: 0 }
 }
 
 /// Returns a source of the dataset's users.
 pub fn user_source(dataset: Arc<SyntheticDataset>) -> GeneratedEntitySource<User> {
-    let generate = |dataset: &SyntheticDataset, index: u64| {
-        let Profile { user_id, attributes } = dataset.profile(index);
-        User { user_id, attributes, consent: Some(FULL_CONSENT), ..User::default() }
-    };
-    GeneratedEntitySource { total: dataset.settings().users, dataset, generate, next: 0 }
+    GeneratedEntitySource { total: dataset.settings().users, dataset, generate: generate_user, next: 0 }
+}
+
+fn generate_item(dataset: &SyntheticDataset, index: u64) -> Item {
+    dataset.item(u32::try_from(index).expect("there are at most 20 million items"))
+}
+
+fn generate_user(dataset: &SyntheticDataset, index: u64) -> User {
+    let Profile { user_id, attributes } = dataset.profile(index);
+    User { user_id, attributes, consent: Some(FULL_CONSENT), ..User::default() }
 }
 
 impl<T: ImportRecord> ImportSource for GeneratedEntitySource<T> {

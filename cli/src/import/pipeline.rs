@@ -41,8 +41,10 @@ impl Default for PipelineOptions {
 
 /// Parsed records and rejected lines, as passed on by the reader.
 struct RecordBatch<T> {
+    /// The line number of each of `records`.
     line_numbers: Vec<u64>,
     records: Vec<T>,
+    /// The lines that the reader rejected, by line number.
     rejected: Vec<(u64, RejectReason)>,
     /// How far the source had been read at the end of this batch, for the progress bar.
     position: u64,
@@ -61,6 +63,14 @@ impl<T> Default for RecordBatch<T> {
             bytes: 0,
             ordering_keys: HashSet::new(),
         }
+    }
+}
+
+impl<T> RecordBatch<T> {
+    fn is_full(&self, batch_size: usize) -> bool {
+        self.records.len() >= batch_size
+            || self.bytes >= MAX_BATCH_BYTES
+            || self.rejected.len() as u64 >= MAX_INITIAL_REJECTIONS
     }
 }
 
@@ -139,7 +149,8 @@ where
             else => break,
         }
     }
-    reader.await.map_err(|error| CliError::failed(format!("reading {name} failed: {error}")))??;
+    let read_result = reader.await.map_err(|error| CliError::failed(format!("reading {name} failed: {error}")))?;
+    read_result?;
     progress.clear();
     report.add_source(SourceSummary { name, kind, counts, warnings: warnings.counts(), elapsed: started.elapsed() });
     Ok(())
@@ -183,10 +194,7 @@ fn read_batches<S: ImportSource>(
             }
             Err(reason) => batch.rejected.push((line, reason)),
         }
-        if batch.records.len() >= batch_size
-            || batch.bytes >= MAX_BATCH_BYTES
-            || batch.rejected.len() as u64 >= MAX_INITIAL_REJECTIONS
-        {
+        if batch.is_full(batch_size) {
             batch.position = source.position();
             if sender.blocking_send(std::mem::take(&mut batch)).is_err() {
                 return Ok(());
@@ -226,8 +234,8 @@ async fn send_with_retries<T, D: BatchSender<T>>(
             }
             Err(error) if is_transient(&error) && last_progress.elapsed() < retry_timeout => {
                 may_be_applied |= !error.kind.is_retryable();
-                let after = error.retry_after_ms.map(|ms| Duration::from_millis(u64::from(ms)));
-                tokio::time::sleep(after.unwrap_or(backoff).min(MAX_RETRY_DELAY)).await;
+                let requested_delay = error.retry_after_ms.map(|ms| Duration::from_millis(u64::from(ms)));
+                tokio::time::sleep(requested_delay.unwrap_or(backoff).min(MAX_RETRY_DELAY)).await;
                 node += 1;
                 backoff = (backoff * 2).min(MAX_RETRY_DELAY);
                 continue;
@@ -250,15 +258,15 @@ async fn send_with_retries<T, D: BatchSender<T>>(
                     completed.rejected.push((line, reason));
                 }
                 RecordOutcome::Retry { after, reason } => {
-                    let after = after.unwrap_or(backoff).min(MAX_RETRY_DELAY);
-                    if longest_delay.as_ref().is_none_or(|(longest, _)| after > *longest) {
-                        longest_delay = Some((after, reason));
+                    let delay = after.unwrap_or(backoff).min(MAX_RETRY_DELAY);
+                    if longest_delay.as_ref().is_none_or(|(longest, _)| delay > *longest) {
+                        longest_delay = Some((delay, reason));
                     }
                     unresolved.push((line, record));
                 }
             }
         }
-        let Some((after, reason)) = longest_delay else { return Ok(completed) };
+        let Some((delay, reason)) = longest_delay else { return Ok(completed) };
         may_be_applied = true;
         if unresolved.len() < sent_count {
             last_progress = Instant::now();
@@ -266,7 +274,7 @@ async fn send_with_retries<T, D: BatchSender<T>>(
         if last_progress.elapsed() >= retry_timeout {
             return Err(with_resume_hint(CliError::unreachable(reason)));
         }
-        tokio::time::sleep(after).await;
+        tokio::time::sleep(delay).await;
         (lines, records) = unresolved.into_iter().unzip();
         backoff = (backoff * 2).min(MAX_RETRY_DELAY);
     }
@@ -286,16 +294,51 @@ mod tests {
     use parking_lot::Mutex;
     use std::collections::BTreeSet;
 
-    /// A source of the numbers 1 to `end`, in which every multiple of `bad_every` is rejected.
-    struct Numbers {
-        next: u64,
+    /// A source of the numbers 1 to `end`, in which every multiple of `reject_every` is rejected.
+    struct NumberSource {
+        position: u64,
         end: u64,
-        bad_every: u64,
+        reject_every: u64,
     }
 
-    struct Number(u64);
+    impl NumberSource {
+        fn new(end: u64, reject_every: u64) -> NumberSource {
+            NumberSource { position: 0, end, reject_every }
+        }
+    }
 
-    impl ImportRecord for Number {
+    impl ImportSource for NumberSource {
+        type Record = NumberRecord;
+
+        fn name(&self) -> &str {
+            "numbers"
+        }
+
+        fn total_size(&self) -> u64 {
+            self.end
+        }
+
+        fn position(&self) -> u64 {
+            self.position
+        }
+
+        fn next_row(&mut self) -> docent_ingest::Result<Option<SourceRow<NumberRecord>>> {
+            if self.position == self.end {
+                return Ok(None);
+            }
+            self.position += 1;
+            let record = match self.position % self.reject_every {
+                0 => Err(RejectReason::for_field("n", "bad")),
+                _ => Ok(NumberRecord(self.position)),
+            };
+            Ok(Some(SourceRow { line: self.position, record }))
+        }
+    }
+
+    /// A record so large that about 50 fill a batch. The numbers 1, 101, 201 and so on share an ordering key.
+    struct NumberRecord(u64);
+
+    impl ImportRecord for NumberRecord {
         fn size_bytes(&self) -> usize {
             MAX_BATCH_BYTES / 50
         }
@@ -305,141 +348,125 @@ mod tests {
         }
     }
 
-    /// Remembers the batches in the order in which they are applied. The first one is slow.
+    /// Records the batches in the order in which they are applied. It delays the first, so that others can overtake it.
     #[derive(Default)]
-    struct Recorder(Mutex<Vec<Vec<u64>>>);
+    struct RecordingSender {
+        batches: Mutex<Vec<Vec<u64>>>,
+    }
 
-    impl BatchSender<Number> for Recorder {
-        fn send_batch<'a>(&'a self, _: usize, batch: &'a [Number]) -> BoxFuture<'a, Result<BatchResult, Error>> {
+    impl BatchSender<NumberRecord> for RecordingSender {
+        fn send_batch<'a>(&'a self, _: usize, batch: &'a [NumberRecord]) -> BoxFuture<'a, Result<BatchResult, Error>> {
             async move {
                 if batch[0].0 == 1 {
                     tokio::time::sleep(Duration::from_millis(50)).await;
                 }
-                self.0.lock().push(batch.iter().map(|number| number.0).collect());
+                self.batches.lock().push(batch.iter().map(|record| record.0).collect());
                 Ok(vec![RecordOutcome::Accepted; batch.len()].into())
             }
             .boxed()
         }
     }
 
-    #[tokio::test]
-    async fn batches_are_bounded_in_bytes_and_lines_with_one_key_keep_their_order() {
-        let to = Recorder::default();
-        let mut report = ImportReport::new(0, None, false).unwrap();
-        let source = Numbers { next: 0, end: 300, bad_every: 1_000 };
-        run("numbers", source, &to, PipelineOptions::default(), &mut report).await.unwrap();
-        let batches = to.0.into_inner();
-        assert!(batches.iter().all(|batch| batch.len() <= 51));
-        assert_eq!(batches.concat().into_iter().filter(|number| number % 100 == 1).collect::<Vec<_>>(), [1, 101, 201]);
-    }
-
-    #[tokio::test]
-    async fn a_reader_that_panics_fails_the_import() {
-        let mut report = ImportReport::new(0, None, false).unwrap();
-        // It divides by zero.
-        let source = Numbers { next: 0, end: 10, bad_every: 0 };
-        let failure = run("numbers", source, &Recorder::default(), options(), &mut report).await.unwrap_err();
-        assert!(failure.to_string().contains("reading numbers failed"), "{failure}");
-    }
-
-    impl ImportSource for Numbers {
-        type Record = Number;
-        fn name(&self) -> &str {
-            "numbers"
-        }
-        fn total_size(&self) -> u64 {
-            self.end
-        }
-        fn position(&self) -> u64 {
-            self.next
-        }
-        fn next_row(&mut self) -> docent_ingest::Result<Option<SourceRow<Number>>> {
-            if self.next == self.end {
-                return Ok(None);
-            }
-            self.next += 1;
-            let record = match self.next % self.bad_every {
-                0 => Err(RejectReason::for_field("n", "bad")),
-                _ => Ok(Number(self.next)),
-            };
-            Ok(Some(SourceRow { line: self.next, record }))
-        }
-    }
-
-    /// A cluster that loses responses: it fails two calls out of three, and leaves some outcomes of the third unknown.
+    /// A cluster that fails two calls out of three, and leaves some outcomes of the third unknown.
     #[derive(Default)]
-    struct Flaky {
+    struct FlakySender {
         stored: Mutex<BTreeSet<u64>>,
-        calls: Mutex<u64>,
+        call_count: Mutex<u64>,
         is_down: bool,
     }
 
-    /// Returns an error that allows an almost immediate retry.
-    fn soon(kind: ErrorKind) -> Error {
-        Error { retry_after_ms: Some(1), ..Error::new(kind, "down") }
-    }
-
-    impl BatchSender<Number> for Flaky {
-        fn send_batch<'a>(&'a self, _: usize, batch: &'a [Number]) -> BoxFuture<'a, Result<BatchResult, Error>> {
-            let batch: Vec<u64> = batch.iter().map(|number| number.0).collect();
-            let mut calls = self.calls.lock();
-            *calls += 1;
-            let call = *calls;
-            let mut stored = self.stored.lock();
-            let answer = match call % 3 {
-                _ if self.is_down => Err(soon(ErrorKind::Unavailable)),
+    impl FlakySender {
+        fn respond(&self, batch: &[NumberRecord]) -> Result<BatchResult, Error> {
+            if self.is_down {
+                return Err(error_with_short_delay(ErrorKind::Unavailable));
+            }
+            let mut call_count = self.call_count.lock();
+            *call_count += 1;
+            match *call_count % 3 {
                 0 => Err(Error::overloaded("busy", 1)),
+                // The batch is stored, but the response is lost.
                 1 => {
-                    stored.extend(batch);
-                    Err(soon(ErrorKind::Unknown))
+                    self.stored.lock().extend(batch.iter().map(|record| record.0));
+                    Err(error_with_short_delay(ErrorKind::Unknown))
                 }
-                _ => Ok(batch
-                    .iter()
-                    .map(|n| match n % 7 {
-                        0 if call.is_multiple_of(2) => {
-                            RecordOutcome::Retry { after: Some(Duration::ZERO), reason: "unknown".to_owned() }
-                        }
-                        _ if stored.insert(*n) => RecordOutcome::Accepted,
-                        _ => RecordOutcome::Duplicate,
-                    })
-                    .collect::<Vec<_>>()
-                    .into()),
-            };
-            async move { answer }.boxed()
+                _ => {
+                    let outcomes: Vec<_> = batch.iter().map(|record| self.store(record.0, *call_count)).collect();
+                    Ok(outcomes.into())
+                }
+            }
+        }
+
+        /// Stores a number, except that every other call leaves the multiples of seven unresolved.
+        fn store(&self, number: u64, call_count: u64) -> RecordOutcome {
+            if number.is_multiple_of(7) && call_count.is_multiple_of(2) {
+                return RecordOutcome::Retry { after: Some(Duration::ZERO), reason: "unknown".to_owned() };
+            }
+            let is_new = self.stored.lock().insert(number);
+            if is_new { RecordOutcome::Accepted } else { RecordOutcome::Duplicate }
         }
     }
 
-    fn options() -> PipelineOptions {
+    impl BatchSender<NumberRecord> for FlakySender {
+        fn send_batch<'a>(&'a self, _: usize, batch: &'a [NumberRecord]) -> BoxFuture<'a, Result<BatchResult, Error>> {
+            std::future::ready(self.respond(batch)).boxed()
+        }
+    }
+
+    fn error_with_short_delay(kind: ErrorKind) -> Error {
+        Error { retry_after_ms: Some(1), ..Error::new(kind, "down") }
+    }
+
+    fn test_options() -> PipelineOptions {
         PipelineOptions { batch_size: 70, max_concurrent_batches: 3, retry_timeout: Duration::from_secs(600) }
     }
 
     #[tokio::test]
-    async fn every_record_arrives_despite_lost_responses_and_back_pressure() {
-        let to = Flaky::default();
+    async fn batches_are_bounded_in_bytes_and_lines_with_one_key_keep_their_order() {
+        let sender = RecordingSender::default();
         let mut report = ImportReport::new(0, None, false).unwrap();
-        run("numbers", Numbers { next: 0, end: 1_000, bad_every: 10 }, &to, options(), &mut report).await.unwrap();
-        let stored = to.stored.lock();
-        assert_eq!(stored.len(), 900);
+        let source = NumberSource::new(300, 1_000);
+        run("numbers", source, &sender, PipelineOptions::default(), &mut report).await.unwrap();
+        let batches = sender.batches.into_inner();
+        assert!(batches.iter().all(|batch| batch.len() <= 51));
+        let with_shared_key: Vec<u64> = batches.into_iter().flatten().filter(|number| number % 100 == 1).collect();
+        assert_eq!(with_shared_key, [1, 101, 201]);
+    }
+
+    #[tokio::test]
+    async fn a_reader_that_panics_fails_the_import() {
+        let sender = RecordingSender::default();
+        let mut report = ImportReport::new(0, None, false).unwrap();
+        // This source panics, because it divides by zero.
+        let source = NumberSource::new(10, 0);
+        let failure = run("numbers", source, &sender, test_options(), &mut report).await.unwrap_err();
+        assert!(failure.to_string().contains("reading numbers failed"), "{failure}");
+    }
+
+    #[tokio::test]
+    async fn every_record_arrives_despite_lost_responses_and_back_pressure() {
+        let sender = FlakySender::default();
+        let mut report = ImportReport::new(0, None, false).unwrap();
+        run("numbers", NumberSource::new(1_000, 10), &sender, test_options(), &mut report).await.unwrap();
+        assert_eq!(sender.stored.lock().len(), 900);
         assert!(report.finish(output::OutputFormat::Json).unwrap_err().to_string().contains("100 lines rejected"));
     }
 
     #[tokio::test]
     async fn the_error_after_the_retry_timeout_explains_how_to_resume() {
-        let to = Flaky { is_down: true, ..Flaky::default() };
+        let sender = FlakySender { is_down: true, ..FlakySender::default() };
         let mut report = ImportReport::new(0, None, false).unwrap();
-        let source = Numbers { next: 0, end: 1_000, bad_every: 10 };
-        let options = PipelineOptions { retry_timeout: Duration::from_millis(20), ..options() };
-        let failure = run("numbers", source, &to, options, &mut report).await.unwrap_err();
+        let options = PipelineOptions { retry_timeout: Duration::from_millis(20), ..test_options() };
+        let failure = run("numbers", NumberSource::new(1_000, 10), &sender, options, &mut report).await.unwrap_err();
         assert_eq!(failure.exit_code, crate::error::ExitStatusCode::Unreachable);
         assert!(failure.to_string().contains("run the same import again"), "{failure}");
     }
 
     #[tokio::test]
     async fn a_source_with_only_bad_lines_is_stopped_early() {
-        let to = Flaky::default();
+        let sender = FlakySender::default();
         let mut report = ImportReport::new(u64::MAX, None, false).unwrap();
-        let source = Numbers { next: 0, end: 1_000_000_000, bad_every: 1 };
-        let failure = run("numbers", source, &to, options(), &mut report).await.unwrap_err();
+        let source = NumberSource::new(1_000_000_000, 1);
+        let failure = run("numbers", source, &sender, test_options(), &mut report).await.unwrap_err();
         assert!(failure.to_string().contains("all rejected"), "{failure}");
     }
 }

@@ -27,8 +27,7 @@ pub async fn record_import(cluster: &ClusterClient, import: v1::Import) -> Resul
 
 /// Returns the most recent imports, ordered by number.
 pub async fn list_imports(cluster: &ClusterClient) -> Result<Vec<v1::Import>, Error> {
-    let call = |mut client: GrpcClient| async move { client.list_imports(v1::ListImportsRequest {}).await };
-    Ok(cluster.call(CallRetryPolicy::Idempotent, call).await?.imports)
+    Ok(cluster.call_idempotent(GrpcClient::list_imports, v1::ListImportsRequest {}).await?.imports)
 }
 
 /// The registry entry of a running import. It is created with the first batch of events or items, so that a mistyped
@@ -55,7 +54,8 @@ impl<'a> ActiveImport<'a> {
 
     /// Returns the import's number, registering it on the first call. Returns 0 if registration failed.
     pub async fn number(&self) -> u32 {
-        self.import.get_or_init(|| self.register()).await.as_ref().map_or(0, |import| import.number)
+        let registered = self.import.get_or_init(|| self.register()).await;
+        registered.as_ref().map_or(0, |import| import.number)
     }
 
     async fn register(&self) -> Option<v1::Import> {
@@ -66,7 +66,7 @@ impl<'a> ActiveImport<'a> {
             Err(error) => {
                 output::print_note(format!(
                     "this import has no number ({}): --undo with the same file removes its events, but changes to \
-                             items cannot be undone",
+                     items cannot be undone",
                     error.message
                 ));
                 None
@@ -112,10 +112,8 @@ pub struct ImportedEventSource {
 impl ImportedEventSource {
     /// Opens the events of import `number`. `total` is their approximate count, for the progress bar.
     pub async fn open(cluster: &ClusterClient, number: u32, total: u64) -> Result<ImportedEventSource> {
-        let call = |mut client: GrpcClient| async move {
-            client.export_events(v1::ExportEventsRequest { import: number, snapshot: None }).await
-        };
-        let stream = cluster.call(CallRetryPolicy::Idempotent, call).await?;
+        let request = v1::ExportEventsRequest { import: number, snapshot: None };
+        let stream = cluster.call_idempotent(GrpcClient::export_events, request).await?;
         Ok(ImportedEventSource {
             name: format!("import {number}"),
             stream,

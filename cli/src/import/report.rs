@@ -90,13 +90,14 @@ impl ImportReport {
     /// Creates a report that tolerates `max_errors` rejected lines, and writes all rejections to the file `rejects` if
     /// given.
     pub fn new(max_errors: u64, rejects: Option<&Path>, is_dry_run: bool) -> Result<ImportReport> {
-        let open = |path: &Path| match File::create(path) {
-            Ok(file) => Ok((path.to_owned(), BufWriter::new(file))),
-            Err(error) => Err(CliError::io("write", path, &error)),
-        };
+        let mut rejects_file = None;
+        if let Some(path) = rejects {
+            let file = File::create(path).map_err(|error| CliError::io("write", path, &error))?;
+            rejects_file = Some((path.to_owned(), BufWriter::new(file)));
+        }
         Ok(ImportReport {
             max_errors,
-            rejects_file: rejects.map(open).transpose()?,
+            rejects_file,
             rejected_count: 0,
             plan_notes: Vec::new(),
             sources: Vec::new(),
@@ -123,14 +124,17 @@ impl ImportReport {
         if let Some((path, file)) = &mut self.rejects_file {
             writeln!(file, "{text}").map_err(|error| CliError::io("write", path, &error))?;
         }
-        Ok(match self.rejected_count {
-            1..=MAX_PRINTED_REJECTIONS => Some(text),
-            n if n == MAX_PRINTED_REJECTIONS + 1 => Some(match &self.rejects_file {
-                Some((path, _)) => format!("... more rejected lines are in {}", path.display()),
-                None => "... more rejected lines; --rejects FILE writes all of them".to_owned(),
-            }),
-            _ => None,
-        })
+        if self.rejected_count <= MAX_PRINTED_REJECTIONS {
+            return Ok(Some(text));
+        }
+        if self.rejected_count > MAX_PRINTED_REJECTIONS + 1 {
+            return Ok(None);
+        }
+        // The first rejection that is not printed is replaced by a pointer to the rest.
+        match &self.rejects_file {
+            Some((path, _)) => Ok(Some(format!("... more rejected lines are in {}", path.display()))),
+            None => Ok(Some("... more rejected lines; --rejects FILE writes all of them".to_owned())),
+        }
     }
 
     /// Prints notes on how a source will be interpreted, and keeps them for the JSON summary.
@@ -159,41 +163,20 @@ impl ImportReport {
     }
 
     /// Prints the summary. Fails if more lines were rejected than `--max-errors` allows.
-    pub fn finish(mut self, output: output::OutputFormat) -> Result<()> {
+    pub fn finish(mut self, format: output::OutputFormat) -> Result<()> {
         if let Some((path, file)) = &mut self.rejects_file {
             file.flush().map_err(|error| CliError::io("write", path, &error))?;
         }
-        match output {
-            output::OutputFormat::Json => {
-                let sources: Vec<Value> = self.sources.iter().map(SourceSummary::to_json).collect();
-                let summary = json!({
-                    "sources": sources, "rejected": self.rejected_count, "plan": self.plan_notes,
-                    "is_dry_run": self.is_dry_run, "is_undo": self.is_undo, "import": self.import_number,
-                });
-                output::print_json(&summary);
-            }
-            output::OutputFormat::Table => {
-                output::print_line(self.table().to_string());
-                self.sources.iter().filter_map(format_skipped_notice).for_each(output::print_line);
-                self.sources.iter().flat_map(format_warnings).for_each(output::print_line);
-                if let Some(import) = self.import_number {
-                    output::print_line(format!(
-                        "this was import {import}; `docent imports undo {import}` reverts its events and item changes"
-                    ));
-                }
-                if self.is_dry_run {
-                    output::print_line(
-                        "dry run: nothing was sent, and \"accepted\" counts the lines that could be sent",
-                    );
-                }
-            }
+        match format {
+            output::OutputFormat::Json => self.print_json_summary(),
+            output::OutputFormat::Table => self.print_text_summary(),
         }
         if self.rejected_count > self.max_errors {
             let allowed = format!("--max-errors allows {}", output::format_count(self.max_errors));
             let message = format!("{} rejected; {allowed}", output::pluralize(self.rejected_count, "line"));
             let hint = if self.is_dry_run {
                 "nothing was sent: correct the lines, or specify columns and formats; `docent import --help` lists \
-                             the flags"
+                 the flags"
             } else if self.is_undo {
                 "everything else was undone"
             } else {
@@ -202,6 +185,28 @@ impl ImportReport {
             return Err(CliError::rejected(message).with_hint(hint));
         }
         Ok(())
+    }
+
+    fn print_json_summary(&self) {
+        let sources: Vec<Value> = self.sources.iter().map(SourceSummary::to_json).collect();
+        output::print_json(&json!({
+            "sources": sources, "rejected": self.rejected_count, "plan": self.plan_notes,
+            "is_dry_run": self.is_dry_run, "is_undo": self.is_undo, "import": self.import_number,
+        }));
+    }
+
+    fn print_text_summary(&self) {
+        output::print_line(self.table().to_string());
+        self.sources.iter().filter_map(format_skipped_notice).for_each(output::print_line);
+        self.sources.iter().flat_map(format_warnings).for_each(output::print_line);
+        if let Some(import) = self.import_number {
+            output::print_line(format!(
+                "this was import {import}; `docent imports undo {import}` reverts its events and item changes"
+            ));
+        }
+        if self.is_dry_run {
+            output::print_line("dry run: nothing was sent, and \"accepted\" counts the lines that could be sent");
+        }
     }
 
     fn table(&self) -> comfy_table::Table {
@@ -234,7 +239,8 @@ fn format_warnings(source: &SourceSummary) -> impl Iterator<Item = String> + '_ 
 }
 
 /// Returns a notice about skipped records of deleted items or erased users, if there were any.
-fn format_skipped_notice(SourceSummary { name, kind, counts, .. }: &SourceSummary) -> Option<String> {
+fn format_skipped_notice(source: &SourceSummary) -> Option<String> {
+    let SourceSummary { name, kind, counts, .. } = source;
     let count = output::pluralize(counts.deleted, "line");
     let explanation = match *kind {
         "items" => "of deleted items, which stay deleted; --restore-deleted brings them back",
@@ -265,8 +271,12 @@ mod tests {
         let failure = report.finish(output::OutputFormat::Json).unwrap_err();
         assert_eq!(failure.exit_code, ExitStatusCode::Rejected);
         assert_eq!(std::fs::read_to_string(&path).unwrap().lines().count(), 100);
+    }
+
+    #[test]
+    fn exactly_as_many_rejections_as_allowed_do_not_fail_the_import() {
         let mut report = ImportReport::new(1, None, false).unwrap();
-        report.record_rejection("f", 1, &reason).unwrap();
+        report.record_rejection("f", 1, &RejectReason::for_line("malformed")).unwrap();
         assert!(report.finish(output::OutputFormat::Json).is_ok());
     }
 }

@@ -108,18 +108,13 @@ impl<'a> ImportTarget<'a> {
             Ok(response) => response,
             Err(error) => return reject_invalid_record(error, "updates", count),
         };
-        let skipped = response.left_out.into_iter().map(|index| (index, RecordOutcome::Deleted));
-        let rejected = response.rejected.into_iter().map(|update| {
-            let error = Error::from(update.error.unwrap_or_default());
-            (update.index, RecordOutcome::Rejected(error.into()))
-        });
         let mut outcomes = vec![RecordOutcome::Accepted; count];
-        for (index, outcome) in skipped.chain(rejected) {
-            let Some(slot) = outcomes.get_mut(index as usize) else {
-                let message = format!("the cluster returned a result for update {index} of a batch of {count}");
-                return Err(Error::new(ErrorKind::Internal, message));
-            };
-            *slot = outcome;
+        for index in response.left_out {
+            set_outcome(&mut outcomes, index as usize, RecordOutcome::Deleted)?;
+        }
+        for update in response.rejected {
+            let error = Error::from(update.error.unwrap_or_default());
+            set_outcome(&mut outcomes, update.index as usize, RecordOutcome::Rejected(error.into()))?;
         }
         let mut warnings = Vec::new();
         if response.removals > 0 {
@@ -129,8 +124,8 @@ impl<'a> ImportTarget<'a> {
         Ok(BatchResult { outcomes, warnings })
     }
 
-    /// Deletes the events of a batch. The cluster returns only a count per user, so that many of the user's records are
-    /// marked as accepted.
+    /// Deletes the events of a batch. The cluster returns only the number deleted for each user, so the first that many
+    /// of the user's records are marked as accepted.
     async fn delete_events(&self, node: usize, batch: &[v1::Event]) -> Result<BatchResult, Error> {
         let mut indexes_by_user: BTreeMap<&str, Vec<usize>> = BTreeMap::new();
         for (index, event) in batch.iter().enumerate() {
@@ -172,6 +167,16 @@ impl<'a> ImportTarget<'a> {
         indexes.truncate(deleted_count as usize);
         Ok(indexes)
     }
+}
+
+/// Sets the outcome at an index that the cluster returned, and fails if the batch has no such index.
+fn set_outcome(outcomes: &mut [RecordOutcome], index: usize, outcome: RecordOutcome) -> Result<(), Error> {
+    if index >= outcomes.len() {
+        let message = format!("the cluster returned a result for update {index} of a batch of {}", outcomes.len());
+        return Err(Error::new(ErrorKind::Internal, message));
+    }
+    outcomes[index] = outcome;
+    Ok(())
 }
 
 impl BatchSender<v1::Event> for ImportTarget<'_> {
@@ -244,8 +249,11 @@ fn to_entity_batch_result(
         Err(error) => return reject_invalid_record(error, list_field, ids.len()),
     };
     let left_out: BTreeSet<&String> = left_out.iter().collect();
-    let outcome = |id| if left_out.contains(id) { RecordOutcome::Deleted } else { RecordOutcome::Accepted };
-    Ok(ids.iter().copied().map(outcome).collect::<Vec<_>>().into())
+    let mut outcomes = Vec::with_capacity(ids.len());
+    for id in ids {
+        outcomes.push(if left_out.contains(*id) { RecordOutcome::Deleted } else { RecordOutcome::Accepted });
+    }
+    Ok(outcomes.into())
 }
 
 /// If an error names one record, as in `items[3].title`, rejects that record and has the others sent again. Any other
@@ -279,12 +287,9 @@ impl BatchSender<v1::Item> for ImportTarget<'_> {
                 let request = v1::ImportItemsRequest { items: batch.to_vec(), restore_deleted };
                 async move { client.import_items(request).await }
             };
-            let left_out = self
-                .cluster
-                .call_starting_at(node, CallRetryPolicy::Idempotent, send)
-                .await
-                .map(|response| response.left_out);
-            to_entity_batch_result(left_out, "items", &batch.iter().map(|item| &item.item_id).collect::<Vec<_>>())
+            let response = self.cluster.call_starting_at(node, CallRetryPolicy::Idempotent, send).await;
+            let ids: Vec<&String> = batch.iter().map(|item| &item.item_id).collect();
+            to_entity_batch_result(response.map(|response| response.left_out), "items", &ids)
         }
         .boxed()
     }
@@ -301,12 +306,9 @@ impl BatchSender<v1::User> for ImportTarget<'_> {
                 let request = v1::ImportUsersRequest { users: batch.to_vec(), restore_deleted };
                 async move { client.import_users(request).await }
             };
-            let left_out = self
-                .cluster
-                .call_starting_at(node, CallRetryPolicy::Idempotent, send)
-                .await
-                .map(|response| response.left_out);
-            to_entity_batch_result(left_out, "users", &batch.iter().map(|user| &user.user_id).collect::<Vec<_>>())
+            let response = self.cluster.call_starting_at(node, CallRetryPolicy::Idempotent, send).await;
+            let ids: Vec<&String> = batch.iter().map(|user| &user.user_id).collect();
+            to_entity_batch_result(response.map(|response| response.left_out), "users", &ids)
         }
         .boxed()
     }
@@ -334,10 +336,8 @@ impl BatchSender<EntityUpdate<v1::Item>> for ImportTarget<'_> {
                 let request = request.clone();
                 async move { client.import_item_updates(request).await }
             };
-            self.to_update_result(
-                self.cluster.call_starting_at(node, CallRetryPolicy::Idempotent, send).await,
-                batch.len(),
-            )
+            let response = self.cluster.call_starting_at(node, CallRetryPolicy::Idempotent, send).await;
+            self.to_update_result(response, batch.len())
         }
         .boxed()
     }
@@ -363,10 +363,8 @@ impl BatchSender<EntityUpdate<v1::User>> for ImportTarget<'_> {
                 let request = request.clone();
                 async move { client.import_user_updates(request).await }
             };
-            self.to_update_result(
-                self.cluster.call_starting_at(node, CallRetryPolicy::Idempotent, send).await,
-                batch.len(),
-            )
+            let response = self.cluster.call_starting_at(node, CallRetryPolicy::Idempotent, send).await;
+            self.to_update_result(response, batch.len())
         }
         .boxed()
     }
@@ -381,42 +379,45 @@ fn complete_records<T: Clone>(batch: &[EntityUpdate<T>]) -> Vec<T> {
 mod tests {
     use super::*;
 
+    /// Derives the outcomes for a batch of the items `a`, `b` and `c` from the cluster's response.
+    fn item_outcomes(left_out: Result<Vec<String>, Error>) -> Result<Vec<RecordOutcome>, Error> {
+        let ids = ["a", "b", "c"].map(str::to_owned);
+        Ok(to_entity_batch_result(left_out, "items", &ids.each_ref())?.outcomes)
+    }
+
     #[test]
     fn one_invalid_record_is_rejected_and_the_rest_are_retried() {
-        let ids = ["a", "b", "c"].map(str::to_owned);
-        let ids = ids.iter().collect::<Vec<_>>();
-        let error = Error::invalid("items[1].title", "title has 9000 bytes");
-        let outcomes = to_entity_batch_result(Err(error), "items", &ids).unwrap().outcomes;
+        let outcomes = item_outcomes(Err(Error::invalid("items[1].title", "title has 9000 bytes"))).unwrap();
         assert!(matches!(&outcomes[1], RecordOutcome::Rejected(reason) if reason.field.as_deref() == Some("title")));
         assert!(matches!(&outcomes[0], RecordOutcome::Retry { .. }));
+    }
+
+    #[test]
+    fn an_error_that_names_no_record_of_the_batch_fails_the_whole_batch() {
         for field in ["items[9].title", "items", "users[1].x"] {
-            assert!(to_entity_batch_result(Err(Error::invalid(field, "x")), "items", &ids).is_err(), "{field}");
+            assert!(item_outcomes(Err(Error::invalid(field, "x"))).is_err(), "{field}");
         }
-        let outcomes = to_entity_batch_result(Ok(vec!["b".to_owned()]), "items", &ids).unwrap().outcomes;
+    }
+
+    #[test]
+    fn a_record_that_the_cluster_left_out_counts_as_deleted() {
+        let outcomes = item_outcomes(Ok(vec!["b".to_owned()])).unwrap();
         assert_eq!(outcomes, [RecordOutcome::Accepted, RecordOutcome::Deleted, RecordOutcome::Accepted]);
+    }
+
+    fn event_result(outcome: &str, error_kind: &str) -> v1::EventResult {
+        let error =
+            v1::ErrorDetail { kind: error_kind.to_owned(), retry_after_ms: Some(5), ..v1::ErrorDetail::default() };
+        v1::EventResult { outcome: outcome.to_owned(), log_position: String::new(), error: Some(error) }
     }
 
     #[test]
     fn only_permanent_errors_reject_a_record() {
-        let result = |outcome: &str, kind: &str| v1::EventResult {
-            outcome: outcome.to_owned(),
-            log_position: String::new(),
-            error: Some(v1::ErrorDetail {
-                kind: kind.to_owned(),
-                retry_after_ms: Some(5),
-                ..v1::ErrorDetail::default()
-            }),
-        };
-        assert!(matches!(to_record_outcome(result("rejected", "invalid")), RecordOutcome::Rejected(_)));
-        for (name, kind) in
-            [("unknown", "unknown"), ("rejected", "overloaded"), ("rejected", "unavailable"), ("new", "")]
-        {
-            let after = Some(Duration::from_millis(5));
-            assert_eq!(
-                to_record_outcome(result(name, kind)),
-                RecordOutcome::Retry { after, reason: String::new() },
-                "{name} {kind}"
-            );
+        assert!(matches!(to_record_outcome(event_result("rejected", "invalid")), RecordOutcome::Rejected(_)));
+        let retry = RecordOutcome::Retry { after: Some(Duration::from_millis(5)), reason: String::new() };
+        let cases = [("unknown", "unknown"), ("rejected", "overloaded"), ("rejected", "unavailable"), ("new", "")];
+        for (outcome, error_kind) in cases {
+            assert_eq!(to_record_outcome(event_result(outcome, error_kind)), retry, "{outcome} {error_kind}");
         }
     }
 }

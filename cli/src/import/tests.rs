@@ -6,11 +6,11 @@ use docent_ingest::row::RejectReason;
 use docent_proto::v1;
 use proptest::prelude::*;
 
-fn event(line: &[u8]) -> Result<v1::Event, RejectReason> {
+fn import_event(line: &[u8]) -> Result<v1::Event, RejectReason> {
     json::parse_object(line).and_then(json::event_from_object)
 }
 
-fn user(line: &[u8]) -> Result<v1::User, RejectReason> {
+fn import_user(line: &[u8]) -> Result<v1::User, RejectReason> {
     json::parse_object(line).and_then(json::user_from_object)
 }
 
@@ -29,9 +29,11 @@ proptest! {
             r#type: "view".to_owned(), recommendation_id: String::new(), import: 0,
         };
         let line = serde_json::to_string(&http_types::event(&sent)).unwrap();
-        let taken: docent_api::events::Event = serde_json::from_str(&line).unwrap();
-        prop_assert_eq!((&taken.user_id, taken.value, taken.position), (&sent.user_id, sent.value, sent.position));
-        prop_assert_eq!(event(line.as_bytes()).unwrap(), sent);
+        let api_event: docent_api::events::Event = serde_json::from_str(&line).unwrap();
+        prop_assert_eq!(&api_event.user_id, &sent.user_id);
+        prop_assert_eq!(api_event.value, sent.value);
+        prop_assert_eq!(api_event.position, sent.position);
+        prop_assert_eq!(import_event(line.as_bytes()).unwrap(), sent);
     }
 
     #[test]
@@ -44,10 +46,14 @@ proptest! {
         let consent = Some(v1::Consent { collect, recommend, train });
         let merged_into = blocks.first().cloned().unwrap_or_default();
         let merged = blocks.clone();
-        let sent = v1::User { user_id: "u".to_owned(), attributes, consent, blocks, events: 0, merged_into, merged, last_erased_ms: train.then_some(7) };
+        let last_erased_ms = train.then_some(7);
+        let sent = v1::User {
+            user_id: "u".to_owned(), attributes, consent, blocks, events: 0, merged_into, merged, last_erased_ms,
+        };
         let line = serde_json::to_string(&http_types::user(&sent, &Default::default())).unwrap();
-        let taken: docent_api::users::User = serde_json::from_str(&line).unwrap();
-        prop_assert_eq!((taken.blocks.as_ref(), &taken.merged), (Some(&sent.blocks), &sent.merged));
-        prop_assert_eq!(user(line.as_bytes()).unwrap(), sent);
+        let api_user: docent_api::users::User = serde_json::from_str(&line).unwrap();
+        prop_assert_eq!(api_user.blocks.as_ref(), Some(&sent.blocks));
+        prop_assert_eq!(&api_user.merged, &sent.merged);
+        prop_assert_eq!(import_user(line.as_bytes()).unwrap(), sent);
     }
 }

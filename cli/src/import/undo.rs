@@ -6,7 +6,7 @@ use crate::import::registry::{self, ImportedEventSource};
 use crate::import::report::{ImportCounts, ImportReport, SourceSummary};
 use crate::import::sender::ImportTarget;
 use crate::output;
-use docent_client::{CallRetryPolicy, ClusterClient, GrpcClient};
+use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::v1;
 use docent_runtime::{Clock, SystemClock};
 use docent_types::import::UNDO_DEPTH;
@@ -30,7 +30,7 @@ pub async fn run(
         ));
     }
     let mut report = ImportReport::new(0, None, is_dry_run)?.for_undo();
-    // Finding an import's events reads all events of the cluster.
+    // Finding an import's events scans all events of the cluster, so it is skipped for an import of items.
     let has_only_items = entry.is_some_and(|import| import.source.starts_with("items "));
     if !has_only_items {
         let target = ImportTarget { is_undo: true, is_dry_run, ..ImportTarget::new(cluster) };
@@ -65,7 +65,7 @@ pub async fn run(
         return Err(CliError::failed(message).with_hint("everything else is undone; import the right values for these"));
     }
 
-    if let Some(import) = entry.filter(|_| !is_dry_run) {
+    if !is_dry_run && let Some(import) = entry {
         let import = v1::Import { undone_ms: Some(SystemClock::default().now_ms()), ..import.clone() };
         if let Err(error) = registry::record_import(cluster, import).await {
             output::print_note(format!("the undo could not be recorded; run the command again: {}", error.message));
@@ -79,8 +79,7 @@ async fn revert_items(cluster: &ClusterClient, import: u32, dry_run: bool) -> Re
     let mut total = v1::UndoItemImportResponse { next_slot: Some(0), ..v1::UndoItemImportResponse::default() };
     while let Some(first_slot) = total.next_slot {
         let request = v1::UndoItemImportRequest { import, first_slot, dry_run };
-        let call = |mut client: GrpcClient| async move { client.undo_item_import(request).await };
-        let step = cluster.call(CallRetryPolicy::Idempotent, call).await.map_err(|error| {
+        let step = cluster.call_idempotent(GrpcClient::undo_item_import, request).await.map_err(|error| {
             CliError::from(error).with_hint("some items may not be reverted yet: run the command again")
         })?;
         total.reverted += step.reverted;

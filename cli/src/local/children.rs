@@ -22,6 +22,7 @@ use std::time::Duration;
 pub const PARENT_PID_ENV: &str = "DOCENT_PARENT_PID";
 /// The number of log lines to show for a member that exited.
 const TAIL_LINES: usize = 15;
+/// The number of bytes at the end of a log in which those lines are looked for.
 const TAIL_BYTES: u64 = 16 << 10;
 
 /// Arranges for this process to receive SIGTERM when its parent dies. It does nothing unless [`PARENT_PID_ENV`] is set.
@@ -78,19 +79,8 @@ impl MemberProcesses {
         let path = layout.log_path(member);
         let log = OpenOptions::new().create(true).append(true).mode(0o600).open(&path);
         let log = log.map_err(|error| CliError::io("write", &path, &error))?;
-        let failed = |error: std::io::Error| CliError::failed(format!("cannot start {}: {error}", member.name()));
-        let mut child = tokio::process::Command::new(std::env::current_exe().map_err(failed)?)
-            .arg(member.kind.subcommand())
-            .arg("--config")
-            .arg(layout.config_path(member))
-            .env(PARENT_PID_ENV, std::process::id().to_string())
-            .current_dir(&layout.dir)
-            .stdin(Stdio::null())
-            .stdout(log.try_clone().map_err(failed)?)
-            .stderr(log)
-            .kill_on_drop(true)
-            .spawn()
-            .map_err(failed)?;
+        let mut child = spawn_process(layout, member, log)
+            .map_err(|error| CliError::failed(format!("cannot start {}: {error}", member.name())))?;
         if let Some(pid) = child.id().and_then(|pid| i32::try_from(pid).ok()) {
             self.alive.insert(member, Pid::from_raw(pid));
         }
@@ -123,7 +113,11 @@ impl MemberProcesses {
     }
 
     async fn wait_for_exits(&mut self, kind: LocalMemberKind) {
-        while self.alive.keys().any(|member| member.kind == kind) && self.next_exit().await.is_some() {}
+        while self.alive.keys().any(|member| member.kind == kind) {
+            if self.next_exit().await.is_none() {
+                return;
+            }
+        }
     }
 
     fn send_signal(&self, kind: LocalMemberKind, signal: Signal) {
@@ -135,11 +129,31 @@ impl MemberProcesses {
     }
 }
 
+/// Runs this executable as a member, with its output appended to `log`.
+fn spawn_process(
+    layout: &LocalClusterLayout,
+    member: LocalMember,
+    log: File,
+) -> std::io::Result<tokio::process::Child> {
+    tokio::process::Command::new(std::env::current_exe()?)
+        .arg(member.kind.subcommand())
+        .arg("--config")
+        .arg(layout.config_path(member))
+        .env(PARENT_PID_ENV, std::process::id().to_string())
+        .current_dir(&layout.dir)
+        .stdin(Stdio::null())
+        .stdout(log.try_clone()?)
+        .stderr(log)
+        .kill_on_drop(true)
+        .spawn()
+}
+
 /// Checks all ports before any process starts, so that a conflict gives one clear error rather than one in every log.
 fn check_ports_are_free(layout: &LocalClusterLayout) -> Result<()> {
     for member in layout.members() {
-        let (internal, query) = layout.addrs(member);
-        for addr in [internal, query].iter().filter(|addr| !addr.is_empty()) {
+        let mut addrs = vec![layout.internal_addr(member)];
+        addrs.extend(layout.member_query_addr(member));
+        for addr in &addrs {
             if let Err(error) = std::net::TcpListener::bind(addr) {
                 return Err(CliError::failed(format!("{} cannot listen on {addr}: {error}", member.name())).with_hint(
                     "stop the process using the port, or create a cluster elsewhere: --data-dir D --base-port P",

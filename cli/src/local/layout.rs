@@ -21,6 +21,7 @@ use std::path::{Path, PathBuf};
 use toml::{Table, Value};
 
 const TOPOLOGY_FILE: &str = "cluster.toml";
+const LOCK_FILE: &str = ".lock";
 const TOPOLOGY_FORMAT_VERSION: u32 = 1;
 /// The distance between port ranges. Member `i` uses `base + i` for queries and `base + 100 + i` for internal traffic,
 /// or `base - 100 + i` if it is a coordinator.
@@ -36,13 +37,13 @@ const MAX_COORDINATORS: u16 = 9;
 pub struct LocalTopology {
     /// The version of this file.
     pub format: u32,
-    /// Nodes, 1 to 99.
+    /// The number of nodes, 1 to 99.
     pub nodes: u16,
-    /// Coordinators, 1 to 9, preferably an odd number.
+    /// The number of coordinators, 1 to 9 and preferably odd.
     pub coordinators: u16,
     /// The port from which all others are derived.
     pub base_port: u16,
-    /// Replicas of each shard.
+    /// The number of replicas of each shard.
     pub replication: u16,
     /// The key of the slot hash, in hexadecimal. If absent, the cluster draws a random one when it bootstraps.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -58,13 +59,13 @@ pub struct LocalTopology {
 /// The topology requested on the command line. An absent value falls back to the directory's, then to the default.
 #[derive(Clone, Debug, Default)]
 pub struct RequestedTopology {
-    /// Nodes, default 3.
+    /// The number of nodes; the default is 3.
     pub nodes: Option<u16>,
-    /// Coordinators, default 3.
+    /// The number of coordinators; the default is 3.
     pub coordinators: Option<u16>,
-    /// The base port, default 7500.
+    /// The port from which all others are derived; the default is 7500.
     pub base_port: Option<u16>,
-    /// Replicas of each shard, default 3 or the number of nodes if that is lower.
+    /// The number of replicas of each shard; the default is 3, or the number of nodes if that is lower.
     pub replication: Option<u16>,
     /// The key of the slot hash, as 32 hexadecimal digits.
     pub placement_key: Option<String>,
@@ -161,7 +162,7 @@ impl LocalMemberKind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LocalMember {
     pub kind: LocalMemberKind,
-    /// Its number, from 1.
+    /// The member's number among those of its kind, counted from 1.
     pub number: u16,
 }
 
@@ -184,34 +185,27 @@ pub struct LocalClusterLayout {
 }
 
 impl LocalClusterLayout {
-    /// Creates a cluster in `dir`, or opens the one that is there, and locks the directory.
+    /// Creates a cluster in `given_dir`, or opens the one that is there, and locks the directory.
     ///
     /// # Errors
     /// Fails if the directory is locked, has unrelated content, or holds a cluster with a different topology.
-    pub fn prepare(dir: &Path, requested: &RequestedTopology) -> Result<LocalClusterLayout> {
-        let io = |error: std::io::Error| CliError::io("use", dir, &error);
-        DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(io)?;
-        let dir = dir.canonicalize().map_err(io)?;
-        let marker = dir.join(TOPOLOGY_FILE);
-        let existing = match std::fs::read_to_string(&marker) {
-            Ok(text) => Some(parse_topology(&marker, &text)?),
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
-            Err(error) => return Err(CliError::io("read", &marker, &error)),
-        };
-        if existing.is_none()
-            && std::fs::read_dir(&dir).map_err(io)?.any(|entry| entry.is_ok_and(|e| e.file_name() != ".lock"))
-        {
+    pub fn prepare(given_dir: &Path, requested: &RequestedTopology) -> Result<LocalClusterLayout> {
+        create_private_dir(given_dir).map_err(|error| CliError::io("use", given_dir, &error))?;
+        let dir = given_dir.canonicalize().map_err(|error| CliError::io("use", given_dir, &error))?;
+        let existing = read_topology(&dir.join(TOPOLOGY_FILE))?;
+        if existing.is_none() && has_content(&dir).map_err(|error| CliError::io("use", given_dir, &error))? {
             let message =
                 format!("{} is not empty and holds no cluster of `docent up` (no {TOPOLOGY_FILE})", dir.display());
             return Err(CliError::usage(message).with_hint("choose an empty or a new directory with --data-dir"));
         }
         let lock = lock_directory(&dir)?;
-        let (topology, is_new) = match existing {
+        let is_new = existing.is_none();
+        let topology = match existing {
             Some(topology) => {
                 requested.check_matches(&dir, &topology)?;
-                (topology, false)
+                topology
             }
-            None => (requested.resolve()?, true),
+            None => requested.resolve()?,
         };
         let layout = LocalClusterLayout { dir, topology, is_new, _lock: lock };
         layout.write_missing_files()?;
@@ -223,11 +217,15 @@ impl LocalClusterLayout {
         let text = toml::to_string(&self.topology).map_err(|error| CliError::failed(error.to_string()))?;
         let header = "# Written by `docent up`, which reads this file to restart the cluster.\n";
         create_if_missing(&self.dir.join(TOPOLOGY_FILE), &format!("{header}{text}"))?;
-        let path = self.secret_file();
-        let secret = if path.exists() { ClusterSecret::read(&path) } else { ClusterSecret::create(&path) }?;
+        let secret_file = self.secret_file();
+        let secret = if secret_file.exists() {
+            ClusterSecret::read(&secret_file)?
+        } else {
+            ClusterSecret::create(&secret_file)?
+        };
         for member in self.members() {
             let dir = self.member_dir(member);
-            DirBuilder::new().recursive(true).mode(0o700).create(&dir).map_err(|e| CliError::io("create", &dir, &e))?;
+            create_private_dir(&dir).map_err(|error| CliError::io("create", &dir, &error))?;
             let settings = match member.kind {
                 LocalMemberKind::Coordinator => self.coordinator_settings(member.number),
                 LocalMemberKind::Node => {
@@ -245,11 +243,9 @@ impl LocalClusterLayout {
 
     fn coordinator_settings(&self, number: u16) -> Table {
         let topology = &self.topology;
+        let dir = self.member_dir(LocalMember { kind: LocalMemberKind::Coordinator, number });
         let mut table = Table::from_iter([
-            (
-                "data_dir".to_owned(),
-                path_value(&self.member_dir(LocalMember { kind: LocalMemberKind::Coordinator, number }).join("data")),
-            ),
+            ("data_dir".to_owned(), path_value(&dir.join("data"))),
             ("id".to_owned(), Value::from(i64::from(number))),
             ("listen".to_owned(), Value::from(self.coordinator_addr(number))),
             ("coordinators".to_owned(), self.coordinator_addrs()),
@@ -272,7 +268,7 @@ impl LocalClusterLayout {
         let dir = self.member_dir(LocalMember { kind: LocalMemberKind::Node, number });
         Table::from_iter([
             ("data_dir".to_owned(), path_value(&dir.join("data"))),
-            ("internal_listen".to_owned(), Value::from(loopback_addr(self.topology.base_port + PORT_STEP + number))),
+            ("internal_listen".to_owned(), Value::from(self.node_internal_addr(number))),
             ("query_listen".to_owned(), Value::from(self.query_addr(number))),
             ("coordinators".to_owned(), self.coordinator_addrs()),
             ("token_file".to_owned(), path_value(&dir.join("token"))),
@@ -287,6 +283,10 @@ impl LocalClusterLayout {
         loopback_addr(self.topology.base_port - PORT_STEP + number)
     }
 
+    fn node_internal_addr(&self, number: u16) -> String {
+        loopback_addr(self.topology.base_port + PORT_STEP + number)
+    }
+
     fn secret_file(&self) -> PathBuf {
         self.dir.join("secret")
     }
@@ -299,9 +299,8 @@ impl LocalClusterLayout {
     pub fn members(&self) -> Vec<LocalMember> {
         let coordinators =
             (1..=self.topology.coordinators).map(|number| LocalMember { kind: LocalMemberKind::Coordinator, number });
-        coordinators
-            .chain((1..=self.topology.nodes).map(|number| LocalMember { kind: LocalMemberKind::Node, number }))
-            .collect()
+        let nodes = (1..=self.topology.nodes).map(|number| LocalMember { kind: LocalMemberKind::Node, number });
+        coordinators.chain(nodes).collect()
     }
 
     /// Returns the path of a member's settings file.
@@ -324,13 +323,19 @@ impl LocalClusterLayout {
         (1..=self.topology.nodes).map(|number| self.query_addr(number)).collect()
     }
 
-    /// Returns a member's internal address and its client-facing address, which is empty for a coordinator.
-    pub fn addrs(&self, member: LocalMember) -> (String, String) {
+    /// Returns the address at which other members reach a member.
+    pub fn internal_addr(&self, member: LocalMember) -> String {
         match member.kind {
-            LocalMemberKind::Coordinator => (self.coordinator_addr(member.number), String::new()),
-            LocalMemberKind::Node => {
-                (loopback_addr(self.topology.base_port + PORT_STEP + member.number), self.query_addr(member.number))
-            }
+            LocalMemberKind::Coordinator => self.coordinator_addr(member.number),
+            LocalMemberKind::Node => self.node_internal_addr(member.number),
+        }
+    }
+
+    /// Returns a member's client-facing address. A coordinator has none.
+    pub fn member_query_addr(&self, member: LocalMember) -> Option<String> {
+        match member.kind {
+            LocalMemberKind::Coordinator => None,
+            LocalMemberKind::Node => Some(self.query_addr(member.number)),
         }
     }
 }
@@ -343,19 +348,35 @@ fn path_value(path: &Path) -> Value {
     Value::from(path.display().to_string())
 }
 
-fn parse_topology(marker: &Path, text: &str) -> Result<LocalTopology> {
+/// Creates a directory and its parents with mode 0700, unless they exist.
+fn create_private_dir(dir: &Path) -> std::io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(dir)
+}
+
+/// Returns true if a directory has any entry other than the lock file.
+fn has_content(dir: &Path) -> std::io::Result<bool> {
+    Ok(std::fs::read_dir(dir)?.flatten().any(|entry| entry.file_name() != LOCK_FILE))
+}
+
+/// Reads the topology file. Returns `None` if it does not exist.
+fn read_topology(path: &Path) -> Result<Option<LocalTopology>> {
+    let text = match std::fs::read_to_string(path) {
+        Ok(text) => text,
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
+        Err(error) => return Err(CliError::io("read", path, &error)),
+    };
     let topology: LocalTopology =
-        toml::from_str(text).map_err(|error| CliError::usage(format!("{} is damaged: {error}", marker.display())))?;
+        toml::from_str(&text).map_err(|error| CliError::usage(format!("{} is damaged: {error}", path.display())))?;
     if topology.format != TOPOLOGY_FORMAT_VERSION {
         let message =
-            format!("{} has format {}; this binary reads {TOPOLOGY_FORMAT_VERSION}", marker.display(), topology.format);
+            format!("{} has format {}; this binary reads {TOPOLOGY_FORMAT_VERSION}", path.display(), topology.format);
         return Err(CliError::usage(message).with_hint("run a newer version of Docent"));
     }
-    Ok(topology)
+    Ok(Some(topology))
 }
 
 fn lock_directory(dir: &Path) -> Result<File> {
-    let path = dir.join(".lock");
+    let path = dir.join(LOCK_FILE);
     let open = OpenOptions::new().create(true).truncate(false).write(true).mode(0o600).open(&path);
     let file = open.map_err(|error| CliError::io("open", &path, &error))?;
     match file.try_lock() {
@@ -385,33 +406,45 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     fn error_message(dir: &Path, requested: &RequestedTopology) -> String {
-        LocalClusterLayout::prepare(dir, requested).err().expect("refused").to_string()
+        LocalClusterLayout::prepare(dir, requested).err().expect("the directory should be rejected").to_string()
+    }
+
+    fn prepare_two_nodes(dir: &Path) -> LocalClusterLayout {
+        LocalClusterLayout::prepare(dir, &RequestedTopology { nodes: Some(2), ..RequestedTopology::default() }).unwrap()
     }
 
     #[test]
-    fn a_directory_is_created_reused_and_locked() {
+    fn a_new_directory_is_created_and_locked() {
         let root = tempfile::tempdir().unwrap();
         let dir = root.path().join("a/b");
-        let layout =
-            LocalClusterLayout::prepare(&dir, &RequestedTopology { nodes: Some(2), ..RequestedTopology::default() })
-                .unwrap();
+        let layout = prepare_two_nodes(&dir);
         assert!(layout.is_new);
-        assert_eq!((layout.topology.replication, layout.members().len()), (2, 5));
+        assert_eq!(layout.topology.replication, 2);
+        assert_eq!(layout.members().len(), 5);
         assert!(error_message(&dir, &RequestedTopology::default()).contains("another `docent up`"));
-        let token = std::fs::read_to_string(dir.join("node-2/token")).unwrap();
-        drop(layout);
-        let again =
-            LocalClusterLayout::prepare(&dir, &RequestedTopology { nodes: Some(2), ..RequestedTopology::default() })
-                .unwrap();
-        assert!(!again.is_new);
-        assert_eq!(std::fs::read_to_string(dir.join("node-2/token")).unwrap(), token);
+    }
+
+    #[test]
+    fn an_existing_cluster_is_reopened_with_the_same_tokens() {
+        let dir = tempfile::tempdir().unwrap();
+        let token_file = dir.path().join("node-2/token");
+        drop(prepare_two_nodes(dir.path()));
+        let token = std::fs::read_to_string(&token_file).unwrap();
+        assert!(!prepare_two_nodes(dir.path()).is_new);
+        assert_eq!(std::fs::read_to_string(&token_file).unwrap(), token);
+    }
+
+    #[test]
+    fn only_the_owner_can_read_the_secret_tokens_and_settings() {
+        let dir = tempfile::tempdir().unwrap();
+        let layout = prepare_two_nodes(dir.path());
         for file in ["secret", "node-1/token", "node-1/config.toml", "coordinator-3/config.toml"] {
-            assert_eq!(std::fs::metadata(dir.join(file)).unwrap().permissions().mode() & 0o077, 0, "{file}");
+            assert_eq!(std::fs::metadata(layout.dir.join(file)).unwrap().permissions().mode() & 0o077, 0, "{file}");
         }
     }
 
     #[test]
-    fn a_directory_with_another_cluster_or_other_content_is_rejected_with_a_hint() {
+    fn a_directory_with_another_cluster_is_rejected_with_a_hint() {
         let root = tempfile::tempdir().unwrap();
         drop(LocalClusterLayout::prepare(root.path(), &RequestedTopology::default()).unwrap());
         for requested in [
@@ -422,14 +455,18 @@ mod tests {
         ] {
             assert!(error_message(root.path(), &requested).contains("--data-dir"), "{requested:?}");
         }
-        let other = tempfile::tempdir().unwrap();
-        std::fs::write(other.path().join("thesis.tex"), "").unwrap();
-        assert!(error_message(other.path(), &RequestedTopology::default()).contains("not empty"));
-        assert_eq!(std::fs::read_dir(other.path()).unwrap().count(), 1, "nothing is written into a foreign directory");
     }
 
     #[test]
-    fn invalid_topologies_are_usage_errors_and_leave_no_marker() {
+    fn a_directory_with_other_content_is_rejected_and_left_unchanged() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join("thesis.tex"), "").unwrap();
+        assert!(error_message(dir.path(), &RequestedTopology::default()).contains("not empty"));
+        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1);
+    }
+
+    #[test]
+    fn invalid_topologies_are_usage_errors_and_leave_no_topology_file() {
         let root = tempfile::tempdir().unwrap();
         for (requested, flag) in [
             (RequestedTopology { nodes: Some(0), ..RequestedTopology::default() }, "--nodes 0"),

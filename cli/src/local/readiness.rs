@@ -10,6 +10,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The time limit for one node's response to one poll.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Fetches the cluster's status as one node sees it.
 pub async fn fetch_cluster_status(cluster: &ClusterClient) -> Result<v1::Cluster, docent_types::Error> {
@@ -42,11 +44,10 @@ pub async fn wait_until_ready(
     timeout: Duration,
 ) -> Result<v1::Cluster> {
     let deadline = Instant::now() + timeout;
-    let nodes = layout.query_addrs();
-    let nodes: Vec<ClusterClient> = nodes
-        .iter()
-        .map(|addr| ClusterClient::new(std::slice::from_ref(addr), Duration::from_secs(2)))
-        .collect::<Result<_, _>>()?;
+    let mut nodes = Vec::new();
+    for addr in layout.query_addrs() {
+        nodes.push(ClusterClient::new(&[addr], STATUS_TIMEOUT)?);
+    }
     let mut progress = ProgressReporter::new("starting", 0);
     loop {
         let mut state = None;

@@ -18,14 +18,14 @@ pub(super) fn render_svg(figure: &ReportChart) -> Result<String, String> {
     {
         let area = SVGBackend::with_string(&mut text, CHART_SIZE).into_drawing_area();
         let points = figure.curves.iter().flat_map(|curve| &curve.points);
-        let x = points.clone().map(|point| point.0);
-        let y = points.map(|point| point.1);
+        let x_values = points.clone().map(|point| point.0);
+        let y_values = points.map(|point| point.1);
         let mut chart = ChartBuilder::on(&area)
             .margin_top(8)
             .margin_right(16)
             .x_label_area_size(40)
             .y_label_area_size(96)
-            .build_cartesian_2d(axis_range(x, false), axis_range(y, figure.is_from_zero))
+            .build_cartesian_2d(axis_range(x_values, false), axis_range(y_values, figure.is_from_zero))
             .map_err(describe_error)?;
         let label = ("sans-serif", 12).into_font().color(&LABEL_COLOR);
         let mut mesh = chart.configure_mesh();
@@ -41,9 +41,14 @@ pub(super) fn render_svg(figure: &ReportChart) -> Result<String, String> {
         }
         area.present().map_err(describe_error)?;
     }
-    // Strip the outer `svg` element. The page adds its own, with a title and a description.
-    let inside = text.split_once('>').and_then(|(_, rest)| rest.rsplit_once("</svg>")).map(|(inside, _)| inside);
-    Ok(inside.unwrap_or_default().trim().to_owned())
+    Ok(strip_svg_element(&text).unwrap_or_default().trim().to_owned())
+}
+
+/// Returns the contents of the outer `svg` element. The page adds its own element, with a title and a description.
+fn strip_svg_element(document: &str) -> Option<&str> {
+    let (_opening_tag, rest) = document.split_once('>')?;
+    let (contents, _) = rest.rsplit_once("</svg>")?;
+    Some(contents)
 }
 
 /// Returns an axis range that covers `values` with a margin, so that it is not empty even if all values are equal.

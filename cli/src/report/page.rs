@@ -2,7 +2,6 @@
 
 use super::chart::CHART_SIZE;
 use super::progress_history::ReportChart;
-use crate::commands::training_flags;
 use crate::model_summary;
 use crate::output;
 use docent_proto::convert::metadata::settings_from_proto;
@@ -43,11 +42,9 @@ pub(super) fn render(job: &v1::Job, model: Option<&v1::Model>, charts: &[(&Repor
 
 fn render_summary(job: &v1::Job, model: Option<&v1::Model>) -> Markup {
     let progress = job.progress.clone().unwrap_or_default();
-    let worker_count = job.progress_history.last().map_or(0, |step| step.workers);
-    let count =
-        |name: &str| model.and_then(|model| model.metrics.get(name)).map(|value| output::format_count(*value as u64));
+    let worker_count = job.progress_history.last().map_or(0, |sample| sample.workers);
     let mut facts = vec![
-        ("algorithm", training_flags::format_setting(job.settings.as_ref(), "algorithm")),
+        ("algorithm", model_summary::format_setting(job.settings.as_ref(), "algorithm")),
         ("created", output::format_time(job.created_ms)),
         ("attempt", job.attempt.to_string()),
         ("seconds", format!("{:.1}", progress.seconds)),
@@ -57,20 +54,25 @@ fn render_summary(job: &v1::Job, model: Option<&v1::Model>) -> Markup {
     ];
     if let Some(model) = model {
         facts.push(("version", format!("{}, {}", model.version, model.state)));
-        facts
-            .push(("size", output::format_bytes(model.parts.iter().chain(&model.global).map(|part| part.bytes).sum())));
+        let model_bytes = model.parts.iter().chain(&model.global).map(|part| part.bytes).sum();
+        facts.push(("size", output::format_bytes(model_bytes)));
+        for name in ["users", "items", "positives"] {
+            if let Some(count) = model.metrics.get(name) {
+                facts.push((name, output::format_count(*count as u64)));
+            }
+        }
     }
-    let counts = ["users", "items", "positives"].into_iter().filter_map(|name| Some((name, count(name)?)));
     html! {
         dl class="figures" {
-            @for (name, value) in facts.into_iter().chain(counts) { div { dt { (name) } dd { (value) } } }
+            @for (name, value) in facts { div { dt { (name) } dd { (value) } } }
         }
     }
 }
 
 fn render_chart(index: usize, figure: &ReportChart, svg: &str) -> Markup {
-    let title = format!("title-{index}");
-    let desc = format!("desc-{index}");
+    let title_id = format!("title-{index}");
+    let description_id = format!("desc-{index}");
+    let view_box = format!("0 0 {} {}", CHART_SIZE.0, CHART_SIZE.1);
     html! {
         figure {
             figcaption {
@@ -79,10 +81,10 @@ fn render_chart(index: usize, figure: &ReportChart, svg: &str) -> Markup {
                     span class={ "key " (key) } { i {} (curve.name) }
                 }
             }
-            svg viewBox=(format!("0 0 {} {}", CHART_SIZE.0, CHART_SIZE.1)) role="img" aria-labelledby={ (title) " " (desc) }
+            svg viewBox=(view_box) role="img" aria-labelledby={ (title_id) " " (description_id) }
                 xmlns="http://www.w3.org/2000/svg" {
-                title id=(title) { (figure.title) }
-                desc id=(desc) { (figure.description) }
+                title id=(title_id) { (figure.title) }
+                desc id=(description_id) { (figure.description) }
                 (PreEscaped(svg))
             }
             p class="soft" { (figure.description) }
@@ -108,7 +110,6 @@ fn render_chart_table(figure: &ReportChart) -> Markup {
 
 /// Renders all of the model's metrics, each with its 95 % confidence interval if it has one.
 fn render_metrics(model: &v1::Model) -> Markup {
-    let is_interval_bound = |name: &str| name.ends_with(".low") || name.ends_with(".high");
     let mut names: Vec<&String> = model.metrics.keys().filter(|name| !is_interval_bound(name)).collect();
     names.sort();
     html! {
@@ -128,6 +129,10 @@ fn render_metrics(model: &v1::Model) -> Markup {
             }
         } }
     }
+}
+
+fn is_interval_bound(metric_name: &str) -> bool {
+    metric_name.ends_with(".low") || metric_name.ends_with(".high")
 }
 
 /// Formats a metric with six decimals, or with none if it is a count.

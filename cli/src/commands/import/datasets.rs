@@ -114,19 +114,17 @@ pub async fn import_movielens(
     if !dir.is_dir() {
         return Err(CliError::usage(format!("{} is not a directory", dir.display())));
     }
-    let open = |name: &str| {
-        InputFile::open(&dir.join(name)).map_err(|error| {
-            error.with_hint(
-                "a MovieLens directory holds ratings.csv and movies.csv; for other files see `docent import --help`",
-            )
-        })
-    };
     // Open both files first, so that a directory that lacks one fails before anything is imported.
-    let movies = open("movies.csv")?;
-    let ratings = open("ratings.csv")?;
+    let movies = open_movielens_file(&dir.join("movies.csv"))?;
+    let ratings = open_movielens_file(&dir.join("ratings.csv"))?;
     pipeline::run("items", entities::open_movielens_movies(movies)?, target, options, report).await?;
     let ratings = CsvEventSource::open(ratings, &CsvDialect::default(), event_defaults("rating"))?;
     import_events(ratings, target, options, report).await
+}
+
+fn open_movielens_file(path: &Path) -> docent_ingest::Result<InputFile> {
+    let hint = "a MovieLens directory holds ratings.csv and movies.csv; for other files see `docent import --help`";
+    InputFile::open(path).map_err(|error| error.with_hint(hint))
 }
 
 /// Imports a generated dataset.

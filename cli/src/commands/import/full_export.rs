@@ -56,8 +56,8 @@ fn open_data_file(dir: &Path, name: &str) -> Result<InputFile> {
 
 async fn import_scenarios(target: &ImportTarget<'_>, file: &Path) -> Result<()> {
     if file.exists() && !target.is_dry_run {
-        let text = settings_file::read(&file)?;
-        scenarios::restore(target.cluster, &file, &text).await?;
+        let text = settings_file::read(file)?;
+        scenarios::restore(target.cluster, file, &text).await?;
     }
     Ok(())
 }

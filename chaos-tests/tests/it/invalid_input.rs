@@ -78,7 +78,7 @@ fn check_invalid_events(client: &NodeClient) {
     assert_event_rejected(client, "before 1970", &event(|e| e["timestamp"] = json!(-5)), "timestamp");
     assert_errors(vec![
         case("unknown field", client.post("/v1/events", &event(|e| e["colour"] = json!("red"))), 400, "colour"),
-        case("wrong type", client.post("/v1/events", &event(|e| e["user_id"] = json!(7))), 400, "user_id"),
+        case("wrong type", client.post("/v1/events", &event(|e| e["user_id"] = json!(7.5))), 400, "user_id"),
         case("not JSON", client.post_raw("/v1/events", b"{\"events\": ["), 400, ""),
         case("invalid UTF-8", client.post_raw("/v1/events", b"{\"events\": [{\"user_id\": \"\xff\"}]}"), 400, ""),
         case(

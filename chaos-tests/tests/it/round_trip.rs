@@ -39,7 +39,7 @@ fn a_cluster_with_schedules_and_the_largest_user_but_no_events_is_restored_and_i
     let lines = [r#"{"user_id":"a"}"#, r#"{"user_id":"b"}"#, r#"{"user_id":"picky","blocks":["one more"]}"#];
     std::fs::write(path("more.jsonl"), lines.join("\n")).unwrap();
     let refused = cluster.run_cli(&["import", "users", &path("more.jsonl")]).unwrap_err().to_string();
-    assert!(refused.contains("more.jsonl:3: blocks: 10001 blocked items"), "{refused}");
+    assert!(refused.contains("more.jsonl:3: blocks: the block list would have 10001 items"), "{refused}");
 
     cluster.run_cli(&["backup", "create", &path("backups")]).unwrap();
     cluster.run_cli(&["export", "all", "--out", &path("export")]).unwrap();

@@ -270,13 +270,13 @@ fn unsafe_code_is_in_the_faiss_wrapper_and_the_kernels_alone() {
             broken.push(name);
         }
     }
-    assert!(broken.is_empty(), "unsafe code outside its rooms: {broken:#?}");
+    assert!(broken.is_empty(), "unsafe code outside its folders: {broken:#?}");
 }
 
-/// Only `node/families`, `node/model` and the list in the node's startup code may mention a specific algorithm.
+/// Only `node/families` and `node/model` may mention a specific algorithm.
 #[test]
 fn training_serving_and_the_gateway_name_no_family_of_models() {
-    let rooms = [
+    let folders = [
         "node/train/src/",
         "node/serving/src/",
         "node/steering/src/",
@@ -287,12 +287,11 @@ fn training_serving_and_the_gateway_name_no_family_of_models() {
         "cluster/types/src/",
         "proto/src/",
     ];
-    let allowed = ["node/src/startup.rs"];
     let names = ["ials", "softmax", "towers", "graph", "blend", "transitions", "hybrid"];
     let mut broken = Vec::new();
     for path in sources() {
         let name = path.strip_prefix(root()).unwrap().display().to_string();
-        if !rooms.iter().any(|room| name.starts_with(room)) || allowed.iter().any(|room| name.starts_with(room)) {
+        if !folders.iter().any(|folder| name.starts_with(folder)) {
             continue;
         }
         let text = std::fs::read_to_string(&path).unwrap().to_lowercase();

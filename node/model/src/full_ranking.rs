@@ -72,31 +72,6 @@ impl PackedItems {
     }
 }
 
-/// Returns the dot product of `user` with the row of each of `items`, in the order of `items`.
-///
-/// # Errors
-/// Returns [`ModelError::ShapeMismatch`] if `user` does not have `dim` values, and [`ModelError::InvalidValue`] if an
-/// item has no row.
-pub fn scores(
-    kernel: TrainingKernel,
-    dim: usize,
-    rows: &[f32],
-    user: &[f32],
-    items: &[u32],
-) -> Result<Vec<f32>, ModelError> {
-    check_shape("user row", dim, user.len())?;
-    items
-        .iter()
-        .map(|item| {
-            let start = *item as usize * dim;
-            let row = rows
-                .get(start..start + dim)
-                .ok_or(ModelError::InvalidValue { reason: "an item to score has no row" })?;
-            Ok(kernel.dot(user, row))
-        })
-        .collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -129,14 +104,5 @@ mod tests {
                 prop_assert_eq!(list, &all);
             }
         }
-    }
-
-    #[test]
-    fn scores_are_inner_products_in_the_order_asked_for() {
-        let rows = [1.0, 2.0, 3.0, 4.0, 5.0, 6.0];
-        let score = |user: &[f32], items: &[u32]| scores(TrainingKernel::detect(), 2, &rows, user, items);
-        assert_eq!(score(&[1.0, 10.0], &[2, 0]).unwrap(), [65.0, 21.0]);
-        assert!(matches!(score(&[1.0], &[0]), Err(ModelError::ShapeMismatch { .. })));
-        assert!(matches!(score(&[1.0, 1.0], &[3]), Err(ModelError::InvalidValue { .. })));
     }
 }

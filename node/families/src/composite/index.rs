@@ -89,7 +89,7 @@ impl CompositeIndex {
         let trained_channel_count = usize::from(preset.model_count());
         let mut vector_parts = Vec::with_capacity(parts.len());
         for part in &parts {
-            if part.channels.len() != trained_channel_count || model.ranker.kind() != preset.ranker {
+            if part.channels.len() != trained_channel_count {
                 return Err(PartFormatError::Corrupt("it belongs to a model with other channels").into());
             }
             let vector_part = VectorPart::decode(&part.channels[trained_channel_count - 1])?;

@@ -6,6 +6,7 @@ use super::training::{CompositeWorker, run_job};
 use crate::channels::graph::GraphAlgorithm;
 use crate::channels::vectors::{VectorChannel, VectorModelChoice};
 use crate::channels::{Channel, ChannelTrainer};
+use crate::part::PartFormatError;
 use crate::ranker::RankerKind;
 use crate::ranker::learned::LearnedRankerOptions;
 use async_trait::async_trait;
@@ -194,6 +195,10 @@ impl TrainableAlgorithm for CompositePreset {
 
 impl ServableAlgorithm for CompositePreset {
     fn load(&self, global: &[u8]) -> Result<Box<dyn ServingModel>> {
-        Ok(Box::new(CompositeModel { preset: *self, parameters: ModelParameters::decode(global)? }))
+        let parameters = ModelParameters::decode(global)?;
+        if parameters.ranker.kind() != self.ranker {
+            return Err(PartFormatError::Corrupt("it belongs to a model with another kind of ranker").into());
+        }
+        Ok(Box::new(CompositeModel { preset: *self, parameters }))
     }
 }

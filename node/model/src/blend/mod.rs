@@ -24,7 +24,6 @@ use crate::{
     ModelError,
     arithmetic::{ln, power},
     check_shape,
-    reduction_tree::TreeSum,
 };
 use serde::{Deserialize, Serialize};
 
@@ -192,7 +191,7 @@ pub fn top_n(mut scored: Vec<(u32, f32)>, n: usize) -> Vec<(u32, f32)> {
 }
 
 /// Statistics of the users' top scores in one channel, from which [`BlendChannel::unit`], the divisor that normalizes
-/// the channel's scores, is derived. Workers' statistics are summed over the [`crate::reduction_tree`].
+/// the channel's scores, is derived.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub struct TopScoreStats {
     user_count: f64,
@@ -208,18 +207,6 @@ impl TopScoreStats {
         }
     }
 
-    /// Returns the user count and the sum of logarithms, for sending to the driver.
-    #[must_use]
-    pub fn to_array(self) -> [f64; 2] {
-        [self.user_count, self.log_sum]
-    }
-
-    /// Reverses [`Self::to_array`].
-    #[must_use]
-    pub fn from_array([user_count, log_sum]: [f64; 2]) -> Self {
-        Self { user_count, log_sum }
-    }
-
     /// Returns the unit for a channel that [is a sum](BlendChannel::is_sum): the power of two nearest to a thousandth
     /// of the geometric mean of the top scores per history entry.
     ///
@@ -232,13 +219,6 @@ impl TopScoreStats {
         let exponent = (log_unit / std::f64::consts::LN_2).round().clamp(-120.0, 120.0);
         let magnitude = power(2.0, exponent.abs());
         (if exponent < 0.0 { 1.0 / magnitude } else { magnitude }) as f32
-    }
-}
-
-impl TreeSum for TopScoreStats {
-    fn add(&mut self, right: Self) {
-        self.user_count += right.user_count;
-        self.log_sum += right.log_sum;
     }
 }
 
@@ -355,13 +335,11 @@ mod tests {
 
     #[test]
     fn the_unit_is_a_thousandth_of_the_top_score_per_history_entry() {
-        let mut left = TopScoreStats::default();
-        let mut right = TopScoreStats::default();
-        left.add(8.0, 2);
-        left.add(0.0, 7);
-        right.add(9.0, 1);
-        TreeSum::add(&mut left, right);
-        assert_eq!(left.unit(), 1.0 / 128.0, "the power of two nearest to 0.006");
+        let mut stats = TopScoreStats::default();
+        stats.add(8.0, 2);
+        stats.add(0.0, 7);
+        stats.add(9.0, 1);
+        assert_eq!(stats.unit(), 1.0 / 128.0, "the power of two nearest to 0.006");
         assert!(TopScoreStats::default().unit().is_normal());
     }
 }

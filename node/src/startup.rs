@@ -24,6 +24,7 @@ use crate::training::checkpoints::DiskCheckpoints;
 use crate::training::cpu_monitor::CpuMonitor;
 use crate::training::input::{DiskPartSink, ModelPartFetcher, NodeInputs};
 use crate::training::job_runner::JobRunner;
+use crate::training::live_recommender::ServingRecommender;
 use crate::training::snapshot::TrainingSnapshots;
 use crate::training::transport::{RpcWorkerTransport, TrainService};
 use crate::user_query::UserQueryService;
@@ -121,6 +122,12 @@ struct SharedComponents {
     models: Arc<LoadedModels>,
     part_store: Arc<PartStore>,
     training_snapshots: Arc<TrainingSnapshots>,
+}
+
+impl SharedComponents {
+    fn item_row_fetcher(&self) -> ItemRowFetcher {
+        ItemRowFetcher::new(self.replicas.clone(), self.peer_client.clone(), self.cluster_metadata.clone(), self.hasher)
+    }
 }
 
 impl Node {
@@ -265,17 +272,6 @@ impl NodeDependencies {
         multi_raft.set_disk_reserve(storage.reserve.clone());
         self.spawn_disk_monitor(&shared, &storage);
 
-        // The internal port.
-        let worker = Arc::new(self.build_training_worker(&shared)?);
-        let handlers = self.build_rpc_handlers(&shared, worker.clone());
-        for (service, handler) in &handlers {
-            self.peers.serve_locally(*service, handler.clone());
-        }
-        let identity = self.peers.identity().clone();
-        let server = RpcServer::new(self.supervisor.clone(), identity, handlers, Some(multi_raft.clone()));
-        server.serve(internal_listener, &self.background, None);
-
-        // The query port.
         let gateway = Gateway::new(
             (self.gateway_settings(), algorithm_registry()),
             node_id,
@@ -286,6 +282,19 @@ impl NodeDependencies {
             self.recent_alerts.clone(),
         );
         gateway.set_local_not_ready_reason(Some("this node is starting".to_owned()));
+
+        // The internal port.
+        let user_queries = self.build_user_query_service(&shared);
+        let worker = Arc::new(self.build_training_worker(&shared, &user_queries, &gateway)?);
+        let handlers = self.build_rpc_handlers(&shared, user_queries, worker.clone());
+        for (service, handler) in &handlers {
+            self.peers.serve_locally(*service, handler.clone());
+        }
+        let identity = self.peers.identity().clone();
+        let server = RpcServer::new(self.supervisor.clone(), identity, handlers, Some(multi_raft.clone()));
+        server.serve(internal_listener, &self.background, None);
+
+        // The query port.
         let query_addr = query_listener.local_addr().map_err(internal_error)?;
         self.serve_queries(&gateway, query_listener, metrics);
 
@@ -338,7 +347,12 @@ impl NodeDependencies {
         .map_err(internal_error)
     }
 
-    fn build_training_worker(&self, shared: &SharedComponents) -> Result<TrainingWorker> {
+    fn build_training_worker(
+        &self,
+        shared: &SharedComponents,
+        user_queries: &UserQueryService,
+        gateway: &Gateway,
+    ) -> Result<TrainingWorker> {
         let threads = match self.settings.train.threads {
             0 => self.platform.threads.parallelism(),
             threads => threads,
@@ -354,6 +368,12 @@ impl NodeDependencies {
             source: Arc::new(ModelPartFetcher {
                 part_store: shared.part_store.clone(),
                 peer_client: shared.peer_client.clone(),
+            }),
+            live_recommender: Arc::new(ServingRecommender {
+                user_queries: user_queries.clone(),
+                item_rows: shared.item_row_fetcher(),
+                gateway: gateway.clone(),
+                serving_runtime: tokio::runtime::Handle::current(),
             }),
             checkpoints: Arc::new(DiskCheckpoints::open(&self.platform, &self.settings.data_dir.join("checkpoints"))?),
             transport: Arc::new(RpcWorkerTransport(shared.peer_client.clone())),
@@ -371,12 +391,7 @@ impl NodeDependencies {
     }
 
     fn build_user_query_service(&self, shared: &SharedComponents) -> UserQueryService {
-        let item_rows = ItemRowFetcher::new(
-            shared.replicas.clone(),
-            shared.peer_client.clone(),
-            shared.cluster_metadata.clone(),
-            shared.hasher,
-        );
+        let item_rows = shared.item_row_fetcher();
         let histories = HistoryReader::new(
             item_rows.clone(),
             shared.cluster_metadata.clone(),
@@ -390,13 +405,13 @@ impl NodeDependencies {
     fn build_rpc_handlers(
         &self,
         shared: &SharedComponents,
+        user_queries: UserQueryService,
         worker: Arc<TrainingWorker>,
     ) -> Vec<(ServiceId, Arc<dyn RpcHandler>)> {
         let serving = &self.settings.serving;
         let staleness =
             StalenessLimits { stale_after_ms: serving.stale_after_ms, refuse_after_ms: serving.refuse_after_ms };
         let threads = self.platform.threads;
-        let user_queries = self.build_user_query_service(shared);
         let popularity_counter = PopularityCounter::new(
             shared.hasher,
             shared.cluster_metadata.clone(),

@@ -10,8 +10,8 @@ use docent_runtime::Deadline;
 use docent_serving::algorithm::{Contributions, RowsByItem, UserFeedback};
 use docent_serving::cache::CacheVersion;
 use docent_serving::models::{LoadedModel, LoadedModels};
-use docent_shard::{EventInterpretation, UserHistoryView};
-use docent_types::context::RequestContext;
+use docent_shard::{EventInterpretation, Interaction, UserHistoryView};
+use docent_types::context::{ContextFeature, RequestContext};
 use docent_types::schema::Schema;
 use docent_types::{ItemId, LogPosition, Result, TenantId, UserId};
 use std::sync::Arc;
@@ -145,6 +145,22 @@ impl UserQueryService {
         let loaded = self.models.get(version)?;
         let rows = self.fetch_history_rows(feedback, tenant, &loaded, deadline).await?;
         loaded.model.build_query(feedback, &rows)
+    }
+
+    /// Builds a version's query for an offline evaluation at `now_ms`, from likes that are sorted by item id. Nothing is
+    /// cached.
+    pub async fn build_offline_query(
+        &self,
+        liked: Vec<Interaction>,
+        attribute_features: Vec<ContextFeature>,
+        now_ms: i64,
+        version: u64,
+        deadline: Deadline,
+    ) -> Result<Option<EncodedQuery>> {
+        let loaded = self.models.get(version)?;
+        let feedback = UserFeedback { attribute_features, ..self.histories.build_feedback(liked, Vec::new()) };
+        let rows = self.fetch_history_rows(&feedback, &TenantId::default(), &loaded, deadline).await?;
+        loaded.model.build_offline_query(&feedback, &rows, now_ms)
     }
 
     /// Fetches the item rows that the model needs to fold in `feedback`.

@@ -6,7 +6,7 @@
 use docent_index::{Exclusions, IndexSettings, ItemSubset, ScoredItem, SearchEngineKind};
 use docent_proto::internal::query::EncodedQuery;
 use docent_shard::Interaction;
-use docent_types::context::{ContextFeature, RequestContext};
+use docent_types::context::{ContextFeature, HOUR_KEY, RequestContext, WEEKDAY_KEY};
 use docent_types::item::{Item, ItemState};
 use docent_types::query::FeatureContribution;
 use docent_types::training::AlgorithmSpec;
@@ -59,6 +59,21 @@ pub trait ServingModel: Debug + Send + Sync {
         _now_ms: i64,
     ) -> Result<Vec<String>> {
         Ok(context.keys().cloned().collect())
+    }
+
+    /// Builds the query that an offline evaluation uses for a history at `now_ms`. It has no request context, not even
+    /// the hour and the weekday that serving derives from the clock.
+    fn build_offline_query(
+        &self,
+        feedback: &UserFeedback,
+        rows: &RowsByItem,
+        now_ms: i64,
+    ) -> Result<Option<EncodedQuery>> {
+        let mut query = self.build_query(feedback, rows)?;
+        // An empty value keeps a key from being derived.
+        let context = [HOUR_KEY, WEEKDAY_KEY].map(|key| (key.to_owned(), String::new())).into();
+        self.apply_context(&mut query, &context, now_ms)?;
+        Ok(query)
     }
 
     /// Returns the kinds of candidate data that [`ServingModel::contributions`] needs.

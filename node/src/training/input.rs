@@ -193,7 +193,7 @@ impl ItemInput for SnapshotInput {
     }
 }
 
-/// Reads the parts of earlier versions, for a warm start or a comparison, downloading those that are missing.
+/// Reads the parts of earlier versions, for a warm start, downloading those that are missing.
 pub struct ModelPartFetcher {
     pub part_store: Arc<PartStore>,
     pub peer_client: Arc<dyn PeerClient>,

@@ -339,13 +339,7 @@ fn live_baseline(cluster_metadata: &ClusterMetadata, settings: &TrainSettings) -
         let shard = cluster_metadata.shard_for_slot(Keyspace::Users, first_slot)?.id;
         snapshot_positions.push(live.snapshot_positions.iter().find(|position| position.shard == shard)?.index);
     }
-    Some(LiveBaseline {
-        version: live.version,
-        algorithm: live.settings.algorithm.name.clone(),
-        global: to_part_ref(cluster_metadata, &live.global),
-        parts: live.parts.iter().map(|part| to_part_ref(cluster_metadata, part)).collect(),
-        snapshot_positions,
-    })
+    Some(LiveBaseline { version: live.version, algorithm: live.settings.algorithm.name.clone(), snapshot_positions })
 }
 
 /// Returns true only if the job is known to have finished. This node's metadata may lag behind the driver's and show

@@ -7,6 +7,7 @@
 //! | `input_planner` | creates a job's training snapshot and assigns virtual workers to nodes |
 //! | [`snapshot`] | pins this node's replicas at a training snapshot |
 //! | [`input`] | gives the worker its input from those pins, and stores its model parts |
+//! | [`live_recommender`] | lets the worker query the live version |
 //! | [`item_cache`] | caches items between jobs |
 //! | [`checkpoints`] | stores the worker's checkpoints on disk |
 //! | [`transport`] | carries the trainer's messages between nodes |
@@ -18,5 +19,6 @@ pub mod input;
 mod input_planner;
 pub mod item_cache;
 pub mod job_runner;
+pub mod live_recommender;
 pub mod snapshot;
 pub mod transport;

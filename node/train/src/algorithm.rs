@@ -10,10 +10,7 @@ use crate::{
     driver::{JobContext, ResumePoint, ShuffledInput},
     message::{EncodedMessage, MatrixSide, OpenSessionRequest, PartialSums},
     shuffle::ItemSide,
-    worker::{
-        EvaluationInput, ItemNumbering, PartWriter, PublishedOutput, StoredModelParts, TrainingSession,
-        VirtualWorkerStates,
-    },
+    worker::{EvaluationInput, ItemNumbering, PartWriter, PublishedOutput, TrainingSession, VirtualWorkerStates},
 };
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -28,15 +25,6 @@ pub trait TrainableAlgorithm: AlgorithmSpec {
 
     /// Creates one worker's side of a run.
     fn worker_trainer(&self, session: Arc<TrainingSession>) -> Result<Arc<dyn WorkerTrainer>, TrainError>;
-
-    /// Loads a published version so that it can be evaluated on the users of `evaluation`.
-    ///
-    /// Returns a copy of `evaluation` that uses the version's item numbering, and a ranker for it.
-    fn load_ranker(
-        &self,
-        stored: StoredModelParts,
-        evaluation: &EvaluationInput,
-    ) -> Result<(EvaluationInput, Arc<dyn EvaluationRanker>), TrainError>;
 
     /// Returns the sides of the matrix whose state this run saves in checkpoints.
     fn checkpointed_sides(&self, _request: &OpenSessionRequest) -> &'static [MatrixSide] {

@@ -1,7 +1,10 @@
 //! The traits through which the trainer reads its input and stores its output. The node implements them.
 use crate::{ItemInterner, PublishedPart, TrainError, plan::PartRef, user_side::ItemKey};
 use docent_types::{
-    context::UserSideFeatures, item::Item, recommendation_store::ClickedRecommendation, schema::Schema,
+    context::{ContextFeature, UserSideFeatures},
+    item::Item,
+    recommendation_store::ClickedRecommendation,
+    schema::Schema,
 };
 use futures::future::BoxFuture;
 use std::sync::Arc;
@@ -144,6 +147,50 @@ pub trait PartSource: Send + Sync {
     /// # Errors
     /// [`TrainError::Input`] if no node has the part any more.
     fn get<'a>(&'a self, part: &'a PartRef) -> BoxFuture<'a, Result<Vec<u8>, TrainError>>;
+}
+
+/// One like in an [`AnonymousHistory`].
+#[derive(Debug, Clone, PartialEq)]
+pub struct HistoryLike {
+    pub item_id: Arc<str>,
+    /// See [`Positive::confidence`].
+    pub confidence: f32,
+    /// The time of the newest event in Unix milliseconds, or 0 if the live version's algorithm does not read it.
+    pub last_ts_ms: i64,
+}
+
+/// What the live version is told about a user. It contains no user id.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct AnonymousHistory {
+    /// The user's training positives, sorted by item id.
+    pub likes: Vec<HistoryLike>,
+    pub attribute_features: Vec<ContextFeature>,
+    /// The time for which to recommend, in Unix milliseconds.
+    pub now_ms: i64,
+    /// The ids of the items to leave out of the results.
+    pub excluded: Vec<Arc<str>>,
+}
+
+impl AnonymousHistory {
+    pub(crate) fn push_like(&mut self, item_id: Arc<str>, confidence: f32, last_ts_ms: i64) {
+        self.likes.push(HistoryLike { item_id, confidence, last_ts_ms });
+    }
+}
+
+/// Queries a version on the nodes that serve it, so that a worker can compare with it without loading it.
+pub trait LiveRecommender: Send + Sync {
+    /// Returns the ids of the best `limit` (at most 1,000) visible items of `version`, best first, without a request
+    /// context, business rules or backfill. The list is empty if the version can infer nothing from the history.
+    ///
+    /// # Errors
+    /// [`TrainError::Input`] if, even after retries, the version is not loaded or one of its shards does not respond. A
+    /// list from only some of the shards must never be returned.
+    fn top_items(
+        &self,
+        version: u64,
+        history: AnonymousHistory,
+        limit: usize,
+    ) -> BoxFuture<'_, Result<Vec<Arc<str>>, TrainError>>;
 }
 
 /// A worker's checkpoint storage. Called on the compute thread; may block. Its contents need not outlive the process.

@@ -35,7 +35,7 @@
 //! |---|---|
 //! | [`plan`] | a job's settings, worker assignment, progress and result |
 //! | [`algorithm`] | the traits that an algorithm implements |
-//! | [`input`] | the traits that the node implements: users, items, storage of parts and checkpoints |
+//! | [`input`] | the traits that the node implements: users, items, the live version, and storage |
 //! | [`driver`] | the driver, which takes a job through its phases |
 //! | [`worker`] | the worker, which executes the phases on one node |
 //! | [`message`] | the requests and responses between driver and workers |
@@ -64,7 +64,10 @@ pub mod worker;
 
 pub use driver::TrainingDriver;
 pub use error::TrainError;
-pub use input::{CheckpointStore, ItemInfo, ItemInput, PartSink, PartSource, Positive, UserHistory, UserInput};
+pub use input::{
+    AnonymousHistory, CheckpointStore, ItemInfo, ItemInput, LiveRecommender, PartSink, PartSource, Positive,
+    UserHistory, UserInput,
+};
 pub use item_interner::ItemInterner;
 pub use message::{BlobStream, ReadBlobRequest, TrainRequest, TrainResponse, WorkerTransport};
 pub use plan::{

@@ -197,6 +197,9 @@ pub enum BlobId {
     /// Served by a user worker after evaluation: for each cutoff and then each item number, how many of its users'
     /// lists contain the item (`u32`).
     ExposureCounts,
+    /// Served by an owner for the comparison with the live version: a hash (`u64`) of the id of each of its items, in row
+    /// order, and then of each item that item selection left out. An item that is taken down or deleted has 0 instead.
+    ComparableItems,
 }
 
 /// A request to a worker.
@@ -310,7 +313,7 @@ pub enum TrainResponse {
     Evaluated {
         /// Partial sums of the metrics: one `MetricSums` per cutoff, followed by the comparison with popularity.
         sums: PartialSums,
-        /// Partial sums for [`crate::LiveComparison`]. Empty if no version is live or it could not be loaded.
+        /// Partial sums for [`crate::LiveComparison`]. Empty if no version is live or it could not be queried.
         live_comparison: PartialSums,
         /// Bytes pulled from peers.
         bytes_pulled: u64,

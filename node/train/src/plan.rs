@@ -191,10 +191,6 @@ pub struct LiveBaseline {
     pub version: u64,
     /// The name of its algorithm.
     pub algorithm: String,
-    /// Its global part.
-    pub global: PartRef,
-    /// Its item parts, one per item virtual worker.
-    pub parts: Vec<PartRef>,
     /// The log index of its training snapshot for each user virtual worker. It has not seen any later event.
     pub snapshot_positions: Vec<u64>,
 }
@@ -305,10 +301,9 @@ impl JobPlan {
         }
         let expected = usize::from(VIRTUAL_WORKERS);
         if let Some(live) = &self.live_baseline
-            && (live.parts.len() != expected || live.snapshot_positions.len() != expected)
+            && live.snapshot_positions.len() != expected
         {
-            let reason = format!("the live version must have {expected} parts and {expected} snapshot positions");
-            return Err(TrainError::Invalid(reason));
+            return Err(TrainError::Invalid(format!("the live version must have {expected} snapshot positions")));
         }
 
         let Some(parts) = &self.warm_start_parts else { return Ok(()) };

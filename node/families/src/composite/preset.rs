@@ -11,10 +11,10 @@ use crate::ranker::RankerKind;
 use crate::ranker::learned::LearnedRankerOptions;
 use async_trait::async_trait;
 use docent_serving::algorithm::{ServableAlgorithm, ServingModel};
-use docent_train::algorithm::{DriverTrainer, EvaluationRanker, TrainableAlgorithm, WorkerTrainer};
+use docent_train::algorithm::{DriverTrainer, TrainableAlgorithm, WorkerTrainer};
 use docent_train::driver::JobContext;
 use docent_train::message::{MatrixSide, OpenSessionRequest};
-use docent_train::worker::{EvaluationInput, StoredModelParts, TrainingSession};
+use docent_train::worker::TrainingSession;
 use docent_train::{JobResult, SLOTS, TrainError};
 use docent_types::training::SettingDefault::Fixed;
 use docent_types::training::{
@@ -160,14 +160,6 @@ impl TrainableAlgorithm for CompositePreset {
     fn worker_trainer(&self, session: Arc<TrainingSession>) -> Result<Arc<dyn WorkerTrainer>, TrainError> {
         let channel_worker = self.trainer_for_run(session.request.key.run).worker_trainer(session.clone())?;
         Ok(Arc::new(CompositeWorker::new(*self, channel_worker, session)?))
-    }
-
-    fn load_ranker(
-        &self,
-        _: StoredModelParts,
-        _: &EvaluationInput,
-    ) -> Result<(EvaluationInput, Arc<dyn EvaluationRanker>), TrainError> {
-        Err(TrainError::Invalid("a composite model cannot be loaded on one worker".into()))
     }
 
     fn checkpointed_sides(&self, request: &OpenSessionRequest) -> &'static [MatrixSide] {

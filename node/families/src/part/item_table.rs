@@ -6,7 +6,6 @@
 //! ```
 use super::{HEADER_BYTES, PartFormatError, truncated};
 use docent_train::shuffle::ItemSide;
-use docent_train::user_side::ItemKey;
 use docent_train::{MAX_ID_BYTES, SLOTS, wire::ByteReader};
 use std::ops::Range;
 use std::sync::Arc;
@@ -39,11 +38,6 @@ impl PartItem {
                 PartItem { slot, id, positives: u32::try_from(side.adjacency.row(row).0.len()).unwrap_or(u32::MAX) }
             })
             .collect()
-    }
-
-    /// Splits items into their keys and their positive counts.
-    pub(crate) fn unzip<'a>(items: impl Iterator<Item = &'a PartItem>) -> (Vec<ItemKey>, Vec<u32>) {
-        items.map(|item| ((item.slot, item.id.clone()), item.positives)).unzip()
     }
 }
 

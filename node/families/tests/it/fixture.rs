@@ -1,4 +1,5 @@
 //! An in-process cluster of workers, a transport that encodes every message, and a small synthetic dataset.
+mod live_version;
 mod plans;
 
 pub(crate) use plans::*;
@@ -27,6 +28,7 @@ use docent_types::{
     schema::{Schema, attribute::AttributeType, feature::FeatureSpec},
 };
 use futures::{StreamExt, TryStreamExt, future::BoxFuture, stream};
+use live_version::ServedVersions;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
@@ -151,6 +153,25 @@ impl TestDataset {
             (!user.positives.is_empty()).then_some(user)
         };
         Arc::new(Self { users: self.users.iter().filter_map(for_user).collect(), items: self.items.clone() })
+    }
+
+    /// Returns a copy in which the items from number `first` on are alternately deleted and taken down.
+    pub(crate) fn with_hidden_items(&self, first: usize) -> Arc<Self> {
+        let mut items = self.items[..first].to_vec();
+        let taken_down = self.items[first..].iter().step_by(2);
+        items.extend(taken_down.map(|info| ItemInfo { is_visible: false, ..info.clone() }));
+        Arc::new(Self { users: self.users.clone(), items })
+    }
+
+    /// Returns a copy with `count` further items in each cluster, which nobody likes.
+    pub(crate) fn with_unliked_items(&self, count: u32) -> Arc<Self> {
+        let mut data = self.clone();
+        for number in 0..count * CLUSTERS {
+            let id: Arc<str> = format!("unliked-{number}").into();
+            let categories = vec![format!("cluster-{}", number % CLUSTERS).into()];
+            data.items.push(ItemInfo { slot: slot(&id), id, categories, is_visible: true });
+        }
+        Arc::new(data)
     }
 
     /// Returns an earlier state of the dataset: the first `users` users and `items` items, without each user's newest
@@ -451,6 +472,7 @@ pub(crate) struct TrainingFixture {
     pub(crate) states: Arc<DatasetHistory>,
     pub(crate) network: Arc<FakeTransport>,
     pub(crate) parts: Arc<Mutex<BTreeMap<[u8; 32], Vec<u8>>>>,
+    pub(crate) served: Arc<ServedVersions>,
     pub(crate) checkpoint_stores: BTreeMap<u64, Arc<InMemoryCheckpointStore>>,
 }
 
@@ -468,6 +490,7 @@ impl TrainingFixture {
             (1..=nodes).map(|node| (node, Arc::default())).collect();
         let states: Arc<DatasetHistory> = Arc::default();
         states.push(data);
+        let served: Arc<ServedVersions> = Arc::default();
         let worker = |node: u64| {
             let store = Arc::new(FakeNodeStore {
                 states: states.clone(),
@@ -490,6 +513,7 @@ impl TrainingFixture {
                 inputs: store.clone(),
                 sink: store.clone(),
                 source: store,
+                live_recommender: served.clone(),
                 checkpoints,
                 transport: network.clone(),
                 clock: Arc::new(docent_runtime::SystemClock::default()),
@@ -497,7 +521,7 @@ impl TrainingFixture {
             (node, Arc::new(TrainingWorker::new(options, dependencies).unwrap()))
         };
         let _ = network.workers.set((1..=nodes).map(worker).collect());
-        Self { states, network, parts, checkpoint_stores }
+        Self { states, network, parts, served, checkpoint_stores }
     }
 
     pub(crate) fn healthy(nodes: u64, data: &Arc<TestDataset>) -> Self {

@@ -7,30 +7,33 @@ use crate::{
     hashes, with_evaluation,
 };
 use docent_train::{
-    JobPlan, JobResult, JobSettings, LiveBaseline, LiveComparison, PartRef, PublishedPart, WorkerAssignment,
+    JobPlan, JobResult, JobSettings, LiveBaseline, LiveComparison, WorkerAssignment, plan::ItemSelection,
 };
 use std::sync::Arc;
 
-/// Trains a version on `earlier_data` with `live_plan`, and then runs `new_plan` on `data` with that version live.
+/// Trains a version on `earlier_data` and serves it with the items of `catalog`. Then changes the dataset to `data`.
+async fn start_with_live_version(
+    nodes: u64,
+    [earlier_data, catalog, data]: [&Arc<TestDataset>; 3],
+    live_plan: JobPlan,
+) -> (TrainingFixture, LiveBaseline) {
+    let cluster = TrainingFixture::healthy(nodes, earlier_data);
+    let algorithm = live_plan.settings.algorithm.name.clone();
+    let live = cluster.run(JobPlan { job_epoch: 1, ..live_plan }).await.unwrap();
+    cluster.serve(3, &algorithm, &live, catalog);
+    cluster.states.push(data);
+    (cluster, LiveBaseline { version: 3, algorithm, snapshot_positions: vec![1; 64] })
+}
+
+/// Trains a version on `earlier_data` with `live_plan`, and then runs `new_plan` on `data` with that version live. The
+/// live version serves only the items of `earlier_data`.
 async fn train_with_live_version(
     nodes: u64,
     [earlier_data, data]: [&Arc<TestDataset>; 2],
     [live_plan, new_plan]: [JobPlan; 2],
 ) -> (TrainingFixture, JobResult) {
-    let cluster = TrainingFixture::healthy(nodes, earlier_data);
-    let algorithm = live_plan.settings.algorithm.name.clone();
-    let live = cluster.run(JobPlan { job_epoch: 1, ..live_plan }).await.unwrap();
-    cluster.parts.lock().unwrap().insert(live.parts[64].blake3, live.global.to_vec());
-    cluster.states.push(data);
-    let part = |part: &PublishedPart| PartRef { blake3: part.blake3, bytes: part.bytes, holders: vec![part.node] };
-    let live_baseline = LiveBaseline {
-        version: 3,
-        algorithm,
-        global: part(&live.parts[64]),
-        parts: live.parts[..64].iter().map(part).collect(),
-        snapshot_positions: vec![1; 64],
-    };
-    let outcome = cluster.run(JobPlan { job_epoch: 2, live_baseline: Some(live_baseline), ..new_plan }).await.unwrap();
+    let (cluster, live) = start_with_live_version(nodes, [earlier_data, earlier_data, data], live_plan).await;
+    let outcome = cluster.run(JobPlan { job_epoch: 2, live_baseline: Some(live), ..new_plan }).await.unwrap();
     (cluster, outcome)
 }
 
@@ -90,23 +93,67 @@ async fn retraining_the_same_algorithm_is_not_worse_but_a_poor_model_is() {
 }
 
 #[tokio::test]
-async fn no_comparison_is_made_without_new_data_or_with_an_unreadable_live_version() {
+async fn no_comparison_is_made_without_new_data_or_with_an_unloaded_live_version() {
     let data = TestDataset::planted(200, 60);
     let single = || WorkerAssignment::single_node(1);
     let (cluster, unchanged) =
         train_with_live_version(1, [&data, &data], [plan(single()), with_evaluation(plan(single()), true)]).await;
     assert_eq!((unchanged.comparison, unchanged.reports.len()), (None, 2));
-    let missing_part = PartRef { blake3: [9; 32], bytes: 1, holders: vec![1] };
-    let live_baseline = LiveBaseline {
-        version: 3,
-        algorithm: "ials".into(),
-        global: missing_part.clone(),
-        parts: vec![missing_part; 64],
-        snapshot_positions: vec![0; 64],
-    };
+    let live_baseline = LiveBaseline { version: 4, algorithm: "ials".into(), snapshot_positions: vec![0; 64] };
     let plan = JobPlan { job_epoch: 3, live_baseline: Some(live_baseline), ..with_evaluation(plan(single()), true) };
     let outcome = cluster.run(plan).await.unwrap();
     assert_eq!((outcome.comparison, &outcome.reports), (None, &unchanged.reports));
+}
+
+#[tokio::test]
+async fn no_comparison_is_made_if_a_single_query_of_one_worker_fails() {
+    let data = TestDataset::planted(200, 60);
+    let earlier_data = data.before(200, 60);
+    let (cluster, live) =
+        start_with_live_version(3, [&earlier_data, &data, &data], plan(random_assignment(3, 1))).await;
+    let new_plan = JobPlan { live_baseline: Some(live), ..evaluated_plan(plan, random_assignment(3, 1)) };
+    *cluster.served.queries_left.lock().unwrap() = Some(usize::MAX);
+    assert!(cluster.run(JobPlan { job_epoch: 2, ..new_plan.clone() }).await.unwrap().comparison.is_some());
+
+    let query_count = usize::MAX - cluster.served.queries_left.lock().unwrap().unwrap();
+    *cluster.served.queries_left.lock().unwrap() = Some(query_count - 1);
+    assert_eq!(cluster.run(JobPlan { job_epoch: 3, ..new_plan }).await.unwrap().comparison, None);
+}
+
+/// Compares iALS with an earlier iALS version that serves the current catalog of `data`.
+async fn compare_on_current_catalog(data: &Arc<TestDataset>, item_selection: ItemSelection) -> LiveComparison {
+    let earlier_data = data.before(400, usize::MAX);
+    let (cluster, live) = start_with_live_version(2, [&earlier_data, data, data], plan(random_assignment(2, 1))).await;
+    let mut new_plan = evaluated_plan(plan, random_assignment(2, 1));
+    new_plan.settings.item_selection = item_selection;
+    cluster.run(JobPlan { job_epoch: 2, live_baseline: Some(live), ..new_plan }).await.unwrap().comparison.unwrap()
+}
+
+/// Serving omits hidden items, and the evaluation of the new model ranks them.
+#[tokio::test]
+async fn items_that_are_taken_down_or_deleted_favour_neither_version() {
+    let data = TestDataset::planted(400, 120).with_hidden_items(36);
+    let comparison = compare_on_current_catalog(&data, ItemSelection::default()).await;
+    let LiveComparison { users, candidate_ndcg, baseline_ndcg, standard_error, .. } = comparison;
+    assert!(users > 30.0 && baseline_ndcg > 0.3, "{comparison:?}");
+    assert!((candidate_ndcg - baseline_ndcg).abs() < 3.0 * standard_error + 0.02, "{comparison:?}");
+}
+
+/// Serving proposes items that nobody has liked, and the evaluation of the new model cannot.
+#[tokio::test]
+async fn items_without_likes_do_not_change_the_comparison() {
+    let data = TestDataset::planted(400, 120);
+    let without = compare_on_current_catalog(&data, ItemSelection::default()).await;
+    assert_eq!(compare_on_current_catalog(&data.with_unliked_items(50), ItemSelection::default()).await, without);
+}
+
+#[tokio::test]
+async fn items_that_item_selection_leaves_out_count_against_the_new_model() {
+    let data = TestDataset::planted(400, 120);
+    let all_items = compare_on_current_catalog(&data, ItemSelection::default()).await;
+    let few_items = compare_on_current_catalog(&data, ItemSelection { min_positives: 1, items_max: Some(20) }).await;
+    assert_eq!((few_items.users, few_items.baseline_ndcg), (all_items.users, all_items.baseline_ndcg));
+    assert!(few_items.baseline_ndcg - few_items.candidate_ndcg > 2.0 * few_items.standard_error, "{few_items:?}");
 }
 
 /// Regression test: metrics over zero users must not be reported.

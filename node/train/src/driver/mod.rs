@@ -330,7 +330,7 @@ impl<'a> JobContext<'a> {
         Ok(per_cutoff.map(|((cutoff, sums), exposure)| EvaluationReport::new(*cutoff, sums, exposure)).collect())
     }
 
-    /// Aggregates the workers' comparison with the live version. Returns `None` if a worker could not load that
+    /// Aggregates the workers' comparison with the live version. Returns `None` if a worker could not query that
     /// version, or if no held-out positive is newer than it.
     fn compare_with_live(&self, partial_sums: Vec<ReductionNode<Vec<f64>>>) -> Option<LiveComparison> {
         let live = self.plan.live_baseline.as_ref()?;

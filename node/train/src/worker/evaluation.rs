@@ -2,8 +2,7 @@
 //! not sampled.
 use super::{item_numbering::ItemNumbering, session::TrainingSession, users::WorkerUsers};
 use crate::{
-    LiveComparison, TrainError, TrainResponse, VIRTUAL_WORKERS, algorithm::EvaluationRanker, message::BlobId,
-    user_side::ItemKey, wire,
+    LiveComparison, TrainError, TrainResponse, VIRTUAL_WORKERS, algorithm::EvaluationRanker, message::BlobId, wire,
 };
 use bytes::Bytes;
 use docent_model::{
@@ -61,7 +60,7 @@ impl TrainingSession {
     ) -> Result<TrainResponse, TrainError> {
         let ranker = self.trainer()?.build_ranker(numbering).await?;
         let evaluation = self.prepare_evaluation(numbering, users_max).await?.with_cutoffs(users_total, cutoffs)?;
-        self.run_evaluation(evaluation, ranker).await
+        self.run_evaluation(numbering, evaluation, ranker).await
     }
 
     /// Prepares an evaluation of about `users_max` users across all workers (0 for all), without cutoffs.
@@ -91,6 +90,7 @@ impl TrainingSession {
     /// Evaluates the model, then compares it with the live version.
     async fn run_evaluation(
         &self,
+        numbering: &ItemNumbering,
         evaluation: EvaluationInput,
         ranker: Arc<dyn EvaluationRanker>,
     ) -> Result<TrainResponse, TrainError> {
@@ -107,7 +107,7 @@ impl TrainingSession {
         let exposure_bytes: Vec<u8> = exposure_counts.into_iter().flat_map(u32::to_le_bytes).collect();
         self.state().exposure_counts = Some(exposure_bytes.into());
 
-        let live_comparison = self.compare_with_live(evaluation, ranker).await?;
+        let live_comparison = self.compare_with_live(numbering, evaluation, ranker).await?;
         Ok(TrainResponse::Evaluated { sums, live_comparison, bytes_pulled: self.take_bytes_pulled() })
     }
 
@@ -193,22 +193,6 @@ impl EvaluationInput {
         }
     }
 
-    /// Returns an input for evaluating another version on the same users. `keys` are that version's sorted items and
-    /// `positives` their counts.
-    pub fn with_items(&self, keys: &[ItemKey], positives: Vec<u32>) -> Self {
-        let referenced_items = self.users.side.referenced_items.iter();
-        let item_numbers =
-            referenced_items.map(|key| keys.binary_search(key).map_or(u32::MAX, |number| number as u32)).collect();
-        Self {
-            users: self.users.clone(),
-            positives,
-            item_numbers: Arc::new(item_numbers),
-            cutoffs: self.cutoffs.clone(),
-            stop: self.stop.clone(),
-            ..*self
-        }
-    }
-
     /// Returns the item number of a referenced item, or `None` if it is not in the model.
     pub fn item_number(&self, referenced: u32) -> Option<u32> {
         self.item_numbers.get(referenced as usize).copied().filter(|number| *number != u32::MAX)
@@ -252,7 +236,7 @@ impl EvaluationInput {
     }
 
     /// Converts referenced items to ascending item numbers, dropping those that are not in the model.
-    pub fn to_item_numbers(&self, referenced: &[u32]) -> Vec<u32> {
+    fn to_item_numbers(&self, referenced: &[u32]) -> Vec<u32> {
         let mut numbers: Vec<u32> = referenced
             .iter()
             .map(|item| self.item_numbers[*item as usize])

@@ -9,6 +9,9 @@ impl TrainingSession {
         let side = self.build_item_side().await?;
         let items =
             side.virtual_workers.iter().map(|(virtual_worker, rows)| (*virtual_worker, rows.len() as u32)).collect();
+        if self.request.live_baseline.is_some() {
+            self.state().items_before_selection = side.items.as_slice().into();
+        }
         self.state().items = Some(Arc::new(side));
         Ok(TrainResponse::Shuffled { items, sums: Vec::new(), bytes_pulled: self.take_bytes_pulled() })
     }

@@ -1,126 +1,351 @@
 //! Compares the new model with the live version on held-out positives that neither was trained on.
 //!
-//! Both rank for the same users from the same training histories. Held-out positives that the live version was trained
-//! on are removed from both lists, so they count as neither hits nor misses. An item that the live version does not
-//! contain counts as a miss for it, as it would in serving.
-use super::{evaluation::EvaluationInput, session::TrainingSession};
+//! Both rank for the same users from the same training histories. The live version is never loaded here: the nodes that
+//! serve it are queried through [`crate::LiveRecommender`]. Two rules keep the comparison fair:
+//!
+//! - Held-out positives that the live version was trained on count as neither hits nor misses, and leave both lists.
+//! - Only *comparable items* count, in both lists and among the positives. An item is comparable if it has a training
+//!   positive and is neither taken down nor deleted. Serving omits hidden items, which the evaluation of the new model
+//!   does not, and serving proposes items that nobody has liked, which that evaluation cannot.
+use super::{evaluation::EvaluationInput, item_numbering::ItemNumbering, session::TrainingSession, users::WorkerUsers};
 use crate::{
-    LiveComparison, TrainError,
-    algorithm::{self, EvaluationRanker},
-    plan::LiveBaseline,
+    AnonymousHistory, ItemInfo, ItemInput, LiveComparison, TrainError,
+    algorithm::EvaluationRanker,
+    message::{BlobId, PartialSums},
+    shuffle::ItemSide,
+    user_side::{ItemKey, UserSide},
 };
 use docent_model::{
     metrics::RankingMetrics,
     reduction_tree::{self, ReductionNode},
 };
-use futures::future::try_join_all;
-use std::{ops::Range, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, atomic::Ordering},
+};
 
 /// The cutoff at which NDCG is compared.
 const CUTOFF: usize = 20;
 /// The maximum number of users to compare per virtual worker. The total of 4,096 is enough to detect a relative
-/// difference of about 1 %, and folding them in takes a fraction of a second.
+/// difference of about 1 %.
 const MAX_COMPARED_USERS: usize = 64;
+/// The lengths of the lists that a model is asked for. Long lists are expensive, so a user gets the next length only if
+/// fewer than [`CUTOFF`] items of the previous list counted.
+const LIST_LENGTHS: [usize; 3] = [40, 200, 1_000];
+/// The maximum number of users whose lists are requested together. It bounds the memory of the lists.
+const MAX_USERS_PER_BATCH: usize = 256;
 
-/// The NDCG of each compared user, grouped by virtual worker.
-pub(super) type NdcgByVirtualWorker = Vec<(u16, Vec<f64>)>;
+/// A hash of an item's id. The two models number their items differently, so their lists are compared by hash.
+type ItemHash = u64;
+/// Takes the place of the hash of an item that is taken down or deleted. No id has this hash.
+const HIDDEN_ITEM: ItemHash = 0;
 
-/// The bytes of a published version.
-pub struct StoredModelParts {
-    pub global: Vec<u8>,
-    /// One part per item virtual worker.
-    pub parts: Vec<Vec<u8>>,
+fn item_hash(id: &str) -> ItemHash {
+    let hash = blake3::hash(id.as_bytes());
+    hash.as_bytes().first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes)) | 1
+}
+
+/// The items that count in the comparison.
+struct ComparableItems {
+    /// The hash of each item of the new model, or [`HIDDEN_ITEM`], by item number.
+    by_number: Vec<ItemHash>,
+    /// The hashes of all comparable items, ascending. They include those that item selection left out of the new model.
+    sorted: Vec<ItemHash>,
+}
+
+impl ComparableItems {
+    fn contains(&self, item: ItemHash) -> bool {
+        self.sorted.binary_search(&item).is_ok()
+    }
+}
+
+/// A user on whom the models are compared.
+struct ComparedUser {
+    virtual_worker: u16,
+    row: usize,
+    /// The comparable held-out positives that are newer than the live version, ascending. There is at least one.
+    relevant: Vec<ItemHash>,
+    /// All held-out positives, ascending.
+    held_out: Vec<ItemHash>,
+}
+
+impl ComparedUser {
+    /// Scores a list for which `requested_length` items were requested.
+    fn score_list(&self, list: &[ItemHash], requested_length: usize, comparable: &ComparableItems) -> ScoredList {
+        let mut hits = Vec::with_capacity(CUTOFF);
+        for item in list {
+            let is_hit = self.relevant.binary_search(item).is_ok();
+            if is_hit || (comparable.contains(*item) && self.held_out.binary_search(item).is_err()) {
+                hits.push(is_hit);
+            }
+        }
+        // A model that returned fewer items than requested has no others, so the remaining positions are misses.
+        if hits.len() > CUTOFF || list.len() < requested_length {
+            hits.resize(CUTOFF, false);
+        }
+        ScoredList { hits }
+    }
+}
+
+/// One model's result for one user.
+#[derive(Clone, Default)]
+struct ScoredList {
+    /// Whether each position holds a relevant item. It is shorter than [`CUTOFF`] if the rest is not known.
+    hits: Vec<bool>,
+}
+
+impl ScoredList {
+    fn ndcg(&self, user: &ComparedUser, cutoff: usize) -> f64 {
+        RankingMetrics::from_hits(self.hits.iter().copied(), user.relevant.len(), cutoff).ndcg
+    }
+}
+
+/// One of the two sides of the comparison.
+enum ComparedModel {
+    Candidate { ranker: Arc<dyn EvaluationRanker>, evaluation: Arc<EvaluationInput> },
+    Live { version: u64 },
+}
+
+/// One worker's share of a comparison.
+struct WorkerComparison<'a> {
+    session: &'a TrainingSession,
+    /// The worker's users before item selection, so that the live version gets their whole training histories.
+    side: &'a UserSide,
+    comparable: ComparableItems,
+    users: Vec<ComparedUser>,
 }
 
 impl TrainingSession {
-    /// Evaluates the live version and returns the partial sums of its comparison with `candidate`.
+    /// Returns the partial sums of the comparison of the live version with the model of `ranker`.
     ///
-    /// Returns no sums if the live version cannot be loaded, because that is no reason to fail the job.
+    /// Returns no sums if the live version cannot be queried, because that is no reason to fail the job.
     pub(super) async fn compare_with_live(
         &self,
-        evaluation: Arc<EvaluationInput>,
-        candidate: Arc<dyn EvaluationRanker>,
-    ) -> Result<Vec<ReductionNode<Vec<f64>>>, TrainError> {
-        let Some(live) = &self.request.live_baseline else { return Ok(Vec::new()) };
-        let candidate_ndcg = self.ndcg_since_live(evaluation.clone(), candidate).await?;
-        let compared = async {
-            let algorithm = algorithm::find_algorithm(&self.context.dependencies.algorithms, &live.algorithm)?;
-            let stored = self.fetch_live_parts(live).await?;
-            let (evaluation, ranker) = self.compute(move || algorithm.load_ranker(stored, &evaluation)).await??;
-            let baseline_ndcg = self.ndcg_since_live(Arc::new(evaluation), ranker).await?;
-            Ok(reduction_tree::merge_siblings(comparison_leaves(candidate_ndcg, baseline_ndcg)))
-        };
-        match compared.await {
-            Err(TrainError::Cancelled) => Err(TrainError::Cancelled),
-            Err(error) => {
-                tracing::warn!(version = live.version, %error, "cannot compare the new model with the live version");
-                Ok(Vec::new())
-            }
-            sums => sums,
-        }
-    }
-
-    /// Returns each compared user's NDCG under `ranker`.
-    async fn ndcg_since_live(
-        &self,
+        numbering: &ItemNumbering,
         evaluation: Arc<EvaluationInput>,
         ranker: Arc<dyn EvaluationRanker>,
-    ) -> Result<NdcgByVirtualWorker, TrainError> {
-        let side = &evaluation.users.side;
-        let mut ndcg = Vec::new();
-        for (virtual_worker, range) in &side.virtual_workers {
-            let users = evaluation.compared_users(range.clone());
-            // Fetch extra items, because older held-out positives are removed from the lists.
-            let max_held_out = users.iter().map(|user| side.held_out.row(*user).0.len()).max().unwrap_or(0);
-            let lists = ranker.clone().rank(self, evaluation.clone(), users.clone(), CUTOFF + max_held_out).await?;
-            ndcg.push((*virtual_worker, evaluation.ndcg_since_live(&users, lists)));
+    ) -> Result<PartialSums, TrainError> {
+        let Some(live) = &self.request.live_baseline else { return Ok(Vec::new()) };
+        let loaded = self.users_before_item_selection()?;
+        if loaded.side.held_out_since_live.entry_count() == 0 {
+            return Ok(reduce_sums(zero_sums(&loaded.side)));
         }
-        Ok(ndcg)
+        let comparison = self.prepare_comparison(numbering, &loaded).await?;
+
+        let baseline = match comparison.score_lists(&ComparedModel::Live { version: live.version }).await {
+            Ok(lists) => lists,
+            Err(TrainError::Cancelled) => return Err(TrainError::Cancelled),
+            Err(error) => {
+                tracing::warn!(version = live.version, %error, "cannot compare the new model with the live version");
+                return Ok(Vec::new());
+            }
+        };
+        let candidate = comparison.score_lists(&ComparedModel::Candidate { ranker, evaluation }).await?;
+
+        let mut sums = zero_sums(&loaded.side);
+        for ((user, candidate), baseline) in comparison.users.iter().zip(candidate).zip(baseline) {
+            // If even the longest list had too few items that count, both models are scored at that smaller cutoff.
+            let cutoff = candidate.hits.len().min(baseline.hits.len());
+            if cutoff > 0 {
+                let sums = sums.entry(user.virtual_worker).or_default();
+                LiveComparison::add_user(sums, candidate.ndcg(user, cutoff), baseline.ndcg(user, cutoff));
+            }
+        }
+        Ok(reduce_sums(sums))
     }
 
-    async fn fetch_live_parts(&self, live: &LiveBaseline) -> Result<StoredModelParts, TrainError> {
-        let source = &self.context.dependencies.source;
-        let global = source.get(&live.global).await?;
-        Ok(StoredModelParts { global, parts: try_join_all(live.parts.iter().map(|part| source.get(part))).await? })
+    /// Fetches the comparable items from their owners, and samples the users to compare.
+    async fn prepare_comparison<'a>(
+        &'a self,
+        numbering: &ItemNumbering,
+        loaded: &'a Arc<WorkerUsers>,
+    ) -> Result<WorkerComparison<'a>, TrainError> {
+        let mut by_number = vec![HIDDEN_ITEM; numbering.item_count()];
+        let mut all_hashes = Vec::new();
+        for (node, blob) in self.pull_from_owners(BlobId::ComparableItems).await? {
+            let owned_items = numbering.numbers_for_owner(&self.request.assignment, node);
+            let (hashes, remainder) = blob.as_chunks();
+            if hashes.len() < owned_items.len() || !remainder.is_empty() {
+                return Err(TrainError::Malformed { node, reason: "wrong number of item hashes".into() });
+            }
+            for (item, hash) in owned_items.iter().zip(hashes) {
+                by_number[*item as usize] = ItemHash::from_le_bytes(*hash);
+            }
+            all_hashes.extend(hashes.iter().copied().map(ItemHash::from_le_bytes));
+        }
+
+        let worker_users = loaded.clone();
+        let work = move || {
+            all_hashes.retain(|hash| *hash != HIDDEN_ITEM);
+            all_hashes.sort_unstable();
+            let comparable = ComparableItems { by_number, sorted: all_hashes };
+            let users = sample_users(&worker_users.side, &comparable);
+            (comparable, users)
+        };
+        let (comparable, users) = self.compute(work).await?;
+        Ok(WorkerComparison { session: self, side: &loaded.side, comparable, users })
     }
 }
 
-/// Returns the sums of the paired comparison as one leaf of the reduction tree per virtual worker.
-fn comparison_leaves(candidate: NdcgByVirtualWorker, baseline: NdcgByVirtualWorker) -> Vec<ReductionNode<Vec<f64>>> {
-    let mut leaves = Vec::with_capacity(candidate.len());
-    for ((virtual_worker, candidate), (_, baseline)) in candidate.into_iter().zip(baseline) {
-        let mut sums = [0.0; LiveComparison::SUM_COUNT];
-        for (candidate_ndcg, baseline_ndcg) in candidate.into_iter().zip(baseline) {
-            LiveComparison::add_user(&mut sums, candidate_ndcg, baseline_ndcg);
+impl WorkerComparison<'_> {
+    /// Returns the result of `model` for each of the compared users.
+    async fn score_lists(&self, model: &ComparedModel) -> Result<Vec<ScoredList>, TrainError> {
+        let mut scored = vec![ScoredList::default(); self.users.len()];
+        let mut pending: Vec<usize> = (0..self.users.len()).collect();
+        for length in LIST_LENGTHS {
+            for batch in pending.chunks(MAX_USERS_PER_BATCH) {
+                let rows = batch.iter().map(|index| self.users[*index].row).collect();
+                for (index, list) in batch.iter().zip(self.top_items(model, rows, length).await?) {
+                    scored[*index] = self.users[*index].score_list(&list, length, &self.comparable);
+                }
+            }
+            pending.retain(|index| scored[*index].hits.len() < CUTOFF);
         }
-        leaves.push(ReductionNode { level: 0, index: virtual_worker, value: sums.to_vec() });
+        Ok(scored)
     }
-    leaves
+
+    /// Returns the best `limit` items of `model` for the user in each of `rows`.
+    async fn top_items(
+        &self,
+        model: &ComparedModel,
+        rows: Vec<usize>,
+        limit: usize,
+    ) -> Result<Vec<Vec<ItemHash>>, TrainError> {
+        let mut lists = Vec::with_capacity(rows.len());
+        match model {
+            ComparedModel::Candidate { ranker, evaluation } => {
+                self.ensure_not_stopped()?;
+                for numbers in ranker.clone().rank(self.session, evaluation.clone(), rows, limit).await? {
+                    lists.push(numbers.iter().map(|number| self.comparable.by_number[*number as usize]).collect());
+                }
+            }
+            ComparedModel::Live { version } => {
+                let recommender = &self.session.context.dependencies.live_recommender;
+                // One query at a time loads the serving nodes no more than a single visitor does.
+                for row in rows {
+                    self.ensure_not_stopped()?;
+                    let ids = recommender.top_items(*version, anonymous_history(self.side, row), limit).await?;
+                    lists.push(ids.iter().map(|id| item_hash(id)).collect());
+                }
+            }
+        }
+        Ok(lists)
+    }
+
+    fn ensure_not_stopped(&self) -> Result<(), TrainError> {
+        if self.session.stop.load(Ordering::Relaxed) { Err(TrainError::Cancelled) } else { Ok(()) }
+    }
 }
 
-impl EvaluationInput {
-    /// Returns the NDCG of each user's list on the held-out positives that are newer than the live version.
-    fn ndcg_since_live(&self, users: &[usize], lists: Vec<Vec<u32>>) -> Vec<f64> {
-        let side = &self.users.side;
-        let mut ndcg = Vec::with_capacity(users.len());
-        for (user, list) in users.iter().zip(lists) {
-            let since_live = side.held_out_since_live.row(*user).0;
-            let relevant = self.to_item_numbers(since_live);
-            let held_out = self.to_item_numbers(side.held_out.row(*user).0);
-            let is_hit = |item: &u32| relevant.binary_search(item).is_ok();
-            let filtered = list.iter().filter(|item| is_hit(item) || held_out.binary_search(item).is_err());
-            ndcg.push(RankingMetrics::from_hits(filtered.take(CUTOFF).map(is_hit), since_live.len(), CUTOFF).ndcg);
-        }
-        ndcg
+/// Samples, in each virtual worker, users who have a comparable held-out positive that is newer than the live version.
+fn sample_users(side: &UserSide, comparable: &ComparableItems) -> Vec<ComparedUser> {
+    let mut users = Vec::new();
+    for (virtual_worker, range) in &side.virtual_workers {
+        let mut rows: Vec<usize> =
+            range.clone().filter(|row| !side.held_out_since_live.row(*row).0.is_empty()).collect();
+        rows.sort_unstable_by_key(|row| (side.user_hashes[*row], *row));
+        let eligible = rows.into_iter().filter_map(|row| {
+            let mut relevant = sorted_hashes(side, side.held_out_since_live.row(row).0);
+            relevant.retain(|item| comparable.contains(*item));
+            let held_out = sorted_hashes(side, side.held_out.row(row).0);
+            (!relevant.is_empty()).then_some(ComparedUser { virtual_worker: *virtual_worker, row, relevant, held_out })
+        });
+        users.extend(eligible.take(MAX_COMPARED_USERS));
     }
+    users
+}
 
-    /// Samples the users to compare from one virtual worker's rows.
-    pub fn compared_users(&self, range: Range<usize>) -> Vec<usize> {
-        let side = &self.users.side;
-        let mut users: Vec<usize> = range.filter(|user| !side.held_out_since_live.row(*user).0.is_empty()).collect();
-        users.sort_unstable_by_key(|user| (side.user_hashes[*user], *user));
-        users.truncate(MAX_COMPARED_USERS);
-        users.sort_unstable();
-        users
+fn sorted_hashes(side: &UserSide, referenced: &[u32]) -> Vec<ItemHash> {
+    let mut hashes: Vec<ItemHash> =
+        referenced.iter().map(|item| item_hash(&side.referenced_items[*item as usize].1)).collect();
+    hashes.sort_unstable();
+    hashes
+}
+
+/// Describes a user's training positives to the live version.
+fn anonymous_history(side: &UserSide, row: usize) -> AnonymousHistory {
+    let item_id = |item: &u32| side.referenced_items[*item as usize].1.clone();
+    let mut history = AnonymousHistory::default();
+    if let Some(timeline) = side.timelines.users.get(row) {
+        for positive in &timeline.trained {
+            history.push_like(item_id(&positive.item), positive.confidence, positive.last_ts_ms);
+        }
+        history.now_ms = timeline.held_out.first().map_or(0, |next| next.last_ts_ms);
+        if let Some(features) = &timeline.side_features {
+            history.attribute_features.clone_from(&features.attribute_features);
+        }
+    } else {
+        // Timelines are built whenever the live version's algorithm reads times or attributes.
+        let (items, confidences) = side.adjacency.row(row);
+        for (item, confidence) in items.iter().zip(confidences) {
+            history.push_like(item_id(item), *confidence, 0);
+        }
+    }
+    history.likes.sort_unstable_by(|a, b| a.item_id.cmp(&b.item_id));
+
+    let since_live = side.held_out_since_live.row(row).0;
+    let known_to_live = side.held_out.row(row).0.iter().filter(|item| since_live.binary_search(item).is_err());
+    history.excluded = side.adjacency.row(row).0.iter().chain(known_to_live).map(item_id).collect();
+    history
+}
+
+/// The sums of the paired comparison, by virtual worker.
+type SumsByVirtualWorker = BTreeMap<u16, [f64; LiveComparison::SUM_COUNT]>;
+
+/// Returns sums for each of the worker's virtual workers. The driver makes no comparison if one of them is missing.
+fn zero_sums(side: &UserSide) -> SumsByVirtualWorker {
+    side.virtual_workers.iter().map(|(virtual_worker, _)| (*virtual_worker, Default::default())).collect()
+}
+
+fn reduce_sums(sums: SumsByVirtualWorker) -> PartialSums {
+    let leaves = sums.into_iter().map(|(index, sums)| ReductionNode { level: 0, index, value: sums.to_vec() });
+    reduction_tree::merge_siblings(leaves.collect())
+}
+
+/// Encodes [`BlobId::ComparableItems`] for an owner's items. `liked_items` are its sorted items before item selection,
+/// or nothing if there was none.
+pub(super) fn encode_comparable_items(
+    side: &ItemSide,
+    liked_items: &[ItemKey],
+    input: &dyn ItemInput,
+) -> Result<Vec<u8>, TrainError> {
+    let mut in_model = Vec::with_capacity(side.items.len() * size_of::<ItemHash>());
+    let mut left_out = Vec::new();
+    for (virtual_worker, rows) in &side.virtual_workers {
+        let model_items = &side.items[rows.clone()];
+        let items = if liked_items.is_empty() { model_items } else { items_in(liked_items, *virtual_worker) };
+        for (key, info) in items.iter().zip(ItemInfo::align_with_items(input.items(*virtual_worker)?, items)) {
+            // An item without metadata has been deleted.
+            let is_visible = info.is_some_and(|info| info.is_visible);
+            let hash = if is_visible { item_hash(&key.1) } else { HIDDEN_ITEM };
+            let bytes = if model_items.binary_search(key).is_ok() { &mut in_model } else { &mut left_out };
+            bytes.extend(hash.to_le_bytes());
+        }
+    }
+    in_model.append(&mut left_out);
+    Ok(in_model)
+}
+
+/// Returns those of the sorted `items` that belong to a virtual worker.
+fn items_in(items: &[ItemKey], virtual_worker: u16) -> &[ItemKey] {
+    let start = items.partition_point(|(slot, _)| slot / crate::SLOTS_PER_VIRTUAL_WORKER < virtual_worker);
+    let end = items.partition_point(|(slot, _)| slot / crate::SLOTS_PER_VIRTUAL_WORKER <= virtual_worker);
+    &items[start..end]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_comparable_items_that_the_live_version_was_not_trained_on_take_a_position() {
+        let comparable = ComparableItems { by_number: Vec::new(), sorted: (1..100).collect() };
+        let user = ComparedUser { virtual_worker: 0, row: 0, relevant: vec![7], held_out: vec![5, 7] };
+        let list = [HIDDEN_ITEM, 5, 500, 9, 7];
+        assert_eq!(user.score_list(&list, 5, &comparable).hits, [false, true], "a longer list may have more hits");
+
+        let exhausted = user.score_list(&list, 40, &comparable).hits;
+        assert_eq!((exhausted.len(), &exhausted[..3]), (CUTOFF, &[false, true, false][..]));
+        assert_eq!(user.score_list(&Vec::from_iter(10..50), 40, &comparable).hits, [false; CUTOFF]);
     }
 }

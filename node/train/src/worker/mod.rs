@@ -14,13 +14,13 @@ mod users;
 pub use checkpoint::{VirtualWorkerStates, concat_states};
 pub use evaluation::EvaluationInput;
 pub use item_numbering::{ItemNumbering, ItemOwners, OwnedItems};
-pub use live_comparison::StoredModelParts;
 pub use publish::{PartWriter, PublishedOutput};
 pub use session::{TrainingSession, unknown_worker};
 pub use users::WorkerUsers;
 
 use crate::{
-    CheckpointStore, PartSink, PartSource, TrainError, TrainRequest, TrainResponse, VIRTUAL_WORKERS, WorkerTransport,
+    CheckpointStore, LiveRecommender, PartSink, PartSource, TrainError, TrainRequest, TrainResponse, VIRTUAL_WORKERS,
+    WorkerTransport,
     algorithm::TrainableAlgorithms,
     blob::BlobContent,
     input::TrainingInputs,
@@ -45,8 +45,10 @@ pub struct WorkerDependencies {
     pub inputs: Arc<dyn TrainingInputs>,
     /// Receives finished parts.
     pub sink: Arc<dyn PartSink>,
-    /// Supplies parts of earlier versions.
+    /// Supplies the parts from which a run warm-starts.
     pub source: Arc<dyn PartSource>,
+    /// Queries the live version, for the comparison with the new model.
+    pub live_recommender: Arc<dyn LiveRecommender>,
     pub checkpoints: Arc<dyn CheckpointStore>,
     pub transport: Arc<dyn WorkerTransport>,
     /// Times metrics and the expiry of the history cache.

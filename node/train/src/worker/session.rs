@@ -2,6 +2,7 @@
 use super::{
     WorkerContext,
     item_numbering::{ItemNumbering, ItemOwners},
+    live_comparison,
     users::{PreviousRunUsers, WorkerUsers},
 };
 use crate::{
@@ -11,6 +12,7 @@ use crate::{
     message::{BlobId, BlobStream, OpenSessionRequest, PartialSums, ReadBlobRequest, ReadSource},
     plan::WorkerAssignment,
     shuffle::{self, ItemSide},
+    user_side::ItemKey,
 };
 use bytes::Bytes;
 use docent_model::{TrainingKernel, reduction_tree::ReductionNode};
@@ -70,6 +72,8 @@ type PhaseLock = tokio::sync::Mutex<Option<(TrainRequest, TrainResponse)>>;
 pub(super) struct SessionState {
     pub(super) users: Option<Arc<WorkerUsers>>,
     pub(super) items: Option<Arc<ItemSide>>,
+    /// An owner's items before item selection. Empty unless there is both a selection and a live version to compare with.
+    pub(super) items_before_selection: Arc<[ItemKey]>,
     pub(super) summary: Option<Bytes>,
     pub(super) exposure_counts: Option<Bytes>,
     /// Set on a user worker by [`TrainRequest::LocateItems`]: the number of each referenced item, and the owners.
@@ -235,6 +239,12 @@ impl TrainingSession {
             .users
             .clone()
             .ok_or_else(|| TrainError::out_of_order("read the users", "the users are not loaded yet"))
+    }
+
+    /// Returns this worker's users as they were loaded. They have the same rows as [`Self::users`].
+    pub(super) fn users_before_item_selection(&self) -> Result<Arc<WorkerUsers>, TrainError> {
+        let loaded = self.job_state.users.lock().as_ref().map(|(_, users)| users.clone());
+        loaded.ok_or_else(|| TrainError::out_of_order("read the users", "the users are not loaded yet"))
     }
 
     /// Returns this owner's items. Fails before [`TrainRequest::Shuffle`].
@@ -435,6 +445,13 @@ impl TrainingSession {
                 counts.map(BlobContent::from).ok_or_else(|| {
                     TrainError::out_of_order("read the exposure counts", "the evaluation has not run yet")
                 })
+            }
+            BlobId::ComparableItems => {
+                let items = self.items()?;
+                let liked_items = self.state().items_before_selection.clone();
+                let input = self.item_input()?;
+                let encode = move || live_comparison::encode_comparable_items(&items, &liked_items, &*input);
+                self.cached_blob(blob, encode).await.map(BlobContent::from)
             }
             BlobId::Algorithm(blob) => self.trainer()?.serve_blob(&blob).await,
             BlobId::State { side, virtual_worker, step } => {

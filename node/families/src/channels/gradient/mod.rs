@@ -27,7 +27,7 @@ mod worker;
 pub use global::{SoftmaxGlobal, TowerGlobal};
 pub use message::{FeatureCountsResponse, GradientBlob, GradientRequest, SamplingMassesResponse, StepPosition};
 
-use crate::channels::vectors::{VectorAlgorithm, VectorOptions, VectorParameters, fold_in::UserEncoder, ranker};
+use crate::channels::vectors::{VectorAlgorithm, VectorOptions, VectorParameters, fold_in::UserEncoder};
 use crate::part::{self, GlobalPart};
 use docent_model::blend::{BlendChannel, ChannelWeights, ScoreTransform};
 use docent_model::{
@@ -37,9 +37,9 @@ use docent_model::{
 };
 use docent_serving::algorithm::{ServableAlgorithm, ServingModel};
 use docent_train::TrainError;
-use docent_train::algorithm::{DriverTrainer, EvaluationRanker, TrainableAlgorithm, WorkerTrainer};
+use docent_train::algorithm::{DriverTrainer, TrainableAlgorithm, WorkerTrainer};
 use docent_train::message::OpenSessionRequest;
-use docent_train::worker::{EvaluationInput, StoredModelParts, TrainingSession};
+use docent_train::worker::TrainingSession;
 use docent_types::training::SettingDefault::Fixed;
 use docent_types::training::SettingRange;
 use docent_types::training::{
@@ -200,14 +200,6 @@ impl TrainableAlgorithm for GradientAlgorithm {
 
     fn worker_trainer(&self, session: Arc<TrainingSession>) -> Result<Arc<dyn WorkerTrainer>, TrainError> {
         Ok(Arc::new(worker::GradientWorker::new(self.run_settings(&session.request)?, session)))
-    }
-
-    fn load_ranker(
-        &self,
-        stored: StoredModelParts,
-        evaluation: &EvaluationInput,
-    ) -> Result<(EvaluationInput, Arc<dyn EvaluationRanker>), TrainError> {
-        ranker::load_published(self, stored, evaluation)
     }
 }
 

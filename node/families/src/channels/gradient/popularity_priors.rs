@@ -2,7 +2,7 @@
 //! every step, and appended as a bias to the rows that are evaluated and published.
 
 use super::worker::GradientWorker;
-use crate::channels::vectors::ranker::{UserRows, VectorRanker};
+use crate::channels::vectors::ranker::VectorRanker;
 use docent_model::softmax::{SoftmaxHyperparameters, append_biases, popularity_prior};
 use docent_train::worker::ItemNumbering;
 use docent_train::{TrainError, TrainResponse};
@@ -27,7 +27,7 @@ impl PopularityPriors {
         let dim = usize::from(settings.dim);
         let users = users.chunks_exact(dim).flat_map(|row| row.iter().copied().chain([1.0])).collect();
         let items = append_biases(settings, items, self.by_item.iter().copied());
-        VectorRanker { dim: dim + 1, users: UserRows::All(Arc::new(users)), items }
+        VectorRanker { dim: dim + 1, users: Arc::new(users), items }
     }
 }
 

@@ -14,10 +14,7 @@ use super::{
     towers::TowerState,
     versioned_rows::VersionedRows,
 };
-use crate::channels::vectors::{
-    means,
-    ranker::{UserRows, VectorRanker},
-};
+use crate::channels::vectors::{means, ranker::VectorRanker};
 use async_trait::async_trait;
 use bytes::Bytes;
 use docent_model::tower::Mlp;
@@ -283,7 +280,7 @@ impl WorkerTrainer for GradientWorker {
             }
             Ok(match priors {
                 Some(priors) => priors.build_ranker(&settings, &user_rows, &items),
-                None => VectorRanker { dim, users: UserRows::All(Arc::new(user_rows)), items },
+                None => VectorRanker { dim, users: Arc::new(user_rows), items },
             })
         };
         Ok(Arc::new(self.session.compute(work).await??))

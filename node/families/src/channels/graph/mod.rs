@@ -9,7 +9,7 @@
 mod channel;
 mod global;
 mod pairs;
-pub(crate) mod ranker;
+mod ranker;
 pub(crate) mod serving;
 pub(crate) mod worker;
 
@@ -32,7 +32,7 @@ use docent_train::driver::{JobContext, ResumePoint, ShuffledInput};
 use docent_train::message::{AlgorithmMessage, OpenSessionRequest};
 use docent_train::plan::{DatasetCounts, TrainingPhase};
 use docent_train::user_side::UserSide;
-use docent_train::worker::{EvaluationInput, StoredModelParts, TrainingSession};
+use docent_train::worker::TrainingSession;
 use docent_types::training::SettingDefault::{Fixed, Unset};
 use docent_types::training::{
     AlgorithmSettings, AlgorithmSpec, SettingValue, SettingsTable, TrainSettings, choice, integer, number, positive,
@@ -129,15 +129,6 @@ impl TrainableAlgorithm for GraphAlgorithm {
     fn worker_trainer(&self, session: Arc<TrainingSession>) -> Result<Arc<dyn WorkerTrainer>, TrainError> {
         let settings = read_settings(&session.request.algorithm)?;
         Ok(Arc::new(NeighbourWorker::new(settings, Arc::new(CooccurrenceCounting), session)))
-    }
-
-    fn load_ranker(
-        &self,
-        stored: StoredModelParts,
-        evaluation: &EvaluationInput,
-    ) -> Result<(EvaluationInput, Arc<dyn EvaluationRanker>), TrainError> {
-        let (evaluation, by_source) = ranker::load_published(stored.parts, evaluation)?;
-        Ok((evaluation, CooccurrenceCounting.build_ranker(by_source)))
     }
 }
 

@@ -21,16 +21,16 @@ mod worker;
 pub use worker::{IalsBlob, IalsRequest};
 
 use crate::channels::vectors::{
-    VectorAlgorithm, VectorOptions, VectorParameters, fold_in::UserEncoder, means::MeanVectors, ranker,
+    VectorAlgorithm, VectorOptions, VectorParameters, fold_in::UserEncoder, means::MeanVectors,
 };
 use crate::part::{self, GlobalPart};
 use docent_model::blend::{BlendChannel, ChannelWeights, ScoreTransform};
 use docent_model::{FoldInSolver, IalsHyperparameters, TrainingKernel, gramian};
 use docent_serving::algorithm::{ServableAlgorithm, ServingModel};
 use docent_train::TrainError;
-use docent_train::algorithm::{DriverTrainer, EvaluationRanker, TrainableAlgorithm, WorkerTrainer};
+use docent_train::algorithm::{DriverTrainer, TrainableAlgorithm, WorkerTrainer};
 use docent_train::message::{MatrixSide, OpenSessionRequest};
-use docent_train::worker::{EvaluationInput, StoredModelParts, TrainingSession};
+use docent_train::worker::TrainingSession;
 use docent_types::training::SettingDefault::{Fixed, FromData, Unset};
 use docent_types::training::{
     AlgorithmSettings, AlgorithmSpec, SettingValue, SettingsTable, TrainSettings, choice, integer, number, positive,
@@ -142,14 +142,6 @@ impl TrainableAlgorithm for IalsAlgorithm {
 
     fn worker_trainer(&self, session: Arc<TrainingSession>) -> Result<Arc<dyn WorkerTrainer>, TrainError> {
         Ok(Arc::new(worker::IalsWorker::new(IalsRunSettings::from_request(&session.request)?, session)))
-    }
-
-    fn load_ranker(
-        &self,
-        stored: StoredModelParts,
-        evaluation: &EvaluationInput,
-    ) -> Result<(EvaluationInput, Arc<dyn EvaluationRanker>), TrainError> {
-        ranker::load_published(self, stored, evaluation)
     }
 
     fn checkpointed_sides(&self, _: &OpenSessionRequest) -> &'static [MatrixSide] {

@@ -5,10 +5,7 @@ use super::{
     panel::{self, PanelIndexes, PanelSource, RowPanel},
     precision::RowPrecision,
 };
-use crate::channels::vectors::{
-    means,
-    ranker::{UserRows, VectorRanker},
-};
+use crate::channels::vectors::{means, ranker::VectorRanker};
 use crate::part::VectorPart;
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -275,7 +272,7 @@ impl WorkerTrainer for IalsWorker {
     async fn build_ranker(&self, numbering: &ItemNumbering) -> Result<Arc<dyn EvaluationRanker>, TrainError> {
         let dim = self.dim();
         let version = u32::from(self.run.settings.epochs);
-        let users = UserRows::All(self.rows(MatrixSide::Users, version + 1)?);
+        let users = self.rows(MatrixSide::Users, version + 1)?;
         let items = self.session.fetch_all_item_rows(dim, IalsBlob::Table { version }, numbering).await?;
         Ok(Arc::new(VectorRanker { dim, users, items }))
     }

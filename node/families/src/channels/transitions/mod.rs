@@ -12,8 +12,8 @@ mod model;
 
 pub use channel::TransitionsChannel;
 
+use crate::channels::graph::NeighbourDriver;
 use crate::channels::graph::worker::{NeighbourWorker, PairCounting};
-use crate::channels::graph::{NeighbourDriver, ranker};
 use crate::part::{self, GlobalPart};
 use docent_model::AdjacencyMatrix;
 use docent_model::graph::{CooccurrenceCounter, GraphFilterSettings};
@@ -23,7 +23,7 @@ use docent_train::algorithm::{DriverTrainer, EvaluationRanker, TrainableAlgorith
 use docent_train::message::OpenSessionRequest;
 use docent_train::timeline::UserTimeline;
 use docent_train::user_side::UserSide;
-use docent_train::worker::{EvaluationInput, StoredModelParts, TrainingSession};
+use docent_train::worker::TrainingSession;
 use docent_types::training::SettingDefault::Fixed;
 use docent_types::training::{AlgorithmSpec, SettingsTable, integer, number, positive};
 use model::TransitionsModel;
@@ -77,15 +77,6 @@ impl TrainableAlgorithm for TransitionsAlgorithm {
 
     fn worker_trainer(&self, session: Arc<TrainingSession>) -> Result<Arc<dyn WorkerTrainer>, TrainError> {
         build_worker(TransitionsOptions::read(&session.request.algorithm)?, true, session)
-    }
-
-    fn load_ranker(
-        &self,
-        stored: StoredModelParts,
-        evaluation: &EvaluationInput,
-    ) -> Result<(EvaluationInput, Arc<dyn EvaluationRanker>), TrainError> {
-        let (evaluation, by_source) = ranker::load_published(stored.parts, evaluation)?;
-        Ok((evaluation, TransitionsModel::decode(&stored.global)?.build_ranker(by_source)))
     }
 
     fn needs_event_order(&self) -> bool {

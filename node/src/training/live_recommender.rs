@@ -1,0 +1,86 @@
+//! Lets the training worker query the live version, which the nodes already serve from memory.
+
+use crate::item_rows::ItemRowFetcher;
+use crate::user_query::UserQueryService;
+use docent_gateway::Gateway;
+use docent_runtime::Deadline;
+use docent_shard::Interaction;
+use docent_train::{AnonymousHistory, LiveRecommender, TrainError};
+use docent_types::{ItemId, Result, TenantId};
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::runtime::Handle;
+use tokio_util::task::AbortOnDropHandle;
+
+/// The timeout of one attempt at a query.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a failing query is retried. This outlasts an election or the restart of a node, either of which would
+/// otherwise let the new version go live without a comparison.
+const RETRY_PERIOD: Duration = Duration::from_secs(20);
+/// The pause between two attempts at a query.
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Builds queries on this node and sends them to the item shards.
+#[derive(Clone)]
+pub struct ServingRecommender {
+    pub user_queries: UserQueryService,
+    pub item_rows: ItemRowFetcher,
+    pub gateway: Gateway,
+    /// The runtime that serves clients. Queries run there because they share locks, batches and scan threads with those
+    /// of clients, which a low-priority training thread would hold for too long.
+    pub serving_runtime: Handle,
+}
+
+impl LiveRecommender for ServingRecommender {
+    fn top_items(
+        &self,
+        version: u64,
+        history: AnonymousHistory,
+        limit: usize,
+    ) -> BoxFuture<'_, Result<Vec<Arc<str>>, TrainError>> {
+        async move {
+            let query = self.clone().query_with_retries(version, history, limit);
+            match AbortOnDropHandle::new(self.serving_runtime.spawn(query)).await {
+                Ok(result) => result.map_err(|error| TrainError::Input(error.message)),
+                Err(error) => Err(TrainError::Internal(format!("a query of the live version was aborted: {error}"))),
+            }
+        }
+        .boxed()
+    }
+}
+
+impl ServingRecommender {
+    async fn query_with_retries(self, version: u64, history: AnonymousHistory, limit: usize) -> Result<Vec<Arc<str>>> {
+        let retry_deadline = Deadline::after(RETRY_PERIOD);
+        loop {
+            match self.query(version, &history, limit).await {
+                Err(error) if !retry_deadline.has_passed() => {
+                    tracing::debug!(version, %error, "could not query the live version; retrying");
+                    tokio::time::sleep(RETRY_INTERVAL).await; // No event signals that a replica can serve again.
+                }
+                result => return result,
+            }
+        }
+    }
+
+    async fn query(&self, version: u64, history: &AnonymousHistory, limit: usize) -> Result<Vec<Arc<str>>> {
+        let deadline = Deadline::after(QUERY_TIMEOUT);
+        let tenant = TenantId::default();
+        let mut liked = Vec::with_capacity(history.likes.len());
+        for like in &history.likes {
+            let item_id = ItemId::new(&like.item_id)?;
+            liked.push(Interaction { item_id, confidence: like.confidence, last_ms: like.last_ts_ms });
+        }
+        let attributes = history.attribute_features.clone();
+        let query = self.user_queries.build_offline_query(liked, attributes, history.now_ms, version, deadline).await?;
+        let Some(query) = query else { return Ok(Vec::new()) };
+
+        let excluded_ids: Vec<ItemId> = history.excluded.iter().map(|id| ItemId::new(id)).collect::<Result<_>>()?;
+        let excluded = self.item_rows.fingerprints(&tenant, &excluded_ids)?.into_iter().collect();
+        let limit = u32::try_from(limit).unwrap_or(u32::MAX);
+        let hits = self.gateway.search_model_version(version, &query, &excluded, limit, deadline).await?;
+        Ok(hits.iter().map(|hit| hit.item_id.as_arc().clone()).collect())
+    }
+}

@@ -121,6 +121,10 @@ pub struct NodeTrainSettings {
     /// Memory for users' histories, which are cached for an hour after a job so that the next job reads only the users
     /// who changed; 0 disables the cache.
     pub history_cache_bytes_max: u64,
+    /// Memory that a training job may add to this node, to train and then to index its model. A job that is estimated
+    /// to need more fails before it trains. 0 means the memory that is available on the machine or in the cgroup, less
+    /// a reserve for serving.
+    pub memory_bytes_max: u64,
 }
 
 impl Default for NodeTrainSettings {
@@ -131,6 +135,7 @@ impl Default for NodeTrainSettings {
             niceness: 2,
             checkpoint_interval_ms: 15_000,
             history_cache_bytes_max: 256 << 20,
+            memory_bytes_max: 0,
         }
     }
 }

@@ -25,6 +25,7 @@ use crate::training::cpu_monitor::CpuMonitor;
 use crate::training::input::{DiskPartSink, ModelPartFetcher, NodeInputs};
 use crate::training::job_runner::JobRunner;
 use crate::training::live_recommender::ServingRecommender;
+use crate::training::memory_monitor::{MemoryMonitor, TrainingMemory};
 use crate::training::snapshot::TrainingSnapshots;
 use crate::training::transport::{RpcWorkerTransport, TrainService};
 use crate::user_query::UserQueryService;
@@ -376,6 +377,11 @@ impl NodeDependencies {
                 serving_runtime: tokio::runtime::Handle::current(),
             }),
             checkpoints: Arc::new(DiskCheckpoints::open(&self.platform, &self.settings.data_dir.join("checkpoints"))?),
+            memory: Arc::new(TrainingMemory {
+                configured_bytes: self.settings.train.memory_bytes_max,
+                replicas: shared.replicas.clone(),
+                threads: self.platform.threads,
+            }),
             transport: Arc::new(RpcWorkerTransport(shared.peer_client.clone())),
             clock: self.platform.clock.clone(),
         };
@@ -514,7 +520,7 @@ impl NodeDependencies {
 
     fn spawn_training_tasks(&self, shared: &SharedComponents, gateway: &Gateway, worker: Arc<TrainingWorker>) {
         let supervisor = &self.supervisor;
-        // A simulated node has no operating system threads to monitor.
+        // A simulated node has no operating system threads or memory to monitor.
         if self.platform.threads == BlockingExecutor::Os {
             let monitor = CpuMonitor {
                 node: shared.node_id,
@@ -524,6 +530,12 @@ impl NodeDependencies {
             };
             supervisor.spawn_cancellable(
                 "training cpu monitor",
+                OnExit::Log,
+                monitor.run(shared.cluster_metadata.clone()),
+            );
+            let monitor = MemoryMonitor { node: shared.node_id, worker: worker.clone() };
+            supervisor.spawn_cancellable(
+                "training memory monitor",
                 OnExit::Log,
                 monitor.run(shared.cluster_metadata.clone()),
             );

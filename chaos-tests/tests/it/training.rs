@@ -338,6 +338,24 @@ fn duplicating_every_training_request_does_not_change_the_model() {
     assert_eq!(parts(false), parts(true));
 }
 
+#[test]
+fn a_job_that_exceeds_the_memory_budget_fails_at_once_and_a_smaller_one_succeeds() {
+    let node_settings = format!("[train]\nmemory_bytes_max = {}\n", 4 << 20);
+    let options = TestClusterOptions { nodes: 1, coordinators: 1, replication: 1, ..TestClusterOptions::default() };
+    let cluster = TestCluster::start(&TestClusterOptions { node_settings, ..options }).unwrap();
+    import_generated(&cluster);
+    let client = cluster.client(0);
+
+    let large = jobs::start(&client, &json!({ "algorithm": "ials", "dim": 512, "epochs": 1 })).unwrap();
+    let failed = jobs::wait_until(&client, large, "failed", WAIT_TIMEOUT, |job| job["state"] == "failed").unwrap();
+    assert_eq!(failed["attempt"], 1, "another attempt would fail too: {failed}");
+    let error = failed["error"].as_str().unwrap();
+    assert!(error.contains("train.memory_bytes_max allows 4.0 MiB") && error.contains("--dim"), "{error}");
+
+    let small = jobs::start(&client, &json!({ "algorithm": "ials", "dim": 8, "epochs": 1 })).unwrap();
+    jobs::wait_for_success(&client, small, WAIT_TIMEOUT).unwrap();
+}
+
 /// An item with very few likes is excluded from the model, and is served like a new item.
 #[test]
 fn items_excluded_from_the_model_are_still_recommended() {

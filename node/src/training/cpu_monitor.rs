@@ -109,12 +109,12 @@ fn low_share(times: SchedulerTimes) -> Option<u8> {
     is_low.then(|| times.share_percent())
 }
 
-fn running_job(cluster_metadata: &ClusterMetadata) -> Option<&TrainingJob> {
+pub(super) fn running_job(cluster_metadata: &ClusterMetadata) -> Option<&TrainingJob> {
     cluster_metadata.jobs.values().find(|job| job.state == JobState::Running)
 }
 
 /// Waits until a job is running. Returns false if the node is stopping.
-async fn wait_for_running_job(cluster_metadata: &mut watch::Receiver<Arc<ClusterMetadata>>) -> bool {
+pub(super) async fn wait_for_running_job(cluster_metadata: &mut watch::Receiver<Arc<ClusterMetadata>>) -> bool {
     cluster_metadata.wait_for(|metadata| running_job(metadata).is_some()).await.is_ok()
 }
 

@@ -472,7 +472,9 @@ fn model_metrics(result: &JobResult) -> BTreeMap<String, f64> {
 /// attempt.
 fn train_error(error: docent_train::TrainError) -> Error {
     let kind = match &error {
-        docent_train::TrainError::Invalid(_) | docent_train::TrainError::Diverged(_) => ErrorKind::Invalid,
+        docent_train::TrainError::Invalid(_)
+        | docent_train::TrainError::Diverged(_)
+        | docent_train::TrainError::OutOfMemory { .. } => ErrorKind::Invalid,
         docent_train::TrainError::Peer { .. } | docent_train::TrainError::Overloaded => ErrorKind::Unavailable,
         _ => ErrorKind::Internal,
     };

@@ -12,6 +12,8 @@
 //! | [`checkpoints`] | stores the worker's checkpoints on disk |
 //! | [`transport`] | carries the trainer's messages between nodes |
 //! | [`cpu_monitor`] | keeps training at its guaranteed share of the processors |
+//! | [`memory_monitor`] | gives a job its memory budget, and stops it before the node runs out of memory |
+//! | `system_memory` | reads the memory limits of the machine and of cgroups |
 
 pub mod checkpoints;
 pub mod cpu_monitor;
@@ -20,5 +22,7 @@ mod input_planner;
 pub mod item_cache;
 pub mod job_runner;
 pub mod live_recommender;
+pub mod memory_monitor;
 pub mod snapshot;
+mod system_memory;
 pub mod transport;

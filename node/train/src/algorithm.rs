@@ -8,13 +8,14 @@ use crate::{
     JobResult, TrainError, TrainResponse,
     blob::BlobContent,
     driver::{JobContext, ResumePoint, ShuffledInput},
+    memory::{MemoryEstimate, WorkerShare},
     message::{EncodedMessage, MatrixSide, OpenSessionRequest, PartialSums},
     shuffle::ItemSide,
     worker::{EvaluationInput, ItemNumbering, PartWriter, PublishedOutput, TrainingSession, VirtualWorkerStates},
 };
 use async_trait::async_trait;
 use bytes::Bytes;
-use docent_types::training::AlgorithmSpec;
+use docent_types::training::{AlgorithmSettings, AlgorithmSpec};
 use std::sync::Arc;
 
 /// An algorithm that the trainer can run. It creates the driver's and the workers' state for each run.
@@ -25,6 +26,10 @@ pub trait TrainableAlgorithm: AlgorithmSpec {
 
     /// Creates one worker's side of a run.
     fn worker_trainer(&self, session: Arc<TrainingSession>) -> Result<Arc<dyn WorkerTrainer>, TrainError>;
+
+    /// Estimates the memory that a job with these settings needs on a worker with this share of the data, beyond the
+    /// trainer's own input. A job whose estimate exceeds a node's budget fails before it trains.
+    fn estimate_memory(&self, settings: &AlgorithmSettings, share: &WorkerShare) -> Result<MemoryEstimate, TrainError>;
 
     /// Returns the sides of the matrix whose state this run saves in checkpoints.
     fn checkpointed_sides(&self, _request: &OpenSessionRequest) -> &'static [MatrixSide] {

@@ -61,6 +61,13 @@ pub enum TrainError {
     /// A bug in Docent.
     #[error("internal training error: {0}")]
     Internal(String),
+    /// The job does not fit in a node's memory. Another attempt would fail too.
+    #[error("not enough memory on node {node}: {reason}")]
+    OutOfMemory {
+        node: u64,
+        /// The figures, and what to do.
+        reason: String,
+    },
 }
 
 impl TrainError {

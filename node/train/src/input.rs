@@ -1,5 +1,5 @@
 //! The traits through which the trainer reads its input and stores its output. The node implements them.
-use crate::{ItemInterner, PublishedPart, TrainError, plan::PartRef, user_side::ItemKey};
+use crate::{ItemInterner, PublishedPart, TrainError, memory::MemoryBudget, plan::PartRef, user_side::ItemKey};
 use docent_types::{
     context::{ContextFeature, UserSideFeatures},
     item::Item,
@@ -191,6 +191,12 @@ pub trait LiveRecommender: Send + Sync {
         history: AnonymousHistory,
         limit: usize,
     ) -> BoxFuture<'_, Result<Vec<Arc<str>>, TrainError>>;
+}
+
+/// Tells a worker how much of its node's memory a job may use.
+pub trait NodeMemory: Send + Sync {
+    /// Returns the memory that a job may add to the node from now on, or `None` if there is no limit.
+    fn budget(&self) -> Option<MemoryBudget>;
 }
 
 /// A worker's checkpoint storage. Called on the compute thread; may block. Its contents need not outlive the process.

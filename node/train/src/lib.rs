@@ -40,6 +40,7 @@
 //! | [`worker`] | the worker, which executes the phases on one node |
 //! | [`message`] | the requests and responses between driver and workers |
 //! | [`blob`] | resumable byte streams between workers |
+//! | [`memory`] | the estimate of a job's memory, and its check against a node's budget (pure) |
 //! | [`user_side`] | a worker's user-item matrix and its holdout split (pure) |
 //! | [`item_interner`] | interning of item ids while users are loaded (pure) |
 //! | [`timeline`] | users' positives in chronological order (pure) |
@@ -53,6 +54,7 @@ pub mod driver;
 pub mod error;
 pub mod input;
 pub mod item_interner;
+pub mod memory;
 pub mod message;
 pub mod packed;
 pub mod plan;
@@ -65,8 +67,8 @@ pub mod worker;
 pub use driver::TrainingDriver;
 pub use error::TrainError;
 pub use input::{
-    AnonymousHistory, CheckpointStore, ItemInfo, ItemInput, LiveRecommender, PartSink, PartSource, Positive,
-    UserHistory, UserInput,
+    AnonymousHistory, CheckpointStore, ItemInfo, ItemInput, LiveRecommender, NodeMemory, PartSink, PartSource,
+    Positive, UserHistory, UserInput,
 };
 pub use item_interner::ItemInterner;
 pub use message::{BlobStream, ReadBlobRequest, TrainRequest, TrainResponse, WorkerTransport};

@@ -28,6 +28,7 @@ use crate::composite::{CompositeQuery, IndexedItems, ItemEntry, ModelParameters}
 use crate::part::PartRange;
 use docent_train::TrainError;
 use docent_train::algorithm::{DriverTrainer, TrainableAlgorithm, WorkerTrainer};
+use docent_train::memory::{MemoryEstimate, WorkerShare};
 use docent_train::message::OpenSessionRequest;
 use docent_train::worker::TrainingSession;
 use docent_types::Result;
@@ -122,6 +123,11 @@ pub trait ChannelTrainer: Sync {
     /// Creates one worker's side of the run.
     fn worker_trainer(&self, session: Arc<TrainingSession>) -> Result<Arc<dyn WorkerTrainer>, TrainError> {
         self.algorithm(&session.request.algorithm)?.worker_trainer(session)
+    }
+
+    /// Estimates the memory of the run; see [`TrainableAlgorithm::estimate_memory`].
+    fn estimate_memory(&self, settings: &AlgorithmSettings, share: &WorkerShare) -> Result<MemoryEstimate, TrainError> {
+        self.algorithm(settings)?.estimate_memory(settings, share)
     }
 }
 

@@ -11,10 +11,12 @@
 //! | `query` | the query, built from a user's history and the request's context |
 //! | `serving_model` | building queries and explaining scores, on any node |
 //! | `index`, `items` | retrieval and ranking on one item shard |
+//! | `memory` | the estimate of the memory that training and serving need |
 //! | `training` | the distributed training job |
 
 mod index;
 mod items;
+mod memory;
 mod parameters;
 mod preset;
 mod query;

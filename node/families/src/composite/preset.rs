@@ -1,5 +1,6 @@
 //! [`CompositePreset`]: a list of channels and a kind of ranker, as an algorithm that can be trained and served.
 
+use super::memory::estimate_composite_memory;
 use super::parameters::ModelParameters;
 use super::serving_model::CompositeModel;
 use super::training::{CompositeWorker, run_job};
@@ -13,6 +14,7 @@ use async_trait::async_trait;
 use docent_serving::algorithm::{ServableAlgorithm, ServingModel};
 use docent_train::algorithm::{DriverTrainer, TrainableAlgorithm, WorkerTrainer};
 use docent_train::driver::JobContext;
+use docent_train::memory::{MemoryEstimate, WorkerShare};
 use docent_train::message::{MatrixSide, OpenSessionRequest};
 use docent_train::worker::TrainingSession;
 use docent_train::{JobResult, SLOTS, TrainError};
@@ -160,6 +162,11 @@ impl TrainableAlgorithm for CompositePreset {
     fn worker_trainer(&self, session: Arc<TrainingSession>) -> Result<Arc<dyn WorkerTrainer>, TrainError> {
         let channel_worker = self.trainer_for_run(session.request.key.run).worker_trainer(session.clone())?;
         Ok(Arc::new(CompositeWorker::new(*self, channel_worker, session)?))
+    }
+
+    fn estimate_memory(&self, settings: &AlgorithmSettings, share: &WorkerShare) -> Result<MemoryEstimate, TrainError> {
+        let channels = self.trainers().map(|trainer| trainer.estimate_memory(settings, share));
+        Ok(estimate_composite_memory(share, &channels.collect::<Result<Vec<_>, _>>()?))
     }
 
     fn checkpointed_sides(&self, request: &OpenSessionRequest) -> &'static [MatrixSide] {

@@ -9,12 +9,13 @@ pub(crate) use docent_families::presets::ALGORITHMS;
 use docent_placement::hash::fingerprint;
 use docent_shard::context_features;
 use docent_train::{
-    BlobStream, CheckpointStore, ItemInfo, ItemInput, ItemInterner, JobPlan, JobResult, PartRef, PartSink, PartSource,
-    Positive, PublishedPart, ReadBlobRequest, TrainError, TrainRequest, TrainResponse, TrainingProgress,
+    BlobStream, CheckpointStore, ItemInfo, ItemInput, ItemInterner, JobPlan, JobResult, NodeMemory, PartRef, PartSink,
+    PartSource, Positive, PublishedPart, ReadBlobRequest, TrainError, TrainRequest, TrainResponse, TrainingProgress,
     TrainingWorker, UserHistory, UserInput, WorkerAssignment, WorkerTransport,
     algorithm::TrainableAlgorithms,
     driver::TrainingDriver,
     input::TrainingInputs,
+    memory::MemoryBudget,
     message::{AlgorithmMessage, BlobId, ReadSource, SessionKey},
     plan::DatasetCounts,
     worker::{WorkerDependencies, WorkerOptions},
@@ -399,6 +400,16 @@ impl CheckpointStore for InMemoryCheckpointStore {
     }
 }
 
+/// A node's memory budget, which is unlimited until a test sets it.
+#[derive(Default)]
+struct FakeNodeMemory(OnceLock<u64>);
+
+impl NodeMemory for FakeNodeMemory {
+    fn budget(&self) -> Option<MemoryBudget> {
+        Some(MemoryBudget { bytes: *self.0.get()?, is_configured: true, served_item_share: 0.0 })
+    }
+}
+
 /// Called with every request before it is delivered. Returning true drops the response.
 pub(crate) type ResponseDropper = Box<dyn Fn(u64, &TrainRequest) -> bool + Send + Sync>;
 
@@ -474,6 +485,7 @@ pub(crate) struct TrainingFixture {
     pub(crate) parts: Arc<Mutex<BTreeMap<[u8; 32], Vec<u8>>>>,
     pub(crate) served: Arc<ServedVersions>,
     pub(crate) checkpoint_stores: BTreeMap<u64, Arc<InMemoryCheckpointStore>>,
+    memories: BTreeMap<u64, Arc<FakeNodeMemory>>,
 }
 
 impl TrainingFixture {
@@ -488,6 +500,7 @@ impl TrainingFixture {
         let parts: Arc<Mutex<BTreeMap<_, _>>> = Arc::default();
         let checkpoint_stores: BTreeMap<u64, Arc<InMemoryCheckpointStore>> =
             (1..=nodes).map(|node| (node, Arc::default())).collect();
+        let memories: BTreeMap<u64, Arc<FakeNodeMemory>> = (1..=nodes).map(|node| (node, Arc::default())).collect();
         let states: Arc<DatasetHistory> = Arc::default();
         states.push(data);
         let served: Arc<ServedVersions> = Arc::default();
@@ -515,13 +528,14 @@ impl TrainingFixture {
                 source: store,
                 live_recommender: served.clone(),
                 checkpoints,
+                memory: memories[&node].clone(),
                 transport: network.clone(),
                 clock: Arc::new(docent_runtime::SystemClock::default()),
             };
             (node, Arc::new(TrainingWorker::new(options, dependencies).unwrap()))
         };
         let _ = network.workers.set((1..=nodes).map(worker).collect());
-        Self { states, network, parts, served, checkpoint_stores }
+        Self { states, network, parts, served, checkpoint_stores, memories }
     }
 
     pub(crate) fn healthy(nodes: u64, data: &Arc<TestDataset>) -> Self {
@@ -542,6 +556,10 @@ impl TrainingFixture {
     pub(crate) fn with_gate(self, gate: RequestGate) -> Self {
         assert!(self.network.gate.set(gate).is_ok(), "the gate can be set only once");
         self
+    }
+
+    pub(crate) fn limit_memory(&self, node: u64, bytes: u64) {
+        self.memories[&node].0.set(bytes).unwrap();
     }
 
     pub(crate) fn worker(&self, node: u64) -> &TrainingWorker {

@@ -8,6 +8,7 @@ mod history_cache;
 mod hybrid;
 mod item_selection;
 mod live_comparison;
+mod memory_budget;
 mod pruned_retrieval;
 mod settings;
 mod tower;

@@ -6,6 +6,7 @@ mod history_cache;
 mod item_numbering;
 mod item_selection;
 mod live_comparison;
+mod memory_check;
 mod publish;
 mod registry;
 mod session;
@@ -19,8 +20,8 @@ pub use session::{TrainingSession, unknown_worker};
 pub use users::WorkerUsers;
 
 use crate::{
-    CheckpointStore, LiveRecommender, PartSink, PartSource, TrainError, TrainRequest, TrainResponse, VIRTUAL_WORKERS,
-    WorkerTransport,
+    CheckpointStore, LiveRecommender, NodeMemory, PartSink, PartSource, TrainError, TrainRequest, TrainResponse,
+    VIRTUAL_WORKERS, WorkerTransport,
     algorithm::TrainableAlgorithms,
     blob::BlobContent,
     input::TrainingInputs,
@@ -32,6 +33,7 @@ use docent_model::TrainingKernel;
 use docent_runtime::cpu_share::SchedulerStats;
 use docent_runtime::{BlockingExecutor, Clock};
 use history_cache::TrainingHistoryCache;
+use memory_check::JobBudget;
 use parking_lot::Mutex;
 use registry::SessionRegistry;
 use std::sync::Arc;
@@ -50,6 +52,8 @@ pub struct WorkerDependencies {
     /// Queries the live version, for the comparison with the new model.
     pub live_recommender: Arc<dyn LiveRecommender>,
     pub checkpoints: Arc<dyn CheckpointStore>,
+    /// Limits the memory of a job.
+    pub memory: Arc<dyn NodeMemory>,
     pub transport: Arc<dyn WorkerTransport>,
     /// Times metrics and the expiry of the history cache.
     pub clock: Arc<dyn Clock>,
@@ -86,6 +90,7 @@ struct WorkerContext {
     compute: ComputeThread,
     checkpoint_index: CheckpointIndex,
     history_cache: TrainingHistoryCache,
+    job_budget: JobBudget,
 }
 
 impl TrainingWorker {
@@ -105,6 +110,7 @@ impl TrainingWorker {
             compute,
             checkpoint_index: CheckpointIndex::default(),
             history_cache: TrainingHistoryCache::default(),
+            job_budget: JobBudget::default(),
         };
         Ok(Self { context: Arc::new(context), registry })
     }
@@ -141,7 +147,12 @@ impl TrainingWorker {
             | TrainRequest::Evaluate { key, .. }
             | TrainRequest::SaveCheckpoint { key, .. }
             | TrainRequest::RestoreCheckpoint { key, .. }
-            | TrainRequest::Publish(key) => self.session(key)?.run_phase(request).await,
+            | TrainRequest::Publish(key) => {
+                let response = self.session(key)?.run_phase(request).await;
+                // A phase that was in progress when its job was aborted only knows that it was cancelled.
+                self.registry.lock().check_not_aborted(key.job)?;
+                response
+            }
         }
     }
 
@@ -151,7 +162,11 @@ impl TrainingWorker {
     /// The same as [`TrainingWorker::handle`]. The stream ends with an error if its rows have been replaced.
     pub async fn read(&self, ReadBlobRequest { source, offset }: ReadBlobRequest) -> Result<BlobStream, TrainError> {
         let content = match source {
-            ReadSource::Blob { key, blob } => self.session(key)?.serve_blob(blob).await?,
+            ReadSource::Blob { key, blob } => {
+                let content = self.session(key)?.serve_blob(blob).await;
+                self.registry.lock().check_not_aborted(key.job)?;
+                content?
+            }
             ReadSource::Checkpoint { job, barrier, side, virtual_worker } => {
                 let context = self.context.clone();
                 let work = move || context.read_checkpoint_state(job, &barrier, side, virtual_worker);
@@ -159,6 +174,11 @@ impl TrainingWorker {
             }
         };
         content.into_stream(offset)
+    }
+
+    /// Stops a job's computations and frees its memory. Every further request of the job fails with `reason`.
+    pub fn abort_job(&self, job: u64, reason: TrainError) {
+        self.registry.lock().abort(job, reason);
     }
 
     /// Deletes the checkpoints of jobs that are no longer running, and expires cached histories. Call it periodically.
@@ -177,6 +197,8 @@ impl TrainingWorker {
             return Err(TrainError::Invalid(format!("a warm start needs {VIRTUAL_WORKERS} model parts")));
         }
         let key = request.key;
+        // This records the budget before the job allocates anything.
+        self.context.update_job_budget(key.job);
         let stage = registry::SessionStage::from_request(&request);
         self.registry
             .lock()

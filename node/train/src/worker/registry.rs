@@ -33,11 +33,13 @@ pub(super) struct SessionRegistry {
     sessions: Vec<(SessionKey, SessionHandle)>,
     /// Per job, the newest (epoch, run) seen.
     fences: BTreeMap<u64, (u64, u8)>,
+    /// The job that was aborted last, and why.
+    aborted: Option<(u64, TrainError)>,
 }
 
 impl SessionRegistry {
     pub(super) fn new(sessions_max: usize) -> Self {
-        Self { sessions_max: sessions_max.max(1), sessions: Vec::new(), fences: BTreeMap::new() }
+        Self { sessions_max: sessions_max.max(1), sessions: Vec::new(), fences: BTreeMap::new(), aborted: None }
     }
 
     /// Opens a session unless it is already open. Closes the job's other sessions.
@@ -87,6 +89,19 @@ impl SessionRegistry {
         self.stop_sessions(|open_key| open_key.job == key.job && *open_key <= key);
     }
 
+    /// Closes all of the job's sessions, and rejects its further requests with `reason`.
+    pub(super) fn abort(&mut self, job: u64, reason: TrainError) {
+        self.aborted = Some((job, reason));
+        self.stop_sessions(|open_key| open_key.job == job);
+    }
+
+    pub(super) fn check_not_aborted(&self, job: u64) -> Result<(), TrainError> {
+        match &self.aborted {
+            Some((aborted_job, reason)) if *aborted_job == job => Err(reason.clone()),
+            _ => Ok(()),
+        }
+    }
+
     fn stop_sessions(&mut self, should_stop: impl Fn(&SessionKey) -> bool) {
         self.sessions.retain(|(open_key, SessionHandle { session, .. })| {
             let should_stop = should_stop(open_key);
@@ -98,6 +113,7 @@ impl SessionRegistry {
     }
 
     fn check_fence(&self, key: SessionKey) -> Result<(), TrainError> {
+        self.check_not_aborted(key.job)?;
         match self.fences.get(&key.job) {
             Some(&(epoch, run)) if (epoch, run) > (key.job_epoch, key.run) => {
                 Err(TrainError::Stale { job: key.job, epoch, run })

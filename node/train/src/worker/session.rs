@@ -62,6 +62,8 @@ pub(super) struct JobScratchState {
     /// The users that were loaded most recently.
     users: Mutex<PreviousRunUsers>,
     algorithm_state: OnceLock<Arc<dyn Any + Send + Sync>>,
+    /// The first run that this worker trains in the attempt.
+    pub(super) first_run: OnceLock<u8>,
 }
 
 /// Serializes phases, and caches the last request with its response in case the driver retries.
@@ -304,6 +306,7 @@ impl TrainingSession {
     async fn shuffle(&self) -> Result<TrainResponse, TrainError> {
         let side = Arc::new(self.build_item_side().await?);
         let sums = if !self.request.is_count_only {
+            self.check_model_memory(&side)?;
             self.trainer()?.initialize_items(side.clone()).await?
         } else if self.request.algorithm.is_provisional {
             self.count_items_with_content().await?

@@ -1,5 +1,5 @@
 //! Loads a worker's users from its shards, or reuses those of an earlier run of the same attempt.
-use super::{WorkerContext, history_cache};
+use super::{WorkerContext, history_cache, memory_check::LoadingCheck};
 use crate::{
     ItemInterner, TrainError, algorithm,
     message::OpenSessionRequest,
@@ -66,6 +66,9 @@ fn read_user_side(
     let input = context.dependencies.inputs.users(request.key.job, request.key.job_epoch)?;
     let assigned = WorkerAssignment::virtual_workers_on(&request.assignment.users, context.options.node);
     let mut cache = context.history_cache.take(input.schema_revision());
+    let options = split_options(context, request)?;
+    let memory_check = context.memory_check(request.key.job, options.needs_event_order);
+    let loading_check = LoadingCheck::new(memory_check, assigned.len(), options.history_max);
 
     // The threads take virtual workers from a shared queue.
     let queue = ArrayQueue::new(assigned.len().max(1));
@@ -82,13 +85,13 @@ fn read_user_side(
                 return Err(TrainError::Cancelled);
             }
             let users = history_cache::refresh_users(&*input, virtual_worker, cached_users, &mut items)?;
+            loading_check.record(&users)?;
             loaded.push(user_side::validate_and_sort_users(virtual_worker, users)?);
         }
         Ok(user_side::LoadedBatch { items, loaded })
     });
     let batches = batches.into_iter().collect::<Result<_, _>>()?;
 
-    let options = split_options(context, request)?;
     let (side, histories) =
         user_side::build_user_side(threads, batches, options, context.options.history_cache_bytes_max)?;
 

@@ -27,7 +27,9 @@ mod worker;
 pub use global::{SoftmaxGlobal, TowerGlobal};
 pub use message::{FeatureCountsResponse, GradientBlob, GradientRequest, SamplingMassesResponse, StepPosition};
 
-use crate::channels::vectors::{VectorAlgorithm, VectorOptions, VectorParameters, fold_in::UserEncoder};
+use crate::channels::vectors::{
+    VectorAlgorithm, VectorOptions, VectorParameters, fold_in::UserEncoder, memory::estimate_vector_memory,
+};
 use crate::part::{self, GlobalPart};
 use docent_model::blend::{BlendChannel, ChannelWeights, ScoreTransform};
 use docent_model::{
@@ -38,6 +40,7 @@ use docent_model::{
 use docent_serving::algorithm::{ServableAlgorithm, ServingModel};
 use docent_train::TrainError;
 use docent_train::algorithm::{DriverTrainer, TrainableAlgorithm, WorkerTrainer};
+use docent_train::memory::{MemoryEstimate, WorkerShare};
 use docent_train::message::OpenSessionRequest;
 use docent_train::worker::TrainingSession;
 use docent_types::training::SettingDefault::Fixed;
@@ -86,6 +89,11 @@ docent_types::settings! {
 }
 
 const HIDDEN: SettingRange = SettingRange::Integer { min: 0, max: 512, step: 16 };
+
+/// The rows that an owner holds for each item: its parameters, and their copies in a checkpoint and in a model part.
+const ROWS_PER_OWNED_ITEM: u64 = 3;
+/// The rows that a user worker holds for each item of a step: as pulled, its gradient, and that gradient's partial sums.
+const ROWS_PER_STEP_ITEM: u64 = 4;
 
 /// The two algorithms that share this trainer.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -200,6 +208,13 @@ impl TrainableAlgorithm for GradientAlgorithm {
 
     fn worker_trainer(&self, session: Arc<TrainingSession>) -> Result<Arc<dyn WorkerTrainer>, TrainError> {
         Ok(Arc::new(worker::GradientWorker::new(self.run_settings(&session.request)?, session)))
+    }
+
+    fn estimate_memory(&self, settings: &AlgorithmSettings, share: &WorkerShare) -> Result<MemoryEstimate, TrainError> {
+        let options = SoftmaxOptions::read(settings)?;
+        let step_items = u64::from(options.batch + options.negatives).min(share.total_items);
+        let step_rows = step_items * ROWS_PER_STEP_ITEM * u64::from(1 + options.staleness);
+        estimate_vector_memory(settings, share, share.owned_items() * ROWS_PER_OWNED_ITEM + step_rows)
     }
 }
 

@@ -8,6 +8,7 @@
 //! and `serving::NeighbourQuery` are the two points where such models differ.
 mod channel;
 mod global;
+pub(crate) mod memory;
 mod pairs;
 mod ranker;
 pub(crate) mod serving;
@@ -29,6 +30,7 @@ use docent_serving::algorithm::{ServableAlgorithm, ServingModel};
 use docent_train::TrainError;
 use docent_train::algorithm::{DriverTrainer, EvaluationRanker, TrainableAlgorithm, WorkerTrainer};
 use docent_train::driver::{JobContext, ResumePoint, ShuffledInput};
+use docent_train::memory::{MemoryEstimate, WorkerShare};
 use docent_train::message::{AlgorithmMessage, OpenSessionRequest};
 use docent_train::plan::{DatasetCounts, TrainingPhase};
 use docent_train::user_side::UserSide;
@@ -129,6 +131,11 @@ impl TrainableAlgorithm for GraphAlgorithm {
     fn worker_trainer(&self, session: Arc<TrainingSession>) -> Result<Arc<dyn WorkerTrainer>, TrainError> {
         let settings = read_settings(&session.request.algorithm)?;
         Ok(Arc::new(NeighbourWorker::new(settings, Arc::new(CooccurrenceCounting), session)))
+    }
+
+    fn estimate_memory(&self, settings: &AlgorithmSettings, share: &WorkerShare) -> Result<MemoryEstimate, TrainError> {
+        // A like pairs its item with every other item of its history.
+        Ok(memory::estimate_neighbour_memory(share, GraphOptions::read(settings)?.neighbours, f64::INFINITY))
     }
 }
 

@@ -22,6 +22,7 @@ pub use worker::{IalsBlob, IalsRequest};
 
 use crate::channels::vectors::{
     VectorAlgorithm, VectorOptions, VectorParameters, fold_in::UserEncoder, means::MeanVectors,
+    memory::estimate_vector_memory,
 };
 use crate::part::{self, GlobalPart};
 use docent_model::blend::{BlendChannel, ChannelWeights, ScoreTransform};
@@ -29,6 +30,7 @@ use docent_model::{FoldInSolver, IalsHyperparameters, TrainingKernel, gramian};
 use docent_serving::algorithm::{ServableAlgorithm, ServingModel};
 use docent_train::TrainError;
 use docent_train::algorithm::{DriverTrainer, TrainableAlgorithm, WorkerTrainer};
+use docent_train::memory::{MemoryEstimate, WorkerShare};
 use docent_train::message::{MatrixSide, OpenSessionRequest};
 use docent_train::worker::TrainingSession;
 use docent_types::training::SettingDefault::{Fixed, FromData, Unset};
@@ -142,6 +144,14 @@ impl TrainableAlgorithm for IalsAlgorithm {
 
     fn worker_trainer(&self, session: Arc<TrainingSession>) -> Result<Arc<dyn WorkerTrainer>, TrainError> {
         Ok(Arc::new(worker::IalsWorker::new(IalsRunSettings::from_request(&session.request)?, session)))
+    }
+
+    fn estimate_memory(&self, settings: &AlgorithmSettings, share: &WorkerShare) -> Result<MemoryEstimate, TrainError> {
+        // A half pass holds this worker's rows of one side twice, old and new, and the other side's rows that it pulls.
+        // Those have 16 bits by default.
+        let pulled_rows = share.referenced_items.max(share.referencing_users) / 2;
+        let own_rows = share.users + share.owned_items();
+        estimate_vector_memory(settings, share, own_rows + share.users.max(share.owned_items()) + pulled_rows)
     }
 
     fn checkpointed_sides(&self, _: &OpenSessionRequest) -> &'static [MatrixSide] {

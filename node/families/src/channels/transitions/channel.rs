@@ -9,6 +9,7 @@ use crate::composite::{CompositeQuery, IndexedItems};
 use docent_index::{PostingLists, SparseScores};
 use docent_train::TrainError;
 use docent_train::algorithm::{DriverTrainer, TrainableAlgorithm, WorkerTrainer};
+use docent_train::memory::{MemoryEstimate, WorkerShare};
 use docent_train::message::OpenSessionRequest;
 use docent_train::worker::TrainingSession;
 use docent_types::Result;
@@ -52,6 +53,10 @@ impl ChannelTrainer for TransitionsChannel {
     fn worker_trainer(&self, session: Arc<TrainingSession>) -> Result<Arc<dyn WorkerTrainer>, TrainError> {
         let orders_by_id = false;
         build_worker(TransitionsOptions::read(&default_settings()?)?, orders_by_id, session)
+    }
+
+    fn estimate_memory(&self, _: &AlgorithmSettings, share: &WorkerShare) -> Result<MemoryEstimate, TrainError> {
+        TransitionsAlgorithm.estimate_memory(&default_settings()?, share)
     }
 }
 

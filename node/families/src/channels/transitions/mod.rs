@@ -13,6 +13,7 @@ mod model;
 pub use channel::TransitionsChannel;
 
 use crate::channels::graph::NeighbourDriver;
+use crate::channels::graph::memory::estimate_neighbour_memory;
 use crate::channels::graph::worker::{NeighbourWorker, PairCounting};
 use crate::part::{self, GlobalPart};
 use docent_model::AdjacencyMatrix;
@@ -20,12 +21,13 @@ use docent_model::graph::{CooccurrenceCounter, GraphFilterSettings};
 use docent_serving::algorithm::{ServableAlgorithm, ServingModel};
 use docent_train::TrainError;
 use docent_train::algorithm::{DriverTrainer, EvaluationRanker, TrainableAlgorithm, WorkerTrainer};
+use docent_train::memory::{MemoryEstimate, WorkerShare};
 use docent_train::message::OpenSessionRequest;
 use docent_train::timeline::UserTimeline;
 use docent_train::user_side::UserSide;
 use docent_train::worker::TrainingSession;
 use docent_types::training::SettingDefault::Fixed;
-use docent_types::training::{AlgorithmSpec, SettingsTable, integer, number, positive};
+use docent_types::training::{AlgorithmSettings, AlgorithmSpec, SettingsTable, integer, number, positive};
 use model::TransitionsModel;
 use std::sync::{Arc, OnceLock};
 
@@ -77,6 +79,12 @@ impl TrainableAlgorithm for TransitionsAlgorithm {
 
     fn worker_trainer(&self, session: Arc<TrainingSession>) -> Result<Arc<dyn WorkerTrainer>, TrainError> {
         build_worker(TransitionsOptions::read(&session.request.algorithm)?, true, session)
+    }
+
+    fn estimate_memory(&self, settings: &AlgorithmSettings, share: &WorkerShare) -> Result<MemoryEstimate, TrainError> {
+        let options = TransitionsOptions::read(settings)?;
+        // A like pairs its item with those in the window before it and in the window after it.
+        Ok(estimate_neighbour_memory(share, options.neighbours, 2.0 * f64::from(options.window)))
     }
 
     fn needs_event_order(&self) -> bool {

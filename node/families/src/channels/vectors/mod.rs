@@ -7,6 +7,7 @@ mod channel;
 pub(crate) mod fold_in;
 mod item_vectors;
 pub(crate) mod means;
+pub(crate) mod memory;
 pub(crate) mod ranker;
 pub(crate) mod retriever;
 

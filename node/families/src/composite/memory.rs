@@ -1,0 +1,26 @@
+//! Estimates the memory of a composite model from the estimates of its trained channels.
+
+use docent_train::memory::{MemoryEstimate, WorkerShare};
+
+/// An item's entry in the index that all channels share, with its content terms and their postings.
+const INDEX_BYTES_PER_ITEM: u64 = 400;
+/// The candidates and features of one user's replay points, which are kept until the ranker is fitted.
+const REPLAY_BYTES_PER_USER: u64 = 64 << 10;
+/// The number of replay points is limited, and so is their memory.
+const MAX_REPLAY_BYTES: u64 = 512 << 20;
+
+/// Combines the estimates of channels that are trained in this order.
+pub(super) fn estimate_composite_memory(share: &WorkerShare, channels: &[MemoryEstimate]) -> MemoryEstimate {
+    let mut total = MemoryEstimate { index_bytes: share.owned_items() * INDEX_BYTES_PER_ITEM, ..Default::default() };
+    for channel in channels {
+        // An owner retains each channel's parts while it trains the next.
+        total.part_bytes += channel.part_bytes;
+        total.training_bytes = total.training_bytes.max(total.part_bytes + channel.training_bytes);
+        total.index_bytes += channel.index_bytes;
+    }
+    // Each owner indexes only its own items, while the last channel's session is still open.
+    let last_channel_bytes = channels.last().map_or(0, |channel| channel.training_bytes);
+    let replay_bytes = (share.users * REPLAY_BYTES_PER_USER).min(MAX_REPLAY_BYTES);
+    total.evaluation_bytes = last_channel_bytes + total.index_bytes + replay_bytes;
+    total
+}

@@ -1,0 +1,77 @@
+//! A job that does not fit in a node's memory fails with a clear error, and the node goes on to train other jobs.
+use crate::fixture::{
+    PLANS, TestDataset, TrainingFixture, graph_plan, hybrid_plan, plan, random_assignment, with_settings,
+};
+use docent_train::{JobPlan, TrainError, TrainRequest, WorkerAssignment, plan::ItemSelection};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use tokio_util::sync::CancellationToken;
+
+#[tokio::test]
+async fn a_job_whose_users_do_not_fit_fails_before_most_of_them_are_read() {
+    let cluster = TrainingFixture::healthy(1, &TestDataset::planted(2_000, 120));
+    cluster.limit_memory(1, 100_000);
+    let error = cluster.run(plan(WorkerAssignment::single_node(1))).await.unwrap_err().to_string();
+    assert!(error.starts_with("not enough memory on node 1: the job needs an estimated"), "{error}");
+    assert!(error.contains("interactions, and train.memory_bytes_max allows 97.7 KiB. Add nodes"), "{error}");
+    assert!(cluster.states.full_scans.load(Ordering::Relaxed) <= 16);
+}
+
+#[tokio::test]
+async fn a_model_that_does_not_fit_on_one_node_fails_before_its_first_step() {
+    // The users of this dataset fit in the budget, and no model of its items does.
+    let data = TestDataset::planted(100, 600);
+    for plan in PLANS.into_iter().chain([hybrid_plan as fn(WorkerAssignment) -> JobPlan]) {
+        let step_count = Arc::new(AtomicUsize::new(0));
+        let steps = step_count.clone();
+        let count_steps = move |_, request: &TrainRequest| {
+            steps.fetch_add(usize::from(matches!(request, TrainRequest::Algorithm { .. })), Ordering::Relaxed);
+            false
+        };
+        let cluster = TrainingFixture::new(2, &data, Box::new(count_steps));
+        cluster.limit_memory(2, 70_000);
+        let error = cluster.run(plan(random_assignment(2, 1))).await.unwrap_err().to_string();
+        assert!(error.contains("on node 2") && error.contains("--items-max"), "{error}");
+        assert_eq!(step_count.load(Ordering::Relaxed), 0);
+    }
+}
+
+#[tokio::test]
+async fn each_remedy_that_the_error_names_makes_a_job_fit() {
+    let data = TestDataset::planted(400, 600);
+    let fits = async |nodes: u64, bytes: u64, plan: JobPlan| {
+        let cluster = TrainingFixture::healthy(nodes, &data);
+        cluster.limit_memory(1, bytes);
+        match cluster.run(plan).await {
+            Err(TrainError::OutOfMemory { .. }) => false,
+            result => result.map(|_| true).unwrap(),
+        }
+    };
+    let vectors = |nodes| with_settings(plan(random_assignment(nodes, 1)), "dim=128 epochs=1");
+    let mut few_items = vectors(1);
+    few_items.settings.item_selection = ItemSelection { min_positives: 1, items_max: Some(100) };
+    assert!(!fits(1, 1_000_000, vectors(1)).await);
+    assert!(fits(4, 1_000_000, vectors(4)).await);
+    assert!(fits(1, 1_000_000, few_items).await);
+    assert!(fits(1, 1_000_000, with_settings(vectors(1), "dim=16")).await);
+
+    let graph = |neighbours| with_settings(graph_plan(WorkerAssignment::single_node(1)), neighbours);
+    assert!(!fits(1, 600_000, graph("neighbours=200")).await);
+    assert!(fits(1, 600_000, graph("neighbours=5")).await);
+}
+
+#[tokio::test]
+async fn an_aborted_job_fails_with_the_reason_in_every_attempt_and_the_next_job_succeeds() {
+    let cluster = TrainingFixture::healthy(2, &TestDataset::planted(200, 60));
+    let plan = plan(random_assignment(2, 1));
+    let reason = TrainError::OutOfMemory { node: 2, reason: "the job was stopped".into() };
+    let abort_in_second_epoch = |progress: docent_train::TrainingProgress| {
+        if progress.epoch == 2 {
+            cluster.worker(2).abort_job(plan.job, reason.clone());
+        }
+    };
+    let outcome = cluster.run_until(plan.clone(), abort_in_second_epoch, CancellationToken::new()).await;
+    assert_eq!(outcome.unwrap_err(), reason);
+    assert_eq!(cluster.run(JobPlan { job_epoch: plan.job_epoch + 1, ..plan.clone() }).await.unwrap_err(), reason);
+    cluster.run(JobPlan { job: plan.job + 1, ..plan }).await.unwrap();
+}

@@ -26,7 +26,7 @@ pub(crate) struct JobProgressPrinter {
     reporter: ProgressReporter,
     attempt: u64,
     /// The steps that were already printed in this attempt.
-    printed_headlines: BTreeSet<String>,
+    printed_steps: BTreeSet<u32>,
     /// The waiting reasons that were printed, without their digits, so that a changing number adds no line.
     waiting_reasons: BTreeSet<String>,
 }
@@ -36,7 +36,7 @@ impl JobProgressPrinter {
         JobProgressPrinter {
             reporter: ProgressReporter::new("", 0),
             attempt: 1,
-            printed_headlines: BTreeSet::new(),
+            printed_steps: BTreeSet::new(),
             waiting_reasons: BTreeSet::new(),
         }
     }
@@ -53,15 +53,19 @@ impl JobProgressPrinter {
         if job.attempt > self.attempt {
             self.reporter.print_note(format!("   job {} was restarted (attempt {})", job.id, job.attempt));
             self.attempt = job.attempt;
-            self.printed_headlines.clear();
+            self.printed_steps.clear();
         }
 
         let Some(progress) = &job.progress else {
             self.reporter.update(0, format!("job {} is {}", job.id, job.state));
             return;
         };
-        let headline = format!("step {} of {}: {}", progress.step, progress.steps, progress.activity);
-        if self.printed_headlines.insert(headline.clone()) {
+        let headline = match progress.steps {
+            // The number of steps depends on the algorithm, which may be chosen only after the data is loaded.
+            0 => format!("step {}: {}", progress.step, progress.activity),
+            steps => format!("step {} of {steps}: {}", progress.step, progress.activity),
+        };
+        if self.printed_steps.insert(progress.step) {
             self.reporter.announce(&headline);
         }
         self.reporter.update(0, format!("{headline}{}", percent_suffix(progress)));

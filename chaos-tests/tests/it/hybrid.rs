@@ -140,8 +140,10 @@ fn a_hybrid_has_the_same_bytes_after_a_kill_and_obeys_consent_and_take_downs() {
     let client = cluster.client(0);
     let timeout = Duration::from_secs(300);
     let job = jobs::start(&client, &json!({ "dim": 16, "time_context": true, "activate": false })).unwrap();
-    jobs::wait_until(&client, job, "the job to be under way", timeout, |job| job["progress"]["phase"].is_string())
-        .unwrap();
+    jobs::wait_until(&client, job, "the job to be under way", timeout, |job| {
+        job["progress"]["epochs"].as_u64() > Some(0)
+    })
+    .unwrap();
     cluster.nodes[2].kill().unwrap();
     let job = jobs::wait_for_success(&client, job, timeout).unwrap();
     assert_eq!(jobs::part_hashes(&client, 1).unwrap(), jobs::part_hashes(&client, 2).unwrap(), "{job}");

@@ -205,6 +205,17 @@ impl JobRunner {
     ) -> Result<TrainedModel> {
         // Validate again, because a study's trial combines values that were only checked one by one.
         self.algorithm_registry().parse_settings((&job.settings).into())?;
+
+        let clock = self.clock.clone();
+        let driver = TrainingDriver::new(self.algorithms.clone(), Arc::new(move || clock.monotonic()));
+        let transport = Arc::new(RpcWorkerTransport(self.peer_client.clone()));
+        // A sample is dropped if the queue is full, which is harmless because newer ones follow.
+        let on_progress = move |step: TrainingProgress| {
+            record_progress_metrics(&step);
+            drop(progress.try_send(to_progress_sample(&step)));
+        };
+        on_progress(driver.initial_progress(&job_settings(&job.settings)).map_err(train_error)?);
+
         let schema = job_schema(&metadata_watch.borrow(), job)?;
         let planner = InputPlanner {
             peer_client: &*self.peer_client,
@@ -232,14 +243,6 @@ impl JobRunner {
             }),
             phase_timeout: PHASE_TIMEOUT,
             page_timeout: PAGE_TIMEOUT,
-        };
-        let clock = self.clock.clone();
-        let driver = TrainingDriver::new(self.algorithms.clone(), Arc::new(move || clock.monotonic()));
-        let transport = Arc::new(RpcWorkerTransport(self.peer_client.clone()));
-        // A sample is dropped if the queue is full, which is harmless because newer ones follow.
-        let on_progress = move |step: TrainingProgress| {
-            record_progress_metrics(&step);
-            drop(progress.try_send(to_progress_sample(&step)));
         };
 
         if job.settings.algorithm.is_unresolved() {

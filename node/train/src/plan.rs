@@ -333,11 +333,11 @@ impl JobPlan {
 /// A job's progress report.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct TrainingProgress {
-    /// The phase just completed.
+    /// The phase just completed or, in the first report, just started.
     pub phase: TrainingPhase,
     /// The step of the job that the phase belongs to, counted from 1. It never falls within an attempt.
     pub step: u32,
-    /// The number of steps in the job.
+    /// The number of steps in the job, or 0 while its algorithm has not been chosen.
     pub steps: u32,
     /// Describes the step to a user, such as "counting item pairs".
     pub activity: String,

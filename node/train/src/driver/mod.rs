@@ -9,8 +9,8 @@ mod steps;
 pub use checkpoint::{ResumePoint, SavedCheckpoint};
 
 use crate::{
-    JobPlan, JobResult, LiveComparison, PopularityBaseline, PublishedPart, TrainError, TrainRequest, TrainResponse,
-    TrainingProgress, VIRTUAL_WORKERS,
+    JobPlan, JobResult, JobSettings, LiveComparison, PopularityBaseline, PublishedPart, TrainError, TrainRequest,
+    TrainResponse, TrainingProgress, VIRTUAL_WORKERS,
     algorithm::{self, DriverTrainer, TrainableAlgorithm, TrainableAlgorithms},
     blob,
     message::{AlgorithmMessage, BlobId, OpenSessionRequest, ReadBlobRequest, ReadSource, SessionKey, WorkerTransport},
@@ -49,6 +49,30 @@ impl TrainingDriver {
     #[must_use]
     pub fn new(algorithms: TrainableAlgorithms, clock: MonotonicClock) -> Self {
         Self { algorithms, clock }
+    }
+
+    /// Returns the report for a job that is just starting. The next one follows only when the users are loaded, which
+    /// can take minutes.
+    ///
+    /// # Errors
+    /// [`TrainError::Invalid`] if the algorithm is unknown.
+    pub fn initial_progress(&self, settings: &JobSettings) -> Result<TrainingProgress, TrainError> {
+        let algorithm = algorithm::find_algorithm(&self.algorithms, &settings.algorithm.name)?;
+        let step = JobSteps::new(algorithm.model_count(), settings).first_step();
+        Ok(TrainingProgress {
+            phase: TrainingPhase::Load,
+            step: step.number,
+            steps: if settings.algorithm.is_provisional { 0 } else { step.step_count },
+            activity: step.activity,
+            epoch: 0,
+            epochs: 0,
+            is_evaluation_run: settings.evaluation.is_some(),
+            loss: None,
+            seconds: 0.0,
+            bytes_pulled: 0,
+            waited_seconds: 0.0,
+            worker_count: 0,
+        })
     }
 
     /// Runs a job to completion. On success the owners have stored their parts. The workers' sessions are closed
@@ -485,12 +509,7 @@ impl<'a> JobContext<'a> {
             bytes_pulled = self.bytes_pulled,
             "training progress"
         );
-        let evaluation = self.plan.settings.evaluation.as_ref();
-        let steps = JobSteps {
-            model_count: self.algorithm.model_count(),
-            is_evaluated: evaluation.is_some(),
-            trains_on_all_data: evaluation.is_none_or(|evaluation| evaluation.retrain),
-        };
+        let steps = JobSteps::new(self.algorithm.model_count(), &self.plan.settings);
         let step = steps.step_for(phase, self.run, self.activity);
         (self.progress)(TrainingProgress {
             phase,

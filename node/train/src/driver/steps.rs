@@ -2,7 +2,7 @@
 //!
 //! A job loads the interactions, trains each of its models on the holdout split, trains a ranker if it combines several
 //! models, evaluates, trains each model on all data, and publishes. Steps that its settings do not need get no number.
-use crate::plan::TrainingPhase;
+use crate::plan::{JobSettings, TrainingPhase};
 
 /// What a job has to do, as far as it affects the numbering of its steps.
 #[derive(Debug, Clone, Copy)]
@@ -35,11 +35,28 @@ pub(super) struct NumberedStep {
 }
 
 impl JobSteps {
+    pub(super) fn new(model_count: u8, settings: &JobSettings) -> JobSteps {
+        let evaluation = settings.evaluation.as_ref();
+        JobSteps {
+            model_count,
+            is_evaluated: evaluation.is_some(),
+            trains_on_all_data: evaluation.is_none_or(|evaluation| evaluation.retrain),
+        }
+    }
+
+    /// Returns the step with which every job starts.
+    pub(super) fn first_step(self) -> NumberedStep {
+        self.step_for(TrainingPhase::Load, self.first_run(), "")
+    }
+
+    fn first_run(self) -> u8 {
+        if self.is_evaluated { 0 } else { self.model_count }
+    }
+
     /// Returns the step to which a phase of `run` belongs. `model_activity` describes how that run's model is trained.
     pub(super) fn step_for(self, phase: TrainingPhase, run: u8, model_activity: &str) -> NumberedStep {
-        let first_run = if self.is_evaluated { 0 } else { self.model_count };
         let step = match phase {
-            TrainingPhase::Load if run == first_run => JobStep::Load,
+            TrainingPhase::Load if run == self.first_run() => JobStep::Load,
             // Later runs load the data again. That counts as the start of their own step, so the number never falls.
             TrainingPhase::Load | TrainingPhase::Shuffle | TrainingPhase::Epoch | TrainingPhase::CountPairs => {
                 JobStep::Train(run)
@@ -120,6 +137,7 @@ mod tests {
         let steps = JobSteps { model_count: 1, is_evaluated: false, trains_on_all_data: true };
         let reports = [(Load, 1), (Shuffle, 1), (Epoch, 1), (Publish, 1)];
         assert_eq!(lines(steps, &reports), ["1/3 loading interactions", "2/3 training", "3/3 publishing the model"]);
+        assert_eq!(steps.first_step(), steps.step_for(Load, 1, "training"));
     }
 
     #[test]

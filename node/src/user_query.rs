@@ -147,8 +147,8 @@ impl UserQueryService {
         loaded.model.build_query(feedback, &rows)
     }
 
-    /// Builds a version's query for an offline evaluation at `now_ms`, from likes that are sorted by item id. Nothing is
-    /// cached.
+    /// Builds a version's query for an offline evaluation at `now_ms`, from likes that are sorted by item id. Nothing
+    /// is cached.
     pub async fn build_offline_query(
         &self,
         liked: Vec<Interaction>,

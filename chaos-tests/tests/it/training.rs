@@ -111,7 +111,7 @@ fn a_new_model_goes_live_after_the_catalog_has_grown_tenfold() {
     let first = import_and_train("60", "12000", &["--force"]);
     assert!(first.contains("version 1 is live"), "{first}");
     let second = import_and_train("900", "60000", &[]);
-    assert!(second.contains("version 2 is live") && second.contains("users did since"), "{second}");
+    assert!(second.contains("version 2 is live") && second.contains("users since version 1 was trained"), "{second}");
     assert_eq!(served_versions(&[cluster.client(0), cluster.client(1), cluster.client(2)]), [2; 3]);
     let metric = |version: usize| {
         let (_, listed) = cluster.client(0).get("/v1/models").unwrap();

@@ -1,4 +1,4 @@
-//! Keeps training within this node's memory. A job gets a budget, against which it checks its estimate before it starts.
+//! Keeps training within this node's memory. A job gets a budget, against which it first checks its estimate.
 //! Estimates can be wrong, so a monitor also stops a running job before the kernel would kill the node.
 
 use super::cpu_monitor::{running_job, wait_for_running_job};

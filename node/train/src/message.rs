@@ -197,8 +197,8 @@ pub enum BlobId {
     /// Served by a user worker after evaluation: for each cutoff and then each item number, how many of its users'
     /// lists contain the item (`u32`).
     ExposureCounts,
-    /// Served by an owner for the comparison with the live version: a hash (`u64`) of the id of each of its items, in row
-    /// order, and then of each item that item selection left out. An item that is taken down or deleted has 0 instead.
+    /// Served by an owner for the comparison with the live version: a hash (`u64`) of the id of each of its items, in
+    /// row order, and then of each item that item selection left out. An item that is taken down or deleted has 0.
     ComparableItems,
 }
 

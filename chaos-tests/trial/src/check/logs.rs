@@ -47,6 +47,7 @@ const EXPECTED_LOG_LINES: &[(&str, LogLineCause)] = &[
     ("tasks did not end in time", ANY_FAULT),
     ("training attempt failed", ANY_FAULT_OR_OPERATOR),
     ("cannot save a checkpoint", ANY_FAULT),
+    ("cannot compare the new model with the live version", ANY_FAULT_OR_OPERATOR),
     ("cannot report a job's result; retrying", ANY_FAULT_OR_OPERATOR),
     ("the limit of training sessions is reached", ANY_FAULT_OR_OPERATOR),
     ("model version cannot be staged on this node", ANY_FAULT_OR_OPERATOR),

@@ -80,7 +80,7 @@ impl LoadingCheck {
 impl TrainingSession {
     /// Checks that the whole job fits on this owner, before any of the model is allocated.
     pub(super) fn check_model_memory(&self, items: &ItemSide) -> Result<(), TrainError> {
-        // The estimate covers all runs. A later run has slightly more data, which must not fail a job that is half done.
+        // The estimate covers all runs. A later run has slightly more data, which must not fail a half-finished job.
         let run = self.request.key.run;
         if *self.job_state.first_run.get_or_init(|| run) != run {
             return Ok(());

@@ -74,7 +74,7 @@ type PhaseLock = tokio::sync::Mutex<Option<(TrainRequest, TrainResponse)>>;
 pub(super) struct SessionState {
     pub(super) users: Option<Arc<WorkerUsers>>,
     pub(super) items: Option<Arc<ItemSide>>,
-    /// An owner's items before item selection. Empty unless there is both a selection and a live version to compare with.
+    /// An owner's items before item selection. Empty unless there is both a selection and a live version.
     pub(super) items_before_selection: Arc<[ItemKey]>,
     pub(super) summary: Option<Bytes>,
     pub(super) exposure_counts: Option<Bytes>,

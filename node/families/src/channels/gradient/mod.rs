@@ -92,7 +92,7 @@ const HIDDEN: SettingRange = SettingRange::Integer { min: 0, max: 512, step: 16 
 
 /// The rows that an owner holds for each item: its parameters, and their copies in a checkpoint and in a model part.
 const ROWS_PER_OWNED_ITEM: u64 = 3;
-/// The rows that a user worker holds for each item of a step: as pulled, its gradient, and that gradient's partial sums.
+/// The rows that a user worker holds for each item of a step: as pulled, its gradient, and partial sums of that.
 const ROWS_PER_STEP_ITEM: u64 = 4;
 
 /// The two algorithms that share this trainer.

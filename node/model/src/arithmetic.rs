@@ -7,24 +7,39 @@
 ///
 /// Only multiplications and square roots are used, because IEEE 754 fixes their rounding.
 pub fn power(base: f64, exponent: f64) -> f64 {
+    let [result] = powers([base], exponent);
+    result
+}
+
+/// Returns the [`power`] of each base. Per base, it is several times faster, because the square roots overlap.
+pub fn powers<const N: usize>(bases: [f64; N], exponent: f64) -> [f64; N] {
     const FRACTION_BITS: u32 = 20;
     let fixed_point_exponent = (exponent * f64::from(1u32 << FRACTION_BITS)).round() as u64;
 
-    let mut result = 1.0;
+    let mut results = [1.0; N];
     for _ in 0..fixed_point_exponent >> FRACTION_BITS {
-        result *= base;
+        multiply_lanes(&mut results, &bases);
     }
 
     // The bits of the exponent's fraction select the factors base^(1/2), base^(1/4), and so on.
     let lowest_set_bit = fixed_point_exponent.trailing_zeros().min(FRACTION_BITS);
-    let mut root = base;
+    let mut roots = bases;
     for bit in (lowest_set_bit..FRACTION_BITS).rev() {
-        root = root.sqrt();
+        for root in &mut roots {
+            *root = root.sqrt();
+        }
         if fixed_point_exponent >> bit & 1 == 1 {
-            result *= root;
+            multiply_lanes(&mut results, &roots);
         }
     }
-    result
+    results
+}
+
+#[inline]
+fn multiply_lanes<const N: usize>(products: &mut [f64; N], factors: &[f64; N]) {
+    for lane in 0..N {
+        products[lane] *= factors[lane];
+    }
 }
 
 /// The coefficients 1/21, 1/19, ..., 1/1 of the series of artanh, in the order of Horner's scheme.

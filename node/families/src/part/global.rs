@@ -33,26 +33,16 @@ pub trait GlobalPart: Serialize + DeserializeOwned {
     /// Fails with [`PartFormatError::Corrupt`] if the fields are inconsistent.
     fn validate(&self) -> Result<(), PartFormatError>;
 
-    /// Encodes the bytes that follow the header.
-    fn encode_body(&self) -> Result<Vec<u8>, postcard::Error> {
-        postcard::to_stdvec(self)
-    }
-
-    /// Decodes the bytes that follow the header.
-    fn decode_body(body: &[u8]) -> Result<Self, PartFormatError> {
-        decode_exact(body)
-    }
-
     /// Validates and encodes the part.
     fn encode(&self) -> Result<Vec<u8>, PartFormatError> {
         self.validate()?;
-        let body = self.encode_body().map_err(|_| PartFormatError::Corrupt("it cannot be encoded"))?;
+        let body = postcard::to_stdvec(self).map_err(|_| PartFormatError::Corrupt("it cannot be encoded"))?;
         Ok([&header(KIND_GLOBAL, Self::CODE)[..], &body].concat())
     }
 
     /// Decodes and validates a part. It never panics.
     fn decode(bytes: &[u8]) -> Result<Self, PartFormatError> {
-        let part = Self::decode_body(expect_header(bytes, KIND_GLOBAL, Self::CODE)?)?;
+        let part: Self = decode_exact(expect_header(bytes, KIND_GLOBAL, Self::CODE)?)?;
         part.validate()?;
         Ok(part)
     }

@@ -6,9 +6,8 @@
 //! ```text
 //! item part    "DOCM" version=1 kind=0 layout 0, followed by, for each layout:
 //!   1 (vectors)     item table | count x dim f32
-//!   2 (neighbours)  item table | sources u32 | sources x (fingerprint u64, length u32)
-//!                   | each source's (item u32, weight f32)
 //!   8 (composite)   count u32 | count x (length u64 | the part of a trained channel) | item activity (postcard)
+//!   9 (neighbours)  item table | sources u32 | edges u32 | sources x fingerprint u64 | edges x (target, weight f32)
 //! global part  "DOCM" version=1 kind=1 code 0 | the algorithm's GlobalPart
 //! ```
 mod composite;
@@ -33,8 +32,8 @@ const VERSION: u8 = 1;
 const KIND_ITEMS: u8 = 0;
 const KIND_GLOBAL: u8 = 1;
 const LAYOUT_ROWS: u8 = 1;
-const LAYOUT_NEIGHBOURS: u8 = 2;
 const LAYOUT_COMPOSITE: u8 = 8;
+const LAYOUT_NEIGHBOURS: u8 = 9;
 /// The length of the header that every part starts with.
 const HEADER_BYTES: usize = 8;
 

@@ -1,18 +1,16 @@
 //! The item part of a neighbourhood model, which holds the incoming edges of its items.
+//!
+//! ```text
+//! item table | sources u32 | edges u32 | sources x fingerprint u64 | edges x (target, weight f32)
+//! ```
+//! The edges are grouped by source, in the order of the fingerprints. `target` is twice the target's index, plus 1 for
+//! the last edge of a source. It is a `u16` in a part of up to 32,768 items, and otherwise a `u32`. A source has only
+//! one or two edges in most parts, so a length for each source would take a sixth of the bytes.
 use super::item_table::{self, PartItem, PartItemTable};
 use super::{KIND_ITEMS, LAYOUT_NEIGHBOURS, PartFormatError, expect_header, header, truncated};
 use docent_train::wire::ByteReader;
 
-/// A weighted edge from a source (an item in a history) to a target (an item to score).
-#[derive(Debug, Clone, Copy, PartialEq)]
-pub struct NeighbourWeight {
-    /// The fingerprint (`docent_placement::hash::fingerprint`) of the source, which may be in any slot.
-    pub source: u64,
-    /// The target's index in the part's items.
-    pub target_index: u32,
-    /// Finite and greater than 0.
-    pub weight: f32,
-}
+pub use docent_model::graph::NeighbourWeight;
 
 /// The items of a contiguous slot range, with all edges that point to them.
 #[derive(Debug, Clone, PartialEq)]
@@ -34,16 +32,28 @@ impl NeighbourPart {
         self.check()?;
         let mut bytes = header(KIND_ITEMS, LAYOUT_NEIGHBOURS).to_vec();
         item_table::write(&mut bytes, 0, self.slots, &self.items)?;
-        let lists: Vec<&[NeighbourWeight]> = self.neighbours.chunk_by(|a, b| a.source == b.source).collect();
-        let too_many = |_| PartFormatError::Corrupt("it has more than 2^32 source items");
-        bytes.extend(u32::try_from(lists.len()).map_err(too_many)?.to_le_bytes());
-        for list in &lists {
-            bytes.extend(list[0].source.to_le_bytes());
-            bytes.extend((list.len() as u32).to_le_bytes());
+        let edges_by_source = self.neighbours.chunk_by(|a, b| a.source == b.source);
+        let source_count = edges_by_source.clone().count();
+        let edge_count = self.neighbours.len();
+        if self.items.len() > MAX_ITEMS || u32::try_from(edge_count).is_err() {
+            return Err(PartFormatError::Corrupt("it has more than 2^31 items or 2^32 edges"));
         }
-        for neighbour in &self.neighbours {
-            bytes.extend(neighbour.target_index.to_le_bytes());
-            bytes.extend(neighbour.weight.to_le_bytes());
+        let is_compact = self.items.len() <= MAX_COMPACT_ITEMS;
+        bytes.reserve_exact(2 * size_of::<u32>() + source_count * SOURCE_BYTES + edge_count * edge_bytes(is_compact));
+        bytes.extend_from_slice(&(source_count as u32).to_le_bytes());
+        bytes.extend_from_slice(&(edge_count as u32).to_le_bytes());
+        for edges in edges_by_source {
+            bytes.extend_from_slice(&edges[0].source.to_le_bytes());
+        }
+        for (index, edge) in self.neighbours.iter().enumerate() {
+            let is_last_of_source = index + 1 == edge_count || self.neighbours[index + 1].source != edge.source;
+            let target = edge.target_index << 1 | u32::from(is_last_of_source);
+            if is_compact {
+                bytes.extend_from_slice(&(target as u16).to_le_bytes());
+            } else {
+                bytes.extend_from_slice(&target.to_le_bytes());
+            }
+            bytes.extend_from_slice(&edge.weight.to_le_bytes());
         }
         Ok(bytes)
     }
@@ -80,10 +90,17 @@ fn check_edges(edges: impl Iterator<Item = NeighbourWeight>, item_count: usize) 
     Ok(())
 }
 
-/// The size of a source's entry: its fingerprint and its number of edges.
-const SOURCE_BYTES: usize = 12;
-/// The size of an edge: its target's index and its weight.
-const EDGE_BYTES: usize = 8;
+/// The size of a source's fingerprint.
+const SOURCE_BYTES: usize = 8;
+/// The number of items whose indexes, with the flag of a source's last edge, fit into 32 bits.
+const MAX_ITEMS: usize = 1 << 31;
+/// The number of items whose indexes, with the flag of a source's last edge, fit into 16 bits.
+const MAX_COMPACT_ITEMS: usize = 1 << 15;
+
+/// Returns the size of an edge: its target and its weight.
+fn edge_bytes(is_compact: bool) -> usize {
+    if is_compact { 6 } else { 8 }
+}
 
 /// A validated [`NeighbourPart`] whose edges are still in their encoded form, which is smaller.
 pub(crate) struct EncodedNeighbours<'a> {
@@ -98,27 +115,27 @@ impl<'a> EncodedNeighbours<'a> {
         let mut reader = ByteReader(expect_header(bytes, KIND_ITEMS, LAYOUT_NEIGHBOURS)?);
         let PartItemTable { width, slots, items } = item_table::read(&mut reader)?;
         let source_count = reader.u32().ok_or_else(truncated)? as usize;
+        let edge_count = reader.u32().ok_or_else(truncated)? as usize;
         let sources = reader.take(source_count.saturating_mul(SOURCE_BYTES)).ok_or_else(truncated)?.as_chunks().0;
-
-        let mut edge_count = 0;
-        let mut previous_source = None;
-        for (source, len) in sources.iter().map(decode_source) {
-            if len == 0 || previous_source >= Some(source) {
-                return Err(PartFormatError::Corrupt("a source has no edges or is out of order"));
-            }
-            edge_count += u64::from(len);
-            previous_source = Some(source);
-        }
-        if width != 0 || edge_count.checked_mul(EDGE_BYTES as u64) != Some(reader.0.len() as u64) {
+        let is_compact = items.len() <= MAX_COMPACT_ITEMS;
+        if width != 0 || edge_count.checked_mul(edge_bytes(is_compact)) != Some(reader.0.len()) {
             return Err(PartFormatError::Corrupt("its length does not match its header"));
         }
-        let edges = EncodedEdges { sources, edges: reader.0.as_chunks().0, source: 0, remaining_in_source: 0 };
-        check_edges(edges.clone(), items.len())?;
+        if !sources.is_sorted_by(|a, b| u64::from_le_bytes(*a) < u64::from_le_bytes(*b)) {
+            return Err(PartFormatError::Corrupt("its sources are not sorted"));
+        }
+
+        let edges = EncodedEdges { sources, edges: reader.0, is_compact };
+        let mut unchecked = edges.clone();
+        check_edges(&mut unchecked, items.len())?;
+        if !(unchecked.sources.is_empty() && unchecked.edges.is_empty()) {
+            return Err(PartFormatError::Corrupt("its edges do not match its sources"));
+        }
         Ok(Self { slots, items, edges })
     }
 
     pub(crate) fn edge_count(&self) -> usize {
-        self.edges.edges.len()
+        self.edges.edges.len() / edge_bytes(self.edges.is_compact)
     }
 
     /// Iterates over the edges in ascending order of source and target.
@@ -127,20 +144,14 @@ impl<'a> EncodedNeighbours<'a> {
     }
 }
 
-/// Returns a source's fingerprint and its number of edges.
-fn decode_source(entry: &[u8; SOURCE_BYTES]) -> (u64, u32) {
-    let [fingerprint @ .., len0, len1, len2, len3] = *entry;
-    (u64::from_le_bytes(fingerprint), u32::from_le_bytes([len0, len1, len2, len3]))
-}
-
 /// Decodes edges one at a time.
 #[derive(Clone)]
 pub(crate) struct EncodedEdges<'a> {
+    /// The fingerprints of the sources that have edges left.
     sources: &'a [[u8; SOURCE_BYTES]],
-    edges: &'a [[u8; EDGE_BYTES]],
-    /// The source of the next `remaining_in_source` edges.
-    source: u64,
-    remaining_in_source: u32,
+    edges: &'a [u8],
+    /// True if a target has 16 bits.
+    is_compact: bool,
 }
 
 impl Iterator for EncodedEdges<'_> {
@@ -148,17 +159,19 @@ impl Iterator for EncodedEdges<'_> {
 
     #[inline]
     fn next(&mut self) -> Option<NeighbourWeight> {
-        if self.remaining_in_source == 0 {
-            (self.source, self.remaining_in_source) = decode_source(self.sources.split_off_first()?);
-        }
-        self.remaining_in_source -= 1;
-        // The target's index is in the lower half of the number, and the weight in the upper half.
-        let edge = u64::from_le_bytes(*self.edges.split_off_first()?);
-        Some(NeighbourWeight {
-            source: self.source,
-            target_index: edge as u32,
-            weight: f32::from_bits((edge >> 32) as u32),
-        })
+        let source = u64::from_le_bytes(*self.sources.first()?);
+        let (target, rest) = if self.is_compact {
+            let (target, rest) = self.edges.split_first_chunk()?;
+            (u32::from(u16::from_le_bytes(*target)), rest)
+        } else {
+            let (target, rest) = self.edges.split_first_chunk()?;
+            (u32::from_le_bytes(*target), rest)
+        };
+        let (weight, rest) = rest.split_first_chunk()?;
+        self.edges = rest;
+        // The lowest bit is set for the last edge of a source.
+        self.sources = &self.sources[(target & 1) as usize..];
+        Some(NeighbourWeight { source, target_index: target >> 1, weight: f32::from_le_bytes(*weight) })
     }
 }
 
@@ -187,7 +200,18 @@ mod tests {
         assert!(super::super::VectorPart::decode(&bytes).is_err(), "a neighbour part is not a vector part");
     }
 
-    const FROZEN: &str = "e52acb0cbfb86060";
+    const FROZEN: &str = "d4db08d205e23ca8";
+
+    #[test]
+    fn the_last_item_is_addressed_on_both_sides_of_the_limit_of_compact_targets() {
+        for item_count in [MAX_COMPACT_ITEMS as u32, MAX_COMPACT_ITEMS as u32 + 1] {
+            let mut large = part();
+            let item = |index| PartItem { slot: 64, id: format!("{index:05}").into(), positives: 1 };
+            large.items = (0..item_count).map(item).collect();
+            large.neighbours[1].target_index = item_count - 1;
+            assert_eq!(NeighbourPart::decode(&large.encode().unwrap()).unwrap(), large);
+        }
+    }
 
     #[test]
     fn truncated_or_unsorted_parts_are_rejected() {

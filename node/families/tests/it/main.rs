@@ -293,9 +293,9 @@ async fn requests_out_of_order_or_out_of_range_are_rejected() {
         (BlobId::ExposureCounts, 0),
         (counting::GraphBlob::Fingerprints.into(), u64::MAX),
         // An iALS job has no neighbours.
-        (counting::GraphBlob::Pairs { virtual_worker: 0 }.into(), 0),
-        (counting::GraphBlob::Neighbours.into(), 0),
-        (counting::GraphBlob::Weights { reader: 1 }.into(), 0),
+        (counting::GraphBlob::Pairs { virtual_worker: 0, first_item: 0, item_count: 1 }.into(), 0),
+        (counting::GraphBlob::UserWeightSums.into(), 0),
+        (counting::GraphBlob::Edges { virtual_worker: 0 }.into(), 0),
     ] {
         assert!(worker.read(self::blob(key, blob.clone(), offset)).await.is_err(), "{blob:?} {offset}");
     }
@@ -322,8 +322,14 @@ async fn counting_out_of_order_is_rejected() {
     }
     worker.handle(TrainRequest::LocateItems { key, items: items.clone() }).await.unwrap();
     worker.handle(count(&items)).await.unwrap();
-    let weights = blob(key, counting::GraphBlob::Weights { reader: 77 }, 0);
-    assert!(matches!(worker.read(weights).await, Err(TrainError::Invalid(_))));
+    for out_of_range in [
+        counting::GraphBlob::Edges { virtual_worker: 64 },
+        counting::GraphBlob::Pairs { virtual_worker: 64, first_item: 0, item_count: 1 },
+        counting::GraphBlob::Pairs { virtual_worker: 0, first_item: 1, item_count: 30 },
+    ] {
+        let result = worker.read(blob(key, out_of_range, 0)).await;
+        assert!(matches!(result, Err(TrainError::Invalid(_))), "{out_of_range:?}");
+    }
 }
 
 #[tokio::test]
@@ -506,25 +512,18 @@ async fn published_neighbours_are_those_of_the_formula() {
     let positives: Vec<u32> = (0..keys.len()).map(|item| by_item.row(item).0.len() as u32).collect();
     let user_weights: Vec<u64> =
         (0..users.row_count()).map(|user| settings.user_pair_weight(users.row(user).0.len(), keys.len())).collect();
-    let mut counter = graph::CooccurrenceCounter::new(keys.len());
-    let weights = graph::EdgeWeighting::new(&settings, &positives, &[]);
-    let mut by_source = AdjacencyMatrix::new();
-    for source in 0..keys.len() {
-        let sums = counter.count(source as u32, by_item.row(source).0, &users, &user_weights);
-        by_source.push_row(weights.neighbours(source as u32, &sums));
-    }
-    let normalized = graph::normalize_targets(&settings, &by_source, keys.len());
-    assert_ne!(normalized, by_source);
+    let mut liked_items = (0..users.row_count()).map(|user| users.row(user).0.to_vec());
+    let histories = graph::HistoryIndex::new(&mut liked_items, keys.len(), graph::PairWeights::PerUser(user_weights));
+    let weighting = graph::EdgeWeighting::new(&settings, &positives, &[]);
+    let all_items = 0..keys.len();
+    let edges = graph::select_neighbours(1, &weighting, &all_items, Some(&histories), &[]).unwrap();
+    let mut normalized = edges.clone();
+    graph::normalize_targets(&settings, &mut normalized, &all_items);
+    assert_ne!(normalized, edges);
     let mut expected = BTreeMap::new();
-    for (source, (_, id)) in keys.iter().enumerate() {
-        let (targets, weights) = normalized.row(source);
-        let source_fingerprint = docent_placement::hash::fingerprint(id);
-        expected.extend(
-            targets
-                .iter()
-                .zip(weights)
-                .map(|(target, weight)| ((source_fingerprint, keys[*target as usize].clone()), *weight)),
-        );
+    for edge in normalized {
+        let source = docent_placement::hash::fingerprint(&keys[edge.source as usize].1);
+        expected.insert((source, keys[edge.target as usize].clone()), edge.weight);
     }
 
     // Collect the edges from the published parts.

@@ -24,15 +24,23 @@
 //! `w'_ij = w_ij (sum_k w_ik)^-e`, then `w''_ij = w'_ij (sum_k w'_kj)^-f`
 //!
 //! These are the anisotropic kernels of Coifman and Lafon (*Diffusion maps*, 2006), with one exponent for each side.
-//! [`EdgeWeighting::neighbours`] applies the first step. The second needs all entries of a target, so the target's
-//! owner applies it ([`GraphFilterSettings::normalize_target`]), or an evaluation that holds all lists
-//! ([`normalize_targets`]).
+//! [`EdgeWeighting::neighbours`] applies the first step. The second needs all edges of a target, so the target's owner
+//! applies it with [`normalize_targets`].
 //!
 //! Sums over users are fixed-point integers in units of 2^-32, so they are identical in any order of addition and for
 //! any assignment of users to workers.
+mod counting;
+mod edges;
+
+pub use counting::{HistoryIndex, PairWeights, encode_counts, select_neighbours};
+pub use edges::{
+    NeighbourWeight, NumberedEdge, decode_blocks, edges_by_fingerprint, encode_blocks, matrix_by_source,
+    normalize_targets,
+};
+
 use crate::{
     AdjacencyMatrix, ModelError,
-    arithmetic::{ln, power},
+    arithmetic::{ln, power, powers},
     blend::top_n,
 };
 use serde::{Deserialize, Serialize};
@@ -41,7 +49,18 @@ use serde::{Deserialize, Serialize};
 pub const MAX_NEIGHBOURS: u32 = 10_000;
 
 /// The value 1.0 in the fixed-point format of co-occurrence sums.
-const FIXED_POINT_ONE: f64 = (1u64 << 32) as f64;
+pub const FIXED_POINT_ONE: f64 = (1u64 << 32) as f64;
+
+/// The number of weights that are raised to their power at a time.
+const POWER_LANES: usize = 8;
+
+/// Encoded counts or edges cannot be decoded, or refer to items that they should not.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("it contains invalid item pairs")]
+pub struct MalformedData {
+    /// The id of the worker that sent the data.
+    pub sender: u64,
+}
 
 /// The hyperparameters of a graph filter. The letters refer to the formulas in the [module documentation](self).
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
@@ -133,20 +152,6 @@ impl GraphFilterSettings {
         Ok(())
     }
 
-    /// Returns the factor `(sum_k w_kj)^-f` for a target, given all its weights in the order of their sources.
-    #[must_use]
-    pub fn target_factor(&self, weights: impl IntoIterator<Item = f32>) -> f64 {
-        let mass = weights.into_iter().fold(0.0, |sum, weight| sum + f64::from(weight));
-        normalization_factor(mass, self.target_mass_exponent)
-    }
-
-    /// Applies mass normalization to one target's (source, weight) entries, which must be sorted by source. Entries
-    /// whose weight underflows or overflows are removed.
-    pub fn normalize_target(&self, entries: &mut Vec<(u32, f32)>) {
-        let factor = self.target_factor(entries.iter().map(|(_, weight)| *weight));
-        scale_weights(entries, factor);
-    }
-
     /// Returns the weight `d^-a idf^g` that a user with `positives` likes adds to each pair of liked items. It is in
     /// units of 2^-32 and at least 1.
     #[must_use]
@@ -160,143 +165,9 @@ impl GraphFilterSettings {
     }
 }
 
-/// Accumulates the co-occurrence sums of one source item at a time, reusing its buffers between sources.
-#[derive(Debug)]
-pub struct CooccurrenceCounter {
-    sums: Vec<u64>,
-    touched: TwoLevelBitset,
-}
-
-impl CooccurrenceCounter {
-    /// Creates a counter for the items `0..item_count`.
-    #[must_use]
-    pub fn new(item_count: usize) -> Self {
-        Self { sums: vec![0; item_count], touched: TwoLevelBitset::new(item_count) }
-    }
-
-    /// Adds a weight in units of 2^-32 to an item's sum.
-    #[inline]
-    pub fn add(&mut self, item: u32, units: u64) {
-        // The sum cannot saturate in practice: that would take 2^32 users of weight 1.0 on one worker.
-        let sum = &mut self.sums[item as usize];
-        *sum = sum.saturating_add(units);
-        self.touched.set(item as usize);
-    }
-
-    /// Drains the sums accumulated since the last call, ascending by item.
-    pub fn take(&mut self) -> Vec<(u32, u64)> {
-        let mut sums = Vec::new();
-        self.touched.drain(|item| sums.push((item as u32, std::mem::take(&mut self.sums[item]))));
-        sums
-    }
-
-    /// Returns the co-occurrence sum of `item` with every other item, sorted by item.
-    ///
-    /// `users` are the users who liked `item`, as row indexes into `histories` and `user_weights`.
-    pub fn count(
-        &mut self,
-        item: u32,
-        users: &[u32],
-        histories: &AdjacencyMatrix,
-        user_weights: &[u64],
-    ) -> Vec<(u32, u64)> {
-        for user in users {
-            let weight = user_weights[*user as usize];
-            let (liked_items, _) = histories.row(*user as usize);
-            for other_item in liked_items {
-                self.add(*other_item, weight);
-            }
-        }
-        let mut sums = self.take();
-        sums.retain(|(other_item, _)| *other_item != item);
-        sums
-    }
-
-    /// Adds up the partial sums that several workers computed for one source. All items must be within this counter's
-    /// range.
-    pub fn merge(&mut self, lists: &[Vec<(u32, u64)>]) -> Vec<(u32, u64)> {
-        if let [list] = lists {
-            return list.clone();
-        }
-        for (item, sum) in lists.iter().flatten() {
-            self.add(*item, *sum);
-        }
-        self.take()
-    }
-}
-
-/// A set of integers that can be drained in ascending order. This is cheaper than sorting thousands of members, and the
-/// second level keeps it cheap for a few members out of a million.
-#[derive(Debug)]
-struct TwoLevelBitset {
-    bits: Vec<u64>,
-    /// One bit for each word of `bits`, set if that word is not zero.
-    words: Vec<u64>,
-}
-
-impl TwoLevelBitset {
-    fn new(len: usize) -> Self {
-        let bits = len.div_ceil(64);
-        Self { bits: vec![0; bits], words: vec![0; bits.div_ceil(64)] }
-    }
-
-    fn set(&mut self, number: usize) {
-        self.bits[number / 64] |= 1 << (number % 64);
-        self.words[number / 4_096] |= 1 << (number / 64 % 64);
-    }
-
-    /// Visits the members in ascending order and leaves the set empty.
-    fn drain(&mut self, mut visit: impl FnMut(usize)) {
-        for (summary_index, summary) in self.words.iter_mut().enumerate() {
-            for_each_set_bit(std::mem::take(summary), |summary_bit| {
-                let word_index = summary_index * 64 + summary_bit;
-                for_each_set_bit(std::mem::take(&mut self.bits[word_index]), |bit| visit(word_index * 64 + bit));
-            });
-        }
-    }
-}
-
-fn for_each_set_bit(mut word: u64, mut visit: impl FnMut(usize)) {
-    while word != 0 {
-        visit(word.trailing_zeros() as usize);
-        word &= word - 1;
-    }
-}
-
 /// Returns `mass^-exponent`, or 1 if the mass is 0.
 fn normalization_factor(mass: f64, exponent: f32) -> f64 {
     if mass > 0.0 { 1.0 / power(mass, f64::from(exponent)) } else { 1.0 }
-}
-
-/// Multiplies the weights by `factor` and removes the entries that underflow or overflow.
-fn scale_weights(entries: &mut Vec<(u32, f32)>, factor: f64) {
-    for (_, weight) in entries.iter_mut() {
-        *weight = (f64::from(*weight) * factor) as f32;
-    }
-    entries.retain(|(_, weight)| is_usable(*weight));
-}
-
-/// Applies mass normalization to all targets of a matrix that has one row for each source and `target_count` columns.
-/// Entries whose weight underflows or overflows are removed.
-#[must_use]
-pub fn normalize_targets(
-    settings: &GraphFilterSettings,
-    by_source: &AdjacencyMatrix,
-    target_count: usize,
-) -> AdjacencyMatrix {
-    let by_target = by_source.transposed(target_count);
-    let factors: Vec<f64> =
-        (0..target_count).map(|target| settings.target_factor(by_target.row(target).1.iter().copied())).collect();
-    let mut normalized = AdjacencyMatrix::new();
-    for source in 0..by_source.row_count() {
-        let (columns, weights) = by_source.row(source);
-        let entries = columns
-            .iter()
-            .zip(weights)
-            .map(|(target, weight)| (*target, (f64::from(*weight) * factors[*target as usize]) as f32));
-        normalized.push_row(entries.filter(|(_, weight)| is_usable(*weight)));
-    }
-    normalized
 }
 
 /// A weight carries information only if it is positive and finite as an `f32`.
@@ -308,16 +179,15 @@ fn is_usable(weight: f32) -> bool {
 #[derive(Debug)]
 pub struct EdgeWeighting {
     settings: GraphFilterSettings,
-    /// For each item, its norm raised to the source exponent and to the target exponent.
-    damping: Vec<[f64; 2]>,
+    /// The norm of each item.
+    norms: Vec<f64>,
+    /// For each item, its norm to the power of minus the target exponent. It is empty if that exponent is 0, which saves
+    /// a memory access for each pair.
+    target_factors: Vec<f64>,
 }
 
-/// The relative margin of the pruning threshold. At a power of 1, it exceeds the gap between any two sums whose weights
-/// round to the same `f32`, so no tied neighbour is pruned early.
-const TIE_TOLERANCE: f64 = 1e-6;
-
 impl EdgeWeighting {
-    /// Precomputes the damping of each item from its number of `positives`.
+    /// Precomputes the norm of each item from its number of `positives`.
     ///
     /// `pair_weight_sums` holds, for each item, the sum of its users' pair weights. It is read only for
     /// [`ItemNorm::Weights`] and may otherwise be empty.
@@ -334,73 +204,73 @@ impl EdgeWeighting {
                 counts.map(|count| 1.0 - share + share * count / mean).collect()
             }
         };
-        let exponents = [settings.source_exponent, settings.target_exponent].map(f64::from);
-        let damping = |norm: f64| exponents.map(|exponent| power(norm, exponent));
-        Self { settings: *settings, damping: norms.into_iter().map(damping).collect() }
+        let mut target_factors = Vec::new();
+        if settings.target_exponent > 0.0 {
+            target_factors.extend(norms.iter().map(|norm| normalization_factor(*norm, settings.target_exponent)));
+        }
+        Self { settings: *settings, norms, target_factors }
     }
 
-    /// Returns a source's strongest targets with their weights, sorted by item. Ties favour the lower item number, and
-    /// unknown items are skipped.
+    /// Returns the number of items in the model.
+    #[must_use]
+    pub fn item_count(&self) -> usize {
+        self.norms.len()
+    }
+
+    /// Returns a source's strongest targets with their weights, sorted by item. `sums` may be in any order. Ties favour
+    /// the lower item number, and unknown items are skipped.
     ///
     /// The weights are normalized by the source's mass, but not yet by the targets' (see [`normalize_targets`]).
     #[must_use]
     pub fn neighbours(&self, source: u32, sums: &[(u32, u64)]) -> Vec<(u32, f32)> {
-        let Some(&[source_damping, _]) = self.damping.get(source as usize) else { return Vec::new() };
-        let threshold = self.candidate_threshold(sums, source_damping);
-        let mut neighbours: Vec<(u32, f32)> = sums
-            .iter()
-            .filter(|(target, sum)| self.damped_sum(*target, *sum).is_some_and(|damped| damped >= threshold))
-            .filter_map(|&(target, sum)| Some((target, self.edge_weight(source_damping, target, sum)?)))
-            .collect();
+        let Some(source_norm) = self.norms.get(source as usize) else { return Vec::new() };
+        let source_factor = normalization_factor(*source_norm, self.settings.source_exponent);
 
-        let limit = self.settings.neighbours as usize;
-        if neighbours.len() > limit {
-            neighbours.select_nth_unstable_by(limit, |a, b| b.1.total_cmp(&a.1).then(a.0.cmp(&b.0)));
-            neighbours.truncate(limit);
+        let mut neighbours = self.strongest_targets(sums);
+        for chunk in neighbours.chunks_mut(POWER_LANES) {
+            let mut bases = [1.0; POWER_LANES];
+            for (base, (_, strength)) in bases.iter_mut().zip(&*chunk) {
+                *base = f64::from(*strength) * source_factor;
+            }
+            for ((_, weight), raised) in chunk.iter_mut().zip(powers(bases, f64::from(self.settings.power))) {
+                *weight = raised as f32;
+            }
         }
-        neighbours.sort_unstable_by_key(|(target, _)| *target);
+        neighbours.retain(|(_, weight)| is_usable(*weight));
 
-        let exponent = self.settings.source_mass_exponent;
-        if exponent > 0.0 {
+        if self.settings.source_mass_exponent > 0.0 {
             let mass = neighbours.iter().map(|(_, weight)| f64::from(*weight)).sum();
-            scale_weights(&mut neighbours, normalization_factor(mass, exponent));
+            let factor = normalization_factor(mass, self.settings.source_mass_exponent);
+            for (_, weight) in &mut neighbours {
+                *weight = (f64::from(*weight) * factor) as f32;
+            }
+            neighbours.retain(|(_, weight)| is_usable(*weight));
         }
         neighbours
     }
 
-    /// Returns the weight of an edge, or `None` if the target is unknown or the weight underflows.
-    fn edge_weight(&self, source_damping: f64, target: u32, sum: u64) -> Option<f32> {
-        let [_, target_damping] = self.damping.get(target as usize)?;
-        let cooccurrence = sum as f64 / FIXED_POINT_ONE;
-        let weight = power(cooccurrence / (source_damping * target_damping), f64::from(self.settings.power)) as f32;
-        (weight > 0.0).then_some(weight)
-    }
-
-    /// Returns the sum divided by the target's damping. For a fixed source, the edge weight increases with this
-    /// value.
-    fn damped_sum(&self, target: u32, sum: u64) -> Option<f64> {
-        let [_, target_damping] = self.damping.get(target as usize)?;
-        Some(sum as f64 / FIXED_POINT_ONE / target_damping)
-    }
-
-    /// Returns a lower bound on the [`Self::damped_sum`] of a source's neighbours.
+    /// Returns the targets to keep with their strengths, sorted by item.
     ///
-    /// Most sources have thousands of targets. The bound avoids calling [`power`], by far the most expensive step, for
-    /// targets that will be pruned.
-    fn candidate_threshold(&self, sums: &[(u32, u64)], source_damping: f64) -> f64 {
+    /// A target's strength is its sum times its factor. The weight of an edge increases with the strength, so the
+    /// expensive [`power`] is only needed for the targets that are kept.
+    fn strongest_targets(&self, sums: &[(u32, u64)]) -> Vec<(u32, f32)> {
+        // Positive floats are ordered like their bits. With the inverted bits of the strength in its upper half and the
+        // target in its lower half, the smallest key is the best, and two keys are compared by one instruction.
+        let mut keys: Vec<u64> = Vec::with_capacity(sums.len());
+        for (target, sum) in sums {
+            if (*target as usize) < self.item_count() {
+                let factor = self.target_factors.get(*target as usize).copied().unwrap_or(1.0);
+                let strength = (*sum as f64 / FIXED_POINT_ONE * factor) as f32;
+                keys.push(u64::from(!strength.to_bits()) << 32 | u64::from(*target));
+            }
+        }
         let limit = self.settings.neighbours as usize;
-        if sums.len() <= limit {
-            return 0.0;
+        if keys.len() > limit {
+            keys.select_nth_unstable(limit);
+            keys.truncate(limit);
         }
-        let mut damped: Vec<f64> = sums.iter().filter_map(|(target, sum)| self.damped_sum(*target, *sum)).collect();
-        if damped.len() <= limit {
-            return 0.0;
-        }
-        let (_, weakest, _) = damped.select_nth_unstable_by(limit - 1, |a, b| b.total_cmp(a));
-        let exponent = f64::from(self.settings.power);
-        // Subnormal weights lose precision, so many sums tie and no target can be ruled out early.
-        let is_normal = (power(*weakest / source_damping, exponent) as f32).is_normal();
-        if is_normal { *weakest * (1.0 - TIE_TOLERANCE / exponent.min(1.0)) } else { 0.0 }
+        keys.sort_unstable_by_key(|key| *key as u32);
+        keys.into_iter().map(|key| (key as u32, f32::from_bits(!(key >> 32) as u32))).collect()
     }
 }
 
@@ -464,31 +334,10 @@ mod tests {
 
     const ITEMS: u32 = 12;
 
-    fn adjacency(histories: &[BTreeSet<u32>]) -> AdjacencyMatrix {
-        let mut rows = AdjacencyMatrix::new();
-        histories.iter().for_each(|items| rows.push_row(items.iter().map(|item| (*item, 1.0))));
-        rows
-    }
-
-    fn user_weights(settings: &GraphFilterSettings, histories: &[BTreeSet<u32>]) -> Vec<u64> {
-        histories.iter().map(|items| settings.user_pair_weight(items.len(), ITEMS as usize)).collect()
-    }
-
-    /// The summed pair weights of each item's users.
-    fn item_weight_sums(settings: &GraphFilterSettings, histories: &[BTreeSet<u32>]) -> Vec<u64> {
-        let units = user_weights(settings, histories);
-        let sum_for_item =
-            |item| histories.iter().zip(&units).filter(|(items, _)| items.contains(&item)).map(|(_, unit)| unit).sum();
-        (0..ITEMS).map(sum_for_item).collect()
-    }
-
-    /// Returns the co-occurrence sums of every item over these users.
-    fn sums(settings: &GraphFilterSettings, histories: &[BTreeSet<u32>]) -> Vec<Vec<(u32, u64)>> {
-        let users = adjacency(histories);
-        let by_item = users.transposed(ITEMS as usize);
-        let units: Vec<u64> = user_weights(settings, histories);
-        let mut counter = CooccurrenceCounter::new(ITEMS as usize);
-        (0..ITEMS).map(|item| counter.count(item, by_item.row(item as usize).0, &users, &units)).collect()
+    fn index(settings: &GraphFilterSettings, histories: &[BTreeSet<u32>]) -> HistoryIndex {
+        let weights = histories.iter().map(|items| settings.user_pair_weight(items.len(), ITEMS as usize)).collect();
+        let mut lists = histories.iter().map(|items| items.iter().copied().collect());
+        HistoryIndex::new(&mut lists, ITEMS as usize, PairWeights::PerUser(weights))
     }
 
     fn positives(histories: &[BTreeSet<u32>]) -> Vec<u32> {
@@ -509,16 +358,14 @@ mod tests {
         base.powf(-f64::from(exponent))
     }
 
-    /// Returns the edges from each item, before the targets are normalized.
+    /// Returns the normalized edges from each item.
     fn edges_by_source(settings: &GraphFilterSettings, histories: &Histories) -> AdjacencyMatrix {
-        let pair_sums = sums(settings, histories);
-        let degrees = positives(histories);
-        let weighting = EdgeWeighting::new(settings, &degrees, &[]);
-        let mut by_source = AdjacencyMatrix::new();
-        for item in 0..ITEMS {
-            by_source.push_row(weighting.neighbours(item, &pair_sums[item as usize]));
-        }
-        by_source
+        let index = index(settings, histories);
+        let weighting = EdgeWeighting::new(settings, &positives(histories), &index.user_weight_sums());
+        let all_items = 0..ITEMS as usize;
+        let mut edges = select_neighbours(1, &weighting, &all_items, Some(&index), &[]).unwrap();
+        normalize_targets(settings, &mut edges, &all_items);
+        matrix_by_source(&edges, ITEMS as usize)
     }
 
     /// Computes the score of `target` for `history` directly from the formula, with a power of 1.
@@ -541,24 +388,6 @@ mod tests {
     }
 
     proptest! {
-        #[test]
-        fn any_split_over_workers_gives_the_same_sums(
-            histories in histories(),
-            owners in prop::collection::vec(0usize..3, 15),
-        ) {
-            let settings = GraphFilterSettings::default();
-            let expected_sums = sums(&settings, &histories);
-            let histories_of_worker = |worker: usize| -> Histories {
-                let assigned = histories.iter().zip(&owners).filter(|(_, owner)| **owner == worker);
-                assigned.map(|(items, _)| items.clone()).collect()
-            };
-            let workers: Vec<_> = [2, 0, 1].map(|worker| sums(&settings, &histories_of_worker(worker))).into();
-            for item in 0..ITEMS as usize {
-                let lists: Vec<_> = workers.iter().map(|worker| worker[item].clone()).collect();
-                prop_assert_eq!(&CooccurrenceCounter::new(ITEMS as usize).merge(&lists), &expected_sums[item]);
-            }
-        }
-
         /// The sums have many ties, and some are so small that their weights are subnormal.
         #[test]
         fn neighbours_are_the_strongest_of_all(
@@ -574,22 +403,14 @@ mod tests {
             let settings = GraphFilterSettings { power, neighbours, ..GraphFilterSettings::default() };
             let unlimited = GraphFilterSettings { neighbours: MAX_NEIGHBOURS, ..settings };
             let sums: Vec<(u32, u64)> = sums.into_iter().collect();
+            // The order is that of the weights before the power, whose rounding can make different weights equal.
+            let linear = GraphFilterSettings { power: 1.0, source_exponent: 0.0, ..unlimited };
+            let mut strongest = EdgeWeighting::new(&linear, &positives, &[]).neighbours(7, &sums);
+            strongest.sort_by(|a, b| b.1.total_cmp(&a.1).then(a.0.cmp(&b.0)));
+            strongest.truncate(neighbours as usize);
             let mut expected = EdgeWeighting::new(&unlimited, &positives, &[]).neighbours(7, &sums);
-            expected.sort_by(|a, b| b.1.total_cmp(&a.1).then(a.0.cmp(&b.0)));
-            expected.truncate(neighbours as usize);
-            expected.sort_by_key(|(target, _)| *target);
+            expected.retain(|(target, _)| strongest.iter().any(|(strong, _)| strong == target));
             prop_assert_eq!(EdgeWeighting::new(&settings, &positives, &[]).neighbours(7, &sums), expected);
-        }
-
-        #[test]
-        fn the_bitset_drains_in_ascending_order(numbers in prop::collection::btree_set(0usize..20_000, 0..50)) {
-            let mut bitset = TwoLevelBitset::new(20_000);
-            for _ in 0..2 {
-                numbers.iter().rev().for_each(|number| bitset.set(*number));
-                let mut drained = Vec::new();
-                bitset.drain(|number| drained.push(number));
-                prop_assert_eq!(&drained, &numbers.iter().copied().collect::<Vec<_>>());
-            }
         }
 
         #[test]
@@ -641,8 +462,8 @@ mod tests {
         ) {
             let plain = GraphFilterSettings { neighbours, ..GraphFilterSettings::default() };
             let settings = GraphFilterSettings { source_mass_exponent, target_mass_exponent, ..plain };
-            let before = normalize_targets(&plain, &edges_by_source(&plain, &histories), ITEMS as usize);
-            let after = normalize_targets(&settings, &edges_by_source(&settings, &histories), ITEMS as usize);
+            let before = edges_by_source(&plain, &histories);
+            let after = edges_by_source(&settings, &histories);
 
             // Each weight is discounted by the mass of its source, and then by the resulting mass of its target.
             let mut source_normalized = vec![[0.0; ITEMS as usize]; ITEMS as usize];
@@ -692,11 +513,10 @@ mod tests {
             let item_norm = ItemNorm::Length { share };
             let bm25 = GraphFilterSettings { source_exponent: 1.0, target_exponent: 1.0, item_norm, ..knn };
             for settings in [tf_idf, bm25] {
-                let sums = sums(&settings, &histories);
-                let weight_sums = item_weight_sums(&settings, &histories);
-                let weights = EdgeWeighting::new(&settings, &degrees, &weight_sums);
+                let by_source = edges_by_source(&settings, &histories);
                 for source in 0..ITEMS {
-                    for (target, weight) in weights.neighbours(source, &sums[source as usize]) {
+                    let (targets, weights) = by_source.row(source as usize);
+                    for (&target, &weight) in targets.iter().zip(weights) {
                         let norm = |item: u32| match settings.item_norm {
                             ItemNorm::Length { share } => {
                                 1.0 + f64::from(share) * (f64::from(degrees[item as usize].max(1)) / mean_degree - 1.0)
@@ -720,7 +540,7 @@ mod tests {
         let sums = [(1, 5 << 30), (2, 77), (3, (9 << 32) + 12_345)];
         let weights = EdgeWeighting::new(&settings, &[7, 3, 100, 12], &[]);
         let bits: Vec<u32> = weights.neighbours(0, &sums).into_iter().map(|(_, weight)| weight.to_bits()).collect();
-        assert_eq!(bits, [1_046_347_922, 768_668_932, 1_068_762_505]);
+        assert_eq!(bits, [1_046_347_922, 768_668_932, 1_068_762_504]);
     }
 
     #[test]

@@ -2,12 +2,14 @@
 
 use docent_train::memory::{MemoryEstimate, WorkerShare};
 
-/// An edge on its owners while the parts are written: in its source's list, in transit, and sorted by target.
-const TRAINING_BYTES_PER_EDGE: u64 = 24;
+/// An edge on its owners while the parts are written: in a block on its source's owner and on its target's.
+const TRAINING_BYTES_PER_EDGE: u64 = 16;
 /// An edge of the whole model on each user worker that evaluates it: in transit, decoded, and normalized.
 const EVALUATION_BYTES_PER_EDGE: u64 = 24;
-/// An edge in a model part or in an index: an item and a weight.
-const STORED_BYTES_PER_EDGE: u64 = 8;
+/// An edge in a model part: an item, a weight, and about half of its source's fingerprint.
+const PART_BYTES_PER_EDGE: u64 = 10;
+/// An edge in an index: an item and a weight.
+const INDEX_BYTES_PER_EDGE: u64 = 8;
 /// An item's id and the head of its list, in a model part or in an index.
 const STORED_BYTES_PER_ITEM: u64 = 48;
 
@@ -21,11 +23,12 @@ pub(crate) fn estimate_neighbour_memory(share: &WorkerShare, neighbours: u32, pa
     let owned_edges: u64 = pair_counts.map(|pairs| pairs.min(max_edges_per_item)).sum();
     let total_edges = (owned_edges as f64 * share.total_items as f64 / share.owned_items().max(1) as f64) as u64;
 
-    let stored_bytes = owned_edges * STORED_BYTES_PER_EDGE + share.owned_items() * STORED_BYTES_PER_ITEM;
+    let item_bytes = share.owned_items() * STORED_BYTES_PER_ITEM;
+    let index_bytes = item_bytes + owned_edges * INDEX_BYTES_PER_EDGE;
     MemoryEstimate {
         training_bytes: owned_edges * TRAINING_BYTES_PER_EDGE,
-        evaluation_bytes: stored_bytes + total_edges * EVALUATION_BYTES_PER_EDGE,
-        part_bytes: stored_bytes,
-        index_bytes: stored_bytes,
+        evaluation_bytes: index_bytes + total_edges * EVALUATION_BYTES_PER_EDGE,
+        part_bytes: item_bytes + owned_edges * PART_BYTES_PER_EDGE,
+        index_bytes,
     }
 }

@@ -9,7 +9,6 @@
 mod channel;
 mod global;
 pub(crate) mod memory;
-mod pairs;
 mod ranker;
 pub(crate) mod serving;
 pub(crate) mod worker;
@@ -24,7 +23,7 @@ use crate::part::{self, GlobalPart};
 use async_trait::async_trait;
 use docent_model::{
     AdjacencyMatrix,
-    graph::{CooccurrenceCounter, GraphFilterSettings, ItemNorm},
+    graph::{GraphFilterSettings, HistoryIndex, ItemNorm, PairWeights},
 };
 use docent_serving::algorithm::{ServableAlgorithm, ServingModel};
 use docent_train::TrainError;
@@ -54,7 +53,7 @@ docent_types::settings! {
         /// Power to which each edge weight is raised; above 1 favors the strongest neighbours
         power: f32 = positive(4.0), Fixed("1.8");
         /// Number of strongest neighbours kept per item
-        neighbours: u32 = integer(1, 10_000), Fixed("200");
+        neighbours: Option<u32> = integer(1, 10_000), Unset("8 million / items, but from 80 to 200");
         /// Divides the outgoing weights of a history item by their sum to this power
         source_mass_exponent: f32 = number(0.0, 2.0), Fixed("0.7");
         /// Divides the incoming weights of a recommended item by their sum to this power
@@ -71,29 +70,25 @@ docent_types::settings! {
 
 const DEFAULT_LENGTH_SHARE: f64 = 0.75;
 
+/// The default number of neighbours in a small catalog.
+const MAX_DEFAULT_NEIGHBOURS: u32 = 200;
+
+/// The default number of neighbours in a large catalog. It halves the edges, and changed NDCG@20 by between -1 % and
+/// +2 % on six datasets. A limit that follows an item's likes did much worse, because rare items say most about a user.
+const MIN_DEFAULT_NEIGHBOURS: u32 = 80;
+
+/// The catalog size from which a neighbourhood model keeps its minimum number of neighbours by default.
+const LARGE_CATALOG_ITEMS: usize = 100_000;
+
+/// Returns the default number of neighbours. It is `min_neighbours` in a large catalog, where edges are most of a
+/// model's memory. A smaller catalog gets as many more as fit into the same memory.
+pub(crate) fn default_neighbours(min_neighbours: u32, item_count: usize) -> u32 {
+    let affordable = min_neighbours as usize * LARGE_CATALOG_ITEMS / item_count.max(1);
+    (affordable as u32).clamp(min_neighbours, MAX_DEFAULT_NEIGHBOURS)
+}
+
 /// The graph filter algorithm.
 pub struct GraphAlgorithm;
-
-fn read_settings(algorithm: &AlgorithmSettings) -> Result<GraphFilterSettings, TrainError> {
-    let options = GraphOptions::read(algorithm)?;
-    let settings = GraphFilterSettings {
-        user_exponent: options.user_exponent,
-        source_exponent: options.source_exponent,
-        target_exponent: options.target_exponent,
-        power: options.power,
-        neighbours: options.neighbours,
-        source_mass_exponent: options.source_mass_exponent,
-        target_mass_exponent: options.target_mass_exponent,
-        idf_power: options.idf_power,
-        item_norm: match (options.item_norm.as_str(), options.length_share) {
-            ("length", Some(share)) => ItemNorm::Length { share },
-            ("weights", _) => ItemNorm::Weights,
-            _ => ItemNorm::Positives,
-        },
-    };
-    settings.validate()?;
-    Ok(settings)
-}
 
 impl AlgorithmSpec for GraphAlgorithm {
     fn name(&self) -> &'static str {
@@ -122,20 +117,25 @@ impl AlgorithmSpec for GraphAlgorithm {
 
 impl TrainableAlgorithm for GraphAlgorithm {
     fn driver_trainer(&self, request: &OpenSessionRequest) -> Result<Box<dyn DriverTrainer>, TrainError> {
-        let settings = read_settings(&request.algorithm)?;
-        let global_part =
-            move |DatasetCounts { users, items, positives, .. }| GraphGlobal { settings, users, items, positives };
+        let counting = CooccurrenceCounting::new(&request.algorithm)?;
+        let global_part = move |DatasetCounts { users, items, positives, .. }| GraphGlobal {
+            settings: counting.settings(items as usize),
+            users,
+            items,
+            positives,
+        };
         Ok(Box::new(NeighbourDriver { activity: "counting item pairs", global_part }))
     }
 
     fn worker_trainer(&self, session: Arc<TrainingSession>) -> Result<Arc<dyn WorkerTrainer>, TrainError> {
-        let settings = read_settings(&session.request.algorithm)?;
-        Ok(Arc::new(NeighbourWorker::new(settings, Arc::new(CooccurrenceCounting), session)))
+        let counting = CooccurrenceCounting::new(&session.request.algorithm)?;
+        Ok(Arc::new(NeighbourWorker::new(Arc::new(counting), session)))
     }
 
     fn estimate_memory(&self, settings: &AlgorithmSettings, share: &WorkerShare) -> Result<MemoryEstimate, TrainError> {
+        let neighbours = CooccurrenceCounting::new(settings)?.settings(share.total_items as usize).neighbours;
         // A like pairs its item with every other item of its history.
-        Ok(memory::estimate_neighbour_memory(share, GraphOptions::read(settings)?.neighbours, f64::INFINITY))
+        Ok(memory::estimate_neighbour_memory(share, neighbours, f64::INFINITY))
     }
 }
 
@@ -147,17 +147,44 @@ impl ServableAlgorithm for GraphAlgorithm {
 }
 
 /// Counts every pair of items that the same user likes.
-struct CooccurrenceCounting;
+struct CooccurrenceCounting {
+    options: GraphOptions,
+}
+
+impl CooccurrenceCounting {
+    fn new(algorithm: &AlgorithmSettings) -> Result<Self, TrainError> {
+        let counting = Self { options: GraphOptions::read(algorithm)? };
+        counting.settings(LARGE_CATALOG_ITEMS).validate()?;
+        Ok(counting)
+    }
+}
 
 impl PairCounting for CooccurrenceCounting {
-    fn count(
-        &self,
-        counter: &mut CooccurrenceCounter,
-        side: &UserSide,
-        user_weights: &[u64],
-        source: u32,
-    ) -> Vec<(u32, u64)> {
-        counter.count(source, side.by_item.row(source as usize).0, &side.adjacency, user_weights)
+    fn settings(&self, item_count: usize) -> GraphFilterSettings {
+        let options = &self.options;
+        GraphFilterSettings {
+            user_exponent: options.user_exponent,
+            source_exponent: options.source_exponent,
+            target_exponent: options.target_exponent,
+            power: options.power,
+            neighbours: options.neighbours.unwrap_or(default_neighbours(MIN_DEFAULT_NEIGHBOURS, item_count)),
+            source_mass_exponent: options.source_mass_exponent,
+            target_mass_exponent: options.target_mass_exponent,
+            idf_power: options.idf_power,
+            item_norm: match (options.item_norm.as_str(), options.length_share) {
+                ("length", Some(share)) => ItemNorm::Length { share },
+                ("weights", _) => ItemNorm::Weights,
+                _ => ItemNorm::Positives,
+            },
+        }
+    }
+
+    fn index_histories(&self, side: &UserSide, item_numbers: &[u32], item_count: usize) -> HistoryIndex {
+        let settings = self.settings(item_count);
+        let liked_items = (0..side.adjacency.row_count()).map(|user| side.adjacency.row(user).0);
+        let weights = liked_items.clone().map(|items| settings.user_pair_weight(items.len(), item_count)).collect();
+        let mut histories = liked_items.map(|items| items.iter().map(|item| item_numbers[*item as usize]).collect());
+        HistoryIndex::new(&mut histories, item_count, PairWeights::PerUser(weights))
     }
 
     fn build_ranker(&self, by_source: AdjacencyMatrix) -> Arc<dyn EvaluationRanker> {
@@ -206,5 +233,23 @@ impl<G: GlobalPart, F: Fn(DatasetCounts) -> G + Send + Sync> DriverTrainer for N
         _: f64,
     ) -> Result<Vec<u8>, TrainError> {
         (self.global_part)(input.counts).encode().map_err(part::PartFormatError::into_diverged)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use docent_types::training::{AlgorithmRegistry, RawSettings};
+
+    #[test]
+    fn a_large_catalog_keeps_fewer_neighbours_unless_their_number_is_set() {
+        let registry = AlgorithmRegistry::from_iter([&GraphAlgorithm as &dyn AlgorithmSpec]);
+        let defaults = registry.parse_settings(RawSettings::default()).unwrap().algorithm;
+        let mut counting = CooccurrenceCounting::new(&defaults).unwrap();
+        for (item_count, expected) in [(0, 200), (40_000, 200), (50_000, 160), (100_000, 80), (10_000_000, 80)] {
+            assert_eq!(counting.settings(item_count).neighbours, expected, "{item_count} items");
+        }
+        counting.options.neighbours = Some(500);
+        assert_eq!(counting.settings(10_000_000).neighbours, 500);
     }
 }

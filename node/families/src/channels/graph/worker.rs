@@ -1,22 +1,20 @@
 //! The worker's side of training a neighbourhood model.
 //!
-//! 1. **Count.** For one item virtual worker at a time, its owner asks every user worker for the co-occurrence counts
-//!    of its source items. The owner sums them, converts them to weights and keeps the strongest neighbours of each
-//!    source. Counts are computed on demand, so no worker ever holds more than one virtual worker's pairs.
+//! 1. **Count.** For one item virtual worker at a time, its owner asks every other user worker for the co-occurrence
+//!    counts of its source items. The owner adds the counts of its own users, converts the sums to weights and keeps
+//!    the strongest neighbours of each source. Counts are computed on demand and dropped after use.
 //! 2. **Publish.** Owners exchange the edges so that each has those that point *to* its items. An item shard can then
 //!    score its own items for any history.
 //!
 //! Items are identified by their global [`ItemNumbering`]. Counts are fixed-point integers, so their sums do not depend
-//! on the order of the workers.
+//! on the order of the workers. The computations themselves are in [`docent_model::graph`].
 
-use super::pairs::{self, SparseLists};
-use crate::part::{self, NeighbourWeight, PartItem};
+use crate::part::{self, PartItem, decode_exact};
 use async_trait::async_trait;
 use bytes::Bytes;
-use docent_model::{
-    AdjacencyMatrix,
-    graph::{CooccurrenceCounter, EdgeWeighting, GraphFilterSettings, ItemNorm, normalize_targets},
-    parallel,
+use docent_model::AdjacencyMatrix;
+use docent_model::graph::{
+    self, EdgeWeighting, GraphFilterSettings, HistoryIndex, ItemNorm, MalformedData, NumberedEdge,
 };
 use docent_placement::hash::fingerprint;
 use docent_train::algorithm::{EvaluationRanker, WorkerTrainer};
@@ -24,9 +22,9 @@ use docent_train::blob::BlobContent;
 use docent_train::message::{AlgorithmMessage, EncodedMessage, MatrixSide, PartialSums};
 use docent_train::user_side::UserSide;
 use docent_train::worker::{
-    ItemNumbering, PartWriter, PublishedOutput, TrainingSession, VirtualWorkerStates, unknown_worker,
+    ItemNumbering, PartWriter, PublishedOutput, TrainingSession, VirtualWorkerStates, WorkerUsers,
 };
-use docent_train::{PublishedPart, TrainError, TrainResponse, VIRTUAL_WORKERS, WorkerAssignment};
+use docent_train::{TrainError, TrainResponse, VIRTUAL_WORKERS, WorkerAssignment, wire};
 use futures::future::try_join_all;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -55,22 +53,23 @@ impl AlgorithmMessage for GraphRequest {
     const KIND: &'static str = "graph phase";
 }
 
-/// The blobs that workers pull from each other. All but `Fingerprints` are encoded as sparse lists.
+/// The blobs that workers pull from each other.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub enum GraphBlob {
-    /// Served by a user worker: the co-occurrence counts of its referenced items in one item virtual worker.
-    Pairs { virtual_worker: u16 },
-    /// Served by a user worker: a single list with the summed user weights of each referenced item.
-    Units,
-    /// Served by an owner after counting: the outgoing edges of all its items, for the evaluation.
-    Neighbours,
+    /// Served by a user worker: its co-occurrence counts for the items of one virtual worker.
+    Pairs {
+        virtual_worker: u16,
+        /// The number of the virtual worker's first item.
+        first_item: u32,
+        /// The number of items in the virtual worker.
+        item_count: u32,
+    },
+    /// Served by a user worker: the summed weights (`u64`) of its users for each item number.
+    UserWeightSums,
     /// Served by an owner: the fingerprints (`u64`) of its items, in row order.
     Fingerprints,
-    /// Served by an owner after counting: the edges from its items to those of `reader`.
-    Weights {
-        /// The node id of the owner that pulls the edges.
-        reader: u64,
-    },
+    /// Served by an owner after counting: the blocks of edges from its items to those of one virtual worker.
+    Edges { virtual_worker: u16 },
 }
 
 impl AlgorithmMessage for GraphBlob {
@@ -79,15 +78,12 @@ impl AlgorithmMessage for GraphBlob {
 
 /// Defines which item pairs a neighbourhood model counts, and how it ranks with the resulting weights.
 pub(crate) trait PairCounting: Send + Sync {
-    /// Returns the weighted count of `source` with every other referenced item, ascending by item. Each user adds its
-    /// entry of `user_weights`, or a fraction of it, to a pair.
-    fn count(
-        &self,
-        counter: &mut CooccurrenceCounter,
-        side: &UserSide,
-        user_weights: &[u64],
-        source: u32,
-    ) -> Vec<(u32, u64)>;
+    /// Returns the settings for a model of `item_count` items.
+    fn settings(&self, item_count: usize) -> GraphFilterSettings;
+
+    /// Indexes the users' histories and weights their pairs. `item_numbers` translates the referenced items into the
+    /// model's `item_count` items.
+    fn index_histories(&self, side: &UserSide, item_numbers: &[u32], item_count: usize) -> HistoryIndex;
 
     /// Returns a ranker for the weight matrix, which has one row per source.
     fn build_ranker(&self, by_source: AdjacencyMatrix) -> Arc<dyn EvaluationRanker>;
@@ -96,7 +92,6 @@ pub(crate) trait PairCounting: Send + Sync {
 /// One worker's state while it trains a neighbourhood model.
 pub(crate) struct NeighbourWorker {
     session: Arc<TrainingSession>,
-    settings: GraphFilterSettings,
     pairing: Arc<dyn PairCounting>,
     state: Mutex<NeighbourWorkerState>,
 }
@@ -104,48 +99,66 @@ pub(crate) struct NeighbourWorker {
 /// State carried between phases.
 #[derive(Default)]
 struct NeighbourWorkerState {
-    /// On an owner: the outgoing edges of each virtual worker's items, with one row per item.
-    lists: BTreeMap<u16, Arc<AdjacencyMatrix>>,
-    /// On an owner: the item numbering that `lists` uses.
+    /// On an owner: the outgoing edges of each counted virtual worker, as one block per virtual worker of the targets.
+    blocks: BTreeMap<u16, Vec<Bytes>>,
+    /// On an owner: the item numbering that `blocks` uses.
     numbering: Option<Arc<ItemNumbering>>,
-    /// On an owner: the summed user weights of every item, once they have been fetched.
-    item_weights: Option<Arc<Vec<u64>>>,
-    /// On a user worker: the fixed-point weight that each user adds to a pair, computed on first use.
-    user_weights: Arc<OnceLock<Vec<u64>>>,
+    /// On an owner: set by the first counting round.
+    weighting: Option<Arc<EdgeWeighting>>,
+    /// On a user worker: built on first use.
+    histories: Arc<OnceLock<HistoryIndex>>,
+    /// On a user worker: the counts that each owner requested last, so that a broken stream resumes without counting
+    /// again. The session's cache of blobs is not used, because it would hold a quarter of all pairs.
+    served_counts: BTreeMap<u64, ServedCounts>,
 }
 
-/// The number of sources per parallel task. It is small because the work per source varies widely.
-const SOURCES_PER_TASK: usize = 16;
+/// The encoded counts of some source items.
+#[derive(Default)]
+struct ServedCounts {
+    sources: Range<usize>,
+    chunks: Arc<OnceLock<Result<Vec<Bytes>, TrainError>>>,
+}
+
+/// Encoded blocks of edges, each with the node that sent it.
+type ReceivedBlocks = Vec<(u64, Bytes)>;
 
 #[async_trait]
 impl WorkerTrainer for NeighbourWorker {
     async fn run_phase(&self, phase: &EncodedMessage) -> Result<TrainResponse, TrainError> {
         let GraphRequest::Count { items, round } = phase.decode()?;
-        self.count_round(ItemNumbering::new(&items)?, round).await
+        self.count_round(Arc::new(ItemNumbering::new(&items)?), round).await
     }
 
     async fn serve_blob(&self, blob: &EncodedMessage) -> Result<BlobContent, TrainError> {
         match blob.decode()? {
-            GraphBlob::Pairs { virtual_worker } => self.serve_pairs(virtual_worker).await,
-            GraphBlob::Units => self.serve_item_weights().await,
-            GraphBlob::Neighbours => {
-                let counted = self.neighbour_lists()?;
-                let encode = move || pairs::encode(&counted.edges(|_| true));
-                self.session.cached_blob(GraphBlob::Neighbours, encode).await.map(BlobContent::from)
+            GraphBlob::Pairs { virtual_worker, first_item, item_count } => {
+                let first_item = first_item as usize;
+                self.serve_pairs(virtual_worker, first_item..first_item + item_count as usize).await
             }
-            GraphBlob::Weights { reader } => self.serve_edges_to(reader).await,
+            GraphBlob::UserWeightSums => {
+                let histories = self.histories()?;
+                let encode = move || Ok(wire::encode(&histories.index().user_weight_sums()));
+                self.session.cached_blob(GraphBlob::UserWeightSums, encode).await.map(BlobContent::from)
+            }
+            GraphBlob::Edges { virtual_worker } => self.own_blocks_to(virtual_worker).map(BlobContent::Chunks),
             GraphBlob::Fingerprints => self.serve_fingerprints(),
         }
     }
 
-    /// Serializes the neighbours of a virtual worker's items. They are empty if its round has not run yet.
+    /// Serializes the outgoing edges of a virtual worker's items. There are no blocks if its round has not run yet.
     fn checkpoint(&self, _: MatrixSide, virtual_worker: u16, _: u32) -> Result<Bytes, TrainError> {
-        let mut counted = self.neighbour_lists()?;
-        counted.lists.retain(|id, _| *id == virtual_worker);
-        Ok(pairs::encode(&counted.edges(|_| true))?.into())
+        self.numbering()?;
+        let blocks = self.state.lock().blocks.get(&virtual_worker).cloned().unwrap_or_default();
+        // This is the encoding of a list of byte strings, but serde would copy them one byte at a time.
+        let mut bytes = wire::encode(&blocks.len());
+        for block in blocks {
+            bytes.extend_from_slice(&wire::encode(&block.len()));
+            bytes.extend_from_slice(&block);
+        }
+        Ok(bytes.into())
     }
 
-    /// Restores the neighbours of the rounds that had completed.
+    /// Restores the edges of the rounds that had completed.
     async fn restore(
         &self,
         _: u32,
@@ -153,46 +166,40 @@ impl WorkerTrainer for NeighbourWorker {
         states: VirtualWorkerStates,
         numbering: ItemNumbering,
     ) -> Result<PartialSums, TrainError> {
-        let mut lists = BTreeMap::new();
-        for (virtual_worker, state) in states {
-            let range = numbering.range_for_virtual_worker(virtual_worker);
-            let node = self.session.node();
-            let mut rows = AdjacencyMatrix::new();
-            for (source, entries) in pairs::decode::<f32>(node, &state, numbering.item_count())? {
-                if !range.contains(&(source as usize)) {
-                    return Err(TrainError::Malformed {
-                        node,
-                        reason: "it contains neighbours of another virtual worker's items".into(),
-                    });
+        let node = self.session.node();
+        let work = move || -> Result<NeighbourWorkerState, TrainError> {
+            let mut restored = NeighbourWorkerState::default();
+            for (virtual_worker, state) in states {
+                let blocks = decode_checkpoint(node, &state, virtual_worker, &numbering).map_err(malformed)?;
+                if !blocks.is_empty() {
+                    restored.blocks.insert(virtual_worker, blocks);
                 }
-                pad_with_empty_rows(&mut rows, source as usize - range.start);
-                rows.push_row(entries);
             }
-            pad_with_empty_rows(&mut rows, range.len());
-            lists.insert(virtual_worker, Arc::new(rows));
-        }
-        *self.state.lock() =
-            NeighbourWorkerState { lists, numbering: Some(Arc::new(numbering)), ..NeighbourWorkerState::default() };
+            restored.numbering = Some(Arc::new(numbering));
+            Ok(restored)
+        };
+        let restored = self.session.compute(work).await??;
+        *self.state.lock() = restored;
         Ok(PartialSums::new())
     }
 
     /// Pulls the edges of all owners and ranks with the full weight matrix.
     async fn build_ranker(&self, numbering: &ItemNumbering) -> Result<Arc<dyn EvaluationRanker>, TrainError> {
-        let pulled = self.session.pull_from_owners(GraphBlob::Neighbours).await?;
+        let mut received = Vec::new();
+        for virtual_worker in 0..VIRTUAL_WORKERS {
+            let targets = numbering.range_for_virtual_worker(virtual_worker);
+            received.push((targets, self.fetch_blocks_to(virtual_worker).await?));
+        }
+
         let item_count = numbering.item_count();
-        let settings = self.settings;
+        let settings = self.pairing.settings(item_count);
         let work = move || -> Result<AdjacencyMatrix, TrainError> {
-            let mut rows = Vec::new();
-            for (node, blob) in pulled {
-                rows.extend(pairs::decode::<f32>(node, &blob, item_count)?);
+            let mut edges = Vec::new();
+            for (targets, blocks) in received {
+                decode_edges(&blocks, item_count, &targets, &mut edges)?;
             }
-            rows.sort_unstable_by_key(|(source, _)| *source);
-            let mut by_source = AdjacencyMatrix::new();
-            for (source, entries) in rows {
-                pad_with_empty_rows(&mut by_source, source as usize);
-                by_source.push_row(entries);
-            }
-            Ok(normalize_targets(&settings, &by_source, item_count))
+            graph::normalize_targets(&settings, &mut edges, &(0..item_count));
+            Ok(graph::matrix_by_source(&edges, item_count))
         };
         Ok(self.pairing.build_ranker(self.session.compute(work).await??))
     }
@@ -202,134 +209,163 @@ impl WorkerTrainer for NeighbourWorker {
     }
 
     async fn publish(&self, writer: PartWriter) -> Result<PublishedOutput, TrainError> {
-        let weights = self.fetch_incoming_weights().await?;
-        let parts = self.session.compute(move || write_parts(&writer, &weights)).await??;
-        Ok(PublishedOutput { parts, summary: Bytes::new() })
+        let numbering = self.numbering()?;
+        self.release_counting_state();
+        let fingerprint_blobs = self.session.pull_from_owners(GraphBlob::Fingerprints).await?;
+        let mut received = BTreeMap::new();
+        for (virtual_worker, _) in &writer.items.virtual_workers {
+            received.insert(*virtual_worker, self.fetch_blocks_to(*virtual_worker).await?);
+        }
+
+        let settings = self.pairing.settings(numbering.item_count());
+        let request = self.session.request.clone();
+        let work = move || {
+            let fingerprints = decode_fingerprints(fingerprint_blobs, &numbering, &request.assignment)?;
+            let received = Mutex::new(received);
+            writer.write_parts(|virtual_worker, rows| {
+                let blocks = received.lock().remove(&virtual_worker).unwrap_or_default();
+                let targets = numbering.range_for_virtual_worker(virtual_worker);
+                let mut edges = Vec::new();
+                decode_edges(&blocks, numbering.item_count(), &targets, &mut edges)?;
+                graph::normalize_targets(&settings, &mut edges, &targets);
+                let part = part::NeighbourPart {
+                    slots: PartWriter::slots(virtual_worker),
+                    items: PartItem::from_item_side(&writer.items, rows),
+                    neighbours: graph::edges_by_fingerprint(&edges, targets.start as u32, &fingerprints),
+                };
+                Ok((part.encode().map_err(part::PartFormatError::into_diverged)?, ()))
+            })
+        };
+        let stored = self.session.compute(work).await??;
+        Ok(PublishedOutput { parts: stored.into_iter().map(|(part, ())| part).collect(), summary: Bytes::new() })
     }
 }
 
 impl NeighbourWorker {
-    pub(crate) fn new(
-        settings: GraphFilterSettings,
-        pairing: Arc<dyn PairCounting>,
-        session: Arc<TrainingSession>,
-    ) -> Self {
-        Self { session, settings, pairing, state: Mutex::default() }
+    pub(crate) fn new(pairing: Arc<dyn PairCounting>, session: Arc<TrainingSession>) -> Self {
+        Self { session, pairing, state: Mutex::default() }
     }
 
     /// Computes the neighbours of this owner's items in the virtual workers that belong to `round`.
-    async fn count_round(&self, numbering: ItemNumbering, round: u16) -> Result<TrainResponse, TrainError> {
-        let positives = self.session.fetch_positive_counts(&numbering).await?;
-        let item_weights = match self.settings.item_norm {
-            ItemNorm::Weights => self.fetch_item_weights(&numbering).await?,
-            ItemNorm::Positives | ItemNorm::Length { .. } => Arc::default(),
-        };
-        let weighting = Arc::new(EdgeWeighting::new(&self.settings, &positives, &item_weights));
-
-        let assignment = &self.session.request.assignment;
-        let owned = WorkerAssignment::virtual_workers_on(&assignment.items, self.session.node());
+    async fn count_round(&self, numbering: Arc<ItemNumbering>, round: u16) -> Result<TrainResponse, TrainError> {
+        let weighting = self.weighting(&numbering).await?;
+        let owned = WorkerAssignment::virtual_workers_on(&self.session.request.assignment.items, self.session.node());
         for virtual_worker in owned.into_iter().filter(|virtual_worker| virtual_worker % COUNT_ROUNDS == round) {
-            let blob = GraphBlob::Pairs { virtual_worker };
-            let pulls = assignment
-                .user_nodes()
-                .into_iter()
-                .map(|node| async move { Ok::<_, TrainError>((node, self.session.pull(node, blob).await?)) });
-            let blobs = try_join_all(pulls).await?;
-
-            let sources = numbering.range_for_virtual_worker(virtual_worker);
-            let item_count = numbering.item_count();
-            let threads = self.session.threads();
-            let weighting = weighting.clone();
-            let work = move || -> Result<AdjacencyMatrix, TrainError> {
-                let counts = group_counts_by_source(blobs, &sources, item_count)?;
-                Ok(select_neighbours(&weighting, threads, item_count, sources.start, counts))
-            };
-            let lists = self.session.compute(work).await??;
+            let blocks = self.count_virtual_worker(virtual_worker, &numbering, weighting.clone()).await?;
             if self.session.stop.load(Ordering::Relaxed) {
                 return Err(TrainError::Cancelled);
             }
-            self.state.lock().lists.insert(virtual_worker, Arc::new(lists));
+            self.state.lock().blocks.insert(virtual_worker, blocks);
         }
-        self.state.lock().numbering = Some(Arc::new(numbering));
+        self.state.lock().numbering = Some(numbering);
         Ok(self.session.exchanged_response())
     }
 
-    /// Returns the summed user weights of every item. They are fetched from the user workers once per run.
-    async fn fetch_item_weights(&self, numbering: &ItemNumbering) -> Result<Arc<Vec<u64>>, TrainError> {
-        let cached = self.state.lock().item_weights.clone();
-        if let Some(weights) = cached {
-            return Ok(weights);
+    /// Returns the outgoing edges of a virtual worker's items, as one block per virtual worker of the targets.
+    async fn count_virtual_worker(
+        &self,
+        virtual_worker: u16,
+        numbering: &ItemNumbering,
+        weighting: Arc<EdgeWeighting>,
+    ) -> Result<Vec<Bytes>, TrainError> {
+        let user_nodes = self.session.request.assignment.user_nodes();
+        let histories = if user_nodes.contains(&self.session.node()) { Some(self.histories()?) } else { None };
+        if histories.as_ref().is_some_and(|histories| histories.item_count != numbering.item_count()) {
+            return Err(TrainError::Invalid("the items were located with a different numbering".into()));
         }
+        let sources = numbering.range_for_virtual_worker(virtual_worker);
+        let blob =
+            GraphBlob::Pairs { virtual_worker, first_item: sources.start as u32, item_count: sources.len() as u32 };
+        let received = self.pull_from_others(user_nodes, blob).await?;
 
-        let mut weights = vec![0u64; numbering.item_count()];
+        let target_ranges: Vec<_> = (0..VIRTUAL_WORKERS).map(|id| numbering.range_for_virtual_worker(id)).collect();
+        let threads = self.session.threads();
+        let work = move || {
+            let histories = histories.as_ref().map(LocalHistories::index);
+            let received: Vec<(u64, &[u8])> = received.iter().map(|(node, bytes)| (*node, &bytes[..])).collect();
+            let edges =
+                graph::select_neighbours(threads, &weighting, &sources, histories, &received).map_err(malformed)?;
+            into_bytes(graph::encode_blocks(&edges, &target_ranges))
+        };
+        self.session.compute(work).await?
+    }
+
+    /// Pulls `blob` from each of `nodes` except this one.
+    async fn pull_from_others(&self, nodes: Vec<u64>, blob: GraphBlob) -> Result<Vec<(u64, Bytes)>, TrainError> {
+        let others = nodes.into_iter().filter(|node| *node != self.session.node());
+        try_join_all(others.map(|node| async move { Ok((node, self.session.pull(node, blob).await?)) })).await
+    }
+
+    /// Returns the weighting of this run. The first call fetches what it needs from the other workers.
+    async fn weighting(&self, numbering: &ItemNumbering) -> Result<Arc<EdgeWeighting>, TrainError> {
+        let cached = self.state.lock().weighting.clone();
+        if let Some(weighting) = cached.filter(|weighting| weighting.item_count() == numbering.item_count()) {
+            return Ok(weighting);
+        }
+        let positives = self.session.fetch_positive_counts(numbering).await?;
+        let settings = self.pairing.settings(numbering.item_count());
+        let user_weight_sums = match settings.item_norm {
+            ItemNorm::Weights => self.fetch_user_weight_sums(numbering.item_count()).await?,
+            ItemNorm::Positives | ItemNorm::Length { .. } => Vec::new(),
+        };
+        let work = move || Arc::new(EdgeWeighting::new(&settings, &positives, &user_weight_sums));
+        let weighting = self.session.compute(work).await?;
+        self.state.lock().weighting = Some(weighting.clone());
+        Ok(weighting)
+    }
+
+    /// Returns, for each item, the summed weights of its users on all workers.
+    async fn fetch_user_weight_sums(&self, item_count: usize) -> Result<Vec<u64>, TrainError> {
+        let mut totals = vec![0u64; item_count];
         for node in self.session.request.assignment.user_nodes() {
-            let blob = self.session.pull(node, GraphBlob::Units).await?;
-            for (item, weight) in
-                pairs::decode::<u64>(node, &blob, weights.len())?.into_iter().flat_map(|(_, entries)| entries)
-            {
-                weights[item as usize] = weights[item as usize].saturating_add(weight);
+            let blob = self.session.pull(node, GraphBlob::UserWeightSums).await?;
+            let Some(sums) = decode_exact::<Vec<u64>>(&blob).ok().filter(|sums| sums.len() == item_count) else {
+                return Err(TrainError::Malformed { node, reason: "wrong number of user weight sums".into() });
+            };
+            for (total, sum) in totals.iter_mut().zip(sums) {
+                *total = total.saturating_add(sum);
             }
         }
-        let weights = Arc::new(weights);
-        self.state.lock().item_weights = Some(weights.clone());
-        Ok(weights)
+        Ok(totals)
+    }
+
+    /// Returns the histories of this worker's users. Fails until the items are located.
+    fn histories(&self) -> Result<LocalHistories, TrainError> {
+        Ok(LocalHistories {
+            users: self.session.users()?,
+            item_numbers: self.session.item_numbers()?,
+            item_count: self.session.item_owners()?.item_count(),
+            pairing: self.pairing.clone(),
+            index: self.state.lock().histories.clone(),
+        })
+    }
+
+    /// Frees the memory that only the counting rounds need.
+    fn release_counting_state(&self) {
+        let mut state = self.state.lock();
+        state.weighting = None;
+        state.histories = Arc::default();
+        state.served_counts.clear();
     }
 
     /// Serves [`GraphBlob::Pairs`].
-    async fn serve_pairs(&self, virtual_worker: u16) -> Result<BlobContent, TrainError> {
-        if virtual_worker >= VIRTUAL_WORKERS {
-            return Err(TrainError::Invalid(format!("there is no virtual worker {virtual_worker}")));
+    async fn serve_pairs(&self, virtual_worker: u16, sources: Range<usize>) -> Result<BlobContent, TrainError> {
+        let owner = self.owner(virtual_worker)?;
+        let histories = self.histories()?;
+        if sources.end > histories.item_count {
+            return Err(TrainError::Invalid(format!("the model has no item number {}", sources.end - 1)));
         }
-        let pairing = self.pairing.clone();
-        let threads = self.session.threads();
-        self.serve_user_counts(GraphBlob::Pairs { virtual_worker }, move |side, user_weights, item_numbers| {
-            count_pairs(&*pairing, side, user_weights, item_numbers, threads, virtual_worker)
-        })
-        .await
-    }
-
-    /// Serves [`GraphBlob::Units`].
-    async fn serve_item_weights(&self) -> Result<BlobContent, TrainError> {
-        self.serve_user_counts(GraphBlob::Units, |side, user_weights, item_numbers| {
-            vec![(0, sum_user_weights_by_item(side, user_weights, item_numbers))]
-        })
-        .await
-    }
-
-    /// Serves the lists that `count(users, user_weights, item_numbers)` computes on the compute thread.
-    async fn serve_user_counts(
-        &self,
-        blob: GraphBlob,
-        count: impl FnOnce(&UserSide, &[u64], &[u32]) -> SparseLists<u64> + Send + 'static,
-    ) -> Result<BlobContent, TrainError> {
-        let users = self.session.users()?;
-        let item_numbers = self.session.item_numbers()?;
-        let item_count = self.session.item_owners()?.item_count();
-        let settings = self.settings;
-        let user_weights = self.state.lock().user_weights.clone();
-        let encode = move || {
-            let user_weights = user_weights.get_or_init(|| compute_user_weights(&users.side, &settings, item_count));
-            pairs::encode(&count(&users.side, user_weights, &item_numbers))
-        };
-        self.session.cached_blob(blob, encode).await.map(BlobContent::from)
-    }
-
-    /// Serves [`GraphBlob::Weights`].
-    async fn serve_edges_to(&self, reader: u64) -> Result<BlobContent, TrainError> {
-        let assignment = &self.session.request.assignment;
-        if !assignment.items.contains(&reader) {
-            return Err(unknown_worker(reader));
-        }
-        let counted = self.neighbour_lists()?;
-        let reader_items = counted.numbering.numbers_for_owner(assignment, reader);
-        let encode = move || {
-            let mut is_owned_by_reader = vec![false; counted.numbering.item_count()];
-            for item in reader_items {
-                is_owned_by_reader[item as usize] = true;
+        let chunks = {
+            let mut state = self.state.lock();
+            let served = state.served_counts.entry(owner).or_default();
+            if served.sources != sources {
+                *served = ServedCounts { sources: sources.clone(), chunks: Arc::default() };
             }
-            pairs::encode(&counted.edges(|target| is_owned_by_reader[target as usize]))
+            served.chunks.clone()
         };
-        self.session.cached_blob(GraphBlob::Weights { reader }, encode).await.map(BlobContent::from)
+        let threads = self.session.threads();
+        let count = move || into_bytes(graph::encode_counts(threads, histories.index(), &sources));
+        self.session.compute(move || chunks.get_or_init(count).clone()).await?.map(BlobContent::Chunks)
     }
 
     /// Serves [`GraphBlob::Fingerprints`].
@@ -341,91 +377,94 @@ impl NeighbourWorker {
         }))
     }
 
-    fn neighbour_lists(&self) -> Result<CountedNeighbours, TrainError> {
-        let state = self.state.lock();
-        let Some(numbering) = state.numbering.clone() else {
-            return Err(TrainError::out_of_order("read neighbours", "no counting round has run yet"));
-        };
-        Ok(CountedNeighbours { numbering, lists: state.lists.clone() })
+    /// Returns the node that owns the items of a virtual worker.
+    fn owner(&self, virtual_worker: u16) -> Result<u64, TrainError> {
+        let owner = self.session.request.assignment.items.get(usize::from(virtual_worker));
+        owner.copied().ok_or_else(|| TrainError::Invalid(format!("there is no virtual worker {virtual_worker}")))
     }
 
-    /// Pulls the edges that point to this owner's items and normalizes them per target. Returns them sorted by the
-    /// target's row on this owner.
-    async fn fetch_incoming_weights(&self) -> Result<Vec<NeighbourWeight>, TrainError> {
-        let numbering = self.neighbour_lists()?.numbering;
-        let reader = self.session.node();
-        let fingerprint_blobs = self.session.pull_from_owners(GraphBlob::Fingerprints).await?;
-        let edge_blobs = self.session.pull_from_owners(GraphBlob::Weights { reader }).await?;
-
-        let settings = self.settings;
-        let request = self.session.request.clone();
-        let work = move || -> Result<Vec<NeighbourWeight>, TrainError> {
-            let fingerprints = decode_fingerprints(fingerprint_blobs, &numbering, &request.assignment)?;
-            let owned_items = numbering.numbers_for_owner(&request.assignment, reader);
-            let by_target = group_edges_by_target(edge_blobs, &owned_items, numbering.item_count())?;
-
-            let mut weights = Vec::new();
-            for (target_index, mut edges) in (0..).zip(by_target) {
-                // Sort by source, so that the sum in the normalization does not depend on the worker assignment.
-                edges.sort_unstable_by_key(|(source, _)| *source);
-                settings.normalize_target(&mut edges);
-                for (source, weight) in edges {
-                    weights.push(NeighbourWeight { source: fingerprints[source as usize], target_index, weight });
-                }
-            }
-            Ok(weights)
-        };
-        self.session.compute(work).await?
+    /// Returns the numbering of the counted edges. Fails before the first round.
+    fn numbering(&self) -> Result<Arc<ItemNumbering>, TrainError> {
+        let numbering = self.state.lock().numbering.clone();
+        numbering.ok_or_else(|| TrainError::out_of_order("read neighbours", "no counting round has run yet"))
     }
-}
 
-/// The neighbour lists that an owner has computed.
-struct CountedNeighbours {
-    numbering: Arc<ItemNumbering>,
-    /// The outgoing edges of each virtual worker's items.
-    lists: BTreeMap<u16, Arc<AdjacencyMatrix>>,
-}
+    /// Returns the blocks of edges from this owner's items to those of a virtual worker.
+    fn own_blocks_to(&self, virtual_worker: u16) -> Result<Vec<Bytes>, TrainError> {
+        self.owner(virtual_worker)?;
+        self.numbering()?;
+        Ok(self.state.lock().blocks.values().map(|blocks| blocks[usize::from(virtual_worker)].clone()).collect())
+    }
 
-impl CountedNeighbours {
-    /// Returns the edges whose target passes `include_target`, omitting sources that have none.
-    fn edges(&self, include_target: impl Fn(u32) -> bool) -> SparseLists<f32> {
-        let mut edges = SparseLists::new();
-        for (virtual_worker, matrix) in &self.lists {
-            for (source, row) in self.numbering.range_for_virtual_worker(*virtual_worker).zip(0..matrix.row_count()) {
-                let (targets, weights) = matrix.row(row);
-                let entries = targets.iter().copied().zip(weights.iter().copied());
-                let entries: Vec<_> = entries.filter(|(target, _)| include_target(*target)).collect();
-                if !entries.is_empty() {
-                    edges.push((source as u32, entries));
-                }
-            }
+    /// Returns the blocks of all edges that point to the items of a virtual worker. Local blocks are not copied.
+    async fn fetch_blocks_to(&self, virtual_worker: u16) -> Result<ReceivedBlocks, TrainError> {
+        let node = self.session.node();
+        let assignment = &self.session.request.assignment;
+        let mut blocks = self.pull_from_others(assignment.item_nodes(), GraphBlob::Edges { virtual_worker }).await?;
+        if assignment.items.contains(&node) {
+            blocks.extend(self.own_blocks_to(virtual_worker)?.into_iter().map(|block| (node, block)));
         }
-        edges
+        Ok(blocks)
     }
 }
 
-/// The (target, count) lists of one source item, one from each user worker that references it.
-type SourceCounts = Vec<Vec<(u32, u64)>>;
-
-/// Decodes the user workers' [`GraphBlob::Pairs`] and returns the counts of each item in `sources`.
-fn group_counts_by_source(
-    blobs: Vec<(u64, Bytes)>,
-    sources: &Range<usize>,
+/// The histories of a worker's users, in a form that can be moved to the compute thread.
+struct LocalHistories {
+    users: Arc<WorkerUsers>,
+    item_numbers: Arc<Vec<u32>>,
     item_count: usize,
-) -> Result<Vec<SourceCounts>, TrainError> {
-    let mut counts = vec![SourceCounts::new(); sources.len()];
-    for (node, blob) in blobs {
-        for (source, entries) in pairs::decode::<u64>(node, &blob, item_count)? {
-            if !sources.contains(&(source as usize)) {
-                return Err(TrainError::Malformed {
-                    node,
-                    reason: "it contains counts of an item that was not requested".into(),
-                });
-            }
-            counts[source as usize - sources.start].push(entries);
-        }
+    pairing: Arc<dyn PairCounting>,
+    index: Arc<OnceLock<HistoryIndex>>,
+}
+
+impl LocalHistories {
+    /// Returns the index. The first call of a run builds it.
+    fn index(&self) -> &HistoryIndex {
+        self.index.get_or_init(|| self.pairing.index_histories(&self.users.side, &self.item_numbers, self.item_count))
     }
-    Ok(counts)
+}
+
+fn malformed(error: MalformedData) -> TrainError {
+    TrainError::Malformed { node: error.sender, reason: error.to_string() }
+}
+
+fn into_bytes(encoded: Result<Vec<Vec<u8>>, postcard::Error>) -> Result<Vec<Bytes>, TrainError> {
+    let buffers = encoded.map_err(|error| TrainError::Internal(format!("cannot encode item pairs: {error}")))?;
+    Ok(buffers.into_iter().map(Bytes::from).collect())
+}
+
+/// Appends the edges of `blocks`, which point to `targets`, to `edges`.
+fn decode_edges(
+    blocks: &ReceivedBlocks,
+    item_count: usize,
+    targets: &Range<usize>,
+    edges: &mut Vec<NumberedEdge>,
+) -> Result<(), TrainError> {
+    for (node, bytes) in blocks {
+        graph::decode_blocks(*node, bytes, &(0..item_count), targets, edges).map_err(malformed)?;
+    }
+    Ok(())
+}
+
+/// Decodes and validates the blocks in the checkpoint of a virtual worker.
+fn decode_checkpoint(
+    node: u64,
+    state: &[u8],
+    virtual_worker: u16,
+    numbering: &ItemNumbering,
+) -> Result<Vec<Bytes>, MalformedData> {
+    let Ok((blocks, [])) = postcard::take_from_bytes::<Vec<&[u8]>>(state) else {
+        return Err(MalformedData { sender: node });
+    };
+    if !blocks.is_empty() && blocks.len() != usize::from(VIRTUAL_WORKERS) {
+        return Err(MalformedData { sender: node });
+    }
+    let sources = numbering.range_for_virtual_worker(virtual_worker);
+    for (target_virtual_worker, block) in (0..).zip(&blocks) {
+        let targets = numbering.range_for_virtual_worker(target_virtual_worker);
+        graph::decode_blocks(node, block, &sources, &targets, &mut Vec::new())?;
+    }
+    Ok(blocks.into_iter().map(Bytes::copy_from_slice).collect())
 }
 
 /// Decodes the owners' [`GraphBlob::Fingerprints`] into one table by item number.
@@ -445,138 +484,4 @@ fn decode_fingerprints(
         }
     }
     Ok(fingerprints)
-}
-
-/// Decodes the owners' [`GraphBlob::Weights`] and returns the (source, weight) pairs of each item in `targets`.
-fn group_edges_by_target(
-    blobs: Vec<(u64, Bytes)>,
-    targets: &[u32],
-    item_count: usize,
-) -> Result<Vec<Vec<(u32, f32)>>, TrainError> {
-    let mut row_indexes = vec![u32::MAX; item_count];
-    for (row, item) in (0..).zip(targets) {
-        row_indexes[*item as usize] = row;
-    }
-
-    let mut by_target = vec![Vec::new(); targets.len()];
-    for (node, blob) in blobs {
-        for (source, entries) in pairs::decode::<f32>(node, &blob, item_count)? {
-            for (target, weight) in entries {
-                let Some(edges) = by_target.get_mut(row_indexes[target as usize] as usize) else {
-                    return Err(TrainError::Malformed {
-                        node,
-                        reason: "it contains an edge to an item that another worker owns".into(),
-                    });
-                };
-                edges.push((source, weight));
-            }
-        }
-    }
-    Ok(by_target)
-}
-
-fn pad_with_empty_rows(matrix: &mut AdjacencyMatrix, row_count: usize) {
-    while matrix.row_count() < row_count {
-        matrix.push_row([]);
-    }
-}
-
-/// Returns the fixed-point weight that each of this worker's users adds to a pair.
-fn compute_user_weights(side: &UserSide, settings: &GraphFilterSettings, item_count: usize) -> Vec<u64> {
-    (0..side.adjacency.row_count())
-        .map(|user| settings.user_pair_weight(side.adjacency.row(user).0.len(), item_count))
-        .collect()
-}
-
-/// Returns (item number, summed weight of its users) for each referenced item that is in the model.
-fn sum_user_weights_by_item(side: &UserSide, user_weights: &[u64], item_numbers: &[u32]) -> Vec<(u32, u64)> {
-    let mut sums = Vec::new();
-    for (item, &number) in item_numbers.iter().enumerate() {
-        if number != u32::MAX {
-            let users = side.by_item.row(item).0;
-            sums.push((number, users.iter().fold(0u64, |sum, user| sum.saturating_add(user_weights[*user as usize]))));
-        }
-    }
-    sums
-}
-
-/// Counts the co-occurrences of this worker's referenced items in one virtual worker, by global item number.
-fn count_pairs(
-    pairing: &dyn PairCounting,
-    side: &UserSide,
-    user_weights: &[u64],
-    item_numbers: &[u32],
-    threads: usize,
-    virtual_worker: u16,
-) -> SparseLists<u64> {
-    let sources: Vec<usize> =
-        side.referenced_item_range(virtual_worker).filter(|item| item_numbers[*item] != u32::MAX).collect();
-    let mut lists: SparseLists<u64> = sources.iter().map(|item| (item_numbers[*item], Vec::new())).collect();
-    let tasks = lists.chunks_mut(SOURCES_PER_TASK).zip(sources.chunks(SOURCES_PER_TASK)).collect();
-    parallel::for_each(
-        threads,
-        tasks,
-        || CooccurrenceCounter::new(side.referenced_items.len()),
-        |counter, (lists, sources)| {
-            for ((_, sums), item) in lists.iter_mut().zip(sources) {
-                let counted = pairing.count(counter, side, user_weights, *item as u32);
-                // Referenced items and item numbers have the same order, so the list stays sorted.
-                *sums = counted.into_iter().map(|(target, sum)| (item_numbers[target as usize], sum)).collect();
-            }
-        },
-    );
-    lists.retain(|(_, sums)| !sums.is_empty());
-    lists
-}
-
-/// Merges the counts of consecutive sources, starting at item `first_source`, and keeps each one's strongest
-/// neighbours.
-fn select_neighbours(
-    weighting: &EdgeWeighting,
-    threads: usize,
-    item_count: usize,
-    first_source: usize,
-    counts: Vec<SourceCounts>,
-) -> AdjacencyMatrix {
-    let mut lists = vec![Vec::new(); counts.len()];
-    let tasks = lists.chunks_mut(SOURCES_PER_TASK).zip(counts.chunks(SOURCES_PER_TASK)).enumerate().collect();
-    parallel::for_each(
-        threads,
-        tasks,
-        || CooccurrenceCounter::new(item_count),
-        |counter, (task, (lists, counts))| {
-            for ((source, list), counts) in (first_source + task * SOURCES_PER_TASK..).zip(lists).zip(counts) {
-                *list = weighting.neighbours(source as u32, &counter.merge(counts));
-            }
-        },
-    );
-    let mut rows = AdjacencyMatrix::new();
-    for list in lists {
-        rows.push_row(list);
-    }
-    rows
-}
-
-/// Writes this owner's parts. `weights` must be sorted by the target's row on this owner.
-fn write_parts(writer: &PartWriter, weights: &[NeighbourWeight]) -> Result<Vec<PublishedPart>, TrainError> {
-    let stored = writer.write_parts(|virtual_worker, range| {
-        let start = weights.partition_point(|edge| (edge.target_index as usize) < range.start);
-        let end = weights.partition_point(|edge| (edge.target_index as usize) < range.end);
-        let mut neighbours = weights[start..end].to_vec();
-        for edge in &mut neighbours {
-            edge.target_index -= range.start as u32;
-        }
-        // If two sources have the same fingerprint, the larger weight wins.
-        neighbours.sort_unstable_by(|a, b| {
-            (a.source, a.target_index).cmp(&(b.source, b.target_index)).then(b.weight.total_cmp(&a.weight))
-        });
-        neighbours.dedup_by_key(|neighbour| (neighbour.source, neighbour.target_index));
-        let part = part::NeighbourPart {
-            slots: PartWriter::slots(virtual_worker),
-            items: PartItem::from_item_side(&writer.items, range),
-            neighbours,
-        };
-        Ok((part.encode().map_err(part::PartFormatError::into_diverged)?, ()))
-    })?;
-    Ok(stored.into_iter().map(|(part, ())| part).collect())
 }

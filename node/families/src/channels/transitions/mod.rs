@@ -12,12 +12,12 @@ mod model;
 
 pub use channel::TransitionsChannel;
 
-use crate::channels::graph::NeighbourDriver;
 use crate::channels::graph::memory::estimate_neighbour_memory;
 use crate::channels::graph::worker::{NeighbourWorker, PairCounting};
+use crate::channels::graph::{NeighbourDriver, default_neighbours};
 use crate::part::{self, GlobalPart};
 use docent_model::AdjacencyMatrix;
-use docent_model::graph::{CooccurrenceCounter, GraphFilterSettings};
+use docent_model::graph::{FIXED_POINT_ONE, GraphFilterSettings, HistoryIndex, PairWeights};
 use docent_serving::algorithm::{ServableAlgorithm, ServingModel};
 use docent_train::TrainError;
 use docent_train::algorithm::{DriverTrainer, EvaluationRanker, TrainableAlgorithm, WorkerTrainer};
@@ -26,10 +26,10 @@ use docent_train::message::OpenSessionRequest;
 use docent_train::timeline::UserTimeline;
 use docent_train::user_side::UserSide;
 use docent_train::worker::TrainingSession;
-use docent_types::training::SettingDefault::Fixed;
+use docent_types::training::SettingDefault::{Fixed, Unset};
 use docent_types::training::{AlgorithmSettings, AlgorithmSpec, SettingsTable, integer, number, positive};
 use model::TransitionsModel;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 docent_types::settings! {
     /// Defaults were chosen on the last training item of each user of amazon-grocery and ml-latest-small.
@@ -47,7 +47,18 @@ docent_types::settings! {
         /// Down-weights popular recommended items: weights are divided by their likes to this power
         target_exponent: f32 = number(0.0, 2.0), Fixed("0");
         /// Number of strongest neighbours kept per item
-        neighbours: u32 = integer(1, 10_000), Fixed("200");
+        neighbours: Option<u32> = integer(1, 10_000), Unset("5 million / items, but from 50 to 200");
+    }
+}
+
+/// The default number of neighbours in a large catalog. It halves the edges, and lowered NDCG@20 by at most 0.3 % on
+/// four datasets, and by 2.5 % on one with only 610 users.
+const MIN_DEFAULT_NEIGHBOURS: u32 = 50;
+
+impl TransitionsOptions {
+    /// Returns the number of neighbours per item in a model of `item_count` items.
+    fn neighbours_for(&self, item_count: usize) -> u32 {
+        self.neighbours.unwrap_or(default_neighbours(MIN_DEFAULT_NEIGHBOURS, item_count))
     }
 }
 
@@ -83,8 +94,9 @@ impl TrainableAlgorithm for TransitionsAlgorithm {
 
     fn estimate_memory(&self, settings: &AlgorithmSettings, share: &WorkerShare) -> Result<MemoryEstimate, TrainError> {
         let options = TransitionsOptions::read(settings)?;
+        let neighbours = options.neighbours_for(share.total_items as usize);
         // A like pairs its item with those in the window before it and in the window after it.
-        Ok(estimate_neighbour_memory(share, options.neighbours, 2.0 * f64::from(options.window)))
+        Ok(estimate_neighbour_memory(share, neighbours, 2.0 * f64::from(options.window)))
     }
 
     fn needs_event_order(&self) -> bool {
@@ -97,18 +109,10 @@ fn build_worker(
     orders_by_id: bool,
     session: Arc<TrainingSession>,
 ) -> Result<Arc<dyn WorkerTrainer>, TrainError> {
-    let TransitionsOptions { source_exponent, target_exponent, neighbours, .. } = options;
-    let settings = GraphFilterSettings {
-        user_exponent: 0.0,
-        source_exponent,
-        target_exponent,
-        power: 1.0,
-        neighbours,
-        ..GraphFilterSettings::default()
-    };
-    settings.validate()?;
-    let counting = TransitionCounting { options, orders_by_id, sequences: OnceLock::new() };
-    Ok(Arc::new(NeighbourWorker::new(settings, Arc::new(counting), session)))
+    let counting = TransitionCounting { options, orders_by_id };
+    // The number of items affects only the default number of neighbours, which is always valid.
+    counting.settings(0).validate()?;
+    Ok(Arc::new(NeighbourWorker::new(Arc::new(counting), session)))
 }
 
 impl ServableAlgorithm for TransitionsAlgorithm {
@@ -134,8 +138,6 @@ struct TransitionCounting {
     options: TransitionsOptions,
     /// If true, a history whose timestamps are all equal is ordered by item id. If false, it is ignored.
     orders_by_id: bool,
-    /// Each user's items, oldest first.
-    sequences: OnceLock<Vec<Vec<u32>>>,
 }
 
 impl TransitionCounting {
@@ -147,31 +149,29 @@ impl TransitionCounting {
 }
 
 impl PairCounting for TransitionCounting {
-    fn count(
-        &self,
-        counter: &mut CooccurrenceCounter,
-        side: &UserSide,
-        user_weights: &[u64],
-        source: u32,
-    ) -> Vec<(u32, u64)> {
-        let sequences =
-            self.sequences.get_or_init(|| (0..user_weights.len()).map(|user| self.sequence(side, user)).collect());
-        for user in side.by_item.row(source as usize).0 {
-            let sequence = &sequences[*user as usize];
-            let mut weight = user_weights[*user as usize] as f64;
-            let Some(source_index) = sequence.iter().position(|item| *item == source) else { continue };
-            for step in 1..=usize::from(self.options.window) {
-                // Truncating to integers makes the sums independent of the worker assignment.
-                if let Some(later) = sequence.get(source_index + step) {
-                    counter.add(*later, weight as u64);
-                }
-                if let Some(earlier) = source_index.checked_sub(step) {
-                    counter.add(sequence[earlier], (weight * self.options.backward) as u64);
-                }
-                weight *= self.options.decay;
-            }
+    fn settings(&self, item_count: usize) -> GraphFilterSettings {
+        GraphFilterSettings {
+            source_exponent: self.options.source_exponent,
+            target_exponent: self.options.target_exponent,
+            power: 1.0,
+            neighbours: self.options.neighbours_for(item_count),
+            ..GraphFilterSettings::default()
         }
-        counter.take()
+    }
+
+    fn index_histories(&self, side: &UserSide, item_numbers: &[u32], item_count: usize) -> HistoryIndex {
+        let mut later = Vec::new();
+        let mut earlier = Vec::new();
+        let mut weight = FIXED_POINT_ONE;
+        for _ in 0..self.options.window {
+            // Truncating to integers makes the sums independent of the worker assignment.
+            later.push(weight as u64);
+            earlier.push((weight * self.options.backward) as u64);
+            weight *= self.options.decay;
+        }
+        let mut histories = (0..side.adjacency.row_count())
+            .map(|user| self.sequence(side, user).into_iter().map(|item| item_numbers[item as usize]).collect());
+        HistoryIndex::new(&mut histories, item_count, PairWeights::ByDistance { later, earlier })
     }
 
     fn build_ranker(&self, by_source: AdjacencyMatrix) -> Arc<dyn EvaluationRanker> {

@@ -1,0 +1,346 @@
+//! Counts how strongly one source item occurs together with every other item.
+//!
+//! The pairs of all sources together are far too many to store, so they are counted for one source at a time. Only the
+//! sums that another worker needs are encoded, by [`encode_counts`].
+
+use super::{EdgeWeighting, MalformedData, NumberedEdge};
+use crate::parallel;
+use std::ops::Range;
+
+/// The number of sources per parallel task. It is small because the work per source varies widely.
+const SOURCES_PER_TASK: usize = 32;
+
+/// Defines which pairs of a history count, and how much. Weights are in units of 2^-32.
+#[derive(Debug)]
+pub enum PairWeights {
+    /// Every pair counts, with the weight of its user. There is one weight per history.
+    PerUser(Vec<u64>),
+    /// Only items that are close together in a history count. Entry `n` is the weight of a distance of `n + 1`.
+    ByDistance {
+        /// The weights of the items after the source.
+        later: Vec<u64>,
+        /// The weights of the items before the source.
+        earlier: Vec<u64>,
+    },
+}
+
+/// The place of an item in a history.
+#[derive(Debug, Clone, Copy, Default)]
+struct Occurrence {
+    user: u32,
+    position: u32,
+}
+
+/// One worker's histories, with an index from each item to its places in them. It takes 12 bytes per positive.
+#[derive(Debug)]
+pub struct HistoryIndex {
+    /// All histories, one after another.
+    items: Vec<u32>,
+    /// The start of each history in `items`, then the end of the last.
+    history_starts: Vec<usize>,
+    /// The occurrences, grouped by item.
+    occurrences: Vec<Occurrence>,
+    /// The start of each item's group in `occurrences`, then the end of the last.
+    occurrence_starts: Vec<usize>,
+    weights: PairWeights,
+}
+
+impl HistoryIndex {
+    /// Indexes histories, each of which holds distinct item numbers.
+    ///
+    /// # Panics
+    /// Panics if an item number is not below `item_count`.
+    #[must_use]
+    pub fn new(histories: &mut dyn Iterator<Item = Vec<u32>>, item_count: usize, weights: PairWeights) -> Self {
+        let mut items = Vec::new();
+        let mut history_starts = vec![0];
+        for history in histories {
+            items.extend(history);
+            history_starts.push(items.len());
+        }
+        items.shrink_to_fit();
+
+        let mut occurrence_starts = vec![0; item_count + 1];
+        for item in &items {
+            occurrence_starts[*item as usize + 1] += 1;
+        }
+        for item in 0..item_count {
+            occurrence_starts[item + 1] += occurrence_starts[item];
+        }
+        let mut next_free = occurrence_starts.clone();
+        let mut occurrences = vec![Occurrence::default(); items.len()];
+        for (user, bounds) in (0..).zip(history_starts.windows(2)) {
+            for (position, item) in (0..).zip(&items[bounds[0]..bounds[1]]) {
+                let index = &mut next_free[*item as usize];
+                occurrences[*index] = Occurrence { user, position };
+                *index += 1;
+            }
+        }
+        Self { items, history_starts, occurrences, occurrence_starts, weights }
+    }
+
+    /// Returns the number of items in the model.
+    #[must_use]
+    pub fn item_count(&self) -> usize {
+        self.occurrence_starts.len() - 1
+    }
+
+    /// Returns, for each item, the sum of its users' weights. The sums are 0 if pairs are weighted by distance.
+    #[must_use]
+    pub fn user_weight_sums(&self) -> Vec<u64> {
+        let mut sums = vec![0u64; self.item_count()];
+        if let PairWeights::PerUser(weights) = &self.weights {
+            for (user, weight) in (0..).zip(weights) {
+                for item in self.history(user) {
+                    sums[*item as usize] = sums[*item as usize].saturating_add(*weight);
+                }
+            }
+        }
+        sums
+    }
+
+    fn history(&self, user: u32) -> &[u32] {
+        &self.items[self.history_starts[user as usize]..self.history_starts[user as usize + 1]]
+    }
+
+    fn occurrences(&self, item: u32) -> &[Occurrence] {
+        &self.occurrences[self.occurrence_starts[item as usize]..self.occurrence_starts[item as usize + 1]]
+    }
+}
+
+/// Accumulates the co-occurrence sums of one source item at a time, reusing its buffers between sources.
+#[derive(Debug)]
+struct CooccurrenceCounter {
+    sums: Vec<u64>,
+    /// The first `touched_count` entries are the items whose sum is not 0. There is one spare entry after all items.
+    touched: Vec<u32>,
+    touched_count: usize,
+    taken: Vec<(u32, u64)>,
+}
+
+impl CooccurrenceCounter {
+    /// Creates a counter for the items `0..item_count`.
+    fn new(item_count: usize) -> Self {
+        Self { sums: vec![0; item_count], touched: vec![0; item_count + 1], touched_count: 0, taken: Vec::new() }
+    }
+
+    /// Adds the pairs that `source` forms in the given histories.
+    fn count(&mut self, histories: &HistoryIndex, source: u32) {
+        for occurrence in histories.occurrences(source) {
+            let history = histories.history(occurrence.user);
+            match &histories.weights {
+                PairWeights::PerUser(weights) => {
+                    let weight = weights[occurrence.user as usize];
+                    for item in history {
+                        if *item != source {
+                            self.add(*item, weight);
+                        }
+                    }
+                }
+                PairWeights::ByDistance { later, earlier } => {
+                    let position = occurrence.position as usize;
+                    for step in 0..later.len().min(history.len() - position - 1) {
+                        self.add(history[position + step + 1], later[step]);
+                    }
+                    for step in 0..earlier.len().min(position) {
+                        self.add(history[position - step - 1], earlier[step]);
+                    }
+                }
+            }
+        }
+    }
+
+    /// Returns the (item, sum) pairs that were accumulated since the last call, in no particular order.
+    fn take(&mut self) -> &[(u32, u64)] {
+        let touched = &self.touched[..std::mem::take(&mut self.touched_count)];
+        let sums = &mut self.sums[..];
+        self.taken.clear();
+        self.taken.extend(touched.iter().map(|item| (*item, std::mem::take(&mut sums[*item as usize]))));
+        &self.taken
+    }
+
+    /// Adds a weight to an item's sum.
+    #[inline]
+    fn add(&mut self, item: u32, weight: u64) {
+        let sum = &mut self.sums[item as usize];
+        let is_new = *sum == 0 && weight != 0;
+        // The sum cannot saturate in practice: that would take 2^32 users of weight 1.0.
+        *sum = sum.saturating_add(weight);
+        // Whether an item is new cannot be predicted, so it is always written, and only counted if it is new.
+        self.touched[self.touched_count] = item;
+        self.touched_count += usize::from(is_new);
+    }
+
+    /// Adds one source's sums from [`encode_counts`]. Returns `None` if they are malformed.
+    fn add_encoded(&mut self, bytes: &[u8]) -> Option<()> {
+        let (sums, rest): (Vec<(u32, u64)>, _) = postcard::take_from_bytes(bytes).ok()?;
+        if !rest.is_empty() || sums.iter().any(|(item, _)| *item as usize >= self.sums.len()) {
+            return None;
+        }
+        for (item, sum) in sums {
+            self.add(item, sum);
+        }
+        Some(())
+    }
+}
+
+/// Runs `work` for each group of consecutive sources on up to `threads` threads, and returns the results in order.
+fn map_source_groups<R: Send>(
+    threads: usize,
+    item_count: usize,
+    sources: &Range<usize>,
+    work: impl Fn(&mut CooccurrenceCounter, Range<usize>) -> R + Sync,
+) -> Vec<R> {
+    let group_starts = sources.clone().step_by(SOURCES_PER_TASK);
+    let mut results: Vec<Option<R>> = group_starts.clone().map(|_| None).collect();
+    parallel::for_each(
+        threads,
+        group_starts.zip(&mut results).collect(),
+        || CooccurrenceCounter::new(item_count),
+        |counter, (start, result)| *result = Some(work(counter, start..sources.end.min(start + SOURCES_PER_TASK))),
+    );
+    results.into_iter().flatten().collect()
+}
+
+/// Counts the pairs of `sources` for another worker, which passes the concatenated chunks to [`select_neighbours`].
+///
+/// The encoding has one byte string per source, which holds its (item, sum) pairs.
+///
+/// # Errors
+/// Returns the encoder's error, which does not occur when it writes to memory.
+pub fn encode_counts(
+    threads: usize,
+    histories: &HistoryIndex,
+    sources: &Range<usize>,
+) -> Result<Vec<Vec<u8>>, postcard::Error> {
+    let chunks = map_source_groups(threads, histories.item_count(), sources, |counter, group| {
+        let mut chunk = Vec::new();
+        for source in group {
+            counter.count(histories, source as u32);
+            let sums = postcard::to_stdvec(counter.take())?;
+            chunk = postcard::to_extend(&sums.len(), chunk)?;
+            chunk.extend_from_slice(&sums);
+        }
+        Ok(chunk)
+    });
+    chunks.into_iter().collect()
+}
+
+/// Splits the output of [`encode_counts`] into the sums of each source. Returns `None` if it is malformed.
+fn split_counts(mut bytes: &[u8], source_count: usize) -> Option<Vec<&[u8]>> {
+    let mut by_source = Vec::with_capacity(source_count);
+    for _ in 0..source_count {
+        let (sums, rest) = postcard::take_from_bytes(bytes).ok()?;
+        by_source.push(sums);
+        bytes = rest;
+    }
+    bytes.is_empty().then_some(by_source)
+}
+
+/// Returns the edges from `sources` to their strongest neighbours, sorted by source and target.
+///
+/// `histories` are this worker's own, if it has users. `received` holds the id of every other worker that has users,
+/// with its output of [`encode_counts`] for the same sources.
+///
+/// # Errors
+/// Names the sender of counts that are malformed.
+pub fn select_neighbours(
+    threads: usize,
+    weighting: &EdgeWeighting,
+    sources: &Range<usize>,
+    histories: Option<&HistoryIndex>,
+    received: &[(u64, &[u8])],
+) -> Result<Vec<NumberedEdge>, MalformedData> {
+    let mut received_by_source = Vec::with_capacity(received.len());
+    for &(sender, bytes) in received {
+        received_by_source.push((sender, split_counts(bytes, sources.len()).ok_or(MalformedData { sender })?));
+    }
+
+    let groups = map_source_groups(threads, weighting.item_count(), sources, |counter, group| {
+        let mut edges = Vec::new();
+        for source in group {
+            for (sender, by_source) in &received_by_source {
+                counter.add_encoded(by_source[source - sources.start]).ok_or(MalformedData { sender: *sender })?;
+            }
+            let source = source as u32;
+            if let Some(histories) = histories {
+                counter.count(histories, source);
+            }
+            let neighbours = weighting.neighbours(source, counter.take());
+            edges.extend(neighbours.into_iter().map(|(target, weight)| NumberedEdge { source, target, weight }));
+        }
+        Ok(edges)
+    });
+    Ok(groups.into_iter().collect::<Result<Vec<_>, _>>()?.concat())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::graph::GraphFilterSettings;
+    use proptest::prelude::*;
+
+    const ITEMS: usize = 70;
+
+    fn index(histories: Vec<Vec<u32>>) -> HistoryIndex {
+        let settings = GraphFilterSettings::default();
+        let weights = histories.iter().map(|items| settings.user_pair_weight(items.len(), ITEMS)).collect();
+        HistoryIndex::new(&mut histories.into_iter(), ITEMS, PairWeights::PerUser(weights))
+    }
+
+    fn weighting() -> EdgeWeighting {
+        let settings = GraphFilterSettings { neighbours: 5, source_mass_exponent: 0.5, ..Default::default() };
+        EdgeWeighting::new(&settings, &[2; ITEMS], &[])
+    }
+
+    proptest! {
+        #[test]
+        fn any_split_over_workers_and_threads_gives_the_same_edges(
+            histories in prop::collection::vec(prop::collection::btree_set(0..ITEMS as u32, 1..20), 1..15),
+            owners in prop::collection::vec(0usize..3, 15),
+        ) {
+            let sources = 3..ITEMS;
+            let mut all = Vec::new();
+            let mut by_worker = [Vec::new(), Vec::new(), Vec::new()];
+            for (history, owner) in histories.iter().zip(owners) {
+                all.push(Vec::from_iter(history.clone()));
+                by_worker[owner].push(Vec::from_iter(history.clone()));
+            }
+            let expected = select_neighbours(1, &weighting(), &sources, Some(&index(all)), &[]).unwrap();
+
+            let workers = by_worker.map(index);
+            let encoded = workers.each_ref().map(|worker| encode_counts(2, worker, &sources).unwrap().concat());
+            let received = [(2, &encoded[2][..]), (1, &encoded[1][..]), (0, &encoded[0][..])];
+            let with_users = select_neighbours(2, &weighting(), &sources, Some(&workers[0]), &received[..2]);
+            prop_assert_eq!(&with_users.unwrap(), &expected);
+            let without_users = select_neighbours(1, &weighting(), &sources, None, &received);
+            prop_assert_eq!(&without_users.unwrap(), &expected);
+        }
+
+        #[test]
+        fn no_bytes_make_the_decoder_panic(bytes in prop::collection::vec(0u8..4, 0..12)) {
+            let _ = select_neighbours(1, &weighting(), &(0..2), None, &[(1, &bytes)]);
+        }
+    }
+
+    #[test]
+    fn counts_of_unknown_items_or_other_sources_are_rejected() {
+        let select = |bytes: &[u8]| select_neighbours(1, &weighting(), &(0..1), None, &[(9, bytes)]);
+        assert_eq!(select(&[3, 1, 69, 5]).unwrap().len(), 1);
+        assert_eq!(select(&[3, 1, 70, 5]), Err(MalformedData { sender: 9 }));
+        assert_eq!(select(&[3, 1, 69, 5, 1, 0]), Err(MalformedData { sender: 9 }));
+        assert_eq!(select(&[]), Err(MalformedData { sender: 9 }));
+    }
+
+    #[test]
+    fn pairs_are_weighted_by_their_distance_and_direction() {
+        let weights = PairWeights::ByDistance { later: vec![100, 80], earlier: vec![5, 0] };
+        let histories = HistoryIndex::new(&mut [vec![6, 5, 0, 1, 2, 3], vec![1, 0]].into_iter(), ITEMS, weights);
+        let mut counter = CooccurrenceCounter::new(ITEMS);
+        counter.count(&histories, 0);
+        let mut sums = counter.take().to_vec();
+        sums.sort_unstable();
+        assert_eq!(sums, [(1, 105), (2, 80), (5, 5)]);
+        assert_eq!(counter.take(), []);
+    }
+}

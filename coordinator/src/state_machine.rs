@@ -261,7 +261,7 @@ mod tests {
         target.install_snapshot(view.applied_state().clone(), Box::new(chunks.into_iter())).unwrap();
         assert_eq!(target.flushed_index().unwrap(), Some(1), "an installed snapshot should be durable immediately");
         assert_eq!(machine(&disk).read(CoordinatorState::clone), target.read(CoordinatorState::clone));
-        assert_eq!(target.watch().borrow().nodes.len(), 0, "later entries do not show in the view");
+        assert_eq!(target.watch().borrow().nodes.len(), 0, "the snapshot should not include later entries");
     }
 
     #[test]

@@ -303,6 +303,6 @@ mod tests {
         let parts = PartStore::open(&platform, dir).unwrap();
         assert_eq!(parts.list().unwrap(), [part_file_name(&hash)]);
         parts.retain(|_| false, Duration::from_secs(600)).unwrap();
-        assert!(parts.contains(&hash), "a part found at startup gets the full grace period");
+        assert!(parts.contains(&hash), "a part found at startup should get the full grace period");
     }
 }

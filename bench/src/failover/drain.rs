@@ -95,7 +95,8 @@ pub(crate) struct DrainMonitor {
 pub(crate) struct DrainResults {
     /// Every observed change of leader.
     pub(crate) transfers: Vec<ObservedTransfer>,
-    /// The longest gap between acknowledged writes in each second without a transfer. This is the machine's own noise.
+    /// The longest gap between acknowledged writes in each second without a transfer. It shows how long writes stall on
+    /// this machine for other reasons.
     pub(crate) baseline_gaps: Percentiles,
     /// A description of each write that was not acknowledged on its first attempt.
     pub(crate) failed_writes: Vec<String>,

@@ -48,7 +48,8 @@ pub(crate) struct DetectionTime {
 impl DetectionTime {
     /// Returns the given quantile of the time until the first of two followers detects a dead leader.
     pub(crate) fn first_of_two(&self, share: f64) -> f64 {
-        // Both are later than t with probability (1 - F(t))^2.
+        // Both followers detect the failure later than time t with probability (1 - F(t))^2, where F is the
+        // distribution function of one follower.
         self.single_follower.quantile(1.0 - (1.0 - share).sqrt())
     }
 
@@ -129,7 +130,7 @@ mod tests {
     #[test]
     fn openraft_waits_for_the_lease_and_then_for_the_random_timeout() {
         let exact = OpenraftTimers { tick: 0, ..DOCENT_TIMERS }.detection();
-        // Two draws from 750..1500: the smaller has mean 1000 and median 750 + 750 (1 - sqrt(1/2)).
+        // The smaller of two uniform draws from 750..1500 has the mean 1000 and the median 750 + 750 (1 - sqrt(1/2)).
         assert!(is_near(exact.first_of_two_mean(), 2_500.0), "{}", exact.describe());
         assert!(is_near(exact.first_of_two(0.5), 2_250.0 + 750.0 * 0.292_9), "{}", exact.describe());
         assert!(DOCENT_TIMERS.detection().first_of_two(0.5) > exact.first_of_two(0.5));
@@ -143,8 +144,8 @@ mod tests {
             (etcd.detection().first_of_two(0.5) - ours.first_of_two(0.5), etcd)
         };
         let (apart, etcd) = gap(40);
-        assert!(apart.abs() <= 1.0, "{apart} ms apart: {etcd:?}");
-        assert!(gap(50).0.abs() <= 33.0, "half a tick at most");
-        assert_eq!(etcd.election_ms() % etcd.heartbeat, 0, "etcd counts whole ticks");
+        assert!(apart.abs() <= 1.0, "the median detection times of etcd and Docent are {apart} ms apart: {etcd:?}");
+        assert!(gap(50).0.abs() <= 33.0, "the gap should be at most half a tick");
+        assert_eq!(etcd.election_ms() % etcd.heartbeat, 0, "etcd's election timeout should be a whole number of heartbeat intervals");
     }
 }

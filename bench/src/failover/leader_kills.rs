@@ -29,7 +29,7 @@ const REJOIN_TIMEOUT: Duration = Duration::from_secs(120);
 /// The recovery timeline of a shard that lost its leader. A time is `None` if the step did not happen within 30 s.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ShardOutage {
-    /// When a survivor started an election, having detected the failure and learned that a majority would vote.
+    /// When a survivor started an election, which it does once it has detected the failure and won a pre-vote.
     pub(crate) campaigned_s: Option<f64>,
     /// When a survivor became the leader.
     pub(crate) elected_s: Option<f64>,
@@ -93,7 +93,7 @@ pub(crate) struct FailoverDrill<'a> {
     pub(crate) gateways: &'a GatewayPool,
     /// The background traffic. The probes' events are added to its record of acknowledged events.
     pub(crate) traffic: &'a TrafficGenerator<'a>,
-    /// Some users of each shard.
+    /// A few user ids for each user shard, so that a probe can target that shard.
     pub users_by_shard: &'a BTreeMap<String, Vec<usize>>,
 }
 

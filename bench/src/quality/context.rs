@@ -10,7 +10,8 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
 const K: usize = 10;
-/// The number of check-ins sampled from the roughly 12,700 first visits.
+/// The number of check-ins to evaluate. They are sampled from the roughly 12,700 test check-ins that are a user's first
+/// visit to a venue.
 const CHECK_INS: usize = 3_000;
 
 /// A test event, and its request without the context.

@@ -27,7 +27,7 @@ const SCALE: (f64, f64) = (0.5, 5.0);
 const LIKES_FROM: f64 = 4.0;
 const DISLIKES_BELOW: f64 = 2.5;
 
-/// Item sets by user.
+/// A set of item ids for each user id.
 type NamedItemSets = BTreeMap<String, BTreeSet<String>>;
 
 #[derive(Default)]

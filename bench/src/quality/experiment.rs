@@ -127,7 +127,7 @@ impl<'a> QualityExperiment<'a> {
             return Ok(score_ranking(&popular, &self.seen, &self.ground_truth, self.k));
         }
         if !self.baselines.contains_key(name) {
-            // A blend learns its weights on the held-out part.
+            // A blend needs a holdout, on which it learns its weights.
             let holdout = if name == "blend" { "" } else { "--holdout 0" };
             train(self.args, &mut self.cluster, &format!("--algorithm {name} {holdout}"))?;
             self.baselines.insert(name, self.score_live_version()?);

@@ -42,8 +42,8 @@ enum QualitySection {
 
 type SectionFn = fn(&QualityArgs, &mut QualityReport) -> Result<()>;
 
-/// The steps of a run: the sections served, the dataset and the measurement. Sections in one step share a cluster and
-/// its models.
+/// The steps of a run. Each has the report sections that it produces, a dataset and a measuring function. The sections
+/// of one step share a cluster and its models.
 const STEPS: [(&[QualitySection], &str, SectionFn); 13] = [
     (&[QualitySection::NewItems], CITEULIKE, new_items::citeulike),
     (&[QualitySection::Next], MOVIELENS, next_item::movielens),

@@ -14,7 +14,8 @@ const K: usize = 10;
 const MAX_KNOWN_ITEMS: usize = 10;
 const KNOWN_ITEM_COUNTS: [usize; 5] = [0, 1, 2, 5, MAX_KNOWN_ITEMS];
 const QUESTIONS: usize = 5;
-/// Offsets larger than any user id, so that each set of onboarding questions is answered under a new id.
+/// Offsets that are added to a user's id, so that each set of onboarding questions is answered under a new id. They are
+/// larger than any real user id.
 const ALIAS_OFFSETS: [u32; 2] = [1_000_000, 2_000_000];
 
 pub(crate) fn movielens(args: &QualityArgs, report: &mut QualityReport) -> Result<()> {

@@ -86,7 +86,7 @@ fn count_genres(movies: &CorpusMetadata, list: &[u32]) -> usize {
     genres.map(|genre| genre.as_str()).collect::<BTreeSet<_>>().len()
 }
 
-/// The training users of each item.
+/// The users who interacted with each item in the training set. Items count as similar if they share users.
 struct ItemAudiences {
     seen: ItemsByUser,
     /// The lists with all re-ranking options at 0.

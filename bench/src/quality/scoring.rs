@@ -5,11 +5,11 @@ use docent_model::metrics::RankingMetrics;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-/// Ranked items by user.
+/// A ranked list of items for each user.
 pub(crate) type RankingsByUser = BTreeMap<u32, Vec<u32>>;
-/// Item sets by user.
+/// A set of items for each user.
 pub(crate) type ItemsByUser = BTreeMap<u32, BTreeSet<u32>>;
-/// Metrics by user.
+/// The ranking metrics of each user.
 pub(crate) type ScoresByUser = BTreeMap<u32, RankingMetrics>;
 
 /// A metric's display name and the function that reads its value.
@@ -69,7 +69,7 @@ impl fmt::Display for MeanEstimate {
     }
 }
 
-/// The requirement on a comparison.
+/// The condition that a model's metric must meet for the benchmark to pass.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum QualityRequirement {
     Unconstrained,

@@ -41,7 +41,7 @@ pub(crate) struct ModelSearchSpec {
 /// Search results by algorithm, so that no search runs twice.
 pub(crate) type SearchCache = BTreeMap<String, TrainFlags>;
 
-/// Flags with their values.
+/// Flags of `docent train`, each with its value.
 pub(crate) type TrainFlags = Vec<(&'static str, String)>;
 
 /// The maximum number of sweeps over all settings.

@@ -12,7 +12,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-/// The maximum CPU time of the first case, relative to a plain query.
+/// The maximum CPU time of a query with the first set of rules, relative to a plain query.
 const MAX_COST_RATIO: f64 = 1.2;
 const SAMPLE_DURATION: Duration = Duration::from_secs(2);
 /// The number of users queried. All fit in the nodes' caches, so that loading them does not mask the filter's cost.
@@ -51,7 +51,7 @@ pub(crate) fn run(args: &QueryBenchArgs, dir: &Path) -> Result<()> {
 
     let mut ratios = Vec::new();
     for (name, rules) in CASES {
-        // The first sample only warms up.
+        // The first measurement is discarded, because it only warms up the caches.
         measure_cpu_ms(rules)?;
         let mut plain_costs = Vec::new();
         let mut rule_costs = Vec::new();

@@ -10,7 +10,7 @@ use anyhow::{Context, Result, ensure};
 use docent_chaos::test_cluster::TestCluster;
 use std::process::Command;
 
-/// The target for Docent's rate, as a fraction of OpenBLAS's.
+/// The minimum GFLOP/s that Docent must reach, as a fraction of OpenBLAS's rate.
 const MIN_OPENBLAS_FRACTION: f64 = 0.5;
 
 /// The GFLOP/s of OpenBLAS on its fastest matrix shape.

@@ -9,8 +9,8 @@
 //!
 //! For sampled softmax, each step sends the row of every item in its users' histories once to each other worker that
 //! has such a user, and the rows of the negatives once to each other worker. The same number of gradients is sent back.
-//! Gradients are sent once per root that a worker's virtual workers have in the reduction tree, and there is a single
-//! root when there are 2 or 4 workers.
+//! A worker sends one set of gradients for each complete subtree that its virtual workers form in the reduction tree.
+//! With 2 or 4 workers, that is one set.
 //!
 //! The job reports this data as `bytes_exchanged`. Any further traffic on the interfaces is framing, acknowledgements
 //! and heartbeats.
@@ -123,7 +123,7 @@ fn print_and_check(
     let efficiencies: Vec<f64> = rounds.iter().map(|round| round[0].cpu_us / round[cluster_index].cpu_us).collect();
     let (low, high) = min_and_max(&efficiencies);
     let efficiency = median(&efficiencies);
-    // One node needs no network.
+    // A single node sends no training data over the network, so there is no ratio to compute.
     let ratio = if nodes == 1 { 1.0 } else { median_of(|cost| cost.bytes / cost.min_bytes) };
     println!(
         "{:<12} {dim:>3}  {nodes:>5}  {:>13.3}  {efficiency:>4.2} ({low:.2} to {high:.2})    {:>12.1}  {:>5.1}  {ratio:>5.3}  {:>15.0}",

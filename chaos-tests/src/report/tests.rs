@@ -158,7 +158,7 @@ fn the_page_shows_the_verdict_first_then_faults_charts_checks_and_how_to_rerun()
     .iter()
     .map(|part| page.find(part).unwrap_or_else(|| panic!("{part:?} is not in the page")))
     .collect();
-    assert!(offsets.is_sorted(), "the order of the page: {offsets:?}");
+    assert!(offsets.is_sorted(), "the page's sections are out of order; their offsets are {offsets:?}");
 }
 
 #[test]

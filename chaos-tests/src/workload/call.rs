@@ -320,7 +320,7 @@ mod tests {
         assert_eq!(unknown, CallOutcome::Unknown(CallError::new("unknown", "m")));
         let rejected = event_outcome(&json!({ "outcome": "rejected", "error": { "kind": "invalid" } }));
         assert!(matches!(rejected, CallOutcome::Rejected(error) if error.kind == "invalid"));
-        assert!(matches!(event_outcome(&Value::Null), CallOutcome::Unknown(_)), "a missing result is unknown");
+        assert!(matches!(event_outcome(&Value::Null), CallOutcome::Unknown(_)), "a response without a result should give an unknown outcome");
     }
 
     #[test]
@@ -356,7 +356,7 @@ mod tests {
         });
         let recommend = ClientCall::Recommend { user: "u1".into(), n: 1, exclude: BTreeSet::new(), session: None };
         let Ok(CallResponse::Recommendations(recommendation)) = parse_response(&recommend, &body) else {
-            panic!("no listing")
+            panic!("expected a listing")
         };
         assert_eq!(
             (recommendation.version, recommendation.items.len(), recommendation.has_full_coverage()),

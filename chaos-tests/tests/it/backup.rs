@@ -93,7 +93,7 @@ fn back_up_under_load(dir: &Path) -> SourceClusterState {
     let file = dir.join("mistake.csv");
     std::fs::write(&file, "user_id,item_id\nu1,i1\nu2,i2\n").unwrap();
     cluster.run_cli(&["import", "csv", file.to_str().unwrap()]).unwrap();
-    assert_eq!(digests(&cluster).unwrap().len(), 12, "a healthy cluster agrees on every shard");
+    assert_eq!(digests(&cluster).unwrap().len(), 12, "the replicas of all 12 shards should agree in a healthy cluster");
 
     let next = AtomicU64::new(40);
     let stop = AtomicBool::new(false);

@@ -175,7 +175,7 @@ fn check_baskets_candidates_and_batches(client: &NodeClient, ranking: &[String])
     assert!(session["warnings"].to_string().contains("sniff"), "{session}");
 
     let again = recommend(client, json!({ "item_ids": ["i1"], "include_seen": true, "n": ITEMS }));
-    assert_eq!(item_ids(&again).len(), ITEMS - 1, "only the basket's item is excluded");
+    assert_eq!(item_ids(&again).len(), ITEMS - 1, "only the item in the basket should be excluded");
 
     let ranked = recommend(client, json!({ "candidates": [ranking[250], ranking[3], ranking[280], ranking[20]] }));
     assert_eq!(item_ids(&ranked), [3, 20, 250, 280].map(|at| ranking[at].clone()));
@@ -183,7 +183,7 @@ fn check_baskets_candidates_and_batches(client: &NodeClient, ranking: &[String])
     assert_eq!(
         item_ids(&recommend(client, json!({ "candidates": ["i1", "no such"] }))),
         ["i1"],
-        "seen items are ranked too"
+        "a seen item should be ranked when it is given as a candidate"
     );
     assert_eq!(recommend(client, json!({ "candidates": [] }))["items"], json!([]));
 
@@ -228,7 +228,7 @@ fn paging_returns_every_item_once_even_if_the_model_changes() {
     assert_ne!(across_model_change, full_list);
     across_model_change.sort();
     full_list.sort();
-    assert_eq!(across_model_change, full_list, "each item exactly once");
+    assert_eq!(across_model_change, full_list, "paging across a model change should return each item exactly once");
 
     // With one item per brand a page has only five items, but paging must still reach every item.
     must(cluster.client(0).put("/v1/scenarios/feed", &json!({ "caps": [{ "by": "brand", "max": 1 }] })));

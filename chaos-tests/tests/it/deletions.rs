@@ -44,15 +44,15 @@ fn assert_still_deleted(cluster: &TestCluster) {
             responses.push(client.recommend_with(json!({ "user_id": user, "n": 50, "explain": true })).unwrap());
         }
         for item in DELETED_ITEMS {
-            assert_eq!(client.get(&format!("/v1/items/{item}")).unwrap().0, 404, "{item} is back");
+            assert_eq!(client.get(&format!("/v1/items/{item}")).unwrap().0, 404, "the deleted item {item} has reappeared");
             for response in &responses {
                 let reasons = response["items"].as_array().unwrap().iter().flat_map(|item| item["reasons"].as_array());
                 let mut reason_ids = reasons.flatten().map(|reason| reason["item_id"].as_str().unwrap());
-                assert!(!item_ids(response).iter().any(|id| id == item), "{item} is shown: {response}");
-                assert!(reason_ids.all(|id| id != item), "{item} is a reason: {response}");
+                assert!(!item_ids(response).iter().any(|id| id == item), "the deleted item {item} is recommended: {response}");
+                assert!(reason_ids.all(|id| id != item), "the deleted item {item} appears in an explanation: {response}");
             }
         }
-        assert_eq!(client.get(&format!("/v1/users/{ERASED_USER}")).unwrap().0, 404, "the erased user is back");
+        assert_eq!(client.get(&format!("/v1/users/{ERASED_USER}")).unwrap().0, 404, "the erased user has reappeared");
     }
 }
 
@@ -68,7 +68,7 @@ fn importing_the_same_file_again_restores_no_deleted_item_or_user() {
     let client = cluster.client(0);
     let start = Instant::now();
     while DELETED_ITEMS.iter().any(|item| event_count(&client, item) < USERS) {
-        assert!(start.elapsed() < Duration::from_secs(60), "the counts of items were not published");
+        assert!(start.elapsed() < Duration::from_secs(60), "timed out waiting for the items' event counts to be published");
         std::thread::sleep(Duration::from_millis(50)); // between polls of another process
     }
     let erased_event_count = client.get(&format!("/v1/users/{ERASED_USER}")).unwrap().1["events"].as_u64().unwrap();
@@ -92,7 +92,7 @@ fn importing_the_same_file_again_restores_no_deleted_item_or_user() {
     let client = cluster.client(1);
     for item in DELETED_ITEMS {
         assert_eq!(client.put(&format!("/v1/items/{item}"), &json!({ "title": item })).unwrap().0, 200);
-        assert!(event_count(&client, item) >= USERS - 1, "{item} is back without its events");
+        assert!(event_count(&client, item) >= USERS - 1, "{item} was put again, but its earlier events are not counted");
     }
     let popular = item_ids(&client.get("/v1/popular?n=1000").unwrap().1);
     assert!(popular[0] == DELETED_ITEMS[0] && !popular.contains(&DELETED_ITEMS[1].to_owned()), "{popular:?}");
@@ -109,7 +109,7 @@ fn an_erased_user_stays_erased_when_old_events_are_sent_again() {
     assert_eq!(client.get("/v1/users/ann").unwrap().0, 404);
     client.ingest(&old).unwrap();
     let (status, user) = client.get("/v1/users/ann").unwrap();
-    assert_eq!(status, 404, "the erased user is back: {user}");
+    assert_eq!(status, 404, "the erased user has reappeared: {user}");
 }
 
 /// Regression test: a late event must not recreate the deleted item that it refers to.
@@ -122,5 +122,5 @@ fn a_deleted_item_stays_deleted_when_a_late_event_names_it() {
     assert_eq!(client.get("/v1/items/lamp").unwrap().0, 404);
     assert_eq!(client.ingest(&[json!({ "user_id": "ann", "item_id": "lamp" })]).unwrap(), ["accepted"]);
     let (status, item) = client.get("/v1/items/lamp").unwrap();
-    assert_eq!(status, 404, "the deleted item is back: {item}");
+    assert_eq!(status, 404, "the deleted item has reappeared: {item}");
 }

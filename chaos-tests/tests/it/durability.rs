@@ -62,7 +62,7 @@ fn killing_all_processes_during_an_import_loses_and_duplicates_no_event() {
             acked_events.merge(writer.join().unwrap());
         }
     });
-    assert!(acked_events.acked_count() > 0, "nothing was acked before the kill: the test proves nothing");
+    assert!(acked_events.acked_count() > 0, "no event was acknowledged before the kill, so the test proves nothing");
     cluster.members().try_for_each(|member| member.start()).unwrap();
     cluster.wait_ready(Duration::from_secs(90)).unwrap();
     acked_events.audit(&cluster).unwrap();
@@ -186,7 +186,7 @@ fn a_restarted_cluster_answers_with_its_model_from_every_node() {
             client.recommend("u3", 10).unwrap();
         }
         let after = client.recommend("u3", 10).unwrap();
-        assert_eq!(after["items"], before["items"], "node {i} returns other items than before the restart");
+        assert_eq!(after["items"], before["items"], "node {i} returns different items than before the restart");
         assert_eq!(after["model"], before["model"]);
     }
 }
@@ -220,13 +220,13 @@ fn a_node_that_was_dead_during_a_take_down_never_shows_the_item() {
     let mut responses = 0;
     let deadline = std::time::Instant::now() + Duration::from_secs(60);
     while responses < 100 {
-        assert!(std::time::Instant::now() < deadline, "the node does not answer:\n{}", cluster.log_tails(20));
+        assert!(std::time::Instant::now() < deadline, "timed out waiting for the node to respond:\n{}", cluster.log_tails(20));
         for response in
             [client.recommend("u7", 50), client.get("/v1/popular?n=1000").map(|(_, body)| body)].into_iter().flatten()
         {
             assert!(
                 !docent_chaos::client::item_ids(&response).contains(&item_id),
-                "{item_id} is taken down and shown: {response}"
+                "{item_id} is recommended although it is taken down: {response}"
             );
             responses += 1;
         }

@@ -131,10 +131,10 @@ fn a_schema_change_applies_immediately_and_reverting_it_gives_the_same_model() {
 
     let printed = edit_schema(&cluster, dir.path(), "likes_from = 3.5", "likes_from = 4.0");
     assert!(printed.contains("positive from 3.5") && printed.contains("-> positive from 4"), "{printed}");
-    assert!(is_recommended(&client, "r", "just so"), "neither a like nor a dislike");
+    assert!(is_recommended(&client, "r", "just so"), "an event that is neither a like nor a dislike should not hide the item");
     let (next, stricter) = train();
     assert_eq!(next, revision + 1);
-    assert_ne!(stricter, first, "a fifth of the ratings no longer count as likes");
+    assert_ne!(stricter, first, "a stricter threshold for likes should give a different model");
 
     edit_schema(&cluster, dir.path(), "likes_from = 4.0", "likes_from = 3.5");
     assert!(!is_recommended(&client, "r", "just so"));
@@ -154,7 +154,7 @@ fn a_view_hides_nothing_a_purchase_hides_temporarily_and_a_dislike_permanently()
         let items = ["shoes", "lamp", "mud", "coffee"];
         wait_for_items(&client, &items);
         let shown = items.map(|item| is_recommended(&client, "vo", item));
-        assert_eq!(shown, [true, false, false, true], "coffee was bought years ago");
+        assert_eq!(shown, [true, false, false, true], "coffee should be recommended again, because it was bought years ago");
     }
 }
 
@@ -192,7 +192,7 @@ fn an_undeclared_event_type_causes_warnings_and_does_not_count_as_a_like() {
         let models = listed["models"].as_array().unwrap().clone();
         models.into_iter().find(|model| model["version"] == job["version"]).unwrap()["metrics"]["users"].clone()
     };
-    assert_eq!(trained_users(&job.unwrap()), json!(1.0), "only the user with a view is trained on");
+    assert_eq!(trained_users(&job.unwrap()), json!(1.0), "training should use only the user who has a view");
     edit_schema(&cluster, dir.path(), "[types]\n", "[types]\nsniff = { meaning = \"positive\", hides = \"always\" }\n");
     assert!(!is_recommended(&client, "s1", "truffle"));
     while status().contains("sniff") {
@@ -230,7 +230,7 @@ fn items_similar_to_a_disliked_one_rank_lower() {
         let dislike = json!({ "event_id": "no", "user_id": "both", "item_id": "metal7", "type": "dislike" });
         client.ingest(&[dislike]).unwrap();
         let after = rank_weight("metal");
-        assert!(after < before, "{algorithm}: {before} and then {after}");
+        assert!(after < before, "{algorithm}: a dislike should lower the rank weight, but it went from {before} to {after}");
         assert_eq!(client.delete("/v1/users/both/events/no").unwrap().0, 200);
         assert_eq!(rank_weight("metal"), before, "{algorithm}: deleting the dislike must undo its effect");
     }
@@ -251,7 +251,7 @@ fn merging_a_visitor_into_an_account_moves_the_history_exactly_once() {
     assert_eq!(
         merge("visitor", "anna"),
         (200, json!({ "events": 0, "not_collected": 0 })),
-        "a repeated merge moves nothing"
+        "repeating a merge should move no events"
     );
     let user = |id: &str| client.get(&format!("/v1/users/{id}")).unwrap().1;
     assert_eq!((&user("anna")["events"], &user("anna")["blocks"]), (&json!(3), &json!(["mirror"])));
@@ -319,7 +319,7 @@ fn attributes_hold_what_the_schema_declares_and_json_writes_them_as_it_likes() {
         assert!(status == 200 || body["error"]["field"] == "attributes.price", "{body}");
     }
     assert_eq!(lamp()["attributes"]["price"], 13.5);
-    assert_eq!(client.put("/v1/items/lamp", &lamp()).unwrap().0, 200, "what GET says PUT takes");
+    assert_eq!(client.put("/v1/items/lamp", &lamp()).unwrap().0, 200, "PUT should accept the body that GET returns");
     std::fs::write(path("items.csv"), "item_id,price,colour\nrug,20,red\nvase,ask us,blue\n").unwrap();
     let refused = cluster.run_cli(&["import", "items", &path("items.csv")]).unwrap_err().to_string();
     for text in ["price (number, as declared)", "colour (text)", "items.csv:3: attributes.price", "must be a number"] {

@@ -100,7 +100,7 @@ fn a_version_that_does_not_beat_popularity_stays_staged_until_it_is_activated() 
     assert_eq!(cluster.client(1).recommend("u1", 3).unwrap()["model"]["version"], 0);
     for command in [&["status"][..], &["models", "list"]] {
         let printed: String = cluster.run_cli(command).unwrap().split_whitespace().collect();
-        assert!(printed.contains("popular"), "{command:?} does not say why: {printed}");
+        assert!(printed.contains("popular"), "{command:?} does not explain that it returns popular items: {printed}");
     }
     cluster.run_cli(&["models", "activate", "1"]).unwrap();
     assert_eq!(cluster.client(0).recommend("u1", 3).unwrap()["model"]["version"], 1);

@@ -58,8 +58,8 @@ fn check_like(writer: &NodeClient, reader: &NodeClient, user: &str, i: usize) {
     let event = json!({ "event_id": format!("click-{i}"), "user_id": user, "item_id": liked, "type": "like" });
     assert_eq!(writer.ingest(&[event]).unwrap(), ["accepted"]);
     let after = reader.recommend(user, 10).unwrap();
-    assert!(!item_ids(&after).contains(&liked), "{liked} is liked and is shown again");
-    assert_ne!(before["items"][1]["score"], after["items"][0]["score"], "the user's vector did not move");
+    assert!(!item_ids(&after).contains(&liked), "{liked} is still recommended after the user liked it");
+    assert_ne!(before["items"][1]["score"], after["items"][0]["score"], "the new event did not change the user's scores");
 }
 
 fn check_block(writer: &NodeClient, readers: &[NodeClient], user: &str) {
@@ -67,7 +67,7 @@ fn check_block(writer: &NodeClient, readers: &[NodeClient], user: &str) {
     let (status, body) = writer.put(&format!("/v1/users/{user}/blocks"), &json!({ "item_ids": [blocked] })).unwrap();
     assert_eq!(status, 200, "{body}");
     for reader in readers {
-        assert!(!item_ids(&reader.recommend(user, 50).unwrap()).contains(&blocked), "{blocked} is blocked and shown");
+        assert!(!item_ids(&reader.recommend(user, 50).unwrap()).contains(&blocked), "{blocked} is recommended although it is blocked");
     }
 }
 
@@ -87,7 +87,7 @@ fn check_new_item(clients: &[NodeClient], user: &str) {
             if found.is_some_and(|item| item["source"] == "model") {
                 break;
             }
-            assert!(start.elapsed() < Duration::from_secs(10), "the new item is not found: {response}");
+            assert!(start.elapsed() < Duration::from_secs(10), "timed out waiting for the new item to be recommended: {response}");
         }
     }
     println!("the new item was found through all five nodes {} ms after its ack", start.elapsed().as_millis());
@@ -100,11 +100,11 @@ fn check_take_down(clients: &[NodeClient], user: &str) {
     for client in clients {
         assert!(
             !item_ids(&client.recommend(user, 100).unwrap()).contains(&item_id),
-            "{item_id} is taken down and shown"
+            "{item_id} is recommended although it is taken down"
         );
         assert!(
             !item_ids(&client.get("/v1/popular?n=1000").unwrap().1).contains(&item_id),
-            "{item_id} is taken down and popular"
+            "{item_id} is listed as popular although it is taken down"
         );
     }
 }
@@ -120,7 +120,7 @@ fn check_opt_out(clients: &[NodeClient], user: &str) {
         };
         assert!(
             response["items"].as_array().unwrap().iter().all(is_popular),
-            "a personalized response after the opt-out: {response}"
+            "the response is still personalized after the opt-out: {response}"
         );
     }
     let event = json!({ "event_id": "late", "user_id": user, "item_id": "brand-new", "type": "click" });

@@ -229,7 +229,7 @@ fn a_graph_filter_reacts_to_likes_and_take_downs_gives_reasons_and_can_be_replac
     cluster.run_cli(&["train", "--algorithm", "graph", "--split", "random", "--force", "--wait"]).unwrap();
     let model: Value = serde_json::from_str(&cluster.run_cli(&["--output", "json", "evaluate", "1"]).unwrap()).unwrap();
     let recall = model["metrics"]["recall@20"].as_f64().unwrap();
-    assert!(recall > 0.1, "a random top 20 of 300 items would have a recall of 0.07: {model}");
+    assert!(recall > 0.1, "the recall is too close to that of a random list, which is 0.07: {model}");
     assert_eq!((&model["settings"]["split"], &model["settings"]["dim"]), (&json!("random"), &Value::Null));
 
     // A new user gets popular items until their first like, which takes effect immediately, also on another node.

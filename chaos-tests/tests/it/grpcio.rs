@@ -33,7 +33,7 @@ struct PythonClientProcess {
 
 impl PythonClientProcess {
     fn start(cluster: &TestCluster, packages: &Path) -> PythonClientProcess {
-        assert!(!guide_block("python").contains("retryPolicy"), "retries would hide errors");
+        assert!(!guide_block("python").contains("retryPolicy"), "the guide's client must not enable retries, which would hide errors");
         std::fs::write(cluster.dir().join("example.py"), guide_block("python")).unwrap();
         let script = guide_block("python-stubs") + r#"exec python3 "$DOCENT/chaos-tests/clients/grpcio_load.py""#;
         let mut child = Command::new("bash")
@@ -54,7 +54,7 @@ impl PythonClientProcess {
 
     fn execute(&mut self, command: &str) -> Value {
         writeln!(self.child.stdin.as_ref().unwrap(), "{command}").unwrap();
-        serde_json::from_str(&self.lines.next().expect("the client has ended").unwrap()).unwrap()
+        serde_json::from_str(&self.lines.next().expect("the Python client has exited").unwrap()).unwrap()
     }
 
     fn send_until(&mut self, goal: &str, mut is_reached: impl FnMut(&mut PythonClientProcess) -> bool) {
@@ -104,7 +104,7 @@ fn a_stock_client_sees_no_error_in_a_rolling_restart_and_loses_only_calls_in_fli
         python.execute("send 50");
         cluster.nodes[node].start().unwrap();
         python.wait_until_balanced(&mut cluster);
-        assert_eq!(python.execute("settle"), json!([]), "restart of node {node}");
+        assert_eq!(python.execute("settle"), json!([]), "the client saw errors during the restart of node {node}");
     }
     println!("rolling restart: {} queries, no error", python.execute("send 0"));
 

@@ -128,7 +128,7 @@ fn a_partition_blocks_only_the_given_directions_until_its_rule_is_removed() {
     }
     let _machine_lock = test_cluster::lock_machine().unwrap();
     let (_dir, mut network, namespaces) = network(3);
-    let [a, b, c] = &namespaces[..] else { panic!("three namespaces were created") };
+    let [a, b, c] = &namespaces[..] else { panic!("expected three namespaces") };
     let count = |from: &NetworkNamespace, to: &NetworkNamespace| send_packets(from, to, 20).len();
     assert_eq!((count(a, b), count(b, a)), (20, 20));
     network
@@ -151,17 +151,17 @@ fn packet_loss_and_rate_limits_match_their_settings() {
     }
     let _machine_lock = test_cluster::lock_machine().unwrap();
     let (_dir, mut network, namespaces) = network(2);
-    let [a, b] = &namespaces[..] else { panic!("two namespaces were created") };
+    let [a, b] = &namespaces[..] else { panic!("expected two namespaces") };
     network
         .set_rules(NetworkRules { loss_percent: [((a.address, b.address), 30)].into(), ..NetworkRules::default() })
         .unwrap();
     let lost = 3_000 - send_packets(a, b, 3_000).len();
     // Six standard deviations of a binomial distribution: 6 * sqrt(3000 * 0.3 * 0.7) = 151.
-    assert!((749..=1_051).contains(&lost), "{lost} of 3000 were lost at 30 %");
+    assert!((749..=1_051).contains(&lost), "{lost} of 3000 packets were lost, but the loss rate is 30 %");
     network.set_rules(NetworkRules { rate_limits: [(a.address, 50)].into(), ..NetworkRules::default() }).unwrap();
     let arrived = send_packets(a, b, 3_000).len();
-    assert!((5..1_500).contains(&arrived), "{arrived} of 3000 kB arrived at 50 kB/s");
-    assert_eq!(send_packets(b, a, 100).len(), 100, "the other direction has no rate limit");
+    assert!((5..1_500).contains(&arrived), "{arrived} of 3000 kB arrived, which does not match the limit of 50 kB/s");
+    assert_eq!(send_packets(b, a, 100).len(), 100, "the other direction should have no rate limit");
 }
 
 #[test]
@@ -171,7 +171,7 @@ fn delayed_packets_are_reordered_and_duplicated_only_on_request() {
     }
     let _machine_lock = test_cluster::lock_machine().unwrap();
     let (_dir, mut network, namespaces) = network(2);
-    let [a, b] = &namespaces[..] else { panic!("two namespaces were created") };
+    let [a, b] = &namespaces[..] else { panic!("expected two namespaces") };
     let mut set_delay = |delay: PacketDelay| {
         network
             .set_rules(NetworkRules { delays: [((a.address, b.address), delay)].into(), ..NetworkRules::default() })
@@ -181,7 +181,7 @@ fn delayed_packets_are_reordered_and_duplicated_only_on_request() {
     let late = send_packets(a, b, 300);
     assert_eq!(late.len(), 300);
     assert!(late.iter().all(|(_, us)| *us >= 30_000), "{late:?}");
-    assert!(late.is_sorted_by_key(|(number, _)| *number), "jitter alone keeps the order");
+    assert!(late.is_sorted_by_key(|(number, _)| *number), "jitter alone should not reorder packets");
     assert!(send_packets(b, a, 20).len() == 20);
     set_delay(PacketDelay { delay_ms: 40, reorder_percent: 25, duplicate_percent: 25, ..PacketDelay::default() });
     let mixed = send_packets(a, b, 400);
@@ -192,7 +192,7 @@ fn delayed_packets_are_reordered_and_duplicated_only_on_request() {
         mixed.len()
     );
     let early = mixed.iter().filter(|(_, us)| *us < 40_000).count();
-    assert!(early > 0 && !mixed.is_sorted_by_key(|(number, _)| *number), "{early} packets arrived early");
+    assert!(early > 0 && !mixed.is_sorted_by_key(|(number, _)| *number), "some packets should overtake others, but {early} arrived early");
     network.set_rules(NetworkRules::default()).unwrap();
     let (repeated, reordered) = network.duplicated_and_reordered();
     assert_eq!(repeated as usize, mixed.len() - 400);
@@ -207,7 +207,7 @@ fn a_reset_ends_a_connection_at_both_of_its_ends() {
     }
     let _machine_lock = test_cluster::lock_machine().unwrap();
     let (_dir, network, namespaces) = network(2);
-    let [a, b] = &namespaces[..] else { panic!("two namespaces were created") };
+    let [a, b] = &namespaces[..] else { panic!("expected two namespaces") };
     let server = start_script(b, ACCEPT, "");
     let client = start_script(a, CONNECT, &b.address.to_string());
     network.reset_connections(a).unwrap();
@@ -234,7 +234,7 @@ fn a_new_network_removes_the_leftovers_of_killed_tests_but_not_live_networks() {
     assert_eq!(
         network::leftovers_for_pid(std::process::id()).unwrap().len(),
         3,
-        "a namespace, its veth link and a bridge"
+        "expected three leftovers: a namespace, its veth link and a bridge"
     );
     drop(live_network);
     assert_eq!(network::leftovers_for_pid(std::process::id()).unwrap(), Vec::<String>::new());
@@ -246,7 +246,7 @@ fn poll_until<T>(what: &str, backend: &mut LocalBackend, mut poll: impl FnMut(&m
         if let Some(found) = poll(backend) {
             return found;
         }
-        assert!(start.elapsed() < WAIT_TIMEOUT, "{what} did not happen\n{}", backend.cluster().log_tails(15));
+        assert!(start.elapsed() < WAIT_TIMEOUT, "timed out waiting for {what}\n{}", backend.cluster().log_tails(15));
         std::thread::sleep(Duration::from_millis(100)); // between polls of other processes
     }
 }

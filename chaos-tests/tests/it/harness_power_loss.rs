@@ -57,7 +57,7 @@ fn acked_and_kept(sync_mode: &str) -> (u64, u64) {
     let mut line = String::new();
     while line.trim() != "499" {
         line.clear();
-        assert!(output.read_line(&mut line).unwrap() > 0, "the writer ended");
+        assert!(output.read_line(&mut line).unwrap() > 0, "the writer process exited early");
     }
     child.kill().unwrap();
     child.wait().unwrap();
@@ -78,7 +78,7 @@ fn a_power_loss_discards_unsynced_records_and_keeps_synced_ones() {
     let (acked, kept) = acked_and_kept("unsynced");
     assert!(kept < acked, "all {acked} records that were never synced survived the loss of power");
     let (acked, kept) = acked_and_kept("synced");
-    assert!(kept >= acked, "{} of {acked} synced records are gone", acked - kept);
+    assert!(kept >= acked, "{} of {acked} synced records were lost", acked - kept);
 }
 
 /// Returns the number of rounds: `DOCENT_ROUNDS` if it is set, and otherwise the given default.
@@ -165,7 +165,7 @@ fn repeated_power_loss_of_the_whole_cluster_loses_no_acknowledged_event() {
     }
     traffic.acked_events().audit(backend.cluster()).unwrap();
     backend.cluster().run_cli(&["verify"]).unwrap();
-    assert!(lost > 0, "no file lost anything: the test proves nothing");
+    assert!(lost > 0, "no file lost any data, so the test proves nothing");
     println!(
         "{} rounds, {lost} files lost what was not synced, {torn} torn, {} events acked",
         rounds(2),

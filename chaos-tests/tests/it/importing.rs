@@ -419,7 +419,7 @@ fn public_dataset_formats_and_problem_files_are_imported_correctly() {
     for case in DATASET_CASES.iter().chain(REPORTED_PROBLEM_CASES) {
         let ExpectedEvent { user, item, kind, value, time_ms } = case.event;
         let event = events.iter().find(|event| event["user_id"] == user && event["item_id"] == item);
-        let event = event.unwrap_or_else(|| panic!("{}: no event of {user}", case.name));
+        let event = event.unwrap_or_else(|| panic!("{}: found no event of user {user}", case.name));
         assert_eq!((event["type"].as_str(), event["value"].as_f64()), (Some(kind), value), "{}", case.name);
         assert!(time_ms == 0 || event["timestamp"] == time_ms, "{}: {event}", case.name);
     }

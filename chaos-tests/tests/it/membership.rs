@@ -59,7 +59,7 @@ fn assert_balanced(state: &Value, nodes: std::ops::RangeInclusive<u64>) {
         for node in nodes.clone() {
             assert!(
                 (count_on(node) as f64 - mean).abs() <= mean / 10.0,
-                "node {node} has {} of {keyspace}: {replica_counts:?}",
+                "node {node} has {} replicas of {keyspace}, over 10 % off the mean: {replica_counts:?}",
                 count_on(node)
             );
         }
@@ -86,7 +86,7 @@ pub(crate) fn wait_for(cluster: &TestCluster, what: &str, condition: impl Fn(&Va
         if condition(&state) {
             return state;
         }
-        assert!(start.elapsed() < WAIT_TIMEOUT, "{what} did not happen: {state:#}\n{}", cluster.log_tails(15));
+        assert!(start.elapsed() < WAIT_TIMEOUT, "timed out waiting for {what}: {state:#}\n{}", cluster.log_tails(15));
         std::thread::sleep(Duration::from_millis(100)); // between polls of another process
     }
 }
@@ -119,7 +119,7 @@ pub(crate) fn under_load(
     });
     let TrafficReport { queries, events, .. } = &report;
     assert!(queries.failures.is_empty() && events.failures.is_empty(), "{report:#?}\n{}", cluster.log_tails(10));
-    assert!(queries.latencies.len() > 10 && events.latencies.len() > 10, "there was no load: {report:#?}");
+    assert!(queries.latencies.len() > 10 && events.latencies.len() > 10, "the workload sent too few requests: {report:#?}");
     traffic.acked_events().audit_with_prefix(cluster, name).unwrap();
     report
 }
@@ -162,7 +162,7 @@ fn a_fourth_node_joins_takes_its_share_and_is_drained_again_under_load() {
     let plan = cluster.run_cli(&["nodes", "drain", "104", "--dry-run", "--output", "json"]).unwrap();
     let plan: Value = serde_json::from_str(&plan).unwrap();
     assert_eq!(plan["moves"].as_array().unwrap().len(), 9, "{plan}");
-    assert!(has_no_moves(&cluster_status(&cluster)), "a dry run changes nothing");
+    assert!(has_no_moves(&cluster_status(&cluster)), "a dry run should start no moves");
     under_load_without_failures(&mut cluster, "shrink", |cluster| {
         cluster.run_cli(&["nodes", "drain", "104", "--wait", "--wait-timeout", "60"]).unwrap();
     });

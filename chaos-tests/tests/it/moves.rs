@@ -32,13 +32,13 @@ impl ReplicaIdHistory {
                 let node = replica["node"].as_u64().unwrap();
                 let location = (shard["id"].as_str().unwrap().to_owned(), node);
                 let known = self.locations.entry(id).or_insert_with(|| location.clone());
-                assert_eq!(*known, location, "replica {id} was on another shard or node before");
-                assert!(current.insert(id), "replica {id} is there twice");
+                assert_eq!(*known, location, "the replica id {id} was reused for another shard or node");
+                assert!(current.insert(id), "replica {id} is listed twice");
             }
         }
         self.removed.extend(self.current.difference(&current));
         let reappeared: Vec<&u64> = current.intersection(&self.removed).collect();
-        assert!(reappeared.is_empty(), "replicas {reappeared:?} came back");
+        assert!(reappeared.is_empty(), "the removed replicas {reappeared:?} have reappeared");
         self.current = current;
     }
 }
@@ -60,7 +60,7 @@ fn nodes(shard: &Value) -> Vec<u64> {
 /// Returns a node from `all` that has no replica of the shard.
 fn node_without_replica(shard: &Value, mut all: std::ops::RangeInclusive<u64>) -> u64 {
     let taken = nodes(shard);
-    all.find(|node| !taken.contains(node)).unwrap_or_else(|| panic!("{shard} is everywhere"))
+    all.find(|node| !taken.contains(node)).unwrap_or_else(|| panic!("every node already has a replica of {shard}"))
 }
 
 fn start_move(cluster: &TestCluster, id: &str, from: u64, to: u64) {
@@ -92,7 +92,7 @@ fn random_moves_under_load_lose_nothing_and_reuse_no_replica_id() {
                 });
                 let known = history.current.clone();
                 history.record(&state);
-                assert_eq!(history.current.difference(&known).count(), 1, "one replica is new after one move");
+                assert_eq!(history.current.difference(&known).count(), 1, "one move should create exactly one new replica");
             }
         }
     });
@@ -120,7 +120,7 @@ fn leading_coordinator(cluster: &TestCluster) -> usize {
         term.trim_matches(|c: char| !c.is_ascii_digit()).split(|c: char| !c.is_ascii_digit()).next()?.parse().ok()
     };
     let terms = cluster.coordinators.iter().enumerate().map(|(index, member)| (term(member.log_tail(100_000)), index));
-    terms.max().expect("a coordinator leads").1
+    terms.max().expect("the coordinators should have a leader").1
 }
 
 /// Interrupts each of four moves with a `kill -9`. Half of the killed members restart immediately, and the others only
@@ -133,7 +133,7 @@ fn a_move_ends_and_loses_nothing_when_any_member_involved_is_killed() {
     under_load(&mut cluster, "cut", 4, |cluster, gateways| {
         let interrupted =
             (0..move_count(4)).filter(|number| interrupt_move(cluster, gateways, &mut history, *number)).count();
-        assert!(interrupted > 0, "every move had ended before the kill");
+        assert!(interrupted > 0, "every move had ended before the kill, so the test proves nothing");
         println!("{interrupted} of {} moves were in progress at the kill", move_count(4));
     });
     cluster.run_cli(&["verify"]).unwrap();
@@ -184,7 +184,7 @@ fn interrupt_move(
     let exists = current.contains(&to);
     let is_gone = !current.contains(&from);
     let is_undone = victim == KillTarget::Target && !exists && !is_gone;
-    assert!(exists && is_gone || is_undone, "{victim:?} died when {id} moved from {from} to {to}: {current:?}");
+    assert!(exists && is_gone || is_undone, "{victim:?} was killed and the move of {id} from {from} to {to} is half done: {current:?}");
     assert_eq!(current.iter().collect::<BTreeSet<_>>().len(), 3, "{state:#}");
     history.record(&state);
     was_in_progress
@@ -212,14 +212,14 @@ fn kill_and_restart_node(cluster: &mut TestCluster, gateways: &GatewayPool, node
 /// Asserts that the command failed and returns its standard error.
 fn failure_message(output: &Output) -> String {
     let text = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(!output.status.success(), "the command succeeded: {}{text}", String::from_utf8_lossy(&output.stdout));
+    assert!(!output.status.success(), "the command should have failed: {}{text}", String::from_utf8_lossy(&output.stdout));
     text
 }
 
 #[track_caller]
 fn assert_refused(cluster: &TestCluster, arguments: &[&str], reason: &str) {
     let text = failure_message(&cluster.run_cli_unchecked(arguments).unwrap());
-    assert!(text.contains(reason), "docent {arguments:?} is refused with: {text}");
+    assert!(text.contains(reason), "docent {arguments:?} was rejected for an unexpected reason: {text}");
 }
 
 /// The target is paused, so the move can neither finish nor be rolled back until it resumes.

@@ -218,11 +218,11 @@ fn every_command_of_the_readme_is_run_or_skipped_for_a_reason() {
     let blocks = blocks().unwrap();
     let run: Vec<&str> = blocks.iter().map(|block| block.name.as_str()).filter(|name| *name != "skip").collect();
     let expected: Vec<&str> = ["up"].into_iter().chain(TUTORIAL_STEPS.iter().map(|(name, _)| *name)).collect();
-    assert_eq!(run, expected, "the blocks of {PAGES:?} that are run, in order");
+    assert_eq!(run, expected, "the code blocks that are run from {PAGES:?} differ from the expected list");
     let skipped: Vec<&str> =
         blocks.iter().filter(|block| block.name == "skip").flat_map(|block| block.text.lines()).collect();
     let listed: Vec<&str> = SKIPPED.iter().map(|(command, _)| *command).collect();
-    assert_eq!(skipped, listed, "the commands of {PAGES:?} that are not run");
+    assert_eq!(skipped, listed, "the commands that are skipped in {PAGES:?} differ from the expected list");
     let makefile = std::fs::read_to_string(workspace_root().join("Makefile")).unwrap();
     for target in skipped.iter().filter_map(|command| command.strip_prefix("make ")?.split(' ').next()) {
         assert!(
@@ -308,7 +308,7 @@ fn a_cluster_on_several_machines_starts_from_the_documented_files() {
     shell.run(&["bash", "-euo", "pipefail", "-c"], &docs::code_block(OPERATIONS, "secret").unwrap()).unwrap();
     let commands = docs::code_block(OPERATIONS, "machines").unwrap();
     let [coordinator, node, status] = commands.lines().collect::<Vec<_>>()[..] else {
-        panic!("three commands: {commands}")
+        panic!("expected three commands: {commands}")
     };
     let mut nodes = Vec::new();
     let mut coordinators = Vec::new();

@@ -31,7 +31,7 @@ fn wait_for(cluster: &TestCluster, what: &str, condition: impl Fn(&Value) -> boo
         if condition(&state) {
             return;
         }
-        assert!(start.elapsed() < WAIT_TIMEOUT, "{what} did not happen: {state:#}\n{}", cluster.log_tails(10));
+        assert!(start.elapsed() < WAIT_TIMEOUT, "timed out waiting for {what}: {state:#}\n{}", cluster.log_tails(10));
         std::thread::sleep(Duration::from_millis(100)); // between polls of another process
     }
 }

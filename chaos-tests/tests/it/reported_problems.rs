@@ -94,12 +94,12 @@ fn feedback_can_be_deleted_or_corrected_and_follows_a_merge() {
     let response = client.recommend_with(json!({ "user_id": "account", "n": 9, "explain": true })).unwrap();
     assert!(
         !response["items"].to_string().contains("\"item_id\":\"opera\""),
-        "the latest rating is a dislike: {response}"
+        "the item should be hidden, because its latest rating is a dislike: {response}"
     );
     let response = client.recommend_with(json!({ "user_id": "fixer", "n": 9, "explain": true })).unwrap();
     assert!(
         response["items"].to_string().contains("\"item_id\":\"opera\""),
-        "the rating was corrected to 5: {response}"
+        "the item should be shown, because its rating was corrected to 5: {response}"
     );
     // github.com/umami-software/umami/issues/3820: a visitor with several devices becomes one person.
     send_events(&client, &[("phone", "like", "rug"), ("laptop", "like", "lamp")]);

@@ -29,7 +29,7 @@ fn wait_for_run(cluster: &TestCluster, name: &str, run: u64) -> u64 {
         if seen["runs"].as_u64().unwrap() >= run {
             return seen["last_job"].as_u64().unwrap();
         }
-        assert!(start.elapsed() < WAIT_TIMEOUT, "run {run} did not happen: {seen}\n{}", cluster.log_tails(20));
+        assert!(start.elapsed() < WAIT_TIMEOUT, "timed out waiting for run {run} of the schedule: {seen}\n{}", cluster.log_tails(20));
         std::thread::sleep(Duration::from_millis(100)); // between polls of other processes
     }
 }
@@ -60,7 +60,7 @@ fn a_schedule_trains_after_new_events_and_survives_coordinator_restarts() {
     assert!(phases.contains(&"count_pairs"), "{ended}");
     let page = cluster.run_cli(&["report", &second.to_string()]).unwrap();
     assert!(page.contains(&format!("Training job {second}: succeeded")) && page.contains("<svg"), "{page}");
-    assert_eq!(schedule(&cluster.client(0), "fresh").unwrap()["runs"], 2, "no job without new events");
+    assert_eq!(schedule(&cluster.client(0), "fresh").unwrap()["runs"], 2, "the schedule should queue no job without new events");
 
     let body = json!({ "every": "1s", "settings": { "algorithm": "graph", "neighbours": 20, "holdout": 0.0 } });
     let (status, response) = cluster.client(1).put("/v1/schedules/often", &body).unwrap();
@@ -87,7 +87,7 @@ fn a_study_survives_coordinator_restarts_and_activates_the_best_settings() {
     let wait = |what: &str, condition: &dyn Fn(&Value) -> bool| {
         let start = Instant::now();
         while !condition(&study()) {
-            assert!(start.elapsed() < WAIT_TIMEOUT, "{what} did not happen: {}", study());
+            assert!(start.elapsed() < WAIT_TIMEOUT, "timed out waiting for {what}: {}", study());
             std::thread::sleep(Duration::from_millis(100)); // between polls of other processes
         }
     };
@@ -103,7 +103,7 @@ fn a_study_survives_coordinator_restarts_and_activates_the_best_settings() {
     let trials = study["trial_results"].as_array().unwrap();
     let score = |trial: &Value| trial["score"].as_f64().unwrap_or_else(|| panic!("{trial}"));
     assert_eq!(trials.len(), 5);
-    assert_eq!(trials[0]["values"], json!({}), "the first trial is of the settings as given");
+    assert_eq!(trials[0]["values"], json!({}), "the first trial should use the given settings unchanged");
     let best = trials.iter().reduce(|best, trial| if score(trial) > score(best) { trial } else { best }).unwrap();
     let job = jobs::wait_for_success(&client, study["best_job"].as_u64().unwrap(), WAIT_TIMEOUT).unwrap();
     for name in ["power", "neighbours"] {

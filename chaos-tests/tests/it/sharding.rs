@@ -179,7 +179,7 @@ fn one_and_five_nodes_give_the_same_model_and_match_brute_force() {
     let (one, ties) = train_and_check_on(1).unwrap();
     assert!(ties > 0, "no response contained tied scores, so tie-breaking was not tested");
     let (five, _) = train_and_check_on(5).unwrap();
-    assert_eq!(five, one, "the model of five nodes differs from that of one");
+    assert_eq!(five, one, "the model trained on five nodes differs from the model trained on one");
 }
 
 /// The coverage of a popular-items response must report all items in a healthy cluster, and only the reachable ones
@@ -240,7 +240,7 @@ fn a_user_with_thousands_of_likes_gets_only_unseen_items() {
         let (_, listed) = client.get("/v1/models").unwrap();
         let live = listed["models"].as_array().unwrap().iter().find(|model| model["state"] == "live").unwrap();
         let metric = |name: &str| live["metrics"][name].as_f64();
-        assert_eq!(metric("positives"), Some((ITEMS + 3_000) as f64), "{algorithm} trained on the whole history");
+        assert_eq!(metric("positives"), Some((ITEMS + 3_000) as f64), "{algorithm} did not train on the expected number of positives");
         assert_eq!((metric("truncated_users"), metric("truncated_positives")), (Some(1.0), Some(195.0)), "{live}");
     }
     client.ingest(&[like("crawler", ITEMS - 5)]).unwrap();

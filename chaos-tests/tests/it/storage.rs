@@ -43,7 +43,7 @@ fn is_skipped(reason: Option<String>) -> bool {
 fn wait_until(what: &str, cluster: &TestCluster, mut condition: impl FnMut() -> bool) {
     let start = Instant::now();
     while !condition() {
-        assert!(start.elapsed() < WAIT_TIMEOUT, "{what} did not happen\n{}", cluster.log_tails(20));
+        assert!(start.elapsed() < WAIT_TIMEOUT, "timed out waiting for {what}\n{}", cluster.log_tails(20));
         std::thread::sleep(Duration::from_millis(50)); // between polls of another process
     }
 }
@@ -123,7 +123,7 @@ fn a_failed_sync_stops_the_node_immediately_and_loses_nothing() {
         println!("{status}; failed syncs: {failed:?}\n{}", cluster.nodes[VICTIM].log_tail(12));
         assert_eq!(status.code(), Some(1), "{status}");
         let journal: Vec<&String> = failed.iter().filter(|file| file.ends_with(".journal")).collect();
-        assert_eq!(journal.len(), 1, "a sync that failed was tried again: {failed:?}");
+        assert_eq!(journal.len(), 1, "a failed sync must not be retried: {failed:?}");
         assert!(cluster.nodes[VICTIM].log_tail(40).contains("cannot sync"), "{}", cluster.nodes[VICTIM].log_tail(40));
         wait_for_more_acks(traffic, 200, cluster);
     });
@@ -141,7 +141,7 @@ fn victim_replicas(cluster: &TestCluster) -> Option<BTreeMap<String, u64>> {
     let state = cluster_status(cluster);
     // Node ids are assigned in join order, so find the node by its address.
     let is_victim = |node: &&Value| node["query_addr"] == cluster.nodes[VICTIM].query_addr.as_str();
-    let victim = &state["nodes"].as_array()?.iter().find(is_victim).expect("the victim is a member")["id"];
+    let victim = &state["nodes"].as_array()?.iter().find(is_victim).expect("the targeted process should be a member of the cluster")["id"];
     let mut found = BTreeMap::new();
     for shard in state["shards"].as_array()? {
         if !shard["move"].is_null() {
@@ -292,14 +292,14 @@ fn tear_journal_tail(dir: &Path) {
 fn flip_journal_bits(dir: &Path) {
     let segments = disk_faults::files_with_suffix(&dir.join("journal"), ".journal").unwrap();
     let mut ends = segments.iter().rev().map(|segment| (segment, disk_faults::written_length(segment).unwrap()));
-    let (segment, end) = ends.find(|(_, end)| *end > 8_192).expect("a segment with records in it");
+    let (segment, end) = ends.find(|(_, end)| *end > 8_192).expect("the journal should have a segment that contains records");
     disk_faults::flip_bits(segment, end - 4_096, 512).unwrap();
 }
 
 /// Truncates the second-to-last segment. This is detectable because the next segment records its length.
 fn truncate_journal_segment(dir: &Path) {
     let segments = disk_faults::files_with_suffix(&dir.join("journal"), ".journal").unwrap();
-    let segment = &segments[segments.len().checked_sub(2).expect("two segments at least")];
+    let segment = &segments[segments.len().checked_sub(2).expect("the journal should have at least two segments")];
     disk_faults::truncate_file(segment, disk_faults::written_length(segment).unwrap() / 2).unwrap();
 }
 
@@ -347,7 +347,7 @@ fn damaged_files_are_found_and_rebuilt_without_an_operator() {
     let mut cluster = TestCluster::start(&TestClusterOptions { coordinator_settings, ..options(SMALL_FILES) }).unwrap();
     seed(&cluster);
     for CorruptionCase { name, corrupt, expected_log, loses_replicas } in &CORRUPTION_CASES {
-        let before = victim_replicas(&cluster).expect("no move is in progress");
+        let before = victim_replicas(&cluster).expect("expected a replica move in progress");
         let lost_before = lost_replica_count(&cluster);
         under_load(&mut cluster, name, |cluster, traffic| {
             wait_for_more_acks(traffic, 300, cluster);

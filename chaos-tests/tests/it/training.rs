@@ -52,7 +52,7 @@ fn a_job_can_be_cancelled_and_activation_and_rollback_reach_every_node() {
     while served_versions(&clients) != [1; 3] {
         assert!(
             start.elapsed() < Duration::from_secs(30),
-            "the rollback is not everywhere: {:?}",
+            "timed out waiting for all nodes to serve the rolled-back version: {:?}",
             served_versions(&clients)
         );
     }
@@ -155,7 +155,7 @@ fn a_warm_start_continues_from_the_live_version() {
         cluster.run_cli(&[&always, flags].concat()).unwrap();
         let (_, listed) = client.get("/v1/jobs").unwrap();
         let made = listed["jobs"].as_array().unwrap().iter().find(|job| job["version"] == version).cloned();
-        made.unwrap_or_else(|| panic!("nothing made version {version}: {listed}"))
+        made.unwrap_or_else(|| panic!("no job produced version {version}: {listed}"))
     };
     let last_epoch = |job: &Value, phase: &str| {
         let of_phase = |step: &&Value| step["phase"] == phase;
@@ -185,7 +185,7 @@ fn a_warm_start_continues_from_the_live_version() {
     assert_eq!(
         (&wider["settings"]["warm_from"], last_epoch(&wider, "train")),
         (&Value::Null, Some(8)),
-        "another dimension"
+        "a job with a different dimension should not be warm-started"
     );
 
     let refused = cluster.run_cli(&["train", "--warm-epochs", "1", "--warm-from", "99"]).unwrap_err().to_string();
@@ -291,7 +291,7 @@ fn a_job_whose_driver_is_killed_resumes_and_gives_the_same_model() {
         while survivor.recommend("1", 3).unwrap()["model"]["version"] != version(id) {
             assert!(
                 start.elapsed() < WAIT_TIMEOUT,
-                "the model does not go live on two nodes:\n{}",
+                "timed out waiting for the model to go live on two nodes:\n{}",
                 cluster.log_tails(20)
             );
             std::thread::sleep(Duration::from_millis(20)); // between polls of another process
@@ -376,7 +376,7 @@ fn items_excluded_from_the_model_are_still_recommended() {
     assert_eq!(
         metric(&limited, "users"),
         metric(&unlimited, "users"),
-        "users whose items are all excluded still count"
+        "users whose items are all excluded should still be counted"
     );
     let listed = client.recommend("1", 200).unwrap();
     let items = listed["items"].as_array().unwrap();

@@ -86,7 +86,7 @@ fn under_load(
         "{failures:#?}\n{failed_attempts:#?}\n{}",
         cluster.log_tails(10)
     );
-    assert!(queries.latencies.len() > 50 && events.latencies.len() > 50, "there was no load: {report:#?}");
+    assert!(queries.latencies.len() > 50 && events.latencies.len() > 50, "the workload sent too few requests: {report:#?}");
     traffic.acked_events().audit_with_prefix(cluster, name).unwrap();
 }
 
@@ -95,7 +95,7 @@ fn wait_for_more_acks(traffic: &TrafficGenerator<'_>) {
     let wanted = traffic.acked_events().acked_count() + EVENTS_BETWEEN_RESTARTS;
     let start = Instant::now();
     while traffic.acked_events().acked_count() < wanted {
-        assert!(start.elapsed() < WAIT_TIMEOUT, "no further acks");
+        assert!(start.elapsed() < WAIT_TIMEOUT, "timed out waiting for more events to be acknowledged");
         std::thread::sleep(Duration::from_millis(20)); // between looks at what the clients have
     }
 }

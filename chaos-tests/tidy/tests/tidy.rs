@@ -116,7 +116,7 @@ const PURE: &[&str] = &[
 const IMPURE: &[&str] = &["tokio", "tonic", "openraft", "fjall", "lsm-tree", "sled", "rand", "getrandom", "mio"];
 
 fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("chaos-tests/tidy lies in the workspace").to_owned()
+    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("chaos-tests/tidy should be inside the workspace").to_owned()
 }
 
 /// Returns cargo's metadata for the host platform only, because crates for other platforms may not be available
@@ -199,7 +199,7 @@ fn pure_crates_stand_on_nothing_impure() {
             }
         }
         let found: Vec<&str> = seen.iter().map(|id| names[*id]).filter(|name| IMPURE.contains(name)).collect();
-        assert!(found.is_empty(), "{pure} must stay pure, but stands on {found:?}");
+        assert!(found.is_empty(), "{pure} must stay pure, but depends on {found:?}");
     }
 }
 
@@ -310,7 +310,7 @@ fn no_file_in_the_repository_is_large() {
         .filter(|name| !name.is_empty())
         .filter(|name| std::fs::metadata(root().join(name)).is_ok_and(|meta| meta.len() > 512 << 10))
         .collect();
-    assert!(large.is_empty(), "no data sets, binaries or fetched code: {large:?}");
+    assert!(large.is_empty(), "large files, such as data sets or binaries, must not be committed: {large:?}");
 }
 
 /// The feature that compiles the planted bugs must be requested explicitly. No default feature, dependency, ordinary
@@ -335,7 +335,7 @@ fn planted_bugs_are_in_no_ordinary_build() {
         let asks = package.dependencies.iter().filter(|dependency| dependency.features.iter().any(|f| f == "sabotage"));
         broken.extend(asks.map(|dependency| format!("{} asks for the sabotage of {}", package.name, dependency.name)));
     }
-    assert!(carriers >= 2, "nobody has the feature any more: what does `make sabotage` prove?");
+    assert!(carriers >= 2, "too few crates declare the sabotage feature, so `make sabotage` would prove nothing");
     let makefile = std::fs::read_to_string(root().join("Makefile")).unwrap();
     for recipe in ["build", "demo", "test-unit", "test", "check"] {
         let text = makefile.split(&format!("\n{recipe}:")).nth(1).unwrap();

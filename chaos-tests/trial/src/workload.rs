@@ -303,7 +303,7 @@ mod tests {
             "popular",
         ];
         assert!(expected_kinds.iter().all(|kind| kinds.get(kind).is_some_and(|count| *count > 5)), "{kinds:?}");
-        assert!((2_300..2_700).contains(&kinds["event"]), "82 of 100 writes: {kinds:?}");
+        assert!((2_300..2_700).contains(&kinds["event"]), "about 82 % of the writes should be events: {kinds:?}");
     }
 
     #[test]

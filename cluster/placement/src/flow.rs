@@ -188,7 +188,7 @@ mod tests {
         assert_eq!((network.units(ax), network.units(ay)), (1, 0));
         assert!(network.send_unit(b, sink));
         assert_eq!((network.units(ax), network.units(ay), network.units(bx)), (0, 1, 1));
-        assert!(!network.send_unit(b, sink), "both nodes are full");
+        assert!(!network.send_unit(b, sink), "no more flow should fit, because both nodes are full");
     }
 
     #[test]

@@ -97,7 +97,7 @@ mod tests {
     fn slots_never_change() {
         let tenant = TenantId::default();
         for (id, slot) in FROZEN {
-            assert_eq!(hasher().slot(&tenant, id), Slot(slot), "slot of {id:?}");
+            assert_eq!(hasher().slot(&tenant, id), Slot(slot), "the slot of {id:?} has changed");
         }
         let digest = (0..1_000u32).fold(0u64, |digest, i| {
             let slot = u64::from(hasher().slot(&tenant, &i.to_string()).0);

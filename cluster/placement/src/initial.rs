@@ -209,7 +209,7 @@ mod tests {
                     *load.entry(replica.node).or_default() += 1;
                 }
             }
-            prop_assert_eq!(ids.len(), shards.len() * usize::from(replication), "replica ids are unique");
+            prop_assert_eq!(ids.len(), shards.len() * usize::from(replication), "replica ids should be unique");
             if zone_count == 1 {
                 let loads: Vec<u32> = candidates.iter().map(|c| load.get(&c.node).copied().unwrap_or(0)).collect();
                 let min = loads.iter().min().unwrap();

@@ -129,7 +129,7 @@ mod tests {
                 let elapsed = Duration::from_millis(bytes * 1_000 / bytes_per_s);
                 assert!(
                     elapsed <= SLOW_RESPONSE_TIME && elapsed > FAST_RESPONSE_TIME,
-                    "{bytes_per_s} bytes a second: {bytes} take {elapsed:?}"
+                    "at {bytes_per_s} bytes/s, {bytes} bytes take {elapsed:?}, which is outside the target range"
                 );
             }
         }

@@ -117,10 +117,10 @@ mod tests {
             let deadline = start + Duration::from_millis(offset_ms);
             let rounded = round_up_to_grid(deadline);
             assert!(rounded >= deadline && rounded - deadline < TICK_GRID_STEP);
-            assert_eq!(round_up_to_grid(rounded), rounded, "rounding is idempotent");
+            assert_eq!(round_up_to_grid(rounded), rounded, "rounding twice should change nothing");
         }
         let distinct: std::collections::BTreeSet<_> =
             (0..200).map(|ms| round_up_to_grid(start + Duration::from_millis(ms))).collect();
-        assert!(distinct.len() <= 9, "{} wake-ups in 200 ms", distinct.len());
+        assert!(distinct.len() <= 9, "timers should share wake-ups, but there are {} in 200 ms", distinct.len());
     }
 }

@@ -96,7 +96,7 @@ mod tests {
         }));
         assert!(futures::poll!(&mut work).is_pending());
         drop(work);
-        assert!(dropped.await.is_err(), "the work's future was dropped");
+        assert!(dropped.await.is_err(), "the background task's future should have been dropped");
     }
 
     #[tokio::test]

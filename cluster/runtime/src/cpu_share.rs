@@ -1,4 +1,4 @@
-//! Measures how much processor time a thread gets, and decides when it can afford to give some away.
+//! Measures how much processor time a thread gets, and decides whether the thread can yield without being starved.
 //!
 //! Training yields its processor between tasks so that queries do not wait for the end of a time slice. Linux charges a
 //! yield as a whole slice, however, so beside a process that is always busy a yielding thread gets a few percent
@@ -9,9 +9,11 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::time::Duration;
 
-/// The most credit that a budget saves up, in seconds. It is small so that an idle hour does not pay for starvation.
+/// The maximum CPU time, in seconds, by which a thread counts as ahead of its share. It is small so that a long idle
+/// period does not allow the thread to be starved afterwards.
 const MAX_CREDIT_SECONDS: f64 = 0.01;
-/// The most debt that a budget remembers, in seconds, so that yields resume soon after a busy period.
+/// The maximum CPU time, in seconds, by which a thread counts as behind its share. The limit lets yields resume soon
+/// after a busy period.
 const MAX_DEBT_SECONDS: f64 = 0.25;
 
 /// How long a thread ran, and how long it was ready to run but waited for a processor. Sleeping counts as neither.
@@ -31,12 +33,12 @@ impl SchedulerTimes {
         }
     }
 
-    /// Returns the time for which the thread wanted a processor.
+    /// Returns the time for which the thread was running or waiting for a processor.
     pub fn runnable(self) -> Duration {
         self.running + self.waiting
     }
 
-    /// Returns the percentage of the wanted time that the thread got; 100 if it wanted none.
+    /// Returns the running time as a percentage of the runnable time, or 100 if the thread was never runnable.
     pub fn share_percent(self) -> u8 {
         let percent = (100 * self.running.as_nanos()).checked_div(self.runnable().as_nanos());
         percent.map_or(100, |percent| percent as u8)
@@ -80,18 +82,19 @@ pub struct YieldBudget {
 }
 
 impl YieldBudget {
-    /// Creates a budget for a thread that is to get at least `guaranteed_percent` (0 to 100) of the time that it wants.
+    /// Creates a budget for a thread that is to get at least `guaranteed_percent` (0 to 100) of the time for which it
+    /// is runnable.
     pub fn new(guaranteed_percent: u8) -> YieldBudget {
         YieldBudget { guaranteed_share: f64::from(guaranteed_percent) / 100.0, credit_seconds: 0.0 }
     }
 
-    /// Accounts for the times since the previous call.
+    /// Updates the budget with the running and waiting times since the previous call.
     pub fn record(&mut self, times: SchedulerTimes) {
         let surplus = times.running.as_secs_f64() - self.guaranteed_share * times.runnable().as_secs_f64();
         self.credit_seconds = (self.credit_seconds + surplus).clamp(-MAX_DEBT_SECONDS, MAX_CREDIT_SECONDS);
     }
 
-    /// Returns true while the thread has had at least its share.
+    /// Returns true while the thread has received at least its guaranteed share of processor time.
     pub fn allows_yielding(&self) -> bool {
         self.credit_seconds >= 0.0
     }
@@ -115,7 +118,7 @@ mod tests {
             budget.record(interval_with_share(100));
             assert!(budget.allows_yielding());
         }
-        // Beside a busy process, a thread of niceness 2 gets 39 %, or 3 % if it yields.
+        // Beside a busy process, a thread with a niceness of 2 gets 39 % of a processor, or 3 % if it yields.
         let mut sum_of_shares = 0;
         for _ in 0..100 {
             let percent = if budget.allows_yielding() { 3 } else { 39 };

@@ -317,8 +317,8 @@ impl ConnectionHandle {
         BusyGuard(self.clone())
     }
 
-    /// Marks the connection as a cluster member's, so that it is neither counted nor evicted. This has no effect once
-    /// the connection has been touched.
+    /// Marks the connection as a cluster member's, so that it is neither counted nor evicted. This has no effect once a
+    /// request has started on the connection.
     pub fn mark_as_member(&self) {
         if !self.0.has_sent_request.swap(true, Relaxed) {
             self.unregister();
@@ -475,8 +475,8 @@ mod tests {
         let busy_guard = accepted[1].connection().mark_busy();
         sockets.push(TcpNetwork.connect(&addr).await.unwrap());
         accepted.push(port.accept().await);
-        // The limit is reached again. The member is not counted and the busy connection is not idle, so the third is
-        // evicted.
+        // The limit is reached again. The member is not counted and the busy connection is not idle, so the third
+        // connection is evicted.
         sockets.push(TcpNetwork.connect(&addr).await.unwrap());
         let mut idle = accepted.pop().unwrap();
         let (next, read) = tokio::join!(port.accept(), async move { idle.read(&mut [0]).await });
@@ -525,6 +525,6 @@ mod tests {
         let mut port = LimitedListener { listener: Box::new(FailOnceListener(port.listener, true)), ..port };
         let _socket = TcpNetwork.connect(&addr).await.unwrap();
         let _accepted = port.accept().await;
-        assert!(port.last_logged.is_some(), "the error is logged");
+        assert!(port.last_logged.is_some(), "the accept error should be logged");
     }
 }

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 /// A command of a user shard's log.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum UserCommand {
-    /// Appends events, each at most once per `(user, event_id)`, if the user's consent allows it.
+    /// Appends events, if the user's consent allows it. An event whose `(user, event_id)` is already stored is ignored.
     Append {
         tenant: TenantId,
         /// The events, in the order in which the client sent them.
@@ -27,7 +27,7 @@ pub enum UserCommand {
     /// Creates users or replaces their attributes.
     PutProfiles {
         tenant: TenantId,
-        /// One command holds at most 10,000 entries.
+        /// The profiles to store, at most 10,000.
         profiles: Vec<UserProfile>,
     },
     /// Sets all three consent flags, creating the user if necessary.
@@ -36,7 +36,7 @@ pub enum UserCommand {
     SetBlocks {
         tenant: TenantId,
         user_id: UserId,
-        /// One command holds at most 10,000 entries.
+        /// The items to block, at most 10,000.
         blocks: Vec<ItemId>,
     },
     /// Changes some of a user's fields, creating the user if necessary.
@@ -44,18 +44,18 @@ pub enum UserCommand {
     /// Deletes some of a user's events and removes them from all counts. If one is sent again, it is a new event.
     DeleteEvents { tenant: TenantId, user_id: UserId, events: EventSelector },
     /// Erases all data of a user, including the event ids kept for deduplication. Only an erasure mark (a tombstone)
-    /// without the user's id remains. It rejects events from before the erasure, and keeps opt-outs in force if the
-    /// user returns.
+    /// without the user's id remains. It rejects events from before the erasure, and preserves the user's opt-outs in
+    /// case the user returns.
     DeleteUser {
         tenant: TenantId,
         user_id: UserId,
-        /// The proposer's clock, milliseconds since 1970.
+        /// The time of the erasure by the proposer's clock, in milliseconds since 1970.
         erased_ms: i64,
     },
     /// One step of a merge, or of the erasure of an alias.
     Merge { tenant: TenantId, link: MergeLink, step: MergeStep },
-    /// A write that was made under aliases and now addresses their accounts. It is applied only if all links still
-    /// exist, and it can add opt-outs and blocks but not lift them.
+    /// A write that a client sent under a visitor's id after the visitor was merged, redirected to the account. It is
+    /// applied only if all the merges in `links` still exist. It can add opt-outs and blocks, but cannot remove them.
     Forwarded { tenant: TenantId, links: Vec<MergeLink>, command: Box<UserCommand> },
     /// Makes every replica compute a digest of its state at this entry, so that replicas can be compared. It changes
     /// nothing.
@@ -64,22 +64,24 @@ pub enum UserCommand {
     Restore(RestoreChunk),
     /// Completes a restore and opens the shard to other writes.
     RestoreDone(RestoreEnd),
-    /// Imports users from an export. It replaces their attributes and adds their opt-outs and blocks, but lifts none.
+    /// Imports users from an export. It replaces their attributes and adds their opt-outs and blocks, but removes no
+    /// opt-out or block.
     ImportUsers {
         tenant: TenantId,
-        /// One command holds at most 10,000 entries. Their event counts are ignored.
+        /// The users to import, at most 10,000. Their event counts are ignored.
         users: Vec<User>,
         /// Whether users who were erased in this cluster are recreated. Otherwise they are skipped.
         restore_deleted: bool,
     },
-    /// Lines of a user import: as [`UserCommand::ImportUsers`], but attributes that a line does not mention are kept.
+    /// Applies the lines of a user import. It works like [`UserCommand::ImportUsers`], but keeps the attributes that a
+    /// line does not mention.
     ImportUpdates { tenant: TenantId, updates: Vec<UserUpdate>, options: UpdateOptions },
     /// Imports events from an export. They are stored even if the user has since opted out of collection, because they
     /// were collected with consent. Events of unknown users are `NotCollected`, because a user who is missing from an
     /// export was erased while it ran.
     ImportEvents {
         tenant: TenantId,
-        /// Each at most once per `(user, event_id)`.
+        /// The events to import. An event whose `(user, event_id)` is already stored is ignored.
         events: Vec<Event>,
     },
     /// Like [`UserCommand::Append`], but replaces an existing event whose value differs, such as a corrected rating. It
@@ -160,7 +162,7 @@ pub enum UserOutcome {
     Partial {
         /// Users who were erased and remain erased.
         erased: Vec<u32>,
-        /// Users to whom [`UserOutcome::Redirected`] applies.
+        /// Users who are being merged or are aliases; see [`UserOutcome::Redirected`].
         redirected: Vec<u32>,
     },
     /// Nothing was done, because the id is being merged or is an alias. The outcome does not name the account,
@@ -168,7 +170,7 @@ pub enum UserOutcome {
     Redirected,
     /// A `Forwarded` command was not applied, because the links at these indexes no longer exist.
     LinksEnded(Vec<u32>),
-    /// The result of [`MergeStep::CopyEvents`]: what the account has received so far.
+    /// The result of [`MergeStep::CopyEvents`]: how many of the visitor's events the account has received so far.
     Copied(CopyProgress),
     /// `DeleteUser` erased the account, but its aliases still have to be erased.
     AliasesRemain,
@@ -177,16 +179,16 @@ pub enum UserOutcome {
 /// A command of an item shard's log.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum ItemCommand {
-    /// Creates a stub for each item that neither exists nor was deleted.
+    /// Creates a stub (an item without metadata) for each id that neither exists nor was deleted.
     CreateStubs {
         tenant: TenantId,
-        /// One command holds at most 10,000 entries.
+        /// The ids of the items, at most 10,000.
         item_ids: Vec<ItemId>,
     },
     /// Creates items or replaces their metadata. Take-downs and counts are preserved, even across a deletion.
     Put {
         tenant: TenantId,
-        /// One command holds at most 10,000 entries.
+        /// The items to store, at most 10,000.
         items: Vec<Item>,
     },
     /// Takes an item down or lifts its take-down.
@@ -197,7 +199,7 @@ pub enum ItemCommand {
     /// are skipped; the other changes are applied atomically.
     Change {
         tenant: TenantId,
-        /// One command holds at most 10,000 entries.
+        /// The changes with the ids of their items, at most 10,000.
         changes: Vec<(ItemId, ItemChange)>,
     },
     /// See [`UserCommand::Digest`].
@@ -209,7 +211,7 @@ pub enum ItemCommand {
     /// Imports items from an export. It acts like `Put` and also applies their take-downs, but never lifts one.
     Import {
         tenant: TenantId,
-        /// One command holds at most 10,000 entries. Their event counts are ignored.
+        /// The items to import, at most 10,000. Their event counts are ignored.
         items: Vec<ItemState>,
         /// Whether items that were deleted in this cluster are recreated. Otherwise they are skipped.
         restore_deleted: bool,
@@ -217,7 +219,7 @@ pub enum ItemCommand {
     /// Applies the lines of an item import. Each is applied or rejected independently.
     ImportUpdates {
         tenant: TenantId,
-        /// One command holds at most 10,000 entries.
+        /// The updates to apply, at most 10,000.
         updates: Vec<ItemUpdate>,
         options: UpdateOptions,
         /// The import's number, under which the overwritten values are kept for `UndoImport`.
@@ -228,7 +230,7 @@ pub enum ItemCommand {
     /// Marks items as deleted, unless they exist.
     CreateTombstones {
         tenant: TenantId,
-        /// One command holds at most 10,000 entries.
+        /// The ids of the items, at most 10,000.
         item_ids: Vec<ItemId>,
     },
     /// Applies `command` only if the item's record still has the expected revision.
@@ -284,7 +286,7 @@ pub type BackupId = [u8; 16];
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestoreChunk {
     pub backup: BackupId,
-    /// Counted from 0. Chunks must arrive in order, and one that was already applied has no effect.
+    /// The chunk's number, counted from 0. Chunks must arrive in order, and one that was already applied has no effect.
     pub chunk_number: u64,
     /// Records in key order, framed by `docent-shard`: at most 1 MiB, or a single larger record. The first chunk is
     /// empty and only closes the shard to other writes.
@@ -299,7 +301,7 @@ pub struct RestoreEnd {
     pub chunk_count: u64,
     /// An upper bound on the sequence numbers of the restored records. Later writes get higher ones.
     pub max_sequence: u64,
-    /// Expected number of content records.
+    /// The expected number of records that the content digest covers.
     pub record_count: u64,
     /// The digest of the content.
     pub content_digest: [u8; 32],

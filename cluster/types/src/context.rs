@@ -25,11 +25,11 @@ pub struct EncodedContext {
     pub features: Vec<ContextFeature>,
     /// Latitude and longitude in degrees.
     pub location: Option<[f32; 2]>,
-    /// The position at which a liked item was shown, counted from 1.
+    /// The position in the list at which a liked item was shown, counted from 1.
     pub position: Option<u32>,
 }
 
-/// A user's training input in addition to the positives.
+/// A user's training input other than the liked items: attributes, and the contexts of the likes.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct UserSideFeatures {
     pub attribute_features: Vec<ContextFeature>,

@@ -25,7 +25,7 @@ pub enum ErrorKind {
     WrongShard,
     /// Nothing was done; the same request may succeed elsewhere or later (503).
     Unavailable,
-    /// Back-pressure: nothing was done; wait `retry_after_ms` (429).
+    /// The server is overloaded and did nothing; retry after `retry_after_ms` (429).
     Overloaded,
     /// The deadline passed before a response arrived; a read may be retried (504).
     DeadlineExceeded,
@@ -103,7 +103,7 @@ pub struct Error {
     pub hint: Option<crate::id::NodeId>,
 }
 
-/// Result with the boundary error.
+/// A `Result` whose error type defaults to [`Error`].
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 impl Error {

@@ -19,17 +19,17 @@ pub struct Event {
     /// The type, 1 to 64 bytes: `view`, `click`, `purchase`, `rating`, or the client's own.
     #[serde(rename = "type")]
     pub event_type: Arc<str>,
-    /// Stars of a rating, price of a purchase, seconds of a view; finite.
+    /// An optional finite number, such as the stars of a rating, the price of a purchase or the seconds of a view.
     pub value: Option<f32>,
     /// Event time in milliseconds since 1970; not negative, and at most a day ahead of the receiving node's clock.
     pub timestamp_ms: i64,
-    /// The client's session.
+    /// The id of the client's session in which the event happened.
     pub session_id: Option<Arc<str>>,
     /// The id of the recommendation that showed the item.
     pub recommendation_id: Option<Arc<str>>,
     /// The item's position in that recommendation, counted from 1.
     pub position: Option<u32>,
-    /// Free context (device, weekday, ...).
+    /// Free-form key-value pairs that describe the situation, such as the device or the weekday.
     pub context: BTreeMap<String, String>,
     /// The number of the import that added the event. See [`crate::import`].
     pub import: Option<u32>,
@@ -63,7 +63,7 @@ impl Event {
 /// The result of ingesting one event of a batch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum EventOutcome {
-    /// Durable on a quorum, counted once.
+    /// The event is stored durably on a majority of replicas.
     Accepted,
     /// An event with this id is already stored. It is not counted again.
     Duplicate,
@@ -81,7 +81,7 @@ pub enum EventOutcome {
     MergePending,
 }
 
-/// Checks a name: 1 to 64 bytes.
+/// Checks that a name, such as an event type or a key, has 1 to 64 bytes.
 pub fn validate_name(field: &str, text: &str) -> Result<()> {
     if text.is_empty() || text.len() > limits::MAX_NAME_BYTES {
         return Err(Error::invalid(field, format!("{field} must have 1 to {} bytes", limits::MAX_NAME_BYTES)));

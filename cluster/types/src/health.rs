@@ -49,7 +49,7 @@ impl HealthProblemKind {
 /// The health of the cluster, as the coordinators' leader observes it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HealthReport {
-    /// The most severe first.
+    /// The current problems, most severe first.
     pub problems: Vec<HealthProblem>,
     /// The age of the last heartbeat of each member that is down, unless this leader has never had one from it.
     pub seconds_since_last_seen: BTreeMap<NodeId, u64>,

@@ -77,11 +77,11 @@ text_id!(
     ItemId, "item_id", |text| check_length(text, "item id", limits::MAX_ID_BYTES)
 );
 text_id!(
-    /// A client's name for one event, 1 to 64 bytes: an event with the same id and user is the same event.
+    /// The id that a client gives an event, 1 to 64 bytes. Two events with the same id and user are duplicates.
     EventId, "event_id", |text| check_length(text, "event id", limits::MAX_EVENT_ID_BYTES)
 );
 text_id!(
-    /// A tenant, `[a-z0-9-]{1,63}`.
+    /// A tenant's name, which matches `[a-z0-9-]{1,63}`.
     TenantId, "tenant", |text| {
         check_length(text, "tenant", limits::MAX_TENANT_BYTES)?;
         if !text.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-') {
@@ -114,12 +114,13 @@ macro_rules! number_id {
 }
 
 number_id!(
-    /// A member of the cluster. Assigned by the coordinator, kept in the member's data directory, never reused.
+    /// The id of a coordinator or a node. The coordinators assign it and never reuse it, and the member stores it in
+    /// its data directory.
     NodeId
 );
 number_id!(
-    /// One replica of one shard, derived from the index of the coordinator log entry that created it. It is never
-    /// reused, because a Raft member that returns under its old id with an empty log could elect itself.
+    /// The id of one replica of one shard, derived from the index of the coordinator log entry that created it. It is
+    /// never reused, because a Raft member that returns under its old id with an empty log could elect itself.
     ReplicaId
 );
 

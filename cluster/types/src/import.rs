@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 pub const MAX_IMPORTS: usize = 100;
 /// The maximum length of [`ImportEntry::source`].
 pub const MAX_SOURCE_BYTES: usize = 512;
-/// How many of the latest imports that changed an item can be undone for it. Part of the replicated behaviour.
+/// How many of the latest imports that changed an item can be undone for it. All replicas must use the same value.
 pub const UNDO_DEPTH: usize = 10;
 /// The maximum number of fields that one update may remove. A sparse table has more columns than one item may have
 /// attributes.
@@ -21,13 +21,13 @@ pub const MAX_REMOVED_FIELDS: usize = 1_000;
 /// The record of one import.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImportEntry {
-    /// Counted from 1. In a request, 0 asks the cluster to assign the next number.
+    /// The import's number, counted from 1. In a request, 0 asks the cluster to assign the next number.
     pub number: u32,
-    /// The command and its files, 1 to 512 bytes.
+    /// A description of the import command and its files, 1 to 512 bytes.
     pub source: String,
-    /// Milliseconds since 1970, by the clock of the machine that imports.
+    /// The start time in milliseconds since 1970, by the clock of the machine that runs the import.
     pub started_ms: i64,
-    /// `None` while the import runs, and permanently if it was interrupted.
+    /// The end time. It is `None` while the import runs, and stays `None` if the import was interrupted.
     pub finished_ms: Option<i64>,
     /// The number of events and items that were stored.
     pub accepted: u64,
@@ -65,7 +65,7 @@ pub struct ItemUpdate {
 /// One line of a user import. The user is created if they do not exist.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct UserUpdate {
-    /// The attributes to set. Opt-outs and blocks are added to the user's existing ones, and never lift any.
+    /// The attributes to set. Opt-outs and blocks are added to the user's existing ones, none of which is removed.
     pub user: User,
     pub removed_attributes: Vec<String>,
 }
@@ -102,7 +102,7 @@ pub struct RejectedUpdate {
 /// The result of one step of undoing an import's changes to items. All counts are numbers of items.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UndoProgress {
-    /// Items that have their earlier values again.
+    /// Items that were reverted to their values from before the import.
     pub reverted: u64,
     /// Items that the import had created, and that are deleted now.
     pub deleted: u64,

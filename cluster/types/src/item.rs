@@ -1,4 +1,4 @@
-//! Items: metadata, take-down, counters.
+//! Items, with their metadata, take-down status and event counts.
 
 use crate::error::{Error, Result};
 use crate::event::{validate_attributes_with_limit, validate_name};

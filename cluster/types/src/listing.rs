@@ -10,9 +10,10 @@ use serde::{Deserialize, Serialize};
 
 /// The largest `limit` of a listing.
 pub const MAX_PAGE_LIMIT: u32 = 1_000;
-/// The `limit` of a listing of items or users that names none.
+/// The page size of a listing of items or users if the request gives no `limit`.
 pub const DEFAULT_PAGE_LIMIT: u32 = 100;
-/// The `limit` of a listing of jobs that names none. A cluster retains fewer jobs, so one page shows the newest too.
+/// The page size of a listing of jobs if the request gives no `limit`. A cluster retains fewer jobs than this, so the
+/// first page includes the newest job.
 pub const DEFAULT_JOBS_PAGE_LIMIT: u32 = MAX_PAGE_LIMIT;
 /// A page ends with the entry that brings its encoded size to this many bytes. Even with the largest possible entry, it
 /// then stays below the 4 MiB that gRPC clients accept by default.
@@ -63,7 +64,7 @@ impl PageBudget {
         self.entries == 0 || self.bytes == 0
     }
 
-    /// Subtracts an entry that was added to the page.
+    /// Subtracts an entry that was added to the page from the remaining number of entries and bytes.
     pub fn charge(&mut self, entry: &impl Serialize) {
         self.entries = self.entries.saturating_sub(1);
         self.bytes = self.bytes.saturating_sub(codec::encoded_len(entry));

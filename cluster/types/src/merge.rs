@@ -21,7 +21,7 @@ pub struct MergeLink {
     pub merge_id: u64,
 }
 
-/// A step of a merge or of an erasure. Every step can be repeated without effect.
+/// A step of a merge or of an erasure. Every step is idempotent.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum MergeStep {
     /// On the visitor's shard: stops all writes to the visitor and records that the merge must be finished.
@@ -31,7 +31,8 @@ pub enum MergeStep {
     /// The decision must be the same for every sender, so the step is always sent inside a
     /// [`UserCommand::Idempotent`](crate::command::UserCommand::Idempotent) whose key is the merge id.
     AcceptVisitor {
-        /// The frozen visitor. `None` only asks for the decision, and rejects the merge if there is none yet.
+        /// The visitor's profile, read after its writes were stopped. With `None`, the step only returns an earlier
+        /// decision, and rejects the merge if there is none.
         profile: Option<User>,
     },
     /// On the account's shard: stores a page of the visitor's events, if it is the page that the account expects.
@@ -45,13 +46,15 @@ pub enum MergeStep {
     },
     /// On the visitor's shard: deletes the visitor's data and makes the id an alias of the account.
     Commit,
-    /// On the visitor's shard: makes the id independent again, because the account does not have this merge.
+    /// On the visitor's shard: cancels the merge and allows writes to the visitor again, because the account did not
+    /// accept it.
     Abort,
     /// On the visitor's shard: erases the id, because the account was erased.
     EraseAlias {
         /// The time of the account's erasure, in milliseconds since the Unix epoch.
         erased_ms: i64,
-        /// The person's consent at the erasure. Its opt-outs continue to hold for this id.
+        /// The account's consent flags at the time of the erasure. Any opt-out among them still applies if this id is
+        /// used again.
         consent: Consent,
     },
     /// On the account's shard: records that [`MergeStep::EraseAlias`] is done.
@@ -73,7 +76,7 @@ impl MergeStep {
 /// What a merge did with the visitor's data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MergeCounts {
-    /// Events that the account has now.
+    /// Events that were moved to the account.
     pub events: u64,
     /// Events that were dropped, because the account has opted out of collection or was erased after they happened.
     pub not_collected: u64,
@@ -91,12 +94,12 @@ pub struct CopyProgress {
     pub counts: MergeCounts,
 }
 
-/// The merge that an id takes part in as the visitor.
+/// The state of a user id that is being merged, or has been merged, into an account.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum VisitorState {
     /// The merge has begun. The id's data cannot change until the merge is committed or aborted.
     Frozen { link: MergeLink, profile: User },
-    /// The merge is committed. The id has no data of its own and stands for the account.
+    /// The merge is committed. The id has no data of its own and is an alias of the account.
     Alias(MergeLink),
 }
 
@@ -106,7 +109,7 @@ pub struct PendingAliasErasure {
     pub link: MergeLink,
     /// The time of the account's erasure, in milliseconds since the Unix epoch.
     pub erased_ms: i64,
-    /// The person's consent at the erasure.
+    /// The account's consent flags at the time of the erasure.
     pub consent: Consent,
 }
 
@@ -124,11 +127,11 @@ pub struct MergeActivity {
     /// Increases with every merge or erasure step that changes the shard. If two reads see the same version, no such
     /// step came between them.
     pub version: u64,
-    /// The frozen visitors, and the erased accounts that still have aliases.
+    /// The visitors whose merge is in progress, and the erased accounts whose aliases have not all been erased yet.
     pub pending: BTreeSet<(TenantId, UserId)>,
 }
 
-/// What remains of an erased user, in the form in which an export carries it to another cluster.
+/// The tombstone of an erased user, in the form in which it is exported to another cluster.
 ///
 /// It does not contain the id. Whoever has `hash_key` can test a known id against it, but cannot read an id from it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -138,14 +141,16 @@ pub struct ErasureMark {
     pub user_hash: u64,
     /// Events up to this time are rejected, in milliseconds since the Unix epoch.
     pub erased_ms: i64,
-    /// The user's consent at the erasure. Its opt-outs continue to hold.
+    /// The user's consent flags at the time of the erasure. Any opt-out among them still applies if the id is used
+    /// again.
     pub consent: Consent,
     /// Hashes of the ids of the newest erased events, at most
     /// [`MAX_ERASED_EVENT_IDS`](crate::limits::MAX_ERASED_EVENT_IDS).
     pub event_hashes: Vec<[u8; 4]>,
 }
 
-/// The maximum number of times that one request follows a user id that is merged or erased while it is in flight.
+/// The maximum number of times that one request is redirected because its user was merged or erased while it was in
+/// flight.
 pub const MAX_REDIRECTS: usize = 6;
 
 /// Returns the error for a request that has used up its [`MAX_REDIRECTS`].

@@ -19,7 +19,7 @@ use std::sync::Arc;
 /// The coordinators' replicated state at one log index.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct ClusterMetadata {
-    /// The coordinator log index that this state reflects.
+    /// The index of the last coordinator log entry that was applied to this state.
     pub index: u64,
     /// The cluster's fixed parameters, or `None` until it is bootstrapped.
     pub cluster: Option<ClusterConfig>,
@@ -64,11 +64,11 @@ pub struct ClusterConfig {
     pub id: ClusterId,
     /// The key of the slot hash; never changes.
     pub placement_key: [u8; 16],
-    /// User shards of the initial placement.
+    /// The number of user shards in the initial placement.
     pub user_shards: u16,
-    /// Item shards of the initial placement.
+    /// The number of item shards in the initial placement.
     pub item_shards: u16,
-    /// Replicas of each shard, at most the number of nodes.
+    /// The number of replicas of each shard. A cluster with fewer nodes has one replica on each node.
     pub replication: u8,
     /// The initial placement happens when this many nodes have joined.
     pub expect_nodes: u16,
@@ -140,13 +140,13 @@ pub struct TrafficSplit {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ModelState {
-    /// Trained, evaluated and registered; replicas fetch, verify and probe it.
+    /// The version is trained, evaluated and registered. Replicas are downloading, verifying and testing it.
     Validated,
     /// Enough replicas of every shard have loaded it, so it can be activated.
     Staged,
-    /// Queries are served with it.
+    /// The version serves queries.
     Live,
-    /// Was live; parts are kept while it is the rollback target.
+    /// The version was live earlier. Its parts are kept while it is the rollback target.
     Retired,
     /// The version could not be staged and can never become live.
     Failed,
@@ -197,7 +197,7 @@ pub struct ModelPart {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum JobState {
-    /// Waiting for an earlier job or for a driver.
+    /// The job is waiting for an earlier job to finish, or for a node to run it.
     Queued,
     /// A node is driving the job.
     Running,
@@ -236,8 +236,8 @@ pub struct TrainingJob {
     pub created_ms: i64,
     /// The schema revision when the job was queued. All its attempts interpret events with that revision.
     pub schema_revision: u64,
-    /// The nodes on which the current attempt is short of CPU time, with the percentage of the requested time that it
-    /// gets.
+    /// The nodes on which the current attempt is short of CPU time, each with the CPU time that training gets there, as
+    /// a percentage of what it could use.
     pub low_cpu_shares: BTreeMap<NodeId, u8>,
 }
 
@@ -246,13 +246,13 @@ pub struct TrainingJob {
 pub struct JobProgress {
     /// The phase, such as `load`, `train`, `evaluate` or `publish`.
     pub phase: String,
-    /// The step of the job, from 1. It never falls within an attempt.
+    /// The number of the current step, counted from 1. It never decreases within an attempt.
     pub step: u32,
     /// The number of steps in the job.
     pub steps: u32,
     /// The step in words, such as "counting item pairs". The wording may change between releases.
     pub activity: String,
-    /// The epoch, from 1.
+    /// The current epoch, counted from 1.
     pub epoch: u32,
     /// Total number of epochs.
     pub epochs: u32,

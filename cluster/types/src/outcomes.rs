@@ -11,12 +11,13 @@ use std::ops::AddAssign;
 /// The 97.5th percentile of the standard normal distribution.
 const Z: f64 = 1.959_964;
 
-/// A model version and a scenario.
+/// The model version and the scenario by which outcomes are grouped.
 pub type OutcomeGroupKey = (u64, Option<String>);
 /// Sums for each group that has impressions.
 pub type OutcomesByGroup = BTreeMap<OutcomeGroupKey, OutcomeSums>;
 
-/// Sums over users. They are integers, so shards can be added in any order.
+/// Counts of impressions, clicks and purchases, summed over users. They are integers, so the sums of shards can be
+/// added in any order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OutcomeSums {
     pub users: u64,

@@ -22,7 +22,8 @@ pub const LIVE_COMPARISON_METRICS: [&str; 5] = [
 /// The names of the popularity baseline's metrics, on the same users as the model: their number, [`COMPARISON_METRIC`],
 /// and the standard error of the difference.
 pub const BASELINE_METRICS: [&str; 3] = ["popularity.users", "popularity.ndcg@20", "popularity.standard_error"];
-/// The suffix after an algorithm's name in the metric that a component model reaches on its own.
+/// The suffix of the metric that a component model reaches when it is used alone. It follows the name of the
+/// component's algorithm.
 pub const STANDALONE_SUFFIX: &str = ".standalone.ndcg@20";
 
 /// The names of a learned ranker's metrics: 1 if it is enabled, its number of trees, its gain in [`COMPARISON_METRIC`]
@@ -343,8 +344,8 @@ mod tests {
         model(6, ModelState::Staged, figures)
     }
 
-    /// Without the paired comparison, a pilot with 100 items would stay live forever, because later metrics are all
-    /// lower.
+    /// Metrics fall as a catalog grows. Without the paired comparison, a first model that was trained on 100 items
+    /// would therefore stay live forever.
     #[test]
     fn a_model_of_a_grown_catalog_goes_live_although_its_own_metric_is_lower() {
         let grown = |figures: Vec<(&'static str, f64)>| staged(&[&measured(0.07, 30_000.0)[..], &figures].concat());
@@ -377,19 +378,19 @@ mod tests {
         assert_eq!(
             catalog.held_back_reason(&staged(&measured(0.195, 990.0))),
             None,
-            "its score is within the live version's confidence interval"
+            "a version within the live version's confidence interval should not be held back"
         );
         assert_eq!(catalog.held_back_reason(&catalog.models[&5]), None);
         let rolled_back_to = RegisteredModel { state: ModelState::Retired, ..worse.clone() };
         assert_eq!(
             catalog.worse_than_live_reason(&rolled_back_to),
             None,
-            "a rollback is never refused for its quality"
+            "a rollback should never be rejected for its quality"
         );
         let only_tried = RegisteredModel { activate: false, ..worse.clone() };
-        assert_eq!(catalog.held_back_reason(&only_tried), None, "its job did not ask for activation");
+        assert_eq!(catalog.held_back_reason(&only_tried), None, "a version whose job did not request activation should not count as held back");
         assert!(catalog.worse_than_live_reason(&only_tried).is_some());
-        assert_eq!(ClusterMetadata::default().held_back_reason(&worse), None, "nothing is live");
+        assert_eq!(ClusterMetadata::default().held_back_reason(&worse), None, "a version should not be held back when no version is live");
     }
 
     /// An operator must be able to see that a version went live without a comparison, and why.
@@ -430,12 +431,12 @@ mod tests {
         assert_eq!(
             ClusterMetadata::default().held_back_reason(&beside(0.1, 9.0)),
             None,
-            "too few users were evaluated for a comparison"
+            "a version should not be held back when too few users were evaluated"
         );
         assert_eq!(
             ClusterMetadata::default().worse_than_live_reason(&beside(0.1, 400.0)),
             None,
-            "manual activation is still allowed"
+            "manual activation should still be allowed"
         );
         let mut model = beside(0.16, 400.0);
         model.settings.algorithm.title = "a and b".into();
@@ -456,6 +457,6 @@ mod tests {
                 .held_back_reason(&of(8))
                 .is_some_and(|reason| reason.contains("version 5 was activated manually"))
         );
-        assert_eq!(catalog(8).held_back_reason(&of(9)), None, "it was trained after the manual activation");
+        assert_eq!(catalog(8).held_back_reason(&of(9)), None, "a version trained after the manual activation should not be held back");
     }
 }

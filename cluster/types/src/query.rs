@@ -60,7 +60,7 @@ impl RecommendRequest {
     }
 }
 
-/// The basis of a ranking.
+/// What a request asks for recommendations for: a user, a basket, an item, or onboarding.
 #[derive(Clone, Debug, PartialEq)]
 pub enum QuerySubject {
     /// A user's history. Unknown users get popular items.
@@ -141,13 +141,14 @@ pub struct PopularityScope {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ItemSource {
-    /// Scored by the live model for this user.
+    /// The live model scored the item for this user.
     Model,
-    /// The most popular items: the user is unknown, has no usable history, opted out, or no model is live.
+    /// The item comes from the list of popular items, which is used if the user is unknown, has no usable history or
+    /// has opted out, or if no model is live.
     Popular,
-    /// Nearest to another item.
+    /// The item is similar to the item that the request names.
     Similar,
-    /// Put in its position by a pin.
+    /// A pin placed the item in its position.
     Pinned,
 }
 
@@ -162,11 +163,11 @@ pub struct RecommendationReason {
     pub contribution: f32,
 }
 
-/// A scored item before hydration.
+/// An item's id and score, before its metadata is fetched.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ScoredItem {
     pub item_id: ItemId,
-    /// The score. It is summed in the index's documented lane order, so it is the same on every machine.
+    /// The score. The index sums its terms in a fixed order, so it is the same on every machine.
     pub score: f32,
 }
 
@@ -185,7 +186,8 @@ pub struct RecommendedItem {
     pub item: Option<Item>,
     /// Explanations, strongest first; empty unless requested.
     pub reasons: Vec<RecommendationReason>,
-    /// With exploration: the probability of this item in this position, given the items above it.
+    /// The probability that exploration chose this item for this position, given the items above it. It is `None`
+    /// without exploration.
     pub probability: Option<f32>,
 }
 
@@ -231,7 +233,7 @@ pub struct ModelRef {
 pub struct RecommendResponse {
     /// The id by which later events refer to this response.
     pub recommendation_id: String,
-    /// Best first.
+    /// The recommended items, best first.
     pub items: Vec<RecommendedItem>,
     pub model: ModelRef,
     pub coverage: Coverage,
@@ -286,22 +288,22 @@ pub struct FeatureContribution {
 pub enum ExplainVerdict {
     Recommended,
     TakenDown,
-    /// Before its `available_from` or after its `expires_at`.
+    /// The item is outside its period of availability: before its `available_from` or after its `expires_at`.
     Unavailable,
     Blocked,
     /// Excluded by `exclude_ids` or `candidates`, or shown on an earlier page.
     Excluded,
     Seen,
-    /// The `exclude_own` attribute names the user.
+    /// The item belongs to the user, according to the attribute that `exclude_own` names.
     Own,
     Filtered,
-    /// Shown too often without a positive event.
+    /// The item was shown to the user too often without a positive event.
     Fatigued,
-    /// A cap has already been reached by better items.
+    /// Higher-ranked items have already reached a cap that applies to the item.
     Capped,
-    /// Its score is too low.
+    /// The item's score is too low for the list.
     Outranked,
-    /// The model has no score for it, and backfill is off.
+    /// The model has no score for the item, and backfill is off.
     Unscored,
 }
 

@@ -33,22 +33,22 @@ pub const MAX_SCENARIOS: usize = 100;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Boost {
     pub filter: String,
-    /// 0.001 to 1,000.
+    /// The factor on the scores, from 0.001 to 1,000.
     pub factor: f64,
 }
 
-/// Puts an item in a position.
+/// A rule that places an item at a fixed position of the list.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pin {
     pub item_id: ItemId,
-    /// 1 to 1,000, counted across pages.
+    /// The position, from 1 to 1,000, counted across pages.
     pub position: u32,
 }
 
-/// Limits the items that share a value.
+/// A rule that limits how many items in a list may share a category or an attribute value.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cap {
-    /// An attribute, or `category`.
+    /// The field whose values are limited: the name of an attribute, or `category`.
     pub by: String,
     /// The maximum number of items for each value, 1 to 1,000.
     pub max: u32,
@@ -60,7 +60,7 @@ pub struct Cap {
 /// Business rules stored under a name.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Scenario {
-    /// Starts at 1 and increases by one with each change.
+    /// The revision, which starts at 1 and increases by one with each change.
     pub revision: u64,
     pub rules: BusinessRules,
 }

@@ -116,7 +116,7 @@ mod planted {
         CHOSEN.get() == Some(&bug)
     }
 
-    /// State that an injected bug wrongly retains.
+    /// A map in which a planted bug keeps data that correct code would discard.
     #[derive(Debug)]
     pub struct PlantedBugState<K, V>(Mutex<BTreeMap<K, V>>);
 
@@ -158,7 +158,7 @@ mod planted {
         false
     }
 
-    /// A stand-in for an injected bug's state; stores nothing.
+    /// The no-op version of the map in which a planted bug keeps data. It stores nothing.
     #[derive(Debug)]
     pub struct PlantedBugState<K, V>(PhantomData<fn(K) -> V>);
 

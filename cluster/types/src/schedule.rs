@@ -20,9 +20,10 @@ pub struct TrainingSchedule {
     pub name: String,
     /// Settings for each scheduled job.
     pub settings: TrainSettings,
-    /// Time from one job's queueing to the next, in milliseconds: a second to a year.
+    /// The interval between two jobs in milliseconds, from a second to a year.
     pub every_ms: Option<u64>,
-    /// Events accepted since the last job was queued, at least 1. Removing events does not lower the count.
+    /// The number of newly accepted events, at least 1, after which the next job is queued. Deleting events does not
+    /// lower the count.
     pub after_events: Option<u64>,
 }
 
@@ -138,7 +139,8 @@ mod tests {
             (60_000, None, true),
             (50_000, Some(1_500), true),
             (59_999, None, false),
-            // A clock that was set back, and a shard that was recovered from an older replica.
+            // The time and the event count can both decrease: after a clock is set back, and after a shard is recovered
+            // from an older replica.
             (0, Some(0), false),
         ] {
             assert_eq!(scheduled.is_due(now_ms, events), is_due, "{now_ms} {events:?}");

@@ -39,7 +39,7 @@ const DAY_MS: i64 = 86_400_000;
 /// One revision of the schema.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Schema {
-    /// Starts at 1 and increases by one with each change.
+    /// The revision, which starts at 1 and increases by one with each change.
     pub revision: u64,
     /// The event types, by name. An event of any other type carries no feedback and hides nothing.
     pub types: BTreeMap<String, EventType>,
@@ -80,7 +80,7 @@ pub struct EventType {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum FeedbackKind {
-    /// The user likes it.
+    /// The user likes the item.
     Positive,
     /// The user dislikes the item. This cancels earlier likes.
     Negative,

@@ -12,9 +12,9 @@ pub const SLOTS: u16 = 4_096;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Keyspace {
-    /// Profiles, consent, blocks and events.
+    /// The keyspace of users: profiles, consent, block lists and events.
     Users,
-    /// Metadata, take-downs, counters, vectors.
+    /// The keyspace of items: metadata and take-downs.
     Items,
 }
 

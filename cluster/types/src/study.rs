@@ -55,9 +55,9 @@ pub enum SearchRange {
     /// A continuous range that is sampled uniformly or log-uniformly. Values of integer settings are rounded.
     Between {
         low: f64,
-        /// Must be above `low`.
+        /// The upper bound, which must be above `low`.
         high: f64,
-        /// Whether the logarithm is uniform; `low` must be above 0.
+        /// Whether to sample on a logarithmic scale, which requires `low` to be above 0.
         is_log: bool,
     },
     /// A discrete set of values.
@@ -331,11 +331,11 @@ mod tests {
             ..study()
         };
         let between = |low, high, is_log| SearchRange::Between { low, high, is_log };
-        assert_eq!(field(with("dim", between(0.0, 9.0, false))), "dim", "a bound is outside the setting's range");
+        assert_eq!(field(with("dim", between(0.0, 9.0, false))), "dim", "a bound outside the setting's range should be rejected");
         assert_eq!(
             field(with("batch", between(100.0, 900.0, false))),
             "batch",
-            "the setting belongs to another algorithm"
+            "a setting of another algorithm should be rejected"
         );
         assert_eq!(field(with("algorithm", SearchRange::OneOf(vec![1.0]))), "algorithm");
         assert_eq!(field(with("warm_epochs", SearchRange::OneOf(vec![1.0]))), "warm_epochs");
@@ -350,7 +350,7 @@ mod tests {
         assert_eq!(
             field(with("hidden", between(0.0, 32.0, false))),
             "space",
-            "a setting with a step needs a list of values"
+            "a range should be rejected for a setting that has a step"
         );
         let twice = Study { space: [study().space, study().space].concat(), ..study() };
         assert_eq!(field(twice), "space");
@@ -358,7 +358,7 @@ mod tests {
 
     #[test]
     fn trials_begin_as_given_then_cover_the_space_and_come_close_to_the_best() {
-        // The best lies at regularization 0.01 and 6 epochs.
+        // This score is highest at a regularization of 0.01 and 6 epochs.
         let score = |values: &[f64]| match values {
             [regularization, epochs, _] => {
                 1.0 - (regularization / 0.01).ln().abs() / 10.0 - (epochs - 6.0).abs() / 10.0
@@ -379,7 +379,7 @@ mod tests {
         };
         assert!(
             (0.3..0.7).contains(&share(0, 10f64.powf(-2.5))),
-            "half of the samples are below the geometric mean of the bounds"
+            "about half of the samples should be below the geometric mean of the bounds"
         );
         assert!((0.3..0.7).contains(&share(1, 5.5)) && (0.3..0.7).contains(&share(2, 20.0)));
         let best = studied.best_trial().unwrap();

@@ -74,7 +74,7 @@ pub struct AlgorithmSettings {
     /// The keys whose defaults depend on the data. Unless they were given, they are missing from `values` until the job
     /// has counted its input.
     pub data_dependent_keys: Vec<String>,
-    /// Whether the algorithm is itself a default that the data may still change
+    /// Whether the algorithm was chosen by default and may still be replaced once the data has been counted
     /// ([`AlgorithmRegistry::resolve_algorithm`]).
     pub is_provisional: bool,
 }

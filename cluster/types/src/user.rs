@@ -1,4 +1,4 @@
-//! Users: profile, consent, blocks.
+//! Users, with their attributes, consent flags and block lists.
 
 use crate::error::{Error, Result};
 use crate::event::validate_attributes;
@@ -27,7 +27,7 @@ impl Default for Consent {
 }
 
 impl Consent {
-    /// Allows only what both allow.
+    /// Combines two sets of flags, so that an action is allowed only if both allow it.
     pub fn intersect(self, other: Consent) -> Consent {
         Consent {
             collect: self.collect && other.collect,
@@ -41,7 +41,7 @@ impl Consent {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct User {
     pub user_id: UserId,
-    /// Free attributes (country, age band, ...).
+    /// Application-defined attributes, such as a country or an age group.
     pub attributes: BTreeMap<String, String>,
     pub consent: Consent,
     /// Items never to be shown to this user, sorted.

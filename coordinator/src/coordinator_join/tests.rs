@@ -60,7 +60,7 @@ fn only_the_first_coordinator_bootstraps_and_only_if_none_has_a_log() {
     assert_eq!(
         bootstrap_members(1, &empty, [reply(202, false), None]),
         None,
-        "an unreachable coordinator may have the metadata"
+        "no cluster should be bootstrapped while an unreachable coordinator may have metadata"
     );
     assert_eq!(bootstrap_members(1, &empty, [reply(202, false), reply(303, true)]), None);
     assert_eq!(
@@ -75,7 +75,7 @@ fn only_the_first_coordinator_bootstraps_and_only_if_none_has_a_log() {
 fn a_new_replica_catches_up_before_it_replaces_its_predecessor_as_voter() {
     assert_eq!(next_join_step(&leader_status(&[]), 3, 403), JoinStep::AddLearner);
     let mut status = leader_status(&[403]);
-    assert_eq!(next_join_step(&status, 3, 403), JoinStep::Wait, "the new replica has not caught up yet");
+    assert_eq!(next_join_step(&status, 3, 403), JoinStep::Wait, "the join should wait until the new replica has caught up");
     status.matched_indexes.insert(403, Some(480));
     assert_eq!(next_join_step(&status, 3, 403), JoinStep::ChangeVoters([101, 202, 403].into()));
     assert_eq!(

@@ -308,7 +308,7 @@ mod tests {
         let CommandOutput::Job(job) =
             log.apply(CoordinatorCommand::QueueJob { settings, now_ms: 0 }).map_err(|error| error.kind)?
         else {
-            panic!("no job")
+            panic!("the command should have returned a job")
         };
         Ok(job.settings.algorithm.warm_from())
     }
@@ -316,7 +316,7 @@ mod tests {
     #[test]
     fn a_job_warm_starts_from_the_version_that_was_live_when_it_was_queued() {
         let mut log = MetadataFixture::with_nodes(2);
-        assert_eq!(base(&mut log, warm(64, None)), Ok(None), "there is no live version to start from");
+        assert_eq!(base(&mut log, warm(64, None)), Ok(None), "a job should start cold when there is no live version");
         for _ in 0..4 {
             log.train(warm(64, None));
         }
@@ -325,8 +325,8 @@ mod tests {
             log.expect_ok(CoordinatorCommand::AutoActivate(version));
         }
         assert_eq!(base(&mut log, warm(64, None)), Ok(Some(3)));
-        assert_eq!(base(&mut log, warm(64, Some(2))), Ok(Some(2)), "the rollback target is kept");
-        assert_eq!(base(&mut log, warm(32, None)), Ok(None), "the live version has a different dimension");
+        assert_eq!(base(&mut log, warm(64, Some(2))), Ok(Some(2)), "the rollback target should be available for a warm start");
+        assert_eq!(base(&mut log, warm(32, None)), Ok(None), "a job should start cold when the live version has a different dimension");
         assert_eq!(base(&mut log, TrainSettings::default()), Ok(None));
         let refused = [
             (64, 1, ErrorKind::Conflict),
@@ -342,7 +342,7 @@ mod tests {
         let version = log.train(other);
         log.expect_ok(CoordinatorCommand::Stage(version));
         log.expect_ok(CoordinatorCommand::AutoActivate(version));
-        assert_eq!(base(&mut log, warm(64, None)), Ok(None), "the live version has a different algorithm");
+        assert_eq!(base(&mut log, warm(64, None)), Ok(None), "a job should start cold when the live version has a different algorithm");
     }
 
     #[test]

@@ -87,7 +87,7 @@ impl MetadataFixture {
     /// Like `train`, but the version gets these metrics.
     pub(crate) fn train_with_metrics(&mut self, settings: TrainSettings, figures: &[(&str, f64)]) -> u64 {
         let CommandOutput::Job(job) = self.expect_ok(CoordinatorCommand::QueueJob { settings, now_ms: 5 }) else {
-            panic!("no job")
+            panic!("the command should have returned a job")
         };
         let driver = NodeId(101);
         self.expect_ok(CoordinatorCommand::AssignJob { job: job.id, epoch: 1, driver });
@@ -97,7 +97,7 @@ impl MetadataFixture {
         let CommandOutput::Version(version) =
             self.expect_ok(CoordinatorCommand::RegisterModel { attempt, trained, now_ms: 6 })
         else {
-            panic!("no version")
+            panic!("the command should have returned a model version")
         };
         version
     }
@@ -139,7 +139,7 @@ fn a_repeated_join_gets_the_same_node_and_a_used_token_admits_no_other() {
         first,
         "a join with the same nonce should get the same node id"
     );
-    assert_eq!(log.state.metadata().index, index, "nothing changed");
+    assert_eq!(log.state.metadata().index, index, "the metadata index should not advance when nothing changes");
     let error = log.apply(CoordinatorCommand::Join(join_command(9, 2))).unwrap_err();
     assert_eq!(error.kind, ErrorKind::Conflict);
     assert!(error.message.contains("node 101") && error.message.contains("docent token create"), "{error}");
@@ -196,7 +196,7 @@ fn shards_are_placed_once_when_enough_nodes_are_there() {
     log.expect_ok(CoordinatorCommand::PlaceShards);
     let shards = log.state.metadata().shards.clone();
     let ids: BTreeSet<u64> = shards.values().flat_map(|s| &s.replicas).map(|r| r.id.0).collect();
-    assert_eq!(ids.len(), 3 * 2, "replication is at most the number of nodes");
+    assert_eq!(ids.len(), 3 * 2, "replication should be limited to the number of nodes");
     assert_eq!(ids.first(), Some(&(log.index << 16)));
     log.expect_ok(CoordinatorCommand::PlaceShards);
     assert_eq!(log.state.metadata().shards, shards);
@@ -368,7 +368,7 @@ fn unstaging_removes_the_node_but_the_version_stays_live() {
         previous_identity: Some((ClusterId(1), NodeId(101))),
         ..join_command(1, 1)
     }));
-    assert_eq!(holders(&log), BTreeSet::from([NodeId(102)]), "a restarted node has to load it again");
+    assert_eq!(holders(&log), BTreeSet::from([NodeId(102)]), "a restarted node should no longer count as having staged the version");
     let shards: Vec<ShardId> = log.state.metadata().shards.keys().copied().collect();
     log.expect_ok(CoordinatorCommand::Unstage { node: NodeId(102), version, shards: shards.clone() });
     let metadata = log.state.metadata();
@@ -383,7 +383,7 @@ fn unstaging_removes_the_node_but_the_version_stays_live() {
         previous_identity: Some((ClusterId(1), NodeId(101))),
         ..join_command(1, 1)
     }));
-    assert_eq!(log.state.metadata().index, index, "nothing changed");
+    assert_eq!(log.state.metadata().index, index, "the metadata index should not advance when nothing changes");
     log.expect_ok(CoordinatorCommand::MarkStaged { node: NodeId(101), version, shards });
     assert_eq!(holders(&log), BTreeSet::from([NodeId(101)]));
 }
@@ -521,7 +521,7 @@ proptest! {
             let metadata = state.metadata();
             match (&outcome, &command) {
                 (Err(error), _) => {
-                    prop_assert_eq!(&state, &before, "a refused command changes nothing: {}", error);
+                    prop_assert_eq!(&state, &before, "a rejected command should change nothing: {}", error);
                     prop_assert!(!error.message.is_empty());
                 }
                 (Ok(CommandOutput::Bootstrapped(cluster)), _) => { births.insert(cluster.id); }
@@ -532,7 +532,7 @@ proptest! {
                 (Ok(CommandOutput::Version(version)), CoordinatorCommand::RegisterModel { attempt, .. }) => {
                     prop_assert_eq!(metadata.jobs[&attempt.job].version, Some(*version));
                     if !before.metadata().models.contains_key(version) && before.metadata().jobs[&attempt.job].version.is_none() {
-                        prop_assert!(registered.insert(*version), "a version number is never given twice");
+                        prop_assert!(registered.insert(*version), "a version number was assigned twice");
                     }
                 }
                 _ => {}
@@ -544,7 +544,7 @@ proptest! {
             let running = metadata.jobs.values().filter(|job| job.state == JobState::Running).count();
             prop_assert!(running <= 1, "{} jobs are running at once", running);
             let now = metadata.live.map_or(0, |live| live.epoch);
-            prop_assert!(now == epoch || now == epoch + 1, "the activation epoch goes from {} to {}", epoch, now);
+            prop_assert!(now == epoch || now == epoch + 1, "the activation epoch jumped from {} to {}", epoch, now);
             epoch = now;
             let live: Vec<u64> = metadata.models.values().filter(|m| m.state == ModelState::Live).map(|m| m.version).collect();
             prop_assert_eq!(live, metadata.live.map(|live| live.version).into_iter().collect::<Vec<_>>());

@@ -103,7 +103,7 @@ impl MovesFixture {
                 return begun;
             }
         }
-        panic!("the moves never end: {:?}", self.due());
+        panic!("the moves did not finish: {:?}", self.due());
     }
 
     /// Advances past the node timeout and marks the node as down.
@@ -141,7 +141,7 @@ fn a_join_moves_the_fewest_replicas_within_the_limit_and_leaves_no_pending_delet
     assert_eq!(
         before.iter().filter(|id| after.contains(id)).count(),
         before.len() - begun,
-        "new replicas have new ids"
+        "new replicas should get new ids"
     );
     assert!(fixture.metadata().pending_deletions.is_empty());
 }
@@ -176,7 +176,7 @@ fn a_dead_node_is_repaired_after_the_delay_and_its_deletions_stay_pending() {
     fixture.kill_node(NodeId(101));
     let held = fixture.load(NodeId(101));
     assert!(held > 0);
-    assert_eq!(fixture.run_until_stable(), [], "the node is down but may still return");
+    assert_eq!(fixture.run_until_stable(), [], "no replica should move while the node is down but may still return");
     fixture.now += policy().repair_after.as_millis() as u64;
     assert_eq!(fixture.run_until_stable().len(), held);
     assert_eq!(fixture.load(NodeId(101)), 0);
@@ -310,16 +310,16 @@ fn two_moves_to_a_dead_node() -> (MovesFixture, NodeId) {
 fn a_dead_target_of_two_moves_does_not_block_repairs() {
     let (mut fixture, new) = two_moves_to_a_dead_node();
     let spare = fixture.join();
-    assert_eq!(fixture.run_until_stable(), [], "the node is down but may still return");
+    assert_eq!(fixture.run_until_stable(), [], "no replica should move while the node is down but may still return");
     fixture.now += policy().repair_after.as_millis() as u64;
     fixture.run_until_stable();
-    assert!(fixture.load(spare) > 0, "the next node gets its share");
+    assert!(fixture.load(spare) > 0, "the spare node should receive replicas");
     fixture.log.expect_ok(CoordinatorCommand::SetNodeState { node: NodeId(101), state: NodeState::Draining });
     fixture.run_until_stable();
     assert_eq!(fixture.load(NodeId(101)), 0, "the drained node should have no replicas");
     fixture.log.expect_ok(CoordinatorCommand::SetNodeState { node: new, state: NodeState::Removed });
     fixture.run_until_stable();
-    assert!(!fixture.metadata().nodes.contains_key(&new), "a dead node that holds nothing can be removed");
+    assert!(!fixture.metadata().nodes.contains_key(&new), "a dead node without replicas should be removable");
 }
 
 #[test]
@@ -330,7 +330,7 @@ fn a_move_that_an_operator_cancels_ends_even_where_its_target_is_dead() {
     assert_eq!(fixture.metadata().shards[&shard].active_move, None);
     assert!(
         fixture.metadata().pending_deletions.values().any(|deletion| deletion.node == new && deletion.may_vote),
-        "the node is down but may still return"
+        "the cancelled replica should stay pending deletion while its node may still return"
     );
 }
 
@@ -357,7 +357,7 @@ fn leaderless_shards_and_overdue_moves_do_not_block_other_moves() {
     let begun = fixture.step().len();
     assert_eq!(begun, policy().moves_in_flight_max);
     fixture.report();
-    assert_eq!(fixture.step(), [], "the limit on concurrent moves is reached");
+    assert_eq!(fixture.step(), [], "no move should start once the limit on concurrent moves is reached");
     // The leaders of the moving shards have not reported since.
     let moving: Vec<ShardId> =
         fixture.metadata().shards.values().filter(|shard| shard.active_move.is_some()).map(|shard| shard.id).collect();
@@ -574,7 +574,7 @@ proptest::proptest! {
         }
         let metadata = cluster.fixture.metadata();
         let moving: Vec<_> = metadata.shards.values().filter(|shard| shard.active_move.is_some()).collect();
-        proptest::prop_assert!(moving.is_empty(), "moves that never end: {:?}", moving);
+        proptest::prop_assert!(moving.is_empty(), "these moves did not finish: {:?}", moving);
         proptest::prop_assert!(idle_rounds > 10, "the placement never became stable: {:?}", cluster.fixture.due());
         let wanted = desired_moves(&policy(), &metadata, &cluster.fixture.liveness, MS(cluster.fixture.now));
         proptest::prop_assert!(wanted.is_empty(), "planned moves were never started: {:?} in {:?}", wanted, metadata.shards);

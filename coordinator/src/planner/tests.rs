@@ -116,7 +116,7 @@ fn a_new_leader_gives_every_member_a_full_timeout_and_revives_none() {
     let mut fixture = PlannerFixture::placed(3);
     fixture.log.expect_ok(CoordinatorCommand::SetAlive(vec![(NodeId(103), false)]));
     fixture.liveness = LivenessTracker::new(MS(10_000));
-    assert_eq!(fixture.next(11_000), [], "no live node has timed out, and the dead node has sent no heartbeat");
+    assert_eq!(fixture.next(11_000), [], "the planner should do nothing: no live node has timed out, and the dead one is still silent");
     let dead = [2, 101, 102].map(|id| (NodeId(id), false));
     assert_eq!(fixture.next(11_001), [CoordinatorCommand::SetAlive(dead.to_vec())]);
 }
@@ -131,7 +131,7 @@ fn jobs_run_one_after_the_other_on_the_first_living_node() {
     let driver = NodeId(102);
     assert_eq!(fixture.next(0), [CoordinatorCommand::AssignJob { job: 1, epoch: 1, driver }]);
     fixture.run_until_stable(0);
-    assert_eq!(fixture.next(0), [], "job 2 waits");
+    assert_eq!(fixture.next(0), [], "job 2 should wait for the running job");
     fixture.log.expect_ok(CoordinatorCommand::CancelJob(1));
     assert_eq!(fixture.next(0), [CoordinatorCommand::AssignJob { job: 2, epoch: 1, driver }]);
 }
@@ -146,7 +146,7 @@ fn the_job_of_a_dead_driver_is_reassigned_with_a_higher_epoch() {
     assert_eq!(fixture.next(0), [CoordinatorCommand::AssignJob { job: 1, epoch: 2, driver: NodeId(102) }]);
     fixture.log.expect_ok(CoordinatorCommand::SetAlive(vec![(NodeId(102), false), (NodeId(103), false)]));
     fixture.liveness = LivenessTracker::new(MS(0));
-    assert_eq!(fixture.next(0), [], "no live node can drive the job");
+    assert_eq!(fixture.next(0), [], "the job should stay queued while no live node can drive it");
 }
 
 #[test]
@@ -187,7 +187,7 @@ fn a_version_is_staged_and_activated_when_every_living_replica_has_it() {
     for node in [101, 102] {
         fixture.log.expect_ok(CoordinatorCommand::MarkStaged { node: NodeId(node), version, shards: shards.clone() });
     }
-    assert_eq!(fixture.next(0), [], "node 103 is alive and has not staged the version");
+    assert_eq!(fixture.next(0), [], "activation should wait for node 103, which is alive and has not staged the version");
     fixture.log.expect_ok(CoordinatorCommand::SetAlive(vec![(NodeId(103), false)]));
     fixture.liveness = LivenessTracker::new(MS(0));
     assert_eq!(fixture.next(0), [CoordinatorCommand::Stage(version)]);
@@ -205,13 +205,13 @@ fn two_replicas_per_shard_suffice_for_staging_after_the_timeout() {
     assert_eq!(fixture.next(0), []);
     fixture.log.expect_ok(CoordinatorCommand::MarkStaged { node: NodeId(101), version, shards: shards.clone() });
     fixture.record_all_heartbeats(6_000);
-    assert_eq!(fixture.next(6_000), [], "one staged replica of three is not enough");
+    assert_eq!(fixture.next(6_000), [], "activation should wait while only one of three replicas has staged the version");
     fixture.log.expect_ok(CoordinatorCommand::MarkStaged { node: NodeId(102), version, shards: shards[1..].to_vec() });
-    assert_eq!(fixture.next(6_000), [], "every shard needs two staged replicas");
+    assert_eq!(fixture.next(6_000), [], "activation should wait until every shard has two staged replicas");
     fixture.log.expect_ok(CoordinatorCommand::MarkStaged { node: NodeId(102), version, shards });
     assert_eq!(fixture.next(6_000), [CoordinatorCommand::Stage(version)]);
     fixture.run_until_stable(6_000);
-    assert!(fixture.log.state.metadata().live.is_none(), "the job did not request activation");
+    assert!(fixture.log.state.metadata().live.is_none(), "the version should not go live, because its job did not request activation");
 }
 
 #[test]
@@ -230,7 +230,7 @@ fn a_version_that_too_many_nodes_reject_fails_and_names_a_node() {
     let reject_version =
         |node| CoordinatorCommand::RejectVersion { node: NodeId(node), version, error: "no memory".into() };
     fixture.log.expect_ok(reject_version(101));
-    assert_eq!(fixture.next(0), [], "the other two replicas can still stage the version");
+    assert_eq!(fixture.next(0), [], "the version should not fail while the other two replicas can still stage it");
     fixture.log.expect_ok(reject_version(102));
     let due = fixture.next(0);
     let [CoordinatorCommand::FailModel { error, .. }] = &due[..] else { panic!("{due:?}") };
@@ -289,14 +289,14 @@ fn a_version_worse_than_the_live_one_is_held_back_also_after_a_rollback() {
     assert_eq!(
         fixture.log.state.metadata().models[&worse].state,
         ModelState::Staged,
-        "it can still be activated by hand"
+        "a held-back version should stay staged, so that it can be activated manually"
     );
     let best = train_with_ndcg(&mut fixture, 0.20);
     assert_eq!(live_version(&fixture), Some(best));
     train_with_ndcg(&mut fixture, 0.15);
     fixture.log.expect_ok(CoordinatorCommand::Rollback);
     fixture.run_until_stable(0);
-    assert_eq!(live_version(&fixture), Some(first), "better than the live one, but it would undo a rollback");
+    assert_eq!(live_version(&fixture), Some(first), "a better version should not be activated if that would undo a rollback");
     let later = train_with_ndcg(&mut fixture, 0.15);
     assert_eq!(live_version(&fixture), Some(later));
 }
@@ -308,7 +308,7 @@ fn a_forced_version_stays_live_and_can_be_rolled_back() {
     let first = train_with_ndcg(&mut fixture, 0.10);
     let wanted = train_with_ndcg(&mut fixture, 0.05);
     let other = train_with_ndcg(&mut fixture, 0.05);
-    assert_eq!(live_version(&fixture), Some(first), "both are held back");
+    assert_eq!(live_version(&fixture), Some(first), "both newer versions should be held back");
     fixture.log.expect_ok(CoordinatorCommand::ActivateManually(wanted));
     fixture.run_until_stable(0);
     assert_eq!(live_version(&fixture), Some(wanted), "the held-back version {other} must not replace the forced one");
@@ -396,16 +396,16 @@ fn a_schedule_queues_its_next_job_when_the_time_has_passed_and_the_last_one_is_o
     assert_eq!(fixture.run_due(59_999), None);
     let first = fixture.run_due(60_000).unwrap();
     fixture.log.expect_ok(first.clone());
-    assert_eq!(fixture.run_due(500_000), None, "its first job is not over");
+    assert_eq!(fixture.run_due(500_000), None, "the schedule should not queue a job while its previous job is unfinished");
     let early = CoordinatorCommand::QueueScheduledJob { name: "s".into(), run: 2, now_ms: 0, events: None };
     assert_eq!(fixture.log.apply(early).unwrap_err().kind, docent_types::ErrorKind::Conflict);
     fixture.end_job(1);
-    assert_eq!(fixture.log.apply(first).unwrap_err().kind, docent_types::ErrorKind::Conflict, "a run is queued once");
+    assert_eq!(fixture.log.apply(first).unwrap_err().kind, docent_types::ErrorKind::Conflict, "queuing the same run twice should be a conflict");
     let second = fixture.run_due(500_000).unwrap();
     assert!(matches!(second, CoordinatorCommand::QueueScheduledJob { run: 2, now_ms: 500_000, .. }), "{second:?}");
     fixture.log.expect_ok(second);
     fixture.end_job(2);
-    assert_eq!(fixture.run_due(559_999), None, "time counts from the last job");
+    assert_eq!(fixture.run_due(559_999), None, "the interval should count from the schedule's last job");
     fixture.log.expect_ok(CoordinatorCommand::RemoveSchedule("s".into()));
     assert_eq!(fixture.run_due(900_000), None);
     assert_eq!(
@@ -417,7 +417,7 @@ fn a_schedule_queues_its_next_job_when_the_time_has_passed_and_the_last_one_is_o
 #[test]
 fn a_schedule_counts_events_from_its_last_job_even_under_a_new_leader() {
     let mut fixture = scheduled(None, Some(100));
-    assert_eq!(fixture.run_due(0), None, "no node has reported an event count yet");
+    assert_eq!(fixture.run_due(0), None, "no job should be queued before any node has reported an event count");
     let users: Vec<_> =
         fixture.log.state.metadata().shards_in_keyspace(docent_types::Keyspace::Users).map(|shard| shard.id).collect();
     // All events are on the first shard; only the total over all shards matters.
@@ -434,7 +434,7 @@ fn a_schedule_counts_events_from_its_last_job_even_under_a_new_leader() {
     fixture.end_job(1);
     fixture.liveness = LivenessTracker::new(MS(0));
     fixture.record_all_heartbeats(0);
-    assert_eq!(fixture.run_due(0), None, "the new leader has received no event count yet");
+    assert_eq!(fixture.run_due(0), None, "no job should be queued before the new leader has received an event count");
     report_event_counts(&mut fixture, 229);
     assert_eq!(fixture.run_due(0), None);
     report_event_counts(&mut fixture, 230);
@@ -612,7 +612,7 @@ fn a_pause_of_the_coordinator_does_not_count_towards_timeouts() {
     fixture.run_until_stable(0);
     assert_eq!(fixture.liveness.compensate_for_pause(MS(100), interval), None);
     assert_eq!(fixture.liveness.compensate_for_pause(MS(100_200), interval), Some(MS(100_000)));
-    assert_eq!(fixture.next(100_200), [], "no node is dead, no job has stalled and no version has failed");
+    assert_eq!(fixture.next(100_200), [], "the planner should do nothing: no node is dead, no job has stalled and no version has failed");
 
     // A node that sends no heartbeat is marked as down when the rest of its timeout has passed.
     for member in [2, 101, 102] {

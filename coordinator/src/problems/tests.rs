@@ -110,7 +110,7 @@ fn stale_replicas_count_as_lost_unless_their_shard_needs_them_for_a_majority() {
     assert_eq!(
         fixture.liveness.detect_stale_replicas(&metadata, old, &logs_ending_at(100)),
         (vec![], false),
-        "a node that was only offline has no stale replicas"
+        "a node that was only offline should have no stale replicas"
     );
     let (found, is_open) = fixture.liveness.detect_stale_replicas(&metadata, old, &logs_ending_at(99));
     assert_eq!((found.len(), is_open), (metadata.shards.len(), false));

@@ -105,7 +105,7 @@ fn killing_the_leader_loses_nothing_and_no_watch_goes_back() {
     assert!(seen.is_sorted(), "{seen:?}");
     assert!(metadata.index > acked);
     assert_eq!(metadata.nodes.keys().copied().collect::<Vec<_>>(), [joined, vec![fourth]].concat());
-    assert_eq!(fourth, NodeId(104), "no id is given twice");
+    assert_eq!(fourth, NodeId(104), "a node id must not be reused");
     cluster.restart(leader);
     cluster.wait("the killed coordinator to catch up", |metadata| metadata.nodes.len() == 4);
 }
@@ -180,14 +180,14 @@ fn one_coordinator_takes_a_job_from_the_queue_to_a_live_version_and_back() {
     let nodes: Vec<FakeNode<'_>> =
         (1..=2).map(|nonce| FakeNode { cluster: &cluster, id: cluster.join(nonce) }).collect();
     let placed = cluster.wait("the placement", |metadata| metadata.shards.len() == 12);
-    assert!(placed.shards.values().all(|shard| shard.replicas.len() == 2), "as many replicas as there are nodes");
+    assert!(placed.shards.values().all(|shard| shard.replicas.len() == 2), "with two nodes, each shard should have two replicas");
     let shards: Vec<ShardId> = placed.shards.keys().copied().collect();
 
     for version in 1..=2 {
         let settings = TrainSettings { seed: version, ..Default::default() };
         let CoordinatorResponse::Job(job) = cluster.request(&CoordinatorRequest::StartTraining(settings)).unwrap()
         else {
-            panic!("no job")
+            panic!("the command should have returned a job")
         };
         cluster.wait("a driver", |metadata| metadata.jobs[&job.id].state == JobState::Running);
         let failed = JobUpdate::Failed { error: "lost a worker".into(), is_retryable: true };
@@ -199,12 +199,12 @@ fn one_coordinator_takes_a_job_from_the_queue_to_a_live_version_and_back() {
         nodes[0].report(job.id, 2, JobUpdate::Finished(trained())).unwrap();
         nodes[0].staged(version, shards.clone());
         let half = cluster.wait("the version", |metadata| metadata.models.contains_key(&version));
-        assert_eq!(half.models[&version].state, ModelState::Validated, "node 102 has not staged it");
+        assert_eq!(half.models[&version].state, ModelState::Validated, "the version should not be staged until node 102 has staged it");
         nodes[1].staged(version, shards.clone());
         cluster.wait("the activation", |metadata| metadata.live.is_some_and(|live| live.version == version));
     }
     let CoordinatorResponse::Activated(back) = cluster.request(&CoordinatorRequest::Rollback).unwrap() else {
-        panic!("no rollback")
+        panic!("the rollback did not return an activation")
     };
     assert_eq!((back.version, back.epoch, back.previous), (1, 3, Some(2)));
     assert_eq!(cluster.request(&CoordinatorRequest::CancelJob(1)).unwrap_err().kind, ErrorKind::Conflict);

@@ -72,7 +72,7 @@ fn an_acknowledged_change_outlives_an_emptied_coordinator_while_another_one_is_d
     cluster.wait_voters();
     let metadata = cluster.wait("all nodes to appear in the metadata", |metadata| metadata.nodes.len() == 2);
     assert!(metadata.nodes.contains_key(&NodeId(102)));
-    assert_eq!(cluster.join(4), NodeId(103), "no id is given twice");
+    assert_eq!(cluster.join(4), NodeId(103), "a node id must not be reused");
 }
 
 #[test]

@@ -27,7 +27,7 @@ pub fn check(build: SegmentFactory<'_>) {
     check_empty(build);
     check_rows(build);
     check_rejections(build);
-    assert!(recall.ratio() >= MIN_RECALL, "recall {} over the suite", recall.ratio());
+    assert!(recall.ratio() >= MIN_RECALL, "the recall over all cases is only {}", recall.ratio());
 }
 
 #[derive(Default)]
@@ -70,7 +70,7 @@ fn filters(len: usize, rng: &mut SeededRng) -> Vec<Bitmap> {
 fn check_case(build: SegmentFactory<'_>, rows: &[Vec<f32>], recall: &mut RecallCounter) {
     let len = rows.len();
     let dim = rows[0].len();
-    let segment = build(dim, rows).expect("valid rows");
+    let segment = build(dim, rows).expect("the rows should be valid");
     assert_eq!((segment.len(), segment.dim(), segment.is_empty()), (len, dim, false));
     assert!(segment.memory_bytes() >= (len * dim * 4) as u64, "{}", segment.memory_bytes());
     let mut rng = SeededRng::new(len as u64);
@@ -81,14 +81,14 @@ fn check_case(build: SegmentFactory<'_>, rows: &[Vec<f32>], recall: &mut RecallC
         let mut single_results = Vec::new();
         for query in &queries {
             for allowed in &filters {
-                let hits = segment.search(query, k, allowed).expect("a valid query");
+                let hits = segment.search(query, k, allowed).expect("the query should be valid");
                 check_hits(segment.as_ref(), rows, query, k, allowed, &hits, recall);
                 batch.push(SegmentQuery { query, allowed, shared_subset: None });
                 single_results.push(hits);
             }
         }
         assert_eq!(
-            segment.search_batch(&batch, k).expect("valid queries"),
+            segment.search_batch(&batch, k).expect("the queries should be valid"),
             single_results,
             "a batch must return the same hits as single searches, k {k}"
         );
@@ -144,11 +144,11 @@ fn check_ties(build: SegmentFactory<'_>) {
     let zero = vec![vec![0.0f32; 8]; 200];
     let mut unmeasured = RecallCounter::default();
     for rows in [coarse, identical, zero] {
-        let segment = build(rows[0].len(), &rows).expect("valid rows");
+        let segment = build(rows[0].len(), &rows).expect("the rows should be valid");
         for filter in filters(rows.len(), &mut rng) {
             for k in [1, 10, 64, 150] {
                 let query = &rows[7];
-                let hits = segment.search(query, k, &filter).expect("a valid query");
+                let hits = segment.search(query, k, &filter).expect("the query should be valid");
                 check_hits(segment.as_ref(), &rows, query, k, &filter, &hits, &mut unmeasured);
             }
         }
@@ -158,38 +158,38 @@ fn check_ties(build: SegmentFactory<'_>) {
 fn check_empty(build: SegmentFactory<'_>) {
     let segment = build(5, &[]).expect("an empty segment is valid");
     assert_eq!((segment.len(), segment.is_empty()), (0, true));
-    assert_eq!(segment.search(&[1.0; 5], 10, &Bitmap::none(0)).expect("a valid query"), []);
+    assert_eq!(segment.search(&[1.0; 5], 10, &Bitmap::none(0)).expect("the query should be valid"), []);
     assert!(!segment.row(0, &mut [0.0; 5]));
 }
 
 fn check_rows(build: SegmentFactory<'_>) {
     let rows = random_rows(11, 130, 6);
-    let segment = build(6, &rows).expect("valid rows");
+    let segment = build(6, &rows).expect("the rows should be valid");
     let mut out = [0.0; 6];
     for (row_index, row) in (0u32..).zip(&rows) {
         assert!(segment.row(row_index, &mut out));
-        assert_eq!(out.as_slice(), row.as_slice(), "row {row_index} is returned unchanged");
+        assert_eq!(out.as_slice(), row.as_slice(), "row {row_index} should be returned unchanged");
     }
-    assert!(!segment.row(130, &mut out) && !segment.row(u32::MAX, &mut out), "a row index past the end is rejected");
-    assert!(!segment.row(0, &mut [0.0; 5]), "a buffer of the wrong length is rejected");
+    assert!(!segment.row(130, &mut out) && !segment.row(u32::MAX, &mut out), "a row index past the end should be rejected");
+    assert!(!segment.row(0, &mut [0.0; 5]), "a buffer of the wrong length should be rejected");
 }
 
 fn check_rejections(build: SegmentFactory<'_>) {
     let bad_values = [f32::NAN, f32::INFINITY, f32::NEG_INFINITY, MAX_COMPONENT * 4.0];
     for bad in bad_values {
         let error = build(2, &[vec![0.0, 1.0], vec![bad, 0.0]]).err();
-        assert!(matches!(error, Some(IndexError::InvalidComponent { component: 0, .. })), "row with {bad}: {error:?}");
+        assert!(matches!(error, Some(IndexError::InvalidComponent { component: 0, .. })), "a row that contains {bad} should be invalid: {error:?}");
     }
     assert!(matches!(build(2, &[vec![1.0]]).err(), Some(IndexError::VectorLength { expected: 2, found: 1 })));
     assert!(matches!(build(0, &[]).err(), Some(IndexError::InvalidDimension { dim: 0 })));
 
-    let segment = build(2, &random_rows(5, 100, 2)).expect("valid rows");
+    let segment = build(2, &random_rows(5, 100, 2)).expect("the rows should be valid");
     let all = Bitmap::all(100);
     for bad in bad_values {
         let error = segment.search(&[0.0, bad], 3, &all).err();
         assert!(
             matches!(error, Some(IndexError::InvalidComponent { component: 1, .. })),
-            "query with {bad}: {error:?}"
+            "a query that contains {bad} should be invalid: {error:?}"
         );
     }
     assert!(matches!(segment.search(&[0.0], 3, &all), Err(IndexError::VectorLength { expected: 2, found: 1 })));

@@ -109,7 +109,7 @@ mod tests {
             IndexSettings { hnsw: HnswSettings { m: 16, ..HnswSettings::default() }, ..IndexSettings::default() }
         );
         assert_eq!(
-            serde_json::from_str::<SearchEngineKind>(r#""hnsw""#).expect("a known engine name"),
+            serde_json::from_str::<SearchEngineKind>(r#""hnsw""#).expect("the engine name should be known"),
             SearchEngineKind::Hnsw
         );
     }

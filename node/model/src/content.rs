@@ -39,7 +39,7 @@ pub type SparseVector = Vec<(u32, f32)>;
 pub struct TermCounts(Vec<(u64, u32)>);
 
 impl TermCounts {
-    /// Counts the terms of some items, each of which stands for `items_per_entry` items of the catalog.
+    /// Counts the terms of a sample of items. Each sampled item represents `items_per_entry` items of the catalog.
     pub fn from_items<'a>(items: impl Iterator<Item = &'a TermFrequencies>, items_per_entry: f64) -> TermCounts {
         // Every item has a value on every axis of an embedding. Counting only positive values keeps the axis's inverse
         // document frequency above 0.
@@ -85,16 +85,17 @@ pub fn popularity_factor(positives: u32, fingerprint: u64) -> f32 {
 pub struct Vocabulary {
     /// The hash, number and inverse document frequency of each term, sorted by hash.
     terms: Vec<(u64, u32, f32)>,
-    /// The approximate number of each term's champions, by term number.
+    /// The approximate length of each term's champion list (the items that retrieval reads for the term), by term
+    /// number.
     champion_counts: Vec<u32>,
-    /// The impact that makes an item a champion, by term number. Rarer terms lie beyond the end, and all their items
-    /// are champions.
+    /// The minimum impact (term weight times popularity factor) that puts an item on a term's champion list, by term
+    /// number. Rarer terms have no entry, and all their items are on their lists.
     min_impacts: Vec<f32>,
     /// The number of terms that occur in at least two items, but exceeded the limit on the vocabulary's size.
     dropped_term_count: u64,
     /// The mean norm of the items' TF-IDF vectors before normalization.
     pivot: f32,
-    /// The centroids, indexed by term number. Rare terms lie beyond the end and have none.
+    /// The centroids, indexed by term number. Rare terms have higher numbers than the last entry, and no centroid.
     centroids: Vec<Vec<f32>>,
     /// The mean norm of the trained rows, to which cold-start vectors are scaled.
     row_norm: f32,
@@ -151,13 +152,14 @@ impl Vocabulary {
         min_impacts
     }
 
-    /// Returns true if an item with this weight for a term, and with this [`popularity_factor`], is one of the term's
-    /// champions.
+    /// Returns true if an item with this weight for a term, and with this [`popularity_factor`], is on the term's
+    /// champion list, which holds the items that retrieval reads for the term.
     pub fn is_champion(&self, term: u32, weight: f32, popularity_factor: f32) -> bool {
         self.min_impacts.get(term as usize).is_none_or(|min_impact| weight.abs() * popularity_factor >= *min_impact)
     }
 
-    /// Returns the approximate number of a term's champions in the whole catalog.
+    /// Returns the approximate length of a term's champion list (the items that retrieval reads for the term) in the
+    /// whole catalog.
     pub fn champion_count(&self, term: u32) -> usize {
         self.champion_counts.get(term as usize).map_or(0, |count| *count as usize)
     }
@@ -345,7 +347,7 @@ mod tests {
         assert_eq!(
             vocabulary.cold_start_vector(&vocabulary.vector(&vec![(100, 1.0)])),
             None,
-            "a term that only one item has is not in the vocabulary"
+            "a term that only one item has should not be in the vocabulary"
         );
         assert!(vocabulary.is_valid(2) && fit(&[], u32::MAX).is_valid(2));
     }

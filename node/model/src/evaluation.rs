@@ -343,7 +343,8 @@ mod tests {
     #[test]
     fn the_report_breaks_recall_down_by_stratum_and_measures_coverage() {
         let positives = [1, 10, 50, 500];
-        // The first user (1 positive) finds one of two; the second (2 positives) nothing.
+        // The first user has one positive, and the list contains one of two held-out items. The second user has two
+        // positives and no hit.
         let users = [(vec![3, 2], vec![0, 3]), (vec![3, 2], vec![1])];
         let report = EvaluationReport::new(2, &evaluate(&users, &positives, 2), &[0, 0, 2, 2]);
         assert_eq!((report.by_user[0].users, report.by_user[0].recall), (2.0, 0.25));
@@ -354,7 +355,7 @@ mod tests {
         for name in ["recall@2", "map@2.high", "users@2.users.1-4", "recall@2.items.100+", "novelty@2"] {
             assert!(names.iter().any(|reported| reported == name), "{name} is not in {names:?}");
         }
-        assert!(!names.iter().any(|name| name.contains("items.20-99")), "an empty stratum is not reported");
+        assert!(!names.iter().any(|name| name.contains("items.20-99")), "an empty stratum should not be reported");
     }
 
     proptest! {

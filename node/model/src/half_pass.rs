@@ -1,5 +1,5 @@
-//! One half pass of iALS: with one side's factors fixed, each row of the other side is an independent least-squares
-//! problem.
+//! One half pass of iALS, which updates either all user rows or all item rows. With the other side's factors fixed,
+//! each row is an independent least-squares problem.
 //!
 //! Training moves rows towards their optimum with a few conjugate gradient steps ([`HalfPass::refine`]). Evaluation of
 //! a finished model solves them exactly ([`HalfPass::solve`]).
@@ -8,14 +8,15 @@ use crate::kernel::{NormalEquations, SolveRowsTask, SolverTile};
 use crate::{AdjacencyMatrix, IalsHyperparameters, ModelError, TrainingKernel, check_shape, gramian, parallel};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// A half pass, prepared for one fixed side (all users or all items).
+/// The update of one side's rows (all users or all items) while the other side's rows stay fixed. An epoch of iALS has
+/// two such half passes.
 pub struct HalfPass<'a> {
     settings: &'a IalsHyperparameters,
     kernel: TrainingKernel,
     threads: usize,
     /// `alpha0` times the fixed side's Gramian.
     base: Vec<f32>,
-    /// The same matrix in the layout of the conjugate gradient kernel.
+    /// The matrix `base`, packed in the layout that the conjugate gradient kernel reads.
     strips: Vec<f32>,
     table: FactorTable<'a>,
     fixed_side_weight: f64,
@@ -303,13 +304,13 @@ mod tests {
             let mut current = 0.0;
             for ((row, x), reported) in rows.chunks(24).enumerate().zip(&objectives) {
                 let (total, penalty) = objective(row, x);
-                assert!((reported.total - total).abs() <= 1e-4 * total, "row {row}: {reported:?}, not {total}");
-                assert!((reported.penalty - penalty).abs() <= 1e-5 * penalty, "row {row}: {reported:?}, not {penalty}");
+                assert!((reported.total - total).abs() <= 1e-4 * total, "row {row}: the loss in {reported:?} should be {total}");
+                assert!((reported.penalty - penalty).abs() <= 1e-5 * penalty, "row {row}: the penalty in {reported:?} should be {penalty}");
                 current += total;
             }
             assert!(
                 current <= previous + 1e-6 * optimum && current >= optimum - 1e-6 * optimum,
-                "{current} after {previous}, at best {optimum}"
+                "the loss {current} should be between the previous loss {previous} and the optimum {optimum}"
             );
             previous = current;
         }

@@ -61,9 +61,9 @@ pub enum ModelError {
     /// A setting is outside its range.
     #[error("the setting {name} is out of range (allowed: {reason})")]
     InvalidSetting {
-        /// The setting's key.
+        /// The name of the setting.
         name: &'static str,
-        /// The range it should lie in.
+        /// A description of the valid range.
         reason: &'static str,
     },
     /// Two inputs that belong together have different sizes.
@@ -71,7 +71,7 @@ pub enum ModelError {
     ShapeMismatch {
         /// The name of the input.
         subject: &'static str,
-        /// Its length as the other inputs imply it.
+        /// The length that the other inputs imply.
         expected: usize,
         /// Its actual length.
         found: usize,
@@ -82,7 +82,7 @@ pub enum ModelError {
         /// Which input is invalid, and in what way.
         reason: &'static str,
     },
-    /// The computation was stopped by its caller's flag.
+    /// The caller cancelled the computation through its stop flag.
     #[error("the computation was cancelled")]
     Stopped,
     /// Some leaves of a reduction tree are missing or duplicated.

@@ -16,11 +16,11 @@ pub struct RankingMetrics {
     pub recall: f64,
     /// `DCG / IDCG`: `1 / log2(rank + 1)` per hit, the ideal over `min(k, |T|)` ranks.
     pub ndcg: f64,
-    /// 1 when there is a hit among the first k.
+    /// 1 if the first k items contain a hit, and otherwise 0.
     pub hit_rate: f64,
     /// `1 / rank` of the first hit among the first k, else 0.
     pub mrr: f64,
-    /// Mean of the precision at each hit's rank, over `min(k, |T|)`.
+    /// The sum of the precisions at the ranks of the hits, divided by `min(k, |T|)`.
     pub map: f64,
 }
 
@@ -162,7 +162,7 @@ mod tests {
             ])
             .output();
         let Ok(output) = run.ok().filter(|output| output.status.success()).ok_or(()) else {
-            assert!(!std::path::Path::new(evaluator).exists(), "evaluate.py is there but did not run");
+            assert!(!std::path::Path::new(evaluator).exists(), "evaluate.py exists but could not be run");
             eprintln!("skipped: no evaluate.py or python3 here");
             return;
         };

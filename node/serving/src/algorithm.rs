@@ -47,7 +47,7 @@ pub trait ServingModel: Debug + Send + Sync {
         ItemPayloadKind::Row
     }
 
-    /// Builds the retrieval query for a history; `None` if the version can infer nothing from it.
+    /// Builds the retrieval query for a history; returns `None` if the model can infer nothing from that history.
     fn build_query(&self, feedback: &UserFeedback, rows: &RowsByItem) -> Result<Option<EncodedQuery>>;
 
     /// Adds a request's context to a query, or builds a query from the context alone. Returns the keys that had no
@@ -113,7 +113,7 @@ pub trait Retriever: Debug + Send + Sync {
     /// Returns the stored data of each item, even if it is taken down, or `None` for an item that the version lacks.
     fn item_payloads(&self, ids: &[&str], kind: &ItemPayloadKind) -> Result<Vec<Option<Vec<f32>>>>;
 
-    /// Returns the ranking features behind an item's score. An algorithm without a ranker has none.
+    /// Returns the contribution of each ranking feature to an item's score. An algorithm without a ranker has none.
     fn feature_contributions(&self, _query: &EncodedQuery, _id: &str) -> Result<Vec<FeatureContribution>> {
         Ok(Vec::new())
     }
@@ -163,7 +163,7 @@ pub struct RetrievalRequest<'a> {
     pub query: &'a EncodedQuery,
     /// Items to leave out of the results.
     pub exclude: &'a [ItemId],
-    /// The fingerprints of further items to leave out, in ascending order.
+    /// The fingerprints (id hashes) of further items to leave out, in ascending order.
     pub seen_fingerprints: &'a [u64],
     /// If set, only these items may be returned.
     pub allowed_items: Option<&'a ItemSubset>,
@@ -174,7 +174,7 @@ pub struct RetrievalRequest<'a> {
 pub enum ItemPayloadKind {
     /// The item's row in the model.
     Row,
-    /// The weights from the items with these fingerprints to this item, in the same order.
+    /// The item-to-item weights from the items with these fingerprints (id hashes) to this item, in the same order.
     Weights(Vec<u64>),
     /// The item's row together with features of its metadata, in a layout that the algorithm defines.
     Content,

@@ -73,7 +73,8 @@ impl AvailabilityTracker {
         }
     }
 
-    /// Adjusts a command's effects for the items' current availability.
+    /// Rewrites the changes that a command made, so that items outside their period of availability are reported as
+    /// hidden.
     pub fn adjust_effects<'a>(&mut self, effects: &'a ApplyEffects) -> Cow<'a, ApplyEffects> {
         for id in &effects.items_deleted {
             self.remove_item(id);
@@ -110,8 +111,8 @@ impl AvailabilityTracker {
         self.windows.get(id).is_some_and(|window| !window.is_available(self.now_ms))
     }
 
-    /// Advances to `now_ms` (milliseconds since 1970), and returns the items that became available or expired as
-    /// effects. If the clock goes back, nothing changes until it has caught up.
+    /// Advances to `now_ms` (milliseconds since 1970), and returns the items that became available or expired, in the
+    /// same form as a command's changes. If the clock goes back, nothing changes until it has caught up.
     pub fn advance_to(&mut self, now_ms: i64) -> ApplyEffects {
         let mut effects = ApplyEffects::default();
         self.now_ms = self.now_ms.max(now_ms);
@@ -171,14 +172,14 @@ mod tests {
         assert_eq!(
             is_hidden_after_effects(&mut tracker, &upsert(state(None, Some(300), false))),
             Some(true),
-            "its availability has ended"
+            "the item should be hidden, because its availability has ended"
         );
         assert_eq!(is_hidden_after_effects(&mut tracker, &upsert(state(None, Some(500), false))), Some(false));
         assert_eq!(is_hidden_after_effects(&mut tracker, &upsert(state(None, None, false))), Some(false));
         assert_eq!(
             is_hidden_after_advancing(&mut tracker, 600),
             None,
-            "the replaced availability window has no effect"
+            "a replaced availability window should have no effect"
         );
         assert!(tracker.windows.is_empty() && tracker.upcoming_changes.is_empty());
     }
@@ -189,11 +190,11 @@ mod tests {
         let item_ids = || vec![ItemId::new("i").unwrap()];
         let upsert = ApplyEffects { items_upserted: vec![state(Some(200), None, true)], ..ApplyEffects::default() };
         assert_eq!(is_hidden_after_effects(&mut tracker, &upsert), Some(true));
-        assert_eq!(is_hidden_after_advancing(&mut tracker, 200), None, "it is taken down");
+        assert_eq!(is_hidden_after_advancing(&mut tracker, 200), None, "a taken-down item should stay hidden when its availability begins");
         let upsert = ApplyEffects { items_upserted: vec![state(Some(300), None, true)], ..ApplyEffects::default() };
         tracker.adjust_effects(&upsert);
         let restored = ApplyEffects { items_restored: item_ids(), ..ApplyEffects::default() };
-        assert_eq!(is_hidden_after_effects(&mut tracker, &restored), None, "it is not available yet");
+        assert_eq!(is_hidden_after_effects(&mut tracker, &restored), None, "a restored item should stay hidden until its availability begins");
         assert_eq!(is_hidden_after_advancing(&mut tracker, 300), Some(false));
     }
 }

@@ -55,7 +55,8 @@ impl HeapSize for Option<Arc<ItemState>> {
 /// A cache with one entry for each id, bounded in bytes. It evicts rarely used entries first.
 #[derive(Debug)]
 pub struct VersionedCache<V> {
-    /// Used to reject values computed from a read that predates the id's last change.
+    /// The record of changed ids. It is used to reject a value that was computed from a read before its id's last
+    /// change.
     changes: Arc<ChangeTracker>,
     /// Incremented when the cache is cleared, so that values from earlier reads are rejected. The lock is held during
     /// every insertion and invalidation.
@@ -166,14 +167,14 @@ mod tests {
         queries.invalidate([&user]);
         assert!(queries.get(&user, ONE).is_none());
         queries.put(token, user.clone(), ONE, Some(EncodedQuery::new(&1u8)));
-        assert!(queries.get(&user, ONE).is_none(), "the read began before the change");
+        assert!(queries.get(&user, ONE).is_none(), "a read that began before the change should not be cached");
         let token = queries.start_read();
         queries.clear();
         queries.put(token, user.clone(), ONE, Some(EncodedQuery::new(&1u8)));
-        assert!(queries.get(&user, ONE).is_none(), "the read began before the cache was cleared");
+        assert!(queries.get(&user, ONE).is_none(), "a read that began before the cache was cleared should not be cached");
         queries.put(queries.start_read(), user.clone(), ONE, Some(EncodedQuery::new(&1u8)));
         assert!(queries.get(&user, ONE).is_some());
-        assert!(queries.get(&user, CacheVersion { schema_revision: 2, ..ONE }).is_none(), "the schema has changed");
+        assert!(queries.get(&user, CacheVersion { schema_revision: 2, ..ONE }).is_none(), "an entry from an earlier schema revision should not be returned");
     }
 
     #[test]
@@ -186,7 +187,7 @@ mod tests {
         }
         assert!(queries.entries.weight() <= 100_000);
         let kept = (0..1_000).filter(|number| queries.get(&user(*number), ONE).is_some()).count();
-        assert!((200..=250).contains(&kept), "{kept} entries of 418 bytes each are cached");
-        assert!(queries.get(&user(0), ONE).is_some(), "a frequently requested user stays cached");
+        assert!((200..=250).contains(&kept), "{kept} entries of 418 bytes are cached, which does not match the cache's capacity");
+        assert!(queries.get(&user(0), ONE).is_some(), "a frequently requested user should stay cached");
     }
 }

@@ -4,8 +4,8 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The log index of the last committed change to each id of one replica. When it is full it forgets all ids, and then
-/// reports that any of them may have changed before that point.
+/// The log index of the last committed change to each id of one replica. When the tracker is full it drops all ids, and
+/// from then on reports that any id may have changed before that point.
 #[derive(Debug)]
 pub struct ChangeTracker {
     max_ids: usize,
@@ -107,7 +107,7 @@ mod tests {
         changes.record(5, ids("b a"));
         changes.record(7, ids("a"));
         assert_eq!([0, 5, 7].map(|from| changes.changed_between(from, 7)), [ids("a b"), ids("a"), ids("")].map(Some));
-        assert_eq!(changes.changed_between(0, 8), None, "index 8 is not recorded yet");
+        assert_eq!(changes.changed_between(0, 8), None, "the changes should be unknown until index 8 is recorded");
         assert_eq!(
             (changes.has_changed_since("a", 6), changes.has_changed_since("b", 6), changes.last_recorded_index()),
             (true, false, 7)

@@ -28,11 +28,11 @@ pub(crate) struct FacetIndex {
 #[derive(Debug)]
 struct IndexedItem {
     id: ItemId,
-    /// Empty if the item was deleted.
+    /// The item's field values. It is empty if the item was deleted.
     values: Box<[FacetValue]>,
 }
 
-/// One value of one of an item's fields. The field and the text are shared with the column.
+/// One value of one of an item's fields. The field and the text are shared with the field's index (its column).
 #[derive(Debug, PartialEq, Eq)]
 struct FacetValue {
     field: Arc<ItemField>,
@@ -44,7 +44,7 @@ struct FacetColumn {
     terms: Vec<FacetTerm>,
     /// The index of each text in `terms`.
     term_indexes: HashMap<Arc<str>, usize>,
-    /// The tags of the values that are [lists](is_list). Every other value is its own only tag.
+    /// The index of tags, for the values that are [lists](is_list). Any other value counts as a single tag.
     tags: TagIndex,
     /// The number of terms of each [`ValueKind`], by its discriminant.
     terms_by_kind: [usize; ValueKind::ALL.len()],
@@ -61,7 +61,7 @@ struct FacetTerm {
     postings: Vec<u32>,
 }
 
-/// Returns true if reading a text as tags gives anything but the text itself.
+/// Returns true if parsing the text as a list of tags gives something other than one tag that equals the text.
 fn is_list(text: &str) -> bool {
     text.is_empty() || text.contains(TAG_SEPARATOR) || text.trim().len() < text.len()
 }
@@ -208,7 +208,8 @@ impl FacetIndex {
             }
             let old_list = tag_list_value(old_values, field);
             let new_list = tag_list_value(&new_values, field);
-            // An attribute that is a list before and after comes up twice, and the second update changes nothing.
+            // An attribute that is a list both before and after the change is visited twice. The second update changes
+            // nothing.
             if old_list != new_list
                 && let Some(column) = self.columns.get_mut(field)
             {

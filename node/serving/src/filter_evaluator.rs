@@ -20,7 +20,7 @@ use std::sync::Arc;
 /// The size of a replica's cache of evaluated filters. It holds about 80 filters over 250,000 items.
 const CACHE_BYTES: u64 = 8 << 20;
 
-/// An encoded filter of at most this many bytes has no more than about a dozen clauses.
+/// The size up to which an encoded filter is always quick to evaluate, because it has at most about a dozen clauses.
 const SHORT_FILTER_BYTES: usize = 256;
 /// A longer filter is still quick if it is within these limits, because then it only lists many candidates or values.
 const MAX_QUICK_FILTER_BYTES: usize = 64 << 10;
@@ -56,7 +56,8 @@ pub struct EvaluatedFilter {
     pub(crate) boost_tiers: Vec<(ItemSubset, f32)>,
     /// The attributes that the filter names and that no item of this shard has, sorted.
     pub absent_attributes: Vec<String>,
-    /// For each other attribute that it names, the bits of its [`docent_steering::value_kinds::ValueKinds`].
+    /// For each attribute that the filter names and some item has, the bits of its
+    /// [`docent_steering::value_kinds::ValueKinds`].
     pub value_kinds: Vec<(String, u8)>,
     source_revisions: SourceRevisions,
 }
@@ -65,12 +66,13 @@ pub struct EvaluatedFilter {
 #[derive(Debug, PartialEq, Eq)]
 struct SourceRevisions {
     facets: u64,
-    /// `None` if no clause reads popularity.
+    /// The revision of the popularity index, or `None` if no clause reads popularity.
     popularity: Option<u64>,
 }
 
 impl EvaluatedFilter {
-    /// Returns the number of searches needed, which is one for each boost tier.
+    /// Returns the number of searches needed, which is one for each boost tier (set of items with the same boost
+    /// factor).
     pub fn search_count(&self) -> usize {
         self.boost_tiers.len()
     }
@@ -144,8 +146,8 @@ impl FilterEvaluator {
         (evaluated.source_revisions == current_revisions).then_some(evaluated)
     }
 
-    /// Evaluates an encoded [`ScanFilter`]. Locks are held for one clause at a time, so that the log is not held up.
-    /// Clauses that were evaluated before the deadline stay cached, so a repeated query gets further.
+    /// Evaluates an encoded [`ScanFilter`]. Locks are held for one clause at a time, so that applying writes is not
+    /// delayed. Clauses that were evaluated before the deadline stay cached, so a repeated query gets further.
     pub(crate) fn get_or_evaluate(
         &self,
         encoded: &EncodedQuery,

@@ -58,7 +58,7 @@ impl ModelIndex {
         }
     }
 
-    /// Applies the effects of committed commands.
+    /// Applies the changes that committed commands made to the items.
     pub fn apply_effects(&self, effects: &ApplyEffects) {
         for state in &effects.items_upserted {
             self.upsert_item(state);

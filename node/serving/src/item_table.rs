@@ -33,7 +33,7 @@ pub struct ItemTable {
     engine: SearchEngineKind,
     popularity: RwLock<PopularityIndex>,
     filter_evaluator: FilterEvaluator,
-    /// The latest popularity counts from each user shard, by the items' virtual worker.
+    /// The latest popularity counts from each user shard, in one chunk for each virtual worker (range of item slots).
     received_counts: Mutex<BTreeMap<(ShardId, u16), PopularityCountsChunk>>,
     /// The number of rounds of fetching counts so far, or [`MAX_COUNT_FETCH_ROUNDS`] once all user shards have
     /// responded.
@@ -47,10 +47,11 @@ pub struct ItemTable {
 /// After this many rounds in which some user shard did not respond, popularity is served without that shard's counts.
 const MAX_COUNT_FETCH_ROUNDS: u32 = 100;
 
-/// The number of boost tiers searched between two checks of the deadline. An index serves them in one pass.
+/// The number of boost tiers searched between two checks of the deadline. An index searches them in one pass over its
+/// items.
 const SEARCHES_PER_PASS: usize = 8;
 
-/// While this guard is held, no effects are applied.
+/// A guard that keeps committed changes from being applied to the table while it is held.
 pub type EffectsPauseGuard<'a> = MutexGuard<'a, AvailabilityTracker>;
 
 impl ItemTable {
@@ -101,12 +102,12 @@ impl ItemTable {
         Ok(())
     }
 
-    /// Blocks the application of effects until the guard is dropped.
+    /// Keeps committed changes from being applied to the table until the guard is dropped.
     pub fn pause_effects(&self) -> EffectsPauseGuard<'_> {
         self.availability.lock()
     }
 
-    /// Applies the effects of committed commands. A query that starts after this returns sees them.
+    /// Applies the changes that committed commands made. A query that starts after this returns sees them.
     pub fn apply_effects(&self, effects: &[ApplyEffects]) {
         let mut availability = self.pause_effects();
         let adjusted_effects: Vec<Cow<'_, ApplyEffects>> =
@@ -295,8 +296,8 @@ impl ItemTable {
             ));
         }
 
-        // A time window has no precomputed ranking. The lock is taken for each tier separately, so that the log is not
-        // held up.
+        // A time window has no precomputed ranking. The lock is taken for each tier separately, so that applying writes
+        // is not delayed.
         let depth = if filter.window_days.is_some() { usize::MAX } else { n };
         let mut tier_lists = Vec::new();
         for subset in tier_subsets(evaluated) {
@@ -354,12 +355,12 @@ impl ItemTable {
         self.popularity().event_count(id)
     }
 
-    /// Returns true if a virtual worker's items belong to this shard.
+    /// Returns true if this shard contains the slots of this virtual worker.
     pub fn has_virtual_worker(&self, virtual_worker: u16) -> bool {
         self.virtual_workers().contains(&virtual_worker)
     }
 
-    /// Returns the virtual workers whose items belong to this shard.
+    /// Returns the virtual workers (ranges of 64 slots) that this shard contains.
     fn virtual_workers(&self) -> Range<u16> {
         self.slots.first / SLOTS_PER_VIRTUAL_WORKER..self.slots.end / SLOTS_PER_VIRTUAL_WORKER
     }

@@ -17,8 +17,8 @@ use std::sync::Arc;
 
 /// The score of one like from today. Scores are integers, so that sums do not depend on their order.
 const SCORE_PER_LIKE: i64 = 1 << 20;
-/// A like counts half at this age, and a quarter at three times this age. The weight never reaches 0, so an old dataset
-/// is still ranked by its likes.
+/// The age in days at which a like counts half. It counts a quarter at three times this age. The weight never reaches
+/// 0, so an old dataset is still ranked by its likes.
 const HALF_WEIGHT_AGE_DAYS: i64 = 30;
 
 /// The items of one shard with their popularity counts.
@@ -99,9 +99,9 @@ pub enum ItemStatus {
     Unknown,
     /// The item was deleted. Events do not recreate it.
     Deleted,
-    /// Taken down.
+    /// The item is taken down.
     Hidden,
-    /// It may be shown.
+    /// The item may be shown.
     Visible,
 }
 
@@ -134,7 +134,7 @@ impl PopularityEntry {
 pub struct PopularityFilter<'a> {
     /// Items to leave out, sorted.
     pub exclude: &'a [ItemId],
-    /// The fingerprints of further items to leave out, sorted.
+    /// The fingerprints (id hashes) of further items to leave out, sorted.
     pub seen_fingerprints: &'a [u64],
     /// Counts only the likes of this many most recent days, including today.
     pub window_days: Option<u32>,
@@ -174,7 +174,8 @@ fn decayed_score(days: &[DailyCounts], today: i32) -> i64 {
         let decayed_score_per_like = SCORE_PER_LIKE * HALF_WEIGHT_AGE_DAYS / (HALF_WEIGHT_AGE_DAYS + age_days);
         sum += net_likes(counts) * decayed_score_per_like;
     }
-    // Rounded to the precision of a response, so that this shard orders items as the merge of all shards does.
+    // Round to `f32`, the precision of scores in a response, so that this shard orders its items in the same way as the
+    // gateway does when it merges shards.
     sum as f32 as i64
 }
 

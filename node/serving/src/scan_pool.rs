@@ -8,9 +8,10 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 /// How a scan gets a thread.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ScanPriority {
-    /// On the caller's thread, for a scan so short that waking another thread would be much of its cost.
+    /// The scan runs on the caller's thread. This suits a scan so short that waking another thread would be much of its
+    /// cost.
     Inline,
-    /// On the next free thread.
+    /// The scan runs on the next free thread.
     Normal,
     /// Like `Normal`, but all such scans together use at most half of the threads, so that a crawler's long history
     /// cannot hold up other users.

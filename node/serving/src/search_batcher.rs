@@ -113,7 +113,7 @@ mod tests {
     async fn an_abandoned_search_is_skipped_and_a_missing_result_is_an_error() {
         let batcher = Arc::new(SearchBatcher::default());
         let pool = &ScanPool::new(BlockingExecutor::Inline);
-        assert!(batcher.submit(1, pool, |_| vec![0]).now_or_never().is_none(), "the search waits for its batch");
+        assert!(batcher.submit(1, pool, |_| vec![0]).now_or_never().is_none(), "the search should wait for its batch");
         let run_batch = |searches: &[i32]| {
             assert_eq!(searches, [2]);
             Vec::<i32>::new()

@@ -29,7 +29,7 @@ fn scan_range(view: &dyn StateView, from: &[u8], to: Option<&[u8]>) -> Vec<(Vec<
     found
 }
 
-/// Runs the suite against `subject`, which must be empty.
+/// Runs the conformance suite against `subject`, which must be empty.
 ///
 /// # Panics
 /// If the subject breaks the contract of [`StateView`].
@@ -51,17 +51,17 @@ pub fn check(subject: &mut dyn StoreUnderTest) {
 /// Asserts that point reads, range scans and prefix scans return the same as they do on `model`.
 fn assert_same_reads(view: &dyn StateView, model: &InMemoryView, keys: &[&[u8]]) {
     for key in keys.iter().chain(&[&b""[..], b"\x00", b"\x01", b"\x01aa", b"\xff"]) {
-        assert_eq!(view.get(key), model.get(key), "get of {key:?}");
-        assert_eq!(view.contains(key), model.contains(key), "contains of {key:?}");
+        assert_eq!(view.get(key), model.get(key), "get of {key:?} differs from the in-memory reference");
+        assert_eq!(view.contains(key), model.contains(key), "contains of {key:?} differs from the in-memory reference");
         let mut found = Vec::new();
         let scanned = view.scan_prefix(key, &mut |key, _| {
             found.push(key.to_vec());
             Ok(ControlFlow::Continue(()))
         });
         let expected: Vec<_> = contents(model).into_iter().map(|(k, _)| k).filter(|k| k.starts_with(key)).collect();
-        assert_eq!((scanned, found), (Ok(()), expected), "prefix scan of {key:?}");
+        assert_eq!((scanned, found), (Ok(()), expected), "the prefix scan of {key:?} differs from the in-memory reference");
         for to in keys {
-            assert_eq!(scan_range(view, key, Some(to)), scan_range(model, key, Some(to)), "scan of {key:?} to {to:?}");
+            assert_eq!(scan_range(view, key, Some(to)), scan_range(model, key, Some(to)), "the scan from {key:?} to {to:?} differs from the in-memory reference");
         }
     }
     assert_eq!(contents(view), contents(model));
@@ -98,7 +98,7 @@ fn check_transactions(subject: &mut dyn StoreUnderTest, model: &mut InMemoryView
             assert_eq!(
                 tx.put_if_absent(key.to_vec(), true, || Bytes::from_static(b"new")),
                 Ok(is_new),
-                "put_if_absent of {key:?}"
+                "put_if_absent of {key:?} returned the wrong result"
             );
         }
 

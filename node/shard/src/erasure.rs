@@ -21,7 +21,7 @@ use docent_types::{Slot, TenantId, UserId};
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
-/// Hashes the user ids and event ids in erasure marks.
+/// Hashes the user ids and event ids in erasure marks, which are the tombstones of erased users.
 ///
 /// Exports carry these hashes to later versions, so the function must never change.
 #[derive(Clone, Copy, Debug)]
@@ -49,7 +49,8 @@ impl ErasureHasher {
     }
 }
 
-/// All marks of one id: this cluster's own and the imported ones. Empty for an id that was never erased.
+/// All erasure marks (tombstones) of one user id: this cluster's own and the imported ones. It is empty for an id that
+/// was never erased.
 #[derive(Default)]
 pub(crate) struct UserErasures {
     marks: Vec<(ErasureHasher, ErasedRecord)>,
@@ -69,7 +70,8 @@ impl UserErasures {
         })
     }
 
-    /// Returns the record with which the id starts. An erasure does not lift an opt-out.
+    /// Returns the initial record for an id that is used again after an erasure. It keeps the opt-outs that the user
+    /// had before.
     pub(crate) fn initial_record(&self) -> UserRecord {
         let consent = self.marks.iter().fold(Consent::default(), |consent, (_, mark)| consent.intersect(mark.consent));
         UserRecord { consent, was_erased: !self.marks.is_empty(), ..UserRecord::default() }
@@ -104,7 +106,7 @@ impl UserShard {
         key::erasure_mark(self.slot(tenant, user_id), tenant, self.erasure_hasher.user_hash(tenant, user_id))
     }
 
-    /// Erases an account or an independent user, and records that the account's aliases must be erased too.
+    /// Erases a user who is not an alias, and records that the user's aliases must be erased too.
     pub(crate) fn erase_person(
         &self,
         tx: &mut Transaction<'_>,
@@ -134,7 +136,7 @@ impl UserShard {
         Ok((outcome, ApplyEffects { users_changed, ..ApplyEffects::for_tenant(tenant) }))
     }
 
-    /// Deletes everything that is stored under one id and leaves a mark, which it returns.
+    /// Deletes everything that is stored under one id and stores an erasure mark (a tombstone), which it returns.
     ///
     /// An unknown id gets a mark too, because older events may still be on their way. The mark's time is the latest of
     /// `erased_ms`, earlier marks and the erased events, so that those events are rejected even if a clock was wrong.
@@ -148,7 +150,8 @@ impl UserShard {
     ) -> Result<ErasedRecord> {
         let earlier = self.erasures(tx, tenant, user_id)?;
         if let Some(earlier_ms) = earlier.latest_ms() {
-            // An import tells the erasures of a user apart by their times, so each needs a time of its own.
+            // Imports identify an erasure by its time, so each erasure of a user must have a later time than the one
+            // before.
             erased_ms = erased_ms.max(earlier_ms.saturating_add(i64::from(user.is_some())));
         }
         let mut event_id_hashes = Vec::new();
@@ -230,7 +233,7 @@ impl UserShard {
         self.record_merge_activity(tx, tenant, account)
     }
 
-    /// Returns the marks of the users of one slot who were erased in this cluster.
+    /// Returns the erasure marks (tombstones) of the users of one slot who were erased in this cluster.
     ///
     /// # Errors
     /// Fails if the store cannot be read or a record is corrupt.
@@ -245,7 +248,8 @@ impl UserShard {
     }
 }
 
-/// Returns up to `limit` imported marks that come after `after`, in key order. Every user shard has the same ones.
+/// Returns up to `limit` imported erasure marks that come after `after`, in key order. Every user shard has the same
+/// ones.
 ///
 /// # Errors
 /// Fails if the store cannot be read or a record is corrupt.
@@ -270,8 +274,8 @@ pub fn imported_marks(
     Ok(marks)
 }
 
-/// Stores the marks of another cluster. Two marks for the same user are combined so that the restrictions of both
-/// apply.
+/// Stores the erasure marks of another cluster. Two marks for the same user are combined so that the restrictions of
+/// both apply.
 pub(crate) fn import_marks(
     tx: &mut Transaction<'_>,
     tenant: &TenantId,

@@ -18,7 +18,8 @@ use docent_types::{TenantId, UserId};
 use std::collections::{BTreeMap, BTreeSet};
 
 impl UserShard {
-    /// Applies `command`, which addresses the accounts of `links`, unless one of the links has ended.
+    /// Applies `command` to the accounts that the aliases in `links` were merged into, unless one of these merges no
+    /// longer exists.
     pub(crate) fn apply_forwarded(
         &self,
         tx: &mut Transaction<'_>,
@@ -40,7 +41,8 @@ impl UserShard {
 
         let (account_id, change) = match command {
             UserCommand::Change { user_id, change, .. } => (user_id, change),
-            // A request without any opt-out can only be meant as an opt-in, which must be rejected and not ignored.
+            // A request without any opt-out can only be an opt-in. An alias may not opt in, so the request is rejected
+            // instead of being silently ignored.
             UserCommand::SetConsent { user_id, consent, .. } if consent == Consent::default() => {
                 let opt_in =
                     UserChange { collect: Some(true), recommend: Some(true), train: Some(true), ..Default::default() };

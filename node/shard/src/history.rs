@@ -30,7 +30,7 @@ pub struct Interaction {
 /// The user data needed for recommendations and fold-in.
 #[derive(Clone, Debug, PartialEq)]
 pub struct UserHistoryView {
-    /// The caller must enforce this: the other fields are filled in regardless of consent.
+    /// The user's consent flags. The caller must enforce them, because the other fields are filled in regardless.
     pub consent: Consent,
     /// The account that this id is an alias of. The account's history must be used instead of this one.
     pub merged_into: Option<UserId>,
@@ -83,7 +83,7 @@ impl UserHistoryView {
 /// What a reader needs in order to interpret stored events.
 #[derive(Clone, Copy, Debug)]
 pub struct EventInterpretation<'a> {
-    /// Defines the meaning of events.
+    /// The schema, which defines what each event type means.
     pub schema: &'a Schema,
     /// The current time in milliseconds since the Unix epoch. It decides whether an event still hides its item.
     pub now_ms: i64,
@@ -141,7 +141,8 @@ impl UserShard {
         }))
     }
 
-    /// Returns the time of the latest erasure of a user who came back, in milliseconds since the Unix epoch.
+    /// Returns the time of the latest erasure of a user whose id was used again afterwards, in milliseconds since the
+    /// Unix epoch.
     pub(crate) fn last_erased_ms(
         &self,
         view: &dyn StateView,

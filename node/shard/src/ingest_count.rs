@@ -1,6 +1,7 @@
 //! Counts the events that a user shard has ever accepted, for schedules with `after_events`.
 //!
-//! The count never falls. The number of stored events would not do, because erasures would hide as many new events.
+//! The count never decreases. The number of stored events could not be used instead, because an erasure would cancel
+//! out new events and delay the schedule.
 
 use crate::key;
 use crate::record::{decode, encode};

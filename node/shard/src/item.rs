@@ -277,7 +277,8 @@ impl ItemShard {
     ) -> Result<(ItemOutcome, ApplyEffects)> {
         let mut effects = ApplyEffects::for_tenant(tenant);
         let Some(ItemRecord { is_taken_down, .. }) = self.item_record(tx, &effects.tenant, &item_id)? else {
-            // An item that an undo removed is now deleted on purpose, so imports must no longer bring it back.
+            // If undoing an import removed the item, this explicit deletion replaces that tombstone, so that later
+            // imports do not recreate the item.
             if let Some(deleted) = self.tombstone(tx, &effects.tenant, &item_id)? {
                 let deleted = DeletedRecord { is_undone_import: false, ..deleted };
                 tx.put(self.key(&effects.tenant, RecordKind::Deleted, &item_id), encode(&deleted));

@@ -21,13 +21,14 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
-/// An update of a few bytes rewrites a whole record. So that it does not hold the shard for long, a command stops once
-/// it has read this many stored bytes; an undo finishes its slot first. This is part of the replicated behaviour.
+/// An update of a few bytes rewrites a whole record. So that it does not block the shard for long, a command stops once
+/// it has read this many stored bytes; an undo finishes its slot first. All replicas must use the same value.
 pub(crate) const MAX_COMMAND_READ_BYTES: usize = 4 << 20;
 /// One undo command also stops after this many slots.
 const MAX_SLOTS_PER_UNDO: u16 = 256;
 
-/// Marks the update at which a command stopped. The gateway sends it again, with all that follow it.
+/// Returns the rejection that marks the update at which a command stopped. The gateway resends that update and all that
+/// follow it.
 pub(crate) fn overload_rejection(index: u32) -> RejectedUpdate {
     RejectedUpdate { index, error: Error::overloaded("the records are too large to be updated in one write", 0) }
 }
@@ -37,7 +38,8 @@ pub(crate) fn overload_rejection(index: u32) -> RejectedUpdate {
 pub struct UndoRecord {
     /// One entry for each of the last [`UNDO_DEPTH`] imports that changed the item, oldest first.
     entries: Vec<UndoEntry>,
-    /// Imports whose entries were dropped to make room, so that their undo can report it. At most [`MAX_IMPORTS`].
+    /// The imports whose entries were dropped because of [`UNDO_DEPTH`], at most [`MAX_IMPORTS`]. Undoing one of them
+    /// reports this item as expired.
     expired_imports: Vec<u32>,
 }
 

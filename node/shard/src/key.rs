@@ -10,9 +10,10 @@ use docent_types::error::{Error, ErrorKind, Result};
 use docent_types::{EventId, ItemId, Keyspace, SLOTS, Slot, SlotRange, TenantId, UserId};
 use std::borrow::Cow;
 
-/// Follows an id. It sorts below any escaped or plain byte, so an id sorts before its extensions.
+/// The bytes that end an id in a key. They sort below any escaped or plain byte, so an id sorts before the longer ids
+/// that start with it.
 const ID_TERMINATOR: [u8; 2] = [0x00, 0x01];
-/// Replaces a zero byte inside an id.
+/// The bytes that replace a zero byte inside an id.
 const ESCAPED_ZERO: [u8; 2] = [0x00, 0xff];
 
 /// The pseudo-slot of records that belong to the shard as a whole. It sorts after all real slots.
@@ -30,7 +31,7 @@ pub enum RecordKind {
     Event = 3,
     /// Shard-wide: the backup that a user shard was restored from.
     UserLineage = 7,
-    /// The mark of an erased user.
+    /// The erasure mark (tombstone) of an erased user.
     Erased = 9,
     /// Shard-wide: the outcome of an idempotent write, by idempotency key.
     WriteOutcome = 10,
@@ -40,9 +41,9 @@ pub enum RecordKind {
     PendingErasures = 12,
     /// Shard-wide: the unfinished merges and erasures.
     MergeActivity = 13,
-    /// Shard-wide: the mark of a user who was erased in another cluster.
+    /// Shard-wide: the erasure mark of a user who was erased in another cluster.
     ImportedErasure = 14,
-    /// Shard-wide: the hash keys of the imported marks.
+    /// Shard-wide: the hash keys of the imported erasure marks.
     ImportedErasureKeys = 15,
     /// An item's metadata and take-down flag.
     Item = 16,
@@ -223,7 +224,7 @@ pub fn user(slot: Slot, tenant: &TenantId, kind: RecordKind, user_id: &UserId) -
     append_id(prefix(slot, tenant, kind), user_id.as_str())
 }
 
-/// Returns the key of an erased user's mark, which contains only a hash of the id.
+/// Returns the key of an erased user's tombstone, which contains only a hash of the id.
 pub fn erasure_mark(slot: Slot, tenant: &TenantId, user_hash: u64) -> Vec<u8> {
     let mut key = prefix(slot, tenant, RecordKind::Erased);
     key.extend_from_slice(&user_hash.to_be_bytes());

@@ -1,8 +1,9 @@
 //! The state transitions of the merge protocol (decision 0054).
 //!
-//! A visitor goes from independent to frozen, and from there either to alias or back to independent. An account lists
-//! every visitor that it has accepted. An id is never a visitor and an account at the same time, so there are no chains
-//! and no cycles, and every id of a person is at most one step away from the account.
+//! A merge first *freezes* the visitor, which stops all writes to it. The visitor then either becomes an alias of the
+//! account or, if the merge is aborted, an ordinary user again. An account lists every visitor that it has accepted. An
+//! id is never a visitor and an account at the same time, so there are no chains and no cycles, and every id of a
+//! person is at most one step away from the account.
 
 use crate::ApplyEffects;
 use crate::key::{self, RecordKind};
@@ -47,12 +48,13 @@ impl UserRecord {
         committed.map(|target| &target.account)
     }
 
-    /// Returns true if this id is the visitor of exactly this attempt.
+    /// Returns true if this id is the visitor in the merge attempt that `link` identifies.
     fn is_visitor_of(&self, link: &MergeLink) -> bool {
         self.merge_target.as_ref().is_some_and(|target| target.merge_id == link.merge_id)
     }
 
-    /// Returns true if this account has accepted exactly this attempt and has not been erased since.
+    /// Returns true if this account has accepted the merge attempt that `link` identifies, and has not been erased
+    /// since.
     pub(crate) fn has_accepted(&self, link: &MergeLink) -> bool {
         self.visitors.get(&link.visitor).is_some_and(|merged_visitor| merged_visitor.merge_id == link.merge_id)
     }
@@ -82,7 +84,8 @@ impl UserShard {
         Ok(MergeState { visitor, pending_erasures: self.pending_erasures(view, tenant, user_id)? })
     }
 
-    /// Returns true if the command addresses a single user who is frozen or an alias, so that it must not be applied.
+    /// Returns true if the command addresses a single user who is being merged or is an alias, so that it must not be
+    /// applied.
     pub(crate) fn must_redirect(&self, view: &dyn StateView, command: &UserCommand) -> Result<bool> {
         let (UserCommand::SetConsent { tenant, user_id, .. }
         | UserCommand::SetBlocks { tenant, user_id, .. }
@@ -121,7 +124,7 @@ impl UserShard {
         Ok((outcome, ApplyEffects { users_changed, ..ApplyEffects::for_tenant(tenant) }))
     }
 
-    /// Records that a step changed this id, and whether the id still has unfinished work.
+    /// Records that a merge or erasure step changed this id, and whether the merge or erasure is still unfinished.
     pub(crate) fn record_merge_activity(
         &self,
         tx: &mut Transaction<'_>,

@@ -45,8 +45,8 @@ impl UserShard {
     }
 }
 
-/// Returns one user's counts of `[impressions, clicks, purchases]` for each group. An impression counts once, however
-/// many events refer to it.
+/// Returns one user's counts of `[impressions, clicks, purchases]` for each pair of model version and scenario. An
+/// impression counts once, however many events refer to it.
 fn count_user_outcomes(
     view: &dyn StateView,
     stored: UserRecommendationStore<'_>,

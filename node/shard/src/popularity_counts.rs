@@ -16,7 +16,8 @@ use std::ops::ControlFlow;
 const DAY_MS: i64 = 86_400_000;
 /// The number of recent days that are counted individually. Older days are grouped into buckets of four weeks.
 pub const EXACT_DAYS: i32 = 64;
-/// Without these buckets, an item that has been popular for ten years would have 3,650 entries.
+/// The number of days in each bucket of older counts. Without buckets, an item that has been popular for ten years
+/// would have 3,650 entries.
 const DAYS_PER_OLD_BUCKET: i32 = 28;
 
 /// The numbers of users whose newest signal for an item falls on one day.
@@ -201,7 +202,7 @@ mod tests {
         assert_eq!(count(&[event(today - 3, Some(true)), event(today - 1, Some(false))]), (2, vec![(today - 1, 0, 1)]));
         assert_eq!(count(&[event(today - 1, Some(true)), event(today - 3, Some(false))]), (2, vec![(today - 1, 1, 0)]));
         assert_eq!(count(&[event(today, Some(true)), event(today, Some(false))]), (2, vec![(today, 0, 1)]));
-        assert_eq!(count(&[event(today, None)]), (1, vec![]), "an impression is neutral");
+        assert_eq!(count(&[event(today, None)]), (1, vec![]), "an impression should count as neither a like nor a dislike");
     }
 
     #[test]

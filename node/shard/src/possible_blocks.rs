@@ -9,7 +9,7 @@ use docent_types::command::UserCommand;
 use docent_types::{ItemId, Result, TenantId, UserId};
 use std::collections::BTreeSet;
 
-/// An upper bound on the blocks of one user id.
+/// All items that a user may have blocked, given that it is unknown which pending commands are committed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PossibleBlocks {
     pub items: BTreeSet<ItemId>,
@@ -31,7 +31,7 @@ impl UserShard {
         self.add_current_blocks(view, tenant, user_id, &mut possible)?;
         let mut tx = Transaction::new(view);
         for (log_index, command) in pending {
-            // These are most of the log, and change neither blocks nor merges.
+            // Skip these commands, which make up most of the log and affect neither blocks nor merges.
             if matches!(command, UserCommand::Append { .. } | UserCommand::StoreRecommendations { .. }) {
                 continue;
             }

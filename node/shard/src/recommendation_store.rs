@@ -20,8 +20,8 @@ use std::ops::ControlFlow;
 /// The maximum number of events listed for one impression.
 const MAX_ATTRIBUTED_EVENTS: usize = 10;
 
-/// The range `first..end` of the numbers of a user's stored recommendations. It lets a write avoid a scan, and a read
-/// skip the storage engine's tombstones of older recommendations.
+/// Each stored recommendation of a user has a sequence number, and this is their range `first..end`. With it a write
+/// needs no scan, and a read skips the storage engine's tombstones of older recommendations.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct RecommendationWindow {
     first: u64,

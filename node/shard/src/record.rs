@@ -29,7 +29,7 @@ pub struct UserRecord {
     pub consent: Consent,
     /// Free-form key-value pairs.
     pub attributes: BTreeMap<String, String>,
-    /// Whether the user was erased and came back. If so, an [`ErasedRecord`] exists too.
+    /// Whether the user was erased and the id was later used again. If so, an [`ErasedRecord`] exists too.
     pub was_erased: bool,
     /// Whether an import has explicitly restored the user since the latest erasure. Until then imports skip the user.
     pub was_restored: bool,
@@ -47,7 +47,7 @@ pub struct UserRecord {
 pub struct MergeTarget {
     pub account: UserId,
     pub merge_id: u64,
-    /// False while the visitor is frozen, and true once the id is an alias.
+    /// False while the merge is in progress, and true once the id is an alias.
     pub is_committed: bool,
     /// Whether the visitor had a record before the merge. If not, an aborted merge deletes the record again.
     pub visitor_was_known: bool,
@@ -57,7 +57,8 @@ pub struct MergeTarget {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MergedVisitor {
     pub merge_id: u64,
-    /// Whether the account allowed collection when it accepted the visitor. It decides for all of the visitor's events.
+    /// Whether the account allowed collection when it accepted the visitor. This one decision applies to all of the
+    /// visitor's events.
     pub keeps_events: bool,
     pub progress: CopyProgress,
 }
@@ -67,7 +68,7 @@ pub struct MergedVisitor {
 pub struct ErasedRecord {
     /// Events up to this time, in milliseconds since the Unix epoch, are rejected.
     pub erased_ms: i64,
-    /// Retained so that an erasure does not lift an opt-out.
+    /// The user's consent flags, which are kept so that an erasure does not undo an opt-out.
     pub consent: Consent,
     /// Hashes of the ids of the most recent erased events, newest first. They catch events that a client resends
     /// without a timestamp.
@@ -85,7 +86,7 @@ pub struct EventRecord<'a> {
     pub event_type: &'a str,
     /// A rating, a price, a duration or a similar quantity.
     pub value: Option<f32>,
-    /// The client's session.
+    /// The id of the client's session.
     #[serde(borrow)]
     pub session_id: Option<&'a str>,
     /// The recommendation that showed the item.
@@ -146,7 +147,7 @@ pub struct ItemRecord {
 /// The tombstone of a deleted item.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeletedRecord {
-    /// Whether it was taken down, which a deletion does not lift.
+    /// Whether the item was taken down. The take-down applies again if the item is recreated.
     pub is_taken_down: bool,
     /// Set if the item was deleted by undoing the import that created it. Any later import may create it again.
     pub is_undone_import: bool,

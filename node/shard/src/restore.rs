@@ -50,7 +50,8 @@ pub enum StoredRestoreStatus {
     Live,
 }
 
-/// Reads a shard's lineage. Returns `None` if no restore has been started on it.
+/// Reads the record of which backup a shard was restored from (its lineage). Returns `None` if no restore has been
+/// started on it.
 pub fn read_lineage(view: &dyn StateView, keyspace: Keyspace) -> Result<Option<RestoreLineage>> {
     view.get(&key::lineage(keyspace))?.map(|bytes| decode("lineage", &bytes)).transpose()
 }
@@ -116,11 +117,12 @@ pub fn read_backup_page(
 fn is_excluded_from_backup(kind: RecordKind) -> bool {
     use RecordKind::*;
     match kind {
-        // These must not outlive their retention period, and refer to model versions that a backup lacks.
+        // Stored recommendations are not backed up. They must not outlive their retention period, and they refer to
+        // model versions that a backup lacks.
         StoredRecommendation | RecommendationWindow => true,
-        // A backup is taken when no merge or erasure is in progress.
+        // These records are not needed, because a backup is taken when no merge or erasure is in progress.
         MergeActivity | PendingErasures => true,
-        // These describe this cluster's log.
+        // These records describe this cluster's log, and mean nothing in another cluster.
         IngestCount | UserLineage | ItemLineage | WriteOutcome | WriteExpiry | ItemWriteOutcome | ItemWriteExpiry => {
             true
         }
@@ -189,7 +191,7 @@ pub(crate) fn apply_chunk(
     Ok(RestoreOutcome::NextChunk(lineage.next_chunk))
 }
 
-/// Returns the lineage to continue if the shard can accept this chunk now, and otherwise the outcome to report.
+/// Returns the restore's progress record if the shard can accept this chunk now, and otherwise the outcome to report.
 fn lineage_for_chunk(
     view: &dyn StateView,
     stored: Option<RestoreLineage>,

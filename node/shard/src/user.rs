@@ -38,7 +38,8 @@ struct UserAppendState {
     /// Whether the committed state may have events of this user.
     is_in_base: bool,
     is_changed: bool,
-    /// Whether the id is an alias whose list of moved events must be written back.
+    /// Whether the id is an alias whose events were forwarded to the account, so that its list of forwarded event ids
+    /// must be saved.
     has_forwarded: bool,
 }
 
@@ -322,8 +323,9 @@ impl UserShard {
             let is_known = tx.contains(&user_key)?;
             let mut user = self.record_or_initial(tx, &tenant, &user_id)?;
 
-            // A user who opted out or sent an event after an erasure has a record again. That does not make the data
-            // in an old file any less erased. Only a line that itself knows of the erasure is newer than it.
+            // A user who opted out or sent an event after an erasure has a record again, but data from before the
+            // erasure must still be rejected. A line counts as newer than the erasure only if it carries that erasure's
+            // time.
             let last_erased_ms = self.last_erased_ms(tx, &tenant, &user_id, &user)?;
             let predates_erasure = imported.last_erased_ms < last_erased_ms && !user.was_restored;
             if predates_erasure && !restore_deleted {
@@ -342,7 +344,7 @@ impl UserShard {
             }
 
             if !is_known && !predates_erasure {
-                // The line is newer than any consent that an erasure left behind.
+                // The line is newer than the erasure, so its consent replaces the flags that the tombstone kept.
                 user.consent = imported.consent;
             }
             user.consent = user.consent.intersect(imported.consent);

@@ -1,7 +1,7 @@
 //! Partial updates of users by imports.
 //!
 //! An update is merged with the stored attributes and then applied as [`UserCommand::ImportUsers`] in the same log
-//! entry. That command alone decides about erased users, merged users, consent and blocks.
+//! entry. Only that command handles erased users, merged users, consent and blocks.
 
 use crate::ApplyEffects;
 use crate::item_import::{MAX_COMMAND_READ_BYTES, overload_rejection};
@@ -55,7 +55,8 @@ impl UserShard {
                 UserOutcome::Partial { redirected, .. } if !redirected.is_empty() => outcome.redirected.push(index),
                 UserOutcome::Partial { .. } => outcome.skipped.push(index),
                 UserOutcome::Rejected(mut error) => {
-                    // The index names the update, so the field must not repeat its place in the inner command.
+                    // The rejection already carries the update's index, so remove the index within the inner command
+                    // from the field's path.
                     error.field = error.field.map(|field| field.trim_start_matches("users[0].").to_owned());
                     outcome.rejected.push(RejectedUpdate { index, error });
                 }

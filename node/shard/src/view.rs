@@ -189,11 +189,11 @@ impl StateView for Transaction<'_> {
     }
 }
 
-/// A view with writes on top of it.
+/// A view that shows a batch of uncommitted writes on top of a base view.
 #[derive(Clone, Copy)]
 pub struct OverlayView<'a> {
     pub base: &'a dyn StateView,
-    /// Writes that shadow `base`.
+    /// The writes, which take precedence over `base`.
     pub batch: &'a WriteBatch,
 }
 

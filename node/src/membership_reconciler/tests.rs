@@ -59,16 +59,16 @@ fn a_move_adds_a_learner_and_then_swaps_voters() {
     assert_eq!(
         next_step(&status, &moving, false, None, false, |_| true),
         ReconcileStep::Wait,
-        "the new replica has not staged the live model"
+        "the leader should wait until the new replica has staged the live model"
     );
     status.matched_indexes.insert(4, Some(10));
-    assert_eq!(step(&status, &moving), ReconcileStep::Wait, "it has not caught up");
+    assert_eq!(step(&status, &moving), ReconcileStep::Wait, "the leader should wait until the new replica has caught up");
     status.matched_indexes.insert(4, None);
     assert_eq!(step(&status, &moving), ReconcileStep::Wait);
     assert_eq!(
         step(&leader_status(&[1, 2, 4], &[]), &moving),
         ReconcileStep::Wait,
-        "the move is done, although the metadata still lists it"
+        "a finished move should need no step, even if the metadata still lists it"
     );
 }
 
@@ -80,7 +80,7 @@ fn a_leader_that_is_being_removed_transfers_leadership_first() {
         next_step(&leader_status(&[1, 2, 3], &[4]), &moving, true, None, false, move |node| node.0 == node_id)
     };
     assert_eq!(step_with_alive_node(103), ReconcileStep::TransferLeadership(3));
-    assert_eq!(step_with_alive_node(104), ReconcileStep::Wait, "no voter is alive");
+    assert_eq!(step_with_alive_node(104), ReconcileStep::Wait, "the leader should wait when no other voter is alive");
 }
 
 #[test]
@@ -95,7 +95,7 @@ fn the_only_replica_of_a_shard_can_move() {
     assert_eq!(
         step(&leader_status(&[1, 2], &[]), &moving),
         ReconcileStep::Wait,
-        "the metadata has not recorded the new voter yet"
+        "the leader should wait until the metadata records the new voter"
     );
     let half = shard(&[1, 2], Some((2, Some(1))));
     assert_eq!(step(&leader_status(&[1, 2], &[]), &half), ReconcileStep::TransferLeadership(2));
@@ -120,7 +120,7 @@ fn joint_consensus_is_finished_regardless_of_the_metadata() {
     assert_eq!(
         step(&uncommitted, &shard(&[1, 2, 3], None)),
         ReconcileStep::Wait,
-        "the membership change is not committed yet"
+        "the leader should wait until the membership change is committed"
     );
 }
 
@@ -151,7 +151,7 @@ fn leadership_goes_to_the_preferred_node_once_it_has_caught_up() {
     assert_eq!(
         next_step(&status, &stable, true, Some(NodeId(102)), true, |_| true),
         ReconcileStep::TransferLeadership(2),
-        "a draining node does not wait"
+        "a draining node should transfer its leadership immediately"
     );
     assert_eq!(next_step(&status, &stable, true, Some(NodeId(101)), false, |_| true), ReconcileStep::Wait);
     status.matched_indexes.insert(2, Some(1));

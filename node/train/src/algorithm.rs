@@ -31,7 +31,7 @@ pub trait TrainableAlgorithm: AlgorithmSpec {
     /// trainer's own input. A job whose estimate exceeds a node's budget fails before it trains.
     fn estimate_memory(&self, settings: &AlgorithmSettings, share: &WorkerShare) -> Result<MemoryEstimate, TrainError>;
 
-    /// Returns the sides of the matrix whose state this run saves in checkpoints.
+    /// Returns the sides of the user-item matrix (users, items or both) whose state this run saves in checkpoints.
     fn checkpointed_sides(&self, _request: &OpenSessionRequest) -> &'static [MatrixSide] {
         &[MatrixSide::Items]
     }
@@ -158,11 +158,11 @@ pub trait WorkerTrainer: Send + Sync {
         Ok(PartialSums::new())
     }
 
-    /// Executes a request from the [`DriverTrainer`]. If the driver retries a request, the session replays the response
-    /// instead of calling this again.
+    /// Executes a request from the [`DriverTrainer`]. If the driver retries a request, the worker's session returns the
+    /// saved response instead of calling this again.
     async fn run_phase(&self, phase: &EncodedMessage) -> Result<TrainResponse, TrainError>;
 
-    /// Returns the content of an algorithm-specific blob that another worker requested.
+    /// Returns the content of an algorithm-specific blob (a byte string of bulk data) that another worker requested.
     async fn serve_blob(&self, blob: &EncodedMessage) -> Result<BlobContent, TrainError>;
 
     /// Serializes the state of a virtual worker after `step`, for a checkpoint.

@@ -374,9 +374,9 @@ mod tests {
     async fn records_arrive_whole_wherever_pages_are_split() {
         for chunk in 1..=10 {
             let (received, _) = read_records(|_| Ok(blob_stream(10, BLOB.chunks(chunk).map(Ok).collect()))).await;
-            assert_eq!(received.unwrap(), BLOB, "chunks of {chunk} bytes");
+            assert_eq!(received.unwrap(), BLOB, "the blob differs when it is read in chunks of {chunk} bytes");
             let whole = fetch(7, |_| async move { Ok(blob_stream(10, BLOB.chunks(chunk).map(Ok).collect())) }).await;
-            assert_eq!(whole.unwrap(), BLOB, "chunks of {chunk} bytes");
+            assert_eq!(whole.unwrap(), BLOB, "the blob differs when it is read in chunks of {chunk} bytes");
         }
         assert_eq!(fetch(7, |_| async { Ok(blob_stream(0, vec![])) }).await.unwrap(), Bytes::new());
     }
@@ -446,7 +446,7 @@ mod tests {
                 assert_eq!(
                     pages(BlobContent::Chunks(parts), offset as u64).await,
                     whole[offset..],
-                    "offset {offset}, case {index}"
+                    "wrong bytes from offset {offset} in case {index}"
                 );
             }
         }
@@ -478,6 +478,6 @@ mod tests {
             assert_eq!(pages(content(), middle as u64).await, expected[middle..]);
             assert_eq!(content().into_bytes().unwrap(), expected);
         }
-        assert_eq!(Arc::strong_count(&table), 1, "the table is released after sending");
+        assert_eq!(Arc::strong_count(&table), 1, "the table should be released after sending");
     }
 }

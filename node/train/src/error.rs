@@ -9,9 +9,9 @@ pub enum TrainError {
     #[error("the training request is outdated: this node is already at attempt {epoch}, run {run} of job {job}")]
     Stale {
         job: u64,
-        /// The newest epoch seen here.
+        /// The newest job epoch (attempt number) that this worker has seen.
         epoch: u64,
-        /// The newest run seen here.
+        /// The newest run that this worker has seen.
         run: u8,
     },
     /// This worker has no session for the job, because it restarted or closed the session.
@@ -49,7 +49,7 @@ pub enum TrainError {
     /// The worker's compute queue is full. The call can be retried later.
     #[error("the node's training queue is full; try again later")]
     Overloaded,
-    /// A part could not be stored.
+    /// A model part could not be stored.
     #[error("cannot store or read a model part or checkpoint: {0}")]
     Sink(String),
     /// The model has no items, or contains a value that is not finite.

@@ -15,7 +15,7 @@ pub struct ItemInterner {
 }
 
 impl ItemInterner {
-    /// Returns the number of items that were carried over from an earlier job.
+    /// Returns the number of items that were reused from an earlier job.
     pub(crate) fn cached_item_count(&self) -> usize {
         self.cached_items.len()
     }

@@ -19,7 +19,8 @@ use std::{borrow::Cow, time::Duration};
 /// a page (decision 0022), and it fits in one 64 KiB segment with all headers (decision 0028).
 pub const MAX_PAGE_BYTES: usize = 60 << 10;
 
-/// Identifies a session, which is one run of one attempt of a job. Within a job, later sessions compare greater.
+/// Identifies a session, which is a worker's state for one run (the training of one model) in one attempt of a job.
+/// Within a job, later sessions compare greater.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct SessionKey {
     pub job: u64,
@@ -166,13 +167,13 @@ pub enum MatrixSide {
     Items,
 }
 
-/// Identifies a blob that a worker serves.
+/// Identifies a blob, which is a byte string of bulk data that other workers can stream from a worker.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BlobId {
-    /// Served by a user worker for the shuffle: its referenced items in one item virtual worker, each with the user
-    /// rows that reference it.
+    /// The input of the shuffle, served by a user worker: the items of one item virtual worker that its users
+    /// interacted with, each with the rows of those users.
     ReferencedItems {
-        /// Item virtual worker.
+        /// The virtual worker whose items are requested.
         virtual_worker: u16,
     },
     /// Served by an owner: the owner's row index (`u32`) for each item that `reader` references, or `u32::MAX` if the
@@ -188,7 +189,7 @@ pub enum BlobId {
         /// The number of completed steps.
         step: u32,
     },
-    /// Served by an owner after publishing: [`crate::worker::PublishedOutput::summary`].
+    /// The summary of an owner's published model parts; see [`crate::worker::PublishedOutput::summary`].
     Summary,
     /// A blob that is specific to the algorithm.
     Algorithm(EncodedMessage),
@@ -205,7 +206,7 @@ pub enum BlobId {
 /// A request to a worker.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum TrainRequest {
-    /// Opens a session.
+    /// Opens a session, which holds the worker's state for one run.
     Open(Box<OpenSessionRequest>),
     /// Loads this worker's users. The response is [`TrainResponse::Loaded`].
     Load(SessionKey),
@@ -249,7 +250,7 @@ pub enum TrainRequest {
         barrier: CheckpointBarrier,
         /// The node that stores the second copy of each virtual worker's state.
         checkpoint_replicas: WorkerAssignment,
-        /// The driver's own state, stored as it is.
+        /// The driver's own state, which the worker stores without decoding it.
         #[serde(with = "crate::packed")]
         driver_state: Bytes,
     },
@@ -290,23 +291,23 @@ pub enum TrainResponse {
         /// Pairs of (virtual worker, number of items) for this owner's virtual workers.
         items: Vec<(u16, u32)>,
         /// Partial sums of the initial rows' packed Gramian, or nothing if the model has no rows. If the session only
-        /// counts and the algorithm is provisional, they count items with content instead.
+        /// measures the dataset and the algorithm is not final yet, they hold the number of items with content instead.
         sums: PartialSums,
-        /// Bytes pulled from peers.
+        /// The number of bytes that the worker fetched from other workers.
         bytes_pulled: u64,
     },
     /// The response to [`TrainRequest::RestoreCheckpoint`] and to algorithm phases that compute a sum.
     Summed {
         /// Partial sums over virtual workers.
         sums: PartialSums,
-        /// Bytes pulled from peers.
+        /// The number of bytes that the worker fetched from other workers.
         bytes_pulled: u64,
     },
     /// A response that is specific to the algorithm.
     Algorithm(EncodedMessage),
     /// The response to a phase that only moves data.
     Exchanged {
-        /// Bytes pulled from peers.
+        /// The number of bytes that the worker fetched from other workers.
         bytes_pulled: u64,
     },
     /// The response to [`TrainRequest::Evaluate`].
@@ -315,7 +316,7 @@ pub enum TrainResponse {
         sums: PartialSums,
         /// Partial sums for [`crate::LiveComparison`]. Empty if no version is live or it could not be queried.
         live_comparison: PartialSums,
-        /// Bytes pulled from peers.
+        /// The number of bytes that the worker fetched from other workers.
         bytes_pulled: u64,
     },
     /// The response to [`TrainRequest::Publish`].
@@ -327,13 +328,13 @@ pub enum TrainResponse {
 /// Data that can be read from a worker. Repeated reads within a phase return the same bytes.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum ReadSource {
-    /// A blob of a session.
+    /// Bulk data, such as model rows or gradients, that belongs to the open training session `key`.
     Blob { key: SessionKey, blob: BlobId },
     /// A checkpoint state that the node stores, from any attempt of the job.
     Checkpoint { job: u64, barrier: CheckpointBarrier, side: MatrixSide, virtual_worker: u16 },
 }
 
-/// A request to stream a blob.
+/// A request to stream a blob (a byte string of bulk data) from a worker.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct ReadBlobRequest {
     pub source: ReadSource,
@@ -341,7 +342,7 @@ pub struct ReadBlobRequest {
     pub offset: u64,
 }
 
-/// A blob that is being received.
+/// A blob (a byte string of bulk data) that is being received from a worker.
 pub struct BlobStream {
     /// The total length of `pages`.
     pub size_bytes: u64,

@@ -95,7 +95,7 @@ mod tests {
         let is_inside = |rows: &Bytes| bytes.as_ptr_range().contains(&rows.as_ptr());
         let shared: Message = with_shared_buffer(&bytes, |bytes| postcard::from_bytes(bytes).unwrap());
         assert!(is_inside(&shared.rows));
-        // Fields are copied while another message is shared, and when none is.
+        // Fields are copied if a different message is being shared, and if none is.
         let other = Bytes::copy_from_slice(&bytes);
         let inner: Message = with_shared_buffer(&other, |_| postcard::from_bytes(&bytes).unwrap());
         let copied: Message = postcard::from_bytes(&bytes).unwrap();

@@ -178,7 +178,7 @@ impl Default for ItemSelection {
 /// Locates a part of an earlier version.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartRef {
-    /// Hash of its bytes.
+    /// The BLAKE3 hash of the part's bytes.
     pub blake3: [u8; 32],
     pub bytes: u64,
     /// The nodes that stored the part when it was published.
@@ -189,7 +189,7 @@ pub struct PartRef {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LiveBaseline {
     pub version: u64,
-    /// The name of its algorithm.
+    /// The name of the version's algorithm.
     pub algorithm: String,
     /// The log index of its training snapshot for each user virtual worker. It has not seen any later event.
     pub snapshot_positions: Vec<u64>,
@@ -335,7 +335,7 @@ impl JobPlan {
 pub struct TrainingProgress {
     /// The phase just completed or, in the first report, just started.
     pub phase: TrainingPhase,
-    /// The step of the job that the phase belongs to, counted from 1. It never falls within an attempt.
+    /// The step of the job that the phase belongs to, counted from 1. It never decreases within an attempt.
     pub step: u32,
     /// The number of steps in the job, or 0 while its algorithm has not been chosen.
     pub steps: u32,
@@ -351,7 +351,7 @@ pub struct TrainingProgress {
     pub loss: Option<f64>,
     /// The time since the job started.
     pub seconds: f64,
-    /// Bytes that workers have pulled from one another so far.
+    /// The number of bytes that workers have fetched from one another so far.
     pub bytes_pulled: u64,
     /// Time spent so far waiting for the slowest worker, summed over workers.
     pub waited_seconds: f64,
@@ -381,9 +381,9 @@ pub enum TrainingPhase {
 /// An immutable file of a model.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PublishedPart {
-    /// Its item slots as `[first, end)`, or `None` for the global part.
+    /// The part's item slots as `[first, end)`, or `None` for the global part.
     pub slots: Option<(u16, u16)>,
-    /// The hash of its bytes. It does not depend on the workers, the job id or the version number.
+    /// The BLAKE3 hash of the part's bytes. It does not depend on the workers, the job id or the version number.
     pub blake3: [u8; 32],
     pub bytes: u64,
     /// The number of items in the part or, for the global part, in the whole model.
@@ -415,7 +415,7 @@ pub struct DatasetCounts {
     /// Positives that were dropped from those histories.
     pub truncated_positives: u64,
     /// True if any user has timestamps, contexts or attributes, or any item has content. It is reliable only when the
-    /// dataset is counted for a provisional algorithm.
+    /// dataset is counted in order to choose the default algorithm.
     pub has_side_information: bool,
 }
 
@@ -434,7 +434,7 @@ impl DatasetCounts {
 /// The result of a finished job.
 #[derive(Debug, Clone, PartialEq)]
 pub struct JobResult {
-    /// The 64 item parts by slot, then the global one.
+    /// The 64 item parts in slot order, followed by the global part.
     pub parts: Vec<PublishedPart>,
     /// Bytes of the global part, for the caller to store.
     pub global: Bytes,
@@ -442,7 +442,7 @@ pub struct JobResult {
     pub reports: Vec<EvaluationReport>,
     /// The comparison with the live version, if any held-out positive is newer than that version.
     pub comparison: Option<LiveComparison>,
-    /// Baseline results; `None` if no user was evaluated.
+    /// The quality of recommending the most popular items, or `None` if no user was evaluated.
     pub baseline: Option<PopularityBaseline>,
     /// Algorithm-specific metrics by name.
     pub metrics: BTreeMap<String, f64>,
@@ -450,6 +450,6 @@ pub struct JobResult {
     pub counts: DatasetCounts,
     /// The loss after each epoch of the published model.
     pub losses: Vec<f64>,
-    /// Bytes pulled between workers over the whole job.
+    /// The number of bytes that workers fetched from one another during the whole job.
     pub bytes_pulled: u64,
 }

@@ -14,7 +14,7 @@ use docent_model::{AdjacencyMatrix, parallel};
 use std::{collections::BTreeMap, ops::Range, sync::Arc};
 use zerocopy::IntoBytes;
 
-/// Encodes the referenced items of one item virtual worker.
+/// Encodes the items of one item virtual worker that this worker's users interacted with.
 ///
 /// The header lists the sender's user virtual workers and their row counts. It is followed, for each item, by the slot,
 /// the id, the user rows that reference the item, and their confidences. All numbers are little-endian.
@@ -140,13 +140,14 @@ fn read_row_ends(reader: &mut ByteReader<'_>, expected: &[u16]) -> Option<Vec<(u
     Some(row_ends)
 }
 
-/// An owner's share of the item-user matrix.
+/// The rows of the item-user matrix for the items that one worker owns.
 pub struct ItemSide {
     /// The owner's item virtual workers, each with its range of rows.
     pub virtual_workers: Vec<(u16, Range<usize>)>,
     /// The key of the item in each row.
     pub items: Vec<ItemKey>,
-    /// One row per item. Columns are indexes into the *panel*, the table of user rows that this owner pulls.
+    /// One row per item. Columns are indexes into the *panel*, the table of user rows that this owner fetches from the
+    /// user workers.
     pub adjacency: AdjacencyMatrix,
     /// The number of user rows that this owner needs from each user worker. The panel holds them in node order.
     pub panel_row_counts: BTreeMap<u64, usize>,

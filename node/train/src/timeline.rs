@@ -10,7 +10,8 @@ use std::{cmp::Reverse, sync::Arc};
 pub struct UserTimeline {
     /// The user's id.
     pub id: Arc<str>,
-    /// Empty for a [cold-start user](crate::algorithm::TrainableAlgorithm::holds_out_cold_start_users).
+    /// The positives that are trained on. It is empty for a [cold-start
+    /// user](crate::algorithm::TrainableAlgorithm::holds_out_cold_start_users).
     pub trained: Vec<Positive>,
     pub held_out: Vec<Positive>,
     pub side_features: Option<Arc<UserSideFeatures>>,

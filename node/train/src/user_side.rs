@@ -10,7 +10,7 @@ use std::{cmp::Reverse, collections::BTreeMap, iter::repeat, ops::Range, sync::A
 /// An item's slot and id. Every worker orders items by this key.
 pub type ItemKey = (u16, Arc<str>);
 
-/// A user worker's share of the user-item matrix.
+/// The rows of the user-item matrix for one worker's users.
 ///
 /// Users are numbered by virtual worker, slot and id. Items are numbered by their index in `referenced_items`.
 pub struct UserSide {
@@ -596,7 +596,7 @@ mod tests {
         assert_eq!(
             side.with_selected_items(&[false, true, true, true]).sequence(0),
             [2, 1],
-            "the selected items are renumbered"
+            "the selected items should be renumbered"
         );
     }
 
@@ -668,9 +668,9 @@ mod tests {
         let user = user(&mut ItemInterner::default(), &[1]);
         assert!(
             validate_and_sort_users(1, vec![user.clone()]).is_err(),
-            "a user of another virtual worker is rejected"
+            "a user of another virtual worker should be rejected"
         );
-        assert!(validate_and_sort_users(0, vec![user.clone(), user.clone()]).is_err(), "a duplicate user is rejected");
+        assert!(validate_and_sort_users(0, vec![user.clone(), user.clone()]).is_err(), "a duplicate user should be rejected");
         let mut bad = user.clone();
         bad.positives[0].confidence = f32::NAN;
         assert!(validate_and_sort_users(0, vec![bad]).is_err());
@@ -681,10 +681,10 @@ mod tests {
             build_user_side(1, vec![LoadedBatch { items, loaded }], split_options(None, 1), 0)
         };
         assert!(build_with(vec![user.positives[0]]).is_ok());
-        assert!(build_with(vec![user.positives[0]; 2]).is_err(), "a duplicate item is rejected");
+        assert!(build_with(vec![user.positives[0]; 2]).is_err(), "a duplicate item should be rejected");
         assert!(
             build_with(vec![Positive { item: 1, ..user.positives[0] }]).is_err(),
-            "an unknown item number is rejected"
+            "an unknown item number should be rejected"
         );
     }
 }

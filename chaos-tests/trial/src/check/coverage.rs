@@ -204,14 +204,14 @@ mod tests {
         assert_eq!(
             violation_kinds(&check(&HistoryBuilder::new().history, &Expectations::default())),
             ["vacuous"],
-            "nobody called"
+            "a run without client calls should be reported as vacuous"
         );
         let mut skipped = HistoryBuilder::new();
         skipped.done((1, 2), consent(false)).history.header.schedule = "seed 1\n5ms kill node-1\n".to_owned();
         assert_eq!(
             violation_kinds(&check(&skipped.history, &Expectations::default())),
             ["vacuous"],
-            "nothing was done"
+            "a run in which no scheduled fault was injected should be reported as vacuous"
         );
     }
 }

@@ -353,7 +353,7 @@ mod tests {
         let possibly_erased = check_history(|builder| {
             builder.unknown((0, 3), erase()).event((5, 9), "a", Accepted, "").export(&[]);
         });
-        assert!(possibly_erased.is_pass(), "an unknown erasure may come later: {possibly_erased}");
+        assert!(possibly_erased.is_pass(), "an erasure with an unknown outcome may be applied later: {possibly_erased}");
     }
 
     #[test]

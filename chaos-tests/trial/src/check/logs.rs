@@ -153,7 +153,7 @@ mod tests {
         assert_eq!(
             violation_kinds(&check(&builder.history, &Expectations::default())),
             ["unexpected warn"],
-            "the fault came later"
+            "a fault should not excuse a warning that was logged before it"
         );
         builder.fault(4, "kill node-1", &[MemberName::node(1)]);
         assert!(check(&builder.history, &Expectations::default()).is_pass());

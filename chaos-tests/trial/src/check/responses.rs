@@ -303,7 +303,7 @@ mod tests {
         };
         assert!(
             check_history(|builder| discard(builder.recommendation((5, 9), "u1", partial))).is_pass(),
-            "a partial answer is not the best, and says so"
+            "a response that reports partial coverage need not contain the best items"
         );
     }
 
@@ -319,7 +319,7 @@ mod tests {
             })
         };
         assert_eq!(violation_kinds(&with_item_shard_down_until(20)), ["incorrect coverage"]);
-        assert!(with_item_shard_down_until(7).is_pass(), "it came back meanwhile");
+        assert!(with_item_shard_down_until(7).is_pass(), "the response should pass, because the shard recovered during the request");
         let reported = check_history(|builder| {
             builder.observe(1, down(GroupName::Items(1)));
             builder.recommendation(

@@ -412,7 +412,7 @@ mod tests {
             builder.with_client(1, 2);
             builder.recommendation((5, 6), "u1", with_version(1));
         });
-        assert!(other_gateway.is_pass(), "without a token another gateway may not have heard yet: {other_gateway}");
+        assert!(other_gateway.is_pass(), "without a session token, another gateway may serve older state: {other_gateway}");
     }
 
     #[test]
@@ -452,7 +452,7 @@ mod tests {
         assert_eq!(
             evidence[0].operations,
             [3, 4],
-            "the answer after the rollback is right, the one of version 2 after it is not"
+            "the evidence should be the response after the rollback and the later one from version 2"
         );
     }
 

@@ -129,7 +129,7 @@ fn one_kind_of_violation_does_not_hide_another() {
         violations.add("many", number.to_string(), Vec::new(), None);
     }
     violations.add("rare", String::new(), Vec::new(), None);
-    let CheckVerdict::Fail { count, evidence } = violations.into_verdict("") else { panic!("something is wrong") };
+    let CheckVerdict::Fail { count, evidence } = violations.into_verdict("") else { panic!("expected a violation") };
     assert_eq!((count, evidence.len()), (1_001, MAX_REPORTED_VIOLATIONS_PER_KIND + 1));
 }
 

@@ -55,7 +55,7 @@ fn the_nemesis_injects_due_faults_and_undoes_expired_ones() {
     assert_eq!(nemesis.next_due_ms(), Some(10));
     assert!(nemesis.advance(&mut backend, 9).is_empty());
     assert_eq!(nemesis.advance(&mut backend, 16).len(), 2);
-    assert_eq!(nemesis.next_due_ms(), Some(36), "it lasts from when it was done");
+    assert_eq!(nemesis.next_due_ms(), Some(36), "a fault's duration should count from the time of its injection");
     let ended = nemesis.advance(&mut backend, 50);
     assert!(ended[0].is_end && ended[0].step == 0 && !ended[1].is_end);
     assert_eq!(backend.injected, ["kill node-1+node-2", "pause node-3", "restart node-1+node-2", "train"]);

@@ -125,10 +125,10 @@ fn a_corrupt_header_quarantines_every_group_that_may_have_lost_a_record() {
     disk.corrupt(&path, find(&disk, &path, b"the damaged one") - 40, 1);
     let journal = open(&disk);
     let is_quarantined = |group| journal.group(group).state().quarantine_reason.is_some();
-    assert!(!is_quarantined(1), "its next record has the expected sequence number");
-    assert!(!is_quarantined(5), "its first record comes after the corruption");
-    assert!(is_quarantined(2), "its next record shows the gap");
-    assert!(is_quarantined(4), "the lost record could have belonged to it");
+    assert!(!is_quarantined(1), "group 1 should not be quarantined: its next record has the expected sequence number");
+    assert!(!is_quarantined(5), "group 5 should not be quarantined: its first record comes after the corruption");
+    assert!(is_quarantined(2), "group 2 should be quarantined: its next record skips a sequence number");
+    assert!(is_quarantined(4), "group 4 should be quarantined: the lost record could have belonged to it");
     assert_eq!(journal.group(1).read(1..7).unwrap(), entries(1, 6, 100));
 }
 
@@ -188,7 +188,7 @@ fn a_missing_segment_quarantines_the_affected_groups() {
     disk.remove(&paths[1]).unwrap();
     let journal = open(&disk);
     assert!(journal.group(1).state().quarantine_reason.is_some());
-    assert!(journal.group(2).state().quarantine_reason.is_none(), "its first record comes after the gap");
+    assert!(journal.group(2).state().quarantine_reason.is_none(), "group 2 should not be quarantined: its first record comes after the gap");
 }
 
 #[test]
@@ -235,7 +235,7 @@ fn a_full_disk_is_reported_before_writes_fail_with_disk_full() {
     vote(&journal, 1, b"still fits").unwrap();
     disk.set_capacity(None);
     append(&log, index, index);
-    assert!(!journal.is_full(), "space was freed");
+    assert!(!journal.is_full(), "the journal should accept writes again after space was freed");
     disk.set_capacity(Some(disk.used_bytes()));
     let error =
         (index + 1..).find_map(|index| wait(|done| log.append(entries(index, index, 100), done)).err()).unwrap();
@@ -286,7 +286,7 @@ fn a_segment_created_just_before_a_kill_survives_a_later_power_loss() {
     let disk = MemDisk::new();
     disk.fail_syncs_after(2);
     let error = Journal::open(options(), Arc::new(disk.process_handle())).err().unwrap();
-    assert!(error.to_string().contains("sync /journal"), "the directory's sync failed: {error}");
+    assert!(error.to_string().contains("sync /journal"), "the error should name the failed sync of the directory: {error}");
     disk.crash(CrashKind::KillProcess);
     let journal = open(&disk);
     append(&journal.group(1), 1, 3);

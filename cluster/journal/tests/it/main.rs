@@ -44,7 +44,7 @@ pub(crate) fn completion_channel() -> (CompletionCallback, Receiver<Result<(), J
 pub(crate) fn wait(call: impl FnOnce(CompletionCallback)) -> Result<(), JournalError> {
     let (done, completion) = completion_channel();
     call(done);
-    completion.recv().expect("every callback is called")
+    completion.recv().expect("the journal should call every callback")
 }
 
 pub(crate) fn append(log: &GroupLog, from: u64, through: u64) {

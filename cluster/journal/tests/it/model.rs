@@ -192,7 +192,7 @@ impl ModelRun {
                 let before: Vec<GroupModel> = (0..GROUPS).map(|group| self.current_state(group)).collect();
                 self.reopen();
                 for (group, before) in (0..GROUPS).zip(before) {
-                    assert_eq!(self.current_state(group), before, "a clean shutdown loses nothing");
+                    assert_eq!(self.current_state(group), before, "a clean shutdown should lose no writes");
                 }
             }
         }
@@ -240,7 +240,7 @@ proptest! {
             run.apply_step(step);
             if let ModelStep::Append { group, .. } = step {
                 let visible = GroupModel::from_journal(&run.journal, *group);
-                prop_assert_eq!(visible, run.current_state(*group), "an append is visible immediately");
+                prop_assert_eq!(visible, run.current_state(*group), "an append should be visible immediately");
             }
         }
         run.apply_step(&ModelStep::Crash(CrashKind::DropUnsynced));

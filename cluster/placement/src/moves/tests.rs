@@ -26,7 +26,7 @@ impl PlacementFixture {
     fn apply(&mut self, change: MoveStep) {
         assert!(self.zone(change.to).is_some(), "{change:?} targets a node that is not a candidate");
         let assignment = self.shards.iter_mut().find(|assignment| assignment.shard == change.shard).unwrap();
-        assert!(!assignment.nodes.contains(&change.to), "{change:?}: two replicas on a node");
+        assert!(!assignment.nodes.contains(&change.to), "{change:?} would put two replicas of a shard on one node");
         match change.from {
             Some(from) => {
                 let place = assignment.nodes.iter().position(|&node| node == from).unwrap();

@@ -89,7 +89,7 @@ async fn a_proposal_is_not_acknowledged_before_its_sync() {
     disk.hold_syncs(true);
     let held = nodes[0].group.propose(Bytes::from_static(b"held"), Duration::from_millis(300)).await;
     assert!(matches!(held, Err(ProposeError::Unknown { .. })), "{held:?}");
-    assert_eq!(nodes[0].state_machine.payloads().len(), 1, "nothing is applied before it is durable");
+    assert_eq!(nodes[0].state_machine.payloads().len(), 1, "an entry should not be applied before it is durable");
     disk.hold_syncs(false);
     // The outcome really was unknown: the proposal is committed after all.
     propose(&nodes, "after").await;

@@ -134,11 +134,11 @@ async fn corrupt_and_truncated_snapshots_are_rejected_and_the_next_intact_one_is
     let returned = cluster.start(id, state_machine).await;
     let last = propose(&nodes, "after").await;
     returned.wait_applied(last.index).await;
-    assert!(cluster.net.snapshot_faults.lock().is_empty(), "both damaged streams were tried");
+    assert!(cluster.net.snapshot_faults.lock().is_empty(), "both damaged snapshot streams should have been sent");
     assert_eq!(returned.state_machine.installs.load(Ordering::SeqCst), 1);
     assert_eq!(returned.state_machine.payloads().len(), 101);
     let names = std::fs::read_dir(cluster.dir(id).join("snapshots")).unwrap().count();
-    assert_eq!(names, 1, "only the snapshot itself is left");
+    assert_eq!(names, 1, "only the installed snapshot's file should remain");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -43,7 +43,7 @@ impl DiskSnapshot {
 #[derive(Debug, Clone, Default)]
 pub struct MemDisk {
     inner: Arc<MemDiskInner>,
-    /// In a handle from [`MemDisk::process_handle`], the epoch in which the handle is valid.
+    /// The `epoch` (number of crashes) for which this handle is valid. It is set only by [`MemDisk::process_handle`].
     process: Option<u64>,
 }
 
@@ -247,7 +247,7 @@ impl MemDiskState {
         }
     }
 
-    /// Discards unsynced data. `survives` decides the fate of each unsynced directory change and sector. Once a
+    /// Discards unsynced data. `survives` decides whether each unsynced directory change and sector is kept. Once a
     /// directory change is lost, so are all later ones, because file systems journal them in order.
     fn lose_power(&mut self, survives: &mut dyn FnMut() -> bool) {
         for change in std::mem::take(&mut self.name_changes) {

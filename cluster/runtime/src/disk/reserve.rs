@@ -1,11 +1,11 @@
 //! Keeps a reserve of free disk space, so that a member stops accepting data before its disk is full and can always
 //! finish the writes that it has accepted.
 //!
-//! There are two watermarks and a ballast, which is a file that exists only to occupy space. Below the first watermark
-//! the level is [`DiskSpaceLevel::Low`]: the member accepts no more data and transfers its leaderships. Below the
-//! second it is [`DiskSpaceLevel::Exhausted`], and the ballast is deleted so that writes in flight still fit. Another
-//! process can fill the disk between two polls, so the ballast is also deleted as soon as a write through
-//! [`DiskReserve::disk`] finds the disk full.
+//! There are two watermarks and a *ballast file*, which holds no data and occupies space that can be freed in an
+//! emergency. Below the first watermark the level is [`DiskSpaceLevel::Low`]: the member accepts no more data and
+//! transfers its leaderships. Below the second it is [`DiskSpaceLevel::Exhausted`], and the ballast is deleted so that
+//! writes in flight still fit. Another process can fill the disk between two polls, so the ballast is also deleted as
+//! soon as a write through [`DiskReserve::disk`] finds the disk full.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -35,7 +35,8 @@ pub enum DiskSpaceLevel {
     Enough,
 }
 
-/// Monitors the free space of one file system and manages its ballast. Clones share their state.
+/// Monitors the free space of one file system, and keeps a placeholder file (the ballast) that it deletes to free space
+/// when the disk fills up. Clones share their state.
 #[derive(Clone)]
 pub struct DiskReserve {
     inner: Arc<DiskReserveInner>,
@@ -59,11 +60,12 @@ struct ReserveState {
 
 impl DiskReserve {
     /// Reserves `bytes` on the file system that contains `dir`, but at most an eighth of the disk. Zero disables the
-    /// reserve. Opening succeeds even on a full disk, where deleting the previous run's ballast frees some space.
+    /// reserve. Opening succeeds even on a full disk, where deleting the ballast file of the previous run frees some
+    /// space.
     pub fn open(disk: Arc<dyn Disk>, dir: &Path, bytes: u64) -> io::Result<DiskReserve> {
         let bytes = bytes.min(disk.space(dir)?.total_bytes / MAX_RESERVE_DIVISOR);
-        // Delete the previous run's ballast. It may be sparse if the directory was copied, and on a full disk its space
-        // is needed now.
+        // Delete the ballast file of the previous run. It may be sparse if the directory was copied, and on a full disk
+        // its space is needed now.
         if disk.list(dir)?.iter().any(|name| name == BALLAST_FILE) {
             disk.remove(&dir.join(BALLAST_FILE))?;
         }
@@ -96,7 +98,7 @@ impl DiskReserve {
         self.inner.space_level.subscribe()
     }
 
-    /// Measures the free space, updates the level, and deletes or recreates the ballast as needed. Blocks briefly.
+    /// Measures the free space, updates the level, and deletes or recreates the ballast file as needed. Blocks briefly.
     pub fn poll(&self) -> io::Result<DiskSpace> {
         let mut state = self.inner.state.lock();
         let space = self.inner.disk.space(&self.inner.dir)?;
@@ -121,7 +123,7 @@ impl DiskReserve {
 
         let is_single_threaded =
             Handle::try_current().is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::CurrentThread);
-        // Polling may delete the ballast, so measure again afterwards and wait only if that freed too little.
+        // Polling may delete the ballast file, so measure again afterwards and wait only if that freed too little.
         while self.poll()?.free_bytes < needed_bytes && self.inner.free_bytes()? < needed_bytes {
             let mut state = self.inner.state.lock();
             if state.is_closed || is_single_threaded {
@@ -138,12 +140,13 @@ impl DiskReserve {
         self.inner.closed.notify_all();
     }
 
-    /// Returns a wrapper of the disk that deletes the ballast and retries once when a write finds the disk full.
+    /// Returns a wrapper of the disk that deletes the ballast file and retries once when a write finds the disk full.
     pub fn disk(&self) -> Arc<dyn Disk> {
         Arc::new(ReservedDisk(self.clone()))
     }
 
-    /// Handles a write that found the disk full. Returns true if the ballast was deleted, so that a retry may succeed.
+    /// Handles a write that found the disk full. Returns true if the ballast file was deleted, so that a retry may
+    /// succeed.
     fn handle_disk_full(&self) -> bool {
         let mut state = self.inner.state.lock();
         let had_ballast = state.has_ballast;
@@ -187,8 +190,8 @@ impl DiskReserveInner {
         Ok(())
     }
 
-    /// Creates a ballast of a quarter of the reserve, unless that would bring the free space close to the first
-    /// watermark.
+    /// Creates the ballast file, with a quarter of the reserve's size, unless that would bring the free space close to
+    /// the level [`DiskSpaceLevel::Low`].
     fn take_ballast(&self, state: &mut ReserveState, free_bytes: u64) -> io::Result<()> {
         let ballast_bytes = self.bytes / 4;
         if state.has_ballast || ballast_bytes == 0 || free_bytes < self.bytes + 2 * ballast_bytes {
@@ -205,7 +208,7 @@ impl DiskReserveInner {
     }
 }
 
-/// A [`Disk`] whose files fall back on the ballast's space when the disk is full.
+/// A [`Disk`] that deletes the ballast file to free space when a write finds the disk full, and then retries the write.
 struct ReservedDisk(DiskReserve);
 
 impl ReservedDisk {
@@ -350,7 +353,7 @@ mod tests {
         assert_eq!(
             (reserve.space_level(), fake.used_bytes()),
             (DiskSpaceLevel::Exhausted, 120 * MIB),
-            "the ballast file should be deleted"
+            "the reserve file should be deleted to free its space"
         );
         disk.remove(Path::new("/other")).unwrap();
         reserve.poll().unwrap();

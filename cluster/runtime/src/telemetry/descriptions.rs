@@ -5,11 +5,11 @@ use metrics::{describe_counter, describe_gauge, describe_histogram};
 /// The Prometheus metric type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MetricKind {
-    /// Increases monotonically.
+    /// A value that only increases.
     Counter,
-    /// Goes up and down.
+    /// A value that can increase and decrease.
     Gauge,
-    /// Counts samples in buckets.
+    /// A distribution of samples, counted in buckets.
     Histogram,
 }
 

@@ -59,8 +59,8 @@ impl AttributeType {
         if is_valid { Ok(()) } else { Err(format!("must be {expected}")) }
     }
 
-    /// Returns the categorical labels that models use for a value: each tag, a number's half octave, a location's cell
-    /// of one degree, or the text itself. Times and vectors have no labels.
+    /// Returns the categorical labels that models use for a value: each tag, a number's logarithmic bucket (two for
+    /// each power of two), a location's cell of one degree, or the text itself. Times and vectors have no labels.
     pub fn labels(self, value: &str) -> Vec<String> {
         let normalize = |text: &str| Some(text.trim().to_lowercase()).filter(|text| !text.is_empty());
         let label = match self {

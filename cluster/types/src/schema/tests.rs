@@ -35,7 +35,7 @@ fn default_event_types_have_their_usual_meanings() {
             let timestamp_ms = now - days * DAY_MS;
             let declared = schema.types.get(event_type);
             let is_hidden = declared.is_some_and(|declared| declared.hidden_until(value, timestamp_ms, now).is_some());
-            assert_eq!(is_hidden, days < hides_days, "{event_type} {value:?} after {days} days");
+            assert_eq!(is_hidden, days < hides_days, "an event of type {event_type} with value {value:?} has the wrong effect after {days} days");
         }
     }
 }
@@ -54,7 +54,7 @@ fn thresholds_follow_from_the_scale() {
         assert_eq!(declared.validate(), Ok(()), "{declared}");
         for (values, signal) in [(likes, 1.0), (dislikes, -1.0), (neutral, 0.0)] {
             for value in values {
-                assert_eq!(declared.signal(Some(value)), signal, "signal of value {value} for the type `{declared}`");
+                assert_eq!(declared.signal(Some(value)), signal, "wrong signal for value {value} of the type `{declared}`");
             }
         }
     }
@@ -100,7 +100,7 @@ fn a_validation_error_names_its_field() {
     assert_eq!(
         invalid_field(&|spec| (spec.meaning, spec.likes_from) = (FeedbackKind::Negative, Some(2.0))),
         "types.x.likes_from",
-        "a threshold requires a positive event type"
+        "a threshold should be rejected unless the event type is positive"
     );
     let types = (0..=MAX_TYPES).map(|n| (n.to_string(), spec_with_meaning(FeedbackKind::Neutral))).collect();
     assert_eq!(

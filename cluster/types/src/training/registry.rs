@@ -69,7 +69,7 @@ pub trait AlgorithmSpec: Send + Sync {
     /// Returns the value of the `algorithm` setting that selects this algorithm.
     fn name(&self) -> &'static str;
 
-    /// Returns a few words for `--help`.
+    /// Returns a short description of the algorithm for `--help`.
     fn description(&self) -> &'static str;
 
     /// Returns the algorithm's own settings.

@@ -4,7 +4,7 @@ use super::SettingValue;
 use crate::error::{Error, Result};
 use std::fmt;
 
-/// Settings that belong together.
+/// A group of related setting declarations, such as those of one algorithm.
 pub type SettingsTable = &'static [SettingSpec];
 
 /// The declaration of one setting. The [`settings!`](crate::settings) macro generates these.
@@ -25,7 +25,7 @@ pub struct SettingSpec {
 pub enum SettingRange {
     /// True or false.
     Flag,
-    /// Multiples of `step`.
+    /// Integers from `min` to `max` that are multiples of `step`.
     Integer { min: u64, max: u64, step: u64 },
     /// Real numbers.
     Number { min: f64, max: f64 },
@@ -205,7 +205,7 @@ macro_rules! settings {
                 help: concat!($($help),+),
             }),+];
 
-            /// Reads them; fails with `Invalid` if one is missing.
+            /// Reads the settings from an algorithm's values. Fails with `Invalid` if one is missing.
             $vis fn read(algorithm: &$crate::training::AlgorithmSettings) -> $crate::Result<Self> {
                 Ok(Self { $($key: algorithm.get(stringify!($key))?),+ })
             }

@@ -142,10 +142,10 @@ mod tests {
     #[test]
     fn a_read_quorum_meets_every_majority_of_one_membership() {
         assert!(is_read_quorum(&[reply(1, &[1, 2, 3]), reply(3, &[1, 2, 3])]));
-        assert!(is_read_quorum(&[reply(2, &[1, 2])]), "a write needs both of two voters");
+        assert!(is_read_quorum(&[reply(2, &[1, 2])]), "one of two voters should be a read quorum, because a write needs both");
         assert!(!is_read_quorum(&[reply(1, &[1, 2, 3])]));
-        assert!(!is_read_quorum(&[reply(1, &[1, 2, 3]), reply(4, &[1, 2, 3])]), "a learner does not count");
-        assert!(!is_read_quorum(&[reply(1, &[1, 2, 3]), reply(2, &[2, 3, 4])]), "replica 1 missed a change");
+        assert!(!is_read_quorum(&[reply(1, &[1, 2, 3]), reply(4, &[1, 2, 3])]), "a learner should not count towards a read quorum");
+        assert!(!is_read_quorum(&[reply(1, &[1, 2, 3]), reply(2, &[2, 3, 4])]), "this should not be a quorum, because replica 1 missed a membership change");
         assert!(!is_read_quorum(&[reply(1, &[])]));
     }
 }

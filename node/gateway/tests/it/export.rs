@@ -23,7 +23,7 @@ async fn exported_recommendations_equal_those_of_online_queries() {
     let gateway = fake.gateway();
     let pages: Vec<_> = gateway.export_recommendations(5).await.unwrap().try_collect().await.unwrap();
     let users: Vec<_> = pages.into_iter().flat_map(|page| page.users).collect();
-    assert_eq!(users.len(), 701, "ann and 700 others; the model does not know the last");
+    assert_eq!(users.len(), 701, "expected ann and 700 other users, without the one that the model does not know");
     for (user_id, ids) in users.iter().step_by(97) {
         let response = gateway.recommend(request_for_user(user_id.as_str(), 5)).await.unwrap();
         assert_eq!(*ids, response.items.into_iter().map(|item| item.item_id).collect::<Vec<_>>());

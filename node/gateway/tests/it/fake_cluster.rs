@@ -312,7 +312,7 @@ impl FakeClusterState {
 
     /// Returns a shard's `n` best items that are not excluded. Items without a score are skipped.
     fn top_hits(&self, exclusions: &ShardExclusions, n: u32, score: impl Fn(&FakeItem) -> Option<f32>) -> ShardHits {
-        assert!(exclusions.exclude.is_sorted(), "excluded ids are sorted");
+        assert!(exclusions.exclude.is_sorted(), "the excluded ids should be sorted");
         let mut scored_count = 0;
         let mut hits = Vec::new();
         for fake_item in self.scanned_items(exclusions.shard) {
@@ -488,7 +488,7 @@ impl FakeClusterState {
             }
             ShardRequest::Digest { shard, index } => {
                 self.check_serving(shard, node)?;
-                assert_eq!(index, self.index, "replicas are asked about the command's index");
+                assert_eq!(index, self.index, "replicas should be asked about the command's log index");
                 let state = [u8::from(self.diverged.contains(&node)); 32];
                 ShardResponse::Digest(StateDigest { records: 1, content: [0; 32], state })
             }
@@ -658,6 +658,6 @@ impl PeerClient for FakeCluster {
     }
 
     fn read_bulk(&self, _: NodeId, _: ServiceId, _: Bytes, _: Deadline) -> BoxFuture<'static, Result<BulkResponse>> {
-        unreachable!("a gateway reads nothing in bulk")
+        unreachable!("a gateway should make no bulk reads")
     }
 }

@@ -33,7 +33,7 @@ async fn a_take_down_waits_for_a_reachable_lagging_replica_beyond_the_staleness_
     tokio::pin!(take_down);
     while polled_nodes(&fake).len() < 6 {
         let waited = tokio::time::timeout(std::time::Duration::from_millis(5), &mut take_down).await;
-        assert!(waited.is_err(), "not acknowledged while a replica lags");
+        assert!(waited.is_err(), "the take-down should not be acknowledged while a replica lags");
     }
     fake.state().lagging.clear();
     take_down.await.unwrap();
@@ -97,7 +97,7 @@ async fn a_batch_too_large_for_one_proposal_is_split() {
     };
     let puts: Vec<_> = fake.requests(put).into_iter().map(|(_, items)| items).collect();
     assert_eq!(puts.len(), 2);
-    assert_eq!(puts.concat(), items, "in the client's order");
+    assert_eq!(puts.concat(), items, "the items should be written in the client's order");
 }
 
 #[tokio::test]

@@ -66,12 +66,12 @@ async fn exactly_n_items_are_returned_if_enough_are_eligible() {
     let gateway = fake.gateway();
     let response = gateway.recommend(request_for_user("ann", 50)).await.unwrap();
     assert_eq!(response.items.len(), 50);
-    assert_eq!(item_ids(&response).into_iter().collect::<BTreeSet<_>>().len(), 50, "no item is repeated");
+    assert_eq!(item_ids(&response).into_iter().collect::<BTreeSet<_>>().len(), 50, "no item should be repeated");
     let sources: Vec<ItemSource> = response.items.iter().map(|item| item.source).collect();
     assert!(sources[..30].iter().all(|source| *source == ItemSource::Model));
     assert!(sources[30..].iter().all(|source| *source == ItemSource::Popular));
     let all = gateway.recommend(request_for_user("ann", 1_000)).await.unwrap();
-    assert_eq!(all.items.len(), 60, "every eligible item is returned");
+    assert_eq!(all.items.len(), 60, "every eligible item should be returned");
 }
 
 #[tokio::test]
@@ -87,7 +87,7 @@ async fn unknown_and_opted_out_users_get_popular_items_except_blocked_ones() {
     let unknown = gateway.recommend(request_for_user("nobody", 8)).await.unwrap();
     assert!(unknown.items.iter().all(|item| item.source == ItemSource::Popular));
     assert!(unknown.coverage.degraded.is_empty());
-    assert_eq!(item_ids(&unknown)[..3], ["i13", "i20", "i27"], "six events each, by id");
+    assert_eq!(item_ids(&unknown)[..3], ["i13", "i20", "i27"], "items with equal event counts should be ordered by id");
     assert!(item_ids(&unknown).contains(&"i6"));
     let opted_out = gateway.recommend(request_for_user("ann", 8)).await.unwrap();
     assert!(
@@ -187,7 +187,7 @@ async fn similar_items_leave_out_the_item_itself_and_unknown_items_are_not_found
     assert!(response.items.iter().all(|item| item.source == ItemSource::Similar));
     assert!(
         gateway.recommend(similar("i2")).await.unwrap().items.is_empty(),
-        "an item without an embedding has no neighbours"
+        "an item without an embedding should have no similar items"
     );
     assert_eq!(gateway.recommend(similar("nothing")).await.unwrap_err().kind, ErrorKind::NotFound);
 }
@@ -232,7 +232,7 @@ async fn a_user_query_that_times_out_is_reported_and_exclusions_still_apply() {
         ann.blocks = vec![item_id("i20")];
     }
     let response = fake.gateway().recommend(request_for_user("ann", 3)).await.unwrap();
-    assert_eq!(item_ids(&response), ["i27", "i34", "i41"], "popular, without i13 and i20");
+    assert_eq!(item_ids(&response), ["i27", "i34", "i41"], "expected the popular items without i13 and i20");
     let shard = shard_for_id(Keyspace::Users, "ann");
     assert_eq!(response.coverage.degraded, [Degradation::UserState { shard }]);
 }

@@ -54,7 +54,7 @@ async fn a_cycle_of_leader_hints_fails_as_unavailable_within_the_deadline() {
     fake.state().false_hints.insert((anns_shard(), replicas[1]), replicas[0]);
     let gateway = fake.gateway();
     let error = gateway.set_consent(user_id("ann"), Consent::default()).await.unwrap_err();
-    assert_eq!(error.kind, ErrorKind::Unavailable, "the write was certainly not applied: {error}");
+    assert_eq!(error.kind, ErrorKind::Unavailable, "a write that was certainly not applied should be reported as unavailable: {error}");
     let attempts = user_write_count(&fake);
     assert!(attempts < 40, "the search for a leader must back off, but made {attempts} attempts");
 }
@@ -66,8 +66,8 @@ async fn a_user_write_whose_response_is_lost_is_retried_and_applied_once() {
     fake.state().lose_next_response.insert(anns_shard());
     gateway.set_consent(user_id("ann"), Consent::default()).await.unwrap();
     fake.state().lose_next_response.insert(anns_shard());
-    gateway.delete_user(user_id("ann")).await.expect("the first attempt found the user");
-    assert_eq!(fake.state().user_write_outcomes.len(), 2, "a retry reuses the idempotency key");
+    gateway.delete_user(user_id("ann")).await.expect("the retry should report that the first attempt found the user");
+    assert_eq!(fake.state().user_write_outcomes.len(), 2, "a retry should reuse the idempotency key");
 }
 
 #[tokio::test]
@@ -82,8 +82,8 @@ async fn an_item_write_whose_response_is_lost_is_retried_and_applied_once() {
     lose_next_response();
     gateway.set_taken_down(id.clone(), true).await.unwrap();
     lose_next_response();
-    gateway.delete_item(id).await.expect("the first attempt found the item");
-    assert_eq!(fake.state().item_write_outcomes.len(), 3, "a retry reuses the idempotency key");
+    gateway.delete_item(id).await.expect("the retry should report that the first attempt found the item");
+    assert_eq!(fake.state().item_write_outcomes.len(), 3, "a retry should reuse the idempotency key");
 }
 
 #[tokio::test]

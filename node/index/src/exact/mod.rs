@@ -229,7 +229,7 @@ mod tests {
     #[test]
     fn an_unsupported_kernel_is_rejected() {
         for kernel in ScanKernel::ALL.into_iter().filter(|kernel| !kernel.is_available()) {
-            let exact = ExactSegment::build(1, [[1.0f32]]).expect("a valid row");
+            let exact = ExactSegment::build(1, [[1.0f32]]).expect("the row should be valid");
             assert!(matches!(exact.with_kernel(kernel), Err(IndexError::KernelMissing { .. })), "{kernel:?}");
         }
         assert!(ScanKernel::Portable.is_available());
@@ -255,18 +255,18 @@ mod tests {
             let rows: Vec<&[f32]> = (0..len).map(|row| &flat[512 + row * 7..][..dim]).collect();
             for kernel in ScanKernel::available() {
                 let exact =
-                    ExactSegment::build(dim, &rows).and_then(|exact| exact.with_kernel(kernel)).expect("valid rows");
+                    ExactSegment::build(dim, &rows).and_then(|exact| exact.with_kernel(kernel)).expect("the rows should be valid");
                 let all = Bitmap::all(len);
                 let batch: Vec<_> =
                     queries.iter().map(|query| SegmentQuery { query, allowed: &all, shared_subset: None }).collect();
-                for (query, hits) in queries.iter().zip(exact.search_batch(&batch, len).expect("valid queries")) {
+                for (query, hits) in queries.iter().zip(exact.search_batch(&batch, len).expect("the queries should be valid")) {
                     prop_assert_eq!(hits.len(), len);
                     for hit in hits {
                         let expected = dot(query, rows[hit.row_index as usize]);
                         prop_assert_eq!(
                             hit.score.to_bits(),
                             expected.to_bits(),
-                            "{:?} dim {} position {}",
+                            "wrong score with {:?} at dimension {} and position {}",
                             kernel,
                             dim,
                             hit.row_index
@@ -312,9 +312,9 @@ mod tests {
             best.truncate(k);
             for kernel in ScanKernel::available() {
                 let exact =
-                    ExactSegment::build(dim, &rows).and_then(|exact| exact.with_kernel(kernel)).expect("valid rows");
+                    ExactSegment::build(dim, &rows).and_then(|exact| exact.with_kernel(kernel)).expect("the rows should be valid");
                 prop_assert_eq!(
-                    &exact.search(query, k, &Bitmap::all(len)).expect("a valid query"),
+                    &exact.search(query, k, &Bitmap::all(len)).expect("the query should be valid"),
                     &best,
                     "{:?}",
                     kernel
@@ -330,8 +330,8 @@ mod tests {
             let rows: Vec<&[f32]> = (1..68).map(|row| &values[row * dim..][..dim]).collect();
             for kernel in ScanKernel::available() {
                 let exact =
-                    ExactSegment::build(dim, &rows).and_then(|exact| exact.with_kernel(kernel)).expect("valid rows");
-                for hit in exact.search(&values[..dim], 67, &Bitmap::all(67)).expect("a valid query") {
+                    ExactSegment::build(dim, &rows).and_then(|exact| exact.with_kernel(kernel)).expect("the rows should be valid");
+                for hit in exact.search(&values[..dim], 67, &Bitmap::all(67)).expect("the query should be valid") {
                     assert_eq!(
                         hit.score.to_bits(),
                         dot(&values[..dim], rows[hit.row_index as usize]).to_bits(),

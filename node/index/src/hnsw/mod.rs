@@ -187,22 +187,22 @@ mod tests {
             Err(IndexError::RecallBelowFloor { measured, floor }) => assert!(measured < floor, "{measured}"),
             other => panic!("{other:?}"),
         }
-        let good = hnsw(&rows, &HnswSettings::default()).expect("the default settings reach the default floor");
+        let good = hnsw(&rows, &HnswSettings::default()).expect("the default settings should reach the default minimum recall");
         assert!(good.recall() >= 0.9 && good.recall() <= 1.0, "{}", good.recall());
     }
 
     #[test]
     fn the_graph_serves_wide_filters_and_the_exact_engine_narrow_ones() {
         let rows = rows(2, 1000, 8);
-        let hnsw = hnsw(&rows, &HnswSettings::default()).expect("valid rows");
+        let hnsw = hnsw(&rows, &HnswSettings::default()).expect("the rows should be valid");
         assert!(hnsw.should_use_graph(10, 1000));
         assert!(hnsw.should_use_graph(10, 200));
-        assert!(!hnsw.should_use_graph(10, 199), "below 20 percent allowed");
-        assert!(!hnsw.should_use_graph(21, 1000), "k above k_max");
+        assert!(!hnsw.should_use_graph(10, 199), "the graph should not be used when under 20 % of the rows are allowed");
+        assert!(!hnsw.should_use_graph(21, 1000), "the graph should not be used when k exceeds k_max");
         assert!(!hnsw.should_use_graph(0, 1000));
         let few = Bitmap::from_positions(1000, (0..1000).step_by(97));
-        let expected = hnsw.exact.search(&rows[0], 5, &few).expect("a valid query");
-        assert_eq!(hnsw.search(&rows[0], 5, &few).expect("a valid query"), expected);
+        let expected = hnsw.exact.search(&rows[0], 5, &few).expect("the query should be valid");
+        assert_eq!(hnsw.search(&rows[0], 5, &few).expect("the query should be valid"), expected);
     }
 
     #[test]
@@ -210,7 +210,7 @@ mod tests {
         let rows = rows(3, 2000, 16);
         let build = || {
             hnsw(&rows, &HnswSettings { ef_search: 16, recall_floor: 0.0, ..HnswSettings::default() })
-                .expect("valid rows")
+                .expect("the rows should be valid")
         };
         let one = build();
         let two = build();
@@ -226,7 +226,7 @@ mod tests {
     #[test]
     fn concurrent_searches_give_the_same_results_as_sequential_ones() {
         let rows = Arc::new(rows(4, 2000, 16));
-        let hnsw = Arc::new(hnsw(&rows, &HnswSettings::default()).expect("valid rows"));
+        let hnsw = Arc::new(hnsw(&rows, &HnswSettings::default()).expect("the rows should be valid"));
         let allowed = Bitmap::from_positions(2000, (0..2000).filter(|p| p % 3 != 0));
         let sequential: Vec<Vec<SearchHit>> =
             rows.iter().step_by(20).map(|q| hnsw.search(q, 10, &allowed).expect("alone")).collect();
@@ -252,14 +252,14 @@ mod tests {
         };
         let rows = rows(5, 200, 4);
         let graph = hnsw(&rows, &HnswSettings { ef_search: 8, recall_floor: 0.0, ..HnswSettings::default() })
-            .expect("valid rows");
+            .expect("the rows should be valid");
         let allowed = Bitmap::from_positions(200, 0..150);
         let mut growth_kib: Vec<u64> = Vec::new();
         // The first round warms the allocator up.
         for _ in 0..6 {
             let before = resident_kib();
             for query in rows.iter().cycle().take(20_000) {
-                let hits = graph.search_graph(query, 5, &allowed).expect("a valid query");
+                let hits = graph.search_graph(query, 5, &allowed).expect("the query should be valid");
                 assert!(hits.iter().all(|hit| hit.row_index < 150));
             }
             growth_kib.push(resident_kib().saturating_sub(before));
@@ -267,6 +267,6 @@ mod tests {
         // Use the median, because other tests allocate concurrently. Leaking a 64-byte selector would add 1250 KiB.
         let rounds = &mut growth_kib[1..];
         rounds.sort_unstable();
-        assert!(rounds[2] < 640, "{rounds:?} KiB more after 20,000 searches each");
+        assert!(rounds[2] < 640, "searches leak memory: it grew by {rounds:?} KiB in rounds of 20,000 searches");
     }
 }

@@ -10,7 +10,7 @@ use crate::score::dot;
 
 fn exact(dim: usize, rows: &[(&str, &[f32])]) -> ItemIndex {
     let rows = rows.iter().map(|(id, vector)| ((*id).to_owned(), vector.to_vec())).collect();
-    ItemIndex::build(SearchEngineKind::Exact, &IndexSettings::default(), dim, rows).expect("valid rows")
+    ItemIndex::build(SearchEngineKind::Exact, &IndexSettings::default(), dim, rows).expect("the rows should be valid")
 }
 
 fn ids(items: &[ScoredItem]) -> Vec<&str> {
@@ -89,19 +89,19 @@ proptest! {
             3,
             rows.clone().into_iter().rev().collect(),
         )
-        .expect("valid rows");
+        .expect("the rows should be valid");
         let hidden: Vec<_> = hidden.into_iter().filter(|(id, _)| !rows.contains_key(id)).collect();
-        let index = index.with_hidden(hidden.clone()).expect("other valid rows");
+        let index = index.with_hidden(hidden.clone()).expect("the other rows should be valid");
         let removed = hidden.iter().map(|(id, _)| id.clone()).collect();
         let mut oracle = Oracle { vectors: rows.into_iter().chain(hidden).collect(), removed };
-        oracle.removed.iter().for_each(|id| assert!(!index.hide(id), "it was hidden already"));
+        oracle.removed.iter().for_each(|id| assert!(!index.hide(id), "hiding an item that is already hidden should return false"));
         let exclude: Vec<&str> = exclude.iter().map(String::as_str).collect();
         for step in steps {
             let was_visible =
                 |oracle: &Oracle, id: &String| oracle.vectors.contains_key(id) && !oracle.removed.contains(id);
             match step {
                 Step::Upsert(id, vector) => {
-                    index.upsert(&id, &vector).expect("a valid vector");
+                    index.upsert(&id, &vector).expect("the vector should be valid");
                     oracle.vectors.insert(id, vector);
                 }
                 Step::Remove(id) => {
@@ -121,7 +121,7 @@ proptest! {
             }
         }
         let expected = oracle.search(&query, k, &exclude);
-        prop_assert_eq!(score_bits(&index.search(&query, k, &exclude[..]).expect("a valid query")), expected.clone());
+        prop_assert_eq!(score_bits(&index.search(&query, k, &exclude[..]).expect("the query should be valid")), expected.clone());
         let batch = index
             .search_batch(
                 &[
@@ -130,7 +130,7 @@ proptest! {
                 ],
                 k,
             )
-            .expect("valid queries");
+            .expect("the queries should be valid");
         prop_assert_eq!(score_bits(&batch[0]), expected);
         prop_assert_eq!(score_bits(&batch[1]), oracle.search(&query, k, &[]));
 
@@ -141,7 +141,7 @@ proptest! {
         prop_assert_eq!(exported, visible);
         for (id, vector) in &oracle.vectors {
             prop_assert_eq!(index.vector(id), (!oracle.removed.contains(id)).then(|| vector.clone()));
-            prop_assert_eq!(index.row(id), Some(vector.clone()), "a row is readable even while its item is hidden");
+            prop_assert_eq!(index.row(id), Some(vector.clone()), "a row should be readable even while its item is hidden");
         }
     }
 
@@ -153,9 +153,9 @@ proptest! {
         k in 0usize..30,
     ) {
         let build = |rows: Vec<(String, Vec<f32>)>| {
-            ItemIndex::build(SearchEngineKind::Exact, &IndexSettings::default(), 3, rows).expect("valid rows")
+            ItemIndex::build(SearchEngineKind::Exact, &IndexSettings::default(), 3, rows).expect("the rows should be valid")
         };
-        let unsharded = build(rows.clone().into_iter().collect()).search(&query, k, &[]).expect("a valid query");
+        let unsharded = build(rows.clone().into_iter().collect()).search(&query, k, &[]).expect("the query should be valid");
         let mut merged = Vec::new();
         for shard in 0..shards {
             let part = rows
@@ -164,7 +164,7 @@ proptest! {
                 .filter(|(rank, _)| rank % shards == shard)
                 .map(|(_, (id, v))| (id.clone(), v.clone()))
                 .collect();
-            merged.extend(build(part).search(&query, k, &[]).expect("a valid query"));
+            merged.extend(build(part).search(&query, k, &[]).expect("the query should be valid"));
         }
         merged.sort_by(|a, b| b.score.total_cmp(&a.score).then(a.id.cmp(&b.id)));
         merged.truncate(k);
@@ -176,36 +176,36 @@ proptest! {
 fn ties_are_ordered_by_id_bytes_across_segment_and_overlay() {
     let index = exact(1, &[("b", &[1.0]), ("d", &[1.0]), ("é", &[1.0])]);
     for id in ["a", "c", "z"] {
-        index.upsert(id, &[1.0]).expect("a valid vector");
+        index.upsert(id, &[1.0]).expect("the vector should be valid");
     }
-    let found = index.search(&[2.0], 10, &[]).expect("a valid query");
-    assert_eq!(ids(&found), ["a", "b", "c", "d", "z", "é"], "é is C3 A9, after z");
-    assert_eq!(ids(&index.search(&[2.0], 2, &["a"]).expect("a valid query")), ["b", "c"]);
+    let found = index.search(&[2.0], 10, &[]).expect("the query should be valid");
+    assert_eq!(ids(&found), ["a", "b", "c", "d", "z", "é"], "ids should be sorted by their UTF-8 bytes, which puts é after z");
+    assert_eq!(ids(&index.search(&[2.0], 2, &["a"]).expect("the query should be valid")), ["b", "c"]);
 }
 
 #[test]
 fn a_hidden_item_stays_hidden_after_an_upsert_until_it_is_unhidden() {
     let index = exact(1, &[("a", &[1.0])]);
     assert!(index.hide("a"));
-    assert!(!index.hide("a"), "it was hidden already");
-    index.upsert("a", &[3.0]).expect("a valid vector");
+    assert!(!index.hide("a"), "hiding an item that is already hidden should return false");
+    index.upsert("a", &[3.0]).expect("the vector should be valid");
     assert_eq!((index.len(), index.vector("a")), (0, None));
     assert!(index.unhide("a"));
-    assert_eq!(index.search(&[1.0], 5, &[]).expect("a valid query"), [ScoredItem { id: "a".into(), score: 3.0 }]);
+    assert_eq!(index.search(&[1.0], 5, &[]).expect("the query should be valid"), [ScoredItem { id: "a".into(), score: 3.0 }]);
 
-    assert!(!index.hide("future"), "an item without a vector can be taken down");
-    index.upsert("future", &[9.0]).expect("a valid vector");
-    assert_eq!(ids(&index.search(&[1.0], 5, &[]).expect("a valid query")), ["a"]);
+    assert!(!index.hide("future"), "hiding an item without a vector should return false");
+    index.upsert("future", &[9.0]).expect("the vector should be valid");
+    assert_eq!(ids(&index.search(&[1.0], 5, &[]).expect("the query should be valid")), ["a"]);
     assert!(!index.unhide("never seen"));
     assert!(!index.hide("") && !index.hide(&"x".repeat(257)));
-    assert_eq!(index.masked_row_count(), 1, "the replaced row is masked");
+    assert_eq!(index.masked_row_count(), 1, "the replaced row should be masked");
 }
 
 #[test]
 fn a_full_overlay_rejects_new_items_but_accepts_updates() {
     let settings = IndexSettings { overlay_items_max: 2, ..IndexSettings::default() };
     let index =
-        ItemIndex::build(SearchEngineKind::Exact, &settings, 1, vec![("a".to_owned(), vec![1.0])]).expect("valid rows");
+        ItemIndex::build(SearchEngineKind::Exact, &settings, 1, vec![("a".to_owned(), vec![1.0])]).expect("the rows should be valid");
     index.upsert("a", &[2.0]).expect("the first item fits in the overlay");
     index.upsert("b", &[2.0]).expect("the second item fits in the overlay");
     assert!(matches!(index.upsert("c", &[2.0]), Err(IndexError::OverlayFull { max: 2 })));
@@ -226,7 +226,7 @@ fn invalid_rows_and_queries_are_rejected_and_change_nothing() {
     assert!(matches!(build(1, vec![("", vec![1.0])]), Err(IndexError::InvalidId { bytes: 0 })));
     assert!(matches!(build(0, vec![]), Err(IndexError::InvalidDimension { dim: 0 })));
 
-    let index = build(1, vec![("a", vec![1.0])]).expect("valid rows");
+    let index = build(1, vec![("a", vec![1.0])]).expect("the rows should be valid");
     assert!(matches!(index.upsert("b", &[f32::INFINITY]), Err(IndexError::InvalidItem { .. })));
     assert!(matches!(index.upsert("b", &[1.0, 2.0]), Err(IndexError::InvalidItem { .. })));
     assert!(matches!(index.upsert("", &[1.0]), Err(IndexError::InvalidId { .. })));
@@ -238,9 +238,9 @@ fn invalid_rows_and_queries_are_rejected_and_change_nothing() {
 fn an_empty_index_can_be_searched_and_can_grow() {
     let index = exact(2, &[]);
     assert!(index.is_empty() && index.iter().next().is_none());
-    assert_eq!(index.search(&[1.0, 1.0], 3, &["x"]).expect("a valid query"), []);
-    index.upsert("x", &[1.0, 0.5]).expect("a valid vector");
-    assert_eq!(ids(&index.search(&[1.0, 1.0], 3, &[]).expect("a valid query")), ["x"]);
+    assert_eq!(index.search(&[1.0, 1.0], 3, &["x"]).expect("the query should be valid"), []);
+    index.upsert("x", &[1.0, 0.5]).expect("the vector should be valid");
+    assert_eq!(ids(&index.search(&[1.0, 1.0], 3, &[]).expect("the query should be valid")), ["x"]);
     assert!(index.memory_bytes() > 0);
 }
 
@@ -251,11 +251,11 @@ fn concurrent_searches_see_each_change_entirely_or_not_at_all() {
         let writer = scope.spawn(|| {
             for round in 0..2000 {
                 // Both items are always there, with one of two vectors each.
-                index.upsert("a", &[(round % 2) as f32 + 1.0]).expect("a valid vector");
+                index.upsert("a", &[(round % 2) as f32 + 1.0]).expect("the vector should be valid");
             }
         });
         while !writer.is_finished() {
-            let found = index.search(&[1.0], 5, &[]).expect("a valid query");
+            let found = index.search(&[1.0], 5, &[]).expect("the query should be valid");
             assert_eq!(found.len(), 2, "{found:?}");
         }
     });
@@ -272,9 +272,9 @@ fn the_engine_follows_the_choice_the_size_and_the_recall() {
     let small = IndexSettings { hnsw_rows_min: 1000, ..IndexSettings::default() };
     let build =
         |choice, settings: &IndexSettings, count| ItemIndex::build(choice, settings, 16, random_rows(count, 16));
-    assert_eq!(build(SearchEngineKind::Auto, &small, 999).expect("valid rows").engine(), "exact");
-    assert_eq!(build(SearchEngineKind::Exact, &small, 1000).expect("valid rows").engine(), "exact");
-    let chosen = build(SearchEngineKind::Auto, &small, 1000).expect("valid rows");
+    assert_eq!(build(SearchEngineKind::Auto, &small, 999).expect("the rows should be valid").engine(), "exact");
+    assert_eq!(build(SearchEngineKind::Exact, &small, 1000).expect("the rows should be valid").engine(), "exact");
+    let chosen = build(SearchEngineKind::Auto, &small, 1000).expect("the rows should be valid");
     assert!((chosen.engine(), chosen.is_exact(), chosen.fallback_reason().is_none()) == ("hnsw", false, true));
 
     let mut poor = small.clone();
@@ -289,14 +289,14 @@ fn the_engine_follows_the_choice_the_size_and_the_recall() {
 #[test]
 fn an_hnsw_index_hides_and_finds_like_an_exact_one() {
     let index = ItemIndex::build(SearchEngineKind::Hnsw, &IndexSettings::default(), 16, random_rows(2000, 16))
-        .expect("valid rows");
+        .expect("the rows should be valid");
     let query = vec![1.0; 16];
-    let before = index.search(&query, 10, &[]).expect("a valid query");
+    let before = index.search(&query, 10, &[]).expect("the query should be valid");
     let best = before[0].id.to_string();
     let second = before[1].id.to_string();
     index.hide(&best);
-    index.upsert("new", &[9.0; 16]).expect("a valid vector");
-    let after = index.search(&query, 10, &[second.as_str()]).expect("a valid query");
+    index.upsert("new", &[9.0; 16]).expect("the vector should be valid");
+    let after = index.search(&query, 10, &[second.as_str()]).expect("the query should be valid");
     assert_eq!((after.len(), &*after[0].id), (10, "new"));
     assert!(after.iter().all(|item| *item.id != *best && *item.id != *second));
 }

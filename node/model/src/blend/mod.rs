@@ -31,16 +31,16 @@ use serde::{Deserialize, Serialize};
 pub const MAX_CHANNELS: usize = 16;
 /// The largest absolute value of a weight or a slope.
 pub const MAX_WEIGHT: f32 = 4.0;
-/// The history length at which slopes have no effect.
+/// The history length at which a channel's weight equals its base weight, whatever its slope.
 const REFERENCE_HISTORY_LEN: f64 = 20.0;
 
-/// The conversion of a score to nats.
+/// The conversion of a channel's score to a log-probability in nats (natural-logarithm units).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ScoreTransform {
-    /// `s / unit`.
+    /// Converts the score `s` to `s / unit`.
     Linear,
-    /// `ln(1 + max(s, 0) / unit)`.
+    /// Converts the score `s` to `ln(1 + max(s, 0) / unit)`.
     Logarithm,
 }
 
@@ -68,7 +68,7 @@ pub struct ChannelWeights {
     pub slope: f32,
 }
 
-/// The blend of a model version.
+/// The channels of a model version, with the weights that combine their scores.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Blend {

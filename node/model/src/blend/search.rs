@@ -254,7 +254,7 @@ mod tests {
             }
             search.advance(&gains).unwrap();
         }
-        panic!("the search does not end");
+        panic!("the search did not finish");
     }
 
     #[test]
@@ -263,7 +263,7 @@ mod tests {
         let search = run_search(&examples);
         let [first, second, third] = search.weights() else { panic!("expected three channels") };
         assert_eq!(*first, ChannelWeights { base: 1.0, slope: 0.0 });
-        // Equal noise on both and twice the signal: the best weight is 2.
+        // Both channels have equal noise and the second has twice the signal, so its best weight is 2.
         assert!((1.0..=3.5).contains(&second.base) && second.slope.abs() <= 0.25, "{second:?}");
         assert!(third.base.abs() <= 0.25 && third.slope.abs() <= 0.25, "{third:?}");
         let mean = |weights: &[ChannelWeights]| examples.iter().map(|e| e.ndcg(weights, K)).sum::<f64>() / 2_000.0;
@@ -285,13 +285,13 @@ mod tests {
         assert_eq!(
             (search.step, search.weights()[1]),
             (0.25, ChannelWeights::default()),
-            "a gain that is not significant is ignored"
+            "a gain that is not significant should be ignored"
         );
         let significant = [gain(1.0, 0.1), gain(2.0, 0.1), NdcgGain::default(), NdcgGain::default()];
         search.advance(&significant).unwrap();
         assert_eq!(search.weights()[1], ChannelWeights { base: -0.25, slope: 0.0 });
         assert!(matches!(search.advance(&[]), Err(ModelError::ShapeMismatch { .. })));
-        assert!(BlendWeightSearch::new(1).proposals().is_empty(), "a single channel needs no search");
+        assert!(BlendWeightSearch::new(1).proposals().is_empty(), "a single channel should need no search");
     }
 
     #[test]

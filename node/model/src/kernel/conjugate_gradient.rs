@@ -47,7 +47,7 @@ pub struct RowObjective {
 }
 
 /// Expands the upper triangle of a symmetric `stride x stride` matrix and packs it into strips as wide as a register
-/// tile, laid out as `[strip][dim][C][16]`.
+/// tile (the block of a product that is held in SIMD registers), laid out as `[strip][dim][C][16]`.
 #[inline(always)]
 pub(super) fn strips<S: InstructionSet, const R: usize, const C: usize>(_: S, dim: usize, square: &[f32]) -> Vec<f32> {
     let stride = super::stride(dim);
@@ -62,10 +62,11 @@ pub(super) fn strips<S: InstructionSet, const R: usize, const C: usize>(_: S, di
     strips.into_flattened().into_flattened()
 }
 
-/// The working buffers for one tile. Each holds `stride` values for each row.
+/// The working buffers for a tile, which is a group of rows that are refined together. Each buffer holds `stride`
+/// values for each row.
 pub(crate) struct SolverTile {
     stride: usize,
-    /// This buffer and the next two are indexed by [`ActiveRow::buffer_index`].
+    /// The current solution of each row. This buffer and the next two are indexed by [`ActiveRow::buffer_index`].
     solution: AlignedBuffer,
     residual: AlignedBuffer,
     direction: AlignedBuffer,

@@ -38,16 +38,17 @@ pub(crate) struct ExpScoresTask<'a> {
     pub(crate) stride: usize,
     /// The rows, in the layout of [`interleave_rows`].
     pub(crate) rows: &'a [f32],
-    /// The negatives, in blocks of 16.
+    /// The vectors of the negative samples, in blocks of 16.
     pub(crate) blocks: &'a [f32],
-    /// A factor for each negative; 0 for padding.
+    /// The sampling weight of each negative sample, or 0 for padding.
     pub(crate) weights: &'a [f32],
-    /// An exp-score is `weight * 2^(scale * score - shift)`.
+    /// The factor on the scores. An exp-score (an unnormalized probability) is `weight * 2^(scale * score - shift)`.
     pub(crate) scale: f32,
     pub(crate) shift: f32,
 }
 
-/// Writes the exp-score of every row with every negative to `out`.
+/// Computes the exp-score (the unnormalized probability) of every negative sample for every user vector, and writes it
+/// to `out`.
 #[inline(always)]
 pub(super) fn exp_scores<S: InstructionSet, const R: usize, const C: usize>(
     simd: S,
@@ -241,7 +242,7 @@ fn multiply_add_tile<S: InstructionSet, const R: usize, const C: usize>(
     tile_columns.store(simd, &tile, out);
 }
 
-/// The maximum number of leaves in one call of [`multiply_transposed`].
+/// The maximum number of leaves of the reduction tree (virtual workers) in one call of [`multiply_transposed`].
 pub(crate) const MAX_LEAVES: usize = 16;
 const TREE_LEVELS: usize = MAX_LEAVES.ilog2() as usize + 1;
 
@@ -359,7 +360,7 @@ fn multiply_transposed_tile<S: InstructionSet, const R: usize, const C: usize>(
 /// For each level of the tree, the sum of a subtree that is waiting for its right sibling.
 struct TileTreeSums<S: InstructionSet, const R: usize, const C: usize> {
     pending: [RegisterTile<S, R, C>; TREE_LEVELS],
-    /// Whether the pending subtree of each level contains any rows.
+    /// Whether the partial sum that is waiting at each level includes any rows.
     has_rows: [bool; TREE_LEVELS],
 }
 
@@ -408,7 +409,7 @@ mod tests {
 
     #[test]
     fn products_match_the_formula_and_are_identical_on_every_instruction_set() {
-        // The numbers of negatives lie just above multiples of a panel.
+        // The numbers of negatives are just above multiples of the panel size, so that a partial panel remains.
         for (n, width, stride) in [(8, 16, 16), (22, 272, 48), (64, 528, 64)] {
             let rows = noise(n * stride, "rows");
             let negatives = noise(width * stride, "negatives");

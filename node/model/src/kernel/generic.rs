@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 /// The number of rows gathered at a time. A panel of 128 x 128 values stays in the L2 cache.
 const PANEL_ROWS: usize = 128;
-/// The block size of the Cholesky factorization, equal to the width of a tile.
+/// The block size of the Cholesky factorization, equal to the number of values in a SIMD vector.
 const CHOLESKY_BLOCK: usize = LANES;
 /// The smallest pivot. It prevents NaNs when rounding makes a matrix indefinite, and is far below any regularized
 /// diagonal.
@@ -52,7 +52,7 @@ pub(crate) struct NormalEquations {
     matrix: AlignedBuffer,
     /// The right-hand side b, which solving overwrites with x.
     rhs: AlignedBuffer,
-    /// Scaled rows that are about to be added to A.
+    /// A batch of scaled rows, whose outer products are added to A together.
     panel: AlignedBuffer,
 }
 
@@ -101,17 +101,17 @@ impl NormalEquations {
 /// The inputs for solving or refining a range of consecutive rows.
 pub(crate) struct SolveRowsTask<'a> {
     pub(crate) dim: usize,
-    /// alpha0 times the fixed side's Gramian, stride x stride.
+    /// The fixed side's Gramian times `alpha0`, as a `stride x stride` matrix.
     pub(crate) base: &'a [f32],
-    /// The same matrix, packed by [`strips`](super::conjugate_gradient::strips).
+    /// The matrix `base`, packed by [`strips`](super::conjugate_gradient::strips).
     pub(crate) strips: &'a [f32],
-    /// The fixed side's rows.
+    /// The rows of the side that stays fixed: the items when users are solved, and the users when items are solved.
     pub(crate) table: FactorTable<'a>,
     pub(crate) adjacency: &'a AdjacencyMatrix,
     /// The first row of the range. The length of the output determines where the range ends.
     pub(crate) first_row: usize,
     pub(crate) settings: &'a crate::IalsHyperparameters,
-    /// The total weight of a row's pairs with the whole fixed side.
+    /// The total weight of the fixed side's rows, which is their number if they are unweighted.
     pub(crate) fixed_side_weight: f64,
     /// The exponent by which a row's number of positives weights its unobserved pairs; see [`popularity_weight`].
     pub(crate) popularity_exponent: f32,
@@ -180,7 +180,8 @@ fn solve_typed_rows<S: InstructionSet, W: TableElement, const R: usize>(
     }
 }
 
-/// Writes `sqrt(confidence) * row` to the panel and adds `confidence * row` to b.
+/// Writes `sqrt(confidence) * row` to the batch of scaled rows (the panel), and adds `confidence * row` to the
+/// right-hand side b.
 #[inline(always)]
 fn gather<S: InstructionSet, W: TableElement>(
     simd: S,

@@ -1,8 +1,8 @@
 //! The inner loops of training, compiled for several instruction sets and selected at run time.
 //!
 //! **Every instruction set gives the same bytes.** Each output element is accumulated in a fixed order with one fused
-//! multiply-add per step. The lanes of a vector always hold *different* output elements, so lane width, tile size and
-//! blocking cannot affect a result. The only sum across lanes, `generic::dot`, always uses 16 lanes and a fixed
+//! multiply-add per step. The lanes of a SIMD vector always hold *different* output elements, so lane width, tile size
+//! and blocking cannot affect a result. The only sum across lanes, `generic::dot`, always uses 16 lanes and a fixed
 //! reduction tree, which `positive_group` also follows. A CPU without FMA emulates it in software, which is slow but
 //! exact.
 //!
@@ -132,8 +132,8 @@ macro_rules! dispatched {
 dispatched! {
     /// Solves a range of rows exactly.
     [4, 16] fn solve_rows(equations: &mut NormalEquations, task: &SolveRowsTask<'_>, out: &mut [f32]);
-    /// Moves a range of rows towards their optimum. Its tiles load only the shared matrix and can therefore be taller,
-    /// which hides more of the latency of a multiply-add.
+    /// Improves a range of rows by conjugate gradient steps. Its tiles load only the shared matrix and can therefore be
+    /// taller, which hides more of the latency of a multiply-add.
     [6 x 1, 12 x 2] fn refine_rows(
         tile: &mut SolverTile, task: &SolveRowsTask<'_>, out: &mut [f32], objectives: &mut [RowObjective]
     );
@@ -152,11 +152,12 @@ dispatched! {
     [6 x 1, 6 x 4] fn interleave_rows(stride: usize, rows: &[f32]) -> Vec<f32>;
     /// Computes `weight * 2^(scale * score - shift)` for every row and negative.
     [6 x 1, 6 x 4] fn exp_scores(task: &ExpScoresTask<'_>, out: &mut [f32]);
-    /// Adds exp-scores to each row's 16 partial sums.
+    /// Adds the exp-scores (unnormalized probabilities) of the negatives to each row's 16 partial sums.
     fn sum_exp_scores(exp_scores: &[f32], sums: &mut [f32]);
     /// Computes `out += left * right`, where `left` is in the blocked layout.
     [6 x 1, 6 x 4] fn multiply_add(stride: usize, left: &[f32], right: &[f32], out: &mut [f32]);
-    /// Computes `out = left^T * right`, where `left` is in the blocked layout. The rows are summed leaf by leaf.
+    /// Computes `out = left^T * right`, where `left` is in the blocked layout. The rows of each virtual worker are
+    /// summed separately, and the sums are added in the order of the reduction tree.
     [6 x 1, 6 x 4] fn multiply_transposed(
         stride: usize, left: &[f32], right: &[f32], leaves: LeafRows<'_>, out: &mut [f32]
     );
@@ -243,7 +244,7 @@ mod tests {
                     left += f64::from(*weight) * f64::from(row[i]) * product;
                     right += f64::from(*weight) * f64::from(row[i]);
                 }
-                assert!((left - right).abs() < 2e-4 * right.abs().max(1.0), "dim {dim} row {i}: {left} {right}");
+                assert!((left - right).abs() < 2e-4 * right.abs().max(1.0), "dimension {dim}, row {i}: {left} differs from {right}");
             }
         }
     }

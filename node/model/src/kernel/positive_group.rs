@@ -1,4 +1,5 @@
-//! Processes the positives of a row in small groups, which is how a half pass reads the fixed side's table.
+//! Processes a row's positives (its observed interactions) in small groups. This is the inner loop in which iALS reads
+//! the rows of the fixed side.
 use super::{
     factor_table::{TableElement, TypedFactorTable},
     generic::SolveRowsTask,

@@ -1,7 +1,8 @@
 //! Register tiles: the blocks of an output matrix that a matrix product accumulates in registers.
 use super::lanes::{InstructionSet, LANES};
 
-/// `R` rows of `C` vectors each. A scalar that multiplies a row is loaded once for all `C` vectors.
+/// A block of `R` rows and `C` SIMD vectors of an output matrix, held in registers. A scalar that multiplies a row is
+/// loaded once for all `C` vectors.
 pub(super) type RegisterTile<S, const R: usize, const C: usize> = [[<S as InstructionSet>::Lanes; C]; R];
 
 /// Computes `tile += left right^T`.

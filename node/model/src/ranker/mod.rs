@@ -83,7 +83,7 @@ impl RankingExample {
 pub struct RegressionTree {
     /// The feature and threshold of each inner node. A value below the threshold goes to the left child.
     pub splits: [(u8, f32); SPLITS_PER_TREE],
-    /// The value of each node. The values of inner nodes are used only for explanations.
+    /// Users look at marked items half as often, so a hit on one has twice the weight.
     pub values: [f32; 2 * SPLITS_PER_TREE + 1],
 }
 

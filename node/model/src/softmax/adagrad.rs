@@ -90,13 +90,13 @@ mod tests {
         let mut table = AdagradTable::new(2, vec![1.0, 0.0, 0.0, 1.0]).unwrap();
         let gradients = SparseGradients::from_parts(2, vec![1], vec![3.0, 7.0]).unwrap();
         table.apply(kernel, 0.5, &gradients).unwrap();
-        // The tangent at (0, 1) is (3, 0), the step (-0.5, 0).
+        // The gradient's component that is tangent to the sphere at (0, 1) is (3, 0), so the step is (-0.5, 0).
         let length = 1.25f32.sqrt();
-        assert_eq!(table.rows()[..2], [1.0, 0.0], "a row without a gradient is unchanged");
+        assert_eq!(table.rows()[..2], [1.0, 0.0], "a row without a gradient should not change");
         assert!((table.rows()[2] + 0.5 / length).abs() < 1e-6 && (table.rows()[3] - 1.0 / length).abs() < 1e-6);
         assert_eq!(table.squared_gradient_sums(), [0.0, 9.0]);
         table.apply(kernel, 0.5, &SparseGradients::from_parts(2, vec![0], vec![5.0, 0.0]).unwrap()).unwrap();
-        assert_eq!(table.rows()[..2], [1.0, 0.0], "a gradient parallel to the row does not change it");
+        assert_eq!(table.rows()[..2], [1.0, 0.0], "a gradient parallel to the row should not change it");
         assert!(table.apply(kernel, 0.5, &SparseGradients::from_parts(2, vec![2], vec![1.0, 0.0]).unwrap()).is_err());
         assert!(table.apply(kernel, 0.5, &SparseGradients::from_parts(1, vec![0], vec![1.0]).unwrap()).is_err());
     }

@@ -7,7 +7,7 @@ use crate::{ModelError, check_shape, parallel, reduction_tree::TreeSum};
 pub struct SparseGradients {
     /// The items, in ascending order.
     items: Vec<u32>,
-    /// A row for each item.
+    /// The gradient row of each item, concatenated in the order of `items`.
     rows: Vec<f32>,
 }
 
@@ -96,7 +96,8 @@ impl TreeSum for SparseGradients {
     }
 }
 
-/// The location of one tree node's gradient row for an item. The derived order sorts by item and then by leaf.
+/// The location of the gradient row that one node of the reduction tree has for an item. The derived order sorts by
+/// item and then by leaf.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct NodeRowRef {
     item: u32,
@@ -292,7 +293,8 @@ mod tests {
                 ReductionNode { level: 0, index, value: reduce_along_tree(2, 2, &[(0, leaf_sums.unwrap_or_default())]) }
             });
             let nodes: Vec<_> = nodes.collect();
-            // The roots of two workers, which have several levels, must give the same result.
+            // Summing each of two workers' leaves first, which gives subtrees of several heights, must give the same
+            // result.
             let (left, right): (Vec<_>, Vec<_>) = nodes.iter().cloned().partition(|node| (5..18).contains(&node.index));
             let roots = reduction_tree::merge_siblings(left).into_iter().chain(reduction_tree::merge_siblings(right));
             let roots: Vec<_> = roots.map(|root| (root.index << root.level, root.value)).collect();

@@ -11,10 +11,10 @@ use std::ops::Range;
 /// would dominate the cost of a step. Gradients always use all rows.
 const BPR_LOSS_SAMPLE_INTERVAL: usize = 64;
 
-/// One training row and the outputs of its loss.
+/// One user vector with the items that it should predict, and the buffers that receive its loss and gradients.
 struct RowLossContext<'a> {
     user_vector: &'a [f32],
-    /// The row's targets, whose slopes are filled in.
+    /// The items to predict. Computing the loss fills in their derivatives (`slope`).
     targets: &'a mut [TargetItem],
     /// Receives the targets' part of the gradient with respect to `user_vector`.
     target_gradient: &'a mut [f32],
@@ -23,8 +23,8 @@ struct RowLossContext<'a> {
 }
 
 impl SoftmaxStep<'_> {
-    /// Computes the loss of a block of rows. Returns, for each row, the factor that turns its exp-scores into the
-    /// derivatives of the loss with respect to the negatives' scores.
+    /// Computes the loss of a block of rows. Returns, for each row, the factor that turns its exp-scores (the
+    /// negatives' unnormalized probabilities) into the derivatives of the loss with respect to the negatives' scores.
     ///
     /// `user_vectors` covers all rows of the run, while the other slices cover only the block. The targets' slopes and
     /// the virtual workers' losses in `rows` are updated, and the targets' part of each row's gradient is added to
@@ -64,7 +64,8 @@ impl SoftmaxStep<'_> {
         factors
     }
 
-    /// Computes one row's softmax loss from the sum of its negatives' exp-scores, and returns the row's factor.
+    /// Computes the softmax loss of one user vector from the sum of its negatives' unnormalized probabilities. Returns
+    /// the factor that turns these into derivatives of the loss.
     fn softmax_loss(&self, context: RowLossContext<'_>, negative_sum: f32) -> f32 {
         let RowLossContext { user_vector, targets, target_gradient, loss: [loss_sum, weight_sum] } = context;
         let scale = 1.0 / self.settings.temperature;
@@ -82,7 +83,8 @@ impl SoftmaxStep<'_> {
         factor
     }
 
-    /// Computes one row's BPR loss and replaces its exp-scores, given in `row_chunks`, with the derivatives.
+    /// Computes the BPR loss of one user vector, and replaces the negatives' unnormalized probabilities in `row_chunks`
+    /// with the derivatives of the loss.
     fn bpr_loss(
         &self,
         context: RowLossContext<'_>,
@@ -135,7 +137,7 @@ impl SoftmaxStep<'_> {
         }
     }
 
-    /// Returns an item's exp-score for a user: its popularity prior times the exponential of its score.
+    /// Returns an item's unnormalized probability for a user: its popularity prior times the exponential of its score.
     fn unnormalized_probability(&self, item: u32, user_vector: &[f32], item_row: &[f32]) -> f32 {
         let scale = self.scale();
         let prior = self.priors.map_or(1.0, |priors| priors[item as usize]);

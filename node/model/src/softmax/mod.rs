@@ -23,7 +23,7 @@
 //! their sum. With shared negatives it needs the same three matrix products. It exists for comparison; softmax is the
 //! better loss (decision 0018).
 //!
-//! # The contract with the parameter server
+//! # How training is distributed
 //!
 //! Users and items are each divided into 64 virtual workers by ranges of slots. An item's row and optimizer state live
 //! on the worker that owns the item. A user's history stays on the user's worker.
@@ -38,9 +38,10 @@
 //! 3. *In each step*, a user worker pulls the rows of its batches' history items, and from every owner the weighted
 //!    negatives ([`negatives::SampledNegatives`], shared by all virtual workers). Each virtual worker computes a
 //!    [`negatives::GradientPush`], and these are summed along the [`crate::reduction_tree`] as far as the worker has
-//!    complete subtrees ([`step::SoftmaxStep::compute_gradients`]). Each owner is sent its rows of these roots.
-//! 4. An owner waits for all 64 leaves, [finishes the sum](negatives::GradientPush::reduce_roots) and [applies
-//!    it](adagrad::AdagradTable::apply) once.
+//!    complete subtrees ([`step::SoftmaxStep::compute_gradients`]). Each owner is then sent the rows of its own items
+//!    from these partial sums.
+//! 4. An owner waits for the gradients of all 64 virtual workers, [finishes the
+//!    sum](negatives::GradientPush::reduce_roots) and [applies it](adagrad::AdagradTable::apply) once.
 //!
 //! **Results do not depend on the worker assignment.** Within a virtual worker, an item's gradient is summed in batch
 //! order. Across virtual workers it is summed along the tree, skipping those that lack the item, so an owner's rows can
@@ -49,8 +50,9 @@
 //! a checkpoint and get the same bits.
 //!
 //! **Network traffic per step.** Each user worker receives the distinct rows of its batches and S negatives, and
-//! returns the same rows once for each of its roots. It has one root if it runs all virtual workers, and at most 2
-//! log2(64) for a contiguous range. Larger batches have fewer distinct rows per positive (decision 0018).
+//! returns the same rows once for each complete subtree that its virtual workers form in the reduction tree. That is
+//! one subtree if it runs all virtual workers, and at most 2 log2(64) for a contiguous range. Larger batches have fewer
+//! distinct rows per positive (decision 0018).
 pub mod adagrad;
 pub mod gradients;
 mod loss;

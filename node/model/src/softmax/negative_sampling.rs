@@ -44,7 +44,8 @@ impl AliasTable {
     }
 }
 
-/// Returns `[sum of n_i^beta, item count]` for a virtual worker, given the number of positives of each of its items.
+/// Returns the two numbers that determine how often a virtual worker's items are sampled: the sum of `n_i^beta` over
+/// its items, and their count. `n_i` is the number of positives of item i.
 #[must_use]
 pub fn sampling_mass(settings: &SoftmaxHyperparameters, positives: &[u32]) -> [f64; 2] {
     [positives.iter().map(|count| popularity(settings, *count)).sum(), positives.len() as f64]
@@ -54,7 +55,8 @@ fn popularity(settings: &SoftmaxHyperparameters, positives: u32) -> f64 {
     if positives == 0 { 0.0 } else { power(f64::from(positives), f64::from(settings.popularity_exponent)) }
 }
 
-/// The first level of sampling, which picks virtual workers. Every worker builds the same one.
+/// The first stage of negative sampling, which decides how many negatives each virtual worker of items draws. Every
+/// worker builds an identical sampler.
 #[derive(Debug, Clone)]
 pub struct VirtualWorkerSampler {
     settings: SoftmaxHyperparameters,
@@ -102,7 +104,7 @@ fn sampling_probability(settings: &SoftmaxHyperparameters, total: [f64; 2], mass
     (1.0 - uniform_share) * popularity / total_popularity + uniform_share * item_count / total_item_count
 }
 
-/// The second level of sampling, which picks items within one virtual worker.
+/// The second stage of negative sampling, which draws items within one virtual worker.
 #[derive(Debug, Clone)]
 pub struct NegativeSampler {
     settings: SoftmaxHyperparameters,
@@ -206,7 +208,8 @@ mod tests {
                 }
             }
         }
-        // In expectation each item counts once: the estimate of a sum over all items is unbiased.
+        // Each item's expected weight is 1, which makes a weighted sum over the sample an unbiased estimate of the sum
+        // over all items.
         for (sums, positives) in sums.iter().zip(&positives) {
             assert!(sums[..positives.len()].iter().all(|sum| (sum - 1.0).abs() < 0.05), "{sums:?}");
         }

@@ -1,4 +1,4 @@
-//! The sampled negatives of a step, and the gradients that user workers push to item owners.
+//! The negative samples of a step, and the gradients that workers send (push) to the owners of the items.
 use super::{
     VIRTUAL_WORKERS,
     gradients::{SparseGradients, reduce_along_tree},
@@ -9,17 +9,18 @@ use crate::{
     reduction_tree::{self, ReductionNode, TreeSum},
 };
 
-/// The negatives of a step, the same for all virtual workers.
+/// The negative samples of one step, which all virtual workers share.
 #[derive(Debug)]
 pub struct SampledNegatives {
     pub(super) dim: usize,
     /// The sampled items, in ascending order.
     pub(super) items: Vec<u32>,
-    /// Their rows as `[width][stride]`, where the width is their number padded to a multiple of 16. Padding is zero.
+    /// The items' rows as `[width][stride]`, where the width is their number padded to a multiple of 16. Padding is
+    /// zero.
     pub(super) rows: Vec<f32>,
     /// The same rows in blocks of 16, as `[block][stride][16]`.
     pub(super) blocks: Vec<f32>,
-    /// Their sampling weights, padded with zeros to the width.
+    /// The items' sampling weights, padded with zeros to the width.
     pub(super) weights: Vec<f32>,
 }
 
@@ -73,16 +74,17 @@ impl SampledNegatives {
         &self.items
     }
 
-    /// Converts the summed push of all virtual workers into item gradients.
+    /// Converts the gradients and loss, summed over all virtual workers, into one gradient row for each item.
     ///
     /// # Errors
-    /// Returns [`ModelError::ShapeMismatch`] if the push was computed for a different number of negatives.
+    /// Returns [`ModelError::ShapeMismatch`] if `sum` was computed for a different number of negatives.
     pub fn gradients(&self, sum: GradientPush) -> Result<SparseGradients, ModelError> {
         sum.into_gradients(self.dim, &self.items)
     }
 }
 
-/// The gradients and loss of a virtual worker, or of a subtree of them.
+/// The gradients and the loss that one virtual worker computed in a step, or their sum over several virtual workers. A
+/// worker sends (pushes) them to the owners of the items.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct GradientPush {
     /// The gradients of the items in the batches' histories.
@@ -97,14 +99,15 @@ pub struct GradientPush {
 }
 
 impl GradientPush {
-    /// Returns true if the push has either no gradients of negatives, or one of `dim` values for each of
-    /// `negative_count` negatives.
+    /// Returns true if the gradients of the negatives are either absent, or consist of one row of `dim` values for each
+    /// of `negative_count` negatives.
     #[must_use]
     pub fn has_shape(&self, dim: usize, negative_count: usize) -> bool {
         self.negatives.is_empty() || self.negatives.len() == negative_count * stride(dim)
     }
 
-    /// Sums the workers' subtree roots into the push of all virtual workers. Gradients have `dim` values.
+    /// Adds the workers' partial sums along the reduction tree, which gives the total over all virtual workers.
+    /// Gradient rows have `dim` values.
     ///
     /// # Errors
     /// Returns [`ModelError::IncompleteReduction`] unless `roots` cover every virtual worker exactly once.
@@ -119,7 +122,8 @@ impl GradientPush {
         Ok(GradientPush { targets: reduce_along_tree(1, dim, &targets), ..sum })
     }
 
-    /// Adds `right` to this push. Returns the buffer of negatives' gradients that is no longer needed, for reuse.
+    /// Adds the gradients and the loss of `right` to this value. Returns the buffer of negatives' gradients that is no
+    /// longer needed, for reuse.
     pub(super) fn merge(&mut self, mut right: Self) -> Vec<f32> {
         self.targets.add(right.targets);
         if self.negatives.is_empty() {
@@ -134,10 +138,11 @@ impl GradientPush {
         right.negatives
     }
 
-    /// Converts the summed push of all virtual workers into item gradients. `negatives` must be ascending.
+    /// Converts the total over all virtual workers into one gradient row for each item. `negatives` must be in
+    /// ascending order.
     ///
     /// # Errors
-    /// Returns [`ModelError::ShapeMismatch`] if the push was computed for a different number of negatives.
+    /// Returns [`ModelError::ShapeMismatch`] if the gradients were computed for a different number of negatives.
     pub fn into_gradients(self, dim: usize, negatives: &[u32]) -> Result<SparseGradients, ModelError> {
         let mut gradients = self.targets;
         if self.negatives.is_empty() {

@@ -1,4 +1,4 @@
-//! Assignment of users to steps.
+//! Divides the users into the mini-batches of an epoch's steps.
 use super::{
     SoftmaxHyperparameters,
     random::{RandomPurpose, RandomStream},
@@ -59,7 +59,7 @@ mod tests {
             users.sort_unstable();
             let expected: Vec<u32> = (0..sizes.len() as u32).filter(|user| sizes[*user as usize] > 0).collect();
             prop_assert_eq!(users, expected);
-            // A step exceeds its even portion by at most one user.
+            // A batch exceeds the average size by at most one user's history.
             let total: u32 = sizes.iter().sum();
             let largest = sizes.iter().max().copied().unwrap_or(0);
             for users in &batches {

@@ -24,7 +24,7 @@ pub struct RandomStream {
 }
 
 impl RandomStream {
-    /// Creates the stream for these coordinates.
+    /// Creates the stream for this seed, purpose, epoch, step and virtual worker.
     #[must_use]
     pub fn new(seed: u64, purpose: RandomPurpose, epoch: u32, step: u32, virtual_worker: u16) -> Self {
         let mut hasher = blake3::Hasher::new_derive_key("docent 2026 sampled softmax random numbers v1");
@@ -90,7 +90,7 @@ mod tests {
             RandomStream::new(1, RandomPurpose::Order, 0, step, 0).shuffle(&mut values);
             values.iter().enumerate().for_each(|(index, value)| counts[index][*value] += 1);
         }
-        // 2000 each, standard deviation 39.
+        // Each count has an expected value of 2000 and a standard deviation of 39.
         assert!(counts.iter().flatten().all(|count| count.abs_diff(2000) < 200), "{counts:?}");
     }
 }

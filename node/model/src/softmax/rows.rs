@@ -1,5 +1,5 @@
-//! The training rows of a run of virtual workers. A row is a user's vector with one fold of the history left out, and
-//! the items of that fold are its targets.
+//! The training rows of a *run*, which is a group of consecutive virtual workers that are processed together. A row is
+//! a user's vector with one fold of the history left out, and the items of that fold are its targets.
 use super::{
     gradients::GradientAccumulator,
     normalize,
@@ -9,7 +9,7 @@ use super::{
 use crate::kernel::ROW_ALIGNMENT;
 use std::ops::Range;
 
-/// The rows of a run, ordered by virtual worker.
+/// The training rows of a run (a group of virtual workers that are processed together), ordered by virtual worker.
 #[derive(Default)]
 pub(super) struct TrainingRows {
     /// The rows' unit vectors as `[n][stride]`. Zero rows pad the run, and also each virtual worker if there is a
@@ -35,7 +35,7 @@ pub(super) struct TargetItem {
     pub(super) slope: f32,
 }
 
-/// A user of the step.
+/// A user in the step's mini-batch.
 pub(super) struct BatchUser {
     rows: Range<usize>,
     pub(super) leaf: usize,
@@ -82,11 +82,12 @@ impl SoftmaxStep<'_> {
     /// Returns the number of rows that a batch produces, without padding.
     pub(super) fn row_count(&self, batch: &UserBatch<'_>) -> usize {
         let history_lens = batch.users.iter().map(|user| batch.histories.row(*user as usize).0.len());
-        // A history of one item leaves nothing to predict it from.
+        // A history of one item yields no rows, because no other item remains from which to predict it.
         history_lens.filter(|len| *len >= 2).map(|len| len.min(self.settings.folds.into())).sum()
     }
 
-    /// Builds the training rows of a run's batches.
+    /// Builds the training rows for the batches of a run, which is a group of virtual workers that are processed
+    /// together.
     pub(super) fn gather_rows(&self, epoch: u32, step: u32, batches: &[UserBatch<'_>]) -> TrainingRows {
         let mut rows = TrainingRows::default();
         for batch in batches {
@@ -154,8 +155,8 @@ impl SoftmaxStep<'_> {
         }
     }
 
-    /// Adds to `sums` the gradients that one virtual worker's items receive as targets. `user_vectors` are the vectors
-    /// that were scored: the tower's outputs, if there is a tower.
+    /// Adds to `sums` the gradients of the items that one virtual worker's rows should predict. `user_vectors` are the
+    /// vectors that were scored: the tower's outputs, if there is a tower.
     pub(super) fn scatter_targets(
         &self,
         rows: &TrainingRows,
@@ -171,7 +172,8 @@ impl SoftmaxStep<'_> {
         }
     }
 
-    /// Adds to `sums` the gradients that one virtual worker's items receive as parts of user vectors.
+    /// Adds to `sums` the gradients that flow back through one virtual worker's user vectors to the history items that
+    /// they are sums of.
     ///
     /// `user_gradients` are the gradients with respect to `user_vectors`, the normalized history sums before any tower.
     pub(super) fn scatter_histories(
@@ -199,7 +201,7 @@ impl SoftmaxStep<'_> {
                 self.kernel.add_scaled(&mut all_folds, 1.0, &fold_gradients[fold_gradients.len() - dim..]);
             }
 
-            // An item is a part of every row except the one in which it is a target.
+            // A history item contributes to all of its user's rows, except the row that should predict it.
             for (row, fold_gradient) in user.rows.clone().zip(fold_gradients.chunks_exact(dim)) {
                 other_folds.copy_from_slice(&all_folds);
                 self.kernel.add_scaled(&mut other_folds, -1.0, fold_gradient);

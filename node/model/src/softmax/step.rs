@@ -19,8 +19,8 @@ use crate::{AdjacencyMatrix, ModelError, TrainingKernel, check_shape, parallel, 
 use parking_lot::Mutex;
 use std::{borrow::Cow, ops::Range};
 
-/// The maximum number of exp-scores of a run (16 MiB). A virtual worker that has more forms its own run and is
-/// processed in blocks of rows.
+/// The maximum number of exp-scores (unnormalized probabilities) that are in memory for one run, which take 16 MiB. A
+/// virtual worker that has more forms a run of its own and is processed in blocks of rows.
 const MAX_SCORES_PER_RUN: usize = 1 << 22;
 
 /// The number of exp-scores computed at a time (256 KiB), so that they are still in the L2 cache when they are
@@ -66,7 +66,7 @@ pub struct SoftmaxStep<'a> {
 /// The gradients of history items, for each virtual worker.
 type TargetGradients = Vec<(u16, SparseGradients)>;
 
-/// The dense gradients of a run. Both are empty if the run has no rows.
+/// The gradients of the negatives and of the user vectors in one run. Both are empty if the run has no rows.
 #[derive(Default)]
 struct ContrastGradients {
     /// The gradient of each negative, `[negatives][stride]`.
@@ -86,10 +86,10 @@ pub struct ScratchBuffers {
 #[derive(Debug, Default)]
 struct BufferPool(Mutex<Vec<Vec<f32>>>);
 
-/// Sums the pushes of runs as they arrive. This bounds the gradient buffers for negatives by the tree's depth and the
-/// thread count.
+/// Sums the gradients of runs along the reduction tree as the threads finish them. The number of gradient buffers in
+/// memory is then limited by the tree's depth and the number of threads.
 struct SubtreeReducer<'a> {
-    /// The roots whose siblings have not arrived yet.
+    /// The partial sums that are waiting for their sibling in the reduction tree.
     pending: Mutex<Vec<ReductionNode<GradientPush>>>,
     buffers: &'a ScratchBuffers,
 }
@@ -140,7 +140,7 @@ impl SubtreeReducer<'_> {
         }
     }
 
-    /// Returns the remaining roots, sorted by their first leaf.
+    /// Returns the partial sums that could not be combined further, sorted by their first virtual worker.
     fn into_nodes(self) -> Vec<ReductionNode<GradientPush>> {
         reduction_tree::merge_siblings(self.pending.into_inner())
     }
@@ -175,8 +175,8 @@ impl<'a> SoftmaxStep<'a> {
         })
     }
 
-    /// Multiplies each item's exp-score, as a negative and as a target, by its [`super::popularity_prior`]. `priors`
-    /// has one value for each row of the table.
+    /// Multiplies each item's unnormalized probability, both as a negative and as a target, by its
+    /// [`super::popularity_prior`]. `priors` has one value for each row of the table.
     ///
     /// # Errors
     /// Returns [`ModelError::ShapeMismatch`] if the number of priors is wrong, and [`ModelError::InvalidValue`] if one
@@ -218,7 +218,8 @@ impl<'a> SoftmaxStep<'a> {
     /// Computes the losses and gradients of the batches, which must be sorted by virtual worker. Epochs and steps count
     /// from 0.
     ///
-    /// Returns the roots of the complete subtrees that these virtual workers form, sorted by their first leaf.
+    /// Returns one sum for each complete subtree that these virtual workers form in the reduction tree, sorted by their
+    /// first virtual worker.
     ///
     /// # Errors
     /// Returns [`ModelError::InvalidValue`] if the virtual workers are not strictly ascending and below 64, or if a
@@ -263,7 +264,7 @@ impl<'a> SoftmaxStep<'a> {
             },
         );
 
-        // Sum the sparse gradients of each root's leaves in one pass.
+        // For each subtree, sum the history items' gradients of all its virtual workers in one pass.
         let mut roots = reducer.into_nodes();
         let targets: TargetGradients = targets_by_run.into_iter().flatten().collect();
         for root in &mut roots {
@@ -299,8 +300,8 @@ impl<'a> SoftmaxStep<'a> {
         &self.table[item as usize * dim..][..dim]
     }
 
-    /// Splits the batches into runs, at least two for each thread if possible. A run is either a complete subtree whose
-    /// exp-scores fit in memory, or a single virtual worker.
+    /// Splits the batches into groups that are processed together (runs), at least two for each thread if possible. A
+    /// run is either a complete subtree of the reduction tree whose scores fit in memory, or a single virtual worker.
     fn split_into_runs(&self, threads: usize, batches: &[UserBatch<'_>]) -> Vec<Range<usize>> {
         let max_run_len = (batches.len() / (2 * threads.max(1))).clamp(1, MAX_LEAVES);
         // With a tower, the rows of every virtual worker are padded.
@@ -324,8 +325,8 @@ impl<'a> SoftmaxStep<'a> {
         runs
     }
 
-    /// Computes a run's push, which is a single tree node because a run is a subtree. The gradients of history items
-    /// are returned separately.
+    /// Computes the summed gradients and loss of one run, as the node of the reduction tree that covers the run's
+    /// virtual workers. The gradients of history items are returned separately.
     fn compute_run(
         &self,
         scratch: &mut ThreadScratch<'_>,
@@ -366,7 +367,8 @@ impl<'a> SoftmaxStep<'a> {
         (nodes, targets)
     }
 
-    /// Scores a run's `user_vectors` against the negatives, computes the loss, and returns the dense gradients.
+    /// Scores a run's `user_vectors` against the negatives, computes the loss, and returns the gradients of the
+    /// negatives and of the user vectors.
     fn contrast_with_negatives(
         &self,
         rows: &mut TrainingRows,
@@ -427,8 +429,8 @@ impl<'a> SoftmaxStep<'a> {
         ContrastGradients { negatives: negative_gradients, users: user_gradients }
     }
 
-    /// Writes the exp-scores of a block of rows with all negatives to `out`, and returns each row's sum. A negative
-    /// that is in the row's history gets 0.
+    /// Writes the unnormalized probability (exp-score) of every negative for each of a block of rows to `out`, and
+    /// returns each row's sum. A negative that is in the row's history gets 0.
     fn exp_scores(
         &self,
         rows: &TrainingRows,

@@ -269,7 +269,7 @@ pub(crate) fn user_batches<'a>(
     virtual_workers.iter().zip(users).map(batch).collect()
 }
 
-/// Computes the push of one virtual worker.
+/// Computes the gradients and the loss of one virtual worker.
 pub(crate) fn compute_push(
     step: &SoftmaxStep<'_>,
     key: StepKey,
@@ -280,7 +280,7 @@ pub(crate) fn compute_push(
     step.compute_gradients(1, (key.epoch, key.step), &[batch]).unwrap().pop().unwrap().value
 }
 
-/// Returns an owner's portion of a push: the items to which `number` gives a local number.
+/// Returns the gradients of one owner's items, which are those to which `number` gives a local number.
 pub(crate) fn select_owned_items(
     negatives: &SampledNegatives,
     push: &GradientPush,

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 const BETAS: [f32; 2] = [0.9, 0.999];
 const EPSILON: f32 = 1e-8;
 
-/// Weights and their moments.
+/// The Adam optimizer: a vector of weights with the moving averages of their gradients.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct AdamOptimizer {
     weights: Vec<f32>,

@@ -12,7 +12,7 @@ use crate::{
 /// and in `f64` across chunks.
 const ITEMS_PER_CHUNK: usize = 1024;
 
-/// The item tower's layers and the rows of the item features.
+/// The item tower's layers, and the embedding of each item feature.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ItemTower {
     dim: usize,
@@ -50,7 +50,7 @@ impl ItemTower {
         Ok(Self { dim, mlp, features })
     }
 
-    /// Returns the number of dense weights on the item side.
+    /// Returns the number of trainable values in the item tower's layers and feature embeddings.
     #[must_use]
     #[allow(clippy::len_without_is_empty, reason = "it counts weights")]
     pub fn len(&self) -> usize {

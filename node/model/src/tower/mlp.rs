@@ -29,17 +29,17 @@ pub struct Mlp {
 /// A forward pass: the outputs, and the activations needed for backpropagation.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ForwardPass {
-    /// Shape `[n][stride]`.
+    /// The inputs, as `[n][stride]`.
     pub(crate) inputs: Vec<f32>,
-    /// After the ReLU, `[n][hidden]`.
+    /// The hidden activations after the ReLU, as `[n][hidden]`.
     hidden: Vec<f32>,
-    /// Unit vectors, `[n][stride]`.
+    /// The outputs, which are unit vectors, as `[n][stride]`.
     pub(crate) outputs: Vec<f32>,
     /// The reciprocals of the outputs' norms before normalization.
     inverse_norms: Vec<f32>,
 }
 
-/// Returns the number of tower's weights.
+/// Returns the number of weights in a tower with `dim` inputs and `hidden` hidden units.
 pub(super) const fn weight_count(dim: usize, hidden: usize) -> usize {
     hidden * (2 * dim + 1)
 }
@@ -108,7 +108,8 @@ impl Mlp {
         for row in hidden.chunks_exact_mut(self.hidden) {
             for (value, bias) in row.iter_mut().zip(&self.bias) {
                 let sum = *value + bias;
-                // Not `max`, which may give a zero of either sign.
+                // `f32::max` is avoided, because it may return either +0 or -0, and results must be identical bit for
+                // bit.
                 *value = if sum > 0.0 { sum } else { 0.0 };
             }
         }

@@ -11,13 +11,13 @@
 //! The second layers and the features' rows start at zero, so before the first step `y_i = e_i` and `x = s`. Without
 //! hidden units and features, the model is exactly sampled softmax.
 //!
-//! The loss and the steps are those of [`crate::softmax`], whose contract gains four points:
+//! The loss and the steps are those of [`crate::softmax`], and distributed training differs in four ways:
 //!
 //! 1. The driver keeps the [`DenseWeights`] with their optimizer state ([`adam`]) and sends them to all workers before
 //!    each step.
 //! 2. An owner serves the item tower's outputs in place of the rows ([`items::ItemTower::outputs`]), so the messages
 //!    between workers keep their shape.
-//! 3. A user worker also pushes the gradient of the user tower's weights
+//! 3. A user worker also sends the gradient of the user tower's weights
 //!    ([`crate::softmax::negatives::GradientPush::dense`]).
 //! 4. An owner backpropagates the summed gradients through the item tower ([`items::ItemTower::gradients`]), one
 //!    virtual worker of items at a time, and applies them to its rows. The gradients of the item side's dense weights
@@ -100,7 +100,8 @@ impl TowerHyperparameters {
     }
 }
 
-/// The dense weights: the user tower's, the item tower's, and the features' rows.
+/// The weights that every worker has a copy of: the user tower's layers, the item tower's layers, and the feature
+/// embeddings.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct DenseWeights {
     /// The user tower's weights, in the layout of [`Mlp::new`]. It is empty without hidden units.

@@ -79,7 +79,7 @@ impl Exact {
         Self { rows: exact(rows), dense: [exact(&dense.users), exact(&dense.items), exact(&dense.features)] }
     }
 
-    /// The item tower's outputs.
+    /// Returns the item tower's output for every item.
     fn table(&self, dim: usize, bags: &AdjacencyMatrix) -> Vec<f64> {
         let output = |(item, row): (usize, &[f64])| {
             let mut input = row.to_vec();
@@ -95,7 +95,8 @@ impl Exact {
     }
 }
 
-/// Checks that 99 % of the gradients match. A finite difference across the kink of a ReLU does not.
+/// Checks that 99 % of the gradients match their finite differences. The others may differ because the difference
+/// crosses the kink of a ReLU.
 fn agree(pairs: &[(f64, f64)]) -> Result<(), TestCaseError> {
     let largest = pairs.iter().fold(1.0f64, |most, (value, _)| most.max(value.abs()));
     let off: Vec<_> = pairs.iter().filter(|(value, exact)| (value - exact).abs() > 2e-3 * largest).collect();
@@ -258,7 +259,7 @@ fn train(kernel: TrainingKernel, threads: usize, assignment: &[usize], owners: u
     let (workers, positives) = test_data();
     let masses: Vec<_> = positives.iter().map(|counts| sampling_mass(&settings.base, counts)).collect();
     let masses = VirtualWorkerSampler::new(&settings.base, &masses)?;
-    // Whole virtual workers of items to each owner.
+    // Each owner gets whole virtual workers of items.
     let items_per_virtual_worker = positives[0].len();
     let of_owner = positives.len().div_ceil(owners);
     let length = of_owner * items_per_virtual_worker;
@@ -324,7 +325,8 @@ fn train(kernel: TrainingKernel, threads: usize, assignment: &[usize], owners: u
     Ok(job)
 }
 
-/// Applies an owner's gradients, virtual worker by virtual worker of `length` items, and gives the dense ones of each.
+/// Backpropagates and applies an owner's gradients, one virtual worker of `length` items at a time. Returns each
+/// virtual worker's gradients of the dense weights.
 fn back(
     kernel: TrainingKernel,
     tower: &ItemTower,
@@ -345,7 +347,7 @@ fn back(
     Ok(dense)
 }
 
-/// Bags of all items, for owners of `length` items each.
+/// Returns the features of all items, split among owners of `length` items each.
 fn bags_of(length: usize) -> Vec<AdjacencyMatrix> {
     let all = bags(ITEMS, FEATURES as u32);
     let of_owner = |first: usize| {
@@ -361,9 +363,9 @@ fn the_bytes_are_the_same_for_any_workers_threads_and_instruction_sets() {
     let one_worker = train(TrainingKernel::detect(), 1, &[0; 64], 1).unwrap();
     assert!(one_worker.tables[0].rows().iter().chain(one_worker.items.weights()).all(|value| value.is_finite()));
     let first = DenseWeights::initial(&settings(), FEATURES).unwrap();
-    assert_ne!(one_worker.users.weights(), first.users, "the user tower learns");
-    assert_ne!(one_worker.items.weights()[..first.items.len()], first.items, "the item tower learns");
-    assert!(one_worker.items.weights()[first.items.len()..].iter().any(|value| *value != 0.0), "features learn");
+    assert_ne!(one_worker.users.weights(), first.users, "training should change the user tower's weights");
+    assert_ne!(one_worker.items.weights()[..first.items.len()], first.items, "training should change the item tower's weights");
+    assert!(one_worker.items.weights()[first.items.len()..].iter().any(|value| *value != 0.0), "training should change the feature weights");
     assert_eq!(one_worker.hash(), FROZEN);
     let halves: Vec<usize> = (0..64).map(|virtual_worker| virtual_worker / 32).collect();
     let thirds: Vec<usize> = (0..64).map(|virtual_worker| virtual_worker / 22).collect();
@@ -399,7 +401,7 @@ fn towers_begin_as_the_identity() {
     let featureless = bags_without(30);
     let of = ItemTowerInput { rows: &rows, feature_bags: &featureless };
     let outputs = dense.item_tower(&none).unwrap().outputs(kernel, 1, of, &[7, 3]).unwrap();
-    assert_eq!(outputs, expected, "without layers and features, the outputs equal the rows exactly");
+    assert_eq!(outputs, expected, "without layers and features, the outputs should equal the rows exactly");
     assert_eq!(dense.user_tower(&none).unwrap(), None);
 }
 
@@ -429,7 +431,7 @@ fn contributions_sum_to_the_score_when_the_biases_are_zero() {
     let plain = softmax::user::contributions(kernel, item, &history).unwrap();
     assert!(
         contributions.iter().zip(&plain).any(|(actual, plain)| (actual - plain).abs() > 1e-3),
-        "the tower changes the contributions"
+        "the tower should change the contributions"
     );
     assert_eq!(user::vector(kernel, tower.as_ref(), dim, &[]).unwrap(), vec![0.0; dim]);
 }

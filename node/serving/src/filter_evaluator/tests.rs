@@ -108,7 +108,7 @@ fn product() -> impl Strategy<Value = TestProduct> {
     parts.prop_map(|(id, price, colours)| TestProduct { id, price, colours })
 }
 
-/// Returns an index of all ids, with the last ten in its overlay, and their popularity.
+/// Returns an index of all ids, of which the last ten were added after it was built, and their popularity.
 fn shard() -> (ItemIndex, RwLock<PopularityIndex>) {
     let rows = (0..ITEMS - 10).map(|number| (id(number).to_string(), vec![score(number)])).collect();
     let index = ItemIndex::build(SearchEngineKind::Exact, &IndexSettings::default(), 1, rows).unwrap();

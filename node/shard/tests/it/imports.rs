@@ -1,4 +1,4 @@
-//! Partial updates by imports, and undoing them.
+//! Tests partial updates by imports, and undoing them.
 
 use crate::support::{apply_items, apply_users, item_id, item_shard, tenant, user_id, user_shard};
 use docent_shard::InMemoryView;

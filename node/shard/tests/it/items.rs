@@ -1,4 +1,4 @@
-//! Item shards: stubs, metadata, take-down, deletion.
+//! Tests item shards: stubs, metadata, take-downs and deletions.
 
 use crate::support::{ALL_SLOTS, Applied, apply_items, item_id, item_shard, tenant};
 use docent_shard::{ApplyEffects, InMemoryView, item};
@@ -173,7 +173,7 @@ proptest! {
         for Applied { effects, .. } in results {
             apply_effects(&mut copy, effects);
         }
-        prop_assert_eq!(copy, expected, "the effects describe every change");
+        prop_assert_eq!(copy, expected, "applying the reported effects to a copy should reproduce the state");
     }
 }
 

@@ -1,4 +1,4 @@
-//! Pages of a shard's items and users: their order, their limits, and the work that they cost.
+//! Tests the pages of a shard's items and users: their order, their limits, and the work that they cost.
 
 use crate::model::erase;
 use crate::support::{apply_items, apply_users, event, hasher, item_id, tenant, user_id, user_shard};
@@ -109,7 +109,7 @@ fn long_histories_are_skipped_without_losing_a_user() {
     let view = CountingView { state, visited: AtomicUsize::new(0) };
 
     let page = first_user_page(&view, 5);
-    assert!(!page.is_full, "nothing follows the fifth user");
+    assert!(!page.is_full, "the page should not be full, because the fifth user is the last");
     assert_eq!(page.entries.iter().map(|user| user.events).collect::<Vec<_>>(), [500; 5]);
     // Each event is read once to be counted, and the search for the next user reads only some of them again.
     assert!(view.visited.load(Ordering::Relaxed) < 5 * 700);

@@ -1,4 +1,4 @@
-//! The limits of a merge, and imported erasure marks. The gateway's model check covers the order of the steps.
+//! Tests the limits of a merge, and imported erasure marks. The gateway's model check covers the order of the steps.
 
 use crate::model::erase;
 use crate::support::{apply_users, event, hasher, tenant, user_id, user_shard};

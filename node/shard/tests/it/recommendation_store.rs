@@ -1,4 +1,4 @@
-//! The recommendation store: bounds, expiry, erasure, consent, fatigue.
+//! Tests the recommendation store: its limits, expiry, erasure, consent and fatigue.
 
 use crate::support::*;
 use docent_shard::digest::compute_digest;

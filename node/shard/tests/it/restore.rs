@@ -1,5 +1,5 @@
-//! Backup and restore of a shard: the content comes back intact, only into an empty shard, and each chunk is applied
-//! once and in order.
+//! Tests backing up and restoring a shard: the content is restored intact, only an empty shard can be restored, and
+//! each chunk is applied once and in order.
 
 use crate::support::{
     Applied, any_event, apply_items, apply_users, event, event_counts_by_item, item_id, item_shard, tenant, user_id,
@@ -90,7 +90,7 @@ fn restored(pages: &[Vec<u8>], end: RestoreEnd) -> InMemoryView {
         }
     }
     assert_eq!(finish(&mut state, end), RestoreOutcome::Complete);
-    assert_eq!(finish(&mut state, end), RestoreOutcome::Complete, "a repeat changes nothing");
+    assert_eq!(finish(&mut state, end), RestoreOutcome::Complete, "finishing a restore twice should change nothing");
     state
 }
 
@@ -131,7 +131,7 @@ fn while_a_shard_is_being_restored_every_other_write_is_rejected() {
     let digest = digest_state(&source);
     let wrong = RestoreEnd { content_digest: [9; 32], ..end(BACKUP, 2, 103, digest) };
     assert_eq!(finish(&mut state, wrong), RestoreOutcome::WrongDigest);
-    assert_eq!(finish(&mut state, end(BACKUP, 1, 103, digest)), RestoreOutcome::WrongDigest, "too few chunks");
+    assert_eq!(finish(&mut state, end(BACKUP, 1, 103, digest)), RestoreOutcome::WrongDigest, "a restore with missing chunks should fail the digest check");
     assert_eq!(finish(&mut state, end(BACKUP, 3, 103, digest)), RestoreOutcome::OutOfOrder(2));
     assert_eq!(
         apply_user_command(&mut state, 9, append(Vec::new())),
@@ -159,7 +159,7 @@ fn a_shard_with_records_or_with_another_backup_rejects_a_restore() {
     assert_eq!(
         restore_chunk(&mut state, chunk(BACKUP, 0, &records)),
         RestoreOutcome::NextChunk(1),
-        "the other restore had written no record"
+        "a restore should be able to replace one that has written no records"
     );
     assert_eq!(restore_chunk(&mut state, chunk(OTHER, 0, &[])), RestoreOutcome::OtherBackup);
     assert_eq!(restore_chunk(&mut state, chunk(OTHER, 1, &records)), RestoreOutcome::OtherBackup);
@@ -206,7 +206,7 @@ fn a_chunk_with_an_invalid_record_is_rejected_entirely() {
     let source = some_users();
     let records = pages(&source, 1 << 20).remove(0);
 
-    // A shard with another placement key.
+    // A shard with a different placement key rejects the records.
     let mut state = InMemoryView::default();
     let mut tx = Transaction::new(&state);
     let other_cluster = UserShard::new(SlotHasher::new(&[8; 16]));
@@ -216,7 +216,7 @@ fn a_chunk_with_an_invalid_record_is_rejected_entirely() {
     state.commit(batch);
     assert!(state.is_empty());
 
-    // Truncated, out of order, and not records at all.
+    // The shard rejects chunks that are truncated, out of order or not made of records.
     let twice = [&records[..], &records].concat();
     for corrupt in [&records[..records.len() - 1], &twice, b"\x01\0\0\0\0\0x", &[0xff; 40]] {
         let mut state = InMemoryView::default();
@@ -224,10 +224,10 @@ fn a_chunk_with_an_invalid_record_is_rejected_entirely() {
             matches!(restore_chunk(&mut state, chunk(BACKUP, 0, corrupt)), RestoreOutcome::CorruptRecord(_)),
             "{corrupt:?}"
         );
-        assert!(state.is_empty(), "a chunk is applied atomically");
+        assert!(state.is_empty(), "a rejected chunk should write nothing");
     }
 
-    // A shard of the other keyspace.
+    // A shard of the other keyspace rejects the records.
     let mut items = InMemoryView::default();
     let outcome = apply_items(&mut items, &[ItemCommand::Restore(chunk(BACKUP, 0, &records))], 1).remove(0).outcome;
     assert_eq!(outcome, ItemOutcome::Restore(RestoreOutcome::CorruptRecord(0)));
@@ -287,7 +287,7 @@ proptest! {
         let found = digest_state(&state);
         prop_assert_eq!((found.content, found.record_count), (digest.content, digest.record_count));
         prop_assert_eq!(event_counts_by_item(&state), event_counts_by_item(&source));
-        // A backup of the restored shard is a backup of the first.
+        // A backup of the restored shard equals the backup of the original.
         prop_assert_eq!(self::pages(&state, max_bytes), pages);
     }
 

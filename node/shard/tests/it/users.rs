@@ -1,4 +1,5 @@
-//! User shards: deduplication, consent, blocks, erasure, counts, and independence of the log's order.
+//! Tests user shards: deduplication, consent, blocks, erasure and counts, and that results do not depend on the log's
+//! order.
 
 use crate::model::{Model, ModelUser, any_command, erase};
 use crate::support::{
@@ -364,7 +365,7 @@ fn old_events_of_an_erased_user_are_rejected_and_do_not_recreate_the_user() {
     assert_eq!(again[0].outcome, UserOutcome::Events(vec![Erased; 3]));
     assert_eq!(user_shard().user(&state, &tenant(), &user_id(0)).unwrap(), None);
     assert_eq!(event_counts_by_item(&state), BTreeMap::new());
-    // A new event begins a new history, and the old ones stay out of it.
+    // A new event starts a new history, which does not include the erased events.
     let new = apply_users(&mut state, 4, &[append(vec![event_at(4, 81)]), append(vec![event_at(1, 70)])], 1);
     assert_eq!(
         [&new[0].outcome, &new[1].outcome],
@@ -500,11 +501,11 @@ fn a_later_like_undoes_the_hiding_by_a_dislike() {
         !read_history(&state, &user_id(0), &Schema::default()).unwrap().hidden.is_empty()
     };
     assert!(!is_hidden(&[("play", 1), ("skip", 2), ("play", 3)]));
-    assert!(!is_hidden(&[("add_to_cart", 3), ("remove_from_cart", 2)]), "the times count, not the order of arrival");
+    assert!(!is_hidden(&[("add_to_cart", 3), ("remove_from_cart", 2)]), "events should be ordered by timestamp, not by arrival");
     assert!(is_hidden(&[("skip", 1), ("play", 2), ("skip", 3)]));
-    assert!(is_hidden(&[("skip", 2), ("play", 2)]), "at the same moment the dislike wins");
+    assert!(is_hidden(&[("skip", 2), ("play", 2)]), "a dislike should override a like with the same timestamp");
     assert!(is_hidden(&[("skip", 1), ("impression", 2)]));
-    assert!(is_hidden(&[("skip", 1), ("like", 2)]), "this type of like also hides its item");
+    assert!(is_hidden(&[("skip", 1), ("like", 2)]), "a like of a type that hides its item should still hide it");
 }
 
 #[test]

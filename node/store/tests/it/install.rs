@@ -28,7 +28,7 @@ proptest! {
             let mark = leader.snapshot().unwrap().applied().cloned().unwrap_or_default();
             joined.install(&mark, chunks(&leader, max_bytes)).unwrap();
             prop_assert_eq!(joined.applied(), Some(mark.clone()));
-            prop_assert_eq!(joined.flushed_mark(), Some(mark), "an installation is durable");
+            prop_assert_eq!(joined.flushed_mark(), Some(mark), "an installed snapshot should be durable immediately");
             apply(&joined, &log, snapshot_index, 40, commands_per_commit);
             prop_assert_eq!(shard_state(&joined).1, shard_state(&reference).1);
         }

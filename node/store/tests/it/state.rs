@@ -150,7 +150,7 @@ fn a_digest_is_of_the_state_at_its_entry_and_survives_later_writes() {
     assert_eq!(
         b.digests().get_or_compute(19, &|| false).unwrap(),
         None,
-        "there is no digest for an index that was never pinned"
+        "an index that was never pinned should have no digest"
     );
     assert_eq!(
         b.digests().get_or_compute(20, &|| true).unwrap(),
@@ -165,9 +165,9 @@ fn a_digest_is_of_the_state_at_its_entry_and_survives_later_writes() {
     assert_ne!(now, at_20);
     b.digests().pin(30, &b.view().unwrap(), WriteBatch::default());
     b.digests().expire_pins();
-    assert!(b.digests().pinned_state(30).is_some(), "a pin survives the first expiry pass");
+    assert!(b.digests().pinned_state(30).is_some(), "a pin should survive the first expiry pass");
     b.digests().expire_pins();
-    assert_eq!(b.digests().get_or_compute(30, &|| false).unwrap(), None, "an unused pin expires");
+    assert_eq!(b.digests().get_or_compute(30, &|| false).unwrap(), None, "an unused pin should expire");
 }
 
 /// Overwrites a few records with `mib` MiB in all, in commits of 64 KiB.
@@ -194,7 +194,7 @@ fn a_long_lived_pin_does_not_retain_later_memtables() {
     state.digests().pin(1, &state.view().unwrap(), WriteBatch::default());
     write(&state, 32);
     let memtable_bytes = store.usage().unwrap().memtable_bytes;
-    assert!(memtable_bytes < MAX_MEMTABLE_BYTES, "{memtable_bytes} bytes of write buffers are in memory");
+    assert!(memtable_bytes < MAX_MEMTABLE_BYTES, "the write buffers hold {memtable_bytes} bytes, which exceeds their limit");
     assert_eq!(contents(&*state.digests().pinned_state(1).unwrap()), pinned_contents);
 }
 
@@ -205,5 +205,5 @@ fn a_changed_memtable_size_applies_to_an_existing_store() {
     let store = open(dir.path());
     write(&store.shard(shard(0)).unwrap(), 24);
     let memtable_bytes = store.usage().unwrap().memtable_bytes;
-    assert!(memtable_bytes < MAX_MEMTABLE_BYTES, "{memtable_bytes} bytes of write buffers are in memory");
+    assert!(memtable_bytes < MAX_MEMTABLE_BYTES, "the write buffers hold {memtable_bytes} bytes, which exceeds their limit");
 }

@@ -110,8 +110,8 @@ impl JobContext<'_> {
         Some(SavedCheckpoint { barrier, driver_state: postcard::from_bytes(&copy.driver_state).ok()?, holders })
     }
 
-    /// Resumes from `saved` if there is a readable checkpoint. Otherwise starts at step 0 with `sums`, the partial sums
-    /// over the initial rows.
+    /// Resumes from `saved` if there is a readable checkpoint. Otherwise starts at step 0 with `sums`, which the
+    /// workers computed over their initial rows.
     pub(super) async fn resume_or_start(
         &mut self,
         input: &ShuffledInput,

@@ -283,7 +283,7 @@ impl<'a> JobContext<'a> {
     }
 
     /// Asks the owners to build their item-user matrices. Returns the number of items in each virtual worker and the
-    /// partial sums over the initial rows.
+    /// sums that the workers computed over their initial rows.
     async fn shuffle(&mut self, request: TrainRequest) -> Result<(Vec<u32>, Vec<ReductionNode<Vec<f64>>>), TrainError> {
         let mut items = vec![0u32; usize::from(VIRTUAL_WORKERS)];
         let mut sums = Vec::new();
@@ -362,7 +362,8 @@ impl<'a> JobContext<'a> {
         Some(LiveComparison::new(live.version, sums)).filter(|comparison| comparison.users > 0.0)
     }
 
-    /// Returns how many evaluated lists contain each item, summed over all workers. `len` is items times cutoffs.
+    /// Returns how many evaluated lists contain each item, summed over all workers. `len` is the number of items times
+    /// the number of cutoffs.
     async fn fetch_exposure_counts(&self, key: SessionKey, len: usize) -> Result<Vec<u32>, TrainError> {
         let mut totals = vec![0u32; len];
         for node in self.plan.assignment.user_nodes() {
@@ -407,7 +408,7 @@ impl<'a> JobContext<'a> {
         trained.trainer.build_global_part(self, &trained.input, last_loss).await
     }
 
-    /// Asks the user workers to look up the global number and the owner of each of their referenced items.
+    /// Asks the user workers to look up the global number and the owner of each item that their users interacted with.
     pub async fn locate_items(&mut self, input: &ShuffledInput) -> Result<(), TrainError> {
         let locate = TrainRequest::LocateItems { key: input.key, items: input.item_counts.clone() };
         self.exchange(&self.plan.assignment.user_nodes(), &locate).await
@@ -491,7 +492,7 @@ impl<'a> JobContext<'a> {
         });
         let (responses, finish_times): (Vec<_>, Vec<Duration>) = try_join_all(calls).await?.into_iter().unzip();
 
-        // Every worker is idle from its own response until the slowest worker's.
+        // Each worker is idle from the time of its own response until the slowest worker responds.
         let slowest = finish_times.iter().max().copied().unwrap_or_default();
         self.add_waited(finish_times.iter().map(|finished_at| slowest.saturating_sub(*finished_at)).sum());
         Ok(responses)

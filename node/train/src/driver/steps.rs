@@ -1,4 +1,4 @@
-//! Numbers the steps of a job for progress reports, such as "step 2 of 6". Pure.
+//! Numbers the steps of a job for progress reports, such as "step 2 of 6". It does no I/O.
 //!
 //! A job loads the interactions, trains each of its models on the holdout split, trains a ranker if it combines several
 //! models, evaluates, trains each model on all data, and publishes. Steps that its settings do not need get no number.
@@ -28,7 +28,7 @@ enum JobStep {
 /// The position of a step in its job, and its description for users.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct NumberedStep {
-    /// Counted from 1.
+    /// The step's number, counted from 1.
     pub(super) number: u32,
     pub(super) step_count: u32,
     pub(super) activity: String,

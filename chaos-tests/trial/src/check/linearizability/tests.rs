@@ -119,8 +119,8 @@ fn the_event_count_includes_every_acked_event_once() {
         })
     };
     assert!(verdict_for_count(2).is_pass() && verdict_for_count(3).is_pass());
-    assert_eq!(violation_kinds(&verdict_for_count(1)), ["not linearizable"], "an acked event is not counted");
-    assert_eq!(violation_kinds(&verdict_for_count(4)), ["not linearizable"], "an event is counted twice");
+    assert_eq!(violation_kinds(&verdict_for_count(1)), ["not linearizable"], "a count that misses an acknowledged event should be a violation");
+    assert_eq!(violation_kinds(&verdict_for_count(4)), ["not linearizable"], "a count that includes an event twice should be a violation");
 }
 
 #[test]
@@ -264,7 +264,7 @@ fn is_linearizable_by_search(calls: &[ThreadCall]) -> bool {
     match search(&RegisterSpec::default(), &object_calls, &mut 1_000_000) {
         LinearizationResult::Linearizable => true,
         LinearizationResult::Violation(_) => false,
-        LinearizationResult::BudgetExhausted => panic!("so few calls are decided: {calls:?}"),
+        LinearizationResult::BudgetExhausted => panic!("the search should reach a verdict on so few calls: {calls:?}"),
     }
 }
 
@@ -285,5 +285,5 @@ fn the_generated_calls_include_both_linearizable_and_non_linearizable_cases() {
         let calls = thread_calls().new_tree(&mut runner).unwrap().current();
         verdict_counts[usize::from(is_linearizable_by_stateright(&calls))] += 1;
     }
-    assert!(verdict_counts.iter().all(|count| *count > 50), "linear and not: {verdict_counts:?}");
+    assert!(verdict_counts.iter().all(|count| *count > 50), "too few histories were linearizable, or too few were not: {verdict_counts:?}");
 }

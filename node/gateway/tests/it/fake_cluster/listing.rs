@@ -15,7 +15,7 @@ impl FakeClusterState {
         all_entries: impl Iterator<Item = (&'a str, T)>,
     ) -> ShardPage<T> {
         let slots = self.metadata.shards[&request.shard].slots;
-        assert!(slots.contains(request.from.slot), "the position is in another shard");
+        assert!(slots.contains(request.from.slot), "the request starts at a slot of another shard");
         let hasher = SlotHasher::new(&PLACEMENT_KEY);
         let mut ordered = BTreeMap::new();
         for (id, entry) in all_entries {

@@ -1,4 +1,4 @@
-//! Puts every scenario file into the program, so that it needs no source tree where it runs.
+//! Embeds every scenario file in the program, so that it can run without the source tree.
 
 use std::fmt::Write;
 use std::path::{Path, PathBuf};

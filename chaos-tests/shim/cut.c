@@ -1,5 +1,7 @@
-/* Ends a file system as a power cut does: what is neither synced nor written back is gone at the next mount (FS_IOC_SHUTDOWN without a
- * flush of its log, as xfstests' `godown` does). Argument: a directory on it. */
+/* Simulates a power loss on one file system. Data that was neither synced nor written back is missing at the next
+ * mount. It uses the ioctl FS_IOC_SHUTDOWN without flushing the file system's log, as `godown` of xfstests does.
+ *
+ * Usage: cut DIRECTORY, where DIRECTORY is on the file system to shut down. */
 #include <fcntl.h>
 #include <stdint.h>
 #include <stdio.h>

@@ -1,8 +1,13 @@
-/* Carries packets between network namespaces late, twice or out of turn: what netem does where a kernel has it.
+/* A proxy that delays, duplicates and reorders packets between network namespaces. It replaces netem, which many
+ * kernels lack.
  *
- * Arguments: NAMESPACE-FILE ADDRESS, a pair a member. In each namespace it opens a TUN device `lag`; routes lead packets into it. On its
- * standard input come whole sets of rules, a line each (`FROM TO delay_us jitter_us reorder% duplicate%`), ended by a line `.`; it
- * answers `ok`, how many packets came twice, and how many overtook others. It ends with its standard input. The draws are of a fixed seed. */
+ * Usage: lag NAMESPACE-FILE ADDRESS ..., with one such pair for each cluster member. The proxy opens a TUN device named
+ * `lag` in each namespace, and the caller adds the routes that send packets to that device.
+ *
+ * Rules are read from standard input, one for each line, as `FROM TO delay_us jitter_us reorder% duplicate%`. A line
+ * with a single `.` makes the rules before it replace all earlier ones. The proxy then prints `ok`, followed by the
+ * numbers of packets that it has duplicated and reordered so far. It exits when its standard input is closed. Its
+ * random numbers come from a fixed seed. */
 #define _GNU_SOURCE
 #include <arpa/inet.h>
 #include <errno.h>
@@ -21,7 +26,7 @@
 
 #define MEMBERS 64
 #define RULES (MEMBERS * MEMBERS)
-#define WAITING 65536 /* packets; more are dropped, as a full queue does */
+#define WAITING 65536 /* The maximum number of delayed packets. Further ones are dropped. */
 
 struct member { int fd; uint32_t address; };
 struct rule { uint32_t from, to; int64_t delay, jitter, last; unsigned reorder, duplicate; };
@@ -42,7 +47,8 @@ static int64_t now_us(void)
 	return now.tv_sec * 1000000ll + now.tv_nsec / 1000;
 }
 
-static uint64_t draw(void) /* xorshift64* (Vigna 2016) */
+/* Returns the next random number of a xorshift64* generator (Vigna 2016). */
+static uint64_t draw(void)
 {
 	state ^= state >> 12;
 	state ^= state << 25;
@@ -55,6 +61,7 @@ static int is_sooner(const struct packet *a, const struct packet *b)
 	return a->due != b->due ? a->due < b->due : a->order < b->order;
 }
 
+/* Adds a packet to the binary min-heap, which is ordered by delivery time and then by arrival. */
 static void push(struct packet *packet)
 {
 	size_t at = waiting++;
@@ -63,6 +70,7 @@ static void push(struct packet *packet)
 	heap[at] = packet;
 }
 
+/* Removes and returns the packet that is due first. The heap must not be empty. */
 static struct packet *pop(void)
 {
 	struct packet *first = heap[0], *last = heap[--waiting];
@@ -79,6 +87,7 @@ static struct packet *pop(void)
 	return first;
 }
 
+/* Schedules a copy of a packet to be written to `fd` at the time `due`, or drops it if the queue is full. */
 static void enqueue(int fd, const char *bytes, size_t length, int64_t due)
 {
 	struct packet *packet = waiting < WAITING ? malloc(sizeof *packet + length) : NULL;
@@ -92,6 +101,8 @@ static void enqueue(int fd, const char *bytes, size_t length, int64_t due)
 	push(packet);
 }
 
+/* Schedules an IPv4 packet according to the rule for its source and destination. A reordered packet skips the delay
+ * and so overtakes the queued ones. Jitter alone never changes the order. */
 static void carry(const char *bytes, size_t length)
 {
 	uint32_t from, to;
@@ -131,6 +142,7 @@ static void say_ok(void)
 	fflush(stdout);
 }
 
+/* Parses one input line: either a rule, or the `.` that activates the rules read so far. */
 static void rule_of(const char *line)
 {
 	char from[64], to[64];
@@ -154,6 +166,7 @@ static void rule_of(const char *line)
 	fresh_count++;
 }
 
+/* Reads the available standard input and handles each complete line. Exits when the input is closed. */
 static void listen_to_rules(void)
 {
 	static char text[1 << 16];
@@ -173,6 +186,7 @@ static void listen_to_rules(void)
 	memmove(text, line, length);
 }
 
+/* Enters a network namespace, creates the TUN device there, and registers it for the member at `address`. */
 static void open_device(const char *namespace, const char *address)
 {
 	struct ifreq wish = { .ifr_name = "lag", .ifr_flags = IFF_TUN | IFF_NO_PI };
@@ -215,7 +229,7 @@ int main(int count, char **arguments)
 		}
 		while (waiting && heap[0]->due <= now_us()) {
 			struct packet *packet = pop();
-			/* A receiver that is full or down loses it, as a wire does. */
+			/* A failed write drops the packet, as a real network does when the receiver is down. */
 			ssize_t sent = write(packet->fd, packet->bytes, packet->length);
 			(void)sent;
 			free(packet);

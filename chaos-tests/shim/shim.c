@@ -1,5 +1,8 @@
-/* Preloaded into a member: its wall clock may jump and drift, its syncs may be slow or fail. What is wrong lies in a small file that the
- * lab writes and this maps (DOCENT_SHIM names it); the layout is `lab/shim.rs`'s. The monotonic clock stays true. */
+/* A library that is preloaded into a cluster member to inject faults: the wall clock can jump and drift, and syncs can
+ * be slow or fail. The monotonic clock is not affected.
+ *
+ * The test writes the active faults to a small file, which this library maps into memory. The environment variable
+ * DOCENT_SHIM names that file. Its layout, `struct controls`, must match `src/test_cluster/shim.rs`. */
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <errno.h>
@@ -13,16 +16,17 @@
 #include <unistd.h>
 
 struct controls {
-	int64_t clock_offset_ns; /* added to the wall clock */
-	int64_t clock_drift_ppm; /* since this moment of the monotonic clock: */
-	int64_t clock_drift_from_ns;
-	int64_t sync_delay_us;
-	int64_t sync_errno; /* 0: none */
-	int64_t syncs_failed; /* counted here */
+	int64_t clock_offset_ns; /* The offset that is added to the wall clock. */
+	int64_t clock_drift_ppm; /* How much faster the wall clock runs, in parts per million. */
+	int64_t clock_drift_from_ns; /* The start of the drift, on the monotonic clock. */
+	int64_t sync_delay_us; /* The delay that is added to each sync. */
+	int64_t sync_errno; /* The error with which syncs fail, or 0 if they succeed. */
+	int64_t syncs_failed; /* The number of injected sync failures. This library increments it. */
 };
 
 static volatile struct controls *controls;
 
+/* Maps the control file when the library is loaded. Without that file, no fault is injected. */
 __attribute__((constructor)) static void begin(void)
 {
 	const char *path = getenv("DOCENT_SHIM");
@@ -79,6 +83,7 @@ time_t time(time_t *to)
 	return now.tv_sec;
 }
 
+/* Makes the system call `call` (fsync or fdatasync) after the injected delay, or fails with the injected error. */
 static int sync_with(long call, int fd)
 {
 	if (controls && controls->sync_delay_us > 0) {

@@ -103,7 +103,7 @@ impl AckedEvents {
         self.acked.len()
     }
 
-    /// Checks an export for missing acked events, duplicates, and events that were never sent.
+    /// Checks an export for missing acknowledged events, duplicates, and events that were never sent.
     pub fn violations(&self, exported: impl Iterator<Item = Value>) -> Vec<String> {
         let mut counts: BTreeMap<String, u32> = BTreeMap::new();
         for event in exported {

@@ -13,7 +13,7 @@ const DEADLINE_MS: u32 = 25_000;
 /// Time limit for counts and versions to reach every node.
 const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(60);
 const QUERIES_PER_BATCH: usize = 25;
-/// Keeps a request with the longest attributes below 8 MiB.
+/// The number of users or items in each `PUT` request. It keeps a request with the longest attributes below 8 MiB.
 const OBJECTS_PER_PUT: usize = 1_000;
 
 /// An event of type `like`.
@@ -306,7 +306,7 @@ mod tests {
 
     #[test]
     fn the_hour_and_weekday_of_an_event_are_in_utc() {
-        // 2023-11-14T22:13:20Z
+        // This timestamp is 2023-11-14T22:13:20Z.
         let event =
             CorpusEvent { user: 0, item: 0, time_ms: 1_700_000_000_000, context: vec![("device", "tv".to_owned())] };
         assert_eq!(event.context_with_clock(), json!({ "device": "tv", "hour": "22", "weekday": "tuesday" }));

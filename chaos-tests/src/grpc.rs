@@ -20,7 +20,7 @@ static RUNTIME: LazyLock<std::io::Result<Runtime>> =
 ///
 /// A client with one address makes exactly one attempt for each call, so its caller sees the outcome of every attempt.
 pub struct BlockingClient {
-    /// Each of these has its own connection to every node.
+    /// The underlying clients. Each has its own connection to every node.
     clients: Result<Vec<ClusterClient>, AddressError>,
     call_count: AtomicUsize,
 }

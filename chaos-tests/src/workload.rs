@@ -27,7 +27,7 @@ use std::time::{Duration, Instant};
 /// The maximum number of reads, and separately of writes, in flight. At the default rates this covers three seconds in
 /// which no shard has a leader, with a margin.
 const MAX_CONCURRENT_REQUESTS: usize = 320;
-/// The maximum number of the crawler's queries in flight.
+/// The maximum number of queries in flight for the crawler, which is a simulated user with a very long history.
 const MAX_CONCURRENT_CRAWLS: usize = 16;
 /// The pause before an unacknowledged event is sent again.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -58,9 +58,9 @@ pub struct WorkloadRunner<'a> {
     next_client_id: AtomicU32,
     write_pacer: RequestPacer,
     read_pacer: RequestPacer,
-    /// Queries for the workload's crawler.
+    /// Paces the queries for the crawler, which is a simulated user with a very long history.
     crawl_pacer: RequestPacer,
-    /// The time of each group's latest acked event, in microseconds since the start of the run.
+    /// The time of each group's latest acknowledged event, in microseconds since the start of the run.
     last_ack_us: Mutex<BTreeMap<GroupName, u64>>,
 }
 
@@ -236,7 +236,7 @@ impl<'a> WorkloadRunner<'a> {
         }
     }
 
-    /// Follows a write acked by one node with an immediate query through the next node.
+    /// Follows a write acknowledged by one node with an immediate query through the next node.
     fn query_after_write(&self, number: usize, acked: &ClientCall) {
         let user = acked
             .user()

@@ -302,7 +302,8 @@ pub(crate) async fn advance_join(group: &RaftGroup, new_member: RaftMember, time
 
 /// Derives the replica id for a new data directory. Its last two decimal digits are the coordinator's id.
 pub(crate) fn new_replica_id(coordinator: u64, random: [u8; 4]) -> u64 {
-    /// Large enough to make collisions unlikely, and small enough that the id fits in 32 bits.
+    /// The number of possible random values. It is large enough to make collisions unlikely, and small enough that the
+    /// id fits in 32 bits.
     const DRAWS: u64 = 1 << 25;
     coordinator + 100 * (1 + u64::from(u32::from_le_bytes(random)) % DRAWS)
 }

@@ -1,4 +1,5 @@
-//! The leader's observations since its election: last contacts and waiting times. Pure: the time is always passed in.
+//! The observations that the coordinators' leader has made since its election, such as the last contact with each
+//! member. This module reads no clock: the time is always passed in.
 //!
 //! Nothing here is replicated. A new leader starts with no observations and gives every member a full timeout.
 

@@ -1,4 +1,4 @@
-//! The filter language: parsing, and evaluating what was parsed on an item.
+//! Fuzzes the filter language: parses an expression, and evaluates it on an item.
 
 use docent_steering::filter::ItemFilter;
 use docent_steering::grammar::{ParseContext, combine_conjuncts, parse};
@@ -38,7 +38,8 @@ pub(crate) fn run(input: &[u8]) {
     assert_eq!(on_shard.allows(&ITEM, 1.0), is_allowed);
     assert_eq!((!filter).allows(&ITEM, 1.0), !is_allowed);
 
-    // An explanation quotes each conjunct, so its text must mean the same by itself.
+    // An explanation quotes each conjunct (top-level `and` term), so the quoted text must parse to the same expression
+    // on its own.
     for conjunct in &parsed.conjuncts {
         let alone = parse(&conjunct.text, context).expect("a conjunct is a filter");
         assert_eq!(combine_conjuncts(&alone.conjuncts).allows(&ITEM, 1.0), conjunct.filter.allows(&ITEM, 1.0));

@@ -1,4 +1,4 @@
-//! The readers of `docent import` for CSV and JSON lines. The first line of an input names the reader.
+//! Fuzzes the readers of `docent import` for CSV and JSON lines. The first line of an input names the reader.
 
 use crate::choose_parser;
 use docent_ingest::Result;
@@ -11,7 +11,8 @@ use docent_ingest::row::ImportSource;
 use docent_ingest::time::TimestampParser;
 use std::io::Write;
 
-/// The first bytes of gzip, zstd and Parquet. Libraries unpack these, and their cost follows the unpacked size.
+/// The magic bytes of gzip, zstd and Parquet. Libraries decompress such input, at a cost that depends on the
+/// decompressed size and not on the input's length.
 const COMPRESSED_MAGICS: [&[u8]; 3] = [b"\x1f\x8b", b"\x28\xb5\x2f\xfd", b"PAR1"];
 
 pub(crate) fn run(input: &[u8]) {

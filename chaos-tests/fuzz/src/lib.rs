@@ -22,7 +22,7 @@ pub struct FuzzTarget {
 /// All fuzz targets. The factors allow for the most compact input: a one-byte CSV field becomes a 24-byte
 /// `String`, and a vector needs three times its size while it doubles.
 pub const TARGETS: [FuzzTarget; 5] = [
-    // This one also checks the much tighter bound that the gateway reserves for each request.
+    // This target also checks the much tighter memory bound that the gateway reserves for each request.
     FuzzTarget { name: "request", run: request::run, base_bytes: 64 << 10, bytes_per_input_byte: 1_024 },
     FuzzTarget { name: "filter", run: filter::run, base_bytes: 64 << 10, bytes_per_input_byte: 512 },
     FuzzTarget { name: "token", run: token::run, base_bytes: 2 << 20, bytes_per_input_byte: 16 },
@@ -54,8 +54,8 @@ fn peak_bytes(work: impl FnOnce()) -> usize {
 /// The length to which [`expand`] repeats a part of an input.
 const REPEATED_BYTES: usize = 16 << 10;
 
-/// Repeats the first part of an input that stands between `<<` and `>>`, with each `$` in it replaced by the number of
-/// the repetition. A fuzzer's inputs are short, while costs that grow faster than the input show only on long ones.
+/// Repeats the first part of an input that is between `<<` and `>>`, with each `$` in it replaced by the number of the
+/// repetition. A fuzzer's inputs are short, while costs that grow faster than the input show only on long ones.
 pub fn expand(input: &[u8]) -> Vec<u8> {
     let Some((before, rest)) = split_at_marker(input, b"<<") else { return input.to_vec() };
     let Some((part, after)) = split_at_marker(rest, b">>") else { return input.to_vec() };

@@ -7,8 +7,8 @@ use nix::sys::resource::{UsageWho, getrusage};
 use nix::sys::time::TimeValLike;
 use std::sync::LazyLock;
 
-/// The processor time that any input may take, and what each of its bytes adds. The build is instrumented and mostly
-/// unoptimised, so these are generous for linear work; quadratic work on a repeated input exceeds them.
+/// The limit on processor time is this base plus an amount for each byte of the input. The build is instrumented and
+/// mostly unoptimised, so these are generous for linear work; quadratic work on a repeated input exceeds them.
 const BASE_MICROSECONDS: i64 = 100_000;
 const MICROSECONDS_PER_BYTE: i64 = 50;
 

@@ -1,4 +1,5 @@
-//! Request bodies, as JSON and as gRPC messages. The first line of an input names the type of the body.
+//! Fuzzes the decoding of request bodies, as JSON and as gRPC messages. The first line of an input names the type of
+//! the body.
 //!
 //! Decoding must stay within a small multiple of the memory that the gateway reserves for it.
 

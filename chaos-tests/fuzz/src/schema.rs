@@ -1,4 +1,5 @@
-//! Schema and scenario files, and the values of declared attributes. The first line of an input names the parser.
+//! Fuzzes the parsers of schema and scenario files, and of the values of declared attributes. The first line of an
+//! input names the parser.
 
 use crate::choose_parser;
 use docent::{scenarios, schema};

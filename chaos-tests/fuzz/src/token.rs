@@ -1,4 +1,5 @@
-//! Cursors, session tokens and join tokens. Whatever is accepted must survive being written and read again.
+//! Fuzzes the parsers of cursors, session tokens and join tokens. Any accepted token must be unchanged after it is
+//! encoded and parsed again.
 //!
 //! The first line of an input names the parser. A cursor or a session is an encoded record, so `cursor-record` and
 //! `session-record` add the version byte and the text encoding, which a fuzzer would rarely get right.

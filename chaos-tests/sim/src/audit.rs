@@ -11,7 +11,7 @@ use docent_types::event::Event;
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use std::time::Duration;
 
-/// Longer than any export takes in a healthy cluster.
+/// The timeout of an export, which is longer than any export takes in a healthy cluster.
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(5);
 const VERIFY_TIMEOUT_MS: u32 = 5_000;
 

@@ -18,9 +18,10 @@ use std::time::Duration;
 
 /// The prefix of the output line on which a child process prints its report as JSON.
 pub const REPORT_LINE_PREFIX: &str = "report ";
-/// The batch size from which the coverage minimums below are enforced. Smaller batches may miss some fault themes.
+/// The number of seeds from which the coverage minimums below are enforced. Smaller batches may miss some fault themes.
 const MIN_SEEDS_FOR_COVERAGE: usize = 24;
-/// Minimum observation counts over all seeds of a batch. A batch that misses one is reported as vacuous.
+/// Minimum observation counts over all seeds of a batch. A batch that misses one is reported as vacuous, which means
+/// that it exercised too little to prove anything.
 const MIN_OBSERVATION_COUNTS: &[(ObservationKind, u64)] = &[
     (ObservationKind::Elections, 20),
     (ObservationKind::SnapshotInstalls, 1),
@@ -55,7 +56,7 @@ const MIN_OBSERVATION_COUNTS: &[(ObservationKind, u64)] = &[
     (ObservationKind::StoredRecommendations, 200),
     (ObservationKind::SnapshotsUnderLoad, 50),
 ];
-/// Minimum fault counts over a batch. They detect a directed schedule whose faults were all skipped.
+/// Minimum fault counts over a batch. They detect a hand-written schedule whose faults were all skipped.
 const MIN_FAULT_COUNTS: &[(FaultKind, u64)] = &[
     (FaultKind::KillPermanently, 1),
     (FaultKind::CopyDisk, 1),

@@ -9,7 +9,7 @@ use docent_trial::schedule::{FaultStep, FaultTrigger, MovePhase};
 use docent_trial::target::FaultTarget;
 use docent_trial::{GroupName, MemberName};
 
-/// Returns the directed schedule of a theme, or `None` if the theme's schedules are generated at random.
+/// Returns the hand-written fault schedule of a theme, or `None` if the theme's schedules are generated at random.
 pub fn steps_for_theme(theme: FaultTheme, seed: u64, topology: &SimTopology) -> Option<Vec<FaultStep>> {
     let mut rng = SimRng::for_purpose(seed, "plot");
     Some(match theme {

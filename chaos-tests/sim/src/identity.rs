@@ -1,7 +1,7 @@
-//! The identity workload: new people keep arriving, each with a few ids of their own, which are merged while events,
-//! opt-outs, blocks, erasures, queries, backups and exports race with the merges.
+//! The identity workload, which tests merges of user ids. It keeps simulating new people with a few ids each, and
+//! merges their ids concurrently with events, opt-outs, blocks, erasures, queries, backups and exports.
 //!
-//! The ids are disjoint from those of [`crate::workload`], whose checkers know nothing of merges.
+//! The ids are disjoint from those of [`crate::workload`], whose checkers do not handle merges.
 
 mod calls;
 mod script;
@@ -28,7 +28,8 @@ use std::time::Duration;
 const ID_PREFIX: &str = "person-";
 /// The mean time between the arrivals of two people, in milliseconds.
 const ARRIVAL_INTERVAL_MS: u64 = 1_500;
-/// Longer than an election and shorter than a gateway's write deadline, so that clients abandon merges in progress.
+/// The timeout of a call. It is longer than an election and shorter than a gateway's write deadline, so that clients
+/// abandon some merges while they are in progress.
 const CALL_TIMEOUT: Duration = Duration::from_secs(4);
 /// The percentage of merges whose client disconnects early. A merge takes only milliseconds, so faults rarely hit one.
 const ABANDONED_MERGES_PERCENT: u8 = 20;
@@ -65,7 +66,8 @@ fn now() -> Duration {
 }
 
 impl IdentityClient {
-    /// Starts new people until the stop flag is set, and then waits for their remaining calls.
+    /// Starts the calls of one simulated person after another until the stop flag is set, and then waits for their
+    /// remaining calls.
     pub async fn run(&self, should_stop: &Cell<bool>) {
         let arrivals = futures::stream::unfold(0, |number| async move {
             let pause_ms = ARRIVAL_INTERVAL_MS / 2 + self.rng.borrow_mut().below(ARRIVAL_INTERVAL_MS);

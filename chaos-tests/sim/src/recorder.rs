@@ -10,7 +10,7 @@ use parking_lot::{Mutex, MutexGuard};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Records author history. Clones append to the same history.
+/// Records the history of a run. Clones append to the same history.
 #[derive(Clone)]
 pub struct HistoryRecorder {
     history: Arc<Mutex<History>>,

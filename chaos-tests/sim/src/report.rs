@@ -32,7 +32,8 @@ pub struct SimReport {
 impl SimReport {
     /// Runs all checkers on the history of a run.
     pub fn from_run(seed: u64, result: &SimResult) -> SimReport {
-        // A single run has to observe very little. The batch enforces coverage minimums over all of its seeds.
+        // The coverage that is required of a single run is low. The batch enforces coverage minimums over all of its
+        // seeds.
         let expect = Expectations { failed_queries_max: u64::MAX, ..Expectations::default() };
         let check_results = check_history(&result.history, &expect);
         SimReport {

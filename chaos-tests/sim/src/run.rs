@@ -166,7 +166,8 @@ impl SimRun {
             nodes: self.cluster.nodes().iter().map(|node| self.cluster.hosts[node].handle.clone()).collect(),
             recorder: self.recorder.clone(),
             rng: RefCell::new(SimRng::for_purpose(seed, name)),
-            // The slow link is sized for replication alone, which backups of whole shards would starve.
+            // Take no backups under load if there is a slow link. Its bandwidth suffices only for replication, which
+            // backups of whole shards would starve.
             takes_snapshots_under_load: self.cluster.topology.slow_link.is_none(),
             ids: RefCell::default(),
         };

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 /// The pause between checks of whether a process has exited.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The state in which our last action left the process.
+/// The state in which the drill's last action left the process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum DrillProcessState {
     Running,

@@ -43,7 +43,7 @@ pub struct DetectionAttempt {
 pub struct DetectionPlan {
     /// The bug's name.
     pub bug: &'static str,
-    /// Tried in order until one catches it.
+    /// The detection methods, which are tried in order until one catches the bug.
     pub attempts: &'static [DetectionAttempt],
     /// The checkers that are expected to catch the bug. A violation from any other checker does not count.
     pub checkers: &'static [CheckerKind],

@@ -24,7 +24,7 @@ pub struct MutationResult {
     pub bug: String,
     /// The detection method that caught the bug or ran as the control. If the bug was not caught, all methods tried.
     pub method: String,
-    /// The checker that caught it.
+    /// The checker that caught the bug.
     pub checker: Option<CheckerKind>,
     /// The first violation found.
     pub evidence: String,

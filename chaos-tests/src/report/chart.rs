@@ -89,7 +89,7 @@ impl ReportCharts {
 enum AxisScale {
     FromZero,
     Percent,
-    /// A logarithmic scale, because latency in an outage can be a thousand times the normal value.
+    /// The axis has a logarithmic scale, because latency in an outage can be a thousand times the normal value.
     Milliseconds,
 }
 

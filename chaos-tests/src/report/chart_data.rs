@@ -1,4 +1,5 @@
-//! Extracts chart data from a history: faults by member, phases, leader changes and curves. Pure, and bounded in size.
+//! Extracts chart data from a history: faults by member, phases, leader changes and curves. It does no I/O, and the
+//! size of its result is bounded.
 
 use crate::percentiles::Percentiles;
 use crate::run::ChaosRun;
@@ -26,7 +27,7 @@ pub(super) struct FaultBar {
     pub(super) from_s: f64,
     /// The time at which the fault ended, in seconds since the start of the run.
     pub(super) until_s: f64,
-    /// Index among the member's overlapping faults, which are drawn one below the other.
+    /// The index of this fault among the member's overlapping faults, which are drawn one below the other.
     pub(super) lane: usize,
 }
 

@@ -20,9 +20,9 @@ const CLIENT_TIMEOUT: Duration = Duration::from_secs(12);
 #[derive(Clone, Copy, Debug)]
 struct FaultWindow {
     from_us: u64,
-    /// The time the gateway was healthy again.
+    /// The time at which the gateway was healthy again, or `None` if it is not yet.
     until_us: Option<u64>,
-    /// The fault has been undone, so the gateway's health is being polled.
+    /// Whether the fault has been undone. The gateway's health is then polled until it recovers.
     is_undone: bool,
 }
 

@@ -1,5 +1,5 @@
 //! Computes a report's statistics from a history: duration of each fault's impact, failures and coverage, second by
-//! second. Pure.
+//! second. It does no I/O.
 
 use crate::percentiles::Percentiles;
 use docent_trial::history::{
@@ -42,7 +42,7 @@ pub struct RunMetrics {
     pub notes: Vec<String>,
 }
 
-/// Latencies of a phase, in milliseconds.
+/// The query latencies of one phase, in milliseconds.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct PhaseLatency {
     pub phase: RunPhase,
@@ -60,7 +60,7 @@ pub struct FaultImpact {
     pub at_s: f64,
     /// The fault in its text form.
     pub fault: String,
-    /// The outcome of injecting it.
+    /// The outcome of injecting the fault.
     pub applied: String,
     /// Whether this entry undoes an earlier fault.
     pub is_end: bool,
@@ -77,7 +77,7 @@ pub struct FaultImpact {
 /// Statistics for one second of the run.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct PerSecondMetrics {
-    /// Offset from the start of the run.
+    /// The start of this second, in seconds since the start of the run.
     pub at_s: u64,
     /// The number of successful queries.
     pub queries: u64,

@@ -8,15 +8,16 @@ use std::sync::OnceLock;
 /// The facilities that this machine supports. Each field is `Ok`, or holds the reason why the facility is unavailable.
 #[derive(Clone, Debug)]
 pub struct HostCapabilities {
-    /// Network namespaces with a bridge and nftables: partitions, loss, bandwidth, resets.
+    /// Network namespaces with a bridge and nftables, which are needed for partitions, packet loss, bandwidth limits
+    /// and connection resets.
     pub network: Result<(), String>,
-    /// TUN devices: delay, jitter, reordering, duplicates.
+    /// TUN devices, which are needed to delay, reorder and duplicate packets.
     pub packet_delay: Result<(), String>,
-    /// Loop disks: power loss, full and read-only disks.
+    /// Loop devices, which are needed for power loss and for full and read-only disks.
     pub disks: Result<(), String>,
-    /// A preloaded library: clocks, slow and failing syncs.
+    /// Preloading a library, which is needed for clock faults and for slow and failing syncs.
     pub shim: Result<(), String>,
-    /// Cgroups: CPU and memory limits.
+    /// Cgroups, which are needed for CPU and memory limits.
     pub cgroups: Result<(), String>,
 }
 

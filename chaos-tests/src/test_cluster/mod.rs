@@ -139,7 +139,8 @@ pub fn docent_binary() -> Result<PathBuf> {
     })
 }
 
-/// Takes the lock on what exists once on a machine: fixed ports, network namespaces and mounts. Waits until it is free.
+/// Takes the lock on the resources that all tests on a machine share: fixed ports, network namespaces and mounts. Waits
+/// until it is free.
 ///
 /// A cluster with namespaces or disks takes this lock itself, so its caller must not hold it. A cluster on loopback
 /// ignores it.

@@ -8,7 +8,8 @@ use anyhow::{Result, bail};
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::ops::Range;
 
-/// Below the ports that the kernel gives to outgoing connections, and apart from those of the tests of `docent up`.
+/// The ports to choose from. They are below those that the kernel assigns to outgoing connections, and do not overlap
+/// those of the `docent up` tests.
 const PORT_RANGE: Range<u16> = 20_000..27_000;
 
 /// The ports of one cluster. No other `PortReservations` on this machine gets them until this one is dropped.

@@ -45,7 +45,7 @@ pub fn unavailable_reason() -> Option<String> {
         let mut date = Command::new("date");
         shim.preload_into(&mut date);
         let year: i32 = String::from_utf8(date.arg("+%Y").output()?.stdout)?.trim().parse()?;
-        // 10^12 ms are 31.7 years.
+        // An offset of 10^12 ms is 31.7 years.
         ensure!(year < 2010, "the preloaded library has no effect on the clock");
         Ok(())
     });

@@ -1,5 +1,5 @@
-//! Models learn the feedback that users gave: the latest event on an item counts, a dislike is not a like, and the
-//! schema defines both.
+//! Tests that models learn the feedback that users gave: the latest event on an item counts, a dislike is not a like,
+//! and the schema defines both.
 
 use crate::support::start_cluster;
 use docent_chaos::client::NodeClient;

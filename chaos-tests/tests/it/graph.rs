@@ -69,7 +69,7 @@ pub(crate) fn histories(cluster: &TestCluster) -> Result<BTreeMap<String, Refere
 /// The parameters of a weight formula.
 #[derive(Clone, Copy)]
 pub(crate) struct GraphFormula {
-    /// Exponents of users, sources and targets, the power, and exponents of the masses of sources and targets.
+    /// The exponents `a`, `b`, `c`, `s`, `e` and `f` of the weight formula; see `weights`.
     pub(crate) exponents: [f64; 6],
     pub(crate) idf_power: f64,
     pub(crate) norm: GraphNormalization,
@@ -82,7 +82,7 @@ pub(crate) enum GraphNormalization {
     Length(f64),
 }
 
-/// Uses non-default exponents.
+/// A formula with non-default exponents.
 const PLAIN: GraphFormula =
     GraphFormula { exponents: [0.5, 0.75, 0.25, 1.25, 0.5, 0.25], idf_power: 0.0, norm: GraphNormalization::Positives };
 const TF_IDF: GraphFormula =

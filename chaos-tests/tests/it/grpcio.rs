@@ -118,7 +118,7 @@ fn a_stock_client_sees_no_error_in_a_rolling_restart_and_loses_only_calls_in_fli
     let failures: Vec<Value> = serde_json::from_value(python.execute("settle")).unwrap();
     println!("kill: {} errors", failures.len());
     let in_flight = failures[0]["in_flight"].as_array().unwrap();
-    // Round robin gave that node every third call.
+    // Round-robin balancing sent every third call to the killed node.
     let round_robin_slot = |failure: &Value| failure["number"].as_u64().unwrap() % 3;
     for failure in &failures {
         let was_on_killed_node =

@@ -156,7 +156,7 @@ fn packet_loss_and_rate_limits_match_their_settings() {
         .set_rules(NetworkRules { loss_percent: [((a.address, b.address), 30)].into(), ..NetworkRules::default() })
         .unwrap();
     let lost = 3_000 - send_packets(a, b, 3_000).len();
-    // Six standard deviations of a binomial distribution: 6 * sqrt(3000 * 0.3 * 0.7) = 151.
+    // The allowed range is six standard deviations of a binomial distribution: 6 * sqrt(3000 * 0.3 * 0.7) = 151.
     assert!((749..=1_051).contains(&lost), "{lost} of 3000 packets were lost, but the loss rate is 30 %");
     network.set_rules(NetworkRules { rate_limits: [(a.address, 50)].into(), ..NetworkRules::default() }).unwrap();
     let arrived = send_packets(a, b, 3_000).len();
@@ -185,7 +185,7 @@ fn delayed_packets_are_reordered_and_duplicated_only_on_request() {
     assert!(send_packets(b, a, 20).len() == 20);
     set_delay(PacketDelay { delay_ms: 40, reorder_percent: 25, duplicate_percent: 25, ..PacketDelay::default() });
     let mixed = send_packets(a, b, 400);
-    // Six standard deviations: 6 * sqrt(400 * 0.25 * 0.75) = 52.
+    // The allowed range is six standard deviations: 6 * sqrt(400 * 0.25 * 0.75) = 52.
     assert!(
         (448..=552).contains(&mixed.len()),
         "{} packets arrived, but a quarter of 400 should be duplicated",

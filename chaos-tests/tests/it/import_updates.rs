@@ -1,4 +1,5 @@
-//! Imports of items and users change only what their files mention, keep the meaning of values, and can be undone.
+//! Tests that imports of items and users change only what their files mention, keep the meaning of values, and can be
+//! undone.
 
 use crate::importing::run;
 use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};

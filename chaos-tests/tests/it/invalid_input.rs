@@ -1,4 +1,5 @@
-//! Invalid input gets the documented status and a clear error that names the field, and is never partially applied.
+//! Tests that invalid input gets the documented status and a clear error that names the field, and is never partially
+//! applied.
 
 use crate::support::start_single_node;
 use docent_chaos::client::NodeClient;

@@ -1,4 +1,4 @@
-//! Requests whose cost could be out of proportion to their size, and filters over values of the wrong type.
+//! Tests requests whose cost could be out of proportion to their size, and filters over values of the wrong type.
 
 use crate::support::{eventually, must};
 use docent_chaos::client::{NodeClient, item_ids};

@@ -1,4 +1,4 @@
-//! Malformed requests are counted once each, and write nothing to the log.
+//! Tests that malformed requests are counted once each, and write nothing to the log.
 
 use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
 use serde_json::json;
@@ -45,7 +45,7 @@ fn malformed_requests_are_counted_and_not_logged() {
     assert_eq!(client.post("/v1/recommend", &json!({ "unknown": 1 })).unwrap().0, 400);
     assert_eq!(client.get("/v1/popular?n=many").unwrap().0, 400);
     send(address, b"NOT HTTP AT ALL, AND LONGER THAN A PREFACE\r\n\r\n");
-    // The last one is counted after its connection has closed.
+    // The last malformed request is counted only after its connection has closed, so poll for it.
     let started = Instant::now();
     while unparsed("invalid") < 4.0 && started.elapsed() < Duration::from_secs(30) {
         std::thread::sleep(Duration::from_millis(20)); // between polls of another process

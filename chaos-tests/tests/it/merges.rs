@@ -1,4 +1,4 @@
-//! Merges on a real cluster, together with opt-outs, erasure, backups, exports and crashes.
+//! Tests merges on a real cluster, together with opt-outs, erasure, backups, exports and crashes.
 
 use crate::support::must;
 use docent_chaos::client::NodeClient;

@@ -1,4 +1,4 @@
-//! Every command of docs/operations.md is run against a cluster of four nodes, in the document's order.
+//! Runs every command of `docs/operations.md` against a cluster of four nodes, in the document's order.
 
 use docent_chaos::docs::{code_block, code_blocks};
 use docent_chaos::gateway_pool::GatewayPool;
@@ -28,9 +28,9 @@ const GUIDE_STEPS: &[(&str, &[&str])] = &[
 const SKIPPED: &[(&str, &str)] = &[
     (
         "docent recover --coordinator coordinator.toml --accept-loss",
-        "coordinator/tests/it/replaced.rs loses two of three",
+        "needs two lost coordinators; coordinator/tests/it/replaced.rs tests that recovery",
     ),
-    ("docent up --from-backup backups/nightly", "a second cluster: tests/it/backup.rs"),
+    ("docent up --from-backup backups/nightly", "starts a second cluster; backup.rs tests restoring"),
     ("docent backup restore backups/nightly", "tests/it/backup.rs restores into one and five nodes"),
 ];
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);

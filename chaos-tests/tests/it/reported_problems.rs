@@ -1,6 +1,6 @@
-//! Problems that users of other recommenders reported publicly, each reproduced with a small dataset of our own. Each
-//! comment cites a report and describes the problem or use case. Problems with imports, concurrent updates, feedback
-//! and popularity are covered by the test modules for those topics.
+//! Tests problems that users of other recommenders reported publicly. Each is reproduced with a small invented dataset.
+//! Each comment cites a report and describes the problem or use case. Problems with imports, concurrent updates,
+//! feedback and popularity are covered by the test modules for those topics.
 
 use crate::support::start_cluster;
 use docent_chaos::client::{NodeClient, item_ids};

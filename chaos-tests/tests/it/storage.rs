@@ -86,7 +86,7 @@ fn under_load(
 /// Waits until `events` more events have been acknowledged.
 fn wait_for_more_acks(traffic: &TrafficGenerator<'_>, events: usize, cluster: &TestCluster) {
     let wanted = traffic.acked_events().acked_count() + events;
-    wait_until("further acks", cluster, || traffic.acked_events().acked_count() >= wanted);
+    wait_until("more acknowledged events", cluster, || traffic.acked_events().acked_count() >= wanted);
 }
 
 fn seed(cluster: &TestCluster) {
@@ -97,7 +97,7 @@ fn seed(cluster: &TestCluster) {
 fn wait_until_caught_up(cluster: &TestCluster) {
     let others: Vec<GaugesByGroup> =
         (0..VICTIM).map(|index| leaders::fetch_replica_gauges(&cluster.client(index)).unwrap()).collect();
-    wait_until("catching up", cluster, || {
+    wait_until("the faulted node to catch up", cluster, || {
         leaders::fetch_replica_gauges(&cluster.client(VICTIM)).is_ok_and(|own| leaders::has_caught_up(&own, &others))
     });
 }
@@ -178,7 +178,7 @@ fn a_node_with_a_full_disk_gives_up_leadership_serves_reads_and_recovers() {
     // First the disk is nearly full, so the node can transfer its leaderships before it has to reject writes. Then the
     // disk fills completely, without warning.
     for (name, left) in [("full", 40 * MIB), ("brimful", 0)] {
-        wait_until("leaderships of the victim", &cluster, || victim_leader_count(&cluster) > 0);
+        wait_until("the faulted node to lead a shard", &cluster, || victim_leader_count(&cluster) > 0);
         let pid = cluster.nodes[VICTIM].pid();
         under_load(&mut cluster, name, |cluster, traffic| {
             disk.fill_leaving(left).unwrap();
@@ -226,7 +226,7 @@ fn when_all_disks_are_full_writes_get_a_clear_error_and_reads_succeed() {
         assert_eq!(response["items"].as_array().unwrap().len(), 10);
     }
     disks.iter().for_each(|disk| disk.remove_filler().unwrap());
-    wait_until("an ack", &cluster, || {
+    wait_until("an acknowledged write", &cluster, || {
         number += 1;
         traffic.acked_events().send(&cluster.client(1), &[event(number)]).is_ok()
     });

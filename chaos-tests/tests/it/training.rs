@@ -249,7 +249,7 @@ fn train_and_count_reads(cluster: &TestCluster) -> CountedJob {
     }
 }
 
-/// Settings of jobs that pass many barriers, so that they can be interrupted halfway.
+/// Settings of jobs with many training steps, so that they can be interrupted halfway.
 const LONG_JOB_SETTINGS: [&str; 3] = [
     r#"{ "dim": 32, "epochs": 40, "holdout": 0.0 }"#,
     r#"{ "algorithm": "softmax", "dim": 16, "epochs": 8, "batch": 4096, "negatives": 128, "holdout": 0.0 }"#,
@@ -258,7 +258,7 @@ const LONG_JOB_SETTINGS: [&str; 3] = [
 
 #[test]
 fn a_job_whose_driver_is_killed_resumes_and_gives_the_same_model() {
-    // Checkpoint at every barrier, so that progress survives the driver's crash however fast the machine is.
+    // Save a checkpoint after every step, so that progress survives the driver's crash however fast the machine is.
     let node_settings = "[train]\ncheckpoint_interval_ms = 0\n".to_owned();
     let mut cluster =
         TestCluster::start(&TestClusterOptions { coordinators: 1, node_settings, ..TestClusterOptions::default() })

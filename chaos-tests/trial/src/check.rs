@@ -31,7 +31,7 @@ use std::fmt;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Violation {
-    /// A short name of its kind: `lost`, `duplicated`, `phantom`, ...
+    /// A short name for the kind of violation, such as `lost`, `duplicated` or `phantom`.
     pub kind: String,
     /// A human-readable description, with ids and times.
     pub message: String,
@@ -63,7 +63,7 @@ pub enum CheckVerdict {
     Unknown { reason: String },
     /// The history contains nothing for this checker to check.
     NotApplicable {
-        /// The missing precondition.
+        /// What the history lacks for this checker to apply.
         reason: String,
     },
 }

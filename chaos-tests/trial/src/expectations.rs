@@ -23,7 +23,8 @@ named! {
         Consent = "consent",
         /// Consent, blocks, events, stored recommendations and erasures hold under all ids of a merged person.
         Merges = "merges",
-        /// A backup or export under load has every acked event once, and no half-done merge or erasure.
+        /// A backup or export that is taken under load contains every acknowledged event once, and no half-finished
+        /// merge or erasure.
         Backups = "backups",
         /// Each term has at most one leader, logs match, leaders have all committed entries, and the commit index never
         /// decreases.
@@ -52,9 +53,9 @@ pub struct Expectations {
     /// If true, all replica moves must have finished by the end of the run.
     pub moves_must_finish: bool,
     pub checkers: Vec<CheckerKind>,
-    /// Minimum counts of observed events. A run below them is vacuous and fails.
+    /// Minimum counts of observed events. A run with fewer has exercised too little to prove anything, and fails.
     pub observations: BTreeMap<ObservationKind, u64>,
-    /// Minimum counts of injected faults. A run below them is vacuous and fails.
+    /// Minimum counts of injected faults. A run with fewer has exercised too little to prove anything, and fails.
     pub faults: BTreeMap<FaultKind, u64>,
     /// Substrings of log lines that are expected in this scenario, in addition to those that its faults explain.
     pub logs: Vec<String>,

@@ -224,7 +224,7 @@ pub enum Fault {
     OneWay {
         /// The senders whose packets are dropped.
         from: FaultTarget,
-        /// The receivers that miss them.
+        /// The receivers that do not get those packets.
         to: FaultTarget,
     },
     Bridge {

@@ -12,7 +12,7 @@ pub struct MatrixRow {
     pub description: &'static str,
     /// The backends on which the scenario is required.
     pub backends: &'static [BackendKind],
-    /// The feature that Docent lacks for it, if any.
+    /// The feature that the scenario needs and Docent lacks, if any.
     pub missing_feature: Option<&'static str>,
 }
 
@@ -59,8 +59,8 @@ pub const MATRIX: &[MatrixRow] = &[
     row("replace", "a dead node is replaced", SIM_AND_LOCAL),
     row("shard-move-and-return", "a shard moves from A to B and back to A", SIM_AND_LOCAL),
     row("move-kill-begun-coordinator", "the coordinator leader dies when a move begins", SIM_AND_LOCAL),
-    row("move-kill-begun-source", "a move's source dies when it begins", SIM_AND_LOCAL),
-    row("move-kill-begun-target", "a move's target dies when it begins", SIM_AND_LOCAL),
+    row("move-kill-begun-source", "a move's source node dies when the move begins", SIM_AND_LOCAL),
+    row("move-kill-begun-target", "a move's target node dies when the move begins", SIM_AND_LOCAL),
     row("move-kill-learner-coordinator", "the coordinator leader dies while the learner catches up", SIM_AND_LOCAL),
     row("move-kill-learner-source", "a move's source dies while the learner catches up", SIM_AND_LOCAL),
     row("move-kill-learner-target", "a move's target dies while it catches up", SIM_AND_LOCAL),
@@ -79,9 +79,9 @@ pub const MATRIX: &[MatrixRow] = &[
     ),
     row("training-network-cut", "a training worker is partitioned from the cluster", LOCAL_ONLY),
     row("activations-under-load", "model versions are activated repeatedly under load, with kills", SIM_AND_LOCAL),
-    row("opt-out-race", "opt-outs race queries on other gateways", ALL_BACKENDS),
-    row("block-race", "block lists race queries on other gateways", ALL_BACKENDS),
-    row("take-down-race", "take-downs race queries on other gateways", ALL_BACKENDS),
+    row("opt-out-race", "users opt out while other nodes serve their queries", ALL_BACKENDS),
+    row("block-race", "users block items while other nodes serve their queries", ALL_BACKENDS),
+    row("take-down-race", "items are taken down while other nodes serve queries", ALL_BACKENDS),
     row("zone-loss", "every member of a zone is lost", SIM_AND_LOCAL),
     row("permanent-quorum-loss", "a shard permanently loses quorum: the data loss is reported exactly", LOCAL_ONLY),
     row("overload", "open-loop load rises fivefold, and the cluster recovers afterwards", LOCAL_ONLY),

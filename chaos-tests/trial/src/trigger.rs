@@ -11,7 +11,7 @@ named! {
         Begun = "begun",
         /// The new replica is a learner and is catching up.
         Learner = "learner",
-        /// The membership is joint.
+        /// The group is in joint consensus, in which the old and the new voters must both agree.
         Joint = "joint",
         /// The old replica has left the group but has not been deleted yet.
         Leaving = "leaving",

@@ -78,7 +78,7 @@ impl GroupDiskIndex {
     pub(crate) fn first_missing_index(&self) -> Option<u64> {
         let first = self.entries.keys().next().copied()?;
         let start = self.purge.as_ref().map_or(first, |purge| purge.index.saturating_add(1));
-        // No index on disk is `u64::MAX`, so the upper bound excludes nothing.
+        // No entry on disk has the index `u64::MAX`, so the upper bound excludes nothing.
         for (&index, expected) in self.entries.keys().zip(start..u64::MAX) {
             if index != expected {
                 return Some(expected);

@@ -12,7 +12,8 @@ use crate::memory_index::{EntryKey, WrittenEntry};
 use crate::record::{JournalRecordKind, RecordHeader};
 use crate::writer::JournalWriter;
 
-/// The bytes relocated between two batches of writes. This limits the delay for callers to a few milliseconds.
+/// The maximum number of bytes that garbage collection copies between two batches of writes. This limits the delay for
+/// callers to a few milliseconds.
 const MAX_RELOCATION_STEP_BYTES: usize = 512 * 1024;
 
 impl JournalWriter {

@@ -35,7 +35,7 @@ struct JournalInner {
     /// One lock per group, held from updating the memory index until the write is queued, so that memory and disk see
     /// the group's writes in the same order.
     group_locks: Mutex<BTreeMap<GroupId, Arc<Mutex<()>>>>,
-    /// `None` once the journal is closed, or if a [`SteppedWriter`] does the writing.
+    /// The writer's thread. It is `None` once the journal is closed, or if a [`SteppedWriter`] does the writing.
     writer_thread: Mutex<Option<JoinHandle<()>>>,
 }
 

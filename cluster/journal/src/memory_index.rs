@@ -57,7 +57,7 @@ pub(crate) struct GroupMemoryIndex {
     quarantine_reason: Option<String>,
 }
 
-/// An appended entry that is queued for the writer, with the ticket of its [`IndexedEntry`].
+/// An appended entry that is queued for the writer, with the unique number (ticket) of its [`IndexedEntry`].
 pub(crate) struct TicketedEntry {
     pub(crate) entry: JournalEntry,
     pub(crate) ticket: u64,

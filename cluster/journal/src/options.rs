@@ -6,9 +6,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::JournalError;
 
-/// Below this a segment cannot hold its header and a useful record.
+/// The smallest segment size. A smaller segment could not hold its header and a useful record.
 const MIN_SEGMENT_BYTES: u64 = 4 * 1024;
-/// Recovery reads each segment into memory in full, which limits its size.
+/// The largest segment size. It is limited because recovery reads each segment into memory in full.
 const MAX_SEGMENT_BYTES: u64 = 512 * 1024 * 1024;
 
 /// Settings of one node's journal.

@@ -23,7 +23,7 @@
 pub(crate) const FORMAT_VERSION: u8 = 1;
 /// The size of a record's header.
 pub(crate) const RECORD_HEADER_BYTES: usize = 48;
-/// Records start at multiples of this.
+/// The alignment of records: each starts at a multiple of this many bytes.
 pub(crate) const ALIGN_BYTES: usize = 8;
 /// The maximum payload size. It is twice the largest request (8 MiB), so that encoding overhead never makes a valid
 /// request too large.

@@ -256,7 +256,8 @@ impl RecoveryScan {
         let is_in_sequence = header.sequence == self.disk_index.next_sequence(group);
         // A group's first record can have any sequence number, because garbage collection deletes earlier ones.
         let can_start_anywhere = !self.disk_index.groups.contains_key(&group) && self.last_corruption.is_none();
-        // This record settles any suspicion: either it is in sequence, or the group is quarantined.
+        // This record shows whether the group lost anything to earlier corruption: either it has the expected sequence
+        // number, or the group is quarantined.
         let suspicion = self.suspect_groups.remove(&group);
         if !is_in_sequence && !can_start_anywhere {
             let reason = suspicion

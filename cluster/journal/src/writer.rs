@@ -101,11 +101,13 @@ pub(crate) struct JournalWriter {
     /// The end offset of each segment before the active one, by id.
     pub(crate) sealed_segments: BTreeMap<u64, u64>,
     pub(crate) active_segment: ActiveSegment,
-    /// Quarantined groups. Their records may be unreadable, so they are not relocated.
+    /// The quarantined groups. Their records may be unreadable, so garbage collection does not copy them and cannot
+    /// delete their segments.
     pub(crate) pinned_groups: BTreeSet<GroupId>,
     /// The live records of the oldest segment that are waiting to be relocated.
     pub(crate) relocation_queue: VecDeque<LiveRecord>,
-    /// The oldest segment, if it holds records of a pinned group. Garbage collection skips it until a group is removed.
+    /// The oldest segment, if it holds records of a quarantined group. Garbage collection skips it until a group is
+    /// removed.
     pub(crate) pinned_segment: Option<u64>,
     /// Encoded records that have not been written yet.
     pub(crate) buffer: Vec<u8>,
@@ -114,7 +116,8 @@ pub(crate) struct JournalWriter {
     pub(crate) written_entries: Vec<WrittenEntry>,
     /// True if everything written to the active segment has been synced.
     pub(crate) is_synced: bool,
-    /// True if no sync-floor record has been written since the last sync.
+    /// True if no sync-floor record, which tells recovery how much of the segment was synced, has been written since
+    /// the last sync.
     pub(crate) is_sync_floor_due: bool,
     pub(crate) _lock: Box<dyn DiskLock>,
 }
@@ -360,7 +363,8 @@ impl JournalWriter {
         }
     }
 
-    /// Collects garbage and, if no writes are waiting, writes a sync-floor record for the last sync.
+    /// Collects garbage and, if no writes are waiting, writes a sync-floor record, which tells recovery how far the
+    /// last sync reached.
     pub(crate) fn maintain_between_batches(&mut self) -> Result<(), JournalError> {
         self.collect_garbage()?;
         // On a full disk, save the remaining space for callers' writes.
@@ -371,7 +375,8 @@ impl JournalWriter {
         Ok(())
     }
 
-    /// Shuts down cleanly: syncs all writes, then writes and syncs a sync-floor record that covers them.
+    /// Shuts down cleanly: syncs all writes, then writes and syncs a sync-floor record, which tells recovery that they
+    /// are all durable.
     pub(crate) fn finish(&mut self) -> Result<(), JournalError> {
         self.sync()?;
         self.prepare_for_write()?;

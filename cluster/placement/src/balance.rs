@@ -9,7 +9,7 @@ use crate::flow::{ArcId, Cost, FlowNetwork, Vertex, ZERO_COST, cost};
 use docent_types::{Keyspace, NodeId, ShardId};
 use std::collections::BTreeMap;
 
-// The levels of a cost, most important first.
+// The indexes of the components of a cost, most important first.
 const ZONE_SHARING_LEVEL: usize = 0;
 const KEYSPACE_LOAD_LEVEL: usize = 1;
 const TOTAL_LOAD_LEVEL: usize = 2;
@@ -45,7 +45,7 @@ impl BalanceNetwork {
             network.add_arc(total_load, sink, i64::MAX, cost(TOTAL_LOAD_LEVEL, 1), cost(TOTAL_LOAD_LEVEL, 2));
             for keyspace in [Keyspace::Users, Keyspace::Items] {
                 let keyspace_load = network.add_vertex();
-                // The units cost 1, 3, 5, ..., so n of them cost n squared.
+                // Successive units of flow cost 1, 3, 5 and so on, so n units cost n squared. This favors an even load.
                 network.add_arc(
                     keyspace_load,
                     total_load,

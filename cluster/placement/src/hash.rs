@@ -1,4 +1,5 @@
-//! Stable hashes of ids and records, above all the slot: `SipHash-2-4(placement_key, tenant 0x1F id) >> 52`.
+//! Stable hashes of ids and records. The most important is an id's slot, `SipHash-2-4(placement_key, tenant 0x1F id) >>
+//! 52`.
 //!
 //! The hash is keyed so that a client cannot direct its ids to one slot. It is a published algorithm, so a library
 //! update cannot change it (Aumasson and Bernstein, "SipHash: a fast short-input PRF", 2012).
@@ -36,7 +37,7 @@ impl SlotHasher {
         hasher.write(tenant.as_str().as_bytes());
         hasher.write(&[SEPARATOR]);
         hasher.write(id.as_bytes());
-        // The top 12 of 64 bits: always below 4,096.
+        // The slot is the top 12 of the 64 bits, so it is always below 4,096.
         Slot((hasher.finish() >> 52) as u16)
     }
 
@@ -106,13 +107,13 @@ mod tests {
         assert_eq!(digest, FROZEN_DIGEST);
     }
 
-    // From an independent implementation in Python.
+    // The expected slots, computed by an independent implementation in Python.
     const FROZEN: [(&str, u16); 4] = [("", 3769), ("1", 2192), ("user-42", 3991), ("\u{e9}", 3552)];
     const FROZEN_DIGEST: u64 = 10883268823148623989;
 
     #[test]
     fn fingerprints_never_change() {
-        // Every stored graph model contains fingerprints.
+        // Fingerprints must not change either, because every stored graph model contains them.
         assert_eq!(
             (fingerprint("1"), fingerprint("item-42")),
             (14_828_046_007_990_708_762, 16_544_886_520_984_935_785)
@@ -121,7 +122,8 @@ mod tests {
 
     #[test]
     fn the_published_vector_of_siphash_24_holds() {
-        // Appendix A of the paper: key 00..0f, message 00..0e, a129ca6149be45e5.
+        // This is the test vector in appendix A of the SipHash paper: key 00..0f and message 00..0e give
+        // a129ca6149be45e5.
         let mut key = [0u8; 16];
         for (byte, i) in key.iter_mut().zip(0..) {
             *byte = i;

@@ -15,7 +15,7 @@ pub const SLOTS_PER_VIRTUAL_WORKER: u16 = SLOTS / VIRTUAL_WORKERS;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CandidateNode {
     pub node: NodeId,
-    /// Its failure zone.
+    /// The node's failure zone.
     pub zone: String,
 }
 

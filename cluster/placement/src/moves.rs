@@ -27,7 +27,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ShardAssignment {
     pub shard: ShardId,
-    /// The nodes that hold a replica of it.
+    /// The nodes that hold a replica of the shard.
     pub nodes: Vec<NodeId>,
 }
 
@@ -110,7 +110,7 @@ struct ShardMovePlan {
     balance: VecDeque<BalanceStep>,
 }
 
-/// A move between two candidates.
+/// A move of a replica from one candidate node to another, to balance the load.
 #[derive(Clone, Copy)]
 struct BalanceStep {
     step: MoveStep,

@@ -58,7 +58,7 @@ impl AppendSizer {
 
     /// Adjusts the target size after a message of `bytes` got its response in `elapsed`.
     pub(crate) fn record_response(&mut self, bytes: u64, elapsed: Duration) {
-        // A message far below the target size says nothing about that size.
+        // A message far below the target size does not show whether the link can handle the target size.
         if bytes * 2 < self.target_bytes {
             return;
         }

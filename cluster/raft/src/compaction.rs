@@ -37,7 +37,7 @@ pub(crate) struct LogCompactor {
     /// Allows only one build or purge at a time in this group.
     pub(crate) compaction_lock: Mutex<()>,
     pub(crate) log: GroupLog,
-    /// The snapshots that this replica is sending as leader, which hold back purges.
+    /// The snapshots that this replica is sending as leader, which delay purging the log.
     pub(crate) outgoing_snapshots: OutgoingSnapshots,
     /// No snapshot is started while disk space is low, because the reserve is for writes in flight.
     pub(crate) disk_reserve: SharedDiskReserve,
@@ -98,7 +98,7 @@ impl LogCompactor {
         self.bytes_at_snapshot.store(applied_bytes, Ordering::Relaxed);
         self.metrics.snapshots_built.increment(1);
 
-        // openraft picks up the finished file asynchronously. Purges go by the snapshot that it reports, so a timeout
+        // openraft picks up the finished file asynchronously. Purges rely on the snapshot that it reports, so a timeout
         // here only delays the next purge.
         self.raft.trigger().snapshot().await.map_err(|error| self.fatal_error(error))?;
         self.raft
@@ -119,7 +119,8 @@ impl LogCompactor {
             return Ok(());
         }
 
-        // After a crash the state is rebuilt from the log, so entries can go only once their effects are durable.
+        // After a crash the state is rebuilt from the log, so entries may be purged only once their effects are
+        // durable.
         let state_machine = Arc::clone(&self.state_machine);
         let flush = self.executor.run_blocking(move || {
             if state_machine.flushed_index()? < Some(limit) {

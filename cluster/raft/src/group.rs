@@ -180,7 +180,8 @@ impl RaftGroup {
         self.inner.leader_contact.lock().record(time, commit_index, crate::status::current_applied_index(self.raft()));
     }
 
-    /// Records a leader's own freshness, so that it is still known after the leader steps down.
+    /// Records the time at which the leader itself was last up to date, so that it is still known after the leader
+    /// steps down.
     pub(crate) fn record_own_leader_contact(&self) {
         if let Some((time, commit_index)) = crate::status::own_leader_contact(self.raft()) {
             self.record_leader_contact(time, commit_index);
@@ -288,7 +289,8 @@ impl RaftGroup {
 
     async fn propose_until(&self, payload: Bytes, deadline: Instant) -> Result<CommittedProposal, ProposeError> {
         let permits = Arc::new(self.acquire_proposal_permits(payload.len())?);
-        // Without a quorum the lease never returns, so limit the retries and let the caller try another replica.
+        // Without a quorum the leader's lease is never renewed, so limit the retries and let the caller try another
+        // replica.
         let retry_deadline = Instant::now() + Duration::from_millis(2 * self.options().election_timeout_max_ms);
         let mut backoff = MIN_LEASE_RETRY_BACKOFF;
         loop {
@@ -510,7 +512,8 @@ impl RaftGroup {
             return Err(self.membership_error(&format!("the disk of replica {target} is full")));
         }
 
-        // After a transfer the new leader waits for no lease, so those of all earlier leaders must have expired.
+        // After a transfer the new leader does not wait for any read lease to expire, so the leases of all earlier
+        // leaders must have expired before the transfer starts.
         if let Some(lease_end) = self.leases().earliest_serving_time(Instant::now(), status.term) {
             if lease_end >= deadline {
                 return Err(GroupError::TimedOut {

@@ -11,7 +11,8 @@ use tokio::time::Instant;
 
 use crate::type_config::OpenraftMetrics;
 
-/// Retention of the log that follows a delivered snapshot; bridges the gap until the replica's first acknowledgement.
+/// How long the log after a delivered snapshot is retained. It covers the time until the replica's first
+/// acknowledgement.
 const POST_SNAPSHOT_LOG_RETENTION: Duration = Duration::from_secs(10);
 
 /// The snapshots that this leader is sending or has just sent, by receiving replica.

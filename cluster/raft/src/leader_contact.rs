@@ -1,4 +1,5 @@
-//! Follower freshness: the time of the latest leader contact whose commit index the follower has applied.
+//! Tracks how up to date a follower is, as the time of the latest contact with the leader whose commit index the
+//! follower has applied.
 
 use std::collections::VecDeque;
 
@@ -13,7 +14,7 @@ const MAX_PENDING_CONTACTS: usize = 8;
 pub(crate) struct LeaderContact {
     /// The time of the latest contact whose commit index has been applied.
     confirmed: Option<Instant>,
-    /// The other contacts, in ascending order of both time and commit index.
+    /// The contacts whose commit index has not been applied yet, in ascending order of both time and commit index.
     pending: VecDeque<PendingContact>,
 }
 

@@ -12,7 +12,7 @@ use crate::{CommittedCommand, RaftGroup, record};
 
 /// A replica that has more entries to apply than this is too far behind to be worth reading.
 const MAX_TAIL_ENTRIES: u64 = 1_024;
-/// The same limit, for the total size of the entries.
+/// A replica whose unapplied entries have more bytes than this is also too far behind to be worth reading.
 const MAX_TAIL_BYTES: usize = 16 << 20;
 
 /// The end of one replica's log.

@@ -31,7 +31,7 @@ pub struct ReadGuard {
     confirmed_at: Instant,
     /// The state machine has applied all entries up to this index.
     read_index: u64,
-    /// The caller's deadline.
+    /// The deadline of the read.
     deadline: Instant,
 }
 

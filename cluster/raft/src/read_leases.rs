@@ -1,4 +1,5 @@
-//! Tracks the read leases that this replica has granted, and those that it must wait out when it becomes leader.
+//! Tracks the read leases that this replica has granted, and those whose expiry it must wait for when it becomes
+//! leader.
 //!
 //! By acknowledging a leader, a replica allows it to serve reads locally for `read_lease_ms`. Fast failover can elect a
 //! new leader before that time is up ([decision 0035](../../../docs/decisions/0035-fast-failover.md)). Each voter
@@ -77,7 +78,7 @@ impl ReadLeases {
     }
 
     /// Records that `leader` is transferring its leadership. This releases the leases of earlier leaders too, because a
-    /// leader waits those out before it starts a transfer.
+    /// leader waits for those to expire before it starts a transfer.
     pub(crate) fn release(&self, leader: LeaseHolder) {
         let mut state = self.state.lock();
         state.released = state.released.max(Some(leader));

@@ -119,8 +119,8 @@ async fn handle_append(group: &RaftGroup, body: &[u8]) -> Result<Bytes, GroupErr
 async fn handle_vote(group: &RaftGroup, body: &[u8]) -> Result<Bytes, GroupError> {
     let VoteRequestWithLease { request, released } = decode("vote message", body)?;
     let candidate = lease_holder(&request.vote);
-    // The blackout after a restart protects the leader's lease, so it does not apply if the leader asked for the
-    // election.
+    // The period after a restart in which this replica does not vote protects the leader's lease, so it does not apply
+    // if the leader asked for the election.
     let response = if group.should_reject_votes() && !request.leadership_transfer {
         vote_rejection(group.raft())
     } else {

@@ -24,7 +24,8 @@ fn reply(replica: u64, has_log: bool) -> Option<HandshakeResponse> {
     Some(HandshakeResponse { replica, has_log, peer_record: None })
 }
 
-/// Replica 101 of coordinator 1 leads 101, 202 and 303; `learners` are of coordinator 3.
+/// Returns the status of a leader, replica 101 of coordinator 1, whose voters are 101, 202 and 303. The `learners`
+/// belong to coordinator 3.
 fn leader_status(learners: &[u64]) -> GroupStatus {
     let member = |replica: u64, is_voter| RaftMemberStatus {
         member: RaftMember { replica, node: replica % 100, addr: String::new() },

@@ -39,7 +39,7 @@ pub enum CoordinatorCommand {
     /// Starts the next attempt of a job on a driver.
     AssignJob {
         job: u64,
-        /// The new attempt, one more than the last.
+        /// The number of the new attempt, which is one more than that of the last.
         epoch: u64,
         driver: NodeId,
     },
@@ -149,7 +149,7 @@ pub enum CoordinatorCommand {
         name: String,
         /// The number of the trial, from 0.
         trial: u32,
-        /// The values of the space's dimensions; empty for the settings as they were given.
+        /// The value of each searched setting. It is empty for a trial with the study's base settings.
         values: Vec<f64>,
         /// The proposer's wall-clock time, so that all replicas apply the same time.
         now_ms: i64,
@@ -169,9 +169,10 @@ pub enum CoordinatorCommand {
 /// See [`CoordinatorCommand::Join`]. The proposer has verified the token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JoinCommand {
-    /// The token's id.
+    /// The id of the join token.
     pub token_id: u128,
-    /// Drawn once by the node and kept in its data directory.
+    /// A random number that the node generated once and stores in its data directory. It identifies the node if it
+    /// retries the join.
     pub nonce: u128,
     /// The node's previous identity, read from its data directory.
     pub previous_identity: Option<(ClusterId, NodeId)>,
@@ -179,7 +180,7 @@ pub struct JoinCommand {
     pub internal_addr: String,
     /// The address at which clients reach the node.
     pub query_addr: String,
-    /// Its failure zone.
+    /// The node's failure zone.
     pub zone: String,
 }
 

@@ -1,4 +1,4 @@
-//! The import registry.
+//! Adds and updates entries in the registry of imports.
 
 use super::{ApplyResult, CommandEffect, CommandOutput, CoordinatorState, not_bootstrapped};
 use docent_types::import::{ImportEntry, MAX_IMPORTS};

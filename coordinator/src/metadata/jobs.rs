@@ -256,7 +256,7 @@ fn append_progress_step(history: &mut Vec<metadata::ProgressSample>, step: metad
     let mut retain_flags = retain_flags.into_iter();
     history.retain(|_| retain_flags.next().unwrap_or(true));
 
-    // With very many phases, thinning is not enough, so the oldest samples go too.
+    // With very many phases, dropping every second sample is not enough, so the oldest samples are dropped too.
     history.drain(..history.len().saturating_sub(MAX_PROGRESS_STEPS));
 }
 

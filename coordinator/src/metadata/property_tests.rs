@@ -79,7 +79,7 @@ impl MetadataFixture {
         self.apply(command).unwrap()
     }
 
-    /// Runs a job to a registered version.
+    /// Runs a training job until it has registered a model version.
     pub(crate) fn train(&mut self, settings: TrainSettings) -> u64 {
         self.train_with_metrics(settings, &[])
     }

@@ -8,7 +8,7 @@ use docent_types::schedule::check_name;
 use std::sync::Arc;
 
 impl CoordinatorState {
-    /// Makes all changes or none. A scenario that stays the same keeps its revision.
+    /// Applies all changes atomically. A scenario that stays the same keeps its revision.
     pub(super) fn change_scenarios(&mut self, changes: ScenarioChanges) -> ApplyResult {
         self.metadata.cluster.as_ref().ok_or_else(not_bootstrapped)?;
         let mut scenarios = self.metadata.scenarios.clone();

@@ -50,7 +50,7 @@ mod tests {
     use docent_types::schema::{EventType, FeedbackKind, HidePolicy, Schema};
     use docent_types::training::TrainSettings;
 
-    /// Declares one more type, over a revision.
+    /// Adds an event type to the schema, expecting it to have the given revision.
     fn declare(log: &mut MetadataFixture, name: &str, revision: u64) -> CoordinatorOutcome {
         let mut schema = Schema { revision, ..Schema::clone(&log.state.metadata().schema) };
         schema.types.insert(name.to_owned(), EventType::new(FeedbackKind::Positive, HidePolicy::Always));

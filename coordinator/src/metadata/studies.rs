@@ -13,7 +13,7 @@ impl CoordinatorState {
             return Err(not_bootstrapped());
         }
         match self.metadata.studies.get(&study.name) {
-            // A retry after a lost response.
+            // This is a retry after a lost response.
             Some(existing) if existing.study == study => return Ok(CommandEffect::Unchanged(CommandOutput::Done)),
             Some(_) => {
                 return Err(conflict(format!(

@@ -324,8 +324,8 @@ impl UserShard {
             let mut user = self.record_or_initial(tx, &tenant, &user_id)?;
 
             // A user who opted out or sent an event after an erasure has a record again, but data from before the
-            // erasure must still be rejected. A line counts as newer than the erasure only if it carries that erasure's
-            // time.
+            // erasure must still be rejected. A line counts as newer than the erasure only if it records that erasure
+            // or a later one.
             let last_erased_ms = self.last_erased_ms(tx, &tenant, &user_id, &user)?;
             let predates_erasure = imported.last_erased_ms < last_erased_ms && !user.was_restored;
             if predates_erasure && !restore_deleted {

@@ -4,7 +4,7 @@ use crate::rng::SimRng;
 use crate::workload;
 use docent_trial::history::{ConsentFlag, IdentityCall, UserSnapshotSource};
 
-/// The calls of a race start within this many milliseconds, which is about as long as a merge takes.
+/// Concurrent calls start within this many milliseconds of each other, which is about as long as a merge takes.
 const RACE_MS: u64 = 30;
 /// The time after which a gateway has written a response to the recommendation store, in milliseconds.
 const RECOMMENDATION_STORE_DELAY_MS: u64 = 250;
@@ -13,17 +13,17 @@ const RECOMMENDATION_STORE_DELAY_MS: u64 = 250;
 const MERGE_PATTERNS: &[&[(usize, usize)]] = &[
     &[(0, 1)],
     &[(0, 1)],
-    // The same merge twice.
+    // The same merge is requested twice.
     &[(0, 1), (0, 1)],
-    // Several visitors of one account.
+    // Two visitors are merged into one account.
     &[(0, 1), (2, 1)],
     &[(0, 1), (2, 1), (3, 1)],
-    // One visitor and two accounts.
+    // One visitor is merged into two different accounts.
     &[(0, 1), (0, 2)],
-    // Chains.
+    // These merges would form a chain of aliases.
     &[(0, 1), (1, 2)],
     &[(0, 1), (1, 2), (2, 3)],
-    // Cycles.
+    // These merges would form a cycle of aliases.
     &[(0, 1), (1, 0)],
     &[(0, 1), (1, 2), (2, 0)],
 ];
@@ -198,7 +198,7 @@ impl ScriptBuilder<'_> {
 
     fn snapshot(&mut self) -> ScriptStep {
         let source = *self.rng.pick(UserSnapshotSource::ALL);
-        // It starts early, because a node takes up to 20 ms to pick it up.
+        // The backup or export starts early, because a node takes up to 20 ms to begin the task.
         ScriptStep { delay_ms: self.rng.below(RACE_MS / 3), action: ScriptAction::Snapshot(source) }
     }
 

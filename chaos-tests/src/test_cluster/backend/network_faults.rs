@@ -18,7 +18,7 @@ impl LocalBackend {
             Fault::Partition { from, .. } => self.partition(fault, targets, from, resolve, true),
             Fault::OneWay { to, .. } => self.partition(fault, targets, to, resolve, false),
             Fault::Bridge { from, through, .. } => {
-                // The bridging members can reach both sides, so they belong to neither.
+                // The members in `through` can reach both sides of the partition, so they belong to neither.
                 let through = members_or_skip!(resolve(through));
                 let from = members_or_skip!(resolve(from));
                 let other = &(&from - &targets) - &through;

@@ -74,7 +74,8 @@ impl ClusterObserver {
         self.last_steps.get(shard).map(String::as_str)
     }
 
-    /// Returns true if the latest logged step of any shard switched it to its new replicas or finished the switch.
+    /// Returns true if the latest logged membership change of any shard has replaced, or is replacing, the old replica
+    /// with the new one.
     pub(super) fn has_swapped(&self) -> bool {
         self.last_steps.values().any(|step| step == "ChangeVoters" || step == "FinishJointConsensus")
     }

@@ -89,7 +89,7 @@ where
 const MAX_REPORTED_WRITES: usize = 6;
 /// The maximum number of other reads that are tried in the search for a conflicting pair.
 const MAX_PARTNER_READS: usize = 64;
-/// The budget of steps for each search that minimizes evidence.
+/// The maximum number of steps for each search that reduces a violation to the fewest calls that show it.
 const MAX_EVIDENCE_SEARCH_STEPS: u64 = 200_000;
 
 /// Selects the calls that demonstrate a violation: the call that cannot be linearized, a conflicting read if one is

@@ -1,5 +1,5 @@
 //! Identifies the writes that are expected to be lost when an operator recovers a shard from one surviving replica:
-//! those that were acked beyond the end of its log.
+//! those that were acknowledged beyond the end of its log.
 
 use crate::history::{ClientOperation, History, Observation};
 use crate::names::{GroupName, RecordedLogPosition};

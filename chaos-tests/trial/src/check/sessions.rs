@@ -165,7 +165,7 @@ fn check_metadata_monotonic(history: &History, spans: &[FaultSpan], violations: 
     }
 }
 
-/// Maximum time for which a healthy gateway may serve a schema older than an acked one.
+/// Maximum time for which a healthy gateway may serve a schema older than an acknowledged one.
 const MAX_SCHEMA_PROPAGATION_US: u64 = 5_000_000;
 
 /// Checks that all gateways agree on the content of each schema revision, that a gateway's revision never decreases

@@ -30,8 +30,8 @@ impl RecordedConsent {
     }
 }
 
-/// A request under one user id. No call lifts a restriction, so only an erasure explains a missing block, and nothing
-/// explains a missing opt-out.
+/// A request under one user id. This workload never removes a block or an opt-out. A block may therefore be missing
+/// only after an erasure, and an opt-out may never be missing.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "op", rename_all = "snake_case", deny_unknown_fields)]
 pub enum IdentityCall {

@@ -61,7 +61,7 @@ named! {
         Quarantines = "quarantines",
         /// Injected faults of any kind.
         Faults = "faults",
-        /// Events that were acked.
+        /// Events that were acknowledged.
         EventsAcked = "events-acked",
         /// Resent events that were recognized as duplicates.
         Duplicates = "duplicates",
@@ -75,33 +75,33 @@ named! {
         PersonalizedResponses = "personalized-responses",
         /// Responses that reported a degradation.
         DegradedResponses = "degraded-responses",
-        /// Opt-outs that were acked.
+        /// Opt-outs that were acknowledged.
         OptOuts = "opt-outs",
-        /// Block lists that were acked.
+        /// Writes of block lists that were acknowledged.
         Blocks = "blocks",
-        /// Take-downs that were acked.
+        /// Take-downs that were acknowledged.
         TakeDowns = "take-downs",
-        /// Erasures that were acked.
+        /// Erasures that were acknowledged.
         Erasures = "erasures",
         /// Events that were deleted.
         DeletedEvents = "deleted-events",
-        /// Changes of the schema that were acked.
+        /// Changes of the schema that were acknowledged.
         SchemaChanges = "schema-changes",
         /// Events of erased users that were resent and rejected.
         LateEvents = "late-events",
-        /// Deletions of items that were acked.
+        /// Deletions of items that were acknowledged.
         Deletions = "deleted-items",
-        /// Activations and rollbacks that were acked.
+        /// Activations and rollbacks that were acknowledged.
         Activations = "activations",
         /// Distinct model versions that served responses.
         Versions = "versions",
-        /// Events acked after everything was healed.
+        /// Events that were acknowledged after all faults were healed.
         FreshWrites = "fresh-writes",
         /// Replicas whose state was compared.
         Digests = "digests",
         /// Responses that were compared with a brute-force result.
         OracleResponses = "oracle-responses",
-        /// Merges that were acked.
+        /// Merges that were acknowledged.
         Merges = "merges",
         /// Merges that were rejected because they conflict with another.
         RejectedMerges = "rejected-merges",

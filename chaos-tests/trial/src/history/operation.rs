@@ -84,7 +84,7 @@ pub enum ClientCall {
         event_id: String,
         user: String,
         item: String,
-        /// `click`, `view`, ...
+        /// The event's type, such as `click` or `view`.
         #[serde(rename = "type")]
         event_type: String,
     },
@@ -356,7 +356,7 @@ named! {
 #[serde(deny_unknown_fields)]
 pub struct RecordedItem {
     pub id: String,
-    /// Higher is better.
+    /// The item's score; higher is better.
     pub score: f32,
     pub source: RecordedItemSource,
 }

@@ -17,7 +17,7 @@ pub struct NemesisAction {
     pub result: InjectionResult,
 }
 
-/// Tracks the execution of a schedule. Pure: the caller owns the clock.
+/// Tracks the execution of a schedule. It reads no clock: the caller passes in the time.
 #[derive(Clone, Debug)]
 pub struct Nemesis {
     schedule: FaultSchedule,

@@ -12,7 +12,7 @@ pub struct MinimizedSchedule {
     pub schedule: FaultSchedule,
     /// Number of runs tried.
     pub tries: u32,
-    /// True if no further reduction fails; false if the budget ran out first.
+    /// True if no smaller schedule fails, and false if the budget of runs was used up first.
     pub is_minimal: bool,
 }
 

@@ -1,4 +1,4 @@
-//! Garbage collection deletes old segments without losing live records.
+//! Tests that garbage collection deletes old segments without losing live records.
 
 use bytes::Bytes;
 use docent_runtime::disk::{CrashKind, MemDisk};

@@ -1,4 +1,4 @@
-//! The journal's guarantees under disk faults.
+//! Tests the journal's guarantees under disk faults.
 
 use std::path::Path;
 use std::sync::Arc;

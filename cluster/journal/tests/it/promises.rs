@@ -1,4 +1,4 @@
-//! The journal's guarantees on a healthy disk, including across power loss.
+//! Tests the journal's guarantees on a healthy disk, including across power loss.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

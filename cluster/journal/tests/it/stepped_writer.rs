@@ -1,4 +1,4 @@
-//! With the stepped writer, a write that is not yet synced is not acknowledged, and a power loss discards it.
+//! Tests the stepped writer: a write that is not yet synced is not acknowledged, and a power loss discards it.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Acknowledged writes survive failures, and nothing is acknowledged before it is synced.
+//! Tests that acknowledged writes survive failures, and that nothing is acknowledged before it is synced.
 
 use std::io;
 use std::path::Path;
@@ -91,7 +91,7 @@ async fn a_proposal_is_not_acknowledged_before_its_sync() {
     assert!(matches!(held, Err(ProposeError::Unknown { .. })), "{held:?}");
     assert_eq!(nodes[0].state_machine.payloads().len(), 1, "an entry should not be applied before it is durable");
     disk.hold_syncs(false);
-    // The outcome really was unknown: the proposal is committed after all.
+    // The proposal whose outcome was reported as unknown is committed later.
     propose(&nodes, "after").await;
     assert_eq!(nodes[0].state_machine.payloads(), ["open", "held", "after"]);
 }
@@ -184,8 +184,8 @@ async fn the_committed_position_survives_a_restart_without_any_peer() {
     }
     let (id, state_machine) = state_machines.swap_remove(leader_index);
     state_machine.lose_power();
-    // Alone, it can neither become leader nor learn of a commit, so it must have read the commit index from its own
-    // disk.
+    // On its own, the restarted node can neither become leader nor learn of a commit, so it must have read the commit
+    // index from its own disk.
     let node = cluster.start(id, state_machine).await;
     node.wait_applied(last.index).await;
     assert!(!node.group.status().is_leader());

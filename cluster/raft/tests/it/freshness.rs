@@ -1,4 +1,5 @@
-//! A replica counts as fresh only if it has applied what its leader had committed. Heartbeats alone are not enough.
+//! Tests that a replica counts as up to date only if it has applied what its leader had committed. Heartbeats alone are
+//! not enough.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Elections, leadership transfers and fast failover.
+//! Tests elections, leadership transfers and fast failover.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ async fn an_isolated_follower_that_comes_back_does_not_raise_the_term() {
     for round in 1..=2 {
         let pre_votes = cluster.net.count(flapping.id, RaftMessageKind::PreVote);
         cluster.net.isolate(flapping.id, 1..=3);
-        // Wait until it has campaigned several times without success.
+        // Wait until the isolated node has campaigned several times without success.
         cluster.net.wait_sent(flapping.id, RaftMessageKind::PreVote, pre_votes + 4).await;
         cluster.net.heal();
         let committed = nodes[leader_index].propose(format!("round {round}")).await.unwrap();
@@ -112,7 +112,7 @@ async fn restarted_followers_hold_no_election_while_the_leaders_lease_may_be_val
     let last = leader_node.propose("y").await.unwrap();
     // Wait until the target is reachable again, because a transfer that meets a broken connection is not retried.
     returned[0].wait_applied(last.index).await;
-    // The election blackout does not apply to a transfer, which the leader itself requests.
+    // The ban on voting just after a restart does not apply to a transfer, which the leader itself requests.
     leader_node.group.transfer_leadership(returned[0].id, TEST_TIMEOUT).await.unwrap();
     returned[0].wait("leadership", GroupStatus::is_leader).await;
 }

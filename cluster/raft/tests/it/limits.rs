@@ -1,4 +1,4 @@
-//! Proposals are rejected beyond the in-flight limits, and on a full disk.
+//! Tests that proposals are rejected beyond the in-flight limits, and on a full disk.
 
 use std::sync::Arc;
 use std::time::Duration;

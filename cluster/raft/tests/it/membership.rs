@@ -1,4 +1,4 @@
-//! Adding, removing and recovering replicas, and checks of their ids.
+//! Tests adding, removing and recovering replicas, and the checks of their ids.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Proposals, replication to followers, and linearizable reads.
+//! Tests proposals, replication to followers, and linearizable reads.
 
 use std::time::Duration;
 
@@ -108,7 +108,7 @@ async fn an_isolated_leader_rejects_new_reads_and_invalidates_running_ones() {
     let guard = nodes[leader_index].group.read_barrier(Duration::from_secs(5)).await.unwrap();
     assert!(guard.is_still_leader().await);
     cluster.net.isolate(nodes[leader_index].id, 1..=3);
-    // Its lease may allow a few more reads before it expires.
+    // The old leader's lease may allow a few more reads before it expires.
     loop {
         match nodes[leader_index].group.read_barrier(Duration::from_millis(300)).await {
             Ok(_) => tokio::task::yield_now().await,

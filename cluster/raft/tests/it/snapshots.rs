@@ -1,4 +1,4 @@
-//! Building, sending and removing snapshots, and purging the log.
+//! Tests building, sending and removing snapshots, and purging the log.
 
 use std::sync::atomic::Ordering;
 
@@ -31,7 +31,7 @@ async fn a_follower_that_needs_purged_entries_gets_a_snapshot_that_survived_a_re
     for node in &nodes {
         node.wait_applied(last.index).await;
     }
-    // They restart, so that the snapshot must come from the file on disk.
+    // Restart the nodes, so that the snapshot must come from the file on disk.
     let mut restarted = Vec::new();
     for node in nodes {
         let id = node.id;

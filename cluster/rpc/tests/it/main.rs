@@ -161,7 +161,7 @@ async fn a_stalled_reader_applies_backpressure_to_the_server() {
         let sum = chunks.try_fold(0, |sum, chunk| futures::future::ok(sum + chunk.len()));
         tokio::time::timeout(TEST_TIMEOUT, sum).await.unwrap().unwrap()
     };
-    // Reading another stream in full gives the server time to run ahead on the held one.
+    // Reading another stream in full gives the server time to produce data for the stream that is not being read.
     let other = read(&peers, ServiceId::Train, b"all").await.unwrap().chunks;
     assert_eq!(count_bytes(other).await, CHUNKS * CHUNK_BYTES);
     let ahead = *produced_count.borrow() * CHUNK_BYTES;

@@ -1,4 +1,4 @@
-//! Detection of another member's process exit, over real sockets.
+//! Tests the detection of another member's process exit, over real sockets.
 
 use crate::{SERVER, TEST_TIMEOUT, serve_at};
 use docent_raft::{GroupTransport, RaftMember};

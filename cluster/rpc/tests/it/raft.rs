@@ -1,4 +1,4 @@
-//! Raft's votes and heartbeats use a connection of their own.
+//! Tests that Raft's votes and heartbeats use a connection of their own.
 
 use crate::{SERVER, TEST_TIMEOUT, serve_at};
 use bytes::Bytes;

@@ -42,7 +42,7 @@ pub struct EventInput {
     pub session_id: Option<String>,
     /// The id of the response that recommended the item.
     pub recommendation_id: Option<String>,
-    /// The item's position in that response, counted from 0.
+    /// The item's position in that response, counted from 1.
     pub position: Option<u32>,
     /// Free-form key-value pairs.
     pub context: BTreeMap<String, String>,

@@ -9,7 +9,8 @@ pub(super) struct PersonHistories<'a> {
     people: Vec<PersonHistory<'a>>,
 }
 
-/// A set of ids that merges may have connected, with every call under them. A rejected merge connects nothing.
+/// A set of user ids that merges may have connected, and every call that was made under one of them. A rejected merge
+/// does not connect its ids.
 pub(super) struct PersonHistory<'a> {
     pub(super) ids: BTreeSet<&'a str>,
     pub(super) operations: Vec<&'a IdentityOperation>,
@@ -106,7 +107,7 @@ impl<'a> PersonHistory<'a> {
     /// removed the link first.
     fn propagate(&self, user: &'a str, since_us: u64) -> BTreeMap<&'a str, u64> {
         let mut reached = BTreeMap::from([(user, since_us)]);
-        // No path between two ids has more links than there are ids.
+        // A path between two ids has fewer links than there are ids, which bounds the number of rounds.
         for _ in &self.ids {
             for merge in self.merges().filter(|merge| merge.is_acked_before(u64::MAX)) {
                 let visitor = merge.user.as_str();

@@ -6,7 +6,7 @@ use super::records::RecordRead;
 use crate::check::ViolationCollector;
 use crate::history::{ConsentFlag, IdentityCall, IdentityOperation, IdentityOutcome};
 
-/// Nothing is stored while one of these flags is off.
+/// The consent flags that must all be on for a recommendation to be stored.
 const FLAGS_TO_STORE: [ConsentFlag; 2] = [ConsentFlag::Collect, ConsentFlag::Recommend];
 
 pub(super) fn check_response(

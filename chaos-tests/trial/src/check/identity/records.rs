@@ -1,4 +1,4 @@
-//! Rules for a user's record, whether it was read from the running cluster, a backup or an export.
+//! Checks a user's record, whether it was read from the running cluster, a backup or an export.
 
 use super::person::{PersonHistory, merge_account};
 use super::report;
@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 /// A read that saw the state at some time between `from_us` and `until_us`.
 pub(super) struct RecordRead {
-    /// Names the read in messages.
+    /// A description of the read, for violation messages.
     pub(super) name: String,
     pub(super) from_us: u64,
     pub(super) until_us: u64,
@@ -133,8 +133,8 @@ fn check_link_is_explained(
     }
 }
 
-/// Checks records from a quiescent cluster or from one user snapshot: both ends of a link agree, and no alias has
-/// aliases.
+/// Checks records from a quiescent cluster or from one user snapshot: an alias and its account both record their merge,
+/// and no alias has aliases.
 pub(super) fn check_links_agree(
     states: &BTreeMap<String, RecordedUserState>,
     read: &RecordRead,

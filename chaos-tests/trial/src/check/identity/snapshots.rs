@@ -1,5 +1,5 @@
-//! Rules for a backup or an export: its records obey the rules for reads, its links are complete, and it has every
-//! acknowledged event once, under the right id.
+//! Checks a backup or an export. Its user records must pass the same checks as ordinary reads, it must contain both
+//! sides of every merge, and it must contain every acknowledged event once, under the right user id.
 
 use super::person::{PersonHistories, PersonHistory};
 use super::records::{self, RecordRead};

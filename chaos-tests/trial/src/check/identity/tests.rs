@@ -1,4 +1,5 @@
-//! Each rule of the identity checkers, on a history that breaks it and on the nearest one that does not.
+//! Tests each rule of the identity checkers on a history that breaks the rule, and on a nearly identical one that does
+//! not.
 
 use super::*;
 use crate::check::history_builder::{HistoryBuilder, violation_kinds};
@@ -69,7 +70,7 @@ impl IdentityHistoryBuilder {
         self.call(user, IdentityCall::Recommend {}, response)
     }
 
-    /// Adds a backup with these users, in which each of `owners` has the event.
+    /// Adds a backup that contains these users, with the event stored under each of `owners`.
     fn backup(&self, users: &[(&str, RecordedUserState)], owners: &[&str]) -> IdentityHistoryBuilder {
         let events = owners.iter().map(|user| SnapshotEvent { sent_as: "e".to_owned(), user: (*user).to_owned() });
         let snapshot = RecordedUserSnapshot {

@@ -42,7 +42,7 @@ impl<V: Clone + Ord + Default> SequentialSpec for RegisterSpec<V> {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct EventCounterSpec;
 
-/// An operation on a [`EventCounterSpec`].
+/// An operation on an [`EventCounterSpec`].
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum CounterAction {
     /// Sends an event that is neither resent nor deleted.
@@ -59,7 +59,7 @@ pub(super) enum CounterAction {
 }
 
 impl SequentialSpec for EventCounterSpec {
-    /// The count, and the stored events among those that are resent or deleted.
+    /// The number of stored events, and which of the events that are resent or deleted are currently stored.
     type State = (u64, BTreeSet<usize>);
     type Action = CounterAction;
 

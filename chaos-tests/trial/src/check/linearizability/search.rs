@@ -49,7 +49,8 @@ struct LinearizedCalls {
     unknown: BTreeSet<usize>,
 }
 
-/// A set of configurations. For each state and set of returning calls, it holds the minimal sets of unknown calls.
+/// The configurations that the search has reached. For each object state and set of linearized calls that return, it
+/// holds the minimal sets of linearized calls with an unknown outcome.
 struct SearchFrontier<S> {
     configurations: BTreeMap<(S, BTreeSet<usize>), Vec<BTreeSet<usize>>>,
 }

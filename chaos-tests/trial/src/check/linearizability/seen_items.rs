@@ -5,8 +5,8 @@ use super::super::register_writes::{RegisterWrite, RegisterWrites};
 use crate::history::{CallOutcome, CallResponse, ClientCall, ClientOperation, History, RecordedDegradationKind};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Reports recommendations of items for which the user has an acked event. Users who were erased or may have opted out
-/// are left to the consent checker.
+/// Reports recommendations of items for which the user has an acknowledged event. Users who were erased or may have
+/// opted out are left to the consent checker.
 pub(in super::super) fn check(history: &History, violations: &mut ViolationCollector) {
     let mut seen: BTreeMap<(&str, &str), (u64, u64)> = BTreeMap::new();
     let mut consents: BTreeMap<&str, Vec<RegisterWrite<bool>>> = BTreeMap::new();

@@ -35,8 +35,8 @@ pub(super) fn check(history: &History, violations: &mut ViolationCollector) {
             .iter()
             .filter_map(|member| Some((*member, *progress_by_replica.get(&(group, *member))?)))
             .collect();
-        // The local backend reports only planned memberships and no replica progress, so there only replicas on
-        // permanently killed nodes can be detected as missing.
+        // The local backend reports only planned memberships and no replica progress, so with it a replica can be
+        // detected as missing only if its node was permanently killed.
         if voter_progress.is_empty() && killed_nodes.is_empty() {
             continue;
         }

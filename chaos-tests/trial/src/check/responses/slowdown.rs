@@ -6,7 +6,7 @@ use crate::backend::RunPhase;
 use crate::history::{ClientOperation, History};
 use crate::workload::CRAWLER_USER_ID;
 
-/// Latencies up to this are never a violation, because a machine with two CPUs causes such delays occasionally.
+/// Latencies up to this limit are never a violation, because a machine with two CPUs causes such delays occasionally.
 const NEGLIGIBLE_LATENCY_US: u64 = 40_000;
 /// The minimum number of responses for a meaningful 90th percentile.
 const MIN_RESPONSES: usize = 50;
